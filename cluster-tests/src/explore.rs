@@ -109,6 +109,7 @@ impl Explorer {
             done.steps.push(step.clone());
             run.step(step)
         });
-        result.and(run.remove())
+        let removed = run.remove();
+        result.and(removed)
     }
 }

@@ -90,6 +90,8 @@ impl Feature {
     pub const DATA_PATH: Self = Self { version: 3, name: "`dataPath`" };
     /// Until then, the leader stores 3 in its place.
     pub const AUTO_REPLICAS: Self = Self { version: 3, name: "`replicationFactor: auto`" };
+    /// The command that replicates the warnings and topics of a task's tables.
+    pub const TABLE_SUMMARIES: Self = Self { version: 4, name: "replicating table summaries" };
 }
 
 impl fmt::Display for Feature {

@@ -47,6 +47,10 @@ pub(crate) struct TaskView {
     counters: CountersView,
     wal_retained_bytes: u64,
     wal: WalView,
+    /// Null if unknown, and for a copy.
+    table_warnings: Option<u32>,
+    #[serde(skip)]
+    warnings: Vec<String>,
     predicted_failover_ms: u64,
     error: Option<Fault>,
     precheck: Option<PrecheckView>,
@@ -208,6 +212,8 @@ impl TryFrom<pb::Task> for TaskView {
             delay_ms: delay_ms(&task),
             wal_retained_bytes: retained,
             wal: WalView::new(&budget, retained, task.wal_stale),
+            table_warnings: task.table_warnings,
+            warnings: tidewire_client::task::warnings(&task),
             predicted_failover_ms: reports(&task)
                 .map(|report| report.predicted_failover_ms)
                 .max()
@@ -310,6 +316,9 @@ pub(crate) fn task_list(tasks: &[TaskView], wide: bool) -> String {
         .column_if(wide, "DURABLE", TaskView::progress)
         .column_if(wide, "WAL KEPT", TaskView::wal_retained)
         .column_if(wide, "CREATED", |it| it.created_at.as_deref().unwrap_or_default())
+        .column_if(tasks.iter().any(|it| !it.warnings.is_empty()), "WARNINGS", |it| {
+            it.warnings.join(", ")
+        })
         .render_or("no tasks")
 }
 

@@ -158,12 +158,16 @@ const DEBEZIUM: &[Choice] = &[
             "format.messages: {topic: $run-messages, exclude: ['b.*']}",
         ],
     ),
+];
+
+/// An outbox needs another policy than `partitionBy` does.
+const OUTBOXES: &[Choice] = &[
     (
         35,
         &[
-            "snapshot.rowsPerSecond: 200 & objects.2: {tables: [other.outbox],
+            "snapshot.rowsPerSecond: 200 & partition: by_record_key & objects.2: {tables: [other.outbox],
              topic: '$run-event.{route}', outbox: {expandPayload: true, tombstoneIfEmpty: true}}",
-            "snapshot.rowsPerSecond: 200 & objects.2: {tables: [other.outbox],
+            "snapshot.rowsPerSecond: 200 & partition: by_record_key & objects.2: {tables: [other.outbox],
              topic: '$run-event.{route}', outbox: {id: id, route: aggregatetype, key: id,
              payload: payload, fields: [{name: f, column: type}],
              headers: [{name: h, column: type}]}}",
@@ -192,6 +196,9 @@ pub(super) fn draw(random: &mut StdRng, script: &mut Script) -> Result<()> {
     let settings = Settings::of(script, "")?;
     if settings.is_debezium() {
         draw_from(DEBEZIUM, random, script);
+    }
+    if settings.is_debezium() && !settings.has_partition_by() {
+        draw_from(OUTBOXES, random, script);
     }
     if settings.is_exactly_once() {
         draw_from(EXACTLY_ONCE, random, script);

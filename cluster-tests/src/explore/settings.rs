@@ -58,8 +58,12 @@ impl Settings {
         self.document["delivery"] != "at_least_once"
     }
 
-    pub(super) fn is_atomic(&self) -> bool {
-        self.document["atomic"] == true
+    /// Whether other tables continue after a table's topic is deleted.
+    pub(super) fn can_lose_a_topic(&self) -> bool {
+        let operations = &self.rule()["operations"];
+        self.is_exactly_once()
+            && self.document["atomic"] != true
+            && (operations.is_null() || items(operations).any(|it| it == "delete"))
     }
 
     pub(super) fn has_initial_snapshot(&self) -> bool {

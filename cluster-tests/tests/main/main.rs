@@ -8,6 +8,7 @@ mod console;
 mod control;
 mod copy;
 mod deployment;
+mod explore;
 mod migration;
 mod security;
 mod sweep;

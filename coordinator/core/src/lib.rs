@@ -42,6 +42,7 @@ pub use state::query::secrets::SecretUsers;
 pub use state::query::snapshot_request::TableWork;
 pub use state::registered::Registered;
 pub use state::request::RequestId;
+pub use state::table_summary::TableSummary;
 pub use state::task::action::{TaskAction, allowed_actions};
 pub use state::task::generation::{Generation, RetiredShard};
 pub use state::task::history::TaskHistoryEntry;

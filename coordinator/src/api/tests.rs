@@ -149,8 +149,9 @@ async fn stored_task_with_a_bad_rewrite_may_share_any_topic_and_can_be_deleted()
         commit(&leader, create(bad.clone())).await;
         let state = leader.handle().state();
         let others = other_topics(&state, state.task_named(good.name()).expect("stored"));
-        assert!(others.contains(&"*".repeat(100)), "{others:?}");
-        assert!(target_topic_rules(&bad).is_err());
+        assert!(others.contains(&"*".to_owned()), "{others:?}");
+        let stored = state.task_named(bad.name()).expect("stored");
+        assert!(target_topic_rules(&state, stored, &bad).is_err());
         let request = pb::TaskRequest { name: name.into(), ..Default::default() };
         control::delete(leader.clone(), request).await.expect("deleted");
     }

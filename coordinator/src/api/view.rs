@@ -3,8 +3,8 @@
 use std::collections::HashMap;
 
 use tidewire_coordinator_core::{
-    ClusterState, DelayBasis, Leftovers, Node, Observed, Outcome, Shard, TableWork, Task,
-    allowed_actions, immutable_keys, node_state, phase_of, settled_phase,
+    ClusterState, DelayBasis, Leftovers, Node, Observed, Outcome, Shard, TableSummary, TableWork,
+    Task, allowed_actions, immutable_keys, node_state, phase_of, settled_phase,
 };
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::alert::v1::Alert;
@@ -132,6 +132,10 @@ pub(crate) fn task(state: &ClusterState, task: &Task, term: &Term) -> pb::Task {
         totals: Some(totals.counters.into()),
         failovers: Some(totals.failovers),
         actions: actions(state, task, term, phase),
+        table_warnings: TableSummary::of(task, term.observed.tables(task, now.mono_ms))
+            .as_ref()
+            .or_else(|| state.table_summary(task.id()))
+            .map(|summary| summary.warnings),
         held_topics: HashMap::new(),
         immutable_keys: Vec::new(),
         shards,

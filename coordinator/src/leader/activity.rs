@@ -1,9 +1,9 @@
-//! Receives the log lines of tasks, and writes them and the tasks' totals to the Raft log.
+//! Receives the log lines of tasks, and writes them and the tasks' totals and table summaries to the Raft log.
 
 use std::time::Duration;
 
 use tidewire_coordinator_core::state::activity::{ActivityUpdate, LogLine};
-use tidewire_coordinator_core::{Command, CommandKind};
+use tidewire_coordinator_core::{Command, CommandKind, TableSummary};
 use tidewire_proto::node::v1 as pb;
 use tidewire_shared::version::Feature;
 use tidewire_shared::{Epoch, NodeName, ShardId};
@@ -13,6 +13,8 @@ use crate::clock;
 
 /// Together with the size limits of an update, this bounds the Raft traffic for any cluster size.
 const UPDATE_INTERVAL: Duration = Duration::from_secs(1);
+/// The number of table summaries that are written in one interval.
+const SUMMARIES_MAX: usize = 16;
 
 impl Leader {
     /// Appends a node's log lines to their tasks.
@@ -35,13 +37,31 @@ impl Leader {
         let mut cursor = None;
         loop {
             tokio::time::sleep(UPDATE_INTERVAL).await;
-            let Some(update) = self.next_update(&mut cursor) else { continue };
-            let command =
-                Command::internal(clock::wall_ms(), CommandKind::RecordActivity { update });
-            if let Err(error) = self.handle.propose(command).await {
-                tracing::debug!(%error, "could not replicate task totals and logs");
+            let update = self.next_update(&mut cursor);
+            let update = update.map(|update| CommandKind::RecordActivity { update });
+            for kind in update.into_iter().chain(self.changed_tables()) {
+                let command = Command::internal(clock::wall_ms(), kind);
+                if let Err(error) = self.handle.propose(command).await {
+                    tracing::debug!(%error, "could not replicate the activity of tasks");
+                    break;
+                }
             }
         }
+    }
+
+    /// Returns a command for each of some tasks whose tables differ from their stored summary.
+    fn changed_tables(&self) -> Vec<CommandKind> {
+        let (state, now_ms, term) = (self.handle.state(), clock::now().mono_ms, self.lock());
+        let is_supported = state.cluster_version() >= Feature::TABLE_SUMMARIES.version;
+        let Some(term) = term.as_ref().filter(|_| is_supported) else { return Vec::new() };
+        let changed = state.tasks().filter_map(|task| {
+            let summary = TableSummary::of(task, term.observed.tables(task, now_ms))?;
+            (state.table_summary(task.id()) != Some(&summary)).then(|| CommandKind::RecordTables {
+                task: task.id().clone(),
+                summary: summary.into(),
+            })
+        });
+        changed.take(SUMMARIES_MAX).collect()
     }
 
     fn next_update(&self, cursor: &mut Option<ShardId>) -> Option<ActivityUpdate> {

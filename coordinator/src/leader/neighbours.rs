@@ -19,7 +19,7 @@ pub(super) fn neighbours(
     spec: &Arc<TaskSpec>,
 ) -> Vec<Neighbour> {
     let Ok(spec) = state.resolve(spec) else { return Vec::new() };
-    let ours = TopicSet::new(target_topics(&spec));
+    let ours = TopicSet::new(target_topics(&spec, None, Unresolved::Cover));
     let mut neighbours = Vec::new();
     for task in others(state, id, spec.name()) {
         if matches!(task.desired(), Desired::Terminated | Desired::Deleted) {
@@ -27,7 +27,7 @@ pub(super) fn neighbours(
         }
         // If a referenced connection was deleted, the task's brokers are unknown.
         let Ok(other) = state.resolve(task.spec()) else { continue };
-        let topics = target_topics(&other);
+        let topics = target_topics(&other, resolved_topics(state, task), Unresolved::Estimate);
         let may_loop = spec.as_copy().is_some() && other.as_copy().is_some();
         if may_loop || topics.iter().any(|topic| ours.may_overlap(topic)) {
             let clusters = state.clusters_of(task.id()).cloned().map(Into::into);
@@ -75,23 +75,24 @@ pub(crate) fn other_topics(state: &ClusterState, task: &Task) -> Vec<String> {
     topics.filter(|topic| own.may_overlap(topic)).collect()
 }
 
-/// Unlike [`target_topics`], this never omits a topic. Where names are not known yet, any rewrite may apply.
 fn possible_topics(state: &ClusterState, task: &Task) -> Vec<String> {
-    let Ok(spec) = state.resolve(task.spec()) else { return vec!["*".to_owned()] };
-    let Some(task) = spec.as_postgres() else { return target_topics(&spec) };
-    let mut topics = Vec::from_iter(task.auxiliary_topics().map(str::to_owned));
-    for rule in &task.objects {
-        let is_exact = rule.patterns.is_empty() && !rule.routes_rows();
-        if is_exact && let Ok(exact) = rule_topics(rule, &task.source.database) {
-            topics.extend(exact);
-            continue;
-        }
-        let plain = ObjectRule { topic_rewrites: Vec::new(), ..rule.clone() };
-        let unchanged = rule_topics(&plain, &task.source.database);
-        topics.extend(unchanged.unwrap_or_else(|_| vec!["*".to_owned()]));
-        topics.extend(rule.topic_rewrites.iter().map(|it| fill(&it.to, |_| "*")));
+    match state.resolve(task.spec()) {
+        Ok(spec) => target_topics(&spec, resolved_topics(state, task), Unresolved::Cover),
+        Err(_) => vec!["*".to_owned()],
     }
-    topics
+}
+
+fn resolved_topics<'s>(state: &'s ClusterState, task: &Task) -> Option<&'s BTreeSet<String>> {
+    state.table_summary(task.id())?.topics(task)
+}
+
+/// What stands for the results of rewrites that no node has reported.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Unresolved {
+    /// Patterns that match every possible result, and may match the topics of other tasks.
+    Cover,
+    /// The result for a sample name, which may miss topics.
+    Estimate,
 }
 
 /// Topic names and patterns. The node decides whether two patterns really select the same topic.
@@ -187,19 +188,33 @@ fn neighbour(spec: &TaskSpec) -> Neighbour {
 }
 
 /// Returns the names and patterns of a task's topics at the target.
-fn target_topics(spec: &TaskSpec) -> Vec<String> {
+fn target_topics(
+    spec: &TaskSpec,
+    resolved: Option<&BTreeSet<String>>,
+    unresolved: Unresolved,
+) -> Vec<String> {
     match spec {
-        // A task whose rewrites fail must not block the precheck of any other.
-        TaskSpec::PostgresToKafka(task) => Vec::from_iter(topics(task).unwrap_or_default()),
+        TaskSpec::PostgresToKafka(task) => match topics(task, resolved, unresolved) {
+            Ok(topics) => Vec::from_iter(topics),
+            // A task whose rewrites fail must not block the precheck of any other.
+            Err(_) => Vec::from_iter((unresolved == Unresolved::Cover).then(|| "*".to_owned())),
+        },
         TaskSpec::KafkaToKafka(task) => task.topics.iter().flat_map(copy_topics).collect(),
     }
 }
 
-/// Returns rules that select a task's topics by their names at the target.
-pub(crate) fn target_topic_rules(spec: &TaskSpec) -> Result<Vec<TopicRule>, MatchError> {
+/// Returns rules that select the topics of `task`, whose connections are resolved in `spec`, by their
+/// names at the target.
+pub(crate) fn target_topic_rules(
+    state: &ClusterState,
+    task: &Task,
+    spec: &TaskSpec,
+) -> Result<Vec<TopicRule>, MatchError> {
     Ok(match spec {
-        TaskSpec::PostgresToKafka(task) => vec![selecting(topics(task)?, [])],
-        TaskSpec::KafkaToKafka(task) => task.topics.iter().map(copy_target_rule).collect(),
+        TaskSpec::PostgresToKafka(cdc) => {
+            vec![selecting(topics(cdc, resolved_topics(state, task), Unresolved::Estimate)?, [])]
+        }
+        TaskSpec::KafkaToKafka(copy) => copy.topics.iter().map(copy_target_rule).collect(),
     })
 }
 
@@ -230,16 +245,32 @@ fn copy_topics(rule: &TopicRule) -> Vec<String> {
 }
 
 /// Returns the target topics of a CDC task. Table patterns keep their `*` and `?` wildcards.
-fn topics(spec: &PostgresTask) -> Result<BTreeSet<String>, MatchError> {
+fn topics(
+    spec: &PostgresTask,
+    resolved: Option<&BTreeSet<String>>,
+    unresolved: Unresolved,
+) -> Result<BTreeSet<String>, MatchError> {
     let mut topics: BTreeSet<_> = spec.auxiliary_topics().map(str::to_owned).collect();
     for rule in &spec.objects {
-        topics.extend(rule_topics(rule, &spec.source.database)?);
+        let has_unknown_names =
+            !rule.topic_rewrites.is_empty() && (!rule.patterns.is_empty() || rule.routes_rows());
+        match resolved.filter(|_| !rule.routes_rows()) {
+            Some(resolved) if has_unknown_names => {
+                topics.extend(resolved.iter().filter(|it| !it.contains(Outbox::ROUTE)).cloned());
+            }
+            _ if has_unknown_names && unresolved == Unresolved::Cover => {
+                let plain = ObjectRule { topic_rewrites: Vec::new(), ..rule.clone() };
+                topics.extend(rule_topics(&plain, &spec.source.database)?);
+                topics.extend(rule.topic_rewrites.iter().map(|it| fill(&it.to, |_| "*")));
+            }
+            _ => topics.extend(rule_topics(rule, &spec.source.database)?),
+        }
     }
     Ok(topics)
 }
 
 fn rule_topics(rule: &ObjectRule, database: &str) -> Result<Vec<String>, MatchError> {
-    // The names are not known yet, so the rewrites get a word in place of each wildcard.
+    // See `Unresolved::Estimate`.
     let rewritten = |glob: String| {
         TopicRewrite::apply_all(&rule.topic_rewrites, glob.replace('*', "anyname"))
             .map(|topic| topic.replace("anyname", "*"))

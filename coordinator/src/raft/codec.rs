@@ -12,7 +12,7 @@
 use openraft::EntryPayload;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tidewire_coordinator_core::state::stored::{StateV5, StateV6, StateV7, StateV8};
+use tidewire_coordinator_core::state::stored::{StateV5, StateV6, StateV7, StateV8, StateV10};
 use tidewire_coordinator_core::{ClusterState, CommandKind};
 use tidewire_shared::version;
 
@@ -77,8 +77,8 @@ pub(crate) fn encode_state(state: &ClusterState) -> Result<Vec<u8>, CodecError> 
     match format_of(state.cluster_version()) {
         7 => encode_as(7, &StateV7::from(state.clone())),
         8 => encode_as(8, &StateV8::from(state.clone())),
-        // Formats 9 and 10 both have the layout of the live types.
-        format => encode_as(format, state),
+        9 => encode_as(9, state),
+        format => encode_as(format, &StateV10::from(state.clone())),
     }
 }
 
@@ -114,7 +114,8 @@ pub(crate) fn decode_state(bytes: &[u8]) -> Result<ClusterState, CodecError> {
         (6, body) => decode_body::<StateV6>(body).map(Into::into),
         (7, body) => decode_body::<StateV7>(body).map(Into::into),
         (8, body) => decode_body::<StateV8>(body).map(Into::into),
-        (_, body) => decode_body(body),
+        (9, body) => decode_body(body),
+        (_, body) => decode_body::<StateV10>(body).map(Into::into),
     }
 }
 

@@ -8,7 +8,7 @@ mod types;
 
 pub use charset::charset;
 pub use listing::list;
-pub use storage::{money_scale, row_age, storage, versions};
+pub use storage::{money_scale, storage, versions};
 pub use toast::measure_toast;
 pub use types::column_types;
 

@@ -63,6 +63,12 @@ impl Registry {
         Ok(Self { http: Http::new(settings)?, registers: settings.register })
     }
 
+    /// Returns a client that registers nothing.
+    #[must_use]
+    pub fn read_only(self) -> Self {
+        Self { registers: false, ..self }
+    }
+
     /// Checks that the registry answers and accepts the credentials.
     ///
     /// # Errors

@@ -155,7 +155,7 @@ impl PostgresWriter {
     fn accept(&mut self, batch: &EncodedBatch, writer: &mut Writer) -> Result<bool, Fault> {
         let end = &batch.end;
         self.progress.advance_slot_restart(self.source_end.borrow().slot_restart);
-        self.progress.advance_catalog_xmin(end.catalog_xmin);
+        self.progress.note_rejections(&batch.warned_tables, &batch.rejected_tables);
         let has_advanced = end.lsn > self.received || end.filtered > 0;
         self.received = self.received.max(end.lsn);
         self.server_end = self.server_end.max(end.server_wal_end);

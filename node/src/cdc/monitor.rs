@@ -76,8 +76,6 @@ pub(crate) struct SourceMonitor {
     pub(crate) feedback: Feedback,
     pub(crate) objects: SourceObjects,
     pub(crate) target: Settings,
-    /// The `catalog_xmin` of the position that the pipeline starts from.
-    pub(crate) catalog_xmin: u32,
     pub(crate) tables: TableStatus,
     pub(crate) end: watch::Sender<WalEnd>,
     /// Requests an immediate heartbeat, if heartbeats are enabled.
@@ -287,7 +285,8 @@ impl SourceMonitor {
 
     /// Returns the topics that were missing at startup and exist now.
     async fn created_topics(&self) -> Vec<String> {
-        let missing: Vec<_> = self.objects.missing_topics.keys().cloned().collect();
+        let missing = self.objects.missing_topics.iter().filter(|(_, it)| !it.is_recreated);
+        let missing: Vec<_> = missing.map(|(name, _)| name.clone()).collect();
         if missing.is_empty() {
             return missing;
         }

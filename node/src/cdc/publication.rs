@@ -52,7 +52,9 @@ pub(crate) struct SourceObjects {
     /// The tables that patterns matched when `tables` was resolved.
     matched: BTreeMap<TableName, ListedTable>,
     /// The topics whose tables wait, each with the reason.
-    pub(crate) missing_topics: BTreeMap<String, Fault>,
+    pub(crate) missing_topics: BTreeMap<String, MissingTopic>,
+    /// Whether the shard continues after a gap that the user has accepted.
+    pub(crate) has_accepted_gap: bool,
     /// The unique keys of the published tables when the stream started, by OID.
     keys: HashMap<u32, Vec<UniqueKey>>,
     /// The main publication, followed by the insert-only publication if there is one.
@@ -63,6 +65,14 @@ pub(crate) struct SourceObjects {
     acknowledged: Vec<Acknowledgement>,
     /// Pending task log lines about changes.
     log_lines: Vec<String>,
+}
+
+/// A topic whose tables wait.
+#[derive(Clone, Debug)]
+pub(crate) struct MissingTopic {
+    pub(crate) fault: Fault,
+    /// Whether a new topic has its name, which the task does not accept.
+    pub(crate) is_recreated: bool,
 }
 
 /// A publication of a shard.
@@ -94,6 +104,7 @@ impl SourceObjects {
             deferred: DeferredTables::default(),
             matched: BTreeMap::new(),
             missing_topics: BTreeMap::new(),
+            has_accepted_gap: false,
             keys: HashMap::new(),
             publications: [name, inserts]
                 .map(|name| Publication { name, plan: plan.clone(), observed: None, mark: None })
@@ -307,7 +318,10 @@ impl SourceObjects {
         }
         let log_lines = match before {
             Some(before) => {
-                self.check_gap(sql, Comparison { publication: name, before, now: &now }).await?
+                let rows = Comparison { publication: name, before, now: &now };
+                let accepted = self.check_gap(sql, rows).await?;
+                self.has_accepted_gap |= accepted.is_some();
+                accepted
             }
             None => (self.stored.is_some() && stored.is_empty()).then(|| {
                 format!(

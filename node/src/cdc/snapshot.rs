@@ -15,6 +15,7 @@ use tidewire_kafka::Settings;
 use tidewire_node_core::cdc::holder::Owner;
 use tidewire_node_core::cdc::snapshot::{MergerView, ReaderEvent};
 use tidewire_node_core::cdc::table_rules::TableRule;
+use tidewire_node_core::delivery::startup::TopicPin;
 use tidewire_postgres::snapshot::Writer;
 use tidewire_postgres::{Feedback, Source};
 use tidewire_shared::spec::{Limits, PostgresTask, TableName};
@@ -43,6 +44,7 @@ pub(crate) struct Snapshots {
     pub(crate) target: Settings,
     pub(crate) context: ShardContext,
     pub(crate) neighbours: Neighbours,
+    pub(crate) topics: Vec<TopicPin>,
     pub(crate) owner: Owner,
     /// The rates at which rows are read.
     pub(crate) limits: Limits,

@@ -26,7 +26,7 @@ use crate::runtime::target::TargetSide;
 use parts::PipelineBuilder;
 use source::SourceSide;
 use tidewire_postgres::Source;
-use topics::TargetTopics;
+use topics::{Demand, TargetTopics};
 
 pub(crate) use rewind::rewind;
 
@@ -118,14 +118,19 @@ impl RouteStartup for PostgresStartup<'_> {
         known: Option<PgPosition>,
     ) -> Result<Fact<PgPosition>, Fault> {
         let mut tables = self.source.resolve().await?;
+        let streamed = self.state.lock().streamed_topics.clone();
+        let routed = self.state.lock().routed_topics.clone();
+        let TargetTopics { described, missing } = topics::resolve(
+            self.task,
+            &self.target,
+            &mut tables,
+            Demand { streamed, routed },
+            known.is_some(),
+        )
+        .await?;
         // A pinned topic is used if it exists, and may be deleted once no table needs it.
         let is_pinned = |topic: &String| self.target.pins.iter().any(|pin| pin.name == *topic);
-        self.state.lock().streamed_topics.retain(|topic| !is_pinned(topic));
-        let mut streamed = self.state.lock().streamed_topics.clone();
-        streamed.extend(self.state.lock().routed_topics.iter().cloned());
-        let TargetTopics { described, missing } =
-            topics::resolve(self.task, &self.target, &mut tables, streamed, known.is_some())
-                .await?;
+        self.state.lock().streamed_topics.retain(|it| !is_pinned(it) || missing.contains_key(it));
         self.source.set_missing_topics(missing);
         if described.iter().flat_map(|(_, facts)| facts).any(TopicFacts::is_on_legacy_brokers) {
             self.target.idempotence = Idempotence::Off;

@@ -8,6 +8,7 @@
 //!
 //! A repair compares in the same way. The comparison itself is in [`tidewire_node_core::cdc::verify`].
 
+mod encode;
 mod repair;
 mod scan;
 mod spill;
@@ -23,7 +24,8 @@ use tidewire_node_core::cdc::facts::ChildTable;
 use tidewire_node_core::cdc::relation::Relation;
 use tidewire_node_core::cdc::table_rules::TableRule;
 use tidewire_node_core::cdc::verify::{
-    Caveat, Collector, Difference, Fold, Mismatch, Tally, TopicRecord, Verdict, format_obstacle,
+    Caveat, Collector, Difference, Fold, Mismatch, RowIdentity, Tally, TopicRecord, Verdict,
+    format_obstacle,
 };
 use tidewire_postgres::inheritance::uncaptured_children;
 use tidewire_postgres::server::flushed_end;
@@ -39,6 +41,7 @@ use super::publication::SourceObjects;
 use super::work_order::{SourceNames, parse_postgres, source};
 use crate::runtime::verification::{self, Verification};
 use crate::runtime::work_order::first_shard;
+pub(crate) use encode::{RowEncoder, RowFormat};
 pub(crate) use repair::{Differences, RepairComparison, RepairInput, RepairOutcomes};
 use spill::Spill;
 use target::Window;
@@ -75,7 +78,7 @@ pub(crate) fn start(
             sql,
             objects,
             money_scale,
-            repairs: false,
+            mode: Mode::Verify,
         };
         Box::pin(run.compare_all(&settings)).await.map_err(|fault| match fault.kind {
             FaultKind::TargetDenied => {
@@ -111,7 +114,18 @@ struct Run<'a> {
     /// The decimal places with which `money` is encoded. A verification uses the database's, so that it
     /// notices a task that does not.
     money_scale: Option<u32>,
-    repairs: bool,
+    mode: Mode,
+}
+
+/// What a comparison is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Mode {
+    /// A report.
+    Verify,
+    /// The keys that a repair writes.
+    Repair,
+    /// Clearing the warnings of small tables that a repair would not change.
+    Check,
 }
 
 /// A table to compare.
@@ -138,7 +152,7 @@ impl Run<'_> {
                 self.wait_for_delivery().await?;
                 let window = Window::open(settings, &topics, &topic)?;
                 self.note_child_tables(&mut tables).await?;
-                tallies = self.compare(&topic, &window, &mut tables, &mut |_, _| Ok(())).await?;
+                tallies = self.compare(&window, &mut tables, &mut |_, _| Ok(())).await?;
             }
             for table in tables {
                 let tally = table.index.and_then(|index| tallies.get(index)).cloned();
@@ -188,7 +202,9 @@ impl Run<'_> {
                 }
                 // The decoder would also filter out every row of the scan.
                 Some(_) if !rule.operations.insert => Some(Caveat::OperationsFiltered.explain()),
-                Some(_) if has_namesake && self.repairs => Some(Caveat::SharedTopic.explain()),
+                Some(_) if has_namesake && self.mode != Mode::Verify => {
+                    Some(Caveat::SharedTopic.explain())
+                }
                 Some(_) => None,
             });
         let all_operations = rule.operations.update && rule.operations.delete;
@@ -233,25 +249,32 @@ impl Run<'_> {
     /// passes each difference to `accept`, with its table.
     async fn compare(
         &mut self,
-        topic: &str,
         window: &Window<'_>,
         tables: &mut [Table],
         accept: &mut dyn FnMut(&Table, Difference) -> Result<(), Fault>,
     ) -> Result<Vec<Tally>, Fault> {
-        let all = self.objects.tables();
-        let in_topic = all.iter().filter(|(_, it)| all.topic_of(it) == topic);
-        let exclusive = in_topic.count() == 1 && !self.has_other_task(topic);
-        let collector = match self.repairs {
-            true => Collector::for_repair(self.task.format.kind, exclusive),
-            false => Collector::new(self.task.format.kind, self.request.show_keys, exclusive),
+        let (all, topic) = (self.objects.tables(), window.topic);
+        let in_topic = Vec::from_iter(all.iter().filter(|(_, it)| all.topic_of(it) == topic));
+        let exclusive = in_topic.len() == 1 && !self.has_other_task(topic);
+        let has_partition_by = in_topic.iter().any(|(_, rule)| !rule.partition_by.is_empty());
+        let PostgresTask { format, partition, key_change, source, .. } = self.task;
+        let identity = RowIdentity::of(format, *partition, *key_change, has_partition_by);
+        let neighbours = Vec::from_iter(in_topic.into_iter().map(|(name, rule)| {
+            let database = rule.rename.database.as_ref().unwrap_or(&source.database).clone();
+            (database, output_name(name, rule))
+        }));
+        let collector = Collector::new(format, identity, exclusive);
+        let mut collector = match self.mode {
+            Mode::Verify if self.request.show_keys => collector.showing_keys(),
+            Mode::Verify => collector,
+            Mode::Repair | Mode::Check => collector.for_repair(),
         };
-        let mut collector = collector.with_options(&self.task.format);
         let mut spill = Spill::new();
         for table in tables.iter_mut().filter(|table| table.obstacle.is_none()) {
             if !self.wait_for_writers(table).await? {
                 table.caveats.push(Caveat::OpenWriter);
             }
-            if let Err(fault) = self.scan(table, &mut collector, &mut spill).await {
+            if let Err(fault) = self.scan(table, window, &mut collector, &mut spill).await {
                 use FaultKind::{Coordination, NodeState, SourceLogin, SourceUnreachable};
                 if matches!(fault.kind, Coordination | NodeState | SourceLogin | SourceUnreachable)
                 {
@@ -263,6 +286,7 @@ impl Run<'_> {
         if tables.iter().all(|table| table.obstacle.is_some()) {
             return Ok(Vec::new());
         }
+        neighbours.iter().for_each(|(database, name)| collector.add_neighbour(database, name));
         self.wait_for_delivery().await?;
         let (mut entries, mut avro) = (Vec::new(), AvroDecoder::new(&self.task.format)?);
         let trimmed = window.read(self.verification, |record| {
@@ -270,7 +294,7 @@ impl Run<'_> {
                 [record.key, record.value].map(|bytes| bytes.map(|it| avro.decode(it)).transpose());
             let (key, value) = (key?, value?);
             collector.add_record(
-                TopicRecord { key: key.as_deref(), value: value.as_deref(), ..record },
+                TopicRecord { readable_key: key.as_deref(), value: value.as_deref(), ..record },
                 &mut entries,
             );
             entries.drain(..).try_for_each(|entry| spill.push(&entry))
@@ -359,9 +383,11 @@ impl Run<'_> {
 }
 
 /// Returns the schema and the table name that records use.
-fn output_name<'a>(name: &'a TableName, rule: &'a TableRule) -> [&'a String; 2] {
-    let rename = &rule.rename;
-    [rename.schema.as_ref().unwrap_or(&name.schema), rename.table.as_ref().unwrap_or(&name.table)]
+fn output_name(name: &TableName, rule: &TableRule) -> TableName {
+    TableName {
+        schema: rule.rename.schema.as_ref().unwrap_or(&name.schema).clone(),
+        table: rule.rename.table.as_ref().unwrap_or(&name.table).clone(),
+    }
 }
 
 fn mismatched_key(mismatch: Mismatch, key: String) -> pb::MismatchedKey {

@@ -10,7 +10,7 @@ use tidewire_node_core::delivery::log_ends::{LogEnds, StoredEnds};
 use tidewire_node_core::delivery::obstacles::Side;
 use tidewire_node_core::delivery::startup::PinPolicy;
 use tidewire_proto::position::v1::TopicPin;
-use tidewire_shared::{Fault, RetryClass};
+use tidewire_shared::{Fault, FaultKind, RetryClass};
 
 use super::kill::KillSwitch;
 use super::meter::Meter;
@@ -89,6 +89,13 @@ impl TargetMonitor {
         let mut polled_at = Instant::now();
         while matches!(self.ended.recv_timeout(period), Err(RecvTimeoutError::Timeout)) {
             match self.identity.check(&self.pins, self.policy, timeout) {
+                // Startup decides whether the other tables can continue without a deleted topic.
+                Err(fault)
+                    if fault.kind == FaultKind::TargetState
+                        && self.policy != PinPolicy::Mirrored =>
+                {
+                    return self.kill.rebuild();
+                }
                 Err(fault) if fault.retry_class() == RetryClass::Permanent => {
                     return self.kill.trip(fault);
                 }

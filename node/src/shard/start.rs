@@ -369,7 +369,7 @@ mod tests {
             publications: std::sync::Arc::default(),
             slot_restart: Lsn::ZERO,
             tables: None,
-            catalog_xmin: 0,
+            rejected_tables: Default::default(),
         };
         let stored = PositionEntry {
             serial: 9,

@@ -34,7 +34,8 @@ impl From<PgPosition> for pb::PgPosition {
             publications: position.publications.iter().map(Into::into).collect(),
             slot_restart: position.slot_restart.0,
             tables: position.tables.as_deref().map(Into::into),
-            catalog_xmin: position.catalog_xmin,
+            catalog_xmin: 0,
+            rejected_tables: position.rejected_tables.into_iter().collect(),
         }
     }
 }
@@ -55,7 +56,7 @@ impl TryFrom<pb::PgPosition> for PgPosition {
             publications: Arc::new(each("publications", position.publications)?),
             slot_restart: Lsn(position.slot_restart),
             tables: optional("tables", position.tables)?.map(Arc::new),
-            catalog_xmin: position.catalog_xmin,
+            rejected_tables: position.rejected_tables.into_iter().collect(),
         })
     }
 }

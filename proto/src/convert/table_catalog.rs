@@ -13,14 +13,16 @@ use crate::position::v1 as pb;
 
 map_message!(CatalogEntry => pb::CatalogEntry {
     keys, definition, layout, has_records, first_xid, occupied, dropped_columns, is_truncated,
-    sent_columns, drift, repair, hidden, former_partitions,
+    sent_columns, drift, repair, hidden, former_partitions, is_checked, topic_id, topic_partitions,
 });
 map_message!(HiddenColumn => pb::HiddenColumn { number, table, name });
 map_message!(UniqueKey => pb::UniqueKey {
     name, primary, replica_identity, not_null, columns, created_by,
 });
 map_message!(TableDefinition => pb::TableDefinition { name, columns, files, attached_by, money_scale });
-map_message!(ColumnDefinition => pb::ColumnDefinition { number, name, type_oid, base, is_delivered });
+map_message!(ColumnDefinition => pb::ColumnDefinition {
+    number, name, type_oid, type_modifier, base, is_delivered,
+});
 map_message!(TypeFacts => pb::BaseType {
     oid, name, schema, kind, element, element_kind, element_name, inner_arrays, domain_modifier, labels,
 });

@@ -1,5 +1,6 @@
 //! Protobuf conversions for the table and snapshot state in a PostgreSQL position.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use tidewire_shared::{Lsn, RowKey, Scan, ScanRange, TablePositions};
@@ -22,6 +23,8 @@ impl From<&TablePositions> for pb::TablePositions {
             catalog: Vec::new(),
             departed: tables.departed.clone(),
             money_scale: tables.money_scale,
+            has_gap: tables.has_gap,
+            streamed_events: tables.streamed_events.iter().map(encode_events).collect(),
         }
     }
 }
@@ -43,6 +46,7 @@ impl TryFrom<pb::TablePositions> for TablePositions {
             .catalog
             .into_iter()
             .map(|it| Ok((it.table, Arc::new(required("catalog", it.entry)?))));
+        let events = tables.streamed_events.into_iter();
         Ok(Self {
             known: Arc::new(oids.into_iter().zip(tables.destinations).collect()),
             joining: tables.joining.iter().map(|it| (it.table, Lsn(it.reconnect_lsn))).collect(),
@@ -53,12 +57,18 @@ impl TryFrom<pb::TablePositions> for TablePositions {
             catalog: Arc::new(catalog.collect::<Result<_, ConvertError>>()?),
             departed: tables.departed,
             money_scale: tables.money_scale,
+            has_gap: tables.has_gap,
+            streamed_events: events.map(|it| (it.table, it.keys.into_iter().collect())).collect(),
         })
     }
 }
 
 fn joining(table: u32, lsn: Lsn) -> pb::JoiningTable {
     pb::JoiningTable { table, reconnect_lsn: lsn.0 }
+}
+
+fn encode_events((table, keys): (&u32, &BTreeSet<u64>)) -> pb::StreamedEvents {
+    pb::StreamedEvents { table: *table, keys: keys.iter().copied().collect() }
 }
 
 fn encode_scan(table: u32, scan: Scan) -> pb::Scan {

@@ -64,7 +64,7 @@ fn released_postgres_position_is_read_whole() {
         }]),
         slot_restart: Lsn(0x1_0000_1000),
         tables: None,
-        catalog_xmin: 0,
+        rejected_tables: Default::default(),
     };
     let expected = PositionRecord { postgres: Some(position.clone().into()), ..common_fields() };
     let stored = read("0.1.0/position-postgres.binpb", &expected).postgres.expect("position");
@@ -170,7 +170,14 @@ fn catalog_record_is_read_whole() {
         labels: names("sad"),
     };
     let (name, base) = ("id".to_owned(), Some(base));
-    let column = ColumnDefinition { number: 2, name, type_oid: 16_392, base, is_delivered: true };
+    let column = ColumnDefinition {
+        number: 2,
+        name,
+        type_oid: 16_392,
+        type_modifier: None,
+        base,
+        is_delivered: true,
+    };
     let failure = Some(RepairFailure { message: "has no key".into(), remedy: "add one".into() });
     let entry = CatalogEntry {
         keys: vec![UniqueKey {
@@ -278,4 +285,29 @@ fn hidden_columns_are_read_whole() {
         ..Default::default()
     };
     assert_catalog_entry("0.4.0/position-hidden-columns.binpb", &entry);
+}
+
+#[test]
+fn evidence_for_warnings_is_read_whole() {
+    let column = ColumnDefinition { type_modifier: Some(3), ..Default::default() };
+    let entry = CatalogEntry {
+        definition: Some(TableDefinition { columns: vec![column], ..Default::default() }),
+        is_checked: true,
+        topic_id: 7,
+        topic_partitions: 4,
+        ..Default::default()
+    };
+    assert_catalog_entry("0.4.0/position-catalog-topic.binpb", &entry);
+
+    let streamed_events = [(16_400, [5, u64::MAX].into())].into();
+    let tables = TablePositions { has_gap: true, streamed_events, ..Default::default() };
+    let postgres = v1::PgPosition {
+        tables: Some((&tables).into()),
+        rejected_tables: vec![16_401],
+        ..Default::default()
+    };
+    let record = PositionRecord { postgres: Some(postgres), ..PositionRecord::default() };
+    let stored = read("0.4.0/position-gaps.binpb", &record).postgres.expect("position");
+    let stored = PgPosition::try_from(stored).expect("valid");
+    assert_eq!((stored.tables, stored.rejected_tables), (Some(Arc::new(tables)), [16_401].into()));
 }

@@ -3,7 +3,8 @@
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::{ConvertError, each};
 use tidewire_proto::task::v1 as wire;
-use tidewire_shared::{Counters, Phase, TableReport, TopicProblem};
+use tidewire_shared::spec::WalState;
+use tidewire_shared::{Counters, Phase, TableReport, TaskSpec, TopicProblem};
 
 /// Returns the reports of the shards that have one.
 pub fn reports(task: &pb::Task) -> impl Iterator<Item = &wire::ShardReport> {
@@ -31,6 +32,20 @@ pub fn wal_retained_bytes(task: &pb::Task) -> u64 {
         0 => reports(task).map(|report| report.wal_retained_bytes).sum(),
         bytes => bytes,
     }
+}
+
+/// Describes what needs attention although it is no error: tables with a warning, and WAL above its budget.
+#[must_use]
+pub fn warnings(task: &pb::Task) -> Vec<String> {
+    let tables = match task.table_warnings {
+        None | Some(0) => None,
+        Some(1) => Some("1 table may differ".to_owned()),
+        Some(count) => Some(format!("{count} tables may differ")),
+    };
+    let spec = task.spec.clone().and_then(|spec| TaskSpec::try_from(spec).ok());
+    let budget = spec.as_ref().and_then(TaskSpec::as_postgres).map(|it| it.source.wal_budget);
+    let is_over = budget.is_some_and(|it| it.state(wal_retained_bytes(task)) != WalState::Ok);
+    tables.into_iter().chain(is_over.then(|| "WAL above budget".to_owned())).collect()
 }
 
 /// Returns a task's totals. A leader of release 0.1.0 has only the counters of the current owners.

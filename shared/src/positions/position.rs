@@ -42,10 +42,9 @@ pub struct PgPosition {
     /// The tables and their snapshots. `None` in positions from release 0.1.0.
     #[serde(skip)]
     pub tables: Option<Arc<TablePositions>>,
-    /// All transactions before this ID had ended when the catalog in `tables` was last found to be
-    /// current; 0 if unknown. A table that still has a row from one of them was not truncated.
+    /// The tables that have dead letters, for which `tables` has no warning yet.
     #[serde(skip)]
-    pub catalog_xmin: u32,
+    pub rejected_tables: BTreeSet<u32>,
 }
 
 /// The durable part of a transaction that is not finished.

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::drift::{Drift, Repair};
+use crate::drift::{Drift, DriftCause, Repair};
 
 /// The entries of a task's tables, by OID.
 pub type Catalog = BTreeMap<u32, Arc<CatalogEntry>>;
@@ -27,7 +27,7 @@ pub struct CatalogEntry {
     pub occupied: BTreeSet<u32>,
     /// The names of dropped columns, which earlier records carry.
     pub dropped_columns: BTreeSet<String>,
-    /// Whether a streamed truncate explains that the files differ from those in `definition`.
+    /// Only release 0.3.0 uses it.
     pub is_truncated: bool,
     /// The columns that the server last sent, if the task hides some. They reveal a rename even if the
     /// column or its table has since been dropped.
@@ -40,6 +40,25 @@ pub struct CatalogEntry {
     pub drift: Vec<Drift>,
     /// The running or the last repair.
     pub repair: Option<Repair>,
+    /// Whether the task has tried to clear `drift` by a comparison.
+    pub is_checked: bool,
+    /// A hash of the ID of the table's topic, or 0 if unknown.
+    pub topic_id: u32,
+    /// The number of partitions of that topic, or 0 if unknown.
+    pub topic_partitions: u32,
+}
+
+impl CatalogEntry {
+    /// Adds a reason to doubt the topic. Returns whether its cause is new.
+    pub fn add_drift(&mut self, cause: DriftCause, message: &str) -> bool {
+        let is_new = self.drift.iter().all(|it| it.cause != cause);
+        // A topic that differed before still does.
+        self.is_checked &= self.drift.iter().any(|it| it.cause.is_repairable());
+        self.drift.extend(is_new.then(|| Drift { cause, message: message.to_owned() }));
+        self.repair.take_if(|repair| repair.failure.is_some());
+        self.repair.iter_mut().for_each(|repair| repair.outdated = repair.running);
+        is_new
+    }
 }
 
 /// A masked or excluded column. Whatever it is called later, it stays hidden while the document hides the
@@ -78,6 +97,8 @@ pub struct ColumnDefinition {
     pub name: String,
     /// The declared type.
     pub type_oid: u32,
+    /// Its modifier, or −1 for none. Release 0.3.0 did not store it.
+    pub type_modifier: Option<i32>,
     /// The description of that type, unless it is built in.
     pub base: Option<TypeFacts>,
     /// Whether records carry the column.

@@ -33,6 +33,10 @@ pub struct TablePositions {
     /// The decimal places of delivered `money` values. `None` for a task from release 0.2.0 or
     /// earlier, which delivers two.
     pub money_scale: Option<u32>,
+    /// Whether a rewind may have left out changes, for which the tables have no warning yet.
+    pub has_gap: bool,
+    /// For each pending outbox table, digests of the keys of the events that were streamed meanwhile.
+    pub streamed_events: BTreeMap<u32, BTreeSet<u64>>,
 }
 
 /// The progress of one table's snapshot.

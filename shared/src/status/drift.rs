@@ -49,12 +49,18 @@ pub enum DriftCause {
     ChangesSkipped,
     /// Records have another key than earlier ones, or their key could not be determined.
     KeyChanged,
-    /// What remains of [`Self::KeyChanged`] after a repair.
+    /// What a repair of release 0.3.0 left of [`Self::KeyChanged`].
     EarlierKeys,
     /// `money` values are delivered with the wrong number of decimal places.
     MoneyScale,
-    /// The log of a partition of the table's topic was truncated.
+    /// The table's topic was recreated, or the log of a partition was truncated.
     RecordsLost,
+    /// A rewind or an accepted publication gap may have left out changes.
+    ChangesMissed,
+    /// Changes became dead letters.
+    ChangesRejected,
+    /// The snapshot of an outbox table may have repeated streamed events.
+    EventsRepeated,
 }
 
 impl DriftCause {
@@ -67,7 +73,7 @@ impl DriftCause {
     /// Whether a repair addresses it.
     #[must_use]
     pub fn is_repairable(self) -> bool {
-        !matches!(self, Self::EarlierKeys | Self::MoneyScale)
+        !matches!(self, Self::MoneyScale | Self::EventsRepeated)
     }
 
     /// Whether delivering all rows again is enough, because the topic has no extra ones.

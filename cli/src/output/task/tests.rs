@@ -64,7 +64,7 @@ fn task_json_is_stable() {
             r#""records":9,"bytes":90,"failovers":null,"#,
             r#""counters":{"insert":7,"update":0,"delete":0,"truncate":0,"transactions":0,"filtered":0,"deadLetters":0},"#,
             r#""walRetainedBytes":1048576,"wal":{"retainedBytes":1048576,"warnBytes":10737418240,"#,
-            r#""limitBytes":53687091200,"state":"ok"},"predictedFailoverMs":4200,"error":null,"#,
+            r#""limitBytes":53687091200,"state":"ok"},"tableWarnings":null,"predictedFailoverMs":4200,"error":null,"#,
             r#""precheck":{"result":"passed","at":"2026-01-01T00:00:00.000Z","items":[{"name":"wal_level","#,
             r#""result":"pass","found":"logical","message":"","remedy":"","overridable":false,"#,
             r#""waiver":null}]},"modification":null,"alerts":[],"tables":[]}"#,

@@ -60,6 +60,7 @@ impl Status {
     pub(crate) fn has_problem(&self) -> bool {
         matches!(self.health.parse(), Ok(Health::Failed | Health::Degraded))
             || self.error.is_some()
+            || !self.warnings().is_empty()
             || self.is(Phase::Retrying)
             || self.is_silent()
             || self.alerts.iter().any(|alert| alert.state == "firing")
@@ -115,6 +116,10 @@ impl Status {
 
     pub(crate) fn delay(&self) -> Option<u64> {
         task::delay_ms(self)
+    }
+
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        task::warnings(self)
     }
 
     pub(crate) fn is_caught_up(&self) -> bool {

@@ -186,6 +186,7 @@ fn describe(state: &ClusterState, kind: &CommandKind) -> Option<(String, String)
         }
         CommandKind::RegisterNode { .. }
         | CommandKind::RecordBackup { .. }
+        | CommandKind::RecordTables { .. }
         | CommandKind::RecordLeftovers { .. }
         | CommandKind::RecordPrecheck { .. }
         | CommandKind::RecordClusters { .. }

@@ -145,6 +145,9 @@ fn dispatch(state: &mut ClusterState, command: &Command) -> ApplyResult {
             state.last_backup_ms = state.last_backup_ms.max(Some(*taken_at_ms));
             Ok(Outcome::Done)
         }
+        CommandKind::RecordTables { task, summary } => {
+            Ok(activity::record_tables(state, task, summary))
+        }
         CommandKind::DeleteSecret { name } => vault::delete(state, name),
         CommandKind::RecordAction { .. } => Ok(Outcome::Done),
         CommandKind::RecordClusters { task, clusters } => {

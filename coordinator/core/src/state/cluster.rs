@@ -1,6 +1,7 @@
 //! The root of the replicated state.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use tidewire_shared::precheck::ClusterIds;
@@ -19,6 +20,7 @@ use super::outcome::{Outcome, Rejection};
 use super::registered::Registered;
 use super::request::{RequestId, Requests};
 use super::revocation::Revocations;
+use super::table_summary::TableSummary;
 use super::task::Task;
 use super::task::removed::{Leftovers, RemovedTask};
 use super::task::shard::Shard;
@@ -52,9 +54,18 @@ pub struct ClusterState {
     pub(crate) last_backup_ms: Option<i64>,
     /// Like `snapshot_requests`, with IDs from the same sequence.
     pub(crate) repair_requests: BTreeMap<TaskName, Vec<SnapshotRequest>>,
+    /// Stored by [`StateV10`](super::stored::StateV10).
+    #[serde(skip)]
+    pub(crate) table_summaries: BTreeMap<TaskId, Arc<TableSummary>>,
 }
 
 impl ClusterState {
+    /// Returns what was last reported about a task's tables.
+    #[must_use]
+    pub fn table_summary(&self, task: &TaskId) -> Option<&TableSummary> {
+        self.table_summaries.get(task).map(Arc::as_ref)
+    }
+
     /// Returns the cluster ID, or `None` before bootstrap.
     #[must_use]
     pub fn cluster_id(&self) -> Option<&ClusterId> {

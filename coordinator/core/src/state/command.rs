@@ -20,6 +20,7 @@ use super::drill::Drill;
 use super::node::{DrainCause, NodeRegistration};
 use super::request::RequestId;
 use super::revocation::MemberName;
+use super::table_summary::TableSummary;
 use super::task::action::TaskAction;
 use super::task::indicators::Indicators;
 use super::task::shard::Checkpoint;
@@ -394,6 +395,13 @@ pub enum CommandKind {
         tables: BTreeMap<u32, String>,
         /// Whether to remove the warnings and cancel the repairs instead.
         dismiss: bool,
+    },
+    /// Stores what the owner of a CDC task reports about its tables.
+    RecordTables {
+        /// The task, which may have been removed since.
+        task: TaskId,
+        /// Its tables.
+        summary: Arc<TableSummary>,
     },
 }
 

@@ -21,6 +21,7 @@ pub mod registered;
 pub mod request;
 pub mod revocation;
 pub mod stored;
+pub mod table_summary;
 pub mod task;
 pub mod token;
 pub mod vault;

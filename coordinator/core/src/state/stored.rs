@@ -1,7 +1,7 @@
 //! Frozen layouts of the replicated state, and their migrations to [`ClusterState`].
 //!
 //! bincode is positional, so each released format has its own list of fields here, named after the
-//! format that introduced it. Formats 9 and 10 have the layout of the live types.
+//! format that introduced it. Format 9 has the serialized fields of the live types.
 //!
 //! The lists are serde remote definitions: adding a field to a live type does not compile until its
 //! frozen layout says what older data gets instead, usually with `#[serde(skip)]` for the default.
@@ -29,6 +29,7 @@ use super::node::Node;
 use super::registered::Registered;
 use super::request::Requests;
 use super::revocation::Revocations;
+use super::table_summary::TableSummary;
 use super::task::generation::Generation;
 use super::task::history::{TaskEvent, TaskHistoryEntry};
 use super::task::indicators::Indicators;
@@ -61,6 +62,23 @@ pub struct StateV8 {
     restored: Option<Restored>,
     snapshot_requests: BTreeMap<TaskName, Vec<SnapshotRequest>>,
     topic_holds: BTreeMap<TaskName, TopicHolds>,
+}
+
+/// Format 10: adds table summaries. Written at cluster version 4.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct StateV10(ClusterState, BTreeMap<TaskId, Arc<TableSummary>>);
+
+impl From<StateV10> for ClusterState {
+    fn from(StateV10(older, table_summaries): StateV10) -> Self {
+        Self { table_summaries, ..older }
+    }
+}
+
+impl From<ClusterState> for StateV10 {
+    fn from(mut state: ClusterState) -> Self {
+        let summaries = mem::take(&mut state.table_summaries);
+        Self(state, summaries)
+    }
 }
 
 impl From<StateV5> for ClusterState {
@@ -146,6 +164,8 @@ struct ClusterStateV5 {
     last_backup_ms: Option<i64>,
     #[serde(skip)]
     repair_requests: BTreeMap<TaskName, Vec<SnapshotRequest>>,
+    #[serde(skip)]
+    table_summaries: BTreeMap<TaskId, Arc<TableSummary>>,
 }
 
 #[derive(Serialize, Deserialize)]

@@ -22,7 +22,7 @@ pub(crate) async fn read(
     let state = leader.handle().state();
     let (task, object) = find_task(&state, &request.name)?;
     let resolved = state.resolve(task.spec()).map_err(|rejection| error::rejected(&rejection))?;
-    let rules = target_topic_rules(&resolved)
+    let rules = target_topic_rules(&state, task, &resolved)
         .map_err(|failure| error::invalid(&object, &failure.to_string(), failure.remedy()))?;
     let order = Tail {
         spec: Some(leader.resolve_spec(task.spec()).map_err(|error| work_failed(&object, error))?),

@@ -135,6 +135,7 @@ fn writable_state_formats_are_written_unchanged() {
     assert_eq!(v9, replay("0.3.0"));
     let (v10, bytes) = read_state("0.4.0", 10);
     assert!(codec::encode_state(&v10).expect("encode") == bytes);
+    assert_eq!(v10.table_summary(&"t4".parse().expect("an ID")).map(|it| it.warnings), Some(3));
     assert_eq!(v10, replay("0.4.0"));
 }
 

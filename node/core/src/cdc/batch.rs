@@ -1,13 +1,14 @@
 //! The batch of changes that the decoder passes to the encoder. It consists of a byte arena and
 //! flat vectors, which are reused to avoid per-row heap allocation.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tidewire_shared::position::InTransaction;
 use tidewire_shared::{Lsn, TablePositions};
 
 use super::catalog::SchemaChange;
-use super::change::{Change, Column, ColumnKind, OldRow, Operation, Transaction, Value};
+use super::change::{Address, Change, Column, ColumnKind, OldRow, Operation, Transaction, Value};
 use super::relation::Relation;
 
 /// The arena capacity that a cleared batch retains. The rest is freed, so that one huge row does
@@ -24,6 +25,10 @@ pub struct ChangeBatch {
     pub(crate) changes: Vec<Change>,
     pub(crate) relations: Vec<Arc<Relation>>,
     pub(crate) transactions: Vec<Transaction>,
+    /// Where the deletes of a repair go, by [`Change::old`].
+    pub(crate) addresses: BTreeMap<u32, Address>,
+    /// The tables that have just been given a warning for their earlier dead letters.
+    pub(crate) warned_tables: Vec<u32>,
     /// The shard's position once the whole batch is durable.
     pub end: BatchEnd,
     /// The state of the tables at that position, if the batch changed it.
@@ -53,8 +58,6 @@ pub struct BatchEnd {
     /// The number of row messages in this batch that were filtered out by table, operation or row
     /// filter.
     pub filtered: u64,
-    /// A new value for [`PgPosition::catalog_xmin`](tidewire_shared::PgPosition), or 0.
-    pub catalog_xmin: u32,
 }
 
 impl ChangeBatch {
@@ -99,6 +102,8 @@ impl ChangeBatch {
         self.transactions.clear();
         self.transactions.shrink_to(RETAINED_ENTRIES);
         self.relations.clear();
+        self.addresses.clear();
+        self.warned_tables.clear();
         self.end = BatchEnd::default();
         self.tables = None;
         self.schema_changes.clear();

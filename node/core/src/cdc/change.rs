@@ -73,6 +73,22 @@ pub struct Change {
     pub(crate) defect: Option<RowDefect>,
 }
 
+/// Where a record is in its topic. Compaction keeps the last record at each address.
+#[derive(Clone, Default, PartialEq, Eq, Hash, bincode::Encode, bincode::Decode)]
+pub struct Address {
+    /// The partition.
+    pub partition: u32,
+    /// The record key.
+    pub key: Option<Vec<u8>>,
+}
+
+impl std::fmt::Debug for Address {
+    /// Omits the key, which holds row values.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Address").field("partition", &self.partition).finish_non_exhaustive()
+    }
+}
+
 /// The place of a row in a snapshot. The names are the values of Debezium's `source.snapshot`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]

@@ -6,6 +6,7 @@
 //! confirmed, so a slot that is ahead of the durable position must have been advanced by another
 //! client.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -79,7 +80,7 @@ pub struct Progress {
     tables: Option<Arc<TablePositions>>,
     /// The slot's `restart_lsn`, as saved to disk by the server.
     slot_restart: Lsn,
-    catalog_xmin: u32,
+    rejected_tables: BTreeSet<u32>,
     accepted: AcceptedPosition,
     durable: DurablePosition,
     confirmed: ConfirmedLsn,
@@ -120,7 +121,7 @@ impl Progress {
             publications: Arc::clone(&position.publications),
             tables: position.tables.clone(),
             slot_restart: position.slot_restart,
-            catalog_xmin: position.catalog_xmin,
+            rejected_tables: position.rejected_tables.clone(),
             accepted: AcceptedPosition(position.clone()),
             durable: DurablePosition(position.clone()),
             confirmed: ConfirmedLsn(Lsn::ZERO),
@@ -153,12 +154,11 @@ impl Progress {
         self.slot_restart = self.slot_restart.max(restart);
     }
 
-    /// Notes a [`PgPosition::catalog_xmin`], unless it is 0. Like a `restart_lsn`, it does not
-    /// trigger a position record.
-    pub fn advance_catalog_xmin(&mut self, xmin: u32) {
-        if xmin != 0 {
-            self.catalog_xmin = xmin;
-        }
+    /// Updates [`PgPosition::rejected_tables`] for the next output, which has the warnings of the tables
+    /// in `warned` and then dead letters of those in `rejected`.
+    pub fn note_rejections(&mut self, warned: &[u32], rejected: &BTreeSet<u32>) {
+        self.rejected_tables.retain(|table| !warned.contains(table));
+        self.rejected_tables.extend(rejected);
     }
 
     /// Returns the position accepted by the producer.
@@ -244,7 +244,7 @@ impl Progress {
         position.publications = Arc::clone(&self.publications);
         position.tables.clone_from(&self.tables);
         position.slot_restart = self.slot_restart;
-        position.catalog_xmin = self.catalog_xmin;
+        position.rejected_tables.clone_from(&self.rejected_tables);
     }
 
     /// Returns the position record that ends the open Kafka transaction, or `None` if nothing has
@@ -299,8 +299,9 @@ impl Progress {
         let ahead = self.idle.0.saturating_sub(self.durable.0.lsn.0);
         let old = now.saturating_sub(self.persisted_at) >= IDLE_INTERVAL;
         let accepted = &self.accepted.0;
-        let is_current =
-            accepted.publications == self.publications && accepted.tables == self.tables;
+        let is_current = accepted.publications == self.publications
+            && accepted.tables == self.tables
+            && accepted.rejected_tables == self.rejected_tables;
         let due = !is_current || (ahead > 0 && (reply_requested || old || ahead >= IDLE_BYTES));
         if due {
             self.accept_source_state();

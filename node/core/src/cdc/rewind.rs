@@ -114,11 +114,7 @@ impl Rewind<'_> {
             publications: Arc::clone(&self.publications),
             slot_restart: Lsn::ZERO,
             next_ordinal: before.next_ordinal,
-            catalog_xmin: if before.system_id == self.server.system_id {
-                before.catalog_xmin
-            } else {
-                0
-            },
+            rejected_tables: before.rejected_tables.clone(),
             tables: before.tables.as_deref().map(|tables| Arc::new(self.tables(tables))),
         };
         let topics = newest.topics.clone();
@@ -131,10 +127,24 @@ impl Rewind<'_> {
     fn tables(&self, before: &TablePositions) -> TablePositions {
         if self.newest.position.system_id != self.server.system_id {
             let TablePositions { last_request, money_scale, .. } = *before;
-            return TablePositions { last_request, money_scale, ..Default::default() };
+            return TablePositions {
+                last_request,
+                money_scale,
+                has_gap: true,
+                ..Default::default()
+            };
         }
         let joining = before.joining.keys().map(|table| (*table, Lsn::ZERO)).collect();
-        TablePositions { joining, scans: BTreeMap::new(), ..before.clone() }
+        let has_gap = before.has_gap || !self.only_repeats_changes();
+        TablePositions { joining, scans: BTreeMap::new(), has_gap, ..before.clone() }
+    }
+
+    fn only_repeats_changes(&self) -> bool {
+        let before = &self.newest.position;
+        let lineage = Lineage::of(before, self.server, self.history);
+        matches!(lineage, Lineage::Continuous { from } if self.to <= from)
+            && self.gaps(before).is_empty()
+            && Fingerprint::from(before.fingerprint).same_publications(self.fingerprint)
     }
 
     fn out_of_range(&self) -> Fault {
@@ -274,7 +284,7 @@ mod tests {
                 publications: Arc::default(),
                 slot_restart: Lsn::ZERO,
                 tables: None,
-                catalog_xmin: 0,
+                rejected_tables: Default::default(),
             },
             topics: Vec::new(),
         }

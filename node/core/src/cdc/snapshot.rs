@@ -8,9 +8,11 @@
 //! * `roster`: which tables need a snapshot.
 //! * `merger`: the state machine that orders chunks, observations of the catalog and changes.
 //! * `tail`, `tuple`: retained changes, and their application to a row.
+//! * `gaps`: the warnings for what a startup has accepted.
 //! * `status`: the state of each table, for operators.
 
 mod chunk;
+mod gaps;
 mod merger;
 mod roster;
 mod status;
@@ -18,6 +20,7 @@ mod tail;
 mod tuple;
 
 pub use chunk::{Chunk, ChunkKind, ChunkLimits, ChunkRows, RepairKey, TableShape, scan_key};
+pub use gaps::Gaps;
 pub use merger::{Merger, MergerView, ReaderEvent};
 pub use roster::{Roster, TaskTable, awaits_reconnect, loses_changes_of_open_writers};
 pub use status::{StatusBoard, UnpublishedTable};

@@ -4,14 +4,17 @@
 //! is the range of offsets that the task wrote while the tables were scanned. A row matches if it
 //! equals the state of its key at any point of the window, so concurrent writes are not differences.
 //!
+//! * `identity` decides which records concern the same row.
 //! * `collect` reduces rows and records to [`Entry`] values, which the caller stores in buckets.
 //! * `fold` replays the entries of one bucket at a time and counts the differences.
 //! * `report` decides what the counts prove.
 
 mod collect;
 mod fold;
+mod identity;
 mod report;
 
-pub use collect::{BUCKETS, Collector, Entry, TopicRecord};
-pub use fold::{Difference, Fold};
+pub use collect::{BUCKETS, Collector, EncodedRows, Entry, TopicRecord};
+pub use fold::{Correction, Difference, Fold};
+pub use identity::RowIdentity;
 pub use report::{Caveat, Mismatch, Tally, Verdict, format_obstacle};

@@ -35,11 +35,6 @@ impl Visibility {
         precedes(xid, self.xmax) && self.running.binary_search(&xid).is_err()
     }
 
-    /// All transactions before this one had ended.
-    pub(crate) fn xmin(&self) -> u32 {
-        self.xmin
-    }
-
     /// A transaction ID that follows all those that the snapshot sees.
     pub(crate) fn xmax(&self) -> u32 {
         self.xmax

@@ -2,16 +2,21 @@
 
 use std::collections::HashMap;
 
-use tidewire_node_core::cdc::catalog::{Probe, RowAge};
 use tidewire_node_core::cdc::facts::StorageFacts;
 use tidewire_shared::Fault;
 
 use crate::fault::query_error;
 use crate::row::Columns;
-use crate::{Sql, partitions, quote};
+use crate::{Sql, partitions};
 
-/// The number of rows that [`row_age`] examines. The oldest rows are usually the first.
-const SAMPLE_ROWS: u32 = 1_000;
+/// A condition: the partition `c` and its ancestors below the table `w` were created as partitions. The
+/// user columns of such a table are written by the same command as its system columns, whereas ATTACH
+/// PARTITION updates them all.
+const IS_NATIVE: &str = "NOT EXISTS (WITH RECURSIVE up (relid) AS (SELECT c.oid UNION ALL \
+    SELECT inhparent FROM pg_inherits JOIN up ON inhrelid = relid WHERE inhparent <> w.id) \
+    SELECT FROM up WHERE NOT EXISTS (SELECT FROM pg_attribute a JOIN pg_attribute s USING (attrelid) \
+    WHERE attrelid = relid AND a.attinhcount > 0 AND s.attname = 'ctid' \
+    AND a.xmin = s.xmin AND a.cmin = s.cmin))";
 
 /// Returns a text for each of the `tables` that exists and is logged. It changes with the table's
 /// definition, its partitions and their files, and with any enum label.
@@ -45,7 +50,8 @@ pub async fn storage(sql: &Sql, tables: &[u32]) -> Result<HashMap<u32, StorageFa
          WHERE mode = 'AccessExclusiveLock')) THEN true ELSE (pg_relation_size(c.oid) > 0) IS TRUE END, \
          ARRAY(SELECT attname::text FROM pg_attribute WHERE attrelid = c.oid AND atthasmissing), \
          d.xmin::text::oid, \
-           (SELECT xmin::text::oid FROM pg_inherits WHERE inhrelid = c.oid AND c.oid <> w.id) \
+           (SELECT xmin::text::oid FROM pg_inherits WHERE inhrelid = c.oid AND c.oid <> w.id), \
+         c.oid <> w.id AND {IS_NATIVE} \
          FROM unnest($1::oid[]) AS w(id) \
          CROSS JOIN LATERAL (SELECT w.id UNION {}) AS t(id) JOIN pg_class c ON c.oid = t.id \
          LEFT JOIN LATERAL (SELECT x AS xmin FROM (SELECT a.xmin AS x FROM pg_attribute a \
@@ -60,6 +66,7 @@ pub async fn storage(sql: &Sql, tables: &[u32]) -> Result<HashMap<u32, StorageFa
         if let Some(file) = row.value(2)? {
             table.files.insert(relation, file);
             table.attached_by.extend(row.value::<Option<u32>>(6)?.map(|xid| (relation, xid)));
+            table.native.extend(row.value::<bool>(7)?.then_some(relation));
             table.occupied.extend(row.value::<bool>(3)?.then_some(relation));
         }
         table.filled_columns.extend(row.value::<Vec<String>>(4)?);
@@ -68,43 +75,6 @@ pub async fn storage(sql: &Sql, tables: &[u32]) -> Result<HashMap<u32, StorageFa
         table.altered_by = table.altered_by.or(row.value(5)?);
     }
     Ok(storage)
-}
-
-/// Compares the first rows of a table or partition with the moment that `probe` names. For the last
-/// comparison, that is the start of transaction `catalog_xmin`.
-///
-/// # Errors
-/// `SourceDenied` if the role may not read the rows; `SourceState` if the relation is gone;
-/// `SourceBusy` if it stays locked.
-pub async fn row_age(
-    sql: &Sql,
-    relation: u32,
-    probe: Probe,
-    catalog_xmin: u32,
-) -> Result<RowAge, Fault> {
-    let name = "SELECT n.nspname::text, c.relname::text FROM pg_class c \
-        JOIN pg_namespace n ON n.oid = c.relnamespace WHERE c.oid = $1";
-    let Some(name) = sql.all(name, &[&relation]).await?.pop() else { return Ok(RowAge::Empty) };
-    let moment = match probe {
-        Probe::LastComparison => format!("SELECT '{catalog_xmin}'::xid AS xid, 0 AS command"),
-        Probe::Attachment => format!(
-            "SELECT xmin AS xid, cmin::text::int8 AS command FROM pg_inherits WHERE inhrelid = {relation}::oid \
-             OR inhrelid IN {} ORDER BY age(xmin), 2 DESC LIMIT 1",
-            partitions::ancestors(sql.version_num(), &format!("{relation}::oid"))
-        ),
-    };
-    // A frozen row keeps its `xmin`, whose age can then be negative.
-    let statement = format!(
-        "SELECT bool_or(age(t.xmin) NOT BETWEEN 0 AND age(m.xid) \
-         OR (t.xmin = m.xid AND t.cmin::text::int8 < m.command)) \
-         FROM (SELECT xmin, cmin FROM {} LIMIT {SAMPLE_ROWS}) AS t, ({moment}) AS m",
-        quote::only(&name.table_name(0)?)?
-    );
-    Ok(match sql.one(&statement, &[]).await?.value(0)? {
-        None => RowAge::Empty,
-        Some(false) => RowAge::Newer,
-        Some(true) => RowAge::Older,
-    })
 }
 
 /// Returns the decimal places of `money` under the `lc_monetary` that the role has by default.

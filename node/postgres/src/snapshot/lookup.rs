@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use tidewire_node_core::cdc::change::Address;
 use tidewire_node_core::cdc::decode::Charset;
 use tidewire_node_core::cdc::snapshot::{Chunk, ChunkKind, ChunkRows, RepairKey};
 use tidewire_shared::{Fault, FaultKind, RowKey};
@@ -27,8 +28,8 @@ pub struct Lookup<'a> {
 pub struct LookupKey {
     /// For each column, text that the server accepts, or `None` for NULL.
     pub values: Vec<Option<String>>,
-    /// Whether only the topic had the key.
-    pub is_extra: bool,
+    /// Where the topic has a row that the table did not have.
+    pub extra: Option<Address>,
 }
 
 impl std::fmt::Debug for LookupKey {
@@ -74,17 +75,18 @@ pub(super) async fn look_up(
             doubtful += 1;
             continue;
         };
-        if key.is_extra {
+        let repair =
+            wanted.entry(row_key.clone()).or_insert_with(|| RepairKey::new(row_key.clone()));
+        if let Some(address) = &key.extra {
             let mut values = vec![None; plan.shape.columns.len()];
             positions
                 .iter()
                 .zip(&printed)
                 .for_each(|(at, value)| values[*at] = Some(value.as_deref()));
             doubtful += usize::from(given != printed);
-            wanted.insert(row_key.clone(), RepairKey::extra(row_key, &values));
+            repair.add_delete(&values, address.clone());
         } else {
-            present.push(row_key.clone());
-            wanted.entry(row_key.clone()).or_insert_with(|| RepairKey::present(row_key));
+            present.push(row_key);
         }
     }
     let row_keys: Vec<_> = wanted.keys().cloned().collect();

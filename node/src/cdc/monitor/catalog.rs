@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use tidewire_node_core::cdc::catalog::{Observation, ObservedTable, Probe};
+use tidewire_node_core::cdc::catalog::{Observation, ObservedTable};
 use tidewire_node_core::cdc::snapshot::{MergerView, ReaderEvent};
 use tidewire_node_core::cdc::table_rules::TableMatch;
 use tidewire_postgres::snapshot::{exclusive_lock_faults, fence, visibility};
 use tidewire_postgres::{Sql, catalog};
 use tidewire_shared::spec::TableName;
-use tidewire_shared::{CatalogEntry, Fault, FaultKind, Lsn, RetryClass};
+use tidewire_shared::{Fault, Lsn, RetryClass};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::SourceMonitor;
@@ -144,27 +144,19 @@ impl<'a> CatalogMonitor<'a> {
     async fn observe(&mut self, sql: &mut Sql, view: &MergerView) -> Result<Observation, Fault> {
         let mut observation = Observation {
             visibility: visibility(sql).await?,
-            is_complete: true,
+            rejected: self.monitor.tables.rejected(),
             ..Observation::default()
         };
         let entries = &view.tables.catalog;
         let versions = catalog::versions(sql, &Vec::from_iter(entries.keys().copied())).await?;
         self.describe(sql, &versions).await?;
-        let catalog_xmin =
-            Some(view.catalog_xmin).filter(|it| *it != 0).unwrap_or(self.monitor.catalog_xmin);
         for (oid, entry) in entries.iter() {
             match self.descriptions.get(oid).map(|(_, description)| description) {
                 None | Some(Description::Excluded) => observation.gone.push(*oid),
-                Some(Description::Unresolved) => {
-                    observation.is_complete &= entry.definition.is_none()
+                Some(Description::Table(table)) if !table.matches(entry) => {
+                    observation.changed.insert(*oid, ObservedTable::clone(table));
                 }
-                Some(Description::Table(table)) if table.matches(entry) => {}
-                Some(Description::Table(table)) => {
-                    match self.probe(sql, *oid, entry, table, catalog_xmin).await? {
-                        Some(probed) => drop(observation.changed.insert(*oid, probed)),
-                        None => observation.is_complete = false,
-                    }
-                }
+                Some(Description::Table(_) | Description::Unresolved) => {}
             }
         }
         Ok(Observation { fence: fence(sql).await?, ..observation })
@@ -200,32 +192,5 @@ impl<'a> CatalogMonitor<'a> {
             }
         }
         Ok(())
-    }
-
-    /// Examines the rows of a table that has changed. Returns `None` if that has to wait.
-    async fn probe(
-        &self,
-        sql: &Sql,
-        oid: u32,
-        entry: &Arc<CatalogEntry>,
-        table: &ObservedTable,
-        catalog_xmin: u32,
-    ) -> Result<Option<ObservedTable>, Fault> {
-        let mut probed = table.clone();
-        for (relation, probe) in table.probes(entry) {
-            if self.locks.contains_key(&oid) {
-                return Ok(None);
-            }
-            if probe == Probe::LastComparison && catalog_xmin == 0 {
-                continue;
-            }
-            match catalog::row_age(sql, relation, probe, catalog_xmin).await {
-                Ok(age) => drop(probed.row_ages.insert(relation, age)),
-                Err(fault) if fault.kind == FaultKind::SourceDenied => {}
-                Err(fault) if fault.kind == FaultKind::SourceUnreachable => return Err(fault),
-                Err(_) => return Ok(None),
-            }
-        }
-        Ok(Some(probed))
     }
 }

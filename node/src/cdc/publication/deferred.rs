@@ -85,12 +85,12 @@ impl SourceObjects {
     /// Returns the published tables that wait for their topics.
     pub(crate) fn without_topic(&self) -> Vec<UnpublishedTable> {
         let waiting = self.observed().flat_map(|observed| &observed.tables).filter_map(|table| {
-            let fault =
+            let topic =
                 self.missing_topics.get(self.tables.topic_of(self.tables.rule(&table.name)?))?;
             Some(UnpublishedTable {
                 oid: table.oid,
                 name: table.name.clone(),
-                fault: fault.clone(),
+                fault: topic.fault.clone(),
             })
         });
         waiting.collect()

@@ -1,6 +1,6 @@
 //! Keeps the tables in the shard's report current, and logs when their state changes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tidewire_node_core::cdc::snapshot::{StatusBoard, TaskTable, UnpublishedTable};
@@ -20,13 +20,16 @@ struct State {
     board: StatusBoard,
     /// The last state that the task log reflects.
     logged: Arc<TablePositions>,
+    /// The durable [`PgPosition::rejected_tables`].
+    rejected: BTreeSet<u32>,
 }
 
 impl TableStatus {
     /// Reports `board`. `claim` is the position that the pipeline starts from.
     pub(crate) fn new(board: StatusBoard, claim: &PgPosition, meter: Meter) -> Self {
         let logged = claim.tables.clone().unwrap_or_default();
-        let status = Self { state: Arc::new(Mutex::new(State { board, logged })), meter };
+        let state = State { board, logged, rejected: claim.rejected_tables.clone() };
+        let status = Self { state: Arc::new(Mutex::new(state)), meter };
         status.update(|_| true);
         status
     }
@@ -98,6 +101,11 @@ impl TableStatus {
         Arc::clone(&self.state().logged)
     }
 
+    /// Returns the tables whose committed dead letters have no warning yet.
+    pub(crate) fn rejected(&self) -> Vec<u32> {
+        self.state().rejected.iter().copied().collect()
+    }
+
     /// Sets the tables that wait to be published.
     pub(crate) fn set_unpublished(&self, tables: Vec<UnpublishedTable>) {
         self.update(|board| std::mem::replace(&mut board.unpublished, tables) != board.unpublished);
@@ -110,6 +118,7 @@ impl TableStatus {
 
     /// Takes over the state of a position that has become durable.
     pub(crate) fn committed(&self, position: &PgPosition) {
+        self.state().rejected.clone_from(&position.rejected_tables);
         let Some(now) = &position.tables else { return };
         let before = std::mem::replace(&mut self.state().logged, Arc::clone(now));
         if Arc::ptr_eq(&before, now) {
@@ -134,6 +143,11 @@ impl TableStatus {
                 }
                 if started.pending.contains(oid) && !now.pending.contains(oid) {
                     log.info(format!("the snapshot of table {name} is complete"));
+                }
+                let [was_warned, is_warned] = [&started, now]
+                    .map(|it| it.catalog.get(oid).is_some_and(|it| !it.drift.is_empty()));
+                if was_warned && !is_warned {
+                    log.info(format!("table {name} has no warning any more"));
                 }
                 let [earlier, repair] = [&started, now]
                     .map(|it| it.catalog.get(oid).and_then(|entry| entry.repair.as_ref()));

@@ -6,15 +6,19 @@ use std::time::Duration;
 
 use tidewire_kafka::Idempotence;
 use tidewire_node_core::cdc::decode::{Decoder, Options};
-use tidewire_node_core::cdc::encode::{DeadLetterTopic, EncodeConfig, EncodeContext, Encoder};
+use tidewire_node_core::cdc::encode::{
+    DeadLetterTopic, EncodeConfig, EncodeContext, Encoder, Output,
+};
 use tidewire_node_core::cdc::progress::Progress;
-use tidewire_node_core::cdc::snapshot::{Roster, StatusBoard};
+use tidewire_node_core::cdc::snapshot::{Gaps, Roster, StatusBoard};
 use tidewire_node_core::cdc::table_rules::TaskTables;
 use tidewire_node_core::delivery::startup::Start;
 use tidewire_node_core::delivery::throttle::Throttle;
 use tidewire_postgres::heartbeat::{self, HeartbeatMethod, Schedule};
 use tidewire_registry::Registry;
-use tidewire_shared::spec::{BadRecord, Delivery, HeartbeatMode, Limits, PostgresTask};
+use tidewire_shared::spec::{
+    BadRecord, Delivery, HeartbeatMode, Limits, PartitionPolicy, PostgresTask,
+};
 use tidewire_shared::{Fault, FaultKind, Lsn, PgPosition, TablePositions};
 use tokio::sync::{Notify, watch};
 use tokio_util::task::AbortOnDropHandle;
@@ -86,7 +90,6 @@ impl PipelineBuilder<'_> {
                 budget: task.source.effective_wal_budget(),
                 feedback: stream.feedback,
                 target: target.settings.clone(),
-                catalog_xmin: start.claim.position.catalog_xmin,
                 objects: stream.objects,
                 tables: tables.clone(),
                 end: source_end,
@@ -136,8 +139,15 @@ impl PipelineBuilder<'_> {
         let claim = &self.start.claim.position;
         let roster =
             Roster { tables: &stream.objects.task_tables(), mode: self.task.snapshot.mode };
-        let positions =
-            Arc::new(roster.resume(claim, &stream.snapshot_requests, &stream.repair_requests));
+        let mut positions =
+            roster.resume(claim, &stream.snapshot_requests, &stream.repair_requests);
+        let gaps = Gaps {
+            topics: &self.start.claim.topics,
+            spreads_records: self.task.partition != PartitionPolicy::AllToPartition0,
+            has_publication_gap: stream.objects.has_accepted_gap,
+        };
+        gaps.warn(roster.tables, &mut positions);
+        let positions = Arc::new(positions);
         let waiting = [stream.objects.deferred(), stream.objects.without_topic()].concat();
         let mut board = StatusBoard::new(roster, waiting, Arc::clone(&positions));
         board.can_repair = self.task.delivery == Delivery::ExactlyOnce;
@@ -161,6 +171,7 @@ impl PipelineBuilder<'_> {
             target: target.settings.clone(),
             context: self.context.clone(),
             neighbours: self.neighbours.clone(),
+            topics: self.start.claim.topics.clone(),
             owner: stream.owner.clone(),
             limits: Limits { rows_per_second: rows_per_second.unwrap_or(0), ..task.limits },
             must_reconnect: stream.must_reconnect,
@@ -268,7 +279,7 @@ impl PipelineBuilder<'_> {
                     Vec::new()
                 },
                 run_id: uuid::Uuid::new_v4().to_string(),
-                is_for_comparison: false,
+                output: Output::Records,
             },
         })
     }

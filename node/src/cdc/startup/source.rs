@@ -27,7 +27,7 @@ use tidewire_shared::{
 };
 
 use super::primary::Primary;
-use crate::cdc::publication::SourceObjects;
+use crate::cdc::publication::{MissingTopic, SourceObjects};
 use crate::runtime::assignment::Assignment;
 use crate::runtime::meter::Meter;
 use crate::runtime::target::step_out_of_order;
@@ -178,7 +178,7 @@ impl SourceSide {
     }
 
     /// Sets the topics whose tables wait, each with the reason.
-    pub(super) fn set_missing_topics(&mut self, topics: BTreeMap<String, Fault>) {
+    pub(super) fn set_missing_topics(&mut self, topics: BTreeMap<String, MissingTopic>) {
         self.objects.missing_topics = topics;
     }
 

@@ -4,43 +4,55 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tidewire_kafka::Settings;
 use tidewire_kafka::topics::Topics;
-use tidewire_node_core::cdc::table_rules::TaskTables;
-use tidewire_node_core::delivery::startup::TopicPin;
+use tidewire_node_core::cdc::relation::Purpose;
+use tidewire_node_core::cdc::table_rules::{TableRule, TaskTables};
+use tidewire_node_core::delivery::startup::{TopicDifference, TopicPin};
 use tidewire_node_core::facts::TopicFacts;
 use tidewire_shared::remedy::shell_word;
-use tidewire_shared::spec::{PostgresTask, TopicChange};
+use tidewire_shared::spec::{Delivery, Operations, PostgresTask, TopicChange};
 use tidewire_shared::{Fault, FaultKind, Remedy, RetryClass, topic_name};
 
 use super::policy;
+use crate::cdc::publication::MissingTopic;
 use crate::runtime::target::{REQUEST_TIMEOUT, TargetSide, blocking};
 
 /// The topics of a task at startup.
 pub(super) struct TargetTopics {
     /// Those that it writes to. `None` stops the task.
     pub(super) described: Vec<(String, Option<TopicFacts>)>,
-    /// Those whose tables wait, each with the reason.
-    pub(super) missing: BTreeMap<String, Fault>,
+    /// Those whose tables wait.
+    pub(super) missing: BTreeMap<String, MissingTopic>,
 }
 
-/// Describes the topics of `tables` and the `streamed` ones, and creates missing ones if the task is
+/// The topics that earlier pipelines found a need for.
+pub(super) struct Demand {
+    /// Those of tables in the stream.
+    pub(super) streamed: BTreeSet<String>,
+    /// Those of outbox rows.
+    pub(super) routed: BTreeSet<String>,
+}
+
+/// Describes the topics of `tables` and of `demand`, and creates missing ones if the task is
 /// configured to. Afterwards, `tables` has exactly the topics that the task writes to.
 ///
-/// Once a task `has_started`, it can do without a new topic that only patterns lead to.
+/// Once a task `has_started`, it can do without a new topic that only patterns lead to, and without a
+/// deleted one whose tables a repair can deliver again.
 pub(super) async fn resolve(
     task: &PostgresTask,
     target: &TargetSide,
     tables: &mut TaskTables,
-    streamed: BTreeSet<String>,
+    demand: Demand,
     has_started: bool,
 ) -> Result<TargetTopics, Fault> {
     let mut missing = BTreeMap::new();
+    let absent = |fault| MissingTopic { fault, is_recreated: false };
     for topic in task.auxiliary_topics() {
         tables.add_topic(topic)?;
     }
-    for topic in streamed {
-        match topic_name::check_target(&topic) {
-            Ok(()) => tables.add_topic(&topic)?,
-            Err(_) => drop(missing.insert(topic.clone(), not_found(task, &topic))),
+    for topic in demand.streamed.iter().chain(&demand.routed) {
+        match topic_name::check_target(topic) {
+            Ok(()) => tables.add_topic(topic)?,
+            Err(_) => drop(missing.insert(topic.clone(), absent(not_found(task, topic)))),
         }
     }
     let pins: BTreeMap<_, _> = target.pins.iter().map(|pin| (pin.name.as_str(), pin)).collect();
@@ -58,8 +70,10 @@ pub(super) async fn resolve(
     let needed = BTreeSet::from_iter(request.needed.clone());
     let optional = request.optional.clone();
     let settings = target.settings.clone();
+    let responses = blocking(move || request.run(&settings)).await?;
+    missing.extend(lost_topics(task, tables, &demand, &pins, &responses));
     let mut described = Vec::new();
-    for (name, response) in blocking(move || request.run(&settings)).await? {
+    for (name, response) in responses {
         let matches_pin = |topic: &TopicFacts| {
             let difference = pins
                 .get(name.as_str())
@@ -67,11 +81,12 @@ pub(super) async fn resolve(
             difference.is_none_or(|difference| difference.is_accepted(policy(task)))
         };
         match response {
+            _ if missing.contains_key(&name) => {}
             Ok(None) if optional.contains(&name) => {
-                drop(missing.insert(name.clone(), not_found(task, &name)))
+                drop(missing.insert(name.clone(), absent(not_found(task, &name))))
             }
             Err(fault) if optional.contains(&name) && is_permanent(&fault) => {
-                drop(missing.insert(name, fault))
+                drop(missing.insert(name, absent(fault)))
             }
             response if needed.contains(&name) => described.push((name, response?)),
             // No table is routed to this topic now, but the WAL may still hold changes of one that was.
@@ -84,6 +99,55 @@ pub(super) async fn resolve(
     }
     tables.remove_topics(missing.keys().cloned().collect());
     Ok(TargetTopics { described, missing })
+}
+
+/// Returns the deleted topics whose tables wait, so that the others can continue. Any other deleted topic
+/// stops the task, whose slot then retains the changes.
+fn lost_topics(
+    task: &PostgresTask,
+    tables: &TaskTables,
+    demand: &Demand,
+    pins: &BTreeMap<&str, &TopicPin>,
+    responses: &[TopicResponse],
+) -> BTreeMap<String, MissingTopic> {
+    let can_repair = task.delivery == Delivery::ExactlyOnce && !task.atomic;
+    let is_repairable = |rule: &TableRule| {
+        let Operations { insert, update, delete, .. } = rule.operations;
+        can_repair && rule.purpose == Purpose::Table && insert && update && delete
+    };
+    let unrepairable = tables.iter().filter(|(_, rule)| !is_repairable(rule));
+    let mut required = BTreeSet::from_iter(unrepairable.map(|(_, rule)| tables.topic_of(rule)));
+    required.extend(task.auxiliary_topics().chain(demand.routed.iter().map(String::as_str)));
+    let mut lost = BTreeMap::new();
+    for (name, response) in responses.iter().filter(|(name, _)| !required.contains(name.as_str())) {
+        let (Some(pin), Ok(topic)) = (pins.get(name.as_str()), response) else { continue };
+        let is_replaced = |topic: &TopicFacts| {
+            pin.difference((topic.id, topic.partitions)).is_some_and(|it| {
+                !matches!(it, TopicDifference::Grew { .. }) && !it.is_accepted(policy(task))
+            })
+        };
+        if topic.as_ref().is_none_or(is_replaced) && tables.topics().contains(name) {
+            lost.insert(name.clone(), deleted(task, pin, topic.is_some()));
+        }
+    }
+    let is_lost = |(_, rule): (_, &TableRule)| lost.contains_key(tables.topic_of(rule));
+    if tables.iter().next().is_some() && tables.iter().all(is_lost) {
+        lost.clear();
+    }
+    lost
+}
+
+fn deleted(task: &PostgresTask, pin: &TopicPin, is_recreated: bool) -> MissingTopic {
+    let create = create_command(task, &pin.name, &pin.partitions.to_string());
+    let create = (!is_recreated).then(|| Remedy::run("recreate the topic", create));
+    let accept = (task.target.on_topic_change != TopicChange::Accept)
+        .then(|| Remedy::apply("set target.onTopicChange: accept"));
+    let repair =
+        Remedy::run("deliver the rows again", "tidewire task verify <task> --repair --yes");
+    let remedy = create.into_iter().chain(accept).rfold(repair, |rest, step| step.then(rest));
+    let message = if is_recreated { "was deleted and recreated" } else { "was deleted" };
+    let fault = Fault::new(FaultKind::TargetState, format!("topic {}", pin.name), message);
+    MissingTopic { fault: fault.remedy(remedy).of_task(&task.name), is_recreated }
 }
 
 struct TopicRequest {
@@ -147,13 +211,16 @@ fn is_permanent(fault: &Fault) -> bool {
     fault.retry_class() == RetryClass::Permanent
 }
 
-fn not_found(task: &PostgresTask, topic: &str) -> Fault {
-    let create = format!(
-        "kafka-topics.sh --bootstrap-server {} --create --topic {} --partitions N",
+fn create_command(task: &PostgresTask, topic: &str, partitions: &str) -> String {
+    format!(
+        "kafka-topics.sh --bootstrap-server {} --create --topic {} --partitions {partitions}",
         shell_word(&task.target.brokers.join(",")),
         shell_word(topic)
-    );
-    let remedy = Remedy::run("create the topic", create)
+    )
+}
+
+fn not_found(task: &PostgresTask, topic: &str) -> Fault {
+    let remedy = Remedy::run("create the topic", create_command(task, topic, "N"))
         .or("set target.createTopics")
         .or("exclude the table in objects");
     Fault::new(FaultKind::TargetState, format!("topic {topic}"), "does not exist").remedy(remedy)

@@ -1,4 +1,4 @@
-//! Compares tables for a repair, and keeps the keys that differ in temporary files.
+//! Compares tables for a repair or a check, and keeps the keys that differ in temporary files.
 
 use std::collections::BTreeMap;
 use std::io::{BufReader, BufWriter, Seek};
@@ -7,8 +7,9 @@ use bincode::config::standard;
 use tempfile::SpooledTempFile;
 use tidewire_kafka::Settings;
 use tidewire_kafka::topics::Topics;
+use tidewire_node_core::cdc::change::Address;
 use tidewire_node_core::cdc::encode::source_text;
-use tidewire_node_core::cdc::verify::{Caveat, Difference, Tally};
+use tidewire_node_core::cdc::verify::{Caveat, Correction, Difference, Tally};
 use tidewire_postgres::Source;
 use tidewire_postgres::snapshot::LookupKey;
 use tidewire_proto::node::v1::VerifyStart;
@@ -18,12 +19,15 @@ use tidewire_shared::{Fault, FaultKind, Lsn, Remedy};
 use tokio::sync::{Semaphore, oneshot};
 
 use super::spill::{self, IN_MEMORY_BYTES};
-use super::{Run, Table, Window};
+use super::{Mode, Run, Table, Window};
 use crate::cdc::publication::SourceObjects;
 use crate::runtime::verification::{self, Verification};
 
 /// The number of keys that are read ahead from a file.
 const BUFFERED_KEYS: usize = 1_000;
+
+/// The rows of a table, and the offsets of its topic, beyond which a check is given up.
+pub(super) const CHECK_ROWS_MAX: u64 = 1_000_000;
 
 /// The repairs of a node compare one at a time, which bounds their memory.
 static THREADS: Semaphore = Semaphore::const_new(1);
@@ -41,27 +45,38 @@ pub(crate) struct RepairInput {
     pub(crate) money_scale: Option<u32>,
     /// Tables that share a topic.
     pub(crate) tables: Vec<u32>,
+    /// Further tables of that topic, whose records may not show which keys they have.
+    pub(crate) doubtful_tables: Vec<u32>,
+    pub(crate) mode: Mode,
 }
 
 /// A comparison on its own thread. Dropping it stops the thread.
 pub(crate) struct RepairComparison {
     pub(crate) tables: Vec<u32>,
+    pub(crate) mode: Mode,
+    pub(crate) other_topics: Vec<String>,
     verification: Verification,
     result: oneshot::Receiver<Result<RepairOutcomes, Fault>>,
 }
 
 impl RepairComparison {
+    /// Whether a comparison could start without waiting.
+    pub(crate) fn can_start() -> bool {
+        THREADS.available_permits() > 0
+    }
+
     /// Waits for the node's other repairs, and starts the comparison.
     pub(crate) async fn start(input: RepairInput) -> Result<Self, Fault> {
-        let (permit, tables) =
-            (THREADS.acquire().await.map_err(|_| ended())?, input.tables.clone());
+        let permit = THREADS.acquire().await.map_err(|_| ended())?;
+        let (tables, other_topics) = (input.tables.clone(), input.other_topics.clone());
+        let mode = input.mode;
         let (sender, result) = oneshot::channel();
         let verification =
             verification::spawn(permit, async move |verification: &Verification| {
                 drop(sender.send(Box::pin(compare(verification, input)).await));
                 Ok(())
             })?;
-        Ok(Self { tables, verification, result })
+        Ok(Self { tables, mode, other_topics, verification, result })
     }
 
     /// Passes on how far the task has delivered. Returns the activity, and the result at the end.
@@ -98,24 +113,27 @@ pub(crate) struct Differences {
     pub(crate) leftover: Option<Fault>,
     file: BufReader<SpooledTempFile>,
     unread: usize,
-    /// Whether the file is being read for the second time, for the extra keys.
-    reads_extras: bool,
 }
 
 impl Differences {
-    /// Tops up `keys`. Returns whether it has any. Extra keys come last, because their lookup fails if
-    /// the column no longer accepts their values.
-    pub(crate) fn fill(&mut self, keys: &mut Vec<LookupKey>) -> Result<bool, Fault> {
+    /// Whether the topic is known to equal the table.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.count == 0 && self.is_complete && self.leftover.is_none()
+    }
+
+    /// Starts reading the keys from the beginning.
+    pub(crate) fn rewind(&mut self) -> Result<(), Fault> {
+        self.unread = self.count;
+        self.file.rewind().map_err(spill::fault)
+    }
+
+    /// Tops up `keys` with extra keys, or with the others. Returns whether it has any.
+    pub(crate) fn fill(&mut self, keys: &mut Vec<LookupKey>, extras: bool) -> Result<bool, Fault> {
         while self.unread > 0 && keys.len() < BUFFERED_KEYS {
-            let (is_extra, values) =
+            let (extra, values): (Option<Address>, _) =
                 bincode::decode_from_std_read(&mut self.file, standard()).map_err(spill::fault)?;
-            keys.extend((is_extra == self.reads_extras).then_some(LookupKey { values, is_extra }));
+            keys.extend((extra.is_some() == extras).then_some(LookupKey { values, extra }));
             self.unread -= 1;
-        }
-        if keys.is_empty() && !self.reads_extras {
-            self.file.rewind().map_err(spill::fault)?;
-            (self.unread, self.reads_extras) = (self.count, true);
-            return self.fill(keys);
         }
         Ok(!keys.is_empty())
     }
@@ -146,12 +164,17 @@ impl Collected {
         table: &Table,
         difference: Difference,
     ) -> Result<(), Fault> {
-        let Difference { is_extra, mut locator, .. } = difference;
+        let Difference { correction, mut locator, .. } = difference;
         let Some(relation) = table.relation.as_ref() else { return Ok(()) };
-        if is_extra && table.caveats.contains(&Caveat::SharedTopic) {
-            self.kept_extra = Some(Caveat::SharedTopic.explain());
-            return Ok(());
-        }
+        let extra = match correction {
+            Correction::Write => None,
+            Correction::Delete(address) if !table.caveats.contains(&Caveat::SharedTopic) => {
+                Some(address)
+            }
+            Correction::Delete(_) => return self.keep_extra(Caveat::SharedTopic),
+            Correction::Keep(caveat) => return self.keep_extra(caveat),
+        };
+        let is_extra = extra.is_some();
         for (value, at) in locator.iter_mut().zip(relation.locating_columns()).filter(|_| is_extra)
         {
             let Some(delivered) = value else { continue };
@@ -165,9 +188,14 @@ impl Collected {
             *delivered = text;
         }
         self.count += 1;
-        bincode::encode_into_std_write((is_extra, locator), &mut self.file, standard())
+        bincode::encode_into_std_write((extra, locator), &mut self.file, standard())
             .map(drop)
             .map_err(spill::fault)
+    }
+
+    fn keep_extra(&mut self, reason: Caveat) -> Result<(), Fault> {
+        self.kept_extra = Some(reason.explain());
+        Ok(())
     }
 
     fn finish(
@@ -194,12 +222,12 @@ impl Collected {
         if let Some(fault) = unencodable.clone().filter(|_| task.on_bad_record == BadRecord::Stop) {
             return Err(fault);
         }
-        let unreadable = tally.caveats.get(&Caveat::Unreadable).map(|caveat| caveat.explain());
+        let mut unreadable = [Caveat::Unreadable, Caveat::KeyNotCarried].into_iter();
+        let unreadable = unreadable.find(|it| tally.caveats.contains(it)).map(Caveat::explain);
         let kept_extra = self.kept_extra.or(unreadable).map(|(why, remedy)| {
             refusal(&format!("its topic's extra rows were not deleted, because {why}"), remedy)
         });
-        let mut file = self.file.into_inner().map_err(|it| spill::fault(it.error()))?;
-        file.rewind().map_err(spill::fault)?;
+        let file = self.file.into_inner().map_err(|it| spill::fault(it.error()))?;
         Ok(Differences {
             columns: relation
                 .locating_columns()
@@ -207,11 +235,12 @@ impl Collected {
                 .map(|at| relation.columns[*at].name.clone())
                 .collect(),
             count: self.count,
-            is_complete: !tally.caveats.contains(&Caveat::Truncated),
+            // Only the rows of a table without a key are counted instead of listed.
+            is_complete: !tally.caveats.contains(&Caveat::Truncated)
+                && tally.missing + tally.extra == 0,
             leftover: unencodable.or(kept_extra),
             file: BufReader::new(file),
-            unread: self.count,
-            reads_extras: false,
+            unread: 0,
         })
     }
 }
@@ -221,26 +250,23 @@ pub(super) fn no_key(table: &TableName) -> Fault {
         .remedy("add a primary key or a unique index on NOT NULL columns")
 }
 
+pub(super) fn too_large(topic: &str) -> Fault {
+    let message = "or its table is too large to be compared without a request";
+    Fault::new(FaultKind::SourceState, format!("topic {topic}"), message)
+}
+
 async fn compare(verification: &Verification, input: RepairInput) -> Result<RepairOutcomes, Fault> {
-    let RepairInput { task, source, target, objects, other_topics, money_scale, tables } = input;
-    let names = objects.published();
-    let tables = tables.iter().filter_map(|oid| Some(names.get(oid)?.to_string())).collect();
+    let RepairInput { task, source, target, objects, other_topics, money_scale, mode, .. } = input;
+    let (names, requested) = (objects.published(), input.tables);
+    let tables = requested.iter().chain(&input.doubtful_tables);
+    let tables = tables.filter_map(|oid| Some(names.get(oid)?.to_string())).collect();
     let (order, request) = (
         VerifyStart { other_topics, ..VerifyStart::default() },
         VerifyTaskRequest { tables, ..VerifyTaskRequest::default() },
     );
     let (task, rules) = (&task, objects.tables().clone());
-    let mut run = Run {
-        verification,
-        task,
-        order,
-        request,
-        source,
-        sql: None,
-        objects,
-        money_scale,
-        repairs: true,
-    };
+    let mut run =
+        Run { verification, task, order, request, source, sql: None, objects, money_scale, mode };
     let (topics, mut outcomes) = (Topics::new(&target)?, Vec::new());
     for (topic, mut tables) in run.select()? {
         if let Some(obstacles) = tables
@@ -253,22 +279,26 @@ async fn compare(verification: &Verification, input: RepairInput) -> Result<Repa
         }
         run.wait_for_delivery().await?;
         let window = Window::open(&target, &topics, &topic)?;
+        if mode == Mode::Check && window.offsets()? > CHECK_ROWS_MAX {
+            return Err(too_large(&topic));
+        }
         let mut collected = BTreeMap::<u32, Collected>::new();
         let mut accept = |table: &Table, difference: Difference| {
             // A topic without deletes is meant to keep the rows that its table has lost.
-            if difference.is_extra
-                && rules.rule(&table.name).is_some_and(|it| !it.operations.delete)
-            {
+            let is_meant = difference.correction != Correction::Write
+                && rules.rule(&table.name).is_some_and(|it| !it.operations.delete);
+            if is_meant || !requested.contains(&table.oid) {
                 return Ok(());
             }
             collected.entry(table.oid).or_default().add(task, table, difference)
         };
-        let tallies = run.compare(&topic, &window, &mut tables, &mut accept).await?;
+        let tallies = run.compare(&window, &mut tables, &mut accept).await?;
         for table in tables {
             let (oid, tally) = (table.oid, table.index.and_then(|index| tallies.get(index)));
             outcomes
                 .push((oid, collected.remove(&oid).unwrap_or_default().finish(task, table, tally)));
         }
     }
+    outcomes.retain(|(oid, _)| requested.contains(oid));
     Ok(outcomes)
 }

@@ -98,8 +98,8 @@ pub(super) fn fault<E: std::fmt::Display>(error: E) -> Fault {
 #[cfg(test)]
 mod tests {
     use tidewire_node_core::cdc::relation::{ColumnDetail, Relation, RelationColumn};
-    use tidewire_node_core::cdc::verify::{Collector, TopicRecord};
-    use tidewire_shared::spec::{FormatKind, TableName};
+    use tidewire_node_core::cdc::verify::{Collector, RowIdentity, TopicRecord};
+    use tidewire_shared::spec::{Format, FormatKind, TableName};
 
     use super::*;
 
@@ -133,15 +133,24 @@ mod tests {
 
     #[test]
     fn dividing_a_bucket_keeps_every_entry_in_order() {
-        let mut collector = Collector::new(FormatKind::ShareplexJson, false, true);
-        collector.add_table("shop", &relation());
+        let format = Format { kind: FormatKind::ShareplexJson, ..Format::default() };
+        let mut collector = Collector::new(&format, RowIdentity::Columns, true);
+        let table = collector.add_table("shop", &relation());
+        collector.finish_table(table);
         let changes = (0..500).map(|id| ("ins", id)).chain((0..200).map(|id| ("del", id)));
         let mut entries = Vec::new();
         for (offset, (op, id)) in (0..).zip(changes) {
             let meta = format!(r#"{{"op":"{op}","rowid":"0/1.1","table":"public.t"}}"#);
             let value = format!(r#"{{"meta":{meta},"data":{{"id":"{id}"}}}}"#);
             let value = Some(value.as_bytes());
-            let record = TopicRecord { partition: 0, offset, in_window: false, key: None, value };
+            let record = TopicRecord {
+                partition: 0,
+                offset,
+                in_window: false,
+                key: None,
+                readable_key: None,
+                value,
+            };
             collector.add_record(record, &mut entries);
         }
         let (mut spill, mut fold) = (Spill::new(), Fold::new(collector));

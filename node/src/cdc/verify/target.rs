@@ -20,7 +20,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(90);
 pub(super) struct Window<'a> {
     settings: &'a Settings,
     topics: &'a Topics,
-    topic: &'a str,
+    pub(super) topic: &'a str,
     starts: Vec<i64>,
 }
 
@@ -33,6 +33,18 @@ impl<'a> Window<'a> {
     ) -> Result<Self, Fault> {
         let (starts, _) = topics.stable_ends(&partitions(topics, topic)?)?;
         Ok(Self { settings, topics, topic, starts })
+    }
+
+    /// The number of the topic's partitions.
+    pub(super) fn partitions(&self) -> u32 {
+        u32::try_from(self.starts.len()).unwrap_or(u32::MAX)
+    }
+
+    /// Returns the number of offsets before the window, which is at least that of the records.
+    pub(super) fn offsets(&self) -> Result<u64, Fault> {
+        let partitions = partitions(self.topics, self.topic)?;
+        let lows = self.topics.all_offsets(&partitions, OffsetSpec::Earliest)?;
+        Ok(self.starts.iter().zip(lows).map(|(start, low)| start.abs_diff(low)).sum())
     }
 
     /// Passes every record up to the topic's current end to `accept`. Returns whether retention has
@@ -63,7 +75,14 @@ impl<'a> Window<'a> {
                 let SourceRecord { slot, offset, key, value, .. } = record;
                 let in_window = self.starts.get(slot).is_none_or(|start| offset >= *start);
                 let (_, partition) = partitions[slot];
-                accept(TopicRecord { partition, offset, in_window, key, value })?;
+                accept(TopicRecord {
+                    partition,
+                    offset,
+                    in_window,
+                    key,
+                    readable_key: key,
+                    value,
+                })?;
             }
             if remaining(&reader) < before {
                 advanced_at = Instant::now();

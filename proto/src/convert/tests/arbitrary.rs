@@ -118,7 +118,7 @@ prop_compose! {
             fingerprint, next_ordinal,
             publications: Arc::new(publications),
             slot_restart: Lsn(slot_restart),
-            catalog_xmin: timeline.rotate_left(7),
+            rejected_tables: [timeline.rotate_left(7)].into(),
             tables: None,
         }
     }

@@ -132,3 +132,26 @@ fn values_fit_their_embedded_schema() {
     assert_eq!(kafka().records("typed")[1].json()["payload"]["after"], expected);
     task.wait_for_log(&["public.t.n", "NaN"]);
 }
+
+#[test]
+fn events_that_are_written_during_the_snapshot_are_delivered_once() {
+    let schema = "CREATE TABLE t (id uuid PRIMARY KEY DEFAULT gen_random_uuid(),
+                    aggregateid text DEFAULT 'key', payload text);
+                  INSERT INTO t (payload) SELECT generate_series(1, 300)";
+    let task = CdcTask::named("outbox-snapshot").schema(schema).with(
+        "format: {type: debezium_json}
+         partition: by_record_key
+         objects.0.outbox: {expandPayload: false}
+         snapshot: {mode: initial, rowsPerSecond: 50}",
+    );
+    let mut task = task.start();
+    task.wait_for(|status| status["tables"][0]["snapshot"]["rows"].as_u64() > Some(0));
+    task.sql("INSERT INTO t (payload) SELECT generate_series(301, 400)");
+    let is_streamed = |value: &String| value.contains("400");
+    until("the events are streamed", || kafka().values("outbox-snapshot").iter().any(is_streamed));
+    assert!(task.status()["tables"][0]["snapshot"].is_object(), "the snapshot has ended");
+    // This restarts the pipeline.
+    task.update("snapshot: {mode: initial}");
+    task.catch_up();
+    assert_eq!(kafka().values("outbox-snapshot").len(), 400);
+}

@@ -1,4 +1,4 @@
-//! Changes that the WAL does not carry. Each gives its table a lasting warning.
+//! Changes that the WAL does not carry. Each gives its table a warning, which lasts if rows differ.
 
 use tidewire_cluster_tests::prelude::*;
 
@@ -36,9 +36,29 @@ const CASES: &[(&str, &str, &str, Option<&str>)] = &[
          ALTER TABLE # ATTACH PARTITION other.#1 FOR VALUES FROM (0) TO (2)",
         Some("partition_removed"),
     ),
+    (
+        "loaded",
+        PARTITIONED,
+        "CREATE TABLE other.#4 (LIKE # INCLUDING ALL);
+         DO $$ BEGIN INSERT INTO other.#4 VALUES (20); EXCEPTION WHEN others THEN RAISE; END $$;
+         ALTER TABLE # ATTACH PARTITION other.#4 DEFAULT; INSERT INTO # VALUES (21)",
+        Some("partition_attached"),
+    ),
+    (
+        "transient",
+        PARTITIONED,
+        "CREATE TABLE other.#4 PARTITION OF # DEFAULT; INSERT INTO # VALUES (20); COMMIT;
+         TRUNCATE other.#4",
+        Some("rewritten"),
+    ),
     ("widened", PLAIN, "ALTER TABLE # ADD c text", None),
     ("vacuumed", PLAIN, "VACUUM FULL #", None),
-    ("extended", PARTITIONED, "CREATE TABLE other.#4 PARTITION OF # DEFAULT", None),
+    (
+        "extended",
+        PARTITIONED,
+        "CREATE TABLE other.#4 PARTITION OF # DEFAULT; INSERT INTO # VALUES (20)",
+        None,
+    ),
 ];
 
 #[test]
@@ -46,12 +66,15 @@ fn unstreamed_changes_leave_a_warning_until_they_are_repaired() {
     let schema = CASES.iter().map(|(name, definition, ..)| definition.replace('#', name) + ";");
     let task = CdcTask::named("drift")
         .schema(&format!("CREATE SCHEMA other; {}", String::from_iter(schema)));
-    let mut task = task.with(DEBEZIUM).with("objects.0.tables: ['public.*']").start();
+    let task = task.with(DEBEZIUM).with(
+        "objects.0: {tables: ['public.*'], topic: 'drift-{table}'}
+         target.createTopics: {enabled: true, partitions: 1, replicationFactor: 1}",
+    );
+    let mut task = task.start();
     for (name, ..) in CASES {
         task.sql(&format!("INSERT INTO {name} VALUES (1, 1, repeat('x', 3000)), (2, 2, 'y')"));
     }
     task.catch_up();
-    // A comparison must have followed the inserts, or VACUUM FULL looks like a rewrite.
     task.sql("ALTER TABLE filled ADD early int DEFAULT 1");
     wait_for_drift(&task, "filled", "column_changed");
     task.run("dismiss --table filled");
@@ -65,7 +88,14 @@ fn unstreamed_changes_leave_a_warning_until_they_are_repaired() {
         let command = format!("tidewire task verify drift --repair --table public.{name} --yes");
         assert_mentions(&wait_for_drift(&task, name, cause)["warning"].to_string(), &[&command]);
     }
+    task.wait_for_log(&["table public.vacuumed has no warning any more"]);
+    assert!(!task.run("logs").contains("public.extended may not match"));
+    let warnings = CASES.iter().filter(|(.., cause)| cause.is_some()).count();
+    task.wait_for(|status| status["tableWarnings"] == warnings);
+    // The leader stores the number within a second.
+    std::thread::sleep(Duration::from_secs(2));
     task.pause();
+    assert_mentions(&cluster().run("task list"), &[&format!("{warnings} tables may differ")]);
     task.resume();
     let status = task.status();
     for (name, .., cause) in CASES {
@@ -81,6 +111,49 @@ fn unstreamed_changes_leave_a_warning_until_they_are_repaired() {
     task.run("verify --repair --yes");
     CASES.iter().for_each(|(name, ..)| assert_topic_equals(&mut task, name));
     task.wait_for(|status| items(&status["tables"]).all(|table| table["warning"].is_null()));
+}
+
+#[test]
+fn warning_does_not_depend_on_what_the_stream_delivers() {
+    let all = "objects.0.operations: [insert, update, delete, truncate]";
+    let rewrite = "ALTER TABLE t ALTER note TYPE text USING 'new'";
+    let reload = format!("TRUNCATE t; INSERT INTO t VALUES (1, 'x'); COMMIT; {rewrite}");
+    let flattened =
+        format!("{all}\nformat: {{type: debezium_json, flatten: {{deletes: rewrite}}}}");
+    let schema = "CREATE TABLE t (id int, note text, at timestamp(3) DEFAULT now(),
+                                  PRIMARY KEY (id, at))";
+    for (name, lines, statements, cause) in [
+        ("flattened", &*flattened, "TRUNCATE t", "rewritten"),
+        ("reloaded", all, &reload, "rewritten"),
+        ("undeleted", "objects.0.operations: [insert, update]", rewrite, "rewritten"),
+        ("refined", "", "ALTER TABLE t ALTER at TYPE timestamp(6)", "column_changed"),
+    ] {
+        let task = CdcTask::named(&format!("suspect-{name}")).schema(schema).with(DEBEZIUM);
+        let mut task = task.with(lines).start();
+        task.insert(1..=1);
+        task.catch_up();
+        task.pause();
+        task.sql(statements);
+        task.resume();
+        wait_for_drift(&task, "t", cause);
+        let table = &task.query("verify --repair --yes")["tables"][0];
+        assert!(table["written"] == 1 || table["deleted"] == 1, "{name}: {table}");
+    }
+}
+
+#[test]
+fn dead_letter_gives_its_table_a_warning_even_if_the_task_stops_at_once() {
+    kafka().create_topic("suspect-dead", 1, &[]).unwrap();
+    let task = CdcTask::named("suspect-rejected").with(
+        "onBadRecord: {deadLetterTopic: suspect-dead}
+         limits.recordBytes: 2KiB",
+    );
+    let mut task = task.start();
+    task.sql("INSERT INTO t VALUES (1, repeat('x', 3000))");
+    task.catch_up();
+    task.pause();
+    task.resume();
+    wait_for_drift(&task, "t", "changes_rejected");
 }
 
 #[test]

@@ -4,8 +4,8 @@ mod catalog;
 mod children;
 mod drift;
 mod objects;
-mod random_ddl;
 mod repair;
+mod repair_keys;
 mod replica_identity;
 mod scans;
 mod schema_changes;
@@ -103,15 +103,13 @@ fn first_difference(task: &mut CdcTask, table: &str) -> Option<String> {
         row.as_object_mut().unwrap().retain(|_, value| !value.is_null());
         (row["id"].to_string(), row)
     };
-    let mut records = task.kafka.records(&task.name);
+    let topic = table_status(&task.status(), table)["topic"].as_str().unwrap().to_owned();
+    let mut records = task.kafka.records(&topic);
     records.retain(|record| record.value.is_some());
     records.sort_by_key(|record| (record.partition, record.offset));
     let mut folded = BTreeMap::new();
-    let events = records.iter().map(|record| (record.key.as_deref(), record.json()));
-    for (key, event) in events.filter(|(_, it)| it["source"]["table"] == table) {
-        // A delete has only the key. Where that is the column `code`, it equals `id`.
-        let key: Value = key.map(|key| serde_json::from_slice(key).unwrap()).unwrap_or_default();
-        folded.remove(&key.get("code").unwrap_or_else(|| &event["before"]["id"]).to_string());
+    for event in records.iter().map(Record::json).filter(|it| it["source"]["table"] == table) {
+        folded.remove(&event["before"]["id"].to_string());
         folded.extend((event["op"] != "d").then(|| without_nulls(event["after"].clone())));
     }
     let rows = task.texts(&format!("SELECT to_json(r)::text FROM {table} r"));
@@ -124,4 +122,14 @@ fn first_difference(task: &mut CdcTask, table: &str) -> Option<String> {
 fn assert_topic_equals(task: &mut CdcTask, table: &str) {
     task.catch_up();
     assert_eq!(first_difference(task, table), None);
+}
+
+/// Loses the slot while `statements` run.
+fn lose(task: &mut CdcTask, statements: &str) {
+    task.catch_up();
+    task.pause();
+    task.sql(&format!("SELECT pg_drop_replication_slot('{}')", task.slot));
+    task.sql(statements);
+    task.assert_resume_fails(&["--repair"]);
+    task.rewind_as_suggested();
 }

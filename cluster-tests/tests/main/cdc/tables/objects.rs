@@ -139,3 +139,22 @@ fn check_keyless_table_is_deferred(task: &mut CdcTask) {
     task.sql("INSERT INTO order_d VALUES (2, 40, 'keyed', 'x')");
     assert_eq!(orders(task, "order_d"), [order("INSERT", "order_d", ["2", "40", "keyed"])]);
 }
+
+#[test]
+fn role_needs_only_the_columns_of_an_existing_publication() {
+    let schema = "CREATE TABLE t (id int PRIMARY KEY, plan text, secret text);
+         INSERT INTO t VALUES (1, 'free', 'hidden');
+         CREATE PUBLICATION theirs FOR TABLE t (id, plan) WITH (publish_via_partition_root);
+         CREATE ROLE listed_columns LOGIN REPLICATION PASSWORD 'password';
+         GRANT SELECT (id, plan) ON t TO listed_columns";
+    let task = CdcTask::named("listed-columns").schema(schema).with(
+        "source.publication: {mode: existing, name: theirs}
+         source.user: listed_columns
+         source.password: {value: password}
+         snapshot.mode: initial",
+    );
+    let mut task = task.start();
+    task.catch_up();
+    task.insert(2..=2);
+    assert_eq!(task.ids(), [1, 2]);
+}

@@ -2,20 +2,10 @@
 
 use tidewire_cluster_tests::prelude::*;
 
-use super::{assert_topic_equals, wait_for_table};
+use super::{assert_topic_equals, lose, wait_for_table};
 use crate::cdc::support::{
     AT_LEAST_ONCE, DEBEZIUM, json_text, json_values, tolerant_writer, while_writing,
 };
-
-/// Loses the slot while `statements` run.
-fn lose(task: &mut CdcTask, statements: &str) {
-    task.catch_up();
-    task.pause();
-    task.sql(&format!("SELECT pg_drop_replication_slot('{}')", task.slot));
-    task.sql(statements);
-    task.assert_resume_fails(&["--repair"]);
-    task.rewind_as_suggested();
-}
 
 #[test]
 fn lost_slot_is_repaired_under_writes_and_a_node_kill() {
@@ -148,4 +138,19 @@ fn repair_deletes_nothing_in_a_topic_that_a_rewrite_shares_with_another_task() {
         first.status().to_string().contains("others share the topic") || deletes() > 0
     });
     assert_eq!(deletes(), 0);
+}
+
+#[test]
+fn rewrite_that_could_produce_any_topic_does_not_hinder_the_repair_of_another_task() {
+    let other = CdcTask::named("unrelated").with(
+        r"objects.0.tables: ['public.*']
+          objects.0.topic: 'unrelated.{table}'
+          objects.0.topicRewrites: [{from: '(.*)\..*', to: '{1}'}]",
+    );
+    let other = other.cluster(TestCluster::start(1, 1)).start();
+    let mut task = CdcTask::named("unhindered").cluster(other.cluster.clone()).start();
+    task.insert(1..=1);
+    task.sql("TRUNCATE t");
+    other.pause();
+    assert_eq!(task.query("verify --repair --yes")["tables"][0]["deleted"], 1);
 }

@@ -136,3 +136,24 @@ fn dropped_table_fails_task_only_when_recreated() {
     task.insert(8..=8);
     assert_eq!(task.ids(), [1, 2, 3, 4, 5, 7, 8]);
 }
+
+#[test]
+fn value_of_a_dropped_type_is_delivered_as_text() {
+    let schema = format!(
+        "{TABLE}; CREATE PUBLICATION theirs FOR ALL TABLES WITH (publish_via_partition_root)"
+    );
+    let task = CdcTask::named("dropped-array").schema(&schema).with(DEBEZIUM).with(
+        "objects.0.tables: ['public.*']
+         source.publication: {mode: existing, name: theirs}",
+    );
+    let mut task = task.start();
+    task.pause();
+    task.sql(
+        "CREATE DOMAIN d AS int; CREATE TABLE u (id int PRIMARY KEY, list d[]);
+         INSERT INTO u VALUES (1, '{2}'); COMMIT; DROP TABLE u; DROP DOMAIN d",
+    );
+    task.resume();
+    task.catch_up();
+    assert_eq!(kafka().records("dropped-array")[0].json()["after"]["list"], "{2}");
+    task.wait_for_log(&["public.u.list", "type was dropped"]);
+}

@@ -62,6 +62,28 @@ fn recreated_topic_receives_backlog_once_accepted() {
     task.insert(10..=12);
     assert_eq!(task.ids(), [6, 7, 8, 9, 10, 11, 12]);
     task.wait_for_log(&["topic made-again was deleted and recreated"]);
+    task.wait_for(|status| status["tables"][0]["drift"][0]["cause"] == "records_lost");
+}
+
+#[test]
+fn other_tables_continue_without_a_deleted_topic() {
+    kafka().create_topic("outlived-u", 1, &[]).unwrap();
+    let schema = format!("{TABLE}; CREATE TABLE u (LIKE t INCLUDING ALL)");
+    let task = CdcTask::named("outlived").schema(&schema);
+    let mut task = task.with("objects.1: {tables: [public.u], topic: outlived-u}").start();
+    task.sql("INSERT INTO u VALUES (1)");
+    task.catch_up();
+    kafka().delete_topic("outlived-u").unwrap();
+    task.sql("INSERT INTO u VALUES (2); INSERT INTO t VALUES (3)");
+    task.wait_degraded("was deleted");
+    until("the other table is delivered", || task.ids_in("outlived") == [3]);
+
+    kafka().create_topic("outlived-u", 1, &[]).unwrap();
+    task.wait_degraded("was deleted and recreated");
+    task.update("target.onTopicChange: accept");
+    task.wait_for(|status| status["tables"][1]["warning"].is_string());
+    task.run("verify --repair --yes");
+    assert_eq!(task.ids_in("outlived-u"), [1, 2]);
 }
 
 #[test]

@@ -300,6 +300,7 @@ pub(crate) fn remove(
         RemovedTask { id: id.clone(), name: task.name().clone(), left: left.to_vec(), at_ms };
     state.removed.push(removed, MAX_REMOVED_TASKS);
     state.clusters.remove_mut(id);
+    state.table_summaries.remove(id);
     state.activity.retain_tasks(|task| task != id);
     if let Some(task) = state.tasks.get(id).cloned() {
         state.tasks.remove_mut(id);

@@ -5,13 +5,15 @@ use std::collections::BTreeSet;
 use tidewire_shared::table_catalog::{ColumnDefinition, HiddenColumn, TableDefinition};
 use tidewire_shared::{CatalogEntry, Drift, DriftCause};
 
-use super::{ObservedTable, Probe, RowAge};
+use super::ObservedTable;
+use crate::cdc::relation::Purpose;
 use crate::cdc::visibility::precedes;
 
 /// How many former partitions are remembered. A detached one joins the task long before this many follow.
 const FORMER_PARTITIONS_MAX: usize = 256;
 /// `text` and `varchar`, between which a column can change without a new representation.
 const STRING_TYPES: [u32; 2] = [25, 1043];
+const NUMERIC: u32 = 1700;
 
 impl ObservedTable {
     /// Returns the drift that has occurred since `entry` was written. The task delivers `money`
@@ -27,7 +29,7 @@ impl ObservedTable {
             .and_then(|before| self.column_change(entry, before));
         // A topic without deletes is not meant to lose rows when its table does.
         let loses_rows = self.rule.operations.delete;
-        let rewrite = self.rewrite(entry).filter(|_| loses_rows || column.is_some());
+        let rewrite = self.rewrite(entry).filter(|_| self.rule.purpose == Purpose::Table);
         let has_lost_partition =
             entry.occupied.iter().any(|it| !self.definition.files.contains_key(it));
         let was_away = |(partition, by): (&u32, &u32)| {
@@ -81,7 +83,7 @@ impl ObservedTable {
             .extend(self.storage.occupied.iter().filter(|it| !before.files.contains_key(it)));
         entry.occupied.retain(|partition| self.definition.files.contains_key(partition));
         (entry.definition, entry.keys) = (Some(self.definition), self.keys);
-        (entry.first_xid, entry.is_truncated) = (None, false);
+        entry.first_xid = None;
     }
 
     fn rewrite(&self, entry: &CatalogEntry) -> Option<&'static str> {
@@ -92,31 +94,20 @@ impl ObservedTable {
         if is_altered {
             return Some("was altered or truncated before the task had first read its definition");
         }
-        let is_rewritten = |(relation, probe): (u32, Probe)| {
-            let had_rows =
-                entry.has_records && (!self.is_partitioned || entry.occupied.contains(&relation));
-            had_rows
-                && probe == Probe::LastComparison
-                && self.row_ages.get(&relation) != Some(&RowAge::Older)
-        };
-        self.probes(entry).into_iter().any(is_rewritten).then_some(match self.is_partitioned {
+        let before = &entry.definition.as_ref()?.files;
+        // The first file of a relation has its OID.
+        let has_new_file =
+            |(relation, file): (&u32, &u32)| before.get(relation).unwrap_or(relation) != file;
+        self.definition.files.iter().any(has_new_file).then_some(match self.is_partitioned {
             true => "a partition was truncated or rewritten",
             false => "was truncated or rewritten",
         })
     }
 
     fn has_attached_rows(&self, entry: &CatalogEntry) -> bool {
-        let mut attached =
-            self.probes(entry).into_iter().filter(|(_, probe)| *probe == Probe::Attachment);
-        attached.any(|(partition, _)| match self.row_ages.get(&partition) {
-            Some(RowAge::Empty) => false,
-            Some(RowAge::Older) => true,
-            // Rows of a subtransaction look newer than the attachment, but were not streamed.
-            Some(RowAge::Newer) => {
-                !entry.occupied.contains(&partition) && self.rule.filter.is_none()
-            }
-            None => self.storage.occupied.contains(&partition),
-        })
+        let mut attached = self.storage.occupied.difference(&self.storage.native);
+        let before = entry.definition.as_ref();
+        attached.any(|partition| before.is_some_and(|it| !it.files.contains_key(partition)))
     }
 
     /// Describes the first column whose existing values differ from those that were delivered.
@@ -164,7 +155,11 @@ impl ObservedTable {
 fn has_other_type(old: &ColumnDefinition, new: &ColumnDefinition) -> bool {
     let types =
         [old, new].map(|column| column.base.as_ref().map_or(column.type_oid, |base| base.oid));
-    types[0] != types[1] && !types.iter().all(|oid| STRING_TYPES.contains(oid))
+    // The modifier of a time selects its unit. That of a numeric has the scale in its lower half.
+    let encoding = |modifier: i32| if types[1] == NUMERIC { modifier & 0xFFFF } else { modifier };
+    let modifiers = old.type_modifier.map(encoding).zip(new.type_modifier.map(encoding));
+    (types[0] != types[1] || modifiers.is_some_and(|(old, new)| old != new))
+        && !types.iter().all(|oid| STRING_TYPES.contains(oid))
 }
 
 /// Labels can only be added or renamed, so without a rename the old ones remain in order.

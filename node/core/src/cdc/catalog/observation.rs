@@ -1,4 +1,4 @@
-//! The definitions that the source had at one moment, and the evidence about their rows.
+//! The definitions that the source had at one moment.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,15 +26,18 @@ pub struct Observation {
     pub gone: Vec<u32>,
     /// The tables whose topics have lost records.
     pub lost_records: Vec<u32>,
-    /// Whether every table could be compared. A locked one cannot.
-    pub is_complete: bool,
+    /// The tables that have dead letters.
+    pub rejected: Vec<u32>,
 }
 
 impl Observation {
     /// Whether no table differs.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.changed.is_empty() && self.gone.is_empty() && self.lost_records.is_empty()
+        self.changed.is_empty()
+            && self.gone.is_empty()
+            && self.lost_records.is_empty()
+            && self.rejected.is_empty()
     }
 }
 
@@ -50,29 +53,6 @@ pub struct ObservedTable {
     hidden: Vec<HiddenColumn>,
     /// The columns in which a rewrite may have stored a value for every row.
     pub(super) defaulted_columns: Vec<String>,
-    /// The results of [`Self::probes`], by relation. One that could not be read is absent.
-    pub row_ages: BTreeMap<u32, RowAge>,
-}
-
-/// The moment with which the rows of a relation are compared.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Probe {
-    /// The last complete comparison. `VACUUM FULL` and `CLUSTER` replace the file but keep each
-    /// row's `xmin`; a truncate or a rewrite leaves no older row.
-    LastComparison,
-    /// The command that made the relation a partition.
-    Attachment,
-}
-
-/// How old the rows of a relation are.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RowAge {
-    /// There are none.
-    Empty,
-    /// None was found that precedes the moment.
-    Newer,
-    /// One precedes the moment.
-    Older,
 }
 
 impl ObservedTable {
@@ -93,6 +73,7 @@ impl ObservedTable {
             number,
             name: column.name.clone(),
             type_oid: column.type_oid,
+            type_modifier: Some(column.type_modifier),
             base: built_in::name_of(column.type_oid).is_none().then(|| column.base.clone()),
             is_delivered: is_delivered(column),
         });
@@ -120,7 +101,6 @@ impl ObservedTable {
             is_partitioned: table.kind == 'p',
             rule,
             hidden,
-            row_ages: BTreeMap::new(),
         }
     }
 
@@ -131,7 +111,6 @@ impl ObservedTable {
             && entry.keys == self.keys
             && self.hidden.iter().all(|column| entry.hidden.contains(column))
             && entry.hidden.iter().all(|it| self.hidden.contains(it) || is_hidden(it, &self.rule))
-            && !entry.is_truncated
             && entry.occupied.iter().all(|partition| self.definition.files.contains_key(partition))
     }
 
@@ -141,22 +120,6 @@ impl ObservedTable {
         let mut hidden = HiddenColumns::new(catalog, oid, &self.rule, &numbered(columns)).all();
         hidden.retain(|hidden| columns.iter().any(|it| it.number == hidden.number));
         hidden
-    }
-
-    /// Returns the relations whose rows decide whether a difference from `entry` is drift.
-    #[must_use]
-    pub fn probes(&self, entry: &CatalogEntry) -> Vec<(u32, Probe)> {
-        let Some(before) = &entry.definition else { return Vec::new() };
-
-        let probes = self.definition.files.iter().filter_map(|(relation, file)| {
-            let probe = match before.files.get(relation) {
-                None => Probe::Attachment,
-                Some(old) if old != file && !entry.is_truncated => Probe::LastComparison,
-                Some(_) => return None,
-            };
-            Some((*relation, probe))
-        });
-        probes.collect()
     }
 }
 

@@ -285,13 +285,13 @@ impl Decoder {
 
     fn write_end(&mut self, batch: &mut ChangeBatch) {
         batch.tables = self.merger.take_changed().or_else(|| batch.tables.take());
+        batch.warned_tables.append(&mut self.merger.take_warned_tables());
         let end = &mut batch.end;
         end.lsn = self.lsn;
         end.taken = self.taken;
         end.inside = self.inside();
         end.last_commit_time_us = self.last_commit_time_us;
         end.server_wal_end = self.server_wal_end;
-        end.catalog_xmin = self.merger.catalog_xmin();
     }
 
     /// Returns the position within the current transaction. A transaction with only filtered rows

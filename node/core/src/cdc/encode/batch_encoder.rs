@@ -16,7 +16,7 @@ use super::partitioner::Partitioner;
 use super::rejection::Rejection;
 use super::row::Row;
 use super::writer::{RecordWriter, TablePlan};
-use super::{EncodeConfig, EncodeError, EncodedBatch, SchemaRequest};
+use super::{EncodeConfig, EncodeError, EncodedBatch, Output, SchemaRequest};
 use crate::cdc::batch::ChangeBatch;
 use crate::cdc::change::{Change, Operation, Transaction, TransactionKind};
 use crate::cdc::hash::JavaHash;
@@ -80,6 +80,7 @@ impl<F: RecordFormat> EncodeBatch for BatchEncoder<F> {
         self.state.next_ordinal = out.next_ordinal;
         out.tables.clone_from(&batch.tables);
         out.schema_changes.clone_from(&batch.schema_changes);
+        out.warned_tables.clone_from(&batch.warned_tables);
         out.identity_headers = self.identity_headers;
         out.counters.records = out.records.len() as u64;
         out.counters.bytes = out.buf.len() as u64;
@@ -126,6 +127,7 @@ impl<F: RecordFormat> BatchEncoder<F> {
                 router: Router::new(&config.context.tables),
                 key_change: config.key_change,
                 record_bytes,
+                writes_values: config.context.output != Output::Addresses,
                 dead_letters,
                 counts: transaction_topic.map(|_| EventCounts::default()),
                 counts_messages: config
@@ -246,7 +248,10 @@ impl<F: RecordFormat> BatchEncoder<F> {
         let commit_time_ms = if is_snapshot { 0 } else { transaction.commit_time_us / 1_000 };
         if is_snapshot || !(change.is_replayed || self.delivered.reaches(change.lsn)) {
             out.count(plan.relation.oid, change.operation, commit_time_ms);
-            return self.writer.write(plan, &row, out);
+            return match batch.addresses.get(&change.old) {
+                Some(address) => self.writer.delete_at(plan, &row, address, out),
+                None => self.writer.write(plan, &row, out),
+            };
         }
         let (first, counters) = (out.records.len(), out.counters);
         self.writer.write(plan, &row, out)?;

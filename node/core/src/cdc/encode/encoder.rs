@@ -50,9 +50,20 @@ pub struct EncodeContext {
     pub already_delivered: Vec<Delivered>,
     /// A UUID for this run of the pipeline.
     pub run_id: String,
-    /// Whether the records are the expected side of a verification. They are then JSON, and keep the values
-    /// that a schema would lose.
-    pub is_for_comparison: bool,
+    /// What the records are for.
+    pub output: Output,
+}
+
+/// What an [`Encoder`] writes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Output {
+    /// The task's records.
+    #[default]
+    Records,
+    /// The expected side of a verification. It is JSON, and keeps the values that a schema would lose.
+    Values,
+    /// The task's records without their values.
+    Addresses,
 }
 
 /// Turns changes into records.
@@ -79,8 +90,9 @@ impl Encoder {
             FormatKind::ShareplexJson => Self::with(ShareplexJson::default(), config),
             FormatKind::CanalJson => Self::with(CanalJson::default(), config),
             FormatKind::DebeziumJson => {
-                let EncodeContext { run_id, is_for_comparison, .. } = &config.context;
-                Self::with(DebeziumJson::new(&format.debezium, run_id, *is_for_comparison), config)
+                let EncodeContext { run_id, output, .. } = &config.context;
+                let keeps_values = *output == Output::Values;
+                Self::with(DebeziumJson::new(&format.debezium, run_id, keeps_values), config)
             }
         }
     }

@@ -1,5 +1,6 @@
 //! Encoded records, ready for the Kafka producer.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -8,7 +9,7 @@ use tidewire_shared::{Counters, TableActivity, TablePositions};
 use super::EncodeError;
 use crate::cdc::batch::BatchEnd;
 use crate::cdc::catalog::SchemaChange;
-use crate::cdc::change::{Identity, Operation};
+use crate::cdc::change::{Address, Identity, Operation};
 
 /// The buffer capacity that a cleared batch retains. The rest is freed, so that one huge record
 /// does not pin memory.
@@ -38,6 +39,10 @@ pub struct EncodedBatch {
     pub activity: Vec<(u32, TableActivity)>,
     /// The error that caused the batch's first dead letter, if any.
     pub first_rejection: Option<Box<EncodeError>>,
+    /// The tables that have a dead letter in this batch.
+    pub rejected_tables: BTreeSet<u32>,
+    /// The tables that `tables` warns about for their dead letters in earlier batches.
+    pub warned_tables: Vec<u32>,
     /// Size of the largest record, key and value together, in bytes.
     pub max_record_bytes: usize,
     /// Whether records should carry [`Identity::headers`].
@@ -162,6 +167,19 @@ impl EncodedBatch {
     #[must_use]
     pub fn key(&self, record: &Record) -> Option<&[u8]> {
         record.key.clone().and_then(|range| self.buf.get(range))
+    }
+
+    /// Returns the first record of each change, because a dead letter can have several parts.
+    pub(crate) fn first_records(&self) -> impl Iterator<Item = &Record> {
+        let changes = self.records.chunk_by(|a, b| a.dead_letter && a.identity == b.identity);
+        changes.map(|parts| &parts[0])
+    }
+
+    /// Returns the address of a record of this batch, unless it is a dead letter.
+    #[must_use]
+    pub fn address(&self, record: &Record) -> Option<Address> {
+        let (partition, key) = (record.partition.unsigned_abs(), self.key(record));
+        (!record.dead_letter).then(|| Address { partition, key: key.map(<[u8]>::to_vec) })
     }
 
     /// Returns the names and values of the headers that the format gave a record.

@@ -90,8 +90,6 @@ impl Rejection {
     }
 
     fn explain_row(&self, relation: &Relation, record_bytes: usize) -> (String, &'static str) {
-        let type_dropped =
-            |index: usize| relation.columns.get(index).is_some_and(|it| it.detail.type_dropped);
         let column = |index: usize| relation.columns.get(index).map_or("", |c| c.name.as_str());
         match self {
             Self::NotSent(index) => (
@@ -125,15 +123,6 @@ impl Rejection {
                     .to_owned(),
                 "set REPLICA IDENTITY FULL on every partition to fix later changes, and set \
                  onBadRecord: {deadLetterTopic: …} to send this update's new row there",
-            ),
-
-            Self::Invalid(invalid) if type_dropped(invalid.index) => (
-                format!(
-                    "the type of column {} was dropped before this change was decoded, so the \
-                     encoding of its value cannot be determined",
-                    column(invalid.index)
-                ),
-                DEAD_LETTERS,
             ),
             Self::Invalid(invalid) => (
                 format!("column {} does not hold {}", column(invalid.index), invalid.expected),

@@ -14,7 +14,7 @@ use super::partitioner::{Partitioner, key_hash};
 use super::rejection::Rejection;
 use super::row::Row;
 use super::{EncodeError, EncodedBatch, Record, Subject};
-use crate::cdc::change::{Operation, RowDefect, TransactionKind};
+use crate::cdc::change::{Address, Operation, RowDefect, TransactionKind};
 use crate::cdc::hash;
 use crate::cdc::relation::{Purpose, Relation};
 use crate::cdc::transform::Router;
@@ -42,6 +42,7 @@ pub(super) struct RecordWriter<F> {
     pub(super) router: Router,
     pub(super) key_change: KeyChange,
     pub(super) record_bytes: usize,
+    pub(super) writes_values: bool,
     pub(super) dead_letters: Option<DeadLetterWriter>,
     /// The records of the open transaction, if the task writes transaction boundaries.
     pub(super) counts: Option<EventCounts>,
@@ -81,6 +82,25 @@ impl<F: RecordFormat> RecordWriter<F> {
             (None, Operation::Update) => self.update(plan, row, out),
             (None, Operation::Insert | Operation::Delete) => self.record(plan, row, out),
         };
+        written.or_else(|rejection| self.reject(rejection, row, out))
+    }
+
+    /// Writes a repair's delete where the row is, which may not be where the task would write it now.
+    #[cold]
+    pub(super) fn delete_at(
+        &mut self,
+        plan: &TablePlan<F>,
+        row: &Row<'_>,
+        address: &Address,
+        out: &mut EncodedBatch,
+    ) -> Result<(), EncodeError> {
+        out.counters.delete += 1;
+        let key = address.key.as_ref().map(|key| {
+            out.buf.extend_from_slice(key);
+            out.buf.len() - key.len()..out.buf.len()
+        });
+        let keyed = Keyed { partition: address.partition.cast_signed(), key };
+        let written = self.record_at(plan, row, keyed, out);
         written.or_else(|rejection| self.reject(rejection, row, out))
     }
 
@@ -176,7 +196,7 @@ impl<F: RecordFormat> RecordWriter<F> {
         Ok(())
     }
 
-    /// Writes a record with its key, and a tombstone if one is due.
+    /// Writes a record with its key.
     #[inline]
     fn record(
         &mut self,
@@ -196,8 +216,19 @@ impl<F: RecordFormat> RecordWriter<F> {
             (key.clone().map(|key| &out.buf[key]), self.partitions_of(row.topic)?);
         let partition =
             self.partitioner.partition(row.relation, plan.table_hash, image, bytes, partitions)?;
-        let (keyed, disposition) =
-            (Keyed { partition, key }, self.format.disposition(&plan.format, row));
+        self.record_at(plan, row, Keyed { partition, key }, out)
+    }
+
+    /// Writes a record whose key is in the batch, and a tombstone if one is due.
+    #[inline]
+    fn record_at(
+        &mut self,
+        plan: &TablePlan<F>,
+        row: &Row<'_>,
+        keyed: Keyed,
+        out: &mut EncodedBatch,
+    ) -> Result<(), Rejection> {
+        let disposition = self.format.disposition(&plan.format, row);
         if disposition != Disposition::Omit {
             self.push(plan, row, keyed.clone(), Some(disposition), out)?;
         }
@@ -220,7 +251,7 @@ impl<F: RecordFormat> RecordWriter<F> {
         let (value, headers, header_bytes) =
             (out.buf.len(), out.headers.len(), out.headers.bytes());
         let has_value = disposition == Some(Disposition::Value);
-        if has_value {
+        if has_value && self.writes_values {
             self.format.write_value(&mut out.buf, &plan.format, row)?;
         }
         self.format.write_headers(&mut out.headers, &plan.format, row, disposition.is_none())?;
@@ -270,6 +301,7 @@ impl<F: RecordFormat> RecordWriter<F> {
         out.discard_partial_record();
         out.next_ordinal += dead_letters.write(out, row, &error.message);
         out.counters.dead_letters += 1;
+        out.rejected_tables.insert(row.relation.oid);
         out.first_rejection.get_or_insert_with(|| Box::new(error));
         Ok(())
     }

@@ -122,6 +122,8 @@ pub struct StorageFacts {
     pub attached_by: BTreeMap<u32, u32>,
     /// The partitions that may have rows.
     pub occupied: BTreeSet<u32>,
+    /// The partitions that were created as partitions, and so never had rows outside the table.
+    pub native: BTreeSet<u32>,
     /// The columns that were added with a value for the existing rows.
     pub filled_columns: Vec<String>,
     /// The newest transaction that altered a column or replaced a file.

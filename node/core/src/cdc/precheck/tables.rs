@@ -1,7 +1,7 @@
 //! Checks that the selected tables exist, are logged, and can be published without breaking
 //! application writes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use tidewire_shared::precheck::CheckItem;
 use tidewire_shared::spec::{
@@ -45,8 +45,8 @@ pub fn unresolved_tables(error: MatchError) -> CheckItem {
 pub(super) fn exist(input: &SourceInput<'_>, observed: &SourcePrecheck) -> Finding {
     // Only the owner can add a newly selected table to the publication.
     let managed = input.spec.source.publication == Managed::Managed;
-    let published: BTreeSet<_> =
-        observed.publication.iter().flat_map(|it| &it.tables).map(|table| &table.name).collect();
+    let published = observed.publication.iter().flat_map(|it| &it.tables);
+    let published: BTreeMap<_, _> = published.map(|table| (&table.name, table)).collect();
     let role = identifier(&input.spec.source.user);
     let (mut problems, mut remedies) = (Vec::new(), Vec::new());
     let facts: BTreeMap<_, _> = observed.tables.iter().map(|table| (&table.name, table)).collect();
@@ -71,8 +71,13 @@ pub(super) fn exist(input: &SourceInput<'_>, observed: &SourcePrecheck) -> Findi
                 ("is not a table".to_owned(), vec![format!("remove {quoted} from objects").into()])
             }
             Some(table) => {
-                let publishes = !managed || table.owned || published.contains(name);
-                let needs = |column: &str| selection::needs_column(input.spec, name, column);
+                let publishes = !managed || table.owned || published.contains_key(name);
+                let listed =
+                    published.get(name).filter(|_| !managed).and_then(|it| it.columns.as_ref());
+                let needs = |column: &str| {
+                    listed.is_none_or(|listed| listed.iter().any(|it| it == column))
+                        && selection::needs_column(input.spec, name, column)
+                };
                 let (missing, grants) = missing_privileges(table, publishes, needs, &role);
                 let mut steps =
                     Vec::from_iter(grants.iter().map(|it| Remedy::run("give the role access", it)));

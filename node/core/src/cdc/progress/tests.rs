@@ -21,7 +21,7 @@ fn claim() -> PositionEntry<PgPosition> {
             publications: Arc::default(),
             slot_restart: Lsn::ZERO,
             tables: None,
-            catalog_xmin: 0,
+            rejected_tables: Default::default(),
         },
         topics: Vec::new(),
     }

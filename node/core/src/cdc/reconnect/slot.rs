@@ -248,7 +248,7 @@ pub fn first_position(first: &FirstSlot<'_>) -> Result<PgPosition, Fault> {
         publications: Arc::clone(&first.publications),
         slot_restart: Lsn::ZERO,
         tables: None,
-        catalog_xmin: 0,
+        rejected_tables: Default::default(),
     })
 }
 

@@ -37,7 +37,7 @@ fn healthy() -> Fixture {
             publications: Arc::default(),
             slot_restart: Lsn::ZERO,
             tables: None,
-            catalog_xmin: 0,
+            rejected_tables: Default::default(),
         },
         server: ServerFacts {
             system_id: 7,

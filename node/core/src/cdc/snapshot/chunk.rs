@@ -1,10 +1,12 @@
 //! The rows that one transaction of a snapshot reads, and the table's definition at that time.
 
+use std::collections::HashSet;
 use std::fmt;
 use std::sync::Arc;
 
 use tidewire_shared::{Lsn, RowKey, ScanRange};
 
+use crate::cdc::change::Address;
 use crate::cdc::facts::{ColumnFacts, TableFacts, UniqueKey, record_key};
 use crate::cdc::pgoutput::{RelationMessage, RelationMessageColumn};
 use crate::cdc::publish::identity_columns;
@@ -97,6 +99,16 @@ impl Chunk {
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
+
+    /// Withdraws a repair's deletes at the addresses of the chunk's rows. Returns whether any of those
+    /// rows is elsewhere.
+    pub fn spare(&mut self, rows: &HashSet<Address>) -> bool {
+        let ChunkKind::Repair(keys) = &mut self.kind else { return false };
+        let withdraw = |key: &mut RepairKey| {
+            key.deletes.extract_if(.., |(_, address)| rows.contains(address)).count()
+        };
+        keys.iter_mut().map(withdraw).sum::<usize>() < rows.len()
+    }
 }
 
 /// What a [`Chunk`] contains.
@@ -117,22 +129,21 @@ pub enum ChunkKind {
 pub struct RepairKey {
     /// The values of the record key.
     pub key: RowKey,
-    /// The old tuple of the delete to write if the table has no such row.
-    pub(super) delete: Option<Vec<u8>>,
+    /// The old tuple and the address of each delete to write before the row, if there is one.
+    pub(super) deletes: Vec<(Vec<u8>, Address)>,
 }
 
 impl RepairKey {
-    /// A key that the table had when it was compared.
+    /// A key whose row is written if the table has one.
     #[must_use]
-    pub fn present(key: RowKey) -> Self {
-        Self { key, delete: None }
+    pub fn new(key: RowKey) -> Self {
+        Self { key, deletes: Vec::new() }
     }
 
-    /// A key that only the topic had. `values` has the known values of the table's columns, where the
-    /// inner `None` is NULL.
-    #[must_use]
-    pub fn extra(key: RowKey, values: &[Option<Option<&[u8]>>]) -> Self {
-        Self { key, delete: Some(super::tuple::partial_old(values)) }
+    /// Adds a row that only the topic had. `values` has the known values of the table's columns, where
+    /// the inner `None` is NULL.
+    pub fn add_delete(&mut self, values: &[Option<Option<&[u8]>>], address: Address) {
+        self.deletes.push((super::tuple::partial_old(values), address));
     }
 }
 

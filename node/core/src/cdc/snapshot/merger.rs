@@ -6,9 +6,10 @@
 //! ends, and the reader begins another one at the cursor.
 
 mod catalog;
+mod events;
 mod repair;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use tidewire_shared::{Lsn, RepairFailure, RowKey, Scan, TablePositions};
@@ -55,6 +56,10 @@ pub enum ReaderEvent {
     RepairBegun(u32),
     /// This table's repair has ended.
     RepairEnded(u32, Result<(), RepairFailure>),
+    /// A comparison begins that can only clear this table's warnings.
+    CheckBegun(u32),
+    /// It has ended, and found the topic equal to the table or not.
+    CheckEnded(u32, bool),
 }
 
 /// What the reader needs to know about the [`Merger`].
@@ -72,9 +77,6 @@ pub struct MergerView {
     pub is_observed: bool,
     /// Whether an observation waits for the stream, so that further ones are ignored.
     pub has_observation: bool,
-    /// The [`PgPosition::catalog_xmin`](tidewire_shared::PgPosition) of `tables`, or 0 if it has not
-    /// changed on this connection.
-    pub catalog_xmin: u32,
 }
 
 /// The snapshot state of one replication connection.
@@ -89,6 +91,8 @@ pub struct Merger {
     restarts: Vec<(u32, &'static str)>,
     observations: catalog::Observations,
     repair_chunks: u64,
+    /// The tables whose check has begun since their last drift.
+    checks: BTreeSet<u32>,
 }
 
 #[derive(Debug, Default)]
@@ -128,7 +132,6 @@ impl Merger {
             repair_chunks: self.repair_chunks,
             is_observed: self.observations.has_applied,
             has_observation: self.observations.waiting.is_some(),
-            catalog_xmin: self.catalog_xmin(),
         }
     }
 
@@ -162,6 +165,8 @@ impl Merger {
             (ReaderEvent::Observed(observation), _) => self.observe_catalog(*observation),
             (ReaderEvent::RepairBegun(table), _) => self.begin_repair(table),
             (ReaderEvent::RepairEnded(table, result), _) => self.end_repair(table, result),
+            (ReaderEvent::CheckBegun(table), _) => drop(self.checks.insert(table)),
+            (ReaderEvent::CheckEnded(table, is_equal), _) => self.end_check(table, is_equal),
         }
     }
 
@@ -342,6 +347,7 @@ impl Merger {
         tables.pending.remove(&table);
         tables.scans.remove(&table);
         tables.incomplete.remove(&table);
+        tables.streamed_events.remove(&table);
         self.attempt.take_if(|attempt| attempt.table == table);
     }
 }

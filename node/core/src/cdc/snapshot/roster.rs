@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use tidewire_shared::spec::{SnapshotMode, TableName};
 use tidewire_shared::{
-    CatalogEntry, Drift, DriftCause, Lsn, PgPosition, Repair, SnapshotRequest, TablePositions,
+    CatalogEntry, DriftCause, Lsn, PgPosition, Repair, SnapshotRequest, TablePositions,
 };
 
 use crate::cdc::catalog::destination;
@@ -118,6 +118,7 @@ impl Roster<'_> {
         // A renamed table starts over under its new name.
         state.pending.retain(|oid| now.contains_key(oid));
         state.scans.retain(|oid, _| stays(oid));
+        state.streamed_events.retain(|oid, _| state.pending.contains(oid));
         for table in self.tables.iter().filter(|table| !stays(&table.oid)) {
             state.joining.insert(table.oid, Lsn::ZERO);
             if table.inserts && self.mode != SnapshotMode::Never {
@@ -165,18 +166,14 @@ impl Roster<'_> {
             let entry = Arc::make_mut(entry);
             if earlier.is_some() && !stays {
                 (entry.has_records, entry.drift, entry.repair) = Default::default();
+                (entry.topic_id, entry.topic_partitions) = (0, 0);
             }
             // Under FOR ALL TABLES, the stream delivers a new table's own rows before it joins.
             let mut writers = writers.get(&destination).into_iter().flatten();
             let has_predecessor =
                 state.departed.contains(&destination) || writers.any(|oid| *oid != table.oid);
-            if !stays
-                && has_predecessor
-                && entry.drift.iter().all(|it| it.cause != DriftCause::Replaced)
-            {
-                entry
-                    .drift
-                    .push(Drift { cause: DriftCause::Replaced, message: REPLACED.to_owned() });
+            if !stays && has_predecessor {
+                entry.add_drift(DriftCause::Replaced, REPLACED);
             }
         }
     }

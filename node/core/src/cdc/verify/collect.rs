@@ -4,8 +4,9 @@ use std::collections::{HashMap, HashSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use bincode::{Decode, Encode};
-use tidewire_shared::spec::{Format, FormatKind};
+use tidewire_shared::spec::{Format, FormatKind, TableName};
 
+use super::identity::RowIdentity;
 use super::report::{Caveat, Tally};
 use crate::cdc::batch::ChangeBatch;
 use crate::cdc::change::{Operation, Value};
@@ -28,7 +29,7 @@ pub(super) const NULL: Cell = 1;
 #[derive(Clone, Encode, Decode)]
 pub struct Entry {
     pub(super) table: usize,
-    /// The hash of the table and the key, or of the whole row if the table has no key.
+    /// The hash of the [`RowIdentity`], or of the table and the whole row if the table has no key.
     pub(super) key: u128,
     /// `None` for a source row.
     pub(super) event: Option<Event>,
@@ -39,6 +40,8 @@ pub struct Entry {
     /// For a repair, the values of [`Relation::locating_columns`]: as PostgreSQL prints them for a
     /// source row, and otherwise as the record has them.
     pub(super) locator: Vec<Option<String>>,
+    /// For a repair, the key of a record that writes a row.
+    pub(super) record_key: Option<Vec<u8>>,
 }
 
 impl Entry {
@@ -84,12 +87,30 @@ pub struct TopicRecord<'a> {
     pub in_window: bool,
     /// The record key.
     pub key: Option<&'a [u8]>,
-    /// `None` for a tombstone.
+    /// The record key, converted to JSON if it is Avro.
+    pub readable_key: Option<&'a [u8]>,
+    /// The value, converted likewise. `None` for a tombstone.
     pub value: Option<&'a [u8]>,
 }
 
-#[derive(Debug)]
+/// Source rows of one table, as inserts and in two encodings.
+#[derive(Clone, Copy, Debug)]
+pub struct EncodedRows<'a> {
+    /// The rows.
+    pub changes: &'a ChangeBatch,
+    /// Their records as [`Output::Values`](crate::cdc::encode::Output::Values).
+    pub values: &'a EncodedBatch,
+    /// Their records as [`Output::Addresses`](crate::cdc::encode::Output::Addresses).
+    pub addresses: &'a EncodedBatch,
+}
+
+/// The partition and the key of a record.
+type RecordAddress<'a> = (u32, Option<&'a [u8]>);
+
+#[derive(Debug, Default)]
 pub(super) struct Table {
+    /// Whether all its source rows were added. Otherwise only its records show which keys it has.
+    pub(super) is_scanned: bool,
     /// The column names that records use.
     pub(super) columns: Vec<String>,
     /// The key among those columns; empty without one.
@@ -106,11 +127,12 @@ pub(super) struct Table {
 pub struct Collector {
     reader: &'static dyn RecordReader,
     format: Format,
+    identity: RowIdentity,
     show_keys: bool,
     pub(super) repairs: bool,
     pub(super) tables: Vec<Table>,
-    /// Indexes into `tables`, by the names that records use.
-    by_name: HashMap<String, usize>,
+    /// Indexes into `tables`, by the names that records use. See [`Self::add_neighbour`].
+    by_name: HashMap<String, Vec<usize>>,
     /// Whether the topic has a single table, to which tombstones therefore belong.
     exclusive: bool,
     /// The partitions whose last record is a delete that a tombstone may repeat.
@@ -123,11 +145,13 @@ pub struct Collector {
 impl Collector {
     /// Creates a collector. `exclusive` states that only one table is written to the topic.
     #[must_use]
-    pub fn new(format: FormatKind, show_keys: bool, exclusive: bool) -> Self {
+    pub fn new(format: &Format, identity: RowIdentity, exclusive: bool) -> Self {
+        let is_flattened = format.debezium.flatten.is_some();
         Self {
-            reader: reader_for(format),
-            format: Format::default(),
-            show_keys,
+            reader: if is_flattened { flattened_reader() } else { reader_for(format.kind) },
+            format: format.clone(),
+            identity,
+            show_keys: false,
             repairs: false,
             tables: Vec::new(),
             by_name: HashMap::new(),
@@ -138,18 +162,21 @@ impl Collector {
         }
     }
 
-    /// Creates a collector whose fold also returns each [`Difference`](super::Difference).
+    /// Makes the tallies list some keys.
     #[must_use]
-    pub fn for_repair(format: FormatKind, exclusive: bool) -> Self {
-        Self { repairs: true, ..Self::new(format, false, exclusive) }
+    pub fn showing_keys(self) -> Self {
+        Self { show_keys: true, ..self }
     }
 
-    /// Applies the options of the format that change the shape of rows.
+    /// Makes the fold return each [`Difference`](super::Difference).
     #[must_use]
-    pub fn with_options(self, format: &Format) -> Self {
-        let reader =
-            if format.debezium.flatten.is_some() { flattened_reader() } else { self.reader };
-        Self { reader, format: format.clone(), ..self }
+    pub fn for_repair(self) -> Self {
+        Self { repairs: true, ..self }
+    }
+
+    /// Whether a delete removes the row of any table at its address, as a tombstone does.
+    pub(super) fn deletes_by_address(&self) -> bool {
+        self.identity == RowIdentity::Address && self.format.kind == FormatKind::DebeziumJson
     }
 
     /// Adds a table of `database` and returns its index, which counts up from 0.
@@ -158,31 +185,49 @@ impl Collector {
             relation.columns.iter().map(|it| column_name(&self.format, &it.out_name)).collect();
         let key = relation.key.iter().filter_map(|at| columns.get(*at).cloned()).collect();
         let index = self.tables.len();
-        self.by_name.insert(self.reader.table_name(database, relation), index);
-        let (truncated_at, tally) = Default::default();
+        let name = self.reader.table_name(relation.database(database), &relation.out_name);
+        self.by_name.insert(name, vec![index]);
         let locating = relation.locating_columns().into_iter().filter(|_| self.repairs);
         let locating_columns = locating.map(|at| columns[at].clone()).collect();
-        self.tables.push(Table { columns, key, locating_columns, truncated_at, tally });
+        self.tables.push(Table { columns, key, locating_columns, ..Table::default() });
         index
     }
 
-    /// Appends the entries for source rows of one table, which `changes` holds as inserts and `batch` as
-    /// records. A row that cannot be encoded or read counts as unverified.
-    pub fn add_rows(
-        &mut self,
-        table: usize,
-        changes: &ChangeBatch,
-        batch: &EncodedBatch,
-        out: &mut Vec<Entry>,
-    ) {
+    /// States that all source rows of a table have been added.
+    pub fn finish_table(&mut self, table: usize) {
+        self.tables[table].is_scanned = true;
+    }
+
+    /// Follows the keys of a table of the topic, given its output names, unless it has been added. Its
+    /// own key is not known, so it is followed by each key that the added tables have.
+    pub fn add_neighbour(&mut self, database: &str, name: &TableName) {
+        let name = self.reader.table_name(database, name);
+        if self.by_name.contains_key(&name) || !(self.repairs || self.deletes_by_address()) {
+            return;
+        }
+        let keys = self.tables.iter().map(|table| table.key.clone()).filter(|key| !key.is_empty());
+        let count = if self.identity == RowIdentity::Address { 1 } else { usize::MAX };
+        let first = self.tables.len();
+        for key in HashSet::<Vec<String>>::from_iter(keys).into_iter().take(count) {
+            self.tables.push(Table { key, ..Table::default() });
+        }
+        self.by_name.insert(name, (first..self.tables.len()).collect());
+    }
+
+    /// Appends the entries for source rows of one table. A row that cannot be encoded or read counts as
+    /// unverified.
+    pub fn add_rows(&mut self, table: usize, rows: EncodedRows<'_>, out: &mut Vec<Entry>) {
+        let EncodedRows { changes, values, addresses } = rows;
         let before = out.len();
         let locating =
             changes.relations().first().filter(|_| self.repairs).map(|it| it.locating_columns());
-        // A dead letter can have several parts.
-        let records = batch.records.chunk_by(|a, b| a.dead_letter && a.identity == b.identity);
-        for (record, change) in records.map(|parts| &parts[0]).zip(changes.changes()) {
-            let row = self.reader.change(batch.value(record)).filter(|_| !record.dead_letter);
-            let Some(mut entry) = row.and_then(|row| self.entry(table, None, [&row.after; 2]))
+        let records = values.first_records().zip(addresses.first_records());
+        for ((record, keyed), change) in records.zip(changes.changes()) {
+            let is_encoded = !record.dead_letter && !keyed.dead_letter;
+            let address = (keyed.partition.unsigned_abs(), addresses.key(keyed));
+            let row = self.reader.change(values.value(record)).filter(|_| is_encoded);
+            let Some(mut entry) =
+                row.and_then(|row| self.entry(table, None, address, [&row.after; 2]))
             else {
                 continue;
             };
@@ -193,7 +238,7 @@ impl Collector {
             entry.locator = locating.iter().flatten().map(text).collect();
             out.push(entry);
         }
-        let (rows, tally) = (batch.counters.insert, &mut self.tables[table].tally);
+        let (rows, tally) = (values.counters.insert, &mut self.tables[table].tally);
         tally.rows += rows;
         tally.unverified += rows.saturating_sub((out.len() - before) as u64);
     }
@@ -201,13 +246,13 @@ impl Collector {
     /// Appends the entries for a record. Records must follow all source rows, and be in offset order
     /// within each partition.
     pub fn add_record(&mut self, record: TopicRecord<'_>, out: &mut Vec<Entry>) {
-        let TopicRecord { partition, offset, in_window, key, value } = record;
+        let TopicRecord { partition, offset, in_window, key, value, .. } = record;
         let mut event =
             Event { effect: Effect::Delete, partition, offset, in_window, position: None };
         let follows_delete = self.after_delete.remove(&partition);
         let Some(value) = value.filter(|value| !self.reader.is_tombstone(value)) else {
             if !follows_delete {
-                self.add_tombstone(event, key, out);
+                self.add_tombstone(event, record, out);
             }
             return;
         };
@@ -218,19 +263,21 @@ impl Collector {
         if change.operation == Operation::Delete && self.reader.has_tombstones() {
             self.after_delete.insert(partition);
         }
-        let Some(&table) = self.by_name.get(&change.table) else { return };
         event.position = change.position;
-        if self.add_change(table, event, &change, out).is_none() {
-            self.tables[table].tally.caveats.insert(Caveat::KeyNotCarried);
+        for table in self.by_name.get(&change.table).cloned().unwrap_or_default() {
+            if self.add_change(table, event, key, &change, out).is_none() {
+                self.tables[table].tally.caveats.insert(Caveat::KeyNotCarried);
+            }
         }
     }
 
     /// Applies a tombstone that does not follow its delete, as compaction leaves it.
-    fn add_tombstone(&mut self, event: Event, key: Option<&[u8]>, out: &mut Vec<Entry>) {
-        match key.and_then(|key| self.reader.tombstone_key(key)) {
+    fn add_tombstone(&mut self, event: Event, record: TopicRecord<'_>, out: &mut Vec<Entry>) {
+        let columns = record.readable_key.and_then(|key| self.reader.tombstone_key(key));
+        match columns.or_else(|| self.deletes_by_address().then(Row::new)) {
             None => self.has_unreadable = true,
             Some(key) if self.exclusive && self.tables.iter().any(|it| !it.key.is_empty()) => {
-                out.extend(self.entry(0, Some(event), [&key; 2]));
+                out.extend(self.entry(0, Some(event), (event.partition, record.key), [&key; 2]));
             }
             Some(_) => {}
         }
@@ -241,12 +288,14 @@ impl Collector {
         &mut self,
         index: usize,
         event: Event,
+        key: Option<&[u8]>,
         RowChange { operation, before, after, .. }: &RowChange,
         out: &mut Vec<Entry>,
     ) -> Option<()> {
         let with = |effect| Some(Event { effect, ..event });
-        let old = || self.entry(index, with(Effect::Delete), [before, after]);
-        let new = || self.entry(index, with(Effect::Insert), [after, before]);
+        let address = (event.partition, key);
+        let old = || self.entry(index, with(Effect::Delete), address, [before, after]);
+        let new = || self.entry(index, with(Effect::Insert), address, [after, before]);
         let keyless = self.tables[index].key.is_empty();
         let new = match operation {
             Operation::Insert => new()?,
@@ -288,7 +337,13 @@ impl Collector {
 
     /// Builds the entry for the first of `rows`. The second supplies the key columns that the first
     /// lacks, because some formats omit unchanged columns from one image of an update.
-    fn entry(&self, index: usize, event: Option<Event>, rows: [&Row; 2]) -> Option<Entry> {
+    fn entry(
+        &self,
+        index: usize,
+        event: Option<Event>,
+        (partition, record_key): RecordAddress<'_>,
+        rows: [&Row; 2],
+    ) -> Option<Entry> {
         let table = &self.tables[index];
         let mut entry = Entry {
             table: index,
@@ -297,16 +352,18 @@ impl Collector {
             cells: Vec::new(),
             label: String::new(),
             locator: Vec::new(),
+            record_key: None,
         };
-        let key: Vec<_> = if table.key.is_empty() {
-            table.columns.iter().map(|name| value(rows, name).flatten()).collect()
-        } else {
-            table.key.iter().map(|name| value(rows, name)).collect::<Option<_>>()?
-        };
-        entry.key = u128::from(hash((0, index, &key))) << 64 | u128::from(hash((1, index, &key)));
         if table.key.is_empty() {
-            return Some(entry);
+            let row = Vec::from_iter(table.columns.iter().map(|name| value(rows, name).flatten()));
+            return Some(Entry { key: wide_hash((index, row)), ..entry });
         }
+        let key: Option<Vec<_>> = table.key.iter().map(|name| value(rows, name)).collect();
+        entry.key = match (self.identity, record_key) {
+            (RowIdentity::Address, Some(bytes)) => wide_hash((partition, bytes)),
+            (RowIdentity::Columns, _) => wide_hash((&table.key, key.as_ref()?)),
+            _ => wide_hash((partition, &table.key, key.as_ref()?)),
+        };
         if event.is_none_or(|event| event.effect != Effect::Delete) {
             let cell = |name: &String| match value([rows[0]], name) {
                 None => NOT_CARRIED,
@@ -314,12 +371,14 @@ impl Collector {
                 Some(Some(text)) => hash(text).max(NULL + 1),
             };
             entry.cells = table.columns.iter().map(cell).collect();
-            let locating = table.locating_columns.iter().filter(|_| event.is_some());
-            entry.locator =
-                locating.map(|name| value(rows, name).flatten().map(str::to_owned)).collect();
+            if event.is_some() && key.is_some() && !table.locating_columns.is_empty() {
+                let text = |name: &String| value(rows, name).flatten().map(str::to_owned);
+                entry.locator = table.locating_columns.iter().map(text).collect();
+                entry.record_key = record_key.map(<[u8]>::to_vec);
+            }
         }
         if self.show_keys {
-            let parts = table.key.iter().zip(key);
+            let parts = table.key.iter().zip(key.into_iter().flatten());
             let parts = parts.map(|(name, value)| format!("{name}={}", value.unwrap_or("NULL")));
             entry.label = parts.collect::<Vec<_>>().join(", ");
             entry.label.truncate(entry.label.floor_char_boundary(LABEL_BYTES_MAX));
@@ -332,6 +391,10 @@ impl Collector {
 fn value<'r, const N: usize>(rows: [&'r Row; N], name: &str) -> Option<Option<&'r str>> {
     let column = rows.into_iter().flatten().find(|(column, _)| column == name);
     column.map(|(_, value)| value.as_deref())
+}
+
+fn wide_hash(value: impl Hash) -> u128 {
+    u128::from(hash((0, &value))) << 64 | u128::from(hash((1, &value)))
 }
 
 fn hash(value: impl Hash) -> u64 {

@@ -1,7 +1,8 @@
 //! Replays the entries of each key and compares the resulting row with the source row.
 //!
-//! Kafka orders records only within a partition. A key is therefore folded in each partition
-//! separately, and the partition with the latest source position holds its current row.
+//! Kafka orders records only within a partition. A key that can be in several is therefore folded in
+//! each separately, and the partition with the latest source position holds its current row. Tables
+//! that share a key are folded separately too.
 //!
 //! The insert of a key change can lack columns, which it inherits from the old key. That key is
 //! usually in another bucket, so an extra pass over all buckets collects the old rows first. A repair
@@ -9,10 +10,9 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use bincode::{Decode, Encode};
-
 use super::collect::{Cell, Collector, Effect, Entry, Event, NOT_CARRIED, NULL};
 use super::report::{Caveat, Mismatch, Tally};
+use crate::cdc::change::Address;
 use crate::cdc::encode::reader::Position;
 
 /// The approximate memory that a key, a partition or an old row takes, without cells and label.
@@ -30,21 +30,34 @@ pub struct Fold {
     /// The rows that were deleted at the position of a partial insert.
     old_rows: BTreeMap<Position, FoldedRow>,
     old_rows_bytes: usize,
-    keyed: HashMap<u128, Keyed>,
+    /// The state of each key in each table that has it.
+    keyed: HashMap<u128, Vec<Keyed>>,
     keyless: HashMap<u128, Keyless>,
     bucket_bytes: usize,
     differences: Vec<Difference>,
 }
 
 /// A key that a repair must look at.
-#[derive(Clone, Encode, Decode)]
+#[derive(Clone)]
 pub struct Difference {
     /// The table's index in the [`Collector`].
     pub table: usize,
-    /// Whether the scan found no row. `locator` is then in the terms of the format.
-    pub is_extra: bool,
+    /// What would correct it.
+    pub correction: Correction,
     /// The values of [`Relation::locating_columns`](crate::cdc::relation::Relation::locating_columns).
+    /// For a delete, they are in the terms of the format.
     pub locator: Vec<Option<String>>,
+}
+
+/// What a [`Difference`] needs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Correction {
+    /// The table's row must be written.
+    Write,
+    /// Only the topic has a row, at this address.
+    Delete(Address),
+    /// Only the topic has a row, which must stay for this reason.
+    Keep(Caveat),
 }
 
 impl std::fmt::Debug for Difference {
@@ -88,6 +101,9 @@ struct KeyInPartition {
     partition: u32,
     row: Option<FoldedRow>,
     position: Position,
+    /// The offset of the last record.
+    offset: i64,
+    record_key: Option<Vec<u8>>,
     /// The last update kept values of earlier records.
     patched: bool,
     /// The version at the start of the window and whether it matches, once the window is reached.
@@ -130,7 +146,7 @@ impl Fold {
 
     /// Adds the next entry of the current bucket.
     pub fn add(&mut self, entry: Entry) {
-        let Entry { table: index, key, event, mut cells, label, locator } = entry;
+        let Entry { table: index, key, event, mut cells, label, locator, record_key } = entry;
         let Some(table) = self.collected.tables.get(index) else { return };
         let truncated =
             |it: Event| table.truncated_at.get(&it.partition).is_some_and(|at| it.offset < *at);
@@ -145,11 +161,15 @@ impl Fold {
             });
             return state.add(event);
         }
-        let state = self.keyed.entry(key).or_insert_with(|| {
+        let tables = self.keyed.entry(key).or_default();
+        let at = tables.iter().position(|it| it.table == index).unwrap_or_else(|| {
             let values = locator.iter().flatten().map(|value| size_of::<String>() + value.len());
             self.bucket_bytes += row_bytes + label.len() + values.sum::<usize>();
-            Keyed { table: index, label, ..Keyed::default() }
+            tables.reserve_exact(1);
+            tables.push(Keyed { table: index, label, ..Keyed::default() });
+            tables.len() - 1
         });
+        let state = &mut tables[at];
         if state.source.is_none() && !locator.is_empty() {
             state.locator = locator;
         }
@@ -164,8 +184,9 @@ impl Fold {
             inherit(&mut cells, &old.cells);
         }
         let partitions = state.partitions.len();
-        let deleted = state.add(event, cells);
-        self.bucket_bytes += (state.partitions.len() - partitions) * row_bytes;
+        let partition_bytes = row_bytes + record_key.as_ref().map_or(0, Vec::len);
+        let deleted = state.add(event, cells, record_key);
+        self.bucket_bytes += (state.partitions.len() - partitions) * partition_bytes;
         if let Some((position, row)) = event.position.zip(deleted) {
             self.keep_old_row(position, row);
         }
@@ -190,25 +211,50 @@ impl Fold {
 
     /// Evaluates the keys of the current bucket.
     pub fn finish_bucket(&mut self) {
-        for state in std::mem::take(&mut self.keyed).into_values() {
-            if self.preparing {
-                state.moved_across().for_each(|(at, row)| self.keep_old_row(at, row.clone()));
-            } else if let Some((mismatch, column)) = state.outcome() {
-                let table = &mut self.collected.tables[state.table];
-                // No record can tell rows apart whose keys the format writes alike.
-                if self.collected.repairs && (!state.ambiguous || state.moved) {
-                    let (is_extra, locator) = (state.source.is_none(), state.locator);
-                    self.differences.push(Difference { table: state.table, is_extra, locator });
-                    continue;
+        for tables in std::mem::take(&mut self.keyed).into_values() {
+            for state in &tables {
+                if self.preparing {
+                    state.moved_across().for_each(|(at, row)| self.keep_old_row(at, row.clone()));
+                } else if self.collected.tables[state.table].is_scanned {
+                    self.evaluate(state, tables.iter().filter(|it| it.table != state.table));
                 }
-                table.tally.count(mismatch, 1, state.label);
-                table.tally.columns.extend(column.and_then(|at| table.columns.get(at)).cloned());
             }
         }
         for state in self.keyless.values().filter(|_| !self.preparing) {
             state.count(&mut self.collected.tables[state.table].tally);
         }
         self.discard_bucket();
+    }
+
+    /// Compares a table's row. `others` are the tables that have used the same key.
+    fn evaluate<'k>(&mut self, state: &Keyed, mut others: impl Iterator<Item = &'k Keyed>) {
+        let (outcome, tables) = (state.outcome(), &self.collected.tables);
+        let is_deleted_by_other = outcome.is_none()
+            && self.collected.deletes_by_address()
+            && others.any(|other| other.deletes_row_of(state));
+        let outcome =
+            outcome.or_else(|| is_deleted_by_other.then_some((Mismatch::Unverified, None)));
+        let Some((mismatch, column)) = outcome else { return };
+        // No record can tell rows apart whose keys the format writes alike.
+        if self.collected.repairs && (!state.ambiguous || state.moved) {
+            let correction = match state.latest().filter(|_| state.source.is_none()) {
+                None => Correction::Write,
+                Some(_) if others.any(|other| other.is_alive(tables[other.table].is_scanned)) => {
+                    Correction::Keep(Caveat::SharedKey)
+                }
+                Some(_) if state.locator.is_empty() => Correction::Keep(Caveat::KeyNotCarried),
+                Some(it) => Correction::Delete(Address {
+                    partition: it.partition,
+                    key: it.record_key.clone(),
+                }),
+            };
+            let locator = state.locator.clone();
+            return self.differences.push(Difference { table: state.table, correction, locator });
+        }
+        let table = &mut self.collected.tables[state.table];
+        table.tally.count(mismatch, 1, state.label.clone());
+        table.tally.columns.extend(column.and_then(|at| table.columns.get(at)).cloned());
+        table.tally.caveats.extend(is_deleted_by_other.then_some(Caveat::SharedKey));
     }
 
     /// Takes the differences of the finished buckets. The tallies of a repair do not count them.
@@ -239,7 +285,12 @@ impl Fold {
 
 impl Keyed {
     /// Applies a record. Returns the row that it deletes, if any.
-    fn add(&mut self, event: Event, mut cells: Vec<Cell>) -> Option<FoldedRow> {
+    fn add(
+        &mut self,
+        event: Event,
+        mut cells: Vec<Cell>,
+        record_key: Option<Vec<u8>>,
+    ) -> Option<FoldedRow> {
         let known = self.partitions.iter().position(|it| it.partition == event.partition);
         let index = known.unwrap_or_else(|| {
             self.partitions.reserve_exact(1);
@@ -251,6 +302,7 @@ impl Keyed {
             state.at_window_start = Some((state.version(), state.compare(source).is_none()));
         }
         state.position = event.position.unwrap_or(state.position);
+        (state.offset, state.record_key) = (event.offset, record_key);
         state.patched = event.effect == Effect::Update && cells.contains(&NOT_CARRIED);
         self.moved |= event.in_window && event.effect != Effect::Insert;
         let previous = state.row.take();
@@ -290,7 +342,7 @@ impl Keyed {
         if self.matched || at_window_start.max().is_some_and(|(_, matches)| matches) {
             return None;
         }
-        let Some(latest) = self.partitions.iter().max_by_key(|it| it.version()) else {
+        let Some(latest) = self.latest() else {
             return Some((Mismatch::Missing, None));
         };
         match latest.compare(source) {
@@ -305,6 +357,24 @@ impl Keyed {
             }
             outcome => outcome,
         }
+    }
+
+    fn latest(&self) -> Option<&KeyInPartition> {
+        self.partitions.iter().max_by_key(|it| it.version())
+    }
+
+    /// Whether the table may have a row with this key.
+    fn is_alive(&self, is_scanned: bool) -> bool {
+        let is_delivered = self.latest().is_some_and(|it| it.row.is_some());
+        let is_new = self.partitions.iter().any(|it| it.at_window_start.is_some());
+        self.source.is_some() || (is_delivered && (is_new || !is_scanned))
+    }
+
+    /// Whether this table's last record is a delete that follows a row of `other`.
+    fn deletes_row_of(&self, other: &Self) -> bool {
+        self.latest().zip(other.latest()).is_some_and(|(own, other)| {
+            own.row.is_none() && other.row.is_some() && own.offset > other.offset
+        })
     }
 
     fn has_copies(&self) -> bool {

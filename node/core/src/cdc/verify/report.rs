@@ -50,6 +50,8 @@ pub enum Caveat {
     OperationsFiltered,
     /// Another table or task may write records under the same table name.
     SharedTopic,
+    /// Another table of the topic has used the record key of a row.
+    SharedKey,
     /// A transaction that wrote to the table stayed open, so the scan may be older than the window.
     OpenWriter,
     /// Records of a table without a key lack some of its columns.
@@ -88,6 +90,11 @@ impl Caveat {
             ),
             Self::SharedTopic => (
                 "another table or task may write rows of this name to the topic",
+                "give the table its own topic".into(),
+            ),
+            Self::SharedKey => (
+                "another table uses the same record keys in the topic, so a delete for one can \
+                 remove a row of the other",
                 "give the table its own topic".into(),
             ),
             Self::OpenWriter => (
@@ -189,7 +196,7 @@ impl Tally {
             Caveat::Unreadable | Caveat::KeyNotCarried | Caveat::Truncated => true,
             // Removing the oldest records cannot add a row or change a value.
             Caveat::Retention => differences == self.missing && differences + self.unverified > 0,
-            Caveat::ChildRows => differences == 0,
+            Caveat::ChildRows | Caveat::SharedKey => differences == 0,
             _ => differences > 0,
         };
         let mut reasons: Vec<_> = self.caveats.iter().copied().filter(applies).collect();

@@ -28,7 +28,7 @@ pub(crate) fn position(lsn: u64) -> PgPosition {
         publications: Arc::default(),
         slot_restart: Lsn::ZERO,
         tables: None,
-        catalog_xmin: 0,
+        rejected_tables: Default::default(),
     }
 }
 

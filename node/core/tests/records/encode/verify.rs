@@ -1,7 +1,7 @@
 //! Tests the comparison of source rows with delivered records, in every format.
 
 use tidewire_node_core::cdc::verify::{
-    Caveat, Collector, Fold, Mismatch, Tally, TopicRecord, Verdict,
+    Caveat, Collector, EncodedRows, Fold, Mismatch, RowIdentity, Tally, TopicRecord, Verdict,
 };
 
 use super::*;
@@ -77,16 +77,22 @@ impl Fixture {
             }
         });
         let [ascending, descending] = [1, -1].map(|direction| {
-            let mut collector = Collector::new(self.config.format.kind, true, true);
+            let EncodeConfig { format, partition, key_change, .. } = &self.config;
+            let has_partition_by = !self.partition_by.is_empty();
+            let identity = RowIdentity::of(format, *partition, *key_change, has_partition_by);
+            let mut collector = Collector::new(format, identity, true).showing_keys();
             let table = collector.add_table("shop", &rows.relations()[0]);
-            let mut entries = Vec::new();
-            collector.add_rows(table, &rows, &encode(self.config.clone(), &rows), &mut entries);
+            let (mut entries, encoded) = (Vec::new(), &encode(self.config.clone(), &rows));
+            let encoded = EncodedRows { changes: &rows, values: encoded, addresses: encoded };
+            collector.add_rows(table, encoded, &mut entries);
+            collector.finish_table(table);
             let mut records: Vec<_> = (0..).zip(records).collect();
             records.sort_by_key(|(_, record)| direction * i64::from(record.partition));
             for (offset, Delivered { partition, sequence, key, value }) in records {
                 let (key, value) = (key.as_deref(), value.as_deref());
                 let (partition, in_window) = (*partition, *sequence >= self.window);
-                let record = TopicRecord { partition, offset, in_window, key, value };
+                let record =
+                    TopicRecord { partition, offset, in_window, key, readable_key: key, value };
                 collector.add_record(record, &mut entries);
             }
             let mut fold = Fold::new(collector);

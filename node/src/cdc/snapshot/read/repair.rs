@@ -1,11 +1,14 @@
 //! Repairs tables in rounds. A round compares the tables of one topic with that topic, and then
 //! sends the current rows for the keys that differ to the decode stage.
+//!
+//! A *check* is such a comparison of a small table that has a warning. It writes nothing, and clears the
+//! warning if nothing differs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
 
 use tidewire_node_core::cdc::facts::record_key;
-use tidewire_node_core::cdc::snapshot::{MergerView, ReaderEvent};
+use tidewire_node_core::cdc::snapshot::{Chunk, MergerView, ReaderEvent};
 use tidewire_postgres::snapshot::{Lookup, ScanOrder, TableReader};
 use tidewire_shared::spec::OnDrift;
 use tidewire_shared::{
@@ -14,14 +17,16 @@ use tidewire_shared::{
 use tokio::time::{Instant, sleep};
 
 use super::{MAX_FUTILE_ATTEMPTS, POLL_INTERVAL, ReadLoop, unmergeable};
-use crate::cdc::verify::{Differences, RepairComparison, RepairInput, RepairOutcomes};
+use crate::cdc::verify::{
+    Differences, Mode, RepairComparison, RepairInput, RepairOutcomes, RowEncoder, RowFormat,
+};
 use crate::fault_point;
 
 /// The rounds after which a table whose repairs do not show any effect is given up.
 const MAX_ROUNDS: u32 = 3;
 /// The tables of one comparison, each of which can keep a temporary file open.
 const MAX_TABLES: usize = 64;
-/// The shortest pause between two automatic repairs of a table. It is also at least as long as the
+/// The shortest pause between two automatic comparisons of a table. It is also at least as long as the
 /// last round, because a round reads the whole table.
 const AUTOMATIC_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -30,8 +35,18 @@ const AUTOMATIC_INTERVAL: Duration = Duration::from_secs(60);
 pub(super) struct Schedule {
     /// The number of rounds that each running repair has had.
     rounds: BTreeMap<u32, u32>,
-    /// When a table may next be repaired without a request.
+    /// When a table may next be compared without a request.
     automatic_at: BTreeMap<u32, Instant>,
+}
+
+/// What is known about the keys that a round has written.
+#[derive(Default)]
+struct Written {
+    keys: usize,
+    /// Whether only another comparison can show that they correct the topic.
+    is_doubtful: bool,
+    /// Whether a row was deleted at one address and written at another.
+    has_moved_rows: bool,
 }
 
 fn repair_of(tables: &TablePositions, table: u32) -> Option<&Repair> {
@@ -46,8 +61,15 @@ impl ReadLoop<'_> {
     /// Runs one round. Returns `false` if no table needs one.
     pub(super) async fn repair(&mut self, reader: &mut Option<TableReader>) -> bool {
         let started = Instant::now();
-        let Some(outcomes) = self.compare().await else { return false };
+        let Some((mode, outcomes)) = self.compare().await else { return false };
+        let next =
+            || Instant::now() + fault_point::interval(AUTOMATIC_INTERVAL).max(started.elapsed());
         for (table, outcome) in outcomes {
+            if mode == Mode::Check {
+                self.repairs.automatic_at.insert(table, next());
+                self.conclude_check(table, outcome).await;
+                continue;
+            }
             if !is_running(&self.link.view(), table) {
                 continue;
             }
@@ -56,11 +78,19 @@ impl ReadLoop<'_> {
                 Err(fault) => Err(fault),
             };
             self.snapshots.status.set_repair_activity(&[table], None);
-            let pause = fault_point::interval(AUTOMATIC_INTERVAL).max(started.elapsed());
-            self.repairs.automatic_at.insert(table, Instant::now() + pause);
+            self.repairs.automatic_at.insert(table, next());
             self.conclude(reader, table, result).await;
         }
         true
+    }
+
+    /// A check that has a transient error is repeated.
+    async fn conclude_check(&self, table: u32, outcome: Result<Differences, Fault>) {
+        if outcome.as_ref().is_err_and(|fault| fault.retry_class() != RetryClass::Permanent) {
+            return;
+        }
+        let is_equal = outcome.is_ok_and(|differences| differences.is_empty());
+        self.link.send(ReaderEvent::CheckEnded(table, is_equal)).await;
     }
 
     /// Ends a table's repair unless it needs another round. `result` is whether the round is known
@@ -102,19 +132,23 @@ impl ReadLoop<'_> {
         self.link.until(|view| !is_running(view, table)).await;
     }
 
-    /// Returns the tables of one topic that are due for a round.
-    fn due_tables(&self) -> Vec<u32> {
+    /// Returns the tables of one topic that are due for a repair or a check.
+    fn due_tables(&self, mode: Mode) -> Vec<u32> {
         let (view, now) = (self.link.view(), Instant::now());
         let (tables, status) = (&view.tables, &self.snapshots.status);
         let is_due = |(oid, entry): &(&u32, &std::sync::Arc<CatalogEntry>)| {
+            let is_suspect = entry.drift.iter().any(|drift| drift.cause.is_repairable())
+                && self.repairs.automatic_at.get(oid).is_none_or(|at| *at <= now);
             let is_automatic = || {
                 self.snapshots.task.snapshot.on_drift == OnDrift::Repair
-                    && entry.drift.iter().any(|drift| drift.cause.is_repairable())
                     && entry.repair.as_ref().is_none_or(|repair| repair.failure.is_none())
                     && record_key(&entry.keys).is_some()
-                    && self.repairs.automatic_at.get(oid).is_none_or(|at| *at <= now)
             };
-            (is_running(&view, **oid) || is_automatic())
+            let is_wanted = match mode {
+                Mode::Check => is_suspect && !entry.is_checked && !is_running(&view, **oid),
+                _ => is_running(&view, **oid) || (is_suspect && is_automatic()),
+            };
+            is_wanted
                 && !tables.pending.contains(oid)
                 && !tables.joining.contains_key(oid)
                 && self.retry_at.get(oid).is_none_or(|(at, _)| *at <= now)
@@ -127,17 +161,24 @@ impl ReadLoop<'_> {
     }
 
     /// Finishes the comparison that an earlier pipeline began, or else runs a new one.
-    async fn compare(&mut self) -> Option<RepairOutcomes> {
+    async fn compare(&mut self) -> Option<(Mode, RepairOutcomes)> {
         let snapshots = self.snapshots;
-        let resumed =
-            snapshots.context.state.lock().comparison.as_ref().map(|it| it.tables.clone());
-        let tables = resumed.clone().unwrap_or_else(|| self.due_tables());
-        if tables.is_empty() {
-            return None;
-        }
+        let resumed = snapshots
+            .context
+            .state
+            .lock()
+            .comparison
+            .as_ref()
+            .map(|it| (it.mode, it.tables.clone()));
+        // Snapshots would have to wait with a check that waits for another task's repair.
+        let modes =
+            [Mode::Repair].into_iter().chain(RepairComparison::can_start().then_some(Mode::Check));
+        let mut due =
+            modes.map(|mode| (mode, self.due_tables(mode))).filter(|(_, it)| !it.is_empty());
+        let (mode, tables) = resumed.clone().or_else(|| due.next())?;
         let result = async {
             if resumed.is_none() {
-                self.begin_comparison(&tables).await?;
+                self.begin_comparison(mode, &tables).await?;
             }
             loop {
                 let report = snapshots.context.meter.report();
@@ -152,7 +193,7 @@ impl ReadLoop<'_> {
                     Some((activity, None)) => {
                         snapshots.status.set_repair_activity(&tables, Some(activity))
                     }
-                    Some((_, Some(result))) => return result,
+                    Some((_, Some(result))) => return self.unless_shared_since(result?).await,
                     None => return Ok(Vec::new()),
                 }
                 sleep(POLL_INTERVAL).await;
@@ -160,17 +201,41 @@ impl ReadLoop<'_> {
         };
         let result = result.await;
         snapshots.context.state.lock().comparison = None;
-        Some(
-            result.unwrap_or_else(|fault| {
-                tables.iter().map(|it| (*it, Err(fault.clone()))).collect()
-            }),
-        )
+        let failed = |fault: Fault| tables.iter().map(|it| (*it, Err(fault.clone()))).collect();
+        Some((mode, result.unwrap_or_else(failed)))
     }
 
-    async fn begin_comparison(&mut self, tables: &[u32]) -> Result<(), Fault> {
+    /// Fails if another task has begun to write to a topic during its comparison, which is then repeated.
+    async fn unless_shared_since(&self, outcomes: RepairOutcomes) -> Result<RepairOutcomes, Fault> {
+        let now = self.snapshots.neighbours.topics().await?;
+        let state = self.snapshots.context.state.lock();
+        if now.iter().all(|topic| state.comparison.iter().any(|it| it.other_topics.contains(topic)))
+        {
+            return Ok(outcomes);
+        }
+        Err(Fault::new(FaultKind::TargetBusy, "comparison", "another task has new topics"))
+    }
+
+    /// Returns the other tables in the topic of `tables` that may have rows which it lacks.
+    fn doubtful_neighbours(&self, tables: &[u32]) -> Vec<u32> {
+        let (state, all) = (self.link.view().tables, self.snapshots.objects.task_tables());
+        let topic = all.iter().find(|table| tables.contains(&table.oid)).map(|table| &table.topic);
+        let is_doubtful = |oid: &u32| {
+            state.incomplete.contains(oid)
+                || state.pending.contains(oid)
+                || state.joining.contains_key(oid)
+                || state.catalog.get(oid).is_some_and(|entry| !entry.drift.is_empty())
+        };
+        let neighbours = all.iter().filter(|table| Some(&table.topic) == topic).map(|it| it.oid);
+        neighbours.filter(|oid| !tables.contains(oid) && is_doubtful(oid)).collect()
+    }
+
+    async fn begin_comparison(&mut self, mode: Mode, tables: &[u32]) -> Result<(), Fault> {
         let snapshots = self.snapshots;
+        let begun =
+            if mode == Mode::Check { ReaderEvent::CheckBegun } else { ReaderEvent::RepairBegun };
         for table in tables {
-            self.link.send(ReaderEvent::RepairBegun(*table)).await;
+            self.link.send(begun(*table)).await;
         }
         // The decode stage handles messages in order, so this waits for those above.
         self.begin_attempt(0).await;
@@ -182,6 +247,11 @@ impl ReadLoop<'_> {
             other_topics: snapshots.neighbours.topics().await?,
             money_scale: self.link.view().tables.money_scale,
             tables: tables.to_vec(),
+            doubtful_tables: match mode {
+                Mode::Repair => self.doubtful_neighbours(tables),
+                _ => Vec::new(),
+            },
+            mode,
         };
         let comparison = RepairComparison::start(input).await?;
         snapshots.context.state.lock().comparison = Some(comparison);
@@ -196,27 +266,64 @@ impl ReadLoop<'_> {
         table: u32,
         mut differences: Differences,
     ) -> Result<bool, Fault> {
-        let (snapshots, total) = (self.snapshots, differences.count);
+        let snapshots = self.snapshots;
         let dead_letters = snapshots.context.meter.report().counters.dead_letters;
-        let (mut keys, mut done, mut doubtful, mut futile_attempts) = (Vec::new(), 0, 0, 0);
-        while differences.fill(&mut keys)? {
-            snapshots
-                .status
-                .set_repair_activity(&[table], Some(format!("writing: {done} of {total} keys")));
+        let mut written = Written::default();
+        // A consumer that reads the rows must get the delete of a moved row before the row.
+        match self.write_keys(cached, table, &mut differences, true, &mut written).await {
+            // The columns may no longer accept the values of an extra key.
+            Err(fault) if fault.retry_class() == RetryClass::Permanent => {
+                differences.leftover.get_or_insert(fault);
+            }
+            result => result?,
+        }
+        // Moved rows are among the other keys too, so the next round finds those that remain.
+        if !written.has_moved_rows || differences.leftover.is_some() {
+            self.write_keys(cached, table, &mut differences, false, &mut written).await?;
+        }
+        self.begin_attempt(0).await;
+        let counts =
+            |tables: &TablePositions| repair_of(tables, table).map(|it| (it.written, it.deleted));
+        while counts(&snapshots.status.durable()) != counts(&self.link.view().tables) {
+            sleep(POLL_INTERVAL / 5).await;
+        }
+        let has_dead_letters = written.keys > 0
+            && snapshots.context.meter.report().counters.dead_letters > dead_letters;
+        let is_doubtful = written.is_doubtful || written.has_moved_rows || has_dead_letters;
+        differences.leftover.map_or(Ok(!is_doubtful && differences.is_complete), Err)
+    }
+
+    /// Writes the records for the extra keys, or for the others.
+    async fn write_keys(
+        &mut self,
+        cached: &mut Option<TableReader>,
+        table: u32,
+        differences: &mut Differences,
+        extras: bool,
+        written: &mut Written,
+    ) -> Result<(), Fault> {
+        let (snapshots, total) = (self.snapshots, differences.count);
+        let (mut keys, mut encoder, mut futile_attempts) = (Vec::new(), None, 0);
+        differences.rewind()?;
+        while differences.fill(&mut keys, extras)? {
+            let activity = format!("writing: {} of {total} keys", written.keys);
+            snapshots.status.set_repair_activity(&[table], Some(activity));
             let reader = self.reader(cached).await?;
-            if (done == 0 && futile_attempts == 0) || self.link.view().emitted.is_none() {
+            if encoder.is_none() || self.link.view().emitted.is_none() {
                 self.begin_attempt(table).await;
                 reader.configure(ScanOrder::Lookup, snapshots.rule(table));
                 reader.start(table, None);
                 self.wait_for_writers(reader.sql(), table).await?;
+                encoder = Some(self.row_encoder(table, reader)?);
             }
             self.wait_for_throttle().await;
             let lookup = Lookup { columns: &differences.columns, keys: &keys };
-            let found = reader.look_up(lookup, self.chunk_limits()).await?.ok_or_else(|| {
-                Fault::new(FaultKind::SourceState, "the table", "was dropped")
-                    .remedy("nothing is left to repair")
-            })?;
+            let mut found =
+                reader.look_up(lookup, self.chunk_limits()).await?.ok_or_else(dropped)?;
             self.accept(&found.chunk)?;
+            if let Some(encoder) = encoder.as_mut().filter(|_| extras) {
+                written.has_moved_rows |= spare_live_rows(encoder, &mut found.chunk).await?;
+            }
             let (fence, before) = (found.chunk.fence, self.link.view().repair_chunks);
             self.link.send(ReaderEvent::Chunk(Box::new(found.chunk))).await;
             let is_waiting = |it: MergerView| it.emitted.is_some() && it.repair_chunks == before;
@@ -231,19 +338,37 @@ impl ReadLoop<'_> {
             {
                 return Err(unmergeable(&known.name));
             }
-            doubtful += found.doubtful.min(consumed);
-            done += keys.drain(..consumed).len();
+            written.is_doubtful |= found.doubtful.min(consumed) > 0;
+            written.keys += keys.drain(..consumed).len();
         }
-        self.begin_attempt(0).await;
-        let counts =
-            |tables: &TablePositions| repair_of(tables, table).map(|it| (it.written, it.deleted));
-        while counts(&snapshots.status.durable()) != counts(&self.link.view().tables) {
-            sleep(POLL_INTERVAL / 5).await;
-        }
-        let has_dead_letters =
-            total > 0 && snapshots.context.meter.report().counters.dead_letters > dead_letters;
-        differences
-            .leftover
-            .map_or(Ok(doubtful == 0 && !has_dead_letters && differences.is_complete), Err)
+        Ok(())
     }
+
+    fn row_encoder(&self, table: u32, reader: &TableReader) -> Result<RowEncoder, Fault> {
+        let snapshots = self.snapshots;
+        let topic = snapshots.status.table(table).ok_or_else(dropped)?.topic;
+        let pin = snapshots.topics.iter().find(|pin| pin.name == topic).ok_or_else(dropped)?;
+        let format = RowFormat {
+            task: &snapshots.task,
+            tables: snapshots.objects.tables(),
+            topic: &topic,
+            partitions: pin.partitions,
+            money_scale: self.link.view().tables.money_scale,
+            record_bytes: u32::MAX.into(),
+        };
+        RowEncoder::new(format, reader.charset().cloned())
+    }
+}
+
+/// Withdraws the deletes at the addresses of rows that the table has now. Returns whether it has other
+/// rows with the keys of the deletes.
+async fn spare_live_rows(encoder: &mut RowEncoder, chunk: &mut Chunk) -> Result<bool, Fault> {
+    let (_, rows) = encoder.encode(chunk).await?.ok_or_else(dropped)?;
+    let live = rows.addresses.records.iter().filter_map(|record| rows.addresses.address(record));
+    Ok(chunk.spare(&HashSet::from_iter(live)))
+}
+
+fn dropped() -> Fault {
+    Fault::new(FaultKind::SourceState, "the table", "was dropped")
+        .remedy("nothing is left to repair")
 }

@@ -9,6 +9,7 @@ use super::{Decoder, OpenTransaction, catalog};
 use crate::cdc::batch::ChangeBatch;
 use crate::cdc::change::{Change, Operation, SnapshotPlace};
 use crate::cdc::pgoutput::{Rows, Truncate};
+use crate::cdc::relation::Purpose;
 use crate::cdc::transform;
 
 impl Decoder {
@@ -83,6 +84,9 @@ impl Decoder {
         match rows::copy(operation, rows, included, self.options.charset.as_ref(), batch) {
             Ok(Some((operation, images))) => {
                 push(operation, images, included, open, batch);
+                if matches!(included.relation.purpose, Purpose::Outbox(_)) {
+                    self.merger.note_event(batch, &included.relation);
+                }
                 if !included.is_recorded || images.has_unchanged {
                     let record =
                         catalog::Record { xid, lsn: at, has_unchanged: images.has_unchanged };
@@ -139,7 +143,7 @@ impl Decoder {
             {
                 let xid = open.transaction.xid;
                 self.merger.observe(&included.streamed(xid, Operation::Truncate, &[]));
-                self.merger.note_truncate(oid, xid, included.operations);
+                self.merger.note_truncate(oid, included.operations);
             }
             match entry {
                 RelationEntry::IncludedTable(included) if included.operations.truncate => {

@@ -44,13 +44,20 @@ impl Decoder {
             let mut merger = std::mem::take(&mut self.merger);
             let before = merger.view().tables;
             let emitted = match is_repair {
-                true => merger.emit_repairs(|operation, tuple| {
+                true => merger.emit_repairs(|tuple, address| {
                     let before = batch.changes.len();
+                    let operation = address.map_or(Operation::Insert, |_| Operation::Delete);
                     self.snapshot_row(operation, tuple, &mut table, &mut open, batch)?;
-                    Ok(batch.changes.len() > before)
+                    let written = batch.changes.get(before).map(|change| change.old);
+                    batch.addresses.extend(written.zip(address.cloned()));
+                    Ok(written.is_some())
                 }),
                 false => merger.emit(|tuple| {
+                    let count = batch.changes.len();
                     self.snapshot_row(Operation::Insert, tuple, &mut table, &mut open, batch)?;
+                    if Merger::is_streamed_event(&before, batch) {
+                        batch.changes.truncate(count);
+                    }
                     Ok(!self.is_full(batch))
                 }),
             };

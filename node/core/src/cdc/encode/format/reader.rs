@@ -8,17 +8,17 @@ use std::fmt::Debug;
 
 use serde_json::Value;
 use tidewire_shared::Lsn;
+use tidewire_shared::spec::TableName;
 
 use crate::cdc::change::Operation;
-use crate::cdc::relation::Relation;
 
 /// Parses the records of one format. Its input may come from any producer.
 pub trait RecordReader: Debug + Sync {
     /// Parses a record's value. Returns `None` if it is not a row change of this format.
     fn change(&self, value: &[u8]) -> Option<RowChange>;
 
-    /// Returns the name by which records refer to a table of `database`.
-    fn table_name(&self, database: &str, relation: &Relation) -> String;
+    /// Returns the name by which records refer to a table with these output names.
+    fn table_name(&self, database: &str, name: &TableName) -> String;
 
     /// Returns the record's ordinal without parsing its rows, if the format has ordinals.
     fn ordinal(&self, _value: &[u8]) -> Option<u64> {

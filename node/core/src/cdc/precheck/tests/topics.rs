@@ -195,7 +195,7 @@ fn only_the_latest_task_with_the_same_source_and_topic_is_a_predecessor(check: &
                 publications: Vec::new().into(),
                 slot_restart: Lsn::ZERO,
                 tables: None,
-                catalog_xmin: 0,
+                rejected_tables: Default::default(),
             },
         };
         change(&mut earlier);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tidewire_shared::spec::Operations;
 use tidewire_shared::table_catalog::{HiddenColumn, RecordLayout};
-use tidewire_shared::{Catalog, CatalogEntry, Drift, DriftCause, Lsn};
+use tidewire_shared::{Catalog, CatalogEntry, DriftCause, Lsn};
 
 use super::Merger;
 use crate::cdc::catalog::{Observation, hidden};
@@ -19,7 +19,8 @@ use crate::cdc::snapshot::roster::{REPLACED, depart};
 pub(super) struct Observations {
     pub(super) waiting: Option<Observation>,
     pub(super) has_applied: bool,
-    xmin: u32,
+    /// The tables whose dead letters have a warning that no batch carries yet.
+    warned_tables: Vec<u32>,
     /// The transaction with which the stream last changed each entry. An observation that does not
     /// see it would undo that change.
     changed_by: HashMap<u32, u32>,
@@ -28,8 +29,8 @@ pub(super) struct Observations {
 }
 
 impl Merger {
-    pub(crate) fn catalog_xmin(&self) -> u32 {
-        self.observations.xmin
+    pub(crate) fn take_warned_tables(&mut self) -> Vec<u32> {
+        std::mem::take(&mut self.observations.warned_tables)
     }
 
     pub(crate) fn catalog(&self) -> &Catalog {
@@ -58,13 +59,16 @@ impl Merger {
 
     #[cold]
     fn apply(&mut self, observation: Observation) {
-        let Observation { visibility, changed, gone, lost_records, is_complete, .. } = observation;
+        let Observation { visibility, changed, gone, lost_records, rejected, .. } = observation;
         self.observations.changed_by.retain(|_, xid| !visibility.sees(*xid));
         let money_scale = self.tables.money_scale.unwrap_or(money::C_SCALE);
         for (table, observed) in changed {
             let Some(entry) = self.tables.catalog.get(&table) else { continue };
             if !self.observations.changed_by.contains_key(&table) {
-                let drift = observed.drift(entry, money_scale);
+                let mut drift = observed.drift(entry, money_scale);
+                // A snapshot that has delivered nothing yet reads the new file.
+                let is_unread = !entry.has_records && self.tables.pending.contains(&table);
+                drift.retain(|it| !(is_unread && it.cause == DriftCause::Rewritten));
                 let hidden = observed.hidden_columns(&self.tables.catalog, table);
                 self.edit(table, |entry| observed.update(entry, hidden));
                 drift.iter().for_each(|it| self.raise(table, it.cause, &it.message));
@@ -73,6 +77,16 @@ impl Merger {
         for table in lost_records {
             let message = "its topic has lost records, as after an unclean leader election";
             self.raise(table, DriftCause::RecordsLost, message);
+        }
+        for table in rejected {
+            if self.tables.catalog.contains_key(&table) {
+                self.raise(
+                    table,
+                    DriftCause::ChangesRejected,
+                    "has changes that became dead letters",
+                );
+            }
+            self.observations.warned_tables.push(table);
         }
         for table in gone {
             // A table that returns, as after SET UNLOGGED and SET LOGGED, joins like a new one.
@@ -87,9 +101,6 @@ impl Merger {
             }
         }
         self.observations.has_applied = true;
-        if is_complete && self.observations.changed_by.is_empty() {
-            self.observations.xmin = visibility.xmin();
-        }
     }
 
     /// Records that transaction `xid` has a row with this layout. Returns the previous layout.
@@ -188,22 +199,15 @@ impl Merger {
         }
     }
 
-    /// Records a truncate in the stream, which the task delivers if `operations` includes it.
-    pub(crate) fn note_truncate(&mut self, table: u32, xid: u32, operations: Operations) {
-        let Some(entry) = self.tables.catalog.get(&table) else { return };
-        if entry.has_records && !operations.truncate && operations.delete {
-            self.raise(
-                table,
-                DriftCause::Rewritten,
-                "was truncated, and `operations` omits truncate",
-            );
+    /// Records a truncate in the stream. Even a delivered one can conceal a rewrite of the new file.
+    pub(crate) fn note_truncate(&mut self, table: u32, operations: Operations) {
+        if operations.delete && self.tables.catalog.get(&table).is_some_and(|it| it.has_records) {
+            let message = match operations.truncate {
+                true => "was truncated",
+                false => "was truncated, and `operations` omits truncate",
+            };
+            self.raise(table, DriftCause::Rewritten, message);
         }
-        self.observations.changed_by.insert(table, xid);
-        self.edit(table, |entry| {
-            entry.occupied.clear();
-            entry.is_truncated = true;
-            entry.first_xid = entry.first_xid.map(|_| xid);
-        });
     }
 
     /// Records that an insert was delivered without an unchanged TOAST value.
@@ -219,7 +223,7 @@ impl Merger {
         }
     }
 
-    /// Gives a table a lasting warning.
+    /// Gives a table a warning.
     pub(crate) fn raise(&mut self, table: u32, cause: DriftCause, message: &str) {
         if matches!(cause, DriftCause::ColumnChanged | DriftCause::PartitionAttached)
             && self.tables.pending.contains(&table)
@@ -229,6 +233,7 @@ impl Merger {
                 self.start_over(table, "DDL changed or added rows");
             }
         }
+        self.checks.remove(&table);
         let entry = self.tables.catalog.get(&table);
         let is_new = entry.is_none_or(|entry| entry.drift.iter().all(|it| it.cause != cause));
         let repair = entry.and_then(|entry| entry.repair.as_ref());
@@ -236,11 +241,7 @@ impl Merger {
             return;
         }
         self.observations.new_drift.extend(is_new.then(|| (table, message.to_owned())));
-        self.edit(table, |entry| {
-            entry.drift.extend(is_new.then(|| Drift { cause, message: message.to_owned() }));
-            entry.repair.take_if(|repair| repair.failure.is_some());
-            entry.repair.iter_mut().for_each(|repair| repair.outdated = repair.running);
-        });
+        self.edit(table, |entry| _ = entry.add_drift(cause, message));
     }
 
     /// Removes the drift that a snapshot which begins now will correct.

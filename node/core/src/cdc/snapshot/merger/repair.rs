@@ -7,10 +7,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use tidewire_shared::{DriftCause, Repair, RepairFailure};
+use tidewire_shared::{Repair, RepairFailure};
 
 use super::{Attempt, Merger};
-use crate::cdc::change::Operation;
+use crate::cdc::change::Address;
 use crate::cdc::snapshot::{ChunkKind, RepairKey};
 
 impl Merger {
@@ -43,17 +43,6 @@ impl Merger {
         self.edit(table, |entry| {
             let repair = entry.repair.take().unwrap_or_default();
             if result.is_ok() && !repair.outdated {
-                if let Some(drift) =
-                    entry.drift.iter().position(|it| it.cause == DriftCause::KeyChanged)
-                {
-                    let mut earlier = entry.drift.remove(drift);
-                    earlier.cause = DriftCause::EarlierKeys;
-                    earlier.message +=
-                        "; the records with the other key remain, and are the only ones of \
-                                        unchanged rows until `tidewire task snapshot` delivers those again";
-                    entry.drift.retain(|it| it.cause != earlier.cause);
-                    entry.drift.push(earlier);
-                }
                 entry.drift.retain(|it| !it.cause.is_repairable());
             }
             entry.repair =
@@ -61,11 +50,25 @@ impl Merger {
         });
     }
 
+    /// Removes a table's warnings if a comparison that began after them has found no difference.
+    pub(super) fn end_check(&mut self, table: u32, is_equal: bool) {
+        if !self.checks.remove(&table) || !self.tables.catalog.contains_key(&table) {
+            return;
+        }
+        if is_equal {
+            Arc::make_mut(&mut self.tables).incomplete.remove(&table);
+        }
+        self.edit(table, |entry| {
+            entry.is_checked = true;
+            entry.drift.retain(|it| !(is_equal && it.cause.is_repairable()));
+        });
+    }
+
     /// Passes the records of the [due](Self::due) repair chunk to `write`, which returns whether the
-    /// task's filters accept the row.
+    /// task's filters accept the row. A delete comes with its address.
     pub(crate) fn emit_repairs<E>(
         &mut self,
-        mut write: impl FnMut(Operation, &[u8]) -> Result<bool, E>,
+        mut write: impl FnMut(&[u8], Option<&Address>) -> Result<bool, E>,
     ) -> Result<(), E> {
         self.start_emission();
         let Some(Attempt { table, tail, chunks, emission: Some((_, patches)), .. }) =
@@ -80,26 +83,23 @@ impl Merger {
             |index| Some((chunk.rows.cursor(index, patches.key())?, chunk.rows.tuple(index)?));
         let rows: BTreeMap<_, _> = (0..chunk.len()).filter_map(row).collect();
         let changed = tail.keys(patches.key());
-        let (table, mut written, mut deleted) = (*table, 0, 0);
-        for RepairKey { key, delete } in keys {
-            let is_absent = match rows.get(key).map(|row| patches.apply(row, tail)) {
-                Some(Some(row)) => {
-                    let is_written = write(Operation::Insert, &row)?;
-                    written += u64::from(is_written);
-                    !is_written
-                }
-                // The stream has delivered the delete, or the insert of a row that is newer.
-                Some(None) => false,
-                None => !changed.contains(key),
-            };
-            if let Some(delete) = delete.as_ref().filter(|_| is_absent) {
-                deleted += u64::from(write(Operation::Delete, delete)?);
+        let (table, mut written, mut deleted, mut is_outdated) = (*table, 0, 0, false);
+        for RepairKey { key, deletes } in keys {
+            // The stream may have written a row to the address. Only another comparison can tell.
+            let is_changed = changed.contains(key);
+            is_outdated |= is_changed && !deletes.is_empty();
+            for (tuple, address) in deletes.iter().filter(|_| !is_changed) {
+                deleted += u64::from(write(tuple, Some(address))?);
+            }
+            if let Some(row) = rows.get(key).and_then(|row| patches.apply(row, tail)) {
+                written += u64::from(write(&row, None)?);
             }
         }
         self.edit(table, |entry| {
             if let Some(repair) = &mut entry.repair {
                 repair.written += written;
                 repair.deleted += deleted;
+                repair.outdated |= is_outdated;
             }
         });
         self.repair_chunks += 1;

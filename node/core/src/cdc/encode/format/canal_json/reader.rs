@@ -1,9 +1,9 @@
 //! Parses Canal flat messages.
 
 use serde::Deserialize;
+use tidewire_shared::spec::TableName;
 
 use crate::cdc::encode::format::reader::{self, JsonObject, RecordReader, RowChange};
-use crate::cdc::relation::Relation;
 
 #[derive(Deserialize)]
 struct Record {
@@ -30,8 +30,7 @@ impl RecordReader for Reader {
         Some(RowChange { table, operation, position, before, after })
     }
 
-    fn table_name(&self, database: &str, relation: &Relation) -> String {
-        let (database, name) = (relation.database(database), &relation.out_name);
+    fn table_name(&self, database: &str, name: &TableName) -> String {
         match name.schema.as_str() {
             "public" => format!("{database}.{}", name.table),
             _ => format!("{database}.{name}"),

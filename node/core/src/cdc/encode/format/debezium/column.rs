@@ -121,6 +121,7 @@ impl Column {
             && Kind::is_shape(column.logical_type());
         let has_substitutes = !replacements.is_empty()
             || is_shape
+            || matches!(kind, Kind::Dropped | Kind::Undetermined)
             || profile.is_typed()
                 && matches!(
                     kind,
@@ -237,6 +238,12 @@ impl Values {
                     && memchr::memchr2(b'a', b'I', text).is_some() =>
             {
                 return self.lose(out, column, "NaN or an infinity").map(|()| true);
+            }
+            Kind::Dropped | Kind::Undetermined => {
+                self.warn(
+                    column,
+                    "its type was dropped before the change was decoded, so it is text",
+                );
             }
             Kind::Lost { .. } => {
                 self.warn(column, "Debezium does not deliver the values of its type")

@@ -6,10 +6,10 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
 use serde_json::{Value, json};
+use tidewire_shared::spec::TableName;
 
 use crate::cdc::change::Operation;
 use crate::cdc::encode::format::reader::{self, JsonObject, RecordReader, Row, RowChange};
-use crate::cdc::relation::Relation;
 
 /// The forms in which a record marks an unchanged TOAST value, depending on the column type.
 static UNAVAILABLE: LazyLock<[Value; 9]> = LazyLock::new(|| {
@@ -77,8 +77,8 @@ impl RecordReader for Reader {
         })
     }
 
-    fn table_name(&self, database: &str, relation: &Relation) -> String {
-        format!("{}.{}", relation.database(database), relation.out_name)
+    fn table_name(&self, database: &str, name: &TableName) -> String {
+        format!("{database}.{name}")
     }
 
     fn has_tombstones(&self) -> bool {
@@ -104,7 +104,7 @@ impl RecordReader for FlattenedReader {
         Some(RowChange { table: String::new(), operation, position: None, before, after })
     }
 
-    fn table_name(&self, _database: &str, _relation: &Relation) -> String {
+    fn table_name(&self, _database: &str, _name: &TableName) -> String {
         String::new()
     }
 

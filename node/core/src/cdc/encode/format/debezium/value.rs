@@ -40,9 +40,10 @@ impl Kind {
             Self::Bool => boolean(out, binary::boolean(text)?),
             Self::Bit => boolean(out, binary::bit(text)?),
             Self::Float(_) => float(out, text)?,
-            Self::Undetermined | Self::Omitted => return None,
-            Self::Dropped if matches!(text, [b'{' | b'[' | b'(', ..] | b"empty") => return None,
-            Self::Text(_) | Self::Enum(_) | Self::Dropped => json::string(out, text),
+            Self::Omitted => return None,
+            Self::Text(_) | Self::Enum(_) | Self::Dropped | Self::Undetermined => {
+                json::string(out, text);
+            }
             Self::Decimal(mode, numeric) => decimal(out, text, *mode, *numeric, work)?,
             Self::Money(mode, numeric) => money(out, text, *mode, *numeric, work)?,
             Self::Bytes(mode) => {

@@ -5,9 +5,9 @@ use std::sync::LazyLock;
 use apache_avro::Schema;
 use apache_avro::reader::datum::GenericDatumReader;
 use apache_avro::types::Value;
+use tidewire_shared::spec::TableName;
 
 use crate::cdc::encode::format::reader::{self, PrintableChange, RecordReader, Row, RowChange};
-use crate::cdc::relation::Relation;
 
 /// Limits what a length prefix in another producer's record can make the reader allocate. A record
 /// with a larger column is unreadable.
@@ -37,8 +37,7 @@ impl RecordReader for Reader {
         Some(RowChange { table, operation, position, before, after })
     }
 
-    fn table_name(&self, database: &str, relation: &Relation) -> String {
-        let (database, name) = (relation.database(database), &relation.out_name);
+    fn table_name(&self, database: &str, name: &TableName) -> String {
         [database, &name.schema, &name.table].map(|part| part.replace('.', "\\u002E")).join(".")
     }
 

@@ -1,9 +1,9 @@
 //! Parses SharePlex JSON records.
 
 use serde::Deserialize;
+use tidewire_shared::spec::TableName;
 
 use crate::cdc::encode::format::reader::{self, JsonObject, RecordReader, RowChange};
-use crate::cdc::relation::Relation;
 
 #[derive(Deserialize)]
 struct Record {
@@ -31,7 +31,7 @@ impl RecordReader for Reader {
         Some(RowChange { table: meta.table, operation, position, before, after })
     }
 
-    fn table_name(&self, _database: &str, relation: &Relation) -> String {
-        relation.out_name.to_string()
+    fn table_name(&self, _database: &str, name: &TableName) -> String {
+        name.to_string()
     }
 }

@@ -1,0 +1,85 @@
+//! Repairs and verifications as a consumer sees them that keeps the last record of each partition and key.
+
+use std::collections::BTreeSet;
+
+use tidewire_cluster_tests::prelude::*;
+
+use super::{
+    assert_inconclusive, assert_matches, lose, report, verify, wait_for_drift, wait_for_table,
+};
+use crate::cdc::support::DEBEZIUM;
+
+/// Returns the keys that compaction would leave, once for each partition that has them.
+fn live_keys(task: &CdcTask) -> Vec<String> {
+    task.catch_up();
+    let mut live = BTreeSet::new();
+    for Record { partition, key, value, .. } in task.kafka.records(&task.name) {
+        let address = (String::from_utf8(key.unwrap()).unwrap(), partition);
+        live.remove(&address);
+        live.extend(value.map(|_| address));
+    }
+    live.into_iter().map(|(key, _)| key).collect()
+}
+
+#[test]
+fn keys_with_another_encoding_are_replaced() {
+    let mut task = CdcTask::named("rekeyed-text").with(DEBEZIUM).partitions(3).start();
+    task.insert(1..=3);
+    task.catch_up();
+    task.sql("ALTER TABLE t ALTER id TYPE text");
+    wait_for_drift(&task, "t", "rewritten");
+    let table = &report(&task, "", 1)["tables"][0];
+    assert_eq!([&table["missing"], &table["extra"]], [3, 3]);
+    let table = &task.query("verify --repair --yes")["tables"][0];
+    assert_eq!([&table["written"], &table["deleted"]], [3, 3]);
+    task.sql("DELETE FROM t WHERE id <> '2'");
+    assert_eq!(live_keys(&task), [r#"{"id":"2"}"#]);
+}
+
+#[test]
+fn row_is_deleted_from_its_earlier_partition() {
+    let schema = format!("{TABLE}; ALTER TABLE t REPLICA IDENTITY FULL");
+    let task = CdcTask::named("repartitioned").schema(&schema).with(DEBEZIUM).partitions(2);
+    let mut task = task.with("objects.0.partitionBy: [note]").start();
+    task.insert(1..=1);
+    lose(&mut task, "UPDATE t SET note = 'y'");
+    wait_for_drift(&task, "t", "changes_missed");
+    task.run("verify --repair --yes");
+    assert_eq!(live_keys(&task).len(), 1);
+    assert_matches(&task, "");
+    task.sql("DELETE FROM t");
+    assert_eq!(live_keys(&task), [""; 0]);
+}
+
+#[test]
+fn key_that_has_moved_to_another_table_of_the_topic_is_not_deleted() {
+    let schema = "CREATE TABLE t (id int PRIMARY KEY) PARTITION BY RANGE (id);
+         CREATE TABLE rest PARTITION OF t DEFAULT; INSERT INTO t SELECT generate_series(1, 20)";
+    let task = CdcTask::named("moved-leaf").schema(schema).with(DEBEZIUM).with(
+        "objects.0.tables: ['public.*']
+         partitionedTables: leaves
+         snapshot.mode: initial",
+    );
+    let mut task = task.start();
+    task.catch_up();
+    task.sql(
+        "CREATE TABLE low (LIKE t INCLUDING ALL); INSERT INTO low TABLE rest; TRUNCATE rest;
+         ALTER TABLE t ATTACH PARTITION low FOR VALUES FROM (0) TO (100)",
+    );
+    wait_for_table(&task, "low", |table| table["state"] == "streaming");
+    let output = verify(&task, "--repair --table rest --yes", 4, &[]);
+    assert_mentions(&output.stdout, &["were not deleted", "same record keys"]);
+    assert_eq!(live_keys(&task).len(), 20);
+}
+
+#[test]
+fn row_whose_key_another_table_has_deleted_is_no_match() {
+    let schema = format!("{TABLE}; CREATE TABLE u (LIKE t INCLUDING ALL)");
+    let task = CdcTask::named("shared-key").schema(&schema).with(DEBEZIUM);
+    let mut task = task.with("objects.0.tables: ['public.*']").start();
+    task.sql("INSERT INTO t VALUES (1); INSERT INTO u VALUES (1); DELETE FROM u");
+    assert_eq!(live_keys(&task), [""; 0]);
+    assert_inconclusive(&task, "--table t", "same record keys");
+    task.run("verify --repair --table t --yes");
+    assert_eq!(live_keys(&task).len(), 1);
+}

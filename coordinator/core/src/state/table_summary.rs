@@ -1,0 +1,44 @@
+//! What the last owner of a CDC task reported about its tables, which stays known while it is paused.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+use tidewire_shared::TableReport;
+
+use super::task::Task;
+
+/// The number of topic names that a summary holds, which bounds its Raft entry.
+const TOPICS_MAX: usize = 2_000;
+
+/// The tables of one revision of a task.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TableSummary {
+    revision: u64,
+    /// The number of tables whose topics may not match them.
+    pub warnings: u32,
+    /// Present if the document has `topicRewrites`, and so does not tell the topics.
+    topics: Option<BTreeSet<String>>,
+}
+
+impl TableSummary {
+    /// Summarizes a report. Returns `None` if it has no tables, as before the stream has started.
+    #[must_use]
+    pub fn of(task: &Task, tables: &[TableReport]) -> Option<Self> {
+        let rules = &task.spec().as_postgres().filter(|_| !tables.is_empty())?.objects;
+        let warnings = tables.iter().filter(|table| table.incomplete || !table.drift.is_empty());
+        let topics = tables.iter().map(|table| table.topic.clone()).filter(|it| !it.is_empty());
+        let has_rewrites = rules.iter().any(|rule| !rule.topic_rewrites.is_empty());
+        let topics = has_rewrites.then(|| BTreeSet::from_iter(topics));
+        Some(Self {
+            revision: task.revision(),
+            warnings: u32::try_from(warnings.count()).unwrap_or(u32::MAX),
+            topics: topics.filter(|topics| topics.len() <= TOPICS_MAX),
+        })
+    }
+
+    /// Returns the topics of the tables, if they are known for the task's current revision.
+    #[must_use]
+    pub fn topics(&self, task: &Task) -> Option<&BTreeSet<String>> {
+        self.topics.as_ref().filter(|_| self.revision == task.revision())
+    }
+}

@@ -1,0 +1,65 @@
+//! Warns about the tables whose topics may have missed something while the stream was not running.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use tidewire_shared::{CatalogEntry, DriftCause, TablePositions};
+
+use super::TaskTable;
+use crate::cdc::publication_mark::name_hash;
+use crate::delivery::startup::TopicPin;
+
+/// What a startup has accepted.
+#[derive(Clone, Copy, Debug)]
+pub struct Gaps<'a> {
+    /// The topics as they are now.
+    pub topics: &'a [TopicPin],
+    /// Whether a record's partition depends on the number of partitions.
+    pub spreads_records: bool,
+    /// Whether the user has accepted a publication gap.
+    pub has_publication_gap: bool,
+}
+
+impl Gaps<'_> {
+    /// Adds the warnings for `tables` to their state at the start of a stream.
+    pub fn warn(&self, tables: &[TaskTable], state: &mut TablePositions) {
+        let is_rewound = std::mem::take(&mut state.has_gap);
+        let topics: HashMap<_, _> = self.topics.iter().map(|pin| (&pin.name, pin)).collect();
+        for table in tables.iter().filter(|table| table.inserts) {
+            let Some(before) = state.catalog.get(&table.oid) else { continue };
+            let mut entry = CatalogEntry::clone(before);
+            let is_unread = !entry.has_records && state.pending.contains(&table.oid);
+            if (is_rewound || self.has_publication_gap) && !is_unread {
+                let message = match is_rewound {
+                    true => "may have had changes that a rewind skipped",
+                    false => "may have had changes during a gap in its publication",
+                };
+                entry.add_drift(DriftCause::ChangesMissed, message);
+            }
+            if let Some(topic) = topics.get(&table.topic) {
+                self.compare_topic(&mut entry, topic);
+            }
+            if entry != **before {
+                Arc::make_mut(&mut state.catalog).insert(table.oid, Arc::new(entry));
+            }
+        }
+    }
+
+    fn compare_topic(&self, entry: &mut CatalogEntry, topic: &TopicPin) {
+        let id = match topic.id {
+            (0, 0) => entry.topic_id,
+            (high, low) => name_hash(&format!("{high} {low}")),
+        };
+        let before = (entry.topic_id, entry.topic_partitions);
+        (entry.topic_id, entry.topic_partitions) = (id, topic.partitions);
+        if !entry.has_records || before.1 == 0 {
+            return;
+        }
+        if (before.0 != 0 && before.0 != id) || topic.partitions < before.1 {
+            entry.add_drift(DriftCause::RecordsLost, "its topic was deleted and recreated");
+        } else if topic.partitions > before.1 && self.spreads_records {
+            let message = "its topic has more partitions, so its keys have moved";
+            entry.add_drift(DriftCause::KeyChanged, message);
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! Keeps the snapshot of an outbox table from repeating the events that the stream has delivered.
+
+use std::sync::Arc;
+
+use sha2::{Digest as _, Sha256};
+use tidewire_shared::{DriftCause, RowKey, TablePositions};
+
+use super::Merger;
+use crate::cdc::batch::ChangeBatch;
+use crate::cdc::change::Value;
+use crate::cdc::relation::{Purpose, Relation};
+
+/// How many events are remembered for a table. They are part of every position record.
+const MAX_EVENTS: usize = 8 << 10;
+/// `int8`, `int2` and `int4`.
+const INTEGER_TYPES: [u32; 3] = [20, 21, 23];
+
+/// Returns the table and the key of the batch's last change, if that is an event with a key.
+fn last_event(batch: &ChangeBatch) -> Option<(u32, RowKey)> {
+    let change = batch.changes.last()?;
+    let relation = batch.relation(change).filter(|it| matches!(it.purpose, Purpose::Outbox(_)))?;
+    let text = |at: &usize| match batch.new_image(change).value(*at) {
+        Value::Text(text) => Some(text.to_vec()),
+        Value::Null | Value::Missing => None,
+    };
+    let key: Vec<_> = relation.key.iter().map(text).collect::<Option<_>>()?;
+    (!key.is_empty()).then_some((relation.oid, RowKey(key)))
+}
+
+/// The result is stored, so the function must not change.
+fn digest(key: &RowKey) -> u64 {
+    let digest = Sha256::digest(key.0.join(&0));
+    u64::from_be_bytes(std::array::from_fn(|at| digest[at]))
+}
+
+/// Only the server can order keys, except integers.
+fn is_beyond(key: &RowKey, upper: &RowKey) -> bool {
+    let number = |key: &RowKey| match &key.0[..] {
+        [text] => str::from_utf8(text).ok()?.parse::<i64>().ok(),
+        _ => None,
+    };
+    number(key).zip(number(upper)).is_some_and(|(key, upper)| key > upper)
+}
+
+impl Merger {
+    /// Remembers the batch's last change, which the stream has delivered, if a snapshot may read it too.
+    #[inline(never)]
+    pub(crate) fn note_event(&mut self, batch: &ChangeBatch, relation: &Relation) {
+        if self.tables.pending.is_empty() {
+            return;
+        }
+        let event = last_event(batch).filter(|(table, _)| self.tables.pending.contains(table));
+        let Some((table, key)) = event else { return };
+        let column = &relation.columns[relation.key[0]];
+        let range = self.tables.scans.get(&table).map(|scan| &scan.range);
+        let upper =
+            range.filter(|it| it.key == [column.name.as_str()]).and_then(|it| it.upper.as_ref());
+        if INTEGER_TYPES.contains(&column.type_oid)
+            && upper.is_some_and(|upper| is_beyond(&key, upper))
+        {
+            return;
+        }
+        if self.tables.streamed_events.get(&table).is_some_and(|it| it.len() >= MAX_EVENTS) {
+            let message = "received so many events during its snapshot that some may be repeated";
+            return self.raise(table, DriftCause::EventsRepeated, message);
+        }
+        let events = Arc::make_mut(&mut self.tables).streamed_events.entry(table).or_default();
+        events.insert(digest(&key));
+    }
+
+    /// Whether the batch's last change, which a snapshot has read, is an event that was streamed.
+    #[inline]
+    pub(crate) fn is_streamed_event(tables: &TablePositions, batch: &ChangeBatch) -> bool {
+        !tables.streamed_events.is_empty()
+            && last_event(batch).is_some_and(|(table, key)| {
+                tables.streamed_events.get(&table).is_some_and(|it| it.contains(&digest(&key)))
+            })
+    }
+}
