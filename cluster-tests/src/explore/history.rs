@@ -63,6 +63,8 @@ const DDL: &[&str] = &[
     "ALTER TABLE $t ALTER at TYPE timestamp(6)",
     "ALTER TABLE $t ADD c$n int NOT NULL DEFAULT $n",
     "ALTER TABLE $t ADD c$n int",
+    "ALTER TABLE $t ADD c$n int & UPDATE $t SET c$n = 1 WHERE $rows &
+     ALTER TABLE $t RENAME c$n TO d$n",
     "ALTER TABLE $t DROP $c",
     "ALTER TABLE $t RENAME $c TO c$n",
     "ALTER TABLE $t RENAME $c TO c$n; ALTER TABLE $t ADD $c text",

@@ -63,7 +63,12 @@ pub(super) fn fold(mut records: Vec<Record>, settings: &Settings) -> Result<Fold
             Some(bytes) if settings.splits_key_changes() => Key::Bytes(partition, bytes.clone()),
             bytes => {
                 let id = images.iter().find_map(|image| image.get("id")?.clone());
-                let id = id.or_else(|| id_in_key(bytes.as_deref()?));
+                let id = id.or_else(|| id_in_key(bytes.as_deref()?)).or_else(|| {
+                    // The delete of a table whose key is `code` has only that column.
+                    let code = images[0].get("code")?;
+                    let row = rows.values().find(|row| row.fields.get("code") == Some(code))?;
+                    row.id().map(str::to_owned)
+                });
                 Key::Id(settings.splits_updates().then_some(partition), id)
             }
         };

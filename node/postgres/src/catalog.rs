@@ -85,7 +85,8 @@ fn tables_query(version_num: u32, condition: &str) -> String {
            c.relhasindex AND NOT EXISTS (SELECT FROM pg_index WHERE indrelid = c.oid), \
            {has_column_list}, c.relrowsecurity AND row_security_active(c.oid), \
          ARRAY(SELECT attname::text FROM pg_attribute WHERE attrelid = c.oid AND NOT attisdropped \
-         AND attacl IS NOT NULL AND has_column_privilege(c.oid, attnum, 'SELECT')) \
+         AND attacl IS NOT NULL AND has_column_privilege(c.oid, attnum, 'SELECT')), \
+         (SELECT inhparent FROM pg_inherits WHERE inhrelid = c.oid AND c.relispartition) \
          FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE {condition}"
     )
 }
@@ -240,6 +241,7 @@ fn table(row: &Row) -> Result<TableFacts, Fault> {
         has_column_list: row.value(12)?,
         row_security: row.value::<Option<bool>>(13)?.unwrap_or_default(),
         readable_columns: row.value(14)?,
+        parent: row.value(15)?,
         ..TableFacts::default()
     })
 }

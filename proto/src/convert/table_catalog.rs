@@ -19,7 +19,9 @@ map_message!(HiddenColumn => pb::HiddenColumn { number, table, name });
 map_message!(UniqueKey => pb::UniqueKey {
     name, primary, replica_identity, not_null, columns, created_by,
 });
-map_message!(TableDefinition => pb::TableDefinition { name, columns, files, attached_by, money_scale });
+map_message!(TableDefinition => pb::TableDefinition {
+    name, parent, columns, files, attached_by, money_scale,
+});
 map_message!(ColumnDefinition => pb::ColumnDefinition {
     number, name, type_oid, type_modifier, base, is_delivered,
 });

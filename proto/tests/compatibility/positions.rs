@@ -194,6 +194,7 @@ fn catalog_record_is_read_whole() {
             files: [(16_410, 16_500)].into(),
             attached_by: [(16_410, 899)].into(),
             money_scale: Some(0),
+            parent: None,
         }),
         layout: Some(RecordLayout {
             schema: "shop".into(),
@@ -291,7 +292,11 @@ fn hidden_columns_are_read_whole() {
 fn evidence_for_warnings_is_read_whole() {
     let column = ColumnDefinition { type_modifier: Some(3), ..Default::default() };
     let entry = CatalogEntry {
-        definition: Some(TableDefinition { columns: vec![column], ..Default::default() }),
+        definition: Some(TableDefinition {
+            columns: vec![column],
+            parent: Some(16_390),
+            ..Default::default()
+        }),
         is_checked: true,
         topic_id: 7,
         topic_partitions: 4,

@@ -78,6 +78,8 @@ pub struct HiddenColumn {
 pub struct TableDefinition {
     /// The qualified name.
     pub name: String,
+    /// The table whose partition it is.
+    pub parent: Option<u32>,
     /// The columns, without dropped ones.
     pub columns: Vec<ColumnDefinition>,
     /// `pg_class.relfilenode` of the table or of each of its partitions, by OID.

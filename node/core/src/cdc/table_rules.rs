@@ -98,16 +98,16 @@ impl TableRule {
         try_find(&self.masks, |mask| mask.selects(&self.table, column))
     }
 
-    /// Whether `column` is masked or explicitly excluded. A failed expression does not show that it is not.
+    /// Whether `column` is masked or left out. A failed expression does not show that it is not.
     #[must_use]
     pub fn hides(&self, column: &str) -> bool {
-        hides(&self.columns, &self.masks, &self.table, column)
+        self.hides_in(&self.table, column)
     }
 
-    /// Whether any entry of the task's `objects` masks or excludes columns.
+    /// Whether any entry of the task's `objects` masks or leaves out columns.
     pub(crate) fn task_hides_any(&self) -> bool {
         self.objects.iter().any(|ObjectRule { columns, masks, .. }| {
-            !(masks.is_empty() && columns.exclude.is_empty() && columns.exclude_matching.is_empty())
+            !masks.is_empty() || *columns != ColumnChoice::default()
         })
     }
 
@@ -118,7 +118,9 @@ impl TableRule {
             Ok(rule) => rule.is_some_and(|it| hides(&it.columns, &it.masks, table, column)),
             Err(_) => true,
         };
-        hides(&self.columns, &self.masks, table, column) || (*table != self.table && other())
+        self.includes_column(column) != Ok(true)
+            || hides(&self.columns, &self.masks, table, column)
+            || (*table != self.table && other())
     }
 
     /// Whether `column` is replicated or decides which rows are. A column for which an expression fails

@@ -18,6 +18,13 @@ const IS_NATIVE: &str = "NOT EXISTS (WITH RECURSIVE up (relid) AS (SELECT c.oid 
     WHERE attrelid = relid AND a.attinhcount > 0 AND s.attname = 'ctid' \
     AND a.xmin = s.xmin AND a.cmin = s.cmin))";
 
+/// The names of the columns of `c` whose enum has a label that is newer than both the column and the type.
+const RELABELED: &str = "ARRAY(SELECT attname::text FROM pg_attribute a \
+    JOIN pg_type t ON t.oid = atttypid WHERE attrelid = c.oid AND c.oid = w.id AND EXISTS (\
+    SELECT FROM pg_enum e JOIN pg_type enum ON enum.oid = enumtypid \
+    WHERE enumtypid IN (t.oid, t.typelem, t.typbasetype) AND NOT e.xmin = enum.xmin \
+    AND age(e.xmin) BETWEEN 0 AND age(a.xmin)))";
+
 /// Returns a text for each of the `tables` that exists and is logged. It changes with the table's
 /// definition, its partitions and their files, and with any enum label.
 ///
@@ -51,7 +58,7 @@ pub async fn storage(sql: &Sql, tables: &[u32]) -> Result<HashMap<u32, StorageFa
          ARRAY(SELECT attname::text FROM pg_attribute WHERE attrelid = c.oid AND atthasmissing), \
          d.xmin::text::oid, \
            (SELECT xmin::text::oid FROM pg_inherits WHERE inhrelid = c.oid AND c.oid <> w.id), \
-         c.oid <> w.id AND {IS_NATIVE} \
+         c.oid <> w.id AND {IS_NATIVE}, {RELABELED} \
          FROM unnest($1::oid[]) AS w(id) \
          CROSS JOIN LATERAL (SELECT w.id UNION {}) AS t(id) JOIN pg_class c ON c.oid = t.id \
          LEFT JOIN LATERAL (SELECT x AS xmin FROM (SELECT a.xmin AS x FROM pg_attribute a \
@@ -69,6 +76,7 @@ pub async fn storage(sql: &Sql, tables: &[u32]) -> Result<HashMap<u32, StorageFa
             table.native.extend(row.value::<bool>(7)?.then_some(relation));
             table.occupied.extend(row.value::<bool>(3)?.then_some(relation));
         }
+        table.relabeled_columns.extend(row.value::<Vec<String>>(8)?);
         table.filled_columns.extend(row.value::<Vec<String>>(4)?);
         table.filled_columns.sort_unstable();
         table.filled_columns.dedup();

@@ -85,3 +85,48 @@ fn table_whose_mask_no_longer_fits_degrades_the_task() {
     task.sql("ALTER TABLE t ADD has_email boolean; INSERT INTO t VALUES (2, 'secret', true)");
     assert_withheld(&task, "changes were not replicated", "has_email");
 }
+
+#[test]
+fn column_that_an_include_list_omits_cannot_take_an_included_name() {
+    let schema = format!("{USERS}; ALTER TABLE t ADD note text");
+    let task = CdcTask::named("hidden-omitted").schema(&schema).with(DEBEZIUM).with(
+        r"objects.0.tables: ['public.*']
+          objects.0.columns: {includeMatching: ['.*\.(id|note)']}
+          snapshot.mode: initial",
+    );
+    let mut task = task.start();
+    task.catch_up();
+    task.sql("ALTER TABLE t DROP note; ALTER TABLE t RENAME email TO note");
+    task.sql("INSERT INTO t VALUES (2, 'secret')");
+    assert_withheld(&task, "renamed to note", r#""id":2"#);
+}
+
+#[test]
+fn new_leaf_partition_inherits_the_renamed_column_of_its_siblings() {
+    let schema = "CREATE TABLE t (id int PRIMARY KEY, email text) PARTITION BY LIST (id);
+        CREATE TABLE one PARTITION OF t FOR VALUES IN (1); INSERT INTO t VALUES (1, 'secret')";
+    let task = CdcTask::named("hidden-leaf").schema(schema).with(DEBEZIUM).with(&masks(".*email"));
+    let lines = "objects.0.tables: ['public.*']\nsnapshot.mode: initial\npartitionedTables: leaves";
+    let mut task = task.with(lines).start();
+    task.catch_up();
+    task.sql(
+        "ALTER TABLE t RENAME email TO contact; CREATE TABLE two PARTITION OF t FOR VALUES IN (2);
+         INSERT INTO t VALUES (2, 'secret')",
+    );
+    assert_withheld(&task, "column contact was masked", r#""table":"two""#);
+}
+
+#[test]
+fn renamed_column_of_a_dropped_table_is_withheld() {
+    let mut task = start("hidden-dropped", USERS, ".*email");
+    task.pause();
+    task.sql(
+        "ALTER TABLE t RENAME email TO legacy; ALTER TABLE t ADD email text;
+         INSERT INTO t VALUES (2, 'secret'); COMMIT; DROP TABLE t;
+         CREATE TABLE u (id int PRIMARY KEY)",
+    );
+    task.resume();
+    task.catch_up();
+    assert!(!delivered(&task).contains("secret"), "{}", delivered(&task));
+    task.wait_for_log(&["renamed to legacy"]);
+}

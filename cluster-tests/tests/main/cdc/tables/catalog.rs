@@ -26,7 +26,7 @@ fn each_incarnation_of_a_staging_table_is_a_new_table() {
     for round in 1..=150 {
         task.sql(&format!(
             "DROP TABLE IF EXISTS staging; CREATE TABLE staging (id int PRIMARY KEY);
-             INSERT INTO staging VALUES ({round})"
+             INSERT INTO staging VALUES (-{round})"
         ));
         task.insert(round..=round);
         match round % 50 {

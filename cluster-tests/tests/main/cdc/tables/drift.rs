@@ -51,6 +51,19 @@ const CASES: &[(&str, &str, &str, Option<&str>)] = &[
          TRUNCATE other.#4",
         Some("rewritten"),
     ),
+    (
+        "relabeled",
+        PLAIN,
+        "CREATE TYPE e AS ENUM ('x'); ALTER TABLE # ADD c e; UPDATE # SET c = 'x'; COMMIT;
+         ALTER TYPE e RENAME VALUE 'x' TO 'y'",
+        Some("column_changed"),
+    ),
+    (
+        "renamed",
+        PLAIN,
+        "ALTER TABLE # ADD c int; UPDATE # SET c = 1; ALTER TABLE # RENAME c TO d",
+        Some("column_changed"),
+    ),
     ("widened", PLAIN, "ALTER TABLE # ADD c text", None),
     ("vacuumed", PLAIN, "VACUUM FULL #", None),
     (

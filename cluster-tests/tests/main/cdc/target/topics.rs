@@ -73,13 +73,14 @@ fn other_tables_continue_without_a_deleted_topic() {
     let mut task = task.with("objects.1: {tables: [public.u], topic: outlived-u}").start();
     task.sql("INSERT INTO u VALUES (1)");
     task.catch_up();
+    let has_error = |status: &Value, message| status["tables"][1]["error"]["message"] == message;
     kafka().delete_topic("outlived-u").unwrap();
     task.sql("INSERT INTO u VALUES (2); INSERT INTO t VALUES (3)");
-    task.wait_degraded("was deleted");
+    task.wait_for(|it| it["health"] == "degraded" && has_error(it, "was deleted"));
     until("the other table is delivered", || task.ids_in("outlived") == [3]);
 
     kafka().create_topic("outlived-u", 1, &[]).unwrap();
-    task.wait_degraded("was deleted and recreated");
+    task.wait_for(|it| has_error(it, "was deleted and recreated"));
     task.update("target.onTopicChange: accept");
     task.wait_for(|status| status["tables"][1]["warning"].is_string());
     task.run("verify --repair --yes");

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use tidewire_shared::table_catalog::{ColumnDefinition, HiddenColumn, TableDefinition};
+use tidewire_shared::table_catalog::{
+    ColumnDefinition, HiddenColumn, LayoutColumn, TableDefinition,
+};
 use tidewire_shared::{CatalogEntry, Drift, DriftCause};
 
 use super::ObservedTable;
@@ -91,7 +93,7 @@ impl ObservedTable {
             .first_xid
             .zip(self.storage.altered_by)
             .is_some_and(|(first, ddl)| precedes(first, ddl));
-        if is_altered {
+        if is_altered || (entry.first_xid.is_some() && !self.storage.relabeled_columns.is_empty()) {
             return Some("was altered or truncated before the task had first read its definition");
         }
         let before = &entry.definition.as_ref()?.files;
@@ -134,10 +136,39 @@ impl ObservedTable {
                 {
                     "replaces an earlier column of that name".to_owned()
                 }
+                None if !self.is_delivered_as_defined(entry, before, column) => {
+                    "may have changed since its first records".to_owned()
+                }
                 None => return None,
             };
             Some(format!("column {name} {change}"))
         })
+    }
+
+    /// A column that is new since `before` may have been delivered, and then renamed or altered.
+    fn is_delivered_as_defined(
+        &self,
+        entry: &CatalogEntry,
+        before: &TableDefinition,
+        column: &ColumnDefinition,
+    ) -> bool {
+        let delivered = entry.layout.as_ref().map_or(&[][..], |layout| &layout.columns);
+        let is_named = |it: &LayoutColumn, column: &ColumnDefinition| {
+            it.name == self.rule.out_column(&column.name)
+        };
+        match delivered.iter().find(|it| is_named(it, column)) {
+            Some(it) => {
+                !self.storage.relabeled_columns.contains(&column.name)
+                    && (column.base.is_some() || column.type_modifier == Some(it.type_modifier))
+            }
+            None => delivered.iter().all(|it| {
+                before
+                    .columns
+                    .iter()
+                    .chain(&self.definition.columns)
+                    .any(|known| is_named(it, known))
+            }),
+        }
     }
 
     fn money_mismatch(&self, entry: &CatalogEntry, delivered: u32) -> Option<String> {

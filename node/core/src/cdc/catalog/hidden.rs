@@ -4,7 +4,7 @@
 //! own numbers, and the column names of its former table.
 
 use tidewire_shared::spec::TableName;
-use tidewire_shared::table_catalog::HiddenColumn;
+use tidewire_shared::table_catalog::{HiddenColumn, TableDefinition};
 use tidewire_shared::{Catalog, CatalogEntry};
 
 use crate::cdc::table_rules::TableRule;
@@ -28,6 +28,7 @@ impl<'a> HiddenColumns<'a> {
     pub(crate) fn new(
         catalog: &Catalog,
         oid: u32,
+        parent: Option<u32>,
         rule: &'a TableRule,
         columns: &'a [NumberedColumn<'a>],
     ) -> Self {
@@ -36,6 +37,12 @@ impl<'a> HiddenColumns<'a> {
             let parents =
                 catalog.iter().filter(|(other, it)| **other != oid && had_partition(it, oid));
             merge(&mut earlier, parents.flat_map(|(_, it)| inherited(it, rule, columns)));
+            if parent.is_some() && catalog.get(&oid).is_none_or(|it| it.definition.is_none()) {
+                let has_parent = |it: &TableDefinition| it.parent == parent;
+                let sibling =
+                    catalog.values().find(|it| it.definition.as_ref().is_some_and(has_parent));
+                merge(&mut earlier, sibling.iter().flat_map(|it| renamed_in(it, rule, columns)));
+            }
             merge(&mut earlier, catalog.get(&oid).iter().flat_map(|it| still_hidden(it, rule)));
         }
         Self { rule, columns, earlier }
@@ -132,4 +139,27 @@ fn inherited(
         inherited.extend(numbers.map(|number| HiddenColumn { number: *number, ..hidden.clone() }));
     }
     inherited
+}
+
+/// Returns the hidden columns of a new partition's `sibling` that their table has renamed, with the numbers
+/// that they may have among its `columns`.
+fn renamed_in(
+    sibling: &CatalogEntry,
+    rule: &TableRule,
+    columns: &[NumberedColumn<'_>],
+) -> Vec<HiddenColumn> {
+    let defined = sibling.definition.as_ref().map_or(&[][..], |it| &it.columns);
+    let mut renamed = Vec::new();
+    for hidden in still_hidden(sibling, rule) {
+        let Some(known) = defined.iter().find(|it| it.number == hidden.number) else { continue };
+        // The sibling's definition may precede the rename.
+        let is_gone = columns.iter().all(|it| it.name != known.name);
+        let candidates = columns.iter().filter(|column| match is_gone {
+            true => defined.iter().all(|it| it.name != column.name),
+            false => column.name == known.name && known.name != hidden.name,
+        });
+        let numbers = candidates.flat_map(|it| &it.numbers);
+        renamed.extend(numbers.map(|number| HiddenColumn { number: *number, ..hidden.clone() }));
+    }
+    renamed
 }

@@ -81,10 +81,11 @@ impl ObservedTable {
         let defaulted = table.columns.iter().filter(|it| it.default.is_some() || it.not_null);
         let columns = Vec::from_iter(columns);
         let hidden =
-            HiddenColumns::new(&Catalog::new(), table.oid, &rule, &numbered(&columns)).all();
+            HiddenColumns::new(&Catalog::new(), table.oid, None, &rule, &numbered(&columns)).all();
         Self {
             definition: TableDefinition {
                 name: table.name.to_string(),
+                parent: table.parent,
                 columns,
                 files: storage.files.clone(),
                 attached_by: storage.attached_by.clone(),
@@ -117,7 +118,14 @@ impl ObservedTable {
     /// Returns the hidden columns of this table, which has this OID, without those that were dropped.
     pub(crate) fn hidden_columns(&self, catalog: &Catalog, oid: u32) -> Vec<HiddenColumn> {
         let columns = &self.definition.columns;
-        let mut hidden = HiddenColumns::new(catalog, oid, &self.rule, &numbered(columns)).all();
+        let mut hidden = HiddenColumns::new(
+            catalog,
+            oid,
+            self.definition.parent,
+            &self.rule,
+            &numbered(columns),
+        )
+        .all();
         hidden.retain(|hidden| columns.iter().any(|it| it.number == hidden.number));
         hidden
     }

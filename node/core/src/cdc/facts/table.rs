@@ -14,6 +14,8 @@ pub struct TableFacts {
     pub oid: u32,
     /// `pg_class.relkind`: `r` table, `p` partitioned, `f` foreign, `v` view, …
     pub kind: char,
+    /// The table whose partition it is.
+    pub parent: Option<u32>,
     /// `pg_class.relpersistence`: `p` permanent, `u` unlogged, `t` temporary.
     pub persistence: char,
     /// `pg_class.relreplident`: `d` default, `n` nothing, `f` full, `i` index.
@@ -62,6 +64,7 @@ impl Default for TableFacts {
             name: TableName { schema: String::new(), table: String::new() },
             oid: 0,
             kind: 'r',
+            parent: None,
             persistence: 'p',
             identity: 'd',
             reachable: false,
@@ -126,6 +129,8 @@ pub struct StorageFacts {
     pub native: BTreeSet<u32>,
     /// The columns that were added with a value for the existing rows.
     pub filled_columns: Vec<String>,
+    /// The columns of an enum type that has had a label renamed or added since they were.
+    pub relabeled_columns: Vec<String>,
     /// The newest transaction that altered a column or replaced a file.
     pub altered_by: Option<u32>,
 }

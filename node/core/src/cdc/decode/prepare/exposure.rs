@@ -1,10 +1,10 @@
 //! Refuses a table in which a masked or excluded column would be delivered under another name.
 
-use tidewire_shared::table_catalog::HiddenColumn;
+use tidewire_shared::table_catalog::{HiddenColumn, TableDefinition};
 use tidewire_shared::{Catalog, Lsn, Remedy};
 
 use super::alignment::Alignment;
-use crate::cdc::catalog::hidden::HiddenColumns;
+use crate::cdc::catalog::hidden::{HiddenColumns, NumberedColumn};
 use crate::cdc::decode::DecodeError;
 use crate::cdc::decode::error::APPLY_WITH_OLD_COLUMNS;
 use crate::cdc::facts::{ColumnFacts, TableFacts};
@@ -20,7 +20,7 @@ pub(in crate::cdc::decode) struct Exposure<'a> {
     pub(in crate::cdc::decode) catalog: &'a Catalog,
 }
 
-impl Exposure<'_> {
+impl<'a> Exposure<'a> {
     /// Returns the hidden columns for the catalog, or fails if one would be delivered.
     pub(in crate::cdc::decode) fn check(&self, lsn: Lsn) -> Result<Vec<HiddenColumn>, DecodeError> {
         let Self { message, rule, facts, catalog } = *self;
@@ -33,12 +33,38 @@ impl Exposure<'_> {
                 |it: &ColumnFacts| it.generated || (table.has_column_list && rule.hides(&it.name));
             Alignment::new(message, table).numbered(may_be_unsent)
         });
+        let is_certain = columns.is_some();
+        let definition = catalog.get(&message.oid).and_then(|entry| entry.definition.as_ref());
+        let columns = columns.or_else(|| Some(self.numbered_by(definition?)));
         let Some(columns) = columns else { return Ok(Vec::new()) };
-        let hidden = HiddenColumns::new(catalog, message.oid, rule, &columns);
+        let parent = facts.and_then(|table| table.parent);
+        let hidden = HiddenColumns::new(catalog, message.oid, parent, rule, &columns);
         match hidden.exposed() {
             Some((column, now)) => Err(self.refusal(lsn, &column.table, &column.name, now)),
-            None => Ok(hidden.all()),
+            None if is_certain => Ok(hidden.all()),
+            None => Ok(Vec::new()),
         }
+    }
+
+    /// Numbers the columns of a dropped table by its stored definition. Without a rename, the known
+    /// names keep their order and precede the new ones. Any other column may be any known one.
+    fn numbered_by(&self, definition: &TableDefinition) -> Vec<NumberedColumn<'a>> {
+        let number =
+            |name: &str| Some(definition.columns.iter().find(|it| it.name == name)?.number);
+        let sent = Vec::from_iter(self.message.columns.iter().map(|it| (it.name, number(it.name))));
+        let column = |(at, (name, number)): (usize, &(&'a str, Option<u32>))| {
+            let precedes =
+                |a: Option<u32>, b: Option<u32>| b.is_none_or(|b| a.is_some_and(|a| a < b));
+            let is_in_order = sent[..at].iter().all(|(_, earlier)| precedes(*earlier, *number))
+                && sent[at + 1..].iter().all(|(_, later)| precedes(*number, *later));
+            let numbers = match is_in_order {
+                true => Vec::from_iter(*number),
+                false if self.rule.hides(name) => Vec::new(),
+                false => definition.columns.iter().map(|it| it.number).collect(),
+            };
+            NumberedColumn { name, numbers }
+        };
+        sent.iter().enumerate().map(column).collect()
     }
 
     /// The column `before` of `table` is now this table's column `now`.

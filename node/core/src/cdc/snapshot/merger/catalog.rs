@@ -135,6 +135,9 @@ impl Merger {
             (entry.layout, entry.has_records) = (Some(layout.clone()), true);
         });
         self.compare_layouts(relation, entry.layout.as_ref(), layout);
+        if has_replaced_unobserved_column(&entry, layout) {
+            self.raise(table, DriftCause::ColumnChanged, "a new column may have been renamed");
+        }
         entry.layout.clone()
     }
 
@@ -265,4 +268,15 @@ impl Merger {
     fn depart(&mut self, destination: u32) {
         depart(Arc::make_mut(&mut self.tables), destination);
     }
+}
+
+/// Whether `layout` has a new column in place of one that came and went between two observations.
+fn has_replaced_unobserved_column(entry: &CatalogEntry, layout: &RecordLayout) -> bool {
+    let Some((before, definition)) = entry.layout.as_ref().zip(entry.definition.as_ref()) else {
+        return false;
+    };
+    let defined = definition.columns.iter().filter(|column| column.is_delivered).count();
+    let mut unobserved = before.columns.iter().skip(defined);
+    unobserved.any(|column| !layout.columns.contains(column))
+        && layout.columns.iter().any(|column| !before.columns.contains(column))
 }

@@ -239,12 +239,9 @@ impl Values {
             {
                 return self.lose(out, column, "NaN or an infinity").map(|()| true);
             }
-            Kind::Dropped | Kind::Undetermined => {
-                self.warn(
-                    column,
-                    "its type was dropped before the change was decoded, so it is text",
-                );
-            }
+            Kind::Dropped | Kind::Undetermined => self.warn_once(column, |name| {
+                format!("column {name} is delivered as text, because its type was dropped")
+            }),
             Kind::Lost { .. } => {
                 self.warn(column, "Debezium does not deliver the values of its type")
             }
@@ -297,9 +294,14 @@ impl Values {
         Ok(())
     }
 
-    fn warn(&mut self, Column { loss: (name, is_reported), .. }: &Column, cause: &str) {
+    fn warn(&mut self, column: &Column, cause: &str) {
+        self.warn_once(column, |name| format!("consumers lose a value of column {name}: {cause}"));
+    }
+
+    fn warn_once(&mut self, column: &Column, warning: impl FnOnce(&str) -> String) {
+        let (name, is_reported) = &column.loss;
         if !is_reported.swap(true, Ordering::Relaxed) {
-            self.warnings.push(format!("consumers lose a value of column {name}: {cause}"));
+            self.warnings.push(warning(name));
         }
     }
 }
