@@ -58,12 +58,12 @@ impl Settings {
         self.document["delivery"] != "at_least_once"
     }
 
-    /// Whether other tables continue after a table's topic is deleted.
+    /// Whether other tables continue after the topic of any tables with keys is deleted.
     pub(super) fn can_lose_a_topic(&self) -> bool {
-        let operations = &self.rule()["operations"];
         self.is_exactly_once()
             && self.document["atomic"] != true
-            && (operations.is_null() || items(operations).any(|it| it == "delete"))
+            && self.delivers("delete")
+            && !self.is_flattened()
     }
 
     pub(super) fn has_initial_snapshot(&self) -> bool {

@@ -125,7 +125,7 @@ impl RouteStartup for PostgresStartup<'_> {
             &self.target,
             &mut tables,
             Demand { streamed, routed },
-            known.is_some(),
+            known.as_ref(),
         )
         .await?;
         // A pinned topic is used if it exists, and may be deleted once no table needs it.

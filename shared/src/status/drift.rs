@@ -59,6 +59,8 @@ pub enum DriftCause {
     ChangesMissed,
     /// Changes became dead letters.
     ChangesRejected,
+    /// The topic has more partitions than when the records were written.
+    KeysMoved,
     /// The snapshot of an outbox table may have repeated streamed events.
     EventsRepeated,
 }
@@ -74,6 +76,12 @@ impl DriftCause {
     #[must_use]
     pub fn is_repairable(self) -> bool {
         !matches!(self, Self::MoneyScale | Self::EventsRepeated)
+    }
+
+    /// Whether `onDrift: repair` applies. Moving most rows to other partitions is the user's decision.
+    #[must_use]
+    pub fn is_repaired_automatically(self) -> bool {
+        self.is_repairable() && self != Self::KeysMoved
     }
 
     /// Whether delivering all rows again is enough, because the topic has no extra ones.

@@ -21,7 +21,7 @@ mod tuple;
 
 pub use chunk::{Chunk, ChunkKind, ChunkLimits, ChunkRows, RepairKey, TableShape, scan_key};
 pub use gaps::Gaps;
-pub use merger::{Merger, MergerView, ReaderEvent};
+pub use merger::{Merger, MergerView, NeighbourKeys, ReaderEvent};
 pub use roster::{Roster, TaskTable, awaits_reconnect, loses_changes_of_open_writers};
 pub use status::{StatusBoard, UnpublishedTable};
 

@@ -115,7 +115,10 @@ impl TableRule {
     #[must_use]
     pub fn hides_in(&self, table: &TableName, column: &str) -> bool {
         let other = || match ObjectRule::find(&self.objects, table) {
-            Ok(rule) => rule.is_some_and(|it| hides(&it.columns, &it.masks, table, column)),
+            Ok(rule) => rule.is_some_and(|it| {
+                it.columns.selects(table, column) != Ok(true)
+                    || hides(&it.columns, &it.masks, table, column)
+            }),
             Err(_) => true,
         };
         self.includes_column(column) != Ok(true)

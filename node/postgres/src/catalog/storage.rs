@@ -18,12 +18,11 @@ const IS_NATIVE: &str = "NOT EXISTS (WITH RECURSIVE up (relid) AS (SELECT c.oid 
     WHERE attrelid = relid AND a.attinhcount > 0 AND s.attname = 'ctid' \
     AND a.xmin = s.xmin AND a.cmin = s.cmin))";
 
-/// The names of the columns of `c` whose enum has a label that is newer than both the column and the type.
-const RELABELED: &str = "ARRAY(SELECT attname::text FROM pg_attribute a \
-    JOIN pg_type t ON t.oid = atttypid WHERE attrelid = c.oid AND c.oid = w.id AND EXISTS (\
-    SELECT FROM pg_enum e JOIN pg_type enum ON enum.oid = enumtypid \
-    WHERE enumtypid IN (t.oid, t.typelem, t.typbasetype) AND NOT e.xmin = enum.xmin \
-    AND age(e.xmin) BETWEEN 0 AND age(a.xmin)))";
+/// The columns `a` of the table `c`, each with the labels `e` that were added to its enum or renamed.
+const LATER_LABELS: &str = "pg_attribute a JOIN pg_type t ON t.oid = atttypid \
+    JOIN pg_enum e ON enumtypid IN (t.oid, t.typelem, t.typbasetype) \
+    JOIN pg_type enum ON enum.oid = enumtypid \
+    WHERE attrelid = c.oid AND c.oid = w.id AND atttypid >= 16384 AND NOT e.xmin = enum.xmin";
 
 /// Returns a text for each of the `tables` that exists and is logged. It changes with the table's
 /// definition, its partitions and their files, and with any enum label.
@@ -58,11 +57,13 @@ pub async fn storage(sql: &Sql, tables: &[u32]) -> Result<HashMap<u32, StorageFa
          ARRAY(SELECT attname::text FROM pg_attribute WHERE attrelid = c.oid AND atthasmissing), \
          d.xmin::text::oid, \
            (SELECT xmin::text::oid FROM pg_inherits WHERE inhrelid = c.oid AND c.oid <> w.id), \
-         c.oid <> w.id AND {IS_NATIVE}, {RELABELED} \
+         c.oid <> w.id AND {IS_NATIVE}, \
+         ARRAY(SELECT attname::text FROM {LATER_LABELS} AND age(e.xmin) BETWEEN 0 AND age(a.xmin)) \
          FROM unnest($1::oid[]) AS w(id) \
          CROSS JOIN LATERAL (SELECT w.id UNION {}) AS t(id) JOIN pg_class c ON c.oid = t.id \
          LEFT JOIN LATERAL (SELECT x AS xmin FROM (SELECT a.xmin AS x FROM pg_attribute a \
          WHERE a.attrelid = c.oid AND a.attnum > 0 AND c.oid = w.id \
+         UNION ALL SELECT e.xmin FROM {LATER_LABELS} \
          UNION ALL SELECT c.xmin WHERE c.relfilenode NOT IN (0, c.oid)) AS ddl \
          WHERE age(x) >= 0 ORDER BY age(x) LIMIT 1) AS d ON true ORDER BY age(d.xmin)",
         partitions::leaves("w.id")

@@ -1,16 +1,18 @@
 //! Finds and creates the target topics of a PostgreSQL task.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use tidewire_kafka::Settings;
 use tidewire_kafka::topics::Topics;
-use tidewire_node_core::cdc::relation::Purpose;
+use tidewire_node_core::cdc::facts::record_key;
 use tidewire_node_core::cdc::table_rules::{TableRule, TaskTables};
+use tidewire_node_core::cdc::verify::format_obstacle;
 use tidewire_node_core::delivery::startup::{TopicDifference, TopicPin};
 use tidewire_node_core::facts::TopicFacts;
 use tidewire_shared::remedy::shell_word;
 use tidewire_shared::spec::{Delivery, Operations, PostgresTask, TopicChange};
-use tidewire_shared::{Fault, FaultKind, Remedy, RetryClass, topic_name};
+use tidewire_shared::{Catalog, Fault, FaultKind, PgPosition, Remedy, RetryClass, topic_name};
 
 use super::policy;
 use crate::cdc::publication::MissingTopic;
@@ -35,14 +37,14 @@ pub(super) struct Demand {
 /// Describes the topics of `tables` and of `demand`, and creates missing ones if the task is
 /// configured to. Afterwards, `tables` has exactly the topics that the task writes to.
 ///
-/// Once a task `has_started`, it can do without a new topic that only patterns lead to, and without a
+/// Once a task has a `stored` position, it can do without a new topic that only patterns lead to, and without a
 /// deleted one whose tables a repair can deliver again.
 pub(super) async fn resolve(
     task: &PostgresTask,
     target: &TargetSide,
     tables: &mut TaskTables,
     demand: Demand,
-    has_started: bool,
+    stored: Option<&PgPosition>,
 ) -> Result<TargetTopics, Fault> {
     let mut missing = BTreeMap::new();
     let absent = |fault| MissingTopic { fault, is_recreated: false };
@@ -60,7 +62,7 @@ pub(super) async fn resolve(
     let required: BTreeSet<_> =
         named.map(|(_, rule)| tables.topic_of(rule)).chain(task.auxiliary_topics()).collect();
     let is_optional =
-        |name: &str| has_started && !pins.contains_key(name) && !required.contains(name);
+        |name: &str| stored.is_some() && !pins.contains_key(name) && !required.contains(name);
     let request = TopicRequest {
         task: task.clone(),
         needed: tables.topics().to_vec(),
@@ -71,7 +73,11 @@ pub(super) async fn resolve(
     let optional = request.optional.clone();
     let settings = target.settings.clone();
     let responses = blocking(move || request.run(&settings)).await?;
-    missing.extend(lost_topics(task, tables, &demand, &pins, &responses));
+    let catalog = stored
+        .and_then(|it| it.tables.as_ref())
+        .map(|it| Arc::clone(&it.catalog))
+        .unwrap_or_default();
+    missing.extend(lost_topics(task, tables, &catalog, &demand, &pins, &responses));
     let mut described = Vec::new();
     for (name, response) in responses {
         let matches_pin = |topic: &TopicFacts| {
@@ -106,14 +112,21 @@ pub(super) async fn resolve(
 fn lost_topics(
     task: &PostgresTask,
     tables: &TaskTables,
+    catalog: &Catalog,
     demand: &Demand,
     pins: &BTreeMap<&str, &TopicPin>,
     responses: &[TopicResponse],
 ) -> BTreeMap<String, MissingTopic> {
     let can_repair = task.delivery == Delivery::ExactlyOnce && !task.atomic;
+    let keyless = catalog.values().filter(|entry| record_key(&entry.keys).is_none());
+    let keyless = BTreeSet::from_iter(keyless.filter_map(|it| Some(&it.definition.as_ref()?.name)));
+    let mut table_counts = BTreeMap::<u16, usize>::new();
+    tables.iter().for_each(|(_, rule)| *table_counts.entry(rule.topic).or_default() += 1);
     let is_repairable = |rule: &TableRule| {
         let Operations { insert, update, delete, .. } = rule.operations;
-        can_repair && rule.purpose == Purpose::Table && insert && update && delete
+        (can_repair && insert && update && delete)
+            && !keyless.contains(&rule.table.to_string())
+            && format_obstacle(&task.format, rule, table_counts[&rule.topic] == 1).is_none()
     };
     let unrepairable = tables.iter().filter(|(_, rule)| !is_repairable(rule));
     let mut required = BTreeSet::from_iter(unrepairable.map(|(_, rule)| tables.topic_of(rule)));

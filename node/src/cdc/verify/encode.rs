@@ -13,12 +13,10 @@ use tidewire_node_core::cdc::table_rules::TaskTables;
 use tidewire_node_core::cdc::verify::EncodedRows;
 use tidewire_registry::Registry;
 use tidewire_shared::spec::{PostgresTask, RecordKey, SnapshotMarker};
-use tidewire_shared::{Fault, FaultKind, Lsn, TablePositions};
+use tidewire_shared::{Fault, Lsn, TablePositions};
 
+use super::Mode;
 use crate::runtime::target::blocking;
-
-/// Stands for a key schema that the registry does not have, and that no record can therefore have.
-const UNREGISTERED: u32 = u32::MAX;
 
 /// What decides the records of a table.
 #[derive(Clone, Copy)]
@@ -28,23 +26,25 @@ pub(crate) struct RowFormat<'a> {
     pub(crate) topic: &'a str,
     pub(crate) partitions: u32,
     pub(crate) money_scale: Option<u32>,
-    pub(crate) record_bytes: u64,
+    pub(crate) mode: Mode,
 }
 
 /// A row that cannot be encoded becomes a dead letter instead of an error.
 pub(crate) struct RowEncoder {
     decoder: Decoder,
     changes: ChangeBatch,
+    /// The index of each change in its chunk.
+    rows: Vec<usize>,
     values: (Encoder, EncodedBatch),
     addresses: (Encoder, EncodedBatch),
-    /// Only looks schemas up.
+    /// Only a repair registers schemas.
     registry: Option<Registry>,
     key_subject: String,
 }
 
 impl RowEncoder {
     pub(crate) fn new(format: RowFormat<'_>, charset: Option<Charset>) -> Result<Self, Fault> {
-        let RowFormat { task, tables, topic, money_scale, .. } = format;
+        let RowFormat { task, tables, topic, money_scale, mode, .. } = format;
         let positions = TablePositions { money_scale, ..TablePositions::default() };
         let options = Options::new(tables.clone(), Lsn::ZERO);
         let registry = task.format.debezium.schema_registry.as_deref().map(Registry::new);
@@ -55,9 +55,12 @@ impl RowEncoder {
                 ..options
             }),
             changes: ChangeBatch::new(),
+            rows: Vec::new(),
             values: (format.encoder(Output::Values)?, EncodedBatch::new()),
             addresses: (format.encoder(Output::Addresses)?, EncodedBatch::new()),
-            registry: registry.transpose()?.map(Registry::read_only),
+            registry: registry
+                .transpose()?
+                .map(|it| if mode == Mode::Repair { it } else { it.read_only() }),
             key_subject: format!("{topic}-key"),
         })
     }
@@ -68,7 +71,7 @@ impl RowEncoder {
         chunk: &Chunk,
     ) -> Result<Option<(&Arc<Relation>, EncodedRows<'_>)>, Fault> {
         self.changes.clear();
-        self.decoder.decode_chunk(chunk, &mut self.changes)?;
+        self.rows = self.decoder.decode_chunk(chunk, &mut self.changes)?;
         let (changes, (encoder, values)) = (&self.changes, &mut self.values);
         encoder.encode(changes, 0, values)?;
         let (encoder, addresses) = &mut self.addresses;
@@ -79,20 +82,25 @@ impl RowEncoder {
                 return Err(error.into());
             };
             let (subject, schema) = (self.key_subject.clone(), Arc::clone(&request.schema));
-            let id = match blocking(move || registry.id(&subject, &schema)).await {
-                Err(fault) if fault.kind == FaultKind::Encode => UNREGISTERED,
-                found => found?.id,
-            };
-            encoder.provide_schema(request, id);
+            let schema = blocking(move || registry.id(&subject, &schema)).await?;
+            encoder.provide_schema(request, schema.id);
         }
         let rows = EncodedRows { changes, values, addresses };
         Ok(self.decoder.chunk_relation().map(|relation| (relation, rows)))
+    }
+
+    /// Withdraws the deletes at the addresses of rows that the table has now. Returns whether a row is
+    /// still deleted at another address.
+    pub(crate) async fn spare_live_rows(&mut self, chunk: &mut Chunk) -> Result<bool, Fault> {
+        self.encode(chunk).await?;
+        let rows = self.rows.iter().zip(self.addresses.1.addresses());
+        Ok(chunk.spare(rows.filter_map(|(row, address)| Some((*row, address?)))))
     }
 }
 
 impl RowFormat<'_> {
     fn encoder(&self, output: Output) -> Result<Encoder, Fault> {
-        let Self { task, tables, partitions, record_bytes, .. } = *self;
+        let Self { task, tables, partitions, mode, .. } = *self;
         let mut format = task.format.clone();
         format.debezium.topic_prefix.get_or_insert_with(|| task.name.to_string());
         if output == Output::Values {
@@ -105,7 +113,11 @@ impl RowFormat<'_> {
             partition: task.partition,
             key_change: task.key_change,
             partitions: vec![partitions; tables.topics().len()],
-            record_bytes,
+            // A repair must not write a row that would stop the task.
+            record_bytes: match (mode, output) {
+                (Mode::Repair, Output::Values) => task.limits.record_bytes.0,
+                _ => u32::MAX.into(),
+            },
             next_ordinal: 1,
             dead_letters: Some(DeadLetterTopic { topic: 0, task: String::new() }),
             snapshot_marker: SnapshotMarker::Insert,

@@ -36,11 +36,7 @@ impl Run<'_> {
             topic: window.topic,
             partitions: window.partitions(),
             money_scale: self.money_scale,
-            // A repair must not write a row that would stop the task.
-            record_bytes: match self.mode {
-                Mode::Repair => self.task.limits.record_bytes.0,
-                Mode::Verify | Mode::Check => u32::MAX.into(),
-            },
+            mode: self.mode,
         };
         let mut encoder = RowEncoder::new(format, reader.charset().cloned())?;
         let (mut entries, mut rows, started) = (Vec::new(), 0, Instant::now());

@@ -130,3 +130,17 @@ fn renamed_column_of_a_dropped_table_is_withheld() {
     assert!(!delivered(&task).contains("secret"), "{}", delivered(&task));
     task.wait_for_log(&["renamed to legacy"]);
 }
+
+#[test]
+fn omitted_column_is_withheld_if_its_table_passes_to_another_rule() {
+    let task = CdcTask::named("hidden-passed").schema(USERS).with(DEBEZIUM).with(
+        "objects.0.tables: ['public.t*']
+         objects.0.columns: {include: [id]}
+         objects.1: {tables: ['public.*'], topic: hidden-passed}
+         snapshot.mode: initial",
+    );
+    let mut task = task.start();
+    task.catch_up();
+    task.sql("ALTER TABLE t RENAME TO u");
+    assert_withheld(&task, "column email of table public.t", r#""table":"u""#);
+}

@@ -83,3 +83,30 @@ fn row_whose_key_another_table_has_deleted_is_no_match() {
     task.run("verify --repair --table t --yes");
     assert_eq!(live_keys(&task).len(), 1);
 }
+
+#[test]
+fn key_that_another_table_writes_during_the_repair_is_not_deleted() {
+    let schema = format!("{TABLE}; CREATE TABLE u (LIKE t INCLUDING ALL)");
+    let task = CdcTask::named("moved-meanwhile").schema(&schema).with(DEBEZIUM);
+    let lines = "objects.0.tables: ['public.*']\nsnapshot: {rowsPerSecond: 20}";
+    let mut task = task.with(lines).start();
+    task.insert(1..=100);
+    task.sql("TRUNCATE t");
+    wait_for_drift(&task, "t", "rewritten");
+    // The repair looks up its keys after the comparison, once the table's writers have ended.
+    let mut writer = task.address.connect().unwrap();
+    task.sql("INSERT INTO t SELECT generate_series(1001, 1060)");
+    task.exits("verify --repair --table t --yes --timeout 1s", 6, &["the repair continues"]);
+    let is_doing = |activity: &'static str| {
+        move |table: &Value| table["repair"].to_string().contains(activity)
+    };
+    wait_for_table(&task, "t", is_doing("reading table"));
+    writer.batch_execute("BEGIN; INSERT INTO t VALUES (0)").unwrap();
+    wait_for_table(&task, "t", is_doing("writing"));
+    task.sql("INSERT INTO u SELECT generate_series(1, 100)");
+    writer.batch_execute("ROLLBACK").unwrap();
+    wait_for_table(&task, "t", |table| {
+        table["warning"].to_string().contains("same record keys") || table["warning"].is_null()
+    });
+    assert_eq!(live_keys(&task).len(), 160);
+}

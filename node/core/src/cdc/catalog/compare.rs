@@ -93,7 +93,7 @@ impl ObservedTable {
             .first_xid
             .zip(self.storage.altered_by)
             .is_some_and(|(first, ddl)| precedes(first, ddl));
-        if is_altered || (entry.first_xid.is_some() && !self.storage.relabeled_columns.is_empty()) {
+        if is_altered {
             return Some("was altered or truncated before the task had first read its definition");
         }
         let before = &entry.definition.as_ref()?.files;

@@ -175,11 +175,12 @@ impl EncodedBatch {
         changes.map(|parts| &parts[0])
     }
 
-    /// Returns the address of a record of this batch, unless it is a dead letter.
-    #[must_use]
-    pub fn address(&self, record: &Record) -> Option<Address> {
-        let (partition, key) = (record.partition.unsigned_abs(), self.key(record));
-        (!record.dead_letter).then(|| Address { partition, key: key.map(<[u8]>::to_vec) })
+    /// Returns the address of each change's first record, unless that is a dead letter.
+    pub fn addresses(&self) -> impl Iterator<Item = Option<Address>> {
+        self.first_records().map(|record| {
+            let (partition, key) = (record.partition.unsigned_abs(), self.key(record));
+            (!record.dead_letter).then(|| Address { partition, key: key.map(<[u8]>::to_vec) })
+        })
     }
 
     /// Returns the names and values of the headers that the format gave a record.

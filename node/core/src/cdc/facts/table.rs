@@ -131,6 +131,6 @@ pub struct StorageFacts {
     pub filled_columns: Vec<String>,
     /// The columns of an enum type that has had a label renamed or added since they were.
     pub relabeled_columns: Vec<String>,
-    /// The newest transaction that altered a column or replaced a file.
+    /// The newest transaction that altered a column or its enum, or replaced a file.
     pub altered_by: Option<u32>,
 }

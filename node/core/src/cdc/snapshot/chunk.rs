@@ -1,6 +1,6 @@
 //! The rows that one transaction of a snapshot reads, and the table's definition at that time.
 
-use std::collections::HashSet;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
@@ -100,14 +100,21 @@ impl Chunk {
         self.len() == 0
     }
 
-    /// Withdraws a repair's deletes at the addresses of the chunk's rows. Returns whether any of those
-    /// rows is elsewhere.
-    pub fn spare(&mut self, rows: &HashSet<Address>) -> bool {
+    /// Withdraws a repair's deletes at the addresses of the chunk's rows, which are given by index. Returns
+    /// whether one of those rows is still deleted at another address.
+    pub fn spare(&mut self, rows: impl IntoIterator<Item = (usize, Address)>) -> bool {
         let ChunkKind::Repair(keys) = &mut self.kind else { return false };
-        let withdraw = |key: &mut RepairKey| {
-            key.deletes.extract_if(.., |(_, address)| rows.contains(address)).count()
-        };
-        keys.iter_mut().map(withdraw).sum::<usize>() < rows.len()
+        let position = |name: &String| self.shape.columns.iter().position(|it| it.name == *name);
+        let columns = Vec::from_iter(self.range.key.iter().filter_map(position));
+        let keyed = |(row, address)| Some((self.rows.cursor(row, &columns)?, address));
+        let live: BTreeMap<_, _> = rows.into_iter().filter_map(keyed).collect();
+        let mut has_moved_row = false;
+        for RepairKey { key, deletes } in keys {
+            let Some(own) = live.get(key) else { continue };
+            deletes.retain(|(_, address)| address != own);
+            has_moved_row |= !deletes.is_empty();
+        }
+        has_moved_row
     }
 }
 
@@ -129,7 +136,7 @@ pub enum ChunkKind {
 pub struct RepairKey {
     /// The values of the record key.
     pub key: RowKey,
-    /// The old tuple and the address of each delete to write before the row, if there is one.
+    /// The old tuple and the address of each delete to write instead of the row.
     pub(super) deletes: Vec<(Vec<u8>, Address)>,
 }
 

@@ -59,7 +59,7 @@ impl Gaps<'_> {
             entry.add_drift(DriftCause::RecordsLost, "its topic was deleted and recreated");
         } else if topic.partitions > before.1 && self.spreads_records {
             let message = "its topic has more partitions, so its keys have moved";
-            entry.add_drift(DriftCause::KeyChanged, message);
+            entry.add_drift(DriftCause::KeysMoved, message);
         }
     }
 }

@@ -7,6 +7,7 @@
 
 mod catalog;
 mod events;
+mod neighbours;
 mod repair;
 
 use std::collections::{BTreeSet, VecDeque};
@@ -14,6 +15,7 @@ use std::sync::Arc;
 
 use tidewire_shared::{Lsn, RepairFailure, RowKey, Scan, TablePositions};
 
+pub use self::neighbours::NeighbourKeys;
 use super::tail::{Patches, StreamedChange, Tail, key_to_reread, layout_hash};
 use super::tuple::RowImages;
 use super::{Chunk, ChunkKind};
@@ -54,6 +56,8 @@ pub enum ReaderEvent {
     Observed(Box<Observation>),
     /// The comparison for this table's repair begins.
     RepairBegun(u32),
+    /// Replaces the keys that decide which deletes a repair may write.
+    Neighbours(Box<NeighbourKeys>),
     /// This table's repair has ended.
     RepairEnded(u32, Result<(), RepairFailure>),
     /// A comparison begins that can only clear this table's warnings.
@@ -73,6 +77,8 @@ pub struct MergerView {
     pub emitted: Option<u64>,
     /// The number of repair chunks that have been emitted on this connection.
     pub repair_chunks: u64,
+    /// The number of their deletes that were withheld, because the stream may have written the key.
+    pub withheld_deletes: u64,
     /// Whether an observation has taken effect on this connection.
     pub is_observed: bool,
     /// Whether an observation waits for the stream, so that further ones are ignored.
@@ -91,6 +97,8 @@ pub struct Merger {
     restarts: Vec<(u32, &'static str)>,
     observations: catalog::Observations,
     repair_chunks: u64,
+    withheld_deletes: u64,
+    pub(crate) neighbour_keys: NeighbourKeys,
     /// The tables whose check has begun since their last drift.
     checks: BTreeSet<u32>,
 }
@@ -130,6 +138,7 @@ impl Merger {
             attempt: self.last_attempt,
             emitted,
             repair_chunks: self.repair_chunks,
+            withheld_deletes: self.withheld_deletes,
             is_observed: self.observations.has_applied,
             has_observation: self.observations.waiting.is_some(),
         }
@@ -165,6 +174,7 @@ impl Merger {
             (ReaderEvent::Observed(observation), _) => self.observe_catalog(*observation),
             (ReaderEvent::RepairBegun(table), _) => self.begin_repair(table),
             (ReaderEvent::RepairEnded(table, result), _) => self.end_repair(table, result),
+            (ReaderEvent::Neighbours(keys), _) => self.neighbour_keys = *keys,
             (ReaderEvent::CheckBegun(table), _) => drop(self.checks.insert(table)),
             (ReaderEvent::CheckEnded(table, is_equal), _) => self.end_check(table, is_equal),
         }

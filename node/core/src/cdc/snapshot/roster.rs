@@ -118,13 +118,13 @@ impl Roster<'_> {
         // A renamed table starts over under its new name.
         state.pending.retain(|oid| now.contains_key(oid));
         state.scans.retain(|oid, _| stays(oid));
-        state.streamed_events.retain(|oid, _| state.pending.contains(oid));
         for table in self.tables.iter().filter(|table| !stays(&table.oid)) {
             state.joining.insert(table.oid, Lsn::ZERO);
             if table.inserts && self.mode != SnapshotMode::Never {
                 state.pending.insert(table.oid);
             }
         }
+        state.streamed_events.retain(|oid, _| state.pending.contains(oid));
         self.update_catalog(&mut state, &before);
         let applied = state.last_request;
         for request in requests.iter().filter(|request| request.id > applied) {

@@ -4,12 +4,12 @@
 //! A *check* is such a comparison of a small table that has a warning. It writes nothing, and clears the
 //! warning if nothing differs.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tidewire_node_core::cdc::facts::record_key;
-use tidewire_node_core::cdc::snapshot::{Chunk, MergerView, ReaderEvent};
-use tidewire_postgres::snapshot::{Lookup, ScanOrder, TableReader};
+use tidewire_node_core::cdc::snapshot::{MergerView, NeighbourKeys, ReaderEvent};
+use tidewire_postgres::snapshot::{Lookup, LookupKey, ScanOrder, TableReader};
 use tidewire_shared::spec::OnDrift;
 use tidewire_shared::{
     CatalogEntry, Fault, FaultKind, Lsn, Repair, RepairFailure, RetryClass, TablePositions,
@@ -23,7 +23,7 @@ use crate::cdc::verify::{
 use crate::fault_point;
 
 /// The rounds after which a table whose repairs do not show any effect is given up.
-const MAX_ROUNDS: u32 = 3;
+const MAX_ROUNDS: u32 = 4;
 /// The tables of one comparison, each of which can keep a temporary file open.
 const MAX_TABLES: usize = 64;
 /// The shortest pause between two automatic comparisons of a table. It is also at least as long as the
@@ -81,6 +81,7 @@ impl ReadLoop<'_> {
             self.repairs.automatic_at.insert(table, next());
             self.conclude(reader, table, result).await;
         }
+        self.link.send(ReaderEvent::Neighbours(Box::default())).await;
         true
     }
 
@@ -141,6 +142,7 @@ impl ReadLoop<'_> {
                 && self.repairs.automatic_at.get(oid).is_none_or(|at| *at <= now);
             let is_automatic = || {
                 self.snapshots.task.snapshot.on_drift == OnDrift::Repair
+                    && entry.drift.iter().any(|drift| drift.cause.is_repaired_automatically())
                     && entry.repair.as_ref().is_none_or(|repair| repair.failure.is_none())
                     && record_key(&entry.keys).is_some()
             };
@@ -179,6 +181,8 @@ impl ReadLoop<'_> {
         let result = async {
             if resumed.is_none() {
                 self.begin_comparison(mode, &tables).await?;
+            } else if self.tables_in_topic(&tables).len() == 1 {
+                self.allow_deletes(&tables).await;
             }
             loop {
                 let report = snapshots.context.meter.report();
@@ -216,17 +220,29 @@ impl ReadLoop<'_> {
         Err(Fault::new(FaultKind::TargetBusy, "comparison", "another task has new topics"))
     }
 
+    /// Returns all tables that have the topic of `tables`.
+    fn tables_in_topic(&self, tables: &[u32]) -> BTreeSet<u32> {
+        let all = self.snapshots.objects.task_tables();
+        let topic = all.iter().find(|table| tables.contains(&table.oid)).map(|table| &table.topic);
+        all.iter().filter(|table| Some(&table.topic) == topic).map(|table| table.oid).collect()
+    }
+
+    /// Lets this round delete the keys that no other table writes from now on.
+    async fn allow_deletes(&self, tables: &[u32]) {
+        let keys = NeighbourKeys::of(self.tables_in_topic(tables));
+        self.link.send(ReaderEvent::Neighbours(Box::new(keys))).await;
+    }
+
     /// Returns the other tables in the topic of `tables` that may have rows which it lacks.
     fn doubtful_neighbours(&self, tables: &[u32]) -> Vec<u32> {
-        let (state, all) = (self.link.view().tables, self.snapshots.objects.task_tables());
-        let topic = all.iter().find(|table| tables.contains(&table.oid)).map(|table| &table.topic);
+        let state = self.link.view().tables;
         let is_doubtful = |oid: &u32| {
             state.incomplete.contains(oid)
                 || state.pending.contains(oid)
                 || state.joining.contains_key(oid)
                 || state.catalog.get(oid).is_some_and(|entry| !entry.drift.is_empty())
         };
-        let neighbours = all.iter().filter(|table| Some(&table.topic) == topic).map(|it| it.oid);
+        let neighbours = self.tables_in_topic(tables).into_iter();
         neighbours.filter(|oid| !tables.contains(oid) && is_doubtful(oid)).collect()
     }
 
@@ -236,6 +252,15 @@ impl ReadLoop<'_> {
             if mode == Mode::Check { ReaderEvent::CheckBegun } else { ReaderEvent::RepairBegun };
         for table in tables {
             self.link.send(begun(*table)).await;
+        }
+        let mut doubtful_tables = self.doubtful_neighbours(tables);
+        // Those are read only in a further round, which withheld deletes bring about.
+        let is_first =
+            tables.iter().all(|table| self.repairs.rounds.get(table).is_none_or(|it| *it == 0));
+        if mode == Mode::Repair && (doubtful_tables.is_empty() || !is_first) {
+            self.allow_deletes(tables).await;
+        } else {
+            doubtful_tables.clear();
         }
         // The decode stage handles messages in order, so this waits for those above.
         self.begin_attempt(0).await;
@@ -247,10 +272,7 @@ impl ReadLoop<'_> {
             other_topics: snapshots.neighbours.topics().await?,
             money_scale: self.link.view().tables.money_scale,
             tables: tables.to_vec(),
-            doubtful_tables: match mode {
-                Mode::Repair => self.doubtful_neighbours(tables),
-                _ => Vec::new(),
-            },
+            doubtful_tables,
             mode,
         };
         let comparison = RepairComparison::start(input).await?;
@@ -268,8 +290,7 @@ impl ReadLoop<'_> {
     ) -> Result<bool, Fault> {
         let snapshots = self.snapshots;
         let dead_letters = snapshots.context.meter.report().counters.dead_letters;
-        let mut written = Written::default();
-        // A consumer that reads the rows must get the delete of a moved row before the row.
+        let (mut written, withheld) = (Written::default(), self.link.view().withheld_deletes);
         match self.write_keys(cached, table, &mut differences, true, &mut written).await {
             // The columns may no longer accept the values of an extra key.
             Err(fault) if fault.retry_class() == RetryClass::Permanent => {
@@ -282,15 +303,22 @@ impl ReadLoop<'_> {
             self.write_keys(cached, table, &mut differences, false, &mut written).await?;
         }
         self.begin_attempt(0).await;
-        let counts =
-            |tables: &TablePositions| repair_of(tables, table).map(|it| (it.written, it.deleted));
-        while counts(&snapshots.status.durable()) != counts(&self.link.view().tables) {
-            sleep(POLL_INTERVAL / 5).await;
-        }
+        self.wait_until_durable(table).await;
         let has_dead_letters = written.keys > 0
             && snapshots.context.meter.report().counters.dead_letters > dead_letters;
-        let is_doubtful = written.is_doubtful || written.has_moved_rows || has_dead_letters;
+        let is_doubtful = written.is_doubtful
+            || written.has_moved_rows
+            || has_dead_letters
+            || self.link.view().withheld_deletes > withheld;
         differences.leftover.map_or(Ok(!is_doubtful && differences.is_complete), Err)
+    }
+
+    async fn wait_until_durable(&self, table: u32) {
+        let counts =
+            |tables: &TablePositions| repair_of(tables, table).map(|it| (it.written, it.deleted));
+        while counts(&self.snapshots.status.durable()) != counts(&self.link.view().tables) {
+            sleep(POLL_INTERVAL / 5).await;
+        }
     }
 
     /// Writes the records for the extra keys, or for the others.
@@ -321,9 +349,10 @@ impl ReadLoop<'_> {
             let mut found =
                 reader.look_up(lookup, self.chunk_limits()).await?.ok_or_else(dropped)?;
             self.accept(&found.chunk)?;
-            if let Some(encoder) = encoder.as_mut().filter(|_| extras) {
-                written.has_moved_rows |= spare_live_rows(encoder, &mut found.chunk).await?;
-            }
+            let has_moved_rows = match encoder.as_mut().filter(|_| extras) {
+                Some(encoder) => encoder.spare_live_rows(&mut found.chunk).await?,
+                None => false,
+            };
             let (fence, before) = (found.chunk.fence, self.link.view().repair_chunks);
             self.link.send(ReaderEvent::Chunk(Box::new(found.chunk))).await;
             let is_waiting = |it: MergerView| it.emitted.is_some() && it.repair_chunks == before;
@@ -339,7 +368,16 @@ impl ReadLoop<'_> {
                 return Err(unmergeable(&known.name));
             }
             written.is_doubtful |= found.doubtful.min(consumed) > 0;
-            written.keys += keys.drain(..consumed).len();
+            let done = Vec::from_iter(keys.drain(..consumed));
+            written.keys += done.len();
+            if has_moved_rows {
+                // Kafka does not order partitions, so a moved row follows the commit of its delete.
+                self.wait_until_durable(table).await;
+                let extra = done.into_iter().filter(|key| key.extra.is_some());
+                let again = Vec::from_iter(extra.map(|key| LookupKey { extra: None, ..key }));
+                (written.keys, written.has_moved_rows) = (written.keys - again.len(), true);
+                keys.splice(..0, again);
+            }
         }
         Ok(())
     }
@@ -354,18 +392,10 @@ impl ReadLoop<'_> {
             topic: &topic,
             partitions: pin.partitions,
             money_scale: self.link.view().tables.money_scale,
-            record_bytes: u32::MAX.into(),
+            mode: Mode::Repair,
         };
         RowEncoder::new(format, reader.charset().cloned())
     }
-}
-
-/// Withdraws the deletes at the addresses of rows that the table has now. Returns whether it has other
-/// rows with the keys of the deletes.
-async fn spare_live_rows(encoder: &mut RowEncoder, chunk: &mut Chunk) -> Result<bool, Fault> {
-    let (_, rows) = encoder.encode(chunk).await?.ok_or_else(dropped)?;
-    let live = rows.addresses.records.iter().filter_map(|record| rows.addresses.address(record));
-    Ok(chunk.spare(&HashSet::from_iter(live)))
 }
 
 fn dropped() -> Fault {

@@ -84,6 +84,7 @@ impl Decoder {
         match rows::copy(operation, rows, included, self.options.charset.as_ref(), batch) {
             Ok(Some((operation, images))) => {
                 push(operation, images, included, open, batch);
+                self.merger.neighbour_keys.note(oid, batch);
                 if matches!(included.relation.purpose, Purpose::Outbox(_)) {
                     self.merger.note_event(batch, &included.relation);
                 }

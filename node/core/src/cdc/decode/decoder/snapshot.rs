@@ -43,11 +43,15 @@ impl Decoder {
             let mut table = self.take_snapshot_table(shape, xid)?;
             let mut merger = std::mem::take(&mut self.merger);
             let before = merger.view().tables;
+            let neighbour_keys = std::mem::take(&mut merger.neighbour_keys);
             let emitted = match is_repair {
                 true => merger.emit_repairs(|tuple, address| {
                     let before = batch.changes.len();
                     let operation = address.map_or(Operation::Insert, |_| Operation::Delete);
                     self.snapshot_row(operation, tuple, &mut table, &mut open, batch)?;
+                    if address.is_some() && !neighbour_keys.is_own(batch) {
+                        batch.changes.truncate(before);
+                    }
                     let written = batch.changes.get(before).map(|change| change.old);
                     batch.addresses.extend(written.zip(address.cloned()));
                     Ok(written.is_some())
@@ -61,6 +65,7 @@ impl Decoder {
                     Ok(!self.is_full(batch))
                 }),
             };
+            merger.neighbour_keys = neighbour_keys;
             if let Some(table) = table.1.as_mut().filter(|_| !batch.is_empty()) {
                 let (xid, lsn) = (xid.wrapping_sub(1), open.transaction.final_lsn);
                 let record = Record { xid, lsn, has_unchanged: false };
@@ -77,7 +82,8 @@ impl Decoder {
         Ok(())
     }
 
-    /// Appends all rows of `chunk` to `batch`, without regard to the stream.
+    /// Appends all rows of `chunk` to `batch`, without regard to the stream. Returns the indexes of those
+    /// that pass the filters.
     ///
     /// # Errors
     /// Fails if the table cannot be replicated as configured.
@@ -85,15 +91,18 @@ impl Decoder {
         &mut self,
         chunk: &Chunk,
         batch: &mut ChangeBatch,
-    ) -> Result<(), DecodeError> {
+    ) -> Result<Vec<usize>, DecodeError> {
         let mut open = self.snapshot_transaction(chunk);
         let mut table =
             self.take_snapshot_table(Arc::clone(&chunk.shape), chunk.visibility.xmax())?;
-        for tuple in (0..chunk.len()).filter_map(|index| chunk.rows.tuple(index)) {
+        let mut selected = Vec::new();
+        for (index, tuple) in (0..).map_while(|index| Some((index, chunk.rows.tuple(index)?))) {
+            let before = batch.changes.len();
             self.snapshot_row(Operation::Insert, tuple, &mut table, &mut open, batch)?;
+            selected.extend((batch.changes.len() > before).then_some(index));
         }
         self.snapshot_table = Some(table);
-        Ok(())
+        Ok(selected)
     }
 
     /// Checks that the rule for a table fits the definition with which a chunk was read.

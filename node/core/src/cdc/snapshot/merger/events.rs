@@ -46,11 +46,13 @@ impl Merger {
     /// Remembers the batch's last change, which the stream has delivered, if a snapshot may read it too.
     #[inline(never)]
     pub(crate) fn note_event(&mut self, batch: &ChangeBatch, relation: &Relation) {
-        if self.tables.pending.is_empty() {
+        // Under FOR ALL TABLES, a new table is streamed before it joins the task.
+        if !self.tables.pending.contains(&relation.oid)
+            && self.tables.known.contains_key(&relation.oid)
+        {
             return;
         }
-        let event = last_event(batch).filter(|(table, _)| self.tables.pending.contains(table));
-        let Some((table, key)) = event else { return };
+        let Some((table, key)) = last_event(batch) else { return };
         let column = &relation.columns[relation.key[0]];
         let range = self.tables.scans.get(&table).map(|scan| &scan.range);
         let upper =

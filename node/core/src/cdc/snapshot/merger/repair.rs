@@ -64,8 +64,8 @@ impl Merger {
         });
     }
 
-    /// Passes the records of the [due](Self::due) repair chunk to `write`, which returns whether the
-    /// task's filters accept the row. A delete comes with its address.
+    /// Passes the records of the [due](Self::due) repair chunk to `write`, which returns whether it
+    /// has written the row. A delete comes with its address.
     pub(crate) fn emit_repairs<E>(
         &mut self,
         mut write: impl FnMut(&[u8], Option<&Address>) -> Result<bool, E>,
@@ -83,15 +83,17 @@ impl Merger {
             |index| Some((chunk.rows.cursor(index, patches.key())?, chunk.rows.tuple(index)?));
         let rows: BTreeMap<_, _> = (0..chunk.len()).filter_map(row).collect();
         let changed = tail.keys(patches.key());
-        let (table, mut written, mut deleted, mut is_outdated) = (*table, 0, 0, false);
+        let (table, mut written, mut deleted) = (*table, 0, 0);
         for RepairKey { key, deletes } in keys {
-            // The stream may have written a row to the address. Only another comparison can tell.
-            let is_changed = changed.contains(key);
-            is_outdated |= is_changed && !deletes.is_empty();
-            for (tuple, address) in deletes.iter().filter(|_| !is_changed) {
-                deleted += u64::from(write(tuple, Some(address))?);
+            for (tuple, address) in deletes {
+                // The stream may have written a row to the address. Only another comparison can tell.
+                match !changed.contains(key) && write(tuple, Some(address))? {
+                    true => deleted += 1,
+                    false => self.withheld_deletes += 1,
+                }
             }
-            if let Some(row) = rows.get(key).and_then(|row| patches.apply(row, tail)) {
+            let row = rows.get(key).filter(|_| deletes.is_empty());
+            if let Some(row) = row.and_then(|row| patches.apply(row, tail)) {
                 written += u64::from(write(&row, None)?);
             }
         }
@@ -99,7 +101,6 @@ impl Merger {
             if let Some(repair) = &mut entry.repair {
                 repair.written += written;
                 repair.deleted += deleted;
-                repair.outdated |= is_outdated;
             }
         });
         self.repair_chunks += 1;

@@ -1,0 +1,67 @@
+//! Keeps a repair from deleting a key that another table of the topic has written since its comparison.
+
+use std::collections::{BTreeSet, HashMap};
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+
+use crate::cdc::batch::ChangeBatch;
+use crate::cdc::change::{Operation, Value};
+
+/// The number of keys beyond which no delete is known to be safe.
+const MAX_KEYS: usize = 1 << 20;
+
+/// The keys that the tables of one topic have written. By default, any key may be among them.
+#[derive(Debug, Default)]
+pub struct NeighbourKeys {
+    tables: BTreeSet<u32>,
+    /// The hash of each key, with its table unless several have written it. `None` if unknown.
+    keys: Option<HashMap<u64, Option<u32>>>,
+}
+
+impl NeighbourKeys {
+    /// Begins to follow the tables of a topic.
+    #[must_use]
+    pub fn of(mut tables: BTreeSet<u32>) -> Self {
+        if tables.len() == 1 {
+            tables.clear();
+        }
+        Self { tables, keys: Some(HashMap::new()) }
+    }
+
+    /// Takes note of the batch's last change, which is a streamed one of `table`.
+    #[inline]
+    pub(crate) fn note(&mut self, table: u32, batch: &ChangeBatch) {
+        if !self.tables.contains(&table) {
+            return;
+        }
+        if let Some((keys, (_, key))) = self.keys.as_mut().zip(last_key(batch)) {
+            keys.entry(key)
+                .and_modify(|it| _ = it.take_if(|it| *it != table))
+                .or_insert(Some(table));
+        }
+        if self.keys.as_ref().is_some_and(|keys| keys.len() > MAX_KEYS) {
+            *self = Self::default();
+        }
+    }
+
+    /// Whether no other table has touched the key of the batch's last change.
+    pub(crate) fn is_own(&self, batch: &ChangeBatch) -> bool {
+        self.keys.as_ref().zip(last_key(batch)).is_some_and(|(keys, (table, key))| {
+            keys.get(&key).is_none_or(|writer| *writer == Some(table))
+        })
+    }
+}
+
+/// Returns the table of the batch's last change, and a hash of the names and values of its key.
+fn last_key(batch: &ChangeBatch) -> Option<(u32, u64)> {
+    let change = batch.changes.last()?;
+    let (relation, mut hasher) = (batch.relation(change)?, DefaultHasher::new());
+    let image = match change.operation {
+        Operation::Delete => batch.old_image(change),
+        _ => batch.new_image(change),
+    };
+    for at in &relation.key {
+        let Value::Text(text) = image.value(*at) else { return None };
+        (&relation.columns[*at].out_name, text).hash(&mut hasher);
+    }
+    Some((relation.oid, hasher.finish()))
+}
