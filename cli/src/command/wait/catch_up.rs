@@ -64,9 +64,13 @@ impl CatchUp {
             }
             Some(Target::Unavailable { .. }) | None => {}
         }
-        let end = read_end(client, task, deadline).await;
         let unavailable =
             |error| Target::Unavailable { error, retry_at: Instant::now() + RETRY_INTERVAL };
+        let Ok(end) = tokio::time::timeout_at(deadline.into(), read_end(client, task)).await else {
+            // An earlier attempt's error says more than that the wait ended during this one.
+            self.target.get_or_insert_with(|| unavailable("the request timed out".to_owned()));
+            return false;
+        };
         self.target = Some(match end {
             Ok(Some(end)) if is_past(task, &end) => {
                 unavailable("it ends before the task's position".to_owned())
@@ -102,11 +106,7 @@ impl CatchUp {
 }
 
 /// Returns `None` if the coordinator lacks the method.
-async fn read_end(
-    client: &Client,
-    task: &pb::Task,
-    deadline: Instant,
-) -> Result<Option<SourceEnd>, String> {
+async fn read_end(client: &Client, task: &pb::Task) -> Result<Option<SourceEnd>, String> {
     let object = format!("task {}", task.name);
     let request = pb::GetTaskRequest { name: task.name.clone() };
     let call = client.call(&object, request, async |admin: &mut Admin, request| {
@@ -117,9 +117,7 @@ async fn read_end(
             answer => Ok(Response::new(answer.map(Response::into_inner))),
         }
     });
-    let answer = tokio::time::timeout_at(deadline.into(), call).await;
-    let answer = answer.map_err(|_| "the request timed out")?.map_err(|failure| failure.message)?;
-    match answer {
+    match call.await.map_err(|failure| failure.message)? {
         Err(status) if status.code() == Code::Unimplemented => Ok(None),
         answer => answer.map(Some).map_err(|status| status.message().to_owned()),
     }
