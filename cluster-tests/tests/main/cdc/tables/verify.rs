@@ -133,7 +133,9 @@ fn finds_three_planted_rows_among_a_million() {
     let planted =
         [("d", "before", 1), ("c", "after", 2), ("u", "after", 3)].map(|(op, image, id)| {
             let row = json!({"id": id, "note": "planted"});
-            ProducerRecord::value(json!({"op": op, image: row, "source": source}).to_string())
+            let value = json!({"op": op, image: row, "source": source}).to_string();
+            let key = Some(json!({"id": id}).to_string().into_bytes());
+            ProducerRecord { key, ..ProducerRecord::value(value) }
         });
     task.kafka.send(name, &planted);
     assert_finds_planted_rows(&task);

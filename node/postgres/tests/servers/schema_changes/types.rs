@@ -58,14 +58,12 @@ async fn a_value_is_encoded_by_the_type_it_was_written_with() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_value_whose_encoding_was_lost_with_its_type_is_refused() {
+async fn a_value_whose_encoding_was_lost_with_its_type_is_text() {
     let server = server("18.0.0", &[]);
     for (declared, value) in [("moment", SECOND), ("amount[]", "{1}"), ("pair", "(1)")] {
         let ddl = "DROP TYPE moment, amount, pair CASCADE";
         let decoded = written(&server, Paused, declared, value, ddl).await;
-        let fault = decoded.json(DebeziumJson).expect_err(declared);
-        assert!(fault.object.starts_with("table public.t at 0/"), "{fault}");
-        assert!(fault.message.contains("type of column v was dropped"), "{fault}");
+        assert_eq!(decoded.json(DebeziumJson).expect(declared)["after"]["v"], value);
         // The other formats need no more than the stream carries.
         for format in FORMATS.into_iter().filter(|format| *format != DebeziumJson) {
             assert_eq!(decoded.encode(format).expect(declared).records.len(), 1);
