@@ -416,7 +416,8 @@ impl SourceObjects {
                     rest.tables.retain(|table| !new.iter().any(|(name, _)| *name == table.name));
                     change = Change::new(name, &rest, align(&rest)?);
                 }
-                faults.extend(unsafe_tables.iter().map(|(_, fault)| fault.clone()));
+                let named = unsafe_tables.iter().filter(|it| self.tables.names_explicitly(&it.0));
+                faults.extend(named.map(|(_, fault)| fault.clone()));
             }
             if !change.alignment.as_ref().is_some_and(PublicationDiff::is_empty) {
                 changes.push(change);

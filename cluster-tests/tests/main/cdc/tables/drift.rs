@@ -199,6 +199,24 @@ fn table_that_was_unlogged_for_a_while_joins_again_with_a_warning() {
 }
 
 #[test]
+fn filter_outside_the_new_replica_identity_stops_no_other_table() {
+    let schema = format!(
+        "{TABLE}; CREATE TABLE u (LIKE t INCLUDING ALL); ALTER TABLE t REPLICA IDENTITY FULL;
+         ALTER TABLE u REPLICA IDENTITY FULL"
+    );
+    let task = CdcTask::named("drift-unfilterable").schema(&schema);
+    let task = task.with("objects.0.tables: ['public.*']");
+    let mut task = task.with("objects.0.where: \"note <> 'hidden'\"").start();
+    task.sql("INSERT INTO u VALUES (1, 'x'); ALTER TABLE u REPLICA IDENTITY DEFAULT");
+    until("the application can update the table", || {
+        anyhow::Ok(task.client.execute("UPDATE u SET note = 'y'", &[])? == 1)
+    });
+    task.sql("INSERT INTO t VALUES (2, 'x')");
+    wait_for_drift(&task, "u", "changes_skipped");
+    assert_eq!(task.ids(), [1, 2]);
+}
+
+#[test]
 fn renamed_excluded_column_is_withheld_and_stops_no_other_table() {
     let schema = format!("{TABLE}; CREATE TABLE u (LIKE t INCLUDING ALL)");
     let task =

@@ -36,16 +36,17 @@ impl Images {
     };
 }
 
-/// An error in a row message. `remedy` overrides the default remedy for a malformed stream.
+/// An error in a row message.
 #[derive(Debug)]
 pub(super) struct RowError {
     pub(super) reason: String,
-    pub(super) remedy: Option<&'static str>,
+    /// Whether the message is well-formed, but lacks a value that the row filter needs.
+    pub(super) is_unfilterable: bool,
 }
 
 impl From<String> for RowError {
     fn from(reason: String) -> Self {
-        Self { reason, remedy: None }
+        Self { reason, is_unfilterable: false }
     }
 }
 
@@ -76,14 +77,16 @@ pub(super) fn copy(
     let (bytes, columns) = (batch.bytes.len(), batch.columns.len());
     let mut images = copy_tuples(operation, rows, table, &selection.sent, charset, batch)?;
     let effective = match images.defect {
-        Some(RowDefect::NoOldRow) if selection.filter.is_some() => return Err(no_old_row()),
-        Some(RowDefect::FilterUndecidable(_)) => keep_undecidable(operation, images, operations),
-        _ => apply_filter(operation, images, selection, operations, batch)?,
+        Some(RowDefect::NoOldRow) if selection.filter.is_some() => Err(no_old_row()),
+        Some(RowDefect::FilterUndecidable(_)) => {
+            Ok(keep_undecidable(operation, images, operations))
+        }
+        _ => apply_filter(operation, images, selection, operations, batch),
     };
-    let Some(effective) = effective else {
+    let Ok(Some(effective)) = effective else {
         batch.bytes.truncate(bytes);
         batch.columns.truncate(columns);
-        return Ok(None);
+        return effective.map(|_| None);
     };
     selection.project(&mut images, &mut batch.columns);
     if effective == Operation::Insert {
@@ -122,9 +125,7 @@ fn apply_filter(
         // Insert-only tasks do not require the replica identity to cover the filter's columns. If
         // it does not, skip the update, as an insert-only publication would.
         Err(_) if operation == Operation::Update && inserts_only => None,
-        result => {
-            result.map_err(|reason| RowError { reason, remedy: Some(REMOVE_WHERE_REMEDY) })?
-        }
+        result => result.map_err(|reason| RowError { reason, is_unfilterable: true })?,
     };
     Ok(effective.filter(|effective| effective.is_in(operations)))
 }
@@ -143,14 +144,14 @@ fn keep_undecidable(
 }
 
 /// The remedy for a row whose filter cannot be evaluated.
-const REMOVE_WHERE_REMEDY: &str = "remove the table's `where` from the task document; setting REPLICA \
+pub(super) const REMOVE_WHERE_REMEDY: &str = "remove the table's `where` from the task document; setting REPLICA \
      IDENTITY FULL on the table and all its partitions fixes only later changes";
 
 #[cold]
 fn no_old_row() -> RowError {
     let reason =
         "the `where` condition needs the old row of an update, but the server did not send it";
-    RowError { reason: reason.to_owned(), remedy: Some(REMOVE_WHERE_REMEDY) }
+    RowError { reason: reason.to_owned(), is_unfilterable: true }
 }
 
 /// Whether a row of a REPLICA IDENTITY FULL table comes from a partition with the default identity,

@@ -20,7 +20,7 @@ const OPEN_WRITER_FIX_RELEASES: &[(u32, u32)] = &[(13, 21), (14, 18), (15, 13), 
 
 /// The message for [`DriftCause::Replaced`].
 pub(super) const REPLACED: &str =
-    "was recreated or renamed, and its topic has the rows of an earlier table of that name";
+    "was recreated, renamed or left out for a time, and its topic has earlier rows under that name";
 
 /// The number of departed tables whose names are remembered. They are part of every position record.
 const MAX_DEPARTED: usize = 256;

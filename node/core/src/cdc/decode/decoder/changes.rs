@@ -1,10 +1,11 @@
 //! Turns the row and truncate messages of a transaction into the changes of a batch.
 
-use tidewire_shared::Lsn;
+use tidewire_shared::spec::TableName;
+use tidewire_shared::{DriftCause, Lsn};
 
 use super::super::DecodeError;
 use super::super::relations::{IncludedTable, RelationEntry};
-use super::super::rows::{self, Images};
+use super::super::rows::{self, Images, REMOVE_WHERE_REMEDY, RowError};
 use super::{Decoder, OpenTransaction, catalog};
 use crate::cdc::batch::ChangeBatch;
 use crate::cdc::change::{Change, Operation, SnapshotPlace};
@@ -98,15 +99,32 @@ impl Decoder {
                 batch.end.filtered += 1;
                 included.note_hidden(&mut self.merger);
             }
-            Err(rows::RowError { reason, remedy }) => {
-                let error = DecodeError::malformed(at, reason).with_table(&included.relation.name);
-                return Err(match remedy {
-                    Some(remedy) => error.remedy(remedy),
-                    None => error,
-                });
+            Err(error) => {
+                let name = included.relation.name.clone();
+                self.skip_or_stop(oid, &name, error)?;
+                batch.end.filtered += 1;
             }
         }
         Ok(())
+    }
+
+    /// Gives a table that only a pattern matches a warning for a change that cannot be filtered. Any
+    /// other error stops the task.
+    #[cold]
+    fn skip_or_stop(
+        &mut self,
+        oid: u32,
+        name: &TableName,
+        error: RowError,
+    ) -> Result<(), DecodeError> {
+        let RowError { reason, is_unfilterable } = error;
+        if is_unfilterable && !self.options.tables.names_explicitly(name) {
+            let message = format!("changes were not replicated: {reason}");
+            self.merger.raise(oid, DriftCause::ChangesSkipped, &message);
+            return Ok(());
+        }
+        let error = DecodeError::malformed(self.current_lsn(), reason).with_table(name);
+        Err(if is_unfilterable { error.remedy(REMOVE_WHERE_REMEDY) } else { error })
     }
 
     /// Decodes a durable row again, without its effects on snapshots and the catalog.
