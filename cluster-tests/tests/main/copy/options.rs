@@ -18,11 +18,11 @@ fn codec(kafka: &Broker, topic: &str) -> u8 {
 fn honors_connection_topic_and_compression_options() {
     let task = CopyTask::new(1);
     let mut writer = Writer::start(&task.source, "gzip", None).unwrap();
+    // A batch stays uncompressed unless its codec shrinks it, and the first may have one record.
+    let records = Vec::from_iter((0..10).map(|it| record_in(0, it.to_string().repeat(1_000))));
     for topic in ["orders", "clicks_a", "clicks_b", "clicks_tmp", "other"] {
         task.source.create_topic(topic, 1, &[]).unwrap();
-        writer
-            .send(topic, &Vec::from_iter((0..10).map(|it| record_in(0, format!("{it}")))))
-            .unwrap();
+        writer.send(topic, &records).unwrap();
     }
     for (name, kafka) in [("here", &task.source), ("there", &task.target)] {
         let file = task.cluster.file(connection(name, &kafka.bootstrap()));
