@@ -1,5 +1,7 @@
 //! A local PostgreSQL server with logical decoding enabled.
 
+mod upgrade;
+
 use std::fs;
 use std::iter;
 use std::os::unix::fs::{PermissionsExt as _, chown};
@@ -23,6 +25,8 @@ use crate::wait;
 pub const POSTGRES_VERSION: &str = "17.6.0";
 /// The version that stands for conda-forge's build, with PostGIS and pgvector.
 pub const WITH_EXTENSIONS: &str = "17.extensions";
+/// Ends a version such as `17.conda`, which stands for conda-forge's build with all its programs.
+pub const CONDA: &str = ".conda";
 /// Selects Debian's PostgreSQL 15, which includes a matching `pg_recvlogical`.
 pub const DEBIAN_15: &str = "debian-15";
 
@@ -129,7 +133,7 @@ impl Postgres {
     pub fn start(options: PostgresOptions) -> Result<Self> {
         let folder = Scratch::new("tidewire-postgres-")?;
         let programs = programs(&options.version, folder.path())?;
-        initialize(&programs, folder.path(), major(&options.version))?;
+        initialize(&programs, folder.path(), major(&options.version), &[])?;
         let address = PostgresAddress {
             host: "127.0.0.1".to_owned(),
             port: free_port()?,
@@ -378,15 +382,13 @@ fn programs(version: &str, folder: &Path) -> Result<PathBuf> {
         ensure!(programs.is_dir(), "Debian's PostgreSQL 15 is missing: install postgresql-15");
         return Ok(programs);
     }
-    if version == WITH_EXTENSIONS {
+    if version == WITH_EXTENSIONS || version.ends_with(CONDA) {
         // A conda environment cannot be moved. Micromamba has its own cache.
         let mut micromamba = crate::tools::require("micromamba", "https://mamba.readthedocs.io")?;
         micromamba.args(["create", "--yes", "--quiet", "--channel", "conda-forge", "--prefix"]);
-        process::run(micromamba.arg(folder.join("server")).args([
-            "postgresql=17",
-            "postgis",
-            "pgvector",
-        ]))?;
+        micromamba.arg(folder.join("server")).arg(format!("postgresql={}", major(version)));
+        let extensions = ["postgis", "pgvector"].into_iter().filter(|_| version == WITH_EXTENSIONS);
+        process::run(micromamba.args(extensions))?;
         return Ok(folder.join("server/bin"));
     }
     let cached = maven::postgres(&Cache::open()?, version)?;
@@ -437,7 +439,7 @@ fn chown_to_server_user(folder: &Path) -> Result<()> {
 }
 
 /// Creates the data directory, owned by the server's user.
-fn initialize(programs: &Path, folder: &Path, major: u32) -> Result<()> {
+fn initialize(programs: &Path, folder: &Path, major: u32, flags: &[&str]) -> Result<()> {
     fs::set_permissions(folder, fs::Permissions::from_mode(0o755))?;
     let home = folder.join("home");
     fs::create_dir(&home)?;
@@ -453,6 +455,7 @@ fn initialize(programs: &Path, folder: &Path, major: u32) -> Result<()> {
         .current_dir(&home)
         .args(["--username=postgres", "--auth=scram-sha-256", "--encoding=UTF8", "--no-locale"])
         .arg("--no-sync")
+        .args(flags)
         // The default of 4,096 makes every login of a debug build expensive.
         .args((major >= 16).then_some("--set=scram_iterations=16"))
         .arg(format!("--pwfile={}", password.display()))
