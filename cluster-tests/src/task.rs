@@ -135,6 +135,14 @@ pub trait Task {
         self.exits("resume --wait --timeout 2m", 1, &[fragments, &["do: "]].concat());
     }
 
+    /// Rewinds the task to a position, resumes it, and returns the rewind's stderr.
+    #[track_caller]
+    fn rewind(&self, to: &str) -> String {
+        let output = self.exits(&format!("rewind --to {to} --yes"), 0, &[]);
+        self.resume();
+        output.stderr
+    }
+
     /// Runs the rewind in the failed task's remedy, resumes the task, and returns the rewind's stderr.
     #[track_caller]
     fn rewind_as_suggested(&self) -> String {

@@ -166,6 +166,7 @@ async fn run_member(
     tasks.spawn(leader.clone().keep_certificate_renewed(AuthorityFiles::of(config)));
     tasks.spawn(leader.clone().run());
     tasks.spawn(leader.clone().monitor_idle_wal());
+    tasks.spawn(crate::api::task::recover::recover_lost_slots(leader.clone()));
     tasks.spawn(leader.clone().translate_offsets_back());
     tasks.spawn(leader.clone().record_indicators());
     tasks.spawn(leader.clone().replicate_activity());

@@ -20,6 +20,7 @@ use tidewire_shared::spec::{Delivery, TopicRule};
 use tidewire_shared::{ClusterId, Fault, FaultKind, NodeName, ShardId, TaskName, TaskSpec};
 
 use crate::cdc::work_order::parse_postgres;
+use crate::cdc::work_order::reposition::{Executor, release_slot};
 use crate::clock::now_ms;
 use crate::copy::groups::failback;
 use crate::copy::maps::MapStore;
@@ -43,6 +44,7 @@ pub(crate) async fn run(
     work: Option<Work>,
 ) -> Outcome {
     let task = work.as_ref().and_then(task_of);
+    let executor = Executor { node, cluster, log };
     let outcome = match work {
         Some(Work::Precheck(order)) => {
             Box::pin(precheck(cluster, order)).await.map(Outcome::Precheck)
@@ -57,9 +59,9 @@ pub(crate) async fn run(
         Some(Work::WeighWal(order)) => {
             cdc::work_order::wal::measure(node, cluster, order).await.map(Outcome::WalWeighed)
         }
-        Some(Work::RewindLog(order)) => {
-            Box::pin(cdc::work_order::rewind(node, cluster, log, order)).await.map(Outcome::Rewind)
-        }
+        Some(Work::RewindLog(order)) => Box::pin(executor.rewind(order)).await.map(Outcome::Rewind),
+        Some(Work::Recover(order)) => Box::pin(executor.recover(order)).await.map(Outcome::Rewind),
+        Some(Work::ReleaseSlot(order)) => release_slot(cluster, order).await.map(Outcome::CleanUp),
         Some(Work::RewindCopy(order)) => {
             Box::pin(copy::work_order::rewind(node, cluster, log, order)).await.map(Outcome::Rewind)
         }
@@ -95,6 +97,8 @@ fn task_of(work: &Work) -> Option<TaskName> {
         Work::CleanUp(order) => &order.spec,
         Work::WeighWal(order) => &order.spec,
         Work::RewindLog(order) => &order.spec,
+        Work::Recover(order) => &order.spec,
+        Work::ReleaseSlot(order) => &order.spec,
         Work::RewindCopy(order) => &order.spec,
         Work::ReadSourceEnd(order) => &order.spec,
         Work::ProbeRoute(order) => &order.spec,
@@ -143,8 +147,11 @@ async fn precheck(
     let previous = order.before.and_then(|previous| parse_postgres(Some(previous)).ok());
     let (mut items, clusters) = match spec {
         TaskSpec::PostgresToKafka(task) => {
-            let context =
-                cdc::work_order::ClusterContext { other_tasks: &other_tasks, slot_owners: &owners };
+            let context = cdc::work_order::ClusterContext {
+                other_tasks: &other_tasks,
+                slot_owners: &owners,
+                is_stopped: order.is_stopped,
+            };
             cdc::work_order::precheck(
                 origin,
                 &task,

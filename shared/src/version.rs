@@ -92,6 +92,10 @@ impl Feature {
     pub const AUTO_REPLICAS: Self = Self { version: 3, name: "`replicationFactor: auto`" };
     /// The command that replicates the warnings and topics of a task's tables.
     pub const TABLE_SUMMARIES: Self = Self { version: 4, name: "replicating table summaries" };
+    /// The work orders that recover a task and release its slot, and `source.onSlotLoss`.
+    pub const RECOVERY: Self = Self { version: 4, name: "recovering from a lost slot" };
+    /// The value `fetch` of that key.
+    pub const UNCHANGED_VALUES: Self = Self { version: 4, name: "`source.unchangedValues`" };
 }
 
 impl fmt::Display for Feature {
@@ -108,10 +112,14 @@ impl TaskSpec {
             Self::PostgresToKafka(task) => {
                 let repairs = (!task.snapshot.on_drift.is_default()).then_some(Feature::REPAIRS);
                 let announces = task.schema_changes.as_ref().map(|_| Feature::SCHEMA_CHANGES);
+                let recovers = !task.source.on_slot_loss.is_default();
+                let fetches = !task.source.unchanged_values.is_default();
                 (!task.snapshot.is_default())
                     .then_some(Feature::SNAPSHOTS)
                     .max(repairs)
                     .max(announces)
+                    .max(recovers.then_some(Feature::RECOVERY))
+                    .max(fetches.then_some(Feature::UNCHANGED_VALUES))
                     .max(of_postgres(task.source.password_token.is_some(), &task.source.tls))
                     .max(uses_migration_keys(task).then_some(Feature::MIGRATION))
             }

@@ -37,8 +37,16 @@ pub(crate) enum TaskCommand {
     /// Pause a task, or single topics of a copy task, keeping the position.
     #[command(after_help = "Examples:
   tidewire task pause orders --wait
+  tidewire task pause orders --release-slot
   tidewire task pause mirror --topic clicks")]
-    Pause(PauseArgs),
+    Pause {
+        #[command(flatten)]
+        args: PauseArgs,
+        /// Catch up first, and then drop the task's replication slot and publication. The task
+        /// continues with `task recover`.
+        #[arg(long, conflicts_with = "topics")]
+        release_slot: bool,
+    },
     /// Resume a paused or failed task, or topics that are paused or cut over.
     #[command(after_help = "Examples:
   tidewire task resume orders --wait=Synchronizing
@@ -76,6 +84,12 @@ pub(crate) enum TaskCommand {
   tidewire task resume mirror"
     )]
     Rewind(RewindArgs),
+    /// Continue a paused or failed PostgreSQL task after a lost slot or on another server, and repair its
+    /// tables; exits with 4 if a repair fails.
+    #[command(after_help = "Examples: see what a recovery would do; recover without a prompt
+  tidewire task recover orders --dry-run
+  tidewire task recover orders --yes")]
+    Recover(RecoverArgs),
     /// Deliver the rows that a running task's tables have now, or cancel such snapshots.
     #[command(after_help = "Examples: all tables; two tables; cancel all snapshots
   tidewire task snapshot orders --wait --timeout 2h
@@ -298,6 +312,18 @@ pub(crate) struct RewindArgs {
     pub(crate) to: tidewire_shared::RewindTarget,
     /// Skip confirmation. Moving back delivers records twice; moving forward skips records
     /// permanently.
+    #[arg(short, long)]
+    pub(crate) yes: bool,
+}
+
+#[derive(Debug, ClapArgs)]
+pub(crate) struct RecoverArgs {
+    /// Task name.
+    pub(crate) name: TaskName,
+    /// Only show what has happened, and what cannot be restored.
+    #[arg(long, conflicts_with = "yes")]
+    pub(crate) dry_run: bool,
+    /// Skip the confirmation prompt.
     #[arg(short, long)]
     pub(crate) yes: bool,
 }

@@ -4,6 +4,7 @@ mod action;
 pub(super) mod change;
 mod cutover;
 mod logs;
+mod recover;
 mod repair;
 mod rewind;
 mod snapshot;
@@ -52,7 +53,10 @@ pub(super) async fn run(
         TaskCommand::Start(StartArgs { change, waive }) => {
             action::run(client, change, Action::Start(waive), format).await
         }
-        TaskCommand::Pause(PauseArgs { change, topics }) => {
+        TaskCommand::Pause { args, release_slot: true } => {
+            action::run(client, args.change, Action::ReleaseSlot, format).await
+        }
+        TaskCommand::Pause { args: PauseArgs { change, topics }, release_slot: false } => {
             action::run(client, change, Action::Pause { topics }, format).await
         }
         TaskCommand::Resume(PauseArgs { change, topics }) => {
@@ -66,6 +70,7 @@ pub(super) async fn run(
             let client = client.with_default_timeout(wait::WAIT_TIMEOUT);
             show_without_error(rewind::run(&client, args).await?, format)
         }
+        TaskCommand::Recover(args) => recover::run(client, args, format).await,
         TaskCommand::Snapshot(args) => {
             show_state(snapshot::run(client, args, format).await?, format)
         }

@@ -15,6 +15,7 @@ pub(crate) mod leftovers;
 pub(crate) mod positions;
 pub(crate) mod precheck;
 pub(crate) mod profile;
+pub(crate) mod recovery;
 pub(crate) mod repair;
 mod retry;
 pub(crate) mod secret;

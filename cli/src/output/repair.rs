@@ -8,11 +8,11 @@ use super::{Table, why_and_do};
 #[derive(Serialize)]
 pub(crate) struct RepairView {
     task: String,
-    tables: Vec<TableView>,
+    pub(crate) tables: Vec<TableView>,
 }
 
 #[derive(Serialize)]
-struct TableView {
+pub(crate) struct TableView {
     table: String,
     result: &'static str,
     written: u64,

@@ -14,7 +14,9 @@ use super::access::audit;
 use super::cluster::status;
 use super::relay::leader_service;
 use super::resource::{alert, connection, document, secret};
-use super::task::{control, cutover, inspect, lifecycle, rewind, snapshot, tail, topics, verify};
+use super::task::{
+    control, cutover, inspect, lifecycle, recover, rewind, snapshot, tail, topics, verify,
+};
 use crate::startup::ApiContext;
 
 /// The `AdminService` implementation.
@@ -45,6 +47,8 @@ leader_service! {
             lifecycle::indicators;
         Read tail_task(TailTaskRequest) -> TailTaskResponse = tail::read;
         Write rewind_task(pb::RewindTaskRequest) -> pb::RewindTaskResponse = rewind::rewind;
+        Write recover_task(pb::RecoverTaskRequest) -> pb::RecoverTaskResponse = recover::recover;
+        Write release_slot(pb::GetTaskRequest) -> pb::TaskResponse = recover::release_slot;
         Write snapshot_task(pb::SnapshotTaskRequest) -> pb::TaskResponse = snapshot::request;
         Write repair_task(pb::RepairTaskRequest) -> pb::RepairTaskResponse = snapshot::repair;
         Write move_task(pb::MoveTaskRequest) -> pb::TaskResponse = lifecycle::move_task;

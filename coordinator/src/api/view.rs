@@ -12,7 +12,7 @@ use tidewire_proto::position::v1::SourceEnd;
 use tidewire_proto::task::v1::{ShardPhase, ShardReport};
 use tidewire_shared::{AlertRule, Desired, Phase, ShardId, TableReport, TaskId, TopicHold};
 
-use super::task::rewindable;
+use super::task::{recover, rewindable};
 use crate::clock;
 use crate::leader::Term;
 
@@ -176,6 +176,8 @@ fn actions(state: &ClusterState, task: &Task, term: &Term, phase: Phase) -> Vec<
             "rewind",
             rewindable::is_possible(task) || !rewindable::idle_topics(state, task, term).is_empty(),
         ),
+        ("recover", !is_copy && rewindable::is_possible(task)),
+        ("release", recover::has_managed_slot(task) && rewindable::is_possible(task)),
         ("cutover", task.has_run() && task.check_topic_holds().is_ok()),
     ];
     let others = others.into_iter().filter_map(|(action, allowed)| allowed.then_some(action));

@@ -74,6 +74,8 @@ impl Access {
             Work::CleanUp(order) => ("clean up", &order.spec),
             Work::WeighWal(order) => ("measure WAL", &order.spec),
             Work::RewindLog(order) => ("access positions", &order.spec),
+            Work::Recover(order) => ("access positions", &order.spec),
+            Work::ReleaseSlot(order) => ("release slot", &order.spec),
             Work::RewindCopy(order) => ("access positions", &order.spec),
             Work::ReadSourceEnd(order) => (READ_SOURCE_END, &order.spec),
             Work::Tail(order) => ("tail", &order.spec),

@@ -40,7 +40,7 @@ pub(crate) use audit::Access;
 pub(crate) use drill::DrillError;
 pub(crate) use failback::are_opposite;
 pub(crate) use limits::SizeError;
-pub(crate) use neighbours::{other_topics, target_topic_rules};
+pub(crate) use neighbours::{in_use, other_topics, target_topic_rules};
 pub(crate) use observation::{wire_generation, wire_hint};
 pub(crate) use session::{OpenError, SessionKey};
 pub(crate) use term::Term;

@@ -158,7 +158,7 @@ pub(super) fn slot_owners(
 }
 
 /// Maps each existing slot and publication that another task references to that task's name.
-pub(super) fn in_use(state: &ClusterState, id: &TaskId) -> HashMap<String, String> {
+pub(crate) fn in_use(state: &ClusterState, id: &TaskId) -> HashMap<String, String> {
     let users = state.tasks().filter(|task| task.id() != id && task.desired() != Desired::Deleted);
     let used = users.filter_map(|task| {
         let source = &task.spec().as_postgres()?.source;

@@ -19,6 +19,7 @@
 //!    * [`progress`]: durable and confirmed positions.
 //! 4. The stream
 //!    * [`catalog`]: what the task remembers about its tables, and how that differs from the source.
+//!    * [`recovery`]: how a task continues after a lost slot, or on another server.
 //!    * [`batch`]: the arena that holds row changes.
 //!    * [`transform`]: masks and outbox routing.
 //!    * [`snapshot`]: delivery of existing rows within the stream.
@@ -47,6 +48,7 @@ pub mod progress;
 pub mod publication_mark;
 pub mod publish;
 pub mod reconnect;
+pub mod recovery;
 pub mod relation;
 pub mod remedy;
 pub mod rewind;

@@ -4,9 +4,8 @@ use tidewire_node_core::cdc::facts::{PublicationFacts, PublishedTable};
 use tidewire_node_core::cdc::publish::{
     self, PublicationComment, PublicationDiff, PublicationPlan, PublishTable,
 };
-use tidewire_node_core::cdc::remedy::{rewind_remedy, then_repair};
 use tidewire_shared::spec::TableName;
-use tidewire_shared::{Fault, FaultKind, Remedy, WalRewindTarget};
+use tidewire_shared::{Fault, FaultKind, Remedy};
 use tokio_postgres::Row;
 
 use crate::row::Columns;
@@ -402,10 +401,7 @@ fn dropped_error(name: &str) -> Fault {
 
 /// Returns the remedy for continuing without the lost changes.
 fn data_loss_remedy(lost: &str) -> Remedy {
-    then_repair(rewind_remedy(
-        format!("continue without {lost}, which may be lost"),
-        WalRewindTarget::Now,
-    ))
+    Remedy::recover(format!("continue without {lost}, which may be lost, and repair the tables"))
 }
 
 #[cfg(test)]

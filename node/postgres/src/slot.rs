@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use tidewire_node_core::cdc::facts::SlotFacts;
 use tidewire_node_core::cdc::holder::{Holder, Owner};
-use tidewire_node_core::cdc::remedy::{skip_remedy, terminate_remedy};
-use tidewire_shared::{Fault, FaultKind, Lsn, Remedy, WalRewindTarget};
+use tidewire_node_core::cdc::remedy::{recover_remedy, terminate_remedy};
+use tidewire_shared::{Fault, FaultKind, Lsn, Remedy};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_postgres::Row;
 
@@ -27,6 +27,21 @@ const EVICTION_TIMEOUT: Duration = Duration::from_secs(10);
 pub async fn fetch(sql: &Sql, name: &str) -> Result<Option<SlotFacts>, Fault> {
     let rows = sql.query_for(&object(name), &fetch_statement(sql.version_num()), &[&name]).await?;
     rows.first().map(facts).transpose()
+}
+
+/// Returns the slot if it is as the server found it at its start (17+). A slot that was created or used
+/// since has a later `inactive_since`, or, soon after the start, has had no checkpoint.
+///
+/// # Errors
+/// As [`fetch`].
+pub async fn untouched(sql: &Sql, name: &str) -> Result<Option<SlotFacts>, Fault> {
+    const UNTOUCHED: &str = " AND s.inactive_since < pg_postmaster_start_time() + interval '1 min' \
+         AND s.confirmed_flush_lsn <= (SELECT checkpoint_lsn FROM pg_control_checkpoint())";
+    if sql.version_num() < 170_000 {
+        return Ok(None);
+    }
+    let statement = fetch_statement(sql.version_num()) + UNTOUCHED;
+    sql.query_for(&object(name), &statement, &[&name]).await?.first().map(facts).transpose()
 }
 
 /// Returns the inactive slots in `synchronized_standby_slots` (17+). The server waits for them
@@ -214,8 +229,7 @@ async fn open_transactions(sql: &Sql, walsender: i32) -> Result<String, Fault> {
 /// As [`free`]; `SourceState` if the slot does not exist.
 pub async fn acquire(sql: &Sql, name: &str, owner: &Owner) -> Result<SlotFacts, Fault> {
     free(sql, name, owner).await?.ok_or_else(|| {
-        Fault::new(FaultKind::SourceState, object(name), "does not exist")
-            .remedy(skip_remedy(WalRewindTarget::Now))
+        Fault::new(FaultKind::SourceState, object(name), "does not exist").remedy(recover_remedy())
     })
 }
 

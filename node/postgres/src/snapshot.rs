@@ -5,6 +5,7 @@
 //! * `key_range`, `page_range`: build the queries for tables with and without a key.
 //! * `index_check`: proves that an index finds every row before a scan follows it.
 //! * `lookup`: reads the rows of given keys for a repair.
+//! * `values`: reads the rows of given keys for their TOAST values.
 //! * `activity`: finds the transactions and locks that a table has to wait for.
 
 mod activity;
@@ -15,11 +16,13 @@ mod page_range;
 mod plan;
 mod reader;
 mod transaction;
+mod values;
 
 pub use activity::{
-    Writer, end_predecessor_reads, estimate_rows, exclusive_lock_faults, fence, has_rows,
-    lock_faults, open_writers, visibility,
+    Writer, count_rows, end_predecessor_reads, estimate_rows, exclusive_lock_faults, fence,
+    has_rows, lock_faults, open_writers, visibility,
 };
 pub use lookup::{Lookup, LookupKey, LookupResult};
 pub use plan::ScanOrder;
 pub use reader::TableReader;
+pub use values::ValueLookup;

@@ -179,7 +179,8 @@ impl PostgresWriter {
                 self.complete_until_us = end.last_commit_time_us;
                 self.context.meter.complete_until(end.last_commit_time_us / 1_000);
             }
-            return Ok(self.progress.keepalive(end.lsn, end.reply_requested, writer.elapsed()));
+            let is_urgent = end.reply_requested || self.feedback.is_closing();
+            return Ok(self.progress.keepalive(end.lsn, is_urgent, writer.elapsed()));
         }
         self.pending.has_snapshot_rows |= batch.has_snapshot_rows;
         // Attribute the records to the first LSN; the WAL after it produced none.

@@ -13,6 +13,8 @@
 
 mod decode;
 mod encode;
+mod fetch;
+mod finish;
 mod produce;
 mod source;
 
@@ -24,7 +26,6 @@ use tidewire_node_core::cdc::encode::EncodedBatch;
 use tidewire_postgres::{Source, StreamReader};
 use tidewire_shared::Fault;
 use tokio::sync::mpsc;
-use tokio_util::task::AbortOnDropHandle;
 
 use super::delivery::PostgresWriter;
 use super::monitor::SourceMonitor;
@@ -40,6 +41,8 @@ pub(super) use decode::DecodeInput;
 use decode::DecodeStage;
 use encode::EncodeStage;
 pub(super) use encode::Encoding;
+pub(super) use fetch::Fetcher;
+pub(super) use finish::Finish;
 use produce::ProduceStage;
 use source::SourceActor;
 
@@ -64,8 +67,9 @@ pub(crate) struct PostgresParts {
     pub(crate) target_monitor: TargetMonitor,
     /// Stops the target monitor when dropped with the pipeline.
     pub(crate) target_monitor_guard: std::sync::mpsc::SyncSender<()>,
-    /// The task that writes heartbeats to the source. It is aborted when dropped.
-    pub(crate) heartbeat: Option<AbortOnDropHandle<()>>,
+    /// Set if the task fetches the TOAST values that updates omit.
+    pub(crate) fetcher: Option<Fetcher>,
+    pub(crate) finish: Finish,
 }
 
 /// Starts the stages, the delivery thread and the monitors of a CDC pipeline.
@@ -96,16 +100,15 @@ pub(crate) fn build_postgres(
     let decode = StageActor::start("decode", codec, &kill, decode);
     let link = MergerLink { events: decode.clone(), view };
     actix_rt::spawn(parts.source_monitor.run(link.clone()));
-    source.spawn(parts.snapshots.run(link));
+    source.spawn(parts.snapshots.run(link.clone()));
     if let Some(interval) = parts.tick {
-        source.spawn(tick(interval, decode.clone(), kill.clone()));
+        source.spawn(tick(interval, decode, kill.clone()));
     }
-    SourceActor::start(source, &kill, parts.reader, decode);
-    let _heartbeat = parts.heartbeat;
+    SourceActor::start(source, &kill, parts.reader, parts.fetcher, link);
     Ok(Pipeline {
         kill,
         delivery_done,
-        _heartbeat,
+        finish: Box::pin(parts.finish.run()),
         _monitor_guards: vec![parts.target_monitor_guard],
     })
 }

@@ -21,6 +21,7 @@ use tidewire_node_core::cdc::publish::{
     self, PublicationDiff, PublicationPlan, PublicationPlans, PublishTable,
 };
 use tidewire_node_core::cdc::reconnect::{DecodingOptions, ExpectedPublication, Fingerprint};
+use tidewire_node_core::cdc::relation::Purpose;
 use tidewire_node_core::cdc::snapshot::TaskTable;
 use tidewire_node_core::cdc::table_rules::TaskTables;
 use tidewire_postgres::{Sql, catalog, publication, publication_mark, server};
@@ -513,6 +514,11 @@ impl SourceObjects {
     }
 
     pub(crate) fn fingerprint(&self, server: &ServerFacts) -> Fingerprint {
+        self.fingerprint_on(server.version_num / 10_000)
+    }
+
+    /// Returns the fingerprint that the publications would have under this major version.
+    pub(crate) fn fingerprint_on(&self, server_major: u32) -> Fingerprint {
         let mut oids = self
             .publications
             .iter()
@@ -521,7 +527,7 @@ impl SourceObjects {
             options: BTreeMap::from([("proto_version".to_owned(), "1".to_owned())]),
             publication: oids.next().flatten(),
             inserts: oids.next().flatten(),
-            server_major: server.version_num / 10_000,
+            server_major,
         }
         .fingerprint()
     }
@@ -544,6 +550,7 @@ impl SourceObjects {
                 name,
                 topic,
                 inserts,
+                is_outbox: rule.purpose != Purpose::Table,
                 keys,
             })
         });

@@ -2,6 +2,7 @@
 
 mod parts;
 mod primary;
+mod recover;
 mod rewind;
 mod source;
 mod topics;
@@ -28,7 +29,7 @@ use source::SourceSide;
 use tidewire_postgres::Source;
 use topics::{Demand, TargetTopics};
 
-pub(crate) use rewind::rewind;
+pub(crate) use rewind::{Goal, StoppedShard};
 
 /// The source and target state of a PostgreSQL shard during startup.
 pub(crate) struct PostgresStartup<'a> {
@@ -117,7 +118,7 @@ impl RouteStartup for PostgresStartup<'_> {
         &mut self,
         known: Option<PgPosition>,
     ) -> Result<Fact<PgPosition>, Fault> {
-        let mut tables = self.source.resolve().await?;
+        let (mut tables, upgraded) = self.source.resolve().await?;
         let streamed = self.state.lock().streamed_topics.clone();
         let routed = self.state.lock().routed_topics.clone();
         let TargetTopics { described, missing } = topics::resolve(
@@ -141,7 +142,10 @@ impl RouteStartup for PostgresStartup<'_> {
         }
         self.tables = tables;
         self.log_lines.extend(accepted_changes(&self.target.pins, &described, policy(self.task)));
-        Ok(Fact::TopicsFetched(described))
+        Ok(match upgraded {
+            Some(position) => Fact::PositionAmended(described, position),
+            None => Fact::TopicsFetched(described),
+        })
     }
 
     async fn prepare_source(&mut self) -> Result<Fact<PgPosition>, Fault> {

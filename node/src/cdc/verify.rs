@@ -267,7 +267,8 @@ impl Run<'_> {
         let mut collector = match self.mode {
             Mode::Verify if self.request.show_keys => collector.showing_keys(),
             Mode::Verify => collector,
-            Mode::Repair | Mode::Check => collector.for_repair(),
+            Mode::Check => collector.for_repair(),
+            Mode::Repair => collector.for_repair().restoring_values(),
         };
         let mut spill = Spill::new();
         for table in tables.iter_mut().filter(|table| table.obstacle.is_none()) {

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use tidewire_node_core::cdc::facts::SlotFacts;
 use tidewire_node_core::cdc::holder::Owner;
-use tidewire_node_core::cdc::remedy::skip_remedy;
+use tidewire_node_core::cdc::remedy::recover_remedy;
 use tidewire_postgres::{Source, Sql, slot};
 use tidewire_shared::spec::{AtLimit, WalBudget, WalState};
-use tidewire_shared::{ByteSize, Fault, FaultKind, Lsn, ShardId, WalRewindTarget};
+use tidewire_shared::{ByteSize, Fault, FaultKind, Lsn, ShardId};
 
 use crate::task_log::ShardLog;
 
@@ -39,7 +39,7 @@ pub(crate) fn slot_drop_reason(
             budget.limit
         );
         Fault::new(FaultKind::SourceState, format!("slot {}", slot.name), message)
-            .remedy(skip_remedy(WalRewindTarget::Now))
+            .remedy(recover_remedy())
     })
 }
 

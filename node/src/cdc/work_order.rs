@@ -1,5 +1,6 @@
-//! Precheck, rewind and cleanup work orders for PostgreSQL tasks.
+//! Precheck and cleanup work orders for PostgreSQL tasks.
 
+pub(crate) mod reposition;
 pub(crate) mod wal;
 
 use std::collections::{BTreeSet, HashMap};
@@ -20,22 +21,16 @@ use tidewire_node_core::precheck::TopicId;
 use tidewire_node_core::precheck::earlier_position::unreadable;
 use tidewire_postgres::precheck::TaskObjects;
 use tidewire_postgres::{Source, Sql, heartbeat, publication};
-use tidewire_proto::convert::required;
-use tidewire_proto::node::v1 as pb;
 use tidewire_registry::Registry;
 use tidewire_shared::precheck::{CheckItem, ClusterIds};
 use tidewire_shared::spec::{Delivery, Managed, PostgresTask, TableName};
-use tidewire_shared::{
-    ClusterId, Epoch, Fault, FaultKind, NodeName, Remedy, RetryClass, ShardId, TaskSpec,
-};
+use tidewire_shared::{ClusterId, Epoch, Fault, FaultKind, Remedy, RetryClass, ShardId, TaskSpec};
 
 use super::publication::SourceObjects;
-use super::startup;
 use crate::cdc::wal::drop_now;
 use crate::runtime::earlier_position::{TaskOrigin, search};
 use crate::runtime::target::blocking;
-use crate::runtime::work_order::{first_shard, invalid, log_rewind, parse, stopped_assignment};
-use crate::task_log::TaskLog;
+use crate::runtime::work_order::parse;
 
 /// The names of a task's slot and publication.
 pub(crate) struct SourceNames {
@@ -62,11 +57,13 @@ pub(crate) fn source(
     Source::new(&spec.source, &owner.application_name())
 }
 
-/// The other tasks of the cluster.
+/// What the coordinators know about the cluster's tasks.
 #[derive(Clone, Copy)]
 pub(crate) struct ClusterContext<'a> {
     pub(crate) other_tasks: &'a [OtherTask],
     pub(crate) slot_owners: &'a [SlotOwner],
+    /// Whether the task itself is paused or has failed.
+    pub(crate) is_stopped: bool,
 }
 
 /// Inspects the source and the target and evaluates the precheck items.
@@ -128,6 +125,7 @@ pub(crate) async fn precheck(
         publication: &names.publication,
         started_before: positions_in.is_some(),
         before: previous,
+        is_stopped: context.is_stopped,
         slot_owners: context.slot_owners,
         facts: source_facts.as_ref(),
     });
@@ -143,25 +141,6 @@ pub(crate) async fn precheck(
     items.extend(check_registry(spec).await);
     items.extend(check_earlier_position(origin, &target).await);
     Ok((items, ClusterIds { source: None, target: target_facts.cluster.id }))
-}
-
-/// Moves the position of a stopped PostgreSQL task.
-pub(crate) async fn rewind(
-    node: &NodeName,
-    cluster: &ClusterId,
-    log: &TaskLog,
-    order: pb::RewindLog,
-) -> Result<pb::RewindDone, Fault> {
-    let spec = parse_postgres(order.spec)?;
-    let first = first_shard(&order.task_id)?;
-    let shard = order.shard.ok_or_else(|| invalid("has no shard"))?;
-    let shard = stopped_assignment(&spec.clone().into(), &first, shard).map_err(invalid)?;
-    let target = required("at", order.at).map_err(invalid)?;
-    let done = startup::rewind(&spec, &shard, cluster, node, target, order.look_only).await?;
-    if !order.look_only {
-        log_rewind(log, &shard, &done.moved);
-    }
-    Ok(done)
 }
 
 /// Lists the tables that the task's patterns could match.

@@ -31,5 +31,10 @@ pub(crate) fn build_copy(parts: CopyParts) -> Result<Pipeline, Fault> {
     spawn_thread("watch-source", move || parts.source_monitor.run())?;
     spawn_thread("watch-offsets", move || parts.map_keeper.run())?;
     spawn_thread("read", move || parts.reader.run(sender))?;
-    Ok(Pipeline { kill, delivery_done, _heartbeat: None, _monitor_guards: parts.monitor_guards })
+    Ok(Pipeline {
+        kill,
+        delivery_done,
+        finish: Box::pin(async {}),
+        _monitor_guards: parts.monitor_guards,
+    })
 }

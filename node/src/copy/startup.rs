@@ -373,7 +373,7 @@ impl RouteStartup for KafkaStartup<'_> {
             return Ok(Fact::TopicsFetched(described));
         }
         let position = self.with_new_partitions(moved.unwrap_or(known)).await?;
-        Ok(Fact::PartitionsAdded(described, position))
+        Ok(Fact::PositionAmended(described, position))
     }
 
     /// Does nothing: a copy task creates no objects on the source.

@@ -1,8 +1,9 @@
 //! The handle to a running pipeline, and the functions that spawn its threads.
 
+use std::pin::Pin;
+
 use tidewire_shared::{Fault, FaultKind};
 use tokio::sync::{mpsc, oneshot};
-use tokio_util::task::AbortOnDropHandle;
 
 use super::delivery::{DeliveryThread, RouteWriter};
 use super::kill::KillSwitch;
@@ -11,7 +12,8 @@ use super::kill::KillSwitch;
 pub(crate) struct Pipeline {
     pub(crate) kill: KillSwitch,
     pub(crate) delivery_done: oneshot::Receiver<()>,
-    pub(crate) _heartbeat: Option<AbortOnDropHandle<()>>,
+    /// What the route does before a requested stop, while the pipeline still runs.
+    pub(crate) finish: Pin<Box<dyn Future<Output = ()>>>,
     pub(crate) _monitor_guards: Vec<std::sync::mpsc::SyncSender<()>>,
 }
 

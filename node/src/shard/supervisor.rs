@@ -217,20 +217,26 @@ impl Supervisor {
                 AttemptOutcome::Rebuild
             }
             None => AttemptOutcome::Stopped,
+            // A pipeline that is finishing can be fenced by the shard's next owner.
+            Some(_) if self.stop.is_cancelled() => AttemptOutcome::Stopped,
             // The next startup asks the coordinators whether this node still owns the shard.
             Some(fault) => AttemptOutcome::Failed { fault, made_progress },
         }
     }
 
     /// Runs the pipeline until it fails or a stop is requested, then waits for it to shut down.
-    async fn run_pipeline(&self, pipeline: Pipeline) -> Option<Fault> {
+    async fn run_pipeline(&self, mut pipeline: Pipeline) -> Option<Fault> {
+        let finish = async {
+            self.stop.cancelled().await;
+            pipeline.finish.as_mut().await;
+        };
         tokio::select! {
             () = pipeline.kill.tripped() => {}
-            () = self.stop.cancelled() => pipeline.kill.stop(),
+            () = finish => pipeline.kill.stop(),
         }
         let first = pipeline.kill.fault().map(|fault| self.meter.with_blocking_cause(fault));
         // Report the error now, because shutdown can wait about 30 s for unresponsive brokers.
-        if let Some(fault) = first.clone() {
+        if let Some(fault) = first.clone().filter(|_| !self.stop.is_cancelled()) {
             self.meter.set_retrying(self.with_names(fault));
         }
         let last = pipeline.join().await;

@@ -16,12 +16,12 @@ use tidewire_shared::spec::{
     Heartbeat, HeartbeatMode, HeartbeatRecords, HstoreMode, IntervalMode, KafkaSecurity,
     KafkaSource, KafkaStart, KafkaTarget, KafkaTask, Kerberos, KeyChange, Limits, Managed, Mask,
     MaskHash, MessageRecords, NameAdjustment, NamePattern, NameRegex, NewTopics, OAuth, ObjectRule,
-    OnDrift, Operations, Outbox, OutboxColumn, PartitionPolicy, PartitionedTables, PostgresSource,
-    PostgresTask, RecordKey, Rename, Retry, Sasl, SaslKeys, SaslMechanism, SchemaChanges,
-    SchemaRegistry, SecurityProtocol, Shards, SlotFailover, Snapshot, SnapshotMarker, SnapshotMode,
-    StartAt, StartOffset, SyncConfigs, SyncGroups, TableName, TablePattern, TimeMode,
-    TimestampUnit, Tls, TlsMode, TokenSource, TopicChange, TopicRewrite, TopicRule,
-    TransactionRecords, WalBudget,
+    OnDrift, OnSlotLoss, Operations, Outbox, OutboxColumn, PartitionPolicy, PartitionedTables,
+    PostgresSource, PostgresTask, RecordKey, Rename, Retry, Sasl, SaslKeys, SaslMechanism,
+    SchemaChanges, SchemaRegistry, SecurityProtocol, Shards, SlotFailover, Snapshot,
+    SnapshotMarker, SnapshotMode, StartAt, StartOffset, SyncConfigs, SyncGroups, TableName,
+    TablePattern, TimeMode, TimestampUnit, Tls, TlsMode, TokenSource, TopicChange, TopicRewrite,
+    TopicRule, TransactionRecords, UnchangedValues, WalBudget,
 };
 use tidewire_shared::{
     AlertName, AlertRule, ByteSize, Channel, ChannelName, Connection, ConnectionName, Health, Lsn,
@@ -206,10 +206,12 @@ map_message!(PostgresSource => pb::PostgresSource {
     connection, hosts, database, user, password, password_token, tls, flavor,
     slot as existing_slot = Managed::Managed,
     publication as existing_publication = Managed::Managed,
-    slot_failover, heartbeat, wal_budget,
+    slot_failover, heartbeat, wal_budget, on_slot_loss, unchanged_values,
 } prepare one_source_password);
 map_value!(Managed => String, |object| object.name(""), |name, _| Some(Self::Existing(name)));
 map_enum!(Flavor => pb::Flavor, [Auto, Postgresql, Polardb]);
+map_enum!(OnSlotLoss => pb::OnSlotLoss, [Stop, Repair]);
+map_enum!(UnchangedValues => pb::UnchangedValues, [Placeholder, Fetch]);
 map_enum!(SlotFailover => pb::SlotFailover, [Auto, On, Off]);
 map_message!(Tls => pb::Tls { mode, ca, cert, key, ca_password, key_password });
 map_enum!(TlsMode => pb::TlsMode, [Disable, Prefer, Require, VerifyCa, VerifyFull]);

@@ -13,7 +13,7 @@ use crate::position::v1 as pb;
 
 map_message!(CatalogEntry => pb::CatalogEntry {
     keys, definition, layout, has_records, first_xid, occupied, dropped_columns, is_truncated,
-    sent_columns, drift, repair, hidden, former_partitions, is_checked, topic_id, topic_partitions,
+    sent_columns, drift, repair, hidden, former_partitions, is_checked, topic_id, topic_partitions, accepts_placeholders,
 });
 map_message!(HiddenColumn => pb::HiddenColumn { number, table, name });
 map_message!(UniqueKey => pb::UniqueKey {
@@ -31,7 +31,7 @@ map_message!(TypeFacts => pb::BaseType {
 map_message!(RecordLayout => pb::RecordLayout { schema, table, destination, columns, key });
 map_message!(LayoutColumn => pb::LayoutColumn { name, type_name, type_modifier });
 map_message!(Drift => pb::Drift { cause, message });
-map_message!(Repair => pb::Repair { running, outdated, written, deleted, failure });
+map_message!(Repair => pb::Repair { running, outdated, written, deleted, failure, only_values });
 map_message!(RepairFailure => pb::RepairFailure { message, remedy });
 
 map_value!(DriftCause => String,

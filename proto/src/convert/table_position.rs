@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use tidewire_shared::{Lsn, RowKey, Scan, ScanRange, TablePositions};
+use tidewire_shared::{Gap, Lsn, PartialRows, RowKey, Scan, ScanRange, TablePositions};
 
 use super::{ConvertError, required};
 use crate::position::v1 as pb;
@@ -23,7 +23,8 @@ impl From<&TablePositions> for pb::TablePositions {
             catalog: Vec::new(),
             departed: tables.departed.clone(),
             money_scale: tables.money_scale,
-            has_gap: tables.has_gap,
+            gap: encode_gap(tables.gap).into(),
+            partial_rows: tables.partial_rows.iter().map(encode_partial_rows).collect(),
             streamed_events: tables.streamed_events.iter().map(encode_events).collect(),
         }
     }
@@ -57,7 +58,8 @@ impl TryFrom<pb::TablePositions> for TablePositions {
             catalog: Arc::new(catalog.collect::<Result<_, ConvertError>>()?),
             departed: tables.departed,
             money_scale: tables.money_scale,
-            has_gap: tables.has_gap,
+            gap: decode_gap(tables.gap),
+            partial_rows: tables.partial_rows.into_iter().map(decode_partial_rows).collect(),
             streamed_events: events.map(|it| (it.table, it.keys.into_iter().collect())).collect(),
         })
     }
@@ -65,6 +67,35 @@ impl TryFrom<pb::TablePositions> for TablePositions {
 
 fn joining(table: u32, lsn: Lsn) -> pb::JoiningTable {
     pb::JoiningTable { table, reconnect_lsn: lsn.0 }
+}
+
+fn encode_gap(gap: Option<Gap>) -> pb::Gap {
+    match gap {
+        None => pb::Gap::Unspecified,
+        Some(Gap::Rewind) => pb::Gap::Rewind,
+        Some(Gap::Recovery) => pb::Gap::Recovery,
+        Some(Gap::OtherDatabase) => pb::Gap::OtherDatabase,
+    }
+}
+
+/// A gap of a later release still gives the tables a warning.
+fn decode_gap(number: i32) -> Option<Gap> {
+    match pb::Gap::try_from(number) {
+        Ok(pb::Gap::Unspecified) => None,
+        Ok(pb::Gap::Rewind) | Err(_) => Some(Gap::Rewind),
+        Ok(pb::Gap::Recovery) => Some(Gap::Recovery),
+        Ok(pb::Gap::OtherDatabase) => Some(Gap::OtherDatabase),
+    }
+}
+
+fn encode_partial_rows((table, rows): (&u32, &PartialRows)) -> pb::PartialRows {
+    let keys = rows.keys.iter().map(|key| pb::RowKey { values: key.0.clone() });
+    pb::PartialRows { table: *table, columns: rows.columns.clone(), keys: keys.collect() }
+}
+
+fn decode_partial_rows(rows: pb::PartialRows) -> (u32, PartialRows) {
+    let keys = rows.keys.into_iter().map(|key| RowKey(key.values));
+    (rows.table, PartialRows { columns: rows.columns, keys: keys.collect() })
 }
 
 fn encode_events((table, keys): (&u32, &BTreeSet<u64>)) -> pb::StreamedEvents {

@@ -9,9 +9,9 @@ use tidewire_shared::table_catalog::{
     UniqueKey,
 };
 use tidewire_shared::{
-    CatalogEntry, CatalogRow, Clearing, Drift, DriftCause, InTransaction, KafkaPosition, Lsn,
-    MapPoint, OffsetMap, PartitionPosition, PgPosition, PublicationMark, Repair, RepairFailure,
-    RowKey, Scan, ScanRange, ShardId, TablePositions, TopicPosition,
+    CatalogEntry, CatalogRow, Clearing, Drift, DriftCause, Gap, InTransaction, KafkaPosition, Lsn,
+    MapPoint, OffsetMap, PartialRows, PartitionPosition, PgPosition, PublicationMark, Repair,
+    RepairFailure, RowKey, Scan, ScanRange, ShardId, TablePositions, TopicPosition,
 };
 
 fn common_fields() -> PositionRecord {
@@ -214,7 +214,14 @@ fn catalog_record_is_read_whole() {
         is_truncated: true,
         sent_columns: names("id"),
         drift: vec![Drift { cause: DriftCause::PartitionRemoved, message: "lost t_1".into() }],
-        repair: Some(Repair { running: true, outdated: true, written: 3, deleted: 4, failure }),
+        repair: Some(Repair {
+            running: true,
+            outdated: true,
+            written: 3,
+            deleted: 4,
+            failure,
+            only_values: false,
+        }),
         ..CatalogEntry::default()
     };
     assert_catalog_entry("0.3.0/position-catalog.binpb", &entry);
@@ -305,7 +312,7 @@ fn evidence_for_warnings_is_read_whole() {
     assert_catalog_entry("0.4.0/position-catalog-topic.binpb", &entry);
 
     let streamed_events = [(16_400, [5, u64::MAX].into())].into();
-    let tables = TablePositions { has_gap: true, streamed_events, ..Default::default() };
+    let tables = TablePositions { gap: Some(Gap::Rewind), streamed_events, ..Default::default() };
     let postgres = v1::PgPosition {
         tables: Some((&tables).into()),
         rejected_tables: vec![16_401],
@@ -315,4 +322,20 @@ fn evidence_for_warnings_is_read_whole() {
     let stored = read("0.4.0/position-gaps.binpb", &record).postgres.expect("position");
     let stored = PgPosition::try_from(stored).expect("valid");
     assert_eq!((stored.tables, stored.rejected_tables), (Some(Arc::new(tables)), [16_401].into()));
+}
+
+#[test]
+fn position_with_a_recovery_and_partial_rows_is_read() {
+    let keys = [RowKey(vec![b"1".to_vec(), b"a".to_vec()])].into();
+    let rows = PartialRows { columns: vec!["id".into(), "kind".into()], keys };
+    let (gap, partial_rows) = (Some(Gap::OtherDatabase), [(16_400, rows)].into());
+    let tables = TablePositions { gap, partial_rows, ..Default::default() };
+    let postgres = v1::PgPosition { tables: Some((&tables).into()), ..Default::default() };
+    let record = PositionRecord { postgres: Some(postgres), ..PositionRecord::default() };
+    let stored = read("0.4.0/position-recovery.binpb", &record).postgres.expect("position");
+    assert_eq!(PgPosition::try_from(stored).expect("valid").tables, Some(Arc::new(tables)));
+
+    let repair = Some(Repair { only_values: true, ..Repair::queued() });
+    let entry = CatalogEntry { accepts_placeholders: true, repair, ..Default::default() };
+    assert_catalog_entry("0.4.0/position-catalog-values.binpb", &entry);
 }

@@ -23,6 +23,7 @@ const COMMAND_INDENT: &str = "     ";
 const CONTINUATION: &str = "\n       ";
 /// Starts a step that has to follow `tidewire task resume`.
 const AFTERWARDS: &str = "afterwards, ";
+const RECOVER: &str = "tidewire task recover ";
 
 /// The steps that fix a problem. Empty if the user can only wait.
 ///
@@ -90,6 +91,18 @@ impl Remedy {
             last.choices.extend(others.next().into_iter().flat_map(|step| step.choices));
         }
         Self::from_steps(&steps).then(Self::from_steps(others.as_slice()))
+    }
+
+    /// Returns the step that runs `tidewire task recover`.
+    #[must_use]
+    pub fn recover(text: impl Into<Self>) -> Self {
+        Self::run(text, format!("{RECOVER}<task>"))
+    }
+
+    /// Whether the last step is [`Remedy::recover`], which also resumes the task.
+    #[must_use]
+    pub fn ends_with_recovery(&self) -> bool {
+        self.all_commands().last().is_some_and(|command| command.starts_with(RECOVER))
     }
 
     /// Appends a step that has to follow `tidewire task resume`, which the API inserts before it.

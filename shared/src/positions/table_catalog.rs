@@ -46,18 +46,26 @@ pub struct CatalogEntry {
     pub topic_id: u32,
     /// The number of partitions of that topic, or 0 if unknown.
     pub topic_partitions: u32,
+    /// Whether the user has dismissed [`DriftCause::ValueOmitted`], which is then not raised again.
+    pub accepts_placeholders: bool,
 }
 
 impl CatalogEntry {
-    /// Adds a reason to doubt the topic. Returns whether its cause is new.
-    pub fn add_drift(&mut self, cause: DriftCause, message: &str) -> bool {
-        let is_new = self.drift.iter().all(|it| it.cause != cause);
+    /// Whether the table has a warning with this cause.
+    #[must_use]
+    pub fn has_drift(&self, cause: DriftCause) -> bool {
+        self.drift.iter().any(|drift| drift.cause == cause)
+    }
+
+    /// Adds a reason to doubt the topic.
+    pub fn add_drift(&mut self, cause: DriftCause, message: &str) {
         // A topic that differed before still does.
-        self.is_checked &= self.drift.iter().any(|it| it.cause.is_repairable());
-        self.drift.extend(is_new.then(|| Drift { cause, message: message.to_owned() }));
+        self.is_checked &= self.drift.iter().any(|it| it.cause.is_cleared_by_check());
+        if !self.has_drift(cause) {
+            self.drift.push(Drift { cause, message: message.to_owned() });
+        }
         self.repair.take_if(|repair| repair.failure.is_some());
         self.repair.iter_mut().for_each(|repair| repair.outdated = repair.running);
-        is_new
     }
 }
 

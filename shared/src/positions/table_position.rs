@@ -33,10 +33,40 @@ pub struct TablePositions {
     /// The decimal places of delivered `money` values. `None` for a task from release 0.2.0 or
     /// earlier, which delivers two.
     pub money_scale: Option<u32>,
-    /// Whether a rewind may have left out changes, for which the tables have no warning yet.
-    pub has_gap: bool,
+    /// Why changes may have been left out, for which the tables have no warning yet.
+    pub gap: Option<Gap>,
     /// For each pending outbox table, digests of the keys of the events that were streamed meanwhile.
     pub streamed_events: BTreeMap<u32, BTreeSet<u64>>,
+    /// The rows whose last record lacks a TOASTed value, and which are still to be read.
+    pub partial_rows: BTreeMap<u32, PartialRows>,
+}
+
+impl TablePositions {
+    /// Whether a table has no records yet, and a snapshot is going to deliver all its rows.
+    #[must_use]
+    pub fn is_unread(&self, table: u32) -> bool {
+        self.pending.contains(&table) && self.catalog.get(&table).is_none_or(|it| !it.has_records)
+    }
+}
+
+/// Why a stream does not continue where it stopped. A later variant includes the earlier ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Gap {
+    /// A rewind, after which the tables get a warning.
+    Rewind,
+    /// A recovery, after which they are also repaired.
+    Recovery,
+    /// A recovery on another database, which may be the wrong one.
+    OtherDatabase,
+}
+
+/// Some rows of one table.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct PartialRows {
+    /// The columns of the replica identity.
+    pub columns: Vec<String>,
+    /// The values of those columns in each row.
+    pub keys: BTreeSet<RowKey>,
 }
 
 /// The progress of one table's snapshot.

@@ -41,7 +41,8 @@ pub enum DriftCause {
     PartitionAttached,
     /// A partition with rows was detached or dropped.
     PartitionRemoved,
-    /// An insert was delivered without an unchanged TOAST value.
+    /// An insert was delivered without an unchanged TOAST value, or too many such values could not be
+    /// fetched.
     ValueMissing,
     /// The topic has earlier records under the table's name, which the table does not continue.
     Replaced,
@@ -63,6 +64,12 @@ pub enum DriftCause {
     KeysMoved,
     /// The snapshot of an outbox table may have repeated streamed events.
     EventsRepeated,
+    /// An update was delivered with a placeholder for an unchanged TOAST value.
+    ValueOmitted,
+    /// The task was recovered, and has yet to repair the table.
+    Recovery,
+    /// The same on another database, so that the repair may not delete most rows.
+    SourceReplaced,
 }
 
 impl DriftCause {
@@ -78,16 +85,36 @@ impl DriftCause {
         !matches!(self, Self::MoneyScale | Self::EventsRepeated)
     }
 
-    /// Whether `onDrift: repair` applies. Moving most rows to other partitions is the user's decision.
+    /// Whether a comparison that finds no difference clears it. That lets a placeholder stand for the
+    /// earlier value.
+    #[must_use]
+    pub fn is_cleared_by_check(self) -> bool {
+        self.is_repairable() && self != Self::ValueOmitted
+    }
+
+    /// Whether `onDrift: repair` applies. Moving most rows to other partitions is the user's decision,
+    /// and placeholders would make it repair without end.
     #[must_use]
     pub fn is_repaired_automatically(self) -> bool {
-        self.is_repairable() && self != Self::KeysMoved
+        self.is_cleared_by_check() && self != Self::KeysMoved
     }
 
     /// Whether delivering all rows again is enough, because the topic has no extra ones.
     #[must_use]
     pub fn is_fixed_by_snapshot(self) -> bool {
-        matches!(self, Self::ColumnChanged | Self::PartitionAttached | Self::ValueMissing)
+        self.concerns_only_values() || matches!(self, Self::ColumnChanged | Self::PartitionAttached)
+    }
+
+    /// Whether the topic has the right rows, some of which lack a TOAST value.
+    #[must_use]
+    pub fn concerns_only_values(self) -> bool {
+        matches!(self, Self::ValueMissing | Self::ValueOmitted)
+    }
+
+    /// Whether it makes the task degraded, because changes are known to be missing.
+    #[must_use]
+    pub fn degrades_task(self) -> bool {
+        matches!(self, Self::ChangesSkipped | Self::Recovery | Self::SourceReplaced)
     }
 }
 
@@ -104,6 +131,9 @@ pub struct Repair {
     pub deleted: u64,
     /// Why it ended without success.
     pub failure: Option<RepairFailure>,
+    /// Whether it only restores TOAST values, and so adds and deletes no row.
+    #[serde(skip)]
+    pub only_values: bool,
 }
 
 impl Repair {

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::drift::{Drift, Repair};
+use crate::drift::{Drift, DriftCause, Repair};
 use crate::fault::{Fault, FaultKind};
 use crate::remedy::{Remedy, shell_word};
 
@@ -133,8 +133,17 @@ impl TableReport {
                 "correct the consumers' data, because only a table with a key in an exactly_once \
                  task can be repaired",
             )
-            .then(Remedy::run("dismiss the warning", dismiss)),
+            .then(Remedy::run("dismiss the warning", &dismiss)),
             _ => Remedy::from("load the table into a new topic with a new task").or(accept),
+        };
+        let remedy = match self.drift.iter().any(|it| it.cause == DriftCause::ValueOmitted) {
+            true if !self.is_being_repaired() && failure.is_none() => Remedy::from(
+                "to deliver complete rows, set source.unchangedValues: fetch, or set REPLICA \
+                 IDENTITY FULL on the table",
+            )
+            .then(remedy)
+            .or(Remedy::run("accept placeholders from now on", &dismiss)),
+            _ => remedy,
         };
         let mut messages: Vec<_> = self.drift.iter().map(|drift| drift.message.clone()).collect();
         messages.extend(failure.map(|it| format!("the last repair failed: {}", it.message)));

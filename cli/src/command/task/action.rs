@@ -7,7 +7,7 @@ use tidewire_shared::spec::{Managed, PostgresSource};
 use tidewire_shared::{Desired, Phase, ShardId, TaskName, TaskSpec};
 use tonic::{Request, Response};
 
-use super::{change, object_name, show_state};
+use super::{change, object_name, recover, show_state};
 use crate::args::apply::WaiveArgs;
 use crate::args::task::TaskActionArgs;
 use crate::command::{confirm, for_each, wait};
@@ -17,6 +17,7 @@ use crate::output::{Format, progress};
 pub(super) enum Action {
     Start(WaiveArgs),
     Pause { topics: Vec<String> },
+    ReleaseSlot,
     Resume { topics: Vec<String> },
     Terminate { yes: bool },
 }
@@ -53,6 +54,7 @@ async fn request(
         Action::Pause { topics } if topics.is_empty() => {
             (task(change::request(client, name, Admin::pause_task).await?), Phase::Paused)
         }
+        Action::ReleaseSlot => (recover::release_slot(client, name, format).await?, Phase::Paused),
         Action::Resume { topics } if topics.is_empty() => {
             (task(change::request(client, name, Admin::resume_task).await?), Phase::Synchronizing)
         }

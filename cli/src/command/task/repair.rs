@@ -29,15 +29,19 @@ pub(super) async fn run(client: &Client, args: VerifyArgs, format: Format) -> Re
         confirm::required(&object, effects, "Repair")?;
     }
     let response = request(client, &name, tables, false).await?;
-    let mut tables = follow(client, &name, &response, format).await?;
-    tables.retain(|table| is_requested(&response, table));
+    let tables = follow(client, &name, &response.tables, format).await?;
     let view = RepairView::new(name.as_str(), &tables);
     print(format, &view, |_| view.report())?;
-    match view.failures() {
+    check_repaired(&name, &view)
+}
+
+/// Fails if the report has a table that was not repaired.
+pub(super) fn check_repaired(name: &TaskName, report: &RepairView) -> Result<(), Failure> {
+    match report.failures() {
         0 => Ok(()),
         count => {
-            let reason = format!("{count} of {} tables could not be repaired", tables.len());
-            Err(Failure::new(Exit::Refused, "not_repaired", object, reason)
+            let reason = format!("{count} of {} tables could not be repaired", report.tables.len());
+            Err(Failure::new(Exit::Refused, "not_repaired", format!("task {name}"), reason)
                 .remedy("see the reasons in the report"))
         }
     }
@@ -64,15 +68,11 @@ async fn request(
     client.call(&format!("task {name}"), request, Admin::repair_task).await
 }
 
-fn is_requested(response: &pb::RepairTaskResponse, table: &TableReport) -> bool {
-    table.published && (response.tables.is_empty() || response.tables.contains(&table.oid))
-}
-
-/// Shows the progress until the requested repairs have ended, and returns the task's tables.
-async fn follow(
+/// Shows the progress until the repairs of these tables, or of all, have ended. Returns those tables.
+pub(super) async fn follow(
     client: &Client,
     name: &TaskName,
-    response: &pb::RepairTaskResponse,
+    oids: &[u32],
     format: Format,
 ) -> Result<Vec<TableReport>, Failure> {
     // indicatif draws only on a terminal.
@@ -81,13 +81,11 @@ async fn follow(
     loop {
         let task = wait::get(client, name).await?;
         wait::check_active(name, &task)?;
-        let tables = tables(&task)?;
+        let mut tables = tables(&task)?;
+        tables.retain(|table| table.published && (oids.is_empty() || oids.contains(&table.oid)));
         let is_applied = task.phase == Phase::Synchronizing.as_str()
             && reports(&task).any(|report| report.snapshot_request >= task.snapshot_request);
-        let running: Vec<_> = tables
-            .iter()
-            .filter(|it| it.is_being_repaired() && is_requested(response, it))
-            .collect();
+        let running: Vec<_> = tables.iter().filter(|it| it.is_being_repaired()).collect();
         let line = match running.iter().min_by_key(|table| table.repair_activity.is_empty()) {
             _ if !is_applied => format!("waiting for task {name} to take the request"),
             None => return Ok(tables),

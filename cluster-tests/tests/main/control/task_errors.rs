@@ -77,7 +77,7 @@ fn dropped_slot_fails_running_task() {
     });
     task.wait_for_error("Failed", &["SourceState", &task.slot, "does not exist"]);
     task.insert(1..=1);
-    task.assert_resume_fails(&[&task.slot, "rewind dropped --to now --yes"]);
+    task.assert_resume_fails(&[&task.slot, "task recover dropped"]);
 }
 
 #[test]
@@ -88,7 +88,7 @@ fn dropped_publication_fails_running_task() {
     let publication = task.slot.clone();
     task.sql(&format!("DROP PUBLICATION {publication}"));
     task.wait_for_error("Failed", &["SourceState", &publication, "dropped"]);
-    task.assert_resume_fails(&[&publication, "rewind unpublished --to now --yes"]);
+    task.assert_resume_fails(&[&publication, "task recover unpublished"]);
     task.run("delete");
 }
 

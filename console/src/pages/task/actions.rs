@@ -5,6 +5,7 @@ use std::sync::Arc;
 use askama::Template;
 use tidewire_client::{Admin, Failure, request_id};
 use tidewire_proto::admin::v1 as pb;
+use tidewire_proto::task::v1::{RecoveredTable, Recovery};
 use tidewire_shared::RewindTarget;
 use tidewire_shared::spec::Managed;
 
@@ -178,4 +179,40 @@ pub(crate) async fn rewind(cx: Arc<Context>) -> Page {
         cx.worker().call(&page.object(), request, Admin::rewind_task).await?.moved
     };
     confirmation.ask(effects)
+}
+
+pub(crate) async fn recover(cx: Arc<Context>) -> Page {
+    cx.require("RecoverTask")?;
+    let page = Header::fetch(&cx).await?;
+    let confirmation = Confirmation::new(&cx, "Recover task", &page.url).asking_for_name();
+    let dry_run = !confirmation.is_given();
+    let request = pb::RecoverTaskRequest { request_id: request_id(), name: cx.name(), dry_run };
+    let response = cx.worker().call(&page.object(), request, Admin::recover_task).await?;
+    if !dry_run {
+        return recorded(&format!("{}/tables", page.url));
+    }
+    let Recovery { mut effects, tables, .. } = response.recovery.unwrap_or_default();
+    for RecoveredTable { name, obstacle, rows, is_estimate } in tables {
+        let about = if is_estimate { "about " } else { "" };
+        effects.extend(rows.map(|rows| format!("table {name} has {about}{rows} rows")));
+        effects.extend(
+            (!obstacle.is_empty()).then(|| format!("table {name} is not repaired: {obstacle}")),
+        );
+    }
+    confirmation.ask(effects)
+}
+
+pub(crate) async fn release(cx: Arc<Context>) -> Page {
+    cx.require("ReleaseSlot")?;
+    let page = Header::fetch(&cx).await?;
+    let confirmation = Confirmation::new(&cx, "Release slot", &page.url).asking_for_name();
+    if confirmation.is_given() {
+        cx.worker().call(&page.object(), page.request(), Admin::release_slot).await?;
+        return recorded(&page.url);
+    }
+    confirmation.ask([
+        "The task's replication slot and managed publication are dropped.",
+        "Changes that the task has not delivered are lost. Let it catch up before you pause it.",
+        "The task continues only with a recovery, which repairs its tables.",
+    ])
 }

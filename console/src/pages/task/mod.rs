@@ -25,6 +25,8 @@ pub(crate) use self::overview::overview;
 pub(crate) use self::records::records;
 pub(crate) use self::status::Status;
 pub(crate) use self::verify::{Verification, verify};
+use tidewire_shared::Remedy;
+
 use super::confirm::Confirmation;
 use super::precheck::{Report, Waivers, update_waivers};
 use crate::context::{Context, Page, redirect};
@@ -33,7 +35,7 @@ use crate::format::{Moment, Text};
 use crate::remedy::Fix;
 
 /// The RPC behind each action of a task.
-const ACTIONS: [(&str, &str); 10] = [
+const ACTIONS: [(&str, &str); 12] = [
     ("start", "StartTask"),
     ("resume", "ResumeTask"),
     ("pause", "PauseTask"),
@@ -41,6 +43,8 @@ const ACTIONS: [(&str, &str); 10] = [
     ("snapshot", "SnapshotTask"),
     ("verify", "VerifyTask"),
     ("rewind", "RewindTask"),
+    ("recover", "RecoverTask"),
+    ("release", "ReleaseSlot"),
     ("cutover", "CutOverTask"),
     ("terminate", "TerminateTask"),
     ("delete", "DeleteTask"),
@@ -77,6 +81,12 @@ impl<'a> Header<'a> {
     /// Whether the user's role and the task's state both allow an action.
     fn offers(&self, action: &str) -> bool {
         self.may(action) && self.task.allows(action)
+    }
+
+    /// Whether a recovery is the remedy for the task's error.
+    fn needs_recovery(&self) -> bool {
+        let remedy = self.task.error.as_ref().map(|error| Remedy::from_text(&error.remedy));
+        self.offers("recover") && remedy.is_some_and(|remedy| remedy.ends_with_recovery())
     }
 
     /// Returns the path suffix and the label of each tab.

@@ -64,6 +64,8 @@ fn cdc(is_new: bool) -> (Vec<Group>, Group) {
         field("source.walBudget.warn", "Warn at retained WAL", Text),
         field("source.walBudget.limit", "Limit of retained WAL", Text),
         field("source.walBudget.atLimit", "At the limit", Select),
+        field("source.onSlotLoss", "When the slot is lost", Select),
+        field("source.unchangedValues", "Large values that an update omits", Select),
         field("source.heartbeat.mode", "Heartbeat", Select),
         field("onBadRecord", "Records that cannot be written", Select),
         field("atomic", "Atomic transactions", Checkbox),

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use tidewire_shared::{DriftCause, Fault, FaultKind, Health, Phase, TableReport, TopicProblem};
+use tidewire_shared::{Fault, FaultKind, Health, Phase, TableReport, TopicProblem};
 
 use super::observed::Observed;
 use super::phase::{phase_of, reported_phase};
@@ -106,9 +106,9 @@ impl Observed {
     fn table_fault(&self, task: &Task, now_ms: u64) -> Option<ObjectFault> {
         let tables = self.tables(task, now_ms).iter();
         let faults = tables.filter_map(|table| {
-            let has_skipped = table.drift.iter().any(|it| it.cause == DriftCause::ChangesSkipped);
-            let skipped = || table.warning(task.name().as_str()).filter(|_| has_skipped);
-            Some((table, table.fault.clone().or_else(skipped)?))
+            let lacks_changes = table.drift.iter().any(|it| it.cause.degrades_task());
+            let warning = || table.warning(task.name().as_str()).filter(|_| lacks_changes);
+            Some((table, table.fault.clone().or_else(warning)?))
         });
         let (table, fault) =
             faults.clone().min_by_key(|(table, fault)| !counts_as_failure(table, fault))?;

@@ -1,8 +1,11 @@
 //! Tests what resuming a failed task acknowledges, before and after the upgrade is finalized.
 
+use std::sync::Arc;
+
 use tidewire_coordinator_core::state::stored::StateV8;
 use tidewire_coordinator_core::{ClusterState, CommandKind, TaskAction};
 use tidewire_shared::acknowledgement::PublicationGap;
+use tidewire_shared::spec::OnSlotLoss;
 use tidewire_shared::version::Feature;
 use tidewire_shared::{Acknowledgement, Fault, FaultKind, Phase};
 
@@ -83,4 +86,31 @@ fn later_failures_displace_an_acknowledgement() {
         request(&mut cluster, TaskAction::Resume);
     }
     assert_eq!(acknowledged(&cluster), Vec::from_iter((2..=9).rev().map(gap)));
+}
+
+#[test]
+fn task_recovers_by_itself_three_times_a_day_and_acknowledges_nothing() {
+    let mut spec = tidewire_samples::postgres_task();
+    (spec.name, spec.source.on_slot_loss) = ("task-0".parse().unwrap(), OnSlotLoss::Repair);
+    let mut cluster = Cluster::new();
+    cluster.join(crate::sample::node(0));
+    cluster.propose(CommandKind::RaiseClusterVersion { version: Feature::RECOVERY.version });
+    cluster.create_with(0, Arc::new(spec.into()));
+    request(&mut cluster, TaskAction::Start);
+    let awaits = |cluster: &Cluster, after_ms: i64| {
+        cluster
+            .state
+            .task(&cluster.task(0))
+            .unwrap()
+            .awaits_recovery(cluster.now.wall_ms + after_ms)
+    };
+    for _ in 0..3 {
+        fail(&mut cluster, fault("is lost").acknowledged_by(gap(1)));
+        assert_eq!([awaits(&cluster, 0), awaits(&cluster, 5_000)], [false, true]);
+        cluster.propose(CommandKind::RecordMove { task: cluster.task(0), moved: Vec::new() });
+        cluster.propose(CommandKind::ClearFault { task: cluster.task(0) });
+    }
+    fail(&mut cluster, fault("is lost"));
+    assert_eq!([awaits(&cluster, 5_000), awaits(&cluster, 25 * 3_600_000)], [false, true]);
+    assert_eq!(acknowledged(&cluster), []);
 }

@@ -6,6 +6,7 @@ pub(crate) mod drill;
 pub(super) mod inspect;
 pub(super) mod lifecycle;
 mod loop_check;
+pub(crate) mod recover;
 pub(super) mod rewind;
 pub(super) mod rewindable;
 pub(super) mod snapshot;

@@ -88,10 +88,7 @@ async fn rewind_stopped(
         Some(Err(rejection)) => return Err(error::rejected(rejection)),
         None => {
             let task = state.task(&id).ok_or_else(|| task_not_found(&object))?;
-            let shards = stopped_shards(task, &object)?;
-            let spec =
-                leader.resolve_spec(task.spec()).map_err(|reason| work_failed(&object, reason))?;
-            let stopped = StoppedTask { leader: &leader, task, spec, shards };
+            let stopped = StoppedTask::new(&leader, task, &object, "rewind")?;
             let done = match task.spec().as_ref() {
                 TaskSpec::PostgresToKafka(_) => stopped.rewind_cdc(&request, &object).await?,
                 TaskSpec::KafkaToKafka(_) => stopped.rewind_copy(&request, &object).await?,
@@ -159,7 +156,7 @@ fn rewind_failed(error: WorkError, task: &TaskName) -> Status {
 
 /// Waits for all shards of a stopping task to stop, then returns the state. A task is reported as
 /// failed as soon as one shard fails, while others may still be running.
-async fn wait_until_stopped(leader: &Leader, id: &TaskId) -> Arc<ClusterState> {
+pub(super) async fn wait_until_stopped(leader: &Leader, id: &TaskId) -> Arc<ClusterState> {
     let mut states = leader.handle().watch_state();
     let is_settled = |state: &Arc<ClusterState>| {
         state.task(id).is_none_or(|task| !should_stop(task) || !is_owned(task))
@@ -174,15 +171,33 @@ async fn wait_until_stopped(leader: &Leader, id: &TaskId) -> Arc<ClusterState> {
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A task with no running shards.
-struct StoppedTask<'a> {
+pub(super) struct StoppedTask<'a> {
     leader: &'a Leader,
     task: &'a Task,
     /// The spec as sent to nodes.
-    spec: wire::TaskSpec,
+    pub(super) spec: wire::TaskSpec,
     shards: Vec<ShardId>,
 }
 
-impl StoppedTask<'_> {
+impl<'a> StoppedTask<'a> {
+    /// Fails unless the task has a position and is stopped. `action` is the verb for the remedy.
+    pub(super) fn new(
+        leader: &'a Leader,
+        task: &'a Task,
+        object: &str,
+        action: &str,
+    ) -> Result<Self, Status> {
+        let shards = stopped_shards(task, object, action)?;
+        let spec =
+            leader.resolve_spec(task.spec()).map_err(|reason| work_failed(object, reason))?;
+        Ok(Self { leader, task, spec, shards })
+    }
+
+    /// Describes the single shard of a CDC task.
+    pub(super) fn only_shard(&self) -> Option<ShardAtRest> {
+        self.stopped_shard(self.shards.first()?)
+    }
+
     /// Rewinds the single shard of a CDC task.
     async fn rewind_cdc(
         &self,
@@ -201,11 +216,10 @@ impl StoppedTask<'_> {
             Some(at) => WalRewindTarget::try_from(at).map_err(|error| error.within("at"))?,
             None => WalRewindTarget::Lsn(Lsn(request.to)),
         };
-        let shard = self.shards.first().and_then(|shard| self.stopped_shard(shard));
         let order = RewindLog {
             spec: Some(self.spec.clone()),
             task_id: self.task.id().to_string(),
-            shard: Some(shard.ok_or_else(|| task_not_found(object))?),
+            shard: Some(self.only_shard().ok_or_else(|| task_not_found(object))?),
             at: Some(at.into()),
             look_only: request.look_only,
         };
@@ -260,7 +274,11 @@ impl StoppedTask<'_> {
 
     /// Stores the new positions in the Raft log, which holds the only copy for an `at_least_once`
     /// task.
-    async fn store_positions(&self, positions: &[Rewound], object: &str) -> Result<(), Status> {
+    pub(super) async fn store_positions(
+        &self,
+        positions: &[Rewound],
+        object: &str,
+    ) -> Result<(), Status> {
         if positions.is_empty() {
             return Ok(());
         }

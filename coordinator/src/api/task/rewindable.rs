@@ -30,13 +30,17 @@ pub(crate) fn should_stop(task: &Task) -> bool {
 
 /// Returns whether the task's state allows a rewind.
 pub(crate) fn is_possible(task: &Task) -> bool {
-    stopped_shards(task, "").is_ok()
+    stopped_shards(task, "", "").is_ok()
 }
 
 /// Returns the task's shards if all are stopped and at least one may have a position. Checks epochs
 /// rather than checkpoints: a shard that stopped just after its first claim has a position that the
-/// Raft log does not record.
-pub(crate) fn stopped_shards(task: &Task, object: &str) -> Result<Vec<ShardId>, Status> {
+/// Raft log does not record. `action` is the verb for the remedy.
+pub(crate) fn stopped_shards(
+    task: &Task,
+    object: &str,
+    action: &str,
+) -> Result<Vec<ShardId>, Status> {
     let ended = matches!(task.desired(), Desired::Terminated | Desired::Deleted);
     let name = task.name();
     if ended {
@@ -53,14 +57,14 @@ pub(crate) fn stopped_shards(task: &Task, object: &str) -> Result<Vec<ShardId>, 
             ""
         };
         let remedy = Remedy::run("pause the task", format!("tidewire task pause {name} --wait"))
-            .then(format!("rewind it{only}"));
-        return Err(error::refused(object, "only a paused or failed task can be rewound", remedy));
+            .then(format!("{action} it{only}"));
+        return Err(error::refused(object, "only a paused or failed task allows this", remedy));
     }
     if is_owned(task) {
         return Err(error::refused(
             object,
             "a node is still stopping the task",
-            "retry the rewind once the task has stopped",
+            "retry once the task has stopped",
         ));
     }
     if task.shards().all(|(_, shard)| shard.epoch() == Epoch::default()) {

@@ -63,6 +63,10 @@ orders! {
     pb::Precheck: Work::Precheck => Precheck(wire::PrecheckReport), needs |it| of_spec(&it.spec);
     pb::RewindLog: Work::RewindLog => Rewind(pb::RewindDone), needs |it| of_spec(&it.spec);
     pb::RewindCopy: Work::RewindCopy => Rewind(pb::RewindDone), needs |it| of_spec(&it.spec);
+    pb::Recover: Work::Recover => Rewind(pb::RewindDone),
+        needs |it| of_spec(&it.spec).max(Some(Feature::RECOVERY));
+    pb::ReleaseSlot: Work::ReleaseSlot => CleanUp(pb::CleanUpDone),
+        needs |it| of_spec(&it.spec).max(Some(Feature::RECOVERY));
     pb::ReadSourceEnd: Work::ReadSourceEnd => SourceEnd(SourceEnd),
         needs |it| of_spec(&it.spec).max(Some(Feature::READ_SOURCE_END));
     pb::Tail: Work::Tail => Tail(TailTaskResponse),

@@ -38,6 +38,7 @@ pub(super) fn precheck_order(
         before: running_spec.map(|spec| spec.as_ref().clone().into()),
         position: newest.map(|checkpoint| wire_hint(checkpoint.hint)),
         restored_at_ms: state.restored().unwrap_or_default().at_ms,
+        is_stopped: task.is_some_and(|task| !task.may_run()),
     }
 }
 

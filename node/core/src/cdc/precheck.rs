@@ -14,8 +14,6 @@ mod tables;
 mod target;
 mod topics;
 
-use tidewire_shared::Remedy;
-
 pub use child_tables::child_table_warning;
 pub use earlier_position::CdcSuccessor;
 pub use publication::SHIFTED_COLUMNS_WARNING;
@@ -27,13 +25,6 @@ pub use tables::{
     unresolved_tables,
 };
 pub use target::{TargetInput, check_schema_registry, check_target};
-
-/// Appends the step that follows a rewind. Either a new start or a failed task may have led here.
-fn then_restart(rewind: Remedy) -> Remedy {
-    rewind
-        .then(Remedy::run("resume the task", "tidewire task resume <task>"))
-        .or(Remedy::run("start it, if the precheck failed", "tidewire task start <task>"))
-}
 
 /// Makes the server apply changed settings.
 const RELOAD: &str = "SELECT pg_reload_conf();";

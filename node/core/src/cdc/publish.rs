@@ -448,7 +448,9 @@ pub fn align(
             continue;
         }
         match (published, line) {
-            (true, Some((_, recorded_hash, _))) if *recorded_hash != filter_hash(table) => {
+            (true, Some((_, recorded_hash, _)))
+                if *recorded_hash != filter_hash(table) || lists_renamed_column(table, actual) =>
+            {
                 result.drop.push(table.name.clone());
                 result.add.push(table.clone());
             }
@@ -462,6 +464,16 @@ pub fn align(
     }
     result.drop.extend(removed_tables(plan, actual, &lines));
     Ok(result)
+}
+
+/// Whether a table's column list has followed a rename, so that it lacks the column that took the name.
+fn lists_renamed_column(table: &PublishTable, actual: &PublicationFacts) -> bool {
+    let entry = actual.tables.iter().find(|published| published.name == table.name);
+    table.columns.as_ref().zip(entry.and_then(|it| it.columns.as_ref())).is_some_and(
+        |(planned, listed)| {
+            planned.len() == listed.len() && planned.iter().any(|name| !listed.contains(name))
+        },
+    )
 }
 
 /// Returns the published tables that were removed from the task.

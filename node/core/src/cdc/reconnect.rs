@@ -12,6 +12,7 @@ mod slot;
 pub use fingerprint::{DecodingOptions, Fingerprint};
 pub(crate) use lineage::last_read_lsn;
 pub use lineage::{Lineage, select_primary};
+pub(crate) use slot::regressed_restart_lsn;
 pub use slot::{FirstSlot, SlotOrigin, confirmed_lsn, first_position, is_lost, restart_on_disk};
 
 use std::collections::BTreeMap;
@@ -24,7 +25,7 @@ use super::publish::{PublicationPlan, PublishTable};
 use super::remedy::rewind_remedy;
 use crate::cdc::identifier::identifier;
 use crate::cdc::publish::{operation_names, unpublished};
-use crate::cdc::remedy::skip_remedy;
+use crate::cdc::remedy::recover_remedy;
 use crate::delivery::startup::{SourcePosition, Verdict};
 
 /// The expected and actual state of a publication.
@@ -118,23 +119,8 @@ impl ResumeCheck<'_> {
     fn history(&self) -> Result<Lsn, Fault> {
         let (position, server) = (self.position, self.server);
         let reached = last_read_lsn(position);
-        // From PostgreSQL 17, `pg_upgrade` migrates slots, which then retain all changes since the
-        // upgrade.
-        let (continuation, target) = match confirmed_lsn(self.expected_slot, self.slot, None) {
-            Ok(_) => ("from its slot's position", WalRewindTarget::Slot),
-            Err(_) => ("without its earlier changes", WalRewindTarget::Now),
-        };
-        let remedy = |preferred: &str| {
-            let purpose = format!("continue on this server {continuation}");
-            Remedy::from(preferred).or(rewind_remedy(purpose, target))
-        };
         match Lineage::of(position, server, self.history) {
-            Lineage::Foreign => Err(history(format!(
-                "is a different database cluster: its system identifier is {}, but the task \
-                 replicated from {}",
-                server.system_id, position.system_id
-            ))
-            .remedy(remedy("point the connection at the old server"))),
+            Lineage::Foreign => Err(other_server(position, server)),
             Lineage::Continuous { from } => require_primary(server).map(|()| from),
             _ if server.in_recovery => Err(standby_error()),
             Lineage::Unrelated => Err(history(format!(
@@ -142,7 +128,9 @@ impl ResumeCheck<'_> {
                  replicated",
                 server.timeline, position.timeline
             ))
-            .remedy(remedy("list a server that continues the task's timeline in source.hosts"))),
+            .remedy(or_recover(
+                "list a server that continues the task's timeline in source.hosts",
+            ))),
             Lineage::Diverged(switch) => Err(history(format!(
                 "switched from timeline {} at {switch}, but the task had already read up to \
                  {reached}: any changes delivered in [{switch}, {reached}) no longer exist at \
@@ -151,14 +139,9 @@ impl ResumeCheck<'_> {
             ))
             // The position also advances over WAL with no changes for the task, so the range may
             // contain no records.
-            .remedy(Remedy::from(format!(
-                "correct any target records whose commit LSN is {switch} or higher; if there are \
-                 none, no replicated data was lost"
-            )).then(rewind_remedy(
-                "continue from the timeline switch",
-                // If the task stopped inside a transaction, undelivered changes may precede the
-                // switch.
-                WalRewindTarget::Lsn(switch.min(position.lsn)),
+            .remedy(Remedy::recover(format!(
+                "continue from the timeline switch and repair the tables, which corrects any \
+                 records whose commit LSN is {switch} or higher"
             )))),
             Lineage::Truncated(end) => Err(history(format!(
                 "lost part of its WAL: the WAL ends at {end}, but the task had already read up \
@@ -175,8 +158,7 @@ impl ResumeCheck<'_> {
             let object = format!("publication {name}");
             let text = "was dropped and created again since the task last ran: changes made in between \
                  cannot be decoded";
-            return Err(Fault::new(FaultKind::SourceState, object, text)
-                .remedy(skip_remedy(WalRewindTarget::Now)));
+            return Err(Fault::new(FaultKind::SourceState, object, text).remedy(recover_remedy()));
         }
         if self.position.inside.is_some() && !before.same_decoding(self.fingerprint) {
             return Err(history(
@@ -228,7 +210,7 @@ impl ExpectedPublication<'_> {
             let text =
                 "does not exist any more: changes made since it was dropped cannot be decoded";
             let create = if self.managed { "" } else { "create the publication" };
-            return self.stop(text, Remedy::from(create).then(skip_remedy(WalRewindTarget::Now)));
+            return self.stop(text, Remedy::from(create).then(recover_remedy()));
         };
         self.verify_operations()?;
         let by_name: BTreeMap<_, _> =
@@ -335,10 +317,24 @@ fn standby_error() -> Fault {
 
 /// Returns the remedy for a server that was restored to an earlier state.
 fn restore_remedy() -> Remedy {
-    Remedy::from("find out what was restored and correct the target").then(rewind_remedy(
-        "continue from the slot's position and deliver later changes again",
-        WalRewindTarget::Slot,
+    Remedy::from("find out what was restored")
+        .then(Remedy::recover("continue from the slot's position, and repair the tables"))
+}
+
+/// Returns the error for a server with another system identifier than `position`.
+#[must_use]
+pub fn other_server(position: &PgPosition, server: &ServerFacts) -> Fault {
+    history(format!(
+        "is a different database cluster: its system identifier is {}, but the task replicated \
+         from {}",
+        server.system_id, position.system_id
     ))
+    .remedy(or_recover("point the connection at the old server"))
+}
+
+fn or_recover(go_back: &str) -> Remedy {
+    Remedy::from(format!("{go_back}, and resume the task"))
+        .or(Remedy::recover("continue on this server, and repair the tables"))
 }
 
 fn history(message: impl std::fmt::Display) -> Fault {

@@ -10,8 +10,8 @@ pub fn rewind_remedy(purpose: impl Into<Remedy>, target: WalRewindTarget) -> Rem
 
 /// Returns the remedy for changes that can no longer be decoded.
 #[must_use]
-pub fn skip_remedy(target: WalRewindTarget) -> Remedy {
-    then_repair(rewind_remedy("continue without the lost changes", target))
+pub fn recover_remedy() -> Remedy {
+    Remedy::recover("continue without the lost changes, and repair the tables")
 }
 
 /// Returns the step that ends the session of backend `pid`.

@@ -5,17 +5,19 @@
 //! LSN, before which the server sends nothing, and the end of WAL.
 
 use std::cmp::Ordering;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tidewire_shared::{
-    Epoch, Fault, FaultKind, Lsn, PgPosition, PublicationMark, Remedy, TablePositions,
+    Epoch, Fault, FaultKind, Gap, Lsn, PgPosition, PublicationMark, Remedy, TablePositions,
 };
 
 use super::facts::{ServerFacts, TimelineEnd};
 use super::publication_mark::{Comparison, PublicationSnapshot};
 use super::reconnect::{Fingerprint, Lineage, last_read_lsn};
 use crate::delivery::startup::PositionEntry;
+
+const LSNS_GO_BACKWARDS: &str = "LSNs go backwards: a consumer that compares the LSNs of records \
+    will take new changes for old ones";
 
 /// Checks that a shard can be rewound and returns its latest position record.
 ///
@@ -62,6 +64,12 @@ pub struct Rewind<'a> {
     pub publications: Arc<Vec<PublicationMark>>,
     /// The LSN to resume from.
     pub to: Lsn,
+    /// The state of the tables, if it was [carried over](super::recovery::carry_over) to another database.
+    pub carried: Option<TablePositions>,
+    /// The OIDs of the outbox tables.
+    pub outboxes: &'a [u32],
+    /// What the tables need if changes are left out.
+    pub gap: Gap,
 }
 
 /// The result of a rewind.
@@ -97,7 +105,7 @@ impl Rewind<'_> {
             )
             .remedy("restore the positions topic")
         })?;
-        let position = PgPosition {
+        let rewound = PgPosition {
             system_id: self.server.system_id,
             timeline: self.server.timeline,
             lsn: self.to,
@@ -115,28 +123,43 @@ impl Rewind<'_> {
             slot_restart: Lsn::ZERO,
             next_ordinal: before.next_ordinal,
             rejected_tables: before.rejected_tables.clone(),
-            tables: before.tables.as_deref().map(|tables| Arc::new(self.tables(tables))),
+            tables: self.tables().map(Arc::new),
+        };
+        let is_intact =
+            self.gap == Gap::Recovery && self.to == before.lsn && self.only_repeats_changes();
+        // A recovery that finds nothing lost must not repeat a partly delivered transaction.
+        let (position, summary) = match is_intact {
+            true => (self.kept(), vec![format!("the task continues at {}", self.to)]),
+            false => (rewound, self.summarize(before)),
         };
         let topics = newest.topics.clone();
         let entry = PositionEntry { serial, epoch: self.epoch, claim: true, position, topics };
-        Ok(RewindPlan { entry, summary: self.summarize(before) })
+        Ok(RewindPlan { entry, summary })
+    }
+
+    /// Returns the task's position, at which it now repairs its tables.
+    fn kept(&self) -> PgPosition {
+        let before = &self.newest.position;
+        let with_gap = |tables: &TablePositions| {
+            Arc::new(TablePositions { gap: tables.gap.max(Some(self.gap)), ..tables.clone() })
+        };
+        PgPosition {
+            publications: Arc::clone(&self.publications),
+            tables: before.tables.as_deref().map(with_gap),
+            ..before.clone()
+        }
     }
 
     /// Running snapshots start over, because their rows are consistent only with the stream that
-    /// was delivered. On another server, OIDs mean nothing and every table counts as new.
-    fn tables(&self, before: &TablePositions) -> TablePositions {
-        if self.newest.position.system_id != self.server.system_id {
-            let TablePositions { last_request, money_scale, .. } = *before;
-            return TablePositions {
-                last_request,
-                money_scale,
-                has_gap: true,
-                ..Default::default()
-            };
-        }
+    /// was delivered. Those of outbox tables continue, so that no event is repeated.
+    fn tables(&self) -> Option<TablePositions> {
+        let before = self.carried.as_ref().or(self.newest.position.tables.as_deref())?;
         let joining = before.joining.keys().map(|table| (*table, Lsn::ZERO)).collect();
-        let has_gap = before.has_gap || !self.only_repeats_changes();
-        TablePositions { joining, scans: BTreeMap::new(), has_gap, ..before.clone() }
+        let has_gap = self.gap > Gap::Rewind || !self.only_repeats_changes();
+        let gap = before.gap.max(has_gap.then_some(self.gap));
+        let mut scans = before.scans.clone();
+        scans.retain(|table, _| self.outboxes.contains(table));
+        Some(TablePositions { joining, scans, gap, ..before.clone() })
     }
 
     fn only_repeats_changes(&self) -> bool {
@@ -188,11 +211,15 @@ impl Rewind<'_> {
                  changes on the new timeline will not be delivered",
                 server.timeline, before.timeline
             )),
-            Lineage::Foreign => summary.push(format!(
-                "{from} → {to} on a different server, whose system identifier is {} instead of \
-                 {}: earlier changes on that server will not be delivered",
-                server.system_id, before.system_id
-            )),
+            Lineage::Foreign => {
+                summary.push(format!(
+                    "{from} → {to} on a different server, whose system identifier is {} instead of \
+                     {}: earlier changes on that server will not be delivered",
+                    server.system_id, before.system_id
+                ));
+                summary.extend((to < from).then(|| LSNS_GO_BACKWARDS.to_owned()));
+                return summary;
+            }
         }
         if !Fingerprint::from(before.fingerprint).same_publications(self.fingerprint) {
             let text = "the publication was recreated: changes made while it did not exist will not be \
@@ -328,6 +355,9 @@ mod tests {
             fingerprint: Fingerprint::from(4),
             found: &[("p".to_owned(), altered())],
             publications: Arc::default(),
+            carried: None,
+            outboxes: &[],
+            gap: Gap::Rewind,
             to: Lsn(to),
         }
         .plan()

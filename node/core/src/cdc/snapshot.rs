@@ -26,3 +26,4 @@ pub use roster::{Roster, TaskTable, awaits_reconnect, loses_changes_of_open_writ
 pub use status::{StatusBoard, UnpublishedTable};
 
 pub(crate) use tail::{StreamedChange, layout_hash};
+pub(crate) use tuple::{RowImages, write_value};

@@ -82,7 +82,7 @@ impl<P: SourcePosition> LeasedStartup<P> {
             }
             (
                 State::VerifyingTopics(Some(checkpoint)),
-                Fact::PartitionsAdded(observed, position),
+                Fact::PositionAmended(observed, position),
             ) => match check_pins(&checkpoint.topics, &observed, self.policy, &self.brokers) {
                 Ok(topics) => {
                     self.store_checkpoint(checkpoint.serial.saturating_add(1), position, topics)
@@ -227,7 +227,7 @@ mod tests {
         let (mut start, _) =
             LeasedStartup::begin(shard(), Epoch(2), Some(entry(9)), STOP, BROKERS.into());
         let _topics = start.step(Fact::Ownership(Ownership::Current));
-        let step = start.step(Fact::PartitionsAdded(Vec::new(), position(120)));
+        let step = start.step(Fact::PositionAmended(Vec::new(), position(120)));
         let stored = PositionEntry { epoch: Epoch(2), position: position(120), ..entry(10) };
         assert_eq!(step, Step::CommitClaim(stored));
         assert_eq!(start.step(Fact::ClaimEnded(EndVerdict::Clean)), Step::TakeSource);

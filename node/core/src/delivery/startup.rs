@@ -109,9 +109,9 @@ pub enum Fact<P: SourcePosition> {
     Ownership(Ownership),
     /// Metadata of the target topics, with `None` for a topic that does not exist.
     TopicsFetched(Vec<(String, Option<TopicFacts>)>),
-    /// Metadata of the target topics, and the position extended with new source partitions. Not
-    /// valid on a first start.
-    PartitionsAdded(Vec<(String, Option<TopicFacts>)>, P),
+    /// Metadata of the target topics, and the position extended with new source partitions or moved
+    /// to an upgraded server. Not valid on a first start.
+    PositionAmended(Vec<(String, Option<TopicFacts>)>, P),
     /// The required source objects exist.
     SourcePrepared,
     /// The position for a first start.
@@ -223,7 +223,7 @@ impl<P: SourcePosition> FencedStartup<P> {
             (State::VerifyingTopics(newest), Fact::TopicsFetched(observed)) => {
                 self.check_topics(newest, &observed)
             }
-            (State::VerifyingTopics(Some(newest)), Fact::PartitionsAdded(observed, position)) => {
+            (State::VerifyingTopics(Some(newest)), Fact::PositionAmended(observed, position)) => {
                 self.check_topics(Some(PositionEntry { position, ..newest }), &observed)
             }
             (State::PreparingSource(topics), Fact::SourcePrepared) => {

@@ -360,10 +360,7 @@ fn new_order_or_too_many_keys_to_reread_start_the_table_over() {
     task.update(10, Some("5"), &format!("{} 5 ~", "1".repeat(70_000)));
     assert!(task.state.scans.is_empty() && task.state.pending.contains(&TABLE));
     let warnings = task.decoder.take_warnings();
-    assert!(
-        warnings.len() == 2 && warnings.iter().all(|it| it.contains("starts over")),
-        "{warnings:?}"
-    );
+    assert_eq!(warnings.iter().filter(|it| it.contains("starts over")).count(), 2, "{warnings:?}");
 }
 
 #[test]

@@ -48,6 +48,20 @@ impl Feedback {
         }
     }
 
+    /// Sends a status update now, which also asks an idle server for its position, and marks the stream as
+    /// about to close.
+    pub fn prepare_to_close(&self) {
+        self.progress.closing.store(true, Ordering::Release);
+        self.progress.due.store(true, Ordering::Release);
+        self.progress.wake.notify_one();
+    }
+
+    /// Whether the stream is about to close, so that every position should be confirmed without delay.
+    #[must_use]
+    pub fn is_closing(&self) -> bool {
+        self.progress.closing.load(Ordering::Acquire)
+    }
+
     /// Returns the flush position that has been sent or will be within a second.
     #[must_use]
     pub fn flushed(&self) -> Lsn {
@@ -82,6 +96,8 @@ pub(super) struct Progress {
     due: AtomicBool,
     /// The server requested a reply, and the flush position has not advanced since.
     reply_pending: AtomicBool,
+    /// The stream is about to close.
+    closing: AtomicBool,
     /// Data has arrived since the last status update.
     received: AtomicBool,
     /// The reader waits for the server.

@@ -156,11 +156,21 @@ pub(super) fn unreadable(host: &str, what: &str) -> Fault {
 /// # Errors
 /// `SourceDenied` if the role may not read all of them; `SourceBusy` if the table stays locked.
 pub async fn has_rows(sql: &Sql, oid: u32, name: &TableName) -> Result<bool, Fault> {
+    Ok(count_rows(sql, oid, name, 1).await? > 0)
+}
+
+/// Counts a table's rows, up to `limit`.
+///
+/// # Errors
+/// As [`has_rows`].
+pub async fn count_rows(sql: &Sql, oid: u32, name: &TableName, limit: u64) -> Result<u64, Fault> {
     let kind = "SELECT FROM pg_class WHERE oid = $1 AND relkind = 'p'";
     let is_partitioned = !sql.all(kind, &[&oid]).await?.is_empty();
     let table = if is_partitioned { quote::table(name)? } else { quote::only(name)? };
-    let statement = format!("SELECT FROM {table} LIMIT 1");
-    Ok(!sql.query_for(&format!("table {name}"), &statement, &[]).await?.is_empty())
+    let statement = format!("SELECT count(*) FROM (SELECT FROM {table} LIMIT {limit}) AS first");
+    let rows = sql.query_for(&format!("table {name}"), &statement, &[]).await?;
+    let count = rows.first().ok_or_else(|| unreadable(sql.host(), "row count"))?;
+    Ok(count.value::<i64>(0)?.unsigned_abs())
 }
 
 /// Estimates the number of rows in each table from the server's statistics. Omits tables that have

@@ -1,5 +1,6 @@
 //! Reads the chunks of a table one after another, adapting their size and following its definition.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,6 +19,7 @@ use super::lookup::{Lookup, LookupResult, look_up};
 use super::page_range::{self, PageRange};
 use super::plan::{ScanOrder, ScanPlan, Scope};
 use super::transaction::{Failure, Query, Response, run};
+use super::values::{self, ValueLookup};
 use crate::fault::connection_error;
 use crate::session::SessionName;
 use crate::wire::Wire;
@@ -55,6 +57,7 @@ enum Request<'a> {
     /// The next rows, or those with these keys.
     Scan(&'a [RowKey]),
     Lookup(Lookup<'a>),
+    Values(ValueLookup<'a>),
 }
 
 /// Reads one table at a time. It must be replaced if one of its futures is dropped.
@@ -68,6 +71,8 @@ pub struct TableReader {
     wire: Option<Wire>,
     scope: Scope,
     plan: Option<ScanPlan>,
+    /// The plans of [`Self::look_up_values`], which alternates between tables.
+    value_plans: HashMap<u32, ScanPlan>,
     /// The range and cursor after the chunks returned so far. Its `reread` is not used.
     scan: Option<Scan>,
     rows_per_chunk: usize,
@@ -88,6 +93,7 @@ impl TableReader {
             wire: None,
             scope: Scope::default(),
             plan: None,
+            value_plans: HashMap::new(),
             scan: None,
             rows_per_chunk: FIRST_ROWS,
         })
@@ -97,6 +103,11 @@ impl TableReader {
     #[must_use]
     pub fn sql(&self) -> &Sql {
         &self.sql
+    }
+
+    /// The same connection, for queries that need a transaction.
+    pub fn sql_mut(&mut self) -> &mut Sql {
+        &mut self.sql
     }
 
     /// The encoding of the rows' text; `None` for UTF-8.
@@ -167,6 +178,27 @@ impl TableReader {
         Ok(result)
     }
 
+    /// Reads rows by their replica identity, up to about twice `bytes`. This ends any scan. Returns `None`
+    /// if the table has been dropped.
+    ///
+    /// # Errors
+    /// See [`Self::next`]. `SourceState` if the table has another replica identity.
+    pub async fn look_up_values(
+        &mut self,
+        lookup: ValueLookup<'_>,
+        rule: Option<&TableRule>,
+        bytes: usize,
+    ) -> Result<Option<Chunk>, Fault> {
+        self.configure(ScanOrder::Key, rule);
+        self.start(lookup.table, None);
+        self.plan = self.value_plans.remove(&lookup.table);
+        let keys = &lookup.keys[..lookup.keys.len().min(MAX_LOOKUP_KEYS)];
+        let request = Request::Values(ValueLookup { keys, ..lookup });
+        let result = self.request(request, ChunkLimits { rows: keys.len(), bytes }).await?;
+        self.value_plans.extend(self.plan.take().map(|plan| (lookup.table, plan)));
+        Ok(result.map(|result| result.chunk))
+    }
+
     async fn request(
         &mut self,
         request: Request<'_>,
@@ -183,17 +215,19 @@ impl TableReader {
             };
             let Some(plan) = plan else { return Ok(None) };
             let read = async {
-                match request {
+                let (chunk, is_cut) = match request {
                     Request::Scan(keys) => {
-                        let (chunk, is_cut) =
-                            self.read_planned(&mut wire, &plan, keys, limits).await?;
-                        Ok((LookupResult { chunk, consumed: 0, doubtful: 0 }, is_cut))
+                        self.read_planned(&mut wire, &plan, keys, limits).await?
+                    }
+                    Request::Values(lookup) => {
+                        values::look_up(&mut wire, &plan, lookup, limits.bytes).await?
                     }
                     Request::Lookup(lookup) => {
-                        look_up(&mut wire, &plan, lookup, (self.charset.as_ref(), limits.bytes))
-                            .await
+                        let charset = self.charset.as_ref();
+                        return look_up(&mut wire, &plan, lookup, (charset, limits.bytes)).await;
                     }
-                }
+                };
+                Ok((LookupResult { chunk, consumed: 0, doubtful: 0 }, is_cut))
             };
             let timed_out = || format!("reading rows took longer than {CHUNK_TIMEOUT:?}");
             let failure = match timeout(CHUNK_TIMEOUT, Box::pin(read)).await {

@@ -22,7 +22,7 @@ pub(super) struct Query<'a> {
     pub(super) text: &'a str,
     /// Whether the table's columns are followed by the result of the publication's row filter.
     pub(super) has_filter: bool,
-    /// Whether the last column is the `ctid`.
+    /// Whether the last column is the `ctid` or `xmin`.
     pub(super) has_location: bool,
     /// The intended size of the result. Receiving stops at twice that.
     pub(super) bytes: usize,

@@ -47,6 +47,7 @@ async fn run_checks(spec: &PostgresTask) -> Vec<CheckItem> {
         slot: &slot,
         publication: &publication,
         started_before: false,
+        is_stopped: false,
         before: None,
         slot_owners: &[],
         facts: facts.as_ref(),

@@ -1,20 +1,21 @@
-//! The source stage, which reads the replication stream and forwards complete frames unchanged.
+//! The source stage, which reads the replication stream and forwards complete frames.
 //!
 //! It receives no messages and runs until the stream fails or the pipeline stops. It does not read
 //! while the next stage is busy, so backpressure reaches the socket. A separate Tokio task keeps
 //! sending status updates.
 
+use std::convert::Infallible;
+
 use actix::prelude::*;
 use tidewire_postgres::StreamReader;
+use tidewire_shared::Fault;
 
-use super::DecodeInput;
+use super::{DecodeInput, Fetcher};
+use crate::cdc::snapshot::MergerLink;
 use crate::runtime::kill::{KillSwitch, PanicGuard};
-use crate::runtime::stage::{Batch, forward};
+use crate::runtime::stage::forward;
 
 pub(super) struct SourceActor {
-    reader: Option<StreamReader>,
-    next: Recipient<Batch<DecodeInput>>,
-    kill: KillSwitch,
     _guard: PanicGuard,
 }
 
@@ -23,40 +24,37 @@ impl SourceActor {
         arbiter: &ArbiterHandle,
         kill: &KillSwitch,
         reader: StreamReader,
-        next: Recipient<Batch<DecodeInput>>,
+        fetcher: Option<Fetcher>,
+        link: MergerLink,
     ) {
-        let guard = kill.guard("source");
-        let kill = kill.clone();
-        Self::start_in_arbiter(arbiter, move |_| Self {
-            reader: Some(reader),
-            next,
-            kill,
-            _guard: guard,
+        let (guard, kill) = (kill.guard("source"), kill.clone());
+        let read = async move {
+            tokio::select! {
+                Err(fault) = read(reader, fetcher, link) => kill.trip(fault),
+                () = kill.tripped() => {}
+            }
+        };
+        Self::start_in_arbiter(arbiter, move |ctx| {
+            let actor = Self { _guard: guard };
+            ctx.spawn(read.into_actor(&actor).map(|(), _, ctx: &mut Context<Self>| ctx.stop()));
+            actor
         });
     }
 }
 
 impl Actor for SourceActor {
     type Context = Context<Self>;
+}
 
-    fn started(&mut self, ctx: &mut Self::Context) {
-        let Some(mut reader) = self.reader.take() else { return };
-        let (next, kill) = (self.next.clone(), self.kill.clone());
-        let read = async move {
-            let flow = async {
-                loop {
-                    let batch = reader.next().await?;
-                    forward(&next, DecodeInput::Stream(batch)).await;
-                }
-            };
-            tokio::select! {
-                outcome = flow => {
-                    let Err::<std::convert::Infallible, _>(fault) = outcome;
-                    kill.trip(fault);
-                }
-                () = kill.tripped() => {}
-            }
-        };
-        ctx.spawn(read.into_actor(self).map(|(), _, ctx: &mut Context<Self>| ctx.stop()));
+async fn read(
+    mut reader: StreamReader,
+    fetcher: Option<Fetcher>,
+    link: MergerLink,
+) -> Result<Infallible, Fault> {
+    if let Some(fetcher) = fetcher {
+        return Box::pin(fetcher.run(reader, link)).await;
+    }
+    loop {
+        forward(&link.events, DecodeInput::Stream(reader.next().await?)).await;
     }
 }

@@ -1,7 +1,8 @@
 //! Reads the pending tables one at a time, and sends their chunks to the decode stage. Repairs
-//! run when no snapshot can.
+//! run when no snapshot can, and partial rows are read in between.
 
 mod repair;
+mod values;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,7 +14,7 @@ use tidewire_postgres::Sql;
 use tidewire_postgres::snapshot::{
     ScanOrder, TableReader, end_predecessor_reads, estimate_rows, open_writers, visibility,
 };
-use tidewire_shared::spec::TableName;
+use tidewire_shared::spec::{TableName, UnchangedValues};
 use tidewire_shared::{Fault, FaultKind, Lsn, RowKey, TablePositions};
 use tokio::time::{Instant, sleep};
 
@@ -61,14 +62,16 @@ pub(super) async fn run(snapshots: &Snapshots, link: MergerLink) {
         repairs: repair::Schedule::default(),
     };
     let mut reader = None;
+    let fetches_values = snapshots.task.source.unchanged_values == UnchangedValues::Fetch;
     loop {
+        let has_read_rows = reads.complete_rows(&mut reader).await;
         if let Some(table) = reads.ready_tables().first().copied() {
             if let Err(fault) = reads.read(&mut reader, table).await {
                 reads.postpone(&mut reader, table, fault);
             }
-        } else if !reads.repair(&mut reader).await {
+        } else if !reads.repair(&mut reader).await && !has_read_rows {
             let is_idle = reads.link.view().tables.pending.is_empty();
-            reader.take_if(|_| is_idle);
+            reader.take_if(|_| is_idle && !fetches_values);
             reads.link.changed_within(if is_idle { IDLE_INTERVAL } else { POLL_INTERVAL }).await;
         }
     }
@@ -170,7 +173,12 @@ impl ReadLoop<'_> {
                         && (!self.retry_at.contains_key(other)
                             || since.elapsed() > WRITER_YIELD_TIMEOUT)
                 };
-                if self.ready_tables().iter().any(goes_first) {
+                if self
+                    .ready_tables()
+                    .iter()
+                    .chain(&self.tables_with_partial_rows())
+                    .any(goes_first)
+                {
                     return Err(fault);
                 }
                 self.snapshots.status.set_fault(table, Some(fault));

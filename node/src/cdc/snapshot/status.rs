@@ -63,6 +63,9 @@ impl TableStatus {
                     false if board.durable.pending.contains(&table) => {
                         "a table's snapshot is delayed"
                     }
+                    false if board.durable.partial_rows.contains_key(&table) => {
+                        "a table's complete rows are delayed"
+                    }
                     false => "a table's repair is delayed",
                 };
                 self.meter.log().warn(&fault, context);

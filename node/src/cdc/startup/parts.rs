@@ -5,7 +5,7 @@ use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
 use tidewire_kafka::Idempotence;
-use tidewire_node_core::cdc::decode::{Decoder, Options};
+use tidewire_node_core::cdc::decode::{Decoder, Lookahead, Options};
 use tidewire_node_core::cdc::encode::{
     DeadLetterTopic, EncodeConfig, EncodeContext, Encoder, Output,
 };
@@ -17,7 +17,7 @@ use tidewire_node_core::delivery::throttle::Throttle;
 use tidewire_postgres::heartbeat::{self, HeartbeatMethod, Schedule};
 use tidewire_registry::Registry;
 use tidewire_shared::spec::{
-    BadRecord, Delivery, HeartbeatMode, Limits, PartitionPolicy, PostgresTask,
+    BadRecord, Delivery, HeartbeatMode, Limits, PartitionPolicy, PostgresTask, UnchangedValues,
 };
 use tidewire_shared::{Fault, FaultKind, Lsn, PgPosition, TablePositions};
 use tokio::sync::{Notify, watch};
@@ -28,7 +28,7 @@ use super::source::OpenStream;
 use crate::cdc::dead_letters::DeadLetterReporter;
 use crate::cdc::delivery::{PostgresWriter, PostgresWriterParts};
 use crate::cdc::monitor::{SourceMonitor, WalEnd};
-use crate::cdc::pipeline::{Encoding, PostgresParts};
+use crate::cdc::pipeline::{Encoding, Fetcher, Finish, PostgresParts};
 use crate::cdc::snapshot::{Snapshots, TableStatus};
 use crate::cdc::state::{Neighbours, ShardContext};
 use crate::lease::Lease;
@@ -60,25 +60,41 @@ impl PipelineBuilder<'_> {
         let (source_end, source_end_rx) = watch::channel(WalEnd::default());
         let (stream_lsn, stream_lsn_rx) = watch::channel(start.params.from);
         let (target_monitor_guard, ended) = std::sync::mpsc::sync_channel(1);
-        let feedback = stream.feedback.clone();
-        let confirmed = stream.confirmed;
         self.check_header_support(&target)?;
         let topics = self.sink_topics();
         let sink =
             target.sink(start.claim.serial, &topics, task.delivery, (meter, lease, kill)).await?;
         let (table_positions, tables) = self.table_state(&stream);
-        let progress = Progress::resume(&start.claim, start.params, confirmed, Duration::ZERO)?
-            .with_publications(stream.objects.marks())
-            .with_tables(Arc::clone(&table_positions));
+        let progress =
+            Progress::resume(&start.claim, start.params, stream.confirmed, Duration::ZERO)?
+                .with_publications(stream.objects.marks())
+                .with_tables(Arc::clone(&table_positions));
         let is_exact = task.delivery == Delivery::ExactlyOnce;
-        let persisted = if is_exact { progress.confirmable() } else { confirmed };
+        let confirmable = progress.confirmable();
         let (heartbeat, heartbeat_request) = self.start_heartbeat(&stream, stream_lsn_rx).unzip();
         let encoder = self.encoder(stream.server_version.clone())?;
-
+        let options = self.decoder_options(&stream, &encoder, table_positions);
         let schema_topic = task.schema_changes.as_ref().and_then(|it| self.topic_index(&it.topic));
+        let route_writer = PostgresWriter::new(PostgresWriterParts {
+            progress,
+            feedback: stream.feedback.clone(),
+            stream_lsn,
+            source_end: source_end_rx,
+            context: context.clone(),
+            tables: tables.clone(),
+            pool: pool.clone(),
+            dead_letters: DeadLetterReporter::new(&task.on_bad_record),
+            atomic: task.atomic,
+            persisted: if is_exact { confirmable } else { stream.confirmed },
+            schema_topic,
+            topics: self.tables.topics().to_vec(),
+        });
+        let throttle = Throttle::new(&task.limits, 1);
         Ok(PostgresParts {
             context: context.clone(),
-            decoder: self.decoder(&stream, &encoder, table_positions),
+            fetcher: self.fetcher(&stream, &options, heartbeat_request.clone()),
+            decoder: Decoder::new(options),
+            finish: self.finish(&stream, heartbeat),
             snapshots: self.snapshots(&stream, &target, heartbeat_request.clone(), tables.clone()),
             reader: stream.reader,
             encoding: self.encoding(encoder)?,
@@ -91,34 +107,15 @@ impl PipelineBuilder<'_> {
                 feedback: stream.feedback,
                 target: target.settings.clone(),
                 objects: stream.objects,
-                tables: tables.clone(),
+                tables,
                 end: source_end,
                 heartbeat_request,
                 context: context.clone(),
             },
             target_monitor: self.target_monitor(&target, ended)?,
             target_monitor_guard,
-            heartbeat,
-            pool: pool.clone(),
-            delivery: DeliveryThread {
-                route_writer: PostgresWriter::new(PostgresWriterParts {
-                    progress,
-                    feedback,
-                    stream_lsn,
-                    source_end: source_end_rx,
-                    context: context.clone(),
-                    tables,
-                    pool,
-                    dead_letters: DeadLetterReporter::new(&task.on_bad_record),
-                    atomic: task.atomic,
-                    persisted,
-                    schema_topic,
-                    topics: self.tables.topics().to_vec(),
-                }),
-                sink,
-                kill: kill.clone(),
-                throttle: Throttle::new(&task.limits, 1),
-            },
+            pool,
+            delivery: DeliveryThread { route_writer, sink, kill: kill.clone(), throttle },
             source: stream.source,
         })
     }
@@ -145,12 +142,13 @@ impl PipelineBuilder<'_> {
             topics: &self.start.claim.topics,
             spreads_records: self.task.partition != PartitionPolicy::AllToPartition0,
             has_publication_gap: stream.objects.has_accepted_gap,
+            can_repair: self.task.delivery == Delivery::ExactlyOnce,
         };
         gaps.warn(roster.tables, &mut positions);
         let positions = Arc::new(positions);
         let waiting = [stream.objects.deferred(), stream.objects.without_topic()].concat();
         let mut board = StatusBoard::new(roster, waiting, Arc::clone(&positions));
-        board.can_repair = self.task.delivery == Delivery::ExactlyOnce;
+        board.can_repair = gaps.can_repair;
         (positions, TableStatus::new(board, claim, self.context.meter.clone()))
     }
 
@@ -198,15 +196,44 @@ impl PipelineBuilder<'_> {
         topics.map(|name| SinkTopic { name: name.clone(), compression: None }).collect()
     }
 
-    fn decoder(
+    fn finish(&self, stream: &OpenStream, heartbeat: Option<AbortOnDropHandle<()>>) -> Finish {
+        Finish {
+            source: stream.source.clone(),
+            slot: stream.slot.clone(),
+            feedback: stream.feedback.clone(),
+            meter: self.context.meter.clone(),
+            heartbeat,
+        }
+    }
+
+    fn fetcher(
+        &self,
+        stream: &OpenStream,
+        options: &Options,
+        heartbeat_request: Option<Arc<Notify>>,
+    ) -> Option<Fetcher> {
+        options.fetches_values.then(|| {
+            Fetcher::new(
+                Lookahead::new(options),
+                stream.source.clone(),
+                stream.objects.names().into_iter().map(str::to_owned).collect(),
+                stream.feedback.clone(),
+                heartbeat_request,
+                self.context.meter.log().clone(),
+            )
+        })
+    }
+
+    fn decoder_options(
         &self,
         stream: &OpenStream,
         encoder: &Encoder,
         tables: Arc<TablePositions>,
-    ) -> Decoder {
+    ) -> Options {
         let mut options = Options::new(self.tables.clone(), self.start.params.from);
         options.hold = encoder.needs_transaction_size() || self.task.atomic;
         options.splits_key_changes = encoder.splits_key_changes();
+        options.fetches_values = self.task.source.unchanged_values == UnchangedValues::Fetch;
         options.table_positions = tables;
         options.heartbeat.clone_from(&stream.heartbeat);
         options.names = stream.objects.published();
@@ -237,7 +264,7 @@ impl PipelineBuilder<'_> {
         let (rows, bytes) = Throttle::new(&self.task.limits, 1).batch_limits();
         options.batch_changes = size(options.batch_changes, rows);
         options.batch_bytes = size(options.batch_bytes, bytes);
-        Decoder::new(options)
+        options
     }
 
     fn topic_index(&self, name: &str) -> Option<usize> {

@@ -72,7 +72,9 @@ impl Primary {
     }
 }
 
-async fn fetch_server_history(source: &Source) -> Result<(ServerFacts, Vec<TimelineEnd>), Fault> {
+pub(super) async fn fetch_server_history(
+    source: &Source,
+) -> Result<(ServerFacts, Vec<TimelineEnd>), Fault> {
     let mut client = source.replicate().await?;
     let server = client.server().await?;
     let history = client.timeline_history(server.timeline).await?;

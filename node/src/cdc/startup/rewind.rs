@@ -1,4 +1,4 @@
-//! Implements `tidewire task rewind` for a stopped PostgreSQL task.
+//! Implements `tidewire task rewind` and `task recover` for a stopped PostgreSQL task.
 //!
 //! A concurrent startup is safe. With exactly_once, the producer that is initialised last fences
 //! the other, and a newer owner is recognized by the epoch of its claim
@@ -7,6 +7,7 @@
 
 use std::time::Duration;
 
+use tidewire_node_core::cdc::facts::{ServerFacts, TimelineEnd};
 use tidewire_node_core::cdc::holder::Owner;
 use tidewire_node_core::cdc::publication_mark::PublicationSnapshot;
 use tidewire_node_core::cdc::reconnect::{ExpectedSlot, confirmed_lsn, is_lost};
@@ -14,94 +15,130 @@ use tidewire_node_core::cdc::rewind::{Rewind, RewindPlan, check_rewindable, inta
 use tidewire_node_core::delivery::startup::PositionEntry;
 use tidewire_postgres::{Source, Sql, publication_mark, slot};
 use tidewire_proto::node::v1 as pb;
+use tidewire_proto::task::v1 as wire;
 use tidewire_shared::spec::{Delivery, PostgresTask};
 use tidewire_shared::{ClusterId, Fault, Lsn, NodeName, PgPosition, WalRewindTarget};
 
-use super::primary::Primary;
+use super::primary::{Primary, fetch_server_history};
+use super::recover::Course;
 use super::target;
 use crate::cdc::publication::SourceObjects;
 use crate::cdc::wal;
+use crate::fault_point;
 use crate::runtime::assignment::Assignment;
 use crate::runtime::monitor::SharedLogEnds;
 
 /// How long slot creation may wait for open transactions. The rewind request blocks for this time.
 const SLOT_CREATION_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Moves the shard's position to `destination`. With `dry_run`, only describes the effect.
-pub(crate) async fn rewind(
-    spec: &PostgresTask,
-    assignment: &Assignment,
-    cluster: &ClusterId,
-    node: &NodeName,
-    destination: WalRewindTarget,
-    dry_run: bool,
-) -> Result<pb::RewindDone, Fault> {
-    let mut target = target(spec, assignment, cluster, node, SharedLogEnds::default())?;
-    let latest = match spec.delivery {
-        // A dry run must not fence the task's producer.
-        Delivery::ExactlyOnce if dry_run => target.read_positions(assignment.hint).await?,
-        delivery => target.stopped_position(delivery, assignment).await?,
-    };
-    let latest: PositionEntry<PgPosition> = check_rewindable(latest, assignment.epoch)?;
-    let owner = Owner {
-        cluster: cluster.clone(),
-        shard: assignment.shard.clone(),
-        epoch: assignment.epoch,
-    };
-    let all = Source::new(&spec.source, &owner.application_name())?;
-    let Primary { source, sql, .. } =
-        Primary::select(all.writable().await?, Some(&latest.position)).await?;
-    let mut source_rewind =
-        SourceRewind { spec, owner, source, sql, dry_run, log_lines: Vec::new() };
-    let RewindPlan { entry, summary } = source_rewind.prepare(&latest, destination).await?;
-    let mut done = pb::RewindDone { moved: source_rewind.log_lines, ..pb::RewindDone::default() };
-    done.moved.extend(summary);
-    if dry_run {
-        return Ok(done);
+/// What a new position is for.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Goal {
+    Rewind(WalRewindTarget),
+    /// A recovery. One that the user has not confirmed is limited to a lost slot.
+    Recover {
+        is_automatic: bool,
+    },
+}
+
+/// The shard of a task that is not running.
+pub(crate) struct StoppedShard<'a> {
+    pub(crate) spec: &'a PostgresTask,
+    pub(crate) assignment: &'a Assignment,
+    pub(crate) cluster: &'a ClusterId,
+    pub(crate) node: &'a NodeName,
+}
+
+impl StoppedShard<'_> {
+    /// Moves the shard's position. With `dry_run`, only describes the effect.
+    pub(crate) async fn reposition(
+        &self,
+        goal: Goal,
+        dry_run: bool,
+    ) -> Result<pb::RewindDone, Fault> {
+        let Self { spec, assignment, cluster, node } = *self;
+        let mut target = target(spec, assignment, cluster, node, SharedLogEnds::default())?;
+        let latest = match spec.delivery {
+            // A dry run must not fence the task's producer.
+            Delivery::ExactlyOnce if dry_run => target.read_positions(assignment.hint).await?,
+            delivery => target.stopped_position(delivery, assignment).await?,
+        };
+        let latest: PositionEntry<PgPosition> = check_rewindable(latest, assignment.epoch)?;
+        let owner = Owner {
+            cluster: cluster.clone(),
+            shard: assignment.shard.clone(),
+            epoch: assignment.epoch,
+        };
+        let all = Source::new(&spec.source, &owner.application_name())?;
+        let Primary { source, sql, .. } =
+            Primary::select(all.writable().await?, Some(&latest.position)).await?;
+        let slot = spec.source.slot.name(&owner.shard.slot_name());
+        let mut rewind =
+            SourceRewind { spec, owner, source, sql, slot, dry_run, log_lines: Vec::new() };
+        let mut objects = SourceObjects::new(spec, &assignment.shard);
+        objects.resolve(&mut rewind.sql).await?;
+        let mut course = rewind.choose_course(goal, &latest.position, &objects).await?;
+        let recovery = course.recovery.take();
+        let RewindPlan { entry, summary } = rewind.prepare(&latest, objects, course).await?;
+        let moved = [rewind.log_lines, summary].concat();
+        let recovery = recovery
+            .map(|it| wire::Recovery { effects: [moved.clone(), it.effects].concat(), ..it });
+        let mut done = pb::RewindDone { moved, recovery, ..pb::RewindDone::default() };
+        if !dry_run {
+            fault_point::reach("before_rewind_commit");
+            let lsn = entry.position.lsn.0;
+            let record = target.store_rewind(entry, spec.delivery, &assignment.shard).await?;
+            done.kept.extend(record.map(|record| pb::Rewound { lsn, ..record }));
+        }
+        Ok(done)
     }
-    let lsn = entry.position.lsn.0;
-    let record = target.store_rewind(entry, spec.delivery, &assignment.shard).await?;
-    done.kept.extend(record.map(|record| pb::Rewound { lsn, ..record }));
-    Ok(done)
 }
 
 /// The source side of a rewind.
-struct SourceRewind<'a> {
-    spec: &'a PostgresTask,
+pub(super) struct SourceRewind<'a> {
+    pub(super) spec: &'a PostgresTask,
     owner: Owner,
-    source: Source,
-    sql: Sql,
+    pub(super) source: Source,
+    pub(super) sql: Sql,
+    pub(super) slot: String,
     dry_run: bool,
-    /// Lines for the user that describe the changes to the source.
-    log_lines: Vec<String>,
+    /// Lines for the user that describe the source, and the changes to it.
+    pub(super) log_lines: Vec<String>,
 }
 
 impl SourceRewind<'_> {
+    /// Returns the server's state and its timeline history.
+    pub(super) async fn server(&self) -> Result<(ServerFacts, Vec<TimelineEnd>), Fault> {
+        fetch_server_history(&self.source).await
+    }
+
     async fn prepare(
         &mut self,
         latest: &PositionEntry<PgPosition>,
-        destination: WalRewindTarget,
+        mut objects: SourceObjects,
+        course: Course,
     ) -> Result<RewindPlan, Fault> {
-        let (objects, found) = self.repair_publications(&latest.position).await?;
-        let name = self.spec.source.slot.name(&self.owner.shard.slot_name());
+        let found = self.repair_publications(&mut objects, &latest.position).await?;
         // Read the server state after resolving the target, so that its WAL end is not before the
         // target.
-        let (confirmed, to) = self.resolve(destination, &name, latest.position.lsn).await?;
-        let mut client = self.source.replicate().await?;
-        let server = client.server().await?;
-        let history = client.timeline_history(server.timeline).await?;
+        let (confirmed, to) = self.resolve(course.destination, latest.position.lsn).await?;
+        let (server, history) = self.server().await?;
         let to = to.unwrap_or(server.flush_lsn);
+        let outboxes = objects.task_tables().into_iter().filter(|table| table.is_outbox);
         Rewind {
             newest: latest,
             epoch: self.owner.epoch,
             server: &server,
             history: &history,
-            slot_name: &name,
+            slot_name: &self.slot,
             confirmed: confirmed.unwrap_or(to),
             fingerprint: objects.fingerprint(&server),
             found: &found,
             publications: objects.marks(),
             to,
+            carried: course.carried,
+            outboxes: &Vec::from_iter(outboxes.map(|table| table.oid)),
+            gap: course.gap,
         }
         .plan()
     }
@@ -111,11 +148,10 @@ impl SourceRewind<'_> {
     /// the publication did not exist.
     async fn repair_publications(
         &mut self,
+        objects: &mut SourceObjects,
         position: &PgPosition,
-    ) -> Result<(SourceObjects, Vec<(String, PublicationSnapshot)>), Fault> {
-        let mut objects = SourceObjects::new(self.spec, &self.owner.shard);
-        objects.resolve(&mut self.sql).await?;
-        let found = read_publications(&self.sql, &objects).await?;
+    ) -> Result<Vec<(String, PublicationSnapshot)>, Fault> {
+        let found = read_publications(&self.sql, objects).await?;
         if !self.dry_run {
             let intact: Vec<_> = intact(position, &found).collect();
             objects.repair(&mut self.sql, &intact).await?;
@@ -125,7 +161,7 @@ impl SourceRewind<'_> {
         if !self.dry_run {
             objects.expected().iter().try_for_each(|publication| publication.verify(None))?;
         }
-        Ok((objects, found))
+        Ok(found)
     }
 
     /// Returns the slot's confirmed LSN, or `None` for a recreated slot, and the target LSN, or
@@ -133,9 +169,9 @@ impl SourceRewind<'_> {
     async fn resolve(
         &mut self,
         destination: WalRewindTarget,
-        name: &str,
         reached: Lsn,
     ) -> Result<(Option<Lsn>, Option<Lsn>), Fault> {
+        let name = &self.slot;
         let expected = ExpectedSlot::new(name, &self.spec.source);
         let observed = slot::fetch(&self.sql, name).await?;
         if destination == WalRewindTarget::Now && expected.managed && is_lost(observed.as_ref()) {

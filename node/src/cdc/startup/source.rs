@@ -10,8 +10,9 @@ use tidewire_node_core::cdc::facts::{ServerFacts, TypeFacts};
 use tidewire_node_core::cdc::holder::Owner;
 use tidewire_node_core::cdc::identifier::{identifier, qualified};
 use tidewire_node_core::cdc::reconnect::{
-    ExpectedSlot, FirstSlot, ResumeCheck, SlotOrigin, first_position, is_lost,
+    ExpectedSlot, FirstSlot, ResumeCheck, SlotOrigin, first_position, is_lost, other_server,
 };
+use tidewire_node_core::cdc::recovery::Upgrade;
 use tidewire_node_core::cdc::snapshot::{Roster, loses_changes_of_open_writers};
 use tidewire_node_core::cdc::table_rules::TaskTables;
 use tidewire_node_core::delivery::startup::{Fact, Start};
@@ -169,12 +170,48 @@ impl SourceSide {
     /// Resolves the task's current tables. After the first start, also adds new tables to the
     /// managed publications before any later step can fail, so that their changes are retained in
     /// the WAL.
-    pub(super) async fn resolve(&mut self) -> Result<TaskTables, Fault> {
-        self.sql().await?;
+    ///
+    /// Also returns the shard's new position if the server has been upgraded.
+    pub(super) async fn resolve(&mut self) -> Result<(TaskTables, Option<PgPosition>), Fault> {
+        let server = server::facts(self.sql().await?).await?;
+        let upgraded = match self.position.clone().filter(|it| it.system_id != server.system_id) {
+            Some(position) => Some(self.follow_upgrade(&position, &server).await?),
+            None => None,
+        };
         let sql = self.sql.as_mut().ok_or_else(step_out_of_order)?;
         self.objects.resolve(sql).await?;
         self.objects.align(sql).await?;
-        Ok(self.objects.tables().clone())
+        Ok((self.objects.tables().clone(), upgraded))
+    }
+
+    /// Moves the position to a server that `pg_upgrade` has made. Fails on any other, before anything
+    /// is altered there.
+    async fn follow_upgrade(
+        &mut self,
+        position: &PgPosition,
+        server: &ServerFacts,
+    ) -> Result<PgPosition, Fault> {
+        let sql = self.sql.as_mut().ok_or_else(step_out_of_order)?;
+        let refusal = || other_server(position, server);
+        let slot = slot::untouched(sql, &self.slot).await?.ok_or_else(refusal)?;
+        self.objects.resolve(sql).await?;
+        let upgrade = Upgrade {
+            position,
+            server,
+            untouched_slot: &slot,
+            published: self.objects.published().into_keys().collect(),
+            marks: self.objects.marks(),
+        };
+        let upgraded =
+            upgrade.position(|major| self.objects.fingerprint_on(major)).ok_or_else(refusal)?;
+        self.log_lines.push(format!(
+            "the server was upgraded to {} with slot {}; continuing at {}",
+            version(server.version_num),
+            self.slot,
+            upgraded.lsn
+        ));
+        self.set_position(&upgraded);
+        Ok(upgraded)
     }
 
     /// Sets the topics whose tables wait, each with the reason.

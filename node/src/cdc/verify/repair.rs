@@ -45,6 +45,8 @@ pub(crate) struct RepairInput {
     pub(crate) money_scale: Option<u32>,
     /// Tables that share a topic.
     pub(crate) tables: Vec<u32>,
+    /// Those of them whose repair only restores TOAST values.
+    pub(crate) only_values: Vec<u32>,
     /// Further tables of that topic, whose records may not show which keys they have.
     pub(crate) doubtful_tables: Vec<u32>,
     pub(crate) mode: Mode,
@@ -107,6 +109,11 @@ pub(crate) struct Differences {
     /// The source columns of each key's values.
     pub(crate) columns: Vec<String>,
     pub(crate) count: usize,
+    /// The number of keys that only the topic has, and of the table's rows.
+    pub(crate) extra: u64,
+    pub(crate) rows: u64,
+    /// Whether missing and extra rows were left out.
+    pub(crate) only_values: bool,
     /// Whether these are all differences, because no truncate interfered.
     pub(crate) is_complete: bool,
     /// Why further differences cannot be repaired.
@@ -143,6 +150,7 @@ impl Differences {
 struct Collected {
     file: BufWriter<SpooledTempFile>,
     count: usize,
+    extra: u64,
     /// Why an extra row was left out, and the remedy.
     kept_extra: Option<(&'static str, Remedy)>,
 }
@@ -152,6 +160,7 @@ impl Default for Collected {
         Self {
             file: BufWriter::new(tempfile::spooled_tempfile(IN_MEMORY_BYTES)),
             count: 0,
+            extra: 0,
             kept_extra: None,
         }
     }
@@ -166,8 +175,9 @@ impl Collected {
     ) -> Result<(), Fault> {
         let Difference { correction, mut locator, .. } = difference;
         let Some(relation) = table.relation.as_ref() else { return Ok(()) };
+        self.extra += u64::from(correction.is_for_extra_row());
         let extra = match correction {
-            Correction::Write => None,
+            Correction::Write | Correction::Overwrite => None,
             Correction::Delete(address) if !table.caveats.contains(&Caveat::SharedTopic) => {
                 Some(address)
             }
@@ -235,6 +245,9 @@ impl Collected {
                 .map(|at| relation.columns[*at].name.clone())
                 .collect(),
             count: self.count,
+            extra: self.extra,
+            rows: tally.rows,
+            only_values: false,
             // Only the rows of a table without a key are counted instead of listed.
             is_complete: !tally.caveats.contains(&Caveat::Truncated)
                 && tally.missing + tally.extra == 0,
@@ -285,9 +298,11 @@ async fn compare(verification: &Verification, input: RepairInput) -> Result<Repa
         let mut collected = BTreeMap::<u32, Collected>::new();
         let mut accept = |table: &Table, difference: Difference| {
             // A topic without deletes is meant to keep the rows that its table has lost.
-            let is_meant = difference.correction != Correction::Write
+            let is_meant = difference.correction.is_for_extra_row()
                 && rules.rule(&table.name).is_some_and(|it| !it.operations.delete);
-            if is_meant || !requested.contains(&table.oid) {
+            let is_ignored = difference.correction != Correction::Overwrite
+                && input.only_values.contains(&table.oid);
+            if is_meant || is_ignored || !requested.contains(&table.oid) {
                 return Ok(());
             }
             collected.entry(table.oid).or_default().add(task, table, difference)
@@ -295,8 +310,9 @@ async fn compare(verification: &Verification, input: RepairInput) -> Result<Repa
         let tallies = run.compare(&window, &mut tables, &mut accept).await?;
         for table in tables {
             let (oid, tally) = (table.oid, table.index.and_then(|index| tallies.get(index)));
-            outcomes
-                .push((oid, collected.remove(&oid).unwrap_or_default().finish(task, table, tally)));
+            let differences = collected.remove(&oid).unwrap_or_default().finish(task, table, tally);
+            let only_values = input.only_values.contains(&oid);
+            outcomes.push((oid, differences.map(|it| Differences { only_values, ..it })));
         }
     }
     outcomes.retain(|(oid, _)| requested.contains(oid));

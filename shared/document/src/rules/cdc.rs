@@ -58,6 +58,7 @@ fn task(at: &Cursor<'_>, task: &mut PostgresTask) {
         let remedy = "set delivery: exactly_once, or set atomic: false";
         at.key("atomic").error("requires Kafka transactions", remedy);
     }
+    source(&at.key("source"), task);
     snapshot(&at.key("snapshot"), task);
     super::debezium::check(&at.key("format"), task);
     if !task.already_delivered.is_empty() && task.source.slot == Managed::Managed {
@@ -81,6 +82,20 @@ fn task(at: &Cursor<'_>, task: &mut PostgresTask) {
             let at = at.key("schemaChanges").key("topic");
             at.error("is also used for other records", "use a separate topic for schema changes");
         }
+    }
+}
+
+fn source(at: &Cursor<'_>, task: &PostgresTask) {
+    if task.delivery == Delivery::ExactlyOnce {
+        return;
+    }
+    if !task.source.on_slot_loss.is_default() {
+        let remedy = "set delivery: exactly_once, or set source.onSlotLoss: stop";
+        at.key("onSlotLoss").error("repairs require delivery: exactly_once", remedy);
+    }
+    if !task.source.unchanged_values.is_default() {
+        let remedy = "set delivery: exactly_once, or set source.unchangedValues: placeholder";
+        at.key("unchangedValues").error("`fetch` requires delivery: exactly_once", remedy);
     }
 }
 

@@ -65,6 +65,12 @@ fn source(at: &Cursor<'_>, source: &mut PostgresSource) {
     if source.connection.is_none() && source.database.is_empty() {
         at.missing("database");
     }
+    if !source.on_slot_loss.is_default() && source.slot != Managed::Managed {
+        at.key("onSlotLoss").error(
+            "`repair` requires a managed slot, which the task can create again",
+            "set onSlotLoss: stop, or set source.slot.mode: managed",
+        );
+    }
     if source.wal_budget.at_limit == AtLimit::DropSlot && source.slot != Managed::Managed {
         at.key("walBudget").error(
             "atLimit: drop_slot requires a managed slot",

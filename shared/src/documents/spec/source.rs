@@ -63,6 +63,53 @@ pub struct PostgresSource {
     /// How much WAL the slot may hold.
     #[serde(default)]
     pub wal_budget: WalBudget,
+    /// What happens when the database has lost the task's slot.
+    #[serde(default, skip_serializing_if = "OnSlotLoss::is_default")]
+    #[schemars(!skip_serializing_if)]
+    pub on_slot_loss: OnSlotLoss,
+    /// What a record has in place of a TOASTed value that its update did not change.
+    #[serde(default, skip_serializing_if = "UnchangedValues::is_default")]
+    #[schemars(!skip_serializing_if)]
+    pub unchanged_values: UnchangedValues,
+}
+
+/// What happens when the source database has lost the task's slot.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum OnSlotLoss {
+    /// The task fails, and waits for `tidewire task recover`.
+    #[default]
+    Stop,
+    /// The task recovers by itself, at most three times in 24 hours. Requires a managed slot and
+    /// `exactly_once`.
+    Repair,
+}
+
+impl OnSlotLoss {
+    /// Whether this is the default value.
+    #[must_use]
+    pub fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+/// How the TOASTed values that PostgreSQL omits from an update are delivered.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum UnchangedValues {
+    /// The record has the format's marker for a missing value.
+    #[default]
+    Placeholder,
+    /// The task reads the value from the table. Requires `exactly_once`.
+    Fetch,
+}
+
+impl UnchangedValues {
+    /// Whether this is the default value.
+    #[must_use]
+    pub fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 /// Ownership of a replication slot or publication.

@@ -158,7 +158,7 @@ prop_compose! {
     /// Generates a CDC task.
     pub fn postgres_task()(
         (name, display_name) in (task_name(), display_name()),
-        (source, target) in (maybe_named_source(), maybe_named_target()),
+        (mut source, target) in (maybe_named_source(), maybe_named_target()),
         (partition, objects) in one_of(&[
             PartitionPolicy::AllToPartition0, PartitionPolicy::ByTable,
             PartitionPolicy::ByPrimaryKey, PartitionPolicy::ByRecordKey,
@@ -174,6 +174,7 @@ prop_compose! {
     ) -> PostgresTask {
         if delivery == Delivery::AtLeastOnce {
             (snapshot.mode, snapshot.on_drift) = (SnapshotMode::Never, OnDrift::Warn);
+            (source.on_slot_loss, source.unchanged_values) = Default::default();
         }
         if snapshot.marker == SnapshotMarker::Init
             && !matches!(format.kind, FormatKind::DtsAvro | FormatKind::CanalJson)

@@ -5,8 +5,9 @@ use proptest::option;
 use proptest::prelude::*;
 use tidewire_shared::spec::{
     AtLimit, AwsIam, Compression, CreateTopics, Flavor, Heartbeat, HeartbeatMode, KafkaSecurity,
-    KafkaTarget, Kerberos, Managed, OAuth, PostgresSource, Sasl, SaslMechanism, SaslPassword,
-    SecurityProtocol, SlotFailover, TableName, Tls, TlsMode, TokenSource, TopicChange, WalBudget,
+    KafkaTarget, Kerberos, Managed, OAuth, OnSlotLoss, PostgresSource, Sasl, SaslMechanism,
+    SaslPassword, SecurityProtocol, SlotFailover, TableName, Tls, TlsMode, TokenSource,
+    TopicChange, UnchangedValues, WalBudget,
 };
 use tidewire_shared::{ByteSize, Period};
 
@@ -51,7 +52,8 @@ prop_compose! {
         flavor in one_of(&[Flavor::Auto, Flavor::Postgresql, Flavor::Polardb]),
         (slot, publication) in (option::of("[a-z0-9_]{1,20}"), option::of(text())),
         slot_failover in one_of(&[SlotFailover::Auto, SlotFailover::On, SlotFailover::Off]),
-        heartbeat in heartbeat(),
+        (heartbeat, recovers) in (heartbeat(), any::<bool>()),
+        unchanged_values in one_of(&[UnchangedValues::Placeholder, UnchangedValues::Fetch]),
         (warn, margin, drop_slot) in (0..1_u64 << 50, 1..1_u64 << 50, any::<bool>()),
     ) -> PostgresSource {
         // `drop_slot` requires a managed slot.
@@ -59,7 +61,8 @@ prop_compose! {
         PostgresSource {
             connection: None,
             password: password.filter(|_| token.is_none()), password_token: token.map(Box::new),
-            hosts, database, user, tls, flavor, slot_failover, heartbeat,
+            hosts, database, user, tls, flavor, slot_failover, heartbeat, unchanged_values,
+            on_slot_loss: if recovers && slot.is_none() { OnSlotLoss::Repair } else { OnSlotLoss::Stop },
             slot: slot.map_or(Managed::Managed, Managed::Existing),
             publication: publication.map_or(Managed::Managed, Managed::Existing),
             wal_budget: WalBudget { warn: ByteSize(warn), limit: ByteSize(warn + margin), at_limit },

@@ -144,3 +144,20 @@ fn omitted_column_is_withheld_if_its_table_passes_to_another_rule() {
     task.sql("ALTER TABLE t RENAME TO u");
     assert_withheld(&task, "column email of table public.t", r#""table":"u""#);
 }
+
+/// The publication's column list follows a rename, which must not look like someone's change to it.
+#[test]
+fn included_column_whose_name_has_passed_to_another_does_not_stop_the_task() {
+    let task = CdcTask::named("hidden-listed").with(DEBEZIUM).with(
+        "objects.0.tables: ['public.*']
+         objects.0.columns: {include: [id, email]}
+         snapshot.mode: initial",
+    );
+    let mut task = task.schema(&format!("{USERS}; ALTER TABLE t ADD other text")).start();
+    task.pause();
+    task.sql("ALTER TABLE t RENAME email TO legacy; ALTER TABLE t ADD email text");
+    task.resume();
+    task.sql("CREATE TABLE u (id int PRIMARY KEY, email text); INSERT INTO u VALUES (1, 'other')");
+    task.wait_for(|status| status["phase"] == "Failed" || delivered(&task).contains("other"));
+    assert_eq!(task.status()["phase"], "Synchronizing");
+}

@@ -142,16 +142,18 @@ fn events_that_are_written_during_the_snapshot_are_delivered_once() {
         "format: {type: debezium_json}
          partition: by_record_key
          objects.0.outbox: {expandPayload: false}
-         snapshot: {mode: initial, rowsPerSecond: 50}",
+         snapshot: {mode: initial, rowsPerSecond: 5}",
     );
     let mut task = task.start();
     task.wait_for(|status| status["tables"][0]["snapshot"]["rows"].as_u64() > Some(0));
     task.sql("INSERT INTO t (payload) SELECT generate_series(301, 400)");
     let is_streamed = |value: &String| value.contains("400");
     until("the events are streamed", || kafka().values("outbox-snapshot").iter().any(is_streamed));
-    assert!(task.status()["tables"][0]["snapshot"].is_object(), "the snapshot has ended");
-    // This restarts the pipeline.
+    task.pause();
+    assert!(kafka().values("outbox-snapshot").len() < 400, "the snapshot has ended");
+    // Neither a restart nor a rewind may begin the snapshot again.
     task.update("snapshot: {mode: initial}");
+    task.rewind("now");
     task.catch_up();
     assert_eq!(kafka().values("outbox-snapshot").len(), 400);
 }

@@ -66,9 +66,9 @@ fn restore_from_backup_is_detected_after_wal_advances() {
     task.insert(200_001..=200_100);
     switch_wal(&mut task, 1);
     task.insert(200_101..=200_200);
-    task.assert_resume_fails(&["restored", "restart_lsn", "--to slot"]);
+    task.assert_resume_fails(&["restored", "restart_lsn", "task recover"]);
     assert_eq!(task.ids_in("backdated"), delivered);
-    task.rewind_as_suggested();
+    task.rewind("slot");
     assert_eq!(task.ids()[delivered.len()..], Vec::from_iter(200_001..=200_200));
 }
 

@@ -1,5 +1,4 @@
-//! Recovery with `task rewind` after the source has lost changes. The error names the loss and the
-//! command to run. Every change after the new position then arrives exactly once, and the rewind is
+//! `task rewind` after the source has lost changes. The error names the loss. Every change after the new position then arrives exactly once, and the rewind is
 //! recorded.
 
 use std::thread;
@@ -43,11 +42,11 @@ fn check_advanced_slot(name: &str, lines: &str) {
     task.insert(4..=5);
     task.sql(&format!("SELECT pg_replication_slot_advance('{slot}', pg_current_wal_lsn())"));
     task.insert(6..=7);
-    task.assert_resume_fails(&[slot, "moved ahead", &format!("rewind {name} --to slot --yes")]);
+    task.assert_resume_fails(&[slot, "moved ahead", &format!("task recover {name}")]);
     task.exits("rewind --to slot", 2, &["will be skipped"]);
     task.exits("rewind --to FF/0 --yes", 4, &["specify slot, now or an LSN"]);
     task.assert_resume_fails(&[slot, "moved ahead"]);
-    assert_mentions(&task.rewind_as_suggested(), &["will be skipped"]);
+    assert_mentions(&task.rewind("slot"), &["will be skipped"]);
     task.insert(8..=8);
     assert_delivered(&task, &[1, 2, 3, 6, 7, 8]);
     assert_rewind_recorded(&task, "will be skipped");
@@ -71,19 +70,17 @@ fn check_dropped_slot(name: &str, lines: &str) {
     task.insert(4..=4);
     task.sql(&format!("SELECT pg_create_logical_replication_slot('{slot}', 'pgoutput')"));
     task.insert(5..=5);
-    task.assert_resume_fails(&[slot, "moved ahead", "not delivered", "--to slot --yes"]);
-    task.rewind_as_suggested();
+    task.assert_resume_fails(&[slot, "moved ahead", "not delivered"]);
+    task.rewind("slot");
     assert_delivered(&task, &[1, 2, 3, 5]);
 
     task.pause();
     task.sql(&drop_slot);
     task.insert(6..=6);
     task.assert_resume_fails(&[slot, "does not exist any more"]);
-    let steps = ["rewind NAME --to now --yes", "resume NAME", "verify NAME --repair --yes"];
-    let steps = steps.map(|it| format!("tidewire task {}", it.replace("NAME", &task.name)));
-    assert_eq!(commands(&task.status()["error"]), steps);
-    task.exits("rewind --to slot --yes", 4, &["--to now --yes"]);
-    assert_mentions(&task.rewind_as_suggested(), &[&format!("slot {slot} is recreated")]);
+    assert_eq!(commands(&task.status()["error"]), [format!("tidewire task recover {name}")]);
+    task.exits("rewind --to slot --yes", 4, &["task recover"]);
+    assert_mentions(&task.rewind("now"), &[&format!("slot {slot} is recreated")]);
     task.insert(7..=8);
     assert_delivered(&task, &[1, 2, 3, 5, 7, 8]);
     assert_rewind_recorded(&task, "is recreated");
@@ -102,14 +99,8 @@ fn check_invalidated_slot(name: &str, version: &str, lines: &str, reason: &str) 
     switch_wal(&mut task, 4);
     task.sql("CHECKPOINT");
     let slot = &task.slot;
-    task.assert_resume_fails(&[
-        slot,
-        "invalidated",
-        reason,
-        "cannot be recovered",
-        "--to now --yes",
-    ]);
-    task.rewind_as_suggested();
+    task.assert_resume_fails(&[slot, "invalidated", reason, "task recover"]);
+    task.rewind("now");
     task.insert(6..=7);
     assert_delivered(&task, &[1, 2, 3, 6, 7]);
     assert_rewind_recorded(&task, "will be skipped");
@@ -133,21 +124,21 @@ fn check_recreated_publication(name: &str, version: &str, lines: &str) {
     task.sql(&format!("CREATE PUBLICATION {publication} FOR TABLE t {with}"));
     task.wait_for_error("Failed", &[publication]);
     until("the stream has ended", || has_slot(&mut task, "NOT active"));
-    task.assert_resume_fails(&[publication, "dropped and created again", "--to now --yes"]);
+    task.assert_resume_fails(&[publication, "dropped and created again", "task recover"]);
     let commit = thread::spawn(move || {
         let waiters = "SELECT FROM pg_locks WHERE locktype = 'transactionid' AND NOT granted";
         until("the rewind waits for the transaction", || has_row(&mut open, waiters));
         open.batch_execute("COMMIT").unwrap();
     });
-    assert_mentions(&task.rewind_as_suggested(), &["the publication was recreated"]);
+    assert_mentions(&task.rewind("now"), &["the publication was recreated"]);
     commit.join().unwrap();
     task.insert(5..=6);
     assert_delivered(&task, &[1, 2, 3, 5, 6]);
 
     task.sql(&format!("DROP PUBLICATION {publication}"));
     task.wait_for_error("Failed", &[publication]);
-    task.assert_resume_fails(&[publication, "does not exist any more", "--to now --yes"]);
-    task.rewind_as_suggested();
+    task.assert_resume_fails(&[publication, "does not exist any more", "task recover"]);
+    task.rewind("now");
     task.insert(7..=8);
     assert_delivered(&task, &[1, 2, 3, 5, 6, 7, 8]);
 }

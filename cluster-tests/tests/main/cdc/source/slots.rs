@@ -121,10 +121,7 @@ fn paused_task_reports_dropped_slot_and_rejects_a_physical_one() {
     deliver(&mut task, 1..=3);
     task.pause();
     task.sql(&format!("SELECT pg_drop_replication_slot('{slot}')"));
-    task.wait_for_error(
-        "Paused",
-        &[slot, "does not exist any more", "task rewind bereft --to now"],
-    );
+    task.wait_for_error("Paused", &[slot, "does not exist any more", "task recover bereft"]);
     task.sql(&format!("SELECT pg_create_physical_replication_slot('{slot}')"));
     task.assert_resume_fails(&[slot, "a physical slot instead of pgoutput"]);
 }
@@ -140,5 +137,5 @@ fn slot_that_was_idle_for_too_long_stops_task_with_reason() {
         task.sql("CHECKPOINT");
         has_slot(&mut task, "invalidation_reason IS NOT NULL")
     });
-    task.assert_resume_fails(&[&task.slot, "invalidated", "idle_timeout", "cannot be recovered"]);
+    task.assert_resume_fails(&[&task.slot, "invalidated", "idle_timeout", "task recover"]);
 }

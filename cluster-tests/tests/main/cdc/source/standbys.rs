@@ -77,7 +77,7 @@ fn fails_over_to_promoted_standby_on_postgres_18() {
 }
 
 #[test]
-fn fails_over_twice_and_rewinds_after_timeline_divergence() {
+fn fails_over_twice_and_recovers_after_timeline_divergence() {
     const LOSS: &str = "no longer exist at the source";
     let first = dedicated_postgres(V17, &[]);
     let (mut task, ports) = start::<3>("promoted", &first, "");
@@ -85,11 +85,15 @@ fn fails_over_twice_and_rewinds_after_timeline_divergence() {
     let third = fail_over(&mut task, second, ports[1], 201);
     let _fourth = fail_over_losing(&mut task, (third, ports[2]), |task| deliver(task, 401..=410));
     task.insert(411..=415);
-    task.wait_for_error("Failed", &["SourceHistory", "timeline", LOSS, "rewind promoted --to 0/"]);
+    task.wait_for_error("Failed", &["SourceHistory", "timeline", LOSS, "task recover promoted"]);
     assert_eq!(task.ids_in("promoted").len(), 410, "nothing of the new timeline is delivered");
-    assert_mentions(&task.rewind_as_suggested(), &[LOSS]);
+    task.exits("recover --yes", 0, &[LOSS]);
     task.insert(416..=420);
-    assert_eq!(task.ids(), Vec::from_iter(1..=420));
+    let mut delivered = task.delivered().split_off(410);
+    delivered.sort_unstable();
+    let deletes = (401..=410).map(|id| format!("DELETE t {id}"));
+    let inserts = (411..=420).map(|id| format!("INSERT t {id}"));
+    assert_eq!(delivered, Vec::from_iter(deletes.chain(inserts)));
     assert_mentions(&task.run("history"), &[LOSS]);
     task.run("delete --yes");
 }
@@ -103,13 +107,13 @@ fn promoted_standby_without_slot_fails_task() {
     second.wait_replayed(&mut task.client).unwrap();
     first.kill();
     second.promote().unwrap();
-    let error = ["SourceState", &task.slot, "does not exist any more", "--to now --yes"];
+    let error = ["SourceState", &task.slot, "does not exist any more", "task recover unslotted"];
     task.wait_for_error("Failed", &error);
     task.reconnect(second.address());
     task.insert(4..=4);
-    task.rewind_as_suggested();
+    task.run("recover --yes");
     task.insert(5..=6);
-    assert_eq!(task.ids(), [1, 2, 3, 5, 6]);
+    assert_eq!(task.ids(), [1, 2, 3, 4, 5, 6]);
     task.run("delete --yes");
 }
 

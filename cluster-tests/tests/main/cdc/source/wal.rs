@@ -6,7 +6,7 @@ use crate::cdc::support::{V17, deliver, has_slot, open_transaction, switch_wal};
 
 const BUDGET: &str = "source.walBudget: {warn: 40MiB, limit: 100MiB, atLimit: drop_slot}";
 const OVER_BUDGET: [&str; 5] =
-    ["SourceState", "walBudget.limit", "drop_slot", "lost", "--to now --yes"];
+    ["SourceState", "walBudget.limit", "drop_slot", "lost", "task recover"];
 
 fn wait_for_dropped_slot(task: &mut CdcTask) {
     task.wait_for_error("Failed", &[&OVER_BUDGET[..], &[&task.slot]].concat());
@@ -24,7 +24,7 @@ fn paused_task_reports_retained_wal_and_drops_slot_at_limit() {
     switch_wal(&mut task, 4);
     wait_for_dropped_slot(&mut task);
     task.assert_resume_fails(&[&task.slot, "does not exist any more"]);
-    task.rewind_as_suggested();
+    task.rewind("now");
     deliver(&mut task, 1..=3);
 }
 
@@ -38,7 +38,7 @@ fn streaming_task_drops_slot_at_wal_limit() {
     switch_wal(&mut task, 8);
     wait_for_dropped_slot(&mut task);
     drop(open);
-    task.rewind_as_suggested();
+    task.rewind("now");
     deliver(&mut task, 4..=6);
 }
 

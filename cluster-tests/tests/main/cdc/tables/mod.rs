@@ -4,13 +4,16 @@ mod catalog;
 mod children;
 mod drift;
 mod objects;
+mod recovery;
 mod repair;
 mod repair_keys;
+mod replaced_server;
 mod replica_identity;
 mod scans;
 mod schema_changes;
 mod snapshot_faults;
 mod snapshots;
+mod values;
 mod verify;
 
 use std::collections::BTreeMap;
@@ -130,6 +133,5 @@ fn lose(task: &mut CdcTask, statements: &str) {
     task.pause();
     task.sql(&format!("SELECT pg_drop_replication_slot('{}')", task.slot));
     task.sql(statements);
-    task.assert_resume_fails(&["--repair"]);
-    task.rewind_as_suggested();
+    task.rewind("now");
 }

@@ -1,5 +1,6 @@
 //! Derives a task's phase from the replicated state, and interprets its failures.
 
+use tidewire_shared::spec::OnSlotLoss;
 use tidewire_shared::{Acknowledgement, Desired, Fault, FaultKind, Phase};
 
 use super::history::TaskEvent;
@@ -7,6 +8,13 @@ use super::{PrecheckState, Task};
 
 /// A resume acknowledges at most this many failures, the newest ones.
 const MAX_ACKNOWLEDGEMENTS: usize = 8;
+
+/// How often a task recovers by itself within [`RECOVERY_PERIOD_MS`]. `atLimit: drop_slot` and recoveries
+/// could otherwise alternate without a pause.
+const MAX_RECOVERIES: usize = 3;
+const RECOVERY_PERIOD_MS: i64 = 24 * 3_600_000;
+/// How long a task stays failed before that, so that its alert rules fire.
+const RECOVERY_DELAY_MS: i64 = 3_000;
 
 /// Returns the phase that the task is in or converging to, from the replicated state alone.
 ///
@@ -62,6 +70,32 @@ impl Task {
             TaskEvent::Resumed | TaskEvent::Rewound => None,
         });
         failures.take(MAX_ACKNOWLEDGEMENTS).collect()
+    }
+
+    /// Returns whether `onSlotLoss: repair` applies to the task's failure. Only a node can tell whether the
+    /// slot is lost.
+    #[must_use]
+    pub fn awaits_recovery(&self, now_ms: i64) -> bool {
+        let recovers = self
+            .spec()
+            .as_postgres()
+            .is_some_and(|it| it.source.on_slot_loss == OnSlotLoss::Repair);
+        let has_failed = self.failure().is_some_and(|failure| {
+            matches!(failure.fault.kind, FaultKind::SourceState | FaultKind::SourceHistory)
+                && now_ms - failure.at_ms >= RECOVERY_DELAY_MS
+        });
+        if !recovers || !has_failed || self.desired() != Desired::Running {
+            return false;
+        }
+        let recent = self.history().filter(|entry| now_ms - entry.at_ms < RECOVERY_PERIOD_MS);
+        let recoveries =
+            recent.filter(|it| it.by.is_empty() && it.event == Some(TaskEvent::Rewound));
+        let events = self.history().rev().filter_map(|entry| entry.event.as_ref());
+        // A recovery would replace the position records that show the conflict.
+        let has_restore_conflict = events
+            .take_while(|event| **event != TaskEvent::Resumed)
+            .any(|it| matches!(it, TaskEvent::Failed(Acknowledgement::RestoreConflict { .. })));
+        recoveries.count() < MAX_RECOVERIES && !has_restore_conflict
     }
 
     /// Returns whether a user has rewound the task, backwards or forwards, since it failed.

@@ -18,6 +18,8 @@ impl Task {
         } else if fault.kind == FaultKind::TargetHistory {
             // A task cannot resume without its positions.
             fault.remedy.clone()
+        } else if fault.remedy.ends_with_recovery() {
+            fault.remedy.clone()
         } else {
             fault.remedy.clone().then(Remedy::run("resume the task", command))
         };

@@ -106,7 +106,7 @@ fn had_partition(entry: &CatalogEntry, partition: u32) -> bool {
 
 /// Returns the columns of an entry that the document hides under their stored names. The definition
 /// counts too, because the document may have changed since, and release 0.3.0 stored nothing else.
-fn still_hidden(entry: &CatalogEntry, rule: &TableRule) -> Vec<HiddenColumn> {
+pub(crate) fn still_hidden(entry: &CatalogEntry, rule: &TableRule) -> Vec<HiddenColumn> {
     let defined = entry.definition.iter().flat_map(|table| {
         table.columns.iter().map(|column| HiddenColumn {
             number: column.number,

@@ -68,8 +68,7 @@ impl ObservedTable {
         let is_delivered = |column: &ColumnFacts| {
             !column.generated && rule.includes_column(&column.name) == Ok(true)
         };
-        let numbers = (1..).filter(|number| !table.dropped_columns.contains(&(*number as usize)));
-        let columns = table.columns.iter().zip(numbers).map(|(column, number)| ColumnDefinition {
+        let columns = table.numbered_columns().map(|(number, column)| ColumnDefinition {
             number,
             name: column.name.clone(),
             type_oid: column.type_oid,
@@ -113,6 +112,17 @@ impl ObservedTable {
             && self.hidden.iter().all(|column| entry.hidden.contains(column))
             && entry.hidden.iter().all(|it| self.hidden.contains(it) || is_hidden(it, &self.rule))
             && entry.occupied.iter().all(|partition| self.definition.files.contains_key(partition))
+    }
+
+    /// Whether no DDL has changed a value since `entry` was observed: the table has the same files, and
+    /// all its earlier columns.
+    #[must_use]
+    pub fn keeps_values_of(&self, entry: &CatalogEntry) -> bool {
+        let now = &self.definition;
+        entry.definition.as_ref().is_some_and(|before| {
+            (&before.files, &before.attached_by) == (&now.files, &now.attached_by)
+                && now.columns.starts_with(&before.columns)
+        })
     }
 
     /// Returns the hidden columns of this table, which has this OID, without those that were dropped.

@@ -2,12 +2,13 @@
 //!
 //! [`frames`] splits the stream into CopyData payloads, and [`pgoutput`](super::pgoutput) parses each logical
 //! message. [`Decoder`] tracks the state between messages: relations, the open transaction and
-//! sequence numbers.
+//! sequence numbers. With `unchangedValues: fetch`, the stream first passes a [`Lookahead`].
 
 mod charset;
 mod decoder;
 mod error;
 pub mod frames;
+mod lookahead;
 mod options;
 mod prepare;
 mod relations;
@@ -17,5 +18,6 @@ mod selection;
 pub use charset::Charset;
 pub use decoder::{Decoder, FeedOutcome, TableLookup};
 pub use error::DecodeError;
+pub use lookahead::{Lookahead, Shortfall, ValueRequest};
 pub use options::Options;
 pub use prepare::StreamType;

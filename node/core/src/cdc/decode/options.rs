@@ -30,6 +30,8 @@ pub struct Options {
     pub catalog_lsn: Lsn,
     /// Whether the encoder turns a key change into a delete and an insert.
     pub splits_key_changes: bool,
+    /// Whether a row is read again after it was delivered without a TOAST value.
+    pub fetches_values: bool,
     /// Whether batches carry [`SchemaChange`](crate::cdc::catalog::SchemaChange) records.
     pub announces_schemas: bool,
     /// The logical decoding messages to deliver, and the index of their topic.
@@ -68,6 +70,7 @@ impl Options {
             types: HashMap::new(),
             catalog_lsn: start,
             splits_key_changes: false,
+            fetches_values: false,
             announces_schemas: false,
             messages: None,
             counts_changes: false,

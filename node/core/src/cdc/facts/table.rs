@@ -88,6 +88,13 @@ impl Default for TableFacts {
 }
 
 impl TableFacts {
+    /// Returns each column with its attribute number.
+    pub(crate) fn numbered_columns(&self) -> impl Iterator<Item = (u32, &ColumnFacts)> {
+        (1..)
+            .filter(|number| !self.dropped_columns.contains(&(*number as usize)))
+            .zip(&self.columns)
+    }
+
     /// Whether the role of the task may SELECT a column.
     #[must_use]
     pub fn may_read(&self, column: &str) -> bool {

@@ -2,15 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tidewire_shared::Remedy;
 use tidewire_shared::spec::{Managed, Operations, PostgresTask};
-use tidewire_shared::{Remedy, WalRewindTarget};
 
 use super::environment::MANAGED_SLOT_PREFIX;
 use super::{SourceInput, tables};
 use crate::cdc::facts::{PublicationFacts, SourcePrecheck};
 use crate::cdc::identifier::{identifier, qualified};
 use crate::cdc::publish::operation_names;
-use crate::cdc::remedy::rewind_remedy;
+use crate::cdc::remedy::recover_remedy;
 use crate::precheck::{Finding, combined, counted, lines, listed};
 
 /// Checks a managed or existing publication.
@@ -38,13 +38,10 @@ pub(super) fn check(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding 
                 )
             }
             (true, false) => Finding::pass("will be created at startup"),
-            (true, true) => Finding::fail(
+            (true, true) => input.until_recovery(
                 format!("publication {name} does not exist"),
                 "the publication was dropped or renamed, and later changes may be lost",
-                super::then_restart(rewind_remedy(
-                    "continue without the lost changes",
-                    WalRewindTarget::Now,
-                )),
+                recover_remedy(),
             ),
             (false, _) => Finding::fail(
                 format!("publication {name} does not exist"),

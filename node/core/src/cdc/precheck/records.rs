@@ -1,7 +1,9 @@
 //! Warns about tables whose records will be missing a key or a value.
 
 use tidewire_shared::Remedy;
-use tidewire_shared::spec::{ObjectRule, PartitionPolicy, PostgresTask, RecordKey};
+use tidewire_shared::spec::{
+    ObjectRule, PartitionPolicy, PostgresTask, RecordKey, UnchangedValues,
+};
 
 use super::{SourceInput, tables};
 use crate::cdc::facts::{SourcePrecheck, TableFacts};
@@ -28,7 +30,10 @@ pub(super) fn completeness(input: &SourceInput<'_>, facts: &SourcePrecheck) -> F
         );
         remedies.push(index.or("set partitionBy to spread records without keys"));
     }
-    for (table, _) in tables::present(input, facts).filter(|it| loses_values(it.0, it.1)) {
+    let fetches = input.spec.source.unchanged_values == UnchangedValues::Fetch;
+    for (table, _) in
+        tables::present(input, facts).filter(|it| !fetches && loses_values(it.0, it.1))
+    {
         let name = qualified(&table.name);
         let partitions =
             if table.kind == 'p' { " of the table, and likewise of each partition" } else { "" };
@@ -36,20 +41,19 @@ pub(super) fn completeness(input: &SourceInput<'_>, facts: &SourcePrecheck) -> F
         let generated = table.columns.iter().any(|column| column.generated);
         found.push(format!("{name} holds TOASTed values"));
         messages.push(TOASTED);
-        remedies.push(
-            if table.has_column_list || (generated && facts.server.version_num >= 180_000) {
-                format!(
-                    "have consumers of {name} keep the previous value, and set keyChange: keep; \
+        let other = if table.has_column_list || (generated && facts.server.version_num >= 180_000) {
+            format!(
+                "have consumers of {name} keep the previous value, and set keyChange: keep; \
                  REPLICA IDENTITY FULL would make UPDATE fail while a column is unpublished"
-                )
-                .into()
-            } else {
-                Remedy::run(
-                    format!("set the replica identity{partitions}"),
-                    format!("ALTER TABLE {name} REPLICA IDENTITY FULL;"),
-                )
-            },
-        );
+            )
+            .into()
+        } else {
+            Remedy::run(
+                format!("set the replica identity{partitions}"),
+                format!("ALTER TABLE {name} REPLICA IDENTITY FULL;"),
+            )
+        };
+        remedies.push(Remedy::from("set source.unchangedValues: fetch").or(other));
     }
     if found.is_empty() {
         return Finding::pass("every table has a replica identity");

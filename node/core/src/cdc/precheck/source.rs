@@ -31,10 +31,23 @@ pub struct SourceInput<'a> {
     pub started_before: bool,
     /// The task's current spec, if `spec` is an update.
     pub before: Option<&'a PostgresTask>,
+    /// Whether the task is paused or has failed.
+    pub is_stopped: bool,
     /// The slots of the other tasks of the cluster.
     pub slot_owners: &'a [SlotOwner],
     /// The collected facts, or the error that prevented collection.
     pub facts: Result<&'a SourcePrecheck, &'a Fault>,
+}
+
+impl SourceInput<'_> {
+    /// Returns the finding for something that a recovery creates. A stopped task accepts an update in
+    /// spite of it, because the recovery may need that update.
+    pub(super) fn until_recovery(&self, found: String, message: &str, remedy: Remedy) -> Finding {
+        match self.is_stopped && self.before.is_some() {
+            true => Finding::warn(found, message, remedy),
+            false => Finding::fail(found, message, remedy),
+        }
+    }
 }
 
 /// The oldest supported major version.
@@ -252,9 +265,11 @@ fn slot(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding {
     let finding = match unusable(slot, input.spec.source.database.as_str()) {
         None if input.started_before => Finding::pass(describe_slot(slot, facts)),
         None => start_position(input.spec.start, slot, facts),
-        Some(message) if input.started_before => {
-            Finding::fail(describe_slot(slot, facts), message, lost_wal_remedy(input, facts))
-        }
+        Some(message) if input.started_before => input.until_recovery(
+            describe_slot(slot, facts),
+            &message,
+            lost_wal_remedy(input, facts),
+        ),
         Some(message) => {
             let remedy = if may_serve_another_consumer(input, slot) {
                 USE_ANOTHER_SLOT.into()
@@ -294,25 +309,28 @@ fn missing(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding {
         .before
         .map(|before| &before.source)
         .filter(|before| (&before.hosts, &before.database) != (&source.hosts, &source.database));
-    if let Some(before) = before {
-        return Finding::fail(
-            format!("{found} in database {} on {}", source.database, source.hosts.join(", ")),
-            format!(
-                "the task currently replicates from database {} on {}",
-                before.database,
-                before.hosts.join(", ")
-            ),
-            Remedy::from(
-                "correct source.hosts and source.database; take the further steps only if the \
-                 database has moved and the slot is lost",
-            )
-            .then(lost_wal_remedy(input, facts)),
-        );
-    }
-    Finding::fail(
-        found,
-        "the changes since the task last ran are no longer available",
-        lost_wal_remedy(input, facts),
+    let Some(before) = before else {
+        let message = "the changes since the task last ran are no longer available";
+        return input.until_recovery(found, message, lost_wal_remedy(input, facts));
+    };
+    let remedy = match input.is_stopped {
+        true => lost_wal_remedy(input, facts).then(Remedy::run(
+            "drop the slot on the old server if it still exists, because it retains WAL there",
+            format!("SELECT pg_drop_replication_slot('{}');", input.slot),
+        )),
+        false => Remedy::from("correct source.hosts").or(Remedy::run(
+            "if the database has moved, pause the task and apply the document again",
+            "tidewire task pause <task> --wait",
+        )),
+    };
+    input.until_recovery(
+        format!("{found} in database {} on {}", source.database, source.hosts.join(", ")),
+        &format!(
+            "the task has so far replicated from database {} on {}",
+            before.database,
+            before.hosts.join(", ")
+        ),
+        remedy,
     )
 }
 
@@ -369,7 +387,7 @@ fn in_use(owners: &[SlotOwner], slot: &SlotFacts) -> Option<Finding> {
 fn lost_wal_remedy(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Remedy {
     confirmed_lsn(ExpectedSlot::new(input.slot, &input.spec.source), facts.slot.as_ref(), None)
         .err()
-        .map_or_else(Remedy::default, |it| super::then_restart(it.remedy))
+        .map_or_else(Remedy::default, |it| it.remedy)
 }
 
 /// Checks that the start LSN is within the range that the slot can provide.

@@ -60,6 +60,7 @@ impl Precheck for Setup {
             slot: SLOT,
             publication: SLOT,
             started_before: self.started_before,
+            is_stopped: false,
             before: self.before.as_ref(),
             slot_owners: &self.slot_owners,
             facts,

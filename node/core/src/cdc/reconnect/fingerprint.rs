@@ -62,7 +62,13 @@ impl Fingerprint {
     /// Whether a transaction would be decoded as before.
     #[must_use]
     pub fn same_decoding(self, current: Self) -> bool {
-        self.same_publications(current) && self.0 & 0xFF_FFFF == current.0 & 0xFF_FFFF
+        self.same_publications(current) && self.same_options(current)
+    }
+
+    /// Whether both have the same options and major server version.
+    #[must_use]
+    pub fn same_options(self, other: Self) -> bool {
+        self.0 & 0xFF_FFFF == other.0 & 0xFF_FFFF
     }
 }
 

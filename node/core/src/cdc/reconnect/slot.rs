@@ -9,7 +9,7 @@ use tidewire_shared::{
 
 use super::{ExpectedSlot, Fingerprint};
 use crate::cdc::facts::{ServerFacts, SlotFacts};
-use crate::cdc::remedy::{rewind_remedy, skip_remedy, then_repair};
+use crate::cdc::remedy::{recover_remedy, rewind_remedy};
 
 /// Checks that the slot is usable and has not advanced past `from`.
 pub(super) fn verify(
@@ -23,7 +23,7 @@ pub(super) fn verify(
             "was moved ahead of the task: the changes in [{from}, {confirmed}) were not delivered"
         );
         return Err(Fault::new(FaultKind::SourceHistory, object(expected.name), text)
-            .remedy(skip_remedy(WalRewindTarget::Slot)));
+            .remedy(recover_remedy()));
     }
     Ok(())
 }
@@ -48,14 +48,8 @@ pub(super) fn check_not_restored(
     server: &ServerFacts,
     slot: Option<&SlotFacts>,
 ) -> Result<(), Fault> {
-    let Some(current) = slot.and_then(|slot| slot.restart_lsn) else { return Ok(()) };
+    let Some(current) = regressed_restart_lsn(position, server, slot) else { return Ok(()) };
     let recorded = position.slot_restart;
-    if server.timeline != position.timeline
-        || current >= recorded
-        || !server.includes_fix(MONOTONIC_RESTART_VERSIONS)
-    {
-        return Ok(());
-    }
     Err(super::history(format!(
         "appears to have been restored to an earlier state: the slot's restart_lsn is {current} \
          but had reached {recorded}, so later WAL may differ from the changes already delivered"
@@ -65,6 +59,19 @@ pub(super) fn check_not_restored(
          another slot",
         WalRewindTarget::Lsn(position.lsn),
     ))))
+}
+
+/// Returns the slot's `restart_lsn` if it is lower than it has been, which shows a restore.
+pub(crate) fn regressed_restart_lsn(
+    position: &PgPosition,
+    server: &ServerFacts,
+    slot: Option<&SlotFacts>,
+) -> Option<Lsn> {
+    slot?.restart_lsn.filter(|current| {
+        server.timeline == position.timeline
+            && *current < position.slot_restart
+            && server.includes_fix(MONOTONIC_RESTART_VERSIONS)
+    })
 }
 
 /// Returns the slot's `confirmed_flush_lsn`. `reached` is the task's position, for the error
@@ -120,7 +127,7 @@ impl SlotProblem {
 
     /// Returns the remedy for a task that has already streamed from the slot.
     fn remedy(&self, expected: ExpectedSlot<'_>) -> Remedy {
-        // A rewind replaces a managed slot that is lost.
+        // A recovery replaces a managed slot that is lost.
         if expected.managed && !self.foreign {
             return lost_wal_remedy(expected);
         }
@@ -130,14 +137,12 @@ impl SlotProblem {
 
 /// Returns the remedy for continuing without the WAL that the slot retained.
 fn lost_wal_remedy(expected: ExpectedSlot<'_>) -> Remedy {
-    const LOST: &str = "continue without the undelivered changes, which cannot be recovered";
     if expected.managed {
-        return then_repair(rewind_remedy(LOST, WalRewindTarget::Now));
+        return recover_remedy();
     }
     let name = expected.name;
     let create = format!("SELECT pg_create_logical_replication_slot('{name}', 'pgoutput');");
-    Remedy::run("create the slot", create)
-        .then(then_repair(rewind_remedy(LOST, WalRewindTarget::Slot)))
+    Remedy::run("create the slot", create).then(recover_remedy())
 }
 
 fn drop_remedy(name: &str) -> Remedy {

@@ -199,31 +199,28 @@ fn range_delivered_after_the_switch_is_reported() {
     assert_eq!(fault.kind, FaultKind::SourceHistory);
     assert!(fault.message.contains("any changes delivered in [0/FF, 0/100)"), "{fault}");
     assert!(fault.remedy.text().contains("commit LSN is 0/FF or higher"), "{}", fault.remedy);
-    assert!(fault.remedy.text().contains("rewind <task> --to 0/FF --yes"), "{}", fault.remedy);
-    // Changes committed between the position and the switch are not delivered yet.
-    let mut fixture = healthy().switched(0x110);
-    fixture.position.inside = Some(InTransaction { final_lsn: Lsn(0x120), xid: 3, sequence: 9 });
-    let remedy = stopped(fixture).remedy;
-    assert!(remedy.text().contains("rewind <task> --to 0/100 --yes"), "{remedy}");
+    assert!(fault.remedy.text().contains("tidewire task recover <task>"), "{}", fault.remedy);
 }
 
 #[test]
-fn every_remedy_includes_the_rewind_command() {
-    let named = |to: &str, fault: Fault| {
-        let command = format!("tidewire task rewind <task> --to {to} --yes");
-        assert!(fault.remedy.text().contains(&command), "{command} is not in {}", fault.remedy);
-    };
-    named("slot", Fixture::slot_fault(|slot| slot.confirmed_flush = Some(Lsn(0x101))));
-    named("slot", Fixture::fault(|fixture| fixture.server.flush_lsn = Lsn(0xFF)));
-    named("now", Fixture::fault(|fixture| fixture.slot = None));
-    named("now", Fixture::slot_fault(|slot| slot.wal_status = "lost".into()));
-    named("now", Fixture::slot_fault(|slot| slot.plugin = "test_decoding".into()));
-    named("slot", Fixture::fault(|fixture| fixture.server.system_id = 8));
-    named("now", Fixture::fault(|fixture| (fixture.server.system_id, fixture.slot) = (8, None)));
-    named("slot", Fixture::fault(|fixture| fixture.position.slot_restart = Lsn(0x81)));
-    named("now", Fixture::fault(|fixture| fixture.publication = None));
-    named("now", Fixture::fault(|fixture| fixture.fingerprint = 9 << 40));
-    named("0/100", Fixture::publication_fault(|publication| publication.tables.clear()));
+fn remedy_for_lost_changes_is_a_recovery() {
+    let faults = [
+        Fixture::slot_fault(|slot| slot.confirmed_flush = Some(Lsn(0x101))),
+        Fixture::fault(|fixture| fixture.server.flush_lsn = Lsn(0xFF)),
+        Fixture::fault(|fixture| fixture.slot = None),
+        Fixture::slot_fault(|slot| slot.wal_status = "lost".into()),
+        Fixture::slot_fault(|slot| slot.plugin = "test_decoding".into()),
+        Fixture::fault(|fixture| fixture.server.system_id = 8),
+        Fixture::fault(|fixture| (fixture.server.system_id, fixture.slot) = (8, None)),
+        Fixture::fault(|fixture| fixture.position.slot_restart = Lsn(0x81)),
+        Fixture::fault(|fixture| fixture.publication = None),
+        Fixture::fault(|fixture| fixture.fingerprint = 9 << 40),
+    ];
+    for fault in faults {
+        assert!(fault.remedy.text().contains("tidewire task recover <task>"), "{}", fault.remedy);
+    }
+    let remedy = Fixture::publication_fault(|publication| publication.tables.clear()).remedy;
+    assert!(remedy.text().contains("tidewire task rewind <task> --to 0/100 --yes"), "{remedy}");
 }
 
 #[test]
@@ -232,7 +229,7 @@ fn remedy_for_unmanaged_slot_includes_sql() {
     let fault = confirmed_lsn(theirs, None, Some(Lsn(0x100))).expect_err("there is none");
     let statement = "SELECT pg_create_logical_replication_slot('tidewire_k', 'pgoutput');";
     assert!(fault.remedy.text().contains(statement), "{}", fault.remedy);
-    assert!(fault.remedy.text().contains("--to slot --yes"), "{}", fault.remedy);
+    assert!(fault.remedy.ends_with_recovery(), "{}", fault.remedy);
     let lost = SlotFacts { wal_status: "lost".into(), ..healthy().slot.expect("a slot") };
     let fault = confirmed_lsn(theirs, Some(&lost), None).expect_err("is lost");
     let first = &fault.remedy.steps()[0].choices[0];
@@ -382,10 +379,7 @@ fn invalidated_slot_reports_reason_and_remedy() {
         assert_eq!(fault.kind, FaultKind::SourceState);
         assert_eq!(fault.object, "slot tidewire_k");
         assert_eq!(fault.message, format!("was invalidated by the server: {reason}"));
-        assert!(
-            fault.remedy.text().contains("tidewire task rewind <task> --to now --yes"),
-            "{fault:?}"
-        );
+        assert!(fault.remedy.ends_with_recovery(), "{fault:?}");
     }
 }
 

@@ -129,6 +129,8 @@ pub enum ChunkKind {
     Reread(Vec<RowKey>),
     /// The rows that have these keys, for a repair.
     Repair(Vec<RepairKey>),
+    /// The rows that have these keys, for their TOAST values.
+    Lookup(Vec<RowKey>),
 }
 
 /// A key under which a topic differs from its table.
@@ -165,7 +167,7 @@ impl fmt::Debug for RepairKey {
 pub struct ChunkRows {
     bytes: Vec<u8>,
     ends: Vec<usize>,
-    /// The `ctid` of each row, for a table without a key.
+    /// The `ctid` of each row in the scan of a table without a key, or its `xmin` in a lookup.
     locations: Vec<Vec<u8>>,
     /// The number of further rows that the publication's row filter rejected.
     pub skipped: usize,
@@ -178,7 +180,7 @@ impl ChunkRows {
         self.ends.push(self.bytes.len());
     }
 
-    /// Sets the `ctid` of the last row.
+    /// Sets the `ctid` or `xmin` of the last row.
     pub fn push_location(&mut self, ctid: &[u8]) {
         self.locations.push(ctid.to_vec());
     }
@@ -211,6 +213,16 @@ impl ChunkRows {
     pub(crate) fn tuple(&self, index: usize) -> Option<&[u8]> {
         let start = index.checked_sub(1).map_or(Some(&0), |before| self.ends.get(before))?;
         self.bytes.get(*start..*self.ends.get(index)?)
+    }
+
+    /// Returns the tuples by the values of their `key` columns.
+    pub(crate) fn by_key(&self, key: &[usize]) -> BTreeMap<RowKey, &[u8]> {
+        (0..self.len()).filter_map(|row| Some((self.cursor(row, key)?, self.tuple(row)?))).collect()
+    }
+
+    /// Returns the transaction that wrote row `index` of a lookup, if the role may read that.
+    pub(crate) fn xmin(&self, index: usize) -> Option<u32> {
+        str::from_utf8(self.locations.get(index)?).ok()?.parse().ok()
     }
 
     /// Returns the cursor at row `index`: the values of the `key` columns, or else its `ctid`.

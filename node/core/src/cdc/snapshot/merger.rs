@@ -9,6 +9,7 @@ mod catalog;
 mod events;
 mod neighbours;
 mod repair;
+mod values;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -54,8 +55,15 @@ pub enum ReaderEvent {
     Dropped(u32),
     /// A comparison of the catalog with the source.
     Observed(Box<Observation>),
-    /// The comparison for this table's repair begins.
-    RepairBegun(u32),
+    /// The comparison for a table's repair begins.
+    RepairBegun {
+        /// The table.
+        table: u32,
+        /// Whether the repair only restores TOAST values, unless one is already queued.
+        only_values: bool,
+    },
+    /// This table's partial rows cannot be read by their keys.
+    PartialRowsUnreadable(u32),
     /// Replaces the keys that decide which deletes a repair may write.
     Neighbours(Box<NeighbourKeys>),
     /// This table's repair has ended.
@@ -101,6 +109,8 @@ pub struct Merger {
     pub(crate) neighbour_keys: NeighbourKeys,
     /// The tables whose check has begun since their last drift.
     checks: BTreeSet<u32>,
+    /// The tables whose repair has begun since their last placeholder.
+    without_placeholders: BTreeSet<u32>,
 }
 
 #[derive(Debug, Default)]
@@ -149,7 +159,9 @@ impl Merger {
         match (event, &mut self.attempt) {
             (ReaderEvent::Begin { attempt, table }, _) => {
                 self.last_attempt = attempt;
-                let is_pending = self.tables.pending.contains(&table) || self.is_repairing(table);
+                let is_pending = self.tables.pending.contains(&table)
+                    || self.tables.partial_rows.contains_key(&table)
+                    || self.is_repairing(table);
                 self.attempt = is_pending.then(|| Attempt { table, ..Attempt::default() });
             }
             (ReaderEvent::Visible(visibility), Some(attempt)) if attempt.chunks.is_empty() => {
@@ -170,9 +182,15 @@ impl Merger {
                     tables.incomplete.insert(table);
                 }
             }
-            (ReaderEvent::Dropped(table), _) => self.finish(table),
+            (ReaderEvent::Dropped(table), _) => {
+                Arc::make_mut(&mut self.tables).partial_rows.remove(&table);
+                self.finish(table);
+            }
             (ReaderEvent::Observed(observation), _) => self.observe_catalog(*observation),
-            (ReaderEvent::RepairBegun(table), _) => self.begin_repair(table),
+            (ReaderEvent::RepairBegun { table, only_values }, _) => {
+                self.begin_repair(table, only_values)
+            }
+            (ReaderEvent::PartialRowsUnreadable(table), _) => self.give_up_partial_rows(table),
             (ReaderEvent::RepairEnded(table, result), _) => self.end_repair(table, result),
             (ReaderEvent::Neighbours(keys), _) => self.neighbour_keys = *keys,
             (ReaderEvent::CheckBegun(table), _) => drop(self.checks.insert(table)),
@@ -268,7 +286,7 @@ impl Merger {
             }
         }
         match &chunk.kind {
-            ChunkKind::Bounds | ChunkKind::Repair(_) => {}
+            ChunkKind::Bounds | ChunkKind::Repair(_) | ChunkKind::Lookup(_) => {}
             ChunkKind::Rows(cursor) => scan.cursor.clone_from(cursor),
             ChunkKind::Reread(keys) => {
                 for key in keys.iter().filter(|key| !patches.reread.contains(key)) {

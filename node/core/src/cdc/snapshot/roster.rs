@@ -60,6 +60,8 @@ pub struct TaskTable {
     pub topic: String,
     /// Whether the task delivers its inserts. Otherwise it delivers no existing rows either.
     pub inserts: bool,
+    /// Whether its rows become outbox events.
+    pub is_outbox: bool,
     /// Its current unique keys.
     pub keys: Vec<UniqueKey>,
 }
@@ -118,6 +120,7 @@ impl Roster<'_> {
         // A renamed table starts over under its new name.
         state.pending.retain(|oid| now.contains_key(oid));
         state.scans.retain(|oid, _| stays(oid));
+        state.partial_rows.retain(|oid, _| stays(oid));
         for table in self.tables.iter().filter(|table| !stays(&table.oid)) {
             state.joining.insert(table.oid, Lsn::ZERO);
             if table.inserts && self.mode != SnapshotMode::Never {
@@ -209,7 +212,14 @@ impl Roster<'_> {
             let Some(entry) = Arc::make_mut(&mut state.catalog).get_mut(&oid) else { continue };
             let entry = Arc::make_mut(entry);
             entry.repair = (!request.cancel).then(Repair::queued);
+            // The user has now confirmed whatever the repair deletes.
+            let unconfirmed =
+                entry.drift.extract_if(.., |it| it.cause == DriftCause::SourceReplaced);
+            if let Some(drift) = unconfirmed.last() {
+                entry.add_drift(DriftCause::Recovery, &drift.message);
+            }
             if request.cancel {
+                entry.accepts_placeholders |= entry.has_drift(DriftCause::ValueOmitted);
                 entry.drift.clear();
                 state.incomplete.remove(&oid);
             }

@@ -92,9 +92,10 @@ impl StatusBoard {
             (self.durable.pending.contains(&oid), self.durable.joining.contains_key(&oid));
         let entry = self.durable.catalog.get(&oid).cloned().unwrap_or_default();
         let is_repairing = entry.repair.as_ref().is_some_and(|repair| repair.running);
+        let is_awaited =
+            pending || joining || is_repairing || self.durable.partial_rows.contains_key(&oid);
         let lock = self.locks.get(&oid);
-        let fault =
-            self.faults.get(&oid).filter(|_| pending || joining || is_repairing).or(lock).cloned();
+        let fault = self.faults.get(&oid).filter(|_| is_awaited).or(lock).cloned();
         let is_read = self.reading.is_some_and(|(table, ..)| table == oid) && fault.is_none();
         let state = match (joining, pending, is_read) {
             (false, false, _) if lock.is_none() => TableState::Streaming,
@@ -118,7 +119,10 @@ impl StatusBoard {
             incomplete: self.durable.incomplete.contains(&oid) && !pending,
             snapshot: pending.then_some(SnapshotProgress { rows, estimated_rows, remaining_ms }),
             drift: entry.drift.clone(),
-            repairable: self.can_repair && table.inserts && record_key(&entry.keys).is_some(),
+            repairable: self.can_repair
+                && table.inserts
+                && !table.is_outbox
+                && record_key(&entry.keys).is_some(),
             repair: entry.repair.clone(),
             repair_activity: self
                 .repair_activities
@@ -146,6 +150,7 @@ mod tests {
             name: TableName { schema: "s".into(), table: format!("t{oid}") },
             topic: String::new(),
             inserts: true,
+            is_outbox: false,
             keys: Vec::new(),
         };
         let durable = TablePositions {

@@ -9,7 +9,7 @@ const NULL: &[u8] = b"\0";
 
 /// The tuples of a row message. One that the message does not have is empty.
 #[derive(Debug, Default)]
-pub(super) struct RowImages<'a> {
+pub(crate) struct RowImages<'a> {
     old: Vec<TupleColumn<'a>>,
     /// Whether `old` has only the replica identity, and NULL in the other columns.
     old_is_key: bool,
@@ -18,7 +18,7 @@ pub(super) struct RowImages<'a> {
 
 impl<'a> RowImages<'a> {
     /// Returns `None` if the tuples are malformed.
-    pub(super) fn parse(tuples: &'a [u8]) -> Option<Self> {
+    pub(crate) fn parse(tuples: &'a [u8]) -> Option<Self> {
         let (mut rows, mut images) = (Rows::new(tuples), Self::default());
         while rows.end().is_err() {
             let (kind, width) = rows.header().ok()?;
@@ -33,7 +33,7 @@ impl<'a> RowImages<'a> {
 
     /// The key before the change, or `None` if it was not sent. An update without an old row has
     /// kept its key. No `columns` means the whole row.
-    pub(super) fn old_key(&self, columns: &[usize]) -> Option<RowKey> {
+    pub(crate) fn old_key(&self, columns: &[usize]) -> Option<RowKey> {
         if columns.is_empty() && (self.old.is_empty() || self.old_is_key) {
             return None;
         }
@@ -44,7 +44,7 @@ impl<'a> RowImages<'a> {
     }
 
     /// The key after the change, or `None` if it was not sent. No `columns` means the whole row.
-    pub(super) fn new_key(&self, columns: &[usize]) -> Option<RowKey> {
+    pub(crate) fn new_key(&self, columns: &[usize]) -> Option<RowKey> {
         key(columns, self.new.len(), |index| self.new_value(index))
     }
 
@@ -67,7 +67,13 @@ impl<'a> RowImages<'a> {
         Some(tuple)
     }
 
-    fn new_value(&self, index: usize) -> Option<TupleColumn<'a>> {
+    /// Whether the change sends no value for a column of the new row.
+    pub(crate) fn leaves_unchanged(&self, index: usize) -> bool {
+        self.new.get(index) == Some(&TupleColumn::Unchanged)
+    }
+
+    /// Returns a value of the new row, or `None` if neither tuple contains it.
+    pub(crate) fn new_value(&self, index: usize) -> Option<TupleColumn<'a>> {
         match self.new.get(index)? {
             TupleColumn::Unchanged => {
                 self.old.get(index).copied().filter(|old| matches!(old, TupleColumn::Text(_)))
@@ -121,7 +127,7 @@ pub(super) fn partial_old(values: &[Option<Option<&[u8]>>]) -> Vec<u8> {
 }
 
 #[inline]
-fn write_value(out: &mut Vec<u8>, value: Option<&[u8]>) {
+pub(crate) fn write_value(out: &mut Vec<u8>, value: Option<&[u8]>) {
     let Some(text) = value else { return out.push(b'n') };
     out.push(b't');
     out.extend_from_slice(&u32::try_from(text.len()).unwrap_or(u32::MAX).to_be_bytes());

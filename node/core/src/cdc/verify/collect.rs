@@ -67,6 +67,8 @@ pub(super) struct Event {
     pub(super) offset: i64,
     pub(super) in_window: bool,
     pub(super) position: Option<Position>,
+    /// Whether the record has the whole old row, so that its new row may list only what changed.
+    pub(super) has_old_row: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
@@ -130,6 +132,8 @@ pub struct Collector {
     identity: RowIdentity,
     show_keys: bool,
     pub(super) repairs: bool,
+    /// Whether a row differs if its last record has a placeholder.
+    pub(super) restores_values: bool,
     pub(super) tables: Vec<Table>,
     /// Indexes into `tables`, by the names that records use. See [`Self::add_neighbour`].
     by_name: HashMap<String, Vec<usize>>,
@@ -153,6 +157,7 @@ impl Collector {
             identity,
             show_keys: false,
             repairs: false,
+            restores_values: false,
             tables: Vec::new(),
             by_name: HashMap::new(),
             exclusive,
@@ -172,6 +177,12 @@ impl Collector {
     #[must_use]
     pub fn for_repair(self) -> Self {
         Self { repairs: true, ..self }
+    }
+
+    /// Makes a row whose last record lacks a TOAST value a difference, as it is in a compacted topic.
+    #[must_use]
+    pub fn restoring_values(self) -> Self {
+        Self { restores_values: true, ..self }
     }
 
     /// Whether a delete removes the row of any table at its address, as a tombstone does.
@@ -247,8 +258,14 @@ impl Collector {
     /// within each partition.
     pub fn add_record(&mut self, record: TopicRecord<'_>, out: &mut Vec<Entry>) {
         let TopicRecord { partition, offset, in_window, key, value, .. } = record;
-        let mut event =
-            Event { effect: Effect::Delete, partition, offset, in_window, position: None };
+        let mut event = Event {
+            effect: Effect::Delete,
+            partition,
+            offset,
+            in_window,
+            position: None,
+            has_old_row: false,
+        };
         let follows_delete = self.after_delete.remove(&partition);
         let Some(value) = value.filter(|value| !self.reader.is_tombstone(value)) else {
             if !follows_delete {
@@ -306,7 +323,11 @@ impl Collector {
             // Without an old row, the key is unchanged.
             Operation::Update => match (old()?, new()?) {
                 (old, new) if old.key == new.key && !keyless => {
-                    Entry { event: with(Effect::Update), ..new }
+                    let has_old_row = before.len() >= self.tables[index].columns.len();
+                    Entry {
+                        event: Some(Event { effect: Effect::Update, has_old_row, ..event }),
+                        ..new
+                    }
                 }
                 (old, new) => {
                     out.push(old);

@@ -52,12 +52,22 @@ pub struct Difference {
 /// What a [`Difference`] needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Correction {
-    /// The table's row must be written.
+    /// Only the table has a row, which must be written.
     Write,
+    /// The table's row must be written over that of the topic.
+    Overwrite,
     /// Only the topic has a row, at this address.
     Delete(Address),
     /// Only the topic has a row, which must stay for this reason.
     Keep(Caveat),
+}
+
+impl Correction {
+    /// Whether only the topic has a row.
+    #[must_use]
+    pub fn is_for_extra_row(&self) -> bool {
+        matches!(self, Self::Delete(_) | Self::Keep(_))
+    }
 }
 
 impl std::fmt::Debug for Difference {
@@ -106,6 +116,8 @@ struct KeyInPartition {
     record_key: Option<Vec<u8>>,
     /// The last update kept values of earlier records.
     patched: bool,
+    /// The last record lacks a value that the source row has.
+    lacks_value: bool,
     /// The version at the start of the window and whether it matches, once the window is reached.
     at_window_start: Option<(Version, bool)>,
 }
@@ -234,10 +246,14 @@ impl Fold {
             && others.any(|other| other.deletes_row_of(state));
         let outcome =
             outcome.or_else(|| is_deleted_by_other.then_some((Mismatch::Unverified, None)));
+        let is_partial =
+            self.collected.restores_values && state.latest().is_some_and(|it| it.lacks_value);
+        let outcome = outcome.or_else(|| is_partial.then_some((Mismatch::Different, None)));
         let Some((mismatch, column)) = outcome else { return };
         // No record can tell rows apart whose keys the format writes alike.
         if self.collected.repairs && (!state.ambiguous || state.moved) {
             let correction = match state.latest().filter(|_| state.source.is_none()) {
+                None if state.latest().is_some_and(|it| it.row.is_some()) => Correction::Overwrite,
                 None => Correction::Write,
                 Some(_) if others.any(|other| other.is_alive(tables[other.table].is_scanned)) => {
                     Correction::Keep(Caveat::SharedKey)
@@ -304,6 +320,9 @@ impl Keyed {
         state.position = event.position.unwrap_or(state.position);
         (state.offset, state.record_key) = (event.offset, record_key);
         state.patched = event.effect == Effect::Update && cells.contains(&NOT_CARRIED);
+        let mut values = cells.iter().zip(source.unwrap_or_default());
+        state.lacks_value = !event.has_old_row
+            && values.any(|(cell, source)| *cell == NOT_CARRIED && *source > NULL);
         self.moved |= event.in_window && event.effect != Effect::Insert;
         let previous = state.row.take();
         state.row = match (event.effect, &previous) {

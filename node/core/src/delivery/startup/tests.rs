@@ -81,7 +81,7 @@ fn claim_includes_new_partitions() {
     let verify = startup.step(Fact::Ownership(Ownership::Current));
     assert_eq!(verify, Step::VerifyTopics(Some(position(100))));
     let claim = PositionEntry { claim: true, position: position(120), ..entry(9, 5) };
-    let step = startup.step(Fact::PartitionsAdded(Vec::new(), position(120)));
+    let step = startup.step(Fact::PositionAmended(Vec::new(), position(120)));
     assert_eq!(step, Step::CommitClaim(claim));
 }
 

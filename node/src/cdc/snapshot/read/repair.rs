@@ -10,9 +10,11 @@ use std::time::Duration;
 use tidewire_node_core::cdc::facts::record_key;
 use tidewire_node_core::cdc::snapshot::{MergerView, NeighbourKeys, ReaderEvent};
 use tidewire_postgres::snapshot::{Lookup, LookupKey, ScanOrder, TableReader};
-use tidewire_shared::spec::OnDrift;
+use tidewire_shared::remedy::shell_word;
+use tidewire_shared::spec::{OnDrift, PostgresTask, UnchangedValues};
 use tidewire_shared::{
-    CatalogEntry, Fault, FaultKind, Lsn, Repair, RepairFailure, RetryClass, TablePositions,
+    CatalogEntry, DriftCause, Fault, FaultKind, Lsn, Remedy, Repair, RepairFailure, RetryClass,
+    TablePositions,
 };
 use tokio::time::{Instant, sleep};
 
@@ -70,7 +72,10 @@ impl ReadLoop<'_> {
                 self.conclude_check(table, outcome).await;
                 continue;
             }
-            if !is_running(&self.link.view(), table) {
+            // A request may have replaced the repair for which the comparison was made.
+            let is_outdated =
+                |it: &Differences| it.only_values && !self.restores_only_values(table);
+            if !is_running(&self.link.view(), table) || outcome.as_ref().is_ok_and(is_outdated) {
                 continue;
             }
             let result = match outcome {
@@ -133,22 +138,29 @@ impl ReadLoop<'_> {
         self.link.until(|view| !is_running(view, table)).await;
     }
 
+    fn repairs_by_itself(&self, cause: DriftCause) -> bool {
+        let PostgresTask { snapshot, source, .. } = &self.snapshots.task;
+        (snapshot.on_drift == OnDrift::Repair && cause.is_repaired_automatically())
+            || (source.unchanged_values == UnchangedValues::Fetch && cause.concerns_only_values())
+    }
+
     /// Returns the tables of one topic that are due for a repair or a check.
     fn due_tables(&self, mode: Mode) -> Vec<u32> {
         let (view, now) = (self.link.view(), Instant::now());
         let (tables, status) = (&view.tables, &self.snapshots.status);
         let is_due = |(oid, entry): &(&u32, &std::sync::Arc<CatalogEntry>)| {
-            let is_suspect = entry.drift.iter().any(|drift| drift.cause.is_repairable())
-                && self.repairs.automatic_at.get(oid).is_none_or(|at| *at <= now);
+            let may_compare = self.repairs.automatic_at.get(oid).is_none_or(|at| *at <= now);
+            let is_suspect = entry.drift.iter().any(|drift| drift.cause.is_cleared_by_check());
             let is_automatic = || {
-                self.snapshots.task.snapshot.on_drift == OnDrift::Repair
-                    && entry.drift.iter().any(|drift| drift.cause.is_repaired_automatically())
+                entry.drift.iter().any(|drift| self.repairs_by_itself(drift.cause))
                     && entry.repair.as_ref().is_none_or(|repair| repair.failure.is_none())
                     && record_key(&entry.keys).is_some()
             };
             let is_wanted = match mode {
-                Mode::Check => is_suspect && !entry.is_checked && !is_running(&view, **oid),
-                _ => is_running(&view, **oid) || (is_suspect && is_automatic()),
+                Mode::Check => {
+                    may_compare && is_suspect && !entry.is_checked && !is_running(&view, **oid)
+                }
+                _ => is_running(&view, **oid) || (may_compare && is_automatic()),
             };
             is_wanted
                 && !tables.pending.contains(oid)
@@ -248,10 +260,14 @@ impl ReadLoop<'_> {
 
     async fn begin_comparison(&mut self, mode: Mode, tables: &[u32]) -> Result<(), Fault> {
         let snapshots = self.snapshots;
-        let begun =
-            if mode == Mode::Check { ReaderEvent::CheckBegun } else { ReaderEvent::RepairBegun };
-        for table in tables {
-            self.link.send(begun(*table)).await;
+        // Otherwise only `unchangedValues: fetch` starts a repair, which must not add or delete rows.
+        let only_values = snapshots.task.snapshot.on_drift != OnDrift::Repair;
+        for table in tables.iter().copied() {
+            let begun = match mode {
+                Mode::Check => ReaderEvent::CheckBegun(table),
+                _ => ReaderEvent::RepairBegun { table, only_values },
+            };
+            self.link.send(begun).await;
         }
         let mut doubtful_tables = self.doubtful_neighbours(tables);
         // Those are read only in a further round, which withheld deletes bring about.
@@ -272,12 +288,42 @@ impl ReadLoop<'_> {
             other_topics: snapshots.neighbours.topics().await?,
             money_scale: self.link.view().tables.money_scale,
             tables: tables.to_vec(),
+            only_values: tables
+                .iter()
+                .copied()
+                .filter(|it| self.restores_only_values(*it))
+                .collect(),
             doubtful_tables,
             mode,
         };
         let comparison = RepairComparison::start(input).await?;
         snapshots.context.state.lock().comparison = Some(comparison);
         Ok(())
+    }
+
+    fn restores_only_values(&self, table: u32) -> bool {
+        repair_of(&self.link.view().tables, table).is_some_and(|it| it.running && it.only_values)
+    }
+
+    /// Fails if the first repair on another database would delete most of a topic's keys.
+    fn check_plausible(&self, table: u32, differences: &Differences) -> Result<(), Fault> {
+        let (tables, Differences { extra, rows, .. }) = (self.link.view().tables, differences);
+        let is_replaced =
+            tables.catalog.get(&table).is_some_and(|it| it.has_drift(DriftCause::SourceReplaced));
+        if !is_replaced || extra <= rows {
+            return Ok(());
+        }
+        let name = self.snapshots.status.table(table).ok_or_else(dropped)?.name.to_string();
+        let message = format!(
+            "has {rows} rows in the new database, and its topic has {extra} other keys, so nothing was written"
+        );
+        let repair =
+            format!("tidewire task verify <task> --repair --table {} --yes", shell_word(&name));
+        let remedy = Remedy::from(
+            "check that source.hosts names the right server, and that the copy is complete",
+        )
+        .then(Remedy::run("confirm the deletes", repair));
+        Err(Fault::new(FaultKind::SourceState, format!("table {name}"), message).remedy(remedy))
     }
 
     /// Writes the records for a table's differences, and waits until they are durable. Returns
@@ -288,6 +334,7 @@ impl ReadLoop<'_> {
         table: u32,
         mut differences: Differences,
     ) -> Result<bool, Fault> {
+        self.check_plausible(table, &differences)?;
         let snapshots = self.snapshots;
         let dead_letters = snapshots.context.meter.report().counters.dead_letters;
         let (mut written, withheld) = (Written::default(), self.link.view().withheld_deletes);

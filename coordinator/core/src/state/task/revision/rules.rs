@@ -49,6 +49,8 @@ const RULES: &[(&str, Mutability)] = &[
     ),
     ("source.heartbeat", Mutable),
     ("source.walBudget", Mutable),
+    ("source.onSlotLoss", Mutable),
+    ("source.unchangedValues", Mutable),
     ("target.connection", Mutable),
     ("target.brokers", Mutable),
     ("target.security", Mutable),

@@ -8,19 +8,40 @@ use super::Decoder;
 use crate::cdc::batch::ChangeBatch;
 use crate::cdc::catalog::{SchemaChange, layout_of};
 use crate::cdc::change::{OldRow, Operation, Value};
-use crate::cdc::snapshot::Merger;
+use crate::cdc::relation::Purpose;
+use crate::cdc::snapshot::{Merger, StreamedChange};
 
 /// The circumstances of a batch's last change.
 #[derive(Clone, Copy)]
 pub(super) struct Record {
     pub(super) xid: u32,
     pub(super) lsn: Lsn,
-
-    /// Whether the server left out an unchanged TOAST value.
-    pub(super) has_unchanged: bool,
 }
 
-/// Takes note of the last change in `batch`.
+/// Takes note of the last change in `batch`, which the stream has delivered. `sent` has its operation and
+/// tuples if TOAST values may be concerned.
+#[inline]
+pub(super) fn note_change(
+    record: Record,
+    sent: Option<(Operation, &[u8])>,
+    table: &mut IncludedTable,
+    options: &Options,
+    merger: &mut Merger,
+    batch: &mut ChangeBatch,
+) {
+    merger.neighbour_keys.note(table.relation.oid, batch);
+    if matches!(table.relation.purpose, Purpose::Outbox(_)) {
+        merger.note_event(batch, &table.relation);
+    }
+    if !table.is_recorded {
+        note(record, table, options, merger, batch);
+    }
+    if let Some((operation, tuples)) = sent {
+        note_values(&table.streamed(record.xid, operation, tuples), table, options, merger, batch);
+    }
+}
+
+/// Takes note of the layout of the last change in `batch`.
 #[inline(never)]
 pub(super) fn note(
     record: Record,
@@ -29,7 +50,6 @@ pub(super) fn note(
     merger: &mut Merger,
     batch: &mut ChangeBatch,
 ) {
-    let oid = table.relation.oid;
     if !std::mem::replace(&mut table.is_recorded, true) {
         let topics = options.tables.topics();
         let topic = topics.get(usize::from(table.relation.topic)).map_or("", String::as_str);
@@ -45,14 +65,33 @@ pub(super) fn note(
             ));
         }
     }
+}
 
-    if record.has_unchanged && inserts_without_value(batch, options.splits_key_changes) {
-        merger.note_missing_value(oid);
+/// Takes note of the TOAST values of the last change in `batch`, which the server sent as `streamed`.
+#[inline(never)]
+fn note_values(
+    streamed: &StreamedChange<'_>,
+    table: &IncludedTable,
+    options: &Options,
+    merger: &mut Merger,
+    batch: &ChangeBatch,
+) {
+    let mut values = batch.changes.last().into_iter().flat_map(|it| batch.new_image(it).values());
+    let is_partial =
+        table.relation.purpose == Purpose::Table && values.any(|value| value == Value::Missing);
+    // A complete row is delivered as an insert.
+    let is_fetched = options.fetches_values && table.operations.insert;
+    merger.track_partial_row(streamed, is_partial && is_fetched);
+    if is_partial && !is_fetched {
+        if is_insert(batch, options.splits_key_changes) {
+            merger.note_missing_value(streamed.table);
+        }
+        merger.note_placeholder(streamed.table);
     }
 }
 
-/// Whether the last change is delivered as an insert that is missing a value.
-fn inserts_without_value(batch: &ChangeBatch, splits_key_changes: bool) -> bool {
+/// Whether the last change is delivered as an insert.
+fn is_insert(batch: &ChangeBatch, splits_key_changes: bool) -> bool {
     let Some((change, relation)) =
         batch.changes.last().and_then(|it| Some((it, batch.relation(it)?)))
     else {
@@ -65,8 +104,7 @@ fn inserts_without_value(batch: &ChangeBatch, splits_key_changes: bool) -> bool 
             && change.old_row != OldRow::Absent
             && columns.any(|at| old.value(*at) != new.value(*at))
     };
-    (change.operation == Operation::Insert || is_split())
-        && new.values().any(|value| value == Value::Missing)
+    change.operation == Operation::Insert || is_split()
 }
 
 impl Decoder {

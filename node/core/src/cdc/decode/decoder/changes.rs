@@ -10,7 +10,6 @@ use super::{Decoder, OpenTransaction, catalog};
 use crate::cdc::batch::ChangeBatch;
 use crate::cdc::change::{Change, Operation, SnapshotPlace};
 use crate::cdc::pgoutput::{Rows, Truncate};
-use crate::cdc::relation::Purpose;
 use crate::cdc::transform;
 
 impl Decoder {
@@ -83,17 +82,19 @@ impl Decoder {
         }
         let Some(open) = &mut self.open else { return Ok(()) };
         match rows::copy(operation, rows, included, self.options.charset.as_ref(), batch) {
-            Ok(Some((operation, images))) => {
-                push(operation, images, included, open, batch);
-                self.merger.neighbour_keys.note(oid, batch);
-                if matches!(included.relation.purpose, Purpose::Outbox(_)) {
-                    self.merger.note_event(batch, &included.relation);
-                }
-                if !included.is_recorded || images.has_unchanged {
-                    let record =
-                        catalog::Record { xid, lsn: at, has_unchanged: images.has_unchanged };
-                    catalog::note(record, included, &self.options, &mut self.merger, batch);
-                }
+            Ok(Some((delivered, images))) => {
+                push(delivered, images, included, open, batch);
+                let record = catalog::Record { xid, lsn: at };
+                let streamed = (images.has_unchanged || self.merger.has_partial_rows())
+                    .then(|| (operation, rows.remaining()));
+                catalog::note_change(
+                    record,
+                    streamed,
+                    included,
+                    &self.options,
+                    &mut self.merger,
+                    batch,
+                );
             }
             Ok(None) => {
                 batch.end.filtered += 1;

@@ -40,6 +40,7 @@ impl Decoder {
             let (shape, xid) = (Arc::clone(&chunk.shape), chunk.visibility.xmax());
             let mut open = self.snapshot_transaction(chunk);
             let is_repair = matches!(chunk.kind, ChunkKind::Repair(_));
+            let is_lookup = matches!(chunk.kind, ChunkKind::Lookup(_));
             let mut table = self.take_snapshot_table(shape, xid)?;
             let mut merger = std::mem::take(&mut self.merger);
             let before = merger.view().tables;
@@ -56,6 +57,9 @@ impl Decoder {
                     batch.addresses.extend(written.zip(address.cloned()));
                     Ok(written.is_some())
                 }),
+                false if is_lookup => merger.emit_partial_rows(|tuple| {
+                    self.snapshot_row(Operation::Insert, tuple, &mut table, &mut open, batch)
+                }),
                 false => merger.emit(|tuple| {
                     let count = batch.changes.len();
                     self.snapshot_row(Operation::Insert, tuple, &mut table, &mut open, batch)?;
@@ -68,10 +72,10 @@ impl Decoder {
             merger.neighbour_keys = neighbour_keys;
             if let Some(table) = table.1.as_mut().filter(|_| !batch.is_empty()) {
                 let (xid, lsn) = (xid.wrapping_sub(1), open.transaction.final_lsn);
-                let record = Record { xid, lsn, has_unchanged: false };
+                let record = Record { xid, lsn };
                 note(record, table, &self.options, &mut merger, batch);
             }
-            if !is_repair {
+            if !is_repair && !is_lookup {
                 mark_places(table.0.facts.oid, &before, &merger.view().tables, batch);
             }
             (self.merger, self.snapshot_table) = (merger, Some(table));

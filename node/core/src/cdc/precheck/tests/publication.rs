@@ -62,7 +62,7 @@ fn existing_publication_must_cover_selection(check: &Check) {
 }
 
 fn managed_publication_is_not_recreated(check: &Check) {
-    check.item("publication", Fail, |it| it.started_before = true).runs("rewind <task> --to now");
+    check.item("publication", Fail, |it| it.started_before = true).runs("recover <task>");
 }
 
 fn managed_publication_accepts_added_tables(check: &Check) {

@@ -25,7 +25,7 @@ pub(super) struct Observations {
     /// see it would undo that change.
     changed_by: HashMap<u32, u32>,
     /// The drift that has not been logged yet.
-    new_drift: Vec<(u32, String)>,
+    pub(super) new_drift: Vec<(u32, String)>,
 }
 
 impl Merger {
@@ -67,7 +67,7 @@ impl Merger {
             if !self.observations.changed_by.contains_key(&table) {
                 let mut drift = observed.drift(entry, money_scale);
                 // A snapshot that has delivered nothing yet reads the new file.
-                let is_unread = !entry.has_records && self.tables.pending.contains(&table);
+                let is_unread = self.tables.is_unread(table);
                 drift.retain(|it| !(is_unread && it.cause == DriftCause::Rewritten));
                 let hidden = observed.hidden_columns(&self.tables.catalog, table);
                 self.edit(table, |entry| observed.update(entry, hidden));
@@ -92,6 +92,7 @@ impl Merger {
             // A table that returns, as after SET UNLOGGED and SET LOGGED, joins like a new one.
             let tables = Arc::make_mut(&mut self.tables);
             let known = Arc::make_mut(&mut tables.known).remove(&table);
+            tables.partial_rows.remove(&table);
             if let Some(entry) = Arc::make_mut(&mut tables.catalog).remove(&table) {
                 let delivered = entry.layout.as_ref().map(|layout| layout.destination);
                 for destination in known.filter(|_| entry.has_records).into_iter().chain(delivered)
@@ -213,19 +214,6 @@ impl Merger {
         }
     }
 
-    /// Records that an insert was delivered without an unchanged TOAST value.
-    pub(crate) fn note_missing_value(&mut self, table: u32) {
-        // A snapshot reads such a row again until its scan has ended.
-        let has_key = |scan: &tidewire_shared::Scan| !scan.scanned && !scan.range.key.is_empty();
-        if !self.tables.pending.contains(&table)
-            || !self.tables.scans.get(&table).is_none_or(has_key)
-        {
-            let message =
-                "a key change was delivered as an insert without its unchanged TOASTed value";
-            self.raise(table, DriftCause::ValueMissing, message);
-        }
-    }
-
     /// Gives a table a warning.
     pub(crate) fn raise(&mut self, table: u32, cause: DriftCause, message: &str) {
         if matches!(cause, DriftCause::ColumnChanged | DriftCause::PartitionAttached)
@@ -238,13 +226,13 @@ impl Merger {
         }
         self.checks.remove(&table);
         let entry = self.tables.catalog.get(&table);
-        let is_new = entry.is_none_or(|entry| entry.drift.iter().all(|it| it.cause != cause));
+        let is_new = entry.is_none_or(|entry| !entry.has_drift(cause));
         let repair = entry.and_then(|entry| entry.repair.as_ref());
         if !is_new && !repair.is_some_and(|repair| repair.running && !repair.outdated) {
             return;
         }
         self.observations.new_drift.extend(is_new.then(|| (table, message.to_owned())));
-        self.edit(table, |entry| _ = entry.add_drift(cause, message));
+        self.edit(table, |entry| entry.add_drift(cause, message));
     }
 
     /// Removes the drift that a snapshot which begins now will correct.

@@ -4,10 +4,9 @@
 //! is at this point of the stream, so a repair never overtakes a newer change. It has no cursor:
 //! after a restart, the next comparison finds what is left.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use tidewire_shared::{Repair, RepairFailure};
+use tidewire_shared::{DriftCause, Repair, RepairFailure};
 
 use super::{Attempt, Merger};
 use crate::cdc::change::Address;
@@ -22,12 +21,13 @@ impl Merger {
             .is_some_and(|it| it.running)
     }
 
-    pub(super) fn begin_repair(&mut self, table: u32) {
+    pub(super) fn begin_repair(&mut self, table: u32, only_values: bool) {
         if self.tables.catalog.contains_key(&table) {
+            self.without_placeholders.insert(table);
             self.edit(table, |entry| {
                 let running = entry.repair.take().filter(|repair| repair.running);
-                entry.repair =
-                    Some(Repair { outdated: false, ..running.unwrap_or_else(Repair::queued) });
+                let repair = running.unwrap_or_else(|| Repair { only_values, ..Repair::queued() });
+                entry.repair = Some(Repair { outdated: false, ..repair });
             });
         }
     }
@@ -37,16 +37,25 @@ impl Merger {
         if !self.is_repairing(table) {
             return;
         }
-        if result.is_ok() {
+        let repair = self.tables.catalog[&table].repair.clone().unwrap_or_default();
+        if result.is_ok() && !repair.only_values {
             Arc::make_mut(&mut self.tables).incomplete.remove(&table);
         }
+        let has_placeholders = !self.without_placeholders.remove(&table);
+        let is_corrected = |cause: DriftCause| match cause {
+            DriftCause::ValueOmitted => !has_placeholders,
+            _ if repair.outdated => false,
+            _ if repair.only_values => cause.concerns_only_values(),
+            _ => cause.is_repairable(),
+        };
         self.edit(table, |entry| {
-            let repair = entry.repair.take().unwrap_or_default();
-            if result.is_ok() && !repair.outdated {
-                entry.drift.retain(|it| !it.cause.is_repairable());
-            }
-            entry.repair =
-                Some(Repair { running: false, outdated: false, failure: result.err(), ..repair });
+            entry.drift.retain(|it| !(result.is_ok() && is_corrected(it.cause)));
+            entry.repair = Some(Repair {
+                running: false,
+                outdated: false,
+                failure: result.err(),
+                ..repair.clone()
+            });
         });
     }
 
@@ -60,7 +69,7 @@ impl Merger {
         }
         self.edit(table, |entry| {
             entry.is_checked = true;
-            entry.drift.retain(|it| !(is_equal && it.cause.is_repairable()));
+            entry.drift.retain(|it| !(is_equal && it.cause.is_cleared_by_check()));
         });
     }
 
@@ -79,9 +88,7 @@ impl Merger {
         let Some((chunk, ChunkKind::Repair(keys))) = chunks.front().map(|it| (it, &it.kind)) else {
             return Ok(());
         };
-        let row =
-            |index| Some((chunk.rows.cursor(index, patches.key())?, chunk.rows.tuple(index)?));
-        let rows: BTreeMap<_, _> = (0..chunk.len()).filter_map(row).collect();
+        let rows = chunk.rows.by_key(patches.key());
         let changed = tail.keys(patches.key());
         let (table, mut written, mut deleted) = (*table, 0, 0);
         for RepairKey { key, deletes } in keys {

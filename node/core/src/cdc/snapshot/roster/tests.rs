@@ -10,6 +10,7 @@ fn table(oid: u32, name: &str) -> TaskTable {
         name: TableName { schema: "s".into(), table: topic.clone() },
         topic,
         inserts: true,
+        is_outbox: false,
         keys: Vec::new(),
     }
 }

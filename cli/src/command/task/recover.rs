@@ -1,0 +1,79 @@
+//! Implements `tidewire task recover` and `tidewire task pause --release-slot`.
+
+use tidewire_client::{Admin, Client, Failure, request_id};
+use tidewire_proto::admin::v1 as pb;
+use tidewire_proto::convert::required;
+use tidewire_shared::spec::Managed;
+use tidewire_shared::{Phase, TaskName, TaskSpec};
+
+use super::{change, object_name, repair};
+use crate::args::goal::Goal;
+use crate::args::task::RecoverArgs;
+use crate::command::{confirm, wait};
+use crate::output::recovery::RecoveryView;
+use crate::output::{Format, print, progress};
+
+/// Shows what a recovery does, starts it, and follows its repairs.
+pub(super) async fn run(client: &Client, args: RecoverArgs, format: Format) -> Result<(), Failure> {
+    let RecoverArgs { name, dry_run, yes } = args;
+    let (object, patient) = (object_name(&name), client.with_default_timeout(wait::WAIT_TIMEOUT));
+    let request = |dry_run| pb::RecoverTaskRequest {
+        request_id: request_id(),
+        name: name.to_string(),
+        dry_run,
+    };
+    let plan = patient
+        .call(&object, request(true), Admin::recover_task)
+        .await?
+        .recovery
+        .unwrap_or_default();
+    let view = RecoveryView::new(name.as_str(), plan.clone());
+    if dry_run {
+        return print(format, &view, |_| view.plan());
+    }
+    progress(format, &view.plan());
+    if !yes {
+        confirm::required(
+            &object,
+            "a recovery resumes the task and writes to its topics",
+            "Recover",
+        )?;
+    }
+    progress(format, "creating the slot waits for the source's open transactions");
+    let done = patient.call(&object, request(false), Admin::recover_task).await?.recovery;
+    let recovery = done.unwrap_or(plan);
+    let mut tables = repair::follow(client, &name, &[], format).await?;
+    tables.retain(|table| {
+        recovery.tables.iter().any(|it| it.name == table.name && it.obstacle.is_empty())
+    });
+    // A table without records gets its snapshot instead of a repair.
+    tables.retain(|table| table.repair.is_some());
+    let view = RecoveryView::new(name.as_str(), recovery).with_repairs(&tables);
+    print(format, &view, |_| view.report())?;
+    repair::check_repaired(&name, view.repairs())
+}
+
+/// Delivers the pending changes, pauses the task, and drops its slot and publication.
+pub(super) async fn release_slot(
+    client: &Client,
+    name: &TaskName,
+    format: Format,
+) -> Result<pb::Task, Failure> {
+    let (object, client) = (object_name(name), &client.with_default_timeout(wait::WAIT_TIMEOUT));
+    let spec: TaskSpec = required("spec", wait::get(client, name).await?.spec)?;
+    if spec.as_postgres().is_none_or(|task| task.source.slot != Managed::Managed) {
+        return Err(Failure::refused(object, "has no managed replication slot")
+            .remedy("pause it without --release-slot; Tidewire never drops an existing slot"));
+    }
+    progress(format, &format!("waiting for task {name} to catch up"));
+    wait::until(client, name, Goal::CaughtUp, format).await?;
+    change::request(client, name, Admin::pause_task).await?;
+    wait::until(client, name, Goal::Phase(Phase::Paused), format).await?;
+    let request = pb::GetTaskRequest { name: name.to_string() };
+    let task = client.call(&object, request, Admin::release_slot).await?.task;
+    progress(
+        format,
+        &format!("the slot is released; to continue, run `tidewire task recover {name}`"),
+    );
+    Ok(task.unwrap_or_default())
+}

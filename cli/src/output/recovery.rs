@@ -1,0 +1,89 @@
+//! The plan and the report of `tidewire task recover`.
+
+use serde::Serialize;
+use tidewire_proto::task::v1::{RecoveredTable, Recovery};
+use tidewire_shared::TableReport;
+
+use super::Table;
+use super::repair::RepairView;
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct RecoveryView {
+    /// The task's name, and the results of the repairs.
+    #[serde(flatten)]
+    repairs: RepairView,
+    effects: Vec<String>,
+    other_database: bool,
+    source_tables: Vec<SourceTableView>,
+    #[serde(skip)]
+    task: String,
+}
+
+#[derive(Serialize)]
+struct SourceTableView {
+    table: String,
+    rows: Option<u64>,
+    estimated: bool,
+    /// Why it cannot be repaired.
+    obstacle: Option<String>,
+}
+
+impl RecoveryView {
+    pub(crate) fn new(task: &str, recovery: Recovery) -> Self {
+        let view = |RecoveredTable { name, obstacle, rows, is_estimate }| SourceTableView {
+            table: name,
+            rows,
+            estimated: is_estimate,
+            obstacle: Some(obstacle).filter(|it| !it.is_empty()),
+        };
+        Self {
+            repairs: RepairView::new(task, &[]),
+            effects: recovery.effects,
+            other_database: recovery.is_other_database,
+            source_tables: recovery.tables.into_iter().map(view).collect(),
+            task: task.to_owned(),
+        }
+    }
+
+    pub(crate) fn with_repairs(self, tables: &[TableReport]) -> Self {
+        Self { repairs: RepairView::new(&self.task, tables), ..self }
+    }
+
+    pub(crate) fn repairs(&self) -> &RepairView {
+        &self.repairs
+    }
+
+    /// What the recovery is going to do.
+    pub(crate) fn plan(&self) -> String {
+        let effects = String::from_iter(self.effects.iter().map(|effect| format!("- {effect}\n")));
+        let rows = |table: &SourceTableView| match (table.rows, table.estimated) {
+            (Some(rows), true) => format!("about {rows}"),
+            (Some(rows), false) => rows.to_string(),
+            (None, _) => "unknown".to_owned(),
+        };
+        let tables = Table::of(&self.source_tables)
+            .column("TABLE", |it| &it.table)
+            .column_if(self.other_database, "ROWS", rows)
+            .column("REPAIR", |it| {
+                it.obstacle.as_ref().map_or_else(|| "yes".to_owned(), |why| format!("no: {why}"))
+            })
+            .render_or("the task has no tables");
+        format!("{effects}\n{tables}")
+    }
+
+    /// What it has done.
+    pub(crate) fn report(&self) -> String {
+        let mut parts =
+            Vec::from_iter((!self.repairs.tables.is_empty()).then(|| self.repairs.report()));
+        for SourceTableView { table, obstacle, .. } in &self.source_tables {
+            parts.extend(
+                obstacle
+                    .iter()
+                    .map(|why| format!("warning: table {table} was not repaired: {why}")),
+            );
+        }
+        parts.push(format!("task {} is running again", self.task));
+        parts.join("\n\n")
+    }
+}

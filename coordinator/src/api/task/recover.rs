@@ -1,0 +1,182 @@
+//! `RecoverTask`, `ReleaseSlot` and `source.onSlotLoss: repair`.
+//!
+//! A node stores the new position together with the pending repairs, and the task is resumed last. Every
+//! step can be repeated, so a recovery that a failover interrupts is simply run again.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use tidewire_coordinator_core::{ClusterState, CommandKind, Task, TaskAction, settled_phase};
+use tidewire_proto::admin::v1 as pb;
+use tidewire_proto::node::v1::{Recover, ReleaseSlot};
+use tidewire_proto::task::v1::Recovery;
+use tidewire_shared::spec::Managed;
+use tidewire_shared::version::Feature;
+use tidewire_shared::{Phase, Remedy, TaskId};
+use tokio::time::Instant;
+use tonic::Status;
+
+use super::rewind::{StoppedTask, wait_until_stopped};
+use crate::api::context::{propose, request_id, resolve, view_task, work_failed};
+use crate::leader::{Leader, in_use};
+use crate::{clock, error};
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The longest pause between two automatic attempts for a task.
+const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Why a node is asked to recover a task.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Mode {
+    DryRun,
+    Confirmed,
+    Automatic,
+}
+
+pub(crate) async fn recover(
+    leader: Leader,
+    request: pb::RecoverTaskRequest,
+) -> Result<pb::RecoverTaskResponse, Status> {
+    let request_id = request_id(request.request_id)?;
+    let (id, object) = resolve(&leader, &request.name)?;
+    let state = wait_until_stopped(&leader, &id).await;
+    let recovery = match state.outcome_of(&request_id) {
+        // A retry of a request that has already succeeded.
+        Some(Ok(_)) => None,
+        Some(Err(rejection)) => return Err(error::rejected(rejection)),
+        None => {
+            let task = postgres_task(&state, &id, &object)?;
+            let mode = if request.dry_run { Mode::DryRun } else { Mode::Confirmed };
+            let recovery = reposition(&leader, task, &object, mode).await?;
+            if mode == Mode::Confirmed {
+                let action = match settled_phase(task) {
+                    Phase::PrecheckFailed => TaskAction::Start,
+                    _ => TaskAction::Resume,
+                };
+                let kind = CommandKind::SetDesired { task: id.clone(), action };
+                propose(&leader, request_id, kind, &object).await?;
+            }
+            recovery
+        }
+    };
+    Ok(pb::RecoverTaskResponse { task: Some(view_task(&leader, &id, &object)?), recovery })
+}
+
+/// Returns the task if it reads from PostgreSQL, and every node that may run it knows recoveries.
+fn postgres_task<'s>(
+    state: &'s ClusterState,
+    id: &TaskId,
+    object: &str,
+) -> Result<&'s Task, Status> {
+    let task = state.task(id).ok_or_else(|| error::task_not_found(object))?;
+    let rewind =
+        |text, to| Remedy::run(text, format!("tidewire task rewind {} --to {to}", task.name()));
+    if task.spec().as_postgres().is_none() {
+        let remedy = rewind("move its offsets instead", "POSITION");
+        return Err(error::invalid(object, "copies topics, so it has no slot", remedy));
+    }
+    if !state.allows(Feature::RECOVERY) {
+        let message =
+            format!("{} requires cluster version {}", Feature::RECOVERY, Feature::RECOVERY.version);
+        let remedy = Remedy::run("finalize the upgrade", "tidewire cluster finalize-upgrade")
+            .or(rewind("skip the lost changes, then resume and repair the task", "now"));
+        return Err(error::refused(object, &message, remedy));
+    }
+    Ok(task)
+}
+
+/// Has a node move the position, and records that in the task's history.
+async fn reposition(
+    leader: &Leader,
+    task: &Task,
+    object: &str,
+    mode: Mode,
+) -> Result<Option<Recovery>, Status> {
+    let stopped = StoppedTask::new(leader, task, object, "recover")?;
+    let order = |dry_run| Recover {
+        spec: Some(stopped.spec.clone()),
+        task_id: task.id().to_string(),
+        shard: stopped.only_shard(),
+        dry_run,
+        is_automatic: mode == Mode::Automatic,
+    };
+    let run = async |dry_run| {
+        leader.run_order(order(dry_run)).await.map_err(|it| work_failed(object, it))
+    };
+    // Most failed tasks still have their slot, and only a dry run leaves their producer alone.
+    if mode == Mode::Automatic {
+        run(true).await?;
+    }
+    let done = run(mode == Mode::DryRun).await?;
+    if mode != Mode::DryRun {
+        stopped.store_positions(&done.kept, object).await?;
+        let purpose =
+            if mode == Mode::Automatic { "for onSlotLoss: repair" } else { "for a recovery" };
+        let moved = [vec![purpose.to_owned()], done.moved].concat();
+        let kind = CommandKind::RecordMove { task: task.id().clone(), moved };
+        propose(leader, request_id(String::new())?, kind, object).await?;
+    }
+    Ok(done.recovery)
+}
+
+/// Recovers the tasks that have `onSlotLoss: repair`, until the coordinator stops.
+pub(crate) async fn recover_lost_slots(leader: Leader) {
+    let mut retries = HashMap::<TaskId, (Instant, Duration)>::new();
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let state = leader.handle().state();
+        let is_due = |task: &&Task| leader.is_leader() && task.awaits_recovery(clock::wall_ms());
+        let due = Vec::from_iter(state.tasks().filter(is_due));
+        retries.retain(|id, _| due.iter().any(|task| task.id() == id));
+        for task in due {
+            let (at, wait) =
+                retries.entry(task.id().clone()).or_insert_with(|| (Instant::now(), POLL_INTERVAL));
+            if *at <= Instant::now()
+                && let Err(status) = recover_by_itself(&leader, task).await
+            {
+                tracing::info!(task = %task.name(), reason = status.message(), "not recovering the task");
+                *wait = (*wait * 2).min(MAX_RETRY_INTERVAL);
+                *at = Instant::now() + *wait;
+            }
+        }
+    }
+}
+
+async fn recover_by_itself(leader: &Leader, task: &Task) -> Result<(), Status> {
+    let object = format!("task {}", task.name());
+    reposition(leader, task, &object, Mode::Automatic).await?;
+    tracing::warn!(task = %task.name(), "recovering from a lost slot");
+    // Unlike a resume, this accepts no other problem in the user's name.
+    let kind = CommandKind::ClearFault { task: task.id().clone() };
+    propose(leader, request_id(String::new())?, kind, &object).await.map(drop)
+}
+
+/// Whether the task creates its own slot.
+pub(crate) fn has_managed_slot(task: &Task) -> bool {
+    task.spec().as_postgres().is_some_and(|spec| spec.source.slot == Managed::Managed)
+}
+
+pub(crate) async fn release_slot(
+    leader: Leader,
+    request: pb::GetTaskRequest,
+) -> Result<pb::TaskResponse, Status> {
+    let (id, object) = resolve(&leader, &request.name)?;
+    let state = wait_until_stopped(&leader, &id).await;
+    let task = postgres_task(&state, &id, &object)?;
+    if !has_managed_slot(task) {
+        let message = "uses an existing slot, which Tidewire never drops";
+        return Err(error::refused(&object, message, "pause the task, and drop the slot yourself"));
+    }
+    let stopped = StoppedTask::new(&leader, task, &object, "release")?;
+    let order = ReleaseSlot {
+        spec: Some(stopped.spec),
+        task_id: id.to_string(),
+        in_use: in_use(&state, &id),
+    };
+    let left = leader.run_order(order).await.map_err(|it| work_failed(&object, it))?.left;
+    if !left.is_empty() {
+        let message = format!("could not drop {}", left.join("; "));
+        return Err(error::refused(&object, &message, "fix the cause, and release the slot again"));
+    }
+    Ok(pb::TaskResponse { task: Some(view_task(&leader, &id, &object)?) })
+}

@@ -1,0 +1,325 @@
+//! Puts the TOAST values that updates omit into the stream, before it is decoded
+//! (docs/concepts/complete-rows.md).
+//!
+//! The table has the value of a change if no later change has set it. The stream is therefore read ahead
+//! of the first *partial* change, while the rows of such changes are looked up. A value is used only if
+//! every change up to the row's version has arrived, and none of them touched it. Filters, masks and size
+//! limits then apply to it as to any other.
+
+mod partial;
+mod table;
+
+use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tidewire_shared::spec::TableName;
+use tidewire_shared::{Lsn, RowKey};
+
+use self::partial::{Outcome, PartialChange};
+use self::table::{Layout, Table};
+use super::frames::{self, Frame, Next};
+use super::{Charset, Options};
+use crate::cdc::change::Operation;
+use crate::cdc::pgoutput::{self, Message, RelationMessage};
+use crate::cdc::snapshot::{Chunk, ChunkKind, layout_hash};
+use crate::cdc::table_rules::{TableMatch, TableRule, TaskTables};
+
+/// The size beyond which the stream is not read further ahead.
+const MAX_BYTES: usize = 16 << 20;
+/// The memory that a partial change takes besides its frame.
+const PARTIAL_CHANGE_BYTES: usize = 250;
+/// The size at which output ends.
+const OUTPUT_BYTES: usize = 1 << 20;
+/// The most changes that one request serves.
+const MAX_REQUEST_CHANGES: usize = 1_000;
+
+/// The part of the stream that waits for TOAST values.
+#[derive(Debug)]
+pub struct Lookahead {
+    rules: TaskTables,
+    names: HashMap<u32, TableName>,
+    charset: Option<Charset>,
+    /// The described tables whose values can be fetched.
+    tables: HashMap<u32, Table>,
+    queue: VecDeque<Segment>,
+    bytes: usize,
+    /// Numbers the row messages.
+    serial: u64,
+    /// The transaction that is being received.
+    open: Option<u32>,
+    /// All transactions that committed before this LSN have been received.
+    lsn: Lsn,
+}
+
+#[derive(Debug)]
+enum Segment {
+    Frames(Bytes),
+    Partial(PartialChange),
+}
+
+/// The rows to look up for the oldest partial changes of one table.
+#[derive(Debug)]
+pub struct ValueRequest {
+    /// The table's OID.
+    pub table: u32,
+    /// The keys.
+    pub keys: Vec<RowKey>,
+    /// The columns whose values are needed.
+    pub columns: BTreeSet<String>,
+    layout: Arc<Layout>,
+    /// The last change that the request is for.
+    last_serial: u64,
+}
+
+impl ValueRequest {
+    /// The columns of the keys.
+    #[must_use]
+    pub fn key_columns(&self) -> Vec<String> {
+        self.layout.key.iter().map(|at| self.layout.columns[*at].clone()).collect()
+    }
+
+    /// The table's settings.
+    #[must_use]
+    pub fn rule(&self) -> &Arc<TableRule> {
+        &self.layout.rule
+    }
+
+    fn covers(&self, change: &PartialChange) -> bool {
+        change.outcome.is_pending() && Arc::ptr_eq(&change.layout, &self.layout)
+    }
+}
+
+/// Why some requested values cannot be used yet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Shortfall {
+    /// The lookup did not see a change's transaction, which may be waiting for a synchronous standby.
+    NotVisible,
+    /// The lookup may have seen changes that have not been received.
+    StreamBehind,
+}
+
+impl Lookahead {
+    /// Creates the lookahead for a decoder with these options.
+    #[must_use]
+    pub fn new(options: &Options) -> Self {
+        Self {
+            rules: options.tables.clone(),
+            names: options.names.clone(),
+            charset: options.charset.clone(),
+            tables: HashMap::new(),
+            queue: VecDeque::new(),
+            bytes: 0,
+            serial: 0,
+            open: None,
+            lsn: options.start,
+        }
+    }
+
+    /// Appends complete frames. Malformed ones pass through, for the decoder to report.
+    pub fn push(&mut self, bytes: &Bytes) {
+        let (mut queued, mut at) = (0, 0);
+        while let Next::Frame(frame, length) = frames::next(&bytes[at..]) {
+            if let Some(mut change) = self.observe(frame) {
+                self.queue.extend((queued < at).then(|| Segment::Frames(bytes.slice(queued..at))));
+                change.frame = bytes.slice(at..at + length);
+                self.queue.push_back(Segment::Partial(change));
+                self.bytes += PARTIAL_CHANGE_BYTES;
+                queued = at + length;
+            }
+            at += length;
+        }
+        self.queue.extend((queued < bytes.len()).then(|| Segment::Frames(bytes.slice(queued..))));
+        self.bytes += bytes.len();
+    }
+
+    /// Returns the frame's change if it is partial.
+    fn observe(&mut self, frame: Frame<'_>) -> Option<PartialChange> {
+        let payload = match frame {
+            Frame::XLogData { payload, .. } => payload,
+            Frame::Keepalive { wal_end, .. } => {
+                self.lsn = if self.open.is_none() { self.lsn.max(wal_end) } else { self.lsn };
+                return None;
+            }
+        };
+        let converted = self.charset.as_ref().and_then(|it| it.convert_names(payload));
+        let (operation, table, rows) =
+            match pgoutput::parse(converted.as_deref().unwrap_or(payload)).ok()? {
+                Message::Insert { relation, rows } => (Operation::Insert, relation, rows),
+                Message::Update { relation, rows } => (Operation::Update, relation, rows),
+                Message::Delete { relation, rows } => (Operation::Delete, relation, rows),
+                other => {
+                    self.observe_other(&other);
+                    return None;
+                }
+            };
+        self.serial += 1;
+        self.tables.get_mut(&table)?.observe(operation, rows, self.open?, self.serial)
+    }
+
+    fn observe_other(&mut self, message: &Message<'_>) {
+        match message {
+            Message::Begin { xid, .. } => self.open = Some(*xid),
+            Message::Commit { end_lsn, .. } => (self.open, self.lsn) = (None, *end_lsn),
+            Message::Relation(relation) => self.describe(relation),
+            Message::Truncate(truncate) => {
+                for oid in truncate.relations() {
+                    self.tables.get_mut(&oid).into_iter().for_each(Table::forget_rows);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn describe(&mut self, message: &RelationMessage<'_>) {
+        let name = self.names.get(&message.oid).cloned().unwrap_or_else(|| message.table_name());
+        let layout = match self.rules.match_table(&name) {
+            Ok(TableMatch::Included(rule)) => Layout::new(message, rule),
+            _ => None,
+        };
+        match layout {
+            Some(layout) if self.tables.get(&message.oid).is_some_and(|it| it.has(&layout)) => {}
+            Some(layout) => drop(self.tables.insert(message.oid, Table::new(layout))),
+            None => drop(self.tables.remove(&message.oid)),
+        }
+    }
+
+    /// Whether the stream must not be read further ahead.
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        self.bytes >= MAX_BYTES
+    }
+
+    /// Takes the next frames for the decoder, unless the oldest one waits for a value.
+    pub fn pop(&mut self) -> Option<Bytes> {
+        let mut output = Vec::new();
+        while output.len() < OUTPUT_BYTES
+            && let Some(segment) = self.pop_settled()
+        {
+            match segment {
+                Segment::Frames(frames) if output.is_empty() && self.queue.is_empty() => {
+                    return Some(frames);
+                }
+                Segment::Frames(frames) => output.extend_from_slice(&frames),
+                Segment::Partial(change) => change.write(&mut output),
+            }
+        }
+        (!output.is_empty()).then(|| output.into())
+    }
+
+    fn pop_settled(&mut self) -> Option<Segment> {
+        if let Segment::Partial(change) = self.queue.front()?
+            && change.outcome.is_pending()
+        {
+            // Nothing can be proved about a transaction whose end is out of reach.
+            let is_too_large = self.is_full() && self.open == Some(change.xid);
+            let table = self.tables.get(&change.layout.table);
+            if !is_too_large && table.is_some_and(|table| table.last_writer(change).is_some()) {
+                return None;
+            }
+        }
+        let segment = self.queue.pop_front()?;
+        self.bytes -= match &segment {
+            Segment::Frames(frames) => frames.len(),
+            Segment::Partial(change) => {
+                self.tables
+                    .get_mut(&change.layout.table)
+                    .into_iter()
+                    .for_each(|it| it.release(change));
+                change.frame.len() + PARTIAL_CHANGE_BYTES
+            }
+        };
+        Some(segment)
+    }
+
+    /// Returns the rows to look up next, about `bytes` of them, or `None` if more of the stream is needed.
+    #[must_use]
+    pub fn request(&self, bytes: usize) -> Option<ValueRequest> {
+        let Segment::Partial(oldest) = self.queue.front()? else { return None };
+        let (layout, table) = (&oldest.layout, self.tables.get(&oldest.layout.table)?);
+        let (mut keys, mut columns, mut last_serial) = (BTreeSet::new(), BTreeSet::new(), None);
+        let partial = self.queue.iter().filter_map(|segment| match segment {
+            Segment::Partial(change) => Some(change),
+            Segment::Frames(_) => None,
+        });
+        let ended = partial.take_while(|change| self.open != Some(change.xid));
+        for change in ended.take(MAX_REQUEST_CHANGES) {
+            if change.outcome.is_pending() && table.last_writer(change).is_some() {
+                keys.insert(&change.key);
+                columns.extend(change.omitted.iter().copied());
+                last_serial = Some(change.serial);
+            }
+            if keys.len() * table.row_bytes >= bytes {
+                break;
+            }
+        }
+        Some(ValueRequest {
+            table: layout.table,
+            keys: keys.into_iter().cloned().collect(),
+            columns: columns.into_iter().map(|at| layout.columns[at].clone()).collect(),
+            layout: Arc::clone(layout),
+            last_serial: last_serial?,
+        })
+    }
+
+    /// Settles the changes of `request` as far as its `response` and the stream so far allow. No DDL may
+    /// have changed the table's values since those changes.
+    pub fn supply(&mut self, request: &ValueRequest, response: &Arc<Chunk>) -> Option<Shortfall> {
+        let layout = &request.layout;
+        let (ChunkKind::Lookup(answered), Some(table), true) = (
+            &response.kind,
+            self.tables.get_mut(&request.table),
+            layout_hash(&response.shape.message()) == layout.hash,
+        ) else {
+            self.give_up(request);
+            return None;
+        };
+        table.row_bytes = response.rows.size().div_ceil(response.len().max(1)).max(1);
+        let mut rows: HashMap<_, _> = answered.iter().map(|key| (key.clone(), None)).collect();
+        let found = (0..response.len())
+            .filter_map(|row| Some((response.rows.cursor(row, &layout.key)?, Some(row))));
+        rows.extend(found);
+        let (has_all_changes, open) = (self.lsn >= response.fence, self.open);
+        let mut shortfall = None;
+        for change in requested(&mut self.queue, request) {
+            match (table.last_writer(change), rows.get(&change.key)) {
+                (None, _) => change.outcome = Outcome::Unknown,
+                // The response was cut short.
+                (_, None) => {}
+                _ if !response.visibility.sees(change.xid) => {
+                    shortfall = shortfall.max(Some(Shortfall::NotVisible));
+                }
+                (_, Some(None)) => change.outcome = Outcome::Unknown,
+                (Some(last_writer), Some(Some(row))) => {
+                    let is_received = |xmin: u32| {
+                        (xmin == change.xid || xmin == last_writer) && open != Some(xmin)
+                    };
+                    match has_all_changes || response.rows.xmin(*row).is_some_and(is_received) {
+                        true => change.outcome = Outcome::Found(Arc::clone(response), *row),
+                        false => shortfall = Some(Shortfall::StreamBehind),
+                    }
+                }
+            }
+        }
+        shortfall
+    }
+
+    /// Lets the unsettled changes of `request` pass without their values.
+    pub fn give_up(&mut self, request: &ValueRequest) {
+        requested(&mut self.queue, request).for_each(|change| change.outcome = Outcome::Unknown);
+    }
+}
+
+/// Returns the changes that still wait for the response to `request`.
+fn requested<'a>(
+    queue: &'a mut VecDeque<Segment>,
+    request: &'a ValueRequest,
+) -> impl Iterator<Item = &'a mut PartialChange> {
+    let partial = queue.iter_mut().filter_map(|segment| match segment {
+        Segment::Partial(change) => Some(change),
+        Segment::Frames(_) => None,
+    });
+    partial
+        .take_while(|change| change.serial <= request.last_serial)
+        .filter(|it| request.covers(it))
+}

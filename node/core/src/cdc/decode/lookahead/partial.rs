@@ -1,0 +1,91 @@
+//! A row message that omits TOAST values, and its rewriting.
+
+use std::fmt;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tidewire_shared::RowKey;
+
+use super::table::Layout;
+use crate::cdc::decode::frames::{self, Frame, Next};
+use crate::cdc::pgoutput::{self, Message, TupleColumn, TupleKind};
+use crate::cdc::snapshot::{Chunk, RowImages, write_value};
+
+/// A change whose new row lacks values that the task needs.
+pub(super) struct PartialChange {
+    pub(super) frame: Bytes,
+    pub(super) layout: Arc<Layout>,
+    pub(super) xid: u32,
+    /// Its place among the row messages of the stream.
+    pub(super) serial: u64,
+    /// The key of the new row.
+    pub(super) key: RowKey,
+    /// The indexes of the missing values.
+    pub(super) omitted: Vec<usize>,
+    pub(super) outcome: Outcome,
+}
+
+/// What is known about the missing values of a change.
+pub(super) enum Outcome {
+    Pending,
+    /// They cannot be proved, so the change passes as it is.
+    Unknown,
+    /// This row of a lookup has them.
+    Found(Arc<Chunk>, usize),
+}
+
+impl Outcome {
+    pub(super) fn is_pending(&self) -> bool {
+        matches!(self, Self::Pending)
+    }
+}
+
+impl PartialChange {
+    /// Appends the frame, with the values if they were found.
+    pub(super) fn write(&self, output: &mut Vec<u8>) {
+        let start = output.len();
+        if self.write_complete(output).is_none() {
+            output.truncate(start);
+            output.extend_from_slice(&self.frame);
+        }
+    }
+
+    fn write_complete(&self, output: &mut Vec<u8>) -> Option<()> {
+        let Outcome::Found(chunk, row) = &self.outcome else { return None };
+        let found = RowImages::parse(chunk.rows.tuple(*row)?)?;
+        let Next::Frame(Frame::XLogData { payload, .. }, _) = frames::next(&self.frame) else {
+            return None;
+        };
+        let (Message::Insert { mut rows, .. } | Message::Update { mut rows, .. }) =
+            pgoutput::parse(payload).ok()?
+        else {
+            return None;
+        };
+        let (start, mut copied) = (output.len(), 0);
+        while let Ok((kind, width)) = rows.header() {
+            for index in 0..width {
+                let at = self.frame.len() - rows.remaining().len();
+                rows.column().ok()?;
+                if kind == TupleKind::New && self.omitted.contains(&index) {
+                    // A TOAST value is never NULL, but a column that the role may not read is.
+                    let TupleColumn::Text(value) = found.new_value(index)? else { return None };
+                    output.extend_from_slice(&self.frame[copied..at]);
+                    write_value(output, Some(value));
+                    copied = at + 1;
+                }
+            }
+        }
+        output.extend_from_slice(&self.frame[copied..]);
+        // The length of a CopyData message follows its tag, and does not count that.
+        let length = u32::try_from(output.len() - start - 1).ok()?;
+        output[start + 1..start + 5].copy_from_slice(&length.to_be_bytes());
+        Some(())
+    }
+}
+
+impl fmt::Debug for PartialChange {
+    /// Omits the frame, which holds row values.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("PartialChange").field("serial", &self.serial).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,192 @@
+//! Decides how a task continues after a lost slot, or on another server
+//! (docs/guides/replacing-postgresql.md).
+//!
+//! A recovery is a [rewind](super::rewind) that skips as little as possible, and whose position makes
+//! the next startup repair every table.
+
+mod carry;
+mod upgrade;
+
+pub use carry::carry_over;
+pub use upgrade::Upgrade;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use tidewire_shared::spec::{Delivery, PostgresTask, SnapshotMode, TableName};
+use tidewire_shared::{Fault, FaultKind, Gap, PgPosition, Remedy, WalRewindTarget};
+
+use super::facts::{ServerFacts, SlotFacts, TableFacts, TimelineEnd, record_key};
+use super::reconnect::{Fingerprint, Lineage, is_lost, regressed_restart_lsn};
+use super::relation::Purpose;
+use super::remedy::rewind_remedy;
+use super::table_rules::{TableMatch, TableRule, TaskTables};
+
+/// A table that the task selects in the database which it is connected to.
+#[derive(Clone, Debug)]
+pub struct SourceTable {
+    /// Its definition.
+    pub facts: TableFacts,
+    /// Its settings.
+    pub rule: Arc<TableRule>,
+    /// Its topic.
+    pub topic: String,
+}
+
+impl SourceTable {
+    /// Returns why a repair cannot restore what the table's topic has missed.
+    #[must_use]
+    pub fn obstacle(&self, delivery: Delivery) -> Option<&'static str> {
+        if self.rule.purpose != Purpose::Table {
+            Some("outbox events are not sent again")
+        } else if delivery != Delivery::ExactlyOnce {
+            Some("a repair needs delivery: exactly_once")
+        } else if !self.rule.operations.insert {
+            Some("`operations` omits insert")
+        } else {
+            record_key(&self.facts.unique_keys).is_none().then_some("it has no key")
+        }
+    }
+}
+
+/// A stopped task's position, and the source as it is now.
+#[derive(Clone, Copy, Debug)]
+pub struct Situation<'a> {
+    /// The durable position.
+    pub position: &'a PgPosition,
+    /// The connected server.
+    pub server: &'a ServerFacts,
+    /// Its timeline history.
+    pub history: &'a [TimelineEnd],
+    /// The task's slot, if it exists.
+    pub slot: Option<&'a SlotFacts>,
+    /// The fingerprint of the existing publications.
+    pub fingerprint: Fingerprint,
+    /// Whether all the task's publications exist.
+    pub has_publications: bool,
+    /// The tables that the task selects.
+    pub tables: &'a [SourceTable],
+}
+
+impl Situation<'_> {
+    /// Whether this is another server, or has none of the task's tables under their OIDs, as after a
+    /// restore from a dump.
+    #[must_use]
+    pub fn is_other_database(&self) -> bool {
+        let known = self.position.tables.as_ref().map(|tables| &tables.known);
+        let are_gone = known.is_some_and(|known| {
+            !known.is_empty() && self.tables.iter().all(|it| !known.contains_key(&it.facts.oid))
+        });
+        self.lineage() == Lineage::Foreign || are_gone
+    }
+
+    /// Returns the position that skips and repeats the fewest changes.
+    #[must_use]
+    pub fn destination(&self) -> WalRewindTarget {
+        let can_decode = match self.lineage() {
+            Lineage::Foreign => self.has_publications,
+            _ => Fingerprint::from(self.position.fingerprint).same_publications(self.fingerprint),
+        };
+        let confirmed = self.slot.and_then(|slot| slot.confirmed_flush);
+        let Some(confirmed) = confirmed.filter(|_| can_decode && !is_lost(self.slot)) else {
+            return WalRewindTarget::Now;
+        };
+        match self.lineage() {
+            Lineage::Continuous { from } if !self.is_restored() => {
+                WalRewindTarget::Lsn(from.max(confirmed))
+            }
+            // Undelivered changes of an unfinished transaction may precede the switch.
+            Lineage::Diverged(switch) => {
+                WalRewindTarget::Lsn(switch.min(self.position.lsn).max(confirmed))
+            }
+            _ => WalRewindTarget::Slot,
+        }
+    }
+
+    /// Checks that a recovery needs no confirmation: the same database has lost the slot, or an earlier
+    /// recovery was interrupted.
+    ///
+    /// # Errors
+    /// [`FaultKind::SourceState`], with the reason.
+    pub fn check_automatic(&self) -> Result<(), Fault> {
+        let refusal = |reason| Err(Fault::new(FaultKind::SourceState, "source server", reason));
+        let from = match self.lineage() {
+            Lineage::Continuous { from } if !self.is_other_database() && !self.is_restored() => {
+                from
+            }
+            _ => return refusal("does not continue the history of the task's database"),
+        };
+        let is_ahead = self.slot.is_some_and(|slot| slot.confirmed_flush > Some(from));
+        let has_begun = self.position.tables.as_ref().is_some_and(|it| it.gap > Some(Gap::Rewind));
+        match is_lost(self.slot) || is_ahead || has_begun {
+            true => Ok(()),
+            false => refusal("still has the task's slot"),
+        }
+    }
+
+    /// Fails if the task has delivered rows, and another database has none. `rows` has the number in each
+    /// of the tables, if it is known.
+    ///
+    /// # Errors
+    /// [`FaultKind::SourceState`].
+    pub fn check_not_empty(&self, rows: &[Option<u64>]) -> Result<(), Fault> {
+        let mut entries = self.position.tables.iter().flat_map(|tables| tables.catalog.values());
+        let mut counted = self.tables.iter().zip(rows);
+        // An outbox table is usually empty.
+        let has_only_outboxes = !self.tables.is_empty()
+            && self.tables.iter().all(|table| table.rule.purpose != Purpose::Table);
+        if has_only_outboxes
+            || !entries.any(|entry| entry.has_records)
+            || counted.any(|(_, rows)| *rows != Some(0))
+        {
+            return Ok(());
+        }
+        let message = "is another database than the task has read, and the task's tables are \
+                       missing or empty there; a repair would delete every key";
+        let remedy = Remedy::from("check source.hosts, and that the copy is complete").or(
+            rewind_remedy("if that is intended, continue without a repair", WalRewindTarget::Now),
+        );
+        Err(Fault::new(FaultKind::SourceState, "source server", message).remedy(remedy))
+    }
+
+    /// Returns the tables that the task has delivered and `rules` still select, but which do not exist.
+    #[must_use]
+    pub fn missing_tables(&self, rules: &TaskTables) -> Vec<String> {
+        let present = BTreeSet::from_iter(self.tables.iter().map(|it| it.facts.name.to_string()));
+        let entries = self.position.tables.iter().flat_map(|tables| tables.catalog.values());
+        let names = entries.filter_map(|entry| Some(&entry.definition.as_ref()?.name));
+        let is_selected = |name: &str| {
+            let (schema, table) = name.split_once('.').unwrap_or(("", name));
+            let name = TableName { schema: schema.to_owned(), table: table.to_owned() };
+            !matches!(rules.match_table(&name), Ok(TableMatch::Excluded))
+        };
+        names.filter(|name| !present.contains(*name) && is_selected(name)).cloned().collect()
+    }
+
+    fn lineage(&self) -> Lineage {
+        Lineage::of(self.position, self.server, self.history)
+    }
+
+    fn is_restored(&self) -> bool {
+        regressed_restart_lsn(self.position, self.server, self.slot).is_some()
+    }
+}
+
+/// Describes what the repairs of a task's recovery do, and what they do not restore.
+#[must_use]
+pub fn describe_repairs(task: &PostgresTask) -> Vec<String> {
+    if task.delivery != Delivery::ExactlyOnce {
+        return vec!["skipped changes are not restored, and every table gets a warning".to_owned()];
+    }
+    let lines = [
+        Some("a repair then writes the current row or a delete for each key that differs"),
+        Some("the intermediate states of rows that changed in the meantime are not restored"),
+        task.format.debezium.messages.as_ref().map(|_| "skipped logical messages are not restored"),
+        (task.snapshot.mode != SnapshotMode::Initial)
+            .then_some("rows that predate the task and were never delivered are written too"),
+    ];
+    lines.into_iter().flatten().map(str::to_owned).collect()
+}
+
+#[cfg(test)]
+mod tests;

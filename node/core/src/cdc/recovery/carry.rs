@@ -1,0 +1,138 @@
+//! Translates what a task remembers about its tables to another database. OIDs and attribute numbers
+//! mean nothing there, so tables and columns are matched by name.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use tidewire_shared::table_catalog::HiddenColumn;
+use tidewire_shared::{CatalogEntry, DriftCause, Scan, TablePositions};
+
+use super::SourceTable;
+use crate::cdc::catalog::destination;
+use crate::cdc::catalog::hidden::{merge, still_hidden};
+use crate::cdc::relation::Purpose;
+
+/// Returns the state `before` in terms of the new database's `tables`.
+#[must_use]
+pub fn carry_over(before: &TablePositions, tables: &[SourceTable]) -> TablePositions {
+    let by_name: BTreeMap<_, _> = before
+        .catalog
+        .iter()
+        .filter_map(|(oid, entry)| Some((entry.definition.as_ref()?.name.clone(), *oid)))
+        .collect();
+    let by_destination: BTreeMap<_, _> = before.known.iter().map(|(oid, it)| (*it, *oid)).collect();
+    let predecessor = |table: &SourceTable| {
+        let name = &table.facts.name;
+        let named = by_name.get(&name.to_string());
+        by_destination.get(&destination(&table.topic, name)).or(named).copied()
+    };
+    let new_oids: BTreeMap<u32, u32> =
+        tables.iter().filter_map(|table| Some((predecessor(table)?, table.facts.oid))).collect();
+    let orphans = before.catalog.iter().filter(|(oid, _)| !new_oids.contains_key(oid));
+    let orphans = Vec::from_iter(orphans.map(|(_, entry)| &**entry));
+    let entries = tables.iter().filter_map(|table| {
+        let entry = match predecessor(table) {
+            Some(oid) => carried_entry(before.catalog.get(&oid)?, before.scans.get(&oid), table),
+            None => entry_of_new_table(&orphans, table)?,
+        };
+        Some((table.facts.oid, Arc::new(entry)))
+    });
+    let missing = before.known.iter().filter(|(oid, _)| !new_oids.contains_key(oid));
+    let mut departed = before.departed.clone();
+    departed.extend(missing.map(|(_, destination)| *destination));
+    let translate =
+        |oids: &BTreeSet<u32>| oids.iter().flat_map(|it| new_oids.get(it)).copied().collect();
+    TablePositions {
+        known: Arc::new(with_new_oids(&before.known, &new_oids)),
+        joining: with_new_oids(&before.joining, &new_oids),
+        incomplete: translate(&before.incomplete),
+        pending: translate(&before.pending),
+        catalog: Arc::new(entries.collect()),
+        departed,
+        streamed_events: with_new_oids(&before.streamed_events, &new_oids),
+        scans: BTreeMap::new(),
+        partial_rows: BTreeMap::new(),
+        last_request: before.last_request,
+        money_scale: before.money_scale,
+        gap: before.gap,
+    }
+}
+
+fn with_new_oids<T: Clone>(
+    map: &BTreeMap<u32, T>,
+    new_oids: &BTreeMap<u32, u32>,
+) -> BTreeMap<u32, T> {
+    map.iter().filter_map(|(oid, value)| Some((*new_oids.get(oid)?, value.clone()))).collect()
+}
+
+/// The next observation supplies the definition.
+fn carried_entry(before: &CatalogEntry, scan: Option<&Scan>, table: &SourceTable) -> CatalogEntry {
+    let mut entry = CatalogEntry {
+        hidden: renumber_hidden(before, table),
+        definition: None,
+        first_xid: None,
+        occupied: BTreeSet::new(),
+        former_partitions: Vec::new(),
+        // The copy may have its columns in another order.
+        sent_columns: Vec::new(),
+        ..before.clone()
+    };
+    if table.rule.purpose != Purpose::Table && scan.is_some_and(|scan| scan.rows > 0) {
+        entry
+            .add_drift(DriftCause::EventsRepeated, "its snapshot started over on another database");
+    }
+    entry
+}
+
+/// A table without a predecessor may be one of the `orphans` under a new name, so it hides what they hid.
+fn entry_of_new_table(orphans: &[&CatalogEntry], table: &SourceTable) -> Option<CatalogEntry> {
+    let columns = numbered_columns(table);
+    let mut hidden = Vec::new();
+    for (column, name) in orphans.iter().flat_map(|entry| hidden_names(entry, table)) {
+        let namesakes = columns.iter().filter(|(_, it)| *it == name);
+        merge(&mut hidden, namesakes.map(|(number, _)| renumbered(&column, *number)));
+    }
+    let keys = table.facts.unique_keys.clone();
+    (!hidden.is_empty()).then(|| CatalogEntry { hidden, keys, ..CatalogEntry::default() })
+}
+
+/// Returns the hidden columns of `before` with the numbers that they have, or may have, in `table`. An
+/// unknown column may be a renamed one if a hidden name is gone, or if it was not added at the end.
+fn renumber_hidden(before: &CatalogEntry, table: &SourceTable) -> Vec<HiddenColumn> {
+    let (columns, earlier) = (numbered_columns(table), hidden_names(before, table));
+    let defined = before.definition.iter().flat_map(|it| &it.columns).map(|it| it.name.as_str());
+    let known: BTreeSet<_> =
+        defined.chain(before.sent_columns.iter().map(String::as_str)).collect();
+    let number = |name: &str| columns.iter().find(|(_, it)| *it == name).map(|(number, _)| *number);
+    let last_known = known.iter().filter_map(|name| number(name)).max();
+    let gone = earlier.iter().find(|(_, name)| number(name).is_none());
+    let mut hidden = Vec::new();
+    if let Some((column, _)) = gone.or_else(|| earlier.first()).filter(|_| !known.is_empty()) {
+        let suspects = columns.iter().filter(|(number, name)| {
+            !known.contains(name) && (gone.is_some() || Some(*number) < last_known)
+        });
+        merge(&mut hidden, suspects.map(|(number, _)| renumbered(column, *number)));
+    }
+    let found = earlier.iter().filter_map(|(column, name)| Some(renumbered(column, number(name)?)));
+    merge(&mut hidden, found);
+    hidden
+}
+
+/// Returns the columns of `entry` that the document hides, each with its last known name.
+fn hidden_names(entry: &CatalogEntry, table: &SourceTable) -> Vec<(HiddenColumn, String)> {
+    let with_name = |hidden: HiddenColumn| {
+        let mut defined = entry.definition.iter().flat_map(|it| &it.columns);
+        let name =
+            defined.find(|it| it.number == hidden.number).map_or(&hidden.name, |it| &it.name);
+        (hidden.clone(), name.clone())
+    };
+    still_hidden(entry, &table.rule).into_iter().map(with_name).collect()
+}
+
+fn numbered_columns(table: &SourceTable) -> Vec<(u32, &str)> {
+    table.facts.numbered_columns().map(|(number, column)| (number, column.name.as_str())).collect()
+}
+
+fn renumbered(column: &HiddenColumn, number: u32) -> HiddenColumn {
+    HiddenColumn { number, ..column.clone() }
+}

@@ -1,0 +1,63 @@
+//! Recognizes a server that `pg_upgrade` has made from the task's source, together with its slot.
+//!
+//! From PostgreSQL 17, `pg_upgrade` recreates the logical slots, and refuses to run while one has
+//! unconfirmed changes. The new slot therefore continues exactly where the old one ended.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use tidewire_shared::{Lsn, PgPosition, PublicationMark, TablePositions};
+
+use crate::cdc::facts::{ServerFacts, SlotFacts};
+use crate::cdc::reconnect::{Fingerprint, is_lost};
+
+/// A server with another system identifier than the task's position.
+#[derive(Clone, Debug)]
+pub struct Upgrade<'a> {
+    /// The durable position.
+    pub position: &'a PgPosition,
+    /// The server.
+    pub server: &'a ServerFacts,
+    /// The task's slot, which the server already had at its start and nobody has used since. One that
+    /// was created later would lack the changes before that.
+    pub untouched_slot: &'a SlotFacts,
+    /// The OIDs of the published tables, which an upgrade preserves and a dump does not.
+    pub published: BTreeSet<u32>,
+    /// The publications.
+    pub marks: Arc<Vec<PublicationMark>>,
+}
+
+impl Upgrade<'_> {
+    /// Returns the task's position on this server, if it is an upgrade. `fingerprint` computes that of the
+    /// publications on a server with a given major version.
+    pub fn position(self, fingerprint: impl Fn(u32) -> Fingerprint) -> Option<PgPosition> {
+        let (before, major) = (self.position, self.server.version_num / 10_000);
+        let tables = before.tables.as_deref()?;
+        let slot = Some(self.untouched_slot).filter(|slot| !is_lost(Some(slot)))?;
+        let lsn = slot.confirmed_flush.filter(|confirmed| *confirmed > before.lsn)?;
+        let stored = Fingerprint::from(before.fingerprint);
+        let is_upgrade = (17..=major).any(|old| stored.same_options(fingerprint(old)))
+            && before.inside.is_none()
+            && tables.known.keys().all(|table| self.published.contains(table));
+        is_upgrade.then(|| PgPosition {
+            system_id: self.server.system_id,
+            timeline: self.server.timeline,
+            lsn,
+            fingerprint: fingerprint(major).into(),
+            publications: self.marks,
+            slot_restart: Lsn::ZERO,
+            tables: Some(Arc::new(without_transaction_ids(tables))),
+            ..before.clone()
+        })
+    }
+}
+
+/// An upgrade keeps files and attribute numbers, but writes all catalog rows anew.
+fn without_transaction_ids(before: &TablePositions) -> TablePositions {
+    let mut tables = before.clone();
+    for entry in Arc::make_mut(&mut tables.catalog).values_mut().map(Arc::make_mut) {
+        entry.first_xid = None;
+        entry.definition.iter_mut().for_each(|definition| definition.attached_by.clear());
+    }
+    tables
+}

@@ -1,0 +1,80 @@
+//! Reads the rows that have given keys, for the TOAST values that their updates omitted.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use tidewire_node_core::cdc::snapshot::{Chunk, ChunkKind};
+use tidewire_shared::{Fault, FaultKind, RowKey, ScanRange};
+
+use super::key_range::KeyRange;
+use super::plan::ScanPlan;
+use super::transaction::{Failure, Query, Response, run};
+use crate::quote;
+use crate::wire::Wire;
+
+/// Rows of one table, as the stream identifies them.
+#[derive(Clone, Copy, Debug)]
+pub struct ValueLookup<'a> {
+    /// The table's OID.
+    pub table: u32,
+    /// The columns of the replica identity, in any order.
+    pub key: &'a [String],
+    /// The values of those columns, as the server prints them.
+    pub keys: &'a [RowKey],
+    /// The further columns to read, or `None` for all. The others are NULL.
+    pub columns: Option<&'a BTreeSet<String>>,
+}
+
+/// Also returns whether the connection has unread rows.
+pub(super) async fn look_up(
+    wire: &mut Wire,
+    plan: &ScanPlan,
+    lookup: ValueLookup<'_>,
+    bytes: usize,
+) -> Result<(Chunk, bool), Failure> {
+    let facts = &plan.shape.facts;
+    let order = lookup.key.iter().map(|name| plan.key_names.iter().position(|it| it == name));
+    let order: Option<Vec<_>> = order.collect();
+    let order = order.filter(|order| order.len() == plan.key.len()).ok_or_else(|| {
+        let message = "has another replica identity than its changes";
+        Fault::new(FaultKind::SourceState, format!("table {}", facts.name), message)
+    })?;
+    let key = Vec::from_iter(order.iter().map(|at| plan.key[*at].clone()));
+    let by_key = KeyRange { key: &key, source: &plan.source, raw_text: wire.raw_text };
+    let xmin = if facts.may_read("xmin") { "t.xmin" } else { "NULL" };
+    let columns = format!("{}, {xmin}", select_list(plan, lookup)?);
+    let filter = plan.row_filter.as_deref().unwrap_or("true");
+    let text = format!("{} AND ({filter})", by_key.reread(&columns, lookup.keys, None));
+    let query = Query { has_location: true, ..Query::plain(&text, bytes) };
+    let Response { visibility, fence, read_at_us, rows, is_cut, .. } =
+        run(wire, plan, query).await?;
+    let indexes = Vec::from_iter(order.iter().map(|at| plan.key_indexes[*at]));
+    // After a cut, the absence of a row means nothing.
+    let answered = match is_cut {
+        true => (0..rows.len()).filter_map(|row| rows.cursor(row, &indexes)).collect(),
+        false => lookup.keys.to_vec(),
+    };
+    let chunk = Chunk {
+        shape: Arc::clone(&plan.shape),
+        visibility,
+        fence,
+        read_at_us,
+        range: ScanRange { key: lookup.key.to_vec(), ..plan.range(None) },
+        kind: ChunkKind::Lookup(answered),
+        rows,
+        scanned: false,
+        checked_pages: 0,
+    };
+    Ok((chunk, is_cut))
+}
+
+fn select_list(plan: &ScanPlan, lookup: ValueLookup<'_>) -> Result<String, Fault> {
+    let Some(wanted) = lookup.columns else { return Ok(plan.columns.clone()) };
+    let items = plan.shape.columns.iter().map(|column| {
+        match wanted.contains(&column.name) || lookup.key.contains(&column.name) {
+            true => Ok(format!("t.{}", quote::identifier(&column.name)?)),
+            false => Ok("NULL".to_owned()),
+        }
+    });
+    Ok(items.collect::<Result<Vec<_>, Fault>>()?.join(", "))
+}

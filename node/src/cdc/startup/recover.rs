@@ -1,0 +1,127 @@
+//! Inspects the source before a rewind or recovery alters it, and chooses how the task continues.
+
+use std::sync::Arc;
+
+use tidewire_node_core::cdc::reconnect::{ExpectedSlot, confirmed_lsn};
+use tidewire_node_core::cdc::recovery::{Situation, SourceTable, carry_over, describe_repairs};
+use tidewire_postgres::snapshot::{count_rows, estimate_rows};
+use tidewire_postgres::{catalog, slot};
+use tidewire_proto::task::v1 as wire;
+use tidewire_shared::{Fault, Gap, PgPosition, RetryClass, TablePositions, WalRewindTarget};
+
+use super::rewind::{Goal, SourceRewind};
+use crate::cdc::publication::SourceObjects;
+
+/// The number of rows beyond which a table's size is estimated.
+const MAX_COUNTED_ROWS: u64 = 100_000;
+
+/// How a stopped task continues.
+pub(super) struct Course {
+    pub(super) destination: WalRewindTarget,
+    /// The state of the tables on another database.
+    pub(super) carried: Option<TablePositions>,
+    pub(super) gap: Gap,
+    /// What the user is told about a recovery, apart from its position.
+    pub(super) recovery: Option<wire::Recovery>,
+}
+
+impl SourceRewind<'_> {
+    pub(super) async fn choose_course(
+        &mut self,
+        goal: Goal,
+        position: &PgPosition,
+        objects: &SourceObjects,
+    ) -> Result<Course, Fault> {
+        let (server, history) = self.server().await?;
+        let (slot, tables) =
+            (slot::fetch(&self.sql, &self.slot).await?, self.tables(objects).await?);
+        let situation = Situation {
+            position,
+            server: &server,
+            history: &history,
+            slot: slot.as_ref(),
+            fingerprint: objects.fingerprint(&server),
+            has_publications: objects.expected().iter().all(|it| it.actual.is_some()),
+            tables: &tables,
+        };
+        let carry = || position.tables.as_deref().map(|before| carry_over(before, &tables));
+        match goal {
+            Goal::Rewind(destination) => {
+                let carried = (server.system_id != position.system_id).then(carry).flatten();
+                return Ok(Course { destination, carried, gap: Gap::Rewind, recovery: None });
+            }
+            Goal::Recover { is_automatic: true } => situation.check_automatic()?,
+            Goal::Recover { is_automatic: false } => {}
+        }
+        let is_other_database = situation.is_other_database();
+        Ok(Course {
+            destination: situation.destination(),
+            carried: is_other_database.then(carry).flatten(),
+            gap: if is_other_database { Gap::OtherDatabase } else { Gap::Recovery },
+            recovery: Some(self.describe(&situation, objects).await?),
+        })
+    }
+
+    /// Returns those of the task's tables that exist.
+    async fn tables(&mut self, objects: &SourceObjects) -> Result<Vec<SourceTable>, Fault> {
+        let rules = objects.tables();
+        let found = catalog::tables(&mut self.sql, &Vec::from_iter(rules.names().cloned())).await?;
+        let tables = found.into_iter().filter_map(|facts| {
+            let rule = rules.rule(&facts.name)?;
+            Some(SourceTable {
+                topic: rules.topic_of(rule).to_owned(),
+                rule: Arc::new(rule.clone()),
+                facts,
+            })
+        });
+        Ok(tables.collect())
+    }
+
+    /// Describes a recovery. Fails if it would continue on an empty database.
+    async fn describe(
+        &mut self,
+        situation: &Situation<'_>,
+        objects: &SourceObjects,
+    ) -> Result<wire::Recovery, Fault> {
+        let is_other_database = situation.is_other_database();
+        let mut tables = Vec::new();
+        for table in situation.tables {
+            let rows = if is_other_database { self.count(table).await? } else { None };
+            tables.push(wire::RecoveredTable {
+                name: table.facts.name.to_string(),
+                obstacle: table.obstacle(self.spec.delivery).unwrap_or_default().to_owned(),
+                is_estimate: rows > Some(MAX_COUNTED_ROWS),
+                rows,
+            });
+        }
+        if is_other_database {
+            situation.check_not_empty(&Vec::from_iter(tables.iter().map(|table| table.rows)))?;
+            let (database, host) = (&self.spec.source.database, self.sql.host());
+            self.log_lines.push(format!(
+                "database {database} on {host} is not the one that the task last read"
+            ));
+        } else if let Err(fault) =
+            confirmed_lsn(ExpectedSlot::new(&self.slot, &self.spec.source), situation.slot, None)
+        {
+            self.log_lines.push(format!("{} {}", fault.object, fault.message));
+        }
+        let missing = situation.missing_tables(objects.tables()).into_iter();
+        tables.extend(missing.map(|name| wire::RecoveredTable {
+            name,
+            obstacle: "it does not exist, and its records stay in the topic".to_owned(),
+            ..wire::RecoveredTable::default()
+        }));
+        Ok(wire::Recovery { effects: describe_repairs(self.spec), is_other_database, tables })
+    }
+
+    /// Returns `None` if the role may not count the rows.
+    async fn count(&self, table: &SourceTable) -> Result<Option<u64>, Fault> {
+        let (oid, name) = (table.facts.oid, &table.facts.name);
+        match count_rows(&self.sql, oid, name, MAX_COUNTED_ROWS + 1).await {
+            Ok(rows) if rows <= MAX_COUNTED_ROWS => Ok(Some(rows)),
+            Ok(rows) => Ok(estimate_rows(&self.sql, &[oid]).await?.remove(&oid).max(Some(rows))),
+            Err(fault) if fault.retry_class() == RetryClass::Permanent => Ok(None),
+            Err(fault) => Err(fault),
+        }
+    }
+}
