@@ -17,6 +17,7 @@ mod catch_up;
 mod console;
 mod copy;
 mod copy_interruption;
+mod fetch;
 mod formats;
 mod groups;
 mod idle;
@@ -46,6 +47,8 @@ enum Measurement {
     Snapshot,
     /// Time and node memory for a repair of 1,000 rows, compared with a verification (one round).
     Repair,
+    /// Backlog throughput with `unchangedValues: fetch`, compared with placeholders.
+    Fetch,
     /// Latency from a PostgreSQL commit to receipt by a read_committed consumer.
     Latency,
     /// Latency and broker CPU with a topic per table (one round).
@@ -157,6 +160,8 @@ fn run(measurement: Measurement, arguments: &Arguments) -> Result<()> {
             .iter()
             .try_for_each(|key| on_loopback(&|it| snapshot::measure(it, *key, rows, peers))),
         Measurement::Repair => on_loopback(&|it| repair::measure(it, rows)),
+        Measurement::Fetch => on_loopback(&|it| fetch::with_omitted_values(it, rows / 20, rounds))
+            .and_then(|()| on_loopback(&|it| fetch::without_large_values(it, rows, rounds))),
         Measurement::Latency => print(latency::measure(data_path, rounds, peers)),
         Measurement::Tables => arguments
             .tables

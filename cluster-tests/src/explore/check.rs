@@ -148,7 +148,12 @@ impl Run<'_> {
         let tables = Vec::from_iter(statuses.iter().flat_map(|status| items(&status["tables"])));
         let is_warned = |name: &String| {
             let table = tables.iter().find(|table| table["name"] == format!("public.{name}"));
-            table.is_some_and(|table| !table["warning"].is_null() || !table["error"].is_null())
+            table.is_some_and(|table| {
+                // The fold already lets a placeholder stand for the earlier value.
+                let omits_values =
+                    items(&table["drift"]).map(|it| &it["cause"]).eq([&"value_omitted"]);
+                (!table["warning"].is_null() && !omits_values) || !table["error"].is_null()
+            })
         };
         let differences = self.differences(records)?;
         match differences.iter().find(|difference| !difference.tables.iter().any(is_warned)) {

@@ -105,7 +105,11 @@ const CHOICES: &[Choice] = &[
     (15, &["dataPath: librdkafka"]),
 ];
 
-const EXACTLY_ONCE: &[Choice] = &[(10, &["atomic: true"])];
+const EXACTLY_ONCE: &[Choice] = &[
+    (10, &["atomic: true"]),
+    (40, &["source.unchangedValues: fetch"]),
+    (30, &["source.onSlotLoss: repair"]),
+];
 
 const FORMATS: &[&str] = &[
     "format.type: debezium_json",

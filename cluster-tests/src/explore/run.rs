@@ -27,6 +27,9 @@ const NOTICE_TIME: Duration = Duration::from_millis(1_500);
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(90);
 /// How long a topic may differ before its table has a warning.
 const WARNING_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long a task with `onSlotLoss: repair` is left to itself.
+const RECOVERY_TIME: Duration = Duration::from_secs(15);
+const SLOTS: &str = "pg_replication_slots WHERE database = current_database()";
 
 pub(super) struct Run<'e> {
     name: String,
@@ -47,6 +50,7 @@ pub(super) struct Task {
     second_session: Client,
     pub(super) is_started: bool,
     pub(super) is_rewound: bool,
+    lacks_slot: bool,
 }
 
 impl Task {
@@ -57,7 +61,24 @@ impl Task {
         for session in [&mut client, &mut second_session] {
             session.batch_execute("SET lock_timeout = '500ms'")?;
         }
-        Ok(Self { name, address, client, second_session, is_started: false, is_rewound: false })
+        Ok(Self {
+            name,
+            address,
+            client,
+            second_session,
+            is_started: false,
+            is_rewound: false,
+            lacks_slot: false,
+        })
+    }
+
+    fn drop_slot(&mut self) -> Result<()> {
+        (self.is_rewound, self.lacks_slot) = (true, true);
+        let drop = format!(
+            "SELECT pg_terminate_backend(active_pid, 1000) FROM {SLOTS};
+             SELECT pg_drop_replication_slot(slot_name) FROM {SLOTS}"
+        );
+        wait::until("the slot is dropped", || anyhow::Ok(Some(self.client.batch_execute(&drop)?)))
     }
 }
 
@@ -119,6 +140,7 @@ impl<'e> Run<'e> {
                 self.command(&name, "pause --wait")?;
                 self.command(&name, "rewind --to now --yes")?;
             }
+            Verb::DropSlot => task.drop_slot()?,
             Verb::Repair => self.judge(&name, "verify --repair --yes -o json")?,
             Verb::Verify => self.judge(&name, "verify --show-keys -o json")?,
             Verb::Snapshot => {
@@ -217,6 +239,7 @@ impl<'e> Run<'e> {
         self.commit()?;
         for name in self.started() {
             self.command(&name, "resume")?;
+            self.recover(&name)?;
             let task = self.tasks.values_mut().find(|task| task.name == name).context("no task")?;
             let insert = "INSERT INTO other.steady DEFAULT VALUES RETURNING id";
             let id: i32 = task.client.query_one(insert, &[])?.get(0);
@@ -238,6 +261,24 @@ impl<'e> Run<'e> {
             });
             let settled = settled.unwrap_or_else(|error| Err(format!("{error:#}")));
             settled.map_err(|evidence| Invariant::Independent.broken(evidence))?;
+        }
+        Ok(())
+    }
+
+    /// Recovers a task whose slot was dropped, unless it has a new one in time.
+    fn recover(&mut self, name: &str) -> Result<()> {
+        let task = self.tasks.values_mut().find(|task| task.name == name).context("no task")?;
+        if !std::mem::take(&mut task.lacks_slot) {
+            return Ok(());
+        }
+        let patience = if self.settings.recovers_by_itself() { RECOVERY_TIME } else { NOTICE_TIME };
+        let streams = wait::within(patience, "the task has a slot", || {
+            let slots = task.client.query(&format!("SELECT FROM {SLOTS} AND active"), &[])?;
+            anyhow::Ok(!slots.is_empty() && self.cluster.task(name)?["phase"] == "Synchronizing")
+        });
+        if streams.is_err() {
+            self.command(name, "pause --wait")?;
+            self.command(name, "recover --yes")?;
         }
         Ok(())
     }

@@ -41,6 +41,8 @@ pub(super) enum Verb {
     Resume,
     /// Skips the undelivered changes, and leaves the task paused.
     Rewind,
+    /// Drops the slot. The task is recovered before the next check.
+    DropSlot,
     Repair,
     Verify,
     Snapshot,

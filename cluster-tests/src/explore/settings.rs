@@ -58,6 +58,17 @@ impl Settings {
         self.document["delivery"] != "at_least_once"
     }
 
+    /// Whether the last record of each row must have all its values. SharePlex's updates never do.
+    pub(super) fn has_complete_rows(&self) -> bool {
+        self.document["source"]["unchangedValues"] == "fetch"
+            && self.format() != Format::ShareplexJson
+            && self.delivers("insert")
+    }
+
+    pub(super) fn recovers_by_itself(&self) -> bool {
+        self.document["source"]["onSlotLoss"] == "repair"
+    }
+
     /// Whether other tables continue after the topic of any tables with keys is deleted.
     pub(super) fn can_lose_a_topic(&self) -> bool {
         self.is_exactly_once()

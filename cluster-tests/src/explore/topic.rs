@@ -62,13 +62,15 @@ pub(super) fn fold(mut records: Vec<Record>, settings: &Settings) -> Result<Fold
         let key = |images: [&Fields; 2]| match &record.key {
             Some(bytes) if settings.splits_key_changes() => Key::Bytes(partition, bytes.clone()),
             bytes => {
-                let id = images.iter().find_map(|image| image.get("id")?.clone());
-                let id = id.or_else(|| id_in_key(bytes.as_deref()?)).or_else(|| {
-                    // The delete of a table whose key is `code` has only that column.
+                // The old row of a table whose key is `code` has only that column.
+                let id_by_code = || {
                     let code = images[0].get("code")?;
                     let row = rows.values().find(|row| row.fields.get("code") == Some(code))?;
                     row.id().map(str::to_owned)
-                });
+                };
+                let id_in = |image: &Fields| image.get("id")?.clone();
+                let id = id_in(images[0]).or_else(id_by_code).or_else(|| id_in(images[1]));
+                let id = id.or_else(|| id_in_key(bytes.as_deref()?));
                 Key::Id(settings.splits_updates().then_some(partition), id)
             }
         };
@@ -84,7 +86,8 @@ pub(super) fn fold(mut records: Vec<Record>, settings: &Settings) -> Result<Fold
                 }
             }
             Operation::Insert | Operation::Update => {
-                let earlier = rows.remove(&old).filter(|_| operation == Operation::Update);
+                let keeps_values = operation == Operation::Update && !settings.has_complete_rows();
+                let earlier = rows.remove(&old).filter(|_| keeps_values);
                 let mut fields = earlier.map(|row| row.fields).unwrap_or_default();
                 fields.extend(after);
                 deleted.remove(&new);

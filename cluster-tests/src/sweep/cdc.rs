@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use postgres::Client;
 use serde_json::{Value, json};
 use tidewire_testbed::document::Document;
@@ -11,7 +11,7 @@ use tidewire_testbed::writer::ProducerRecord;
 
 use super::Scenario;
 use super::copy::wait_for_markers;
-use super::run::{Run, StepKind, expect};
+use super::run::{NoAnswer, Run, StepKind, expect};
 use crate::cdc::TABLE;
 use crate::servers::Broker;
 
@@ -24,6 +24,9 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     Scenario::new("cdc-snapshot", snapshot),
     Scenario::new("cdc-verify", verify).on_own_cluster(),
     Scenario::new("cdc-repair", repair).on_own_cluster(),
+    Scenario::new("cdc-release-slot", release_slot),
+    Scenario::new("cdc-recover", recover).on_own_cluster(),
+    Scenario::new("cdc-fetch", fetch),
     Scenario::new("cdc-takeover", takeover),
 ];
 
@@ -90,13 +93,34 @@ impl<'a> Fixture<'a> {
         Ok(())
     }
 
-    /// Makes the topic lack two new rows, and the deletion of the row before them.
-    fn skip_changes(&mut self) -> Result<()> {
-        self.run.task("pause --wait")?;
+    /// Inserts two rows, and deletes the one before them. The task must not stream these changes.
+    fn write_missed_changes(&mut self) -> Result<()> {
         self.insert(None)?;
         self.client.execute("DELETE FROM t WHERE id = $1", &[&(self.last_id - 2)])?;
+        Ok(())
+    }
+
+    fn skip_changes(&mut self) -> Result<()> {
+        self.run.task("pause --wait")?;
+        self.write_missed_changes()?;
         self.run.repeat(|| self.run.task("rewind --yes --to now"))?;
         self.run.repeat(|| self.run.resume())
+    }
+
+    /// Sweeps `repair`, which must restore the missed changes.
+    fn restore_changes(&mut self, mut repair: impl FnMut() -> Result<()>) -> Result<()> {
+        let repairs = ['d', 'r', 'r'].iter().zip(self.last_id - 2..);
+        self.expected.extend(repairs.map(|(op, id)| format!("{op}{id}")));
+        self.expected.sort();
+        self.run.step(|| {
+            repair()?;
+            // A repair writes its rows in any order.
+            let mut changes = self.changes()?;
+            changes.sort();
+            expect("the topic", &changes, &self.expected)
+        })?;
+        self.expected = self.changes()?;
+        self.finish()
     }
 
     fn changes(&self) -> Result<Vec<String>> {
@@ -214,18 +238,54 @@ fn repair(run: &Run<'_>) -> Result<()> {
     let mut fixture = Fixture::running(run)?;
     run.rounds(|| {
         fixture.skip_changes()?;
-        let repairs = ['d', 'r', 'r'].iter().zip(fixture.last_id - 2..);
-        fixture.expected.extend(repairs.map(|(op, id)| format!("{op}{id}")));
-        fixture.expected.sort();
+        fixture.restore_changes(|| run.task("verify --repair --yes"))
+    })
+}
+
+fn release_slot(run: &Run<'_>) -> Result<()> {
+    let mut fixture = Fixture::running(run)?;
+    run.rounds(|| {
+        fixture.insert(Some('c'))?;
         run.step(|| {
-            run.task("verify --repair --yes")?;
-            // A repair writes its rows in any order.
-            let mut changes = fixture.changes()?;
-            changes.sort();
-            expect("the topic", &changes, &fixture.expected)
+            run.task("pause --release-slot")?;
+            let left = "SELECT FROM pg_replication_slots WHERE database = current_database()
+                        UNION ALL SELECT FROM pg_publication";
+            expect("slots and publications", &fixture.client.query(left, &[])?.len(), &0)?;
+            fixture.check()
         })?;
-        fixture.expected = fixture.changes()?;
+        run.repeat(|| run.recover())?;
         fixture.finish()
+    })
+}
+
+fn recover(run: &Run<'_>) -> Result<()> {
+    let mut fixture = Fixture::running(run)?;
+    run.rounds(|| {
+        run.repeat(|| run.task("pause --release-slot"))?;
+        fixture.write_missed_changes()?;
+        fixture.restore_changes(|| run.recover())
+    })
+}
+
+fn fetch(run: &Run<'_>) -> Result<()> {
+    let mut fixture = Fixture::new(run)?;
+    let note = "n".repeat(3_000);
+    fixture.client.batch_execute(&format!(
+        "ALTER TABLE t ADD n serial, ALTER note SET STORAGE EXTERNAL; INSERT INTO t VALUES (1, '{note}')"
+    ))?;
+    run.repeat(|| run.start(fixture.document("source.unchangedValues: fetch")?))?;
+    run.rounds(|| {
+        run.step(|| {
+            let update = "UPDATE t SET n = DEFAULT RETURNING n";
+            let n: i32 = fixture.client.query_one(update, &[])?.get(0);
+            run.catch_up()?;
+            let records = Reader::all(fixture.target, &[&fixture.topic])?;
+            let mut row = records.last().map(|it| it.json()["after"].take()).unwrap_or_default();
+            let is_pending = row["n"] != n || row["note"] == "__debezium_unavailable_value";
+            ensure!(!is_pending, NoAnswer("the complete row has not arrived".to_owned()));
+            expect("the value", &row["note"].take(), &json!(note))
+        })?;
+        run.wait_healthy()
     })
 }
 

@@ -212,6 +212,17 @@ impl<'a> Run<'a> {
         self.task(if is_paused { "resume --wait" } else { "wait --for Synchronizing" })
     }
 
+    /// Unlike `task recover`, this can be repeated after a timeout.
+    pub(super) fn recover(&self) -> Result<()> {
+        if self.lane.cluster.task(self.name)?["phase"] == "Paused" {
+            return self.task("recover --yes");
+        }
+        self.catch_up()?;
+        let status = self.lane.cluster.task(self.name)?;
+        ensure!(status["health"] == "healthy", NoAnswer(format!("not repaired: {status}")));
+        Ok(())
+    }
+
     pub(super) fn catch_up(&self) -> Result<()> {
         self.task("wait --for caught-up")
     }
