@@ -1,4 +1,4 @@
-//! Measures `source.unchangedValues: fetch` against `placeholder`, on the same kind of backlog.
+//! Measures `source.unchangedValues: fetch` against the default, on the same kind of backlog.
 
 use anyhow::Result;
 use postgres::Client;

@@ -129,6 +129,15 @@ impl CdcTask {
         self.client.execute(terminate, &[&self.slot]).unwrap();
     }
 
+    /// Drops the slot of a running task, and runs `statements` before the task can notice.
+    pub fn drop_slot(&mut self, statements: &str) {
+        let drop = format!("SELECT pg_drop_replication_slot('{}'); {statements}", self.slot);
+        until("the slot is dropped", || {
+            self.kill_walsender();
+            anyhow::Ok(Some(self.client.batch_execute(&drop)?))
+        });
+    }
+
     /// The changes in a topic of the task's format, as it is now.
     #[must_use]
     pub fn changes(&self, topic: &str) -> Vec<DeliveredChange> {

@@ -21,7 +21,7 @@ const LAYERS: &[(&str, &str)] = &[
         "identifier hash remedy visibility facts flavor data_type pgoutput change \
          relation objects filter table_rules \
          holder publication_mark publish reconnect rewind progress \
-         catalog batch transform snapshot decode encode \
+         catalog recovery batch transform snapshot decode encode \
          verify precheck",
     ),
 ];

@@ -149,7 +149,7 @@ impl Run<'_> {
         let is_warned = |name: &String| {
             let table = tables.iter().find(|table| table["name"] == format!("public.{name}"));
             table.is_some_and(|table| {
-                // The fold already lets a placeholder stand for the earlier value.
+                // The fold already keeps the earlier value of an omitted column.
                 let omits_values =
                     items(&table["drift"]).map(|it| &it["cause"]).eq([&"value_omitted"]);
                 (!table["warning"].is_null() && !omits_values) || !table["error"].is_null()

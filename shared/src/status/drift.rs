@@ -64,7 +64,7 @@ pub enum DriftCause {
     KeysMoved,
     /// The snapshot of an outbox table may have repeated streamed events.
     EventsRepeated,
-    /// An update was delivered with a placeholder for an unchanged TOAST value.
+    /// An update was delivered without an unchanged TOAST value.
     ValueOmitted,
     /// The task was recovered, and has yet to repair the table.
     Recovery,
@@ -85,8 +85,8 @@ impl DriftCause {
         !matches!(self, Self::MoneyScale | Self::EventsRepeated)
     }
 
-    /// Whether a comparison that finds no difference clears it. That lets a placeholder stand for the
-    /// earlier value.
+    /// Whether a comparison that finds no difference clears it. That keeps the earlier value of an
+    /// omitted column.
     #[must_use]
     pub fn is_cleared_by_check(self) -> bool {
         self.is_repairable() && self != Self::ValueOmitted

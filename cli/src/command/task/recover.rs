@@ -60,15 +60,21 @@ pub(super) async fn release_slot(
     format: Format,
 ) -> Result<pb::Task, Failure> {
     let (object, client) = (object_name(name), &client.with_default_timeout(wait::WAIT_TIMEOUT));
-    let spec: TaskSpec = required("spec", wait::get(client, name).await?.spec)?;
+    let task = wait::get(client, name).await?;
+    let is_stopped = matches!(task.phase.parse(), Ok(Phase::Paused | Phase::Failed));
+    let spec: TaskSpec = required("spec", task.spec)?;
     if spec.as_postgres().is_none_or(|task| task.source.slot != Managed::Managed) {
         return Err(Failure::refused(object, "has no managed replication slot")
             .remedy("pause it without --release-slot; Tidewire never drops an existing slot"));
     }
-    progress(format, &format!("waiting for task {name} to catch up"));
-    wait::until(client, name, Goal::CaughtUp, format).await?;
-    change::request(client, name, Admin::pause_task).await?;
-    wait::until(client, name, Goal::Phase(Phase::Paused), format).await?;
+    if is_stopped {
+        progress(format, &format!("task {name} is not running, so it cannot catch up first"));
+    } else {
+        progress(format, &format!("waiting for task {name} to catch up"));
+        wait::until(client, name, Goal::CaughtUp, format).await?;
+        change::request(client, name, Admin::pause_task).await?;
+        wait::until(client, name, Goal::Phase(Phase::Paused), format).await?;
+    }
     let request = pb::GetTaskRequest { name: name.to_string() };
     let task = client.call(&object, request, Admin::release_slot).await?.task;
     progress(

@@ -1,6 +1,6 @@
 //! Watches and operates a running cluster in a browser.
 
-use tidewire_browser::Browser;
+use tidewire_browser::{Browser, Key};
 use tidewire_cluster_tests::prelude::*;
 use tidewire_testbed::servers::free_port;
 
@@ -91,6 +91,24 @@ fn operate_alerts(task: &CdcTask, browser: &Browser) -> Result<()> {
     browser.wait_for("#rules", "No alert rules")
 }
 
+fn release_and_recover(task: &mut CdcTask, browser: &Browser) -> Result<()> {
+    task.pause();
+    open(browser, &task.cluster, &format!("/tasks/{}", task.name))?;
+    let confirmation = format!("{}{}", task.name, Key::Enter);
+    browser.click("More")?;
+    browser.click("Release…")?;
+    browser.press(&confirmation)?;
+    browser.wait_for("#phase", "Paused")?;
+    task.insert(-1..=-1);
+    browser.click("More")?;
+    browser.click("Recover…")?;
+    browser.wait_for("#confirmation", "does not exist any more")?;
+    inspect(browser, "task-recover")?;
+    browser.press(&confirmation)?;
+    until("the missed row is repaired", || task.ids_in(&task.name).contains(&-1));
+    Ok(())
+}
+
 fn operate_cluster(task: &CdcTask, browser: &Browser) -> Result<()> {
     let owner = task.settled_owner()?.name;
     browser.click("Cluster")?;
@@ -151,6 +169,8 @@ fn every_other_page_performs_its_actions() -> Result<()> {
     browser.click("Precheck")?;
     browser.click("Run precheck")?;
     inspect(browser, "task-precheck")?;
+
+    release_and_recover(&mut task, browser)?;
 
     browser.click("Secrets")?;
     browser.fill("Name", "extra")?;

@@ -206,3 +206,20 @@ fn warning_of_a_table_fires_until_it_is_dismissed() -> Result<()> {
     ops.wait_for("drift", "resolved");
     Ok(())
 }
+
+#[test]
+fn failure_alert_fires_for_an_automatic_recovery() -> Result<()> {
+    let (cluster, ops) = start_cluster()?;
+    let mut task = CdcTask::named("alerted-recovery")
+        .cluster(cluster)
+        .with(
+            "alerts: [{name: lost, when: {phase: Failed}, to: [ops]}]
+         source.onSlotLoss: repair",
+        )
+        .start();
+    task.drop_slot("INSERT INTO t VALUES (1)");
+    ops.wait_for("lost", "resolved");
+    assert_eq!(ops.kinds("lost"), ["fired", "resolved"]);
+    assert_eq!(task.verify_inserts(), 1);
+    Ok(())
+}

@@ -1,4 +1,4 @@
-//! An unchanged consumer reads across a takeover from a standalone worker.
+//! Debezium's JDBC sink reads a task's topics, also across a takeover from a standalone worker.
 
 use std::collections::BTreeSet;
 
@@ -33,6 +33,21 @@ fn sink(name: &str, database: &PostgresAddress, converters: &str) -> String {
     )
 }
 
+fn json_converters() -> String {
+    ["key", "value"]
+        .map(|side| format!("{side}.converter=org.apache.kafka.connect.json.JsonConverter\n"))
+        .concat()
+}
+
+fn wait_until_equal(client: &mut postgres::Client, sink_table: &str, columns: &str) -> Result<()> {
+    let [source, copy] =
+        ["items", sink_table].map(|table| format!("SELECT {columns} FROM {table}"));
+    let differences = format!("({source} EXCEPT {copy}) UNION ALL ({copy} EXCEPT {source})");
+    wait::until("the sink's table equals the source", || {
+        anyhow::Ok(client.query(&differences, &[])?.is_empty())
+    })
+}
+
 fn take_over(connector: &str, connect: &Connect) {
     let (file, worker) = (cluster().file(connector), connect.settings_file());
     let imported = cluster().exits(
@@ -52,10 +67,7 @@ fn jdbc_sink_reads_json_and_avro_across_a_takeover_and_an_added_column() -> Resu
     let (registry, database) = (Registry::start()?, postgres().create_database("jdbc_sink")?);
     let mut client = database.connect()?;
     client.batch_execute(&format!("{TABLE}; {CHANGES}; CREATE PUBLICATION sink_json FOR TABLE items; CREATE PUBLICATION sink_avro FOR TABLE items"))?;
-    let json = ["key", "value"]
-        .map(|side| format!("{side}.converter=org.apache.kafka.connect.json.JsonConverter\n"))
-        .concat();
-    let cases = [("sink_json", json), ("sink_avro", registry.converters())];
+    let cases = [("sink_json", json_converters()), ("sink_avro", registry.converters())];
     let properties = [("snapshot.mode", "initial"), ("publication.autocreate.mode", "disabled")];
     let sources = cases.each_ref().map(|(name, converters)| {
         kafka().create_topic(&format!("{name}.public.items"), 4, &[]).unwrap();
@@ -78,14 +90,7 @@ fn jdbc_sink_reads_json_and_avro_across_a_takeover_and_an_added_column() -> Resu
     let mut change = |statements: &str, columns: &str| -> Result<()> {
         client.batch_execute(statements)?;
         for (name, _) in &cases {
-            let [source, copy] =
-                ["items", name].map(|table| format!("SELECT {columns} FROM {table}"));
-            let differences =
-                format!("({source} EXCEPT {copy}) UNION ALL ({copy} EXCEPT {source})");
-            let equal = wait::until("the sink's table equals the source", || {
-                anyhow::Ok(client.query(&differences, &[])?.is_empty())
-            });
-            equal.map_err(|error| error.context(sinks.log()))?;
+            wait_until_equal(&mut client, name, columns).map_err(|it| it.context(sinks.log()))?;
         }
         Ok(())
     };
@@ -114,4 +119,31 @@ fn jdbc_sink_reads_json_and_avro_across_a_takeover_and_an_added_column() -> Resu
         (cluster(), &*name.replace('_', "-")).run("delete --yes");
     }
     Ok(())
+}
+
+#[test]
+fn jdbc_sink_ends_with_the_values_that_updates_omit() -> Result<()> {
+    let (name, topic) = ("sink_toast", "sink_toast.public.items");
+    let schema = "CREATE TABLE items (id int PRIMARY KEY, n int, note text);
+                  ALTER TABLE items ALTER note SET STORAGE EXTERNAL";
+    let task = CdcTask::named("sink-toast").schema(schema).with(&format!(
+        "objects.0: {{tables: [public.items], topic: {topic}}}
+         format: {{type: debezium_json, schemas: true}}
+         source.unchangedValues: fetch
+         target.createTopics: {{enabled: true, partitions: 4, replicationFactor: 1}}"
+    ));
+    let mut task = task.start();
+    let options = WorkerOptions { plugin: ("jdbc", "3.3.1.Final"), ..WorkerOptions::default() };
+    let sinks = Connect::with(kafka(), options, &[sink(name, &task.address, &json_converters())])?;
+    task.sql(
+        "INSERT INTO items SELECT g, 0, repeat(md5(g::text), 99) FROM generate_series(1, 30) g",
+    );
+    task.pause();
+    task.sql(
+        "UPDATE items SET n = 1; UPDATE items SET note = reverse(note) WHERE id % 2 = 0; COMMIT;
+         UPDATE items SET id = -id WHERE id % 3 = 0; DELETE FROM items WHERE id % 5 = 0; COMMIT;
+         UPDATE items SET n = 2",
+    );
+    task.resume();
+    wait_until_equal(&mut task.client, name, "id, n, note").map_err(|it| it.context(sinks.log()))
 }

@@ -10,9 +10,9 @@ use tidewire_coordinator_core::{ClusterState, CommandKind, Task, TaskAction, set
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::node::v1::{Recover, ReleaseSlot};
 use tidewire_proto::task::v1::Recovery;
-use tidewire_shared::spec::Managed;
+use tidewire_shared::spec::{Managed, OnSlotLoss};
 use tidewire_shared::version::Feature;
-use tidewire_shared::{Phase, Remedy, TaskId};
+use tidewire_shared::{Desired, Phase, Remedy, TaskId};
 use tokio::time::Instant;
 use tonic::Status;
 
@@ -168,6 +168,13 @@ pub(crate) async fn release_slot(
         return Err(error::refused(&object, message, "pause the task, and drop the slot yourself"));
     }
     let stopped = StoppedTask::new(&leader, task, &object, "release")?;
+    let source = task.spec().as_postgres().map(|spec| &spec.source);
+    if source.is_some_and(|it| it.on_slot_loss == OnSlotLoss::Repair)
+        && task.desired() == Desired::Running
+    {
+        let message = "has failed, and would create its slot again by itself";
+        return Err(error::refused(&object, message, "set source.onSlotLoss: stop first"));
+    }
     let order = ReleaseSlot {
         spec: Some(stopped.spec),
         task_id: id.to_string(),

@@ -62,9 +62,9 @@ fn variants_of_stored_enums_are_only_appended() {
         spec::{
             AtLimit, BadCopyRecord, BadRecord, BinaryMode, Compression, DecimalMode, Delivery, ExistingData,
             Flavor, FormatKind, HeartbeatMode, HstoreMode, IntervalMode, KafkaStart, KeyChange,
-            Managed, NamePattern, PartitionPolicy, RecordKey, SaslMechanism, SecurityProtocol,
+            Managed, NamePattern, OnSlotLoss, PartitionPolicy, RecordKey, SaslMechanism, SecurityProtocol,
             Shards, SlotFailover, SnapshotMarker, SnapshotMode, StartAt, TimeMode, TimestampUnit,
-            TlsMode, TopicChange
+            TlsMode, TopicChange, UnchangedValues
         }
     };
     for release in RELEASES {

@@ -73,18 +73,21 @@ impl Situation<'_> {
     /// restore from a dump.
     #[must_use]
     pub fn is_other_database(&self) -> bool {
-        let known = self.position.tables.as_ref().map(|tables| &tables.known);
-        let are_gone = known.is_some_and(|known| {
+        self.lineage() == Lineage::Foreign || self.has_other_tables()
+    }
+
+    fn has_other_tables(&self) -> bool {
+        self.position.tables.as_ref().map(|tables| &tables.known).is_some_and(|known| {
             !known.is_empty() && self.tables.iter().all(|it| !known.contains_key(&it.facts.oid))
-        });
-        self.lineage() == Lineage::Foreign || are_gone
+        })
     }
 
     /// Returns the position that skips and repeats the fewest changes.
     #[must_use]
     pub fn destination(&self) -> WalRewindTarget {
         let can_decode = match self.lineage() {
-            Lineage::Foreign => self.has_publications,
+            // Unless an upgrade has kept it, a slot on another server has copies of delivered changes.
+            Lineage::Foreign => self.has_publications && !self.has_other_tables(),
             _ => Fingerprint::from(self.position.fingerprint).same_publications(self.fingerprint),
         };
         let confirmed = self.slot.and_then(|slot| slot.confirmed_flush);

@@ -124,7 +124,7 @@ impl Fetcher {
         // The decoder's catalog precedes the waiting changes, and the definition follows the lookup.
         let (tables, (_, definition)) = (link.view().tables, self.definitions.get(&table)?);
         let is_valid = !tables.joining.contains_key(&table)
-            && definition.keeps_values_of(tables.catalog.get(&table)?);
+            && definition.keeps_values_of(tables.catalog.get(&table)?, &request.columns);
         is_valid.then_some(chunk)
     }
 

@@ -193,6 +193,10 @@ impl SourceSide {
     ) -> Result<PgPosition, Fault> {
         let sql = self.sql.as_mut().ok_or_else(step_out_of_order)?;
         let refusal = || other_server(position, server);
+        // Someone may have dropped an existing slot for the upgrade, and created it again too late.
+        if self.spec.slot != Managed::Managed {
+            return Err(refusal());
+        }
         let slot = slot::untouched(sql, &self.slot).await?.ok_or_else(refusal)?;
         self.objects.resolve(sql).await?;
         let upgrade = Upgrade {

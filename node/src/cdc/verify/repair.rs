@@ -109,9 +109,9 @@ pub(crate) struct Differences {
     /// The source columns of each key's values.
     pub(crate) columns: Vec<String>,
     pub(crate) count: usize,
-    /// The number of keys that only the topic has, and of the table's rows.
+    /// The number of keys that only the topic has, and that both it and the table have.
     pub(crate) extra: u64,
-    pub(crate) rows: u64,
+    pub(crate) shared: u64,
     /// Whether missing and extra rows were left out.
     pub(crate) only_values: bool,
     /// Whether these are all differences, because no truncate interfered.
@@ -151,6 +151,7 @@ struct Collected {
     file: BufWriter<SpooledTempFile>,
     count: usize,
     extra: u64,
+    missing: u64,
     /// Why an extra row was left out, and the remedy.
     kept_extra: Option<(&'static str, Remedy)>,
 }
@@ -161,6 +162,7 @@ impl Default for Collected {
             file: BufWriter::new(tempfile::spooled_tempfile(IN_MEMORY_BYTES)),
             count: 0,
             extra: 0,
+            missing: 0,
             kept_extra: None,
         }
     }
@@ -176,6 +178,7 @@ impl Collected {
         let Difference { correction, mut locator, .. } = difference;
         let Some(relation) = table.relation.as_ref() else { return Ok(()) };
         self.extra += u64::from(correction.is_for_extra_row());
+        self.missing += u64::from(matches!(correction, Correction::Write));
         let extra = match correction {
             Correction::Write | Correction::Overwrite => None,
             Correction::Delete(address) if !table.caveats.contains(&Caveat::SharedTopic) => {
@@ -246,7 +249,7 @@ impl Collected {
                 .collect(),
             count: self.count,
             extra: self.extra,
-            rows: tally.rows,
+            shared: tally.rows.saturating_sub(self.missing),
             only_values: false,
             // Only the rows of a table without a key are counted instead of listed.
             is_complete: !tally.caveats.contains(&Caveat::Truncated)

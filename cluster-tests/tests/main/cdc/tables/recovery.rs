@@ -94,22 +94,13 @@ pub(super) fn follow_guide(
     text
 }
 
-/// Drops the slot of a running task, and runs `statements` before the task can notice.
-fn drop_slot(task: &mut CdcTask, statements: &str) {
-    let drop = format!("SELECT pg_drop_replication_slot('{}'); {statements}", task.slot);
-    until("the slot is dropped", || {
-        task.kill_walsender();
-        anyhow::Ok(Some(task.client.batch_execute(&drop)?))
-    });
-}
-
 #[test]
 fn dropped_slot_is_recovered_under_writes_and_node_kills() -> Result<()> {
     let task = shop("recovered").cluster(TestCluster::start(1, 2)).kafka(&Broker::lease());
     let mut task = task.start();
     task.catch_up();
     while_writing(competing_writer(&task), || {
-        drop_slot(&mut task, MISSED);
+        task.drop_slot(MISSED);
         task.wait_for_error("Failed", &["does not exist any more", "task recover recovered"]);
         task.exits("recover", 2, &["--yes", "outbox events are not sent again"]);
         assert!(!has_slot(&mut task, "true"), "an unconfirmed recovery has created the slot");
@@ -164,11 +155,11 @@ fn invalidated_slot_is_recovered_automatically_three_times() {
     assert_recovered(&mut task);
 
     for round in 2..=3 {
-        drop_slot(&mut task, &format!("DELETE FROM t WHERE id = {round} * 3"));
+        task.drop_slot(&format!("DELETE FROM t WHERE id = {round} * 3"));
         until("the task has recovered", || recoveries(&task) == round);
         wait_for_repairs(&task);
     }
-    drop_slot(&mut task, "DELETE FROM t WHERE id = 12");
+    task.drop_slot("DELETE FROM t WHERE id = 12");
     task.wait_for_error("Failed", &["does not exist any more"]);
     std::thread::sleep(Duration::from_secs(6));
     assert_eq!((recoveries(&task), &task.status()["phase"]), (3, &json!("Failed")));
@@ -203,6 +194,7 @@ fn table_without_a_key_keeps_its_warning() {
     let mut task = task.with("objects.0.tables: [public.t, public.log]").start();
     task.exits("recover --yes", 4, &["paused or failed"]);
     task.run("pause --release-slot");
+    task.exits("pause --release-slot", 0, &["cannot catch up"]);
     assert!(!has_slot(&mut task, "true"));
     assert_eq!(task.texts(super::PUBLISHED), [""; 0]);
     task.sql("INSERT INTO log VALUES ('missed'); INSERT INTO t VALUES (1, 'found')");

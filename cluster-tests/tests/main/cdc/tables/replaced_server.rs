@@ -43,7 +43,7 @@ fn logical_copy_at_a_new_address_is_recovered_under_writes_and_a_node_kill() -> 
 }
 
 #[test]
-fn wrong_database_loses_no_key_and_reveals_no_column() {
+fn wrong_database_loses_no_key() {
     const SCHEMA: &str = "CREATE TABLE t (id int PRIMARY KEY, contact text)";
     let other = dedicated_postgres(V18, &[]);
     let task = CdcTask::named("misplaced").with(DEBEZIUM).with(
@@ -59,7 +59,7 @@ fn wrong_database_loses_no_key_and_reveals_no_column() {
     task.assert_resume_fails(&["different database cluster", "task recover misplaced"]);
     task.exits("recover --yes", 4, &["missing or empty"]);
 
-    task.insert(1..=2);
+    task.insert(9..=30);
     let output = task.exits("recover --yes", 4, &[]);
     assert_mentions(&(output.stdout + &output.stderr), &["--repair"]);
     assert_eq!(task.kafka.records(&task.name).len(), 10);

@@ -156,6 +156,20 @@ fn value_is_not_taken_from_after_a_rewrite_of_the_table() {
 }
 
 #[test]
+fn value_is_not_taken_from_a_later_column_of_the_same_name() {
+    let mut task = fetching("fetch-replaced").start();
+    task.pause();
+    task.sql(
+        "ALTER TABLE t ADD late text, ALTER late SET STORAGE EXTERNAL;
+         INSERT INTO t (id, late) VALUES (1, large()); UPDATE t SET n = 2",
+    );
+    task.sql("ALTER TABLE t DROP late; ALTER TABLE t ADD late text DEFAULT 'other'");
+    task.resume();
+    wait_until_complete(&mut task);
+    assert_eq!(new_rows(&task, "t")[1]["late"], PLACEHOLDER);
+}
+
+#[test]
 fn masks_and_the_size_limit_apply_to_fetched_values() {
     let task = fetching("fetch-masked").with(
         "objects.0.masks: [{columns: [doc], truncate: 6}]

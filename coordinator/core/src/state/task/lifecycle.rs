@@ -80,8 +80,9 @@ impl Task {
             .spec()
             .as_postgres()
             .is_some_and(|it| it.source.on_slot_loss == OnSlotLoss::Repair);
+        // Not `SourceHistory`: a restored server looks continuous once its WAL has passed the position.
         let has_failed = self.failure().is_some_and(|failure| {
-            matches!(failure.fault.kind, FaultKind::SourceState | FaultKind::SourceHistory)
+            failure.fault.kind == FaultKind::SourceState
                 && now_ms - failure.at_ms >= RECOVERY_DELAY_MS
         });
         if !recovers || !has_failed || self.desired() != Desired::Running {

@@ -1,6 +1,6 @@
 //! The definitions that the source had at one moment.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tidewire_shared::table_catalog::{ColumnDefinition, HiddenColumn, TableDefinition};
@@ -114,14 +114,15 @@ impl ObservedTable {
             && entry.occupied.iter().all(|partition| self.definition.files.contains_key(partition))
     }
 
-    /// Whether no DDL has changed a value since `entry` was observed: the table has the same files, and
-    /// all its earlier columns.
+    /// Whether no DDL has changed a value of `columns` since `entry` was observed: the table has the same
+    /// files and all its earlier columns, which include these.
     #[must_use]
-    pub fn keeps_values_of(&self, entry: &CatalogEntry) -> bool {
+    pub fn keeps_values_of(&self, entry: &CatalogEntry, columns: &BTreeSet<String>) -> bool {
         let now = &self.definition;
         entry.definition.as_ref().is_some_and(|before| {
             (&before.files, &before.attached_by) == (&now.files, &now.attached_by)
                 && now.columns.starts_with(&before.columns)
+                && columns.iter().all(|name| before.columns.iter().any(|it| it.name == *name))
         })
     }
 

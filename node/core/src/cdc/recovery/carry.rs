@@ -51,7 +51,7 @@ pub fn carry_over(before: &TablePositions, tables: &[SourceTable]) -> TablePosit
         departed,
         streamed_events: with_new_oids(&before.streamed_events, &new_oids),
         scans: BTreeMap::new(),
-        partial_rows: BTreeMap::new(),
+        partial_rows: with_new_oids(&before.partial_rows, &new_oids),
         last_request: before.last_request,
         money_scale: before.money_scale,
         gap: before.gap,
@@ -97,7 +97,8 @@ fn entry_of_new_table(orphans: &[&CatalogEntry], table: &SourceTable) -> Option<
 }
 
 /// Returns the hidden columns of `before` with the numbers that they have, or may have, in `table`. An
-/// unknown column may be a renamed one if a hidden name is gone, or if it was not added at the end.
+/// unknown column may be a renamed one if a hidden name is gone, or if it was not added at the end. Without
+/// one, so may the column that has the number of the missing column.
 fn renumber_hidden(before: &CatalogEntry, table: &SourceTable) -> Vec<HiddenColumn> {
     let (columns, earlier) = (numbered_columns(table), hidden_names(before, table));
     let defined = before.definition.iter().flat_map(|it| &it.columns).map(|it| it.name.as_str());
@@ -106,10 +107,12 @@ fn renumber_hidden(before: &CatalogEntry, table: &SourceTable) -> Vec<HiddenColu
     let number = |name: &str| columns.iter().find(|(_, it)| *it == name).map(|(number, _)| *number);
     let last_known = known.iter().filter_map(|name| number(name)).max();
     let gone = earlier.iter().find(|(_, name)| number(name).is_none());
+    let are_all_known = columns.iter().all(|(_, name)| known.contains(name));
     let mut hidden = Vec::new();
     if let Some((column, _)) = gone.or_else(|| earlier.first()).filter(|_| !known.is_empty()) {
-        let suspects = columns.iter().filter(|(number, name)| {
-            !known.contains(name) && (gone.is_some() || Some(*number) < last_known)
+        let suspects = columns.iter().filter(|(number, name)| match known.contains(name) {
+            true => gone.is_some() && are_all_known && *number == column.number,
+            false => gone.is_some() || Some(*number) < last_known,
         });
         merge(&mut hidden, suspects.map(|(number, _)| renumbered(column, *number)));
     }

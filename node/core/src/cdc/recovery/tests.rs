@@ -37,14 +37,14 @@ fn table(oid: u32, table: &str, columns: &[&str]) -> SourceTable {
     SourceTable { facts, rule: Arc::new(rule), topic: "t".into() }
 }
 
-/// A position at 100 that has delivered `users (id, email, city)`, whose OID is 1.
+/// A position at 100 that has delivered `users (id, note, email, city)`, whose OID is 1.
 fn position() -> PgPosition {
     let column = |(number, name): (u32, &str)| ColumnDefinition {
         number,
         name: name.into(),
         ..Default::default()
     };
-    let columns = [(1, "id"), (3, "email"), (4, "city")].map(column).into();
+    let columns = [(1, "id"), (2, "note"), (3, "email"), (4, "city")].map(column).into();
     let definition =
         Some(TableDefinition { name: "public.users".into(), columns, ..Default::default() });
     let entry = CatalogEntry { definition, has_records: true, ..CatalogEntry::default() };
@@ -114,6 +114,7 @@ fn skips_only_what_is_lost_and_asks_unless_the_database_is_the_same() {
         (&truncated, Some(80), 1, (Slot, false, false)),
         (&other, None, 1, (Now, false, true)),
         (&other, Some(20), 1, (Slot, false, true)),
+        (&other, Some(20), 2, (Now, false, true)),
     ] {
         let slot = confirmed.map(slot);
         let situation = Situation {
@@ -138,6 +139,7 @@ fn columns_that_may_have_been_hidden_stay_hidden_in_another_database() {
         ("users", &["id", "email", "city", "added"], &[2]),
         ("users", &["id", "renamed", "city", "added"], &[2, 4]),
         ("users", &["id", "legacy", "city", "email"], &[2, 4]),
+        ("users", &["id", "note", "city"], &[3]),
         ("members", &["id", "email", "city"], &[2]),
     ] {
         let carried = carry_over(&position().tables.unwrap(), &[table(7, name, columns)]);

@@ -109,7 +109,7 @@ pub struct Merger {
     pub(crate) neighbour_keys: NeighbourKeys,
     /// The tables whose check has begun since their last drift.
     checks: BTreeSet<u32>,
-    /// The tables whose repair has begun since their last placeholder.
+    /// The tables whose repair has begun since a record last lacked a TOAST value.
     without_placeholders: BTreeSet<u32>,
 }
 

@@ -132,7 +132,7 @@ pub struct Collector {
     identity: RowIdentity,
     show_keys: bool,
     pub(super) repairs: bool,
-    /// Whether a row differs if its last record has a placeholder.
+    /// Whether a row differs if its last record lacks a TOAST value.
     pub(super) restores_values: bool,
     pub(super) tables: Vec<Table>,
     /// Indexes into `tables`, by the names that records use. See [`Self::add_neighbour`].

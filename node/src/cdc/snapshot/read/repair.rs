@@ -307,15 +307,15 @@ impl ReadLoop<'_> {
 
     /// Fails if the first repair on another database would delete most of a topic's keys.
     fn check_plausible(&self, table: u32, differences: &Differences) -> Result<(), Fault> {
-        let (tables, Differences { extra, rows, .. }) = (self.link.view().tables, differences);
+        let (tables, Differences { extra, shared, .. }) = (self.link.view().tables, differences);
         let is_replaced =
             tables.catalog.get(&table).is_some_and(|it| it.has_drift(DriftCause::SourceReplaced));
-        if !is_replaced || extra <= rows {
+        if !is_replaced || extra <= shared {
             return Ok(());
         }
         let name = self.snapshots.status.table(table).ok_or_else(dropped)?.name.to_string();
         let message = format!(
-            "has {rows} rows in the new database, and its topic has {extra} other keys, so nothing was written"
+            "has {shared} of its topic's keys in the new database, and lacks {extra}, so nothing was written"
         );
         let repair =
             format!("tidewire task verify <task> --repair --table {} --yes", shell_word(&name));

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use tidewire_shared::{Drift, DriftCause, PartialRows, RowKey, Scan};
+use tidewire_shared::{Drift, DriftCause, PartialRows, Scan};
 
 use super::{Attempt, Merger};
 use crate::cdc::change::Operation;
@@ -17,7 +17,7 @@ use crate::cdc::snapshot::{ChunkKind, StreamedChange};
 const MAX_KEY_BYTES: usize = 64 << 10;
 
 impl Merger {
-    /// Records that a change was delivered with a placeholder. Placeholders keep coming, so unlike
+    /// Records that a change was delivered without a TOAST value. Such changes keep coming, so unlike
     /// other drift they leave running comparisons valid.
     pub(crate) fn note_placeholder(&mut self, table: u32) {
         self.without_placeholders.remove(&table);
@@ -112,13 +112,18 @@ impl Merger {
         let rows = chunk.rows.by_key(patches.key());
         let all = &mut Arc::make_mut(&mut self.tables).partial_rows;
         if let Some(listed) = all.get_mut(table).filter(|it| it.columns == chunk.range.key) {
-            // A change that the chunk does not see may have given the key to another partial row.
-            let read: Vec<&RowKey> =
-                keys.iter().filter(|key| !patches.reread.contains(key)).collect();
-            for key in read.into_iter().filter(|key| listed.keys.remove(key)) {
-                if let Some(row) = rows.get(key).and_then(|row| patches.apply(row, tail)) {
-                    write(&row)?;
+            let changed = tail.keys(patches.key());
+            for key in keys {
+                if !listed.keys.contains(key) || patches.reread.contains(key) {
+                    continue;
                 }
+                match rows.get(key).and_then(|row| patches.apply(row, tail)) {
+                    Some(row) => write(&row)?,
+                    // A change that the chunk does not see has given the key to another partial row.
+                    None if changed.contains(key) => continue,
+                    None => {}
+                }
+                listed.keys.remove(key);
             }
         }
         all.retain(|_, rows| !rows.keys.is_empty());
