@@ -163,13 +163,19 @@ async fn warn_if_no_node(client: &Client, format: Format) {
     }
 }
 
-/// Prints the precheck warnings that have no waiver.
+/// Prints the precheck warnings that have no waiver, and the overridden failures. An override is stored,
+/// so it may cover a failure that the user has never seen.
 fn print_warnings(task: &pb::Task, format: Format) -> Result<(), Failure> {
     let report: Option<PrecheckReport> = optional("precheck", task.precheck.clone())?;
     let items = report.iter().flat_map(|report| &report.items);
-    for item in items.filter(|item| item.result == CheckResult::Warn && item.waiver.is_none()) {
+    for item in items {
+        let note = match (item.result, &item.waiver) {
+            (CheckResult::Warn, None) => "",
+            (CheckResult::Fail, Some(_)) => " (overridden)",
+            _ => continue,
+        };
         let CheckItem { name, found, message, remedy, .. } = item;
-        let text = format!("{name}: {found}: {message}; fix: {remedy}");
+        let text = format!("{name}{note}: {found}: {message}; fix: {remedy}");
         warn(format, &text.replace('\n', ", "));
     }
     Ok(())

@@ -39,7 +39,7 @@ pub(super) async fn run(client: &Client, args: RecoverArgs, format: Format) -> R
             "Recover",
         )?;
     }
-    progress(format, "creating the slot waits for the source's open transactions");
+    progress(format, "recovering; a new slot has to wait for the source's open transactions");
     let done = patient.call(&object, request(false), Admin::recover_task).await?.recovery;
     let recovery = done.unwrap_or(plan);
     let mut tables = repair::follow(client, &name, &[], format).await?;

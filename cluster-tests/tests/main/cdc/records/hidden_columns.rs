@@ -161,3 +161,35 @@ fn included_column_whose_name_has_passed_to_another_does_not_stop_the_task() {
     task.wait_for(|status| status["phase"] == "Failed" || delivered(&task).contains("other"));
     assert_eq!(task.status()["phase"], "Synchronizing");
 }
+
+#[test]
+fn mask_that_follows_a_rename_does_not_expose_pending_changes() {
+    let task = CdcTask::named("hidden-pending").schema(USERS).with(DEBEZIUM);
+    let mut task = task.with("objects.0.masks: [{columns: [email], replace: '***'}]").start();
+    task.sql("INSERT INTO t VALUES (2, 'secret')");
+    task.catch_up();
+    task.pause();
+    task.sql("INSERT INTO t VALUES (3, 'secret'); COMMIT; ALTER TABLE t RENAME email TO contact");
+    task.update("objects.0.masks: [{columns: [contact], replace: '***'}]");
+    task.run("resume");
+    let is_delivered = |task: &CdcTask| delivered(task).contains(r#""id":3"#);
+    task.wait_for(|it| {
+        it["error"].to_string().contains("still called email") || is_delivered(&task)
+    });
+    assert!(!is_delivered(&task), "{}", delivered(&task));
+
+    task.set("objects.0.masks: [{columns: [email, contact], replace: '***'}]");
+    task.cluster.apply(&task.document, "--override column_types");
+    task.resume();
+    task.catch_up();
+    assert!(is_delivered(&task) && !delivered(&task).contains("secret"));
+
+    // The override is stored, so it also covers later mistakes.
+    task.set("objects.0.masks: [{columns: [contact, emial], replace: '***'}]");
+    let file = task.cluster.file(&task.document);
+    task.cluster.exits(
+        &format!("task apply -f {file}"),
+        0,
+        &["column_types (overridden)", "emial"],
+    );
+}

@@ -37,6 +37,7 @@ impl<'a> Exposure<'a> {
         let definition = catalog.get(&message.oid).and_then(|entry| entry.definition.as_ref());
         let columns = columns.or_else(|| Some(self.numbered_by(definition?)));
         let Some(columns) = columns else { return Ok(Vec::new()) };
+        self.check_earlier_names(&columns, lsn)?;
         let parent = facts.and_then(|table| table.parent);
         let hidden = HiddenColumns::new(catalog, message.oid, parent, rule, &columns);
         match hidden.exposed() {
@@ -44,6 +45,31 @@ impl<'a> Exposure<'a> {
             None if is_certain => Ok(hidden.all()),
             None => Ok(Vec::new()),
         }
+    }
+
+    /// Fails if the document has followed the rename of a hidden column, but these changes precede it.
+    fn check_earlier_names(
+        &self,
+        columns: &[NumberedColumn<'_>],
+        lsn: Lsn,
+    ) -> Result<(), DecodeError> {
+        let Self { message, rule, facts, catalog } = *self;
+        let (Some(table), Some(entry)) = (facts, catalog.get(&message.oid)) else { return Ok(()) };
+        for (number, now) in table.numbered_columns().filter(|(_, it)| rule.hides(&it.name)) {
+            let before = entry.hidden.iter().find(|it| it.number == number).map(|it| &it.name);
+            let Some(before) = before.filter(|name| !rule.hides(name)) else { continue };
+            if columns.iter().any(|it| it.name == before && it.numbers.contains(&number)) {
+                let name = message.table_name();
+                let reason = format!(
+                    "masked or excluded column {} is still called {before} in pending changes",
+                    now.name
+                );
+                let step = format!("mask or exclude {name}.{before} too, and apply the document");
+                let error = DecodeError::configuration(lsn, &name, reason);
+                return Err(error.remedy(Remedy::run(step, APPLY_WITH_OLD_COLUMNS)));
+            }
+        }
+        Ok(())
     }
 
     /// Numbers the columns of a dropped table by its stored definition. Without a rename, the known
