@@ -112,7 +112,12 @@ impl Run<'_> {
                 let has_id = |row: &Row| row.id() == Some(id);
                 let is_equal =
                     |row: &Row| has_id(row) && wrong_field(expected, &row.fields).is_none();
-                let found = rows.iter().position(is_equal).or_else(|| rows.iter().position(has_id));
+                // The topic may also have the row under the table's earlier name.
+                let is_own = |row: &Row| has_id(row) && row.table.as_ref() == Some(&table.name);
+                let find = |test: &dyn Fn(&Row) -> bool| rows.iter().position(test);
+                let found = find(&|row| is_own(row) && is_equal(row))
+                    .or_else(|| find(&is_equal))
+                    .or_else(|| find(&has_id));
                 let problem = match found.map(|at| rows.swap_remove(at)) {
                     None => Some("is missing".to_owned()),
                     Some(row) => {

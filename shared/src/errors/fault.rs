@@ -113,10 +113,10 @@ pub enum FaultKind {
     /// Fix: Grant it.
     SourceDenied,
     /// A slot, publication or table was dropped, changed or taken by another client.
-    /// Fix: Restore it, or rewind as the error says.
+    /// Fix: Restore it, or recover or rewind as the error says.
     SourceState,
     /// A restore, lossy failover or advanced slot has made the stored position invalid.
-    /// Fix: Compare source and target, then rewind.
+    /// Fix: Check the server, then recover the task.
     SourceHistory,
     /// Data from the source cannot be decoded.
     /// Fix: Report it with the server version.

@@ -116,6 +116,7 @@ impl OldKafka {
 
     fn launch(&mut self) -> Result<()> {
         let settings = self.folder.path().join("server.properties");
+        // Retention would delete the test records that have very old timestamps.
         fs::write(
             &settings,
             format!(
@@ -123,7 +124,7 @@ impl OldKafka {
                  {keeper}auto.create.topics.enable=false\noffsets.topic.replication.factor=1\n\
                  offsets.topic.num.partitions=1\ntransaction.state.log.replication.factor=1\n\
                  transaction.state.log.min.isr=1\ntransaction.state.log.num.partitions=1\n\
-                 log.cleaner.dedupe.buffer.size=16777216\n",
+                 log.cleaner.dedupe.buffer.size=16777216\nlog.retention.ms=-1\n",
                 port = self.port,
                 keeper = self.zookeeper.settings(),
                 data = self.folder.path().join("data").display(),

@@ -106,7 +106,7 @@ fn task_recovers_by_itself_three_times_a_day_and_acknowledges_nothing() {
     };
     fail(&mut cluster, Fault { kind: FaultKind::SourceHistory, ..fault("was restored") });
     assert!(!awaits(&cluster, 5_000));
-    request(&mut cluster, TaskAction::Resume);
+    cluster.propose(CommandKind::ClearFault { task: cluster.task(0) });
     for _ in 0..3 {
         fail(&mut cluster, fault("is lost").acknowledged_by(gap(1)));
         assert_eq!([awaits(&cluster, 0), awaits(&cluster, 5_000)], [false, true]);

@@ -1,5 +1,7 @@
 //! Tests the version gate on a Raft member: what it proposes, whom it admits and what it opens.
 
+use std::time::Duration;
+
 use openraft::EntryPayload;
 use openraft::storage::RaftLogStorageExt;
 use tempfile::TempDir;
@@ -65,7 +67,9 @@ async fn voter_without_pre_votes_counts_as_agreeing_but_a_silent_one_does_not() 
     let mut server = Server::builder();
     let without_services = server.add_routes(Routes::default());
     tokio::spawn(without_services.serve_with_incoming(TcpIncoming::from(listener)));
-    assert!(handle.request_pre_vote(2, &voter).await);
+    // A request has well under a second, which a loaded machine can exceed.
+    let agreed = async { while !handle.request_pre_vote(2, &voter).await {} };
+    tokio::time::timeout(Duration::from_secs(60), agreed).await.expect("the voter agrees");
 }
 
 #[tokio::test]

@@ -112,9 +112,9 @@ fn unstreamed_changes_leave_a_warning_until_they_are_repaired() {
     task.resume();
     let status = task.status();
     for (name, .., cause) in CASES {
-        let causes = Vec::from_iter(
-            items(&table_status(&status, name)["drift"]).map(|it| it["cause"].as_str()),
-        );
+        let causes = items(&table_status(&status, name)["drift"]).map(|it| it["cause"].as_str());
+        // Any update of the first row also omits its `doc`.
+        let causes = Vec::from_iter(causes.filter(|it| *it != Some("value_omitted")));
         assert_eq!(causes, Vec::from_iter(cause.map(Some)), "{name}");
     }
     cluster().wait_for_sample(
