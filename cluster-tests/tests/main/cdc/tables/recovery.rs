@@ -168,6 +168,7 @@ fn invalidated_slot_is_recovered_automatically_three_times() {
 }
 
 #[test]
+#[ignore = "variant of invalidated_slot_is_recovered_automatically_three_times"]
 fn slot_that_the_budget_drops_is_recovered_automatically() {
     let server = dedicated_postgres(V17, &[]);
     let task = CdcTask::named("budget-recovered").server(&server).with(DEBEZIUM).with(
