@@ -271,8 +271,8 @@ impl<'e> Run<'e> {
         if !std::mem::take(&mut task.lacks_slot) {
             return Ok(());
         }
-        let patience = if self.settings.recovers_by_itself() { RECOVERY_TIME } else { NOTICE_TIME };
-        let streams = wait::within(patience, "the task has a slot", || {
+        let timeout = if self.settings.recovers_by_itself() { RECOVERY_TIME } else { NOTICE_TIME };
+        let streams = wait::within(timeout, "the task has a slot", || {
             let slots = task.client.query(&format!("SELECT FROM {SLOTS} AND active"), &[])?;
             anyhow::Ok(!slots.is_empty() && self.cluster.task(name)?["phase"] == "Synchronizing")
         });

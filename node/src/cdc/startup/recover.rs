@@ -21,7 +21,7 @@ pub(super) struct Course {
     /// The state of the tables on another database.
     pub(super) carried: Option<TablePositions>,
     pub(super) gap: Gap,
-    /// What the user is told about a recovery, apart from its position.
+    /// The description of a recovery, without its position.
     pub(super) recovery: Option<wire::Recovery>,
 }
 

@@ -18,7 +18,7 @@ pub struct Upgrade<'a> {
     pub position: &'a PgPosition,
     /// The server.
     pub server: &'a ServerFacts,
-    /// The task's slot, which the server already had at its start and nobody has used since. One that
+    /// The task's slot, which the server already had at its start and is unused since. One that
     /// was created later would lack the changes before that.
     pub untouched_slot: &'a SlotFacts,
     /// The OIDs of the published tables, which an upgrade preserves and a dump does not.
@@ -52,7 +52,7 @@ impl Upgrade<'_> {
     }
 }
 
-/// An upgrade keeps files and attribute numbers, but writes all catalog rows anew.
+/// An upgrade keeps files and attribute numbers, but recreates all catalog rows.
 fn without_transaction_ids(before: &TablePositions) -> TablePositions {
     let mut tables = before.clone();
     for entry in Arc::make_mut(&mut tables.catalog).values_mut().map(Arc::make_mut) {
