@@ -39,6 +39,7 @@ fn column_that_only_a_snapshot_has_masked_is_withheld_after_a_rename() {
     let mut task = start("hidden-renamed", USERS, ".*email");
     task.sql("ALTER TABLE t RENAME email TO contact; INSERT INTO t VALUES (2, 'secret')");
     assert_withheld(&task, "renamed to contact", "contact");
+    task.wait_for(|it| it["tables"].to_string().contains("the last repair failed"));
 
     task.update(&masks(".*(email|contact)"));
     until("the row is repaired", || delivered(&task).contains(r#"{"id":2,"contact":"***"}"#));

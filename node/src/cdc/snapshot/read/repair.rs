@@ -39,6 +39,8 @@ pub(super) struct Schedule {
     rounds: BTreeMap<u32, u32>,
     /// When a table may next be compared without a request.
     automatic_at: BTreeMap<u32, Instant>,
+    /// The tables for which a repair has ended.
+    ended: BTreeSet<u32>,
 }
 
 /// What is known about the keys that a round has written.
@@ -131,6 +133,7 @@ impl ReadLoop<'_> {
                          otherwise check the dead letters and the key's index".into(),
             }),
         };
+        self.repairs.ended.insert(table);
         self.repairs.rounds.remove(&table);
         self.retry_at.remove(&table);
         self.snapshots.status.set_fault(table, None);
@@ -144,6 +147,12 @@ impl ReadLoop<'_> {
             || (source.unchanged_values == UnchangedValues::Fetch && cause.concerns_only_values())
     }
 
+    /// Each pipeline tries once, because a new document may have removed the cause.
+    fn retries_failed_repair(&self, table: u32) -> bool {
+        self.snapshots.task.snapshot.on_drift == OnDrift::Repair
+            && !self.repairs.ended.contains(&table)
+    }
+
     /// Returns the tables of one topic that are due for a repair or a check.
     fn due_tables(&self, mode: Mode) -> Vec<u32> {
         let (view, now) = (self.link.view(), Instant::now());
@@ -151,9 +160,10 @@ impl ReadLoop<'_> {
         let is_due = |(oid, entry): &(&u32, &std::sync::Arc<CatalogEntry>)| {
             let may_compare = self.repairs.automatic_at.get(oid).is_none_or(|at| *at <= now);
             let is_suspect = entry.drift.iter().any(|drift| drift.cause.is_cleared_by_check());
+            let has_failed = entry.repair.as_ref().is_some_and(|repair| repair.failure.is_some());
             let is_automatic = || {
                 entry.drift.iter().any(|drift| self.repairs_by_itself(drift.cause))
-                    && entry.repair.as_ref().is_none_or(|repair| repair.failure.is_none())
+                    && (!has_failed || self.retries_failed_repair(**oid))
                     && record_key(&entry.keys).is_some()
             };
             let is_wanted = match mode {
