@@ -118,6 +118,7 @@ pub(crate) enum Command {
     /// Exits with 2 if a property cannot be reproduced. Connects to nothing unless a flag asks for it.
     #[command(after_help = "Examples:
   tidewire import connector.json --worker connect-distributed.properties --from-version 2.7.4 > orders.yaml
+  tidewire import --connect http://connect:8083 orders --worker connect-distributed.properties --rehearse
   tidewire import mm2.properties --take-over --store-secrets | tidewire apply -f - --start")]
     Import(import::ImportArgs),
     /// Print the JSON Schema of documents, for editors and linters.

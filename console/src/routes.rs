@@ -59,6 +59,7 @@ pub(crate) fn router(app: App, hosts: AllowedHosts) -> Router {
         ("/tasks/{name}/yaml", get(task::yaml)),
         ("/tasks/{name}/download", get(task::download)),
         ("/tasks/{name}/verify", form(task::verify)),
+        ("/tasks/{name}/compare", form(task::compare)),
         ("/tasks/{name}/cutover", form(task::cutover)),
         ("/tasks/{name}/topics", post(task::actions::hold_topic)),
         ("/tasks/{name}/modify", post(wizard::modify)),

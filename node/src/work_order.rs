@@ -1,6 +1,7 @@
 //! Executes work orders from the leader: prechecks, cleanups, rewinds, cutovers, connection tests,
 //! probes, drill steps, and reads of a source or target.
 
+mod compare;
 mod connection;
 mod probe;
 mod source_end;
@@ -70,6 +71,7 @@ pub(crate) async fn run(
         }
         Some(Work::ProbeRoute(order)) => probe::run(order).await.map(Outcome::RouteProbed),
         Some(Work::Tail(order)) => tail::read(order).await.map(Outcome::Tail),
+        Some(Work::Compare(order)) => compare::run(order).await.map(Outcome::Compare),
         Some(Work::Verify(order)) => verify(node, cluster, order).await.map(Outcome::Verify),
         Some(Work::Cutover(order)) => {
             let cluster = cluster.clone();
@@ -103,6 +105,7 @@ fn task_of(work: &Work) -> Option<TaskName> {
         Work::ReadSourceEnd(order) => &order.spec,
         Work::ProbeRoute(order) => &order.spec,
         Work::Tail(order) => &order.spec,
+        Work::Compare(order) => &order.spec,
         Work::Verify(order) => &order.start.as_ref()?.spec,
         Work::Cutover(order) => &order.task.as_ref()?.spec,
         Work::Failback(order) => &order.reverse.as_ref()?.spec,

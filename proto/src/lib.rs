@@ -28,6 +28,8 @@ packages! {
     alert,
     /// The identity and permissions of a client.
     caller,
+    /// The comparison of a rehearsal with the tool that it is to replace.
+    compare,
     /// Registered connections, with their test and discovery results.
     connection,
     /// Moving the clients of a copy task to its target.

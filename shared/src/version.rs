@@ -96,6 +96,11 @@ impl Feature {
     pub const RECOVERY: Self = Self { version: 4, name: "recovering from a lost slot" };
     /// The value `fetch` of that key.
     pub const UNCHANGED_VALUES: Self = Self { version: 4, name: "`source.unchangedValues`" };
+    /// The keys of these names, which `tidewire import` writes.
+    pub const SWITCH_KEYS: Self =
+        Self { version: 4, name: "`fromOffset`, `keyColumns`, `keepNull` or `binaryPayload`" };
+    /// The work order that compares a rehearsal's records with those of the tool that it is to replace.
+    pub const COMPARE: Self = Self { version: 4, name: "`tidewire task compare`" };
 }
 
 impl fmt::Display for Feature {
@@ -122,6 +127,7 @@ impl TaskSpec {
                     .max(fetches.then_some(Feature::UNCHANGED_VALUES))
                     .max(of_postgres(task.source.password_token.is_some(), &task.source.tls))
                     .max(uses_migration_keys(task).then_some(Feature::MIGRATION))
+                    .max(uses_switch_keys(task).then_some(Feature::SWITCH_KEYS))
             }
             Self::KafkaToKafka(task) => {
                 let patterns =
@@ -175,6 +181,16 @@ fn uses_migration_keys(task: &PostgresTask) -> bool {
         || task.partitioned_tables != PartitionedTables::Auto
         || !task.already_delivered.is_empty()
         || task.target.create_topics.as_ref().is_some_and(in_creation)
+        || task.objects.iter().any(in_rule)
+}
+
+fn uses_switch_keys(task: &PostgresTask) -> bool {
+    let in_rule = |rule: &ObjectRule| {
+        rule.masks.iter().any(|mask| mask.keep_null)
+            || rule.outbox.as_ref().is_some_and(|outbox| outbox.binary_payload)
+    };
+    task.already_delivered.iter().any(|it| it.from_offset.is_some())
+        || !task.format.debezium.key_columns.is_empty()
         || task.objects.iter().any(in_rule)
 }
 

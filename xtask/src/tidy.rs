@@ -18,7 +18,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("coordinator/core/src", "state apply leader"),
     (
         "node/core/src/cdc",
-        "identifier hash remedy visibility facts flavor data_type pgoutput change \
+        "identifier hash remedy visibility facts flavor data_type pgoutput change envelope \
          relation objects filter table_rules \
          holder publication_mark publish reconnect rewind progress \
          catalog recovery batch transform snapshot decode encode \

@@ -6,8 +6,13 @@ use clap::Args as ClapArgs;
 
 #[derive(Debug, ClapArgs)]
 pub(crate) struct ImportArgs {
-    /// A connector's JSON or properties file, a Strimzi resource, mm2.properties, or `-` for stdin.
-    pub(crate) file: PathBuf,
+    /// A connector's JSON or properties file, a Strimzi resource, mm2.properties, or `-` for stdin. With
+    /// --connect, the name of a connector; all of them by default.
+    #[arg(required_unless_present = "connect")]
+    pub(crate) file: Option<PathBuf>,
+    /// Read the connector's configuration, version, state and offsets from this REST API of Kafka Connect.
+    #[arg(long, value_name = "URL")]
+    pub(crate) connect: Option<String>,
     /// The settings of the Kafka Connect worker, which name the brokers and the default converters.
     #[arg(long, value_name = "FILE")]
     pub(crate) worker: Option<PathBuf>,
@@ -17,6 +22,12 @@ pub(crate) struct ImportArgs {
     /// Read the position of the stopped connector, and start the task after its last record.
     #[arg(long)]
     pub(crate) take_over: bool,
+    /// Check that the takeover will succeed, while the old tool still runs. Changes nothing.
+    #[arg(long, requires = "take_over")]
+    pub(crate) dry_run: bool,
+    /// Print a task that runs beside the old tool, with its own name and topics, for `task compare`.
+    #[arg(long, conflicts_with = "take_over")]
+    pub(crate) rehearse: bool,
     /// Store the configuration's passwords in the cluster, under the names that the documents use.
     #[arg(long)]
     pub(crate) store_secrets: bool,

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::str::FromStr;
 
 use clap::{Args as ClapArgs, Subcommand};
-use tidewire_shared::{NodeName, TaskName};
+use tidewire_shared::{NodeName, Period, TaskName};
 
 use super::apply::{TaskOptions, WaiveArgs};
 use super::goal::Goal;
@@ -136,6 +136,17 @@ pub(crate) enum TaskCommand {
   tidewire task verify orders --table public.orders --show-keys -o json
   tidewire task verify mirror --topic clicks")]
     Verify(VerifyArgs),
+    /// Compare a rehearsal's records with those of Debezium or MirrorMaker 2; exits with 0 if they match, 1 if
+    /// they differ and 4 if that cannot be determined.
+    #[command(after_help = "Example:
+  tidewire task compare orders-rehearsal --period 1h")]
+    Compare {
+        /// The task that `tidewire import --rehearse` has printed.
+        name: TaskName,
+        /// The age of the oldest records to compare. It is shortened to 100,000 records.
+        #[arg(long, value_name = "DURATION", default_value = "10m")]
+        period: Period,
+    },
     /// End the copy of topics, so that their clients can move to the target: check that producers have
     /// stopped, copy the rest, and translate consumer group offsets. Repeat the command to continue an
     /// interrupted cutover.

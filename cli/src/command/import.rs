@@ -1,14 +1,16 @@
 //! Implements `tidewire import`.
 
+mod dry_run;
+
 use std::path::Path;
 
 use serde_json::json;
 use tidewire_client::{Admin, Failure, request_id, secret_users};
 use tidewire_document::Problem;
-use tidewire_import::{Import, Reference, Request};
+use tidewire_import::{Import, Purpose, Reference, Request};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_shared::{Fault, FaultKind, Remedy};
-use tidewire_takeover::{Report, take_over};
+use tidewire_takeover::{ConnectApi, Connectors, Options, Report, take_over};
 
 use crate::args::Common;
 use crate::args::import::ImportArgs;
@@ -18,23 +20,16 @@ use crate::output::{Format, print_json, progress, warn, write};
 
 pub(super) async fn run(args: ImportArgs, common: &Common) -> Result<(), Failure> {
     let format = common.output;
-    let configuration = read_text(&args.file)?;
-    let worker = args.worker.as_deref().map(read_text).transpose()?;
-    let request = Request {
-        configuration: &configuration,
-        worker: worker.as_deref(),
-        version: args.from_version.as_deref(),
-        resolver: Some(&resolve),
-    };
-    let mut import =
-        tidewire_import::import(request).map_err(|problems| failure(&args.file, &problems))?;
+    let api = args.connect.as_deref().map(ConnectApi::new).transpose()?;
+    let mut import = translate(&args, api.as_ref())?;
     if args.store_secrets && !args.overwrite_secrets {
         check_unused(&import, common).await?;
     }
     if args.take_over {
+        let options = Options { api: api.as_ref(), is_dry_run: args.dry_run };
         let mut report = Messages { format, warnings: &mut import.warnings };
         for task in &mut import.tasks {
-            take_over(task, &import.secrets, &mut report).await.map_err(refusal)?;
+            take_over(task, &import.secrets, options, &mut report).await.map_err(refusal)?;
         }
     }
     for (reason, names) in &import.unused {
@@ -42,6 +37,10 @@ pub(super) async fn run(args: ImportArgs, common: &Common) -> Result<(), Failure
         progress(format, &format!("no effect on the records, because {reason}: {names}"));
     }
     import.warnings.iter().for_each(|warning| warn(format, warning));
+    if args.dry_run {
+        return dry_run::check(&connect::client(common)?, &import, args.store_secrets, format)
+            .await;
+    }
     secrets(&import, args.store_secrets, common).await?;
     if format != Format::Json {
         return write(&import.yaml());
@@ -50,6 +49,33 @@ pub(super) async fn run(args: ImportArgs, common: &Common) -> Result<(), Failure
     print_json(
         &json!({"documents": documents, "secrets": import.secrets, "unused": import.unused, "warnings": import.warnings}),
     )
+}
+
+fn translate(args: &ImportArgs, api: Option<&ConnectApi>) -> Result<Import, Failure> {
+    let (origin, Connectors { configuration, version }) = match (api, &args.file) {
+        (Some(api), name) => {
+            let name = name.as_ref().map(|name| name.to_string_lossy());
+            (api.object(), api.connectors(name.as_deref())?)
+        }
+        (None, Some(file)) => (
+            file.display().to_string(),
+            Connectors { configuration: read_text(file)?, version: None },
+        ),
+        (None, None) => unreachable!("clap requires a file or --connect"),
+    };
+    let worker = args.worker.as_deref().map(read_text).transpose()?;
+    let request = Request {
+        configuration: &configuration,
+        worker: worker.as_deref(),
+        version: args.from_version.as_deref().or(version.as_deref()),
+        resolver: Some(&resolve),
+        purpose: match (args.take_over, args.rehearse) {
+            (true, _) => Purpose::Takeover,
+            (_, true) => Purpose::Rehearsal,
+            _ => Purpose::NewTask,
+        },
+    };
+    tidewire_import::import(request).map_err(|problems| failure(&origin, &problems))
 }
 
 fn resolve(reference: &Reference<'_>) -> Option<String> {
@@ -114,11 +140,11 @@ async fn secrets(import: &Import, stores: bool, common: &Common) -> Result<(), F
     Ok(())
 }
 
-fn failure(file: &Path, problems: &[Problem]) -> Failure {
+fn failure(origin: &str, problems: &[Problem]) -> Failure {
     let failures = problems.iter().map(|it| {
         let object = match (it.line, it.path.as_str()) {
-            (0, "") => file.display().to_string(),
-            (_, "") => format!("{}:{}", file.display(), it.location()),
+            (0, "") => origin.to_owned(),
+            (_, "") => format!("{origin}:{}", it.location()),
             _ => it.location(),
         };
         Failure::invalid(object, &it.problem).remedy(&it.remedy)

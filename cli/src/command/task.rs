@@ -2,6 +2,7 @@
 
 mod action;
 pub(super) mod change;
+mod compare;
 mod cutover;
 mod logs;
 mod recover;
@@ -93,6 +94,7 @@ pub(super) async fn run(
         TaskCommand::Tail(args) => tail::run(client, args, format).await,
         TaskCommand::Verify(args) if args.repair => repair::run(client, args, format).await,
         TaskCommand::Verify(args) => verify::run(client, args, format).await,
+        TaskCommand::Compare { name, period } => compare::run(client, &name, period, format).await,
         TaskCommand::Cutover(args) => cutover::run(client, args, format).await,
         TaskCommand::Get { names } => {
             for_each(&names, format, async |it| show(wait::get(client, it).await?, format)).await

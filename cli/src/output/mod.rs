@@ -6,6 +6,7 @@ pub(crate) mod audit;
 pub(crate) mod backup;
 pub(crate) mod certificate;
 pub(crate) mod cluster;
+pub(crate) mod compare;
 pub(crate) mod connection;
 pub(crate) mod cutover;
 pub(crate) mod drill;

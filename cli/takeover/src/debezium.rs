@@ -1,90 +1,119 @@
 //! Continues after Debezium's last record, on its slot and its publication.
 
 mod position;
+mod shape;
 
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
-use tidewire_import::TaskDocument;
 use tidewire_kafka::Settings;
+use tidewire_kafka::source::PartitionRange;
+use tidewire_kafka::topics::Topics;
+use tidewire_node_core::cdc::envelope::{EnvelopeReader, Provenance, payload};
 use tidewire_node_core::cdc::facts::{PublicationFacts, SlotFacts};
-use tidewire_postgres::{Source, Sql, publication, quote, slot};
+use tidewire_node_core::cdc::precheck::unusable_slot;
+use tidewire_postgres::{Source, Sql, publication, quote, server, slot};
 use tidewire_registry::AvroDecoder;
-use tidewire_shared::spec::{Delivered, ObjectRule, PostgresTask, SnapshotMode};
-use tidewire_shared::{Fault, FaultKind, Lsn, Remedy};
+use tidewire_shared::spec::{Delivered, Encoding, ObjectRule, PostgresTask, SnapshotMode};
+use tidewire_shared::{Fault, FaultKind, Remedy};
 
-use crate::Report;
-use crate::cluster::{Cluster, Log};
-use crate::worker::{StoppedConnector, payload};
-use position::{Offset, Tail};
+use crate::cluster::{READ_TIMEOUT, check_quiet};
+use crate::{Report, Takeover};
+use position::{Offset, Start, Tail};
+use shape::Shape;
 
-/// How many offsets are read at the end of a partition: first a few, then more where they share an LSN.
-const TAIL_LENGTHS: [i64; 2] = [50, 5_000];
+/// How many offsets are read at the end of a partition, until they include one before the stored offset.
+const TAIL_LENGTHS: [i64; 4] = [100, 5_000, 100_000, 2_000_000];
+const START_ANEW: &str = "check the configuration, or import it without --take-over to start anew";
 
 pub(crate) async fn take_over(
     task: &PostgresTask,
-    connector: &StoppedConnector,
-    (slot, publication): (&str, &str),
-    document: &mut TaskDocument,
-    report: &mut dyn Report,
+    slot: &str,
+    publication: &str,
+    takeover: Takeover<'_>,
 ) -> Result<(), Fault> {
+    let Takeover { offsets, is_dry_run, document, report } = takeover;
     let sql = Source::new(&task.source, "tidewire import")?.connect().await?;
-    let (slot, publication) = replication(&sql, slot, publication).await?;
-    let prefix = task.format.debezium.topic_prefix.as_deref().unwrap_or_else(|| task.name.as_str());
-    let stored = connector.offsets.iter().find(|(key, _)| key["server"] == prefix);
+    let (slot, publication) = replication(&sql, slot, publication, is_dry_run).await?;
+    if let Some(reason) = unusable_slot(&slot, &task.source.database) {
+        return Err(Fault::new(FaultKind::SourceState, format!("slot {}", slot.name), reason)
+            .remedy(START_ANEW));
+    }
+    let stored = offsets.iter().find(|(key, _)| key["server"] == task.topic_prefix());
     let offset = Offset::of(stored.map_or(&Value::Null, |(_, offset)| offset));
-    let start = offset.delivered.before.max(slot.confirmed_flush);
 
-    let cluster =
-        Cluster::new(Settings::for_inspection(&task.target.brokers, &task.target.security)?)?;
+    let topics =
+        Topics::new(&Settings::for_inspection(&task.target.brokers, &task.target.security)?)?;
     let tables = table_topics(task, &publication)?;
     let options = &task.format.debezium;
     let others = [
         options.transactions.as_ref().map(|it| &it.topic),
         options.messages.as_ref().map(|it| &it.topic),
     ];
-    let logs = cluster
-        .logs(|topic| tables.contains(topic) || others.iter().flatten().any(|it| *it == topic))?;
+    let logs = topics
+        .ranges(|topic| tables.contains(topic) || others.iter().flatten().any(|it| *it == topic))?;
+    let start = Start::new(&offset, &slot, server::flushed_end(&sql).await?).ok_or_else(|| {
+        let message = "is beyond the end of the WAL, so it belongs to another database";
+        Fault::new(FaultKind::SourceState, "the stored offset", message).remedy(START_ANEW)
+    })?;
     report.progress(&format!("reading the ends of {} partitions", logs.len()));
-    let mut tails = tails(&cluster, &logs, task, prefix)?;
-    cluster.check_quiet(&logs)?;
-    let wal_end = Some(tidewire_postgres::server::flushed_end(&sql).await?);
-    let is_foreign = |bound: &Delivered| bound.before.max(bound.lsn) > wal_end;
-    if is_foreign(&offset.delivered) {
-        return Err(Fault::new(
-            FaultKind::SourceState,
-            "the stored offset",
-            "is beyond the end of the WAL, so it belongs to another database",
-        )
-        .remedy("check the configuration, or import it without --take-over to start anew"));
-    }
-    // These records are from before a restore or a move. Their bound would drop new changes.
-    tails.iter_mut().for_each(|tail| tail.bound = tail.bound.take().filter(|it| !is_foreign(it)));
+    let tails = tails(&topics, &logs, task, &start)?;
     let ends: Vec<_> = logs.iter().zip(&tails).collect();
+    let table_ends = ends.iter().filter(|(log, _)| tables.contains(&log.topic));
+    let shapes = table_ends.clone().filter_map(|(log, tail)| Some((&log.topic, tail.last_shape?)));
+    if let Some((topic, shape)) = shapes.max_by_key(|(_, shape)| shape.timestamp) {
+        shape.check(topic, options)?;
+    }
+    if !is_dry_run {
+        check_quiet(&topics, &logs)?;
+        document.set("start", start.lsn.map(|lsn| json!({"lsn": lsn.to_string()})));
+    }
 
-    let mut bounds = vec![offset.delivered.clone()];
-    bounds.extend(partition_bounds(&ends, offset.delivered.before, task, report));
-    let bounds: Vec<_> =
-        bounds.iter().filter(|it| **it != Delivered::default()).map(written).collect();
+    warn_about_repeats(&ends, task, report);
+    let stored =
+        Some(stored_bound(&offset.delivered)).filter(|_| offset.delivered != Delivered::default());
+    let found = ends.iter().filter_map(|(log, tail)| {
+        Some(json!({
+            "topic": log.topic, "partition": log.partition, "before": start.wal_end.to_string(),
+            "fromOffset": tail.first_offset?, "toOffset": log.offsets.end,
+        }))
+    });
+    let bounds = Vec::from_iter(stored.into_iter().chain(found));
     document.set("alreadyDelivered", Some(bounds).filter(|it| !it.is_empty()));
-    document.set("start", start.map(|lsn| json!({"lsn": lsn.to_string()})));
     document.set("source.slot", json!({"mode": "existing", "name": slot.name}));
     document.set("source.publication", json!({"mode": "existing", "name": publication.name}));
     document.set("partitionedTables", publication.via_root.then_some("root"));
 
-    // Each partition has a prefix of its records, so one that ends in a change has its whole snapshot.
-    let mut table_ends = ends.iter().filter(|(log, _)| tables.contains(&log.topic)).peekable();
+    let mut table_ends = table_ends.peekable();
     let has_streamed =
-        table_ends.peek().is_some() && table_ends.all(|(_, tail)| tail.is_after(slot.restart_lsn));
-    if offset.has_incremental_snapshot {
-        document.set("snapshot.mode", "initial");
-        report.warn("Debezium has not finished an incremental snapshot, so the task takes a snapshot of all tables, and their rows repeat".to_owned());
-    } else if offset.has_finished_snapshot || has_streamed {
-        document.set("snapshot.mode", "never");
-    } else if task.snapshot.mode != SnapshotMode::Never {
-        report.warn("nothing proves that Debezium finished its snapshot, so the task takes it again, and its rows repeat".to_owned());
-    }
+        table_ends.peek().is_some() && table_ends.all(|(_, tail)| tail.ends_in_stream);
+    document.set("snapshot.mode", snapshot_mode(task, &offset, has_streamed, report));
     Ok(())
+}
+
+/// `has_streamed` is whether each partition of the tables ends with a change.
+fn snapshot_mode(
+    task: &PostgresTask,
+    offset: &Offset,
+    has_streamed: bool,
+    report: &mut dyn Report,
+) -> &'static str {
+    if offset.has_incremental_snapshot {
+        report.warn("Debezium has not finished an incremental snapshot, so the task takes a snapshot of all tables, and their rows repeat".to_owned());
+        "initial"
+    } else if offset.has_finished_snapshot || task.snapshot.mode == SnapshotMode::Never {
+        "never"
+    } else if has_streamed {
+        report.warn(format!(
+            "Debezium stored no offset after its snapshot, so a row that the brokers rejected in it would be \
+             missing; run `tidewire task verify {}` after the start",
+            task.name
+        ));
+        "never"
+    } else {
+        report.warn("nothing proves that Debezium finished its snapshot, so the task takes it again, and its rows repeat".to_owned());
+        "initial"
+    }
 }
 
 /// Returns the slot and the publication with which the task continues.
@@ -92,6 +121,7 @@ async fn replication(
     sql: &Sql,
     name: &str,
     publication: &str,
+    is_dry_run: bool,
 ) -> Result<(SlotFacts, PublicationFacts), Fault> {
     let missing = |object: String| {
         Fault::new(
@@ -99,10 +129,10 @@ async fn replication(
             object,
             "does not exist, so there is no position to take over",
         )
-        .remedy("check the configuration, or import it without --take-over to start anew")
+        .remedy(START_ANEW)
     };
     let mut slot = slot::fetch(sql, name).await?.ok_or_else(|| missing(format!("slot {name}")))?;
-    if let Some(pid) = slot.active_pid {
+    if let Some(pid) = slot.active_pid.filter(|_| !is_dry_run) {
         return Err(crate::still_running(
             "the connector",
             format!("process {pid} of the database streams from slot {name}"),
@@ -138,7 +168,9 @@ fn table_topics(
 ) -> Result<BTreeSet<String>, Fault> {
     let mut topics = BTreeSet::new();
     for table in &publication.tables {
-        if let Some(rule) = ObjectRule::find(&task.objects, &table.name)? {
+        if let Some(rule) =
+            ObjectRule::find(&task.objects, &table.name)?.filter(|it| it.outbox.is_none())
+        {
             topics.insert(rule.topic_of(&task.source.database, &table.name)?);
         }
     }
@@ -146,90 +178,69 @@ fn table_topics(
 }
 
 fn tails(
-    cluster: &Cluster,
-    logs: &[Log],
+    topics: &Topics,
+    logs: &[PartitionRange],
     task: &PostgresTask,
-    prefix: &str,
+    start: &Start,
 ) -> Result<Vec<Tail>, Fault> {
     let mut decoder = AvroDecoder::new(&task.format)?;
     let mut tails = vec![Tail::default(); logs.len()];
     for length in TAIL_LENGTHS {
         let mut ranges = Vec::new();
         for (log, tail) in logs.iter().zip(&mut tails) {
-            ranges.push(log.from(if tail.is_complete {
-                log.offsets.end
-            } else {
-                log.offsets.end - length
-            }));
+            let from = log.offsets.end - if tail.is_complete { 0 } else { length };
+            ranges.push(log.from(from));
             if !tail.is_complete {
-                *tail = Tail::default();
+                *tail = Tail::new(from <= log.offsets.start);
             }
         }
-        let mut result = Ok(());
-        cluster.read(&ranges, |index, record| {
-            match (
-                record.value.map(|bytes| decoder.decode(bytes)).transpose(),
-                tails.get_mut(index),
-            ) {
-                (Ok(value), Some(tail)) => {
-                    tail.push(prefix, record.key, value.map(|it| payload(&it)).as_ref())
-                }
-                (failed, _) => result = failed.map(drop),
+        let mut readers = vec![EnvelopeReader::default(); logs.len()];
+        topics.read(&ranges, READ_TIMEOUT, |index, record| {
+            let value = record.value.map(|bytes| decoder.decode(bytes)).transpose()?;
+            let value = value.map(|json| payload(&json));
+            let provenance = readers[index].next(task.topic_prefix(), record.key, value.as_ref());
+            let tail = &mut tails[index];
+            // A tombstone has no position of its own, and says nothing about the converters.
+            if let Some(value) = value.filter(|_| provenance != Provenance::OtherConnector) {
+                tail.push(record.offset, provenance, start);
+                tail.lacks_keys |= record.key.is_none();
+                tail.last_shape = Some(Shape::of(record, &value));
             }
-            result.is_ok()
+            Ok(true)
         })?;
-        result?;
     }
     Ok(tails)
 }
 
-/// Returns the bounds of the partitions that have records after `stored`, and reports those that may.
-fn partition_bounds(
-    ends: &[(&Log, &Tail)],
-    stored: Option<Lsn>,
+fn warn_about_repeats(
+    ends: &[(&PartitionRange, &Tail)],
     task: &PostgresTask,
     report: &mut dyn Report,
-) -> Vec<Delivered> {
-    let divided: BTreeSet<_> =
-        ends.iter().filter(|(log, _)| log.partition > 0).map(|(log, _)| &log.topic).collect();
-    // Debezium spreads records without a key at random, so a partition's end says nothing about a change.
-    let is_unknown = |(log, tail): &&(&Log, &Tail)| {
-        tail.lacks_positions || (tail.lacks_keys && divided.contains(&log.topic))
+) {
+    let options = &task.format.debezium;
+    // Rows without a unique key are recognized by their values, which the task cannot read from its own Avro.
+    let is_avro = options.encodings()[1] == Encoding::Avro;
+    let is_unknown = |tail: &Tail| {
+        let needs_values = tail.lacks_keys || !options.key_columns.is_empty();
+        tail.lacks_positions
+            || !tail.is_complete
+            || (is_avro && needs_values && tail.first_offset.is_some())
     };
-    let mut unknown: BTreeSet<_> =
-        ends.iter().filter(is_unknown).map(|(log, _)| log.topic.as_str()).collect();
-    unknown.extend(
-        task.objects.iter().filter(|rule| rule.outbox.is_some()).map(|rule| rule.topic.as_str()),
-    );
-    if !unknown.is_empty() {
+    let unknown =
+        ends.iter().filter(|(_, tail)| is_unknown(tail)).map(|(log, _)| log.topic.as_str());
+    let outboxes =
+        task.objects.iter().filter(|rule| rule.outbox.is_some()).map(|it| it.topic.as_str());
+    let topics = Vec::from_iter(BTreeSet::from_iter(unknown.chain(outboxes)));
+    if !topics.is_empty() {
         report.warn(format!(
-            "the stored offset cannot be checked against {}, whose records have no position or no key; \
-             changes that Debezium delivered after it last stored its offset repeat there",
-            Vec::from_iter(unknown.iter().copied()).join(", ")
+            "the last records of {} cannot be matched with their changes; changes that Debezium delivered after \
+             it last stored its offset repeat there",
+            topics.join(", ")
         ));
     }
-    if let Some(topic) = task
-        .format
-        .debezium
-        .transactions
-        .as_ref()
-        .map(|it| &it.topic)
-        .filter(|it| divided.contains(it))
-    {
-        report.warn(format!("topic {topic} has several partitions, so BEGIN records since the stored offset may repeat"));
-    }
-    let known = ends.iter().filter(|(log, _)| !unknown.contains(log.topic.as_str()));
-    let bound = |(log, tail): &(&Log, &Tail)| {
-        Some(Delivered {
-            topic: Some(log.topic.clone()),
-            partition: Some(log.partition),
-            ..tail.bound.clone()?
-        })
-    };
-    known.filter_map(bound).filter(|bound| bound.before >= stored).collect()
 }
 
-fn written(Delivered { topic, partition, before, xid, lsn, count }: &Delivered) -> Value {
+fn stored_bound(Delivered { before, xid, lsn, count, .. }: &Delivered) -> Value {
     let [before, lsn] = [before, lsn].map(|lsn| lsn.map(|it| it.to_string()));
-    json!({"topic": topic, "partition": partition, "before": before, "xid": xid, "lsn": lsn, "count": xid.map(|_| count)})
+    json!({"before": before, "xid": xid, "lsn": lsn, "count": xid.map(|_| count)})
 }

@@ -2,18 +2,31 @@
 //! writes it into the task's document. It changes nothing at the source or the target.
 //!
 //! Kafka Connect stores a connector's offset some time after the records, so the offset is only a lower
-//! bound. The last records of each target partition give the exact position. Where they do not, the
-//! earlier position is taken, and a warning says what may repeat.
+//! bound. A later record counts as delivered only if it is found in its topic. Where records cannot be
+//! recognized, a warning says what may repeat.
 
 mod cluster;
 mod debezium;
 mod mirror;
+mod rest;
 mod worker;
 
 use std::collections::BTreeMap;
 
-use tidewire_import::{Connector, ImportedTask, NewSecret};
+use serde_json::Value;
+use tidewire_import::{Connector, ImportedTask, NewSecret, TaskDocument};
 use tidewire_shared::{Fault, FaultKind, TaskSpec};
+
+pub use rest::{ConnectApi, Connectors};
+
+/// How a takeover reads the old tool's state.
+#[derive(Clone, Copy, Debug)]
+pub struct Options<'a> {
+    /// Has the connector's state and offsets. Without it, they are read from the worker's topics.
+    pub api: Option<&'a ConnectApi>,
+    /// Whether the old tool may still run. The position is then outdated at once.
+    pub is_dry_run: bool,
+}
 
 /// Receives what a takeover reports.
 pub trait Report {
@@ -23,6 +36,15 @@ pub trait Report {
     fn warn(&mut self, text: String);
 }
 
+/// What the takeovers from both tools work with.
+struct Takeover<'a> {
+    /// The connector's source partitions, each with its stored offset.
+    offsets: Vec<(Value, Value)>,
+    is_dry_run: bool,
+    document: &'a mut TaskDocument,
+    report: &'a mut dyn Report,
+}
+
 /// Makes `task` start after the last record of the connector that it replaces. Kafka calls block.
 ///
 /// # Errors
@@ -30,17 +52,17 @@ pub trait Report {
 pub async fn take_over(
     task: &mut ImportedTask,
     secrets: &BTreeMap<String, NewSecret>,
+    options: Options<'_>,
     report: &mut dyn Report,
 ) -> Result<(), Fault> {
     let invalid =
         |problems| Fault::new(FaultKind::Configuration, "the imported document", problems);
     let spec = task.document.spec(secrets).map_err(invalid)?;
-    if task.worker.offset_topics.is_empty() && task.worker.offset_file.is_none()
-        || spec.target().connection.is_some()
-    {
-        let message = "only the worker's settings say where the connector's position is stored";
+    if spec.target().connection.is_some() {
+        let message =
+            "only the worker's settings name the brokers that have the connector's records";
         return Err(Fault::new(FaultKind::Configuration, "--take-over", message)
-            .remedy("provide them with --worker FILE; it must set offset.storage.topic or offset.storage.file.filename"));
+            .remedy("provide them with --worker FILE"));
     }
     if let Some(name) = spec.stored_secrets().next() {
         let message = "is needed to read the position, and its value is not available here";
@@ -49,16 +71,15 @@ pub async fn take_over(
         ));
     }
     let ImportedTask { document, connector, worker } = task;
+    let (Connector::Debezium { name, .. } | Connector::Mirror { name, .. }) = &*connector;
+    let offsets = worker::stored_offsets(name.as_deref(), worker, spec.target(), options, report)?;
+    let takeover = Takeover { offsets, is_dry_run: options.is_dry_run, document, report };
     match (&spec, &*connector) {
-        (TaskSpec::PostgresToKafka(spec), Connector::Debezium { name, slot, publication }) => {
-            let connector =
-                worker::StoppedConnector::find(name.as_deref(), worker, &spec.target, report)?;
-            debezium::take_over(spec, &connector, (slot, publication), document, report).await
+        (TaskSpec::PostgresToKafka(spec), Connector::Debezium { slot, publication, .. }) => {
+            debezium::take_over(spec, slot, publication, takeover).await
         }
-        (TaskSpec::KafkaToKafka(spec), Connector::Mirror { name, alias }) => {
-            let connector =
-                worker::StoppedConnector::find(name.as_deref(), worker, &spec.target, report)?;
-            mirror::take_over(spec, &connector, alias, document, report)
+        (TaskSpec::KafkaToKafka(spec), Connector::Mirror { alias, .. }) => {
+            mirror::take_over(spec, alias, takeover)
         }
         _ => Err(Fault::new(
             FaultKind::Internal,

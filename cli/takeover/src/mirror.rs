@@ -1,24 +1,28 @@
 //! Continues each partition after the last record that MirrorMaker 2 copied.
 //!
 //! A copy does not say which offset it came from. The target's last records are therefore searched for
-//! in the source, from the stored offset on. The first match is never after the true position.
+//! in the source, from the stored offset on. The first match is never after the true position. The brokers
+//! may have rejected a record before it, so each one since the stored offset must have a copy too.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use tidewire_import::TaskDocument;
+use serde_json::json;
+use tidewire_kafka::source::PartitionRange;
+use tidewire_kafka::topics::Topics;
 use tidewire_kafka::{Settings, SourceRecord, Timestamp};
 use tidewire_shared::Fault;
-use tidewire_shared::spec::{KafkaTask, target_of};
+use tidewire_shared::spec::{KafkaStart, KafkaTask, target_of};
 
-use crate::Report;
-use crate::cluster::{Cluster, Log};
-use crate::worker::StoppedConnector;
+use crate::cluster::{READ_TIMEOUT, check_quiet};
+use crate::{Report, Takeover};
 
 /// How many of the target's last records are searched for.
 const WINDOW: usize = 32;
 /// How many offsets are read to find that many records among transaction markers.
 const WINDOW_OFFSETS: i64 = 1_000;
+/// How many records before the position are checked for a copy. MirrorMaker fails soon after a rejection.
+const UNCONFIRMED_MAX: usize = 200_000;
 
 /// What a copy has in common with its original.
 #[derive(Clone, Copy, Debug)]
@@ -79,6 +83,10 @@ struct Search {
     /// How many more records the target can have received.
     remaining: i64,
     found_next: Option<i64>,
+    /// The last originals after the stored offset, with their offsets.
+    unconfirmed: VecDeque<(i64, Fingerprint)>,
+    /// The first of those that has no copy.
+    gap: Option<i64>,
 }
 
 impl Search {
@@ -87,6 +95,12 @@ impl Search {
         self.originals.push(record);
         if Some(offset + 1) < self.stored_next {
             return true;
+        }
+        if Some(offset) >= self.stored_next {
+            if self.unconfirmed.len() == UNCONFIRMED_MAX {
+                self.unconfirmed.pop_front();
+            }
+            self.unconfirmed.push_back((offset, record));
         }
         // Retention may have removed the first originals, but a part of the window proves little.
         let is_complete =
@@ -98,6 +112,18 @@ impl Search {
         self.found_next.is_none() && self.remaining >= 0
     }
 
+    /// Looks for the unconfirmed originals, in order, among the target's last `copies`. With `may_start_later`,
+    /// those before the first that has a copy do not count.
+    fn confirm(&mut self, copies: &[Fingerprint], may_start_later: bool) {
+        let contents: HashSet<_> = copies.iter().map(|copy| copy.content).collect();
+        let originals = self.unconfirmed.iter();
+        let mut originals =
+            originals.skip_while(|(_, it)| may_start_later && !contents.contains(&it.content));
+        let mut copies = copies.iter();
+        let gap = originals.find(|(_, original)| !copies.any(|copy| copy.matches(*original)));
+        self.gap = gap.map(|(offset, _)| *offset);
+    }
+
     /// Whether records may be copied a second time.
     fn is_uncertain(&self) -> bool {
         !self.copies.0.is_empty() && (self.found_next.is_none() || self.copies.repeats())
@@ -106,31 +132,30 @@ impl Search {
 
 pub(crate) fn take_over(
     task: &KafkaTask,
-    connector: &StoppedConnector,
     alias: &str,
-    document: &mut TaskDocument,
-    report: &mut dyn Report,
+    takeover: Takeover<'_>,
 ) -> Result<(), Fault> {
+    let Takeover { offsets, is_dry_run, document, report } = takeover;
     let (from, to) = (&task.source, &task.target);
-    let source = Cluster::new(Settings::source(
+    let source = Topics::new(&Settings::source(
         &from.brokers,
         &from.security,
         &from.properties,
         task.limits.record_bytes,
     )?)?;
-    let target = Cluster::new(Settings::for_inspection(&to.brokers, &to.security)?)?;
-    let originals = source.logs(|topic| task.topics.iter().any(|rule| rule.may_select(topic)))?;
+    let target = Topics::new(&Settings::for_inspection(&to.brokers, &to.security)?)?;
+    let originals = source.ranges(|topic| task.topics.iter().any(|rule| rule.may_select(topic)))?;
     let mut indexes = HashMap::new();
     for (index, log) in originals.iter().enumerate() {
         let copy = target_of(&task.topics, &log.topic)?;
         indexes.extend(copy.map(|topic| ((topic, log.partition), index)));
     }
-    let mut copies = target.logs(|topic| indexes.contains_key(&(topic.to_owned(), 0)))?;
+    let mut copies = target.ranges(|topic| indexes.contains_key(&(topic.to_owned(), 0)))?;
     copies.retain(|log| indexes.contains_key(&(log.topic.clone(), log.partition)));
     report
         .progress(&format!("comparing the ends of {} partitions with their source", copies.len()));
 
-    let own = connector.offsets.iter().filter(|(key, _)| key["cluster"] == alias);
+    let own = offsets.iter().filter(|(key, _)| key["cluster"] == alias);
     let stored: HashMap<_, _> = own
         .filter_map(|(key, value)| {
             Some((
@@ -139,66 +164,111 @@ pub(crate) fn take_over(
             ))
         })
         .collect();
-    let search = |log: &Log| Search {
+    let search = |log: &PartitionRange| Search {
         stored_next: stored.get(&(log.topic.as_str(), log.partition.into())).copied(),
         ..Search::default()
     };
     let mut searches: Vec<_> = originals.iter().map(search).collect();
+    let owners: Vec<_> =
+        copies.iter().map(|log| indexes[&(log.topic.clone(), log.partition)]).collect();
     let tails: Vec<_> =
         copies.iter().map(|log| log.from(log.offsets.end - WINDOW_OFFSETS)).collect();
-    let owners: Vec<_> = copies
-        .iter()
-        .filter_map(|log| indexes.get(&(log.topic.clone(), log.partition)).zip(Some(log)))
-        .collect();
-    target.read(&tails, |index, record| {
-        if let Some((search, log)) =
-            owners.get(index).and_then(|(owner, log)| searches.get_mut(**owner).zip(Some(log)))
-        {
-            search.copies.push(Fingerprint::of(record));
-            search.remaining = log.offsets.end;
-        }
-        true
+    target.read(&tails, READ_TIMEOUT, |index, record| {
+        let search = &mut searches[owners[index]];
+        search.copies.push(Fingerprint::of(record));
+        search.remaining = copies[index].offsets.end;
+        Ok(true)
     })?;
-    let start = |search: &Search| {
-        if search.copies.0.is_empty() {
-            i64::MAX
-        } else {
-            search.stored_next.unwrap_or(0) - WINDOW_OFFSETS
-        }
+    let unread = |(log, search): (&PartitionRange, &Search)| match search.copies.0.is_empty() {
+        true => log.from(i64::MAX),
+        false => log.from(search.stored_next.unwrap_or(0) - WINDOW_OFFSETS),
     };
-    let ranges: Vec<_> =
-        originals.iter().zip(&searches).map(|(log, search)| log.from(start(search))).collect();
-    source.read(&ranges, |index, record| {
-        searches.get_mut(index).is_some_and(|it| it.examine(record.offset, Fingerprint::of(record)))
+    let ranges: Vec<_> = originals.iter().zip(&searches).map(unread).collect();
+    source.read(&ranges, READ_TIMEOUT, |index, record| {
+        Ok(searches[index].examine(record.offset, Fingerprint::of(record)))
     })?;
-    target.check_quiet(&copies)?;
-    write_start(&originals, &searches, document, report);
+    let is_latest = task.start == KafkaStart::Latest;
+    find_gaps(&target, &copies, &owners, &mut searches, is_latest)?;
+    if !is_dry_run {
+        check_quiet(&target, &copies)?;
+    }
+
+    let mut starts = BTreeMap::<_, BTreeMap<_, _>>::new();
+    for (log, search) in originals.iter().zip(&searches) {
+        if let Some(next) = search.start(log, is_latest, report) {
+            starts.entry(&log.topic).or_default().insert(log.partition, next);
+        }
+    }
+    document.set(
+        "start",
+        if starts.is_empty() { json!("earliest") } else { json!({"offsets": starts}) },
+    );
+    document.set("existingData", "append");
     Ok(())
 }
 
-fn write_start(
-    originals: &[Log],
-    searches: &[Search],
-    document: &mut TaskDocument,
-    report: &mut dyn Report,
-) {
-    let mut starts = BTreeMap::<_, BTreeMap<_, _>>::new();
-    for (Log { topic, partition, offsets }, search) in originals.iter().zip(searches) {
-        let next = search.found_next.or(search.stored_next);
-        if search.is_uncertain() && next.unwrap_or(offsets.start) < offsets.end {
-            report.warn(format!(
-                "topic {topic}, partition {partition}: the target's last records do not identify a position, so records from offset {} on may be copied again",
-                next.unwrap_or(offsets.start)
+/// Checks that each original up to the position has a copy. `owners` has the search for each of `copies`.
+fn find_gaps(
+    target: &Topics,
+    copies: &[PartitionRange],
+    owners: &[usize],
+    searches: &mut [Search],
+    is_latest: bool,
+) -> Result<(), Fault> {
+    let unread = |(log, owner): (&PartitionRange, &usize)| {
+        let Search { found_next, unconfirmed, .. } = &searches[*owner];
+        let offsets = found_next.zip(unconfirmed.front()).map(|(next, (first, _))| next - first);
+        // Each copy may be followed by a transaction marker.
+        log.from(offsets.map_or(i64::MAX, |offsets| log.offsets.end - 2 * offsets - WINDOW_OFFSETS))
+    };
+    let ranges: Vec<_> = copies.iter().zip(owners).map(unread).collect();
+    let mut found = vec![Vec::new(); ranges.len()];
+    target.read(&ranges, READ_TIMEOUT, |index, record| {
+        found[index].push(Fingerprint::of(record));
+        Ok(true)
+    })?;
+    for ((log, owner), found) in copies.iter().zip(owners).zip(found) {
+        let search = &mut searches[*owner];
+        if search.found_next.is_some() {
+            let may_start_later =
+                search.stored_next.is_none() && (is_latest || log.offsets.start > 0);
+            search.confirm(&found, may_start_later);
+        }
+    }
+    Ok(())
+}
+
+impl Search {
+    /// Returns the offset at which the task starts in `log`, or `None` for its first.
+    fn start(&self, log: &PartitionRange, is_latest: bool, report: &mut dyn Report) -> Option<i64> {
+        let PartitionRange { topic, partition, offsets } = log;
+        let mut warn =
+            |text: String| report.warn(format!("topic {topic}, partition {partition}: {text}"));
+        // As `auto.offset.reset` decides for MirrorMaker.
+        let reset = is_latest.then_some(offsets.end);
+        let next = match self.gap.or(self.found_next).or(self.stored_next) {
+            Some(next) if !(offsets.start..=offsets.end).contains(&next) => {
+                let instead = reset.unwrap_or(offsets.start);
+                warn(format!(
+                    "the source no longer has the stored offset {next}, so the task starts at {instead}"
+                ));
+                return reset;
+            }
+            None if self.copies.0.is_empty() => return reset,
+            next => next,
+        };
+        let first = next.unwrap_or(offsets.start);
+        if self.gap.is_some() {
+            warn(format!(
+                "the record at offset {first} has no copy, so the task starts there, and the later ones are copied again"
+            ));
+        } else if self.is_uncertain() && first < offsets.end {
+            warn(format!(
+                "the target's last records do not identify a position, so records from offset {first} on may be copied again"
             ));
         }
-        starts.entry(topic).or_default().extend(next.map(|next| (partition, next)));
+        next
     }
-    starts.retain(|_, partitions| !partitions.is_empty());
-    document.set(
-        "start",
-        if starts.is_empty() { "earliest".into() } else { serde_json::json!({"offsets": starts}) },
-    );
-    document.set("existingData", "append");
 }
 
 #[cfg(test)]
@@ -223,6 +293,43 @@ mod tests {
         for stored in [None, Some(1), Some(119), Some(120)] {
             assert_eq!(search(&source, &source[..120], stored), (Some(120), false));
         }
+    }
+
+    impl Report for Vec<String> {
+        fn progress(&mut self, _: &str) {}
+
+        fn warn(&mut self, text: String) {
+            self.push(text);
+        }
+    }
+
+    #[test]
+    fn first_record_without_a_copy_is_a_gap() {
+        let record = |content: u64| Fingerprint { content, timestamp: None };
+        let unconfirmed =
+            (10..20).map(|offset: i64| (offset, record(offset.unsigned_abs()))).collect();
+        let mut search = Search { unconfirmed, ..Search::default() };
+        let mut gap = |copies: &[u64], may_start_later| {
+            search.confirm(&Vec::from_iter(copies.iter().copied().map(record)), may_start_later);
+            search.gap
+        };
+        assert_eq!(gap(&[9, 10, 11, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19], false), None);
+        assert_eq!(gap(&[9, 10, 11, 13, 14, 15, 16, 17, 18, 19], false), Some(12));
+        assert_eq!(gap(&[17, 18, 19], false), Some(10));
+        assert_eq!(gap(&[17, 18, 19], true), None);
+    }
+
+    #[test]
+    fn partition_without_a_usable_offset_starts_where_mirrormaker_would() {
+        let log = PartitionRange { topic: "t".into(), partition: 0, offsets: 50..80 };
+        let start = |stored_next, is_latest| {
+            let mut warnings = Vec::new();
+            let search = Search { stored_next, ..Search::default() };
+            (search.start(&log, is_latest, &mut warnings), warnings.len())
+        };
+        assert_eq!([start(None, false), start(None, true)], [(None, 0), (Some(80), 0)]);
+        assert_eq!([start(Some(10), false), start(Some(10), true)], [(None, 1), (Some(80), 1)]);
+        assert_eq!(start(Some(60), true), (Some(60), 0));
     }
 
     #[test]

@@ -7,114 +7,130 @@ use std::io::{BufReader, ErrorKind};
 use serde_json::Value;
 use tidewire_import::Worker;
 use tidewire_kafka::Settings;
-
+use tidewire_kafka::topics::Topics;
+use tidewire_node_core::cdc::envelope::payload;
 use tidewire_shared::spec::KafkaTarget;
 use tidewire_shared::{Fault, FaultKind};
 
-use crate::Report;
-use crate::cluster::{Cluster, REQUEST_TIMEOUT};
+use crate::cluster::{READ_TIMEOUT, REQUEST_TIMEOUT};
+use crate::{Options, Report};
 
 /// The latest value of each key.
 type Entries = BTreeMap<Vec<u8>, Vec<u8>>;
 
-/// A connector that its worker does not run.
-pub(crate) struct StoppedConnector {
-    /// Its source partitions, each with its offset.
-    pub(crate) offsets: Vec<(Value, Value)>,
-}
-
-impl StoppedConnector {
-    pub(crate) fn find(
-        name: Option<&str>,
-        worker: &Worker,
-        target: &KafkaTarget,
-        report: &mut dyn Report,
-    ) -> Result<Self, Fault> {
-        let name = name.ok_or_else(|| {
-            Fault::new(
-                FaultKind::Configuration,
-                "name",
-                "is missing, and the connector's position is stored under it",
-            )
-            .remedy("add the connector's name to its configuration")
-        })?;
-        report.progress(&format!("reading the stored position of connector {name}"));
-        let cluster = Cluster::new(Settings::for_inspection(
-            worker.brokers.as_ref().unwrap_or(&target.brokers),
-            &target.security,
-        )?)?;
-        check_stopped(name, worker, &cluster)?;
-        let mut entries = Entries::new();
-        for topic in &worker.offset_topics {
-            entries.extend(read_topic(&cluster, topic)?.unwrap_or_else(|| {
-                report.warn(format!(
-                    "the offsets topic {topic} does not exist; check the worker's settings"
-                ));
-                Entries::new()
-            }));
+/// Returns a connector's source partitions, each with its offset. Except in a dry run, fails if it runs.
+pub(crate) fn stored_offsets(
+    name: Option<&str>,
+    worker: &Worker,
+    target: &KafkaTarget,
+    options: Options<'_>,
+    report: &mut dyn Report,
+) -> Result<Vec<(Value, Value)>, Fault> {
+    let name = name.ok_or_else(|| {
+        Fault::new(
+            FaultKind::Configuration,
+            "name",
+            "is missing, and the connector's position is stored under it",
+        )
+        .remedy("add the connector's name to its configuration")
+    })?;
+    report.progress(&format!("reading the stored position of connector {name}"));
+    let brokers = worker.brokers.as_ref().unwrap_or(&target.brokers);
+    let topics = Topics::new(&Settings::for_inspection(brokers, &target.security)?)?;
+    let running = match options.api {
+        Some(api) => {
+            api.states(name).map(|(connector, tasks)| activity(name, &connector, &tasks))?
         }
-        if let Some(path) = worker.offset_file.as_ref().filter(|_| worker.offset_topics.is_empty())
-        {
-            entries = read_file(path)?.unwrap_or_else(|| {
-                report.warn(format!("the offsets file {path} does not exist here; if the worker has one, copy it to this path"));
-                Entries::new()
-            });
+        None => activity_in_topic(name, worker, &topics)?,
+    };
+    running.filter(|_| !options.is_dry_run).map_or(Ok(()), Err)?;
+    if let Some(offsets) = options.api.map(|api| api.offsets(name)).transpose()?.flatten() {
+        return Ok(offsets);
+    }
+    let entries = read_offsets(worker, &topics, report)?;
+    let offsets = entries.iter().map(|(key, value)| (payload(key), payload(value)));
+    let own = offsets.filter(|(key, _)| key[0] == name);
+    Ok(own.map(|(key, offset)| (key[1].clone(), offset)).collect())
+}
+
+fn read_offsets(
+    worker: &Worker,
+    topics: &Topics,
+    report: &mut dyn Report,
+) -> Result<Entries, Fault> {
+    if worker.offset_topics.is_empty() {
+        let Some(path) = &worker.offset_file else {
+            let message = "only the worker's settings say where the connector's position is stored";
+            return Err(Fault::new(FaultKind::Configuration, "--take-over", message)
+                .remedy("provide them with --worker FILE; it must set offset.storage.topic or offset.storage.file.filename"));
+        };
+        return Ok(read_file(path)?.unwrap_or_else(|| {
+            report.warn(format!("the offsets file {path} does not exist here; if the worker has one, copy it to this path"));
+            Entries::new()
+        }));
+    }
+    let mut entries = Entries::new();
+    for topic in &worker.offset_topics {
+        entries.extend(read_topic(topics, topic)?.unwrap_or_else(|| {
+            report.warn(format!(
+                "the offsets topic {topic} does not exist; check the worker's settings"
+            ));
+            Entries::new()
+        }));
+    }
+    Ok(entries)
+}
+
+/// Returns the error that says why a connector with these states counts as running, if it does.
+fn activity(name: &str, connector: &Value, tasks: &[Value]) -> Option<Fault> {
+    // A paused connector can be resumed by anyone, and keeps its connections. The tasks of a failed one run on.
+    let evidence = match tasks.iter().find(|state| *state != "FAILED" && *state != "UNASSIGNED") {
+        _ if !connector.is_null() && connector != "STOPPED" && connector != "FAILED" => {
+            format!("its state is {connector}")
         }
-        let offsets = entries.iter().map(|(key, value)| (payload(key), payload(value)));
-        Ok(Self {
-            offsets: offsets
-                .filter(|(key, _)| key[0] == name)
-                .map(|(key, offset)| (key[1].clone(), offset))
-                .collect(),
-        })
-    }
+        state => format!("the state of a task is {}", state?),
+    };
+    let fault = crate::still_running(format!("connector {name}"), evidence);
+    Some(fault.remedy(format!("stop it with PUT /connectors/{name}/stop")))
 }
 
-/// Parses JSON that may be wrapped with a schema.
-pub(crate) fn payload(bytes: &[u8]) -> Value {
-    let mut value: Value = serde_json::from_slice(bytes).unwrap_or_default();
-    match value.get("schema").is_some() && value.get("payload").is_some() {
-        true => value["payload"].take(),
-        false => value,
-    }
-}
-
-fn check_stopped(name: &str, worker: &Worker, cluster: &Cluster) -> Result<(), Fault> {
-    let Some(group) = &worker.group else { return Ok(()) };
-    if !cluster.topics.has_members(group, REQUEST_TIMEOUT)? {
-        return Ok(());
+fn activity_in_topic(name: &str, worker: &Worker, topics: &Topics) -> Result<Option<Fault>, Fault> {
+    let Some(group) = &worker.group else { return Ok(None) };
+    if !topics.has_members(group, REQUEST_TIMEOUT)? {
+        return Ok(None);
     }
     let Some(topic) = &worker.status_topic else {
-        return Err(crate::still_running("the worker", format!("its group {group} has members")));
+        return Ok(Some(crate::still_running(
+            "the worker",
+            format!("its group {group} has members"),
+        )));
     };
-    let statuses = read_topic(cluster, topic)?.ok_or_else(|| {
+    let statuses = read_topic(topics, topic)?.ok_or_else(|| {
         let message = format!("cannot be found, so it is unknown whether connector {name} runs");
         Fault::new(FaultKind::Configuration, format!("status topic {topic}"), message)
             .remedy("check status.storage.topic and the user's ACLs, or stop the worker")
     })?;
-    // A paused connector can be resumed by anyone, and keeps its connections.
-    match statuses
-        .get(format!("status-connector-{name}").as_bytes())
-        .map(|it| payload(it)["state"].take())
-    {
-        Some(state) if state != "STOPPED" && state != "FAILED" => {
-            Err(crate::still_running(format!("connector {name}"), format!("its state is {state}"))
-                .remedy(format!("stop it with PUT /connectors/{name}/stop, or delete it")))
-        }
-        _ => Ok(()),
-    }
+    let state = |status: &Vec<u8>| payload(status)["state"].take();
+    let connector = statuses.get(format!("status-connector-{name}").as_bytes()).map(state);
+    let prefix = format!("status-task-{name}-");
+    let is_task = |key: &[u8]| {
+        key.strip_prefix(prefix.as_bytes())
+            .is_some_and(|number| number.iter().all(u8::is_ascii_digit))
+    };
+    let tasks = statuses.iter().filter(|(key, _)| is_task(key)).map(|(_, status)| state(status));
+    Ok(activity(name, &connector.unwrap_or_default(), &Vec::from_iter(tasks)))
 }
 
 /// Returns `None` if the topic does not exist.
-fn read_topic(cluster: &Cluster, topic: &str) -> Result<Option<Entries>, Fault> {
-    let (logs, mut entries) = (cluster.logs(|name| name == topic)?, Entries::new());
-    cluster.read(&logs, |_, record| {
+fn read_topic(topics: &Topics, topic: &str) -> Result<Option<Entries>, Fault> {
+    let (logs, mut entries) = (topics.ranges(|name| name == topic)?, Entries::new());
+    topics.read(&logs, READ_TIMEOUT, |_, record| {
         let key = record.key.unwrap_or_default().to_vec();
         match record.value {
             Some(value) => entries.insert(key, value.to_vec()),
             None => entries.remove(&key),
         };
-        true
+        Ok(true)
     })?;
     Ok((!logs.is_empty()).then_some(entries))
 }
@@ -148,4 +164,22 @@ fn java_map(file: File) -> Option<Entries> {
             .collect::<Option<Vec<_>>>()
     };
     (0..size).map(|_| bytes().zip(bytes())).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn failed_connector_runs_while_one_of_its_tasks_does() {
+        let runs = |connector: &str, task: &str| {
+            activity("c", &json!(connector), &[json!(task)]).is_some()
+        };
+        assert!(
+            runs("FAILED", "RUNNING") && runs("STOPPED", "RUNNING") && runs("RUNNING", "FAILED")
+        );
+        assert!(!runs("FAILED", "FAILED") && !runs("STOPPED", "UNASSIGNED"));
+    }
 }

@@ -155,8 +155,9 @@ impl Run<'_> {
             let table = tables.iter().find(|table| table["name"] == format!("public.{name}"));
             table.is_some_and(|table| {
                 // The fold already keeps the earlier value of an omitted column.
-                let omits_values =
-                    items(&table["drift"]).map(|it| &it["cause"]).eq([&"value_omitted"]);
+                let lacks_rows = table["warning"].to_string().contains("rows were not delivered");
+                let omits_values = !lacks_rows
+                    && items(&table["drift"]).map(|it| &it["cause"]).eq([&"value_omitted"]);
                 (!table["warning"].is_null() && !omits_values) || !table["error"].is_null()
             })
         };

@@ -72,6 +72,7 @@ const CHOICES: &[Choice] = &[
         45,
         &[
             "objects.0.masks: [{columns: [card], replace: '*'}]",
+            "objects.0.masks: [{columns: [card], replace: '*', keepNull: true}]",
             "objects.0.masks: [{columns: [card], truncate: 2}]",
             r"objects.0.masks: [{matching: ['public\.p_1\.card'], replace: '*'}]",
             r"objects.0.masks: [{matching: ['.*\.card'],
@@ -144,6 +145,7 @@ const DEBEZIUM: &[Choice] = &[
         ],
     ),
     (15, &["format.debeziumVersion: '3.7'", "format.nullAsDefault: true"]),
+    (10, &[r"format.keyColumns: ['.*\.id']"]),
     (
         30,
         &[
@@ -170,7 +172,8 @@ const OUTBOXES: &[Choice] = &[
         35,
         &[
             "snapshot.rowsPerSecond: 200 & partition: by_record_key & objects.2: {tables: [other.outbox],
-             topic: '$run-event.{route}', outbox: {expandPayload: true, tombstoneIfEmpty: true}}",
+             topic: '$run-event.{route}', outbox: {expandPayload: true, tombstoneIfEmpty: true,
+             binaryPayload: true}}",
             "snapshot.rowsPerSecond: 200 & partition: by_record_key & objects.2: {tables: [other.outbox],
              topic: '$run-event.{route}', outbox: {id: id, route: aggregatetype, key: id,
              payload: payload, fields: [{name: f, column: type}],

@@ -50,6 +50,11 @@ impl Settings {
         self.format() == Format::DebeziumJson
     }
 
+    /// Whether one record truncates a table in all partitions.
+    pub(super) fn truncates_once(&self) -> bool {
+        !self.document["format"]["debeziumVersion"].is_null()
+    }
+
     pub(super) fn is_flattened(&self) -> bool {
         self.document["format"]["flatten"].is_object()
     }

@@ -52,7 +52,8 @@ enum Key {
 }
 
 pub(super) fn fold(mut records: Vec<Record>, settings: &Settings) -> Result<Folded> {
-    if !settings.splits_updates() {
+    let truncates_once = settings.truncates_once();
+    if !settings.splits_updates() || truncates_once {
         records.sort_by_cached_key(position);
     }
     let (mut rows, mut deleted) = (BTreeMap::<Key, Row>::new(), BTreeMap::new());
@@ -77,7 +78,8 @@ pub(super) fn fold(mut records: Vec<Record>, settings: &Settings) -> Result<Fold
         let (old, new) = (key([&before, &after]), key([&after, &before]));
         match operation {
             Operation::Truncate => {
-                rows.retain(|_, row| row.partition != partition || row.table != table);
+                let is_elsewhere = |row: &Row| row.partition != partition && !truncates_once;
+                rows.retain(|_, row| is_elsewhere(row) || row.table != table);
             }
             Operation::Delete => {
                 let is_repair = record.header("tw.xid").is_some_and(|xid| xid == "0");

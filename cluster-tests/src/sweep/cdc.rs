@@ -1,12 +1,10 @@
 //! The scenarios of PostgreSQL to Kafka.
 
-use std::fs;
-
 use anyhow::{Result, ensure};
 use postgres::Client;
 use serde_json::{Value, json};
 use tidewire_testbed::document::Document;
-use tidewire_testbed::reader::Reader;
+use tidewire_testbed::reader::{Reader, Record};
 use tidewire_testbed::writer::ProducerRecord;
 
 use super::Scenario;
@@ -28,6 +26,8 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     Scenario::new("cdc-recover", recover).on_own_cluster(),
     Scenario::new("cdc-fetch", fetch),
     Scenario::new("cdc-takeover", takeover),
+    Scenario::new("cdc-takeover-start", start_after_takeover),
+    Scenario::new("cdc-compare", compare).on_own_cluster(),
 ];
 
 /// A table, and the changes that its topic must have.
@@ -289,13 +289,56 @@ fn fetch(run: &Run<'_>) -> Result<()> {
     })
 }
 
-fn takeover(run: &Run<'_>) -> Result<()> {
-    let Run { lane, name, .. } = run;
+/// Production has the same records, but does not compress them.
+fn compare(run: &Run<'_>) -> Result<()> {
     let mut fixture = Fixture::new(run)?;
+    let production =
+        std::mem::replace(&mut fixture.topic, format!("rehearsal.{}.public.t", run.name));
+    run.repeat(|| run.start(fixture.document("")?))?;
+    fixture.finish()?;
+    let copy =
+        |it: Record| ProducerRecord { key: it.key, value: it.value, ..ProducerRecord::default() };
+    let records =
+        Vec::from_iter(Reader::all(fixture.target, &[&fixture.topic])?.into_iter().map(copy));
+    fixture.target.create_topic(&production, 1, &[("compression.type", "uncompressed")])?;
+    fixture.target.send(&production, &records);
+    run.rounds(|| {
+        run.step(|| {
+            let output = run.output(&format!("task compare {} -o json", run.name));
+            ensure!([0, 1].contains(&output.code), NoAnswer(output.stderr));
+            let report: Value = serde_json::from_str(&output.stdout)?;
+            expect(
+                "the counts",
+                &json!([report["equal"], report["counts"]]),
+                &json!([2, {"codec": 1}]),
+            )
+        })
+    })
+}
+
+fn takeover(run: &Run<'_>) -> Result<()> {
+    let mut fixture = Fixture::new(run)?;
+    let document = run.import(&run_debezium(&mut fixture)?)?;
+    run.repeat(|| run.start(&document))?;
+    fixture.finish()
+}
+
+/// The task reads Debezium's last records when it starts.
+fn start_after_takeover(run: &Run<'_>) -> Result<()> {
+    let mut fixture = Fixture::new(run)?;
+    let import = format!("import {} --take-over", run_debezium(&mut fixture)?);
+    let document = run.repeat(|| run.command(&import))?;
+    run.step_of(StepKind::CdcStart, || run.start(&document))?;
+    fixture.finish()
+}
+
+/// Leaves what a killed connector leaves. Returns the arguments that import it.
+fn run_debezium(fixture: &mut Fixture<'_>) -> Result<String> {
+    let Run { lane, name, .. } = fixture.run;
     fixture.create_slot()?;
     fixture.insert(Some('c'))?;
     let offsets = format!("{name}-offsets");
-    deliver_as_debezium(&mut fixture, &offsets)?;
+    deliver_as_debezium(fixture, &offsets)?;
     fixture.insert(Some('c'))?;
     let database = &lane.database_proxy;
     let connector = json!({"name": name, "config": {
@@ -317,18 +360,12 @@ fn takeover(run: &Run<'_>) -> Result<()> {
          offset.storage.topic={offsets}
          key.converter=org.apache.kafka.connect.json.JsonConverter
          value.converter=org.apache.kafka.connect.json.JsonConverter
+         key.converter.schemas.enable=false
          value.converter.schemas.enable=false",
         lane.target_proxy.bootstrap()?
     );
-    let directory = tempfile::tempdir()?;
-    let folder = directory.path().display();
-    fs::write(format!("{folder}/connector.json"), connector.to_string())?;
-    fs::write(format!("{folder}/worker.properties"), worker)?;
-    let document = run.import(&format!(
-        "{folder}/connector.json --worker {folder}/worker.properties --from-version 3.7.0 --store-secrets"
-    ))?;
-    run.repeat(|| run.start(&document))?;
-    fixture.finish()
+    let [connector, worker] = [connector.to_string(), worker].map(|text| lane.cluster.file(text));
+    Ok(format!("{connector} --worker {worker} --from-version 3.7.0 --store-secrets"))
 }
 
 /// Writes the records of the two inserts in the slot, but stores only the offset of the first.

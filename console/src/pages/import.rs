@@ -5,7 +5,7 @@ use std::sync::Arc;
 use askama::Template;
 use tidewire_client::{Admin, Failure, request_id, secret_users};
 use tidewire_document::Problem;
-use tidewire_import::{Import, Request};
+use tidewire_import::{Import, Purpose, Request};
 use tidewire_proto::admin::v1 as pb;
 
 use super::{found, secrets};
@@ -30,8 +30,14 @@ pub(crate) async fn import(cx: Arc<Context>) -> Page {
         // References are not resolved, because they would read the console's own files.
         let (configuration, worker, version) =
             (cx.params.raw("configuration"), optional("worker"), optional("version"));
-        let translated =
-            tidewire_import::import(Request { configuration, worker, version, resolver: None });
+        let purpose = if cx.params.has("rehearse") { Purpose::Rehearsal } else { Purpose::NewTask };
+        let translated = tidewire_import::import(Request {
+            configuration,
+            worker,
+            version,
+            resolver: None,
+            purpose,
+        });
         form.import = translated.map_err(|problems| form.problems = problems).ok();
     }
     if let Some(import) = form.import.as_ref().filter(|_| cx.params.has("create")) {

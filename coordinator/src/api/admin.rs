@@ -4,6 +4,7 @@ use tidewire_coordinator_core::TaskAction::{Pause, Resume, Start, Terminate};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::admin::v1::admin_service_client::AdminServiceClient;
 use tidewire_proto::admin::v1::admin_service_server::AdminService;
+use tidewire_proto::compare::v1::{CompareTaskRequest, CompareTaskResponse};
 use tidewire_proto::cutover::v1::{CutOverTaskRequest, CutOverTaskResponse};
 use tidewire_proto::position::v1::SourceEnd;
 use tidewire_proto::tail::v1::{TailTaskRequest, TailTaskResponse};
@@ -46,6 +47,7 @@ leader_service! {
         Read task_indicators(pb::GetTaskRequest) -> pb::TaskIndicatorsResponse =
             lifecycle::indicators;
         Read tail_task(TailTaskRequest) -> TailTaskResponse = tail::read;
+        Read compare_task(CompareTaskRequest) -> CompareTaskResponse = tail::compare;
         Write rewind_task(pb::RewindTaskRequest) -> pb::RewindTaskResponse = rewind::rewind;
         Write recover_task(pb::RecoverTaskRequest) -> pb::RecoverTaskResponse = recover::recover;
         Write release_slot(pb::GetTaskRequest) -> pb::TaskResponse = recover::release_slot;

@@ -5,7 +5,7 @@
 
 use prost::Message;
 use tidewire_document::{Parsed, Problems, validate_channel, validate_connection, validate_task};
-use tidewire_import::Import;
+use tidewire_import::{Import, Purpose};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::{ConvertError, Decoder, Mapped, invalid_spec};
 use tidewire_proto::{alert, connection, task};
@@ -79,6 +79,7 @@ pub(crate) async fn import(
             worker,
             version,
             resolver: None,
+            purpose: if request.rehearse { Purpose::Rehearsal } else { Purpose::NewTask },
         };
         tidewire_import::import(request).map_err(|it| wire_problems(&it))
     })

@@ -79,6 +79,7 @@ impl Access {
             Work::RewindCopy(order) => ("access positions", &order.spec),
             Work::ReadSourceEnd(order) => (READ_SOURCE_END, &order.spec),
             Work::Tail(order) => ("tail", &order.spec),
+            Work::Compare(order) => ("compare", &order.spec),
             // The later orders of a verification only poll it.
             Work::Verify(order) => ("verify", &order.start.as_ref()?.spec),
             Work::Cutover(order) => ("inspect for cutover", &order.task.as_ref()?.spec),

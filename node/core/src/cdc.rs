@@ -8,6 +8,7 @@
 //!    * [`facts`], [`flavor`]: observed source and target state.
 //!    * `data_type`: logical types and the parsers of their values.
 //!    * [`pgoutput`], [`change`]: messages of the replication stream, and row changes.
+//!    * [`envelope`]: the positions in Debezium's records.
 //! 2. Tables
 //!    * [`relation`]: a table's columns, key and topic, as the encoders see them.
 //!    * [`objects`], [`filter`], [`table_rules`]: table selection, row filters and each table's settings.
@@ -35,6 +36,7 @@ pub mod change;
 pub(crate) mod data_type;
 pub mod decode;
 pub mod encode;
+pub mod envelope;
 pub mod facts;
 pub mod filter;
 pub mod flavor;

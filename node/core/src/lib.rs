@@ -19,4 +19,5 @@ pub mod facts;
 pub mod precheck;
 pub mod record_batch;
 pub mod record_merge;
+pub mod rehearsal;
 mod varint;

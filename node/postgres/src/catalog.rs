@@ -50,7 +50,8 @@ const BY_OID: &str = "c.oid = ANY ($1::oid[])";
 /// The last columns tell whether the index orders all rows (403 is the B-tree), and which schemas
 /// keep the role from comparing its values.
 const KEYS: &str = "SELECT i.indrelid, x.relname::text, i.indisprimary, i.indisreplident, \
-       bool_and(a.attnotnull), array_agg(a.attname::text ORDER BY k.place), i.indimmediate, \
+       bool_and(a.attnotnull), array_agg(a.attname::text ORDER BY k.place), \
+       i.indimmediate AND bool_and(i.indpred IS NULL), \
        (SELECT d.xmin::text::oid FROM pg_depend d \
         WHERE d.refclassid = 'pg_class'::regclass AND d.refobjid = i.indrelid \
           AND d.objid = coalesce((SELECT o.oid FROM pg_constraint o WHERE o.conrelid = i.indrelid \
@@ -67,7 +68,7 @@ const KEYS: &str = "SELECT i.indrelid, x.relname::text, i.indisprimary, i.indisr
        CROSS JOIN LATERAL unnest(i.indkey::int2[]) WITH ORDINALITY AS k(attnum, place) \
        JOIN pg_attribute a ON a.attrelid = i.indrelid AND a.attnum = k.attnum \
      WHERE i.indrelid = ANY ($1::oid[]) AND i.indisunique AND i.indisvalid AND k.attnum > 0 \
-       AND i.indpred IS NULL AND i.indexprs IS NULL AND k.place <= i.indnkeyatts \
+       AND i.indexprs IS NULL AND k.place <= i.indnkeyatts \
      GROUP BY i.indrelid, i.indexrelid, x.relname, x.relam, i.indisprimary, i.indisreplident, i.indimmediate \
      HAVING bool_and(a.attname::text <> $2) ORDER BY 1, 2";
 
@@ -131,7 +132,7 @@ pub async fn tables_by_oid(sql: &mut Sql, oids: &[u32]) -> Result<Vec<TableFacts
 pub async fn keys(sql: &Sql, oids: &[u32]) -> Result<BTreeMap<u32, Vec<UniqueKey>>, Fault> {
     let mut keys: BTreeMap<u32, Vec<UniqueKey>> = BTreeMap::new();
     for row in sql.all(KEYS, &[&oids, &POLARDB_ROWID]).await? {
-        if is_immediate(&row)? {
+        if is_always_unique(&row)? {
             keys.entry(row.value(0)?).or_default().push(key(&row)?);
         }
     }
@@ -206,7 +207,10 @@ async fn read(
     for row in snapshot.query(KEYS, &[&oids, &POLARDB_ROWID]).await.map_err(failed)? {
         let Some(table) = tables.get_mut(&row.value(0)?) else { continue };
         let key = key(&row)?;
-        if is_immediate(&row)? {
+        if table.first_unique_index.is_empty() {
+            table.first_unique_index.clone_from(&key.columns);
+        }
+        if is_always_unique(&row)? {
             table.unordered_keys.extend((!row.value::<bool>(8)?).then(|| key.name.clone()));
             unusable_schemas.insert((table.oid, key.name.clone()), row.value::<Vec<String>>(9)?);
             table.unique_keys.push(key);
@@ -276,8 +280,8 @@ fn key(row: &Row) -> Result<UniqueKey, Fault> {
     })
 }
 
-/// Whether a row of [`KEYS`] is not DEFERRABLE.
-fn is_immediate(row: &Row) -> Result<bool, Fault> {
+/// Whether a row of [`KEYS`] is neither DEFERRABLE nor partial.
+fn is_always_unique(row: &Row) -> Result<bool, Fault> {
     row.value(6)
 }
 

@@ -26,6 +26,7 @@ use tidewire_node_core::cdc::encode::EncodedBatch;
 use tidewire_postgres::{Source, StreamReader};
 use tidewire_shared::Fault;
 use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
 
 use super::delivery::PostgresWriter;
 use super::monitor::SourceMonitor;
@@ -44,7 +45,7 @@ pub(super) use encode::Encoding;
 pub(super) use fetch::Fetcher;
 pub(super) use finish::Finish;
 use produce::ProduceStage;
-use source::SourceActor;
+use source::{SourceActor, Stream};
 
 /// Capacity of the channel to the delivery thread. One queued batch lets the thread continue
 /// without waiting for a wake-up.
@@ -104,11 +105,15 @@ pub(crate) fn build_postgres(
     if let Some(interval) = parts.tick {
         source.spawn(tick(interval, decode, kill.clone()));
     }
-    SourceActor::start(source, &kill, parts.reader, parts.fetcher, link);
+    let (feedback, closed) = (parts.finish.feedback.clone(), CancellationToken::new());
+    let (finish, close) = parts.finish.into_steps(closed.clone().drop_guard());
+    let stream = Stream { reader: parts.reader, feedback, closed };
+    SourceActor::start(source, &kill, stream, parts.fetcher, link);
     Ok(Pipeline {
         kill,
         delivery_done,
-        finish: Box::pin(parts.finish.run()),
+        finish,
+        close,
         _monitor_guards: vec![parts.target_monitor_guard],
     })
 }

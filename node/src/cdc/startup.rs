@@ -1,5 +1,6 @@
 //! The startup steps of a PostgreSQL task.
 
+mod found;
 mod parts;
 mod primary;
 mod recover;
@@ -177,12 +178,13 @@ impl RouteStartup for PostgresStartup<'_> {
         lease: Lease,
     ) -> Result<Self::Parts, Fault> {
         let Self { task, source, target, tables, state, neighbours, log_lines: _ } = self;
+        let found = found::read(task, &target.settings, &start.claim.position).await?;
         let stream = source.stream(&start).await?;
         let from = start.params.from;
         let incarnation = start.claim.position.incarnation;
         let context = ShardContext { meter: meter.clone(), kill: KillSwitch::new(), state };
         let parts = PipelineBuilder { task, tables, start, context, neighbours }
-            .build(target, stream, lease)
+            .build(target, stream, found, lease)
             .await?;
         let suffix = match incarnation {
             0 => String::new(),

@@ -35,6 +35,7 @@ pub(crate) fn build_copy(parts: CopyParts) -> Result<Pipeline, Fault> {
         kill,
         delivery_done,
         finish: Box::pin(async {}),
+        close: Box::pin(async {}),
         _monitor_guards: parts.monitor_guards,
     })
 }

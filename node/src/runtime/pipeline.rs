@@ -8,12 +8,17 @@ use tokio::sync::{mpsc, oneshot};
 use super::delivery::{DeliveryThread, RouteWriter};
 use super::kill::KillSwitch;
 
+/// Work that begins when it is awaited.
+pub(crate) type Step = Pin<Box<dyn Future<Output = ()>>>;
+
 /// A handle to a running pipeline.
 pub(crate) struct Pipeline {
     pub(crate) kill: KillSwitch,
     pub(crate) delivery_done: oneshot::Receiver<()>,
     /// What the route does before a requested stop, while the pipeline still runs.
-    pub(crate) finish: Pin<Box<dyn Future<Output = ()>>>,
+    pub(crate) finish: Step,
+    /// What it does once the pipeline can no longer write.
+    pub(crate) close: Step,
     pub(crate) _monitor_guards: Vec<std::sync::mpsc::SyncSender<()>>,
 }
 
@@ -22,6 +27,7 @@ impl Pipeline {
     pub(crate) async fn join(self) -> Option<Fault> {
         // The thread signals its exit by dropping the sender, so an error is expected.
         let _closed = self.delivery_done.await;
+        self.close.await;
         self.kill.fault()
     }
 }

@@ -182,7 +182,9 @@ map_message!(PostgresTask => pb::PostgresTask {
     on_bad_record as dead_letter_topic = BadRecord::Stop,
     snapshot, schema_changes, retry, limits, alerts, already_delivered, partitioned_tables,
 });
-map_message!(Delivered => pb::Delivered { topic, partition, before, xid, lsn, count });
+map_message!(Delivered => pb::Delivered {
+    topic, partition, before, xid, lsn, count, from_offset, to_offset,
+});
 map_enum!(PartitionedTables => pb::PartitionedTables, [Auto, Root, Leaves]);
 map_message!(Snapshot => pb::Snapshot { mode, rows_per_second, marker, on_drift });
 map_enum!(OnDrift => pb::OnDrift, [Warn, Repair]);
@@ -255,7 +257,7 @@ map_message!(ObjectRule => pb::ObjectRule {
     },
 });
 map_message!(TopicRewrite => pb::TopicRewrite { from, to });
-map_message!(Mask => pb::Mask { columns, matching, replace, hash, truncate });
+map_message!(Mask => pb::Mask { columns, matching, replace, keep_null, hash, truncate });
 map_message!(MaskHash => pb::MaskHash { algorithm, salt, java_serialization });
 map_enum!(HashAlgorithm => pb::HashAlgorithm, [Md5, Sha1, Sha256, Sha384, Sha512]);
 map_message!(Outbox => pb::Outbox {
@@ -263,7 +265,7 @@ map_message!(Outbox => pb::Outbox {
     key = Self::default().key,
     payload = Self::default().payload,
     route = Self::default().route,
-    expand_payload, tombstone_if_empty, headers, fields,
+    expand_payload, binary_payload, tombstone_if_empty, headers, fields,
 });
 map_message!(OutboxColumn => pb::OutboxColumn { name, column });
 map_message!(TableName => pb::TableName { schema = Self::DEFAULT_SCHEMA.to_owned(), table });
@@ -280,7 +282,7 @@ map_enum!(TimestampUnit => pb::TimestampUnit, [Milliseconds, Seconds]);
 map_message!(DebeziumOptions => pb::DebeziumOptions {
     decimal, time, interval, binary, hstore, unknown_types, tombstones, schemas, topic_prefix,
     debezium_version, key_encoding, value_encoding, schema_registry, null_as_default, schema_names,
-    field_names, flatten, heartbeats, transactions, messages,
+    field_names, flatten, heartbeats, transactions, messages, key_columns,
 } prepare reject_ambiguous_flags);
 map_value!(DebeziumVersion => String, |it| it.into(), |text, decoder| decoder.check(text.parse()));
 map_enum!(Encoding => pb::Encoding, [Json, JsonWithSchema, Avro, String]);

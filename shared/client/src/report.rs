@@ -1,7 +1,17 @@
-//! Texts and summaries of verifications and cutovers.
+//! Texts and summaries of verifications, comparisons and cutovers.
 
+use tidewire_proto::compare::v1::Location;
 use tidewire_proto::cutover::v1::{CutOverTaskResponse, Group, GroupState, Partition};
 use tidewire_proto::verify::v1::RecordDifference;
+
+/// Names a record as `TOPIC/PARTITION@OFFSET`, or a topic.
+#[must_use]
+pub fn describe_location(location: &Location) -> String {
+    match location.partition.zip(location.offset) {
+        Some((partition, offset)) => format!("{}/{partition}@{offset}", location.topic),
+        None => location.topic.clone(),
+    }
+}
 
 /// Describes the first difference between two partitions.
 #[must_use]

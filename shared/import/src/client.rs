@@ -59,13 +59,20 @@ fn producer(it: &mut Translation<'_>, prefix: &str) {
             "choose an encoding with a converter",
         );
     }
-    it.copy(&key("compression.type"), "target.compression");
+    compression(it, prefix);
     let size = it.number::<u64>(&key("max.request.size")).filter(|size| *size > 1 << 20);
     it.set(
         "limits.recordBytes",
         size.map(|size| format!("{}B", size.min(256 << 20))),
         &key("max.request.size"),
     );
+}
+
+/// Consumers may be unable to read another codec than the old producer's.
+pub(crate) fn compression(it: &mut Translation<'_>, prefix: &str) {
+    let key = format!("{prefix}compression.type");
+    let codec = it.text(&key).unwrap_or_else(|| "none".to_owned());
+    it.set("target.compression", codec, &key);
 }
 
 /// Translates the trust store and the key store into `ca`, `cert` and `key` of a section.

@@ -1,6 +1,7 @@
 //! Translates Debezium's PostgreSQL connector into a `postgres_to_kafka` task.
 
 mod converters;
+mod fields;
 mod properties;
 mod tables;
 mod transforms;
@@ -12,7 +13,7 @@ use tidewire_shared::Period;
 use tidewire_shared::spec::{CreateTopics, DebeziumVersion, TopicRewrite};
 
 use crate::translation::{Properties, Translation};
-use crate::{Connector, client, worker};
+use crate::{Connector, Purpose, client, worker};
 
 /// The major and minor number of a release.
 type Release = (u16, u16);
@@ -28,6 +29,7 @@ const ENVELOPE_CHANGES: [(Release, &str); 4] = [
 pub(crate) fn translate(mut it: Translation<'_>, worker: Option<&Properties>) {
     let release = release(&mut it);
     properties::adopt_old_names(&mut it, release);
+    properties::ignore_outside_their_releases(&mut it, release);
     let (name, prefix) = (it.text("name"), it.required("topic.prefix"));
     it.begin("postgres_to_kafka", name.as_deref().unwrap_or(&prefix));
     let state = worker::inherit(&mut it, worker);
@@ -39,8 +41,27 @@ pub(crate) fn translate(mut it: Translation<'_>, worker: Option<&Properties>) {
     it.document.set("format.type", "debezium_json");
     it.set("format.topicPrefix", &prefix, "topic.prefix");
     encodings(&mut it, release);
-    converters::translate(&mut it);
-    let chain = transforms::translate(&mut it, release);
+    let is_binary = converters::translate(&mut it);
+    let mut chain = transforms::translate(&mut it, release);
+    match &mut chain.router {
+        Some(router) => router.outbox["binaryPayload"] = json!(is_binary.then_some(true)),
+        None if is_binary && it.document.get("format.valueEncoding").is_null() => {
+            let what = "writes only bytes, and the connector has no outbox router";
+            it.refuse(
+                "value.converter",
+                what,
+                "use JsonConverter, StringConverter or an AvroConverter",
+            );
+        }
+        None => {}
+    }
+    key_columns(&mut it);
+    post_processors(&mut it);
+    if it.choice("errors.tolerance", &[("none", false), ("all", true)]) == Some(true) {
+        let topic = format!("{prefix}.dead-letters");
+        it.warn(format!("errors.tolerance: the task writes a change that it cannot encode to the topic {topic}, where Kafka Connect drops it"));
+        it.set("onBadRecord.deadLetterTopic", topic, "errors.tolerance");
+    }
     tables::translate(&mut it, &prefix, &chain);
     other_records(&mut it, &prefix, release, &chain.rewrites);
     snapshot(&mut it);
@@ -116,22 +137,33 @@ fn source(it: &mut Translation<'_>) {
 fn replication(it: &mut Translation<'_>, name: Option<String>) -> Connector {
     let slot = it.text("slot.name").unwrap_or_else(|| "debezium".to_owned());
     let publication = it.text("publication.name").unwrap_or_else(|| "dbz_publication".to_owned());
-    let modes =
-        [("all_tables", false), ("filtered", false), ("disabled", true), ("no_tables", true)];
-    if it.choice("publication.autocreate.mode", &modes) == Some(true) {
+    let modes = ["all_tables", "filtered", "disabled", "no_tables"].map(|mode| (mode, mode));
+    let mode = it.choice("publication.autocreate.mode", &modes).unwrap_or("all_tables");
+    let has_publication = it.text("plugin.name").is_some_and(|plugin| plugin == "pgoutput");
+    // A rehearsal then changes no table, and gets the same changes as the connector.
+    let shares_publication = has_publication && it.request.purpose == Purpose::Rehearsal;
+    if shares_publication || matches!(mode, "disabled" | "no_tables") {
         it.set(
             "source.publication",
             json!({"mode": "existing", "name": publication}),
             "publication.name",
         );
     }
+    if mode == "filtered" && it.request.purpose == Purpose::Takeover {
+        it.warn("publication.autocreate.mode: the task does not add new tables to the connector's publication; run ALTER PUBLICATION for them");
+    }
+    it.rename("slot.drop_on_stop", "slot.drop.on.stop");
+    let drops_slot = it.flag("slot.drop.on.stop") == Some(true);
+    if drops_slot {
+        it.warn("slot.drop.on.stop: stopping, deleting or reconfiguring the connector drops its slot, and the changes until the task starts are lost; to take over, end its worker with SIGKILL instead");
+    }
     if it.flag("publish.via.partition.root") == Some(true) {
         it.document.set("partitionedTables", "root");
     }
-    if it.text("plugin.name").is_none_or(|plugin| plugin != "pgoutput") {
+    if !has_publication {
         it.warn("plugin.name: the task uses pgoutput, which marks unchanged TOASTed values and sends truncates in its own way; a takeover needs a copy of the slot, and explains how to make it");
     }
-    Connector::Debezium { name, slot, publication }
+    Connector::Debezium { name, slot, publication, drops_slot }
 }
 
 fn target(it: &mut Translation<'_>) {
@@ -139,6 +171,7 @@ fn target(it: &mut Translation<'_>) {
         client::translate(it, "producer.", "target");
     } else {
         it.document.set("target.connection", "kafka");
+        client::compression(it, "producer.");
         it.ignore_all("producer.", "the connection `kafka` replaces them");
         it.warn("only the worker's settings name the brokers, so the task uses a connection named `kafka`; register it, or provide them with --worker FILE");
     }
@@ -187,13 +220,48 @@ fn encodings(it: &mut Translation<'_>, release: Release) {
     if release < (2, 0) && it.document.get("format.schemaNames").is_null() {
         it.document.set("format.schemaNames", "avro");
     }
-    if release >= (2, 2) {
-        it.ignore("sanitize.field.names", properties::REMOVED);
-    } else if it
-        .flag("sanitize.field.names")
-        .unwrap_or_else(|| converters::connector_names_avro(it))
-    {
+    let names_avro = release < (2, 2) && converters::connector_names_avro(it);
+    if it.flag("sanitize.field.names").unwrap_or(names_avro) {
         it.document.set("format.fieldNames", "avro");
+    }
+}
+
+/// Translates entries such as `public.orders:tenant,id`, which are separated by semicolons.
+fn key_columns(it: &mut Translation<'_>) {
+    const KEY: &str = "message.key.columns";
+    let mut expressions = Vec::new();
+    for entry in it.text(KEY).unwrap_or_default().split(';').filter(|it| !it.trim().is_empty()) {
+        match entry.trim().split_once(':') {
+            Some((table, columns)) => {
+                expressions
+                    .extend(columns.split(',').map(|column| format!("(?i){table}.{column}")));
+            }
+            None => it.refuse(
+                KEY,
+                format!("`{entry}` names no column"),
+                "use SCHEMA.TABLE:COLUMN,COLUMN",
+            ),
+        }
+    }
+    it.set("format.keyColumns", Some(expressions).filter(|it| !it.is_empty()), KEY);
+}
+
+fn post_processors(it: &mut Translation<'_>) {
+    for alias in it.list("post.processors") {
+        // Later releases also accept the settings of a processor after `post.processors.`.
+        it.rename(&format!("post.processors.{alias}."), &format!("{alias}."));
+        let key = format!("{alias}.type");
+        let class = it.required(&key);
+        if !class.ends_with(".ReselectColumnsPostProcessor") {
+            it.refuse(&key, format!("`{class}` is not supported"), "apply it in consumers");
+        } else if it.flag(&format!("{alias}.reselect.unavailable.values")) != Some(false) {
+            it.set("source.unchangedValues", "fetch", &key);
+            it.warn("post.processors: the task fetches the omitted values of all columns, but never one that the row did not have at that change; see docs/concepts/complete-rows.md");
+        }
+        it.ignore_all(
+            &format!("{alias}.reselect."),
+            "the task reads only the values that PostgreSQL omits",
+        );
     }
 }
 
@@ -208,10 +276,11 @@ fn other_records(
         it.evaluated("transforms", TopicRewrite::apply_all(rewrites, topic))
     };
     it.rename("heartbeat.topics.prefix", "topic.heartbeat.prefix");
+    let shared_topic = it.text("topic.heartbeat.name");
     let heartbeats =
         it.text("topic.heartbeat.prefix").unwrap_or_else(|| "__debezium-heartbeat".to_owned());
     if let Some(interval) = it.number::<u64>("heartbeat.interval.ms").filter(|it| *it > 0) {
-        let topic = routed(it, format!("{heartbeats}.{prefix}"));
+        let topic = routed(it, shared_topic.unwrap_or_else(|| format!("{heartbeats}.{prefix}")));
         let records = json!({"topic": topic, "interval": Period(interval)});
         it.set("format.heartbeats", records, "heartbeat.interval.ms");
     }
@@ -240,6 +309,9 @@ fn snapshot(it: &mut Translation<'_>) {
         ("never", "never"),
         ("schema_only", "never"),
     ];
+    if it.peek("snapshot.mode").is_some_and(|mode| mode.eq_ignore_ascii_case("when_needed")) {
+        it.warn("snapshot.mode: the task stops if its slot is lost, where the connector takes a new snapshot; continue with `tidewire task recover`");
+    }
     let mode = it.choice("snapshot.mode", &modes).unwrap_or("initial");
     it.document.set("snapshot.mode", mode);
     if mode == "never" {

@@ -40,7 +40,12 @@ pub struct TaskDocument(Value);
 impl TaskDocument {
     /// Sets the key at a dotted path, creating the mappings that lead to it.
     pub fn set(&mut self, path: &str, value: impl Serialize) {
-        *path.split('.').fold(&mut self.0, |section, key| &mut section[key]) = json!(value);
+        *self.entry(path) = json!(value);
+    }
+
+    /// Returns the value at a dotted path, creating it as null if it is missing.
+    pub(crate) fn entry(&mut self, path: &str) -> &mut Value {
+        path.split('.').fold(&mut self.0, |section, key| &mut section[key])
     }
 
     /// Returns the value at a dotted path, or null.

@@ -6,14 +6,18 @@ use tidewire_document::{MAX_BYTES, Problem, parse_values};
 
 use crate::mirror::Deployment;
 use crate::translation::Properties;
-use crate::{problem, strimzi};
+use crate::{environment, problem, script, strimzi};
 
-pub(crate) const FORMATS: &str = "use a connector's JSON or properties in a file of their own, a Strimzi resource, or mm2.properties";
+pub(crate) const FORMATS: &str = "use a connector's JSON or properties in a file of their own, a Strimzi resource, an MSK Connect description or mm2.properties, or read the running connector with --connect URL";
 
 /// One thing that a file defines.
 pub(crate) enum Configuration {
     Connector(Properties),
+    /// A connector that a Kubernetes operator manages.
+    Resource(Properties),
     Worker(Properties),
+    /// A resource of this kind, which decides no record.
+    Other(String),
     /// Clusters and flows, named as in `mm2.properties`.
     Mirrors(Properties, Deployment),
 }
@@ -23,33 +27,14 @@ pub(crate) fn read(text: &str) -> Result<Vec<Configuration>, Problem> {
         return Err(problem("", "is larger than 1MiB", "check that this is the right file"));
     }
     let mut found = Vec::new();
-    for value in values(unwrapped(text))? {
-        collect(&value, &mut found);
+    for value in values(&script::unwrap(text)?)? {
+        collect(&value, &mut found)?;
     }
     Ok(found)
 }
 
-/// Removes what surrounds a pasted configuration: a byte order mark, a code fence or a `curl` command.
-fn unwrapped(text: &str) -> &str {
-    let mut text = text.trim_start_matches('\u{feff}').trim_start_matches(['\r', '\n']);
-    if let Some((_, rest)) = text.strip_prefix("```").and_then(|it| it.split_once('\n')) {
-        text = rest.trim_end().trim_end_matches("```");
-    }
-    let is_command =
-        text.lines().any(|line| line.trim_start_matches(['$', ' ']).starts_with("curl "));
-    let start = text
-        .match_indices('{')
-        .map(|(at, _)| at)
-        .find(|at| !text.get(..*at).is_some_and(|it| it.ends_with('$')));
-    match start.zip(text.rfind('}')) {
-        Some((start, end)) if is_command => text.get(start..=end).unwrap_or(text),
-        _ => text,
-    }
-}
-
 fn values(text: &str) -> Result<Vec<Value>, Problem> {
-    let is_comment = |line: &&str| ["//", "#"].iter().any(|it| line.trim_start().starts_with(it));
-    let lines = || text.lines().map(|line| if is_comment(&line) { "" } else { line });
+    let lines = || text.lines().map(|line| if script::is_comment(line) { "" } else { line });
     if lines()
         .map(str::trim)
         .find(|line| !line.is_empty())
@@ -64,7 +49,10 @@ fn values(text: &str) -> Result<Vec<Value>, Problem> {
         });
     }
     if lines().any(|line| {
-        line.starts_with("apiVersion:") || line.starts_with("kind:") || line.trim_end() == "config:"
+        line.starts_with("apiVersion:")
+            || line.starts_with("kind:")
+            || line.trim_end() == "config:"
+            || ["services:", "environment:", "env:"].contains(&line.trim())
     }) {
         return parse_values(text);
     }
@@ -81,27 +69,55 @@ fn values(text: &str) -> Result<Vec<Value>, Problem> {
     Ok(vec![properties.into()])
 }
 
-fn collect(value: &Value, found: &mut Vec<Configuration>) {
+fn collect(value: &Value, found: &mut Vec<Configuration>) -> Result<(), Problem> {
     if let Some(items) = value.as_array().or_else(|| value["items"].as_array()) {
-        items.iter().for_each(|item| collect(item, found));
-    } else if let Some(kind) = value["kind"].as_str() {
-        found.extend(strimzi::resource(kind, value));
-    } else if value["config"].is_object() {
-        let mut properties = flat("", &value["config"]);
-        properties.extend(scalar(&value["name"]).map(|name| ("name".to_owned(), name)));
-        found.push(Configuration::Connector(properties));
+        items.iter().try_for_each(|item| collect(item, found))?;
+    } else if value["kind"] == "ConfigMap" {
+        let files =
+            value["data"].as_object().into_iter().flatten().filter_map(|(_, it)| it.as_str());
+        let is_connect = |text: &&str| {
+            ["connector.class", "bootstrap.servers"].iter().any(|it| text.contains(it))
+        };
+        found.push(Configuration::Other("ConfigMap".to_owned()));
+        for text in files.filter(is_connect) {
+            found.extend(read(text)?);
+        }
+    } else if let Some(resource) =
+        value["kind"].as_str().and_then(|kind| strimzi::resource(kind, value))
+    {
+        found.push(resource);
+    } else if let Some(connector) = named_connector(value) {
+        found.push(Configuration::Connector(connector));
     } else if value.get("connector.class").is_some() {
         found.push(Configuration::Connector(flat("", value)));
     } else if value.get("clusters").is_some() {
         found.push(Configuration::Mirrors(flat("", value), Deployment::Dedicated));
+    } else if let Some(worker) = environment::worker(value)? {
+        found.push(Configuration::Worker(worker));
+    } else if let Some(kind) = value["kind"].as_str() {
+        found.push(Configuration::Other(kind.to_owned()));
     } else if let Some(entries) = value.as_object() {
         // The response to `GET /connectors?expand=info`.
         let described: Vec<_> = entries.values().filter_map(|it| it.get("info")).collect();
         if described.is_empty() {
-            found.push(Configuration::Worker(flat("", value)));
+            found.push(Configuration::Worker(environment::properties(flat("", value))?));
         }
-        described.into_iter().for_each(|it| collect(it, found));
+        described.into_iter().try_for_each(|it| collect(it, found))?;
     }
+    Ok(())
+}
+
+/// Reads a connector as the REST API, MSK Connect or CloudFormation describes it.
+fn named_connector(value: &Value) -> Option<Properties> {
+    let keys = [
+        ("config", "name"),
+        ("connectorConfiguration", "connectorName"),
+        ("ConnectorConfiguration", "ConnectorName"),
+    ];
+    let (config, name) = keys.iter().find(|(config, _)| value[config].is_object())?;
+    let mut properties = flat("", &value[config]);
+    properties.extend(scalar(&value[name]).map(|name| ("name".to_owned(), name)));
+    Some(properties)
 }
 
 /// Returns the entries of a mapping as properties whose names start with `prefix`.

@@ -8,10 +8,13 @@
 mod client;
 mod debezium;
 mod document;
+mod environment;
 mod file;
 mod login;
 mod mirror;
 mod reference;
+mod rehearsal;
+mod script;
 mod strimzi;
 mod translation;
 mod worker;
@@ -33,8 +36,23 @@ pub use reference::{Reference, Resolver};
 /// Further problems are not reported.
 const PROBLEMS_MAX: usize = 200;
 
+/// The end of the name of a task that [`Purpose::Rehearsal`] yields.
+pub const REHEARSAL_SUFFIX: &str = "-rehearsal";
+
+/// What the imported tasks are for.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Purpose {
+    /// They start anew in the old tool's topics.
+    #[default]
+    NewTask,
+    /// They run beside the old tool, with their own names and topics.
+    Rehearsal,
+    /// They continue at the old tool's position, which the caller adds.
+    Takeover,
+}
+
 /// What to import.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 pub struct Request<'a> {
     /// The text of the configuration.
     pub configuration: &'a str,
@@ -44,6 +62,8 @@ pub struct Request<'a> {
     pub version: Option<&'a str>,
     /// Finds the values of references. Without it, only secrets may have references.
     pub resolver: Option<Resolver<'a>>,
+    /// What the tasks are for.
+    pub purpose: Purpose,
 }
 
 impl std::fmt::Debug for Request<'_> {
@@ -93,6 +113,8 @@ pub enum Connector {
         slot: String,
         /// The publication.
         publication: String,
+        /// Whether the connector drops the slot when it stops.
+        drops_slot: bool,
     },
     /// MirrorMaker 2's source connector.
     Mirror {
@@ -158,14 +180,28 @@ pub fn import(request: Request<'_>) -> Result<Import, Vec<Problem>> {
     if let Some(text) = request.worker {
         found.splice(0..0, [worker::read(text).map_err(|it| vec![it])?]);
     }
-    let worker = found.iter().find_map(|it| match it {
+    let mut workers = found.iter().filter_map(|it| match it {
         Configuration::Worker(properties) => Some(properties.clone()),
         _ => None,
     });
+    let worker = workers.next();
+    if request.worker.is_none() && workers.next().is_some() {
+        return Err(vec![problem(
+            "",
+            "defines several workers",
+            "provide the connector's with --worker FILE",
+        )]);
+    }
     let mut import = Import::default();
+    let mut other_kinds = BTreeSet::new();
     for configuration in found {
         match configuration {
             Configuration::Worker(_) => {}
+            Configuration::Other(kind) => drop(other_kinds.insert(kind)),
+            Configuration::Resource(properties) => {
+                import.warn("an operator restarts a connector that is stopped through the REST API; stop it in its resource");
+                connector(properties, worker.as_ref(), request, &mut import);
+            }
             Configuration::Mirrors(properties, deployment) => {
                 mirror::flows(&properties, &deployment, request, &mut import);
             }
@@ -175,7 +211,17 @@ pub fn import(request: Request<'_>) -> Result<Import, Vec<Problem>> {
         }
     }
     if import.tasks.is_empty() && import.problems.is_empty() {
-        import.refuse(problem("", "defines no connector that writes records", file::FORMATS));
+        let what = match Vec::from_iter(other_kinds).join(", ").as_str() {
+            "" => "defines no connector that writes records".to_owned(),
+            kinds => format!("defines no connector, but only resources of the kind {kinds}"),
+        };
+        import.refuse(problem("", what, file::FORMATS));
+    }
+    if request.purpose == Purpose::NewTask {
+        import.warn(
+            "these tasks start anew in the old tool's topics, so beside it they would write every record a second \
+             time; use `tidewire import --rehearse` to run beside it, or `--take-over` to continue where it stopped",
+        );
     }
     if import.problems.is_empty() { Ok(import) } else { Err(import.problems) }
 }

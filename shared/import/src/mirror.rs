@@ -96,7 +96,7 @@ pub(crate) fn flows(
             }
         }
         it.raw("enabled");
-        let (name, state) = dedicated_state(&mut it, deployment, (source, target));
+        let (name, state) = dedicated_state(all, deployment, (source, target));
         flow(it, Some(name), (source, target), state);
     }
     for name in unused {
@@ -121,14 +121,16 @@ fn scope_of(name: &str, aliases: &[&str]) -> Option<String> {
 
 /// Returns the name of a flow's connector, and where its worker keeps its state.
 fn dedicated_state(
-    it: &mut Translation<'_>,
+    all: &Properties,
     deployment: &Deployment,
     (source, target): (&str, &str),
 ) -> (String, Worker) {
-    let mut setting =
-        |name: &str| it.text(&format!("target.cluster.{name}")).or_else(|| it.text(name));
-    let offsets =
-        setting("offset.storage.topic").unwrap_or_else(|| format!("mm2-offsets.{source}.internal"));
+    // A worker has its target's settings. Of the top-level ones, it takes only a few, which have priority.
+    let top_level = |name: &str| all.get(name).map(|value| value.trim().to_owned());
+    let setting = |name: &str| top_level(&format!("{target}.{name}"));
+    let offsets = top_level("offset.storage.topic")
+        .or_else(|| setting("offset.storage.topic"))
+        .unwrap_or_else(|| format!("mm2-offsets.{source}.internal"));
     let group = setting("group.id").unwrap_or_else(|| format!("{source}-mm2"));
     let (name, status_topic) = match deployment {
         Deployment::Dedicated => ("MirrorSourceConnector".to_owned(), None),
@@ -206,7 +208,9 @@ fn flow(
         "",
         "use `topics[].rename` for names, and a stream processor for the rest",
     );
-    it.only_default("errors.tolerance", "none", "remove it, and set `onBadRecord` in the document");
+    if it.choice("errors.tolerance", &[("none", false), ("all", true)]) == Some(true) {
+        it.document.set("onBadRecord", "skip");
+    }
     for (key, default) in [
         ("topic", "DefaultTopicFilter"),
         ("group", "DefaultGroupFilter"),

@@ -18,7 +18,7 @@ pub(crate) fn resource(kind: &str, resource: &Value) -> Option<Configuration> {
                 &[("class", "connector.class"), ("tasksMax", "tasks.max")],
             ));
             properties.extend(renamed("", &resource["metadata"], &[("name", "name")]));
-            Configuration::Connector(properties)
+            Configuration::Resource(properties)
         }
         "KafkaConnect" => Configuration::Worker(cluster("", spec, "connect-cluster")),
         "KafkaMirrorMaker2" => Configuration::Mirrors(mirrors(spec), Deployment::Strimzi),

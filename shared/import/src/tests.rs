@@ -4,6 +4,9 @@ use tidewire_shared::spec::{ObjectRule, TableName};
 
 use super::*;
 
+mod files;
+mod switch;
+
 const CONNECTOR: &str = "name=Orders CDC
 connector.class=io.debezium.connector.postgresql.PostgresConnector
 database.hostname=db
@@ -20,7 +23,12 @@ const FLATTEN: &str =
     "transforms=t\ntransforms.t.type=io.debezium.transforms.ExtractNewRecordState\n";
 
 fn run(configuration: &str, version: &str) -> Result<Import, Vec<Problem>> {
-    import(Request { configuration, worker: Some(WORKER), version: Some(version), resolver: None })
+    import(Request {
+        configuration,
+        worker: Some(WORKER),
+        version: Some(version),
+        ..Request::default()
+    })
 }
 
 /// Returns a key of the task for the connector with further properties.
@@ -94,9 +102,7 @@ fn every_saved_form_gives_the_same_task() {
 
 #[test]
 fn version_and_converters_are_asked_for() {
-    let problems =
-        import(Request { configuration: CONNECTOR, worker: None, version: None, resolver: None })
-            .unwrap_err();
+    let problems = import(Request { configuration: CONNECTOR, ..Request::default() }).unwrap_err();
     assert_eq!(
         Vec::from_iter(problems.iter().map(|it| &it.path)),
         ["the Debezium version", "key.converter", "value.converter"]
@@ -133,7 +139,7 @@ fn names_of_debezium_1_are_accepted_with_a_warning() {
     .unwrap();
     assert_eq!(
         import.tasks[0].document.get("objects")[0],
-        json!({"tables": ["public.orders"], "topic": "shop.{schema}.{table}", "masks": null, "operations": null, "topicRewrites": null})
+        json!({"tables": [r"/(?i)public\.orders/"], "topic": "shop.{schema}.{table}", "masks": null, "operations": null, "topicRewrites": null})
     );
     assert!(import.warnings[0].contains("`ts_us`"), "{:?}", import.warnings);
 }
@@ -183,7 +189,7 @@ fn predicate_selects_the_outbox_among_patterns() {
 
 #[test]
 fn each_property_that_cannot_be_reproduced_is_named() {
-    let properties = "table.inclde.list=a.b\nsnapshot.mode=always\ndecimal.handling.mode=string\nmessage.key.columns=a.b:c
+    let properties = "table.inclde.list=a.b\nsnapshot.mode=always\ndecimal.handling.mode=string\ntopic.delimiter=_
         transforms=t\ntransforms.t.type=org.apache.kafka.connect.transforms.MaskField$Value\ntransforms.t.fields=x
         producer.override.partitioner.class=com.example.Own";
     expect![[r#"

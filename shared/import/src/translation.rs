@@ -10,7 +10,10 @@ use tidewire_shared::spec::{InvalidRegex, MatchError, NameRegex, glob_matches};
 use tidewire_shared::{Secret, spelling};
 
 use crate::reference::{self, Reference};
-use crate::{Connector, Import, ImportedTask, NewSecret, Request, TaskDocument, Worker, problem};
+use crate::{
+    Connector, Import, ImportedTask, NewSecret, Purpose, REHEARSAL_SUFFIX, Request, TaskDocument,
+    Worker, problem, rehearsal,
+};
 
 /// Leaves space for a suffix within the 64 characters of a secret's name.
 const NAME_CHARS_MAX: usize = 40;
@@ -47,9 +50,11 @@ impl<'a> Translation<'a> {
         let words: Vec<_> =
             name.split(|c: char| !c.is_ascii_alphanumeric()).filter(|it| !it.is_empty()).collect();
         let stem = if words.is_empty() { "imported".to_owned() } else { words.join("-") };
-        let stem = format!("{stem:.NAME_CHARS_MAX$}").trim_end_matches('-').to_owned();
-        let mut names =
-            std::iter::once(stem.clone()).chain((2_u32..).map(|number| format!("{stem}-{number}")));
+        let suffix = if self.request.purpose == Purpose::Rehearsal { REHEARSAL_SUFFIX } else { "" };
+        let length = NAME_CHARS_MAX - suffix.len();
+        let stem = format!("{stem:.length$}").trim_end_matches('-').to_owned();
+        let numbered = (2_u32..).map(|number| format!("{stem}-{number}{suffix}"));
+        let mut names = std::iter::once(format!("{stem}{suffix}")).chain(numbered);
         let name =
             names.find(|name| self.import.tasks.iter().all(|it| it.document.get("name") != name));
         self.document.set("apiVersion", API_VERSION);
@@ -309,6 +314,9 @@ impl<'a> Translation<'a> {
             }
         }
         if !self.is_refused {
+            if self.request.purpose == Purpose::Rehearsal {
+                rehearsal::separate(&mut self.document);
+            }
             self.validate();
         }
         self.import.tasks.push(ImportedTask { document: self.document, connector, worker });

@@ -15,26 +15,19 @@ pub(crate) fn read(text: &str) -> Result<Configuration, Problem> {
     let lines: Vec<_> = text.lines().map(|line| line.trim_start_matches("export ")).collect();
     let found = file::read(&lines.join("\n"))
         .map_err(|it| Problem { path: "--worker".to_owned(), ..it })?;
-    let properties = found.into_iter().find_map(|it| match it {
-        Configuration::Worker(properties) => {
-            Some(properties.into_iter().map(from_variable).collect::<Properties>())
-        }
-        _ => None,
-    });
-    properties.filter(|it| it.contains_key("bootstrap.servers")).map(Configuration::Worker).ok_or_else(|| {
-        let remedy = "use connect-distributed.properties, connect-standalone.properties, a file of NAME=VALUE lines or a KafkaConnect resource";
+    let is_worker = |it: &Configuration| matches!(it, Configuration::Worker(settings) if settings.contains_key("bootstrap.servers"));
+    let mut workers = Vec::from_iter(found.into_iter().filter(is_worker));
+    if workers.len() > 1 {
+        return Err(problem(
+            "--worker",
+            "defines several workers",
+            "keep only the one that runs the connector",
+        ));
+    }
+    workers.pop().ok_or_else(|| {
+        let remedy = "use connect-distributed.properties, connect-standalone.properties, a Compose file, a file of NAME=VALUE lines or a KafkaConnect resource";
         problem("--worker", "has no bootstrap.servers, so it is not the settings of a worker", remedy)
     })
-}
-
-fn from_variable((name, value): (String, String)) -> (String, String) {
-    match name.contains(|c: char| c.is_ascii_lowercase()) {
-        true => (name, value),
-        false => (
-            name.trim_start_matches("CONNECT_").to_ascii_lowercase().replace('_', "."),
-            value.trim().trim_matches(['"', '\'']).to_owned(),
-        ),
-    }
 }
 
 /// Adds the worker's converters and producer settings to a connector's properties. Those of the

@@ -6,6 +6,9 @@ pub const MAX_LENGTH: usize = 249;
 /// The topic that holds the position records (docs/concepts/delivery.md).
 pub const POSITIONS: &str = "__tidewire_positions";
 
+/// What `tidewire import --rehearse` puts before the name of each topic.
+pub const REHEARSAL_PREFIX: &str = "rehearsal.";
+
 const RESERVED: [&str; 3] = ["__consumer_offsets", "__transaction_state", POSITIONS];
 
 /// Why a name cannot be used. The text completes the sentence "The name is …".

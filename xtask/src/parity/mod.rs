@@ -49,6 +49,9 @@ pub(crate) struct ParityArguments {
     /// Add PostGIS and pgvector columns to that comparison. Needs micromamba
     #[arg(long, conflicts_with_all = ["schemas", "golden"])]
     extensions: bool,
+    /// Draws some tables and settings of that comparison
+    #[arg(long, default_value_t = 1, conflicts_with_all = ["schemas", "golden"])]
+    seed: u64,
 }
 
 /// The running servers, connectors and tasks.
@@ -70,7 +73,7 @@ pub(crate) fn run(arguments: &ParityArguments) -> Result<()> {
         versions = vec!["2.7.4.Final", tidewire_testbed::servers::maven::DEBEZIUM_VERSION];
     }
     versions.into_iter().try_for_each(|version| {
-        report(&exact::compare(version, arguments.extensions)?, exact::RULES)
+        report(&exact::compare(version, arguments.extensions, arguments.seed)?, exact::RULES)
     })
 }
 

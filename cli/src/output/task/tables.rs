@@ -60,7 +60,7 @@ impl From<SnapshotProgress> for SnapshotView {
 
 impl TableView {
     pub(super) fn new(table: TableReport, task: &str, delivery: Delivery) -> Self {
-        let warning = (table.incomplete && table.snapshot.is_none()).then(|| {
+        let incomplete = (table.incomplete && table.snapshot.is_none()).then(|| {
             let remedy = match delivery {
                 Delivery::ExactlyOnce => {
                     format!(
@@ -72,8 +72,9 @@ impl TableView {
             };
             format!("some existing rows were not delivered; {remedy}")
         });
+        let drift = table.warning(task).map(|it| format!("{}; {}", it.message, it.remedy));
         let warning =
-            table.warning(task).map(|it| format!("{}; {}", it.message, it.remedy)).or(warning);
+            incomplete.into_iter().chain(drift).reduce(|one, other| format!("{one}; {other}"));
         let TableReport {
             name,
             state,

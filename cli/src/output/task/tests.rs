@@ -246,6 +246,19 @@ fn degraded() -> pb::Task {
 }
 
 #[test]
+fn another_warning_does_not_hide_that_rows_were_not_delivered() {
+    let drift = tidewire_proto::position::v1::Drift {
+        cause: "value_omitted".into(),
+        message: "omits".into(),
+    };
+    let report = table("public.late", wire::TableState::Streaming);
+    let task =
+        with_tables(vec![wire::TableReport { incomplete: true, drift: vec![drift], ..report }]);
+    let text = task_table(&TaskView::try_from(task).expect("a task"), false);
+    assert!(text.contains("rows were not delivered") && text.contains("omits"), "{text}");
+}
+
+#[test]
 fn text_shows_only_tables_that_are_not_simply_streaming() {
     let text = task_table(&TaskView::try_from(degraded()).expect("a task"), false);
     expect_test::expect![[r#"

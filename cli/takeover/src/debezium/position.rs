@@ -1,8 +1,12 @@
-//! The positions in Debezium's stored offsets and in its records.
+//! Debezium's stored offset, and the records that may follow it.
 
 use serde_json::Value;
+use tidewire_node_core::cdc::envelope::{Provenance, RecordPosition, lsn, xid};
+use tidewire_node_core::cdc::facts::SlotFacts;
 use tidewire_shared::Lsn;
 use tidewire_shared::spec::Delivered;
+
+use super::shape::Shape;
 
 /// A stored offset.
 pub(super) struct Offset {
@@ -25,9 +29,10 @@ impl Offset {
         let is_change = ["INSERT", "UPDATE", "DELETE", "TRUNCATE"]
             .iter()
             .any(|it| offset["messageType"] == *it);
-        if is_change && !is_in_snapshot {
-            delivered = partly(delivered.before, xid(&offset["txId"]).zip(lsn(&offset["lsn"])));
-            delivered.count = offset["lsn_events_processed"].as_u64().unwrap_or(delivered.count);
+        let change = xid(&offset["txId"]).zip(lsn(&offset["lsn"]));
+        if let Some((xid, lsn)) = change.filter(|_| is_change && !is_in_snapshot) {
+            (delivered.xid, delivered.lsn) = (Some(xid), Some(lsn));
+            delivered.count = offset["lsn_events_processed"].as_u64().unwrap_or(1);
         }
         let tables = offset["incremental_snapshot_collections"].as_str().unwrap_or_default();
         Self {
@@ -38,96 +43,90 @@ impl Offset {
     }
 }
 
-/// What the last records of a partition show.
+/// Where the task's stream begins.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Tail {
-    /// The position of the last record, unless that is part of a snapshot.
-    pub(super) bound: Option<Delivered>,
-    /// Whether the records read so far include the first at that position.
-    pub(super) is_complete: bool,
-    pub(super) lacks_positions: bool,
-    pub(super) lacks_keys: bool,
-    /// The key of the previous record, if a tombstone may follow it.
-    deleted: Option<Vec<u8>>,
+pub(super) struct Start {
+    /// Transactions that ended up to here are not sent.
+    pub(super) lsn: Option<Lsn>,
+    /// No such transaction has an earlier change.
+    restart_lsn: Option<Lsn>,
+    /// The transaction and the change that the stored offset names.
+    stored: Option<(u32, Lsn)>,
+    /// Debezium has received nothing after this.
+    pub(super) wal_end: Lsn,
 }
 
-impl Tail {
-    /// Adds the next record. Those of connectors with another prefix are skipped.
-    pub(super) fn push(&mut self, prefix: &str, key: Option<&[u8]>, value: Option<&Value>) {
-        let deleted = self.deleted.take();
-        let Some(value) = value else {
-            if let Some(bound) =
-                self.bound.as_mut().filter(|_| deleted.is_some() && deleted.as_deref() == key)
-            {
-                bound.count += 1;
-            }
-            return;
-        };
-        let source = &value["source"];
-        if let Some(boundary) = self.boundary(value) {
-            self.advance(boundary);
-        } else if source["connector"] != "postgresql" {
-            (self.lacks_positions, self.is_complete) = (true, true);
-        } else if source["name"] == prefix && value["op"] == "r" {
-            // An incremental snapshot is interleaved with changes.
-            if source["snapshot"] != "incremental" {
-                (self.bound, self.is_complete) = (None, true);
-            }
-        } else if source["name"] == prefix {
-            self.lacks_keys |= key.is_none() && value["op"] != "t";
-            self.deleted = key.filter(|_| value["op"] == "d").map(<[u8]>::to_vec);
-            // The sequence is the end of the previous commit and the LSN, as a JSON array in a string.
-            let sequence: Value = source["sequence"]
-                .as_str()
-                .and_then(|it| serde_json::from_str(it).ok())
-                .unwrap_or_default();
-            self.lacks_positions |= sequence.is_null();
-            self.advance(partly(lsn(&sequence[0]), xid(&source["txId"]).zip(lsn(&source["lsn"]))));
-        }
-    }
-
-    /// Whether the last record is a change after `lsn`.
-    pub(super) fn is_after(&self, lsn: Option<Lsn>) -> bool {
-        self.bound.as_ref().is_some_and(|bound| bound.before.max(bound.lsn) >= lsn)
-    }
-
-    /// Returns the position of a record that marks the start or the end of a transaction.
-    fn boundary(&self, value: &Value) -> Option<Delivered> {
-        let (xid, lsn) =
-            value["id"].as_str().filter(|_| value.get("event_count").is_some())?.split_once(':')?;
-        let (xid, lsn) = (xid.parse().ok()?, Lsn(lsn.parse().ok()?));
-        Some(match value["status"].as_str()? {
-            "END" => partly(Some(lsn), None),
-            _ => partly(self.bound.as_ref().and_then(|it| it.before), Some((xid, lsn))),
+impl Start {
+    /// Returns `None` if the offset is beyond `wal_end`.
+    pub(super) fn new(offset: &Offset, slot: &SlotFacts, wal_end: Lsn) -> Option<Self> {
+        let Delivered { before, xid, lsn, .. } = offset.delivered;
+        (before.max(lsn) <= Some(wal_end)).then(|| Self {
+            lsn: before.max(slot.confirmed_flush),
+            restart_lsn: slot.restart_lsn,
+            stored: xid.zip(lsn),
+            wal_end,
         })
     }
 
-    fn advance(&mut self, next: Delivered) {
-        match &mut self.bound {
-            Some(bound) if next.lsn.is_some() && (bound.xid, bound.lsn) == (next.xid, next.lsn) => {
-                bound.count += 1
-            }
-            bound => {
-                self.is_complete |= bound.is_some();
-                *bound = Some(next);
-            }
-        }
+    /// Whether the slot has or had this change. One beyond the WAL is from before a restore or a move.
+    fn retains(&self, change: RecordPosition) -> bool {
+        Some(change.lsn) >= self.restart_lsn && change.lsn <= self.wal_end
+    }
+
+    fn is_stored(&self, change: RecordPosition) -> bool {
+        self.stored.is_some_and(|(xid, lsn)| change.xid == Some(xid) && change.lsn < lsn)
     }
 }
 
-/// The position after the first record of a change, or after the commit at `before`.
-fn partly(before: Option<Lsn>, change: Option<(u32, Lsn)>) -> Delivered {
-    let (xid, lsn) = change.unzip();
-    Delivered { before, xid, lsn, count: change.is_some().into(), ..Delivered::default() }
+/// What the last records of a partition show.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Tail {
+    /// The first record that the task may get from the slot too.
+    pub(super) first_offset: Option<i64>,
+    /// Whether no earlier record is of interest.
+    pub(super) is_complete: bool,
+    /// Whether the last record is a change that the slot has.
+    pub(super) ends_in_stream: bool,
+    pub(super) lacks_positions: bool,
+    pub(super) lacks_keys: bool,
+    pub(super) last_shape: Option<Shape>,
+    /// The transaction of the last record.
+    xid: Option<u32>,
 }
 
-fn lsn(value: &Value) -> Option<Lsn> {
-    value.as_u64().or_else(|| value.as_str()?.parse().ok()).map(Lsn)
-}
+impl Tail {
+    /// `is_whole` is whether the records begin at the start of the partition.
+    pub(super) fn new(is_whole: bool) -> Self {
+        Self { is_complete: is_whole, ..Self::default() }
+    }
 
-/// Debezium may include the epoch, which `pgoutput` does not send.
-fn xid(value: &Value) -> Option<u32> {
-    (value.as_u64()? & u64::from(u32::MAX)).try_into().ok()
+    /// Adds the next record that has a value.
+    pub(super) fn push(&mut self, offset: i64, provenance: Provenance, start: &Start) {
+        let change = match provenance {
+            Provenance::Stream(change) => change,
+            Provenance::IncrementalSnapshot | Provenance::OtherConnector => return,
+            Provenance::Snapshot | Provenance::Unknown => {
+                self.lacks_positions = provenance == Provenance::Unknown;
+                self.ends_in_stream = false;
+                return self.forget_earlier_records();
+            }
+        };
+        (self.ends_in_stream, self.lacks_positions) = (start.retains(change), false);
+        let previous = std::mem::replace(&mut self.xid, change.xid);
+        if !start.retains(change) || start.is_stored(change) {
+            return self.forget_earlier_records();
+        }
+        let is_first = previous != change.xid || change.xid.is_none();
+        let follows_old_commit = change.previous_commit.is_some_and(|end| Some(end) <= start.lsn);
+        if is_first && follows_old_commit && self.first_offset.is_some() {
+            self.forget_earlier_records();
+        }
+        self.first_offset.get_or_insert(offset);
+    }
+
+    fn forget_earlier_records(&mut self) {
+        (self.first_offset, self.is_complete) = (None, true);
+    }
 }
 
 #[cfg(test)]
@@ -136,48 +135,47 @@ mod tests {
 
     use super::*;
 
-    fn change(op: &str, lsn: u64) -> Value {
-        json!({"op": op, "source": {"connector": "postgresql", "name": "shop", "txId": 7, "lsn": lsn, "sequence": format!("[\"90\",\"{lsn}\"]")}})
-    }
-
-    fn tail(records: &[(&str, Option<Value>)]) -> Tail {
+    /// Each change is a transaction ID, the previous commit and an LSN. The stream starts at 200.
+    fn tail(changes: &[(u32, u64, u64)], stored: Option<(u32, Lsn)>) -> (Option<i64>, bool) {
+        let start =
+            Start { lsn: Some(Lsn(200)), restart_lsn: Some(Lsn(50)), stored, wal_end: Lsn(900) };
         let mut tail = Tail::default();
-        records
-            .iter()
-            .for_each(|(key, value)| tail.push("shop", Some(key.as_bytes()), value.as_ref()));
-        tail
+        for (offset, (xid, previous, lsn)) in (0..).zip(changes) {
+            let change = RecordPosition {
+                lsn: Lsn(*lsn),
+                xid: Some(*xid),
+                previous_commit: Some(Lsn(*previous)),
+            };
+            tail.push(offset, Provenance::Stream(change), &start);
+        }
+        (tail.first_offset, tail.is_complete)
     }
 
     #[test]
-    fn records_of_a_key_change_are_counted_with_their_tombstone() {
-        let tail = tail(&[
-            ("a", Some(change("c", 100))),
-            ("a", Some(change("d", 110))),
-            ("a", None),
-            ("b", Some(change("c", 110))),
-            ("x", None),
-        ]);
+    fn records_begin_with_the_last_transaction_that_may_end_after_the_start() {
         assert_eq!(
-            tail.bound,
-            Some(Delivered { count: 3, ..partly(Some(Lsn(90)), Some((7, Lsn(110)))) })
+            tail(&[(1, 90, 95), (2, 150, 60), (2, 150, 210), (3, 220, 230)], None),
+            (Some(1), true)
         );
-        assert!(tail.is_complete && !tail.lacks_positions);
     }
 
     #[test]
-    fn snapshot_rows_and_flattened_rows_give_no_position() {
-        assert_eq!(
-            tail(&[("a", Some(change("c", 95))), ("a", Some(change("r", 100)))]).bound,
-            None
-        );
-        assert!(tail(&[("a", Some(json!({"id": 1})))]).lacks_positions);
+    fn more_records_are_needed_while_all_may_follow_the_start() {
+        assert_eq!(tail(&[(2, 150, 160), (2, 150, 210), (3, 220, 230)], None), (Some(0), false));
+    }
+
+    #[test]
+    fn changes_before_the_stored_one_and_outside_the_wal_are_left_out() {
+        assert_eq!(tail(&[(2, 150, 160), (2, 150, 210)], Some((2, Lsn(210)))), (Some(1), true));
+        assert_eq!(tail(&[(2, 30, 40)], None), (None, true));
+        assert_eq!(tail(&[(2, 950, 960)], None), (None, true));
     }
 
     #[test]
     fn offset_of_a_commit_names_no_partly_delivered_transaction() {
         let offset =
             Offset::of(&json!({"lsn": 120, "txId": 7, "lsn_commit": 120, "messageType": "COMMIT"}));
-        assert_eq!(offset.delivered, partly(Some(Lsn(120)), None));
+        assert_eq!(offset.delivered, Delivered { before: Some(Lsn(120)), ..Delivered::default() });
         assert!(offset.has_finished_snapshot);
     }
 

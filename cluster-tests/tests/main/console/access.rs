@@ -13,10 +13,11 @@ use tidewire_testbed::wait::TIMEOUT;
 use super::{ODD_TEXT, inspect, open};
 
 /// One request for each way to change something, or to make a node contact a server.
-const CHANGES: [(&str, &str); 15] = [
+const CHANGES: [(&str, &str); 16] = [
     ("/new", "kind=kafka_to_kafka"),
     ("/tasks/mirror/start", ""),
     ("/tasks/mirror/modify", ""),
+    ("/tasks/mirror/compare", ""),
     ("/tasks/mirror/precheck", ""),
     ("/tasks/mirror/terminate", "confirm=mirror"),
     ("/tasks/mirror/delete", "confirm=mirror"),

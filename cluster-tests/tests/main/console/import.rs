@@ -53,6 +53,7 @@ fn api_imports_without_reading_the_servers_files() -> Result<()> {
             configuration,
             worker: WORKER.into(),
             from_version: "3.7".into(),
+            rehearse: false,
         };
         runtime.block_on(admin.import_configuration(request)).map_err(Box::new)
     };

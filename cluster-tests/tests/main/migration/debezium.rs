@@ -6,15 +6,17 @@ use std::{fs, thread};
 
 use tempfile::TempDir;
 use tidewire_cluster_tests::prelude::*;
-use tidewire_testbed::servers::Connect;
 use tidewire_testbed::servers::connect::WorkerOptions;
 use tidewire_testbed::servers::postgres::PostgresAddress;
+use tidewire_testbed::servers::{Connect, http};
+use tidewire_testbed::wait;
 
 use super::{block, follow, follow_when_stopped};
 
 /// The first rows are in the snapshot, and each transaction updates some of them.
-const TABLE: &str = "CREATE TABLE orders (id serial PRIMARY KEY, version int NOT NULL DEFAULT 0);
-    INSERT INTO orders SELECT FROM generate_series(1, 20)";
+const TABLES: &str =
+    "CREATE TABLE orders (id serial PRIMARY KEY, version int NOT NULL DEFAULT 0, note text);
+    INSERT INTO orders SELECT FROM generate_series(1, 20); CREATE TABLE keyless (id int)";
 const TRANSACTION: &str = "INSERT INTO orders SELECT FROM generate_series(1, 3);
     UPDATE orders SET version = version + 1 WHERE id IN (1 + currval('orders_id_seq') % 20, 7);
     DELETE FROM orders WHERE id = currval('orders_id_seq')";
@@ -31,10 +33,9 @@ struct Connector {
 impl Connector {
     fn start(name: &'static str, connect: &Connect, properties: &[(&str, &str)]) -> Result<Self> {
         let address = postgres().create_database(&format!("takeover_{name}"))?;
-        address.connect()?.batch_execute(TABLE)?;
+        address.connect()?.batch_execute(TABLES)?;
         let (topic, folder) = (format!("takeover-{name}.public.orders"), tempfile::tempdir()?);
         kafka().create_topic(&topic, 6, &[])?;
-        kafka().create_topic(&format!("takeover-{name}.message"), 1, &[])?;
         let mut json: Value =
             serde_json::from_str(block("Replacing a Debezium connector", "json"))?;
         let own = [
@@ -68,7 +69,7 @@ impl Connector {
         until("records arrive", || self.records() >= count);
     }
 
-    /// Runs `steps` while transactions commit, and checks the topic once the task has caught up.
+    /// Runs `steps` while transactions commit, and then checks the topic.
     fn under_load(&self, steps: impl FnOnce()) -> Result<()> {
         let is_done = AtomicBool::new(false);
         thread::scope(|scope| {
@@ -83,21 +84,37 @@ impl Connector {
             is_done.store(true, Ordering::Relaxed);
             outcome.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
         });
-        (cluster(), self.name).catch_up();
         self.assert_each_change_once()?;
         (cluster(), self.name).run("delete --yes");
         Ok(())
     }
 
-    /// Returns the task's document.
+    /// Takes over without the REST API, and returns the task's document.
     fn take_over(&self) -> String {
-        let stderr = follow_when_stopped("Take over", self.folder.path());
+        let stderr = follow_when_stopped("Without a running worker", self.folder.path(), "");
         assert!(!stderr.contains("repeat"), "{stderr}");
         self.wait_for_records(self.records() + 200);
         fs::read_to_string(self.folder.path().join("orders.yaml")).unwrap()
     }
 
+    fn stop(&self, connect: &Connect) {
+        http("PUT", &format!("{}/connectors/{}/stop", connect.url(), self.name), "").unwrap();
+    }
+
+    /// Imports the saved files with `flags`.
+    fn import(&self, flags: &str) -> String {
+        let folder = self.folder.path().display();
+        format!(
+            "import {folder}/connector.json --worker {folder}/connect-distributed.properties --from-version 3.7 {flags}"
+        )
+    }
+
     fn assert_each_change_once(&self) -> Result<()> {
+        let changes = "SELECT 2 * (last_value - count(*)) + last_value + sum(version) FROM orders, orders_id_seq GROUP BY last_value";
+        let count: i64 = self.address.connect()?.query_one(changes, &[])?.get(0);
+        let has_all = || kafka().records(&self.topic).len() >= usize::try_from(count).unwrap();
+        // After a timeout, the comparison names the missing row.
+        drop(wait::within(wait::TIMEOUT / 2, "all records arrive", || anyhow::Ok(has_all())));
         let mut delivered = BTreeMap::<i64, (Vec<String>, BTreeSet<_>)>::new();
         for record in kafka().records(&self.topic) {
             let key: Value = serde_json::from_slice(record.key.as_ref().unwrap())?;
@@ -127,34 +144,132 @@ impl Connector {
     }
 }
 
+/// Has Connect's defaults: schemas in keys, and an offset that is stored rarely.
+fn start_worker(group: &str) -> Result<Connect> {
+    let settings = "key.converter.schemas.enable=true\nvalue.converter.schemas.enable=true\n\
+                    offset.flush.interval.ms=600000\nsession.timeout.ms=6000\nheartbeat.interval.ms=1000";
+    Connect::with(
+        kafka(),
+        WorkerOptions { group: Some(group), settings, ..Default::default() },
+        &[],
+    )
+}
+
+#[test]
+fn guide_rehearses_compares_takes_over_and_undoes() -> Result<()> {
+    let connect = start_worker("switch")?;
+    let connector = Connector::start("orders", &connect, &[])?;
+    let step = |heading, expected| {
+        let (code, stderr) = follow(heading, connector.folder.path(), &connect.url());
+        assert_eq!(code, expected, "{heading}: {stderr}");
+        stderr
+    };
+    assert_mentions(&step("Read", 0), &["tasks.max", "start anew"]);
+    step("Rehearse", 0);
+    assert_mentions(&step("Compare", 4), &["no change in common"]);
+    connector.under_load(|| {
+        connector.wait_for_records(100);
+        step("Compare", 0);
+        find_planted_differences(&connector);
+        step("Check", 0);
+        assert_mentions(&step("Take over", 4), &["is still running"]);
+        step("Stop the connector", 0);
+        let stderr = follow_when_stopped("Take over", connector.folder.path(), &connect.url());
+        assert!(!stderr.contains("warning"), "{stderr}");
+        connector.wait_for_records(connector.records() + 200);
+        step("Undo", 0);
+        connector.wait_for_records(connector.records() + 200);
+    })
+}
+
+/// Replaces the rehearsal with ones that have other settings.
+fn find_planted_differences(connector: &Connector) {
+    let (task, topic) = ((cluster(), "orders-rehearsal"), format!("rehearsal.{}", connector.topic));
+    let mut records = kafka().records(&topic);
+    let Record { partition, key, value, headers, .. } = records.swap_remove(records.len() / 2);
+    let original = cluster().query(&connector.import("--rehearse"))["documents"][0].take();
+    let plant = |topic: &str, change: &dyn Fn(&mut Value)| {
+        let mut document = original.clone();
+        change(&mut document);
+        task.run("delete --yes");
+        cluster().apply(document, "--start --wait");
+        let before = kafka().stable_offsets(topic).unwrap();
+        until("records arrive", || kafka().stable_offsets(topic).unwrap() > before + 50);
+        let output = cluster().exits("task compare orders-rehearsal -o json", 1, &[]);
+        serde_json::from_str::<Value>(&output.stdout).unwrap()
+    };
+    kafka().send(&topic, &[ProducerRecord { partition, key, value, headers, timestamp: None }]);
+    let report = plant(&topic, &|document| {
+        document["target"]["compression"] = json!("lz4");
+        document["format"]["keyEncoding"] = json!("json");
+        document["format"]["headers"] = json!("identity");
+        document["objects"][0]["masks"] = json!([{"columns": ["note"], "replace": "*"}]);
+        document["objects"][0]["operations"] = json!(["insert", "update"]);
+    });
+    let kinds = Vec::from_iter(report["counts"].as_object().unwrap().keys());
+    assert_eq!(
+        kinds,
+        ["codec", "extra", "headers", "key", "missing", "partition", "value"],
+        "{report}"
+    );
+    assert_mentions(&report["differences"].to_string(), &["after.note", "tw.lsn"]);
+    let report = plant("rehearsal.elsewhere", &|it| it["objects"][0]["topic"] = json!("elsewhere"));
+    assert!(report["counts"]["topic"].as_u64() > Some(0), "{report}");
+    task.run("delete --yes");
+}
+
+/// The configuration also has what Debezium accepts, and the precheck of another task would not.
+fn take_over_after_a_rejected_record(connect: &Connect) -> Result<()> {
+    let properties = [
+        ("table.include.list", "public.orders,public.keyless,public.gone"),
+        ("producer.override.max.request.size", "5000000"),
+        ("skipped.operations", "none"),
+        // The large record waits until the next one of its partition is on its way too.
+        ("producer.override.linger.ms", "1000"),
+    ];
+    let keyless = "takeover-rejected.public.keyless";
+    kafka().create_topic(keyless, 3, &[("cleanup.policy", "delete")])?;
+    let connector = Connector::start("rejected", connect, &properties)?;
+    let limit =
+        |bytes| kafka().alter_topic_config(&connector.topic, &[("max.message.bytes", bytes)]);
+    limit(Some("25000"))?;
+    let mut client = connector.address.connect()?;
+    client.batch_execute(
+        "INSERT INTO keyless VALUES (1), (2);
+         INSERT INTO orders (note) SELECT repeat('x', (g = 4)::int * 30000) FROM generate_series(1, 60) g",
+    )?;
+    let status = format!("{}/connectors/rejected/status", connect.url());
+    until("the connector fails", || http("GET", &status, "").unwrap().contains("RecordTooLarge"));
+    connector.stop(connect);
+    let has_row = |wanted: fn(i64) -> bool| {
+        let id = |record: &Record| record.json()["payload"]["after"]["id"].as_i64().unwrap();
+        kafka().records(&connector.topic).iter().map(id).any(wanted)
+    };
+    until("a later row is delivered", || has_row(|id| id > 24));
+    assert!(!has_row(|id| id == 24));
+    limit(None)?;
+
+    let saved = fs::read_to_string(connector.folder.path().join("connector.json"))?;
+    let stale =
+        saved.replace("\"tasks.max\"", "\"key.converter\":\"StringConverter\",\"tasks.max\"");
+    fs::write(connector.folder.path().join("connector.json"), stale)?;
+    let dry_run = connector.import("--take-over --store-secrets --dry-run");
+    cluster().exits(&dry_run, 4, &["contradicts", "key.converter"]);
+    fs::write(connector.folder.path().join("connector.json"), saved)?;
+    connector.under_load(|| {
+        cluster().exits(&dry_run, 0, &[]);
+        connector.take_over();
+        client.batch_execute("INSERT INTO keyless VALUES (3)").unwrap();
+        (cluster(), "rejected").catch_up();
+        assert_eq!(kafka().records(keyless).len(), 3);
+    })
+}
+
 /// One worker serves the three cases, because starting it takes longer than they do.
 #[test]
 fn takeover_delivers_each_change_once_however_debezium_stopped() -> Result<()> {
-    // Connect's defaults: schemas in keys, and an offset that is stored rarely.
-    let settings = "key.converter.schemas.enable=true\nvalue.converter.schemas.enable=true\n\
-                    offset.flush.interval.ms=600000\nsession.timeout.ms=6000\nheartbeat.interval.ms=1000";
-    let mut connect = Connect::with(
-        kafka(),
-        WorkerOptions { group: Some("takeover"), settings, ..Default::default() },
-        &[],
-    )?;
-
-    let clean = Connector::start("orders", &connect, &[])?;
-    clean.under_load(|| {
-        let step = |heading| follow(heading, clean.folder.path(), &connect.url());
-        let (code, stderr) = step("Check the translation");
-        assert!(
-            code == 0
-                && stderr.contains("tasks.max")
-                && !stderr.contains(&format!(" {} ", clean.address.password)),
-            "{stderr}"
-        );
-        clean.wait_for_records(200);
-        let (code, stderr) = step("Take over");
-        assert!(code == 4 && stderr.contains("is still running"), "{stderr}");
-        assert_eq!(step("Stop the connector").0, 0);
-        assert_mentions(&clean.take_over(), &["alreadyDelivered", "mode: never"]);
-    })?;
+    let mut connect = start_worker("takeover")?;
+    take_over_after_a_rejected_record(&connect)?;
 
     let small_batches =
         [("max.batch.size", "20"), ("max.queue.size", "40"), ("poll.interval.ms", "10")];
@@ -169,12 +284,7 @@ fn takeover_delivers_each_change_once_however_debezium_stopped() -> Result<()> {
     client.batch_execute("SELECT setval('orders_id_seq', max(id)) FROM orders")?;
     interrupted.under_load(|| {
         interrupted.wait_for_records(500);
-        tidewire_testbed::servers::http(
-            "PUT",
-            &format!("{}/connectors/interrupted/stop", connect.url()),
-            "",
-        )
-        .unwrap();
+        interrupted.stop(&connect);
         interrupted.take_over();
         let records = kafka().records(&interrupted.topic);
         let run = |record: &Record| record.header("__debezium.context.runId");

@@ -56,7 +56,11 @@ fn takeover_from_a_stopped_two_way_mirror_copies_each_record_once() -> Result<()
         broker.create_topic("orders", 3, &[])?;
         loads.push(CopyLoad::start(broker, "orders", 3, 60)?);
     }
-    let text = configuration(["east", "west"], [&east, &west], "west->east.enabled = true");
+    let text = configuration(
+        ["east", "west"],
+        [&east, &west],
+        "west->east.enabled = true\ngroup.id = ignored",
+    );
     fs::write(folder.path().join("mm2.properties"), &text)?;
     let mut mirror = Mirror::with(&text)?;
     wait_for_copies(&west, "east.orders", 50);
@@ -72,7 +76,7 @@ fn takeover_from_a_stopped_two_way_mirror_copies_each_record_once() -> Result<()
     writer.send("orders", &[ProducerRecord::value("after the stop")])?;
     writer.commit()?;
     assert!(!west.records("mm2-offsets.east.internal").is_empty(), "offsets were stored");
-    let stderr = follow_when_stopped(HEADING, folder.path());
+    let stderr = follow_when_stopped(HEADING, folder.path(), "");
     assert!(!stderr.contains("again"), "{stderr}");
     wait_for_copies(&west, "east.orders", 50);
     loads.into_iter().try_for_each(|load| load.finish().map(drop))?;
@@ -99,16 +103,54 @@ fn takeover_from_a_killed_mirror_finds_the_position_without_an_offset() -> Resul
     let text = configuration(["old", "new"], [&source, &target], "");
     fs::write(folder.path().join("mm2.properties"), &text)?;
     let mut mirror = Mirror::with(&text)?;
-    wait_for_copies(&target, "old.orders", 200);
+    wait_for_copies(&target, "old.orders", 0);
+    let file = folder.path().join("mm2.properties").display().to_string();
+    cluster().apply(cluster().run(&format!("import {file} --rehearse")), "--start --wait");
+    wait_for_copies(&target, "rehearsal.old.orders", 20);
+    assert_eq!(cluster().query("task compare old-to-new-rehearsal")["result"], "match");
+    (cluster(), "old-to-new-rehearsal").run("delete --yes");
+    cluster().exits(&format!("import {file} --take-over --dry-run"), 0, &[]);
     mirror.stop(Signal::KILL);
     assert!(target.records("mm2-offsets.old.internal").is_empty(), "no offset was stored");
 
-    let stderr = follow_when_stopped(HEADING, folder.path());
+    let stderr = follow_when_stopped(HEADING, folder.path(), "");
     assert!(!stderr.contains("again"), "{stderr}");
     wait_for_copies(&target, "old.orders", 100);
     load.finish()?;
     (cluster(), "old-to-new").catch_up();
     assert_copied_once(&source, &target, "old");
     (cluster(), "old-to-new").run("delete --yes");
+    Ok(())
+}
+
+#[test]
+fn takeover_copies_a_record_that_the_target_had_rejected() -> Result<()> {
+    let (source, target, folder) = (Broker::lease(), Broker::lease(), tempfile::tempdir()?);
+    source.create_topic("orders", 1, &[])?;
+    target.create_topic("small.orders", 1, &[("max.message.bytes", "20000")])?;
+    let large = "x".repeat(30_000);
+    let mut values = Vec::from_iter((0..3_100).map(|it| it.to_string()));
+    values[3_000].clone_from(&large);
+    source.send(
+        "orders",
+        &Vec::from_iter(values.iter().map(|it| ProducerRecord::value(it.as_str()))),
+    );
+    // The large record waits until the next one is on its way too.
+    let more = "sync.topic.configs.enabled = false\nnew.producer.linger.ms = 1000";
+    let text = configuration(["small", "new"], [&source, &target], more);
+    fs::write(folder.path().join("mm2.properties"), &text)?;
+    let mut mirror = Mirror::with(&text)?;
+    until("a later record is copied", || {
+        target.stable_offsets("small.orders").map(|it| it > 3_000)
+    });
+    mirror.stop(Signal::TERM);
+    let copied = target.values("small.orders");
+    assert!(!copied.contains(&large));
+
+    target.alter_topic_config("small.orders", &[("max.message.bytes", None)])?;
+    assert_mentions(&follow_when_stopped(HEADING, folder.path(), ""), &["copied again"]);
+    (cluster(), "small-to-new").catch_up();
+    assert!(target.values("small.orders")[copied.len()..].ends_with(&values[3_000..]));
+    (cluster(), "small-to-new").run("delete --yes");
     Ok(())
 }

@@ -38,9 +38,10 @@ fn follow(heading: &str, folder: &Path, connect_url: &str) -> (i32, String) {
 }
 
 /// Follows a section once the old tool has gone, and returns stderr.
-fn follow_when_stopped(heading: &str, folder: &Path) -> String {
+fn follow_when_stopped(heading: &str, folder: &Path, connect_url: &str) -> String {
     let (code, stderr) = until("the old tool has stopped", || {
-        Some(follow(heading, folder, "")).filter(|(_, stderr)| !stderr.contains("is still running"))
+        Some(follow(heading, folder, connect_url))
+            .filter(|(_, stderr)| !stderr.contains("is still running"))
     });
     assert_eq!(code, 0, "{stderr}");
     stderr

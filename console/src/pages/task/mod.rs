@@ -3,6 +3,7 @@
 
 pub(crate) mod actions;
 mod activity;
+mod compare;
 mod cutover;
 mod objects;
 mod overview;
@@ -14,11 +15,13 @@ use std::sync::Arc;
 
 use askama::Template;
 use tidewire_client::{Admin, Failure};
+use tidewire_import::REHEARSAL_SUFFIX;
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::admin::v1::precheck_task_request::Subject;
 use tidewire_proto::convert::optional;
 
 pub(crate) use self::activity::{history, logs, shards};
+pub(crate) use self::compare::compare;
 pub(crate) use self::cutover::cutover;
 pub(crate) use self::objects::{partitions, tables};
 pub(crate) use self::overview::overview;
@@ -104,6 +107,9 @@ impl<'a> Header<'a> {
             ("/yaml", "YAML"),
         ];
         tabs.retain(|(suffix, _)| *suffix != "/records" || self.cx.may("TailTask"));
+        if self.task.name.ends_with(REHEARSAL_SUFFIX) && self.cx.may("CompareTask") {
+            tabs.push(("/compare", "Compare"));
+        }
         tabs
     }
 

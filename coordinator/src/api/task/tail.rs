@@ -1,8 +1,10 @@
-//! Has a node read a task's delivered records. They pass through the coordinators without being
+//! Has a node read or compare a task's delivered records. They pass through the coordinators without being
 //! logged or stored.
 
-use tidewire_proto::node::v1::Tail;
+use tidewire_proto::compare::v1::{CompareTaskRequest, CompareTaskResponse};
+use tidewire_proto::node::v1::{Compare, Tail};
 use tidewire_proto::tail::v1::{TailTaskRequest, TailTaskResponse};
+use tidewire_shared::Period;
 use tonic::Status;
 
 use crate::api::context::{find_task, work_failed};
@@ -10,6 +12,7 @@ use crate::error;
 use crate::leader::{Leader, target_topic_rules};
 
 const RECORDS_MAX: u32 = 1_000;
+const DEFAULT_PERIOD: Period = Period::from_mins(10);
 
 pub(crate) async fn read(
     leader: Leader,
@@ -19,15 +22,32 @@ pub(crate) async fn read(
         let remedy = format!("request at most {RECORDS_MAX} records");
         return Err(error::invalid("limit", "is too large", &remedy));
     }
+    let (object, order) = order_for(&leader, &request.name)?;
+    let order = Tail { request: Some(request), ..order };
+    leader.run_order(order).await.map_err(|error| work_failed(&object, error))
+}
+
+pub(crate) async fn compare(
+    leader: Leader,
+    request: CompareTaskRequest,
+) -> Result<CompareTaskResponse, Status> {
+    let (object, Tail { spec, topics, .. }) = order_for(&leader, &request.name)?;
+    let period_ms = if request.period_ms == 0 { DEFAULT_PERIOD.0 } else { request.period_ms };
+    let order = Compare { spec, topics, period_ms };
+    leader.run_order(order).await.map_err(|error| work_failed(&object, error))
+}
+
+/// Returns the task's name for errors, and an order with its spec and its topics.
+fn order_for(leader: &Leader, name: &str) -> Result<(String, Tail), Status> {
     let state = leader.handle().state();
-    let (task, object) = find_task(&state, &request.name)?;
+    let (task, object) = find_task(&state, name)?;
     let resolved = state.resolve(task.spec()).map_err(|rejection| error::rejected(&rejection))?;
     let rules = target_topic_rules(&state, task, &resolved)
         .map_err(|failure| error::invalid(&object, &failure.to_string(), failure.remedy()))?;
     let order = Tail {
         spec: Some(leader.resolve_spec(task.spec()).map_err(|error| work_failed(&object, error))?),
         topics: rules.into_iter().map(Into::into).collect(),
-        request: Some(request),
+        request: None,
     };
-    leader.run_order(order).await.map_err(|error| work_failed(&object, error))
+    Ok((object, order))
 }

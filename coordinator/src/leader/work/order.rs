@@ -1,5 +1,6 @@
 //! The work orders that a caller can wait for, each with its response and the feature that it needs.
 
+use tidewire_proto::compare::v1::CompareTaskResponse;
 use tidewire_proto::connection::v1::{ConnectionTest, Discovery};
 use tidewire_proto::node::v1 as pb;
 use tidewire_proto::node::v1::drill_order::Step;
@@ -71,6 +72,8 @@ orders! {
         needs |it| of_spec(&it.spec).max(Some(Feature::READ_SOURCE_END));
     pb::Tail: Work::Tail => Tail(TailTaskResponse),
         needs |it| of_spec(&it.spec).max(Some(Feature::TAIL));
+    pb::Compare: Work::Compare => Compare(CompareTaskResponse),
+        needs |it| of_spec(&it.spec).max(Some(Feature::COMPARE));
     // This order never contacts Kafka, and the WAL budget must hold while a task waits for an
     // upgraded node.
     pb::WeighWal: Work::WeighWal => WalWeighed(pb::WalWeighed), needs |_| None;

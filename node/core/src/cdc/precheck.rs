@@ -18,7 +18,9 @@ pub use child_tables::child_table_warning;
 pub use earlier_position::CdcSuccessor;
 pub use publication::SHIFTED_COLUMNS_WARNING;
 pub use snapshot::read_remedy;
-pub use source::{SourceInput, check_source, enable_logical_wal, grant_replication, is_too_old};
+pub use source::{
+    SourceInput, check_source, enable_logical_wal, grant_replication, is_too_old, unusable_slot,
+};
 pub use synchronous_standby::synchronous_standby_warning;
 pub use tables::{
     match_root_identity_sql, missing_privileges, replica_identity_remedy, select_grant,

@@ -4,7 +4,9 @@
 use std::sync::Arc;
 
 use tidewire_shared::Secret;
-use tidewire_shared::spec::{HashAlgorithm, Outbox, TableName, TopicRewrite};
+use tidewire_shared::spec::{
+    DebeziumOptions, HashAlgorithm, MatchError, Outbox, TableName, TopicRewrite,
+};
 
 use super::data_type::{LogicalType, built_in};
 use super::facts::UniqueKey;
@@ -39,9 +41,43 @@ pub struct Relation {
     /// The unique keys covered by `columns`: the primary key first, then by name. They use output
     /// column names.
     pub unique_keys: Vec<UniqueKey>,
+    /// Indexes of the columns that Debezium takes as the key, if they are not those of `key`. They need not
+    /// be unique, nor part of the replica identity.
+    pub debezium_key: Option<Vec<usize>>,
 }
 
 impl Relation {
+    /// Returns the table with the record key that `options` give it, unless that is its own key.
+    ///
+    /// # Errors
+    /// If an expression cannot be evaluated.
+    pub fn rekeyed(&self, options: &DebeziumOptions) -> Result<Option<Self>, MatchError> {
+        if self.purpose != Purpose::Table {
+            return Ok(None);
+        }
+        let mut key = Vec::new();
+        for expression in &options.key_columns {
+            for (index, column) in self.columns.iter().enumerate() {
+                if !key.contains(&index)
+                    && self.name.has_match(&column.name, std::slice::from_ref(expression))?
+                {
+                    key.push(index);
+                }
+            }
+        }
+        let key = match key.is_empty() {
+            true => self.debezium_key.clone().filter(|_| options.debezium_version.is_some()),
+            false => Some(key).filter(|key| *key != self.key),
+        };
+        Ok(key.map(|key| Self { debezium_key: Some(key.clone()), key, ..self.clone() }))
+    }
+
+    /// Whether this is a result of [`Self::rekeyed`].
+    #[inline]
+    pub(crate) fn is_rekeyed(&self) -> bool {
+        self.debezium_key.as_ref() == Some(&self.key)
+    }
+
     /// Returns the output name of the source database `database`.
     #[must_use]
     pub fn database<'a>(&'a self, database: &'a str) -> &'a str {
@@ -167,8 +203,13 @@ impl Default for ColumnDetail {
 /// The mask of one column.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ColumnMask {
-    /// Replaces every value, including NULL and one that was not sent.
-    Replace(String),
+    /// Replaces every value, including one that was not sent.
+    Replace {
+        /// The replacement.
+        text: String,
+        /// Whether NULL stays NULL.
+        keeps_null: bool,
+    },
     /// Replaces a value with a digest in hexadecimal, cut to the column's declared length.
     Hash {
         /// The hash function.

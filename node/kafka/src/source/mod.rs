@@ -12,6 +12,7 @@ mod consumer;
 mod fetch_error;
 mod fetched;
 mod leaders;
+mod ranges;
 mod reader;
 mod slots;
 mod watch;
@@ -19,6 +20,7 @@ mod watch;
 pub use consumer::Consumer;
 pub(crate) use fetch_error::diagnose;
 pub use fetched::{Fetched, Item, Items, SourceRecord};
+pub use ranges::PartitionRange;
 pub use reader::{PartitionReader, scan};
 pub use tidewire_node_core::copy::SourcePartition;
 

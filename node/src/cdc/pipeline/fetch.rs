@@ -76,7 +76,7 @@ impl Fetcher {
     /// Forwards the stream until it fails.
     pub(super) async fn run(
         mut self,
-        mut stream: StreamReader,
+        stream: &mut StreamReader,
         link: MergerLink,
     ) -> Result<Infallible, Fault> {
         loop {
@@ -92,7 +92,7 @@ impl Fetcher {
                 continue;
             };
             match self.fetch(&request, bytes, &link).await {
-                Some(response) => self.settle(&request, &response, &mut stream).await?,
+                Some(response) => self.settle(&request, &response, stream).await?,
                 None => self.lookahead.give_up(&request),
             }
         }

@@ -1,15 +1,19 @@
-//! Confirms the end of the WAL before a pipeline is stopped. A slot with unconfirmed changes, even a
-//! heartbeat, makes `pg_upgrade` refuse.
+//! Confirms the end of the WAL before a pipeline is stopped, and its final position afterwards. A slot with
+//! unconfirmed changes, even a heartbeat, makes `pg_upgrade` refuse, and repeats them for its next reader.
 
+use std::rc::Rc;
 use std::time::Duration;
 
-use tidewire_postgres::{Feedback, Source, server, slot};
-use tidewire_shared::Fault;
+use tidewire_node_core::cdc::facts::SlotFacts;
+use tidewire_postgres::{Feedback, Source, Sql, server, slot};
+use tidewire_shared::{Fault, Lsn};
+use tokio_util::sync::DropGuard;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::runtime::meter::Meter;
+use crate::runtime::pipeline::Step;
 
-/// How long a stop may be delayed. The pipeline delivers as usual in the meantime.
+/// How long each step may delay a stop. During the first, the pipeline delivers as usual.
 const TIMEOUT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A stream that is further behind is stopped at once.
@@ -26,35 +30,61 @@ pub(crate) struct Finish {
 }
 
 impl Finish {
+    /// Returns the steps before a requested stop, and after any stop. The second holds `open_stream`.
     /// A failure loses nothing: the slot then stays behind the durable position.
-    pub(super) async fn run(mut self) {
-        self.heartbeat = None;
-        let report = self.meter.report();
-        let backlog = report.source_lsn.0.saturating_sub(self.feedback.flushed().0);
-        if report.fault.is_some() || backlog > MAX_BACKLOG_BYTES {
-            return;
-        }
-        match tokio::time::timeout(TIMEOUT, self.confirm_end()).await {
-            Ok(Ok(())) => {}
-            Ok(Err(fault)) => tracing::info!(%fault, "could not confirm the end of the WAL"),
-            Err(_) => tracing::info!("stopping before the end of the WAL is confirmed"),
-        }
+    pub(super) fn into_steps(mut self, open_stream: DropGuard) -> (Step, Step) {
+        let heartbeat = self.heartbeat.take();
+        let before = Rc::new(self);
+        let after = Rc::clone(&before);
+        let before = async move {
+            drop(heartbeat);
+            let report = before.meter.report();
+            let backlog = report.source_lsn.0.saturating_sub(before.feedback.flushed().0);
+            if report.fault.is_none() {
+                before.feedback.prepare_to_close();
+            }
+            if report.fault.is_none() && backlog <= MAX_BACKLOG_BYTES {
+                attempt("the end of the WAL", before.confirm_end()).await;
+            }
+        };
+        let after = async move {
+            if after.feedback.is_closing() {
+                attempt("the final position", after.confirm_final_position()).await;
+            }
+            drop(open_stream);
+        };
+        (Box::pin(before), Box::pin(after))
     }
 
     async fn confirm_end(&self) -> Result<(), Fault> {
         let sql = self.source.connect().await?;
         // The second round covers a heartbeat that was committing during the first.
         for _ in 0..2 {
-            let end = server::facts(&sql).await?.flush_lsn;
-            let is_behind = |confirmed| confirmed < Some(end);
-            while slot::fetch(&sql, &self.slot)
-                .await?
-                .is_some_and(|it| is_behind(it.confirmed_flush))
-            {
-                self.feedback.prepare_to_close();
-                tokio::time::sleep(POLL_INTERVAL).await;
-            }
+            self.wait_until_confirmed(&sql, server::facts(&sql).await?.flush_lsn).await?;
         }
         Ok(())
+    }
+
+    async fn confirm_final_position(&self) -> Result<(), Fault> {
+        self.feedback.prepare_to_close();
+        self.wait_until_confirmed(&self.source.connect().await?, self.feedback.flushed()).await
+    }
+
+    async fn wait_until_confirmed(&self, sql: &Sql, lsn: Lsn) -> Result<(), Fault> {
+        let is_behind =
+            |slot: SlotFacts| slot.active_pid.is_some() && slot.confirmed_flush < Some(lsn);
+        while slot::fetch(sql, &self.slot).await?.is_some_and(is_behind) {
+            self.feedback.prepare_to_close();
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+}
+
+async fn attempt(subject: &str, confirmation: impl Future<Output = Result<(), Fault>>) {
+    match tokio::time::timeout(TIMEOUT, confirmation).await {
+        Ok(Ok(())) => {}
+        Ok(Err(fault)) => tracing::info!(%fault, "could not confirm {subject}"),
+        Err(_) => tracing::info!("stopping before {subject} is confirmed"),
     }
 }

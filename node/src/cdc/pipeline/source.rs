@@ -7,13 +7,22 @@
 use std::convert::Infallible;
 
 use actix::prelude::*;
-use tidewire_postgres::StreamReader;
+use tidewire_postgres::{Feedback, StreamReader};
 use tidewire_shared::Fault;
+use tokio_util::sync::CancellationToken;
 
 use super::{DecodeInput, Fetcher};
 use crate::cdc::snapshot::MergerLink;
 use crate::runtime::kill::{KillSwitch, PanicGuard};
 use crate::runtime::stage::forward;
+
+/// The replication connection.
+pub(super) struct Stream {
+    pub(super) reader: StreamReader,
+    pub(super) feedback: Feedback,
+    /// After a requested stop, the connection stays open until then, for the last status update.
+    pub(super) closed: CancellationToken,
+}
 
 pub(super) struct SourceActor {
     _guard: PanicGuard,
@@ -23,15 +32,19 @@ impl SourceActor {
     pub(super) fn start(
         arbiter: &ArbiterHandle,
         kill: &KillSwitch,
-        reader: StreamReader,
+        stream: Stream,
         fetcher: Option<Fetcher>,
         link: MergerLink,
     ) {
         let (guard, kill) = (kill.guard("source"), kill.clone());
         let read = async move {
+            let Stream { mut reader, feedback, closed } = stream;
             tokio::select! {
-                Err(fault) = read(reader, fetcher, link) => kill.trip(fault),
+                Err(fault) = read(&mut reader, fetcher, link) => kill.trip(fault),
                 () = kill.tripped() => {}
+            }
+            if feedback.is_closing() && kill.fault().is_none() {
+                closed.cancelled().await;
             }
         };
         Self::start_in_arbiter(arbiter, move |ctx| {
@@ -47,7 +60,7 @@ impl Actor for SourceActor {
 }
 
 async fn read(
-    mut reader: StreamReader,
+    reader: &mut StreamReader,
     fetcher: Option<Fetcher>,
     link: MergerLink,
 ) -> Result<Infallible, Fault> {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tidewire_kafka::Idempotence;
 use tidewire_node_core::cdc::decode::{Decoder, Lookahead, Options};
 use tidewire_node_core::cdc::encode::{
-    DeadLetterTopic, EncodeConfig, EncodeContext, Encoder, Output,
+    DeadLetterTopic, EncodeConfig, EncodeContext, Encoder, FoundRecords, Output,
 };
 use tidewire_node_core::cdc::progress::Progress;
 use tidewire_node_core::cdc::snapshot::{Gaps, Roster, StatusBoard};
@@ -52,6 +52,7 @@ impl PipelineBuilder<'_> {
         self,
         mut target: TargetSide,
         stream: OpenStream,
+        found: FoundRecords,
         lease: Lease,
     ) -> Result<PostgresParts, Fault> {
         let Self { task, start, context, .. } = &self;
@@ -72,7 +73,7 @@ impl PipelineBuilder<'_> {
         let is_exact = task.delivery == Delivery::ExactlyOnce;
         let confirmable = progress.confirmable();
         let (heartbeat, heartbeat_request) = self.start_heartbeat(&stream, stream_lsn_rx).unzip();
-        let encoder = self.encoder(stream.server_version.clone())?;
+        let encoder = self.encoder(stream.server_version.clone(), found)?;
         let options = self.decoder_options(&stream, &encoder, table_positions);
         let schema_topic = task.schema_changes.as_ref().and_then(|it| self.topic_index(&it.topic));
         let route_writer = PostgresWriter::new(PostgresWriterParts {
@@ -278,7 +279,11 @@ impl PipelineBuilder<'_> {
         Some(DeadLetterTopic { topic: u16::try_from(topic).ok()?, task })
     }
 
-    fn encoder(&self, server_version: String) -> Result<Encoder, Fault> {
+    fn encoder(
+        &self,
+        server_version: String,
+        found_records: FoundRecords,
+    ) -> Result<Encoder, Fault> {
         let task = self.task;
         let partitions = |name: &String| {
             let pin = self.start.claim.topics.iter().find(|pin| pin.name == *name);
@@ -305,6 +310,7 @@ impl PipelineBuilder<'_> {
                 } else {
                     Vec::new()
                 },
+                found_records,
                 run_id: uuid::Uuid::new_v4().to_string(),
                 output: Output::Records,
             },

@@ -48,6 +48,11 @@ impl Run<'_> {
             self.verification.progress(format!("reading table {name}: {rows} rows"))?;
             let chunk = reader.next(ChunkLimits::default()).await?.ok_or_else(altered)?;
             let (relation, encoded) = encoder.encode(&chunk).await?.ok_or_else(altered)?;
+            if relation.rekeyed(&self.task.format.debezium)?.is_some() {
+                let message = "has Debezium's record key, which need not identify a row";
+                return Err(Fault::new(FaultKind::SourceState, format!("table {name}"), message)
+                    .remedy("compare what consumers have stored instead"));
+            }
             match self.mode {
                 Mode::Repair if relation.key.is_empty() => return Err(no_key(name)),
                 Mode::Check if rows > CHECK_ROWS_MAX => return Err(too_large(window.topic)),

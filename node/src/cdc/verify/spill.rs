@@ -124,6 +124,7 @@ mod tests {
             identity: 'd',
             columns: vec![id],
             key: vec![0],
+            debezium_key: None,
             key_known: true,
 
             partition_columns: vec![0],

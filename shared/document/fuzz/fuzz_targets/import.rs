@@ -13,7 +13,7 @@ fuzz_target!(|text: &str| {
     let (configuration, worker) =
         text.split_once("#worker\n").unwrap_or((text, "bootstrap.servers=k1:9092"));
     let request =
-        Request { configuration, worker: Some(worker), version: Some("3.7"), resolver: None };
+        Request { configuration, worker: Some(worker), version: Some("3.7"), ..Request::default() };
     let Ok(imported) = import(request) else { return };
     for task in imported.tasks {
         let document = Document::parse(&task.document.yaml()).expect("it parses");

@@ -4,6 +4,8 @@ use crate::translation::Translation;
 use crate::{client, worker};
 
 const REGISTRY: &str = "format.schemaRegistry";
+const BINARY_CONVERTERS: [&str; 3] =
+    ["BinaryDataConverter", "ByteBufferConverter", "ByteArrayConverter"];
 const SAME_SCHEMAS: &str = "remove it if consumers accept the default schemas and subjects";
 
 /// Whether Debezium 1 would find Avro among the converters.
@@ -14,7 +16,16 @@ pub(super) fn connector_names_avro(it: &Translation<'_>) -> bool {
     })
 }
 
-pub(super) fn translate(it: &mut Translation<'_>) {
+/// Returns whether values that are bytes are written as they are.
+pub(super) fn translate(it: &mut Translation<'_>) -> bool {
+    let is_binary = it.peek("value.converter").is_some_and(|class| {
+        BINARY_CONVERTERS.contains(&class.rsplit('.').next().unwrap_or_default())
+    });
+    if is_binary {
+        it.raw("value.converter");
+        // The delegate gets all other values.
+        it.rename("value.converter.delegate.converter.type", "value.converter");
+    }
     for side in ["key", "value"] {
         let (key, prefix) = (format!("{side}.converter"), format!("{side}.converter."));
         let (encoding, null_as_default) = match it.text(&key).as_deref() {
@@ -35,6 +46,7 @@ pub(super) fn translate(it: &mut Translation<'_>) {
                         format!("`{class}` is not supported"),
                         "use JsonConverter, StringConverter or an AvroConverter",
                     ),
+                    None if is_binary && side == "value" => {}
                     None => worker::ask_for(it, &key),
                 }
                 it.ignore_all(&prefix, client::TUNING);
@@ -55,6 +67,7 @@ pub(super) fn translate(it: &mut Translation<'_>) {
             it.ignore_all(&format!("{prefix}{name}"), "the converter does not need them");
         }
     }
+    is_binary && it.document.get("format.binary").as_str().is_none_or(|mode| mode == "bytes")
 }
 
 /// Returns the encoding, and whether NULL is written as the default.

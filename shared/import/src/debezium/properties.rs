@@ -1,5 +1,7 @@
 //! The properties of Debezium that no key of a task corresponds to.
 
+use std::ops::Range;
+
 use super::Release;
 use crate::translation::{Inert, Translation};
 
@@ -14,7 +16,7 @@ pub(super) const INERT: &[Inert] = &[
          connection.validation.timeout.ms custom.metric.tags custom.sanitize.pattern executor.* guardrail.* \
          internal.log.* internal.advanced.* memory.management.* openlineage.* statistics.* retriable.restart.* \
          schema.refresh.mode status.update.interval.ms streaming.delay.ms notification.* signal.* \
-         flush.lsn.source lsn.flush.* offset.mismatch.strategy slot.drop.on.stop slot.drop_on_stop slot.failover \
+         flush.lsn.source lsn.flush.* offset.mismatch.strategy slot.failover \
          slot.max.retries slot.retry.delay.ms incremental.snapshot.* legacy.snapshot.max.threads snapshot.delay.ms \
          snapshot.fetch.size snapshot.isolation.mode snapshot.lock* snapshot.max.threads* snapshot.tables.order.* \
          database.query.timeout.ms database.tcpKeepAlive database.*Timeout database.ApplicationName",
@@ -35,16 +37,14 @@ pub(super) const INERT: &[Inert] = &[
 ];
 
 /// Properties with their defaults, and what to do about other values.
-const ONLY_DEFAULT: [(&str, &str, &str); 25] = [
+const ONLY_DEFAULT: [(&str, &str, &str); 22] = [
     ("column.propagate.source.type", "", "announce column types with `schemaChanges`"),
     ("datatype.propagate.source.type", "", "announce column types with `schemaChanges`"),
     ("include.schema.comments", "false", "read the comments from the database"),
     ("converters", "", "choose one of the encodings of `format`, such as `time: isostring`"),
-    ("post.processors", "", "set REPLICA IDENTITY FULL to get unchanged TOASTed values"),
     ("database.initial.statements", "", "use ALTER ROLE … SET for the task's role"),
     ("database.sslfactory", "", "use database.sslmode and database.sslrootcert"),
     ("database.sslpassword", "", "use a key without a passphrase"),
-    ("errors.tolerance", "none", "remove it, and set `onBadRecord` in the document"),
     (
         "event.processing.failure.handling.mode",
         "fail",
@@ -57,7 +57,6 @@ const ONLY_DEFAULT: [(&str, &str, &str); 25] = [
     ),
     ("extended.headers.enabled", "true", "remove it if consumers accept the context headers"),
     ("header.converter", "SimpleHeaderConverter", "remove it if consumers read no headers"),
-    ("message.key.columns", "", "make those columns the table's primary key or replica identity"),
     ("money.fraction.digits", "2", "store amounts as numeric"),
     (
         "skip.messages.without.change",
@@ -88,7 +87,11 @@ const ONLY_DEFAULT: [(&str, &str, &str); 25] = [
 ];
 
 /// Properties that affect the source, but not the records of a change.
-const NOT_PERFORMED: [(&str, &str); 4] = [
+const NOT_PERFORMED: [(&str, &str); 5] = [
+    (
+        "signal.kafka.topic",
+        "the task reads no signals; start snapshots with `tidewire task snapshot`",
+    ),
     (
         "heartbeat.action.query",
         "the task does not run it, because its own heartbeats advance the slot; if consumers read the rows that it writes, schedule it elsewhere",
@@ -106,6 +109,36 @@ const NOT_PERFORMED: [(&str, &str); 4] = [
         "the task writes no notifications; follow snapshots with `tidewire task get`",
     ),
 ];
+
+/// Settings with which another program may advance the connector's slot.
+const EXTERNAL_FLUSH: [(&str, &str); 2] =
+    [("flush.lsn.source", "false"), ("lsn.flush.mode", "manual")];
+
+const FIRST: Release = (0, 0);
+const NEVER: Release = (u16::MAX, 0);
+
+/// The properties that only some releases read. The others ignore them without an error.
+const RELEASES: [(&str, Range<Release>); 13] = [
+    ("extended.headers.enabled", (3, 3)..NEVER),
+    ("field.name.adjustment.mode", (2, 2)..NEVER),
+    ("heartbeat.topics.prefix", FIRST..(2, 0)),
+    ("lsn.flush.mode", (3, 4)..NEVER),
+    ("message.prefix.exclude.list", (1, 8)..NEVER),
+    ("message.prefix.include.list", (1, 8)..NEVER),
+    ("publish.via.partition.root", (3, 2)..NEVER),
+    ("sanitize.field.names", FIRST..(2, 2)),
+    ("schema.name.adjustment.mode", (1, 9)..NEVER),
+    ("topic.heartbeat.name", (3, 0)..NEVER),
+    ("topic.heartbeat.prefix", (2, 0)..NEVER),
+    ("topic.transaction", (2, 0)..NEVER),
+    ("truncate.handling.mode", FIRST..(2, 3)),
+];
+
+pub(super) fn ignore_outside_their_releases(it: &mut Translation<'_>, release: Release) {
+    for (key, _) in RELEASES.iter().filter(|(_, releases)| !releases.contains(&release)) {
+        it.ignore(key, REMOVED);
+    }
+}
 
 /// Gives properties of Debezium 1 their current names.
 pub(super) fn adopt_old_names(it: &mut Translation<'_>, release: Release) {
@@ -140,6 +173,11 @@ pub(super) fn check_unsupported(it: &mut Translation<'_>) {
             "",
             "filter rows with `objects[].where`, which also applies to changes",
         );
+    }
+    for (key, value) in EXTERNAL_FLUSH {
+        if it.peek(key).is_some_and(|text| text.eq_ignore_ascii_case(value)) {
+            it.warn(format!("{key}: the task advances the slot itself; stop whatever advances it now before the takeover, or changes are lost"));
+        }
     }
     for (key, consequence) in NOT_PERFORMED {
         if it.raw(key).is_some_and(|value| !value.trim().is_empty()) {

@@ -7,8 +7,12 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 use tidewire_shared::spec::{MatchError, ObjectRule, TableName, try_any, try_filter};
 
+use super::fields::Fields;
 use super::transforms::{Chain, Router};
 use crate::translation::Translation;
+
+/// More names than this share patterns, because each pattern is tried for each table.
+const PATTERNS_MAX: usize = 100;
 
 /// The entries of `tables` and `exclude`.
 struct Selection {
@@ -19,14 +23,7 @@ struct Selection {
 
 pub(super) fn translate(it: &mut Translation<'_>, prefix: &str, chain: &Chain) {
     let Selection { named, patterns, exclude } = select(it);
-    let mut shared = json!({"masks": masks(it)});
-    for (key, field) in
-        [("column.include.list", "includeMatching"), ("column.exclude.list", "excludeMatching")]
-    {
-        if let Some(expressions) = expressions(it, key) {
-            shared["columns"][field] = json!(expressions);
-        }
-    }
+    let shared = columns(it, &chain.fields);
     let (topic, operations) = (format!("{prefix}.{{schema}}.{{table}}"), operations(it));
     if chain.router.is_some() && operations.as_ref().is_some_and(|it| !it.contains(&"insert")) {
         it.refuse(
@@ -61,7 +58,7 @@ pub(super) fn translate(it: &mut Translation<'_>, prefix: &str, chain: &Chain) {
         .into_iter()
         .chain([(others, None)])
     {
-        let mut tables: Vec<_> = named.iter().map(ToString::to_string).collect();
+        let mut tables = as_patterns(&named);
         let mut rule = shared.clone();
         if (unrouted.is_some() || router.is_some() == chain.router.is_some())
             && !patterns.is_empty()
@@ -83,6 +80,35 @@ pub(super) fn translate(it: &mut Translation<'_>, prefix: &str, chain: &Chain) {
         }
     }
     it.document.set("objects", rules);
+}
+
+/// Returns the keys of a rule that select, mask and rename columns.
+fn columns(it: &mut Translation<'_>, fields: &Fields) -> Value {
+    // A transform replaces the value that Debezium has masked.
+    let masks = [fields.masks.clone(), masks(it)].concat();
+    let mut rule = json!({"masks": Some(masks).filter(|it| !it.is_empty())});
+    for (key, field, more) in [
+        ("column.include.list", "includeMatching", &fields.include),
+        ("column.exclude.list", "excludeMatching", &fields.exclude),
+    ] {
+        let all = [expressions(it, key).unwrap_or_default(), more.clone()].concat();
+        if !all.is_empty() {
+            rule["columns"][field] = json!(all);
+        }
+    }
+    if !fields.renames.is_empty() {
+        rule["rename"]["columns"] = json!(fields.renames);
+    }
+    rule
+}
+
+/// In Debezium, a name ignores case, and its table need not exist.
+fn as_patterns(tables: &[TableName]) -> Vec<String> {
+    let pattern = |names: &[TableName]| {
+        let names = Vec::from_iter(names.iter().map(|it| format!(r"{}\.{}", it.schema, it.table)));
+        format!("/(?i){}/", names.join("|"))
+    };
+    tables.chunks(tables.len().div_ceil(PATTERNS_MAX).max(1)).map(pattern).collect()
 }
 
 /// Returns the tables to which the outbox router applies, and the others.
@@ -234,7 +260,7 @@ fn operations(it: &mut Translation<'_>) -> Option<Vec<&'static str>> {
 }
 
 /// Returns the masks in the order in which Debezium prefers them.
-fn masks(it: &mut Translation<'_>) -> Option<Vec<Value>> {
+fn masks(it: &mut Translation<'_>) -> Vec<Value> {
     let mut masks = Vec::new();
     for prefix in ["column.truncate.to.", "column.mask.with.", "column.mask.hash."] {
         for key in it.keys(prefix) {
@@ -256,5 +282,5 @@ fn masks(it: &mut Translation<'_>) -> Option<Vec<Value>> {
             masks.extend(Some(mask).filter(|it| it["matching"].is_array()));
         }
     }
-    Some(masks).filter(|it| !it.is_empty())
+    masks
 }

@@ -5,13 +5,20 @@ use serde_json::{Value, json};
 use tidewire_shared::spec::{NameRegex, Outbox, TopicRewrite};
 
 use super::Release;
+use super::fields::Fields;
 use super::properties::REMOVED;
 use crate::translation::Translation;
 
 /// What to do instead of a transform that is not supported.
 const ALTERNATIVES: [(&str, &str); 6] = [
-    ("MaskField", "use column.mask.with.N.chars, or `objects[].masks`"),
-    ("ReplaceField", "use column.exclude.list, or `objects[].rename.columns`"),
+    (
+        "MaskField",
+        "apply it to values, after ExtractNewRecordState and before ReplaceField, or use column.mask.with.N.chars",
+    ),
+    (
+        "ReplaceField",
+        "apply it to values once, after ExtractNewRecordState, or use column.exclude.list",
+    ),
     ("Filter", "filter rows with `objects[].where`"),
     ("ByLogicalTableRouter", "use RegexRouter, which leaves keys and schema names unchanged"),
     ("Cast", "use decimal.handling.mode, or convert the value in consumers"),
@@ -23,6 +30,7 @@ const ALTERNATIVES: [(&str, &str); 6] = [
 pub(super) struct Chain {
     pub(super) rewrites: Vec<TopicRewrite>,
     pub(super) router: Option<Router>,
+    pub(super) fields: Fields,
 }
 
 /// An outbox event router.
@@ -41,7 +49,14 @@ pub(super) fn translate(it: &mut Translation<'_>, release: Release) -> Chain {
         let (prefix, key) = (format!("transforms.{alias}."), format!("transforms.{alias}.type"));
         let class = it.required(&key);
         let is_flat = !it.document.get("format.flatten").is_null();
+        let sees_columns = is_flat && chain.router.is_none() && !chain.fields.is_replaced();
         match class.as_str() {
+            "org.apache.kafka.connect.transforms.MaskField$Value" if sees_columns => {
+                chain.fields.mask(it, &prefix);
+            }
+            "org.apache.kafka.connect.transforms.ReplaceField$Value" if sees_columns => {
+                chain.fields.replace(it, &prefix);
+            }
             "io.debezium.transforms.ExtractNewRecordState" if !is_flat => {
                 flatten(it, &prefix, release)
             }

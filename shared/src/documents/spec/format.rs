@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     DebeziumVersion, Encoding, Flatten, HeartbeatRecords, MessageRecords, NameAdjustment,
-    SchemaRegistry, TransactionRecords,
+    NameRegex, SchemaRegistry, TransactionRecords,
 };
 use crate::schema::{Headers, only_with};
 
@@ -124,6 +124,10 @@ pub struct DebeziumOptions {
     /// Delivers the messages of `pg_logical_emit_message`. Requires PostgreSQL 14.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub messages: Option<Box<MessageRecords>>,
+    /// Regular expressions for `SCHEMA.TABLE.COLUMN`. If a table has such columns, they form its record key,
+    /// in this order.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub key_columns: Vec<NameRegex>,
 }
 
 impl DebeziumOptions {
@@ -193,6 +197,7 @@ impl Default for DebeziumOptions {
             heartbeats: None,
             transactions: None,
             messages: None,
+            key_columns: Vec::new(),
         }
     }
 }

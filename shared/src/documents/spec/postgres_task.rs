@@ -4,7 +4,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    DataPath, Delivery, Format, KafkaTarget, Limits, ObjectRule, PostgresSource, Retry, Snapshot,
+    DataPath, Delivery, Format, KafkaTarget, Limits, Managed, ObjectRule, PostgresSource, Retry,
+    Snapshot,
 };
 use crate::alert::AlertRule;
 use crate::id::TaskName;
@@ -97,6 +98,18 @@ impl PostgresTask {
         dead_letters.into_iter().chain(others.into_iter().flatten().map(String::as_str))
     }
 
+    /// Debezium's `topic.prefix`, which `debezium_json` records have as `source.name`.
+    #[must_use]
+    pub fn topic_prefix(&self) -> &str {
+        self.format.debezium.topic_prefix.as_deref().unwrap_or_else(|| self.name.as_str())
+    }
+
+    /// Whether the task reproduces Debezium's records from a slot that it did not create, as after a takeover.
+    #[must_use]
+    pub fn replaces_debezium(&self) -> bool {
+        self.format.debezium.debezium_version.is_some() && self.source.slot != Managed::Managed
+    }
+
     /// Whether patterns select leaf partitions instead of partitioned tables.
     #[must_use]
     pub fn selects_leaves(&self) -> bool {
@@ -146,6 +159,15 @@ pub struct Delivered {
     pub lsn: Option<Lsn>,
     /// How many are delivered at that LSN: records of the partition, or else changes.
     pub count: u64,
+    /// The first offset of the other tool's records. A record then counts as delivered only if the task
+    /// finds it in the topic.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(transform = needs("toOffset"), transform = needs("topic"), transform = needs("before"))]
+    pub from_offset: Option<i64>,
+    /// The offset after the other tool's last record.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(transform = needs("fromOffset"))]
+    pub to_offset: Option<i64>,
 }
 
 /// Where a task announces schema changes (docs/guides/schema-changes.md).

@@ -19,6 +19,10 @@ pub struct Mask {
     /// The text that replaces every value, including NULL.
     #[schemars(length(min = 0))]
     pub replace: Option<String>,
+    /// Whether `replace` leaves NULL as it is.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    #[schemars(!skip_serializing_if)]
+    pub keep_null: bool,
     /// Replaces each value with the hexadecimal digest of a salt and the value.
     pub hash: Option<MaskHash>,
     /// The number of characters, or bytes of a `bytea`, to keep.
@@ -85,6 +89,11 @@ pub struct Outbox {
     pub route: String,
     /// Whether a payload that is a JSON object is written as a structure instead of a string.
     pub expand_payload: bool,
+    /// Whether a `bytea` payload is written as its bytes, whatever `format.valueEncoding` is. Has no effect
+    /// with `fields`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    #[schemars(!skip_serializing_if)]
+    pub binary_payload: bool,
     /// Whether a NULL or blank payload becomes a tombstone.
     pub tombstone_if_empty: bool,
     /// Further columns to add as headers.
@@ -103,6 +112,7 @@ impl Default for Outbox {
             payload,
             route,
             expand_payload: false,
+            binary_payload: false,
             tombstone_if_empty: false,
             headers: Vec::new(),
             fields: Vec::new(),

@@ -19,6 +19,7 @@ CREATE TABLE parted_low PARTITION OF parted FOR VALUES FROM (0) TO (100);
 CREATE TABLE parted_high PARTITION OF parted FOR VALUES FROM (100) TO (200);
 CREATE TABLE outbox (id uuid PRIMARY KEY DEFAULT gen_random_uuid(), aggregatetype text NOT NULL,
   aggregateid text NOT NULL, type text, number serial, payload jsonb);
+CREATE TABLE binary_outbox (id serial PRIMARY KEY, aggregatetype text NOT NULL, aggregateid text NOT NULL, payload bytea);
 INSERT INTO serial_key (amount, secret, email, story) SELECT g, 's' || g, g || '@example.com', 'once upon a time' FROM generate_series(1, 5) g;
 INSERT INTO uuid_key DEFAULT VALUES;
 ANALYZE serial_key, uuid_key;
@@ -36,6 +37,7 @@ const CHANGES: &[&str] = &[
     r#"INSERT INTO outbox (aggregatetype, aggregateid, type, payload) VALUES
        ('order', '1', 'created', '{"id": 1, "big": 12345678901, "price": 1.5, "none": null, "lines": [{"a": 1}, {"a": 2, "b": "x"}], "tags": [], "in": {"ok": true}}'),
        ('order', '2', NULL, '{"id": 2}'), ('customer', 'é', 'gone', NULL)"#,
+    r"INSERT INTO binary_outbox (aggregatetype, aggregateid, payload) VALUES ('raw', '1', '\x08ff00'), ('raw', '2', NULL)",
     "UPDATE outbox SET type = 'sent'; DELETE FROM outbox",
     "SELECT pg_logical_emit_message(true, 'audit', 'inside'); INSERT INTO uuid_key DEFAULT VALUES",
     "SELECT pg_logical_emit_message(false, 'audit', 'outside')",
@@ -74,7 +76,7 @@ const CONNECTORS: &[(&str, &[&str])] = &[
     (
         "avro",
         &[
-            "AVRO\nsnapshot.mode=initial\nschema.name.adjustment.mode=avro\nfield.name.adjustment.mode=avro\ntable.exclude.list=public.(edges|long_values|required)",
+            "AVRO\nsnapshot.mode=initial\nschema.name.adjustment.mode=avro\nfield.name.adjustment.mode=avro\ntable.exclude.list=public.(edges|long_values|required),drawn.*",
         ],
     ),
     (
@@ -170,6 +172,39 @@ const CONNECTORS: &[(&str, &[&str])] = &[
         "events",
         &[OUTBOX, "key.converter=STRING\ntransforms.out.route.tombstone.on.empty.payload=true"],
     ),
+    (
+        "bytes",
+        &[
+            OUTBOX,
+            "table.include.list=public.binary_outbox,public.finish
+        value.converter=io.debezium.converters.BinaryDataConverter
+        value.converter.delegate.converter.type=JSON
+        value.converter.delegate.converter.type.schemas.enable=false",
+        ],
+    ),
+    (
+        "fields",
+        &[
+            KEYS,
+            FLATTEN,
+            "transforms=flat,mask,replace
+        transforms.flat.add.fields=op,table
+        transforms.mask.type=org.apache.kafka.connect.transforms.MaskField$Value
+        transforms.mask.fields=secret,email
+        transforms.mask.replacement=hidden
+        transforms.replace.type=org.apache.kafka.connect.transforms.ReplaceField$Value
+        transforms.replace.exclude=story,__table
+        transforms.replace.renames=note:Remark",
+        ],
+    ),
+    (
+        "rekeyed",
+        &[
+            KEYS,
+            SCHEMAS,
+            "message.key.columns=public.serial_key:amount,id;(.*).composite_key:tenant\nheartbeat.interval.ms=1000\nheartbeat.topics.prefix=ignored",
+        ],
+    ),
 ];
 
 /// Returns the name and the properties file of each connector.
@@ -177,9 +212,10 @@ pub(super) fn connectors(
     postgres: &PostgresAddress,
     registry: &Registry,
     version: &str,
+    drawn: &[(&'static str, String)],
 ) -> Vec<(&'static str, String)> {
     let never = if version < "2.6" { "never" } else { "no_data" };
-    let connector = |(name, parts): &(&'static str, &[&str])| {
+    let connector = |(name, lines): &(&'static str, String)| {
         // Debezium would deliver the tasks' own heartbeats as messages.
         let properties = [
             ("table.include.list", "public.*"),
@@ -188,8 +224,7 @@ pub(super) fn connectors(
         ];
         let base =
             DebeziumConnector { name, postgres, tables: &[], properties: &properties }.text();
-        let mut text =
-            base + &parts.join("\n").replace("NAME", name).replace("AVRO", &registry.converters());
+        let mut text = base + &lines.replace("NAME", name).replace("AVRO", &registry.converters());
         if text.contains("table.exclude.list") {
             text = text
                 .lines()
@@ -200,7 +235,8 @@ pub(super) fn connectors(
         let text = text.replace("=JSON", "=org.apache.kafka.connect.json.JsonConverter");
         (*name, text.replace("=STRING", "=org.apache.kafka.connect.storage.StringConverter"))
     };
-    CONNECTORS.iter().map(connector).collect()
+    let fixed = Vec::from_iter(CONNECTORS.iter().map(|(name, parts)| (*name, parts.join("\n"))));
+    fixed.iter().chain(drawn).map(connector).collect()
 }
 
 pub(super) fn create(client: &mut Client, has_extensions: bool) -> Result<()> {

@@ -2,6 +2,7 @@
 //! every partition of every topic.
 
 mod cases;
+mod drawn;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::{fs, thread};
@@ -70,7 +71,8 @@ pub(super) const RULES: &[Rule] = &[
 /// Each tool takes its own snapshot, at its own time and position.
 const SNAPSHOT_FIELDS: [&str; 6] = ["ts_ms", "ts_us", "ts_ns", "lsn", "txId", "sequence"];
 
-pub(super) fn compare(version: &str, has_extensions: bool) -> Result<Vec<Difference>> {
+pub(super) fn compare(version: &str, has_extensions: bool, seed: u64) -> Result<Vec<Difference>> {
+    let drawn = drawn::Drawn::new(seed);
     let binary = cargo::build_binary(cargo::Profile::Debug)?;
     let (postgres, [theirs, ours], mut registry) =
         screen::step("start the servers", || servers(has_extensions))?;
@@ -83,7 +85,8 @@ pub(super) fn compare(version: &str, has_extensions: bool) -> Result<Vec<Differe
     ))?;
     fixture::create(&mut client)?;
     cases::create(&mut client, has_extensions)?;
-    let connectors = cases::connectors(postgres.address(), &registry, version);
+    client.batch_execute(&drawn.schema)?;
+    let connectors = cases::connectors(postgres.address(), &registry, version, &drawn.connectors);
     for (name, _) in &connectors {
         for table in cases::UNPARTITIONED {
             [&theirs, &ours]
@@ -114,16 +117,13 @@ pub(super) fn compare(version: &str, has_extensions: bool) -> Result<Vec<Differe
         .iter()
         .try_for_each(|name| cluster.cli_ok(&["task", "pause", name, "--wait"]).map(drop))?;
     screen::step("run the SQL workload", || {
+        client.batch_execute(&drawn.changes)?;
         cases::change(&mut client, has_extensions).and_then(|()| fixture::change(&mut client))
     })?;
     screen::step("read and compare", || {
         let mut differences = Vec::new();
         for (name, _) in &connectors {
-            let last = format!("{name}.public.finish");
-            wait::within(wait::TIMEOUT / 3, &format!("Debezium has written {last}"), || {
-                theirs.end_offsets(&last).map(|it| it.stable.values().sum::<u64>() > 0)
-            })
-            .with_context(|| connect.log())?;
+            wait_for_debezium(&theirs, name).with_context(|| connect.log())?;
             if with_avro.contains(name) {
                 cluster.cli_ok(&["task", "resume", name])?;
             }
@@ -135,6 +135,13 @@ pub(super) fn compare(version: &str, has_extensions: bool) -> Result<Vec<Differe
             compare_partitions(name, [theirs?, ours?], &mut registry, &mut differences)?;
         }
         Ok(differences)
+    })
+}
+
+fn wait_for_debezium(kafka: &Kafka, connector: &str) -> Result<()> {
+    let last = format!("{connector}.public.finish");
+    wait::within(wait::TIMEOUT / 3, &format!("Debezium has written {last}"), || {
+        kafka.end_offsets(&last).map(|it| it.stable.values().sum::<u64>() > 0)
     })
 }
 

@@ -2,6 +2,7 @@
 
 mod avro;
 mod dead_letters;
+mod debezium_release;
 mod dts_sdk;
 mod expressions;
 mod hidden_columns;

@@ -73,6 +73,19 @@ fn key_that_has_moved_to_another_table_of_the_topic_is_not_deleted() {
 }
 
 #[test]
+fn key_of_a_table_that_had_the_same_name_is_not_deleted() {
+    let schema = "CREATE TABLE t (id int, n int, PRIMARY KEY (id, n)); CREATE TABLE u (id int PRIMARY KEY, n int)";
+    let task = CdcTask::named("swapped-keys").schema(schema).with(DEBEZIUM);
+    let mut task = task.with("objects.0.tables: ['public.*']\nkeyChange: keep").start();
+    task.sql("INSERT INTO t VALUES (1, 1)");
+    task.catch_up();
+    task.sql("ALTER TABLE t RENAME TO v; ALTER TABLE u RENAME TO t");
+    wait_for_table(&task, "v", |table| table["state"] == "streaming");
+    assert_mentions(&verify(&task, "--repair --yes", 4, &[]).stdout, &["were not deleted"]);
+    assert_eq!(live_keys(&task).len(), 1);
+}
+
+#[test]
 fn row_whose_key_another_table_has_deleted_is_no_match() {
     let schema = format!("{TABLE}; CREATE TABLE u (LIKE t INCLUDING ALL)");
     let task = CdcTask::named("shared-key").schema(&schema).with(DEBEZIUM);

@@ -55,6 +55,12 @@ pub(super) fn relation(
             )
         })?,
     };
+    let has_primary_key =
+        unique_keys.iter().any(|key| key.primary) || (message.identity == 'd' && !key.is_empty());
+    let debezium_key = facts
+        .filter(|_| !has_primary_key)
+        .and_then(|table| indexes(table.debezium_key()))
+        .filter(|columns| !columns.is_empty() && *columns != key);
     unique_keys.retain(|key| indexes(&key.columns).is_some());
     for column in unique_keys.iter_mut().flat_map(|key| &mut key.columns) {
         *column = rule.out_column(column);
@@ -90,6 +96,7 @@ pub(super) fn relation(
         key_known,
         partition_columns,
         unique_keys,
+        debezium_key,
     };
     let selection = Selection::new(sent, &relation.columns, rule.filter.as_ref())?;
     Ok((relation, selection))

@@ -5,12 +5,13 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use tidewire_shared::Lsn;
-use tidewire_shared::spec::{KeyChange, RecordKey, SnapshotMarker, TableName};
+use tidewire_shared::spec::{DebeziumOptions, KeyChange, RecordKey, SnapshotMarker, TableName};
 
 use super::columns::Columns;
 use super::dead_letter::DeadLetterWriter;
-use super::delivered::{DeliveredFilter, Seen};
+use super::delivered::{DeliveredFilter, Seen, Written};
 use super::format::RecordFormat;
+use super::found::Subject;
 use super::marker::{EventCounts, Marker};
 use super::partitioner::Partitioner;
 use super::rejection::Rejection;
@@ -40,6 +41,7 @@ pub(super) struct BatchEncoder<F: RecordFormat> {
     identity_headers: bool,
     marks_snapshots: bool,
     database: String,
+    options: DebeziumOptions,
     transaction_topic: Option<u16>,
     /// The topic and the interval in microseconds.
     heartbeats: Option<(u16, i64)>,
@@ -69,7 +71,7 @@ impl<F: RecordFormat> EncodeBatch for BatchEncoder<F> {
         now_us: i64,
         out: &mut EncodedBatch,
     ) -> Result<(), EncodeError> {
-        self.plan(batch);
+        self.plan(batch)?;
         self.writer.format.begin_batch(now_us);
         (out.next_ordinal, out.end) = (self.state.next_ordinal, batch.end);
         let before = (self.state.clone(), self.writer.counts.clone());
@@ -135,6 +137,7 @@ impl<F: RecordFormat> BatchEncoder<F> {
                     .debezium
                     .debezium_version
                     .is_none_or(|it| it.major >= 3),
+                truncates_once: config.format.debezium.debezium_version.is_some(),
             },
             identity_headers: config.format.identity_headers,
             marks_snapshots: match config.snapshot_marker {
@@ -144,7 +147,12 @@ impl<F: RecordFormat> BatchEncoder<F> {
             database: config.database,
             transaction_topic,
             heartbeats,
-            delivered: DeliveredFilter::new(config.context.already_delivered, topics),
+            delivered: DeliveredFilter::new(
+                config.context.already_delivered,
+                config.context.found_records,
+                topics,
+            ),
+            options: config.format.debezium,
             state: State { next_ordinal: config.next_ordinal, ..State::default() },
             plans: HashMap::new(),
             batch_plans: Vec::new(),
@@ -160,23 +168,30 @@ impl<F: RecordFormat> BatchEncoder<F> {
     }
 
     /// Looks up or builds the plan for each relation in the batch.
-    fn plan(&mut self, batch: &ChangeBatch) {
+    fn plan(&mut self, batch: &ChangeBatch) -> Result<(), EncodeError> {
         self.batch_plans.clear();
-        for relation in batch.relations() {
-            let build = || {
-                Arc::new(TablePlan {
-                    relation: Arc::clone(relation),
-                    table_hash: JavaHash::of(&format!("{}.{}", self.database, relation.name)),
-                    key: Columns::key(relation),
-                    format: self.writer.format.plan(&self.database, relation),
-                })
-            };
-            let plan = self.plans.entry(relation.oid).or_insert_with(build);
-            if !Arc::ptr_eq(&plan.relation, relation) {
-                *plan = build();
+        for decoded in batch.relations() {
+            let known = self.plans.get(&decoded.oid).filter(|it| Arc::ptr_eq(&it.decoded, decoded));
+            if let Some(plan) = known {
+                self.batch_plans.push(Arc::clone(plan));
+                continue;
             }
-            self.batch_plans.push(Arc::clone(plan));
+            let rekeyed = decoded.rekeyed(&self.options).map_err(|error| EncodeError {
+                remedy: error.remedy(),
+                ..internal(Some(decoded.name.clone()), batch.end.lsn, &error.to_string())
+            })?;
+            let relation = rekeyed.map_or_else(|| Arc::clone(decoded), Arc::new);
+            let plan = Arc::new(TablePlan {
+                decoded: Arc::clone(decoded),
+                table_hash: JavaHash::of(&format!("{}.{}", self.database, relation.name)),
+                key: Columns::key(&relation),
+                format: self.writer.format.plan(&self.database, &relation),
+                relation,
+            });
+            self.plans.insert(decoded.oid, Arc::clone(&plan));
+            self.batch_plans.push(plan);
         }
+        Ok(())
     }
 
     fn records(
@@ -258,9 +273,14 @@ impl<F: RecordFormat> BatchEncoder<F> {
         let (at, seen) = ((transaction, change.lsn), &mut self.state.seen);
         let is_delivered =
             self.delivered.covers_change(seen, at, out.records.len() - first) || change.is_replayed;
-        out.remove_from(first, |record| {
-            self.delivered.covers_record(seen, at, record) || is_delivered
-        });
+        let subject = match change.operation {
+            Operation::Truncate => Subject::Table,
+            Operation::Insert if plan.relation.key.is_empty() || plan.relation.is_rekeyed() => {
+                Subject::Row
+            }
+            _ => Subject::Key,
+        };
+        self.delivered.remove(seen, Written { at, subject, first, is_delivered }, out);
         if out.records.len() == first {
             out.counters = counters;
         } else {
@@ -280,9 +300,12 @@ impl<F: RecordFormat> BatchEncoder<F> {
         self.marker(&Marker::Boundary { transaction, lsn, counts }, topic, out)?;
         let (at, seen) = ((transaction, lsn), &mut self.state.seen);
         let is_delivered = self.delivered.covers_boundary(at);
-        out.remove_from(out.records.len() - 1, |record| {
-            self.delivered.covers_record(seen, at, record) || is_delivered
-        });
+        let first = out.records.len() - 1;
+        self.delivered.remove(
+            seen,
+            Written { at, subject: Subject::Key, first, is_delivered },
+            out,
+        );
         Ok(())
     }
 

@@ -1,35 +1,53 @@
 //! Recognizes the records that another tool delivered before the task replaced it.
 //!
-//! A producer that dies leaves each partition with a prefix of its records, but not with the same prefix of
-//! the stream. Each partition therefore has its own bound. Comparing the LSNs of changes would not do: a
-//! change can be written before another and committed after it.
+//! The tool's stored position is a bound for all partitions. After it, a record counts as delivered if it is
+//! among the [`FoundRecords`]. Documents from release 0.3.0 have a bound for each partition instead. Comparing
+//! the LSNs of changes would not do: a change can be written before another and committed after it.
 
 use std::collections::HashMap;
 
 use tidewire_shared::Lsn;
 use tidewire_shared::spec::Delivered;
 
-use super::Record;
+use super::EncodedBatch;
+use super::found::{Candidate, FoundInTopic, FoundRecords, Progress, Subject};
 use crate::cdc::change::Transaction;
 
 /// A topic's index and a partition, or `None` for all partitions.
 type Scope = Option<(u16, i32)>;
 
-/// How many changes or records have been seen at the LSN of each bound.
-pub(super) type Seen = HashMap<Scope, u64>;
+/// What the filter has been offered so far.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Seen {
+    /// The number of changes or records at the LSN of each bound.
+    at_bounds: HashMap<Scope, u64>,
+    topics: HashMap<u16, Progress>,
+}
+
+/// The last records of a batch, which belong to one change or transaction boundary.
+#[derive(Clone, Copy)]
+pub(super) struct Written<'a> {
+    pub(super) at: (&'a Transaction, Lsn),
+    pub(super) subject: Subject,
+    /// The index of the first one.
+    pub(super) first: usize,
+    /// Whether all of them are already known to be delivered.
+    pub(super) is_delivered: bool,
+}
 
 #[derive(Debug, Default)]
 pub(super) struct DeliveredFilter {
     bounds: HashMap<Scope, Delivered>,
+    found: HashMap<u16, FoundInTopic>,
     /// No change after this LSN was delivered.
     horizon: Option<Lsn>,
 }
 
 impl DeliveredFilter {
-    pub(super) fn new(bounds: Vec<Delivered>, topics: &[String]) -> Self {
+    pub(super) fn new(bounds: Vec<Delivered>, found: FoundRecords, topics: &[String]) -> Self {
         let horizon = bounds.iter().filter_map(|it| it.before.max(it.lsn)).max();
         let indexes: HashMap<_, _> = topics.iter().zip(0..).collect();
-        let scoped = bounds.into_iter().filter_map(|bound| {
+        let scoped = bounds.into_iter().filter(|it| it.from_offset.is_none()).filter_map(|bound| {
             let scope = match bound.topic.as_ref().zip(bound.partition) {
                 Some((topic, partition)) => {
                     Some((*indexes.get(topic)?, partition.try_into().ok()?))
@@ -38,7 +56,8 @@ impl DeliveredFilter {
             };
             Some((scope, bound))
         });
-        Self { bounds: scoped.collect(), horizon }
+        let found = found.0.into_iter().filter_map(|(topic, it)| Some((*indexes.get(&topic)?, it)));
+        Self { bounds: scoped.collect(), found: found.collect(), horizon }
     }
 
     /// Whether anything at `lsn` can have been delivered.
@@ -66,14 +85,26 @@ impl DeliveredFilter {
         })
     }
 
-    /// Whether the next record at `lsn` was delivered to its partition.
-    pub(super) fn covers_record(
-        &self,
-        seen: &mut Seen,
-        at: (&Transaction, Lsn),
-        record: &Record,
-    ) -> bool {
-        self.covers(seen, Some((record.topic, record.partition)), at, 0)
+    /// Removes those of the `written` records that were delivered.
+    pub(super) fn remove(&self, seen: &mut Seen, written: Written<'_>, out: &mut EncodedBatch) {
+        let Written { at, subject, first, is_delivered } = written;
+        let mut removals = Vec::new();
+        for record in &out.records[first..] {
+            let mut is_removed =
+                self.covers(seen, Some((record.topic, record.partition)), at, 0) || is_delivered;
+            if let Some(found) = self.found.get(&record.topic) {
+                let progress = seen.topics.entry(record.topic).or_default();
+                let value = (!record.tombstone).then(|| out.value(record));
+                let candidate = Candidate { lsn: at.1, subject, key: out.key(record), value };
+                is_removed |= found.take(progress, &candidate);
+                if !is_removed {
+                    found.note_written(progress, &candidate);
+                }
+            }
+            removals.push(is_removed);
+        }
+        let mut removals = removals.into_iter();
+        out.remove_from(first, |_| removals.next() == Some(true));
     }
 
     fn covers(
@@ -86,7 +117,7 @@ impl DeliveredFilter {
         let Some(bound) = self.bounds.get(&scope) else { return false };
         match bound.lsn.filter(|_| bound.xid == Some(transaction.xid)) {
             Some(last) if lsn == last => {
-                let seen = seen.entry(scope).or_default();
+                let seen = seen.at_bounds.entry(scope).or_default();
                 *seen += 1;
                 *seen + margin <= bound.count
             }

@@ -10,7 +10,7 @@ use tidewire_shared::{Fault, FaultKind};
 use super::batch_encoder::{BatchEncoder, EncodeBatch};
 use super::dead_letter::DeadLetterTopic;
 use super::format::{CanalJson, DebeziumJson, DtsAvro, RecordFormat, ShareplexJson};
-use super::{EncodeError, EncodedBatch, SchemaRequest};
+use super::{EncodeError, EncodedBatch, FoundRecords, SchemaRequest};
 use crate::cdc::batch::ChangeBatch;
 use crate::cdc::table_rules::TaskTables;
 
@@ -48,6 +48,8 @@ pub struct EncodeContext {
     pub tables: TaskTables,
     /// What another tool has delivered.
     pub already_delivered: Vec<Delivered>,
+    /// The records at the offsets that `already_delivered` names.
+    pub found_records: FoundRecords,
     /// A UUID for this run of the pipeline.
     pub run_id: String,
     /// What the records are for.

@@ -89,7 +89,9 @@ impl Partitioner {
         new: Image<'_>,
     ) -> Result<bool, MissingColumn> {
         for index in self.columns(relation) {
-            let not_sent = Err(MissingColumn(*index));
+            // Like Debezium, this sees no change in a column whose old value is unknown.
+            let not_sent =
+                if relation.is_rekeyed() { Ok(false) } else { Err(MissingColumn(*index)) };
             if old_row == OldRow::Absent {
                 // No old row means that the replica identity is unchanged. Other columns may have
                 // changed.
@@ -115,7 +117,9 @@ impl Partitioner {
         image: Image<'_>,
     ) -> Result<(), MissingColumn> {
         match relation.key.iter().find(|index| image.value(**index) == Value::Missing) {
-            Some(index) if self.record_key == RecordKey::Json => Err(MissingColumn(*index)),
+            Some(index) if self.record_key == RecordKey::Json && !relation.is_rekeyed() => {
+                Err(MissingColumn(*index))
+            }
             _ => Ok(()),
         }
     }

@@ -26,6 +26,9 @@ const FRAMING_BYTES: usize = 192;
 /// The precomputed encoding and partitioning of one table.
 #[derive(Debug)]
 pub(super) struct TablePlan<F: RecordFormat> {
+    /// The table as the decoder describes it.
+    pub(super) decoded: Arc<Relation>,
+    /// The same, with the key of its records.
     pub(super) relation: Arc<Relation>,
     pub(super) table_hash: i32,
     pub(super) key: Columns,
@@ -48,6 +51,8 @@ pub(super) struct RecordWriter<F> {
     pub(super) counts: Option<EventCounts>,
     /// Whether they include logical decoding messages, as from Debezium 3.
     pub(super) counts_messages: bool,
+    /// Whether a truncate is one record under every policy, as Debezium writes it.
+    pub(super) truncates_once: bool,
 }
 
 /// The place of a record whose key is already in the batch.
@@ -188,7 +193,9 @@ impl<F: RecordFormat> RecordWriter<F> {
         if self.format.disposition(&plan.format, &row) == Disposition::Omit {
             return Ok(());
         }
-        let fixed = self.partitioner.fixed_partition(plan.table_hash, partitions);
+        let fixed = self.partitioner.fixed_partition(plan.table_hash, partitions).or_else(|| {
+            self.truncates_once.then(|| hash::of_java_hash(plan.table_hash, partitions))
+        });
         for partition in fixed.map_or(0..partitions, |fixed| fixed..fixed + 1) {
             let row = Row { ordinal: out.next_ordinal, ..row };
             self.push(plan, &row, Keyed { partition, key: None }, Some(Disposition::Value), out)?;

@@ -49,6 +49,8 @@ pub struct TableFacts {
     pub dropped_columns: Vec<usize>,
     /// Columns of the primary key if it is DEFERRABLE, else empty.
     pub deferrable_key: Vec<String>,
+    /// The columns of the first unique index by name, even if it is partial or deferrable, or allows NULL.
+    pub first_unique_index: Vec<String>,
     /// Whether its last index was dropped since it was last vacuumed.
     pub lost_last_index: bool,
     /// Whether any publication lists the columns that it publishes of this table.
@@ -80,6 +82,7 @@ impl Default for TableFacts {
             unusable_key_schemas: Vec::new(),
             dropped_columns: Vec::new(),
             deferrable_key: Vec::new(),
+            first_unique_index: Vec::new(),
             lost_last_index: false,
             has_column_list: false,
             has_toasted_values: None,
@@ -88,6 +91,17 @@ impl Default for TableFacts {
 }
 
 impl TableFacts {
+    /// Returns the columns that Debezium takes as the key, unless the table has an ordinary primary key.
+    /// Source: `JdbcConnection.readPrimaryKeyOrUniqueIndexNames`.
+    #[must_use]
+    pub fn debezium_key(&self) -> &[String] {
+        match &self.deferrable_key[..] {
+            _ if self.unique_keys.iter().any(|key| key.primary) => &[],
+            [] => &self.first_unique_index,
+            columns => columns,
+        }
+    }
+
     /// Returns each column with its attribute number.
     pub(crate) fn numbered_columns(&self) -> impl Iterator<Item = (u32, &ColumnFacts)> {
         (1..)

@@ -3,6 +3,7 @@
 
 use tidewire_shared::remedy::shell_word;
 use tidewire_shared::spec::{HeartbeatMode, Managed, PostgresTask, SlotFailover, TableName};
+use tidewire_shared::topic_name::REHEARSAL_PREFIX;
 use tidewire_shared::{ByteSize, Period, Remedy};
 
 use super::{RELOAD, SourceInput};
@@ -302,10 +303,23 @@ fn unpublished(
 }
 
 /// Warns about other tasks on the database, because each slot decodes all of its WAL.
-pub(super) fn slots_on_database(facts: &SourcePrecheck) -> Finding {
-    let slots = &facts.environment.other_slots;
-    let tasks: Vec<_> =
-        slots.iter().filter(|name| name.starts_with(MANAGED_SLOT_PREFIX)).cloned().collect();
+pub(super) fn slots_on_database(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding {
+    let (spec, slots) = (input.spec, &facts.environment.other_slots);
+    let (tasks, others): (Vec<_>, Vec<_>) =
+        slots.iter().cloned().partition(|name| name.starts_with(MANAGED_SLOT_PREFIX));
+    let is_rehearsal = input.tables.iter().all(|table| table.topic.starts_with(REHEARSAL_PREFIX));
+    let starts_anew = !input.started_before && spec.source.slot == Managed::Managed;
+    if spec.format.debezium.debezium_version.is_some()
+        && starts_anew
+        && !is_rehearsal
+        && !others.is_empty()
+    {
+        return Finding::warn(
+            format!("other logical slots: {}", listed(&others, ", ")),
+            "if Debezium reads one of them and writes to the same topics, every row arrives twice",
+            "import the connector with --rehearse to run beside it, or with --take-over to replace it",
+        );
+    }
     if tasks.is_empty() {
         return Finding::pass(format!("{} other logical slots", slots.len()));
     }

@@ -66,7 +66,12 @@ fn loses_key(spec: &PostgresTask, table: &TableFacts, rule: Option<&ObjectRule>)
     let partitioned_by_key = spec.partition == PartitionPolicy::ByPrimaryKey
         && rule.is_none_or(|rule| rule.partition_by.is_empty());
     let needs_key = spec.format.key == RecordKey::Json || partitioned_by_key;
-    needs_key && !table.deferrable_key.is_empty() && tables::key(table).is_empty()
+    let uses_any_primary_key =
+        spec.format.debezium.debezium_version.is_some() && !partitioned_by_key;
+    needs_key
+        && !uses_any_primary_key
+        && !table.deferrable_key.is_empty()
+        && tables::key(table).is_empty()
 }
 
 fn loses_values(table: &TableFacts, rule: Option<&ObjectRule>) -> bool {

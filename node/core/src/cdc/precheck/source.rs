@@ -97,7 +97,7 @@ pub fn check_source(input: &SourceInput<'_>) -> Vec<CheckItem> {
             .item("synchronous_standby"),
         environment::wal_retention(input.spec, facts).item("wal_retention"),
         environment::heartbeat_privileges(input.spec, facts).item("heartbeat_rights"),
-        environment::slots_on_database(facts).item("slots_on_database"),
+        environment::slots_on_database(input, facts).item("slots_on_database"),
         environment::clock_skew(facts).item("clock_skew"),
     ]
 }
@@ -262,7 +262,7 @@ fn slot(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding {
     {
         return in_use;
     }
-    let finding = match unusable(slot, input.spec.source.database.as_str()) {
+    let finding = match unusable_slot(slot, input.spec.source.database.as_str()) {
         None if input.started_before => Finding::pass(describe_slot(slot, facts)),
         None => start_position(input.spec.start, slot, facts),
         Some(message) if input.started_before => input.until_recovery(
@@ -424,7 +424,8 @@ fn describe_slot(slot: &SlotFacts, facts: &SourcePrecheck) -> String {
 }
 
 /// Returns the reason why the task cannot stream from `slot`, if any.
-fn unusable(slot: &SlotFacts, database: &str) -> Option<String> {
+#[must_use]
+pub fn unusable_slot(slot: &SlotFacts, database: &str) -> Option<String> {
     if slot.plugin != "pgoutput" {
         Some("the slot's plugin is not pgoutput".into())
     } else if slot.database != database {

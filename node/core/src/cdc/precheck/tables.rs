@@ -216,6 +216,7 @@ pub(super) fn keyed(input: &SourceInput<'_>, observed: &SourcePrecheck) -> Findi
         if !matches!(table.kind, 'r' | 'p')
             || is_system_table(table)
             || rule.is_some_and(inserts_only)
+            || is_published_without_identity(input, observed, table)
         {
             continue;
         }
@@ -289,6 +290,20 @@ fn is_system_table(table: &TableFacts) -> bool {
 /// Whether the rule selects neither UPDATE nor DELETE, so that no replica identity is needed.
 fn inserts_only(rule: &ObjectRule) -> bool {
     !rule.operations.update && !rule.operations.delete
+}
+
+/// Whether the task reads Debezium's publication, which already keeps the table from having updates and
+/// deletes.
+fn is_published_without_identity(
+    input: &SourceInput<'_>,
+    observed: &SourcePrecheck,
+    table: &TableFacts,
+) -> bool {
+    let mut published = observed.publication.iter().flat_map(|it| &it.tables);
+    input.spec.format.debezium.debezium_version.is_some()
+        && input.spec.source.publication != Managed::Managed
+        && !has_replica_identity(table)
+        && published.any(|it| it.name == table.name)
 }
 
 /// Describes the filter, key and partitioning columns that are outside the replica identity.

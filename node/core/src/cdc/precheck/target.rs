@@ -8,7 +8,7 @@ use tidewire_shared::{ByteSize, Fault, FaultKind, Remedy};
 
 use super::tables::key;
 use super::topics;
-use crate::cdc::facts::{SourcePrecheck, TargetPrecheck};
+use crate::cdc::facts::{ColumnFacts, SourcePrecheck, TableFacts, TargetPrecheck};
 use crate::cdc::identifier::qualified;
 use crate::cdc::objects::ResolvedTable;
 use crate::facts::{OtherTask, Release, TopicFacts};
@@ -237,27 +237,46 @@ fn policy(input: &TargetInput<'_>, brokers: u32) -> Finding {
     Problem::finding(problems, "records would be refused or removed", warning)
 }
 
-/// Explains why `topic` may receive records without a key, which a compacted topic rejects. The
-/// flag is false if only a TRUNCATE or a dead letter would cause this.
-fn keyless(input: &TargetInput<'_>, topic: &str) -> Option<(String, bool)> {
+/// Why a topic may receive records without a key, which a compacted topic rejects.
+struct Keyless {
+    reason: String,
+    /// `false` if only a TRUNCATE or a dead letter would cause this.
+    is_certain: bool,
+    remedy: &'static str,
+}
+
+fn keyless(input: &TargetInput<'_>, topic: &str) -> Option<Keyless> {
     let spec = input.spec;
     if spec.format.key == RecordKey::None {
-        return Some(("format.key is none".to_owned(), true));
+        let reason = "format.key is none".to_owned();
+        return Some(Keyless { reason, is_certain: true, remedy: "set format.key: json" });
     }
     let dead_letter =
         matches!(&spec.on_bad_record, BadRecord::DeadLetter(dead_letter) if dead_letter == topic);
     let of_topic = |table: &&ResolvedTable| dead_letter || table.topic == topic;
     let mut tables = input.tables.iter().filter(of_topic);
     let facts = input.source.map_or(&[][..], |observed| &observed.tables);
+    let options = &spec.format.debezium;
+    let has_key = |table: &TableFacts| {
+        let is_chosen =
+            |it: &ColumnFacts| table.name.has_match(&it.name, &options.key_columns) == Ok(true);
+        !key(table).is_empty()
+            || (options.debezium_version.is_some() && !table.debezium_key().is_empty())
+            || table.columns.iter().any(is_chosen)
+    };
     tables.find_map(|table| {
         let truncates = spec.objects.get(table.rule).is_some_and(|rule| rule.operations.truncate);
-        let facts = facts.iter().find(|facts| facts.name == table.name);
-        if facts.is_some_and(|facts| key(facts).is_empty()) {
-            return Some((format!("{} has no key", qualified(&table.name)), !dead_letter));
+        let name = qualified(&table.name);
+        if facts.iter().any(|facts| facts.name == table.name && !has_key(facts)) {
+            let (reason, remedy) = (format!("{name} has no key"), "give the table a primary key");
+            return Some(Keyless { reason, is_certain: !dead_letter, remedy });
         }
         // A rejected TRUNCATE stops the task, because it has no row to put in a dead letter.
-        (truncates && table.topic == topic)
-            .then(|| (format!("a TRUNCATE of {} has no key", qualified(&table.name)), false))
+        (truncates && table.topic == topic).then(|| Keyless {
+            reason: format!("a TRUNCATE of {name} has no key"),
+            is_certain: false,
+            remedy: "remove truncate from the table's operations",
+        })
     })
 }
 
@@ -269,7 +288,7 @@ fn topic_problems(input: &TargetInput<'_>, topic: &TopicFacts, brokers: u32) -> 
     let set = |setting: &str| alter_config(&spec.target.brokers, name, setting);
     let mut problems = Vec::new();
     if topic.cleanup_policy.split(',').any(|policy| policy.trim() == "compact") {
-        problems.push(compaction_problem(input, topic, set("cleanup.policy=delete")));
+        problems.extend(compaction_problem(input, topic, set("cleanup.policy=delete")));
     }
     let largest = spec.limits.record_bytes.0;
     if topic.is_on_legacy_brokers() && largest > OLD_MESSAGE_BYTES {
@@ -285,7 +304,9 @@ fn topic_problems(input: &TargetInput<'_>, topic: &TopicFacts, brokers: u32) -> 
         ));
     }
     if topic.max_message_bytes < largest {
-        problems.push(Problem::overridable(
+        // Debezium would have failed on the same record.
+        let problem = if spec.replaces_debezium() { Problem::warn } else { Problem::overridable };
+        problems.push(problem(
             format!(
                 "{name} accepts up to {} bytes (max.message.bytes), but limits.recordBytes is \
                  {largest}",
@@ -322,12 +343,23 @@ fn topic_problems(input: &TargetInput<'_>, topic: &TopicFacts, brokers: u32) -> 
     problems
 }
 
-fn compaction_problem(input: &TargetInput<'_>, topic: &TopicFacts, remedy: Remedy) -> Problem {
+/// `end_compaction` is not offered after a takeover, where consumers already rely on the compaction.
+fn compaction_problem(
+    input: &TargetInput<'_>,
+    topic: &TopicFacts,
+    end_compaction: Remedy,
+) -> Option<Problem> {
     let what = format!("{} is compacted (cleanup.policy {})", topic.name, topic.cleanup_policy);
-    let Some((why, certain)) = keyless(input, &topic.name) else {
+    let is_takeover = input.spec.replaces_debezium();
+    let Some(Keyless { reason, is_certain, remedy }) = keyless(input, &topic.name) else {
         // Records are changes, so the latest one for a key may not be enough to reconstruct the row.
-        return Problem::warn(format!("{what}, so earlier changes of a key are removed"), remedy);
+        let what = format!("{what}, so earlier changes of a key are removed");
+        return (!is_takeover).then(|| Problem::warn(what, end_compaction));
     };
-    let what = format!("{what} and refuses records without a key: {why}");
-    if certain { Problem::fail(what, remedy) } else { Problem::overridable(what, remedy) }
+    let what = format!("{what} and refuses records without a key: {reason}");
+    Some(match is_certain {
+        _ if is_takeover => Problem::warn(what, remedy),
+        true => Problem::fail(what, Remedy::from(remedy).or(end_compaction)),
+        false => Problem::overridable(what, Remedy::from(remedy).or(end_compaction)),
+    })
 }

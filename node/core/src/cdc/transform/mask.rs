@@ -67,7 +67,10 @@ pub(crate) fn bind(
                 is_serialized: hash.java_serialization,
             }
         }
-        (text, ..) => ColumnMask::Replace(text.clone().unwrap_or_default()),
+        (text, ..) => ColumnMask::Replace {
+            text: text.clone().unwrap_or_default(),
+            keeps_null: mask.keep_null,
+        },
     };
     Ok(Some(Arc::new(bound)))
 }
@@ -81,7 +84,7 @@ impl ColumnMask {
     /// Appends the masked form of a value of `column`.
     pub(crate) fn apply(&self, column: &RelationColumn, value: &[u8], out: &mut Vec<u8>) {
         match self {
-            Self::Replace(text) => out.extend_from_slice(text.as_bytes()),
+            Self::Replace { text, .. } => out.extend_from_slice(text.as_bytes()),
             Self::Truncate(length) => out.extend_from_slice(truncated(column, value, *length)),
             Self::Hash { algorithm, salt, is_serialized } => {
                 let (start, serialized) =
@@ -151,7 +154,11 @@ pub(crate) fn mask_row(relation: &Relation, first: usize, batch: &mut ChangeBatc
     for (value, column) in batch.columns.iter_mut().skip(first).zip(relation.columns.iter().cycle())
     {
         let Some(mask) = column.detail.mask.as_deref() else { continue };
-        if value.kind == ColumnKind::Text || matches!(mask, ColumnMask::Replace(_)) {
+        let is_masked = match mask {
+            ColumnMask::Replace { keeps_null, .. } => !keeps_null || value.kind != ColumnKind::Null,
+            _ => value.kind == ColumnKind::Text,
+        };
+        if is_masked {
             masked.clear();
             mask.apply(
                 column,

@@ -12,6 +12,7 @@ use crate::cdc::batch::ChangeBatch;
 use crate::cdc::change::{Operation, Value};
 use crate::cdc::encode::reader::{Position, RecordReader, Row, RowChange};
 use crate::cdc::encode::{EncodedBatch, column_name, flattened_reader, reader_for};
+use crate::cdc::envelope::payload;
 use crate::cdc::relation::Relation;
 
 /// The number of buckets into which [`Entry::bucket`] divides the keys.
@@ -69,6 +70,8 @@ pub(super) struct Event {
     pub(super) position: Option<Position>,
     /// Whether the record has the whole old row, so that its new row may list only what changed.
     pub(super) has_old_row: bool,
+    /// Whether its key has the columns of another table's key, so that this name may once have been that table's.
+    pub(super) has_foreign_key: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
@@ -120,8 +123,19 @@ pub(super) struct Table {
     /// For a repair, the names of [`Relation::locating_columns`].
     locating_columns: Vec<String>,
     /// The offset of the last truncate in each partition.
-    pub(super) truncated_at: HashMap<u32, i64>,
+    truncated_at: HashMap<u32, i64>,
+    /// The LSN of the last truncate, if that is one record for all partitions. Its lock puts each other
+    /// change of the table before or after it.
+    truncate_lsn: Option<u64>,
     pub(super) tally: Tally,
+}
+
+impl Table {
+    /// Whether a truncate follows `event`.
+    pub(super) fn is_truncated(&self, event: Event) -> bool {
+        self.truncated_at.get(&event.partition).is_some_and(|at| event.offset < *at)
+            || event.position.is_some_and(|(_, lsn)| Some(lsn) < self.truncate_lsn)
+    }
 }
 
 /// Turns the rows of a topic's tables, and then the topic's records, into entries.
@@ -265,6 +279,7 @@ impl Collector {
             in_window,
             position: None,
             has_old_row: false,
+            has_foreign_key: false,
         };
         let follows_delete = self.after_delete.remove(&partition);
         let Some(value) = value.filter(|value| !self.reader.is_tombstone(value)) else {
@@ -282,10 +297,29 @@ impl Collector {
         }
         event.position = change.position;
         for table in self.by_name.get(&change.table).cloned().unwrap_or_default() {
+            event.has_foreign_key =
+                record.readable_key.is_some_and(|key| self.is_foreign_key(table, key));
             if self.add_change(table, event, key, &change, out).is_none() {
                 self.tables[table].tally.caveats.insert(Caveat::KeyNotCarried);
             }
         }
+    }
+
+    /// Rows that are folded by their key columns are not otherwise matched with those of a table that has
+    /// another key.
+    fn is_foreign_key(&self, table: usize, key: &[u8]) -> bool {
+        let own = &self.tables[table].key;
+        let mut others = self.tables.iter().map(|it| &it.key).filter(|it| *it != own).peekable();
+        if !self.repairs || self.identity == RowIdentity::Address || others.peek().is_none() {
+            return false;
+        }
+        let key = payload(key);
+        let has_columns = |columns: &Vec<String>| {
+            key.as_object().is_some_and(|key| {
+                key.len() == columns.len() && columns.iter().all(|name| key.contains_key(name))
+            })
+        };
+        !has_columns(own) && others.any(has_columns)
     }
 
     /// Applies a tombstone that does not follow its delete, as compaction leaves it.
@@ -337,6 +371,9 @@ impl Collector {
             Operation::Truncate => {
                 let table = &mut self.tables[index];
                 table.truncated_at.insert(event.partition, event.offset);
+                if self.format.debezium.debezium_version.is_some() {
+                    table.truncate_lsn = event.position.map(|(_, lsn)| lsn).max(table.truncate_lsn);
+                }
                 table.tally.caveats.extend(event.in_window.then_some(Caveat::Truncated));
                 return Some(());
             }

@@ -114,6 +114,8 @@ struct KeyInPartition {
     /// The offset of the last record.
     offset: i64,
     record_key: Option<Vec<u8>>,
+    /// See [`Event::has_foreign_key`].
+    has_foreign_key: bool,
     /// The last update kept values of earlier records.
     patched: bool,
     /// The last record lacks a value that the source row has.
@@ -160,9 +162,7 @@ impl Fold {
     pub fn add(&mut self, entry: Entry) {
         let Entry { table: index, key, event, mut cells, label, locator, record_key } = entry;
         let Some(table) = self.collected.tables.get(index) else { return };
-        let truncated =
-            |it: Event| table.truncated_at.get(&it.partition).is_some_and(|at| it.offset < *at);
-        if event.is_some_and(truncated) {
+        if event.is_some_and(|event| table.is_truncated(event)) {
             return;
         }
         let row_bytes = OVERHEAD_BYTES + table.columns.len() * size_of::<Cell>();
@@ -258,6 +258,7 @@ impl Fold {
                 Some(_) if others.any(|other| other.is_alive(tables[other.table].is_scanned)) => {
                     Correction::Keep(Caveat::SharedKey)
                 }
+                Some(it) if it.has_foreign_key => Correction::Keep(Caveat::SharedKey),
                 Some(_) if state.locator.is_empty() => Correction::Keep(Caveat::KeyNotCarried),
                 Some(it) => Correction::Delete(Address {
                     partition: it.partition,
@@ -319,6 +320,7 @@ impl Keyed {
         }
         state.position = event.position.unwrap_or(state.position);
         (state.offset, state.record_key) = (event.offset, record_key);
+        state.has_foreign_key = event.has_foreign_key;
         state.patched = event.effect == Effect::Update && cells.contains(&NOT_CARRIED);
         let mut values = cells.iter().zip(source.unwrap_or_default());
         state.lacks_value = !event.has_old_row

@@ -103,6 +103,7 @@ fn relation(topic: u16) -> Relation {
         identity: 'f',
         columns: vec![column("prefix", TEXT), column("content", BYTEA)],
         key: vec![0],
+        debezium_key: None,
         key_known: true,
         partition_columns: vec![0],
         unique_keys: Vec::new(),

@@ -152,7 +152,7 @@ impl Column {
         Schema::structure(columns.into_iter().map(|it| (&it.field, it.schema.clone())))
     }
 
-    fn invalid(&self) -> InvalidValue {
+    pub(super) fn invalid(&self) -> InvalidValue {
         InvalidValue { index: self.index, expected: "a value of its type" }
     }
 

@@ -113,6 +113,7 @@ impl RecordFormat for DebeziumJson {
             {
                 &flattened.null_row
             }
+            Shape::Outbox(outbox) if outbox.is_binary => return outbox.write_bytes(out, row.new),
             Shape::Outbox(outbox) => {
                 self.json.clear();
                 let own = outbox.write(&mut self.json, row.new, &mut self.values)?;
@@ -149,7 +150,8 @@ impl RecordFormat for DebeziumJson {
             self.values.write(out, &outbox.key, value)?;
         } else if plan.key_columns().len() > 0 {
             start = plan.key.begin(out);
-            self.values.open_row(out, plan.key_columns(), row.image(), Missing::Unavailable)?;
+            let missing = if row.has_new() { Missing::Unavailable } else { Missing::Absent };
+            self.values.open_row(out, plan.key_columns(), row.image(), missing)?;
             out.push(b'}');
         } else {
             return Ok(false);

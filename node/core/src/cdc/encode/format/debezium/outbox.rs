@@ -8,6 +8,7 @@ use super::expand;
 use super::profile::Profile;
 use crate::cdc::batch::Image;
 use crate::cdc::change::Value;
+use crate::cdc::data_type::{LogicalType, binary};
 use crate::cdc::encode::json;
 use crate::cdc::encode::rejection::Rejection;
 use crate::cdc::relation::Relation;
@@ -28,6 +29,8 @@ pub(super) struct OutboxPlan {
     /// Whether a payload that has no schema is written as it is. Debezium makes it a string.
     passes_json: bool,
     tombstone_if_empty: bool,
+    /// Whether the value consists of the bytes of the payload.
+    pub(super) is_binary: bool,
 }
 
 impl OutboxPlan {
@@ -57,6 +60,10 @@ impl OutboxPlan {
                 && !profile.is_exact()
                 && profile.encodings()[1] == Encoding::Json,
             tombstone_if_empty: outbox.tombstone_if_empty,
+            is_binary: outbox.binary_payload
+                && outbox.fields.is_empty()
+                && !profile.keeps_values
+                && relation.columns[index(&outbox.payload)].logical_type() == LogicalType::Bytea,
         }
     }
 
@@ -66,7 +73,16 @@ impl OutboxPlan {
         let is_null = self.payload.is_null(payload);
         let is_blank = matches!(payload, Value::Text(text) if text.trim_ascii().is_empty());
         (self.tombstone_if_empty && (is_null || is_blank))
-            || (is_null && self.fields.is_empty() && !serializer.writes_null())
+            || (is_null && self.fields.is_empty() && (self.is_binary || !serializer.writes_null()))
+    }
+
+    /// Writes a `bytea` payload as it is.
+    pub(super) fn write_bytes(&self, out: &mut Vec<u8>, image: Image<'_>) -> Result<(), Rejection> {
+        let written = match image.value(self.payload.index) {
+            Value::Text(text) => binary::bytea(text, out),
+            Value::Null | Value::Missing => None,
+        };
+        written.ok_or_else(|| self.payload.invalid().into())
     }
 
     /// Writes the value as JSON. Returns its serializer if the schema depends on the row.

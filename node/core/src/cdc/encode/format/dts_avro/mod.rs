@@ -255,6 +255,7 @@ mod tests {
             topic: 0,
             identity: 'd',
             columns: types.map(column).into(),
+            debezium_key: None,
             key_known: true,
 
             key: vec![0],

@@ -1,0 +1,91 @@
+//! Implements `tidewire import --take-over --dry-run`: checks what `apply --start` will check.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+use tidewire_client::{Admin, Client, Exit, Failure};
+use tidewire_import::{Connector, Import};
+use tidewire_proto::admin::v1 as pb;
+use tidewire_proto::admin::v1::precheck_task_request::Subject;
+use tidewire_proto::convert::required;
+use tidewire_shared::TaskSpec;
+use tidewire_shared::precheck::PrecheckReport;
+
+use crate::command::wait;
+use crate::output::precheck::{PrecheckView, precheck_table};
+use crate::output::{Format, print, progress};
+
+/// This item fails while the connector streams. The takeover has checked the slot in its place.
+const SLOT_ITEM: &str = "slot_state";
+
+#[derive(Serialize)]
+struct Checked {
+    task: String,
+    precheck: PrecheckView,
+}
+
+/// `stores_secrets` is whether the takeover will store the secrets whose values the import has.
+pub(super) async fn check(
+    client: &Client,
+    import: &Import,
+    stores_secrets: bool,
+    format: Format,
+) -> Result<(), Failure> {
+    let secrets = if stores_secrets { import.secrets.clone() } else { BTreeMap::new() };
+    let (mut checked, mut failures) = (Vec::new(), Vec::new());
+    for task in &import.tasks {
+        let spec = task
+            .document
+            .spec(&secrets)
+            .map_err(|it| Failure::failed("the imported document", it))?;
+        let (name, object) = (spec.name().to_string(), format!("task {}", spec.name()));
+        check_name(client, &name, &object).await?;
+        progress(format, &format!("prechecking {object}"));
+        let report = precheck(client, spec, &object).await?;
+        if !report.passed() {
+            let failure =
+                Failure { details: Box::default(), ..wait::precheck_failed(&object, &report) };
+            failures.push(failure.remedy("apply the fixes above, then run the dry run again"));
+        }
+        if let Connector::Debezium { slot, drops_slot: true, .. } = &task.connector {
+            let reason = "is dropped when the connector stops, because of slot.drop.on.stop";
+            failures.push(Failure::refused(format!("slot {slot}"), reason).remedy(
+                "end the worker with SIGKILL instead of stopping the connector, and then take over",
+            ));
+        }
+        checked.push(Checked { task: name, precheck: report.into() });
+    }
+    print(format, &checked, |wide| {
+        let table =
+            |it: &Checked| format!("task {}\n{}", it.task, precheck_table(&it.precheck, wide));
+        Vec::from_iter(checked.iter().map(table)).join("\n\n")
+    })?;
+    Failure::all(failures).map_or(Ok(()), Err)
+}
+
+async fn check_name(client: &Client, name: &str, object: &str) -> Result<(), Failure> {
+    let request = pb::GetTaskRequest { name: name.to_owned() };
+    match client.call(object, request, Admin::get_task).await {
+        Ok(_) => {
+            Err(Failure::refused(object, "already exists, so the takeover could not create it")
+                .remedy(format!(
+                    "delete it with `tidewire task delete {name}` if it was only a trial"
+                )))
+        }
+        Err(failure) if failure.exit == Exit::NotFound => Ok(()),
+        Err(failure) => Err(failure),
+    }
+}
+
+async fn precheck(
+    client: &Client,
+    spec: TaskSpec,
+    object: &str,
+) -> Result<PrecheckReport, Failure> {
+    let request =
+        pb::PrecheckTaskRequest { subject: Some(Subject::Spec(spec.into())), waive: None };
+    let response = client.call(object, request, Admin::precheck_task).await?;
+    let mut report: PrecheckReport = required("report", response.report)?;
+    report.items.retain(|item| item.name != SLOT_ITEM);
+    Ok(report)
+}

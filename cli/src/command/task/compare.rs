@@ -1,0 +1,43 @@
+//! Implements `tidewire task compare`.
+
+use std::time::Duration;
+
+use tidewire_client::{Admin, Client, Exit, Failure};
+use tidewire_proto::compare::v1::CompareTaskRequest;
+use tidewire_shared::{Period, TaskName};
+
+use crate::output::compare::ComparisonView;
+use crate::output::{Format, print, progress};
+
+const DEFAULT_TIMEOUT: Duration = Duration::from_mins(3);
+
+pub(super) async fn run(
+    client: &Client,
+    name: &TaskName,
+    period: Period,
+    format: Format,
+) -> Result<(), Failure> {
+    let object = format!("task {name}");
+    let client = if client.timeout_is_explicit {
+        client.clone()
+    } else {
+        client.with_timeout(DEFAULT_TIMEOUT)
+    };
+    progress(format, &format!("reading the records of the last {period} on both sides"));
+    let request = CompareTaskRequest { name: name.to_string(), period_ms: period.0 };
+    let response = client.call(&object, request, Admin::compare_task).await;
+    // Exit code 1 is reserved for a difference.
+    let response = response.map_err(|failure| match failure.exit {
+        Exit::Failed => Failure { exit: Exit::Refused, ..failure },
+        _ => failure,
+    })?;
+    let view = ComparisonView::new(name.as_str(), response);
+    print(format, &view, |_| view.report())?;
+    match view.result.as_str() {
+        "match" => Ok(()),
+        "differs" => Err(Failure::new(Exit::Failed, "differs", object, "differs from production")
+            .remedy("read those records, and correct the document or tell their consumers before the takeover")),
+        _ => Err(Failure::new(Exit::Refused, "inconclusive", object, view.reasons.join("; "))
+            .remedy("compare again when both tools have delivered new changes, or raise --period")),
+    }
+}

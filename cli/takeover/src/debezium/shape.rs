@@ -1,0 +1,75 @@
+//! Checks that the configuration is the one with which the connector wrote its last record.
+
+use serde_json::Value;
+use tidewire_kafka::SourceRecord;
+use tidewire_node_core::cdc::envelope::has_schema;
+use tidewire_shared::spec::{DebeziumOptions, Encoding};
+use tidewire_shared::{Fault, FaultKind};
+
+/// What a table's record shows about the converters and transforms.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Shape {
+    pub(super) timestamp: i64,
+    /// The encodings of the key and of the value.
+    encodings: [Option<Encoding>; 2],
+    /// `None` if the value cannot be read.
+    is_flattened: Option<bool>,
+}
+
+impl Shape {
+    /// `payload` is the record's decoded value.
+    pub(super) fn of(record: &SourceRecord<'_>, payload: &Value) -> Self {
+        Self {
+            timestamp: record.timestamp.millis(),
+            encodings: [record.key, record.value].map(|bytes| encoding(bytes?)),
+            is_flattened: payload
+                .is_object()
+                .then(|| payload["source"]["connector"] != "postgresql"),
+        }
+    }
+
+    pub(super) fn check(self, topic: &str, options: &DebeziumOptions) -> Result<(), Fault> {
+        let contradiction = |what: String| {
+            let message = format!("contradicts the last record of topic {topic}: {what}");
+            Fault::new(FaultKind::SourceState, "the configuration", message)
+                .remedy("import the running connector with --connect URL, and check that --worker names its worker's settings")
+        };
+        for ((part, found), configured) in
+            ["key", "value"].iter().zip(self.encodings).zip(options.encodings())
+        {
+            if let Some(found) = found.filter(|found| *found != configured) {
+                let [found, configured] = [found, configured].map(describe);
+                return Err(contradiction(format!(
+                    "its {part} is {found}, but {part}.converter writes {configured}"
+                )));
+            }
+        }
+        match (self.is_flattened, options.flatten.is_some()) {
+            (Some(true), false) => {
+                Err(contradiction("it has no envelope, but no transform removes that".into()))
+            }
+            (Some(false), true) => {
+                Err(contradiction("it has the envelope, which a transform removes".into()))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+fn encoding(bytes: &[u8]) -> Option<Encoding> {
+    match serde_json::from_slice::<Value>(bytes) {
+        Ok(json) if has_schema(&json) => Some(Encoding::JsonWithSchema),
+        Ok(_) => Some(Encoding::Json),
+        Err(_) if bytes.starts_with(b"Struct{") => Some(Encoding::String),
+        Err(_) => bytes.starts_with(&[0]).then_some(Encoding::Avro),
+    }
+}
+
+fn describe(encoding: Encoding) -> &'static str {
+    match encoding {
+        Encoding::Json => "JSON without a schema",
+        Encoding::JsonWithSchema => "JSON with a schema",
+        Encoding::Avro => "Avro",
+        Encoding::String => "a string",
+    }
+}

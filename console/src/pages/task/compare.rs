@@ -1,0 +1,32 @@
+//! Compares a rehearsal's records with those of the tool that it is to replace.
+
+use std::sync::Arc;
+
+use askama::Template;
+use tidewire_client::report::describe_location;
+use tidewire_client::{Admin, Failure};
+use tidewire_proto::compare::v1::{CompareTaskRequest, CompareTaskResponse};
+
+use super::Header;
+use crate::context::{Context, Page};
+use crate::format::{Moment, Quantity, Text};
+use crate::remedy::Fix;
+
+#[derive(Template)]
+#[template(path = "task/compare.html")]
+struct Compare<'a> {
+    page: &'a Header<'a>,
+    comparison: Option<CompareTaskResponse>,
+    failure: Option<Failure>,
+}
+
+pub(crate) async fn compare(cx: Arc<Context>) -> Page {
+    cx.require("CompareTask")?;
+    let mut view = Compare { page: &Header::fetch(&cx).await?, comparison: None, failure: None };
+    if cx.is_post {
+        let request = CompareTaskRequest { name: view.page.task.name.clone(), period_ms: 0 };
+        let response = cx.worker().call(&view.page.object(), request, Admin::compare_task).await;
+        view.comparison = response.map_err(|failure| view.failure = Some(failure)).ok();
+    }
+    view.page.render(&view)
+}

@@ -1,0 +1,106 @@
+//! The position in the WAL that a record of Debezium names, or one of a task with `debeziumVersion`.
+
+use serde_json::Value;
+use tidewire_shared::Lsn;
+
+/// Parses JSON that may be wrapped with its schema. Anything else is null.
+#[must_use]
+pub fn payload(bytes: &[u8]) -> Value {
+    let mut value: Value = serde_json::from_slice(bytes).unwrap_or_default();
+    if has_schema(&value) { value["payload"].take() } else { value }
+}
+
+/// Whether `value` is a payload with its schema.
+#[must_use]
+pub fn has_schema(value: &Value) -> bool {
+    value.get("schema").is_some() && value.get("payload").is_some()
+}
+
+/// Reads an LSN that is a number, or a number in a string.
+#[must_use]
+pub fn lsn(value: &Value) -> Option<Lsn> {
+    value.as_u64().or_else(|| value.as_str()?.parse().ok()).map(Lsn)
+}
+
+/// Reads a transaction ID. Debezium may include the epoch, which `pgoutput` does not send.
+#[must_use]
+pub fn xid(value: &Value) -> Option<u32> {
+    (value.as_u64()? & u64::from(u32::MAX)).try_into().ok()
+}
+
+/// The position of a change, a message or a transaction boundary.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RecordPosition {
+    /// Its own LSN. The rows of a `COPY` share one, and so do the records of a key change.
+    pub lsn: Lsn,
+    /// The transaction that it is inside of.
+    pub xid: Option<u32>,
+    /// The end of the last commit that the tool had received.
+    pub previous_commit: Option<Lsn>,
+}
+
+/// Where a record comes from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Provenance {
+    /// The replication stream.
+    Stream(RecordPosition),
+    /// A snapshot that precedes the stream.
+    Snapshot,
+    /// A snapshot whose rows are interleaved with changes.
+    IncrementalSnapshot,
+    /// A connector with another topic prefix.
+    OtherConnector,
+    /// It does not say, like a flattened row or an outbox event.
+    Unknown,
+}
+
+/// Reads the records of one partition in order, because a tombstone has the position of its delete.
+#[derive(Clone, Debug, Default)]
+pub struct EnvelopeReader {
+    last_delete: Option<(Vec<u8>, Provenance)>,
+}
+
+impl EnvelopeReader {
+    /// Returns the provenance of the next record, given the [`payload`] of its value.
+    pub fn next(&mut self, prefix: &str, key: Option<&[u8]>, value: Option<&Value>) -> Provenance {
+        let last_delete = self.last_delete.take();
+        let Some(value) = value else {
+            let delete = last_delete.filter(|(deleted, _)| Some(deleted.as_slice()) == key);
+            return delete.map_or(Provenance::Unknown, |(_, provenance)| provenance);
+        };
+        let source = &value["source"];
+        let provenance = if source["connector"] != "postgresql" {
+            boundary(value).map_or(Provenance::Unknown, Provenance::Stream)
+        } else if source["name"] != prefix {
+            Provenance::OtherConnector
+        } else if value["op"] != "r" {
+            change(source).map_or(Provenance::Unknown, Provenance::Stream)
+        } else if source["snapshot"] == "incremental" {
+            Provenance::IncrementalSnapshot
+        } else {
+            Provenance::Snapshot
+        };
+        self.last_delete = key.filter(|_| value["op"] == "d").map(|key| (key.to_vec(), provenance));
+        provenance
+    }
+}
+
+fn change(source: &Value) -> Option<RecordPosition> {
+    // The sequence is the end of the previous commit and the LSN, as a JSON array in a string.
+    let sequence: Value = serde_json::from_str(source["sequence"].as_str()?).ok()?;
+    Some(RecordPosition {
+        lsn: lsn(&source["lsn"])?,
+        xid: xid(&source["txId"]),
+        previous_commit: lsn(&sequence[0]),
+    })
+}
+
+fn boundary(value: &Value) -> Option<RecordPosition> {
+    let id = value["id"].as_str().filter(|_| value.get("event_count").is_some())?;
+    let (xid, lsn) = id.split_once(':')?;
+    let (xid, lsn) = (xid.parse().ok()?, Lsn(lsn.parse().ok()?));
+    Some(match value["status"].as_str()? {
+        "END" => RecordPosition { lsn, xid: None, previous_commit: Some(lsn) },
+        _ => RecordPosition { lsn, xid: Some(xid), previous_commit: None },
+    })
+}

@@ -1,0 +1,323 @@
+//! Matches the records of a rehearsal with those of the tool in production, change by change.
+//!
+//! The two sides begin and end at different changes. A record without a counterpart is therefore a
+//! difference only if its side has matched records both before and after it.
+
+use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
+
+/// A record, with hashes in place of its contents.
+#[derive(Clone, Debug, Default)]
+pub struct Sample {
+    /// Identifies the topic in production, also for a record of the rehearsal.
+    pub topic: usize,
+    /// The record's partition.
+    pub partition: u32,
+    /// The record's offset.
+    pub offset: i64,
+    /// Its partition in production's topic. `None` if the tools may choose any.
+    pub placement: Option<u32>,
+    /// The LSN of its change, if the record names one.
+    pub lsn: Option<u64>,
+    /// The end of the commit before that change.
+    pub previous_commit: Option<u64>,
+    /// The hash of the key.
+    pub key: u64,
+    /// The hash of the headers.
+    pub headers: u64,
+    /// The hash of the value. `None` for a tombstone.
+    pub value: Option<u64>,
+    /// Whether the other side has had time to write the same change.
+    pub is_settled: bool,
+}
+
+/// How two sides differ.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
+pub enum DifferenceKind {
+    /// Only production has the change.
+    Missing,
+    /// Only the rehearsal has it.
+    Extra,
+    /// It is in another topic.
+    Topic,
+    /// It is in another partition.
+    Partition,
+    /// The key has other bytes.
+    Key,
+    /// The headers differ.
+    Headers,
+    /// The value differs.
+    Value,
+    /// The topics' last batches are compressed differently.
+    Codec,
+}
+
+/// One difference.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Difference {
+    /// What differs.
+    pub kind: DifferenceKind,
+    /// The indexes of the samples of production and of the rehearsal.
+    pub samples: [Option<usize>; 2],
+}
+
+/// The result of [`compare`].
+#[derive(Clone, Debug, Default)]
+pub struct Outcome {
+    /// The number of pairs.
+    pub common: u64,
+    /// Those without a difference.
+    pub equal: u64,
+    /// The records that precede or follow the pairs.
+    pub uncompared: u64,
+    /// The differences.
+    pub differences: Vec<Difference>,
+    /// The topics that have a pair.
+    pub topics: BTreeSet<usize>,
+}
+
+/// Samples that are ordered among each other: those of one partition, or all that have an LSN.
+type Sequence = Option<(usize, u32)>;
+
+/// What two samples must have in common to form a pair.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Criterion {
+    /// Key and value, which no other sample has. Only such a pair locates samples without an LSN.
+    Unique,
+    Content,
+    Value,
+    Key,
+    Lsn,
+}
+
+/// The LSN or else the topic, the key, and the value.
+type Signature = (Result<u64, usize>, Option<u64>, Option<u64>);
+
+impl Sample {
+    fn signature(&self, criterion: Criterion) -> Option<Signature> {
+        let (change, has_value) = (self.lsn.ok_or(self.topic), self.value.map(|_| 0));
+        match criterion {
+            Criterion::Unique | Criterion::Content => Some((change, Some(self.key), self.value)),
+            Criterion::Value => Some((change, None, Some(self.value?))),
+            Criterion::Key => Some((change, Some(self.key), has_value)),
+            Criterion::Lsn => Some((Ok(self.lsn?), None, has_value)),
+        }
+    }
+
+    fn place(&self) -> Option<(Sequence, u64)> {
+        match self.lsn {
+            Some(_) => Some((None, self.previous_commit?)),
+            None => Some((Some((self.topic, self.partition)), self.offset.unsigned_abs())),
+        }
+    }
+}
+
+struct Side<'a> {
+    samples: &'a [Sample],
+    is_paired: Vec<bool>,
+    /// The first and last place of a pair in each sequence.
+    extent: HashMap<Sequence, (u64, u64)>,
+}
+
+impl<'a> Side<'a> {
+    fn new(samples: &'a [Sample]) -> Self {
+        Self { samples, is_paired: vec![false; samples.len()], extent: HashMap::new() }
+    }
+
+    fn is_inside(&self, sample: &Sample) -> bool {
+        let is_inside = |(sequence, at)| {
+            self.extent.get(&sequence).is_some_and(|(first, last)| *first < at && at < *last)
+        };
+        sample.is_settled && sample.place().is_some_and(is_inside)
+    }
+
+    fn unpaired(&self) -> impl Iterator<Item = (usize, &'a Sample)> {
+        self.samples.iter().enumerate().filter(|(index, _)| !self.is_paired[*index])
+    }
+
+    /// Returns the unpaired samples by signature, those inside the extent first.
+    fn candidates(&self, criterion: Criterion) -> HashMap<Signature, VecDeque<usize>> {
+        let (inside, outside): (Vec<_>, Vec<_>) =
+            self.unpaired().partition(|it| self.is_inside(it.1));
+        let outside = outside.into_iter().filter(|(_, sample)| match criterion {
+            Criterion::Unique | Criterion::Content => true,
+            _ => sample.is_settled && sample.lsn.is_some(),
+        });
+        let mut candidates = HashMap::<_, VecDeque<_>>::new();
+        for (index, sample) in inside.into_iter().chain(outside) {
+            if let Some(signature) = sample.signature(criterion) {
+                candidates.entry(signature).or_default().push_back(index);
+            }
+        }
+        candidates
+    }
+
+    fn pair(&mut self, index: usize, criterion: Criterion) {
+        self.is_paired[index] = true;
+        let sample = &self.samples[index];
+        let is_certain = sample.lsn.is_some() || criterion == Criterion::Unique;
+        if let Some((sequence, at)) = sample.place().filter(|_| is_certain) {
+            let (first, last) = self.extent.entry(sequence).or_insert((at, at));
+            (*first, *last) = (at.min(*first), at.max(*last));
+        }
+    }
+}
+
+/// Compares the samples of production with those of the rehearsal.
+#[must_use]
+pub fn compare(production: &[Sample], rehearsal: &[Sample]) -> Outcome {
+    let mut sides = [production, rehearsal].map(Side::new);
+    let mut pairs = Vec::new();
+    for criterion in
+        [Criterion::Unique, Criterion::Content, Criterion::Value, Criterion::Key, Criterion::Lsn]
+    {
+        let [mut theirs, ours] = sides.each_ref().map(|side| side.candidates(criterion));
+        for (signature, ours) in ours {
+            let theirs = theirs.remove(&signature).unwrap_or_default();
+            if criterion == Criterion::Unique && (theirs.len(), ours.len()) != (1, 1) {
+                continue;
+            }
+            for (theirs, ours) in theirs.into_iter().zip(ours) {
+                sides[0].pair(theirs, criterion);
+                sides[1].pair(ours, criterion);
+                pairs.push((theirs, ours));
+            }
+        }
+    }
+    pairs.sort_unstable();
+    let mut outcome = Outcome::default();
+    for (theirs, ours) in &pairs {
+        let kinds = differences(&production[*theirs], &rehearsal[*ours]);
+        outcome.common += 1;
+        outcome.equal += u64::from(kinds.is_empty());
+        outcome.topics.insert(rehearsal[*ours].topic);
+        let samples = [Some(*theirs), Some(*ours)];
+        outcome.differences.extend(kinds.into_iter().map(|kind| Difference { kind, samples }));
+    }
+    // Debezium repeats records after a restart.
+    let repeated =
+        pairs.iter().map(|(theirs, _)| &production[*theirs]).filter(|it| it.lsn.is_some());
+    let repeated: HashSet<_> = repeated.map(|it| it.signature(Criterion::Content)).collect();
+    for (index, sample) in sides[0].unpaired() {
+        let is_missing =
+            sides[0].is_inside(sample) && !repeated.contains(&sample.signature(Criterion::Content));
+        outcome.add_unpaired(is_missing, DifferenceKind::Missing, [Some(index), None]);
+    }
+    for (index, sample) in sides[1].unpaired() {
+        outcome.add_unpaired(
+            sides[1].is_inside(sample),
+            DifferenceKind::Extra,
+            [None, Some(index)],
+        );
+    }
+    outcome
+}
+
+impl Outcome {
+    fn add_unpaired(&mut self, differs: bool, kind: DifferenceKind, samples: [Option<usize>; 2]) {
+        if differs {
+            self.differences.push(Difference { kind, samples });
+        } else {
+            self.uncompared += 1;
+        }
+    }
+}
+
+fn differences(theirs: &Sample, ours: &Sample) -> Vec<DifferenceKind> {
+    let has_moved = ours.placement.is_some_and(|partition| partition != theirs.partition);
+    let kinds = [
+        (theirs.topic != ours.topic, DifferenceKind::Topic),
+        (theirs.topic == ours.topic && has_moved, DifferenceKind::Partition),
+        (theirs.key != ours.key, DifferenceKind::Key),
+        (theirs.headers != ours.headers, DifferenceKind::Headers),
+        (theirs.value != ours.value, DifferenceKind::Value),
+    ];
+    kinds.into_iter().filter_map(|(differs, kind)| differs.then_some(kind)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ops::Range;
+
+    use super::DifferenceKind as Kind;
+    use super::*;
+
+    /// One record for each of these changes, with or without its position.
+    fn samples(changes: Range<u64>, has_lsn: bool) -> Vec<Sample> {
+        let sample = |change: u64| Sample {
+            offset: change.cast_signed(),
+            placement: Some(0),
+            lsn: has_lsn.then_some(change * 10 + 5),
+            previous_commit: has_lsn.then_some(change * 10),
+            key: change % 4,
+            value: Some(change),
+            is_settled: true,
+            ..Sample::default()
+        };
+        changes.map(sample).collect()
+    }
+
+    fn kinds(production: &[Sample], rehearsal: &[Sample]) -> Vec<Kind> {
+        compare(production, rehearsal).differences.iter().map(|it| it.kind).collect()
+    }
+
+    #[test]
+    fn records_before_and_after_the_common_ones_are_no_difference() {
+        for has_lsn in [true, false] {
+            let outcome = compare(&samples(0..15, has_lsn), &samples(10..30, has_lsn));
+            assert_eq!((outcome.common, outcome.equal, outcome.uncompared), (5, 5, 25));
+            assert_eq!(outcome.differences, []);
+        }
+    }
+
+    #[test]
+    fn each_kind_of_difference_is_found() {
+        type Change = fn(&mut Sample);
+        let changes: [(Change, Kind); 4] = [
+            (|it| it.placement = Some(1), Kind::Partition),
+            (|it| it.key = 99, Kind::Key),
+            (|it| it.headers = 99, Kind::Headers),
+            (|it| it.value = Some(99), Kind::Value),
+        ];
+        for has_lsn in [true, false] {
+            let all = samples(0..9, has_lsn);
+            for (change, kind) in changes {
+                let mut changed = all.clone();
+                change(&mut changed[4]);
+                assert_eq!(kinds(&all, &changed), [kind]);
+            }
+            let mut fewer = all.clone();
+            fewer.remove(4);
+            assert_eq!(kinds(&all, &fewer), [Kind::Missing]);
+            assert_eq!(kinds(&fewer, &all), [Kind::Extra]);
+        }
+    }
+
+    #[test]
+    fn change_is_recognized_by_its_lsn_alone() {
+        let production = samples(0..1, true);
+        let other = Sample { topic: 1, key: 99, value: Some(99), ..production[0].clone() };
+        assert_eq!(kinds(&production, &[other]), [Kind::Topic, Kind::Key, Kind::Value]);
+    }
+
+    #[test]
+    fn record_that_the_other_side_may_still_write_is_no_difference() {
+        let (mut production, mut rehearsal) = (samples(0..9, true), samples(0..9, true));
+        production[7].is_settled = false;
+        rehearsal.remove(7);
+        assert_eq!(kinds(&production, &rehearsal), []);
+    }
+
+    #[test]
+    fn older_record_with_the_same_content_does_not_widen_the_comparison() {
+        let mut production = samples(0..20, false);
+        (production[0].key, production[0].value) = (production[15].key, production[15].value);
+        assert_eq!(kinds(&production, &samples(10..20, false)), []);
+    }
+
+    #[test]
+    fn records_that_debezium_repeats_are_no_difference() {
+        let production = [samples(0..6, true), samples(3..9, true)].concat();
+        assert_eq!(kinds(&production, &samples(0..9, true)), []);
+    }
+}

@@ -1,0 +1,94 @@
+//! Reads ranges of partitions to their ends.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use tidewire_shared::{Fault, Period};
+
+use super::{Item, SourcePartition, SourceRecord, scan};
+use crate::Isolation;
+use crate::topics::{OffsetSpec, Topics};
+
+const METADATA_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Some offsets of a partition.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PartitionRange {
+    /// The topic.
+    pub topic: String,
+    /// The partition number.
+    pub partition: u32,
+    /// The offsets.
+    pub offsets: Range<i64>,
+}
+
+impl PartitionRange {
+    /// Returns the part from `offset` on.
+    #[must_use]
+    pub fn from(&self, offset: i64) -> Self {
+        Self { offsets: offset.max(self.offsets.start)..self.offsets.end, ..self.clone() }
+    }
+}
+
+impl Topics {
+    /// Returns the retained offsets of all partitions of the topics that `is_wanted` selects, in order.
+    ///
+    /// # Errors
+    /// If the topics cannot be listed, or a partition has no leader.
+    pub fn ranges(&self, is_wanted: impl Fn(&str) -> bool) -> Result<Vec<PartitionRange>, Fault> {
+        let topics = self.list_basic(METADATA_TIMEOUT)?.with_all(&is_wanted)?;
+        let wanted = topics.iter().filter(|topic| is_wanted(&topic.name));
+        let mut partitions: Vec<_> = wanted
+            .flat_map(|it| (0..it.partitions).map(|number| (it.name.as_str(), number)))
+            .collect();
+        partitions.sort_unstable();
+        if partitions.is_empty() {
+            return Ok(Vec::new());
+        }
+        let starts = self.all_offsets(&partitions, OffsetSpec::Earliest)?;
+        let ends = self.all_offsets(&partitions, OffsetSpec::Latest(Isolation::Uncommitted))?;
+        let offsets = starts.into_iter().zip(ends).map(|(start, end)| start..end);
+        let range = |((topic, partition), offsets): ((&str, u32), _)| PartitionRange {
+            topic: topic.to_owned(),
+            partition,
+            offsets,
+        };
+        Ok(partitions.into_iter().zip(offsets).map(range).collect())
+    }
+
+    /// Passes the committed records of each range, with its index, to `wants_more` until that returns false.
+    ///
+    /// # Errors
+    /// The first error of `wants_more` or of the brokers. Also fails if `timeout` does not suffice.
+    pub fn read(
+        &self,
+        ranges: &[PartitionRange],
+        timeout: Duration,
+        mut wants_more: impl FnMut(usize, &SourceRecord<'_>) -> Result<bool, Fault>,
+    ) -> Result<(), Fault> {
+        let ranges =
+            Vec::from_iter(ranges.iter().enumerate().filter(|it| !it.1.offsets.is_empty()));
+        let start = |(_, it): &(usize, &PartitionRange)| {
+            SourcePartition::new(&it.topic, it.partition, it.offsets.start)
+        };
+        let from: Vec<_> = ranges.iter().map(start).collect();
+        let mut failure = None;
+        let finished = scan(self.settings(), &from, timeout, &|| false, |slot, item| {
+            let (Item::Record(record), Some((index, range))) = (item, ranges.get(slot)) else {
+                return false;
+            };
+            if failure.is_some() || record.offset >= range.offsets.end {
+                return false;
+            }
+            let result = wants_more(*index, &record).map_err(|fault| failure = Some(fault));
+            result == Ok(true) && record.offset + 1 < range.offsets.end
+        })?;
+        failure.map_or(Ok(()), Err)?;
+        let mut unfinished = ranges.iter().enumerate().filter(|(slot, _)| !finished.contains(slot));
+        let Some((_, (_, range))) = unfinished.next() else { return Ok(()) };
+        let limit = Period::from_secs(timeout.as_secs());
+        let message = format!("partition {} was not read to its end in {limit}", range.partition);
+        Err(Fault::new(self.settings().side().busy(), format!("topic {}", range.topic), message)
+            .remedy("check the partition's leader, and try again"))
+    }
+}

@@ -1,0 +1,69 @@
+//! Reads the records that `alreadyDelivered` refers to by their offsets.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tidewire_kafka::Settings;
+use tidewire_kafka::topics::Topics;
+use tidewire_node_core::cdc::encode::{FoundRecord, FoundRecords};
+use tidewire_node_core::cdc::envelope::{EnvelopeReader, Provenance, payload};
+use tidewire_registry::AvroDecoder;
+use tidewire_shared::spec::PostgresTask;
+use tidewire_shared::{Fault, PgPosition};
+
+use crate::runtime::target::blocking;
+
+const READ_TIMEOUT: Duration = Duration::from_mins(10);
+
+/// The offsets of Debezium's records, by topic and partition.
+type Offsets = BTreeMap<(String, u32), (i64, i64)>;
+
+/// Reads nothing once the stream has passed those records, or after a rewind.
+pub(super) async fn read(
+    task: &PostgresTask,
+    settings: &Settings,
+    position: &PgPosition,
+) -> Result<FoundRecords, Fault> {
+    let ahead = task.already_delivered.iter().filter(|it| it.before > Some(position.lsn));
+    let offsets: Offsets = ahead
+        .filter_map(|it| {
+            Some((it.topic.clone().zip(it.partition)?, it.from_offset.zip(it.to_offset)?))
+        })
+        .collect();
+    if offsets.is_empty() || position.incarnation > 0 {
+        return Ok(FoundRecords::default());
+    }
+    let (task, settings) = (task.clone(), settings.clone());
+    blocking(move || read_topics(&task, &settings, &offsets)).await
+}
+
+fn read_topics(
+    task: &PostgresTask,
+    settings: &Settings,
+    offsets: &Offsets,
+) -> Result<FoundRecords, Fault> {
+    let topics = Topics::new(settings)?;
+    let (mut ranges, mut ends) = (Vec::new(), Vec::new());
+    for range in topics.ranges(|name| offsets.keys().any(|(topic, _)| topic == name))? {
+        if let Some((from, to)) = offsets.get(&(range.topic.clone(), range.partition)) {
+            ranges.push(range.from(*from));
+            ends.push(*to);
+        }
+    }
+    let prefix = task.topic_prefix();
+    let mut decoder = AvroDecoder::new(&task.format)?;
+    let mut readers = vec![EnvelopeReader::default(); ranges.len()];
+    let mut found = FoundRecords::default();
+    topics.read(&ranges, READ_TIMEOUT, |index, record| {
+        let value = record.value.map(|bytes| decoder.decode(bytes)).transpose()?;
+        let value = value.map(|json| payload(&json));
+        let (key, value) = (record.key, value.as_ref());
+        if let Provenance::Stream(position) = readers[index].next(prefix, key, value) {
+            let add =
+                if record.offset < ends[index] { FoundRecords::add } else { FoundRecords::add_own };
+            add(&mut found, &ranges[index].topic, FoundRecord { lsn: position.lsn, key, value });
+        }
+        Ok(true)
+    })?;
+    Ok(found)
+}

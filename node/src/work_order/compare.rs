@@ -1,0 +1,324 @@
+//! Serves `task compare`: reads the recent records of a rehearsal's topics and of their counterparts in
+//! production. The matching is in [`tidewire_node_core::rehearsal`].
+
+mod content;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use tidewire_kafka::Settings;
+use tidewire_kafka::codec::codec_of;
+use tidewire_kafka::source::PartitionRange;
+use tidewire_kafka::topics::Topics;
+use tidewire_node_core::cdc::envelope::{EnvelopeReader, Provenance};
+use tidewire_node_core::cdc::hash;
+use tidewire_node_core::rehearsal::{self, Difference, DifferenceKind, Outcome, Sample};
+use tidewire_proto::compare::v1 as pb;
+use tidewire_proto::node::v1::Compare;
+use tidewire_shared::spec::{TopicRule, try_any};
+use tidewire_shared::topic_name::REHEARSAL_PREFIX;
+use tidewire_shared::{Fault, FaultKind, Remedy, TaskSpec};
+use tokio::sync::Semaphore;
+
+use crate::clock::now_ms;
+use crate::runtime::target::blocking;
+use crate::runtime::work_order::parse;
+use content::{Content, ContentReader};
+
+/// The offsets that are read on each side.
+const OFFSETS_MAX: i64 = 100_000;
+/// How many differences of each kind are listed.
+const LISTED_MAX: u64 = 3;
+/// How long one side gets to write what the other has written.
+const SETTLE_TIME: Duration = Duration::from_secs(2);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+const READ_TIMEOUT: Duration = Duration::from_secs(45);
+
+/// Limits the memory and threads that comparisons take from replication.
+static COMPARISONS: Semaphore = Semaphore::const_new(2);
+
+pub(super) async fn run(order: Compare) -> Result<pb::CompareTaskResponse, Fault> {
+    let Ok(permit) = COMPARISONS.try_acquire() else {
+        return Err(Fault::new(
+            FaultKind::TargetBusy,
+            "task compare",
+            "too many concurrent requests",
+        )
+        .remedy("wait for the other `tidewire task compare` commands to finish"));
+    };
+    let response = blocking(move || {
+        let _permit = permit;
+        let spec = parse(order.spec)?;
+        let rules: Result<Vec<_>, _> = order.topics.into_iter().map(TopicRule::try_from).collect();
+        let rules = rules.map_err(|error| Fault::new(FaultKind::Internal, "work order", error))?;
+        Comparison::new(&spec, &rules)?.run(order.period_ms)
+    });
+    response.await.map_err(|fault| match fault.kind {
+        FaultKind::TargetDenied => fault.remedy(
+            "grant the task's user Describe and Read on its topics and on those of production",
+        ),
+        _ => fault,
+    })
+}
+
+struct Comparison<'a> {
+    spec: &'a TaskSpec,
+    topics: Topics,
+    contents: ContentReader<'a>,
+    /// The names of production's topics, in order. Some may exist only in the rehearsal.
+    names: Vec<String>,
+    /// The partitions of production and of the rehearsal, as they were at the start.
+    sides: [Vec<PartitionRange>; 2],
+}
+
+impl<'a> Comparison<'a> {
+    fn new(spec: &'a TaskSpec, rules: &[TopicRule]) -> Result<Self, Fault> {
+        let topics = Topics::new(&Settings::new(spec.target(), spec.limits().record_bytes)?)?;
+        let task = spec.as_postgres();
+        // Heartbeats and transaction boundaries depend on what each tool receives.
+        let messages = task.and_then(|it| it.format.debezium.messages.as_ref()).map(|it| &it.topic);
+        let auxiliary = task.into_iter().flat_map(|it| it.auxiliary_topics());
+        let ignored: BTreeSet<_> = auxiliary
+            .filter(|topic| messages.is_none_or(|it| it != topic))
+            .filter_map(|topic| topic.strip_prefix(REHEARSAL_PREFIX))
+            .collect();
+        // The rehearsal may have no topic for a table that it omits.
+        let prefix = task.map(|task| format!("{}.", task.topic_prefix()));
+        let (mut names, mut is_rehearsal) = (BTreeSet::new(), false);
+        for topic in topics.list_basic(REQUEST_TIMEOUT)?.with_all_of(rules)? {
+            match topic.name.strip_prefix(REHEARSAL_PREFIX) {
+                Some(name) if try_any(rules, |rule| rule.selects(&topic.name))? => {
+                    names.insert(name.to_owned());
+                    is_rehearsal = true;
+                }
+                None if prefix.as_ref().is_some_and(|it| topic.name.starts_with(it)) => {
+                    names.insert(topic.name);
+                }
+                _ => {}
+            }
+        }
+        if !is_rehearsal {
+            let message = format!("has no topic whose name starts with `{REHEARSAL_PREFIX}`");
+            let import = Remedy::run("create a rehearsal", "tidewire import FILE --rehearse");
+            return Err(Fault::new(
+                FaultKind::Configuration,
+                format!("task {}", spec.name()),
+                message,
+            )
+            .remedy(import.then("apply and start it").then("compare that task")));
+        }
+        names.retain(|name| !ignored.contains(name.as_str()));
+        let (names, contents) = (Vec::from_iter(names), ContentReader::new(spec)?);
+        let mut comparison = Self { spec, topics, contents, names, sides: Default::default() };
+        comparison.sides = comparison.partitions()?;
+        Ok(comparison)
+    }
+
+    fn topic_index(&self, topic: &str) -> Option<usize> {
+        let name = topic.strip_prefix(REHEARSAL_PREFIX).unwrap_or(topic);
+        self.names.binary_search_by(|it| it.as_str().cmp(name)).ok()
+    }
+
+    fn partitions(&self) -> Result<[Vec<PartitionRange>; 2], Fault> {
+        let all = self.topics.ranges(|topic| self.topic_index(topic).is_some())?.into_iter();
+        Ok(all.partition::<Vec<_>, _>(|it| !it.topic.starts_with(REHEARSAL_PREFIX)).into())
+    }
+
+    fn run(mut self, period_ms: u64) -> Result<pb::CompareTaskResponse, Fault> {
+        let period_ms = self.limit_to(period_ms)?;
+        std::thread::sleep(SETTLE_TIME);
+        let later = self.partitions()?;
+        let samples = [self.read(0, &later[0])?, self.read(1, &later[1])?];
+        let outcome = rehearsal::compare(&samples[0], &samples[1]);
+        let Outcome { common, equal, uncompared, .. } = outcome;
+        let mut response =
+            pb::CompareTaskResponse { period_ms, common, equal, uncompared, ..Default::default() };
+        for difference in &outcome.differences {
+            if count(&mut response, difference.kind) <= LISTED_MAX {
+                response.differences.push(self.describe(difference, &samples)?);
+            }
+        }
+        self.compare_codecs(&outcome.topics, &mut response)?;
+        let written = samples[1].iter().filter(|it| it.is_settled).map(|it| it.topic);
+        for topic in BTreeSet::from_iter(written).difference(&outcome.topics) {
+            let name = &self.names[*topic];
+            if self.partition_count(0, name) == 0 {
+                let detail = format!("production has no topic {name}");
+                add_topic_difference(&mut response, DifferenceKind::Topic, name, detail);
+            } else {
+                response.reasons.push(format!("no record of topic {name} has a counterpart"));
+            }
+        }
+        if common == 0 {
+            response.reasons.push("the two sides have no change in common in this period".into());
+        }
+        let result = match (response.counts.is_empty(), response.reasons.is_empty()) {
+            (false, _) => "differs",
+            (true, false) => "inconclusive",
+            (true, true) => "match",
+        };
+        Ok(pb::CompareTaskResponse { result: result.to_owned(), ..response })
+    }
+
+    /// Drops the offsets before the period, which is halved until they are few enough. Returns its length.
+    fn limit_to(&mut self, mut period_ms: u64) -> Result<u64, Fault> {
+        let now = now_ms();
+        while period_ms > 0 {
+            let since = now.saturating_sub_unsigned(period_ms);
+            let mut is_small = true;
+            for side in &mut self.sides {
+                let times = Vec::from_iter(side.iter().map(|it| (&*it.topic, it.partition, since)));
+                let starts = self.topics.offsets_for_times(&times, REQUEST_TIMEOUT)?;
+                for (range, start) in side.iter_mut().zip(starts) {
+                    range.offsets.start = start?.unwrap_or(i64::MAX).min(range.offsets.end);
+                }
+                let offsets: i64 = side.iter().map(|it| it.offsets.end - it.offsets.start).sum();
+                is_small &= offsets <= OFFSETS_MAX;
+            }
+            if is_small {
+                return Ok(period_ms);
+            }
+            period_ms /= 2;
+        }
+        let message =
+            format!("have more than {OFFSETS_MAX} records after a timestamp in the future");
+        Err(Fault::new(FaultKind::TargetState, "the topics", message)
+            .remedy("correct the clocks of the node and of the producers"))
+    }
+
+    fn partition_count(&self, side: usize, topic: &str) -> usize {
+        self.sides[side].iter().filter(|it| it.topic == topic).count()
+    }
+
+    /// Reads one side up to the `later` ends of its partitions.
+    fn read(&mut self, side: usize, later: &[PartitionRange]) -> Result<Vec<Sample>, Fault> {
+        let ends =
+            BTreeMap::from_iter(later.iter().map(|it| ((&it.topic, it.partition), it.offsets.end)));
+        let mut ranges = self.sides[side].clone();
+        let mut partitions = Vec::new();
+        for range in &mut ranges {
+            let topic = self.topic_index(&range.topic).unwrap_or_default();
+            let counts = [
+                self.partition_count(0, &self.names[topic]),
+                self.partition_count(side, &range.topic),
+            ];
+            partitions.push((topic, counts, range.offsets.end, EnvelopeReader::default()));
+            range.offsets.end =
+                *ends.get(&(&range.topic, range.partition)).unwrap_or(&range.offsets.end);
+        }
+        let (task, mut samples) = (self.spec.as_postgres(), Vec::new());
+        self.topics.read(&ranges, READ_TIMEOUT, |index, record| {
+            let (topic, [in_production, own], settled_end, envelopes) = &mut partitions[index];
+            let (content, provenance) = self.contents.read(record, envelopes)?;
+            let position = match provenance {
+                Provenance::Stream(position) => Some(position),
+                Provenance::Unknown => None,
+                _ => return Ok(true),
+            };
+            let partition = ranges[index].partition;
+            let placement = match (task, record.key, i32::try_from(*in_production)) {
+                (Some(_), None, _) | (_, _, Ok(0) | Err(_)) => None,
+                (Some(_), Some(key), Ok(count)) if own != in_production => {
+                    Some(hash::of_record_key(key, count).unsigned_abs())
+                }
+                _ => Some(partition),
+            };
+            samples.push(Sample {
+                topic: *topic,
+                partition,
+                offset: record.offset,
+                placement,
+                lsn: position.map(|it| it.lsn.0),
+                previous_commit: position.and_then(|it| it.previous_commit).map(|it| it.0),
+                is_settled: record.offset < *settled_end,
+                ..content.hashes()
+            });
+            Ok(true)
+        })?;
+        Ok(samples)
+    }
+
+    fn describe(
+        &mut self,
+        difference: &Difference,
+        samples: &[Vec<Sample>; 2],
+    ) -> Result<pb::Difference, Fault> {
+        let [production, rehearsal] = [0, 1].map(|side| {
+            let sample = &samples[side][difference.samples[side]?];
+            let topic = [["", REHEARSAL_PREFIX][side], &self.names[sample.topic]].concat();
+            Some(pb::Location {
+                topic,
+                partition: Some(sample.partition),
+                offset: Some(sample.offset),
+            })
+        });
+        let detail = match (&production, &rehearsal) {
+            (Some(theirs), Some(ours)) => {
+                let contents = self.content_at(theirs)?.zip(self.content_at(ours)?);
+                contents.and_then(|(theirs, ours)| theirs.first_difference(&ours, difference.kind))
+            }
+            _ => None,
+        };
+        let kind = <&str>::from(difference.kind).to_owned();
+        Ok(pb::Difference { kind, production, rehearsal, detail: detail.unwrap_or_default() })
+    }
+
+    /// Returns `None` if compaction has removed the record.
+    fn content_at(&mut self, at: &pb::Location) -> Result<Option<Content>, Fault> {
+        let offsets = at.offset()..at.offset() + 1;
+        let range = PartitionRange { topic: at.topic.clone(), partition: at.partition(), offsets };
+        let mut content = None;
+        self.topics.read(&[range], REQUEST_TIMEOUT, |_, record| {
+            content = Some(self.contents.read(record, &mut EnvelopeReader::default())?.0);
+            Ok(false)
+        })?;
+        Ok(content)
+    }
+
+    fn compare_codecs(
+        &self,
+        topics: &BTreeSet<usize>,
+        response: &mut pb::CompareTaskResponse,
+    ) -> Result<(), Fault> {
+        let names = topics.iter().map(|topic| &self.names[*topic]);
+        let existing = names.filter(|name| self.partition_count(0, name) > 0);
+        let pairs =
+            Vec::from_iter(existing.map(|it| [it.clone(), format!("{REHEARSAL_PREFIX}{it}")]));
+        let all = Vec::from_iter(pairs.iter().flatten().map(String::as_str));
+        let codecs = codec_of(self.topics.settings(), &all, REQUEST_TIMEOUT)?;
+        for pair in &pairs {
+            match pair.each_ref().map(|topic| codecs.get(topic)) {
+                [Some(Ok(theirs)), Some(Ok(ours))] if theirs == ours => {}
+                [Some(Ok(theirs)), Some(Ok(ours))] => {
+                    let (theirs, ours) = (theirs.as_str(), ours.as_str());
+                    let detail = format!("{theirs} in production, {ours} in the rehearsal");
+                    add_topic_difference(response, DifferenceKind::Codec, &pair[0], detail);
+                }
+                _ => response.reasons.push(format!("the codec of topic {} is unknown", pair[0])),
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Counts a difference, and returns the number of its kind.
+fn count(response: &mut pb::CompareTaskResponse, kind: DifferenceKind) -> u64 {
+    let count = response.counts.entry(<&str>::from(kind).to_owned()).or_default();
+    *count += 1;
+    *count
+}
+
+fn add_topic_difference(
+    response: &mut pb::CompareTaskResponse,
+    kind: DifferenceKind,
+    name: &str,
+    detail: String,
+) {
+    if count(response, kind) <= LISTED_MAX {
+        let [production, rehearsal] = ["", REHEARSAL_PREFIX].map(|prefix| {
+            Some(pb::Location { topic: [prefix, name].concat(), ..Default::default() })
+        });
+        let kind = <&str>::from(kind).to_owned();
+        response.differences.push(pb::Difference { kind, production, rehearsal, detail });
+    }
+}

@@ -1,0 +1,102 @@
+//! Translates Kafka Connect's MaskField and ReplaceField, which see the columns only in a flattened row.
+
+use std::collections::BTreeMap;
+
+use fancy_regex::escape;
+use serde_json::{Value, json};
+use tidewire_document::quote_identifier;
+
+use crate::translation::Translation;
+
+/// What the transforms do to the columns of all tables.
+#[derive(Default)]
+pub(super) struct Fields {
+    pub(super) masks: Vec<Value>,
+    pub(super) include: Vec<String>,
+    pub(super) exclude: Vec<String>,
+    /// The new names by column.
+    pub(super) renames: BTreeMap<String, String>,
+}
+
+impl Fields {
+    /// Whether a ReplaceField has changed the row, so that a later transform sees other fields.
+    pub(super) fn is_replaced(&self) -> bool {
+        !(self.include.is_empty() && self.exclude.is_empty() && self.renames.is_empty())
+    }
+
+    pub(super) fn mask(&mut self, it: &mut Translation<'_>, prefix: &str) {
+        let key = format!("{prefix}fields");
+        let names = it.list(&key);
+        if names.is_empty() || names.iter().any(|name| is_added(it, name)) {
+            it.refuse(&key, "must name columns", "list only columns of the tables");
+        }
+        let text = it.text_or_empty(&format!("{prefix}replacement")).unwrap_or_default();
+        it.ignore(&format!("{prefix}replace.null.with.default"), "the mask leaves NULL as it is");
+        let mask = json!({"matching": expressions(&names), "replace": text, "keepNull": true});
+        self.masks.insert(0, mask);
+    }
+
+    pub(super) fn replace(&mut self, it: &mut Translation<'_>, prefix: &str) {
+        let key = |name: &str| format!("{prefix}{name}");
+        it.rename(&key("blacklist"), &key("exclude"));
+        it.rename(&key("whitelist"), &key("include"));
+        it.only_default(&key("replace.null.with.default"), "true", "remove it");
+        let (include, exclude) = (it.list(&key("include")), it.list(&key("exclude")));
+        for entry in it.list(&key("renames")) {
+            match entry.split_once(':').filter(|(old, _)| !is_added(it, old)) {
+                Some((old, new)) => {
+                    drop(self.renames.insert(quote_identifier(old), quote_identifier(new)))
+                }
+                None => it.refuse(
+                    &key("renames"),
+                    format!("`{entry}` renames no column"),
+                    "use COLUMN:NAME",
+                ),
+            }
+            it.warn(format!(
+                "{}: the task also renames a column in the record key, where the transform does not; do not \
+                 take over if one of these is a key column",
+                key("renames")
+            ));
+        }
+        let is_kept = |name: &str| {
+            let lists = |names: &[String]| names.iter().any(|it| it == name);
+            !lists(&exclude) && (include.is_empty() || lists(&include))
+        };
+        if is_added(it, DELETED) && !is_kept(DELETED) {
+            it.refuse(
+                &key("type"),
+                "removes the field `__deleted`",
+                "keep it, or handle deletes in another mode",
+            );
+        }
+        let [include_columns, exclude_columns] = [&include, &exclude].map(|names| {
+            expressions(&Vec::from_iter(names.iter().filter(|name| !is_added(it, name)).cloned()))
+        });
+        if !include.is_empty() && (include_columns.is_empty() || it.has("column.include.list")) {
+            it.refuse(
+                &key("include"),
+                "must be the only list of included columns",
+                "use column.include.list",
+            );
+        }
+        (self.include, self.exclude) = (include_columns, exclude_columns);
+        if let Some(added) = it.document.entry(ADDED_FIELDS).as_array_mut() {
+            added.retain(|field| field["name"].as_str().is_some_and(is_kept));
+        }
+    }
+}
+
+const DELETED: &str = "__deleted";
+const ADDED_FIELDS: &str = "format.flatten.fields";
+
+/// Whether ExtractNewRecordState adds a field of this name to the columns.
+fn is_added(it: &Translation<'_>, name: &str) -> bool {
+    let mut added = it.document.get(ADDED_FIELDS).as_array().into_iter().flatten();
+    added.any(|field| field["name"] == name)
+        || (name == DELETED && it.document.get("format.flatten.deletes") == "rewrite")
+}
+
+fn expressions(columns: &[String]) -> Vec<String> {
+    columns.iter().map(|column| format!(r".*\.{}", escape(column))).collect()
+}

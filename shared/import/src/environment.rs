@@ -1,0 +1,104 @@
+//! Reads a worker's settings from the environment variables of its container.
+
+use serde_json::Value;
+use tidewire_document::Problem;
+
+use crate::file::scalar;
+use crate::problem;
+use crate::translation::Properties;
+
+const OWN_FILE: &str =
+    "save the variables of the connector's worker as NAME=VALUE lines in a file of their own";
+
+/// Returns the settings of the worker among a Compose file's services or a resource's containers.
+pub(crate) fn worker(document: &Value) -> Result<Option<Properties>, Problem> {
+    let mut containers = Vec::new();
+    find_containers("", document, &mut containers);
+    let mut workers = Vec::new();
+    for (name, container) in containers {
+        let variables = variables(container);
+        if !variables.keys().any(|it| property_name(it) == "bootstrap.servers") {
+            continue;
+        }
+        if let Some(key) =
+            ["env_file", "envFrom", "extends"].iter().find(|it| container.get(it).is_some())
+        {
+            return Err(problem(
+                "",
+                format!("gives {name} further variables with `{key}`"),
+                OWN_FILE,
+            ));
+        }
+        workers.push((name, properties(variables)?));
+    }
+    // The workers of one group differ in their addresses.
+    let shared = |settings: &Properties| {
+        let is_address = |name: &str| {
+            ["rest.", "advertised.", "listeners"].iter().any(|it| name.starts_with(it))
+        };
+        Vec::from_iter(settings.clone().into_iter().filter(|(name, _)| !is_address(name)))
+    };
+    if workers.windows(2).any(|pair| shared(&pair[0].1) != shared(&pair[1].1)) {
+        let names = Vec::from_iter(workers.iter().map(|(name, _)| *name)).join(", ");
+        return Err(problem(
+            "",
+            format!("sets the bootstrap servers for each of {names}"),
+            OWN_FILE,
+        ));
+    }
+    Ok(workers.pop().map(|(_, settings)| settings))
+}
+
+fn find_containers<'v>(key: &'v str, value: &'v Value, found: &mut Vec<(&'v str, &'v Value)>) {
+    if value.get("environment").or_else(|| value.get("env")).is_some() {
+        found.push((value["name"].as_str().unwrap_or(key), value));
+    }
+    match value {
+        Value::Object(entries) => {
+            entries.iter().for_each(|(key, it)| find_containers(key, it, found))
+        }
+        Value::Array(items) => items.iter().for_each(|it| find_containers(key, it, found)),
+        _ => {}
+    }
+}
+
+/// A variable without a value becomes a reference.
+fn variables(container: &Value) -> Properties {
+    let variable = |name: &str, value: Option<String>| {
+        // Compose writes `$` as `$$`.
+        let value = value.map_or_else(|| format!("${{{name}}}"), |it| it.replace("$$", "$"));
+        (name.to_owned(), value)
+    };
+    let entry = |entry: &Value| match entry.as_str().map(|text| (text, text.split_once('='))) {
+        Some((_, Some((name, value)))) => Some(variable(name, Some(value.to_owned()))),
+        Some((name, None)) => Some(variable(name, None)),
+        None => Some(variable(entry["name"].as_str()?, scalar(&entry["value"]))),
+    };
+    match container.get("environment").unwrap_or_else(|| &container["env"]) {
+        Value::Object(entries) => {
+            entries.iter().map(|(name, it)| variable(name, scalar(it))).collect()
+        }
+        Value::Array(entries) => entries.iter().filter_map(entry).collect(),
+        _ => Properties::new(),
+    }
+}
+
+/// Renames variables as container images do, and keeps the names of properties.
+pub(crate) fn properties(variables: Properties) -> Result<Properties, Problem> {
+    let mut properties = Properties::new();
+    for (variable, value) in variables {
+        let name = property_name(&variable);
+        let value = if name == variable { &value } else { value.trim().trim_matches(['"', '\'']) };
+        if properties.insert(name.clone(), value.to_owned()).is_some_and(|other| other != value) {
+            return Err(problem("", format!("has two values for {name}"), "remove one of them"));
+        }
+    }
+    Ok(properties)
+}
+
+fn property_name(variable: &str) -> String {
+    if variable.contains(|it: char| it.is_ascii_lowercase()) {
+        return variable.to_owned();
+    }
+    variable.trim_start_matches("CONNECT_").to_ascii_lowercase().replace('_', ".")
+}

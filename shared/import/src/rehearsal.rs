@@ -1,0 +1,48 @@
+//! Changes an imported task so that it can run beside the tool that it is to replace.
+
+use serde_json::{Value, json};
+use tidewire_shared::spec::TopicRule;
+use tidewire_shared::topic_name::REHEARSAL_PREFIX;
+
+use crate::TaskDocument;
+
+const AUXILIARY_TOPICS: [&str; 4] = [
+    "format.heartbeats.topic",
+    "format.transactions.topic",
+    "format.messages.topic",
+    "onBadRecord.deadLetterTopic",
+];
+
+pub(crate) fn separate(document: &mut TaskDocument) {
+    for path in AUXILIARY_TOPICS {
+        if let Some(topic) = document.get(path).as_str() {
+            document.set(path, format!("{REHEARSAL_PREFIX}{topic}"));
+        }
+    }
+    if document.get("kind") == "kafka_to_kafka" { copy(document) } else { cdc(document) }
+}
+
+fn cdc(document: &mut TaskDocument) {
+    // Debezium would deliver a heartbeat as a message, and block if that topic does not exist.
+    document.set("source.heartbeat.mode", "off");
+    document.set("snapshot.mode", "never");
+    if document.get("format.schemaRegistry").is_object() {
+        // The rehearsal's topics have subjects of their own.
+        document.set("format.schemaRegistry.register", Value::Null);
+    }
+    let rewrite = json!({"from": "(.*)", "to": format!("{REHEARSAL_PREFIX}{{1}}")});
+    for rule in document.entry("objects").as_array_mut().into_iter().flatten() {
+        let rewrites = rule["topicRewrites"].as_array().into_iter().flatten();
+        rule["topicRewrites"] = rewrites.chain([&rewrite]).cloned().collect();
+    }
+}
+
+fn copy(document: &mut TaskDocument) {
+    document.set("start", "latest");
+    document.set("syncAcls", false);
+    document.set("syncGroups", Value::Null);
+    for rule in document.entry("topics").as_array_mut().into_iter().flatten() {
+        let rename = rule["rename"].as_str().unwrap_or(TopicRule::SAME_NAME);
+        rule["rename"] = json!(format!("{REHEARSAL_PREFIX}{rename}"));
+    }
+}

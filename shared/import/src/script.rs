@@ -1,0 +1,113 @@
+//! Extracts a configuration from the text around it, as the program that receives it would see it.
+
+use fancy_regex::Regex;
+use tidewire_document::Problem;
+
+use crate::problem;
+
+const FROM_WORKER: &str = "save the JSON that it yields in a file of its own, or read the running connector with --connect URL";
+
+/// Texts that only their own tool can evaluate, each with an expression for one of its lines.
+const UNREADABLE: [(&str, &str); 3] = [
+    ("is a template with an unresolved expression", r"\{\{.*\}\}|\{%.*%\}|<%=.*%>"),
+    ("is a Terraform configuration", r#"^\s*(resource|module)\s+"[\w-]+".*\{\s*$"#),
+    ("configures Debezium Server, which does not run on Kafka Connect", r"^\s*debezium\.source\."),
+];
+
+/// Removes a byte order mark, a code fence, and the shell command around a configuration.
+pub(crate) fn unwrap(text: &str) -> Result<String, Problem> {
+    let mut text = text.trim_start_matches('\u{feff}').trim_start_matches(['\r', '\n']);
+    if let Some((_, rest)) = text.strip_prefix("```").and_then(|it| it.split_once('\n')) {
+        text = rest.trim_end().trim_end_matches("```");
+    }
+    let unwrapped = match here_document(text)? {
+        Some(body) => body,
+        None => curl_argument(text)?.unwrap_or_else(|| text.to_owned()),
+    };
+    for (what, expression) in UNREADABLE {
+        let expression = regex(expression);
+        let is_found = |line: &str| !is_comment(line) && expression.is_match(line).unwrap_or(true);
+        if let Some(index) = unwrapped.lines().position(is_found) {
+            return Err(Problem {
+                line: index as u64 + 1,
+                column: 1,
+                ..problem("", what, FROM_WORKER)
+            });
+        }
+    }
+    Ok(unwrapped)
+}
+
+pub(crate) fn is_comment(line: &str) -> bool {
+    ["//", "#"].iter().any(|it| line.trim_start().starts_with(it))
+}
+
+fn regex(expression: &str) -> Regex {
+    Regex::new(expression).expect("a valid expression")
+}
+
+fn here_document(text: &str) -> Result<Option<String>, Problem> {
+    let operator = regex(r#"(?:^|\s)<<-?\s*(['"\\]?)(\w+)"#);
+    let (mut lines, mut bodies) = (text.lines(), Vec::new());
+    while let Some(line) = lines.next() {
+        let Some(parts) = operator.captures(line).ok().flatten().filter(|_| !is_comment(line))
+        else {
+            continue;
+        };
+        let body =
+            Vec::from_iter(lines.by_ref().take_while(|line| line.trim() != &parts[2])).join("\n");
+        if ["connector.class", "bootstrap.servers"].iter().any(|it| body.contains(it)) {
+            bodies.push(if parts[1].is_empty() { expand(&body, "")? } else { body });
+        }
+    }
+    match bodies.len() {
+        0 | 1 => Ok(bodies.pop()),
+        _ => Err(problem("", "is a script with several configurations", FROM_WORKER)),
+    }
+}
+
+fn curl_argument(text: &str) -> Result<Option<String>, Problem> {
+    if !text.lines().any(|line| line.trim_start_matches(['$', ' ']).starts_with("curl ")) {
+        return Ok(None);
+    }
+    let mut braces = text.match_indices('{').filter_map(|(at, _)| text.split_at_checked(at));
+    let Some((command, rest)) = braces.find(|(before, _)| !before.ends_with('$')) else {
+        return Ok(None);
+    };
+    let Some(json) = rest.rfind('}').and_then(|end| rest.get(..=end)) else { return Ok(None) };
+    match command.trim_end().chars().last() {
+        Some('"') => expand(json, "\"").map(Some),
+        Some('\'') if json.replace(r"'\''", "").contains('\'') => {
+            Err(problem("", "is a command that joins its JSON from several parts", FROM_WORKER))
+        }
+        _ => Ok(Some(json.replace(r"'\''", "'"))),
+    }
+}
+
+/// Removes the backslashes that a shell removes before `$`, a backquote, a backslash, a line break and
+/// `quotes`. `${NAME}` stays a reference to a variable.
+fn expand(text: &str, quotes: &str) -> Result<String, Problem> {
+    let (mut expanded, mut characters) = (String::new(), text.chars().peekable());
+    while let Some(character) = characters.next() {
+        let next = characters.peek().copied().unwrap_or(' ');
+        match character {
+            '\\' if next == '\n' => drop(characters.next()),
+            '\\' if "$`\\".contains(next) || quotes.contains(next) => {
+                expanded.extend(characters.next())
+            }
+            '$' if !(next.is_ascii_alphanumeric() || "_(@*#?$!-".contains(next)) => {
+                expanded.push('$')
+            }
+            '$' | '`' => {
+                let what = "is a script in which the shell replaces a `$` or a backquote";
+                return Err(problem(
+                    "",
+                    what,
+                    format!("write each variable as ${{NAME}}, or {FROM_WORKER}"),
+                ));
+            }
+            _ => expanded.push(character),
+        }
+    }
+    Ok(expanded)
+}

@@ -1,0 +1,85 @@
+//! The files and scripts in which configurations are kept.
+
+use super::*;
+
+/// The connector as JSON, with an expression that has a backslash.
+fn connector_json() -> String {
+    let mut config: Value = CONNECTOR.lines().skip(1).filter_map(|it| it.split_once('=')).collect();
+    config["column.exclude.list"] = json!(r"public\.users\.ssn");
+    format!("{:#}", json!({"name": "Orders CDC", "config": config}))
+}
+
+fn with_worker(worker: &str) -> Result<Import, String> {
+    let request = Request {
+        configuration: CONNECTOR,
+        worker: Some(worker),
+        version: Some("3.7"),
+        ..Request::default()
+    };
+    import(request).map_err(|problems| problems[0].to_string())
+}
+
+#[test]
+fn scripts_are_read_as_the_shell_reads_them() {
+    let json = connector_json();
+    let doubled = json.replace('\\', r"\\");
+    let config = serde_json::from_str::<Value>(&json).unwrap()["config"].take();
+    let forms = [
+        format!("curl -X POST $URL -d @- <<EOF\n{doubled}\nEOF\necho ${{DONE}}"),
+        format!("cat > orders.json <<-'JSON'\n{json}\n\tJSON"),
+        format!("curl -X POST ${{URL}} -d \"{}\"", doubled.replace('"', "\\\"")),
+        json!({"connectorName": "Orders CDC", "connectorConfiguration": config}).to_string(),
+        serde_saphyr::to_string(&json!({"kind": "ConfigMap", "data": {"orders.json": json}}))
+            .unwrap(),
+    ];
+    let expected = run(&json, "3.7").unwrap().yaml();
+    for form in forms {
+        assert_eq!(run(&form, "3.7").expect(&form).yaml(), expected, "{form}");
+    }
+}
+
+#[test]
+fn text_that_another_tool_must_evaluate_is_refused_by_name() {
+    let json = connector_json();
+    for (text, cause) in [
+        (format!("{CONNECTOR}slot.name={{{{ .Values.slot }}}}"), "template"),
+        (json.replace("shop", "{% if x %}"), "template"),
+        (
+            format!("curl -d @- <<EOF\n{}\nEOF", json.replace("shop", "$DATABASE")),
+            "the shell replaces",
+        ),
+        (format!("curl -d '{}'", json.replace("shop", "'\"$DATABASE\"'")), "several parts"),
+        ("resource \"kafka-connect_connector\" \"orders\" {\n}".to_owned(), "Terraform"),
+        ("debezium.source.database.hostname=db".to_owned(), "Debezium Server"),
+        ("kind: KafkaTopic\n---\nkind: Service".to_owned(), "KafkaTopic, Service"),
+    ] {
+        assert!(refused(&text).contains(cause), "{text}: {}", refused(&text));
+    }
+}
+
+#[test]
+fn worker_is_read_from_the_environment_of_its_container() {
+    let expected =
+        with_worker("bootstrap.servers=k1:9092\nkey.converter=StringConverter").unwrap().yaml();
+    for form in [
+        "services:\n  db: {environment: {POSTGRES_USER: a}}\n  connect:\n    environment:\n      - BOOTSTRAP_SERVERS=k1:9092\n      - KEY_CONVERTER=StringConverter",
+        "services:\n  connect:\n    environment:\n      CONNECT_BOOTSTRAP_SERVERS: k1:9092\n      CONNECT_KEY_CONVERTER: StringConverter",
+        "kind: Pod\nspec:\n  containers:\n  - env: [{name: BOOTSTRAP_SERVERS, value: 'k1:9092'}, {name: KEY_CONVERTER, value: StringConverter}]",
+    ] {
+        assert_eq!(with_worker(form).expect(form).yaml(), expected);
+    }
+}
+
+#[test]
+fn several_workers_are_refused_unless_they_are_alike() {
+    let services = |second: &str| {
+        format!(
+            "services:\n  one:\n    environment: {{BOOTSTRAP_SERVERS: 'k1:9092', ADVERTISED_HOST_NAME: one}}\n  \
+             two:\n    environment: {{BOOTSTRAP_SERVERS: '{second}', ADVERTISED_HOST_NAME: two}}"
+        )
+    };
+    with_worker(&services("k1:9092")).unwrap();
+    assert!(with_worker(&services("k2:9092")).unwrap_err().contains("one, two"));
+    let variables = "BOOTSTRAP_SERVERS=k1:9092\nCONNECT_BOOTSTRAP_SERVERS=k2:9092";
+    assert!(with_worker(variables).unwrap_err().contains("two values"));
+}
