@@ -7,14 +7,14 @@
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use serde_json::json;
+use serde_json::{Value, json};
 use tidewire_kafka::source::PartitionRange;
 use tidewire_kafka::topics::Topics;
 use tidewire_kafka::{Settings, SourceRecord, Timestamp};
 use tidewire_shared::Fault;
 use tidewire_shared::spec::{KafkaStart, KafkaTask, target_of};
 
-use crate::cluster::{READ_TIMEOUT, check_quiet};
+use crate::cluster::{READ_TIMEOUT, REQUEST_TIMEOUT, check_quiet};
 use crate::{Report, Takeover};
 
 /// How many of the target's last records are searched for.
@@ -87,6 +87,8 @@ struct Search {
     unconfirmed: VecDeque<(i64, Fingerprint)>,
     /// The first of those that has no copy.
     gap: Option<i64>,
+    /// The first original that is known to have been written after MirrorMaker had started.
+    first_while_running: Option<i64>,
 }
 
 impl Search {
@@ -155,20 +157,7 @@ pub(crate) fn take_over(
     report
         .progress(&format!("comparing the ends of {} partitions with their source", copies.len()));
 
-    let own = offsets.iter().filter(|(key, _)| key["cluster"] == alias);
-    let stored: HashMap<_, _> = own
-        .filter_map(|(key, value)| {
-            Some((
-                (key["topic"].as_str()?, key["partition"].as_u64()?),
-                value["offset"].as_i64()? + 1,
-            ))
-        })
-        .collect();
-    let search = |log: &PartitionRange| Search {
-        stored_next: stored.get(&(log.topic.as_str(), log.partition.into())).copied(),
-        ..Search::default()
-    };
-    let mut searches: Vec<_> = originals.iter().map(search).collect();
+    let mut searches = searches(&originals, &offsets, alias);
     let owners: Vec<_> =
         copies.iter().map(|log| indexes[&(log.topic.clone(), log.partition)]).collect();
     let tails: Vec<_> =
@@ -189,6 +178,9 @@ pub(crate) fn take_over(
     })?;
     let is_latest = task.start == KafkaStart::Latest;
     find_gaps(&target, &copies, &owners, &mut searches, is_latest)?;
+    if is_latest {
+        find_records_while_running(&source, &originals, &mut searches)?;
+    }
     if !is_dry_run {
         check_quiet(&target, &copies)?;
     }
@@ -204,6 +196,38 @@ pub(crate) fn take_over(
         if starts.is_empty() { json!("earliest") } else { json!({"offsets": starts}) },
     );
     document.set("existingData", "append");
+    Ok(())
+}
+
+/// Begins a search in each of `originals`, at the offset that is stored for the source cluster `alias`.
+fn searches(originals: &[PartitionRange], offsets: &[(Value, Value)], alias: &str) -> Vec<Search> {
+    let own = offsets.iter().filter(|(key, _)| key["cluster"] == alias);
+    let stored: HashMap<_, _> = own
+        .filter_map(|(key, value)| {
+            let partition = (key["topic"].as_str()?, key["partition"].as_u64()?);
+            Some((partition, value["offset"].as_i64()? + 1))
+        })
+        .collect();
+    let search = |log: &PartitionRange| Search {
+        stored_next: stored.get(&(log.topic.as_str(), log.partition.into())).copied(),
+        ..Search::default()
+    };
+    originals.iter().map(search).collect()
+}
+
+/// MirrorMaker skips only what a partition had when it started, which was before each record that it copied.
+fn find_records_while_running(
+    source: &Topics,
+    originals: &[PartitionRange],
+    searches: &mut [Search],
+) -> Result<(), Fault> {
+    let copies = searches.iter().filter(|it| it.found_next.is_some()).flat_map(|it| &it.copies.0);
+    let Some(since) = copies.filter_map(|copy| copy.timestamp).min() else { return Ok(()) };
+    let times = Vec::from_iter(originals.iter().map(|log| (&*log.topic, log.partition, since)));
+    let offsets = source.offsets_for_times(&times, REQUEST_TIMEOUT)?;
+    for ((search, log), offset) in searches.iter_mut().zip(originals).zip(offsets) {
+        search.first_while_running = Some(offset?.unwrap_or(log.offsets.end));
+    }
     Ok(())
 }
 
@@ -254,7 +278,15 @@ impl Search {
                 ));
                 return reset;
             }
-            None if self.copies.0.is_empty() => return reset,
+            None if self.copies.0.is_empty() => {
+                if is_latest && self.first_while_running.is_none() && !offsets.is_empty() {
+                    warn(format!(
+                        "no record has a copy, so the task skips those before offset {}, as auto.offset.reset says",
+                        offsets.end
+                    ));
+                }
+                return self.first_while_running.or(reset);
+            }
             next => next,
         };
         let first = next.unwrap_or(offsets.start);
@@ -327,7 +359,9 @@ mod tests {
             let search = Search { stored_next, ..Search::default() };
             (search.start(&log, is_latest, &mut warnings), warnings.len())
         };
-        assert_eq!([start(None, false), start(None, true)], [(None, 0), (Some(80), 0)]);
+        assert_eq!([start(None, false), start(None, true)], [(None, 0), (Some(80), 1)]);
+        let idle = Search { first_while_running: Some(78), ..Search::default() };
+        assert_eq!(idle.start(&log, true, &mut Vec::new()), Some(78));
         assert_eq!([start(Some(10), false), start(Some(10), true)], [(None, 1), (Some(80), 1)]);
         assert_eq!(start(Some(60), true), (Some(60), 0));
     }

@@ -5,6 +5,11 @@
 
 use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 
+/// How long a rehearsal may take to start on all partitions.
+const START_SPREAD_MS: i64 = 10_000;
+/// How far it may be behind production.
+const LAG_MAX_MS: i64 = 20_000;
+
 /// A record, with hashes in place of its contents.
 #[derive(Clone, Debug, Default)]
 pub struct Sample {
@@ -14,6 +19,8 @@ pub struct Sample {
     pub partition: u32,
     /// The record's offset.
     pub offset: i64,
+    /// The record's timestamp.
+    pub timestamp: i64,
     /// Its partition in production's topic. `None` if the tools may choose any.
     pub placement: Option<u32>,
     /// The LSN of its change, if the record names one.
@@ -74,6 +81,8 @@ pub struct Outcome {
     pub differences: Vec<Difference>,
     /// The topics that have a pair.
     pub topics: BTreeSet<usize>,
+    /// The topics for which the rehearsal has stopped or fallen behind.
+    pub overdue_topics: BTreeSet<usize>,
 }
 
 /// Samples that are ordered among each other: those of one partition, or all that have an LSN.
@@ -163,9 +172,9 @@ impl<'a> Side<'a> {
     }
 }
 
-/// Compares the samples of production with those of the rehearsal.
+/// Compares the samples of production with those of the rehearsal, as they were at `now_ms`.
 #[must_use]
-pub fn compare(production: &[Sample], rehearsal: &[Sample]) -> Outcome {
+pub fn compare(production: &[Sample], rehearsal: &[Sample], now_ms: i64) -> Outcome {
     let mut sides = [production, rehearsal].map(Side::new);
     let mut pairs = Vec::new();
     for criterion in
@@ -198,9 +207,14 @@ pub fn compare(production: &[Sample], rehearsal: &[Sample]) -> Outcome {
     let repeated =
         pairs.iter().map(|(theirs, _)| &production[*theirs]).filter(|it| it.lsn.is_some());
     let repeated: HashSet<_> = repeated.map(|it| it.signature(Criterion::Content)).collect();
+    let first_ms = pairs.iter().map(|(theirs, _)| production[*theirs].timestamp).min();
+    let overdue = first_ms.map_or(0..0, |first| first + START_SPREAD_MS..now_ms - LAG_MAX_MS);
     for (index, sample) in sides[0].unpaired() {
-        let is_missing =
-            sides[0].is_inside(sample) && !repeated.contains(&sample.signature(Criterion::Content));
+        let is_lacking = !repeated.contains(&sample.signature(Criterion::Content));
+        let is_missing = is_lacking && sides[0].is_inside(sample);
+        if is_lacking && !is_missing && overdue.contains(&sample.timestamp) {
+            outcome.overdue_topics.insert(sample.topic);
+        }
         outcome.add_unpaired(is_missing, DifferenceKind::Missing, [Some(index), None]);
     }
     for (index, sample) in sides[1].unpaired() {
@@ -246,6 +260,7 @@ mod tests {
     fn samples(changes: Range<u64>, has_lsn: bool) -> Vec<Sample> {
         let sample = |change: u64| Sample {
             offset: change.cast_signed(),
+            timestamp: change.cast_signed() * 1_000,
             placement: Some(0),
             lsn: has_lsn.then_some(change * 10 + 5),
             previous_commit: has_lsn.then_some(change * 10),
@@ -258,13 +273,13 @@ mod tests {
     }
 
     fn kinds(production: &[Sample], rehearsal: &[Sample]) -> Vec<Kind> {
-        compare(production, rehearsal).differences.iter().map(|it| it.kind).collect()
+        compare(production, rehearsal, 0).differences.iter().map(|it| it.kind).collect()
     }
 
     #[test]
     fn records_before_and_after_the_common_ones_are_no_difference() {
         for has_lsn in [true, false] {
-            let outcome = compare(&samples(0..15, has_lsn), &samples(10..30, has_lsn));
+            let outcome = compare(&samples(0..15, has_lsn), &samples(10..30, has_lsn), 0);
             assert_eq!((outcome.common, outcome.equal, outcome.uncompared), (5, 5, 25));
             assert_eq!(outcome.differences, []);
         }
@@ -313,6 +328,18 @@ mod tests {
         let mut production = samples(0..20, false);
         (production[0].key, production[0].value) = (production[15].key, production[15].value);
         assert_eq!(kinds(&production, &samples(10..20, false)), []);
+    }
+
+    #[test]
+    fn rehearsal_that_stops_or_omits_a_topic_is_overdue() {
+        let overdue = |production: &[Sample], rehearsal: &[Sample]| {
+            Vec::from_iter(compare(production, rehearsal, 100_000).overdue_topics)
+        };
+        let all = samples(0..100, false);
+        assert_eq!(overdue(&all, &all[20..90]), [0; 0]);
+        assert_eq!(overdue(&all, &all[20..50]), [0]);
+        let other = Sample { topic: 1, ..all[50].clone() };
+        assert_eq!(overdue(&[&all[..], &[other]].concat(), &all), [1]);
     }
 
     #[test]

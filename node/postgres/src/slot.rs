@@ -29,6 +29,15 @@ pub async fn fetch(sql: &Sql, name: &str) -> Result<Option<SlotFacts>, Fault> {
     rows.first().map(facts).transpose()
 }
 
+/// Returns the names of the logical slots of the connection's database.
+///
+/// # Errors
+/// As [`fetch`].
+pub async fn logical_names(sql: &Sql) -> Result<Vec<String>, Fault> {
+    let query = "SELECT slot_name::text FROM pg_replication_slots WHERE database = current_database() ORDER BY 1";
+    sql.all(query, &[]).await?.iter().map(|row| row.text(0)).collect()
+}
+
 /// Returns the slot if it is as the server found it at its start (17+). A slot that was created or used
 /// since has a later `inactive_since`, or, soon after the start, has had no checkpoint.
 ///

@@ -127,9 +127,9 @@ impl<'a> Comparison<'a> {
     fn run(mut self, period_ms: u64) -> Result<pb::CompareTaskResponse, Fault> {
         let period_ms = self.limit_to(period_ms)?;
         std::thread::sleep(SETTLE_TIME);
-        let later = self.partitions()?;
+        let (now, later) = (now_ms(), self.partitions()?);
         let samples = [self.read(0, &later[0])?, self.read(1, &later[1])?];
-        let outcome = rehearsal::compare(&samples[0], &samples[1]);
+        let outcome = rehearsal::compare(&samples[0], &samples[1], now);
         let Outcome { common, equal, uncompared, .. } = outcome;
         let mut response =
             pb::CompareTaskResponse { period_ms, common, equal, uncompared, ..Default::default() };
@@ -149,15 +149,15 @@ impl<'a> Comparison<'a> {
                 response.reasons.push(format!("no record of topic {name} has a counterpart"));
             }
         }
+        for name in outcome.overdue_topics.iter().map(|topic| &self.names[*topic]) {
+            response
+                .reasons
+                .push(format!("the rehearsal has stopped or is behind in topic {name}"));
+        }
         if common == 0 {
             response.reasons.push("the two sides have no change in common in this period".into());
         }
-        let result = match (response.counts.is_empty(), response.reasons.is_empty()) {
-            (false, _) => "differs",
-            (true, false) => "inconclusive",
-            (true, true) => "match",
-        };
-        Ok(pb::CompareTaskResponse { result: result.to_owned(), ..response })
+        Ok(response)
     }
 
     /// Drops the offsets before the period, which is halved until they are few enough. Returns its length.
@@ -227,6 +227,7 @@ impl<'a> Comparison<'a> {
                 topic: *topic,
                 partition,
                 offset: record.offset,
+                timestamp: record.timestamp.millis(),
                 placement,
                 lsn: position.map(|it| it.lsn.0),
                 previous_commit: position.and_then(|it| it.previous_commit).map(|it| it.0),

@@ -9,7 +9,10 @@ const FROM_WORKER: &str = "save the JSON that it yields in a file of its own, or
 
 /// Texts that only their own tool can evaluate, each with an expression for one of its lines.
 const UNREADABLE: [(&str, &str); 3] = [
-    ("is a template with an unresolved expression", r"\{\{.*\}\}|\{%.*%\}|<%=.*%>"),
+    (
+        "is a template with an unresolved expression",
+        r#"\{\{[^{}]*[^"{}]\}\}|\{%[^"]*%\}|<%=[^"]*%>"#,
+    ),
     ("is a Terraform configuration", r#"^\s*(resource|module)\s+"[\w-]+".*\{\s*$"#),
     ("configures Debezium Server, which does not run on Kafka Connect", r"^\s*debezium\.source\."),
 ];
@@ -47,7 +50,7 @@ fn regex(expression: &str) -> Regex {
 }
 
 fn here_document(text: &str) -> Result<Option<String>, Problem> {
-    let operator = regex(r#"(?:^|\s)<<-?\s*(['"\\]?)(\w+)"#);
+    let operator = regex(r#"(?<!<)<<-?\s*(['"\\]?)(\w+)"#);
     let (mut lines, mut bodies) = (text.lines(), Vec::new());
     while let Some(line) = lines.next() {
         let Some(parts) = operator.captures(line).ok().flatten().filter(|_| !is_comment(line))
@@ -80,7 +83,13 @@ fn curl_argument(text: &str) -> Result<Option<String>, Problem> {
         Some('\'') if json.replace(r"'\''", "").contains('\'') => {
             Err(problem("", "is a command that joins its JSON from several parts", FROM_WORKER))
         }
-        _ => Ok(Some(json.replace(r"'\''", "'"))),
+        Some('\'') => Ok(Some(json.replace(r"'\''", "'"))),
+        _ if json.contains('\\') => Err(problem(
+            "",
+            "is a command in which it is unclear what a backslash means",
+            FROM_WORKER,
+        )),
+        _ => Ok(Some(json.to_owned())),
     }
 }
 

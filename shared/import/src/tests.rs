@@ -57,6 +57,7 @@ fn connector_with_defaults_gets_debeziums_defaults() {
           brokers:
           - k1:9092
           - k2:9092
+          compression: none
           createTopics:
             enabled: true
             partitions: -1
@@ -194,9 +195,9 @@ fn each_property_that_cannot_be_reproduced_is_named() {
         producer.override.partitioner.class=com.example.Own";
     expect![[r#"
         producer.override.partitioner.class: is supported only as `DefaultPartitioner`; choose a `partition` policy in the document
-        transforms.t.type: `org.apache.kafka.connect.transforms.MaskField$Value` is not supported; use column.mask.with.N.chars, or `objects[].masks`
+        transforms.t.type: `org.apache.kafka.connect.transforms.MaskField$Value` is not supported; apply it to values, after ExtractNewRecordState and before ReplaceField, or use column.mask.with.N.chars
         snapshot.mode: `always` is not supported; use one of initial, when_needed, exported, no_data, never, schema_only
-        message.key.columns: is not supported; make those columns the table's primary key or replica identity
+        topic.delimiter: is supported only as `.`; remove it, and set `objects[].topic` in the document
         table.inclde.list: is unknown, so its effect cannot be reproduced; did you mean `table.include.list`? Otherwise remove it if it does not affect the records
     "#]].assert_eq(&refused(&format!("{CONNECTOR}{properties}")));
     assert!(
@@ -268,6 +269,7 @@ fn two_way_mirror_excludes_what_came_from_the_target() {
         target:
           brokers:
           - a:9092
+          compression: none
         topics:
         - match:
           - /pay.*/

@@ -38,6 +38,6 @@ pub(super) async fn run(
         "differs" => Err(Failure::new(Exit::Failed, "differs", object, "differs from production")
             .remedy("read those records, and correct the document or tell their consumers before the takeover")),
         _ => Err(Failure::new(Exit::Refused, "inconclusive", object, view.reasons.join("; "))
-            .remedy("compare again when both tools have delivered new changes, or raise --period")),
+            .remedy(format!("check the task with `tidewire task get {name}`, and compare again when both tools have delivered new changes"))),
     }
 }

@@ -58,7 +58,9 @@ fn take_over(connector: &str, connect: &Connect) {
         0,
         &[],
     );
-    assert!(!imported.stderr.contains("warning"), "{}", imported.stderr);
+    // The other connector's slot is the only reason for a warning.
+    assert_eq!(imported.stderr.matches("warning").count(), 1, "{}", imported.stderr);
+    assert_mentions(&imported.stderr, &["writes no heartbeats"]);
     cluster().apply(imported.stdout, "--start --wait");
 }
 

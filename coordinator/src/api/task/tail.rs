@@ -34,7 +34,18 @@ pub(crate) async fn compare(
     let (object, Tail { spec, topics, .. }) = order_for(&leader, &request.name)?;
     let period_ms = if request.period_ms == 0 { DEFAULT_PERIOD.0 } else { request.period_ms };
     let order = Compare { spec, topics, period_ms };
-    leader.run_order(order).await.map_err(|error| work_failed(&object, error))
+    let mut response =
+        leader.run_order(order).await.map_err(|error| work_failed(&object, error))?;
+    // It may have failed on a change that production delivered.
+    if find_task(&leader.handle().state(), &request.name)?.0.failure().is_some() {
+        response.reasons.push("the task has failed".to_owned());
+    }
+    let result = match (response.counts.is_empty(), response.reasons.is_empty()) {
+        (false, _) => "differs",
+        (true, false) => "inconclusive",
+        (true, true) => "match",
+    };
+    Ok(CompareTaskResponse { result: result.to_owned(), ..response })
 }
 
 /// Returns the task's name for errors, and an order with its spec and its topics.

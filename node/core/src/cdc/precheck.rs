@@ -16,6 +16,7 @@ mod topics;
 
 pub use child_tables::child_table_warning;
 pub use earlier_position::CdcSuccessor;
+pub use environment::MANAGED_SLOT_PREFIX;
 pub use publication::SHIFTED_COLUMNS_WARNING;
 pub use snapshot::read_remedy;
 pub use source::{

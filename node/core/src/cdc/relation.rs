@@ -3,10 +3,8 @@
 
 use std::sync::Arc;
 
-use tidewire_shared::Secret;
-use tidewire_shared::spec::{
-    DebeziumOptions, HashAlgorithm, MatchError, Outbox, TableName, TopicRewrite,
-};
+use tidewire_shared::spec::{DebeziumOptions, HashAlgorithm, Outbox, TableName, TopicRewrite};
+use tidewire_shared::{Fault, FaultKind, Secret};
 
 use super::data_type::{LogicalType, built_in};
 use super::facts::UniqueKey;
@@ -47,11 +45,15 @@ pub struct Relation {
 }
 
 impl Relation {
+    /// The remedy for the errors of [`Self::rekeyed`].
+    pub(crate) const REKEY_REMEDY: &str =
+        "correct format.keyColumns or the masks, or add a primary key";
+
     /// Returns the table with the record key that `options` give it, unless that is its own key.
     ///
     /// # Errors
-    /// If an expression cannot be evaluated.
-    pub fn rekeyed(&self, options: &DebeziumOptions) -> Result<Option<Self>, MatchError> {
+    /// `Configuration` if an expression cannot be evaluated, or a column of that key is masked.
+    pub fn rekeyed(&self, options: &DebeziumOptions) -> Result<Option<Self>, Fault> {
         if self.purpose != Purpose::Table {
             return Ok(None);
         }
@@ -69,6 +71,17 @@ impl Relation {
             true => self.debezium_key.clone().filter(|_| options.debezium_version.is_some()),
             false => Some(key).filter(|key| *key != self.key),
         };
+        let mut columns = key.iter().flatten().map(|index| &self.columns[*index]);
+        if let Some(masked) = columns.find(|column| column.detail.mask.is_some()) {
+            let message =
+                format!("column {} is part of the record key, so it cannot be masked", masked.name);
+            return Err(Fault::new(
+                FaultKind::Configuration,
+                format!("table {}", self.name),
+                message,
+            )
+            .remedy(Self::REKEY_REMEDY));
+        }
         Ok(key.map(|key| Self { debezium_key: Some(key.clone()), key, ..self.clone() }))
     }
 

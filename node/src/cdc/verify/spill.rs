@@ -147,6 +147,7 @@ mod tests {
             let record = TopicRecord {
                 partition: 0,
                 offset,
+                timestamp: 0,
                 in_window: false,
                 key: None,
                 readable_key: None,

@@ -78,6 +78,7 @@ impl<'a> Window<'a> {
                 accept(TopicRecord {
                     partition,
                     offset,
+                    timestamp: record.timestamp.millis(),
                     in_window,
                     key,
                     readable_key: key,

@@ -45,7 +45,7 @@ impl Fields {
         for entry in it.list(&key("renames")) {
             match entry.split_once(':').filter(|(old, _)| !is_added(it, old)) {
                 Some((old, new)) => {
-                    drop(self.renames.insert(quote_identifier(old), quote_identifier(new)))
+                    drop(self.renames.insert(quote_identifier(old), new.to_owned()))
                 }
                 None => it.refuse(
                     &key("renames"),

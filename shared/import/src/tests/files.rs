@@ -25,7 +25,7 @@ fn scripts_are_read_as_the_shell_reads_them() {
     let doubled = json.replace('\\', r"\\");
     let config = serde_json::from_str::<Value>(&json).unwrap()["config"].take();
     let forms = [
-        format!("curl -X POST $URL -d @- <<EOF\n{doubled}\nEOF\necho ${{DONE}}"),
+        format!("curl -X POST $URL -d @-<<EOF\n{doubled}\nEOF\necho ${{DONE}}"),
         format!("cat > orders.json <<-'JSON'\n{json}\n\tJSON"),
         format!("curl -X POST ${{URL}} -d \"{}\"", doubled.replace('"', "\\\"")),
         json!({"connectorName": "Orders CDC", "connectorConfiguration": config}).to_string(),
@@ -55,6 +55,13 @@ fn text_that_another_tool_must_evaluate_is_refused_by_name() {
     ] {
         assert!(refused(&text).contains(cause), "{text}: {}", refused(&text));
     }
+}
+
+#[test]
+fn braces_in_a_password_are_no_template() {
+    let mut connector: Value = serde_json::from_str(&connector_json()).unwrap();
+    connector["config"]["database.password"] = json!("a{{b");
+    run(&connector.to_string(), "3.7").unwrap();
 }
 
 #[test]

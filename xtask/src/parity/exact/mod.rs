@@ -172,18 +172,22 @@ fn start_tasks(
 }
 
 fn servers(has_extensions: bool) -> Result<(Postgres, [Kafka; 2], Registry)> {
-    let pairs = |pairs: [(&str, &str); 2]| {
-        pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).to_vec()
+    let pairs = |pairs: &[(&str, &str)]| {
+        Vec::from_iter(pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())))
     };
     let broker = || {
-        let settings = pairs([("auto.create.topics.enable", "true"), ("num.partitions", "3")]);
+        let settings = pairs(&[("auto.create.topics.enable", "true"), ("num.partitions", "3")]);
         thread::spawn(|| Kafka::start(KafkaOptions { settings, ..KafkaOptions::default() }))
     };
     let brokers = [broker(), broker()];
     let version = if has_extensions { WITH_EXTENSIONS } else { POSTGRES_VERSION }.to_owned();
     let postgres = Postgres::start(PostgresOptions {
         version,
-        settings: pairs([("max_replication_slots", "60"), ("max_wal_senders", "60")]),
+        settings: pairs(&[
+            ("max_connections", "300"),
+            ("max_replication_slots", "60"),
+            ("max_wal_senders", "60"),
+        ]),
     })?;
     let [theirs, ours] =
         brokers.map(|it| it.join().map_err(|_| anyhow!("Kafka startup panicked"))?);

@@ -44,6 +44,8 @@ fn keys_truncates_masks_and_payloads_are_those_of_debezium() {
     assert_eq!(notes, [json!(null), json!("*")]);
     assert_eq!(records("emptied").iter().filter(|it| it.json()["op"] == "t").count(), 1);
     assert_eq!(records("events")[0].value, Some(vec![0, 255]));
+    let excluding = task.document.clone().with("objects.0.columns: {exclude: [tenant]}");
+    task.cluster.assert_precheck_fails(excluding, "column_types", &["is part of the key"]);
     task.cluster.exits("task verify release --table public.emptied", 0, &[]);
     task.cluster.exits("task verify release --table public.chosen", 4, &[]);
 }

@@ -21,6 +21,7 @@ use super::{EncodeConfig, EncodeError, EncodedBatch, Output, SchemaRequest};
 use crate::cdc::batch::ChangeBatch;
 use crate::cdc::change::{Change, Operation, Transaction, TransactionKind};
 use crate::cdc::hash::JavaHash;
+use crate::cdc::relation::Relation;
 use crate::cdc::transform::Router;
 
 /// Erases the format type of a [`BatchEncoder`].
@@ -177,8 +178,8 @@ impl<F: RecordFormat> BatchEncoder<F> {
                 continue;
             }
             let rekeyed = decoded.rekeyed(&self.options).map_err(|error| EncodeError {
-                remedy: error.remedy(),
-                ..internal(Some(decoded.name.clone()), batch.end.lsn, &error.to_string())
+                remedy: Relation::REKEY_REMEDY,
+                ..internal(Some(decoded.name.clone()), batch.end.lsn, &error.message)
             })?;
             let relation = rekeyed.map_or_else(|| Arc::clone(decoded), Arc::new);
             let plan = Arc::new(TablePlan {

@@ -102,6 +102,9 @@ impl FoundRecords {
             }
             earlier.push(fingerprints);
         }
+        // A repeated truncate has removed the rows of the records before it.
+        found.earlier.has_truncate |= value.is_some_and(|value| value["op"] == "t")
+            && found.records.contains(&fingerprints[1]);
         found.records.extend(fingerprints);
     }
 
@@ -234,5 +237,6 @@ mod tests {
         assert_eq!(written(&stream, &[], &stream), []);
         assert_eq!(written(&[A1, B4], &[], &stream), [truncate, B4]);
         assert_eq!(written(&[truncate, B4], &[], &stream), stream);
+        assert_eq!(written(&[A1, truncate, B4, truncate], &[], &stream), stream);
     }
 }

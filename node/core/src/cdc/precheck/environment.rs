@@ -18,7 +18,7 @@ const EXISTING_SLOT_MAX_AGE_MS: u64 = 600_000;
 /// Clock skew above which to warn.
 const MAX_SKEW_MS: u64 = 1_000;
 /// Name prefix of the slots that Tidewire creates.
-pub(super) const MANAGED_SLOT_PREFIX: &str = "tidewire_";
+pub const MANAGED_SLOT_PREFIX: &str = "tidewire_";
 
 /// Warns about long transactions, which block slot creation and force existing slots to retain WAL.
 pub(super) fn long_transactions(facts: &SourcePrecheck) -> Finding {

@@ -21,7 +21,7 @@ pub(super) fn errors(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Vec<Str
         let Some(rule) = rule else { continue };
         let name = qualified(&table.name);
         problems.extend(absent(table, rule).map(|column| format!("{name} has no column {column}")));
-        match selection_errors(table, rule) {
+        match selection_errors(input.spec, table, rule) {
             Ok(errors) => problems.extend(errors),
             Err(error) => problems.push(format!("{name}: {error}; {}", error.remedy())),
         }
@@ -190,19 +190,24 @@ pub(super) fn needs_column(spec: &PostgresTask, table: &TableName, column: &str)
 }
 
 /// Reports excluded key columns, columns that their mask cannot be applied to, and a duplicate output name.
-fn selection_errors(table: &TableFacts, rule: &ObjectRule) -> Result<Vec<String>, MatchError> {
+fn selection_errors(
+    spec: &PostgresTask,
+    table: &TableFacts,
+    rule: &ObjectRule,
+) -> Result<Vec<String>, MatchError> {
     let quoted = qualified(&table.name);
     let mut problems = Vec::new();
-    for column in tables::key(table) {
+    let mut key = tables::debezium_key(spec, table)?;
+    key.retain(|column| !tables::key(table).contains(column));
+    key.extend_from_slice(tables::key(table));
+    for column in &key {
         if !rule.columns.selects(&table.name, column)? {
             let column = identifier(column);
             problems.push(format!("{quoted}: {column} is part of the key and cannot be excluded"));
         }
     }
     let selected = try_filter(&table.columns, |it| rule.columns.selects(&table.name, &it.name))?;
-    let locating =
-        [tables::key(table), identity_columns(table).unwrap_or_default(), &rule.partition_by]
-            .concat();
+    let locating = [&key, identity_columns(table).unwrap_or_default(), &rule.partition_by].concat();
     for ColumnFacts { name, base, type_modifier, .. } in &selected {
         let Some(mask) = try_find(&rule.masks, |mask| mask.selects(&table.name, name))? else {
             continue;

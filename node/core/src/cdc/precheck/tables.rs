@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use tidewire_shared::precheck::CheckItem;
 use tidewire_shared::spec::{
     Managed, MatchError, ObjectRule, PartitionPolicy, PostgresTask, RecordKey, TableName,
-    TablePattern, try_any,
+    TablePattern, try_any, try_filter,
 };
 use tidewire_shared::{Remedy, spelling};
 
@@ -375,6 +375,20 @@ pub(super) fn key(table: &TableFacts) -> &[String] {
         .or_else(|| keys().find(|key| key.replica_identity))
         .or_else(|| keys().filter(|key| key.not_null).min_by_key(|key| &key.name));
     key.map_or(&[][..], |key| &key.columns)
+}
+
+/// Returns the columns that `format` puts into the record key in place of [`key`].
+pub(super) fn debezium_key(
+    spec: &PostgresTask,
+    table: &TableFacts,
+) -> Result<Vec<String>, MatchError> {
+    let options = &spec.format.debezium;
+    let chosen =
+        try_filter(&table.columns, |it| table.name.has_match(&it.name, &options.key_columns))?;
+    Ok(match chosen.is_empty() && options.debezium_version.is_some() {
+        true => table.debezium_key().to_vec(),
+        false => chosen.into_iter().map(|column| column.name.clone()).collect(),
+    })
 }
 
 /// Returns the key and partitioning columns that a DELETE does not include.

@@ -6,9 +6,9 @@ use tidewire_shared::precheck::CheckItem;
 use tidewire_shared::spec::{BadRecord, Delivery, PostgresTask, RecordKey};
 use tidewire_shared::{ByteSize, Fault, FaultKind, Remedy};
 
-use super::tables::key;
+use super::tables::{debezium_key, key};
 use super::topics;
-use crate::cdc::facts::{ColumnFacts, SourcePrecheck, TableFacts, TargetPrecheck};
+use crate::cdc::facts::{SourcePrecheck, TableFacts, TargetPrecheck};
 use crate::cdc::identifier::qualified;
 use crate::cdc::objects::ResolvedTable;
 use crate::facts::{OtherTask, Release, TopicFacts};
@@ -256,13 +256,8 @@ fn keyless(input: &TargetInput<'_>, topic: &str) -> Option<Keyless> {
     let of_topic = |table: &&ResolvedTable| dead_letter || table.topic == topic;
     let mut tables = input.tables.iter().filter(of_topic);
     let facts = input.source.map_or(&[][..], |observed| &observed.tables);
-    let options = &spec.format.debezium;
     let has_key = |table: &TableFacts| {
-        let is_chosen =
-            |it: &ColumnFacts| table.name.has_match(&it.name, &options.key_columns) == Ok(true);
-        !key(table).is_empty()
-            || (options.debezium_version.is_some() && !table.debezium_key().is_empty())
-            || table.columns.iter().any(is_chosen)
+        !key(table).is_empty() || debezium_key(spec, table).is_ok_and(|it| !it.is_empty())
     };
     tables.find_map(|table| {
         let truncates = spec.objects.get(table.rule).is_some_and(|rule| rule.operations.truncate);

@@ -19,6 +19,7 @@ use crate::cdc::relation::Relation;
 pub const BUCKETS: usize = 64;
 /// A longer key is cut, so that the memory per key is bounded.
 const LABEL_BYTES_MAX: usize = 200;
+const CLOCK_SKEW_MS: i64 = 2_000;
 const POSITION_FILTER_WORDS: usize = 1 << 20;
 
 /// The hash of a column's value, or one of the two constants below.
@@ -66,6 +67,7 @@ pub(super) struct Event {
     pub(super) effect: Effect,
     pub(super) partition: u32,
     pub(super) offset: i64,
+    timestamp: i64,
     pub(super) in_window: bool,
     pub(super) position: Option<Position>,
     /// Whether the record has the whole old row, so that its new row may list only what changed.
@@ -88,6 +90,8 @@ pub struct TopicRecord<'a> {
     pub partition: u32,
     /// The record's offset.
     pub offset: i64,
+    /// The record's timestamp.
+    pub timestamp: i64,
     /// Whether the offset is at or after the start of the window.
     pub in_window: bool,
     /// The record key.
@@ -124,17 +128,21 @@ pub(super) struct Table {
     locating_columns: Vec<String>,
     /// The offset of the last truncate in each partition.
     truncated_at: HashMap<u32, i64>,
-    /// The LSN of the last truncate, if that is one record for all partitions. Its lock puts each other
-    /// change of the table before or after it.
-    truncate_lsn: Option<u64>,
+    /// The timestamp and the LSN of the last truncate, if that is one record for all partitions. Its lock
+    /// puts each other change of the table before or after it.
+    last_truncate: Option<(i64, u64)>,
     pub(super) tally: Tally,
 }
 
 impl Table {
     /// Whether a truncate follows `event`.
     pub(super) fn is_truncated(&self, event: Event) -> bool {
+        // A later record has a lower LSN if the task has moved to another server.
+        let precedes = |((timestamp, truncate), (_, lsn)): ((i64, u64), Position)| {
+            lsn < truncate && event.timestamp <= timestamp.saturating_add(CLOCK_SKEW_MS)
+        };
         self.truncated_at.get(&event.partition).is_some_and(|at| event.offset < *at)
-            || event.position.is_some_and(|(_, lsn)| Some(lsn) < self.truncate_lsn)
+            || self.last_truncate.zip(event.position).is_some_and(precedes)
     }
 }
 
@@ -271,11 +279,12 @@ impl Collector {
     /// Appends the entries for a record. Records must follow all source rows, and be in offset order
     /// within each partition.
     pub fn add_record(&mut self, record: TopicRecord<'_>, out: &mut Vec<Entry>) {
-        let TopicRecord { partition, offset, in_window, key, value, .. } = record;
+        let TopicRecord { partition, offset, timestamp, in_window, key, value, .. } = record;
         let mut event = Event {
             effect: Effect::Delete,
             partition,
             offset,
+            timestamp,
             in_window,
             position: None,
             has_old_row: false,
@@ -372,7 +381,8 @@ impl Collector {
                 let table = &mut self.tables[index];
                 table.truncated_at.insert(event.partition, event.offset);
                 if self.format.debezium.debezium_version.is_some() {
-                    table.truncate_lsn = event.position.map(|(_, lsn)| lsn).max(table.truncate_lsn);
+                    let truncate = event.position.map(|(_, lsn)| (event.timestamp, lsn));
+                    table.last_truncate = truncate.max(table.last_truncate);
                 }
                 table.tally.caveats.extend(event.in_window.then_some(Caveat::Truncated));
                 return Some(());

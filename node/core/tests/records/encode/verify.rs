@@ -91,8 +91,15 @@ impl Fixture {
             for (offset, Delivered { partition, sequence, key, value }) in records {
                 let (key, value) = (key.as_deref(), value.as_deref());
                 let (partition, in_window) = (*partition, *sequence >= self.window);
-                let record =
-                    TopicRecord { partition, offset, in_window, key, readable_key: key, value };
+                let record = TopicRecord {
+                    partition,
+                    offset,
+                    timestamp: 0,
+                    in_window,
+                    key,
+                    readable_key: key,
+                    value,
+                };
                 collector.add_record(record, &mut entries);
             }
             let mut fold = Fold::new(collector);
