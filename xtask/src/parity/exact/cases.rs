@@ -189,6 +189,7 @@ const CONNECTORS: &[(&str, &[&str])] = &[
             FLATTEN,
             "transforms=flat,mask,replace
         transforms.flat.add.fields=op,table
+        transforms.flat.delete.tombstone.handling.mode=drop
         transforms.mask.type=org.apache.kafka.connect.transforms.MaskField$Value
         transforms.mask.fields=secret,email
         transforms.mask.replacement=hidden

@@ -112,7 +112,7 @@ impl Drawn {
         };
         let key = KEYS.choose(random).map(|it| it.replace("$t", &table)).unwrap_or_default();
         self.schema +=
-            &format!("CREATE TABLE {table} ({}); {key}; {}", columns.join(", "), insert("1, 1"));
+            &format!("CREATE TABLE {table} ({}); {key}; {}", columns.join(", "), insert("0, 1"));
         let row =
             |place: u8| format!("c0 = (SELECT c0 FROM {table} ORDER BY 1 OFFSET {place} LIMIT 1)");
         self.changes += &format!(

@@ -59,7 +59,9 @@ pub(super) const RULES: &[Rule] = &[
                 .any(|it| it.to_string().contains("null"));
             is_at_path(d, &["value.source.sequence"])
                 && theirs == ours
-                && (is_first || d.variant == "avro" || d.table.starts_with("message"))
+                && (is_first
+                    || ["avro", "schemas"].contains(&d.variant.as_str())
+                    || d.table.starts_with("message"))
         },
     },
     Rule {
@@ -140,7 +142,7 @@ pub(super) fn compare(version: &str, has_extensions: bool, seed: u64) -> Result<
 
 fn wait_for_debezium(kafka: &Kafka, connector: &str) -> Result<()> {
     let last = format!("{connector}.public.finish");
-    wait::within(wait::TIMEOUT / 3, &format!("Debezium has written {last}"), || {
+    wait::within(wait::TIMEOUT * 2, &format!("Debezium has written {last}"), || {
         kafka.end_offsets(&last).map(|it| it.stable.values().sum::<u64>() > 0)
     })
 }

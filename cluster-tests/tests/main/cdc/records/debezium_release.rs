@@ -4,7 +4,7 @@ use tidewire_cluster_tests::prelude::*;
 
 const TABLES: &str = "
     CREATE TABLE deferred (id int PRIMARY KEY DEFERRABLE, note text);
-    CREATE TABLE nullable (id int, code int UNIQUE);
+    CREATE TABLE nullable (id int, code int UNIQUE, until date DEFAULT 'infinity');
     CREATE TABLE chosen (id int PRIMARY KEY, tenant int);
     CREATE TABLE emptied (id int PRIMARY KEY);
     CREATE TABLE outbox (id int PRIMARY KEY, aggregatetype text, aggregateid text, payload bytea);
@@ -25,7 +25,7 @@ fn keys_truncates_masks_and_payloads_are_those_of_debezium() {
     let mut task = task.start();
     task.sql(
         r"INSERT INTO deferred VALUES (1, NULL); UPDATE deferred SET note = 'secret';
-          INSERT INTO nullable VALUES (1, 2); INSERT INTO chosen VALUES (1, 7); DELETE FROM chosen;
+          INSERT INTO nullable VALUES (1, 2, NULL); INSERT INTO chosen VALUES (1, 7); DELETE FROM chosen;
           INSERT INTO emptied SELECT generate_series(1, 30); TRUNCATE emptied;
           INSERT INTO emptied SELECT generate_series(1, 10);
           INSERT INTO outbox VALUES (1, 'a', 'b', '\x00ff')",
@@ -38,6 +38,7 @@ fn keys_truncates_masks_and_payloads_are_those_of_debezium() {
     };
     assert_eq!(keys("deferred"), [r#"{"id":1}"#]);
     assert_eq!(keys("nullable"), [r#"{"code":2}"#]);
+    assert_eq!(records("nullable")[0].json()["after"]["until"], 169_560_311);
     assert_eq!(keys("chosen"), [r#"{"tenant":7}"#, r#"{"tenant":null}"#]);
     let notes =
         Vec::from_iter(records("deferred").iter().map(|it| it.json()["after"]["note"].take()));

@@ -88,10 +88,16 @@ impl Partitioner {
         old: Image<'_>,
         new: Image<'_>,
     ) -> Result<bool, MissingColumn> {
+        if relation.is_rekeyed() {
+            // Like Debezium, this takes a column that a partial old row lacks for NULL.
+            let differs = |index: &usize| match (old.value(*index), new.value(*index)) {
+                (_, Value::Missing) | (Value::Missing, Value::Null) => false,
+                (old, new) => old != new,
+            };
+            return Ok(old_row != OldRow::Absent && self.columns(relation).any(differs));
+        }
         for index in self.columns(relation) {
-            // Like Debezium, this sees no change in a column whose old value is unknown.
-            let not_sent =
-                if relation.is_rekeyed() { Ok(false) } else { Err(MissingColumn(*index)) };
+            let not_sent = Err(MissingColumn(*index));
             if old_row == OldRow::Absent {
                 // No old row means that the replica identity is unchanged. Other columns may have
                 // changed.

@@ -2,7 +2,7 @@
 
 use tidewire_shared::spec::DecimalMode;
 
-use super::kind::Kind;
+use super::kind::{Kind, Precision};
 use super::profile::{Profile, Since};
 use super::value::Scratch;
 use crate::cdc::data_type::LogicalType;
@@ -29,6 +29,9 @@ impl Kind {
             }
             _ => literal(expression)?,
         };
+        if profile.is_exact() && text.ends_with("infinity") && self.is_date_or_timestamp() {
+            return self.infinite_default(text.starts_with('-')).map(Vec::from);
+        }
         let text = match self {
             Self::Decimal(_, numeric) => numeric.scaled(&text),
             _ => text,
@@ -36,6 +39,22 @@ impl Kind {
         let (mut out, mut work) = (Vec::new(), Scratch::default());
         self.write(&mut out, text.as_bytes(), &mut work)?;
         Some(out)
+    }
+
+    fn is_date_or_timestamp(&self) -> bool {
+        matches!(self, Self::Date(_) | Self::Timestamp(_) | Self::ZonedTimestamp(_))
+    }
+
+    /// Debezium converts Java's first or last date. That overflows, or fails and leaves no default.
+    fn infinite_default(&self, is_negative: bool) -> Option<&'static str> {
+        match (self, is_negative) {
+            (Self::Date(Precision::Iso), _) => None,
+            (Self::Date(_), false) => Some("169560311"),
+            (Self::Date(_), true) => Some("-170999002"),
+            (Self::Timestamp(Precision::Micros), false) => Some("-9223372036853775810"),
+            (Self::Timestamp(Precision::Micros), true) => Some("-9223372036854775808"),
+            _ => None,
+        }
     }
 }
 
