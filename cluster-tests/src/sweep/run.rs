@@ -202,7 +202,15 @@ impl<'a> Run<'a> {
     pub(super) fn import(&self, arguments: &str) -> Result<String> {
         let import = || self.command(&format!("import {arguments} --take-over"));
         let document = self.repeat(import)?;
-        self.rounds(|| self.step(|| expect("the document", &import()?, &document)))?;
+        // The `before` of a range of offsets is the end of the WAL, which moves.
+        let stable = |document: &str| {
+            let lines = Vec::from_iter(document.lines().map(str::trim));
+            let kept = lines.windows(2).filter(|pair| !pair[1].starts_with("fromOffset:"));
+            Vec::from_iter(kept.map(|pair| pair[0]).chain(lines.last().copied())).join("\n")
+        };
+        self.rounds(|| {
+            self.step(|| expect("the document", &stable(&import()?), &stable(&document)))
+        })?;
         Ok(document)
     }
 

@@ -22,7 +22,7 @@ const TYPES: &[ColumnType] = &[
     ("float8", "g / 4.0", &["1.5", "0", "'Infinity'", "'NaN'"]),
     (
         "uuid",
-        "md5(g::text)::uuid",
+        "lpad(g::text, 32, 'a')::uuid",
         &["gen_random_uuid()", "'00000000-0000-0000-0000-000000000001'"],
     ),
     (

@@ -57,11 +57,12 @@ pub(super) const RULES: &[Rule] = &[
                 .into_iter()
                 .flatten()
                 .any(|it| it.to_string().contains("null"));
+            // These connectors take a snapshot, or their publications have other tables than their tasks'.
+            let has_other_commits =
+                ["avro", "schemas", "masks", "drawn"].iter().any(|it| d.variant.starts_with(it));
             is_at_path(d, &["value.source.sequence"])
                 && theirs == ours
-                && (is_first
-                    || ["avro", "schemas"].contains(&d.variant.as_str())
-                    || d.table.starts_with("message"))
+                && (is_first || has_other_commits || d.table.starts_with("message"))
         },
     },
     Rule {

@@ -138,7 +138,7 @@ impl<F: RecordFormat> BatchEncoder<F> {
                     .debezium
                     .debezium_version
                     .is_none_or(|it| it.major >= 3),
-                truncates_once: config.format.debezium.debezium_version.is_some(),
+                follows_debezium: config.format.debezium.debezium_version.is_some(),
             },
             identity_headers: config.format.identity_headers,
             marks_snapshots: match config.snapshot_marker {
