@@ -24,7 +24,7 @@ use shape::Shape;
 
 /// How many offsets are read at the end of a partition, until they include one before the stored offset.
 const TAIL_LENGTHS: [i64; 4] = [100, 5_000, 100_000, 2_000_000];
-const START_ANEW: &str = "check the configuration, or import it without --take-over to start anew";
+const REMEDY: &str = "check the configuration, or import it without --take-over for a new task";
 
 pub(crate) async fn take_over(
     task: &PostgresTask,
@@ -37,7 +37,7 @@ pub(crate) async fn take_over(
     let (slot, publication) = replication(&sql, slot, publication, is_dry_run).await?;
     if let Some(reason) = unusable_slot(&slot, &task.source.database) {
         return Err(Fault::new(FaultKind::SourceState, format!("slot {}", slot.name), reason)
-            .remedy(START_ANEW));
+            .remedy(REMEDY));
     }
     let stored = offsets.iter().find(|(key, _)| key["server"] == task.topic_prefix());
     let offset = Offset::of(stored.map_or(&Value::Null, |(_, offset)| offset));
@@ -54,7 +54,7 @@ pub(crate) async fn take_over(
         .ranges(|topic| tables.contains(topic) || others.iter().flatten().any(|it| *it == topic))?;
     let start = Start::new(&offset, &slot, server::flushed_end(&sql).await?).ok_or_else(|| {
         let message = "is beyond the end of the WAL, so it belongs to another database";
-        Fault::new(FaultKind::SourceState, "the stored offset", message).remedy(START_ANEW)
+        Fault::new(FaultKind::SourceState, "the stored offset", message).remedy(REMEDY)
     })?;
     report.progress(&format!("reading the ends of {} partitions", logs.len()));
     let tails = tails(&topics, &logs, task, &start)?;
@@ -150,7 +150,7 @@ async fn replication(
             object,
             "does not exist, so there is no position to take over",
         )
-        .remedy(START_ANEW)
+        .remedy(REMEDY)
     };
     let mut slot = slot::fetch(sql, name).await?.ok_or_else(|| missing(format!("slot {name}")))?;
     if let Some(pid) = slot.active_pid.filter(|_| !is_dry_run) {

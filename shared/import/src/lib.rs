@@ -42,7 +42,7 @@ pub const REHEARSAL_SUFFIX: &str = "-rehearsal";
 /// What the imported tasks are for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Purpose {
-    /// They start anew in the old tool's topics.
+    /// They write to the old tool's topics, without its position.
     #[default]
     NewTask,
     /// They run beside the old tool, with their own names and topics.
@@ -219,8 +219,9 @@ pub fn import(request: Request<'_>) -> Result<Import, Vec<Problem>> {
     }
     if request.purpose == Purpose::NewTask {
         import.warn(
-            "these tasks start anew in the old tool's topics, so beside it they would write every record a second \
-             time; use `tidewire import --rehearse` to run beside it, or `--take-over` to continue where it stopped",
+            "these tasks use the old tool's topics but not its position, so beside it they would write every record \
+             a second time; use `tidewire import --rehearse` to run beside it, or `--take-over` to continue where it \
+             stopped",
         );
     }
     if import.problems.is_empty() { Ok(import) } else { Err(import.problems) }

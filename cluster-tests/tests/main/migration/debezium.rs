@@ -164,7 +164,7 @@ fn guide_rehearses_compares_takes_over_and_undoes() -> Result<()> {
         assert_eq!(code, expected, "{heading}: {stderr}");
         stderr
     };
-    assert_mentions(&step("Read", 0), &["tasks.max", "start anew"]);
+    assert_mentions(&step("Read", 0), &["tasks.max", "not its position"]);
     step("Rehearse", 0);
     assert_mentions(&step("Compare", 4), &["no change in common"]);
     connector.under_load(|| {

@@ -30,7 +30,8 @@ fn rehearsal_shares_no_name_secret_or_topic_with_the_takeover() {
     let key = |path| import.tasks[0].document.get(path).clone();
     assert_eq!(["source.heartbeat.mode", "snapshot.mode"].map(key), ["off", "never"]);
     assert!(
-        !import.warnings.concat().contains("start anew") && warnings("").contains("start anew")
+        !import.warnings.concat().contains("not its position")
+            && warnings("").contains("not its position")
     );
 }
 
