@@ -4,6 +4,7 @@
 mod compare;
 mod connection;
 mod probe;
+mod readers;
 mod source_end;
 mod tail;
 
@@ -139,7 +140,7 @@ async fn precheck(
     let shard = first_shard(&order.task_id)?;
     let origin = TaskOrigin { cluster, restored_at_ms: order.restored_at_ms, task: &shard.task };
     let cut_over =
-        order.neighbours.iter().map(|it| parse_rules(it.cut_over_rules.clone())).collect();
+        order.neighbours.iter().map(|it| known_rules(it.cut_over_rules.clone())).collect();
     let other_tasks: Vec<_> = order.neighbours.into_iter().map(other_task).collect();
     let owners: Vec<_> = order.slot_owners.into_iter().map(slot_owner).collect();
     let known = order.position.map(|hint| (hint.topic_id_high, hint.topic_id_low));
@@ -193,13 +194,13 @@ fn other_task(other: pb::Neighbour) -> OtherTask {
         brokers: other.brokers,
         topics: other.topics,
         source_brokers: other.source_brokers,
-        rules: parse_rules(other.rules),
+        rules: known_rules(other.rules),
         clusters: other.clusters.unwrap_or_default().into(),
     }
 }
 
 /// Skips rules from a later release that cannot be parsed. The rest can still be checked.
-fn parse_rules(rules: Vec<tidewire_proto::task::v1::TopicRule>) -> Vec<TopicRule> {
+fn known_rules(rules: Vec<tidewire_proto::task::v1::TopicRule>) -> Vec<TopicRule> {
     rules.into_iter().filter_map(|rule| rule.try_into().ok()).collect()
 }
 

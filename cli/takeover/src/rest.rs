@@ -39,13 +39,15 @@ impl std::fmt::Debug for Connectors {
 }
 
 impl ConnectApi {
-    /// Accepts a base URL, also without its scheme or with `/connectors`.
+    /// Accepts a base URL, also without its scheme or with `/connectors`. A password is sent without TLS only
+    /// if the URL says `http://`.
     ///
     /// # Errors
     /// If the HTTP client cannot be configured.
     pub fn new(url: &str) -> Result<Self, Fault> {
         let url = url.trim().trim_end_matches('/').trim_end_matches("/connectors");
-        let url = if url.contains("://") { url.to_owned() } else { format!("http://{url}") };
+        let scheme = if url.contains('@') { "https" } else { "http" };
+        let url = if url.contains("://") { url.to_owned() } else { format!("{scheme}://{url}") };
         let config = http::client(&Certificates { ca: None, cert: None, key: None }, "--connect")?;
         Ok(Self { agent: config.build().new_agent(), url })
     }
@@ -62,8 +64,9 @@ impl ConnectApi {
     /// # Errors
     /// If the worker cannot be read, or has no such connector.
     pub fn connectors(&self, name: Option<&str>) -> Result<Connectors, Fault> {
-        let all = self.required("/connectors?expand=info")?;
-        let described = all.as_object().into_iter().flatten().map(|(_, it)| &it["info"]);
+        let path = "/connectors?expand=info";
+        let all = self.required(path)?;
+        let described = descriptions(&all).ok_or_else(|| self.unexpected(path))?.into_iter();
         let is_wanted = |info: &&Value| match name {
             Some(name) => info["name"] == name,
             None => IMPORTED_CLASSES.contains(&class_name(&info["config"]["connector.class"])),
@@ -101,12 +104,8 @@ impl ConnectApi {
 
     /// Returns the states of a connector and of its tasks.
     pub(crate) fn states(&self, name: &str) -> Result<(Value, Vec<Value>), Fault> {
-        let status = self.required(&path(name, "status"))?;
-        let tasks = status["tasks"].as_array().into_iter().flatten();
-        Ok((
-            status["connector"]["state"].clone(),
-            tasks.map(|task| task["state"].clone()).collect(),
-        ))
+        let path = path(name, "status");
+        states(&self.required(&path)?).ok_or_else(|| self.unexpected(&path))
     }
 
     /// Returns each source partition with its offset, or `None` if the worker is older than Kafka 3.5.
@@ -160,6 +159,19 @@ impl ConnectApi {
     }
 }
 
+/// Returns the name and configuration of each connector, or `None` if the response has another form.
+fn descriptions(response: &Value) -> Option<Vec<&Value>> {
+    let connectors = response.as_object()?.values();
+    connectors.map(|it| it.get("info").filter(|info| info["config"].is_object())).collect()
+}
+
+/// Returns `None` if a state is missing, because the connector would then seem to be stopped.
+fn states(status: &Value) -> Option<(Value, Vec<Value>)> {
+    let state = |member: &Value| member.get("state").filter(|it| it.is_string()).cloned();
+    let tasks: Option<_> = status["tasks"].as_array()?.iter().map(state).collect();
+    state(&status["connector"]).zip(tasks)
+}
+
 fn path(connector: &str, resource: &str) -> String {
     format!("/connectors/{}/{resource}", utf8_percent_encode(connector, NON_ALPHANUMERIC))
 }
@@ -168,4 +180,33 @@ fn path(connector: &str, resource: &str) -> String {
 fn class_name(class: &Value) -> &str {
     let name = class.as_str().and_then(|class| class.rsplit('.').next());
     name.unwrap_or_default().trim_end_matches("Connector")
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn response_of_another_form_is_not_an_empty_one() {
+        assert_eq!(descriptions(&json!({})), Some(Vec::new()));
+        assert_eq!(descriptions(&json!(["orders"])), None);
+        assert_eq!(descriptions(&json!({"message": "sign in"})), None);
+
+        let stopped = json!({"state": "STOPPED"});
+        let status = json!({"connector": stopped, "tasks": []});
+        assert_eq!(states(&status), Some((json!("STOPPED"), Vec::new())));
+        assert_eq!(states(&json!({"tasks": []})), None);
+        assert_eq!(states(&json!({"connector": stopped})), None);
+        assert_eq!(states(&json!({"connector": stopped, "tasks": [{}]})), None);
+    }
+
+    #[test]
+    fn address_with_a_password_gets_tls() {
+        let url = |given| ConnectApi::new(given).unwrap().url;
+        assert_eq!(url("connect:8083/connectors/"), "http://connect:8083");
+        assert_eq!(url("admin:secret@connect:8083"), "https://admin:secret@connect:8083");
+        assert_eq!(url("http://admin:secret@connect"), "http://admin:secret@connect");
+    }
 }

@@ -2,6 +2,7 @@
 
 use tidewire_proto::convert::ConvertError;
 use tidewire_proto::node::v1 as pb;
+use tidewire_shared::spec::TopicRule;
 use tidewire_shared::{Epoch, Fault, FaultKind, ShardId, TaskId, TaskSpec};
 
 use super::assignment::Assignment;
@@ -49,6 +50,12 @@ pub(crate) fn first_shard(task_id: &str) -> Result<ShardId, Fault> {
 
 pub(crate) fn parse(spec: Option<tidewire_proto::task::v1::TaskSpec>) -> Result<TaskSpec, Fault> {
     spec.ok_or_else(|| invalid("has no task"))?.try_into().map_err(invalid)
+}
+
+pub(crate) fn parse_rules(
+    rules: Vec<tidewire_proto::task::v1::TopicRule>,
+) -> Result<Vec<TopicRule>, Fault> {
+    rules.into_iter().map(|rule| rule.try_into().map_err(invalid)).collect()
 }
 
 /// Returns the error for a malformed work order.

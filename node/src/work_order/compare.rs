@@ -20,9 +20,9 @@ use tidewire_shared::topic_name::REHEARSAL_PREFIX;
 use tidewire_shared::{Fault, FaultKind, Remedy, TaskSpec};
 use tokio::sync::Semaphore;
 
+use super::readers::Readers;
 use crate::clock::now_ms;
-use crate::runtime::target::blocking;
-use crate::runtime::work_order::parse;
+use crate::runtime::work_order::{parse, parse_rules};
 use content::{Content, ContentReader};
 
 /// The offsets that are read on each side.
@@ -34,31 +34,18 @@ const SETTLE_TIME: Duration = Duration::from_secs(2);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 const READ_TIMEOUT: Duration = Duration::from_secs(45);
 
-/// Limits the memory and threads that comparisons take from replication.
-static COMPARISONS: Semaphore = Semaphore::const_new(2);
+static READERS: Readers = Readers {
+    command: "task compare",
+    permits: Semaphore::const_new(2),
+    acl_remedy: "grant the task's user Describe and Read on its topics and on those of production",
+};
 
 pub(super) async fn run(order: Compare) -> Result<pb::CompareTaskResponse, Fault> {
-    let Ok(permit) = COMPARISONS.try_acquire() else {
-        return Err(Fault::new(
-            FaultKind::TargetBusy,
-            "task compare",
-            "too many concurrent requests",
-        )
-        .remedy("wait for the other `tidewire task compare` commands to finish"));
-    };
-    let response = blocking(move || {
-        let _permit = permit;
-        let spec = parse(order.spec)?;
-        let rules: Result<Vec<_>, _> = order.topics.into_iter().map(TopicRule::try_from).collect();
-        let rules = rules.map_err(|error| Fault::new(FaultKind::Internal, "work order", error))?;
+    let compare = move || {
+        let (spec, rules) = (parse(order.spec)?, parse_rules(order.topics)?);
         Comparison::new(&spec, &rules)?.run(order.period_ms)
-    });
-    response.await.map_err(|fault| match fault.kind {
-        FaultKind::TargetDenied => fault.remedy(
-            "grant the task's user Describe and Read on its topics and on those of production",
-        ),
-        _ => fault,
-    })
+    };
+    READERS.run(compare).await
 }
 
 struct Comparison<'a> {

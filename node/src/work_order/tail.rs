@@ -15,44 +15,30 @@ use tidewire_node_core::cdc::encode::reader_for;
 use tidewire_proto::node::v1::Tail;
 use tidewire_proto::tail::v1::{self as pb, record::Value};
 use tidewire_registry::AvroDecoder;
-use tidewire_shared::spec::{TopicRule, glob_matches, try_any, try_filter};
+use tidewire_shared::spec::{glob_matches, try_any, try_filter};
 use tidewire_shared::{Fault, FaultKind};
 use tokio::sync::Semaphore;
 
-use crate::runtime::target::blocking;
-use crate::runtime::work_order::parse;
+use super::readers::Readers;
+use crate::runtime::work_order::{parse, parse_rules};
 use page::PageReader;
 use tidewire_node_core::copy::SourceTopic;
 
 const PARTITIONS_MAX: usize = 1_000;
 const METADATA_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a request waits for one of the [`READERS`].
-const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
 const ACL_REMEDY: &str = "grant the task's user Describe and Read on its target topics";
 
-/// Limits the memory and threads that concurrent requests take from replication.
-static READERS: Semaphore = Semaphore::const_new(4);
+static READERS: Readers =
+    Readers { command: "task tail", permits: Semaphore::const_new(4), acl_remedy: ACL_REMEDY };
 
 pub(super) async fn read(order: Tail) -> Result<pb::TailTaskResponse, Fault> {
-    let Ok(Ok(permit)) = tokio::time::timeout(QUEUE_TIMEOUT, READERS.acquire()).await else {
-        return Err(Fault::new(FaultKind::TargetBusy, "task tail", "too many concurrent requests")
-            .remedy("stop other `tidewire task tail` commands, or try again later"));
-    };
-    let page = blocking(move || {
-        let _permit = permit;
-        read_page(order)
-    });
-    page.await.map_err(|fault| match fault.kind {
-        FaultKind::TargetDenied => fault.remedy(ACL_REMEDY),
-        _ => fault,
-    })
+    READERS.run(move || read_page(order)).await
 }
 
 fn read_page(order: Tail) -> Result<pb::TailTaskResponse, Fault> {
     let spec = parse(order.spec)?;
     let request = order.request.unwrap_or_default();
-    let rules: Result<Vec<_>, _> = order.topics.into_iter().map(TopicRule::try_from).collect();
-    let rules = rules.map_err(|error| Fault::new(FaultKind::Internal, "work order", error))?;
+    let rules = parse_rules(order.topics)?;
     let settings = Settings::new(spec.target(), spec.limits().record_bytes)?;
     let topics = Topics::new(&settings)?;
     let listed = topics.list_basic(METADATA_TIMEOUT)?.with_all_of(&rules)?;

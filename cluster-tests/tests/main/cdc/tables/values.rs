@@ -38,11 +38,15 @@ fn insert(task: &mut CdcTask, rows: u32) {
     ));
 }
 
-/// The new rows of a table in the task's topic, in order.
+/// The events of a table in the task's topic, in order.
+fn events(task: &CdcTask, table: &str) -> impl Iterator<Item = Value> {
+    let records = task.kafka.records(&task.name).into_iter();
+    let events = records.filter(|record| record.value.is_some()).map(|record| record.json());
+    events.filter(move |event| event["source"]["table"] == table)
+}
+
 fn new_rows(task: &CdcTask, table: &str) -> Vec<Value> {
-    let records = task.kafka.records(&task.name);
-    let events = records.iter().filter(|record| record.value.is_some()).map(Record::json);
-    let events = events.filter(|it| it["source"]["table"] == table && it["op"] != "d");
+    let events = events(task, table).filter(|event| event["op"] != "d");
     events.map(|mut event| event["after"].take()).collect()
 }
 
@@ -116,8 +120,12 @@ fn fetched_values_equal_those_of_a_twin_with_complete_rows() {
             assert!(row[column] == twins[&row["n"].as_i64()][column], "version {}", row["n"]);
         }
     }
-    let partial = rows.iter().filter(|row| row.to_string().contains(PLACEHOLDER)).count();
-    assert!(0 < partial && partial < rows.len() * 3 / 4, "{partial} of {} rows", rows.len());
+    // No statement sets both values, so a complete update has a fetched one.
+    let (partial, fetched): (Vec<_>, Vec<_>) = events(&task, "t")
+        .filter(|event| event["op"] == "u")
+        .partition(|event| event["after"].to_string().contains(PLACEHOLDER));
+    assert!(!partial.is_empty(), "every value was proved");
+    assert!(!fetched.is_empty(), "no value was fetched");
     wait_for_table(&task, "t", |table| table["warning"].is_null());
 }
 

@@ -299,6 +299,10 @@ impl<F: RecordFormat> BatchEncoder<F> {
     ) -> Result<(), EncodeError> {
         let Some(topic) = self.transaction_topic else { return Ok(()) };
         self.marker(&Marker::Boundary { transaction, lsn, counts }, topic, out)?;
+        // The end of a transaction has the LSN after its commit.
+        if !self.delivered.reaches(lsn.min(transaction.final_lsn)) {
+            return Ok(());
+        }
         let (at, seen) = ((transaction, lsn), &mut self.state.seen);
         let is_delivered = self.delivered.covers_boundary(at);
         let first = out.records.len() - 1;

@@ -308,9 +308,9 @@ pub(super) fn slots_on_database(input: &SourceInput<'_>, facts: &SourcePrecheck)
     let (tasks, others): (Vec<_>, Vec<_>) =
         slots.iter().cloned().partition(|name| name.starts_with(MANAGED_SLOT_PREFIX));
     let is_rehearsal = input.tables.iter().all(|table| table.topic.starts_with(REHEARSAL_PREFIX));
-    let starts_anew = !input.started_before && spec.source.slot == Managed::Managed;
+    let creates_slot = !input.started_before && spec.source.slot == Managed::Managed;
     if spec.format.debezium.debezium_version.is_some()
-        && starts_anew
+        && creates_slot
         && !is_rehearsal
         && !others.is_empty()
     {

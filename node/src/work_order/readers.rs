@@ -1,0 +1,42 @@
+//! Limits the memory and threads that reads of a target take from replication.
+
+use std::time::Duration;
+
+use tidewire_shared::{Fault, FaultKind};
+use tokio::sync::Semaphore;
+
+use crate::runtime::target::blocking;
+
+/// How long a request waits for a free reader.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The concurrent requests of one command.
+pub(super) struct Readers {
+    pub(super) command: &'static str,
+    pub(super) permits: Semaphore,
+    /// What to do if the target denies a read.
+    pub(super) acl_remedy: &'static str,
+}
+
+impl Readers {
+    /// Runs `read` on a thread that may block.
+    pub(super) async fn run<T: Send + 'static>(
+        &'static self,
+        read: impl FnOnce() -> Result<T, Fault> + Send + 'static,
+    ) -> Result<T, Fault> {
+        let Self { command, permits, acl_remedy } = self;
+        let Ok(Ok(permit)) = tokio::time::timeout(QUEUE_TIMEOUT, permits.acquire()).await else {
+            let remedy = format!("stop other `tidewire {command}` commands, or try again later");
+            let busy = Fault::new(FaultKind::TargetBusy, *command, "too many concurrent requests");
+            return Err(busy.remedy(remedy));
+        };
+        let result = blocking(move || {
+            let _permit = permit;
+            read()
+        });
+        result.await.map_err(|fault| match fault.kind {
+            FaultKind::TargetDenied => fault.remedy(*acl_remedy),
+            _ => fault,
+        })
+    }
+}
