@@ -100,9 +100,11 @@ async fn check_unused(import: &Import, common: &Common) -> Result<(), Failure> {
     for secret in existing.secrets.iter().filter(|it| is_stored(&it.name)) {
         let users = secret_users(secret);
         if !users.is_empty() {
-            let remedy = Remedy::from("give the connector another name in the configuration")
-                .or("leave out --store-secrets to use the stored value")
-                .or("add --overwrite-secrets to replace it");
+            let remedy =
+                Remedy::from("if that is the result of an earlier import, keep it or delete it")
+                    .or("leave out --store-secrets to use the stored value")
+                    .or("add --overwrite-secrets to replace it")
+                    .or("give the connector another name in the configuration");
             return Err(Failure::refused(
                 format!("secret {}", secret.name),
                 format!("is used by {users}"),

@@ -104,7 +104,7 @@ async fn has_other_readers(
     others.retain(|name| *name != own.name && !name.starts_with(MANAGED_SLOT_PREFIX));
     if !others.is_empty() {
         report.warn(format!(
-            "the task writes no heartbeats, because the readers of other slots would receive them ({}); set \
+            "the task writes no heartbeats to the database, because the readers of other slots would receive them ({}); set \
              source.heartbeat.mode: auto once no Debezium connector reads this database",
             others.join(", ")
         ));
@@ -154,10 +154,11 @@ async fn replication(
     };
     let mut slot = slot::fetch(sql, name).await?.ok_or_else(|| missing(format!("slot {name}")))?;
     if let Some(pid) = slot.active_pid.filter(|_| !is_dry_run) {
-        return Err(crate::still_running(
-            "the connector",
-            format!("process {pid} of the database streams from slot {name}"),
-        ));
+        let evidence = format!("process {pid} of the database streams from slot {name}");
+        let fault = crate::still_running("the connector", evidence);
+        let remedy =
+            Remedy::run("check whether a task has already taken over", "tidewire task list");
+        return Err(Fault { remedy: remedy.then(fault.remedy), ..fault });
     }
     if slot.plugin != "pgoutput" {
         let copy = format!("{name:.54}_pgoutput");

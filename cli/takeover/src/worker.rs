@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{BufReader, ErrorKind};
+use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use tidewire_import::Worker;
@@ -13,7 +14,10 @@ use tidewire_shared::spec::KafkaTarget;
 use tidewire_shared::{Fault, FaultKind};
 
 use crate::cluster::{READ_TIMEOUT, REQUEST_TIMEOUT};
-use crate::{Options, Report};
+use crate::{ConnectApi, Options, Report};
+
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The latest value of each key.
 type Entries = BTreeMap<Vec<u8>, Vec<u8>>;
@@ -38,9 +42,7 @@ pub(crate) fn stored_offsets(
     let brokers = worker.brokers.as_ref().unwrap_or(&target.brokers);
     let topics = Topics::new(&Settings::for_inspection(brokers, &target.security)?)?;
     let running = match options.api {
-        Some(api) => {
-            api.states(name).map(|(connector, tasks)| activity(name, &connector, &tasks))?
-        }
+        Some(api) => activity_in_api(name, api)?,
         None => activity_in_topic(name, worker, &topics)?,
     };
     running.filter(|_| !options.is_dry_run).map_or(Ok(()), Err)?;
@@ -92,6 +94,19 @@ fn activity(name: &str, connector: &Value, tasks: &[Value]) -> Option<Fault> {
     };
     let fault = crate::still_running(format!("connector {name}"), evidence);
     Some(fault.remedy(format!("stop it with PUT /connectors/{name}/stop")))
+}
+
+/// Waits briefly for the tasks of a stopped connector, because the request to stop returns before they end.
+fn activity_in_api(name: &str, api: &ConnectApi) -> Result<Option<Fault>, Fault> {
+    let started = Instant::now();
+    loop {
+        let (connector, tasks) = api.states(name)?;
+        let running = activity(name, &connector, &tasks);
+        if running.is_none() || connector != "STOPPED" || started.elapsed() > STOP_TIMEOUT {
+            return Ok(running);
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
 }
 
 fn activity_in_topic(name: &str, worker: &Worker, topics: &Topics) -> Result<Option<Fault>, Fault> {

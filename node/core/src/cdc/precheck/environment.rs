@@ -197,7 +197,7 @@ pub(super) fn heartbeat_privileges(spec: &PostgresTask, facts: &SourcePrecheck) 
         HeartbeatMode::Off => Finding::warn(
             "source.heartbeat.mode off",
             "without heartbeats, an idle database cannot be distinguished from a stalled stream",
-            "set source.heartbeat.mode: auto",
+            "set source.heartbeat.mode: auto, unless a Debezium connector reads this database",
         )
         .fixed_by("source.heartbeat.mode", "auto"),
         HeartbeatMode::Auto | HeartbeatMode::Message => {

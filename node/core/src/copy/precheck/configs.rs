@@ -93,7 +93,8 @@ fn unknown(context: &CopyContext<'_>) -> Option<Problem> {
     let always = SyncConfigs::default().exclude;
     let excluded = context.task.sync_configs.exclude.iter();
     let unknown: Vec<&str> = excluded
-        .filter(|it| !known.contains(it) && !always.contains(it))
+        // Kafka 4 has removed this one, which MirrorMaker 2 excludes by default.
+        .filter(|it| !known.contains(it) && !always.contains(it) && *it != DIFFERENCE)
         .map(String::as_str)
         .collect();
     (!known.is_empty() && !unknown.is_empty()).then(|| {

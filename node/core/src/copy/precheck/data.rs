@@ -84,8 +84,8 @@ fn policy(context: &CopyContext<'_>, non_empty: &[NonEmptyTopic<'_>], found: Str
         ExistingData::Append => Finding::warn(
             found,
             "copied records will be appended after the existing records",
-            "none is needed when moving back after a cutover; if the existing records are not wanted, set \
-             existingData: rewrite before the first start",
+            "none is needed when taking over from MirrorMaker 2 or moving back after a cutover; if the existing \
+             records are not wanted, set existingData: rewrite before the first start",
         ),
         ExistingData::Rewrite => rewrite(context, non_empty, found),
     }
