@@ -17,7 +17,13 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let out = PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("tidewire.bin"), descriptors.encode_to_vec())?;
     // These fields are large and rarely set, and would add kilobytes to every request that holds a task.
-    let boxed = ["Sasl.oauth", "Sasl.aws_iam", "SchemaRegistry.oauth", "password_token"];
+    let boxed = [
+        "Sasl.oauth",
+        "Sasl.aws_iam",
+        "SchemaRegistry.oauth",
+        "password_token",
+        "KafkaTask.schemas",
+    ];
     let builder = boxed.iter().fold(tonic_prost_build::configure(), |it, field| it.boxed(field));
     builder.compile_fds(descriptors)?;
     Ok(())

@@ -61,7 +61,7 @@ enum Measurement {
     Copy,
     /// Per-partition delivery gap when one node of a copy task is killed.
     CopyInterruption,
-    /// One round of synchronizing 1,000 consumer groups on 1,000 partitions.
+    /// Synchronizing 1,000 consumer groups on 1,000 partitions.
     Groups,
     /// Overhead of a copy task with a thousand idle topics and one busy topic.
     Idle,
@@ -100,7 +100,7 @@ struct Arguments {
     #[arg(long, value_delimiter = ',')]
     copy_reader: Vec<copy::Reader>,
     /// Number of topics, with ten partitions each, that each consumer group reads
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=100))]
+    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=100))]
     topics_per_group: u32,
     /// Numbers of tables that have a topic each (comma-separated)
     #[arg(long, value_delimiter = ',', default_values = ["200", "1000"])]
@@ -175,7 +175,7 @@ fn run(measurement: Measurement, arguments: &Arguments) -> Result<()> {
             print(copy::measure(*case, arguments.copy_readers(), arguments.copy_mebibytes, rounds))
         }),
         Measurement::CopyInterruption => print(copy_interruption::measure(rounds)),
-        Measurement::Groups => print(groups::measure(arguments.topics_per_group)),
+        Measurement::Groups => print(groups::measure(arguments.topics_per_group, rounds)),
         Measurement::Idle => print(idle::measure(1_000)),
         Measurement::Scale => print(scale::measure()),
         Measurement::Console => on_loopback(&|it| console::measure(it, rounds)),

@@ -61,6 +61,7 @@ pub(crate) fn router(app: App, hosts: AllowedHosts) -> Router {
         ("/tasks/{name}/verify", form(task::verify)),
         ("/tasks/{name}/compare", form(task::compare)),
         ("/tasks/{name}/cutover", form(task::cutover)),
+        ("/tasks/{name}/translate", form(task::translate)),
         ("/tasks/{name}/topics", post(task::actions::hold_topic)),
         ("/tasks/{name}/modify", post(wizard::modify)),
         ("/tasks/{name}/snapshot", form(task::actions::snapshot)),

@@ -2,6 +2,7 @@
 
 mod admission;
 mod bad_records;
+pub(crate) mod clean_up;
 pub(crate) mod clients;
 pub(crate) mod cutover;
 mod delivery;
@@ -9,16 +10,18 @@ pub(crate) mod end_offsets;
 pub(crate) mod groups;
 mod inspection;
 mod map_keeper;
-pub(crate) mod maps;
+mod maps;
 mod metadata_sync;
 mod monitor;
 mod partition_log;
 pub(crate) mod pipeline;
 mod positions;
 mod read;
+mod schemas;
 mod slot;
 pub(crate) mod startup;
 pub(crate) mod state;
+pub(crate) mod translate;
 mod truncation;
 pub(crate) mod verify;
 pub(crate) mod work_order;

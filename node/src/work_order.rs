@@ -13,6 +13,7 @@ use std::time::Duration;
 use tidewire_kafka::{Positions, Settings, positions};
 use tidewire_node_core::cdc::facts::SlotOwner;
 use tidewire_node_core::facts::OtherTask;
+use tidewire_proto::cutover::v1::TranslateOffsetsResponse;
 use tidewire_proto::node::v1 as pb;
 use tidewire_proto::node::v1::work_done::Outcome;
 use tidewire_proto::node::v1::work_order::Work;
@@ -20,12 +21,12 @@ use tidewire_proto::verify::v1::VerifyTaskResponse;
 use tidewire_shared::precheck::PrecheckReport;
 use tidewire_shared::spec::{Delivery, TopicRule};
 use tidewire_shared::{ClusterId, Fault, FaultKind, NodeName, ShardId, TaskName, TaskSpec};
+use tokio::sync::Semaphore;
 
 use crate::cdc::work_order::parse_postgres;
 use crate::cdc::work_order::reposition::{Executor, release_slot};
 use crate::clock::now_ms;
 use crate::copy::groups::failback;
-use crate::copy::maps::MapStore;
 use crate::drill::DrillRoles;
 use crate::runtime::earlier_position::TaskOrigin;
 use crate::runtime::target::blocking;
@@ -33,6 +34,7 @@ use crate::runtime::verification;
 use crate::runtime::work_order::{first_shard, parse};
 use crate::task_log::TaskLog;
 use crate::{cdc, copy};
+use readers::Readers;
 
 /// Timeout of one request to the target.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
@@ -78,6 +80,9 @@ pub(crate) async fn run(
             let cluster = cluster.clone();
             blocking(move || copy::cutover::inspect(&cluster, order)).await.map(Outcome::Cutover)
         }
+        Some(Work::Translate(order)) => {
+            translate(cluster.clone(), order).await.map(Outcome::Translate)
+        }
         Some(Work::Failback(order)) => {
             let (cluster, log) = (cluster.clone(), log.clone());
             blocking(move || failback::run(&cluster, &log, order)).await.map(Outcome::Failback)
@@ -109,10 +114,23 @@ fn task_of(work: &Work) -> Option<TaskName> {
         Work::Compare(order) => &order.spec,
         Work::Verify(order) => &order.start.as_ref()?.spec,
         Work::Cutover(order) => &order.task.as_ref()?.spec,
+        Work::Translate(order) => &order.task.as_ref()?.spec,
         Work::Failback(order) => &order.reverse.as_ref()?.spec,
         Work::Test(_) | Work::Discover(_) | Work::Drill(_) => return None,
     };
     parse(spec.clone()).ok().map(|spec| spec.name().clone())
+}
+
+async fn translate(
+    cluster: ClusterId,
+    order: pb::Translate,
+) -> Result<TranslateOffsetsResponse, Fault> {
+    static READERS: Readers = Readers {
+        command: "task translate",
+        permits: Semaphore::const_new(2),
+        acl_remedy: "grant the task's user Describe and Read on its target topics",
+    };
+    READERS.run(move || copy::translate::run(&cluster, order)).await
 }
 
 async fn verify(
@@ -235,7 +253,7 @@ async fn clean_up(cluster: &ClusterId, order: pb::CleanUp) -> Result<Vec<String>
                 positions.erase(id, key, positions.partition_of(*ordinal), REQUEST_TIMEOUT)?;
             }
         }
-        spec.as_copy().map_or(Ok(()), |task| MapStore::open(task, &cluster, &first.task)?.erase())
+        spec.as_copy().map_or(Ok(()), |task| copy::clean_up::erase(task, &cluster, &first.task))
     });
     if let Err(fault) = erased.await {
         let object = format!("positions of {key} in {}", positions::TOPIC);

@@ -101,6 +101,10 @@ impl Feature {
         Self { version: 4, name: "`fromOffset`, `keyColumns`, `keepNull` or `binaryPayload`" };
     /// The work order that compares a rehearsal's records with those of the tool that it is to replace.
     pub const COMPARE: Self = Self { version: 4, name: "`tidewire task compare`" };
+    /// The key of that name in a copy task.
+    pub const SCHEMAS: Self = Self { version: 4, name: "`schemas`" };
+    /// The work order that translates given offsets.
+    pub const TRANSLATE: Self = Self { version: 4, name: "`tidewire task translate`" };
 }
 
 impl fmt::Display for Feature {
@@ -141,6 +145,7 @@ impl TaskSpec {
                 of_kafka(&task.source.security)
                     .max(has_options.then_some(Feature::COPY_OPTIONS))
                     .max(is_extended.then_some(Feature::MIGRATION))
+                    .max(task.schemas.as_ref().map(|_| Feature::SCHEMAS))
             }
         };
         let selects_health = self.alerts().iter().any(|rule| !rule.when.health.is_empty());

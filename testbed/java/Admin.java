@@ -18,6 +18,7 @@ import org.apache.kafka.clients.admin.AdminClientConfig;
 import org.apache.kafka.clients.admin.AlterConfigOp;
 import org.apache.kafka.clients.admin.ConfigEntry;
 import org.apache.kafka.clients.admin.ListOffsetsOptions;
+import org.apache.kafka.clients.admin.ListShareGroupOffsetsSpec;
 import org.apache.kafka.clients.admin.NewPartitions;
 import org.apache.kafka.clients.admin.NewTopic;
 import org.apache.kafka.clients.admin.OffsetSpec;
@@ -101,6 +102,14 @@ public final class Admin {
                 .partitionsToOffsetAndMetadata().get().forEach((partition, at) -> {
                     if (partition.topic().equals(topic)) answer.put(String.valueOf(partition.partition()), at.offset());
                 });
+            case "share" -> admin.listShareGroupOffsets(Map.of(group(command), new ListShareGroupOffsetsSpec()))
+                .partitionsToOffsetInfo(group(command)).get().forEach((partition, at) -> {
+                    if (at != null && partition.topic().equals(topic)) {
+                        answer.put(String.valueOf(partition.partition()), at.startOffset());
+                    }
+                });
+            case "set-share" -> admin.alterShareGroupOffsets(group(command),
+                Map.of(new TopicPartition(topic, 0), command.path("offset").asLong())).all().get();
             case "rights" -> rights(topic, answer.putArray("rights"));
             case "allow" -> allow(topic, command.path("operations"));
             case "quota" -> quota(command.path("client").asText(), command.path("bytes"));
@@ -109,6 +118,10 @@ public final class Admin {
                 .get(command.path("partition").asInt()).leader().id());
             default -> throw new IllegalArgumentException("unknown command " + command);
         }
+    }
+
+    private static String group(JsonNode command) {
+        return command.path("group").asText();
     }
 
     private void await(int brokers) throws Exception {

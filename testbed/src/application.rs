@@ -21,7 +21,7 @@ pub struct Application {
 
 impl Application {
     /// Starts the application `group`. With the protocol `classic` or `streams`, it writes `WORD COUNT` to
-    /// `output` for each record of `input`. With `share`, it only reads.
+    /// `output` for each record of `input`.
     pub fn start(
         kafka: &Kafka,
         group: &str,
@@ -43,6 +43,19 @@ impl Application {
         ]);
         let lines = JsonLines::spawn(&mut command, Some(&directory.path().join(LOG)))?;
         Ok(Self { _guard: Guard::kill(lines.pid())?, lines, directory })
+    }
+
+    /// Reads as a share group until it has acknowledged the `wanted` values, and releases the others. Returns
+    /// all that it has received.
+    pub fn share(
+        kafka: &Kafka,
+        group: &str,
+        topic: &str,
+        wanted: &[String],
+    ) -> Result<Vec<String>> {
+        let mut application = Self::start(kafka, group, "share", topic, &wanted.join(","))?;
+        let log = application.directory.path().join(LOG);
+        application.lines.next()?.with_context(|| process::tail(&log, 3_000))
     }
 
     /// Commits, leaves the group and exits. Fails if the application has failed.

@@ -155,6 +155,12 @@ pub(crate) enum TaskCommand {
   tidewire task cutover mirror --topic orders
   tidewire task cutover mirror --force")]
     Cutover(CutoverArgs),
+    /// Translate offsets that an application stores outside Kafka from the source of a copy to its target;
+    /// exits with 4 unless all are exact.
+    #[command(after_help = "Examples: two partitions; back, with the offsets in a file
+  tidewire task translate mirror orders:0:1200 orders:1:980
+  tidewire task translate mirror --reverse -o json < offsets.txt")]
+    Translate(TranslateArgs),
     /// Show the state of tasks.
     #[command(after_help = "Example:
   tidewire task get orders -o json")]
@@ -289,6 +295,18 @@ pub(crate) struct PauseArgs {
     /// Only this source topic of a copy task; can be repeated.
     #[arg(long = "topic", value_name = "TOPIC", value_delimiter = ',')]
     pub(crate) topics: Vec<String>,
+}
+
+#[derive(Debug, ClapArgs)]
+pub(crate) struct TranslateArgs {
+    /// Task name.
+    pub name: TaskName,
+    /// The offsets of the next records to read. Without any, they are read from stdin.
+    #[arg(value_name = "TOPIC:PARTITION:OFFSET")]
+    pub offsets: Vec<String>,
+    /// Translate offsets of the target back to the source.
+    #[arg(long)]
+    pub reverse: bool,
 }
 
 #[derive(Debug, ClapArgs)]

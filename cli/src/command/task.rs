@@ -9,6 +9,7 @@ mod recover;
 mod repair;
 mod rewind;
 mod snapshot;
+mod translate;
 mod verify;
 
 use std::path::Path;
@@ -96,6 +97,7 @@ pub(super) async fn run(
         TaskCommand::Verify(args) => verify::run(client, args, format).await,
         TaskCommand::Compare { name, period } => compare::run(client, &name, period, format).await,
         TaskCommand::Cutover(args) => cutover::run(client, args, format).await,
+        TaskCommand::Translate(args) => translate::run(client, args, format).await,
         TaskCommand::Get { names } => {
             for_each(&names, format, async |it| show(wait::get(client, it).await?, format)).await
         }

@@ -25,6 +25,7 @@ pub(crate) mod tail;
 pub(crate) mod task;
 pub(crate) mod token;
 pub(crate) mod top;
+pub(crate) mod translation;
 pub(crate) mod verify;
 pub(crate) mod version;
 

@@ -1,6 +1,7 @@
 //! The report of `tidewire task verify`.
 
 mod partitions;
+mod schemas;
 
 use serde::Serialize;
 use tidewire_proto::verify::v1 as pb;
@@ -8,6 +9,7 @@ use tidewire_shared::Remedy;
 
 use super::Table;
 use partitions::PartitionView;
+use schemas::SchemasView;
 
 /// The verdict on a table, a partition or a task. The greatest one of its parts is that of the task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -26,6 +28,10 @@ pub(crate) struct VerificationView {
     tables: Vec<TableView>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     partitions: Vec<PartitionView>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    schemas: Vec<SchemasView>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) warnings: Vec<String>,
 }
 
 #[derive(Serialize)]
@@ -105,6 +111,8 @@ impl From<pb::Comparison> for TableView {
 impl VerificationView {
     pub(crate) fn new(task: &str, comparisons: Vec<pb::Comparison>) -> Self {
         let result = comparisons.iter().map(|it| it.verdict().into()).max();
+        let (schemas, comparisons): (Vec<_>, Vec<_>) =
+            comparisons.into_iter().partition(|it| it.is_of_schemas);
         let (partitions, tables): (Vec<_>, Vec<_>) =
             comparisons.into_iter().partition(|it| it.partition.is_some());
         let mut tables: Vec<_> = tables.into_iter().map(TableView::from).collect();
@@ -115,6 +123,8 @@ impl VerificationView {
             result: result.unwrap_or(Verdict::Inconclusive),
             tables,
             partitions,
+            schemas: schemas.into_iter().map(SchemasView::from).collect(),
+            warnings: Vec::new(),
         }
     }
 
@@ -122,8 +132,19 @@ impl VerificationView {
         !self.partitions.is_empty()
     }
 
+    /// Whether the result is that of some schemas, and of no partition.
+    pub(crate) fn concerns_only_schemas(&self) -> bool {
+        self.is_copy() && self.partitions.iter().all(|it| it.result != self.result)
+    }
+
     /// Explains a result other than a match.
     pub(crate) fn summary(&self) -> String {
+        if self.concerns_only_schemas() {
+            let count = self.schemas.iter().filter(|it| it.result == self.result).count();
+            let outcome =
+                if self.result == Verdict::Differs { "differ" } else { "could not be compared" };
+            return format!("the schemas of {count} of {} topics {outcome}", self.schemas.len());
+        }
         let results = self
             .tables
             .iter()
@@ -140,7 +161,11 @@ impl VerificationView {
 
     pub(crate) fn report(&self, wide: bool) -> String {
         if self.is_copy() {
-            return partitions::report(&self.partitions, wide);
+            let report = partitions::report(&self.partitions, wide);
+            return match self.schemas.is_empty() {
+                true => report,
+                false => format!("{report}\n\n{}", schemas::report(&self.schemas)),
+            };
         }
         let table = Table::of(&self.tables)
             .column("TABLE", |it| &it.table)

@@ -1,5 +1,7 @@
 //! The scenarios of Kafka to Kafka. A record's value is its source offset.
 
+mod migration;
+
 use std::ops::Range;
 
 use anyhow::{Context as _, Result, ensure};
@@ -29,6 +31,9 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     Scenario::new("copy-cutover", cutover),
     Scenario::new("copy-cutover-unused", cutover_of_unused_topic),
     Scenario::new("copy-takeover", takeover),
+    Scenario::new("copy-schemas", migration::schemas),
+    Scenario::new("copy-share-group", migration::share_group),
+    Scenario::new("copy-translate", migration::translate).on_own_cluster(),
 ];
 
 /// The records that are in the source before the task starts.
@@ -111,8 +116,13 @@ impl<'a> Fixture<'a> {
 
     fn check_group_is_at(&self, number: i64) -> Result<()> {
         let offset = self.group_offset()?.context("the group has no offset on the target")?;
+        self.check_next(offset, number)
+    }
+
+    /// Checks the record with which a reader at a target offset continues.
+    fn check_next(&self, offset: u64, number: i64) -> Result<()> {
         let next = self.copies()?.iter().find(|it| it.offset >= offset).map(Record::text);
-        expect("the group's next record", &next, &Some(number.to_string()))
+        expect("the next record", &next, &Some(number.to_string()))
     }
 }
 
@@ -228,13 +238,17 @@ fn verify(run: &Run<'_>) -> Result<()> {
     })
 }
 
-/// Starts a task whose offsets differ from the source's, and that synchronizes the lane's group.
-fn with_group<'a>(run: &'a Run<'a>) -> Result<Fixture<'a>> {
+/// Starts a task whose offsets differ from the source's.
+fn shifted<'a>(run: &'a Run<'a>, lines: &str) -> Result<Fixture<'a>> {
     let start = format!("start.offsets: {{{}: {{0: 2}}}}", run.name);
-    let mut fixture =
-        Fixture::running(run, &format!("{start}\nsyncGroups.match: [{}]", run.lane.name))?;
+    let mut fixture = Fixture::running(run, &format!("{start}\n{lines}"))?;
     fixture.expected.drain(..2);
     Ok(fixture)
+}
+
+/// Like [`shifted`], and synchronizes the lane's group.
+fn with_group<'a>(run: &'a Run<'a>) -> Result<Fixture<'a>> {
+    shifted(run, &format!("syncGroups.match: [{}]", run.lane.name))
 }
 
 fn groups(run: &Run<'_>) -> Result<()> {

@@ -1,4 +1,4 @@
-//! The servers of a sweep, and what each concurrent case has to itself: a database and proxies.
+//! The servers of a sweep, and what each concurrent case has to itself: a database, registries and proxies.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -10,6 +10,7 @@ use tidewire_testbed::postgres_proxy::Simulation;
 use tidewire_testbed::process;
 use tidewire_testbed::proxy::KafkaProxy;
 use tidewire_testbed::request_faults::Injector;
+use tidewire_testbed::servers::mock_registry::MockRegistry;
 use tidewire_testbed::servers::postgres::PostgresAddress;
 
 use super::Scenario;
@@ -23,6 +24,8 @@ pub(super) enum Server {
     Source,
     Target,
     Postgres,
+    SourceRegistry,
+    TargetRegistry,
 }
 
 /// What all lanes share, besides PostgreSQL.
@@ -62,6 +65,8 @@ pub(super) struct Lane {
     pub(super) source_proxy: KafkaProxy,
     pub(super) target_proxy: KafkaProxy,
     pub(super) database_proxy: PostgresAddress,
+    pub(super) source_registry: MockRegistry,
+    pub(super) target_registry: MockRegistry,
     statements: Injector,
 }
 
@@ -75,6 +80,8 @@ impl Lane {
             source_proxy: KafkaProxy::in_front_of(&servers.source)?,
             target_proxy: KafkaProxy::in_front_of(&servers.target)?,
             database_proxy: Simulation::default().with_injector(&database, statements.clone())?,
+            source_registry: MockRegistry::start()?,
+            target_registry: MockRegistry::start()?,
             name,
             servers,
             database,
@@ -82,11 +89,13 @@ impl Lane {
         })
     }
 
-    pub(super) fn injectors(&self) -> [(Server, &Injector); 3] {
+    pub(super) fn injectors(&self) -> [(Server, &Injector); 5] {
         [
             (Server::Source, self.source_proxy.injector()),
             (Server::Target, self.target_proxy.injector()),
             (Server::Postgres, &self.statements),
+            (Server::SourceRegistry, &self.source_registry.injector),
+            (Server::TargetRegistry, &self.target_registry.injector),
         ]
     }
 

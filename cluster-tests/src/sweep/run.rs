@@ -43,7 +43,7 @@ pub(super) enum StepKind {
 /// A step that has ended.
 pub(super) struct Step {
     pub(super) kind: StepKind,
-    pub(super) recordings: [(Server, Recording); 3],
+    pub(super) recordings: [(Server, Recording); 5],
     was_repeated: bool,
 }
 

@@ -5,7 +5,9 @@ use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::admin::v1::admin_service_client::AdminServiceClient;
 use tidewire_proto::admin::v1::admin_service_server::AdminService;
 use tidewire_proto::compare::v1::{CompareTaskRequest, CompareTaskResponse};
-use tidewire_proto::cutover::v1::{CutOverTaskRequest, CutOverTaskResponse};
+use tidewire_proto::cutover::v1::{
+    CutOverTaskRequest, CutOverTaskResponse, TranslateOffsetsRequest, TranslateOffsetsResponse,
+};
 use tidewire_proto::position::v1::SourceEnd;
 use tidewire_proto::tail::v1::{TailTaskRequest, TailTaskResponse};
 use tidewire_proto::verify::v1::{VerifyTaskRequest, VerifyTaskResponse};
@@ -16,7 +18,8 @@ use super::cluster::status;
 use super::relay::leader_service;
 use super::resource::{alert, connection, document, secret};
 use super::task::{
-    control, cutover, inspect, lifecycle, recover, rewind, snapshot, tail, topics, verify,
+    control, cutover, inspect, lifecycle, recover, rewind, snapshot, tail, topics, translate,
+    verify,
 };
 use crate::startup::ApiContext;
 
@@ -39,6 +42,7 @@ leader_service! {
         Write pause_topics(pb::TopicsRequest) -> pb::TaskResponse = topics::hold, Some(TopicHold::Paused);
         Write resume_topics(pb::TopicsRequest) -> pb::TaskResponse = topics::hold, None;
         Write cut_over_task(CutOverTaskRequest) -> CutOverTaskResponse = cutover::step;
+        Read translate_offsets(TranslateOffsetsRequest) -> TranslateOffsetsResponse = translate::run;
         Write terminate_task(pb::TaskRequest) -> pb::TaskResponse = control::request_action, Terminate;
         Write delete_task(pb::TaskRequest) -> pb::DeleteTaskResponse = control::delete;
         Read get_task(pb::GetTaskRequest) -> pb::TaskResponse = control::get;

@@ -41,7 +41,7 @@ const POLICY: &[(Requirement, &str, &[&str])] = &[
         "ImportConfiguration",
         // These return rows, or send secrets to a host that the caller chooses.
         "TailTask", "PrecheckTask", "TestConnection", "DiscoverConnection", "TestChannel",
-        "VerifyTask", "CompareTask", "DiscoverColumns",
+        "VerifyTask", "CompareTask", "TranslateOffsets", "DiscoverColumns",
     ]),
 
     (ADMIN, ADMIN_SERVICE, &["RemoveNode", "FinalizeUpgrade", "AuditLog"]),

@@ -83,6 +83,7 @@ impl Access {
             // The later orders of a verification only poll it.
             Work::Verify(order) => ("verify", &order.start.as_ref()?.spec),
             Work::Cutover(order) => ("inspect for cutover", &order.task.as_ref()?.spec),
+            Work::Translate(order) => ("look up offsets", &order.task.as_ref()?.spec),
             Work::Failback(order) => ("translate offsets", &order.reverse.as_ref()?.spec),
             // The command that starts a drill is audited, and the leader runs it from there.
             Work::Drill(_) => return None,

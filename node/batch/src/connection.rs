@@ -61,12 +61,18 @@ pub(crate) struct Connector {
 
 impl Connector {
     pub(crate) fn new(settings: &Settings, fallback: &Fallback) -> Result<Arc<Self>, Fault> {
-        let key = |name: &str| settings.side().key(name);
         if let Some(name) =
             LIBRDKAFKA_PROPERTIES.iter().find(|it| settings.property::<String>(it).is_some())
         {
-            return Err(fallback.unsupported(key("properties"), format_args!("sets {name}")));
+            let key = settings.side().key("properties");
+            return Err(fallback.unsupported(key, format_args!("sets {name}")));
         }
+        Self::for_admin(settings, fallback)
+    }
+
+    /// Like [`Self::new`], for a client that neither reads nor writes records.
+    pub(crate) fn for_admin(settings: &Settings, fallback: &Fallback) -> Result<Arc<Self>, Fault> {
+        let key = |name: &str| settings.side().key(name);
         if let Some(Sasl::Kerberos(_)) = settings.sasl() {
             return Err(fallback.unsupported(key("security"), "uses GSSAPI"));
         }

@@ -7,14 +7,17 @@
 //! * [`Fetcher`]: reads the committed batches of many partitions.
 //! * [`BatchProducer`]: writes batches and single records in transactions.
 //! * [`Fallback`]: notes that a task needs librdkafka instead.
+//! * [`ShareGroups`]: sends the requests about share groups, over the same kind of connection.
 
 mod cluster;
 mod connection;
 mod fallback;
 mod fetcher;
 mod io_thread;
+mod share_groups;
 mod writer;
 
 pub use fallback::Fallback;
 pub use fetcher::Fetcher;
+pub use share_groups::ShareGroups;
 pub use writer::BatchProducer;

@@ -13,6 +13,7 @@ mod dead_letter;
 mod divergence;
 pub mod facts;
 mod groups;
+mod histories;
 mod layout;
 mod new_partitions;
 pub mod offset_map;
@@ -23,6 +24,7 @@ mod progress;
 mod record;
 mod resume;
 mod rewind;
+pub mod schemas;
 mod start;
 mod target_limits;
 mod tombstones;
@@ -41,6 +43,7 @@ pub use groups::{
     Commit, CommitHistory, Group, Membership, OffsetState, PartitionKey, PartitionOffsets,
     TranslatedOffset,
 };
+pub use histories::Histories;
 pub use layout::{CopiedPartition, CopiedTopic, Layout, SourceTopic, selected_topics, shard_of};
 pub use new_partitions::{NewPartitions, has_new_partitions, new_topics};
 pub use predecessors::{LastPosition, PredecessorPositions};

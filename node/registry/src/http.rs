@@ -9,7 +9,6 @@ use tidewire_shared::spec::SchemaRegistry;
 use tidewire_shared::{Fault, FaultKind, Secret};
 use ureq::Agent;
 
-const SECTION: &str = "format.schemaRegistry";
 const RESPONSE_BYTES_MAX: u64 = 16 << 20;
 const MESSAGE_CHARS_MAX: usize = 600;
 /// The headers in which Confluent Cloud's registry expects the extensions of an OAuth login.
@@ -21,6 +20,8 @@ const CONTENT_TYPE: &str = "application/vnd.schemaregistry.v1+json";
 pub(crate) struct Http {
     agent: Agent,
     settings: SchemaRegistry,
+    /// The document key of the settings.
+    pub(crate) section: &'static str,
 }
 
 pub(crate) struct Response {
@@ -50,9 +51,9 @@ impl Response {
 }
 
 impl Http {
-    pub(crate) fn new(settings: &SchemaRegistry) -> Result<Self, Fault> {
-        let config = http::client(&Certificates::of_registry(settings, SECTION)?, SECTION)?;
-        Ok(Self { agent: config.build().new_agent(), settings: settings.clone() })
+    pub(crate) fn new(settings: &SchemaRegistry, section: &'static str) -> Result<Self, Fault> {
+        let config = http::client(&Certificates::of_registry(settings, section)?, section)?;
+        Ok(Self { agent: config.build().new_agent(), settings: settings.clone(), section })
     }
 
     pub(crate) fn object(&self) -> String {
@@ -61,10 +62,19 @@ impl Http {
 
     /// Sends a GET request, or a POST request if there is a `body`.
     pub(crate) fn send(&self, path: &str, body: Option<&str>) -> Result<Response, Fault> {
+        self.request(if body.is_some() { "POST" } else { "GET" }, path, body)
+    }
+
+    pub(crate) fn request(
+        &self,
+        method: &str,
+        path: &str,
+        body: Option<&str>,
+    ) -> Result<Response, Fault> {
         let (authorization, mut problem) = (self.authorization()?, String::new());
         for base in self.settings.url.split(',') {
             let url = format!("{}{path}", base.trim().trim_end_matches('/'));
-            problem = match self.send_to(&url, body, authorization.as_ref()) {
+            problem = match self.send_to(method, &url, body, authorization.as_ref()) {
                 Ok(Response { status: 401, .. }) => {
                     self.settings.oauth.iter().for_each(oauth::report_rejection);
                     return Err(Fault::new(
@@ -72,11 +82,12 @@ impl Http {
                         self.object(),
                         "rejected the credentials",
                     )
-                    .remedy(
-                        "correct the user and password, the token or oauth in format.schemaRegistry",
-                    ));
+                    .remedy(format!(
+                        "correct the user and password, the token or oauth in {}",
+                        self.section
+                    )));
                 }
-                Ok(response @ Response { status: 408 | 429 | 500.., .. }) => format!(
+                Ok(response @ Response { status: 408 | 429 | 500 | 502.., .. }) => format!(
                     "is unavailable with status {}: {}",
                     response.status,
                     response.message()
@@ -86,7 +97,7 @@ impl Http {
             };
         }
         Err(Fault::new(FaultKind::TargetUnreachable, self.object(), problem)
-            .remedy("restore the registry, or correct format.schemaRegistry"))
+            .remedy(format!("restore the registry, or correct {}", self.section)))
     }
 
     /// Reads the secret for each request, so that a rotated token is used at once.
@@ -110,11 +121,12 @@ impl Http {
 
     fn send_to(
         &self,
+        method: &str,
         url: &str,
         body: Option<&str>,
         authorization: Option<&Secret>,
     ) -> Result<Response, ureq::Error> {
-        let mut request = ureq::http::Request::builder().uri(url);
+        let mut request = ureq::http::Request::builder().method(method).uri(url);
         if let Some(authorization) = authorization {
             request = request.header("authorization", authorization.expose());
         }
@@ -126,9 +138,9 @@ impl Http {
             }
         }
         let mut response = match body {
-            Some(body) => self
-                .agent
-                .run(request.method("POST").header("content-type", CONTENT_TYPE).body(body)?)?,
+            Some(body) => {
+                self.agent.run(request.header("content-type", CONTENT_TYPE).body(body)?)?
+            }
             None => self.agent.run(request.body(())?)?,
         };
         let body = response.body_mut().with_config().limit(RESPONSE_BYTES_MAX).read_to_vec()?;

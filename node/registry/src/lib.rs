@@ -2,22 +2,27 @@
 //!
 //! * [`Registry`] finds and registers the schemas that a task writes.
 //! * [`AvroDecoder`] reads delivered keys and values back as JSON.
+//! * [`Registries`] compares the schemas of copied topics in two registries, and copies them.
 
 mod decoder;
 mod difference;
 mod http;
+mod subjects;
+mod transfer;
 
 #[cfg(test)]
 mod tests;
 
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, PercentEncode, utf8_percent_encode};
 use serde::Deserialize;
 use serde_json::json;
+use tidewire_node_core::copy::schemas::SchemaName;
 use tidewire_shared::spec::SchemaRegistry;
 use tidewire_shared::{Fault, FaultKind};
 
 pub use decoder::AvroDecoder;
 use http::{Http, Response};
+pub use transfer::{Action, Progress, Registries, SampledTopic};
 
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'.').remove(b'-').remove(b'_');
 /// The registry's error code for a subject that exists, but has no such schema.
@@ -60,7 +65,11 @@ impl Registry {
     /// # Errors
     /// If a secret is unavailable or a certificate is invalid.
     pub fn new(settings: &SchemaRegistry) -> Result<Self, Fault> {
-        Ok(Self { http: Http::new(settings)?, registers: settings.register })
+        Self::in_section(settings, "format.schemaRegistry")
+    }
+
+    fn in_section(settings: &SchemaRegistry, section: &'static str) -> Result<Self, Fault> {
+        Ok(Self { http: Http::new(settings, section)?, registers: settings.register })
     }
 
     /// Returns a client that registers nothing.
@@ -89,7 +98,7 @@ impl Registry {
     /// `Encode` if the registry rejects or lacks the schema, `TargetDenied` if it refuses access, and
     /// `TargetState` if it is read-only; otherwise as for [`Self::check`].
     pub fn id(&self, subject: &str, schema: &str) -> Result<SchemaId, Fault> {
-        let path = format!("/subjects/{}", utf8_percent_encode(subject, ESCAPED));
+        let path = format!("/subjects/{}", escaped(subject));
         let body = json!({"schema": schema, "schemaType": "AVRO"}).to_string();
         let mut response = self.http.send(&path, Some(&body))?;
         let is_new_version = response.error_code() == Some(SCHEMA_NOT_FOUND);
@@ -176,13 +185,7 @@ impl Registry {
     /// # Errors
     /// As for [`Self::check`].
     pub fn schema(&self, id: u32) -> Result<Option<String>, Fault> {
-        let response = self.http.send(&format!("/schemas/ids/{id}"), None)?;
-        match response.json() {
-            Some(Stored { schema }) => Ok(Some(schema)),
-            // Without an error code, the answer comes from a proxy or another server.
-            None if response.status == 404 && response.error_code().is_some() => Ok(None),
-            None => Err(self.unexpected(&response)),
-        }
+        Ok(self.find(SchemaName::Id(id))?.map(|it| it.schema))
     }
 
     fn unexpected(&self, response: &Response) -> Fault {
@@ -191,8 +194,13 @@ impl Registry {
             response.status,
             response.message()
         );
-        Fault::new(FaultKind::TargetState, self.http.object(), message).remedy(
-            "check format.schemaRegistry.url; for Apicurio Registry, it ends in /apis/ccompat/v7",
-        )
+        Fault::new(FaultKind::TargetState, self.http.object(), message).remedy(format!(
+            "check {}.url and the account's permissions; for Apicurio Registry, the URL ends in /apis/ccompat/v7",
+            self.http.section
+        ))
     }
+}
+
+fn escaped(subject: &str) -> PercentEncode<'_> {
+    utf8_percent_encode(subject, ESCAPED)
 }

@@ -1,11 +1,16 @@
 //! Settings and admin clients for the two clusters of a copy task.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use tidewire_batch::ShareGroups;
 use tidewire_kafka::Settings;
 use tidewire_kafka::topics::Topics;
+use tidewire_node_core::facts::topic_ids_differ;
 use tidewire_shared::spec::KafkaTask;
 use tidewire_shared::{Fault, RetryClass};
+
+use crate::runtime::target::REQUEST_TIMEOUT;
 
 /// Admin clients for the source and target clusters.
 #[derive(Clone)]
@@ -20,16 +25,48 @@ impl Clients {
     }
 }
 
-/// Client settings and an admin client for one cluster.
+/// Client settings and admin clients for one cluster.
 #[derive(Clone)]
 pub(crate) struct ClusterClient {
     pub(crate) settings: Settings,
     pub(crate) topics: Arc<Topics>,
+    pub(crate) shares: Arc<ShareGroups>,
 }
 
 impl ClusterClient {
     pub(crate) fn new(settings: Settings) -> Result<Self, Fault> {
-        Ok(Self { topics: Arc::new(Topics::new(&settings)?), settings })
+        Ok(Self::with(&settings, &Arc::new(Topics::new(&settings)?)))
+    }
+
+    pub(crate) fn with(settings: &Settings, topics: &Arc<Topics>) -> Self {
+        let shares = Arc::new(ShareGroups::new(settings));
+        Self { settings: settings.clone(), topics: Arc::clone(topics), shares }
+    }
+}
+
+/// The IDs of some topics, or `None` for those that do not exist. It omits those that cannot be described.
+pub(super) struct CurrentTopics(BTreeMap<String, Option<(i64, i64)>>);
+
+impl CurrentTopics {
+    pub(super) fn read<'n>(
+        cluster: &Topics,
+        names: impl Iterator<Item = &'n str>,
+    ) -> Result<Self, Fault> {
+        let names = Vec::from_iter(BTreeSet::from_iter(names));
+        if names.is_empty() {
+            return Ok(Self(BTreeMap::new()));
+        }
+        let responses = cluster.retry_if_stale(
+            || cluster.identify(&names, REQUEST_TIMEOUT),
+            |responses| responses.iter().any(|(_, response)| matches!(response, Ok(None))),
+        )?;
+        let known = responses.into_iter().filter_map(|(name, it)| Some((name, it.ok()?)));
+        Ok(Self(known.map(|(name, topic)| (name, topic.map(|it| it.id))).collect()))
+    }
+
+    /// Whether a topic is known to be deleted, or to have another ID. `(0, 0)` stands for any ID.
+    pub(super) fn lacks(&self, name: &str, id: (i64, i64)) -> bool {
+        self.0.get(name).is_some_and(|now| now.is_none_or(|now| topic_ids_differ(now, id)))
     }
 }
 

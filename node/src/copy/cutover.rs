@@ -3,9 +3,10 @@
 mod clients;
 mod groups;
 mod logs;
+mod schemas;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tidewire_kafka::Isolation;
 use tidewire_kafka::topics::OffsetSpec;
@@ -23,6 +24,7 @@ use super::maps::{Maps, identify};
 use crate::fault_point;
 use clients::ClientChecks;
 use groups::{GroupInspection, SourceOffsets};
+use schemas::SchemaInspection;
 
 /// A partition that does not grow for this long has no producers, and a group that does not commit has
 /// no consumers. Java consumers commit every 5 s by default.
@@ -33,7 +35,8 @@ type Ends = BTreeMap<(String, u32), (i64, bool)>;
 
 /// Inspects the selected partitions and their consumer groups. Blocks.
 pub(crate) fn inspect(cluster: &ClusterId, order: Cutover) -> Result<CutoverFacts, Fault> {
-    let Cutover { task, topics, watch, translate, cut_over } = order;
+    let Cutover { task, topics, watch, translate, cut_over, dry_run } = order;
+    let started = Instant::now();
     let task = InspectedTask::new(cluster, task)?;
     let selection = Selection::new(topics);
     let before = task.layout(&selection).and_then(|layout| Ok((ends(&task, &layout)?, layout)));
@@ -49,14 +52,7 @@ pub(crate) fn inspect(cluster: &ClusterId, order: Cutover) -> Result<CutoverFact
     let source = before.and_then(|(before, layout)| Ok((before, ends(&task, &layout)?, layout)));
     let mut partitions = copied_partitions(&task, &selection, &copied)?;
     if let Ok((before, after, layout)) = &source {
-        for (at, (end, is_open)) in after {
-            let is_recreated = (layout.find(&at.0).zip(copied.get(&at.0)))
-                .is_some_and(|(now, known)| topic_ids_differ(known.id, now.source.id));
-            let partition = partitions.entry(at.clone()).or_insert(partition(&task, &copied, at)?);
-            partition.end_offset = Some(*end).filter(|_| !is_recreated);
-            partition.has_producer =
-                *is_open || before.get(at).is_some_and(|before| before.0 != *end);
-        }
+        add_ends(&task, &copied, layout, [before, after], &mut partitions)?;
     }
     selection.require_found(&partitions.keys().map(|at| at.0.as_str()).collect(), &copied)?;
     let (layout, source_fault) = match source {
@@ -90,12 +86,36 @@ pub(crate) fn inspect(cluster: &ClusterId, order: Cutover) -> Result<CutoverFact
     if layout.is_some() {
         findings.extend(unreturned(&task, &maps, &groups.cut_over)?);
     }
+    let stopped = facts.partitions.iter().filter(|at| groups.translate.contains(&at.topic));
+    let schemas = SchemaInspection {
+        task: &task,
+        topics: &clients.topics,
+        stopped: Vec::from_iter(BTreeSet::from_iter(stopped.map(|at| at.target_topic.as_str()))),
+        is_dry_run: dry_run,
+        started,
+    };
+    findings.extend(schemas.run(&mut facts.warnings));
     findings.sort_by(|one, other| one.name.cmp(&other.name));
-    Ok(CutoverFacts {
-        findings: findings.into_iter().map(to_wire).collect(),
-        warnings: clients.warnings,
-        ..facts
-    })
+    facts.warnings.extend(clients.warnings);
+    Ok(CutoverFacts { findings: findings.into_iter().map(to_wire).collect(), ..facts })
+}
+
+/// Adds the source's partitions with their ends, which were read before and after it was watched.
+fn add_ends(
+    task: &InspectedTask,
+    copied: &TopicPositions,
+    layout: &Layout,
+    [before, after]: [&Ends; 2],
+    partitions: &mut BTreeMap<(String, u32), Partition>,
+) -> Result<(), Fault> {
+    for (at, (end, is_open)) in after {
+        let is_recreated = (layout.find(&at.0).zip(copied.get(&at.0)))
+            .is_some_and(|(now, known)| topic_ids_differ(known.id, now.source.id));
+        let partition = partitions.entry(at.clone()).or_insert(partition(task, copied, at)?);
+        partition.end_offset = Some(*end).filter(|_| !is_recreated);
+        partition.has_producer = *is_open || before.get(at).is_some_and(|before| before.0 != *end);
+    }
+    Ok(())
 }
 
 fn to_wire(Finding { name, fault, records }: Finding) -> pb::Finding {

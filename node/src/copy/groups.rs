@@ -1,10 +1,11 @@
 //! Translates consumer group offsets between the clusters, so that consumers can migrate. The periodic
 //! synchronization, the cutover and the failback all read the groups, look up their offsets, and commit.
 
-mod commit_log;
+pub(super) mod commit_log;
 pub(crate) mod failback;
 pub(super) mod lookup;
 pub(super) mod offsets;
+pub(super) mod requests;
 pub(super) mod sync;
 
 use std::time::Duration;

@@ -18,7 +18,7 @@ use super::positions::latest_positions;
 use crate::runtime::target::REQUEST_TIMEOUT;
 use crate::runtime::work_order::{first_shard, invalid, parse};
 
-const PROBE_TIMEOUT: Duration = Duration::from_secs(8);
+pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// What a task has copied, by source topic.
 pub(super) type TopicPositions = BTreeMap<String, TopicPosition>;

@@ -105,8 +105,9 @@ impl MapKeeper {
                 tracing::debug!(%fault, "could not check the target's end offsets");
             }
             if let Some(mut groups) = self.groups.take() {
-                let result = self.synchronize(&mut groups, &mut stored);
-                groups.report(result);
+                if let Err(fault) = self.synchronize(&mut groups, &mut stored) {
+                    groups.fail(&fault);
+                }
                 self.groups = Some(groups);
             }
         }
@@ -123,20 +124,22 @@ impl MapKeeper {
         Ok(())
     }
 
-    fn synchronize(
-        &mut self,
-        sync: &mut GroupSync,
-        stored: &mut Stored,
-    ) -> Result<BTreeMap<String, String>, Fault> {
-        let mut groups = sync.read(self.store(stored)?, &self.maps)?;
-        // The maps must be newer than the offsets, or groups would be ahead of them.
-        self.catch_up();
-        let kill = &self.kill;
-        sync.translate(&mut groups, &self.maps, &|| kill.is_tripped())?;
-        if kill.is_tripped() || self.ended.try_recv() == Err(TryRecvError::Disconnected) {
-            return Ok(BTreeMap::new());
+    fn synchronize(&mut self, sync: &mut GroupSync, stored: &mut Stored) -> Result<(), Fault> {
+        let mut round = sync.begin(self.store(stored)?, &self.maps)?;
+        while let Some(mut groups) = sync.read(&mut round, &self.maps)? {
+            if !groups.is_empty() {
+                // The maps must be newer than the offsets, or groups would be ahead of them.
+                self.catch_up();
+                let kill = &self.kill;
+                sync.translate(&mut round, &mut groups, &self.maps, &|| kill.is_tripped())?;
+            }
+            if self.kill.is_tripped() || self.ended.try_recv() == Err(TryRecvError::Disconnected) {
+                return Ok(());
+            }
+            sync.commit(&mut round, &mut groups, &self.maps)?;
         }
-        sync.commit(&mut groups, &self.maps)
+        sync.finish(round);
+        Ok(())
     }
 
     /// Adds the recent points to the detailed maps.

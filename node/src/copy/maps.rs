@@ -14,7 +14,7 @@ use tidewire_proto::position::v1 as pb;
 use tidewire_shared::spec::{Delivery, KafkaTask};
 use tidewire_shared::{ClusterId, Fault, FaultKind, OffsetMap, TaskId};
 
-use super::clients::unless_refused;
+use super::clients::{CurrentTopics, unless_refused};
 use crate::runtime::target::REQUEST_TIMEOUT;
 
 const DETAILS: &str = "map/";
@@ -173,17 +173,30 @@ impl MapStore {
     }
 
     /// Removes the maps of a deleted task, except those of its cutovers, without which a copy back would
-    /// duplicate the records.
-    pub(crate) fn erase(&self) -> Result<(), Fault> {
-        let mut keys = BTreeSet::new();
-        self.read(|key, _| keys.extend(key.starts_with(DETAILS).then(|| key.to_owned())))?;
-        let tombstones = keys.into_iter().map(|key| (key, None)).collect();
-        self.positions.as_ref().map_or(Ok(()), |it| it.maps().write(tombstones))
+    /// duplicate the records. Also removes the cutovers of any task whose copies no longer exist.
+    pub(super) fn erase(&self, target: &Topics) -> Result<(), Fault> {
+        let Some(positions) = &self.positions else { return Ok(()) };
+        let details = format!("{DETAILS}{}/", self.task);
+        let mut copies = BTreeMap::new();
+        positions.maps().read(
+            |key| key.starts_with(&details) || key.starts_with(CUTOVER),
+            |key, record| match record {
+                Some(record) => {
+                    drop(copies.insert(key.to_owned(), record.map.and_then(|it| it.target)))
+                }
+                None => drop(copies.remove(key)),
+            },
+        )?;
+        let current = CurrentTopics::read(target, copies.values().flatten().map(|it| &*it.name))?;
+        let is_gone = |pin: &pb::TopicPin| current.lacks(&pin.name, (pin.id_high, pin.id_low));
+        copies.retain(|key, copy| key.starts_with(DETAILS) || copy.as_ref().is_some_and(is_gone));
+        positions.maps().write(copies.into_keys().map(|key| (key, None)))
     }
 
     fn read(&self, accept: impl FnMut(&str, Option<pb::PositionRecord>)) -> Result<(), Fault> {
-        let [details, cutover] = [DETAILS, CUTOVER].map(|kind| format!("{kind}{}/", self.task));
-        self.positions.as_ref().map_or(Ok(()), |it| it.maps().read(&[&details, &cutover], accept))
+        let prefixes = [DETAILS, CUTOVER].map(|kind| format!("{kind}{}/", self.task));
+        let is_own = |key: &str| prefixes.iter().any(|prefix| key.starts_with(prefix));
+        self.positions.as_ref().map_or(Ok(()), |it| it.maps().read(is_own, accept))
     }
 
     fn write<'m>(
@@ -195,7 +208,7 @@ impl MapStore {
             let record = pb::PositionRecord { map: Some(map), ..Default::default() };
             (format!("{kind}{}/{topic}/{partition}", self.task), Some(record))
         });
-        self.positions.as_ref().map_or(Ok(()), |it| it.maps().write(records.collect()))
+        self.positions.as_ref().map_or(Ok(()), |it| it.maps().write(records))
     }
 }
 
@@ -225,9 +238,12 @@ pub(super) fn returned_maps(
         Some(((copy.name, partition_of(key)?.1), map))
     };
     let mut stored = BTreeMap::new();
-    let read = positions.maps().read(&[CUTOVER], |key, record| {
-        stored.insert(key.to_owned(), record.and_then(|it| returning(key, it.map?)));
-    });
+    let read = positions.maps().read(
+        |key| key.starts_with(CUTOVER),
+        |key, record| {
+            stored.insert(key.to_owned(), record.and_then(|it| returning(key, it.map?)));
+        },
+    );
     read.map_err(of_source)?;
     let mut maps = Vec::new();
     for (at, map) in stored.into_values().flatten() {

@@ -1,5 +1,6 @@
 //! Compares the partitions of a copy task with their targets, one at a time.
 
+mod schemas;
 mod verdict;
 
 use tidewire_kafka::Isolation;
@@ -81,7 +82,9 @@ impl Run<'_> {
                     .map(|it| subject(topic, rule.renamed(topic), *it))
             })
             .collect();
-        self.verification.set_total(layout.partitions().count() + deleted.len());
+        let schemas = schemas::compare(self.task, layout.topics(), self.verification)?;
+        self.verification.set_total(layout.partitions().count() + deleted.len() + schemas.len());
+        schemas.into_iter().for_each(|comparison| self.verification.report(comparison));
         for subject in deleted {
             let remedy = "exclude the topic from the task";
             self.verification.report(inconclusive(subject, "the source topic was deleted", remedy));

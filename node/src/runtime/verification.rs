@@ -122,6 +122,11 @@ impl Verification {
         lock(&self.0).update.comparisons.push(comparison);
     }
 
+    /// Publishes warnings.
+    pub(crate) fn warn(&self, warnings: impl IntoIterator<Item = String>) {
+        lock(&self.0).update.warnings.extend(warnings);
+    }
+
     /// Returns the LSN before which everything is durable at the target, as of the last poll.
     pub(crate) fn delivered(&self) -> Lsn {
         lock(&self.0).delivered

@@ -18,7 +18,7 @@ use tidewire_shared::spec::{
     MaskHash, MessageRecords, NameAdjustment, NamePattern, NameRegex, NewTopics, OAuth, ObjectRule,
     OnDrift, OnSlotLoss, Operations, Outbox, OutboxColumn, PartitionPolicy, PartitionedTables,
     PostgresSource, PostgresTask, RecordKey, Rename, Retry, Sasl, SaslKeys, SaslMechanism,
-    SchemaChanges, SchemaRegistry, SecurityProtocol, Shards, SlotFailover, Snapshot,
+    SchemaChanges, SchemaRegistry, Schemas, SecurityProtocol, Shards, SlotFailover, Snapshot,
     SnapshotMarker, SnapshotMode, StartAt, StartOffset, SyncConfigs, SyncGroups, TableName,
     TablePattern, TimeMode, TimestampUnit, Tls, TlsMode, TokenSource, TopicChange, TopicRewrite,
     TopicRule, TransactionRecords, UnchangedValues, WalBudget,
@@ -337,10 +337,16 @@ fn keyword<T: Copy + Default>(text: &str, keywords: &[(&str, T)], decoder: &mut 
 map_message!(KafkaTask => pb::KafkaTask {
     name, display_name, source, target, start, existing_data, topics,
     sync_configs = SyncConfigs::default(),
-    sync_groups, sync_acls, new_topics, on_bad_record,
+    sync_groups, sync_acls, schemas, new_topics, on_bad_record,
     shards = Shards::Auto,
     delivery, data_path, retry, limits, alerts,
 } prepare keep_compression_by_default);
+
+map_message!(Schemas => pb::Schemas { source, target, sync });
+map_value!(Schemas => Box<pb::Schemas>,
+    |it| Box::new(it.into()),
+    |wire, decoder| Self::decode(*wire, decoder)
+);
 
 fn keep_compression_by_default(mut task: pb::KafkaTask, _: &mut Decoder) -> pb::KafkaTask {
     if let Some(target) = task.target.as_mut().filter(|target| is_omitted(&target.compression)) {

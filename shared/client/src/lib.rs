@@ -6,6 +6,7 @@
 mod client;
 mod failure;
 pub mod node;
+pub mod offsets;
 pub mod record;
 pub mod report;
 mod secret;

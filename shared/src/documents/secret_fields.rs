@@ -4,7 +4,7 @@ use crate::channel::{Channel, ChannelTransport};
 use crate::connection::{Connection, Endpoint};
 use crate::id::SecretName;
 use crate::secret::SecretRef;
-use crate::spec::{KafkaSecurity, OAuth, Sasl, TaskSpec, TokenSource};
+use crate::spec::{KafkaSecurity, OAuth, Sasl, SchemaRegistry, TaskSpec, TokenSource};
 
 /// Defines the lists once for shared and for mutable references. A field always has the same position in
 /// its list, so that the secrets of two revisions can be paired.
@@ -14,7 +14,7 @@ macro_rules! lists {
             use super::{Endpoint, KafkaSecurity, OAuth, Sasl, SecretRef, TaskSpec, TokenSource};
             use crate::connection::PostgresEndpoint;
             use crate::spec::{AwsIam, KafkaTask, MaskHash, PostgresSource, PostgresTask};
-            use crate::spec::{SaslPassword, SchemaRegistry, Tls};
+            use crate::spec::{SaslPassword, SchemaRegistry, Schemas, Tls};
 
             type Ref<'d, T> = &'d $($mutable)? T;
             type Fields<'d> = Vec<Option<Ref<'d, SecretRef>>>;
@@ -32,10 +32,10 @@ macro_rules! lists {
                             salts.collect(),
                         ]
                     }
-                    TaskSpec::KafkaToKafka(KafkaTask { source, target, .. }) => [
+                    TaskSpec::KafkaToKafka(KafkaTask { source, target, schemas, .. }) => [
                         kafka(& $($mutable)? source.security),
                         kafka(& $($mutable)? target.security),
-                        Vec::new(),
+                        schemas.$iter().flat_map(|it| registries(it)).collect(),
                         Vec::new(),
                     ],
                 }
@@ -75,7 +75,12 @@ macro_rules! lists {
                     password, token, oauth: source, ca, cert, key, ca_password, key_password, ..
                 } = registry;
                 let own = [password, token, ca, cert, key, ca_password, key_password];
-                own.map(Option::$borrow).into_iter().chain(source.$iter().flat_map(oauth)).collect()
+                let tokens = source.$borrow().map_or_else(|| vec![None, None, None, None], oauth);
+                own.map(Option::$borrow).into_iter().chain(tokens).collect()
+            }
+
+            fn registries(Schemas { source, target, .. }: Ref<'_, Schemas>) -> Fields<'_> {
+                registry(source).into_iter().chain(registry(target)).collect()
             }
 
             fn token(source: Ref<'_, TokenSource>) -> Fields<'_> {
@@ -100,7 +105,7 @@ lists!(shared, as_ref, iter);
 lists!(mutable, as_mut, iter_mut, mut);
 
 impl TaskSpec {
-    /// Returns the secret fields of the source, the target, the schema registry and the masks.
+    /// Returns the secret fields of the source, the target, the schema registries and the masks.
     pub fn secrets_mut(&mut self) -> [Vec<Option<&mut SecretRef>>; 4] {
         mutable::task(self)
     }
@@ -116,19 +121,29 @@ impl TaskSpec {
     pub fn destinations(&self) -> Vec<String> {
         let target = self.target();
         let target = with_endpoint(&target.brokers, target.security.token_source());
-        match self {
+        let source = match self {
             Self::PostgresToKafka(task) => {
-                let source =
-                    with_endpoint(&task.source.hosts, task.source.password_token.as_deref());
-                let registry = task.format.debezium.schema_registry.iter().flat_map(|it| {
-                    [&it.url].into_iter().chain(it.oauth.iter().flat_map(|oauth| &oauth.token_url))
-                });
-                source.chain(target).chain(registry).cloned().collect()
+                with_endpoint(&task.source.hosts, task.source.password_token.as_deref())
             }
             Self::KafkaToKafka(task) => {
-                let source =
-                    with_endpoint(&task.source.brokers, task.source.security.token_source());
-                source.chain(target).cloned().collect()
+                with_endpoint(&task.source.brokers, task.source.security.token_source())
+            }
+        };
+        let registries = self.registries().into_iter().flat_map(|it| {
+            [&it.url].into_iter().chain(it.oauth.iter().flat_map(|oauth| &oauth.token_url))
+        });
+        source.chain(target).chain(registries).cloned().collect()
+    }
+
+    /// Returns the schema registries that the task uses.
+    #[must_use]
+    pub fn registries(&self) -> Vec<&SchemaRegistry> {
+        match self {
+            Self::PostgresToKafka(task) => {
+                Vec::from_iter(task.format.debezium.schema_registry.as_deref())
+            }
+            Self::KafkaToKafka(task) => {
+                task.schemas.iter().flat_map(|it| [&it.source, &it.target]).collect()
             }
         }
     }
@@ -266,13 +281,15 @@ mod tests {
                 "target": {{"brokers": ["k2:9092"], "security": {security}, "compression": "keep",
                             "properties": {{}}}},
                 "start": "earliest", "existingData": "stop",
+                "schemas": {{"source": {{"url": "https://r1", {PEMS}}},
+                            "target": {{"url": "https://r2", "token": {{"env": "T"}}}}}},
                 "topics": [{{"topics": [], "exclude": [], "rename": "{{topic}}"}}],
                 "syncConfigs": {{"enabled": true, "exclude": []}}, "shards": {{"count": 1}},
                 "retry": {{"connection": "720m", "other": "10m"}}, "limits": {{"recordBytes": "1MiB"}}}}"#
         );
         let mut spec = TaskSpec::KafkaToKafka(serde_json::from_str(&text).expect("a task"));
         let expected = renamed(spec.secrets_mut().into_iter().flatten().flatten());
-        assert_eq!((names(spec.stored_secrets()), expected.len()), (expected, 8));
+        assert_eq!((names(spec.stored_secrets()), expected.len()), (expected, 12));
     }
 
     #[test]

@@ -33,7 +33,7 @@ pub use format::{
     RecordKey, TimeMode, TimestampUnit,
 };
 pub use kafka_task::{
-    BadCopyRecord, ExistingData, KafkaSource, KafkaStart, KafkaTask, NewTopics, Shards,
+    BadCopyRecord, ExistingData, KafkaSource, KafkaStart, KafkaTask, NewTopics, Schemas, Shards,
     StartOffset, SyncConfigs, SyncGroups, TopicRule, is_internal, rule_of, target_of,
 };
 pub use login::{

@@ -8,7 +8,7 @@ pub mod arbitrary;
 use tidewire_shared::SecretRef;
 use tidewire_shared::spec::{
     KafkaSource, KafkaTarget, KafkaTask, NamePattern, ObjectRule, PostgresSource, PostgresTask,
-    Sasl, SaslMechanism, SaslPassword, TableName, TopicRule,
+    Sasl, SaslMechanism, SaslPassword, SchemaRegistry, Schemas, TableName, TopicRule,
 };
 
 /// Returns the CDC task `orders`, which replicates `public.orders` to the topic `orders`.
@@ -63,6 +63,7 @@ pub fn kafka_task() -> KafkaTask {
         sync_configs: Default::default(),
         sync_groups: Default::default(),
         sync_acls: false,
+        schemas: None,
         shards: Default::default(),
         delivery: Default::default(),
         data_path: Default::default(),
@@ -91,4 +92,23 @@ pub fn topic_rule(topics: &[&str], rename: &str) -> TopicRule {
 pub fn sasl(mechanism: SaslMechanism, user: &str, password: &str) -> Sasl {
     let password = SecretRef::Value(password.to_owned());
     Sasl::Password(SaslPassword { mechanism, user: user.to_owned(), password })
+}
+
+/// Returns two registries without logins, whose schemas are not copied.
+#[must_use]
+pub fn schemas(source: &str, target: &str) -> Schemas {
+    let [source, target] = [source, target].map(|url| SchemaRegistry {
+        url: url.to_owned(),
+        register: true,
+        user: None,
+        password: None,
+        token: None,
+        oauth: None,
+        ca: None,
+        cert: None,
+        key: None,
+        ca_password: None,
+        key_password: None,
+    });
+    Schemas { source, target, sync: false }
 }

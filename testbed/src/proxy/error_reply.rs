@@ -23,10 +23,12 @@ pub(super) fn for_api(api: ApiKey) -> Option<Conversion> {
     }
     match api {
         ApiKey::AddPartitionsToTxn => by!(add_partitions),
+        ApiKey::AlterShareGroupOffsets => by!(alter_share_offsets),
         ApiKey::CreateTopics => by!(create_topics),
         ApiKey::DeleteRecords => by!(delete_records),
         ApiKey::DescribeConfigs => by!(describe_configs),
         ApiKey::DescribeGroups => by!(describe_groups),
+        ApiKey::DescribeShareGroupOffsets => by!(describe_share_offsets),
         ApiKey::EndTxn => by!(end_txn),
         ApiKey::Fetch => by!(fetch),
         ApiKey::FindCoordinator => by!(find_coordinator),
@@ -70,6 +72,12 @@ fn alter_configs(response: &mut kafka::IncrementalAlterConfigsResponse) {
     response.responses.iter_mut().for_each(|it| it.error_code = RequestTimedOut.code());
 }
 
+fn alter_share_offsets(response: &mut kafka::AlterShareGroupOffsetsResponse) {
+    for partition in response.responses.iter_mut().flat_map(|topic| &mut topic.partitions) {
+        partition.error_code = CoordinatorNotAvailable.code();
+    }
+}
+
 fn create_topics(response: &mut kafka::CreateTopicsResponse) {
     response.topics.iter_mut().for_each(|it| it.error_code = RequestTimedOut.code());
 }
@@ -93,6 +101,14 @@ fn describe_groups(response: &mut kafka::DescribeGroupsResponse) {
         *group = kafka::describe_groups_response::DescribedGroup::default()
             .with_group_id(group.group_id.clone())
             .with_error_code(CoordinatorLoadInProgress.code());
+    }
+}
+
+fn describe_share_offsets(response: &mut kafka::DescribeShareGroupOffsetsResponse) {
+    let topics = response.groups.iter_mut().flat_map(|group| &mut group.topics);
+    for partition in topics.flat_map(|topic| &mut topic.partitions) {
+        partition.error_code = CoordinatorNotAvailable.code();
+        partition.start_offset = -1;
     }
 }
 

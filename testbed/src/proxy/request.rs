@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use anyhow::{Context as _, Result};
 use kafka_protocol::messages::{
-    ApiKey, DescribeConfigsRequest, FetchRequest, FindCoordinatorRequest, ListOffsetsRequest,
-    MetadataRequest, RequestHeader,
+    ApiKey, DescribeConfigsRequest, FetchRequest, FindCoordinatorRequest, ListGroupsRequest,
+    ListOffsetsRequest, MetadataRequest, RequestHeader,
 };
 use kafka_protocol::protocol::Decodable;
 
@@ -82,6 +82,10 @@ impl Header {
             // A fetch names its topics by ID, but each kind of reader has its own wait.
             Some(ApiKey::Fetch) => {
                 format!("waiting {} ms", self.body::<FetchRequest>(frame)?.max_wait_ms)
+            }
+            Some(ApiKey::ListGroups) => {
+                let types = self.body::<ListGroupsRequest>(frame)?.types_filter;
+                types.iter().map(|it| it.as_str()).collect()
             }
             Some(ApiKey::FindCoordinator) => {
                 let is_group = self.body::<FindCoordinatorRequest>(frame)?.key_type == 0;

@@ -1,11 +1,8 @@
 //! A mock of an OAuth token endpoint and of AWS STS, and a real broker that validates its signed tokens.
 
 use std::fs;
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::TcpStream;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::thread;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow};
@@ -16,8 +13,9 @@ use ring::rand::SystemRandom;
 use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair};
 use serde_json::json;
 
+use super::free_port;
 use super::kafka::{KafkaOptions, Listener};
-use super::{free_listener, free_port};
+use super::mock_http::{self, HttpRequest};
 
 /// The only client that the endpoint knows.
 pub const CLIENT_ID: &str = "carrier";
@@ -71,12 +69,10 @@ impl IdentityProvider {
         let key = EcdsaKeyPair::generate_pkcs8(algorithm, &random).map_err(|it| anyhow!("{it}"))?;
         let key = EcdsaKeyPair::from_pkcs8(algorithm, key.as_ref(), &random)
             .map_err(|it| anyhow!("{it}"))?;
-        let listener = free_listener()?;
-        let url = format!("http://{}/token", listener.local_addr()?);
-        let provider = Self { url, key: key.into(), lifetime, state: Arc::default() };
-        let server = provider.clone();
-        thread::spawn(move || listener.incoming().flatten().for_each(|it| drop(server.serve(&it))));
-        Ok(provider)
+        let server = Self { url: String::new(), key: key.into(), lifetime, state: Arc::default() };
+        let provider = server.clone();
+        let address = mock_http::serve(move |request| server.respond(request))?;
+        Ok(Self { url: format!("http://{address}/token"), ..provider })
     }
 
     /// Locks the state.
@@ -146,25 +142,12 @@ impl IdentityProvider {
         Ok((options, port))
     }
 
-    fn serve(&self, mut socket: &TcpStream) -> Result<()> {
-        socket.set_read_timeout(Some(Duration::from_secs(5)))?;
-        let mut reader = BufReader::new(socket);
-        let head: Vec<_> =
-            (&mut reader).lines().map_while(Result::ok).take_while(|it| !it.is_empty()).collect();
-        let header =
-            |name: &str| head.iter().find_map(|it| it.strip_prefix(name)).unwrap_or_default();
-        let mut body = String::new();
-        reader.take(header("content-length: ").parse()?).read_to_string(&mut body)?;
-        self.state().requests.push(body.clone());
-        let (status, answer) = match body.contains("Action=AssumeRole") {
-            true => assume_role(&body),
-            false => self.token(header("authorization: "), &body)?,
-        };
-        Ok(write!(
-            socket,
-            "HTTP/1.1 {status} \r\ncontent-length: {}\r\nconnection: close\r\n\r\n{answer}",
-            answer.len()
-        )?)
+    fn respond(&self, request: &HttpRequest) -> Result<(u16, String)> {
+        self.state().requests.push(request.body.clone());
+        match request.body.contains("Action=AssumeRole") {
+            true => Ok(assume_role(&request.body)),
+            false => self.token(request.header("authorization"), &request.body),
+        }
     }
 
     fn token(&self, authorization: &str, body: &str) -> Result<(u16, String)> {

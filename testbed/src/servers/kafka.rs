@@ -254,6 +254,16 @@ impl Kafka {
         self.admin().group_offsets(group, topic)
     }
 
+    /// Returns the start offsets of a share group in a topic, by partition.
+    pub fn share_offsets(&self, group: &str, topic: &str) -> Result<BTreeMap<u32, u64>> {
+        self.admin().share_offsets(group, topic)
+    }
+
+    /// Sets the start offset of a share group in partition 0, and creates the group if necessary.
+    pub fn set_share_offset(&self, group: &str, topic: &str, offset: u64) -> Result<()> {
+        self.admin().set_share_offset(group, topic, offset)
+    }
+
     /// Returns the index of a partition's leader. Fails if it has none.
     pub fn leader_of(&self, topic: &str, partition: u32) -> Result<usize> {
         self.admin().leader(topic, partition)

@@ -130,6 +130,16 @@ impl KafkaAdmin {
         Ok(serde_json::from_value(response)?)
     }
 
+    pub(crate) fn share_offsets(&mut self, group: &str, topic: &str) -> Result<BTreeMap<u32, u64>> {
+        let response = self.request(json!({"do": "share", "group": group, "topic": topic}))?;
+        Ok(serde_json::from_value(response)?)
+    }
+
+    pub(crate) fn set_share_offset(&mut self, group: &str, topic: &str, offset: u64) -> Result<()> {
+        let command = json!({"do": "set-share", "group": group, "topic": topic, "offset": offset});
+        self.request(command).map(drop)
+    }
+
     /// Returns the zero-based index of a partition's leader.
     pub(crate) fn leader(&mut self, topic: &str, partition: u32) -> Result<usize> {
         let response =

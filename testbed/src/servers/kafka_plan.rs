@@ -150,6 +150,9 @@ impl BrokerPlan {
              transaction.state.log.replication.factor={replicas}\n\
              transaction.state.log.min.isr={min_replicas}\n\
              transaction.state.log.num.partitions=3\n\
+             share.coordinator.state.topic.replication.factor={replicas}\n\
+             share.coordinator.state.topic.min.isr={min_replicas}\n\
+             share.coordinator.state.topic.num.partitions=1\n\
              group.initial.rebalance.delay.ms=0\n\
              num.network.threads=2\n\
              num.io.threads=4\n\

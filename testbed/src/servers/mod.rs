@@ -19,6 +19,8 @@ pub mod kerberos;
 pub mod mail;
 pub mod maven;
 pub mod mirror;
+mod mock_http;
+pub mod mock_registry;
 pub mod old_kafka;
 pub mod postgres;
 mod postgres_security;

@@ -81,19 +81,11 @@ impl Registry {
 
     /// Returns the schema and the value of a key or value as JSON, or `None` if it is not framed.
     pub fn decode(&mut self, bytes: &[u8]) -> Result<Option<(Value, Value)>> {
-        let Some((id, mut body)) = bytes.strip_prefix(&[0]).and_then(<[u8]>::split_first_chunk)
-        else {
-            return Ok(None);
-        };
-        let id = u32::from_be_bytes(*id);
+        let Some((id, body)) = split(bytes) else { return Ok(None) };
         if !self.schemas.contains_key(&id) {
             self.schemas.insert(id, Schema::parse(&without_annotations(self.schema(id)?))?);
         }
-        let value = GenericDatumReader::builder(self.schemas.get(&id).context("schema")?)
-            .build()?
-            .read_value(&mut body)?;
-        anyhow::ensure!(body.is_empty(), "{} bytes follow the value of schema {id}", body.len());
-        Ok(Some((id.into(), json(value))))
+        Ok(Some((id.into(), read_datum(self.schemas.get(&id).context("schema")?, body)?)))
     }
 
     /// Returns the schema with this ID.
@@ -101,6 +93,32 @@ impl Registry {
         let url = format!("http://127.0.0.1:{}/apis/registry/v2/ids/contentIds/{id}/", self.port);
         Ok(serde_json::from_str(&http("GET", &url, "")?)?)
     }
+}
+
+/// Registers an Avro schema at a registry with Confluent's API, and returns its ID.
+pub fn register(url: &str, subject: &str, schema: &Value) -> Result<u32> {
+    let body = serde_json::json!({"schema": schema.to_string()}).to_string();
+    let response = http("POST", &format!("{url}/subjects/{subject}/versions"), &body)?;
+    Ok(serde_json::from_value(serde_json::from_str::<Value>(&response)?["id"].take())?)
+}
+
+/// Decodes a key or value as a consumer of the registry at `url` does.
+pub fn decode_with(url: &str, bytes: &[u8]) -> Result<Value> {
+    let (id, body) = split(bytes).context("the bytes are not framed")?;
+    let response: Value =
+        serde_json::from_str(&http("GET", &format!("{url}/schemas/ids/{id}"), "")?)?;
+    read_datum(&Schema::parse_str(response["schema"].as_str().context("no schema")?)?, body)
+}
+
+fn split(bytes: &[u8]) -> Option<(u32, &[u8])> {
+    let (id, body) = bytes.strip_prefix(&[0])?.split_first_chunk()?;
+    Some((u32::from_be_bytes(*id), body))
+}
+
+fn read_datum(schema: &Schema, mut body: &[u8]) -> Result<Value> {
+    let value = GenericDatumReader::builder(schema).build()?.read_value(&mut body)?;
+    anyhow::ensure!(body.is_empty(), "{} bytes follow the value", body.len());
+    Ok(json(value))
 }
 
 /// Removes what does not affect the binary encoding. The Rust library rejects defaults that Java's accepts.

@@ -5,13 +5,13 @@ use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressFinish};
 use tidewire_client::{Admin, Client, Exit, Failure};
-use tidewire_proto::verify::v1::{Comparison, VerifyTaskRequest};
+use tidewire_proto::verify::v1::{VerifyTaskRequest, VerifyTaskResponse};
 use tidewire_shared::Remedy;
 use tidewire_shared::remedy::shell_word;
 
 use crate::args::verify::VerifyArgs;
 use crate::output::verify::{Verdict, VerificationView};
-use crate::output::{Format, print, progress};
+use crate::output::{Format, print, progress, warn};
 
 /// How often progress is printed if stderr is not a terminal.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
@@ -31,14 +31,22 @@ pub(super) async fn run(client: &Client, args: VerifyArgs, format: Format) -> Re
         }
     };
     // Exit code 1 is reserved for a difference.
-    let comparisons = comparisons.map_err(|failure| match failure.exit {
-        Exit::Failed => Failure { exit: Exit::Refused, ..failure },
-        _ => failure,
-    })?;
-    let view = VerificationView::new(name.as_str(), comparisons);
+    let VerifyTaskResponse { comparisons, warnings, .. } =
+        comparisons.map_err(|failure| match failure.exit {
+            Exit::Failed => Failure { exit: Exit::Refused, ..failure },
+            _ => failure,
+        })?;
+    let mut view = VerificationView::new(name.as_str(), comparisons);
+    view.warnings = warnings;
     print(format, &view, |wide| view.report(wide))?;
+    if format != Format::Json {
+        view.warnings.iter().for_each(|warning| warn(format, warning));
+    }
     let (exit, code, remedy) = match view.result {
         Verdict::Match => return Ok(()),
+        Verdict::Differs if view.concerns_only_schemas() => {
+            (Exit::Failed, "differs", "see the reasons in the report".into())
+        }
         Verdict::Differs if view.is_copy() => {
             let remedy = Remedy::run("look for rewinds", format!("tidewire task history {name}"))
                 .then(Remedy::run("look for skipped records", format!("tidewire task logs {name}")))
@@ -60,13 +68,13 @@ pub(super) async fn run(client: &Client, args: VerifyArgs, format: Format) -> Re
     Err(Failure::new(exit, code, object, view.summary()).remedy(remedy))
 }
 
-/// Shows the progress until the last comparison has arrived.
+/// Shows the progress until the last update, and returns that with all comparisons.
 async fn compare(
     client: &Client,
     object: &str,
     request: VerifyTaskRequest,
     format: Format,
-) -> Result<Vec<Comparison>, Failure> {
+) -> Result<VerifyTaskResponse, Failure> {
     let mut updates = client.stream(object, request, Admin::verify_task).await?;
     // indicatif draws only on a terminal.
     let spinner = ProgressBar::new_spinner().with_finish(ProgressFinish::AndClear);
@@ -76,7 +84,7 @@ async fn compare(
     {
         comparisons.extend(update.comparisons);
         if update.done {
-            return Ok(comparisons);
+            return Ok(VerifyTaskResponse { comparisons, ..update });
         }
         let (done, total) = (comparisons.len(), update.total);
         let line = format!("{done} of {total} done; {} is {}", update.node, update.activity);

@@ -13,11 +13,12 @@ use tidewire_testbed::wait::TIMEOUT;
 use super::{ODD_TEXT, inspect, open};
 
 /// One request for each way to change something, or to make a node contact a server.
-const CHANGES: [(&str, &str); 16] = [
+const CHANGES: [(&str, &str); 17] = [
     ("/new", "kind=kafka_to_kafka"),
     ("/tasks/mirror/start", ""),
     ("/tasks/mirror/modify", ""),
     ("/tasks/mirror/compare", ""),
+    ("/tasks/mirror/translate", "offsets=orders:0:0"),
     ("/tasks/mirror/precheck", ""),
     ("/tasks/mirror/terminate", "confirm=mirror"),
     ("/tasks/mirror/delete", "confirm=mirror"),

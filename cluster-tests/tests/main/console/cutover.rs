@@ -30,6 +30,13 @@ fn console_pauses_verifies_and_cuts_over_topics() -> Result<()> {
     browser.wait_for("#verification", "is not in the source")?;
     inspect(browser, "copy-verified")?;
 
+    open("translate")?;
+    browser.fill("Offsets to translate", "clicks:0:0\n<b>:0:1")?;
+    browser.click("Translate")?;
+    browser.wait_for("#translations", "Exact")?;
+    browser.wait_for("#translations", "<b>:0:1")?;
+    inspect(browser, "offsets-translated")?;
+
     open("cutover")?;
     browser.fill("Topics", "clicks")?;
     task.source.commit("stray", "clicks", 1, "");

@@ -1,5 +1,7 @@
 //! Cutovers of single topics, without a source, and with at-least-once delivery.
 
+use std::collections::BTreeMap;
+
 use tidewire_cluster_tests::prelude::*;
 
 use super::{consume, copy_two_topics, with_three_coordinators};
@@ -50,27 +52,59 @@ fn interrupted_cutover_of_one_topic_resumes() {
     task.wait_healthy();
 }
 
+/// Returns the keys of the records about cutovers and groups that compaction would keep, without task IDs.
+fn stored_keys(target: &Broker) -> Vec<String> {
+    let records = target.records("__tidewire_positions").into_iter();
+    let last = BTreeMap::from_iter(records.map(|it| (it.key.unwrap(), it.value.is_some())));
+    let keys =
+        last.into_iter().filter(|(_, is_live)| *is_live).filter_map(
+            |(key, _)| match Vec::from_iter(str::from_utf8(&key).unwrap().split('/'))[..] {
+                ["cutover", _, _, topic, _] => Some(format!("cutover of {topic}")),
+                ["group", topic, _, group] => Some(format!("{group} in {topic}")),
+                _ => None,
+            },
+        );
+    keys.collect()
+}
+
 #[test]
 fn topic_is_copied_back_once_even_after_its_task_is_deleted() {
-    let task = copy_two_topics(CopyTask::new(1), LINES);
+    let task = copy_two_topics(CopyTask::new(1), "shards: 2\nsyncGroups.match: ['*']");
     consume(&task.source, "app", "orders", 1);
+    task.source.commit("app", "clicks", 1, "");
+    task.source.commit("moved", "orders", 1, "");
     task.run("cutover");
+    // A later task needs no record about a group that has committed since, or about a deleted topic.
+    task.target.commit("moved", "orders", 3, "");
+    task.target.delete_topic("clicks").unwrap();
+    assert_eq!(stored_keys(&task.target).len(), 5);
     task.run("delete --yes");
+    until("the other records are removed", || {
+        stored_keys(&task.target) == ["cutover of orders", "app in orders"]
+    });
+    task.source.delete_topic("clicks").unwrap();
     let written = task.target.write("orders", "orders", 5..7);
     consume(&task.target, "app", "orders", 2);
     let back = Document::copy("back", &task.target.bootstrap(), &task.source.bootstrap());
     task.cluster.apply(back.with(LINES).with("existingData: append"), "--start --wait");
-    (&task.cluster, "back").run("cutover");
+    (&task.cluster, "back").run("cutover --accept moved:moved");
     assert_eq!(task.source.values("orders")[5..], written);
     assert_eq!(consume(&task.source, "app", "orders", 1), ["orders 3"]);
 }
 
+/// The lost site has the source, the leader and the owner of the first shard.
 #[test]
-fn forced_cutover_needs_no_source() {
-    let task = copy_two_topics(CopyTask::new(1), LINES);
+fn forced_cutover_survives_the_loss_of_the_sources_site() {
+    let task = copy_two_topics(with_three_coordinators(2), LINES);
     consume(&task.source, "app", "clicks", 3);
     wait_for_translation(&task, "clicks");
+    let leader = task.cluster.leader().unwrap().name;
+    let owner = task.status()["shards"][0]["node"].as_str().unwrap().to_owned();
     task.source.kill_broker(0);
+    for member in [&leader, &owner] {
+        task.cluster.kill(member).unwrap();
+    }
+    task.cluster.wait_for_leader(Some(&leader)).unwrap();
     task.exits("cutover", 4, &["--force"]);
     let report = task.query("cutover --force");
     let clicks = json!({

@@ -114,9 +114,8 @@ fn missing_acls_block_and_other_settings_are_listed() {
 }
 
 #[test]
-fn streams_group_is_translated_and_share_group_is_named() -> Result<()> {
-    let settings =
-        ["unstable.api.versions.enable", "unstable.feature.versions.enable", "group.share.enable"];
+fn streams_and_share_groups_move_and_an_unrelated_share_group_blocks_nothing() -> Result<()> {
+    let settings = ["unstable.api.versions.enable", "unstable.feature.versions.enable"];
     let settings = settings.map(|key| (key.to_owned(), "true".to_owned())).into();
     let source = Broker::start(KafkaOptions { settings, ..KafkaOptions::default() });
     let task = CopyTask::between(source, Broker::lease(), TestCluster::start(1, 1));
@@ -124,21 +123,35 @@ fn streams_group_is_translated_and_share_group_is_named() -> Result<()> {
     fill(source, "words", 1, 100);
     source.create_topic("counts", 1, &[])?;
     let streams = Application::start(source, "count", "streams", "words", "counts")?;
-    let share = Application::start(source, "queue", "share", "words", "")?;
+    let jobs = fill(source, "jobs", 1, 30);
+    source.delete_records("jobs", 0, 5)?;
+    fill(source, "stays", 1, 5);
+    source.set_share_offset("unrelated", "stays", 2)?;
+    source.set_share_offset("queue", "jobs", 5)?;
+    let acknowledged = [&jobs[5..12], &jobs[20..21]].concat();
+    Application::share(source, "queue", "jobs", &acknowledged)?;
+    let start = source.share_offsets("queue", "jobs")?[&0];
+    assert!((5..=12).contains(&start), "{start}");
     until("the words are counted", || source.values("counts").len() == 100);
-    let client = source.client();
-    until("the share group exists", || {
-        client.groups(TIMEOUT).unwrap().contains(&"queue".to_owned())
-    });
     streams.stop()?;
-    share.stop()?;
-    assert!(client.group_membership(TIMEOUT)?.is_empty(), "neither is a consumer group");
+    assert!(source.client().group_membership(TIMEOUT)?.is_empty(), "none is a consumer group");
 
-    task.start("shards: 1\nsyncGroups.match: ['*']");
+    let topics = "shards: 2\ntopics: [{all: true, exclude: [stays]}]";
+    task.start(&format!("{topics}\nsyncGroups.match: [count]"));
     task.catch_up();
-    assert_eq!(blocking_findings(&task, "").0, json!({"unsupported:queue": null}));
-    let group = &task.query("cutover --accept unsupported:queue")["groups"][0];
-    assert_eq!((&group["name"], &group["state"]), (&json!("count"), &json!("translated")));
+    assert_eq!(blocking_findings(&task, "--dry-run").0, json!({"not_synchronized:queue": null}));
+    task.update(&format!("{topics}\nsyncGroups.match: ['*']"));
+    until("the share group is synchronized", || {
+        target.share_offsets("queue", "jobs").is_ok_and(|it| it.get(&0) == Some(&(start - 5)))
+    });
+    source.write("jobs", "jobs", 30..31);
+    let report = task.query("cutover");
+    let states = items(&report["groups"]).map(|it| json!([it["name"], it["state"]]));
+    assert_eq!(Value::from_iter(states), json!([["count", "translated"], ["queue", "translated"]]));
+    let repeats = format!("share group queue may receive up to {} records again", 31 - start);
+    assert_mentions(&report["warnings"].to_string(), &[&repeats]);
     assert_eq!(unread(target, "count", "words"), Some(Vec::new()));
+    let rest = &source.values("jobs")[usize::try_from(start)? - 5..];
+    assert_eq!(Application::share(target, "queue", "jobs", rest)?, rest);
     Ok(())
 }

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use tidewire_cluster_tests::prelude::*;
+use tidewire_kafka::topics::GroupOffset;
+use tidewire_testbed::wait::TIMEOUT;
 
 use super::record_in;
 
@@ -119,4 +121,36 @@ fn drained_group_is_translated_across_many_aborted_records() {
     let all = Reader::as_group(&task.source, ("app-all", true), "orders", written).unwrap();
     task.start(&format!("{SYNC}\n{TOPICS}"));
     wait_translated(&task, "app-all", &all);
+}
+
+/// More groups than a round checks on the target, each on all partitions of both shards.
+#[test]
+fn offsets_that_are_deleted_on_the_target_return_when_their_group_has_its_turn() {
+    let task = CopyTask::new(1);
+    task.source.create_topic("orders", 2, &[]).unwrap();
+    task.source.send("orders", &[0, 0, 1, 1].map(|it| record_in(it, "value")));
+    let (source, target) = (task.source.client(), task.target.client());
+    let offsets = |topic: &str, offset| {
+        let topic = topic.to_owned();
+        let first = GroupOffset { topic, partition: 0, offset, metadata: String::new() };
+        [GroupOffset { partition: 1, ..first.clone() }, first]
+    };
+    let groups = Vec::from_iter((10..80).map(|it| format!("app-{it}")));
+    for group in &groups {
+        until("it commits", || {
+            source.alter_group_offsets(group, &offsets("orders", 0), TIMEOUT).is_ok()
+        });
+    }
+    task.start(&format!("{SYNC}\n{TOPICS}"));
+    let wait_for = |group: &str, offset: u64| {
+        let expected = BTreeMap::from([(0, offset), (1, offset)]);
+        until(&format!("{group} is at {offset}"), || target_offsets(&task, group) == expected);
+    };
+    groups.iter().for_each(|group| wait_for(group, 0));
+    source.alter_group_offsets("app-79", &offsets("orders", 1), TIMEOUT).unwrap();
+    wait_for("app-79", 1);
+    for group in ["app-10", "app-50", "app-78"] {
+        target.delete_group_offsets(group, &offsets("dr.orders", 0), TIMEOUT).unwrap();
+    }
+    groups[..69].iter().for_each(|group| wait_for(group, 0));
 }

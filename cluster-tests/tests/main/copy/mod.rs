@@ -22,10 +22,12 @@ mod old_brokers;
 mod options;
 mod reshard;
 mod rewind;
+mod schemas;
 mod slow_links;
 mod status;
 mod streams;
 mod topic_changes;
+mod translate;
 mod verify;
 
 use tidewire_cluster_tests::prelude::*;

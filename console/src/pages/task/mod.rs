@@ -9,6 +9,7 @@ mod objects;
 mod overview;
 mod records;
 mod status;
+mod translate;
 mod verify;
 
 use std::sync::Arc;
@@ -27,6 +28,7 @@ pub(crate) use self::objects::{partitions, tables};
 pub(crate) use self::overview::overview;
 pub(crate) use self::records::records;
 pub(crate) use self::status::Status;
+pub(crate) use self::translate::translate;
 pub(crate) use self::verify::{Verification, verify};
 use tidewire_shared::Remedy;
 
@@ -109,6 +111,9 @@ impl<'a> Header<'a> {
         tabs.retain(|(suffix, _)| *suffix != "/records" || self.cx.may("TailTask"));
         if self.task.name.ends_with(REHEARSAL_SUFFIX) && self.cx.may("CompareTask") {
             tabs.push(("/compare", "Compare"));
+        }
+        if self.task.is_copy() && self.cx.may("TranslateOffsets") {
+            tabs.push(("/translate", "Offsets"));
         }
         tabs
     }

@@ -86,6 +86,9 @@ fn copy() -> (Vec<Group>, Group) {
         field("syncAcls", "Synchronize ACLs", Checkbox),
     ];
     let advanced = [
+        field("schemas.source.url", "Schema registry of the source", Text),
+        field("schemas.target.url", "Schema registry of the target", Text),
+        field("schemas.sync", "Copy schemas", Checkbox),
         field("newTopics.replicationFactor", "Replication factor of new topics", Number),
         field("newTopics.configs", "Configurations of new topics", Map),
         field("onBadRecord", "Records that cannot be written", Select),
@@ -93,7 +96,7 @@ fn copy() -> (Vec<Group>, Group) {
     ];
     (
         vec![group("Start", start), group("Offsets, configurations and ACLs", synchronized)],
-        group("New topics, errors and shards", advanced),
+        group("Schemas, new topics, errors and shards", advanced),
     )
 }
 

@@ -75,7 +75,7 @@ const ENDPOINT_CHANGED: [&str; 4] = [
     "the stored value cannot be reused because the source's servers, account or encryption \
      changed",
     "the stored value cannot be reused because target.brokers or security changed",
-    "the stored value cannot be reused because format.schemaRegistry changed",
+    "the stored value cannot be reused because format.schemaRegistry or schemas changed",
     "the stored salt cannot be reused because the masks changed",
 ];
 
@@ -94,8 +94,7 @@ fn endpoints_unchanged(requested: &TaskSpec, current: &TaskSpec) -> [bool; 4] {
         (TaskSpec::PostgresToKafka(_), TaskSpec::KafkaToKafka(_))
         | (TaskSpec::KafkaToKafka(_), TaskSpec::PostgresToKafka(_)) => false,
     };
-    let [registry, other_registry] =
-        [&a, &b].map(|it| it.as_postgres().map(|task| &task.format.debezium.schema_registry));
+    let has_same_registries = a.registries() == b.registries();
     let [masks, other_masks] = [&a, &b].map(|it| {
         it.as_postgres().into_iter().flat_map(|task| &task.objects).flat_map(|rule| &rule.masks)
     });
@@ -103,7 +102,7 @@ fn endpoints_unchanged(requested: &TaskSpec, current: &TaskSpec) -> [bool; 4] {
     [
         source,
         (&a.brokers, &a.security) == (&b.brokers, &b.security),
-        registry == other_registry,
+        has_same_registries,
         masks.eq(other_masks),
     ]
 }

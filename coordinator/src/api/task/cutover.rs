@@ -117,6 +117,7 @@ async fn inspect(
         topics: request.topics.clone(),
         watch,
         translate,
+        dry_run: request.dry_run,
         cut_over: leader.handle().state().cut_over_topics(task.spec()),
     };
     timeout(INSPECTION_TIMEOUT, leader.run_order(order))

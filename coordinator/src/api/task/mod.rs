@@ -13,5 +13,6 @@ pub(super) mod snapshot;
 mod table_lookup;
 pub(super) mod tail;
 pub(super) mod topics;
+pub(super) mod translate;
 pub(super) mod verify;
 mod waive;

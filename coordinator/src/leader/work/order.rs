@@ -2,6 +2,7 @@
 
 use tidewire_proto::compare::v1::CompareTaskResponse;
 use tidewire_proto::connection::v1::{ConnectionTest, Discovery};
+use tidewire_proto::cutover::v1::TranslateOffsetsResponse;
 use tidewire_proto::node::v1 as pb;
 use tidewire_proto::node::v1::drill_order::Step;
 use tidewire_proto::node::v1::work_done::Outcome;
@@ -77,8 +78,12 @@ orders! {
     // This order never contacts Kafka, and the WAL budget must hold while a task waits for an
     // upgraded node.
     pb::WeighWal: Work::WeighWal => WalWeighed(pb::WalWeighed), needs |_| None;
-    pb::Verify: Work::Verify => Verify(VerifyTaskResponse), needs |_| Some(Feature::VERIFY);
-    pb::Cutover: Work::Cutover => Cutover(pb::CutoverFacts), needs |_| Some(Feature::OFFSET_MAPS);
+    pb::Verify: Work::Verify => Verify(VerifyTaskResponse),
+        needs |it| it.start.as_ref().and_then(|start| of_spec(&start.spec)).max(Some(Feature::VERIFY));
+    pb::Cutover: Work::Cutover => Cutover(pb::CutoverFacts),
+        needs |it| of_copy(&it.task).max(Some(Feature::OFFSET_MAPS));
+    pb::Translate: Work::Translate => Translate(TranslateOffsetsResponse),
+        needs |it| of_copy(&it.task).max(Some(Feature::TRANSLATE));
     pb::Failback: Work::Failback => Failback(pb::FailbackDone), needs |_| Some(Feature::OFFSET_MAPS);
     pb::DrillOrder: Work::Drill => Drill(pb::DrillStepDone), needs |it| match it.step {
         Some(Step::Isolate(_) | Step::EndIsolation(_)) => Some(Feature::ISOLATE_DRILL),
@@ -93,6 +98,10 @@ orders! {
 
 fn of_spec(spec: &Option<wire::TaskSpec>) -> Option<Feature> {
     TaskSpec::try_from(spec.clone()?).ok()?.newest_feature()
+}
+
+fn of_copy(task: &Option<pb::CopyTask>) -> Option<Feature> {
+    of_spec(&task.as_ref()?.spec)
 }
 
 fn of_connection(order: &pb::ConnectionWork) -> Option<Feature> {

@@ -74,6 +74,7 @@ const FETCHED_PARTITIONS: Field =
     Array(&[INT, ERROR, LONG, LONG, LONG, ABORTED, INT, Field::Bytes, FETCH_TAGS]);
 const FETCHED_TOPICS: Field =
     Array(&[Before(13, &Text), Since(13, &UUID), FETCHED_PARTITIONS, TAGS]);
+const START_OFFSETS: Field = Array(&[INT, LONG, INT, ERROR, Text, TAGS]);
 const VERSION_TAGS: Field = Tags(&[FEATURES, &[LONG], FEATURES, &[Fixed(1)]]);
 
 api!(ApiVersions: ApiVersionsRequest => ApiVersionsResponse.throttle_time_ms,
@@ -98,6 +99,14 @@ api!(Fetch: FetchRequest => FetchResponse.throttle_time_ms,
 api!(OffsetForLeaderEpoch:
     OffsetForLeaderEpochRequest => OffsetForLeaderEpochResponse.throttle_time_ms,
     [THROTTLE, Array(&[Text, Array(&[ERROR, INT, INT, LONG])])]);
+api!(ListGroups: ListGroupsRequest => ListGroupsResponse.throttle_time_ms,
+    [THROTTLE, ERROR, Array(&[Text, Text, Text, Text, TAGS]), TAGS]);
+api!(DescribeShareGroupOffsets:
+    DescribeShareGroupOffsetsRequest => DescribeShareGroupOffsetsResponse.throttle_time_ms,
+    [THROTTLE, Array(&[Text, Array(&[Text, UUID, START_OFFSETS, TAGS]), ERROR, Text, TAGS]), TAGS]);
+api!(AlterShareGroupOffsets:
+    AlterShareGroupOffsetsRequest => AlterShareGroupOffsetsResponse.throttle_time_ms,
+    [THROTTLE, ERROR, Text, Array(&[Text, UUID, Array(&[INT, ERROR, Text, TAGS]), TAGS]), TAGS]);
 
 #[cfg(test)]
 mod tests {

@@ -65,6 +65,25 @@ pub struct CommitHistory {
     pub is_of_other_task: bool,
 }
 
+impl CommitHistory {
+    /// Whether the task is known to have committed the exact translation of a source offset last.
+    #[must_use]
+    pub fn is_current(&self, source_offset: i64) -> bool {
+        let is_settled =
+            self.pending.is_none() && self.superseded.is_none() && !self.is_of_other_task;
+        is_settled
+            && self.written.is_some_and(|it| it.is_exact && it.source_offset == source_offset)
+    }
+
+    /// Whether a later task would take `target_offset` for a consumer's without this history.
+    #[must_use]
+    pub fn explains(&self, target_offset: i64) -> bool {
+        let mut translations = [self.written, self.pending].into_iter().flatten();
+        self.superseded == Some(target_offset)
+            || translations.any(|it| it.target_offset == target_offset)
+    }
+}
+
 /// Where a group would start in a target partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OffsetState {
@@ -214,7 +233,7 @@ pub enum Membership {
     Empty,
     /// It has members.
     Active,
-    /// It is of a type that the client cannot describe, such as a streams group or a share group.
+    /// It is of a type that the client cannot describe, such as a streams group.
     Unknown,
 }
 
@@ -225,6 +244,8 @@ pub struct Group {
     pub name: String,
     /// Whether `syncGroups` selects it.
     pub is_synchronized: bool,
+    /// Whether it is a share group. Its offsets are then start offsets, which have no metadata.
+    pub is_share: bool,
     /// Its members on the source.
     pub on_source: Membership,
     /// Its members on the target.
@@ -239,6 +260,12 @@ pub struct Group {
 }
 
 impl Group {
+    /// Returns the name of its type.
+    #[must_use]
+    pub fn kind(&self) -> &'static str {
+        if self.is_share { "share" } else { "consumer" }
+    }
+
     /// Whether consumers have used the group on the target. Its offsets there must then outlive those on
     /// the source, which expire after a move.
     #[must_use]

@@ -148,13 +148,15 @@ impl Client {
     pub(crate) fn group_offsets<T>(
         &self,
         group: &str,
+        partitions: Option<&Partitions>,
         timeout: Duration,
         convert: impl Fn(Element<'_>) -> T,
     ) -> Result<Vec<T>, KafkaError> {
         let group = c_string(group)?;
-        // SAFETY: the name is live and is copied. A null list selects all partitions.
+        let partitions = partitions.map_or(std::ptr::null_mut(), Partitions::ptr);
+        // SAFETY: name and list are live, and copied. A null list selects all partitions.
         let native =
-            unsafe { sys::rd_kafka_ListConsumerGroupOffsets_new(group.as_ptr(), std::ptr::null()) };
+            unsafe { sys::rd_kafka_ListConsumerGroupOffsets_new(group.as_ptr(), partitions) };
         let destroy = sys::rd_kafka_ListConsumerGroupOffsets_destroy;
         // SAFETY: the object was just created and has no other owner.
         let request = unsafe { Owned::new(native, destroy, "empty consumer group name") }?;

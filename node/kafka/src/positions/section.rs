@@ -9,13 +9,16 @@ use prost::Message;
 use tidewire_proto::position::v1::PositionRecord;
 use tidewire_shared::{Fault, FaultKind};
 
-use super::read::{Log, client, watermarks};
+use super::read::{Log, watermarks};
 use super::{PARTITIONS, Positions, TOPIC};
 use crate::config::{Idempotence, Isolation, Settings};
-use crate::ffi::{Client, Record};
+use crate::ffi::{Client, Kind, Record};
 use crate::producer::{PlainProducer, Sent};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
+/// librdkafka needs several times the size of a small record to queue it.
+const SMALL_RECORD_LIMITS: &[(&str, &str)] =
+    &[("queued.min.messages", "5000"), ("max.partition.fetch.bytes", "131072")];
 
 /// One partition of the positions topic, with the offset up to which it has been read.
 #[derive(Debug)]
@@ -23,6 +26,8 @@ pub struct Section {
     settings: Settings,
     partition: u32,
     next: i64,
+    /// The properties that its reader has besides the usual ones.
+    read_limits: &'static [(&'static str, &'static str)],
     /// The keys whose last record cannot be decoded.
     undecodable: BTreeSet<String>,
     reader: Option<Arc<Client>>,
@@ -40,7 +45,7 @@ impl Positions {
     /// Returns the section that holds the history of the offsets committed for consumer groups.
     #[must_use]
     pub fn commits(&self) -> Section {
-        self.section(PARTITIONS - 2)
+        Section { read_limits: SMALL_RECORD_LIMITS, ..self.section(PARTITIONS - 2) }
     }
 
     fn section(&self, ordinal: u32) -> Section {
@@ -49,6 +54,7 @@ impl Positions {
             settings,
             partition,
             next: 0,
+            read_limits: &[],
             undecodable: BTreeSet::new(),
             reader: None,
             producer: None,
@@ -57,7 +63,7 @@ impl Positions {
 }
 
 impl Section {
-    /// Passes each record since the previous call to `accept`, if its key starts with one of `prefixes`.
+    /// Passes each record since the previous call to `accept`, if `is_wanted` selects its key.
     /// A tombstone or an undecodable value is `None`.
     ///
     /// # Errors
@@ -66,13 +72,10 @@ impl Section {
     /// The next call continues.
     pub fn read(
         &mut self,
-        prefixes: &[&str],
+        is_wanted: impl Fn(&str) -> bool,
         mut accept: impl FnMut(&str, Option<PositionRecord>),
     ) -> Result<(), Fault> {
-        let reader = self
-            .reader
-            .take()
-            .map_or_else(|| client(&self.settings, Isolation::Uncommitted), Ok)?;
+        let reader = self.reader.take().map_or_else(|| self.connect(), Ok)?;
         let (partition, deadline) = (self.partition, Instant::now() + TIMEOUT);
         let log = Log {
             client: &reader,
@@ -83,10 +86,7 @@ impl Section {
         if self.next.max(low) < end {
             log.read_to(self.next.max(low), end, deadline, |offset, key, value| {
                 self.next = offset + 1;
-                if let Some(key) = str::from_utf8(key)
-                    .ok()
-                    .filter(|key| prefixes.iter().any(|it| key.starts_with(it)))
-                {
+                if let Some(key) = str::from_utf8(key).ok().filter(|key| is_wanted(key)) {
                     if let Ok(record) = value.map(PositionRecord::decode).transpose() {
                         self.undecodable.remove(key);
                         accept(key, record);
@@ -106,13 +106,25 @@ impl Section {
         ))
     }
 
+    fn connect(&self) -> Result<Arc<Client>, Fault> {
+        let mut properties = self.settings.reader(Isolation::Uncommitted);
+        for (name, value) in self.read_limits {
+            properties.set(name, *value);
+        }
+        self.settings.client(Kind::Consumer, &properties)
+    }
+
     /// Writes records, or tombstones for `None`, and waits until they are acknowledged.
     ///
     /// # Errors
     ///
     /// Any error of [`PlainProducer`]. Some of the records may have been written.
-    pub fn write(&mut self, records: Vec<(String, Option<PositionRecord>)>) -> Result<(), Fault> {
-        if records.is_empty() {
+    pub fn write(
+        &mut self,
+        records: impl Iterator<Item = (String, Option<PositionRecord>)>,
+    ) -> Result<(), Fault> {
+        let mut records = records.peekable();
+        if records.peek().is_none() {
             return Ok(());
         }
         let mut producer = match self.producer.take() {

@@ -5,7 +5,7 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use rdkafka::types::RDKafkaErrorCode as Code;
-use tidewire_node_core::copy::Membership;
+use tidewire_node_core::copy::{Membership, PartitionKey};
 use tidewire_shared::{Fault, FaultKind};
 
 use super::Topics;
@@ -89,6 +89,33 @@ impl Topics {
     /// `SourceDenied` or `TargetDenied` without Describe on the group. Also fails if the cluster is
     /// unreachable.
     pub fn group_offsets(&self, group: &str, timeout: Duration) -> Result<Vec<GroupOffset>, Fault> {
+        self.fetch_offsets(group, None, timeout)
+    }
+
+    /// Returns the committed offsets of a group in some partitions, of which there must be at least one.
+    ///
+    /// # Errors
+    ///
+    /// See [`Self::group_offsets`]. Also fails without Describe on one of the topics.
+    pub fn group_offsets_in<'p>(
+        &self,
+        group: &str,
+        partitions: impl ExactSizeIterator<Item = &'p PartitionKey>,
+        timeout: Duration,
+    ) -> Result<Vec<GroupOffset>, Fault> {
+        let mut list = Partitions::with_capacity(partitions.len());
+        for (topic, partition) in partitions {
+            list.push(topic, partition.cast_signed(), -1, None).map_err(|it| self.fault(&it))?;
+        }
+        self.fetch_offsets(group, Some(&list), timeout)
+    }
+
+    fn fetch_offsets(
+        &self,
+        group: &str,
+        partitions: Option<&Partitions>,
+        timeout: Duration,
+    ) -> Result<Vec<GroupOffset>, Fault> {
         let convert = |element: Element<'_>| {
             element.error().map_or(Ok(()), Err)?;
             let partition = u32::try_from(element.partition()).ok();
@@ -100,7 +127,7 @@ impl Topics {
             }))
         };
         self.ask_coordinator(group, "Describe", timeout, |client, timeout| {
-            let offsets = client.group_offsets(group, timeout, convert)?;
+            let offsets = client.group_offsets(group, partitions, timeout, convert)?;
             offsets.into_iter().filter_map(Result::transpose).collect()
         })
     }

@@ -16,7 +16,7 @@ use crate::runtime::target::REQUEST_TIMEOUT;
 /// The comparison for the topics that are not cut over yet. It is empty if the source is unreachable.
 pub(super) struct ClientChecks<'a> {
     task: &'a InspectedTask,
-    topics: Vec<CopiedTopic>,
+    pub(super) topics: Vec<CopiedTopic>,
     pub(super) warnings: Vec<String>,
     /// The source topics from which compaction removes no records in either cluster.
     pub(super) uncompacted: BTreeSet<String>,

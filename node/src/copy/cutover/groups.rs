@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use tidewire_node_core::copy::cutover::{Finding, GroupChecks};
+use tidewire_node_core::copy::cutover::{Finding, GroupChecks, share_warning};
 use tidewire_node_core::copy::{Group, Membership, OffsetState, PartitionKey, PartitionOffsets};
 use tidewire_proto::cutover::v1::{self as pb, GroupState};
 use tidewire_proto::node::v1::CutoverFacts;
@@ -14,6 +14,7 @@ use super::clients::ClientChecks;
 use crate::copy::clients::unless_refused;
 use crate::copy::groups::lookup::{Clusters, distribute, lookups_for};
 use crate::copy::groups::offsets::{CommitMode, GroupOffsets, read_all};
+use crate::copy::groups::requests::Listing;
 use crate::copy::groups::{READ_TIMEOUT, REQUEST_TIMEOUT};
 use crate::copy::inspection::InspectedTask;
 use crate::copy::maps::Maps;
@@ -29,16 +30,13 @@ pub(super) type SourceOffsets = BTreeMap<String, BTreeMap<PartitionKey, i64>>;
 /// does not count as idle. The later read reports a permanent error.
 pub(super) fn source_offsets(task: &InspectedTask) -> Result<SourceOffsets, Fault> {
     let started = Instant::now();
-    let names = loop {
-        match unless_refused(task.source.topics.groups(REQUEST_TIMEOUT)) {
+    let listed = loop {
+        match unless_refused(task.source.list_groups()) {
             Err(_) if started.elapsed() < RETRY_TIMEOUT => std::thread::sleep(RETRY_INTERVAL),
             listed => break listed?.unwrap_or_default(),
         }
     };
-    let mut offsets: SourceOffsets =
-        names.iter().map(|name| (name.clone(), BTreeMap::new())).collect();
-    offsets.extend(read_all(&task.source, names));
-    Ok(offsets)
+    Ok(read_all(&task.source, &listed))
 }
 
 /// The inputs of one step.
@@ -59,9 +57,7 @@ impl GroupInspection<'_> {
     pub(super) fn run(&self, facts: &mut CutoverFacts) -> Vec<Finding> {
         let started = Instant::now();
         loop {
-            let listed = self
-                .has_source
-                .then(|| self.task.source.topics.groups_of_any_type(REQUEST_TIMEOUT));
+            let listed = self.has_source.then(|| self.task.source.list_groups());
             let (findings, fault) = match listed.transpose() {
                 Ok(listed) => self
                     .inspect(listed.as_ref(), facts)
@@ -84,7 +80,7 @@ impl GroupInspection<'_> {
     /// Also returns the first error that concerns only a group or a partition.
     fn inspect(
         &self,
-        listed: Option<&BTreeMap<String, Membership>>,
+        listed: Option<&Listing>,
         facts: &mut CutoverFacts,
     ) -> Result<(Vec<Finding>, Option<Fault>), Fault> {
         let InspectedTask { spec, source, target, .. } = self.task;
@@ -123,6 +119,7 @@ impl GroupInspection<'_> {
             .iter()
             .filter_map(|it| self.report(it, has_unread.contains(it.name.as_str())))
             .collect();
+        facts.warnings = groups.iter().filter_map(|group| share_warning(group, &ends)).collect();
 
         let topics = if self.has_source {
             source.topics.list_basic(REQUEST_TIMEOUT)?.with_all(|_| true)?
@@ -191,6 +188,7 @@ impl GroupInspection<'_> {
             detail: String::new(),
             is_consuming: has_committed || (has_unread && group.on_source == Membership::Active),
             offsets,
+            is_share: group.is_share,
             is_active_on_target: group.on_target == Membership::Active,
         })
     }

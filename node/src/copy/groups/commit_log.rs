@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidewire_kafka::positions::Section;
-use tidewire_node_core::copy::{CommitHistory, PartitionKey, TranslatedOffset};
+use tidewire_node_core::copy::{CommitHistory, Histories, PartitionKey, TranslatedOffset};
 use tidewire_proto::position::v1 as pb;
 use tidewire_shared::Fault;
 
@@ -14,21 +14,45 @@ use crate::copy::maps::MapStore;
 const PREFIX: &str = "group/";
 
 /// A group, a target partition, and its new history. The default history removes the entry.
-pub(super) type Change = (String, PartitionKey, CommitHistory);
+pub(in crate::copy) type Change<'a> = (&'a str, &'a PartitionKey, CommitHistory);
 
 /// The histories of some target partitions.
-pub(super) struct CommitLog {
+pub(in crate::copy) struct CommitLog {
     /// Without it, the histories are only in memory.
     section: Option<Section>,
     task: String,
-    partitions: BTreeSet<PartitionKey>,
-    histories: BTreeMap<String, BTreeMap<PartitionKey, CommitHistory>>,
+    /// Sorted. The histories refer to them by index.
+    partitions: Vec<PartitionKey>,
+    histories: BTreeMap<String, Histories>,
 }
 
 impl CommitLog {
     pub(super) fn new(store: &MapStore, partitions: BTreeSet<PartitionKey>) -> Self {
-        let section = store.positions.as_ref().map(tidewire_kafka::Positions::commits);
-        Self { section, task: store.task.clone(), partitions, histories: BTreeMap::new() }
+        Self {
+            section: store.positions.as_ref().map(tidewire_kafka::Positions::commits),
+            task: store.task.clone(),
+            partitions: partitions.into_iter().collect(),
+            histories: BTreeMap::new(),
+        }
+    }
+
+    /// Reads the histories of all partitions.
+    pub(in crate::copy) fn read_all(store: &MapStore) -> Result<Self, Fault> {
+        let mut partitions = BTreeSet::new();
+        if let Some(positions) = &store.positions {
+            positions.commits().read(
+                |key| key.starts_with(PREFIX),
+                |key, _| {
+                    let at = parse_key(key).map(|(_, (topic, number))| (topic.to_owned(), number));
+                    partitions.extend(at);
+                },
+            )?;
+        }
+        let mut log = Self::new(store, partitions);
+        if !log.partitions.is_empty() {
+            log.refresh()?;
+        }
+        Ok(log)
     }
 
     pub(super) fn is_durable(&self) -> bool {
@@ -37,72 +61,100 @@ impl CommitLog {
 
     /// Reads what has been recorded since the last call. Returns the groups whose history it changes.
     pub(super) fn refresh(&mut self) -> Result<BTreeSet<String>, Fault> {
-        let Some(section) = &mut self.section else { return Ok(BTreeSet::new()) };
-        let (mut latest, mut changed) = (BTreeMap::new(), BTreeSet::new());
-        let result = section.read(&[PREFIX], |key, record| {
-            if let Some(key) = parse_key(key).filter(|(_, at)| self.partitions.contains(at)) {
-                latest.insert(
-                    key,
-                    record
-                        .and_then(|it| it.commits)
-                        .map(|it| from_wire(&it, &self.task))
-                        .unwrap_or_default(),
-                );
-            }
-        });
-        for ((group, at), history) in latest {
-            if self.get(&group, &at) != history {
-                changed.insert(group.clone());
-                self.apply((group, at, history));
-            }
-        }
-        result.map(|()| changed)
+        let Self { section, task, partitions, histories } = self;
+        let Some(section) = section else { return Ok(BTreeSet::new()) };
+        let index = |key: &str| index_of(partitions, parse_key(key)?.1);
+        let mut changed = BTreeSet::new();
+        section.read(
+            |key| index(key).is_some(),
+            |key, record| {
+                let Some(((group, _), index)) = parse_key(key).zip(index(key)) else { return };
+                let stored = record.and_then(|it| it.commits);
+                let history = stored.map(|it| from_wire(&it, task)).unwrap_or_default();
+                if set(histories, group, index, history) && !changed.contains(group) {
+                    changed.insert(group.to_owned());
+                }
+            },
+        )?;
+        Ok(changed)
     }
 
-    pub(super) fn get(&self, group: &str, at: &PartitionKey) -> CommitHistory {
-        self.of(group).and_then(|it| it.get(at)).copied().unwrap_or_default()
+    pub(super) fn get(&self, group: &str, (topic, number): &PartitionKey) -> CommitHistory {
+        let found = self.histories.get(group).zip(index_of(&self.partitions, (topic, *number)));
+        found.map(|(histories, index)| histories.get(index)).unwrap_or_default()
+    }
+
+    /// Returns the partitions that the log covers.
+    pub(in crate::copy) fn partitions(&self) -> &[PartitionKey] {
+        &self.partitions
     }
 
     /// Returns the groups that have a history.
-    pub(super) fn groups(&self) -> impl Iterator<Item = &String> {
+    pub(in crate::copy) fn groups(&self) -> impl Iterator<Item = &String> {
         self.histories.keys()
     }
 
-    pub(super) fn of(&self, group: &str) -> Option<&BTreeMap<PartitionKey, CommitHistory>> {
-        self.histories.get(group)
+    /// Returns the number of partitions in which a group has a history.
+    pub(super) fn count(&self, group: &str) -> usize {
+        self.histories.get(group).map_or(0, Histories::count)
     }
 
-    pub(super) fn record(&mut self, changes: Vec<Change>) -> Result<(), Fault> {
+    pub(in crate::copy) fn of(
+        &self,
+        group: &str,
+    ) -> impl Iterator<Item = (&PartitionKey, CommitHistory)> {
+        let histories = self.histories.get(group).into_iter().flat_map(Histories::iter);
+        histories.map(|(index, history)| (&self.partitions[index as usize], history))
+    }
+
+    pub(in crate::copy) fn record(&mut self, changes: &[Change<'_>]) -> Result<(), Fault> {
         if let Some(section) = &mut self.section {
-            let records = changes.iter().map(|(group, (topic, partition), history)| {
+            section.write(changes.iter().map(|(group, (topic, partition), history)| {
                 let commits =
                     (*history != CommitHistory::default()).then(|| to_wire(history, &self.task));
                 let record = commits
                     .map(|it| pb::PositionRecord { commits: Some(it), ..Default::default() });
                 (format!("{PREFIX}{topic}/{partition}/{group}"), record)
-            });
-            section.write(records.collect())?;
+            }))?;
         }
-        changes.into_iter().for_each(|change| self.apply(change));
-        Ok(())
-    }
-
-    fn apply(&mut self, (group, at, history): Change) {
-        if history != CommitHistory::default() {
-            self.histories.entry(group).or_default().insert(at, history);
-        } else if let Some(histories) = self.histories.get_mut(&group) {
-            histories.remove(&at);
-            if histories.is_empty() {
-                self.histories.remove(&group);
+        for (group, (topic, number), history) in changes {
+            if let Some(index) = index_of(&self.partitions, (topic, *number)) {
+                set(&mut self.histories, group, index, *history);
             }
         }
+        Ok(())
     }
 }
 
-fn parse_key(key: &str) -> Option<(String, PartitionKey)> {
+/// Stores a history, and returns whether it is new.
+fn set(
+    all: &mut BTreeMap<String, Histories>,
+    group: &str,
+    index: u32,
+    history: CommitHistory,
+) -> bool {
+    let histories = match all.get_mut(group) {
+        Some(histories) => histories,
+        None => all.entry(group.to_owned()).or_default(),
+    };
+    let is_new = histories.get(index) != history;
+    histories.set(index, history);
+    if histories.count() == 0 {
+        all.remove(group);
+    }
+    is_new
+}
+
+fn index_of(partitions: &[PartitionKey], at: (&str, u32)) -> Option<u32> {
+    let found = partitions.binary_search_by(|(topic, number)| (topic.as_str(), *number).cmp(&at));
+    found.ok()?.try_into().ok()
+}
+
+/// Returns the group and the partition.
+fn parse_key(key: &str) -> Option<(&str, (&str, u32))> {
     let (topic, rest) = key.strip_prefix(PREFIX)?.split_once('/')?;
     let (partition, group) = rest.split_once('/')?;
-    Some((group.to_owned(), (topic.to_owned(), partition.parse().ok()?)))
+    Some((group, (topic, partition.parse().ok()?)))
 }
 
 fn from_wire(stored: &pb::CommitHistory, task: &str) -> CommitHistory {

@@ -17,7 +17,8 @@ use tidewire_shared::spec::KafkaTask;
 use tidewire_shared::{ClusterId, Epoch, Fault, ShardId};
 
 use super::lookup::{Clusters, Lookup};
-use super::offsets::{GroupOffsets, fetch, group_offset};
+use super::offsets::GroupOffsets;
+use super::requests::group_offset;
 use super::sync::error_text;
 use super::{READ_TIMEOUT, REQUEST_TIMEOUT};
 use crate::copy::clients::ClusterClient;
@@ -155,13 +156,13 @@ fn return_group(
         }
     }
     if !commits.is_empty() {
-        let now = fetch(origin, &group.name)?;
+        let now = origin.offsets(group)?;
         if commits.iter().any(|(at, _)| now.get(at) != group.partitions[at].source.as_ref()) {
             return Ok(warning);
         }
         let commits: Vec<_> =
             commits.into_iter().map(|(at, commit)| group_offset(at, commit)).collect();
-        origin.topics.alter_group_offsets(&group.name, &commits, REQUEST_TIMEOUT)?;
+        origin.set_offsets(group, &commits)?;
     }
     for (at, history) in histories.into_iter().filter(|_| group.on_target != Membership::Active) {
         group.partitions.entry(at).or_default().history = history;

@@ -2,21 +2,21 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidewire_kafka::topics::GroupOffset;
 use tidewire_node_core::copy::{
     Commit, CommitHistory, Group, Membership, PartitionKey, PartitionOffsets, TranslatedOffset,
 };
 use tidewire_shared::spec::SyncGroups;
 use tidewire_shared::{Fault, FaultKind, RetryClass};
 
-use super::commit_log::{Change, CommitLog};
+use super::commit_log::CommitLog;
+use super::requests::{Listing, group_offset};
 use super::{REQUEST_TIMEOUT, in_parallel};
 use crate::copy::clients::ClusterClient;
 use crate::copy::maps::{MapStore, Maps};
 
 /// Each group takes its own requests, so distant brokers need several in flight. librdkafka
 /// remembers the coordinators of only ten groups, so more threads would cause more lookups.
-const THREADS: usize = 8;
+pub(super) const THREADS: usize = 8;
 const MAX_REREADS: usize = 10;
 
 /// The offsets of groups in a fixed set of partitions.
@@ -27,6 +27,8 @@ pub(in crate::copy) struct GroupOffsets {
     targets: BTreeMap<PartitionKey, PartitionKey>,
     sources: BTreeMap<PartitionKey, PartitionKey>,
     log: CommitLog,
+    /// Whether [`Group::other_topics`] is complete.
+    reads_other_topics: bool,
 }
 
 /// Which of the wanted changes a commit makes.
@@ -61,28 +63,64 @@ impl GroupOffsets {
             targets: pairs().collect(),
             sources: pairs().map(|(source, target)| (target, source)).collect(),
             log: CommitLog::new(store, pairs().map(|(_, target)| target).collect()),
+            reads_other_topics: true,
         }
+    }
+
+    /// For a shard, which would otherwise also fetch the offsets of all other shards.
+    pub(super) fn without_other_topics(self) -> Self {
+        Self { reads_other_topics: false, ..self }
     }
 
     /// Reads the groups that `source` has listed, and the synchronized ones that it no longer lists.
     pub(in crate::copy) fn read(
         &mut self,
         source: &ClusterClient,
-        listed: &BTreeMap<String, Membership>,
+        listed: &Listing,
     ) -> Result<Vec<Group>, Fault> {
+        let mut groups = self.groups(listed)?;
+        self.read_sources(source, &mut groups);
+        self.read_targets(groups)
+    }
+
+    /// Returns the groups of [`Self::read`] without their offsets, sorted by name.
+    pub(super) fn groups(&mut self, listed: &Listing) -> Result<Vec<Group>, Fault> {
         self.log.refresh()?;
-        let on_target = self.target.topics.group_membership(REQUEST_TIMEOUT)?;
         let earlier = self.log.groups().filter(|name| self.sync.selects(name));
-        let names: BTreeSet<_> = listed.keys().chain(earlier).collect();
-        let mut groups: Vec<_> =
-            names.into_iter().map(|name| self.group(name, listed.get(name).copied())).collect();
+        let names: BTreeSet<_> = listed.members.keys().chain(earlier).collect();
+        let group = |name: &String| Group {
+            is_synchronized: self.sync.selects(name),
+            on_source: listed.members.get(name).copied().unwrap_or_default(),
+            ..listed.group(name)
+        };
+        Ok(names.into_iter().map(group).collect())
+    }
+
+    pub(super) fn read_sources(&self, source: &ClusterClient, groups: &mut [Group]) {
+        for_each(groups, |group| self.read_source(source, group));
+    }
+
+    /// Whether the task has committed the exact translations of just the source offsets that were read.
+    pub(super) fn is_current(&self, group: &Group) -> bool {
+        let is_current = |(at, offsets): (&PartitionKey, &PartitionOffsets)| {
+            let history = self.log.get(&group.name, &self.targets[at]);
+            offsets.source.as_ref().is_some_and(|source| history.is_current(source.offset))
+        };
+        group.fault.is_none()
+            && group.partitions.len() == self.log.count(&group.name)
+            && group.partitions.iter().all(is_current)
+    }
+
+    /// Adds the target's offsets and members and the histories to groups that have their source offsets.
+    pub(super) fn read_targets(&mut self, mut groups: Vec<Group>) -> Result<Vec<Group>, Fault> {
+        self.log.refresh()?;
+        let on_target = self.target.membership(&groups)?;
         for_each(&mut groups, |group| {
-            self.read_source(source, group)?;
             // Should an unlisted group have offsets after all, the commit notices them, and leaves a history.
             let may_have_offsets =
                 on_target.contains_key(&group.name) || group.on_source == Membership::Unknown;
             let is_relevant = (may_have_offsets && !group.partitions.is_empty())
-                || self.log.of(&group.name).is_some();
+                || self.log.count(&group.name) > 0;
             if is_relevant { self.read_target(group) } else { Ok(()) }
         });
         self.complete(groups)
@@ -95,13 +133,10 @@ impl GroupOffsets {
         source: Option<&ClusterClient>,
     ) -> Result<Vec<Group>, Fault> {
         self.log.refresh()?;
-        let names = self
-            .target
-            .topics
-            .groups(REQUEST_TIMEOUT)?
-            .into_iter()
-            .filter(|name| self.sync.selects(name));
-        let mut groups: Vec<_> = names.map(|name| self.group(&name, None)).collect();
+        let listed = self.target.list_groups()?;
+        let names = listed.members.keys().filter(|name| self.sync.selects(name));
+        let mut groups: Vec<_> =
+            names.map(|name| Group { is_synchronized: true, ..listed.group(name) }).collect();
         for_each(&mut groups, |group| {
             self.read_target(group)?;
             source
@@ -119,16 +154,26 @@ impl GroupOffsets {
         Ok(groups)
     }
 
-    fn group(&self, name: &str, on_source: Option<Membership>) -> Group {
-        let (is_synchronized, on_source) = (self.sync.selects(name), on_source.unwrap_or_default());
-        Group { name: name.to_owned(), is_synchronized, on_source, ..Group::default() }
+    /// Returns at least a group's offsets in the keys of `partitions`. The request names those if the group
+    /// is known to read most of them, because it then probably reads many others too.
+    fn fetch(
+        &self,
+        cluster: &ClusterClient,
+        partitions: &BTreeMap<PartitionKey, PartitionKey>,
+        group: &Group,
+    ) -> Result<BTreeMap<PartitionKey, Commit>, Fault> {
+        let known = group.partitions.len().max(self.log.count(&group.name));
+        match !self.reads_other_topics && 2 * known > partitions.len() {
+            true => cluster.offsets_in(group, partitions.keys()),
+            false => cluster.offsets(group),
+        }
     }
 
     fn read_source(&self, source: &ClusterClient, group: &mut Group) -> Result<(), Fault> {
-        for (at, commit) in fetch(source, &group.name)? {
+        for (at, commit) in self.fetch(source, &self.targets, group)? {
             if self.targets.contains_key(&at) {
                 group.partitions.entry(at).or_default().source = Some(commit);
-            } else {
+            } else if self.reads_other_topics {
                 group.other_topics.entry(at.0).or_default();
             }
         }
@@ -137,7 +182,7 @@ impl GroupOffsets {
 
     fn read_target(&self, group: &mut Group) -> Result<(), Fault> {
         group.partitions.values_mut().for_each(|offsets| offsets.target = None);
-        for (at, commit) in fetch(&self.target, &group.name)? {
+        for (at, commit) in self.fetch(&self.target, &self.sources, group)? {
             match self.sources.get(&at) {
                 Some(source) => {
                     group.partitions.entry(source.clone()).or_default().target = Some(commit)
@@ -156,7 +201,7 @@ impl GroupOffsets {
         if groups.is_empty() {
             return Ok(groups);
         }
-        let on_target = self.target.topics.group_membership(REQUEST_TIMEOUT)?;
+        let on_target = self.target.membership(&groups)?;
         for _ in 0..MAX_REREADS {
             let changed = self.log.refresh()?;
             if changed.is_empty() {
@@ -170,8 +215,8 @@ impl GroupOffsets {
         groups.sort_by(|one, other| one.name.cmp(&other.name));
         for group in &mut groups {
             group.on_target = on_target.get(&group.name).copied().unwrap_or_default();
-            for (at, history) in self.log.of(&group.name).into_iter().flatten() {
-                group.partitions.entry(self.sources[at].clone()).or_default().history = *history;
+            for (at, history) in self.log.of(&group.name) {
+                group.partitions.entry(self.sources[at].clone()).or_default().history = history;
             }
             if group.fault.is_some() {
                 group.partitions.clear();
@@ -218,13 +263,17 @@ impl GroupOffsets {
         mode: CommitMode,
         includes: impl Fn(&str) -> bool,
     ) -> Update<'g> {
-        let may_remove = mode != CommitMode::Cutover && !group.has_used_target();
+        // The offsets of a share group can be removed only by topic, and shards divide a topic.
+        let may_remove = mode != CommitMode::Cutover && !group.has_used_target() && !group.is_share;
+        let marks_commits = !self.log.is_durable() && !group.is_share;
+        // Setting a start offset is costly, and it does not expire.
+        let renews = mode == CommitMode::Renewal && !group.is_share;
         let (mut changes, mut is_different) = (Vec::new(), false);
         for (at, offsets) in group.partitions.iter_mut().filter(|(at, _)| includes(&at.0)) {
             offsets.history.written = offsets.last_translation();
             offsets.history.pending = None;
             if let Some((wanted, mut commit)) = offsets.wanted() {
-                if !self.log.is_durable() && commit.metadata.is_empty() {
+                if marks_commits && commit.metadata.is_empty() {
                     commit.metadata = wanted.mark();
                 }
                 let is_written = offsets.target.as_ref() == Some(&commit);
@@ -233,10 +282,8 @@ impl GroupOffsets {
                     offsets.history =
                         CommitHistory { written: Some(wanted), ..CommitHistory::default() };
                 }
-                changes.extend(
-                    (!is_written || mode == CommitMode::Renewal)
-                        .then(|| (at.clone(), Some((wanted, commit)))),
-                );
+                changes
+                    .extend((!is_written || renews).then(|| (at.clone(), Some((wanted, commit)))));
             } else if offsets.is_orphaned() {
                 changes.extend(may_remove.then(|| (at.clone(), None)));
                 is_different |= may_remove;
@@ -245,7 +292,7 @@ impl GroupOffsets {
             }
         }
         if group.on_target == Membership::Active {
-            let object = format!("consumer group {}", group.name);
+            let object = format!("{} group {}", group.kind(), group.name);
             let fault = Fault::new(FaultKind::TargetState, object, "is in use by active consumers on the target")
                 .remedy("no action is needed if the consumers have moved to the target; otherwise stop them");
             (group.fault, changes) = (is_different.then_some(fault), Vec::new());
@@ -255,7 +302,7 @@ impl GroupOffsets {
 
     /// Makes the changes, except to offsets that another client has changed since they were read.
     fn apply(&self, Update { group, changes }: &mut Update<'_>) -> Result<(), Fault> {
-        let now = fetch(&self.target, &group.name)?;
+        let now = self.fetch(&self.target, &self.sources, group)?;
         changes
             .retain(|(at, _)| now.get(&self.targets[at]) == group.partitions[at].target.as_ref());
         let (mut commits, mut removals) = (Vec::new(), Vec::new());
@@ -268,7 +315,7 @@ impl GroupOffsets {
                 )),
             }
         }
-        self.target.topics.alter_group_offsets(&group.name, &commits, REQUEST_TIMEOUT)?;
+        self.target.set_offsets(group, &commits)?;
         let removed =
             self.target.topics.delete_group_offsets(&group.name, &removals, REQUEST_TIMEOUT);
         for (at, wanted) in
@@ -289,40 +336,39 @@ impl GroupOffsets {
         &mut self,
         groups: impl Iterator<Item = &'g Group>,
     ) -> Result<(), Fault> {
-        let mut changes = Vec::<Change>::new();
+        let mut changes = Vec::new();
         for group in groups {
             for (at, offsets) in &group.partitions {
                 let at = &self.targets[at];
                 if self.log.get(&group.name, at) != offsets.history {
-                    changes.push((group.name.clone(), at.clone(), offsets.history));
+                    changes.push((group.name.as_str(), at, offsets.history));
                 }
             }
         }
-        self.log.record(changes)
+        self.log.record(&changes)
     }
 }
 
-/// Runs `work` for all groups, and stores its errors in them. After a timeout, the further groups of a
-/// thread get the same error without a request.
+/// Runs `work` for all groups without an error, and stores its errors in them. After a timeout, the further
+/// groups of a thread get the same error without a request.
 fn for_each(groups: &mut [Group], work: impl Fn(&mut Group) -> Result<(), Fault> + Sync) {
     in_parallel(groups, THREADS, |groups| {
         let mut outage = None;
-        for group in groups {
+        for group in groups.iter_mut().filter(|group| group.fault.is_none()) {
             group.fault = outage.clone().or_else(|| work(group).err());
             outage = group.fault.clone().filter(|it| it.retry_class() == RetryClass::Connection);
         }
     });
 }
 
-/// Returns the offsets of those groups that can be read.
+/// Returns the offsets of the listed groups. One that cannot be read has none.
 pub(in crate::copy) fn read_all(
     cluster: &ClusterClient,
-    names: Vec<String>,
+    listed: &Listing,
 ) -> BTreeMap<String, BTreeMap<PartitionKey, i64>> {
-    let mut groups: Vec<_> =
-        names.into_iter().map(|name| Group { name, ..Group::default() }).collect();
+    let mut groups: Vec<_> = listed.members.keys().map(|name| listed.group(name)).collect();
     for_each(&mut groups, |group| {
-        let offsets = fetch(cluster, &group.name)?.into_iter();
+        let offsets = cluster.offsets(group)?.into_iter();
         group.partitions = offsets
             .map(|(at, it)| (at, PartitionOffsets { source: Some(it), ..Default::default() }))
             .collect();
@@ -331,28 +377,5 @@ pub(in crate::copy) fn read_all(
     let offsets = |group: Group| {
         group.partitions.into_iter().filter_map(|(at, it)| Some((at, it.source?.offset))).collect()
     };
-    groups
-        .into_iter()
-        .filter(|it| it.fault.is_none())
-        .map(|group| (group.name.clone(), offsets(group)))
-        .collect()
-}
-
-pub(super) fn fetch(
-    cluster: &ClusterClient,
-    group: &str,
-) -> Result<BTreeMap<PartitionKey, Commit>, Fault> {
-    let offsets = cluster.topics.group_offsets(group, REQUEST_TIMEOUT)?.into_iter();
-    Ok(offsets
-        .map(|GroupOffset { topic, partition, offset, metadata }| {
-            ((topic, partition), Commit { offset, metadata })
-        })
-        .collect())
-}
-
-pub(super) fn group_offset(
-    (topic, partition): &PartitionKey,
-    Commit { offset, metadata }: Commit,
-) -> GroupOffset {
-    GroupOffset { topic: topic.clone(), partition: *partition, offset, metadata }
+    groups.into_iter().map(|group| (group.name.clone(), offsets(group))).collect()
 }

@@ -1,6 +1,9 @@
 //! The periodic synchronization of consumer groups for the partitions of a running shard.
+//!
+//! A round reads the source offsets of all groups, a few at a time. It skips those that have not changed,
+//! except for some that take turns, so that changes on the target are noticed too.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use tidewire_node_core::copy::offset_map::{Precision, Translation};
@@ -11,7 +14,8 @@ use tidewire_shared::{Fault, MapPoint, RetryClass};
 
 use super::REQUEST_TIMEOUT;
 use super::lookup::{Clusters, Lookup, distribute, lookups_for};
-use super::offsets::{CommitMode, GroupOffsets};
+use super::offsets::{CommitMode, GroupOffsets, THREADS};
+use super::requests::Listing;
 use crate::copy::clients::ClusterClient;
 use crate::copy::maps::{MapStore, Maps};
 use crate::runtime::meter::Meter;
@@ -20,14 +24,23 @@ use crate::{fault_point, task_log};
 /// How often unchanged offsets are committed again. Brokers expire the offsets of an empty group
 /// after `offsets.retention.minutes`, usually a week.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(3600);
-/// How often streams groups are searched for, which takes a description of every group.
+/// How often streams groups and share groups are searched for, which takes a description of every group.
 const FULL_LISTING_INTERVAL: Duration = Duration::from_secs(60);
+/// The number of offsets from which groups are translated and committed together.
+const BATCH_OFFSETS: usize = 2_000;
+/// How many groups a round checks on the target even if they have not changed on the source.
+const GROUPS_PER_TURN: usize = 32;
+/// How many translations a round keeps for the next.
+const KEPT_TRANSLATIONS: usize = 10_000;
 
 /// What a translation behind the end of a map depends on: the map's first point, its last pass, and the
 /// start of the target.
 type Basis = (Option<MapPoint>, Option<i64>, Option<i64>);
+type Translations = BTreeMap<PartitionKey, (Basis, BTreeMap<i64, Translation>)>;
+/// The message about each group, and under `None` the error that concerns all.
+type Messages = BTreeMap<Option<String>, String>;
 
-/// The state between rounds. A round calls [`Self::read`], [`Self::translate`] and [`Self::commit`].
+/// The state between rounds.
 pub(in crate::copy) struct GroupSync {
     sync: SyncGroups,
     source: ClusterClient,
@@ -35,14 +48,29 @@ pub(in crate::copy) struct GroupSync {
     meter: Meter,
     offsets: Option<GroupOffsets>,
     /// The source's groups that only a full listing shows, and the time of that listing.
-    other_types: Option<(Instant, Vec<String>)>,
+    other_types: Option<(Instant, Listing)>,
+    /// The last group that has had its turn, or `None` if the turns start again.
+    last_turn: Option<String>,
+    /// Whether offsets are renewed until then.
+    renews: bool,
     renewed: Option<Instant>,
     /// The last round's translations, so that a group that stays in a thinned span causes no more reads.
-    translated: BTreeMap<PartitionKey, (Basis, BTreeMap<i64, Translation>)>,
-    /// The message about the partitions that the round could not translate.
-    untranslated: Option<String>,
-    /// The last message about each group, and under `None` the last error that concerned all.
-    logged: BTreeMap<Option<String>, String>,
+    translated: Translations,
+    logged: Messages,
+}
+
+/// The state of one round. For each batch, it calls [`GroupSync::read`], [`GroupSync::translate`] and
+/// [`GroupSync::commit`].
+#[derive(Default)]
+pub(in crate::copy) struct Round {
+    unread: std::vec::IntoIter<Group>,
+    /// The groups whose turn it is.
+    turn: BTreeSet<String>,
+    is_last_turn: bool,
+    /// The groups that wait for a full batch.
+    changed: Vec<Group>,
+    translated: Translations,
+    messages: Messages,
 }
 
 impl GroupSync {
@@ -52,7 +80,6 @@ impl GroupSync {
         target: ClusterClient,
         meter: Meter,
     ) -> Self {
-        let (translated, logged) = Default::default();
         Self {
             sync,
             source,
@@ -60,102 +87,132 @@ impl GroupSync {
             meter,
             offsets: None,
             other_types: None,
+            last_turn: None,
+            renews: true,
             renewed: None,
-            translated,
-            untranslated: None,
-            logged,
+            translated: Translations::new(),
+            logged: Messages::new(),
         }
     }
 
-    pub(in crate::copy) fn read(
-        &mut self,
-        store: &MapStore,
-        maps: &Maps,
-    ) -> Result<Vec<Group>, Fault> {
+    pub(in crate::copy) fn begin(&mut self, store: &MapStore, maps: &Maps) -> Result<Round, Fault> {
         if maps.is_empty() {
-            return Ok(Vec::new());
+            return Ok(Round::default());
         }
         let mut listed = self.list()?;
-        listed.retain(|name, _| self.sync.selects(name));
-        let offsets = self
-            .offsets
-            .get_or_insert_with(|| GroupOffsets::new(&self.sync, &self.target, store, maps));
-        offsets.read(&self.source, &listed)
+        listed.members.retain(|name, _| self.sync.selects(name));
+        let offsets = self.offsets.get_or_insert_with(|| {
+            GroupOffsets::new(&self.sync, &self.target, store, maps).without_other_topics()
+        });
+        let groups = offsets.groups(&listed)?;
+        let names = groups.iter().map(|group| &group.name);
+        let mut waiting = names.filter(|name| Some(*name) > self.last_turn.as_ref());
+        let turn = waiting.by_ref().take(GROUPS_PER_TURN).cloned().collect();
+        let is_last_turn = waiting.next().is_none();
+        Ok(Round { unread: groups.into_iter(), turn, is_last_turn, ..Round::default() })
     }
 
-    fn list(&mut self) -> Result<BTreeMap<String, Membership>, Fault> {
+    fn list(&mut self) -> Result<Listing, Fault> {
         let interval = fault_point::interval(FULL_LISTING_INTERVAL);
-        if let Some((_, names)) =
+        if let Some((_, others)) =
             self.other_types.as_ref().filter(|(at, _)| at.elapsed() < interval)
         {
-            let others = names.iter().map(|name| (name.clone(), Membership::Unknown));
-            return Ok(others
-                .chain(self.source.topics.group_membership(REQUEST_TIMEOUT)?)
-                .collect());
+            let consumer_groups = self.source.topics.group_membership(REQUEST_TIMEOUT)?;
+            let mut listed = others.clone();
+            listed.shares.retain(|name| !consumer_groups.contains_key(name));
+            listed.members.extend(consumer_groups);
+            return Ok(listed);
         }
-        let listed = self.source.topics.groups_of_any_type(REQUEST_TIMEOUT)?;
-        let others = listed
-            .iter()
-            .filter(|(_, it)| **it == Membership::Unknown)
-            .map(|(name, _)| name.clone());
-        self.other_types = Some((Instant::now(), others.collect()));
+        let listed = self.source.list_groups()?;
+        let mut others = listed.clone();
+        others
+            .members
+            .retain(|name, it| *it == Membership::Unknown || listed.shares.contains(name));
+        self.other_types = Some((Instant::now(), others));
         Ok(listed)
     }
 
-    pub(in crate::copy) fn translate(
+    /// Reads some more groups. Returns a batch, which is empty until enough have changed, or `None` at the end.
+    pub(in crate::copy) fn read(
         &mut self,
+        round: &mut Round,
+        maps: &Maps,
+    ) -> Result<Option<Vec<Group>>, Fault> {
+        let count = (BATCH_OFFSETS / maps.len().max(1)).next_multiple_of(THREADS).max(THREADS);
+        let mut groups = Vec::from_iter(round.unread.by_ref().take(count));
+        let Some(offsets) = self.offsets.as_mut().filter(|_| !groups.is_empty()) else {
+            return Ok(None);
+        };
+        offsets.read_sources(&self.source, &mut groups);
+        for group in groups {
+            if round.turn.contains(&group.name) || !offsets.is_current(&group) {
+                round.changed.push(group);
+            } else if let Some((name, text)) = self.logged.get_key_value(&Some(group.name)) {
+                round.messages.insert(name.clone(), text.clone());
+            }
+        }
+        let size: usize = round.changed.iter().map(|group| group.partitions.len()).sum();
+        if round.changed.is_empty() || (size < BATCH_OFFSETS && round.unread.len() > 0) {
+            return Ok(Some(Vec::new()));
+        }
+        offsets.read_targets(std::mem::take(&mut round.changed)).map(Some)
+    }
+
+    pub(in crate::copy) fn translate(
+        &self,
+        round: &mut Round,
         groups: &mut [Group],
         maps: &Maps,
         is_cancelled: &(dyn Fn() -> bool + Sync),
     ) -> Result<(), Fault> {
-        let (clusters, mut lookups) =
-            (Clusters { from: Some(&self.source), to: &self.target }, lookups_for(groups, maps));
+        let clusters = Clusters { from: Some(&self.source), to: &self.target };
+        let mut lookups = lookups_for(groups, maps);
         clusters.fetch_bounds(&mut lookups)?;
         for lookup in &mut lookups {
-            let earlier = self
-                .translated
-                .remove(&lookup.from)
-                .filter(|(earlier, _)| *earlier == basis(lookup));
+            let earlier = self.translated.get(&lookup.from).filter(|it| it.0 == basis(lookup));
             if let (Some((_, earlier)), Ok(results)) = (earlier, &mut lookup.results) {
-                results.extend(
-                    earlier.into_iter().filter(|(offset, _)| lookup.offsets.contains(offset)),
-                );
+                results.extend(lookup.offsets.iter().filter_map(|it| earlier.get_key_value(it)));
             }
         }
         clusters
             .run(&mut lookups, is_cancelled, |translator, _, offset| translator.translate(offset));
         let fault =
             distribute(groups, &lookups, |offsets, result| offsets.translation = Some(*result));
-        self.untranslated = fault.as_ref().and_then(error_text);
-        let settled = lookups.into_iter().filter_map(|lookup| {
-            let (basis, end) = (basis(&lookup), lookup.map.points.last()?.source);
-            let results = lookup.results.ok()?.into_iter().filter(|(offset, _)| *offset < end);
-            Some((lookup.from, (basis, results.collect())))
-        });
-        self.translated = settled.collect();
+        round.messages.extend(fault.as_ref().and_then(error_text).map(|text| (None, text)));
+        round.keep(lookups);
         Ok(())
     }
 
-    /// Returns a message for each group that has a problem.
     pub(in crate::copy) fn commit(
         &mut self,
+        round: &mut Round,
         groups: &mut [Group],
         maps: &Maps,
-    ) -> Result<BTreeMap<String, String>, Fault> {
-        let Some(offsets) = &mut self.offsets else { return Ok(BTreeMap::new()) };
-        let renews = self.renewed.is_none_or(|renewed| renewed.elapsed() >= RENEWAL_INTERVAL);
-        offsets.commit(
-            groups,
-            if renews { CommitMode::Renewal } else { CommitMode::Periodic },
-            |_| true,
-        )?;
-        if renews {
-            self.renewed = Some(Instant::now());
+    ) -> Result<(), Fault> {
+        let Some(offsets) = &mut self.offsets else { return Ok(()) };
+        let mode = if self.renews { CommitMode::Renewal } else { CommitMode::Periodic };
+        offsets.commit(groups, mode, |_| true)?;
+        let problem = |group: &Group| Some((Some(group.name.clone()), self.problem(group, maps)?));
+        round.messages.extend(groups.iter().filter_map(problem));
+        Ok(())
+    }
+
+    /// Ends a round whose batches were all committed.
+    pub(in crate::copy) fn finish(&mut self, mut round: Round) {
+        self.last_turn = round.turn.pop_last().filter(|_| !round.is_last_turn);
+        if round.is_last_turn {
+            self.renewed = self.renews.then(Instant::now).or(self.renewed);
+            self.renews = self.renewed.is_none_or(|it| it.elapsed() >= RENEWAL_INTERVAL);
         }
-        Ok(groups
-            .iter()
-            .filter_map(|group| Some((group.name.clone(), self.problem(group, maps)?)))
-            .collect())
+        self.translated = round.translated;
+        self.log(round.messages);
+    }
+
+    /// Ends a round that has failed.
+    pub(in crate::copy) fn fail(&mut self, fault: &Fault) {
+        let mut messages = self.logged.clone();
+        messages.extend(error_text(fault).map(|text| (None, text)));
+        self.log(messages);
     }
 
     fn problem(&self, group: &Group, maps: &Maps) -> Option<String> {
@@ -166,11 +223,11 @@ impl GroupSync {
                 .find(|(_, offsets)| offsets.source.is_some() && has(offsets))?;
             Some(&maps.get(at)?.target_topic)
         };
-        let name = group.name.escape_debug();
+        let (kind, name) = (group.kind(), group.name.escape_debug());
         if let Some(copy) = copy_where(PartitionOffsets::has_moved) {
             return Some(format!(
-                "consumer group {name} is in use on the target, so its offsets are not synchronized; to synchronize \
-                 them again, stop its consumers on the target and run: kafka-consumer-groups.sh --bootstrap-server {} \
+                "{kind} group {name} is in use on the target, so its offsets are not synchronized; to synchronize \
+                 them again, stop its consumers on the target and run: kafka-{kind}-groups.sh --bootstrap-server {} \
                  --group {} --delete-offsets --topic {copy}",
                 self.target.settings.brokers(),
                 shell_word(&group.name)
@@ -181,30 +238,34 @@ impl GroupSync {
         });
         group.fault.as_ref().and_then(error_text).or_else(|| {
             let copy = inexact?;
-            Some(format!("cannot translate the offset of consumer group {name} for topic {copy} exactly, so it may read records again"))
+            Some(format!("cannot translate the offset of {kind} group {name} for topic {copy} exactly, so it may read records again"))
         })
     }
 
     /// Logs the messages of a round that the previous round did not have.
-    pub(in crate::copy) fn report(&mut self, result: Result<BTreeMap<String, String>, Fault>) {
-        let messages: BTreeMap<_, _> = match result {
-            Ok(messages) => {
-                let of_groups = messages.into_iter().map(|(group, text)| (Some(group), text));
-                of_groups.chain(self.untranslated.take().map(|text| (None, text))).collect()
-            }
-            Err(fault) => self
-                .logged
-                .clone()
-                .into_iter()
-                .chain(error_text(&fault).map(|it| (None, it)))
-                .collect(),
-        };
+    fn log(&mut self, messages: Messages) {
         for (_, text) in
             messages.iter().filter(|(subject, text)| self.logged.get(subject) != Some(text))
         {
             self.meter.log().notice(text.as_str());
         }
         self.logged = messages;
+    }
+}
+
+impl Round {
+    /// Keeps the translations that the growth of their map cannot change.
+    fn keep(&mut self, lookups: Vec<Lookup<'_, Translation>>) {
+        if self.translated.values().map(|(_, it)| it.len()).sum::<usize>() >= KEPT_TRANSLATIONS {
+            return;
+        }
+        for lookup in lookups {
+            let (basis, end) = (basis(&lookup), lookup.map.points.last().map(|it| it.source));
+            let kept = self.translated.entry(lookup.from).or_insert((basis, BTreeMap::new()));
+            let results = lookup.results.into_iter().flatten().filter(|_| kept.0 == basis);
+            let settled: Vec<_> = results.filter(|(offset, _)| Some(*offset) < end).collect();
+            kept.1.extend(settled);
+        }
     }
 }
 

@@ -29,6 +29,7 @@ use crate::copy::metadata_sync::{AclSync, ConfigSync, CopiedTopics, SettingsChec
 use crate::copy::monitor::{SourceIdentity, SourceTopicsMonitor};
 use crate::copy::pipeline::CopyParts;
 use crate::copy::read::{Reader, Source};
+use crate::copy::schemas::SchemaSync;
 use crate::copy::slot::PartitionSlot;
 use crate::copy::state::CopyState;
 use crate::lease::Lease;
@@ -325,12 +326,8 @@ impl PipelineBuilder<'_> {
         ended: Receiver<()>,
     ) -> MapKeeper {
         let sync = self.task.sync_groups.clone();
-        let cluster = |settings: &Settings, topics| ClusterClient {
-            settings: settings.clone(),
-            topics: Arc::clone(topics),
-        };
-        let (source, target) =
-            (cluster(&self.source, &self.clients.source), cluster(target, &self.clients.target));
+        let source = ClusterClient::with(&self.source, &self.clients.source);
+        let target = ClusterClient::with(target, &self.clients.target);
         let groups = (!sync.is_off())
             .then(|| GroupSync::new(sync, source, target.clone(), self.meter.clone()));
         MapKeeper {
@@ -345,7 +342,7 @@ impl PipelineBuilder<'_> {
         }
     }
 
-    /// Returns the configuration and ACL synchronization, which only the first shard runs, and the
+    /// Returns the synchronization of configurations, ACLs and schemas, which only the first shard runs, and the
     /// check of the settings of those topics whose first partition the shard copies.
     fn metadata_syncs(&self) -> Vec<SyncRunner> {
         let topics = |is_wanted: &dyn Fn(&str) -> bool| CopiedTopics {
@@ -383,7 +380,11 @@ impl PipelineBuilder<'_> {
             .task
             .sync_acls
             .then(|| SyncRunner::new(AclSync { copied: copied.clone(), principal }));
-        configs.into_iter().chain(acls).chain([check]).collect()
+        let schemas = self.task.schemas.as_deref().filter(|it| it.sync).map(|settings| {
+            let CopiedTopics { source, topics, .. } = copied;
+            SyncRunner::new(SchemaSync::start(settings.clone(), source, topics, self.meter.clone()))
+        });
+        configs.into_iter().chain(acls).chain(schemas).chain([check]).collect()
     }
 }
 

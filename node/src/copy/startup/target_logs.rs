@@ -1,6 +1,5 @@
 //! Verifies that the target partitions still have the records that a shard's position covers.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use tidewire_kafka::topics::Topics;
@@ -48,10 +47,8 @@ impl KafkaStartup<'_> {
     /// Returns the maps of what remains in the truncated partitions, and saves their details.
     async fn truncated_maps(&mut self, position: &KafkaPosition) -> Result<Maps, Fault> {
         let clients = self.clients().await?;
-        let source =
-            ClusterClient { settings: self.source.clone(), topics: Arc::clone(&clients.source) };
-        let target =
-            ClusterClient { settings: self.target.settings.clone(), topics: clients.target };
+        let source = ClusterClient::with(&self.source, &clients.source);
+        let target = ClusterClient::with(&self.target.settings, &clients.target);
         let mut maps = recorded_maps(&self.layout, position);
         let reused = self.state.lock().reused_offsets.clone();
         let (task, cluster, id) = (self.task.clone(), self.cluster.clone(), self.task_id.clone());

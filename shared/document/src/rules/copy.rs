@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use tidewire_shared::TaskSpec;
 use tidewire_shared::schema::{Offsets, Timestamp};
 use tidewire_shared::spec::{
-    KafkaStart, KafkaTask, NamePattern, Shards, StartOffset, SyncGroups, TopicRule,
+    KafkaStart, KafkaTask, NamePattern, Schemas, Shards, StartOffset, SyncGroups, TopicRule,
 };
 use tidewire_shared::topic_name::MAX_LENGTH;
 
@@ -68,6 +68,14 @@ pub(super) fn register(types: &mut Registry) {
         .rename("match", "topics")
         .check(topic_rule);
     types.of::<SyncGroups>().rename("match", "groups");
+    types.of::<Schemas>().check(|at, schemas: &mut Schemas| {
+        for (side, registry) in [("source", &schemas.source), ("target", &schemas.target)] {
+            if !registry.register {
+                let remedy = "remove it; schemas are registered only with `schemas.sync: true`";
+                at.key(side).key("register").error("has no effect on a copy", remedy);
+            }
+        }
+    });
     types
         .of::<Shards>()
         .form(|_, shards| match shards {

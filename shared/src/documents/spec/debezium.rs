@@ -93,7 +93,7 @@ pub struct SchemaRegistry {
     /// Base URL. Several, separated by commas, are tried in order.
     #[schemars(with = "RegistryUrl")]
     pub url: String,
-    /// Whether missing schemas are registered. Otherwise they must exist.
+    /// Whether a PostgreSQL task registers missing schemas. Otherwise they must exist.
     #[serde(default = "SchemaRegistry::registers")]
     pub register: bool,
     /// User name for basic authentication.

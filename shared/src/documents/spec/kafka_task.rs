@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     DataPath, Delivery, KafkaSecurity, KafkaTarget, Limits, MatchError, NamePattern, Retry,
-    try_any, try_find,
+    SchemaRegistry, try_any, try_find,
 };
 use crate::alert::AlertRule;
 use crate::id::{ConnectionName, TaskName};
@@ -57,6 +57,9 @@ pub struct KafkaTask {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[schemars(!skip_serializing_if)]
     pub sync_acls: bool,
+    /// The schema registries of the two clusters, if records name their schemas by ID.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub schemas: Option<Box<Schemas>>,
     /// Number of shards, which limits how many nodes can share the task.
     #[serde(default)]
     pub shards: Shards,
@@ -380,6 +383,19 @@ impl SyncGroups {
         let matches = |patterns: &[NamePattern]| try_any(patterns, |it| it.matches(group));
         matches(&self.groups) == Ok(true) && matches(&self.exclude) == Ok(false)
     }
+}
+
+/// The registries in which a cutover and a verification look up the schemas of the copied topics.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct Schemas {
+    /// The registry that the clients of the source use.
+    pub source: SchemaRegistry,
+    /// The registry that the clients of the target use.
+    pub target: SchemaRegistry,
+    /// Whether missing schemas are copied to the target's registry, under the same IDs and versions.
+    #[serde(default)]
+    pub sync: bool,
 }
 
 /// The number of shards in a task. Each runs on one node at a time.

@@ -5,7 +5,8 @@ use proptest::option;
 use proptest::prelude::*;
 use tidewire_shared::spec::{
     BadCopyRecord, Compression, ExistingData, KafkaSource, KafkaStart, KafkaTarget, KafkaTask,
-    NamePattern, NewTopics, Shards, StartOffset, SyncConfigs, SyncGroups, TopicChange, TopicRule,
+    NamePattern, NewTopics, Schemas, Shards, StartOffset, SyncConfigs, SyncGroups, TopicChange,
+    TopicRule,
 };
 
 use super::endpoint::maybe_named_target;
@@ -77,6 +78,15 @@ prop_compose! {
 }
 
 prop_compose! {
+    fn schemas()(
+        (source, target) in ("https://[a-z]{1,6}:8081", "https://[a-z]{1,6}/api"),
+        sync in any::<bool>(),
+    ) -> Box<Schemas> {
+        Box::new(Schemas { sync, ..crate::schemas(&source, &target) })
+    }
+}
+
+prop_compose! {
     /// Generates a copy task.
     pub fn kafka_task()(
         (name, display_name) in (task_name(), display_name()),
@@ -87,7 +97,8 @@ prop_compose! {
         topics in vec(topic_rule(), 1..3)
             .prop_filter("a topic is named once", |rules| has_unique_names(rules)),
         (enabled, exclude) in (any::<bool>(), vec("[a-z.]{1,9}", 0..3)),
-        (sync_groups, sync_acls, new_topics) in (sync_groups(), any::<bool>(), new_topics()),
+        (sync_groups, sync_acls, new_topics, schemas) in
+            (sync_groups(), any::<bool>(), new_topics(), option::of(schemas())),
         on_bad_record in prop_oneof![
             Just(BadCopyRecord::Stop),
             Just(BadCopyRecord::Skip),
@@ -109,7 +120,7 @@ prop_compose! {
             },
             sync_configs: SyncConfigs { enabled, exclude },
             name, display_name, start, existing_data, topics, sync_groups, sync_acls, new_topics,
-            on_bad_record, shards, delivery, data_path, retry, limits, alerts,
+            schemas, on_bad_record, shards, delivery, data_path, retry, limits, alerts,
         }
     }
 }

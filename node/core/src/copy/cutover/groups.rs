@@ -1,6 +1,6 @@
 //! The findings about consumer groups.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tidewire_shared::remedy::shell_word;
 use tidewire_shared::spec::KafkaTask;
@@ -87,7 +87,7 @@ impl GroupChecks<'_> {
             return None;
         } else if group.partitions.is_empty() && group.other_topics.is_empty() {
             (
-                "is a share group, or a streams group without offsets, so its progress cannot be read or moved",
+                "is a streams group without offsets, or a share group that cannot be read with this login, so its topics are unknown",
                 "if it reads these topics, let it finish them on the source, and set its start on the target".into(),
             )
         } else if self.has_unread.contains(group.name.as_str()) {
@@ -201,11 +201,41 @@ impl GroupChecks<'_> {
     /// Returns the command that changes a group's offsets in the copy of a topic. It ends with the topic.
     fn command(&self, group: &Group, action: &str, topic: &str) -> String {
         let copy = self.copy_of(topic).unwrap_or_default();
-        let (brokers, group) = (self.task.target.brokers.join(","), shell_word(&group.name));
+        let (brokers, kind) = (self.task.target.brokers.join(","), group.kind());
+        let group = shell_word(&group.name);
         format!(
-            "kafka-consumer-groups.sh --bootstrap-server {brokers} --group {group} {action} --topic {copy}"
+            "kafka-{kind}-groups.sh --bootstrap-server {brokers} --group {group} {action} --topic {copy}"
         )
     }
+}
+
+/// Says what a share group that moves may receive again. `ends` has the source's end offsets, where known.
+#[must_use]
+pub fn share_warning(group: &Group, ends: &BTreeMap<PartitionKey, Option<i64>>) -> Option<String> {
+    let moving = group.partitions.iter().filter(|(_, offsets)| !offsets.has_moved());
+    let unsettled = moving.filter_map(|(at, offsets)| {
+        let start = offsets.source.as_ref()?.offset;
+        Some(ends.get(at)?.map(|end| u64::try_from(end - start).unwrap_or(0)))
+    });
+    let unsettled: Vec<_> = unsettled.collect();
+    if !group.is_share || !group.is_synchronized || unsettled.is_empty() {
+        return None;
+    }
+    let repeats = match unsettled.into_iter().sum() {
+        Some(0) => "receives no record again".to_owned(),
+        Some(records) => format!(
+            "may receive {} again: any after its start offsets that it has already acknowledged",
+            Count { records, is_bound: true }
+        ),
+        None => {
+            "receives again the records that it has acknowledged after its start offsets".to_owned()
+        }
+    };
+    Some(format!(
+        "share group {} {repeats}; on the target, give it share.isolation.level=read_committed and its \
+         other settings",
+        group.name.escape_debug()
+    ))
 }
 
 fn missed(group: &Group, offsets: &Offsets<'_>) -> Option<Finding> {
@@ -291,7 +321,7 @@ fn total(
 }
 
 fn finding(kind: &str, group: &Group, message: String, remedy: impl Into<Remedy>) -> Finding {
-    let object = format!("consumer group {}", group.name.escape_debug());
+    let object = format!("{} group {}", group.kind(), group.name.escape_debug());
     let fault = Fault::new(FaultKind::TargetState, object, message).remedy(remedy);
     Finding { name: format!("{kind}:{}", group.name), fault, records: None }
 }

@@ -107,6 +107,49 @@ impl<L: RangeLog> Translator<'_, L> {
         Ok((translation, losses))
     }
 
+    /// Translates the offset of a reader that is no group. Also returns why it would miss or repeat records.
+    ///
+    /// # Errors
+    /// If a log cannot be read.
+    pub fn assess(
+        &mut self,
+        offset: i64,
+        is_compacted: bool,
+    ) -> Result<(i64, Option<String>), Fault> {
+        let Some(log) = self.source.offsets() else {
+            let doubt = "its cluster is unreachable, so the reader may miss or repeat records";
+            return Ok((self.translate(offset)?.offset, Some(doubt.to_owned())));
+        };
+        // A reader that has read all copies may be after markers or aborted records.
+        let copied = self.last().source;
+        let is_drained = (log.start..offset).contains(&copied)
+            && offset <= log.end
+            && read(&mut self.source, copied..offset, 1)?.is_empty();
+        let (translation, losses) =
+            self.prove(if is_drained { copied } else { offset }, is_compacted)?;
+        let mut missed = losses.uncopied;
+        missed += losses.deleted;
+        let doubt = if offset > log.end {
+            Some(format!("it is after the end of the partition, which is {}", log.end))
+        } else if missed.records > 0 {
+            Some(format!("the reader would miss {missed} that the other cluster does not have"))
+        } else if losses.skipped.records > 0 {
+            Some(format!(
+                "the reader would skip {} that only the other cluster has",
+                losses.skipped
+            ))
+        } else {
+            match translation.precision {
+                Precision::Exact => None,
+                Precision::Ahead => Some(format!(
+                    "the task has copied only up to offset {copied}, so the reader may get the later records again"
+                )),
+                Precision::Inexact => Some("the reader may get records again".to_owned()),
+            }
+        };
+        Ok((translation.offset, doubt))
+    }
+
     /// In a copy back, counts the source records that lie between those that came from the target.
     ///
     /// # Errors

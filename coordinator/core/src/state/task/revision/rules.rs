@@ -64,6 +64,7 @@ const RULES: &[(&str, Mutability)] = &[
     ("syncConfigs", Mutable),
     ("syncGroups", Mutable),
     ("syncAcls", Mutable),
+    ("schemas", Mutable),
     // Applies only to topics that are copied for the first time.
     ("existingData", Mutable),
     ("shards", Mutable),
@@ -177,6 +178,7 @@ pub(super) fn copy_sample() -> KafkaTask {
         existing_data: ExistingData::Append,
         topics: vec![tidewire_samples::topic_rule(&["orders"], "{topic}")],
         sync_acls: true,
+        schemas: Some(tidewire_samples::schemas("https://r1", "https://r2").into()),
         data_path: tidewire_shared::spec::DataPath::Batch,
         on_bad_record: BadCopyRecord::Skip,
         shards: Shards::Count(3),

@@ -109,7 +109,8 @@ impl Situation<'_> {
         let topics: BTreeSet<_> =
             partitions.map(|at| format!("--topic {}", at.target_topic)).collect();
         let command = format!(
-            "kafka-consumer-groups.sh --bootstrap-server {} --delete-offsets --group {} {}",
+            "kafka-{}-groups.sh --bootstrap-server {} --delete-offsets --group {} {}",
+            if group.is_share { "share" } else { "consumer" },
             self.target_brokers.join(","),
             shell_word(&group.name),
             Vec::from_iter(topics).join(" ")

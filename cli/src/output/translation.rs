@@ -1,0 +1,56 @@
+//! The output of `tidewire task translate`.
+
+use serde::Serialize;
+use tidewire_client::offsets;
+use tidewire_proto::cutover::v1::{OffsetTranslation, PartitionOffset};
+
+use super::table::Table;
+
+#[derive(Serialize)]
+pub(crate) struct TranslationsView<'a> {
+    task: &'a str,
+    translations: Vec<TranslationView<'a>>,
+}
+
+#[derive(Serialize)]
+struct TranslationView<'a> {
+    from: Option<OffsetView<'a>>,
+    to: Option<OffsetView<'a>>,
+    result: &'static str,
+    reason: Option<&'a str>,
+}
+
+#[derive(Serialize)]
+struct OffsetView<'a> {
+    topic: &'a str,
+    partition: u32,
+    offset: i64,
+}
+
+impl<'a> TranslationsView<'a> {
+    pub(crate) fn new(task: &'a str, translations: &'a [OffsetTranslation]) -> Self {
+        let offset = |it: &'a PartitionOffset| OffsetView {
+            topic: &it.topic,
+            partition: it.partition,
+            offset: it.offset,
+        };
+        let view = |it: &'a OffsetTranslation| TranslationView {
+            from: it.from.as_ref().map(offset),
+            to: it.to.as_ref().map(offset),
+            result: offsets::result(it),
+            reason: (!it.is_exact).then_some(&it.reason),
+        };
+        Self { task, translations: translations.iter().map(view).collect() }
+    }
+}
+
+pub(crate) fn translations_table(translations: &[OffsetTranslation]) -> String {
+    let describe =
+        |it: Option<&PartitionOffset>| it.map_or_else(|| "-".to_owned(), offsets::describe);
+    Table::of(translations)
+        .column("FROM", |it| describe(it.from.as_ref()))
+        .column("TO", |it| describe(it.to.as_ref()))
+        .column("RESULT", offsets::result)
+        .column_if(translations.iter().any(|it| !it.is_exact), "REASON", |it| &it.reason)
+        .render()
+}

@@ -1,0 +1,43 @@
+//! The part of a verification report that compares the schemas of copied topics.
+
+use serde::Serialize;
+use tidewire_proto::verify::v1 as pb;
+
+use super::{ReasonView, Table, Verdict};
+
+#[derive(Serialize)]
+pub(super) struct SchemasView {
+    topic: String,
+    pub(super) result: Verdict,
+    schemas: u64,
+    missing: u64,
+    different: u64,
+    reasons: Vec<ReasonView>,
+}
+
+impl From<pb::Comparison> for SchemasView {
+    fn from(it: pb::Comparison) -> Self {
+        Self {
+            result: it.verdict().into(),
+            topic: it.source,
+            schemas: it.rows,
+            missing: it.missing,
+            different: it.different,
+            reasons: it.reasons.into_iter().map(Into::into).collect(),
+        }
+    }
+}
+
+pub(super) fn report(topics: &[SchemasView]) -> String {
+    let table = Table::of(topics)
+        .column("TOPIC", |it| &it.topic)
+        .column("RESULT", |it| it.result.label())
+        .column("SCHEMAS", |it| it.schemas)
+        .column("MISSING", |it| it.missing)
+        .column("DIFFERENT", |it| it.different);
+    let mut reasons =
+        Vec::from_iter(topics.iter().flat_map(|it| &it.reasons).map(ReasonView::lines));
+    // A registry that is unreachable is the reason for every topic.
+    reasons.dedup();
+    Vec::from_iter([table.render()].into_iter().chain(reasons)).join("\n\n")
+}

@@ -1,0 +1,67 @@
+//! The scenarios that move schemas, share groups and offsets that are stored outside Kafka.
+
+use anyhow::{Context as _, Result};
+use serde_json::{Value, json};
+
+use super::{Fixture, shifted};
+use crate::sweep::run::{Run, expect};
+
+/// The schemas appear just before the cutover, so the periodic copy rarely has them.
+pub(super) fn schemas(run: &Run<'_>) -> Result<()> {
+    let (source, target) = (&run.lane.source_registry, &run.lane.target_registry);
+    let urls = format!("source: {{url: '{}'}}, target: {{url: '{}'}}", source.url, target.url);
+    let fixture = Fixture::running(run, &format!("schemas: {{{urls}, sync: true}}"))?;
+    let (subject, referenced) = (format!("{}-value", run.name), format!("{}.Type", run.name));
+    let first = source.state().schemas.keys().last().map_or(1, |last| last + 1);
+    let reference = json!({"name": "type", "subject": referenced, "version": 1});
+    let schemas =
+        [json!({"schema": referenced}), json!({"schema": subject, "references": [reference]})];
+    run.step(|| {
+        source.put(&referenced, 1, first, schemas[0].clone());
+        source.put(&subject, 1, first + 1, schemas[1].clone());
+        run.task("cutover")?;
+        let state = target.state();
+        let copies = [first, first + 1].map(|id| state.schemas.get(&id).cloned());
+        expect("the schemas", &copies, &schemas.clone().map(Some))?;
+        let modes = [&subject, &referenced].map(|it| state.modes.get(it).map(String::as_str));
+        expect("the modes", &modes, &[Some("READWRITE"); 2])
+    })?;
+    fixture.check()
+}
+
+pub(super) fn share_group(run: &Run<'_>) -> Result<()> {
+    let group = format!("{}-share", run.lane.name);
+    let mut fixture = shifted(run, &format!("syncGroups.match: [{group}]"))?;
+    let mut have_clients_stopped = false;
+    run.step(|| {
+        if !have_clients_stopped {
+            fixture.write_more();
+            fixture.source.set_share_offset(&group, run.name, 12)?;
+            have_clients_stopped = true;
+        }
+        run.task("cutover")?;
+        fixture.check()?;
+        let start = fixture.target.share_offsets(&group, run.name)?.remove(&0);
+        fixture.check_next(start.context("the group has no offset on the target")?, 12)
+    })
+}
+
+pub(super) fn translate(run: &Run<'_>) -> Result<()> {
+    let mut fixture = shifted(run, "")?;
+    fixture.write_more();
+    run.repeat(|| run.catch_up())?;
+    let translate = |offset: u64, flags: &str| {
+        let name = run.name;
+        let output =
+            run.command(&format!("task translate {name} {name}:0:{offset} -o json{flags}"))?;
+        let report: Value = serde_json::from_str(&output)?;
+        report["translations"][0]["to"]["offset"].as_u64().context("no offset")
+    };
+    run.rounds(|| {
+        run.step(|| {
+            let offset = translate(12, "")?;
+            fixture.check_next(offset, 12)?;
+            expect("the offset on the source", &translate(offset, " --reverse")?, &12)
+        })
+    })
+}

@@ -1,0 +1,102 @@
+//! Records that name their schemas in a registry, which the target cluster does not share.
+
+use tidewire_cluster_tests::prelude::*;
+use tidewire_testbed::servers::Registry;
+use tidewire_testbed::servers::mock_registry::MockRegistry;
+use tidewire_testbed::servers::registry::{decode_with, register};
+
+use super::blocking_findings;
+
+/// Returns a record of integers with these names.
+fn schema(fields: &[&str]) -> Value {
+    let fields = fields.iter().map(|name| json!({"name": name, "type": "int", "default": 0}));
+    json!({"type": "record", "name": "Order", "fields": Vec::from_iter(fields)})
+}
+
+/// Registers a schema, and writes a record in which each field is its own position.
+fn produce(kafka: &Broker, url: &str, topic: &str, fields: &[&str]) -> Result<()> {
+    let id = register(url, &format!("{topic}-value"), &schema(fields))?;
+    let integers = (0..).step_by(2).take(fields.len());
+    let value = Vec::from_iter([0].into_iter().chain(id.to_be_bytes()).chain(integers));
+    kafka.send(topic, &[ProducerRecord::value(value)]);
+    Ok(())
+}
+
+fn with_schemas(topic: &str, source: &str, target: &str, sync: bool) -> String {
+    format!(
+        "shards: 1
+         topics: [{{match: [{topic}]}}]
+         schemas: {{source: {{url: '{source}'}}, target: {{url: '{target}'}}, sync: {sync}}}"
+    )
+}
+
+fn schema_verdict(task: &CopyTask, exit_code: i32) -> Result<Value> {
+    let report: Value = serde_json::from_str(&task.exits("verify -o json", exit_code, &[]).stdout)?;
+    assert_eq!(report["partitions"][0]["result"], "match");
+    Ok(["result", "schemas", "missing", "different"]
+        .map(|key| report["schemas"][0][key].clone())
+        .into())
+}
+
+#[test]
+fn avro_consumer_moves_to_another_registry_unless_an_id_conflicts() -> Result<()> {
+    let (apicurio, mock, task) = (Registry::start()?, MockRegistry::start()?, CopyTask::new(1));
+    let (CopyTask { source, target, .. }, old, new) = (&task, &apicurio.url(), &mock.url);
+    source.create_topic("orders", 1, &[])?;
+    register(old, "unrelated-value", &json!("string"))?;
+    produce(source, old, "orders", &["a"])?;
+    task.start("shards: 1\ntopics: [{match: [orders]}]");
+    task.catch_up();
+    for command in ["verify", "cutover --dry-run"] {
+        assert_mentions(
+            &task.query(command)["warnings"].to_string(),
+            &["orders seem to name their schemas"],
+        );
+    }
+    task.update(&with_schemas("orders", old, new, false));
+    assert_eq!(schema_verdict(&task, 1)?, json!(["differs", 1, 1, 0]));
+    assert_eq!(blocking_findings(&task, "").0, json!({"schemas:orders": null}));
+    assert_eq!(mock.state().writes, 0);
+
+    task.update(&with_schemas("orders", old, new, true));
+    until("the schema is copied", || mock.state().schemas.len() == 1);
+    assert_eq!(schema_verdict(&task, 0)?, json!(["match", 1, 0, 0]));
+    produce(source, old, "orders", &["a"])?;
+    task.catch_up();
+    // A dry run copies nothing.
+    task.pause();
+    register(old, "orders-value", &schema(&["a", "b"]))?;
+    assert_mentions(
+        &task.query("cutover --dry-run")["warnings"].to_string(),
+        &["lacks 1 of the schemas"],
+    );
+    assert_eq!(mock.state().schemas.len(), 1);
+    task.resume();
+    produce(source, old, "orders", &["a", "b"])?;
+    mock.state().modes.insert("orders-value".to_owned(), "IMPORT".to_owned());
+    assert_eq!(task.query("cutover")["warnings"], json!([]));
+    produce(target, new, "orders", &["a", "b", "c"])?;
+    let records = target.records("orders").into_iter();
+    let decoded = records.map(|record| decode_with(new, &record.value.unwrap()).unwrap());
+    let expected = json!([{"a": 0}, {"a": 0}, {"a": 0, "b": 1}, {"a": 0, "b": 1, "c": 2}]);
+    assert_eq!(Value::from_iter(decoded), expected);
+
+    // Apicurio as the target has another schema under the ID 1, and cannot import.
+    let other = MockRegistry::start()?;
+    source.create_topic("refunds", 1, &[])?;
+    produce(source, &other.url, "refunds", &["x"])?;
+    other.put("refunds-value", 2, 77, json!({"schema": schema(&["x", "y"]).to_string()}));
+    task.update(&with_schemas("refunds", &other.url, old, true));
+    task.resume();
+    task.catch_up();
+    assert_eq!(schema_verdict(&task, 1)?, json!(["differs", 2, 1, 1]));
+    task.exits(
+        "cutover",
+        4,
+        &["schema ID 1,", "decode its records wrongly", "--accept schemas:refunds"],
+    );
+    other.state().subjects.entry("refunds-value".to_owned()).or_default().remove(&1);
+    other.state().schemas.remove(&1);
+    task.exits("cutover --dry-run", 4, &["schema ID 77", "has no import mode"]);
+    Ok(())
+}

@@ -1,0 +1,38 @@
+//! Translates offsets that an application stores outside Kafka.
+
+use std::sync::Arc;
+
+use askama::Template;
+use tidewire_client::offsets::{describe, parse, result};
+use tidewire_client::{Admin, Failure};
+use tidewire_proto::cutover::v1::{OffsetTranslation, TranslateOffsetsRequest};
+
+use super::Header;
+use crate::context::{Context, Page};
+use crate::format::{Moment, Text};
+use crate::remedy::Fix;
+
+#[derive(Template)]
+#[template(path = "task/translate.html")]
+struct Translate<'a> {
+    page: &'a Header<'a>,
+    translations: Vec<OffsetTranslation>,
+    failure: Option<Failure>,
+}
+
+pub(crate) async fn translate(cx: Arc<Context>) -> Page {
+    cx.require("TranslateOffsets")?;
+    let page = &Header::fetch(&cx).await?;
+    let outcome = if cx.is_post { request(page).await } else { Ok(Vec::new()) };
+    let failure = outcome.as_ref().err().cloned();
+    page.render(&Translate { page, translations: outcome.unwrap_or_default(), failure })
+}
+
+async fn request(page: &Header<'_>) -> Result<Vec<OffsetTranslation>, Failure> {
+    let request = TranslateOffsetsRequest {
+        name: page.task.name.clone(),
+        offsets: parse(page.cx.params.get("offsets"))?,
+        reverse: page.cx.params.has("reverse"),
+    };
+    Ok(page.cx.worker().call(&page.object(), request, Admin::translate_offsets).await?.translations)
+}

@@ -1,0 +1,202 @@
+//! Finds the schemas that records name, and judges what two registries have under those names.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use tidewire_shared::{Fault, FaultKind, Remedy};
+
+use super::cutover::Finding;
+use crate::precheck::listed;
+
+/// The headers in which newer serializers name the schemas of the key and of the value.
+const HEADERS: [&[u8]; 2] = [b"__key_schema_id", b"__value_schema_id"];
+/// Bounds the lookups for a topic whose binary keys or values only look framed.
+const NAMES_MAX: usize = 200;
+
+/// What a record names its schema by.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum SchemaName {
+    /// The number that one registry has given it.
+    Id(u32),
+    /// The hash of its content.
+    Guid(u128),
+}
+
+impl SchemaName {
+    /// Parses the beginning of a key or value. No registry uses the ID 0, with which small numbers begin.
+    fn in_payload(bytes: &[u8]) -> Option<Self> {
+        let id = i32::from_be_bytes(*bytes.strip_prefix(&[0])?.first_chunk()?);
+        (id > 0).then(|| Self::Id(id.unsigned_abs()))
+    }
+
+    fn in_header(bytes: &[u8]) -> Option<Self> {
+        let guid = bytes.strip_prefix(&[1]).and_then(<[u8]>::first_chunk);
+        guid.map(|it| Self::Guid(u128::from_be_bytes(*it))).or_else(|| Self::in_payload(bytes))
+    }
+}
+
+impl fmt::Display for SchemaName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match *self {
+            Self::Id(id) => write!(f, "{id}"),
+            Self::Guid(guid) => write!(f, "{}", uuid::Uuid::from_u128(guid)),
+        }
+    }
+}
+
+/// What some records of a topic name.
+#[derive(Clone, Debug, Default)]
+pub struct Sample {
+    /// The schemas. Some may be bytes that only look like an ID.
+    pub names: BTreeSet<SchemaName>,
+    /// The numbers of keys and of values that name a schema, less those that do not.
+    balances: [i64; 2],
+}
+
+impl Sample {
+    /// Adds a record.
+    pub fn add<'r>(
+        &mut self,
+        key_and_value: [Option<&[u8]>; 2],
+        headers: impl IntoIterator<Item = (&'r [u8], Option<&'r [u8]>)>,
+    ) {
+        let mut names = key_and_value.map(|bytes| SchemaName::in_payload(bytes?));
+        for (header, value) in headers {
+            if let Some(side) = HEADERS.iter().position(|it| *it == header) {
+                names[side] = value.and_then(SchemaName::in_header);
+            }
+        }
+        for ((name, bytes), balance) in names.into_iter().zip(key_and_value).zip(&mut self.balances)
+        {
+            *balance += if name.is_some() { 1 } else { -i64::from(bytes.is_some()) };
+            self.names.extend(name.filter(|_| self.names.len() < NAMES_MAX));
+        }
+    }
+
+    /// Whether most keys or most values seem to name a schema.
+    #[must_use]
+    pub fn looks_framed(&self) -> bool {
+        self.balances.iter().any(|balance| *balance > 0)
+    }
+}
+
+/// How the target's registry resolves the schemas of one topic.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SchemaReport {
+    /// The schemas of the source's registry that the topic's subjects and sampled records use.
+    pub used: BTreeSet<SchemaName>,
+    /// Those that the target's registry lacks.
+    pub missing: BTreeSet<SchemaName>,
+    /// Those under whose name, or under whose subject and version as a reference, it has another schema.
+    pub different: BTreeSet<SchemaName>,
+    /// Those that it lacks, but that a cutover will copy.
+    pub pending: BTreeSet<SchemaName>,
+    /// What sampled records seem to name, and the source's registry does not have.
+    pub unknown: BTreeSet<SchemaName>,
+    /// Why missing schemas cannot be copied.
+    pub refusal: Option<Fault>,
+}
+
+impl SchemaReport {
+    /// Returns why consumers cannot decode the copy of a topic, if so. `syncs` is `schemas.sync`.
+    #[must_use]
+    pub fn problem(&self, topic: &str, syncs: bool) -> Option<Fault> {
+        let conflict = "use a target registry in which these IDs and versions are free, or keep the clients on \
+                        the source's registry and name it as schemas.target";
+        let (message, remedy): (_, Remedy) = if !self.different.is_empty() {
+            let ids = ids(&self.different);
+            let message = format!(
+                "uses {ids}, for which the target's registry has other content or references, so consumers \
+                 would decode its records wrongly"
+            );
+            (message, conflict.into())
+        } else if self.missing.is_empty() {
+            return None;
+        } else {
+            let message = format!("uses {}, which the target's registry lacks", ids(&self.missing));
+            match &self.refusal {
+                Some(cause) => (format!("{message}: {cause}"), cause.remedy.clone()),
+                None if syncs => {
+                    (message, "try again in a minute; a cutover also copies them".into())
+                }
+                None => {
+                    (message, "set schemas.sync: true, or import them under the same IDs".into())
+                }
+            }
+        };
+        Some(Fault::new(FaultKind::TargetState, format!("topic {topic}"), message).remedy(remedy))
+    }
+}
+
+impl Finding {
+    /// Returns the finding for the [`SchemaReport::problem`] of a topic.
+    #[must_use]
+    pub fn schemas(topic: &str, fault: Fault) -> Self {
+        Self { name: format!("schemas:{topic}"), fault, records: None }
+    }
+
+    /// Returns the finding for schemas that cannot be compared.
+    #[must_use]
+    pub fn unchecked_schemas(cause: &Fault) -> Self {
+        let message = format!("cannot be compared: {cause}");
+        let fault = Fault::new(FaultKind::TargetState, "schemas", message);
+        let fault = fault.remedy(cause.remedy.clone());
+        Self { name: "unchecked:schemas".to_owned(), fault, records: None }
+    }
+}
+
+/// Returns the warning for a task without `schemas`, whose records in `topics` look framed.
+#[must_use]
+pub fn framing_warning(topics: &[String]) -> Option<String> {
+    (!topics.is_empty()).then(|| {
+        format!(
+            "the records of {} seem to name their schemas in a registry; if the target has another \
+             registry, name both under `schemas`, so that they are compared",
+            listed(topics, ", ")
+        )
+    })
+}
+
+/// Returns the error for a topic that looks framed, but names schemas that the source's registry lacks.
+#[must_use]
+pub fn unknown_schemas(topic: &str, names: &BTreeSet<SchemaName>) -> Fault {
+    let message = format!("seems to use {}, which the source's registry does not have", ids(names));
+    Fault::new(FaultKind::SourceState, format!("topic {topic}"), message)
+        .remedy("check that schemas.source is the registry of its producers")
+}
+
+fn ids(names: &BTreeSet<SchemaName>) -> String {
+    let plural = if names.len() == 1 { "" } else { "s" };
+    let names = Vec::from_iter(names.iter().map(ToString::to_string));
+    format!("the schema ID{plural} {}", listed(&names, ", "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn sample(values: &[&[u8]]) -> Sample {
+        let mut sample = Sample::default();
+        values.iter().for_each(|value| sample.add([Some(b"key"), Some(value)], []));
+        sample
+    }
+
+    #[test]
+    fn only_an_id_after_a_zero_byte_names_a_schema() {
+        let framed = sample(&[&[0, 0, 0, 1, 2, 9], &[0, 0, 0, 0, 7], b"text"]);
+        assert_eq!(Vec::from_iter(framed.names.clone()), [7, 258].map(SchemaName::Id));
+        assert!(framed.looks_framed());
+        let others =
+            sample(&[&42_i64.to_be_bytes(), &7_i32.to_be_bytes(), &[0, 255, 0, 0, 1], &[]]);
+        assert!(others.names.is_empty() && !others.looks_framed());
+        assert!(!sample(&[&[0, 0, 0, 0, 7], b"one", b"two"]).looks_framed());
+    }
+
+    #[test]
+    fn header_takes_the_place_of_the_prefix() {
+        let (mut sample, guid) = (Sample::default(), [1; 17]);
+        sample.add([None, Some(&[0, 0, 0, 0, 7])], [(HEADERS[1], Some(&guid[..]))]);
+        let names = Vec::from_iter(sample.names.iter().map(ToString::to_string));
+        assert_eq!(names, ["01010101-0101-0101-0101-010101010101"]);
+    }
+}

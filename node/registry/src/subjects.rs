@@ -1,0 +1,187 @@
+//! The requests that read the subjects of a registry, and import versions into them.
+
+use std::collections::BTreeSet;
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use tidewire_node_core::copy::schemas::SchemaName;
+use tidewire_shared::{Fault, FaultKind};
+
+use crate::http::Response;
+use crate::{Identified, Registry, escaped};
+
+/// A list of at least this length may be only the first page.
+const PAGE_LENGTH: usize = 1_000;
+
+/// The mode in which a subject takes versions with given IDs, and no others.
+pub(crate) const IMPORT: &str = "IMPORT";
+pub(crate) const READWRITE: &str = "READWRITE";
+
+/// A version of a subject.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
+pub(crate) struct Version {
+    pub(crate) subject: String,
+    pub(crate) version: i32,
+}
+
+/// What a registry stores under an ID.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Schema {
+    pub(crate) schema: String,
+    /// Absent for Avro.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    schema_type: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    references: Option<Vec<Reference>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    metadata: Option<Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    rule_set: Option<Value>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+struct Reference {
+    name: String,
+    #[serde(flatten)]
+    target: Version,
+}
+
+#[derive(Deserialize)]
+struct Mode {
+    mode: String,
+}
+
+impl Schema {
+    pub(crate) fn references(&self) -> impl Iterator<Item = &Version> {
+        self.references.iter().flatten().map(|reference| &reference.target)
+    }
+
+    /// Whether both decode a record alike, as far as that shows without parsing them.
+    pub(crate) fn equals(&self, other: &Self) -> bool {
+        let [one, other] = [self, other].map(|it| {
+            let text = serde_json::from_str(&it.schema).unwrap_or_else(|_| json!(it.schema.trim()));
+            let references = it.references.as_deref().unwrap_or_default();
+            (it.schema_type.as_deref().unwrap_or("AVRO"), text, references, &it.rule_set)
+        });
+        one == other
+    }
+}
+
+impl Registry {
+    /// Lists the subjects, including those whose versions are all soft-deleted.
+    pub(crate) fn subjects(&self) -> Result<BTreeSet<String>, Fault> {
+        let mut subjects = BTreeSet::new();
+        loop {
+            let known = subjects.len();
+            let response =
+                self.http.send(&format!("/subjects?deleted=true&offset={known}"), None)?;
+            let page: Vec<String> = response.json().ok_or_else(|| self.unexpected(&response))?;
+            let is_full = page.len() >= PAGE_LENGTH;
+            subjects.extend(page);
+            // Some registries ignore the offset.
+            if !is_full || subjects.len() == known {
+                return Ok(subjects);
+            }
+        }
+    }
+
+    /// Returns the version numbers of a subject, with or without the soft-deleted ones.
+    pub(crate) fn versions(&self, subject: &str, deleted: bool) -> Result<BTreeSet<i32>, Fault> {
+        let path = format!("/subjects/{}/versions?deleted={deleted}", escaped(subject));
+        Ok(self.get(&path)?.unwrap_or_default())
+    }
+
+    /// Returns the ID of a version, even if it is soft-deleted.
+    pub(crate) fn id_of(&self, version: &Version) -> Result<Option<u32>, Fault> {
+        let found: Option<Identified> = self.get(&format!("{}?deleted=true", path_of(version)))?;
+        Ok(found.map(|it| it.id))
+    }
+
+    pub(crate) fn find(&self, name: SchemaName) -> Result<Option<Schema>, Fault> {
+        match name {
+            SchemaName::Id(_) => self.get(&format!("/schemas/ids/{name}")),
+            SchemaName::Guid(_) => self.get(&format!("/schemas/guids/{name}")),
+        }
+    }
+
+    /// Returns the versions that have an ID.
+    pub(crate) fn uses_of(&self, id: u32) -> Result<Vec<Version>, Fault> {
+        Ok(self.get(&format!("/schemas/ids/{id}/versions?deleted=true"))?.unwrap_or_default())
+    }
+
+    /// Returns the ID under which a subject has a schema, by the registry's own notion of equality.
+    pub(crate) fn look_up(&self, subject: &str, schema: &Schema) -> Result<Option<u32>, Fault> {
+        let path = format!("/subjects/{}?deleted=true", escaped(subject));
+        let response = self.http.send(&path, Some(&json!(schema).to_string()))?;
+        // The schema is invalid there, for example because it lacks a reference.
+        if [400, 422].contains(&response.status) {
+            return Ok(None);
+        }
+        Ok(self.optional::<Identified>(&response)?.map(|it| it.id))
+    }
+
+    /// Returns the mode that applies to a subject, or `None` if the registry has no modes.
+    pub(crate) fn mode(&self, subject: &str) -> Result<Option<String>, Fault> {
+        let path = format!("/mode/{}?defaultToGlobal=true", escaped(subject));
+        let response = self.http.send(&path, None)?;
+        match response.json() {
+            Some(Mode { mode }) => Ok(Some(mode)),
+            None if [404, 405, 501].contains(&response.status) => Ok(None),
+            None => Err(self.unexpected(&response)),
+        }
+    }
+
+    /// Without `force`, the mode [`IMPORT`] would permanently delete the subject's soft-deleted versions.
+    pub(crate) fn set_mode(&self, subject: &str, mode: &str) -> Result<(), Fault> {
+        let path = format!("/mode/{}?force=true", escaped(subject));
+        let response = self.http.request("PUT", &path, Some(&json!({"mode": mode}).to_string()))?;
+        self.accepted(&response, &format!("put subject {subject} into the mode {mode}"))
+    }
+
+    pub(crate) fn import(&self, version: &Version, id: u32, schema: &Schema) -> Result<(), Fault> {
+        let mut body = json!(schema);
+        body["id"] = id.into();
+        body["version"] = version.version.into();
+        let path = format!("/subjects/{}/versions", escaped(&version.subject));
+        let response = self.http.send(&path, Some(&body.to_string()))?;
+        self.accepted(&response, &format!("import ID {id} into subject {}", version.subject))
+    }
+
+    pub(crate) fn soft_delete(&self, version: &Version) -> Result<(), Fault> {
+        let response = self.http.request("DELETE", &path_of(version), None)?;
+        // Another node may have imported and deleted it at the same time.
+        if response.status == 404 {
+            return Ok(());
+        }
+        self.accepted(&response, &format!("soft-delete a version of subject {}", version.subject))
+    }
+
+    fn get<T: DeserializeOwned>(&self, path: &str) -> Result<Option<T>, Fault> {
+        self.optional(&self.http.send(path, None)?)
+    }
+
+    fn optional<T: DeserializeOwned>(&self, response: &Response) -> Result<Option<T>, Fault> {
+        match response.json() {
+            Some(found) => Ok(Some(found)),
+            // Without an error code, the answer comes from a proxy or another server.
+            None if response.status == 404 && response.error_code().is_some() => Ok(None),
+            None => Err(self.unexpected(response)),
+        }
+    }
+
+    fn accepted(&self, response: &Response, action: &str) -> Result<(), Fault> {
+        if response.status == 200 {
+            return Ok(());
+        }
+        let message = format!("refuses to {action}: {}", response.message());
+        Err(Fault::new(FaultKind::TargetState, self.http.object(), message).remedy(
+            "let the task's account write the subject and change its mode, and set mode.mutability=true",
+        ))
+    }
+}
+
+fn path_of(Version { subject, version }: &Version) -> String {
+    format!("/subjects/{}/versions/{version}", escaped(subject))
+}

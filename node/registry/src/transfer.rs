@@ -1,0 +1,276 @@
+//! Compares the schemas of copied topics in two registries, and copies those that the target's lacks.
+//!
+//! A version is imported only where both its ID and its number are free, and a subject is in the mode
+//! `IMPORT` only meanwhile. The only versions that are deleted are those just imported, if the source has
+//! soft-deleted them.
+
+mod collect;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tidewire_node_core::copy::schemas::{Sample, SchemaName, SchemaReport};
+use tidewire_shared::spec::Schemas;
+use tidewire_shared::{Fault, FaultKind, RetryClass};
+
+use crate::Registry;
+use crate::subjects::{IMPORT, READWRITE, Version};
+use collect::{Collector, Entry};
+
+const OTHER_REGISTRY: &str = "use a target registry with an import mode, such as Confluent's or Redpanda's, or \
+                              keep the clients on the source's registry and name it as schemas.target";
+
+/// Receives a description of the current work. An error ends it.
+pub type Progress<'a> = &'a dyn Fn(String) -> Result<(), Fault>;
+
+/// What to do about a schema that the target's registry lacks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Action {
+    /// Report it as missing.
+    Compare,
+    /// Report it as pending if it could be copied.
+    Plan,
+    /// Copy it.
+    Copy,
+}
+
+/// A copied topic.
+#[derive(Clone, Debug, Default)]
+pub struct SampledTopic {
+    /// Its name on the source.
+    pub source: String,
+    /// Its name on the target, after which its subjects are named there.
+    pub target: String,
+    /// What its records name.
+    pub sample: Sample,
+}
+
+/// The two registries of a copy task.
+#[derive(Debug)]
+pub struct Registries {
+    source: Registry,
+    target: Registry,
+    /// The target's versions that were seen to equal the source's, with their IDs. They are not read again.
+    confirmed: BTreeMap<Version, u32>,
+    /// Set once the target has ignored an ID. Every further import would add another wrong version.
+    ignores_ids: Option<Fault>,
+}
+
+/// What the target has of a schema.
+struct Found {
+    /// Whether the schema under its name is equal, if there is one.
+    is_equal: Option<bool>,
+    /// The ID of its version.
+    version_id: Option<u32>,
+}
+
+/// What is left to do after the imports for one topic.
+#[derive(Default)]
+struct Imports {
+    /// The subjects that were put into the mode `IMPORT`, or may have been.
+    switched: BTreeSet<String>,
+    deleted: Vec<Version>,
+}
+
+impl Registries {
+    /// Reads the credentials, without connecting.
+    ///
+    /// # Errors
+    /// See [`Registry::new`].
+    pub fn new(settings: &Schemas) -> Result<Self, Fault> {
+        Ok(Self {
+            source: Registry::in_section(&settings.source, "schemas.source")?,
+            target: Registry::in_section(&settings.target, "schemas.target")?,
+            confirmed: BTreeMap::new(),
+            ignores_ids: None,
+        })
+    }
+
+    /// Returns the report of each topic, or the permanent error that concerns it.
+    ///
+    /// # Errors
+    /// If a registry cannot be reached, or `progress` fails.
+    pub fn examine(
+        &mut self,
+        topics: &[SampledTopic],
+        action: Action,
+        progress: Progress<'_>,
+    ) -> Result<Vec<Result<SchemaReport, Fault>>, Fault> {
+        let subjects = self.source.subjects()?;
+        let mut reports = Vec::new();
+        for topic in topics {
+            let progress = || progress(format!("comparing the schemas of {}", topic.source));
+            let mut report = self.examine_topic(topic, &subjects, action, &progress);
+            // Another node that copies the same subject may have changed its mode.
+            if action == Action::Copy && report.as_ref().is_ok_and(|it| it.refusal.is_some()) {
+                report = self.examine_topic(topic, &subjects, action, &progress);
+            }
+            match report {
+                Err(fault) if fault.retry_class() != RetryClass::Permanent => return Err(fault),
+                report => reports.push(report),
+            }
+        }
+        Ok(reports)
+    }
+
+    /// Ends the mode `IMPORT` for the subjects of these target topics and of the schemas that were examined,
+    /// so that producers can register schemas. Does not contact the source's registry.
+    ///
+    /// # Errors
+    /// If the target's registry cannot be reached or refuses.
+    pub fn make_writable(&self, topics: &[&str]) -> Result<(), Fault> {
+        let mut subjects = self.target.subjects()?;
+        let examined: BTreeSet<_> = self.confirmed.keys().map(|it| &it.subject).collect();
+        subjects.retain(|it| examined.contains(it) || topics.contains(&topic_of(it)));
+        // An interrupted import may have left a mode, but no version.
+        let usual = topics.iter().flat_map(|it| [format!("{it}-key"), format!("{it}-value")]);
+        subjects.extend(usual);
+        for subject in subjects {
+            if self.target.mode(&subject)?.as_deref() == Some(IMPORT) {
+                self.target.set_mode(&subject, READWRITE)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn examine_topic(
+        &mut self,
+        topic: &SampledTopic,
+        subjects: &BTreeSet<String>,
+        action: Action,
+        progress: &dyn Fn() -> Result<(), Fault>,
+    ) -> Result<SchemaReport, Fault> {
+        let mut collector = Collector::new(&self.source, &self.confirmed, progress);
+        collector.add_topic(topic, subjects, action != Action::Compare)?;
+        let Collector { entries, referenced, mut report, .. } = collector;
+        let (mut imports, mut unusable) = (Imports::default(), BTreeSet::new());
+        let examined: Result<(), Fault> = entries.iter().try_for_each(|entry| {
+            progress()?;
+            let can_refer = entry.schema.references().all(|it| !unusable.contains(it));
+            let action = if can_refer { action } else { Action::Compare };
+            let is_referenced = entry.version.as_ref().is_some_and(|it| referenced.contains(it));
+            if !self.examine_entry(entry, is_referenced, action, &mut report, &mut imports)? {
+                unusable.extend(entry.version.clone());
+            }
+            Ok(())
+        });
+        // A version cannot be deleted while a live one refers to it.
+        let deleted = imports.deleted.iter().rev().try_for_each(|it| self.target.soft_delete(it));
+        let restored = imports.switched.iter().map(|it| self.target.set_mode(it, READWRITE));
+        let restored = restored.fold(Ok(()), Result::and);
+        examined?;
+        // If the registry has refused the mode IMPORT, it also refuses to end it.
+        if report.refusal.is_none() {
+            deleted.and(restored)?;
+        }
+        Ok(report)
+    }
+
+    /// Adds a schema to the report. Returns whether others can refer to its version on the target.
+    fn examine_entry(
+        &mut self,
+        entry: &Entry,
+        is_referenced: bool,
+        action: Action,
+        report: &mut SchemaReport,
+        imports: &mut Imports,
+    ) -> Result<bool, Fault> {
+        let mut found = self.find(entry)?;
+        let importable = entry.version.as_ref().zip(entry.id());
+        let importable = importable.filter(|_| action != Action::Compare);
+        if let Some((version, id)) = importable.filter(|_| found.is_equal != Some(false)) {
+            match self.import(entry, version, id, found.version_id, action, imports) {
+                Ok(true) if action == Action::Plan => {
+                    report.pending.extend(found.is_equal.is_none().then_some(entry.name));
+                    return Ok(true);
+                }
+                Ok(true) => found = self.find(entry)?,
+                Ok(false) => {}
+                Err(fault) if fault.retry_class() != RetryClass::Permanent => return Err(fault),
+                Err(fault) => drop(report.refusal.get_or_insert(fault)),
+            }
+        }
+        let has_version = entry.id().is_some() && found.version_id == entry.id();
+        let is_misreferred = is_referenced && !has_version;
+        if found.is_equal == Some(false) || (is_misreferred && found.version_id.is_some()) {
+            report.different.insert(entry.name);
+        } else if found.is_equal.is_none() || is_misreferred {
+            report.missing.insert(entry.name);
+        }
+        let is_usable = has_version && found.is_equal == Some(true);
+        // A confirmed version is skipped together with its references.
+        if is_usable && entry.schema.references().all(|it| self.confirmed.contains_key(it)) {
+            self.confirmed.extend(entry.version.clone().zip(entry.id()));
+        }
+        Ok(is_usable)
+    }
+
+    fn find(&self, entry: &Entry) -> Result<Found, Fault> {
+        let mut is_equal = self.target.find(entry.name)?.map(|it| it.equals(&entry.schema));
+        let Some(version) = &entry.version else { return Ok(Found { is_equal, version_id: None }) };
+        // A registry may store a schema in other words.
+        if is_equal == Some(false) {
+            is_equal = Some(self.target.look_up(&version.subject, &entry.schema)? == entry.id());
+        }
+        Ok(Found { is_equal, version_id: self.target.id_of(version)? })
+    }
+
+    /// Returns whether the version needs an import, which only [`Action::Copy`] makes. `present` is the ID
+    /// that the version has on the target.
+    fn import(
+        &mut self,
+        entry: &Entry,
+        version: &Version,
+        id: u32,
+        present: Option<u32>,
+        action: Action,
+        imports: &mut Imports,
+    ) -> Result<bool, Fault> {
+        if present == Some(id) {
+            return Ok(false);
+        }
+        self.ignores_ids.clone().map_or(Ok(()), Err)?;
+        let (object, subject) = (self.target.http.object(), &version.subject);
+        let refusal = |message: String| Fault::new(FaultKind::TargetState, &object, message);
+        if let Some(other) = present {
+            let message =
+                format!("has ID {other} as version {} of subject {subject}", version.version);
+            return Err(refusal(message).remedy(
+                "if nothing uses that version, delete it permanently; otherwise use another target registry",
+            ));
+        }
+        let mode = self.target.mode(subject)?;
+        match mode.as_deref() {
+            Some(IMPORT | READWRITE) => {}
+            Some(mode) => {
+                let message = format!("has subject {subject} in the mode {}", mode.escape_debug());
+                return Err(refusal(message).remedy("put the subject into the mode READWRITE"));
+            }
+            None => return Err(refusal("has no import mode".to_owned()).remedy(OTHER_REGISTRY)),
+        }
+        if action != Action::Copy {
+            return Ok(true);
+        }
+        if mode.as_deref() == Some(READWRITE) {
+            imports.switched.insert(subject.clone());
+            self.target.set_mode(subject, IMPORT)?;
+        }
+        self.target.import(version, id, &entry.schema)?;
+        if self.target.find(SchemaName::Id(id))?.is_none()
+            || self.target.id_of(version)?.is_some_and(|stored| stored != id)
+        {
+            let fault =
+                refusal(format!("has ignored the ID {id} of an import into subject {subject}"));
+            return Err(self.ignores_ids.insert(fault.remedy(OTHER_REGISTRY)).clone());
+        }
+        imports.deleted.extend(entry.is_deleted.then(|| version.clone()));
+        Ok(true)
+    }
+}
+
+/// Returns the topic after which a subject is named. The rest is `key`, `value` or the name of a record,
+/// and has no hyphen.
+fn topic_of(subject: &str) -> &str {
+    subject.rsplit_once('-').map_or("", |(topic, _)| topic)
+}

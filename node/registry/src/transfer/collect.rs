@@ -1,0 +1,133 @@
+//! Reads the schemas that a topic uses from the source's registry.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tidewire_node_core::copy::schemas::{SchemaName, SchemaReport};
+use tidewire_shared::{Fault, FaultKind};
+
+use super::{SampledTopic, topic_of};
+use crate::Registry;
+use crate::subjects::{Schema, Version};
+
+/// A schema that the target's registry must have.
+pub(super) struct Entry {
+    pub(super) name: SchemaName,
+    pub(super) schema: Schema,
+    /// Its version on the target. Absent if only records are known to use it.
+    pub(super) version: Option<Version>,
+    pub(super) is_deleted: bool,
+}
+
+impl Entry {
+    pub(super) fn id(&self) -> Option<u32> {
+        if let SchemaName::Id(id) = self.name { Some(id) } else { None }
+    }
+}
+
+pub(super) struct Collector<'a> {
+    source: &'a Registry,
+    confirmed: &'a BTreeMap<Version, u32>,
+    progress: &'a dyn Fn() -> Result<(), Fault>,
+    visited: BTreeSet<Version>,
+    /// The versions of each subject that are not soft-deleted.
+    live: BTreeMap<String, BTreeSet<i32>>,
+    /// The schemas that are not confirmed yet, each after those to which it refers.
+    pub(super) entries: Vec<Entry>,
+    pub(super) referenced: BTreeSet<Version>,
+    /// Has the schemas that are used, and the unknown ones.
+    pub(super) report: SchemaReport,
+}
+
+impl<'a> Collector<'a> {
+    pub(super) fn new(
+        source: &'a Registry,
+        confirmed: &'a BTreeMap<Version, u32>,
+        progress: &'a dyn Fn() -> Result<(), Fault>,
+    ) -> Self {
+        Self {
+            source,
+            confirmed,
+            progress,
+            visited: BTreeSet::new(),
+            live: BTreeMap::new(),
+            entries: Vec::new(),
+            referenced: BTreeSet::new(),
+            report: SchemaReport::default(),
+        }
+    }
+
+    /// Adds the topic's subjects, and what its records name. A schema can be imported only with a subject, which
+    /// `needs_subjects` looks for.
+    pub(super) fn add_topic(
+        &mut self,
+        topic: &SampledTopic,
+        subjects: &BTreeSet<String>,
+        needs_subjects: bool,
+    ) -> Result<(), Fault> {
+        for subject in subjects.iter().filter(|it| topic_of(it) == topic.source) {
+            self.add_subject(subject, &subject.replacen(&topic.source, &topic.target, 1))?;
+        }
+        for &name in &topic.sample.names {
+            if self.report.used.contains(&name) {
+                continue;
+            }
+            (self.progress)()?;
+            let Some(schema) = self.source.find(name)? else {
+                self.report.unknown.insert(name);
+                continue;
+            };
+            if let (SchemaName::Id(id), true) = (name, needs_subjects)
+                && let Some(Version { subject, .. }) = self.source.uses_of(id)?.first()
+            {
+                self.add_subject(subject, subject)?;
+            }
+            if !self.report.used.contains(&name) {
+                self.add(Entry { name, schema, version: None, is_deleted: false })?;
+            }
+        }
+        Ok(())
+    }
+
+    fn add_subject(&mut self, subject: &str, target_subject: &str) -> Result<(), Fault> {
+        for version in self.source.versions(subject, true)? {
+            self.add_version(&Version { subject: subject.to_owned(), version }, target_subject)?;
+        }
+        Ok(())
+    }
+
+    fn add_version(&mut self, version: &Version, target_subject: &str) -> Result<(), Fault> {
+        let on_target = Version { subject: target_subject.to_owned(), version: version.version };
+        if let Some(id) = self.confirmed.get(&on_target) {
+            self.report.used.insert(SchemaName::Id(*id));
+            return Ok(());
+        }
+        if !self.visited.insert(on_target.clone()) {
+            return Ok(());
+        }
+        (self.progress)()?;
+        let Version { subject, version: number } = version;
+        let unreadable = || {
+            let message = format!("does not return version {number} of subject {subject}");
+            Fault::new(FaultKind::SourceState, self.source.http.object(), message)
+                .remedy("let the task's account read the subject, and try again")
+        };
+        let name = SchemaName::Id(self.source.id_of(version)?.ok_or_else(unreadable)?);
+        let schema = self.source.find(name)?.ok_or_else(unreadable)?;
+        // A version that is newer than the cached list would otherwise count as deleted.
+        if !self.live.get(subject).is_some_and(|live| live.contains(number)) {
+            self.live.insert(subject.clone(), self.source.versions(subject, false)?);
+        }
+        let is_deleted = !self.live[subject].contains(number);
+        self.add(Entry { name, schema, version: Some(on_target), is_deleted })
+    }
+
+    fn add(&mut self, entry: Entry) -> Result<(), Fault> {
+        for reference in entry.schema.references() {
+            self.referenced.insert(reference.clone());
+            self.add_version(reference, &reference.subject)?;
+        }
+        self.report.used.insert(entry.name);
+        self.entries.push(entry);
+        Ok(())
+    }
+}

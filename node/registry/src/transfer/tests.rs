@@ -1,0 +1,109 @@
+//! Copies schemas between mock registries.
+
+use serde_json::json;
+use tidewire_testbed::request_faults::Failure;
+use tidewire_testbed::servers::mock_registry::MockRegistry;
+
+use super::*;
+
+struct Pair {
+    source: MockRegistry,
+    target: MockRegistry,
+    registries: Registries,
+}
+
+impl Pair {
+    /// The source has `orders-value` with the IDs 11 to 13. The second is soft-deleted, and the third refers to 5.
+    fn new() -> Self {
+        let [source, target] = [(); 2].map(|()| MockRegistry::start().unwrap());
+        source.put("address", 2, 5, json!({"schema": "address"}));
+        source.put("orders-value", 1, 11, json!({"schema": "one"}));
+        source.put("orders-value", 2, 12, json!({"schema": "two", "schemaType": "PROTOBUF"}));
+        source.state().deleted.insert(("orders-value".to_owned(), 2));
+        let reference = json!({"name": "a", "subject": "address", "version": 2});
+        source.put("orders-value", 3, 13, json!({"schema": "three", "references": [reference]}));
+        source.put("orders-eu-value", 1, 20, json!({"schema": "of another topic"}));
+        source.put("shop.Refund", 1, 30, json!({"schema": "refund"}));
+        let settings = json!({"source": {"url": source.url}, "target": {"url": target.url}});
+        let registries = Registries::new(&serde_json::from_value(settings).unwrap()).unwrap();
+        Self { source, target, registries }
+    }
+
+    /// Examines a topic whose records name the IDs 30 and 99.
+    fn examine(&mut self, action: Action) -> Result<SchemaReport, Fault> {
+        let mut sample = Sample::default();
+        sample.names = ids([30, 99]);
+        let topic = SampledTopic { source: "orders".into(), target: "dr.orders".into(), sample };
+        self.registries.examine(&[topic], action, &|_| Ok(()))?.remove(0)
+    }
+}
+
+fn ids<const N: usize>(ids: [u32; N]) -> BTreeSet<SchemaName> {
+    ids.map(SchemaName::Id).into()
+}
+
+#[test]
+fn subjects_references_and_sampled_ids_are_copied_under_their_numbers() {
+    let (mut pair, all) = (Pair::new(), ids([5, 11, 12, 13, 30]));
+    assert_eq!(pair.examine(Action::Compare).unwrap().missing, all);
+    let planned = pair.examine(Action::Plan).unwrap();
+    assert_eq!((&planned.pending, planned.problem("orders", true)), (&all, None));
+    assert_eq!(pair.target.state().writes, 0);
+
+    let report = pair.examine(Action::Copy).unwrap();
+    assert_eq!(report, SchemaReport { used: all, unknown: ids([99]), ..Default::default() });
+    let (mut source, target) = (pair.source.state(), pair.target.state());
+    source.schemas.remove(&20);
+    assert_eq!((&target.schemas, source.writes), (&source.schemas, 0));
+    assert_eq!(target.subjects["dr.orders-value"], source.subjects["orders-value"]);
+    assert_eq!(target.subjects["address"], source.subjects["address"]);
+    assert_eq!(Vec::from_iter(&target.deleted), [&("dr.orders-value".to_owned(), 2)]);
+    assert!(target.modes.values().all(|mode| mode == READWRITE));
+}
+
+#[test]
+fn nothing_on_the_target_is_replaced_or_deleted() {
+    let mut pair = Pair::new();
+    pair.target.put("other", 1, 11, json!({"schema": "other"}));
+    pair.target.put("address", 2, 6, json!({"schema": "another address"}));
+    pair.target.put("dr.orders-value", 9, 40, json!({"schema": "old"}));
+    pair.target.state().deleted.insert(("dr.orders-value".to_owned(), 9));
+    let before = pair.target.state().schemas.clone();
+    let report = pair.examine(Action::Copy).unwrap();
+    assert_eq!((report.different, report.missing), (ids([5, 11]), ids([13])));
+    let target = pair.target.state();
+    assert!(before.iter().all(|(id, schema)| target.schemas[id] == *schema));
+    assert_eq!(target.subjects["dr.orders-value"], [(2, 12), (9, 40)].into());
+}
+
+#[test]
+fn registry_that_ignores_ids_gets_only_one_schema() {
+    let mut pair = Pair::new();
+    pair.target.state().ignores_ids = true;
+    for _ in 0..2 {
+        let problem = pair.examine(Action::Copy).unwrap().problem("orders", true).unwrap();
+        assert!(problem.message.contains("ignored the ID 11"), "{problem}");
+    }
+    assert_eq!(pair.target.state().schemas.len(), 1);
+}
+
+#[test]
+fn read_only_subject_keeps_its_mode() {
+    let mut pair = Pair::new();
+    pair.target.state().modes.insert("shop.Refund".to_owned(), "READONLY".to_owned());
+    assert_eq!(pair.examine(Action::Plan).unwrap().missing, ids([30]));
+    assert_eq!(pair.examine(Action::Copy).unwrap().missing, ids([30]));
+    pair.registries.make_writable(&["dr.orders"]).unwrap();
+    assert_eq!(pair.target.state().modes["shop.Refund"], "READONLY");
+}
+
+#[test]
+fn subject_that_an_interrupted_import_has_locked_is_made_writable() {
+    let mut pair = Pair::new();
+    let injector = pair.target.injector.clone();
+    injector.failing(&["POST"], Failure::LostReply, || pair.examine(Action::Copy)).unwrap_err();
+    pair.target.state().modes.insert("address".to_owned(), IMPORT.to_owned());
+    assert_eq!(pair.examine(Action::Copy).unwrap().problem("orders", true), None);
+    pair.registries.make_writable(&["dr.orders"]).unwrap();
+    assert!(pair.target.state().modes.values().all(|mode| mode == READWRITE));
+}

@@ -1,0 +1,40 @@
+//! Removes the records of a deleted copy task that belong to none of its shards, unless a later copy needs them.
+
+use tidewire_node_core::copy::{CommitHistory, PartitionKey};
+use tidewire_shared::spec::KafkaTask;
+use tidewire_shared::{ClusterId, Fault, TaskId};
+
+use super::clients::{ClusterClient, CurrentTopics};
+use super::groups::commit_log::CommitLog;
+use super::inspection::target_client;
+use super::maps::MapStore;
+
+/// Blocks.
+pub(crate) fn erase(spec: &KafkaTask, cluster: &ClusterId, task: &TaskId) -> Result<(), Fault> {
+    let store = MapStore::open(spec, cluster, task)?;
+    let target = target_client(spec)?;
+    store.erase(&target.topics)?;
+    erase_histories(&mut CommitLog::read_all(&store)?, &target)
+}
+
+/// Removes the histories in deleted topics, and those of the task that no longer explain the group's offset.
+fn erase_histories(log: &mut CommitLog, target: &ClusterClient) -> Result<(), Fault> {
+    let topics = CurrentTopics::read(&target.topics, log.partitions().iter().map(|at| &*at.0))?;
+    let has_own = |name: &str| log.of(name).any(|(_, history)| !history.is_of_other_task);
+    let groups = Vec::from_iter(log.groups().map(|name| (name.clone(), has_own(name))));
+    let has_any = groups.iter().any(|(_, has_own)| *has_own);
+    let listed = has_any.then(|| target.list_groups()).transpose()?.unwrap_or_default();
+    for (name, has_own) in groups {
+        let offsets = has_own.then(|| target.offsets(&listed.group(&name))).transpose()?;
+        let offsets = offsets.unwrap_or_default();
+        let is_needed = |at: &PartitionKey, history: CommitHistory| {
+            let explains = offsets.get(at).is_some_and(|commit| history.explains(commit.offset));
+            !topics.lacks(&at.0, (0, 0)) && (history.is_of_other_task || explains)
+        };
+        let obsolete = log.of(&name).filter(|(at, history)| !is_needed(at, *history));
+        let obsolete: Vec<_> = obsolete.map(|(at, _)| at.clone()).collect();
+        let removals = obsolete.iter().map(|at| (name.as_str(), at, CommitHistory::default()));
+        log.record(&Vec::from_iter(removals))?;
+    }
+    Ok(())
+}

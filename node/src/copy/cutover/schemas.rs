@@ -1,0 +1,86 @@
+//! Checks that the target's registry has the schemas of a cutover's topics, and copies them a last time.
+
+use std::time::{Duration, Instant};
+
+use tidewire_node_core::copy::CopiedTopic;
+use tidewire_node_core::copy::cutover::Finding;
+use tidewire_registry::{Action, Registries};
+use tidewire_shared::spec::Schemas;
+use tidewire_shared::{Fault, FaultKind};
+
+use crate::copy::inspection::InspectedTask;
+use crate::copy::schemas::{SchemaCheck, unchecked_warning};
+
+/// The age of a step from which no further schema is read. It must end before the leader gives up on it.
+const STEP_TIMEOUT: Duration = Duration::from_secs(540);
+
+/// The inputs of one step.
+pub(super) struct SchemaInspection<'a> {
+    pub(super) task: &'a InspectedTask,
+    /// The topics that are not cut over yet. There are none if the source is unreachable.
+    pub(super) topics: &'a [CopiedTopic],
+    /// The target topics of the stopped ones.
+    pub(super) stopped: Vec<&'a str>,
+    pub(super) is_dry_run: bool,
+    pub(super) started: Instant,
+}
+
+impl SchemaInspection<'_> {
+    pub(super) fn run(&self, warnings: &mut Vec<String>) -> Vec<Finding> {
+        let Some(settings) = &self.task.spec.schemas else {
+            // Users see only the warnings of the last step.
+            if self.is_dry_run || !self.stopped.is_empty() {
+                warnings.extend(unchecked_warning(&self.task.source.topics, self.topics));
+            }
+            return Vec::new();
+        };
+        let mut findings = Vec::new();
+        let result = Registries::new(settings).and_then(|mut registries| {
+            let checked = self.check(settings, &mut registries, &mut findings, warnings);
+            let unlocks = settings.sync && !self.stopped.is_empty();
+            let unlocked = if unlocks { registries.make_writable(&self.stopped) } else { Ok(()) };
+            checked.and(unlocked)
+        });
+        findings.extend(result.err().map(|fault| Finding::unchecked_schemas(&fault)));
+        findings
+    }
+
+    fn check(
+        &self,
+        settings: &Schemas,
+        registries: &mut Registries,
+        findings: &mut Vec<Finding>,
+        warnings: &mut Vec<String>,
+    ) -> Result<(), Fault> {
+        if self.topics.is_empty() {
+            let warning = "without the source, the schemas are not compared";
+            warnings.extend((!self.stopped.is_empty()).then(|| warning.to_owned()));
+            return Ok(());
+        }
+        let action = match (settings.sync, self.is_dry_run) {
+            (false, _) => Action::Compare,
+            (true, true) => Action::Plan,
+            (true, false) => Action::Copy,
+        };
+        let progress = |_| match self.started.elapsed() < STEP_TIMEOUT {
+            true => Ok(()),
+            false => {
+                Err(Fault::new(FaultKind::TargetBusy, "the registries", "were not read in time")
+                    .remedy("cut over fewer topics at once, with --topic"))
+            }
+        };
+        let source = &self.task.source.topics;
+        let check = SchemaCheck::run(registries, source, self.topics, action, &progress)?;
+        warnings.extend(check.warnings);
+        for (topic, result) in check.topics {
+            let name = &topic.source;
+            let pending = result.as_ref().map_or(0, |report| report.pending.len());
+            warnings.extend((pending > 0).then(|| {
+                format!("the target's registry lacks {pending} of the schemas of {name}; the cutover copies them")
+            }));
+            let problem = result.map_or_else(Some, |report| report.problem(name, settings.sync));
+            findings.extend(problem.map(|fault| Finding::schemas(name, fault)));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,98 @@
+//! Sends the requests about a group that its type needs.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tidewire_kafka::topics::GroupOffset;
+use tidewire_node_core::copy::{Commit, Group, Membership, PartitionKey};
+use tidewire_shared::Fault;
+
+use super::REQUEST_TIMEOUT;
+use crate::copy::clients::{ClusterClient, unless_refused};
+
+/// The groups of a cluster.
+#[derive(Clone, Default)]
+pub(in crate::copy) struct Listing {
+    pub(in crate::copy) members: BTreeMap<String, Membership>,
+    /// The share groups among them.
+    pub(in crate::copy) shares: BTreeSet<String>,
+}
+
+impl Listing {
+    /// Returns a group without offsets. It need not be listed.
+    pub(in crate::copy) fn group(&self, name: &str) -> Group {
+        Group { name: name.to_owned(), is_share: self.shares.contains(name), ..Group::default() }
+    }
+}
+
+impl ClusterClient {
+    /// Lists the groups of all types. A share group that cannot be read is [`Membership::Unknown`].
+    pub(in crate::copy) fn list_groups(&self) -> Result<Listing, Fault> {
+        let mut members = self.topics.groups_of_any_type(REQUEST_TIMEOUT)?;
+        let has_other_types = members.values().any(|it| *it == Membership::Unknown);
+        let shares = if has_other_types { self.share_groups()? } else { BTreeMap::new() };
+        members.extend(shares.clone());
+        Ok(Listing { members, shares: shares.into_keys().collect() })
+    }
+
+    /// Lists the groups of those types that `groups` have.
+    pub(super) fn membership(
+        &self,
+        groups: &[Group],
+    ) -> Result<BTreeMap<String, Membership>, Fault> {
+        let mut members = self.topics.group_membership(REQUEST_TIMEOUT)?;
+        if groups.iter().any(|group| group.is_share) {
+            members.extend(self.share_groups()?);
+        }
+        Ok(members)
+    }
+
+    fn share_groups(&self) -> Result<BTreeMap<String, Membership>, Fault> {
+        Ok(unless_refused(self.shares.list())?.unwrap_or_default())
+    }
+
+    /// Returns all offsets of a group.
+    pub(in crate::copy) fn offsets(
+        &self,
+        group: &Group,
+    ) -> Result<BTreeMap<PartitionKey, Commit>, Fault> {
+        match group.is_share {
+            true => self.shares.offsets(&group.name).map(by_partition),
+            false => self.topics.group_offsets(&group.name, REQUEST_TIMEOUT).map(by_partition),
+        }
+    }
+
+    /// Returns at least the offsets of a group in some partitions.
+    pub(super) fn offsets_in<'p>(
+        &self,
+        group: &Group,
+        partitions: impl ExactSizeIterator<Item = &'p PartitionKey>,
+    ) -> Result<BTreeMap<PartitionKey, Commit>, Fault> {
+        if group.is_share {
+            return self.offsets(group);
+        }
+        let offsets = self.topics.group_offsets_in(&group.name, partitions, REQUEST_TIMEOUT);
+        // One topic that is deleted or denied must not stop the others.
+        unless_refused(offsets)?.map_or_else(|| self.offsets(group), |it| Ok(by_partition(it)))
+    }
+
+    pub(super) fn set_offsets(&self, group: &Group, offsets: &[GroupOffset]) -> Result<(), Fault> {
+        match group.is_share {
+            true => self.shares.set_offsets(&group.name, offsets),
+            false => self.topics.alter_group_offsets(&group.name, offsets, REQUEST_TIMEOUT),
+        }
+    }
+}
+
+fn by_partition(offsets: Vec<GroupOffset>) -> BTreeMap<PartitionKey, Commit> {
+    let entry = |GroupOffset { topic, partition, offset, metadata }| {
+        ((topic, partition), Commit { offset, metadata })
+    };
+    offsets.into_iter().map(entry).collect()
+}
+
+pub(super) fn group_offset(
+    (topic, partition): &PartitionKey,
+    Commit { offset, metadata }: Commit,
+) -> GroupOffset {
+    GroupOffset { topic: topic.clone(), partition: *partition, offset, metadata }
+}

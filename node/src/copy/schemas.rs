@@ -1,0 +1,194 @@
+//! Samples the records of copied topics, and has their schemas compared or copied.
+
+use std::collections::BTreeMap;
+use std::sync::mpsc::{SyncSender, sync_channel};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use tidewire_kafka::source::PartitionRange;
+use tidewire_kafka::topics::Topics;
+use tidewire_node_core::copy::CopiedTopic;
+use tidewire_node_core::copy::schemas::{SchemaReport, framing_warning, unknown_schemas};
+use tidewire_registry::{Action, Progress, Registries, SampledTopic};
+use tidewire_shared::spec::Schemas;
+use tidewire_shared::{Fault, FaultKind};
+
+use super::metadata_sync::{MetadataSync, SyncRunner};
+use crate::runtime::meter::Meter;
+
+/// How many offsets are read at each end of a partition.
+const SAMPLED_OFFSETS: i64 = 50;
+const SAMPLED_PARTITIONS: usize = 8;
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
+const SYNC_FAILURE: &str =
+    "schemas are not being copied, so consumers may be unable to decode the target topics";
+
+/// Which records of a topic are sampled.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Depth {
+    /// The last ones of one partition.
+    Latest,
+    /// The first and the last ones of several partitions.
+    BothEnds,
+}
+
+/// The comparison of some topics' schemas.
+pub(super) struct SchemaCheck {
+    pub(super) topics: Vec<(SampledTopic, Result<SchemaReport, Fault>)>,
+    pub(super) warnings: Vec<String>,
+}
+
+impl SchemaCheck {
+    pub(super) fn run(
+        registries: &mut Registries,
+        source: &Topics,
+        topics: &[CopiedTopic],
+        action: Action,
+        progress: Progress<'_>,
+    ) -> Result<Self, Fault> {
+        progress("sampling records for their schemas".to_owned())?;
+        let topics = sample(source, topics, Depth::BothEnds)?;
+        let reports = registries.examine(&topics, action, progress)?;
+        // Without any known schema, the source's registry may be the wrong one.
+        let knows_any = reports.iter().flatten().any(|report| !report.used.is_empty());
+        let mut check = Self { topics: Vec::new(), warnings: Vec::new() };
+        for (topic, mut result) in topics.into_iter().zip(reports) {
+            if let Ok(SchemaReport { unknown, .. }) = &result
+                && !unknown.is_empty()
+                && topic.sample.looks_framed()
+            {
+                let fault = unknown_schemas(&topic.source, unknown);
+                match knows_any {
+                    true => check.warnings.push(fault.to_string()),
+                    false => result = Err(fault),
+                }
+            }
+            check.topics.push((topic, result));
+        }
+        Ok(check)
+    }
+}
+
+/// Returns the warning for a task without `schemas`, if its records may need that key.
+pub(super) fn unchecked_warning(source: &Topics, topics: &[CopiedTopic]) -> Option<String> {
+    match sample(source, topics, Depth::Latest) {
+        Ok(topics) => {
+            let framed = topics.into_iter().filter(|topic| topic.sample.looks_framed());
+            framing_warning(&Vec::from_iter(framed.map(|topic| topic.source)))
+        }
+        Err(fault) => Some(format!("whether the records name schemas is unknown: {fault}")),
+    }
+}
+
+fn sample(
+    source: &Topics,
+    topics: &[CopiedTopic],
+    depth: Depth,
+) -> Result<Vec<SampledTopic>, Fault> {
+    if topics.is_empty() {
+        return Ok(Vec::new());
+    }
+    let empty = |topic: &CopiedTopic| SampledTopic {
+        source: topic.source.name.clone(),
+        target: topic.target.clone(),
+        ..SampledTopic::default()
+    };
+    let mut sampled: BTreeMap<_, _> =
+        topics.iter().map(|it| (&*it.source.name, empty(it))).collect();
+    let mut all = source.ranges(|topic| sampled.contains_key(topic))?;
+    all.retain(|range| !range.offsets.is_empty());
+    let count = if depth == Depth::Latest { 1 } else { SAMPLED_PARTITIONS };
+    let by_topic = all.chunk_by(|one, next| one.topic == next.topic);
+    let chosen: Vec<_> = by_topic.flat_map(|partitions| partitions.iter().take(count)).collect();
+    let last = chosen.iter().map(|it| it.from(it.offsets.end - SAMPLED_OFFSETS));
+    let first = chosen.iter().filter(|_| depth == Depth::BothEnds).map(|&it| {
+        let end = (it.offsets.start + SAMPLED_OFFSETS).min(it.offsets.end - SAMPLED_OFFSETS);
+        PartitionRange { offsets: it.offsets.start..end, ..it.clone() }
+    });
+    for ranges in [Vec::from_iter(last), Vec::from_iter(first)] {
+        source.read(&ranges, READ_TIMEOUT, |index, record| {
+            if let Some(topic) = sampled.get_mut(&*ranges[index].topic) {
+                topic.sample.add([record.key, record.value], record.headers.iter());
+            }
+            Ok(true)
+        })?;
+    }
+    Ok(sampled.into_values().collect())
+}
+
+/// Copies new schemas while a task runs. It has its own thread, because a registry can take minutes.
+pub(super) struct SchemaSync {
+    rounds: SyncSender<()>,
+    /// Dropping it ends the current round.
+    _running: Arc<()>,
+}
+
+/// The part of [`SchemaSync`] that is on its thread.
+struct SchemaCopier {
+    settings: Schemas,
+    registries: Option<Registries>,
+    source: Arc<Topics>,
+    topics: Vec<CopiedTopic>,
+    running: Weak<()>,
+}
+
+impl SchemaSync {
+    pub(super) fn start(
+        settings: Schemas,
+        source: Arc<Topics>,
+        topics: Vec<CopiedTopic>,
+        meter: Meter,
+    ) -> Self {
+        let (running, (rounds, requested)) = (Arc::new(()), sync_channel(1));
+        let copier = SchemaCopier {
+            settings,
+            registries: None,
+            source,
+            topics,
+            running: Arc::downgrade(&running),
+        };
+        let mut runner = SyncRunner::new(copier);
+        std::thread::spawn(move || requested.iter().for_each(|()| runner.synchronize(&meter)));
+        Self { rounds, _running: running }
+    }
+}
+
+impl MetadataSync for SchemaSync {
+    fn failure_message(&self) -> &'static str {
+        SYNC_FAILURE
+    }
+
+    fn synchronize(&mut self) -> Result<(), Fault> {
+        if self.rounds.try_send(()).is_err() {
+            tracing::debug!("the previous round of copying schemas has not ended");
+        }
+        Ok(())
+    }
+}
+
+impl MetadataSync for SchemaCopier {
+    fn failure_message(&self) -> &'static str {
+        SYNC_FAILURE
+    }
+
+    fn synchronize(&mut self) -> Result<(), Fault> {
+        let progress = |_| match self.running.upgrade() {
+            Some(_) => Ok(()),
+            None => Err(Fault::new(FaultKind::Coordination, "the shard", "has stopped")),
+        };
+        progress(String::new())?;
+        let topics = sample(&self.source, &self.topics, Depth::Latest)?;
+        let registries = self.registries.take().map_or_else(|| Registries::new(&self.settings), Ok);
+        let reports = registries
+            .and_then(|it| self.registries.insert(it).examine(&topics, Action::Copy, &progress));
+        // Nothing else shows that a registry is unreachable, so that is logged like a permanent error.
+        let reports = reports.map_err(|fault| match fault.kind {
+            FaultKind::Coordination => fault,
+            _ => Fault { kind: FaultKind::TargetState, ..fault },
+        })?;
+        let mut results = topics.iter().zip(reports);
+        results.try_for_each(|(topic, report)| {
+            report?.problem(&topic.source, true).map_or(Ok(()), Err)
+        })
+    }
+}

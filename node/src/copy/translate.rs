@@ -1,0 +1,130 @@
+//! Serves `task translate`: translates given offsets with a task's offset maps, in either direction.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Instant;
+
+use tidewire_node_core::copy::offset_map::invert;
+use tidewire_node_core::copy::{PartitionKey, compacts, target_of};
+use tidewire_proto::cutover::v1::{OffsetTranslation, PartitionOffset, TranslateOffsetsResponse};
+use tidewire_proto::node::v1::Translate;
+use tidewire_shared::{ClusterId, Fault, RetryClass};
+
+use super::clients::{ClusterClient, unless_refused};
+use super::groups::lookup::{Clusters, Lookup};
+use super::groups::{READ_TIMEOUT, REQUEST_TIMEOUT};
+use super::inspection::{InspectedTask, PROBE_TIMEOUT};
+use super::maps::{MappedPartition, Maps};
+
+/// An offset in the other cluster, and why it is not exact.
+type Assessment = (i64, Option<String>);
+
+/// Blocks.
+pub(crate) fn run(
+    cluster: &ClusterId,
+    order: Translate,
+) -> Result<TranslateOffsetsResponse, Fault> {
+    let (task, request) =
+        (InspectedTask::new(cluster, order.task)?, order.request.unwrap_or_default());
+    let named = request.offsets.iter().map(|it| it.topic.as_str()).collect();
+    let maps = maps(&task, &named, request.reverse)?;
+    let clusters = match request.reverse {
+        true => Clusters { from: Some(&task.target), to: &task.source },
+        false => Clusters { from: reachable(&task.source)?, to: &task.target },
+    };
+    let mut lookups = BTreeMap::new();
+    for requested in &request.offsets {
+        if let Some((at, partition)) = maps.get_key_value(&key(requested)) {
+            let new = || Lookup::new(at.clone(), &partition.target_topic, &partition.map);
+            lookups.entry(at).or_insert_with(new).offsets.insert(requested.offset);
+        }
+    }
+    let (mut lookups, started) = (Vec::from_iter(lookups.into_values()), Instant::now());
+    if !lookups.is_empty() {
+        clusters.fetch_bounds(&mut lookups)?;
+        let mut compacted = compacted_topics(clusters.to, lookups.iter().map(|it| it.to_topic))?;
+        if let Some(from) = clusters.from {
+            compacted.extend(compacted_topics(from, lookups.iter().map(|it| &*it.from.0))?);
+        }
+        clusters.run(
+            &mut lookups,
+            &|| started.elapsed() > READ_TIMEOUT,
+            |translator, at, offset| {
+                let topics = [&at.0, &maps[at].target_topic];
+                translator.assess(offset, topics.iter().any(|it| compacted.contains(*it)))
+            },
+        );
+    }
+    let by_partition: BTreeMap<_, _> = lookups.iter().map(|it| (&it.from, it)).collect();
+    let translations = request.offsets.into_iter().map(|from| {
+        let lookup = by_partition.get(&key(&from)).copied();
+        translation(from, lookup, request.reverse)
+    });
+    Ok(TranslateOffsetsResponse { translations: translations.collect() })
+}
+
+fn key(offset: &PartitionOffset) -> PartitionKey {
+    (offset.topic.clone(), offset.partition)
+}
+
+/// Returns the maps that lead from the `named` topics to the other cluster.
+fn maps(task: &InspectedTask, named: &BTreeSet<&str>, reverse: bool) -> Result<Maps, Fault> {
+    let copied = task.copied()?;
+    if !reverse {
+        return Ok(task.maps(&copied, |topic| named.contains(topic))?.partitions);
+    }
+    let mut sources = BTreeSet::new();
+    for topic in copied.keys() {
+        let copy = target_of(&task.spec.topics, topic)?;
+        sources.extend(copy.filter(|it| named.contains(it.as_str())).map(|_| topic.as_str()));
+    }
+    let forward = task.maps(&copied, |topic| sources.contains(topic))?.partitions;
+    let inverted = forward.into_iter().map(|((source, number), copy)| {
+        let original = MappedPartition { target_topic: source, map: invert(&copy.map) };
+        ((copy.target_topic, number), original)
+    });
+    Ok(inverted.collect())
+}
+
+/// The maps suffice for a source that is lost.
+fn reachable(cluster: &ClusterClient) -> Result<Option<&ClusterClient>, Fault> {
+    match cluster.topics.count_brokers(PROBE_TIMEOUT) {
+        Err(fault) if fault.retry_class() == RetryClass::Connection => Ok(None),
+        result => result.map(|_| Some(cluster)),
+    }
+}
+
+/// Omits a topic whose settings are hidden. Its records are then compared, which can only cause a doubt.
+fn compacted_topics<'t>(
+    cluster: &ClusterClient,
+    topics: impl Iterator<Item = &'t str>,
+) -> Result<BTreeSet<String>, Fault> {
+    let topics = Vec::from_iter(BTreeSet::from_iter(topics));
+    let mut compacted = BTreeSet::new();
+    for (topic, config) in cluster.topics.all_configs(&topics, REQUEST_TIMEOUT)? {
+        let policy =
+            unless_refused(config)?.flatten().and_then(|mut it| it.remove("cleanup.policy"));
+        compacted.extend(policy.filter(|it| compacts(it)).map(|_| topic));
+    }
+    Ok(compacted)
+}
+
+fn translation(
+    from: PartitionOffset,
+    lookup: Option<&Lookup<'_, Assessment>>,
+    reverse: bool,
+) -> OffsetTranslation {
+    let (to, doubt) = match lookup {
+        Some(Lookup { results: Ok(results), to_topic, .. }) => {
+            let (offset, doubt) = results[&from.offset].clone();
+            let topic = (*to_topic).to_owned();
+            (Some(PartitionOffset { topic, partition: from.partition, offset }), doubt)
+        }
+        Some(Lookup { results: Err(fault), .. }) => (None, Some(fault.to_string())),
+        None => {
+            let side = if reverse { "target" } else { "source" };
+            (None, Some(format!("it is not a {side} partition that the task has copied")))
+        }
+    };
+    let is_exact = doubt.is_none();
+    OffsetTranslation { from: Some(from), to, is_exact, reason: doubt.unwrap_or_default() }
+}
