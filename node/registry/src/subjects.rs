@@ -140,13 +140,15 @@ impl Registry {
         self.accepted(&response, &format!("put subject {subject} into the mode {mode}"))
     }
 
-    pub(crate) fn import(&self, version: &Version, id: u32, schema: &Schema) -> Result<(), Fault> {
+    /// Returns the ID in the response.
+    pub(crate) fn import(&self, version: &Version, id: u32, schema: &Schema) -> Result<u32, Fault> {
         let mut body = json!(schema);
         body["id"] = id.into();
         body["version"] = version.version.into();
         let path = format!("/subjects/{}/versions", escaped(&version.subject));
         let response = self.http.send(&path, Some(&body.to_string()))?;
-        self.accepted(&response, &format!("import ID {id} into subject {}", version.subject))
+        self.accepted(&response, &format!("import ID {id} into subject {}", version.subject))?;
+        response.json().map(|Identified { id }| id).ok_or_else(|| self.unexpected(&response))
     }
 
     pub(crate) fn soft_delete(&self, version: &Version) -> Result<(), Fault> {

@@ -9,8 +9,9 @@ mod collect;
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
-use tidewire_node_core::copy::schemas::{Sample, SchemaName, SchemaReport};
+use tidewire_node_core::copy::schemas::{Sample, SchemaReport};
 use tidewire_shared::spec::Schemas;
 use tidewire_shared::{Fault, FaultKind, RetryClass};
 
@@ -18,6 +19,8 @@ use crate::Registry;
 use crate::subjects::{IMPORT, READWRITE, Version};
 use collect::{Collector, Entry};
 
+const READ_BACK_ATTEMPTS: usize = 15;
+const READ_BACK_INTERVAL: Duration = Duration::from_millis(200);
 const OTHER_REGISTRY: &str = "use a target registry with an import mode, such as Confluent's or Redpanda's, or \
                               keep the clients on the source's registry and name it as schemas.target";
 
@@ -55,6 +58,10 @@ pub struct Registries {
     confirmed: BTreeMap<Version, u32>,
     /// Set once the target has ignored an ID. Every further import would add another wrong version.
     ignores_ids: Option<Fault>,
+    /// The subjects that still have to leave the mode `IMPORT`.
+    switched: BTreeSet<String>,
+    /// The imported versions that still have to be soft-deleted, each after those to which it refers.
+    deleted: Vec<Version>,
 }
 
 /// What the target has of a schema.
@@ -65,12 +72,14 @@ struct Found {
     version_id: Option<u32>,
 }
 
-/// What is left to do after the imports for one topic.
-#[derive(Default)]
-struct Imports {
-    /// The subjects that were put into the mode `IMPORT`, or may have been.
-    switched: BTreeSet<String>,
-    deleted: Vec<Version>,
+/// The state of one topic's examination.
+struct Examination {
+    report: SchemaReport,
+    referenced: BTreeSet<Version>,
+    /// The versions to which no imported schema may refer.
+    unusable: BTreeSet<Version>,
+    /// The subjects that take no further version after a refusal.
+    refused: BTreeSet<String>,
 }
 
 impl Registries {
@@ -84,6 +93,8 @@ impl Registries {
             target: Registry::in_section(&settings.target, "schemas.target")?,
             confirmed: BTreeMap::new(),
             ignores_ids: None,
+            switched: BTreeSet::new(),
+            deleted: Vec::new(),
         })
     }
 
@@ -143,67 +154,89 @@ impl Registries {
     ) -> Result<SchemaReport, Fault> {
         let mut collector = Collector::new(&self.source, &self.confirmed, progress);
         collector.add_topic(topic, subjects, action != Action::Compare)?;
-        let Collector { entries, referenced, mut report, .. } = collector;
-        let (mut imports, mut unusable) = (Imports::default(), BTreeSet::new());
-        let examined: Result<(), Fault> = entries.iter().try_for_each(|entry| {
+        let Collector { entries, referenced, report, .. } = collector;
+        let (unusable, refused) = Default::default();
+        let mut state = Examination { report, referenced, unusable, refused };
+        let examined = entries.iter().try_for_each(|entry| {
             progress()?;
-            let can_refer = entry.schema.references().all(|it| !unusable.contains(it));
-            let action = if can_refer { action } else { Action::Compare };
-            let is_referenced = entry.version.as_ref().is_some_and(|it| referenced.contains(it));
-            if !self.examine_entry(entry, is_referenced, action, &mut report, &mut imports)? {
-                unusable.extend(entry.version.clone());
-            }
-            Ok(())
+            self.examine_entry(entry, action, &mut state)
         });
-        // A version cannot be deleted while a live one refers to it.
-        let deleted = imports.deleted.iter().rev().try_for_each(|it| self.target.soft_delete(it));
-        let restored = imports.switched.iter().map(|it| self.target.set_mode(it, READWRITE));
-        let restored = restored.fold(Ok(()), Result::and);
-        examined?;
-        // If the registry has refused the mode IMPORT, it also refuses to end it.
-        if report.refusal.is_none() {
-            deleted.and(restored)?;
+        let finished = self.finish_imports();
+        examined.and(finished)?;
+        // A schema that records name by its GUID is copied under its ID.
+        let mut report = state.report;
+        for entry in entries.iter().filter(|entry| entry.id().is_none()) {
+            let is_same = |other: &Entry| {
+                report.pending.contains(&other.name) && other.schema.equals(&entry.schema)
+            };
+            if entries.iter().any(is_same) {
+                report.missing.remove(&entry.name);
+            }
         }
         Ok(report)
     }
 
-    /// Adds a schema to the report. Returns whether others can refer to its version on the target.
+    /// What fails here is tried again after the next topic.
+    fn finish_imports(&mut self) -> Result<(), Fault> {
+        let mut result = Ok(());
+        // A version cannot be deleted while a live one refers to it.
+        while let Some(version) = self.deleted.last().filter(|_| result.is_ok()) {
+            result = self.target.soft_delete(version);
+            if !is_transient(&result) {
+                self.deleted.pop();
+            }
+        }
+        for subject in std::mem::take(&mut self.switched) {
+            let restored = self.target.set_mode(&subject, READWRITE);
+            self.switched.extend(is_transient(&restored).then_some(subject));
+            result = result.and(restored);
+        }
+        result
+    }
+
     fn examine_entry(
         &mut self,
         entry: &Entry,
-        is_referenced: bool,
         action: Action,
-        report: &mut SchemaReport,
-        imports: &mut Imports,
-    ) -> Result<bool, Fault> {
+        state: &mut Examination,
+    ) -> Result<(), Fault> {
         let mut found = self.find(entry)?;
-        let importable = entry.version.as_ref().zip(entry.id());
-        let importable = importable.filter(|_| action != Action::Compare);
-        if let Some((version, id)) = importable.filter(|_| found.is_equal != Some(false)) {
-            match self.import(entry, version, id, found.version_id, action, imports) {
+        let can_refer = entry.schema.references().all(|it| !state.unusable.contains(it));
+        let may_import = action != Action::Compare && can_refer && found.is_equal != Some(false);
+        if let Some((version, id)) = entry.version.as_ref().zip(entry.id())
+            && may_import
+            && !state.refused.contains(&version.subject)
+        {
+            match self.import(entry, version, id, &found, action) {
                 Ok(true) if action == Action::Plan => {
-                    report.pending.extend(found.is_equal.is_none().then_some(entry.name));
-                    return Ok(true);
+                    state.report.pending.extend(found.is_equal.is_none().then_some(entry.name));
+                    return Ok(());
                 }
                 Ok(true) => found = self.find(entry)?,
                 Ok(false) => {}
                 Err(fault) if fault.retry_class() != RetryClass::Permanent => return Err(fault),
-                Err(fault) => drop(report.refusal.get_or_insert(fault)),
+                Err(fault) => {
+                    // A subject whose versions merely have other numbers can take later ones.
+                    state.refused.extend(found.is_equal.is_none().then(|| version.subject.clone()));
+                    state.report.refusal.get_or_insert(fault);
+                }
             }
         }
         let has_version = entry.id().is_some() && found.version_id == entry.id();
+        let is_referenced = entry.version.as_ref().is_some_and(|it| state.referenced.contains(it));
         let is_misreferred = is_referenced && !has_version;
         if found.is_equal == Some(false) || (is_misreferred && found.version_id.is_some()) {
-            report.different.insert(entry.name);
+            state.report.different.insert(entry.name);
         } else if found.is_equal.is_none() || is_misreferred {
-            report.missing.insert(entry.name);
+            state.report.missing.insert(entry.name);
         }
-        let is_usable = has_version && found.is_equal == Some(true);
-        // A confirmed version is skipped together with its references.
-        if is_usable && entry.schema.references().all(|it| self.confirmed.contains_key(it)) {
+        if !has_version || found.is_equal != Some(true) {
+            state.unusable.extend(entry.version.clone());
+        } else if entry.schema.references().all(|it| self.confirmed.contains_key(it)) {
+            // It will be skipped together with its references.
             self.confirmed.extend(entry.version.clone().zip(entry.id()));
         }
-        Ok(is_usable)
+        Ok(())
     }
 
     fn find(&self, entry: &Entry) -> Result<Found, Fault> {
@@ -216,24 +249,26 @@ impl Registries {
         Ok(Found { is_equal, version_id: self.target.id_of(version)? })
     }
 
-    /// Returns whether the version needs an import, which only [`Action::Copy`] makes. `present` is the ID
-    /// that the version has on the target.
+    /// Returns whether the version needs an import, which only [`Action::Copy`] makes.
     fn import(
         &mut self,
         entry: &Entry,
         version: &Version,
         id: u32,
-        present: Option<u32>,
+        found: &Found,
         action: Action,
-        imports: &mut Imports,
     ) -> Result<bool, Fault> {
-        if present == Some(id) {
+        // Importing a schema that the subject has as another version could delete that one permanently.
+        if found.version_id == Some(id)
+            || (found.is_equal.is_some()
+                && self.target.look_up(&version.subject, &entry.schema)? == Some(id))
+        {
             return Ok(false);
         }
         self.ignores_ids.clone().map_or(Ok(()), Err)?;
         let (object, subject) = (self.target.http.object(), &version.subject);
         let refusal = |message: String| Fault::new(FaultKind::TargetState, &object, message);
-        if let Some(other) = present {
+        if let Some(other) = found.version_id {
             let message =
                 format!("has ID {other} as version {} of subject {subject}", version.version);
             return Err(refusal(message).remedy(
@@ -253,20 +288,38 @@ impl Registries {
             return Ok(true);
         }
         if mode.as_deref() == Some(READWRITE) {
-            imports.switched.insert(subject.clone());
-            self.target.set_mode(subject, IMPORT)?;
+            let switched = self.target.set_mode(subject, IMPORT);
+            self.switched
+                .extend((switched.is_ok() || is_transient(&switched)).then(|| subject.clone()));
+            switched?;
         }
-        self.target.import(version, id, &entry.schema)?;
-        if self.target.find(SchemaName::Id(id))?.is_none()
-            || self.target.id_of(version)?.is_some_and(|stored| stored != id)
-        {
+        if self.target.import(version, id, &entry.schema)? != id || self.read_back(version)? != id {
             let fault =
                 refusal(format!("has ignored the ID {id} of an import into subject {subject}"));
             return Err(self.ignores_ids.insert(fault.remedy(OTHER_REGISTRY)).clone());
         }
-        imports.deleted.extend(entry.is_deleted.then(|| version.clone()));
+        self.deleted.extend(entry.is_deleted.then(|| version.clone()));
         Ok(true)
     }
+
+    /// Returns the ID of an imported version. A secondary server of the registry may not have it at once.
+    fn read_back(&self, version: &Version) -> Result<u32, Fault> {
+        for _ in 0..READ_BACK_ATTEMPTS {
+            match self.target.id_of(version)? {
+                Some(id) => return Ok(id),
+                None => std::thread::sleep(READ_BACK_INTERVAL),
+            }
+        }
+        let Version { subject, version } = version;
+        let message =
+            format!("has accepted version {version} of subject {subject}, but does not return it");
+        Err(Fault::new(FaultKind::TargetState, self.target.http.object(), message)
+            .remedy(OTHER_REGISTRY))
+    }
+}
+
+fn is_transient(result: &Result<(), Fault>) -> bool {
+    result.as_ref().is_err_and(|fault| fault.retry_class() != RetryClass::Permanent)
 }
 
 /// Returns the topic after which a subject is named. The rest is `key`, `value` or the name of a record,

@@ -27,6 +27,10 @@ fn erase_histories(log: &mut CommitLog, target: &ClusterClient) -> Result<(), Fa
     for (name, has_own) in groups {
         let offsets = has_own.then(|| target.offsets(&listed.group(&name))).transpose()?;
         let offsets = offsets.unwrap_or_default();
+        // Another task may have taken the group over meanwhile.
+        if has_own {
+            log.refresh()?;
+        }
         let is_needed = |at: &PartitionKey, history: CommitHistory| {
             let explains = offsets.get(at).is_some_and(|commit| history.explains(commit.offset));
             !topics.lacks(&at.0, (0, 0)) && (history.is_of_other_task || explains)

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tidewire_kafka::source::PartitionRange;
 use tidewire_kafka::topics::Topics;
 use tidewire_node_core::copy::CopiedTopic;
-use tidewire_node_core::copy::schemas::{SchemaReport, framing_warning, unknown_schemas};
+use tidewire_node_core::copy::schemas::{SchemaReport, framing_warning};
 use tidewire_registry::{Action, Progress, Registries, SampledTopic};
 use tidewire_shared::spec::Schemas;
 use tidewire_shared::{Fault, FaultKind};
@@ -49,20 +49,12 @@ impl SchemaCheck {
         progress("sampling records for their schemas".to_owned())?;
         let topics = sample(source, topics, Depth::BothEnds)?;
         let reports = registries.examine(&topics, action, progress)?;
-        // Without any known schema, the source's registry may be the wrong one.
-        let knows_any = reports.iter().flatten().any(|report| !report.used.is_empty());
         let mut check = Self { topics: Vec::new(), warnings: Vec::new() };
-        for (topic, mut result) in topics.into_iter().zip(reports) {
-            if let Ok(SchemaReport { unknown, .. }) = &result
-                && !unknown.is_empty()
-                && topic.sample.looks_framed()
-            {
-                let fault = unknown_schemas(&topic.source, unknown);
-                match knows_any {
-                    true => check.warnings.push(fault.to_string()),
-                    false => result = Err(fault),
-                }
-            }
+        for (topic, result) in topics.into_iter().zip(reports) {
+            let result = result.and_then(|report| {
+                check.warnings.extend(topic.sample.check_unknown(&topic.source, &report.unknown)?);
+                Ok(report)
+            });
             check.topics.push((topic, result));
         }
         Ok(check)

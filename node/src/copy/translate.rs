@@ -4,15 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
 use tidewire_node_core::copy::offset_map::invert;
-use tidewire_node_core::copy::{PartitionKey, compacts, target_of};
+use tidewire_node_core::copy::{PartitionKey, compacts, recorded_divergence, target_of};
 use tidewire_proto::cutover::v1::{OffsetTranslation, PartitionOffset, TranslateOffsetsResponse};
 use tidewire_proto::node::v1::Translate;
-use tidewire_shared::{ClusterId, Fault, RetryClass};
+use tidewire_shared::{ClusterId, Fault, FaultKind, RetryClass};
 
-use super::clients::{ClusterClient, unless_refused};
+use super::clients::{ClusterClient, CurrentTopics, unless_refused};
 use super::groups::lookup::{Clusters, Lookup};
 use super::groups::{READ_TIMEOUT, REQUEST_TIMEOUT};
-use super::inspection::{InspectedTask, PROBE_TIMEOUT};
+use super::inspection::{InspectedTask, PROBE_TIMEOUT, TopicPositions};
 use super::maps::{MappedPartition, Maps};
 
 /// An offset in the other cluster, and why it is not exact.
@@ -26,7 +26,8 @@ pub(crate) fn run(
     let (task, request) =
         (InspectedTask::new(cluster, order.task)?, order.request.unwrap_or_default());
     let named = request.offsets.iter().map(|it| it.topic.as_str()).collect();
-    let maps = maps(&task, &named, request.reverse)?;
+    let copied = task.copied()?;
+    let maps = maps(&task, &copied, &named, request.reverse)?;
     let clusters = match request.reverse {
         true => Clusters { from: Some(&task.target), to: &task.source },
         false => Clusters { from: reachable(&task.source)?, to: &task.target },
@@ -41,6 +42,8 @@ pub(crate) fn run(
     let (mut lookups, started) = (Vec::from_iter(lookups.into_values()), Instant::now());
     if !lookups.is_empty() {
         clusters.fetch_bounds(&mut lookups)?;
+        let source = clusters.from.is_some().then_some(&task.source);
+        refuse_other_logs(source, &copied, request.reverse, &mut lookups)?;
         let mut compacted = compacted_topics(clusters.to, lookups.iter().map(|it| it.to_topic))?;
         if let Some(from) = clusters.from {
             compacted.extend(compacted_topics(from, lookups.iter().map(|it| &*it.from.0))?);
@@ -67,22 +70,56 @@ fn key(offset: &PartitionOffset) -> PartitionKey {
 }
 
 /// Returns the maps that lead from the `named` topics to the other cluster.
-fn maps(task: &InspectedTask, named: &BTreeSet<&str>, reverse: bool) -> Result<Maps, Fault> {
-    let copied = task.copied()?;
+fn maps(
+    task: &InspectedTask,
+    copied: &TopicPositions,
+    named: &BTreeSet<&str>,
+    reverse: bool,
+) -> Result<Maps, Fault> {
     if !reverse {
-        return Ok(task.maps(&copied, |topic| named.contains(topic))?.partitions);
+        return Ok(task.maps(copied, |topic| named.contains(topic))?.partitions);
     }
     let mut sources = BTreeSet::new();
     for topic in copied.keys() {
         let copy = target_of(&task.spec.topics, topic)?;
         sources.extend(copy.filter(|it| named.contains(it.as_str())).map(|_| topic.as_str()));
     }
-    let forward = task.maps(&copied, |topic| sources.contains(topic))?.partitions;
+    let forward = task.maps(copied, |topic| sources.contains(topic))?.partitions;
     let inverted = forward.into_iter().map(|((source, number), copy)| {
         let original = MappedPartition { target_topic: source, map: invert(&copy.map) };
         ((copy.target_topic, number), original)
     });
     Ok(inverted.collect())
+}
+
+/// Fails the lookups in partitions whose logs are no longer those that their maps describe.
+fn refuse_other_logs(
+    source: Option<&ClusterClient>,
+    copied: &TopicPositions,
+    reverse: bool,
+    lookups: &mut [Lookup<'_, Assessment>],
+) -> Result<(), Fault> {
+    let names = |it: &Lookup<'_, Assessment>| match reverse {
+        true => (it.to_topic.to_owned(), it.from.0.clone()),
+        false => (it.from.0.clone(), it.to_topic.to_owned()),
+    };
+    let names = Vec::from_iter(lookups.iter().map(names));
+    let topics = names.iter().map(|(topic, _)| topic.as_str());
+    let current = source.map(|it| CurrentTopics::read(&it.topics, topics)).transpose()?;
+    for (lookup, (topic, copy)) in lookups.iter_mut().zip(&names) {
+        let known = &copied[topic];
+        let is_replaced = current.as_ref().is_some_and(|it| it.lacks(topic, known.id));
+        let replaced = is_replaced.then(|| {
+            let message = "was deleted or recreated after it was copied";
+            Fault::new(FaultKind::SourceState, format!("source topic {topic}"), message)
+        });
+        if let Some(fault) =
+            replaced.or_else(|| recorded_divergence(topic, lookup.from.1, copy, known))
+        {
+            lookup.results = Err(fault);
+        }
+    }
+    Ok(())
 }
 
 /// The maps suffice for a source that is lost.

@@ -90,5 +90,10 @@ fn reader_with_offsets_in_a_file_moves_to_the_target_and_back() -> Result<()> {
         json!(["exact", "inexact", "inexact", "unknown", "unknown"])
     );
     cluster.exits("task translate mirror orders:0", 2, &["TOPIC:PARTITION:OFFSET"]);
+
+    source.delete_topic("orders")?;
+    source.create_topic("orders", 2, &[])?;
+    let output = cluster.exits("task translate mirror orders:0:0", 4, &[]);
+    assert_mentions(&output.stdout, &["recreated"]);
     Ok(())
 }

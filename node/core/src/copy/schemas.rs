@@ -47,36 +47,88 @@ impl fmt::Display for SchemaName {
 /// What some records of a topic name.
 #[derive(Clone, Debug, Default)]
 pub struct Sample {
-    /// The schemas. Some may be bytes that only look like an ID.
-    pub names: BTreeSet<SchemaName>,
-    /// The numbers of keys and of values that name a schema, less those that do not.
-    balances: [i64; 2],
+    keys: Names,
+    values: Names,
+}
+
+/// What the keys or the values name.
+#[derive(Clone, Debug, Default)]
+struct Names {
+    all: BTreeSet<SchemaName>,
+    /// The number of those that name a schema, less those that do not.
+    balance: i64,
+    /// Whether one that names a schema cannot be a 64-bit number, which often begins like an ID.
+    has_non_number: bool,
+}
+
+impl Names {
+    fn add(&mut self, bytes: Option<&[u8]>, in_header: Option<SchemaName>) {
+        let Some(name) = in_header.or_else(|| SchemaName::in_payload(bytes?)) else {
+            self.balance -= i64::from(bytes.is_some());
+            return;
+        };
+        self.balance += 1;
+        self.has_non_number |=
+            in_header.is_some() || bytes.is_some_and(|it| it.len() != size_of::<i64>());
+        if self.all.len() < NAMES_MAX {
+            self.all.insert(name);
+        }
+    }
+
+    fn looks_framed(&self) -> bool {
+        self.has_non_number && self.balance > 0
+    }
 }
 
 impl Sample {
     /// Adds a record.
     pub fn add<'r>(
         &mut self,
-        key_and_value: [Option<&[u8]>; 2],
+        [key, value]: [Option<&[u8]>; 2],
         headers: impl IntoIterator<Item = (&'r [u8], Option<&'r [u8]>)>,
     ) {
-        let mut names = key_and_value.map(|bytes| SchemaName::in_payload(bytes?));
-        for (header, value) in headers {
+        let mut in_headers = [None; 2];
+        for (header, bytes) in headers {
             if let Some(side) = HEADERS.iter().position(|it| *it == header) {
-                names[side] = value.and_then(SchemaName::in_header);
+                in_headers[side] = bytes.and_then(SchemaName::in_header);
             }
         }
-        for ((name, bytes), balance) in names.into_iter().zip(key_and_value).zip(&mut self.balances)
-        {
-            *balance += if name.is_some() { 1 } else { -i64::from(bytes.is_some()) };
-            self.names.extend(name.filter(|_| self.names.len() < NAMES_MAX));
-        }
+        self.keys.add(key, in_headers[0]);
+        self.values.add(value, in_headers[1]);
+    }
+
+    /// Returns the schemas. Some may be bytes that only look like an ID.
+    pub fn names(&self) -> impl Iterator<Item = SchemaName> {
+        let sides = [&self.keys, &self.values].into_iter().filter(|side| side.has_non_number);
+        sides.flat_map(|side| side.all.iter().copied())
     }
 
     /// Whether most keys or most values seem to name a schema.
     #[must_use]
     pub fn looks_framed(&self) -> bool {
-        self.balances.iter().any(|balance| *balance > 0)
+        self.keys.looks_framed() || self.values.looks_framed()
+    }
+
+    /// Returns a warning about the names that the source's registry does not have, if they matter.
+    ///
+    /// # Errors
+    /// If it has none of those in the values, so that it may be the wrong registry.
+    pub fn check_unknown(
+        &self,
+        topic: &str,
+        unknown: &BTreeSet<SchemaName>,
+    ) -> Result<Option<String>, Fault> {
+        let framed = [&self.keys, &self.values].into_iter().filter(|side| side.looks_framed());
+        let names: BTreeSet<_> =
+            framed.flat_map(|side| side.all.intersection(unknown)).copied().collect();
+        let message =
+            format!("seems to use {}, which the source's registry does not have", ids(&names));
+        let fault = Fault::new(FaultKind::SourceState, format!("topic {topic}"), message)
+            .remedy("check that schemas.source is the registry of its producers");
+        match self.values.looks_framed() && self.values.all.is_subset(unknown) {
+            true => Err(fault),
+            false => Ok((!names.is_empty()).then(|| fault.to_string())),
+        }
     }
 }
 
@@ -116,9 +168,11 @@ impl SchemaReport {
             let message = format!("uses {}, which the target's registry lacks", ids(&self.missing));
             match &self.refusal {
                 Some(cause) => (format!("{message}: {cause}"), cause.remedy.clone()),
-                None if syncs => {
-                    (message, "try again in a minute; a cutover also copies them".into())
-                }
+                None if syncs => (
+                    message,
+                    "wait a minute for the task to copy them, or import them under the same IDs"
+                        .into(),
+                ),
                 None => {
                     (message, "set schemas.sync: true, or import them under the same IDs".into())
                 }
@@ -157,14 +211,6 @@ pub fn framing_warning(topics: &[String]) -> Option<String> {
     })
 }
 
-/// Returns the error for a topic that looks framed, but names schemas that the source's registry lacks.
-#[must_use]
-pub fn unknown_schemas(topic: &str, names: &BTreeSet<SchemaName>) -> Fault {
-    let message = format!("seems to use {}, which the source's registry does not have", ids(names));
-    Fault::new(FaultKind::SourceState, format!("topic {topic}"), message)
-        .remedy("check that schemas.source is the registry of its producers")
-}
-
 fn ids(names: &BTreeSet<SchemaName>) -> String {
     let plural = if names.len() == 1 { "" } else { "s" };
     let names = Vec::from_iter(names.iter().map(ToString::to_string));
@@ -184,19 +230,29 @@ mod tests {
     #[test]
     fn only_an_id_after_a_zero_byte_names_a_schema() {
         let framed = sample(&[&[0, 0, 0, 1, 2, 9], &[0, 0, 0, 0, 7], b"text"]);
-        assert_eq!(Vec::from_iter(framed.names.clone()), [7, 258].map(SchemaName::Id));
+        assert_eq!(Vec::from_iter(framed.names()), [7, 258].map(SchemaName::Id));
         assert!(framed.looks_framed());
         let others =
-            sample(&[&42_i64.to_be_bytes(), &7_i32.to_be_bytes(), &[0, 255, 0, 0, 1], &[]]);
-        assert!(others.names.is_empty() && !others.looks_framed());
+            sample(&[&50_000_000_i64.to_be_bytes(), &7_i32.to_be_bytes(), &[0, 255, 0, 0, 1], &[]]);
+        assert!(others.names().next().is_none() && !others.looks_framed());
         assert!(!sample(&[&[0, 0, 0, 0, 7], b"one", b"two"]).looks_framed());
+    }
+
+    #[test]
+    fn registry_without_any_id_of_the_values_proves_nothing() {
+        let framed = sample(&[&[0, 0, 0, 0, 7], &[0, 0, 0, 0, 8]]);
+        let check = |ids: &[u32]| {
+            framed.check_unknown("t", &ids.iter().copied().map(SchemaName::Id).collect())
+        };
+        assert_eq!(check(&[]), Ok(None));
+        assert!(check(&[7]).unwrap().is_some() && check(&[7, 8]).is_err());
     }
 
     #[test]
     fn header_takes_the_place_of_the_prefix() {
         let (mut sample, guid) = (Sample::default(), [1; 17]);
         sample.add([None, Some(&[0, 0, 0, 0, 7])], [(HEADERS[1], Some(&guid[..]))]);
-        let names = Vec::from_iter(sample.names.iter().map(ToString::to_string));
+        let names = Vec::from_iter(sample.names().map(|it| it.to_string()));
         assert_eq!(names, ["01010101-0101-0101-0101-010101010101"]);
     }
 }

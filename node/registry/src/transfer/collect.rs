@@ -67,7 +67,7 @@ impl<'a> Collector<'a> {
         for subject in subjects.iter().filter(|it| topic_of(it) == topic.source) {
             self.add_subject(subject, &subject.replacen(&topic.source, &topic.target, 1))?;
         }
-        for &name in &topic.sample.names {
+        for name in topic.sample.names() {
             if self.report.used.contains(&name) {
                 continue;
             }

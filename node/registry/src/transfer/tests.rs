@@ -1,6 +1,7 @@
 //! Copies schemas between mock registries.
 
 use serde_json::json;
+use tidewire_node_core::copy::schemas::SchemaName;
 use tidewire_testbed::request_faults::Failure;
 use tidewire_testbed::servers::mock_registry::MockRegistry;
 
@@ -32,7 +33,9 @@ impl Pair {
     /// Examines a topic whose records name the IDs 30 and 99.
     fn examine(&mut self, action: Action) -> Result<SchemaReport, Fault> {
         let mut sample = Sample::default();
-        sample.names = ids([30, 99]);
+        for id in [30, 99] {
+            sample.add([None, Some(&[0, 0, 0, 0, id])], []);
+        }
         let topic = SampledTopic { source: "orders".into(), target: "dr.orders".into(), sample };
         self.registries.examine(&[topic], action, &|_| Ok(()))?.remove(0)
     }
@@ -85,6 +88,27 @@ fn registry_that_ignores_ids_gets_only_one_schema() {
         assert!(problem.message.contains("ignored the ID 11"), "{problem}");
     }
     assert_eq!(pair.target.state().schemas.len(), 1);
+    // Another node tries one other subject.
+    pair.registries.ignores_ids = None;
+    pair.examine(Action::Copy).unwrap();
+    assert_eq!(pair.target.state().subjects["dr.orders-value"].len(), 1);
+}
+
+#[test]
+fn schema_that_a_subject_has_as_another_version_is_not_imported_again() {
+    let mut pair = Pair::new();
+    pair.target.put("shop.Refund", 7, 30, json!({"schema": "refund"}));
+    assert_eq!(pair.examine(Action::Copy).unwrap().problem("orders", true), None);
+    assert_eq!(pair.target.state().subjects["shop.Refund"], [(7, 30)].into());
+}
+
+#[test]
+fn next_round_finishes_a_failed_one() {
+    let mut pair = Pair::new();
+    let injector = pair.target.injector.clone();
+    injector.failing(&["DELETE"], Failure::LostRequest, || pair.examine(Action::Copy)).unwrap_err();
+    pair.examine(Action::Copy).unwrap();
+    assert_eq!(pair.target.state().deleted.len(), 1);
 }
 
 #[test]

@@ -60,7 +60,7 @@ impl CommitLog {
     }
 
     /// Reads what has been recorded since the last call. Returns the groups whose history it changes.
-    pub(super) fn refresh(&mut self) -> Result<BTreeSet<String>, Fault> {
+    pub(in crate::copy) fn refresh(&mut self) -> Result<BTreeSet<String>, Fault> {
         let Self { section, task, partitions, histories } = self;
         let Some(section) = section else { return Ok(BTreeSet::new()) };
         let index = |key: &str| index_of(partitions, parse_key(key)?.1);

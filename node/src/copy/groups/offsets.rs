@@ -266,8 +266,10 @@ impl GroupOffsets {
         // The offsets of a share group can be removed only by topic, and shards divide a topic.
         let may_remove = mode != CommitMode::Cutover && !group.has_used_target() && !group.is_share;
         let marks_commits = !self.log.is_durable() && !group.is_share;
-        // Setting a start offset is costly, and it does not expire.
-        let renews = mode == CommitMode::Renewal && !group.is_share;
+        // A start offset does not expire. Setting it again discards what a trial has acknowledged after it.
+        let renews = mode == if group.is_share { CommitMode::Cutover } else { CommitMode::Renewal };
+        // It may be a share group, whose offsets were then not read.
+        let keeps_history = group.on_source == Membership::Unknown;
         let (mut changes, mut is_different) = (Vec::new(), false);
         for (at, offsets) in group.partitions.iter_mut().filter(|(at, _)| includes(&at.0)) {
             offsets.history.written = offsets.last_translation();
@@ -287,7 +289,10 @@ impl GroupOffsets {
             } else if offsets.is_orphaned() {
                 changes.extend(may_remove.then(|| (at.clone(), None)));
                 is_different |= may_remove;
-            } else if offsets.source.is_none() && !offsets.history.is_of_other_task {
+            } else if offsets.source.is_none()
+                && !offsets.history.is_of_other_task
+                && !keeps_history
+            {
                 offsets.history = CommitHistory::default();
             }
         }

@@ -144,6 +144,14 @@ impl GroupSync {
             return Ok(None);
         };
         offsets.read_sources(&self.source, &mut groups);
+        // Every further read would wait for the same timeout.
+        let outage = |group: &Group| {
+            group.fault.clone().filter(|it| it.retry_class() == RetryClass::Connection)
+        };
+        let outages: Option<Vec<_>> = groups.iter().map(outage).collect();
+        if let Some(fault) = outages.and_then(|mut all| all.pop()) {
+            return Err(fault);
+        }
         for group in groups {
             if round.turn.contains(&group.name) || !offsets.is_current(&group) {
                 round.changed.push(group);
