@@ -140,7 +140,7 @@ impl<'a> CutoverView<'a> {
             changes.push("  use the target topic names above".to_owned());
         }
         changes.push(
-            "  keep group.id; offsets that are stored outside Kafka are not valid on the target"
+            "  keep group.id; translate offsets that are stored outside Kafka with `tidewire task translate`"
                 .to_owned(),
         );
         changes.push("  set isolation.level=read_committed in consumers".to_owned());

@@ -29,6 +29,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use crate::Fallback;
 
 pub(crate) use api::Api;
+pub(crate) use layout::varint;
 pub(crate) use socket::Address;
 
 /// How long a broker may be silent before a response that it has no reason to delay, and inside any.

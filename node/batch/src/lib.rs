@@ -20,4 +20,5 @@ mod writer;
 pub use fallback::Fallback;
 pub use fetcher::Fetcher;
 pub use share_groups::ShareGroups;
+pub use share_groups::describe::SharePartition;
 pub use writer::BatchProducer;

@@ -1,5 +1,7 @@
 //! Lists share groups, and reads and sets their start offsets, for which librdkafka has no requests.
 
+pub(crate) mod describe;
+
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -21,6 +23,7 @@ use crate::Fallback;
 use crate::cluster::{Cluster, topic_name};
 use crate::connection::{Address, Api, Connection, Connector};
 use crate::io_thread::IoThread;
+use describe::{DescribeRequest, SharePartition};
 
 /// The share groups of one cluster. It connects at its first request, and sends one at a time.
 #[derive(Debug)]
@@ -55,7 +58,7 @@ impl ShareGroups {
         self.run(async |session| {
             let mut groups = BTreeMap::new();
             for (broker, address) in session.cluster.metadata(Vec::new()).await?.brokers {
-                let response = session.call(broker, &address, &request, 5).await?;
+                let response = session.call(broker, &address, &request, &[5]).await?;
                 KafkaError::check(response.error_code)
                     .map_err(|error| error.fault_at(self.settings.side(), "share groups"))?;
                 groups.extend(response.groups.iter().map(|group| {
@@ -68,42 +71,35 @@ impl ShareGroups {
         })
     }
 
-    /// Returns the start offsets of a group, which has none in a partition that it has never fetched.
+    /// Returns the partitions in which a group has a start offset. It gets one with its first fetch.
     ///
     /// # Errors
     /// `SourceDenied` or `TargetDenied` without Describe on the group; otherwise as for [`Self::list`].
-    pub fn offsets(&self, group: &str) -> Result<Vec<GroupOffset>, Fault> {
+    pub fn partitions(&self, group: &str) -> Result<Vec<SharePartition>, Fault> {
         let all_topics = DescribeShareGroupOffsetsRequestGroup::default()
             .with_group_id(group_id(group))
             .with_topics(None);
         let request = DescribeShareGroupOffsetsRequest::default().with_groups(vec![all_topics]);
-        let response = self.ask_coordinator(group, &request)?;
-        let Some(described) = response.groups.first() else {
-            return Err(self.fault(group, ResponseError::UnknownServerError.code()));
-        };
-        if described.error_code == ResponseError::GroupIdNotFound.code() {
+        let response = self.ask_coordinator(group, &DescribeRequest(request), &[1, 0])?;
+        if response.error_code == Some(ResponseError::GroupIdNotFound.code()) {
             return Ok(Vec::new());
         }
-        self.check(group, described.error_code)?;
-        let mut offsets = Vec::new();
-        for topic in &described.topics {
-            for partition in &topic.partitions {
-                self.check(group, partition.error_code)?;
-                offsets.extend((partition.start_offset >= 0).then(|| GroupOffset {
-                    topic: topic.topic_name.to_string(),
-                    partition: partition.partition_index.cast_unsigned(),
-                    offset: partition.start_offset,
-                    metadata: String::new(),
-                }));
-            }
+        self.check(
+            group,
+            response.error_code.unwrap_or_else(|| ResponseError::UnknownServerError.code()),
+        )?;
+        let mut partitions = Vec::new();
+        for (partition, error_code) in response.partitions {
+            self.check(group, error_code)?;
+            partitions.extend((partition.start_offset >= 0).then_some(partition));
         }
-        Ok(offsets)
+        Ok(partitions)
     }
 
     /// Sets start offsets, creating the group if necessary. Requires Read on the group and its topics.
     ///
     /// # Errors
-    /// `TargetState` if the group has members, or is of another type; otherwise as for [`Self::offsets`].
+    /// `TargetState` if the group has members, or is of another type; otherwise as for [`Self::partitions`].
     pub fn set_offsets(&self, group: &str, offsets: &[GroupOffset]) -> Result<(), Fault> {
         if offsets.is_empty() {
             return Ok(());
@@ -123,18 +119,25 @@ impl ShareGroups {
         let request = AlterShareGroupOffsetsRequest::default()
             .with_group_id(group_id(group))
             .with_topics(topics.collect());
-        let response = self.ask_coordinator(group, &request)?;
+        let response = self.ask_coordinator(group, &request, &[0])?;
         self.check(group, response.error_code)?;
         let mut partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
         partitions.try_for_each(|partition| self.check(group, partition.error_code))
     }
 
-    fn ask_coordinator<R: Api>(&self, group: &str, request: &R) -> Result<R::Response, Fault> {
+    fn ask_coordinator<R: Api>(
+        &self,
+        group: &str,
+        request: &R,
+        versions: &[i16],
+    ) -> Result<R::Response, Fault> {
         let lookup = FindCoordinatorRequest::default().with_key(group_id(group).0);
         self.run(async |session| {
             let found = session.cluster.call(&lookup, &[2]).await?;
             self.check(group, found.error_code)?;
-            session.call(found.node_id.0, &Address::new(&found.host, found.port), request, 0).await
+            session
+                .call(found.node_id.0, &Address::new(&found.host, found.port), request, versions)
+                .await
         })
     }
 
@@ -200,11 +203,11 @@ impl Session {
         broker: i32,
         address: &Address,
         request: &R,
-        version: i16,
+        versions: &[i16],
     ) -> Result<R::Response, Fault> {
         let mut connection =
             self.connector.reuse(self.connections.remove(&broker), address).await?;
-        let response = connection.call(request, &[version]).await?;
+        let response = connection.call(request, versions).await?;
         self.connections.insert(broker, connection);
         Ok(response)
     }

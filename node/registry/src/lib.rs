@@ -195,7 +195,7 @@ impl Registry {
             response.message()
         );
         Fault::new(FaultKind::TargetState, self.http.object(), message).remedy(format!(
-            "check {}.url and the account's permissions; for Apicurio Registry, the URL ends in /apis/ccompat/v7",
+            "check {}.url and the account's permissions; for Apicurio Registry, the URL ends in /apis/ccompat/v7, or v6 before release 2.4",
             self.http.section
         ))
     }

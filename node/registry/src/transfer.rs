@@ -109,6 +109,8 @@ impl Registries {
         progress: Progress<'_>,
     ) -> Result<Vec<Result<SchemaReport, Fault>>, Fault> {
         let subjects = self.source.subjects()?;
+        // Under a wrong path, every schema would seem to be missing.
+        self.target.check()?;
         let mut reports = Vec::new();
         for topic in topics {
             let progress = || progress(format!("comparing the schemas of {}", topic.source));

@@ -158,8 +158,15 @@ fn translation(
         }
         Some(Lookup { results: Err(fault), .. }) => (None, Some(fault.to_string())),
         None => {
-            let side = if reverse { "target" } else { "source" };
-            (None, Some(format!("it is not a {side} partition that the task has copied")))
+            let reason = match reverse {
+                true => {
+                    "it is not a target partition of the task; use the topic's name on the target"
+                }
+                false => {
+                    "it is not a source partition that the task has copied; for one of the target, reverse the direction"
+                }
+            };
+            (None, Some(reason.to_owned()))
         }
     };
     let is_exact = doubt.is_none();

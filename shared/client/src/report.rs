@@ -74,9 +74,13 @@ pub fn cutover_topics(cutover: &CutOverTaskResponse) -> impl Iterator<Item = Cut
 pub fn describe_group(group: &Group) -> (&'static str, &'static str) {
     match group.state() {
         GroupState::Moved => ("moved", "at the offsets that it has committed there"),
+        GroupState::Translated if group.is_share => ("translated", "at its start offsets"),
         GroupState::Translated => ("translated", "at its first unread record"),
         GroupState::Outdated => ("outdated", "at its last translated offsets"),
         GroupState::Untranslatable => ("untranslatable", "where it may miss or repeat records"),
+        GroupState::NotSynchronized if group.is_share => {
+            ("not_synchronized", "by share.auto.offset.reset")
+        }
         GroupState::NotSynchronized => ("not_synchronized", "by auto.offset.reset"),
         GroupState::Unspecified => ("unknown", "unknown"),
     }

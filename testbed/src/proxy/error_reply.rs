@@ -28,7 +28,7 @@ pub(super) fn for_api(api: ApiKey) -> Option<Conversion> {
         ApiKey::DeleteRecords => by!(delete_records),
         ApiKey::DescribeConfigs => by!(describe_configs),
         ApiKey::DescribeGroups => by!(describe_groups),
-        ApiKey::DescribeShareGroupOffsets => by!(describe_share_offsets),
+        ApiKey::DescribeShareGroupOffsets => Some(describe_share_offsets),
         ApiKey::EndTxn => by!(end_txn),
         ApiKey::Fetch => by!(fetch),
         ApiKey::FindCoordinator => by!(find_coordinator),
@@ -104,12 +104,19 @@ fn describe_groups(response: &mut kafka::DescribeGroupsResponse) {
     }
 }
 
-fn describe_share_offsets(response: &mut kafka::DescribeShareGroupOffsetsResponse) {
-    let topics = response.groups.iter_mut().flat_map(|group| &mut group.topics);
-    for partition in topics.flat_map(|topic| &mut topic.partitions) {
-        partition.error_code = CoordinatorNotAvailable.code();
-        partition.start_offset = -1;
-    }
+/// The protocol crate lacks version 1, but a response without partitions is the same in version 0.
+fn describe_share_offsets(frame: &[u8], _version: i16) -> Result<Option<Vec<u8>>> {
+    let mut body = &frame[4..];
+    ResponseHeader::decode(&mut body, 1)?;
+    let mut converted = frame[..frame.len() - body.len()].to_vec();
+    let group = kafka::describe_share_group_offsets_response::DescribeShareGroupOffsetsResponseGroup::default()
+        .with_error_code(CoordinatorNotAvailable.code());
+    kafka::DescribeShareGroupOffsetsResponse::default()
+        .with_groups(vec![group])
+        .encode(&mut converted, 0)?;
+    let length = u32::try_from(converted.len() - 4)?;
+    converted[..4].copy_from_slice(&length.to_be_bytes());
+    Ok(Some(converted))
 }
 
 fn end_txn(response: &mut kafka::EndTxnResponse) {

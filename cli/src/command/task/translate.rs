@@ -37,9 +37,8 @@ pub(super) async fn run(
         count => {
             let reason =
                 format!("{count} of {} offsets have no exact translation", translations.len());
-            Err(Failure::new(Exit::Refused, "inexact", object, reason).remedy(
-                "see the reasons in the report; offsets of the target need --reverse, or the task that copies back",
-            ))
+            Err(Failure::new(Exit::Refused, "inexact", object, reason)
+                .remedy("see the reasons in the report"))
         }
     }
 }

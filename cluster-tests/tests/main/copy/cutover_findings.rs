@@ -132,6 +132,8 @@ fn streams_and_share_groups_move_and_an_unrelated_share_group_blocks_nothing() -
     Application::share(source, "queue", "jobs", &acknowledged)?;
     let start = source.share_offsets("queue", "jobs")?[&0];
     assert!((5..=12).contains(&start), "{start}");
+    source.set_share_offset("done", "jobs", 5)?;
+    Application::share(source, "done", "jobs", &jobs[5..])?;
     until("the words are counted", || source.values("counts").len() == 100);
     streams.stop()?;
     assert!(source.client().group_membership(TIMEOUT)?.is_empty(), "none is a consumer group");
@@ -139,19 +141,28 @@ fn streams_and_share_groups_move_and_an_unrelated_share_group_blocks_nothing() -
     let topics = "shards: 2\ntopics: [{all: true, exclude: [stays]}]";
     task.start(&format!("{topics}\nsyncGroups.match: [count]"));
     task.catch_up();
-    assert_eq!(blocking_findings(&task, "--dry-run").0, json!({"not_synchronized:queue": null}));
+    assert_eq!(
+        blocking_findings(&task, "--dry-run").0,
+        json!({"not_synchronized:done": null, "not_synchronized:queue": null})
+    );
     task.update(&format!("{topics}\nsyncGroups.match: ['*']"));
     until("the share group is synchronized", || {
         target.share_offsets("queue", "jobs").is_ok_and(|it| it.get(&0) == Some(&(start - 5)))
     });
-    source.write("jobs", "jobs", 30..31);
     let report = task.query("cutover");
     let states = items(&report["groups"]).map(|it| json!([it["name"], it["state"]]));
-    assert_eq!(Value::from_iter(states), json!([["count", "translated"], ["queue", "translated"]]));
-    let repeats = format!("share group queue may receive up to {} records again", 31 - start);
-    assert_mentions(&report["warnings"].to_string(), &[&repeats]);
+    assert_eq!(
+        Value::from_iter(states),
+        json!([["count", "translated"], ["done", "translated"], ["queue", "translated"]])
+    );
+    let repeats = format!("share group queue may receive up to {} records again", 13 - start);
+    assert_mentions(&report["warnings"].to_string(), &[&repeats, "done receives no record again"]);
+    assert!(target.share_offsets("done", "jobs")?[&0] >= 25);
     assert_eq!(unread(target, "count", "words"), Some(Vec::new()));
     let rest = &source.values("jobs")[usize::try_from(start)? - 5..];
     assert_eq!(Application::share(target, "queue", "jobs", rest)?, rest);
+    // Another cutover must not reset what the group has acknowledged on the target.
+    task.run("resume --topic jobs");
+    assert_eq!(blocking_findings(&task, "--dry-run").0, json!({"moved:queue": null}));
     Ok(())
 }

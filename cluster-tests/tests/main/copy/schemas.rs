@@ -53,6 +53,8 @@ fn avro_consumer_moves_to_another_registry_unless_an_id_conflicts() -> Result<()
             &["orders seem to name their schemas"],
         );
     }
+    task.update(&with_schemas("orders", old, old.trim_end_matches("/v6"), false));
+    assert_mentions(&task.exits("verify", 4, &[]).stdout, &["check schemas.target.url"]);
     task.update(&with_schemas("orders", old, new, false));
     assert_eq!(schema_verdict(&task, 1)?, json!(["differs", 1, 1, 0]));
     assert_eq!(blocking_findings(&task, "").0, json!({"schemas:orders": null}));
@@ -95,8 +97,7 @@ fn avro_consumer_moves_to_another_registry_unless_an_id_conflicts() -> Result<()
         4,
         &["schema ID 1,", "decode its records wrongly", "--accept schemas:refunds"],
     );
-    other.state().subjects.entry("refunds-value".to_owned()).or_default().remove(&1);
-    other.state().schemas.remove(&1);
+    other.put("refunds-value", 1, 1, json!({"schema": json!("string").to_string()}));
     task.exits("cutover --dry-run", 4, &["schema ID 77", "has no import mode"]);
     Ok(())
 }

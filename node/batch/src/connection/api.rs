@@ -9,6 +9,7 @@ use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion};
 
 use super::layout::Field::{Array, Before, Fixed, Since, Tags, Text};
 use super::layout::{Field, Layout, Scanner};
+use crate::share_groups::describe::{DescribeRequest, DescribeResponse};
 
 /// A request.
 pub(crate) trait Api: Encodable + HeaderVersion + Sync {
@@ -74,7 +75,7 @@ const FETCHED_PARTITIONS: Field =
     Array(&[INT, ERROR, LONG, LONG, LONG, ABORTED, INT, Field::Bytes, FETCH_TAGS]);
 const FETCHED_TOPICS: Field =
     Array(&[Before(13, &Text), Since(13, &UUID), FETCHED_PARTITIONS, TAGS]);
-const START_OFFSETS: Field = Array(&[INT, LONG, INT, ERROR, Text, TAGS]);
+const START_OFFSETS: Field = Array(&[INT, LONG, INT, Since(1, &LONG), ERROR, Text, TAGS]);
 const VERSION_TAGS: Field = Tags(&[FEATURES, &[LONG], FEATURES, &[Fixed(1)]]);
 
 api!(ApiVersions: ApiVersionsRequest => ApiVersionsResponse.throttle_time_ms,
@@ -101,12 +102,23 @@ api!(OffsetForLeaderEpoch:
     [THROTTLE, Array(&[Text, Array(&[ERROR, INT, INT, LONG])])]);
 api!(ListGroups: ListGroupsRequest => ListGroupsResponse.throttle_time_ms,
     [THROTTLE, ERROR, Array(&[Text, Text, Text, Text, TAGS]), TAGS]);
-api!(DescribeShareGroupOffsets:
-    DescribeShareGroupOffsetsRequest => DescribeShareGroupOffsetsResponse.throttle_time_ms,
-    [THROTTLE, Array(&[Text, Array(&[Text, UUID, START_OFFSETS, TAGS]), ERROR, Text, TAGS]), TAGS]);
 api!(AlterShareGroupOffsets:
     AlterShareGroupOffsetsRequest => AlterShareGroupOffsetsResponse.throttle_time_ms,
     [THROTTLE, ERROR, Text, Array(&[Text, UUID, Array(&[INT, ERROR, Text, TAGS]), TAGS]), TAGS]);
+
+impl Api for DescribeRequest {
+    const KEY: ApiKey = ApiKey::DescribeShareGroupOffsets;
+    const LAYOUT: Layout = &[
+        THROTTLE,
+        Array(&[Text, Array(&[Text, UUID, START_OFFSETS, TAGS]), ERROR, Text, TAGS]),
+        TAGS,
+    ];
+    type Response = DescribeResponse;
+
+    fn throttle_time(response: &Self::Response) -> Duration {
+        Duration::from_millis(u64::try_from(response.throttle_time_ms).unwrap_or(0))
+    }
+}
 
 #[cfg(test)]
 mod tests {

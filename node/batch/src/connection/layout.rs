@@ -84,7 +84,7 @@ impl Scanner {
     }
 }
 
-fn varint(rest: &mut &[u8]) -> Option<usize> {
+pub(crate) fn varint(rest: &mut &[u8]) -> Option<usize> {
     let mut value = 0_u32;
     for shift in (0..32).step_by(7) {
         let byte = *rest.split_off_first()?;

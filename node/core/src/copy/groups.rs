@@ -19,12 +19,33 @@ const SUPERSEDED_MARK: &str = "tidewire superseded";
 pub type PartitionKey = (String, u32);
 
 /// A committed offset.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Commit {
     /// The offset of the next record to read.
     pub offset: i64,
     /// The metadata committed with it.
     pub metadata: String,
+    /// The number of later offsets that a share group has acknowledged, if that is known.
+    pub acknowledged: Option<u64>,
+}
+
+impl Commit {
+    /// Returns the progress of a share group. `end` is an end offset of the partition from before `lag` was read.
+    /// Kafka advances a start offset late, so without lag, the end takes its place.
+    #[must_use]
+    pub fn of_share_group(start_offset: i64, lag: Option<i64>, end: Option<i64>) -> Self {
+        let offset =
+            end.filter(|_| lag == Some(0)).map_or(start_offset, |end| end.max(start_offset));
+        let acknowledged =
+            end.zip(lag).map(|(end, lag)| u64::try_from(end - offset - lag).unwrap_or(0));
+        Self { offset, metadata: String::new(), acknowledged }
+    }
+
+    /// Whether a share group has acknowledged records after the offset.
+    #[must_use]
+    pub fn is_exceeded(&self) -> bool {
+        self.acknowledged > Some(0)
+    }
 }
 
 /// A source offset and the target offset that was committed for it.
@@ -118,7 +139,7 @@ impl PartitionOffsets {
     /// Returns the translation that the target offset is, unless a consumer committed it.
     #[must_use]
     pub fn own_commit(&self) -> Option<TranslatedOffset> {
-        let target = self.target.as_ref()?;
+        let target = self.target.as_ref().filter(|it| !it.is_exceeded())?;
         let recorded = [self.history.pending, self.history.written].into_iter().flatten();
         TranslatedOffset::from_mark(target)
             .into_iter()
@@ -167,7 +188,9 @@ impl PartitionOffsets {
         };
         let has_continued =
             !self.history.is_of_other_task && self.history.written.is_some_and(is_start);
-        Some(translation.offset) == target || (has_continued && on_target == Membership::Active)
+        let is_exceeded = self.target.as_ref().is_some_and(Commit::is_exceeded);
+        (Some(translation.offset) == target && !is_exceeded)
+            || (has_continued && on_target == Membership::Active)
     }
 
     /// Whether the task wrote the target offset, and the source no longer has one.
@@ -195,7 +218,7 @@ impl PartitionOffsets {
         let metadata = if is_marked { String::new() } else { source.metadata.clone() };
         Some((
             TranslatedOffset { source_offset: source.offset, target_offset: offset, is_exact },
-            Commit { offset, metadata },
+            Commit { offset, metadata, acknowledged: None },
         ))
     }
 
@@ -280,7 +303,7 @@ mod tests {
     use super::*;
 
     fn commit(offset: i64, metadata: &str) -> Option<Commit> {
-        Some(Commit { offset, metadata: metadata.to_owned() })
+        Some(Commit { offset, metadata: metadata.to_owned(), acknowledged: None })
     }
 
     fn exact(source_offset: i64, target_offset: i64) -> Option<TranslatedOffset> {
@@ -323,6 +346,23 @@ mod tests {
         };
         assert!(is_exact(90, Membership::Active));
         assert!(!is_exact(90, Membership::Empty) && !is_exact(10, Membership::Active));
+    }
+
+    #[test]
+    fn share_group_is_judged_by_its_lag() {
+        let progress = |lag| Commit::of_share_group(70, lag, Some(100));
+        let parts = [None, Some(0), Some(10), Some(30), Some(35)]
+            .map(progress)
+            .map(|it| (it.offset, it.acknowledged));
+        assert_eq!(
+            parts,
+            [(70, None), (100, Some(0)), (70, Some(20)), (70, Some(0)), (70, Some(0))]
+        );
+
+        let history = CommitHistory { written: exact(60, 70), ..Default::default() };
+        let on_target = |lag| offsets(Some(progress(Some(lag))), history, Precision::Exact);
+        assert!(!on_target(30).has_moved());
+        assert!(on_target(10).has_moved() && !on_target(10).has_moved_exactly(Membership::Empty));
     }
 
     #[test]

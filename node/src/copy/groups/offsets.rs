@@ -266,8 +266,8 @@ impl GroupOffsets {
         // The offsets of a share group can be removed only by topic, and shards divide a topic.
         let may_remove = mode != CommitMode::Cutover && !group.has_used_target() && !group.is_share;
         let marks_commits = !self.log.is_durable() && !group.is_share;
-        // A start offset does not expire. Setting it again discards what a trial has acknowledged after it.
-        let renews = mode == if group.is_share { CommitMode::Cutover } else { CommitMode::Renewal };
+        // A start offset does not expire, and setting it discards the acknowledgements after it.
+        let renews = mode == CommitMode::Renewal && !group.is_share;
         // It may be a share group, whose offsets were then not read.
         let keeps_history = group.on_source == Membership::Unknown;
         let (mut changes, mut is_different) = (Vec::new(), false);
@@ -278,7 +278,9 @@ impl GroupOffsets {
                 if marks_commits && commit.metadata.is_empty() {
                     commit.metadata = wanted.mark();
                 }
-                let is_written = offsets.target.as_ref() == Some(&commit);
+                let is_written = (offsets.target.as_ref()).is_some_and(|it| {
+                    (it.offset, &it.metadata) == (commit.offset, &commit.metadata)
+                });
                 is_different |= offsets.target.as_ref().is_none_or(|it| it.offset != commit.offset);
                 if is_written {
                     offsets.history =
@@ -308,16 +310,16 @@ impl GroupOffsets {
     /// Makes the changes, except to offsets that another client has changed since they were read.
     fn apply(&self, Update { group, changes }: &mut Update<'_>) -> Result<(), Fault> {
         let now = self.fetch(&self.target, &self.sources, group)?;
-        changes
-            .retain(|(at, _)| now.get(&self.targets[at]) == group.partitions[at].target.as_ref());
+        let progress = |it: &Commit| (it.offset, it.is_exceeded(), it.metadata.clone());
+        changes.retain(|(at, _)| {
+            now.get(&self.targets[at]).map(progress)
+                == group.partitions[at].target.as_ref().map(progress)
+        });
         let (mut commits, mut removals) = (Vec::new(), Vec::new());
         for (at, wanted) in changes.iter() {
             match wanted {
                 Some((_, commit)) => commits.push(group_offset(&self.targets[at], commit.clone())),
-                None => removals.push(group_offset(
-                    &self.targets[at],
-                    Commit { offset: 0, metadata: String::new() },
-                )),
+                None => removals.push(group_offset(&self.targets[at], Commit::default())),
             }
         }
         self.target.set_offsets(group, &commits)?;

@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidewire_kafka::topics::GroupOffset;
+use tidewire_kafka::Isolation;
+use tidewire_kafka::topics::{GroupOffset, OffsetSpec};
 use tidewire_node_core::copy::{Commit, Group, Membership, PartitionKey};
 use tidewire_shared::Fault;
 
@@ -56,9 +57,30 @@ impl ClusterClient {
         group: &Group,
     ) -> Result<BTreeMap<PartitionKey, Commit>, Fault> {
         match group.is_share {
-            true => self.shares.offsets(&group.name).map(by_partition),
+            true => self.share_offsets(&group.name),
             false => self.topics.group_offsets(&group.name, REQUEST_TIMEOUT).map(by_partition),
         }
+    }
+
+    /// Describes the group twice, because its lag must be newer than the end offsets.
+    fn share_offsets(&self, group: &str) -> Result<BTreeMap<PartitionKey, Commit>, Fault> {
+        let known = self.shares.partitions(group)?;
+        if known.is_empty() {
+            return Ok(BTreeMap::new());
+        }
+        let names = Vec::from_iter(known.iter().map(|it| (it.at.0.as_str(), it.at.1)));
+        let ends = self.topics.offsets(
+            &names,
+            OffsetSpec::Latest(Isolation::Uncommitted),
+            REQUEST_TIMEOUT,
+        )?;
+        let ends = known.iter().zip(ends).map(|(it, end)| Ok((&it.at, unless_refused(end)?)));
+        let ends = ends.collect::<Result<BTreeMap<_, _>, Fault>>()?;
+        let offsets = self.shares.partitions(group)?.into_iter().map(|it| {
+            let end = ends.get(&it.at).copied().flatten();
+            (it.at, Commit::of_share_group(it.start_offset, it.lag, end))
+        });
+        Ok(offsets.collect())
     }
 
     /// Returns at least the offsets of a group in some partitions.
@@ -85,14 +107,14 @@ impl ClusterClient {
 
 fn by_partition(offsets: Vec<GroupOffset>) -> BTreeMap<PartitionKey, Commit> {
     let entry = |GroupOffset { topic, partition, offset, metadata }| {
-        ((topic, partition), Commit { offset, metadata })
+        ((topic, partition), Commit { offset, metadata, acknowledged: None })
     };
     offsets.into_iter().map(entry).collect()
 }
 
 pub(super) fn group_offset(
     (topic, partition): &PartitionKey,
-    Commit { offset, metadata }: Commit,
+    Commit { offset, metadata, .. }: Commit,
 ) -> GroupOffset {
     GroupOffset { topic: topic.clone(), partition: *partition, offset, metadata }
 }

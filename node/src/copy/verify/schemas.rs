@@ -23,8 +23,10 @@ pub(super) fn compare(
         return Ok(Vec::new());
     };
     let progress = |activity| verification.progress(activity);
+    // A plan shows why missing schemas are not being copied.
+    let action = if settings.sync { Action::Plan } else { Action::Compare };
     let check = Registries::new(settings)
-        .and_then(|mut it| SchemaCheck::run(&mut it, source, topics, Action::Compare, &progress));
+        .and_then(|mut it| SchemaCheck::run(&mut it, source, topics, action, &progress));
     verification.check()?;
     let check = match check {
         Ok(check) => check,
@@ -38,7 +40,7 @@ pub(super) fn compare(
         let subject = subject(&topic.source, &topic.target);
         match result {
             Ok(report) if report.used.is_empty() => None,
-            Ok(report) => Some(counted(subject, &report, settings.sync)),
+            Ok(report) => Some(counted(subject, report, settings.sync)),
             Err(fault) => Some(unknown(subject, &fault)),
         }
     });
@@ -54,7 +56,8 @@ fn unknown(subject: pb::Comparison, fault: &Fault) -> pb::Comparison {
     inconclusive(subject, &fault.to_string(), &fault.remedy)
 }
 
-fn counted(subject: pb::Comparison, report: &SchemaReport, syncs: bool) -> pb::Comparison {
+fn counted(subject: pb::Comparison, mut report: SchemaReport, syncs: bool) -> pb::Comparison {
+    report.missing.append(&mut report.pending);
     let problem = report.problem(&subject.source, syncs);
     let verdict = if problem.is_some() { pb::Verdict::Differs } else { pb::Verdict::Match };
     let reason = problem.map(|fault| pb::InconclusiveReason {

@@ -214,8 +214,9 @@ impl GroupChecks<'_> {
 pub fn share_warning(group: &Group, ends: &BTreeMap<PartitionKey, Option<i64>>) -> Option<String> {
     let moving = group.partitions.iter().filter(|(_, offsets)| !offsets.has_moved());
     let unsettled = moving.filter_map(|(at, offsets)| {
-        let start = offsets.source.as_ref()?.offset;
-        Some(ends.get(at)?.map(|end| u64::try_from(end - start).unwrap_or(0)))
+        let start = offsets.source.as_ref()?;
+        let unread = ends.get(at)?.map(|end| u64::try_from(end - start.offset).unwrap_or(0));
+        Some(start.acknowledged.or(unread))
     });
     let unsettled: Vec<_> = unsettled.collect();
     if !group.is_share || !group.is_synchronized || unsettled.is_empty() {
@@ -224,7 +225,7 @@ pub fn share_warning(group: &Group, ends: &BTreeMap<PartitionKey, Option<i64>>) 
     let repeats = match unsettled.into_iter().sum() {
         Some(0) => "receives no record again".to_owned(),
         Some(records) => format!(
-            "may receive {} again: any after its start offsets that it has already acknowledged",
+            "may receive {} again, which it has acknowledged after its start offsets",
             Count { records, is_bound: true }
         ),
         None => {
@@ -275,8 +276,9 @@ fn inexact(group: &Group, offsets: &Offsets<'_>) -> Option<Finding> {
 
 fn not_synchronized(group: &Group, offsets: &Offsets<'_>) -> Option<Finding> {
     let partitions = select(offsets, |it| !group.is_synchronized && !it.has_moved())?;
+    let prefix = if group.is_share { "share." } else { "" };
     let message = format!(
-        "reads {partitions}, but is not in syncGroups, so auto.offset.reset decides where it starts"
+        "reads {partitions}, but is not in syncGroups, so {prefix}auto.offset.reset decides where it starts"
     );
     Some(finding("not_synchronized", group, message, "add it to syncGroups"))
 }

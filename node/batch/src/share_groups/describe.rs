@@ -1,0 +1,117 @@
+//! DescribeShareGroupOffsets up to version 1. The protocol crate has only version 0, whose response lacks the
+//! lag, and a start offset alone can be far behind what a group has acknowledged.
+
+use anyhow::Result;
+use kafka_protocol::messages::DescribeShareGroupOffsetsRequest;
+use kafka_protocol::protocol::buf::{ByteBuf, ByteBufMut};
+use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion};
+use tidewire_node_core::copy::PartitionKey;
+
+const UUID_BYTES: usize = 16;
+
+/// A request for one group. It is the same in both versions.
+pub(crate) struct DescribeRequest(pub(super) DescribeShareGroupOffsetsRequest);
+
+/// The response for one group.
+#[derive(Default)]
+pub(crate) struct DescribeResponse {
+    pub(crate) throttle_time_ms: i32,
+    /// Absent if the response has no group.
+    pub(super) error_code: Option<i16>,
+    /// Each with its error code.
+    pub(super) partitions: Vec<(SharePartition, i16)>,
+}
+
+/// The progress of a share group in one partition.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SharePartition {
+    /// The partition.
+    pub at: PartitionKey,
+    /// Every earlier record is acknowledged.
+    pub start_offset: i64,
+    /// The number of later offsets that are not acknowledged, if the broker knows it.
+    pub lag: Option<i64>,
+}
+
+impl Encodable for DescribeRequest {
+    fn encode<B: ByteBufMut>(&self, buf: &mut B, _version: i16) -> Result<()> {
+        self.0.encode(buf, 0)
+    }
+
+    fn compute_size(&self, _version: i16) -> Result<usize> {
+        self.0.compute_size(0)
+    }
+}
+
+impl HeaderVersion for DescribeRequest {
+    fn header_version(_version: i16) -> i16 {
+        2
+    }
+}
+
+impl HeaderVersion for DescribeResponse {
+    fn header_version(_version: i16) -> i16 {
+        1
+    }
+}
+
+impl Decodable for DescribeResponse {
+    fn decode<B: ByteBuf>(buf: &mut B, version: i16) -> Result<Self> {
+        let mut response = Self { throttle_time_ms: buf.try_get_i32()?, ..Self::default() };
+        for _ in 0..length(buf)? {
+            let _group = text(buf)?;
+            for _ in 0..length(buf)? {
+                let topic = text(buf)?;
+                buf.try_get_bytes(UUID_BYTES)?;
+                for _ in 0..length(buf)? {
+                    let at = (topic.clone(), buf.try_get_u32()?);
+                    let start_offset = buf.try_get_i64()?;
+                    let _leader_epoch = buf.try_get_i32()?;
+                    let lag = (version >= 1).then(|| buf.try_get_i64()).transpose()?;
+                    let partition =
+                        SharePartition { at, start_offset, lag: lag.filter(|it| *it >= 0) };
+                    response.partitions.push((partition, outcome(buf)?));
+                }
+                skip_tags(buf)?;
+            }
+            response.error_code = Some(outcome(buf)?);
+        }
+        Ok(response)
+    }
+}
+
+/// Reads the end of a group or partition, and returns its error code.
+fn outcome(buf: &mut impl ByteBuf) -> Result<i16> {
+    let error_code = buf.try_get_i16()?;
+    let _message = text(buf)?;
+    skip_tags(buf)?;
+    Ok(error_code)
+}
+
+fn text(buf: &mut impl ByteBuf) -> Result<String> {
+    let length = length(buf)?;
+    Ok(String::from_utf8(buf.try_get_bytes(length)?.into())?)
+}
+
+/// Null counts as 0.
+fn length(buf: &mut impl ByteBuf) -> Result<usize> {
+    Ok(varint(buf)?.saturating_sub(1))
+}
+
+fn skip_tags(buf: &mut impl ByteBuf) -> Result<()> {
+    for _ in 0..varint(buf)? {
+        let _tag = varint(buf)?;
+        let size = varint(buf)?;
+        buf.try_get_bytes(size)?;
+    }
+    Ok(())
+}
+
+fn varint(buf: &mut impl ByteBuf) -> Result<usize> {
+    let mut rest = buf.chunk();
+    let value =
+        crate::connection::varint(&mut rest).ok_or_else(|| anyhow::anyhow!("invalid length"))?;
+    let size = buf.chunk().len() - rest.len();
+    buf.advance(size);
+    Ok(value)
+}
