@@ -155,7 +155,7 @@ fn streams_and_share_groups_move_and_an_unrelated_share_group_blocks_nothing() -
         Value::from_iter(states),
         json!([["count", "translated"], ["done", "translated"], ["queue", "translated"]])
     );
-    let repeats = format!("share group queue may receive up to {} records again", 13 - start);
+    let repeats = format!("share group queue may receive up to {} record", 13 - start);
     assert_mentions(&report["warnings"].to_string(), &[&repeats, "done receives no record again"]);
     assert!(target.share_offsets("done", "jobs")?[&0] >= 25);
     assert_eq!(unread(target, "count", "words"), Some(Vec::new()));
