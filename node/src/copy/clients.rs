@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use tidewire_batch::ShareGroups;
 use tidewire_kafka::Settings;
-use tidewire_kafka::topics::Topics;
+use tidewire_kafka::topics::{Identity, TopicResults, Topics};
 use tidewire_node_core::facts::topic_ids_differ;
 use tidewire_shared::spec::KafkaTask;
 use tidewire_shared::{Fault, RetryClass};
@@ -56,10 +57,7 @@ impl CurrentTopics {
         if names.is_empty() {
             return Ok(Self(BTreeMap::new()));
         }
-        let responses = cluster.retry_if_stale(
-            || cluster.identify(&names, REQUEST_TIMEOUT),
-            |responses| responses.iter().any(|(_, response)| matches!(response, Ok(None))),
-        )?;
+        let responses = identify_confirmed(cluster, &names, REQUEST_TIMEOUT)?;
         let known = responses.into_iter().filter_map(|(name, it)| Some((name, it.ok()?)));
         Ok(Self(known.map(|(name, topic)| (name, topic.map(|it| it.id))).collect()))
     }
@@ -68,6 +66,18 @@ impl CurrentTopics {
     pub(super) fn lacks(&self, name: &str, id: (i64, i64)) -> bool {
         self.0.get(name).is_some_and(|now| now.is_none_or(|now| topic_ids_differ(now, id)))
     }
+}
+
+/// Identifies topics, and asks again if one is missing, because a broker's metadata may be stale.
+pub(super) fn identify_confirmed(
+    cluster: &Topics,
+    names: &[&str],
+    timeout: Duration,
+) -> Result<TopicResults<Identity>, Fault> {
+    cluster.retry_if_stale(
+        || cluster.identify(names, timeout),
+        |responses| responses.iter().any(|(_, response)| matches!(response, Ok(None))),
+    )
 }
 
 /// Returns the client settings for the task's source cluster.

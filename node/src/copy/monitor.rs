@@ -9,6 +9,7 @@ use tidewire_kafka::topics::Topics;
 use tidewire_node_core::copy::{Layout, SourceTopic, check_same_cluster, check_same_topic};
 use tidewire_shared::{Fault, RetryClass};
 
+use super::clients::identify_confirmed;
 use super::metadata_sync::SyncRunner;
 use super::state::CopyState;
 use crate::fault_point::interval;
@@ -49,10 +50,7 @@ impl SourceIdentity {
         if names.is_empty() {
             return Ok(Vec::new());
         }
-        let responses = self.topics.retry_if_stale(
-            || self.topics.identify(&names, REQUEST_TIMEOUT),
-            |responses| responses.iter().any(|(_, response)| matches!(response, Ok(None))),
-        )?;
+        let responses = identify_confirmed(&self.topics, &names, REQUEST_TIMEOUT)?;
         check_same_cluster(self.cluster.as_ref(), self.topics.cluster_id().as_ref())?;
         let checked =
             self.expected.iter().zip(responses).map(|((name, expected), (_, response))| {

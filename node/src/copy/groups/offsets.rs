@@ -363,9 +363,14 @@ fn for_each(groups: &mut [Group], work: impl Fn(&mut Group) -> Result<(), Fault>
         let mut outage = None;
         for group in groups.iter_mut().filter(|group| group.fault.is_none()) {
             group.fault = outage.clone().or_else(|| work(group).err());
-            outage = group.fault.clone().filter(|it| it.retry_class() == RetryClass::Connection);
+            outage = outage_of(group);
         }
     });
+}
+
+/// Returns a group's error if further requests would probably wait for the same timeout.
+pub(super) fn outage_of(group: &Group) -> Option<Fault> {
+    group.fault.clone().filter(|it| it.retry_class() == RetryClass::Connection)
 }
 
 /// Returns the offsets of the listed groups. One that cannot be read has none.

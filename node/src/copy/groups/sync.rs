@@ -14,7 +14,7 @@ use tidewire_shared::{Fault, MapPoint, RetryClass};
 
 use super::REQUEST_TIMEOUT;
 use super::lookup::{Clusters, Lookup, distribute, lookups_for};
-use super::offsets::{CommitMode, GroupOffsets, THREADS};
+use super::offsets::{CommitMode, GroupOffsets, THREADS, outage_of};
 use super::requests::Listing;
 use crate::copy::clients::ClusterClient;
 use crate::copy::maps::{MapStore, Maps};
@@ -144,11 +144,7 @@ impl GroupSync {
             return Ok(None);
         };
         offsets.read_sources(&self.source, &mut groups);
-        // Every further read would wait for the same timeout.
-        let outage = |group: &Group| {
-            group.fault.clone().filter(|it| it.retry_class() == RetryClass::Connection)
-        };
-        let outages: Option<Vec<_>> = groups.iter().map(outage).collect();
+        let outages: Option<Vec<_>> = groups.iter().map(outage_of).collect();
         if let Some(fault) = outages.and_then(|mut all| all.pop()) {
             return Err(fault);
         }

@@ -212,6 +212,9 @@ impl GroupChecks<'_> {
 /// Says what a share group that moves may receive again. `ends` has the source's end offsets, where known.
 #[must_use]
 pub fn share_warning(group: &Group, ends: &BTreeMap<PartitionKey, Option<i64>>) -> Option<String> {
+    if !group.is_share || !group.is_synchronized {
+        return None;
+    }
     let moving = group.partitions.iter().filter(|(_, offsets)| !offsets.has_moved());
     let unsettled = moving.filter_map(|(at, offsets)| {
         let start = offsets.source.as_ref()?;
@@ -219,7 +222,7 @@ pub fn share_warning(group: &Group, ends: &BTreeMap<PartitionKey, Option<i64>>) 
         Some(start.acknowledged.or(unread))
     });
     let unsettled: Vec<_> = unsettled.collect();
-    if !group.is_share || !group.is_synchronized || unsettled.is_empty() {
+    if unsettled.is_empty() {
         return None;
     }
     let repeats = match unsettled.into_iter().sum() {
