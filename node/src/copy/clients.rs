@@ -45,8 +45,8 @@ impl ClusterClient {
     }
 }
 
-/// The IDs of some topics, or `None` for those that do not exist. It omits those that cannot be described.
-pub(super) struct CurrentTopics(BTreeMap<String, Option<(i64, i64)>>);
+/// What some topics are now: `None` for one that does not exist, or why it cannot be described.
+pub(super) struct CurrentTopics(BTreeMap<String, Result<Option<Identity>, Fault>>);
 
 impl CurrentTopics {
     pub(super) fn read<'n>(
@@ -57,14 +57,18 @@ impl CurrentTopics {
         if names.is_empty() {
             return Ok(Self(BTreeMap::new()));
         }
-        let responses = identify_confirmed(cluster, &names, REQUEST_TIMEOUT)?;
-        let known = responses.into_iter().filter_map(|(name, it)| Some((name, it.ok()?)));
-        Ok(Self(known.map(|(name, topic)| (name, topic.map(|it| it.id))).collect()))
+        Ok(Self(identify_confirmed(cluster, &names, REQUEST_TIMEOUT)?.into_iter().collect()))
     }
 
     /// Whether a topic is known to be deleted, or to have another ID. `(0, 0)` stands for any ID.
     pub(super) fn lacks(&self, name: &str, id: (i64, i64)) -> bool {
-        self.0.get(name).is_some_and(|now| now.is_none_or(|now| topic_ids_differ(now, id)))
+        let Some(Ok(now)) = self.0.get(name) else { return false };
+        now.as_ref().is_none_or(|now| topic_ids_differ(now.id, id))
+    }
+
+    /// Returns why a topic cannot be described, if so.
+    pub(super) fn fault(&self, name: &str) -> Option<Fault> {
+        self.0.get(name)?.as_ref().err().cloned()
     }
 }
 

@@ -92,7 +92,7 @@ fn maps(
     Ok(inverted.collect())
 }
 
-/// Fails the lookups in partitions whose logs are no longer those that their maps describe.
+/// Fails the lookups in partitions whose logs may no longer be those that their maps describe.
 fn refuse_other_logs(
     source: Option<&ClusterClient>,
     copied: &TopicPositions,
@@ -113,9 +113,10 @@ fn refuse_other_logs(
             let message = "was deleted or recreated after it was copied";
             Fault::new(FaultKind::SourceState, format!("source topic {topic}"), message)
         });
-        if let Some(fault) =
-            replaced.or_else(|| recorded_divergence(topic, lookup.from.1, copy, known))
-        {
+        let fault = replaced
+            .or_else(|| current.as_ref()?.fault(topic))
+            .or_else(|| recorded_divergence(topic, lookup.from.1, copy, known));
+        if let Some(fault) = fault {
             lookup.results = Err(fault);
         }
     }
