@@ -9,6 +9,7 @@
 //! A repair compares in the same way. The comparison itself is in [`tidewire_node_core::cdc::verify`].
 
 mod encode;
+mod heap;
 mod repair;
 mod scan;
 mod spill;
@@ -24,7 +25,7 @@ use tidewire_node_core::cdc::facts::ChildTable;
 use tidewire_node_core::cdc::relation::Relation;
 use tidewire_node_core::cdc::table_rules::TableRule;
 use tidewire_node_core::cdc::verify::{
-    Caveat, Collector, Difference, Fold, Mismatch, RowIdentity, Tally, TopicRecord, Verdict,
+    Caveat, Collector, Difference, Entry, Fold, Mismatch, RowIdentity, Tally, TopicRecord, Verdict,
     format_obstacle,
 };
 use tidewire_postgres::inheritance::uncaptured_children;
@@ -50,6 +51,8 @@ const WAIT_INTERVAL: Duration = Duration::from_millis(50);
 const WRITERS_TIMEOUT: Duration = Duration::from_secs(30);
 /// The memory for the keys that are compared at one time.
 const FOLD_BYTES_MAX: usize = 32 << 20;
+/// More threads would wait for the one that encodes the rows and stores the entries.
+const THREADS_MAX: usize = 4;
 
 /// Starts a verification. Fails at once if this node lacks the task's secrets, so that the leader
 /// can try another.
@@ -263,7 +266,7 @@ impl Run<'_> {
             let database = rule.rename.database.as_ref().unwrap_or(&source.database).clone();
             (database, output_name(name, rule))
         }));
-        let collector = Collector::new(format, identity, exclusive);
+        let collector = Collector::new(format, identity, exclusive).with_threads(threads());
         let mut collector = match self.mode {
             Mode::Verify if self.request.show_keys => collector.showing_keys(),
             Mode::Verify => collector,
@@ -290,14 +293,8 @@ impl Run<'_> {
         neighbours.iter().for_each(|(database, name)| collector.add_neighbour(database, name));
         self.wait_for_delivery().await?;
         let (mut entries, mut avro) = (Vec::new(), AvroDecoder::new(&self.task.format)?);
-        let trimmed = window.read(self.verification, |record| {
-            let [key, value] =
-                [record.key, record.value].map(|bytes| bytes.map(|it| avro.decode(it)).transpose());
-            let (key, value) = (key?, value?);
-            collector.add_record(
-                TopicRecord { readable_key: key.as_deref(), value: value.as_deref(), ..record },
-                &mut entries,
-            );
+        let trimmed = window.read(self.verification, |records| {
+            add_records(&mut collector, &mut avro, records, &mut entries)?;
             entries.drain(..).try_for_each(|entry| spill.push(&entry))
         })?;
         for table in tables.iter_mut() {
@@ -381,6 +378,33 @@ impl Run<'_> {
             ..result
         }
     }
+}
+
+/// Returns the number of threads that parse rows and records.
+fn threads() -> usize {
+    std::thread::available_parallelism().map_or(1, |cores| cores.get().min(THREADS_MAX))
+}
+
+/// Adds records to a comparison, as JSON if they are Avro of a schema registry.
+fn add_records(
+    collector: &mut Collector,
+    avro: &mut AvroDecoder,
+    records: &[TopicRecord<'_>],
+    entries: &mut Vec<Entry>,
+) -> Result<(), Fault> {
+    let mut decoded = Vec::with_capacity(records.len());
+    for record in records {
+        let [key, value] =
+            [record.key, record.value].map(|bytes| bytes.map(|it| avro.decode(it)).transpose());
+        decoded.push((key?, value?));
+    }
+    let readable = records.iter().zip(&decoded).map(|(record, (key, value))| TopicRecord {
+        readable_key: key.as_deref(),
+        value: value.as_deref(),
+        ..*record
+    });
+    collector.add_records(&Vec::from_iter(readable), entries);
+    Ok(())
 }
 
 /// Returns the schema and the table name that records use.

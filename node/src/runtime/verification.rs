@@ -54,16 +54,30 @@ pub(crate) fn spawn(
         delivered: Lsn::ZERO,
         abandoned_at: Instant::now() + POLL_TIMEOUT,
     })));
-    let shared = verification.clone();
+    let (shared, ended) = (verification.clone(), verification.clone());
+    spawn_runtime(
+        "verify",
+        async move || compare(&shared).await,
+        move |result| {
+            drop(permit);
+            let mut state = lock(&ended.0);
+            (state.update.done, state.fault) = (true, result.err());
+        },
+    )?;
+    Ok(verification)
+}
+
+/// Runs `work` on a new thread with its own runtime, and passes its result to `finish`.
+pub(crate) fn spawn_runtime(
+    name: &str,
+    work: impl AsyncFnOnce() -> Result<(), Fault> + Send + 'static,
+    finish: impl FnOnce(Result<(), Fault>) + Send + 'static,
+) -> Result<(), Fault> {
     let run = move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let result = runtime.map_err(internal).and_then(|it| it.block_on(compare(&shared)));
-        drop(permit);
-        let mut state = lock(&shared.0);
-        (state.update.done, state.fault) = (true, result.err());
+        finish(runtime.map_err(internal).and_then(|it| it.block_on(work())));
     };
-    std::thread::Builder::new().name("verify".to_owned()).spawn(run).map_err(internal)?;
-    Ok(verification)
+    std::thread::Builder::new().name(name.to_owned()).spawn(run).map(drop).map_err(internal)
 }
 
 /// Answers the leader's poll or cancellation.
@@ -77,7 +91,7 @@ pub(crate) fn poll(order: &Verify) -> Result<VerifyTaskResponse, Fault> {
     verification.keep_alive(Lsn(order.delivered_lsn));
     let mut state = lock(&verification.0);
     if !state.update.done {
-        // The thread holds the only other reference until it ends.
+        // The thread holds the only other references until it ends.
         if Arc::strong_count(&verification.0) == 1 {
             return Err(internal("ended unexpectedly"));
         }
@@ -142,6 +156,6 @@ fn abandoned() -> Fault {
         .remedy("verify again")
 }
 
-fn internal(error: impl std::fmt::Display) -> Fault {
+pub(crate) fn internal(error: impl std::fmt::Display) -> Fault {
     Fault::new(FaultKind::Internal, "verification", error).remedy("see the node's log")
 }

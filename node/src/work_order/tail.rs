@@ -122,15 +122,19 @@ fn decode_json(reader: &dyn RecordReader, record: &pb::Record) -> Option<pb::Row
     };
     Some(pb::RowChange {
         operation: operation.to_owned(),
-        table: change.table,
+        table: change.table.into_owned(),
         before: columns(change.before),
         after: columns(change.after),
         ..pb::RowChange::default()
     })
 }
 
-fn columns(row: Row) -> Vec<pb::ColumnValue> {
-    row.into_iter().map(|(name, value)| pb::ColumnValue { name, value }).collect()
+fn columns(row: Row<'_>) -> Vec<pb::ColumnValue> {
+    let columns = row.into_iter().map(|(name, value)| pb::ColumnValue {
+        name: name.into_owned(),
+        value: value.map(Into::into),
+    });
+    columns.collect()
 }
 
 /// Replaces an Avro key or value with its JSON.

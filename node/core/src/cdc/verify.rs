@@ -10,11 +10,14 @@
 //! * `report` decides what the counts prove.
 
 mod collect;
+mod entry;
 mod fold;
 mod identity;
+mod parallel;
 mod report;
 
-pub use collect::{BUCKETS, Collector, EncodedRows, Entry, TopicRecord};
+pub use collect::{Collector, EncodedRows, TopicRecord};
+pub use entry::{BUCKETS, Entry};
 pub use fold::{Correction, Difference, Fold};
 pub use identity::RowIdentity;
 pub use report::{Caveat, Mismatch, Tally, Verdict, format_obstacle};

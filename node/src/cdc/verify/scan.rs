@@ -4,15 +4,15 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tidewire_node_core::cdc::relation::Relation;
-use tidewire_node_core::cdc::snapshot::ChunkLimits;
 use tidewire_node_core::cdc::verify::Collector;
-use tidewire_postgres::snapshot::{ScanOrder, TableReader};
 use tidewire_shared::{Fault, FaultKind, ScanRange};
 
 use super::encode::{RowEncoder, RowFormat};
+use super::heap::{Heap, HeapChunk};
 use super::repair::{CHECK_ROWS_MAX, no_key, too_large};
 use super::spill::Spill;
 use super::{Mode, Run, Table, WAIT_INTERVAL, Window};
+use crate::runtime::verification::internal;
 
 impl Run<'_> {
     /// Adds a table and its rows to a comparison. Sets `table.index` as soon as the table is added.
@@ -29,7 +29,7 @@ impl Run<'_> {
             Fault::new(FaultKind::SourceBusy, format!("table {name}"), message)
                 .remedy("verify again")
         };
-        let mut reader = TableReader::open(&self.source, &self.objects.names()).await?;
+        let mut chunks = self.heap(table).read()?;
         let format = RowFormat {
             task: self.task,
             tables: self.objects.tables(),
@@ -38,15 +38,18 @@ impl Run<'_> {
             money_scale: self.money_scale,
             mode: self.mode,
         };
-        let mut encoder = RowEncoder::new(format, reader.charset().cloned())?;
         let (mut entries, mut rows, started) = (Vec::new(), 0, Instant::now());
-        let mut order = None;
-        reader.configure(ScanOrder::Heap, self.objects.tables().rule(name));
-
-        reader.start(table.oid, None);
-        while !reader.is_scanned() {
+        let (mut encoder, mut order, mut is_scanned) = (None, None, false);
+        while !is_scanned {
             self.verification.progress(format!("reading table {name}: {rows} rows"))?;
-            let chunk = reader.next(ChunkLimits::default()).await?.ok_or_else(altered)?;
+            let HeapChunk { chunk, charset, is_last } =
+                chunks.recv().await.ok_or_else(|| internal("its scan ended unexpectedly"))??;
+            let chunk = chunk.ok_or_else(altered)?;
+            let encoder = match &mut encoder {
+                Some(encoder) => encoder,
+                None => encoder.insert(RowEncoder::new(format, charset)?),
+            };
+            is_scanned = is_last;
             let (relation, encoded) = encoder.encode(&chunk).await?.ok_or_else(altered)?;
             if relation.rekeyed(&self.task.format.debezium)?.is_some() {
                 let message = "has Debezium's record key, which need not identify a row";
@@ -82,6 +85,15 @@ impl Run<'_> {
         }
         table.index.into_iter().for_each(|index| collector.finish_table(index));
         Ok(())
+    }
+
+    fn heap(&self, table: &Table) -> Heap {
+        Heap {
+            source: self.source.clone(),
+            publications: self.objects.names().into_iter().map(str::to_owned).collect(),
+            oid: table.oid,
+            rule: self.objects.tables().rule(&table.name).cloned(),
+        }
     }
 
     /// Waits until `snapshot.rowsPerSecond` permits the rows that were read.

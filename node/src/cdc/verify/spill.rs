@@ -153,7 +153,7 @@ mod tests {
                 readable_key: None,
                 value,
             };
-            collector.add_record(record, &mut entries);
+            collector.add_records(&[record], &mut entries);
         }
         let (mut spill, mut fold) = (Spill::new(), Fold::new(collector));
         entries.iter().try_for_each(|entry| spill.push(entry)).unwrap();

@@ -47,12 +47,12 @@ impl<'a> Window<'a> {
         Ok(self.starts.iter().zip(lows).map(|(start, low)| start.abs_diff(low)).sum())
     }
 
-    /// Passes every record up to the topic's current end to `accept`. Returns whether retention has
+    /// Passes the records up to the topic's current end to `accept`. Returns whether retention has
     /// removed earlier records.
     pub(super) fn read(
         &self,
         verification: &Verification,
-        mut accept: impl FnMut(TopicRecord<'_>) -> Result<(), Fault>,
+        mut accept: impl FnMut(&[TopicRecord<'_>]) -> Result<(), Fault>,
     ) -> Result<bool, Fault> {
         let partitions = partitions(self.topics, self.topic)?;
         // The last stable offset can still be before a transaction that has just committed.
@@ -71,11 +71,12 @@ impl<'a> Window<'a> {
         while let before @ 1.. = remaining(&reader) {
             let percent = (total - before) * 100 / total;
             verification.progress(format!("reading topic {}: {percent}%", self.topic))?;
-            for record in reader.next(POLL_TIMEOUT)?.iter().flat_map(Fetched::records) {
+            let fetched = reader.next(POLL_TIMEOUT)?;
+            let records = fetched.iter().flat_map(Fetched::records).map(|record| {
                 let SourceRecord { slot, offset, key, value, .. } = record;
                 let in_window = self.starts.get(slot).is_none_or(|start| offset >= *start);
                 let (_, partition) = partitions[slot];
-                accept(TopicRecord {
+                TopicRecord {
                     partition,
                     offset,
                     timestamp: record.timestamp.millis(),
@@ -83,8 +84,9 @@ impl<'a> Window<'a> {
                     key,
                     readable_key: key,
                     value,
-                })?;
-            }
+                }
+            });
+            accept(&Vec::from_iter(records))?;
             if remaining(&reader) < before {
                 advanced_at = Instant::now();
             } else if advanced_at.elapsed() > STALL_TIMEOUT {

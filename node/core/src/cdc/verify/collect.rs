@@ -1,12 +1,15 @@
-//! Reduces source rows and delivered records to entries: hashes of a key and of each column.
+//! Reduces source rows and delivered records to entries.
+//!
+//! Parsing and hashing change no state, so they run on several threads. What a record means for its table
+//! or for later records is returned as a [`Finding`], and applied in offset order.
 
 use std::collections::{HashMap, HashSet};
-use std::hash::{DefaultHasher, Hash, Hasher};
 
-use bincode::{Decode, Encode};
 use tidewire_shared::spec::{Format, FormatKind, TableName};
 
+use super::entry::{Effect, Entry, Event, NOT_CARRIED, NULL, PositionFilter, hash, wide_hash};
 use super::identity::RowIdentity;
+use super::parallel;
 use super::report::{Caveat, Tally};
 use crate::cdc::batch::ChangeBatch;
 use crate::cdc::change::{Operation, Value};
@@ -15,73 +18,9 @@ use crate::cdc::encode::{EncodedBatch, column_name, flattened_reader, reader_for
 use crate::cdc::envelope::payload;
 use crate::cdc::relation::Relation;
 
-/// The number of buckets into which [`Entry::bucket`] divides the keys.
-pub const BUCKETS: usize = 64;
 /// A longer key is cut, so that the memory per key is bounded.
 const LABEL_BYTES_MAX: usize = 200;
 const CLOCK_SKEW_MS: i64 = 2_000;
-const POSITION_FILTER_WORDS: usize = 1 << 20;
-
-/// The hash of a column's value, or one of the two constants below.
-pub(super) type Cell = u64;
-pub(super) const NOT_CARRIED: Cell = 0;
-pub(super) const NULL: Cell = 1;
-
-/// A source row, or the effect of a record on one key.
-#[derive(Clone, Encode, Decode)]
-pub struct Entry {
-    pub(super) table: usize,
-    /// The hash of the [`RowIdentity`], or of the table and the whole row if the table has no key.
-    pub(super) key: u128,
-    /// `None` for a source row.
-    pub(super) event: Option<Event>,
-    /// Empty for a delete, and if the table has no key.
-    pub(super) cells: Vec<Cell>,
-    /// The key as text. Empty unless keys were requested.
-    pub(super) label: String,
-    /// For a repair, the values of [`Relation::locating_columns`]: as PostgreSQL prints them for a
-    /// source row, and otherwise as the record has them.
-    pub(super) locator: Vec<Option<String>>,
-    /// For a repair, the key of a record that writes a row.
-    pub(super) record_key: Option<Vec<u8>>,
-}
-
-impl Entry {
-    /// Returns the entry's bucket. Each `depth` divides the keys independently of the others.
-    #[must_use]
-    pub fn bucket(&self, depth: u32) -> usize {
-        let [low, ..] = self.key.rotate_right(depth * BUCKETS.ilog2()).to_le_bytes();
-        usize::from(low) % BUCKETS
-    }
-}
-
-impl std::fmt::Debug for Entry {
-    /// Omits the label, which holds row values.
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Entry").field("event", &self.event).finish_non_exhaustive()
-    }
-}
-
-#[derive(Clone, Copy, Debug, Encode, Decode)]
-pub(super) struct Event {
-    pub(super) effect: Effect,
-    pub(super) partition: u32,
-    pub(super) offset: i64,
-    timestamp: i64,
-    pub(super) in_window: bool,
-    pub(super) position: Option<Position>,
-    /// Whether the record has the whole old row, so that its new row may list only what changed.
-    pub(super) has_old_row: bool,
-    /// Whether its key has the columns of another table's key, so that this name may once have been that table's.
-    pub(super) has_foreign_key: bool,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub(super) enum Effect {
-    Insert,
-    Update,
-    Delete,
-}
 
 /// A committed record of the topic.
 #[derive(Clone, Copy, Debug)]
@@ -111,6 +50,32 @@ pub struct EncodedRows<'a> {
     pub values: &'a EncodedBatch,
     /// Their records as [`Output::Addresses`](crate::cdc::encode::Output::Addresses).
     pub addresses: &'a EncodedBatch,
+}
+
+/// A result of parsing a record. The first of each record is one of the first three.
+enum Finding {
+    /// A change, and whether a tombstone may repeat it.
+    Change {
+        partition: u32,
+        expects_tombstone: bool,
+    },
+    /// A tombstone, with the delete that it stands for unless it repeats one. `None` if it is unreadable.
+    Tombstone {
+        partition: u32,
+        delete: Option<Option<Entry>>,
+    },
+    Unreadable {
+        partition: u32,
+    },
+    Entry(Entry),
+    Caveat {
+        table: usize,
+        caveat: Caveat,
+    },
+    Truncate {
+        table: usize,
+        event: Event,
+    },
 }
 
 /// The partition and the key of a record.
@@ -153,6 +118,7 @@ pub struct Collector {
     format: Format,
     identity: RowIdentity,
     show_keys: bool,
+    threads: usize,
     pub(super) repairs: bool,
     /// Whether a row differs if its last record lacks a TOAST value.
     pub(super) restores_values: bool,
@@ -178,6 +144,7 @@ impl Collector {
             format: format.clone(),
             identity,
             show_keys: false,
+            threads: 1,
             repairs: false,
             restores_values: false,
             tables: Vec::new(),
@@ -187,6 +154,12 @@ impl Collector {
             has_unreadable: false,
             partial_inserts: PositionFilter::default(),
         }
+    }
+
+    /// Lets the collector parse on this many threads.
+    #[must_use]
+    pub fn with_threads(self, threads: usize) -> Self {
+        Self { threads, ..self }
     }
 
     /// Makes the tallies list some keys.
@@ -255,30 +228,77 @@ impl Collector {
         let locating =
             changes.relations().first().filter(|_| self.repairs).map(|it| it.locating_columns());
         let records = values.first_records().zip(addresses.first_records());
-        for ((record, keyed), change) in records.zip(changes.changes()) {
+        let rows = Vec::from_iter(records.zip(changes.changes()));
+        out.extend(parallel::flat_map(&rows, self.threads, |((record, keyed), change), out| {
             let is_encoded = !record.dead_letter && !keyed.dead_letter;
             let address = (keyed.partition.unsigned_abs(), addresses.key(keyed));
             let row = self.reader.change(values.value(record)).filter(|_| is_encoded);
-            let Some(mut entry) =
-                row.and_then(|row| self.entry(table, None, address, [&row.after; 2]))
-            else {
-                continue;
-            };
+            let entry = row.and_then(|row| self.entry(table, None, address, [&row.after; 2]));
             let text = |at: &usize| match changes.new_image(change).value(*at) {
                 Value::Text(text) => Some(String::from_utf8_lossy(text).into_owned()),
                 Value::Null | Value::Missing => None,
             };
-            entry.locator = locating.iter().flatten().map(text).collect();
-            out.push(entry);
-        }
+            let locator = locating.iter().flatten().map(text).collect();
+            out.extend(entry.map(|entry| Entry { locator, ..entry }));
+        }));
         let (rows, tally) = (values.counters.insert, &mut self.tables[table].tally);
         tally.rows += rows;
         tally.unverified += rows.saturating_sub((out.len() - before) as u64);
     }
 
-    /// Appends the entries for a record. Records must follow all source rows, and be in offset order
-    /// within each partition.
-    pub fn add_record(&mut self, record: TopicRecord<'_>, out: &mut Vec<Entry>) {
+    /// Appends the entries for records. They must follow all source rows, and be in offset order within each
+    /// partition.
+    pub fn add_records(&mut self, records: &[TopicRecord<'_>], out: &mut Vec<Entry>) {
+        let findings = parallel::flat_map(records, self.threads, |it, out| self.parse(*it, out));
+        out.extend(findings.filter_map(|finding| self.apply(finding)));
+    }
+
+    fn apply(&mut self, finding: Finding) -> Option<Entry> {
+        match finding {
+            Finding::Change { partition, expects_tombstone: true } => {
+                self.after_delete.insert(partition);
+            }
+            Finding::Change { partition, .. } => {
+                self.after_delete.remove(&partition);
+            }
+            Finding::Tombstone { partition, delete } => {
+                if !self.after_delete.remove(&partition) {
+                    self.has_unreadable |= delete.is_none();
+                    return delete?;
+                }
+            }
+            Finding::Unreadable { partition } => {
+                self.after_delete.remove(&partition);
+                self.has_unreadable = true;
+            }
+            Finding::Entry(entry) => {
+                if let Some(Event { effect: Effect::Insert, position: Some(position), .. }) =
+                    entry.event
+                    && entry.cells.contains(&NOT_CARRIED)
+                {
+                    self.partial_inserts.insert(position);
+                }
+                return Some(entry);
+            }
+            Finding::Caveat { table, caveat } => {
+                self.tables[table].tally.caveats.insert(caveat);
+            }
+            Finding::Truncate { table, event } => self.truncate(table, event),
+        }
+        None
+    }
+
+    fn truncate(&mut self, table: usize, event: Event) {
+        let table = &mut self.tables[table];
+        table.truncated_at.insert(event.partition, event.offset);
+        if self.format.debezium.debezium_version.is_some() {
+            let truncate = event.position.map(|(_, lsn)| (event.timestamp, lsn));
+            table.last_truncate = truncate.max(table.last_truncate);
+        }
+        table.tally.caveats.extend(event.in_window.then_some(Caveat::Truncated));
+    }
+
+    fn parse(&self, record: TopicRecord<'_>, out: &mut Vec<Finding>) {
         let TopicRecord { partition, offset, timestamp, in_window, key, value, .. } = record;
         let mut event = Event {
             effect: Effect::Delete,
@@ -290,26 +310,22 @@ impl Collector {
             has_old_row: false,
             has_foreign_key: false,
         };
-        let follows_delete = self.after_delete.remove(&partition);
         let Some(value) = value.filter(|value| !self.reader.is_tombstone(value)) else {
-            if !follows_delete {
-                self.add_tombstone(event, record, out);
-            }
-            return;
+            return out
+                .push(Finding::Tombstone { partition, delete: self.tombstone(event, record) });
         };
         let Some(change) = self.reader.change(value) else {
-            self.has_unreadable = true;
-            return;
+            return out.push(Finding::Unreadable { partition });
         };
-        if change.operation == Operation::Delete && self.reader.has_tombstones() {
-            self.after_delete.insert(partition);
-        }
+        let expects_tombstone =
+            change.operation == Operation::Delete && self.reader.has_tombstones();
+        out.push(Finding::Change { partition, expects_tombstone });
         event.position = change.position;
-        for table in self.by_name.get(&change.table).cloned().unwrap_or_default() {
+        for &table in self.by_name.get(&*change.table).into_iter().flatten() {
             event.has_foreign_key =
                 record.readable_key.is_some_and(|key| self.is_foreign_key(table, key));
-            if self.add_change(table, event, key, &change, out).is_none() {
-                self.tables[table].tally.caveats.insert(Caveat::KeyNotCarried);
+            if self.parse_change(table, event, key, &change, out).is_none() {
+                out.push(Finding::Caveat { table, caveat: Caveat::KeyNotCarried });
             }
         }
     }
@@ -331,26 +347,24 @@ impl Collector {
         !has_columns(own) && others.any(has_columns)
     }
 
-    /// Applies a tombstone that does not follow its delete, as compaction leaves it.
-    fn add_tombstone(&mut self, event: Event, record: TopicRecord<'_>, out: &mut Vec<Entry>) {
+    /// Returns the delete of a tombstone that stands alone, as compaction leaves it, if its table is known.
+    /// The outer `None` is an unreadable key.
+    fn tombstone(&self, event: Event, record: TopicRecord<'_>) -> Option<Option<Entry>> {
         let columns = record.readable_key.and_then(|key| self.reader.tombstone_key(key));
-        match columns.or_else(|| self.deletes_by_address().then(Row::new)) {
-            None => self.has_unreadable = true,
-            Some(key) if self.exclusive && self.tables.iter().any(|it| !it.key.is_empty()) => {
-                out.extend(self.entry(0, Some(event), (event.partition, record.key), [&key; 2]));
-            }
-            Some(_) => {}
-        }
+        let key = columns.or_else(|| self.deletes_by_address().then(Row::new))?;
+        let has_table = self.exclusive && self.tables.iter().any(|it| !it.key.is_empty());
+        let delete = || self.entry(0, Some(event), (event.partition, record.key), [&key; 2]);
+        Some(has_table.then(delete).flatten())
     }
 
     /// Returns `None` if the record does not identify its row.
-    fn add_change(
-        &mut self,
+    fn parse_change(
+        &self,
         index: usize,
         event: Event,
         key: Option<&[u8]>,
-        RowChange { operation, before, after, .. }: &RowChange,
-        out: &mut Vec<Entry>,
+        RowChange { operation, before, after, .. }: &RowChange<'_>,
+        out: &mut Vec<Finding>,
     ) -> Option<()> {
         let with = |effect| Some(Event { effect, ..event });
         let address = (event.partition, key);
@@ -360,7 +374,7 @@ impl Collector {
         let new = match operation {
             Operation::Insert => new()?,
             Operation::Delete => {
-                out.push(old()?);
+                out.push(Finding::Entry(old()?));
                 return Some(());
             }
             // Without an old row, the key is unchanged.
@@ -373,33 +387,20 @@ impl Collector {
                     }
                 }
                 (old, new) => {
-                    out.push(old);
+                    out.push(Finding::Entry(old));
                     new
                 }
             },
             Operation::Truncate => {
-                let table = &mut self.tables[index];
-                table.truncated_at.insert(event.partition, event.offset);
-                if self.format.debezium.debezium_version.is_some() {
-                    let truncate = event.position.map(|(_, lsn)| (event.timestamp, lsn));
-                    table.last_truncate = truncate.max(table.last_truncate);
-                }
-                table.tally.caveats.extend(event.in_window.then_some(Caveat::Truncated));
+                out.push(Finding::Truncate { table: index, event });
                 return Some(());
             }
         };
-        let table = &mut self.tables[index];
-        if keyless && table.columns.iter().any(|name| value([after, before], name).is_none()) {
-            table.tally.caveats.insert(Caveat::KeylessAltered);
+        let mut columns = self.tables[index].columns.iter();
+        if keyless && columns.any(|name| value([after, before], name).is_none()) {
+            out.push(Finding::Caveat { table: index, caveat: Caveat::KeylessAltered });
         }
-        let is_insert = new.event.is_some_and(|event| event.effect == Effect::Insert);
-        if let Some(position) = event.position
-            && is_insert
-            && new.cells.contains(&NOT_CARRIED)
-        {
-            self.partial_inserts.insert(position);
-        }
-        out.push(new);
+        out.push(Finding::Entry(new));
         Some(())
     }
 
@@ -410,7 +411,7 @@ impl Collector {
         index: usize,
         event: Option<Event>,
         (partition, record_key): RecordAddress<'_>,
-        rows: [&Row; 2],
+        rows: [&Row<'_>; 2],
     ) -> Option<Entry> {
         let table = &self.tables[index];
         let mut entry = Entry {
@@ -433,12 +434,16 @@ impl Collector {
             _ => wide_hash((partition, &table.key, key.as_ref()?)),
         };
         if event.is_none_or(|event| event.effect != Effect::Delete) {
-            let cell = |name: &String| match value([rows[0]], name) {
-                None => NOT_CARRIED,
-                Some(None) => NULL,
-                Some(Some(text)) => hash(text).max(NULL + 1),
+            let cell = |(index, name): (usize, &String)| {
+                // A search would take quadratic time for the usual record, which has all columns in order.
+                let in_order = rows[0].get(index).filter(|(column, _)| column == name);
+                match in_order.map(|(_, it)| it.as_deref()).or_else(|| value([rows[0]], name)) {
+                    None => NOT_CARRIED,
+                    Some(None) => NULL,
+                    Some(Some(text)) => hash(text).max(NULL + 1),
+                }
             };
-            entry.cells = table.columns.iter().map(cell).collect();
+            entry.cells = table.columns.iter().enumerate().map(cell).collect();
             if event.is_some() && key.is_some() && !table.locating_columns.is_empty() {
                 let text = |name: &String| value(rows, name).flatten().map(str::to_owned);
                 entry.locator = table.locating_columns.iter().map(text).collect();
@@ -456,43 +461,7 @@ impl Collector {
 }
 
 /// Returns a column's value from the first row that carries it. The inner `None` is NULL.
-fn value<'r, const N: usize>(rows: [&'r Row; N], name: &str) -> Option<Option<&'r str>> {
+fn value<'r, const N: usize>(rows: [&'r Row<'_>; N], name: &str) -> Option<Option<&'r str>> {
     let column = rows.into_iter().flatten().find(|(column, _)| column == name);
     column.map(|(_, value)| value.as_deref())
-}
-
-fn wide_hash(value: impl Hash) -> u128 {
-    u128::from(hash((0, &value))) << 64 | u128::from(hash((1, &value)))
-}
-
-fn hash(value: impl Hash) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    value.hash(&mut hasher);
-    hasher.finish()
-}
-
-/// A set of positions that has a fixed size, at the price of false positives.
-#[derive(Debug, Default)]
-pub(super) struct PositionFilter(Vec<u64>);
-
-impl PositionFilter {
-    fn insert(&mut self, position: Position) {
-        self.0.resize(POSITION_FILTER_WORDS, 0);
-        let (word, bit) = Self::locate(position);
-        self.0[word] |= bit;
-    }
-
-    pub(super) fn contains(&self, position: Position) -> bool {
-        let (word, bit) = Self::locate(position);
-        self.0.get(word).is_some_and(|word| word & bit != 0)
-    }
-
-    pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    fn locate(position: Position) -> (usize, u64) {
-        let hash = hash(position);
-        ((hash >> 32) as usize % POSITION_FILTER_WORDS, 1 << (hash % 64))
-    }
 }

@@ -10,7 +10,8 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use super::collect::{Cell, Collector, Effect, Entry, Event, NOT_CARRIED, NULL};
+use super::collect::Collector;
+use super::entry::{Cell, Effect, Entry, Event, NOT_CARRIED, NULL};
 use super::report::{Caveat, Mismatch, Tally};
 use crate::cdc::change::Address;
 use crate::cdc::encode::reader::Position;

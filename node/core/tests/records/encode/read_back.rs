@@ -12,11 +12,15 @@ fn values(kind: FormatKind, batch: &ChangeBatch) -> Vec<Vec<u8>> {
 }
 
 fn read(value: &[u8]) -> Option<PrintableChange> {
-    reader_for(FormatKind::DtsAvro).printable(value)
+    let reader = reader_for(FormatKind::DtsAvro);
+    let (by_library, in_place) = (reader.printable(value), reader.change(value));
+    let rows = by_library.as_ref().map(|it| (&it.before, &it.after));
+    assert_eq!(in_place.as_ref().map(|it| (&it.before, &it.after)), rows, "the parsers disagree");
+    by_library
 }
 
-fn row(columns: &[(&str, Option<&str>)]) -> Row {
-    columns.iter().map(|(name, value)| ((*name).to_owned(), value.map(str::to_owned))).collect()
+fn row<'a>(columns: &[(&'a str, Option<&'a str>)]) -> Row<'a> {
+    columns.iter().map(|(name, value)| ((*name).into(), value.map(Into::into))).collect()
 }
 
 fn every_operation() -> ChangeBatch {

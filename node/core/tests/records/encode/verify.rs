@@ -100,7 +100,7 @@ impl Fixture {
                     readable_key: key,
                     value,
                 };
-                collector.add_record(record, &mut entries);
+                collector.add_records(&[record], &mut entries);
             }
             let mut fold = Fold::new(collector);
             loop {

@@ -7,6 +7,7 @@
 mod canal_json;
 mod debezium;
 mod dts_avro;
+mod json_row;
 pub mod reader;
 mod shareplex_json;
 

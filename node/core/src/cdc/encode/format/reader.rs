@@ -3,10 +3,9 @@
 //! A reader shares no code with its format's writer, so that it cannot repeat the writer's mistakes.
 //! Parse errors are discarded because they may quote row values.
 
-use std::collections::BTreeMap;
+use std::borrow::Cow;
 use std::fmt::Debug;
 
-use serde_json::Value;
 use tidewire_shared::Lsn;
 use tidewire_shared::spec::TableName;
 
@@ -15,7 +14,7 @@ use crate::cdc::change::Operation;
 /// Parses the records of one format. Its input may come from any producer.
 pub trait RecordReader: Debug + Sync {
     /// Parses a record's value. Returns `None` if it is not a row change of this format.
-    fn change(&self, value: &[u8]) -> Option<RowChange>;
+    fn change<'a>(&self, value: &'a [u8]) -> Option<RowChange<'a>>;
 
     /// Returns the name by which records refer to a table with these output names.
     fn table_name(&self, database: &str, name: &TableName) -> String;
@@ -36,7 +35,7 @@ pub trait RecordReader: Debug + Sync {
     }
 
     /// Parses the key of a tombstone.
-    fn tombstone_key(&self, _key: &[u8]) -> Option<Row> {
+    fn tombstone_key<'a>(&self, _key: &'a [u8]) -> Option<Row<'a>> {
         None
     }
 
@@ -47,25 +46,25 @@ pub trait RecordReader: Debug + Sync {
 }
 
 /// Column names and values, without the columns that the record does not carry. A value is `None`
-/// for NULL.
-pub type Row = Vec<(String, Option<String>)>;
+/// for NULL. Text is borrowed from the record if it is there as such.
+pub type Row<'a> = Vec<(Cow<'a, str>, Option<Cow<'a, str>>)>;
 
 /// The commit LSN of a change and its number in the transaction.
 pub type Position = (u64, u64);
 
 /// The change that a record describes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RowChange {
+pub struct RowChange<'a> {
     /// The table, as [`RecordReader::table_name`] returns it.
-    pub table: String,
+    pub table: Cow<'a, str>,
     /// The operation. A snapshot record is an insert.
     pub operation: Operation,
     /// The position, if the record has a valid one.
     pub position: Option<Position>,
     /// The old row.
-    pub before: Row,
+    pub before: Row<'a>,
     /// The new row.
-    pub after: Row,
+    pub after: Row<'a>,
 }
 
 /// A binary record as text, in its format's own terms. Column values are text that PostgreSQL
@@ -79,14 +78,12 @@ pub struct PrintableChange {
     /// `COMMIT_LSN@NUMBER`.
     pub position: String,
     /// The old row.
-    pub before: Row,
+    pub before: Row<'static>,
     /// The new row.
-    pub after: Row,
+    pub after: Row<'static>,
     /// The statement of a DDL operation.
     pub statement: Option<String>,
 }
-
-pub(super) type JsonObject = BTreeMap<String, Value>;
 
 /// `names` are the format's names for insert, snapshot record, update, delete and truncate.
 pub(super) fn operation(name: &str, names: [&str; 5]) -> Option<Operation> {
@@ -99,21 +96,4 @@ pub(super) fn operation(name: &str, names: [&str; 5]) -> Option<Operation> {
 pub(super) fn position(text: &str, separator: char) -> Option<Position> {
     let (lsn, number) = text.split_once(separator)?;
     Some((lsn.parse::<Lsn>().ok()?.0, number.parse().ok()?))
-}
-
-/// Returns the old and the new row of a format whose `data` is the old row of a delete.
-pub(super) fn json_images(operation: Operation, data: JsonObject, old: JsonObject) -> (Row, Row) {
-    match operation {
-        Operation::Delete => (json_row(data), Row::new()),
-        _ => (json_row(old), json_row(data)),
-    }
-}
-
-pub(super) fn json_row(columns: impl IntoIterator<Item = (String, Value)>) -> Row {
-    let text = |value| match value {
-        Value::Null => None,
-        Value::String(text) => Some(text),
-        other => Some(other.to_string()),
-    };
-    columns.into_iter().map(|(name, value)| (name, text(value))).collect()
 }

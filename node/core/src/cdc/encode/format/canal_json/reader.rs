@@ -1,31 +1,37 @@
 //! Parses Canal flat messages.
 
+use std::borrow::Cow;
+
 use serde::Deserialize;
 use tidewire_shared::spec::TableName;
 
-use crate::cdc::encode::format::reader::{self, JsonObject, RecordReader, RowChange};
+use crate::cdc::encode::format::json_row::{self, JsonRow};
+use crate::cdc::encode::format::reader::{self, RecordReader, RowChange};
 
 #[derive(Deserialize)]
-struct Record {
-    database: String,
-    table: String,
-    r#type: String,
-    data: Option<[JsonObject; 1]>,
-    old: Option<[JsonObject; 1]>,
-    gtid: String,
+struct Record<'a> {
+    #[serde(borrow)]
+    database: Cow<'a, str>,
+    #[serde(borrow)]
+    table: Cow<'a, str>,
+    r#type: &'a str,
+    data: Option<[JsonRow<'a>; 1]>,
+    old: Option<[JsonRow<'a>; 1]>,
+    #[serde(borrow)]
+    gtid: Cow<'a, str>,
 }
 
 #[derive(Debug)]
 pub(crate) struct Reader;
 
 impl RecordReader for Reader {
-    fn change(&self, value: &[u8]) -> Option<RowChange> {
-        let record: Record = serde_json::from_slice(value).ok()?;
+    fn change<'a>(&self, value: &'a [u8]) -> Option<RowChange<'a>> {
+        let record: Record<'a> = serde_json::from_slice(value).ok()?;
         let names = ["INSERT", "INIT", "UPDATE", "DELETE", "TRUNCATE"];
-        let operation = reader::operation(&record.r#type, names)?;
+        let operation = reader::operation(record.r#type, names)?;
         let ([data], [old]) = (record.data.unwrap_or_default(), record.old.unwrap_or_default());
-        let (before, after) = reader::json_images(operation, data, old);
-        let table = format!("{}.{}", record.database, record.table);
+        let (before, after) = json_row::images(operation, data, old);
+        let table = format!("{}.{}", record.database, record.table).into();
         let position = reader::position(&record.gtid, '@');
         Some(RowChange { table, operation, position, before, after })
     }

@@ -1,65 +1,72 @@
 //! Parses Debezium JSON records, with or without embedded schemas.
 
+use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde::de::IgnoredAny;
+use serde_json::json;
 use tidewire_shared::spec::TableName;
 
 use crate::cdc::change::Operation;
-use crate::cdc::encode::format::reader::{self, JsonObject, RecordReader, Row, RowChange};
+use crate::cdc::encode::format::json_row::JsonRow;
+use crate::cdc::encode::format::reader::{self, RecordReader, Row, RowChange};
 
 /// The forms in which a record marks an unchanged TOAST value, depending on the column type.
-static UNAVAILABLE: LazyLock<[Value; 9]> = LazyLock::new(|| {
+static UNAVAILABLE: LazyLock<[String; 8]> = LazyLock::new(|| {
     let marker = "__debezium_unavailable_value";
-    let hstore = json!({marker: marker});
     [
-        json!(marker),
-        json!(STANDARD.encode(marker)),
-        json!(hstore.to_string()),
-        hstore,
-        json!([marker]),
-        json!([STANDARD.encode(marker)]),
-        json!(Vec::from_iter(marker.bytes().map(f64::from))),
-        json!(marker.as_bytes()),
-        json!(["b68a35a7-17ad-35b3-af2a-ae46edb4545a"]),
+        marker.to_owned(),
+        STANDARD.encode(marker),
+        json!({marker: marker}).to_string(),
+        json!([marker]).to_string(),
+        json!([STANDARD.encode(marker)]).to_string(),
+        json!(Vec::from_iter(marker.bytes().map(f64::from))).to_string(),
+        json!(marker.as_bytes()).to_string(),
+        json!(["b68a35a7-17ad-35b3-af2a-ae46edb4545a"]).to_string(),
     ]
 });
 
 #[derive(Deserialize)]
-struct Envelope {
+struct Envelope<'a> {
     /// Holds the other fields if the record has a schema.
-    payload: Option<Box<Envelope>>,
-    before: Option<JsonObject>,
-    after: Option<JsonObject>,
-    source: Option<Source>,
-    op: Option<String>,
+    payload: Option<Box<Envelope<'a>>>,
+    before: Option<JsonRow<'a>>,
+    after: Option<JsonRow<'a>>,
+    source: Option<Source<'a>>,
+    #[serde(borrow)]
+    op: Option<&'a str>,
 }
 
 #[derive(Deserialize)]
-struct Source {
-    db: String,
-    schema: String,
-    table: String,
+struct Source<'a> {
+    #[serde(borrow)]
+    db: Cow<'a, str>,
+    #[serde(borrow)]
+    schema: Cow<'a, str>,
+    #[serde(borrow)]
+    table: Cow<'a, str>,
     sequence: Option<String>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct WithSchema {
+struct WithSchema<'a> {
     #[serde(rename = "schema")]
-    _schema: JsonObject,
-    payload: Option<JsonObject>,
+    _schema: BTreeMap<String, IgnoredAny>,
+    #[serde(borrow)]
+    payload: Option<JsonRow<'a>>,
 }
 
 #[derive(Debug)]
 pub(crate) struct Reader;
 
 impl RecordReader for Reader {
-    fn change(&self, value: &[u8]) -> Option<RowChange> {
-        let mut outer: Envelope = serde_json::from_slice(value).ok()?;
+    fn change<'a>(&self, value: &'a [u8]) -> Option<RowChange<'a>> {
+        let mut outer: Envelope<'a> = serde_json::from_slice(value).ok()?;
         let envelope = outer.payload.take().map_or(outer, |payload| *payload);
         let Source { db, schema, table, sequence } = envelope.source?;
         let position = || {
@@ -69,8 +76,8 @@ impl RecordReader for Reader {
         };
 
         Some(RowChange {
-            table: format!("{db}.{schema}.{table}"),
-            operation: reader::operation(&envelope.op?, ["c", "r", "u", "d", "t"])?,
+            table: [db, schema, table].join(".").into(),
+            operation: reader::operation(envelope.op?, ["c", "r", "u", "d", "t"])?,
             position: position(),
             before: carried(envelope.before),
             after: carried(envelope.after),
@@ -85,8 +92,8 @@ impl RecordReader for Reader {
         true
     }
 
-    fn tombstone_key(&self, key: &[u8]) -> Option<Row> {
-        payload(key)?.map(reader::json_row)
+    fn tombstone_key<'a>(&self, key: &'a [u8]) -> Option<Row<'a>> {
+        payload(key)?.map(|row| row.0)
     }
 }
 
@@ -95,13 +102,14 @@ impl RecordReader for Reader {
 pub(crate) struct FlattenedReader;
 
 impl RecordReader for FlattenedReader {
-    fn change(&self, value: &[u8]) -> Option<RowChange> {
+    fn change<'a>(&self, value: &'a [u8]) -> Option<RowChange<'a>> {
         let row = payload(value)??;
-        let (operation, before, after) = match row.get("__deleted").is_some_and(|it| it == "true") {
+        let is_deleted = row.0.contains(&("__deleted".into(), Some("true".into())));
+        let (operation, before, after) = match is_deleted {
             true => (Operation::Delete, carried(Some(row)), Row::new()),
             false => (Operation::Update, Row::new(), carried(Some(row))),
         };
-        Some(RowChange { table: String::new(), operation, position: None, before, after })
+        Some(RowChange { table: Cow::default(), operation, position: None, before, after })
     }
 
     fn table_name(&self, _database: &str, _name: &TableName) -> String {
@@ -113,17 +121,20 @@ impl RecordReader for FlattenedReader {
             && payload(value) == Some(None)
     }
 
-    fn tombstone_key(&self, key: &[u8]) -> Option<Row> {
+    fn tombstone_key<'a>(&self, key: &'a [u8]) -> Option<Row<'a>> {
         Reader.tombstone_key(key)
     }
 }
 
 /// Parses an object or null, with or without a schema.
-fn payload(json: &[u8]) -> Option<Option<JsonObject>> {
-    let payload = serde_json::from_slice(json).map(|it: WithSchema| it.payload);
+fn payload(json: &[u8]) -> Option<Option<JsonRow<'_>>> {
+    let payload = serde_json::from_slice(json).map(|it: WithSchema<'_>| it.payload);
     payload.or_else(|_| serde_json::from_slice(json)).ok()
 }
 
-fn carried(image: Option<JsonObject>) -> Row {
-    reader::json_row(image.into_iter().flatten().filter(|(_, value)| !UNAVAILABLE.contains(value)))
+fn carried(image: Option<JsonRow<'_>>) -> Row<'_> {
+    let is_marker = |text: &str| UNAVAILABLE.iter().any(|marker| marker == text);
+    let mut row = image.unwrap_or_default().0;
+    row.retain(|(_, value)| !value.as_deref().is_some_and(is_marker));
+    row
 }

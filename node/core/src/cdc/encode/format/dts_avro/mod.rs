@@ -5,6 +5,7 @@
 //! per table; and the positions per transaction.
 
 mod avro;
+mod in_place;
 pub(super) mod reader;
 mod value;
 

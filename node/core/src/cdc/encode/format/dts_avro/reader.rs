@@ -1,4 +1,7 @@
 //! Parses DTS Avro records with the published schema and the `apache_avro` library.
+//!
+//! That is too slow for every record of a verification. It therefore uses [`super::in_place`], and checks
+//! a sample of the results against the library's.
 
 use std::sync::LazyLock;
 
@@ -7,11 +10,16 @@ use apache_avro::reader::datum::GenericDatumReader;
 use apache_avro::types::Value;
 use tidewire_shared::spec::TableName;
 
+use super::in_place::{self, DateTime, bytea_text, float_text};
 use crate::cdc::encode::format::reader::{self, PrintableChange, RecordReader, Row, RowChange};
 
 /// Limits what a length prefix in another producer's record can make the reader allocate. A record
 /// with a larger column is unreadable.
 const ALLOCATION_BYTES_MAX: usize = 16 << 20;
+
+/// One of this many records is also parsed by the library. It is prime, so that it does not keep falling on
+/// the same rows of a regular workload.
+const SAMPLE_INTERVAL: u64 = 251;
 
 /// The published schema: a union of named types, the last of which is `Record`.
 static SCHEMA: LazyLock<Option<Schema>> =
@@ -28,13 +36,11 @@ static DATUM_READER: LazyLock<Option<GenericDatumReader<'static>>> = LazyLock::n
 pub(crate) struct Reader;
 
 impl RecordReader for Reader {
-    fn change(&self, value: &[u8]) -> Option<RowChange> {
-        let PrintableChange { operation, table, position, before, after, .. } =
-            self.printable(value)?;
-        let operation =
-            reader::operation(&operation, ["INSERT", "INIT", "UPDATE", "DELETE", "DDL"])?;
-        let position = reader::position(&position, '@');
-        Some(RowChange { table, operation, position, before, after })
+    fn change<'a>(&self, value: &'a [u8]) -> Option<RowChange<'a>> {
+        let change = in_place::change(value)?;
+        let is_sampled = value.len() <= ALLOCATION_BYTES_MAX
+            && self.ordinal(value).is_none_or(|ordinal| ordinal % SAMPLE_INTERVAL == 1);
+        (!is_sampled || self.printable(value).and_then(row_change)? == change).then_some(change)
     }
 
     fn table_name(&self, database: &str, name: &TableName) -> String {
@@ -61,7 +67,14 @@ impl RecordReader for Reader {
     }
 }
 
-fn row(record: &Value, image: &str) -> Option<Row> {
+fn row_change(change: PrintableChange) -> Option<RowChange<'static>> {
+    let PrintableChange { operation, table, position, before, after, .. } = change;
+    let operation = reader::operation(&operation, ["INSERT", "INIT", "UPDATE", "DELETE", "DDL"])?;
+    let position = reader::position(&position, '@');
+    Some(RowChange { table: table.into(), operation, position, before, after })
+}
+
+fn row(record: &Value, image: &str) -> Option<Row<'static>> {
     let Value::Array(values) = field(record, image)? else { return Some(Row::new()) };
     let Value::Array(columns) = field(record, "fields")? else { return None };
     let mut row = Row::new();
@@ -69,9 +82,9 @@ fn row(record: &Value, image: &str) -> Option<Row> {
         let value = match branch(value) {
             Value::Enum(_, symbol) if symbol == "NONE" => continue,
             Value::Null => None,
-            value => Some(column_text(value)?),
+            value => Some(column_text(value)?.into()),
         };
-        row.push((text(column, "name")?, value));
+        row.push((text(column, "name")?.into(), value));
     }
     (columns.len() == values.len()).then_some(row)
 }
@@ -81,11 +94,9 @@ fn column_text(column: &Value) -> Option<String> {
     let Some(value) = field(column, "value") else { return date_time(column) };
     match value {
         Value::String(text) => Some(text.clone()),
-        Value::Double(number) => Some(format!("{number:?}").replace("inf", "Infinity")),
+        Value::Double(number) => Some(float_text(*number)),
         Value::Bytes(bytes) if text(column, "type").as_deref() == Some("BYTEA") => {
-            let nibbles = bytes.iter().flat_map(|byte| [byte >> 4, byte & 0xf]);
-            let digits = nibbles.filter_map(|nibble| char::from_digit(nibble.into(), 16));
-            Some("\\x".chars().chain(digits).collect())
+            Some(bytea_text(bytes))
         }
         Value::Bytes(bytes) => String::from_utf8(bytes.clone()).ok(),
         _ => Some(date_time(value)? + text(column, "timezone")?.as_str()),
@@ -98,19 +109,7 @@ fn date_time(value: &Value) -> Option<String> {
         Value::Int(number) => Some(*number),
         _ => None,
     };
-    let date = || Some(format!("{:04}-{:02}-{:02}", part("year")?, part("month")?, part("day")?));
-    let time = || {
-        // Despite its name, `millis` holds microseconds.
-        let fraction = format!(".{:06}", part("millis")?);
-        let fraction = fraction.trim_end_matches(['0', '.']);
-        Some(format!(
-            "{:02}:{:02}:{:02}{fraction}",
-            part("hour")?,
-            part("minute")?,
-            part("second")?
-        ))
-    };
-    date().into_iter().chain(time()).reduce(|date, time| format!("{date} {time}"))
+    DateTime(["year", "month", "day", "hour", "minute", "second", "millis"].map(part)).text()
 }
 
 fn text(record: &Value, name: &str) -> Option<String> {

@@ -1,32 +1,38 @@
 //! Parses SharePlex JSON records.
 
+use std::borrow::Cow;
+
 use serde::Deserialize;
 use tidewire_shared::spec::TableName;
 
-use crate::cdc::encode::format::reader::{self, JsonObject, RecordReader, RowChange};
+use crate::cdc::encode::format::json_row::{self, JsonRow};
+use crate::cdc::encode::format::reader::{self, RecordReader, RowChange};
 
 #[derive(Deserialize)]
-struct Record {
-    meta: Meta,
-    data: JsonObject,
-    key: Option<JsonObject>,
+struct Record<'a> {
+    #[serde(borrow)]
+    meta: Meta<'a>,
+    data: JsonRow<'a>,
+    key: Option<JsonRow<'a>>,
 }
 
 #[derive(Deserialize)]
-struct Meta {
-    op: String,
-    rowid: String,
-    table: String,
+struct Meta<'a> {
+    op: &'a str,
+    #[serde(borrow)]
+    rowid: Cow<'a, str>,
+    #[serde(borrow)]
+    table: Cow<'a, str>,
 }
 
 #[derive(Debug)]
 pub(crate) struct Reader;
 
 impl RecordReader for Reader {
-    fn change(&self, value: &[u8]) -> Option<RowChange> {
+    fn change<'a>(&self, value: &'a [u8]) -> Option<RowChange<'a>> {
         let Record { meta, data, key } = serde_json::from_slice(value).ok()?;
-        let operation = reader::operation(&meta.op, ["ins", "ins", "upd", "del", "trunc"])?;
-        let (before, after) = reader::json_images(operation, data, key.unwrap_or_default());
+        let operation = reader::operation(meta.op, ["ins", "ins", "upd", "del", "trunc"])?;
+        let (before, after) = json_row::images(operation, data, key.unwrap_or_default());
         let position = reader::position(&meta.rowid, '.');
         Some(RowChange { table: meta.table, operation, position, before, after })
     }

@@ -1,0 +1,108 @@
+//! What a comparison stores of a source row or a record: hashes of its key and of each column.
+
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+use bincode::{Decode, Encode};
+
+use crate::cdc::encode::reader::Position;
+
+/// The number of buckets into which [`Entry::bucket`] divides the keys.
+pub const BUCKETS: usize = 64;
+const POSITION_FILTER_WORDS: usize = 1 << 20;
+
+/// The hash of a column's value, or one of the two constants below.
+pub(super) type Cell = u64;
+pub(super) const NOT_CARRIED: Cell = 0;
+pub(super) const NULL: Cell = 1;
+
+/// A source row, or the effect of a record on one key.
+#[derive(Clone, Encode, Decode)]
+pub struct Entry {
+    pub(super) table: usize,
+    /// The hash of the [`super::RowIdentity`], or of the table and the whole row if the table has no key.
+    pub(super) key: u128,
+    /// `None` for a source row.
+    pub(super) event: Option<Event>,
+    /// Empty for a delete, and if the table has no key.
+    pub(super) cells: Vec<Cell>,
+    /// The key as text. Empty unless keys were requested.
+    pub(super) label: String,
+    /// For a repair, the values of `Relation::locating_columns`: as PostgreSQL prints them for a
+    /// source row, and otherwise as the record has them.
+    pub(super) locator: Vec<Option<String>>,
+    /// For a repair, the key of a record that writes a row.
+    pub(super) record_key: Option<Vec<u8>>,
+}
+
+impl Entry {
+    /// Returns the entry's bucket. Each `depth` divides the keys independently of the others.
+    #[must_use]
+    pub fn bucket(&self, depth: u32) -> usize {
+        let [low, ..] = self.key.rotate_right(depth * BUCKETS.ilog2()).to_le_bytes();
+        usize::from(low) % BUCKETS
+    }
+}
+
+impl std::fmt::Debug for Entry {
+    /// Omits the label, which holds row values.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Entry").field("event", &self.event).finish_non_exhaustive()
+    }
+}
+
+#[derive(Clone, Copy, Debug, Encode, Decode)]
+pub(super) struct Event {
+    pub(super) effect: Effect,
+    pub(super) partition: u32,
+    pub(super) offset: i64,
+    pub(super) timestamp: i64,
+    pub(super) in_window: bool,
+    pub(super) position: Option<Position>,
+    /// Whether the record has the whole old row, so that its new row may list only what changed.
+    pub(super) has_old_row: bool,
+    /// Whether its key has the columns of another table's key, so that this name may once have been that table's.
+    pub(super) has_foreign_key: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub(super) enum Effect {
+    Insert,
+    Update,
+    Delete,
+}
+
+pub(super) fn wide_hash(value: impl Hash) -> u128 {
+    u128::from(hash((0, &value))) << 64 | u128::from(hash((1, &value)))
+}
+
+pub(super) fn hash(value: impl Hash) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    value.hash(&mut hasher);
+    hasher.finish()
+}
+
+/// A set of positions that has a fixed size, at the price of false positives.
+#[derive(Debug, Default)]
+pub(super) struct PositionFilter(Vec<u64>);
+
+impl PositionFilter {
+    pub(super) fn insert(&mut self, position: Position) {
+        self.0.resize(POSITION_FILTER_WORDS, 0);
+        let (word, bit) = Self::locate(position);
+        self.0[word] |= bit;
+    }
+
+    pub(super) fn contains(&self, position: Position) -> bool {
+        let (word, bit) = Self::locate(position);
+        self.0.get(word).is_some_and(|word| word & bit != 0)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    fn locate(position: Position) -> (usize, u64) {
+        let hash = hash(position);
+        ((hash >> 32) as usize % POSITION_FILTER_WORDS, 1 << (hash % 64))
+    }
+}

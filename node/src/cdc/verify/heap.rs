@@ -1,0 +1,64 @@
+//! Reads the heap of a table on a thread of its own, so that the server works while rows are compared.
+
+use tidewire_node_core::cdc::decode::Charset;
+use tidewire_node_core::cdc::snapshot::{Chunk, ChunkLimits};
+use tidewire_node_core::cdc::table_rules::TableRule;
+use tidewire_postgres::Source;
+use tidewire_postgres::snapshot::{ScanOrder, TableReader};
+use tidewire_shared::Fault;
+use tokio::sync::mpsc;
+
+use crate::runtime::verification::spawn_runtime;
+
+/// A table to read.
+pub(super) struct Heap {
+    pub(super) source: Source,
+    pub(super) publications: Vec<String>,
+    pub(super) oid: u32,
+    pub(super) rule: Option<TableRule>,
+}
+
+/// The result of one transaction.
+pub(super) struct HeapChunk {
+    /// `None` if the table is gone.
+    pub(super) chunk: Option<Chunk>,
+    /// The encoding of its text; `None` for UTF-8.
+    pub(super) charset: Option<Charset>,
+    pub(super) is_last: bool,
+}
+
+type Sender = mpsc::Sender<Result<HeapChunk, Fault>>;
+
+impl Heap {
+    /// Stays one chunk ahead of the receiver, and stops when that is dropped.
+    pub(super) fn read(self) -> Result<mpsc::Receiver<Result<HeapChunk, Fault>>, Fault> {
+        let (sender, chunks) = mpsc::channel(1);
+        let errors = sender.clone();
+        spawn_runtime(
+            "verify-scan",
+            async move || self.send_chunks(&sender).await,
+            move |result| {
+                if let Err(fault) = result {
+                    drop(errors.blocking_send(Err(fault)));
+                }
+            },
+        )?;
+        Ok(chunks)
+    }
+
+    async fn send_chunks(&self, sender: &Sender) -> Result<(), Fault> {
+        let publications = Vec::from_iter(self.publications.iter().map(String::as_str));
+        let mut reader = TableReader::open(&self.source, &publications).await?;
+        reader.configure(ScanOrder::Heap, self.rule.as_ref());
+        reader.start(self.oid, None);
+        while let Ok(place) = sender.reserve().await {
+            let chunk = reader.next(ChunkLimits::default()).await?;
+            let is_last = chunk.is_none() || reader.is_scanned();
+            place.send(Ok(HeapChunk { chunk, charset: reader.charset().cloned(), is_last }));
+            if is_last {
+                break;
+            }
+        }
+        Ok(())
+    }
+}
