@@ -72,6 +72,8 @@ struct Pending {
     first_error: Option<Box<EncodeError>>,
     /// Whether any of the records are snapshot rows.
     has_snapshot_rows: bool,
+    /// Whether any are changes from the stream.
+    has_changes: bool,
 }
 
 /// The inputs of [`PostgresWriter::new`].
@@ -183,6 +185,7 @@ impl PostgresWriter {
             return Ok(self.progress.keepalive(end.lsn, is_urgent, writer.elapsed()));
         }
         self.pending.has_snapshot_rows |= batch.has_snapshot_rows;
+        self.pending.has_changes |= records > 0 && !batch.has_snapshot_rows;
         // Attribute the records to the first LSN; the WAL after it produced none.
         let mut records = records;
         for end in [end.taken, end.lsn] {
@@ -305,7 +308,8 @@ impl RouteWriter for PostgresWriter {
     }
 
     fn backlog(&self) -> Backlog {
-        if self.pending.has_snapshot_rows {
+        // Changes must not wait for the large transactions of a snapshot.
+        if self.pending.has_snapshot_rows && !self.pending.has_changes {
             return Backlog::CatchUp;
         }
         let source_end = self.server_end.max(self.source_end.borrow().lsn);
