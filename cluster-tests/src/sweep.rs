@@ -33,17 +33,22 @@ pub struct Scenario {
     /// Its name on the command line.
     pub name: &'static str,
     run: fn(&Run<'_>) -> Result<()>,
-    has_own_cluster: bool,
+    /// The fault injection flags of its own cluster, if it has one.
+    own_cluster: Option<&'static str>,
 }
 
 impl Scenario {
     const fn new(name: &'static str, run: fn(&Run<'_>) -> Result<()>) -> Self {
-        Self { name, run, has_own_cluster: false }
+        Self { name, run, own_cluster: None }
     }
 
     /// For an operation of which a cluster runs only a few at a time.
     const fn on_own_cluster(self) -> Self {
-        Self { has_own_cluster: true, ..self }
+        self.with_flags("short_intervals")
+    }
+
+    const fn with_flags(self, flags: &'static str) -> Self {
+        Self { own_cluster: Some(flags), ..self }
     }
 }
 

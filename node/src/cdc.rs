@@ -1,5 +1,6 @@
 //! Runs change data capture (CDC) tasks, which stream row changes from PostgreSQL to Kafka.
 
+mod catch_up;
 mod dead_letters;
 mod delivery;
 mod monitor;

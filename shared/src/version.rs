@@ -96,6 +96,8 @@ impl Feature {
     pub const RECOVERY: Self = Self { version: 4, name: "recovering from a lost slot" };
     /// The value `fetch` of that key.
     pub const UNCHANGED_VALUES: Self = Self { version: 4, name: "`source.unchangedValues`" };
+    /// The value `stream` of that key.
+    pub const CATCH_UP: Self = Self { version: 4, name: "`source.catchUp`" };
     /// The keys of these names, which `tidewire import` writes.
     pub const SWITCH_KEYS: Self =
         Self { version: 4, name: "`fromOffset`, `keyColumns`, `keepNull` or `binaryPayload`" };
@@ -129,6 +131,7 @@ impl TaskSpec {
                     .max(announces)
                     .max(recovers.then_some(Feature::RECOVERY))
                     .max(fetches.then_some(Feature::UNCHANGED_VALUES))
+                    .max((!task.source.catch_up.is_default()).then_some(Feature::CATCH_UP))
                     .max(of_postgres(task.source.password_token.is_some(), &task.source.tls))
                     .max(uses_migration_keys(task).then_some(Feature::MIGRATION))
                     .max(uses_switch_keys(task).then_some(Feature::SWITCH_KEYS))

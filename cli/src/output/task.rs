@@ -94,6 +94,8 @@ struct ShardView {
     retry: Option<RetryView>,
     /// `batch` or `librdkafka`. Null until the shard streams.
     data_path: Option<&'static str>,
+    /// Whether a backlog is being read by SQL instead of streamed.
+    reads_by_sql: bool,
 }
 
 /// WAL retained by the task's slot, compared with its budget.
@@ -275,6 +277,7 @@ impl ShardView {
             restarts: report.map_or(0, |report| report.restarts),
             retry: report.map(RetryView::of).transpose()?.flatten(),
             data_path: tidewire_client::task::data_path(shard),
+            reads_by_sql: tidewire_client::task::reads_by_sql(shard),
         })
     }
 
@@ -328,6 +331,9 @@ pub(crate) fn task_table(task: &TaskView, wide: bool) -> String {
     let paths = BTreeSet::from_iter(task.shards.iter().filter_map(|shard| shard.data_path));
     if !paths.is_empty() {
         text.push_str(&format!("\n\ndata path: {}", joined(paths)));
+    }
+    if task.shards.iter().any(|shard| shard.reads_by_sql) {
+        text.push_str("\ncatch-up: reading the backlog by SQL from a temporary copy of the slot");
     }
     if let Some(ModificationView { revision, refused }) = &task.modification {
         text.push_str(&match refused {

@@ -77,7 +77,7 @@ impl Source {
         client.batch_execute(&format!("{table}; ALTER TABLE {ADDED} OWNER TO {ROLE}"))?;
         let published = "SELECT 1 FROM pg_publication_tables \
                          WHERE schemaname || '.' || tablename = $1 HAVING count(*) = \
-                         (SELECT count(*) FROM pg_replication_slots WHERE plugin = 'pgoutput')";
+                         (SELECT count(*) FROM pg_replication_slots WHERE plugin = 'pgoutput' AND NOT temporary)";
         wait::until(&format!("{ADDED} is published"), || {
             anyhow::Ok(!client.query(published, &[&ADDED])?.is_empty())
         })?;

@@ -104,6 +104,7 @@ const CHOICES: &[Choice] = &[
     (10, &["limits.rowsPerSecond: 500", "limits.bytesPerSecond: 1MiB"]),
     (10, &["target.compression: zstd", "target.compression: none"]),
     (15, &["dataPath: librdkafka"]),
+    (30, &["source.catchUp: stream"]),
 ];
 
 const EXACTLY_ONCE: &[Choice] = &[

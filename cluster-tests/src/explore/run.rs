@@ -10,6 +10,7 @@ use postgres::Client;
 use serde_json::Value;
 use tidewire_testbed::cluster::{CliOutput, ClusterOptions};
 use tidewire_testbed::document::Document;
+use tidewire_testbed::fault_points::FaultPoints;
 use tidewire_testbed::servers::postgres::PostgresAddress;
 use tidewire_testbed::wait;
 
@@ -94,8 +95,13 @@ impl<'e> Run<'e> {
         }
         let nodes = 1 + usize::from(script.steps.iter().any(|step| step.verb == Verb::Kill));
         let binary = Some(explorer.binary.clone());
+        let env = vec![FaultPoints::flags("short_intervals,small_backlogs")];
         Ok(Self {
-            cluster: TestCluster::with(ClusterOptions { binary, ..ClusterOptions::of(1, nodes) })?,
+            cluster: TestCluster::with(ClusterOptions {
+                binary,
+                env,
+                ..ClusterOptions::of(1, nodes)
+            })?,
             kafka: &explorer.kafka,
             settings: Settings::of(script, &name)?,
             name,

@@ -5,6 +5,7 @@ use postgres::Client;
 use serde_json::{Value, json};
 use tidewire_testbed::document::Document;
 use tidewire_testbed::reader::{Reader, Record};
+use tidewire_testbed::wait;
 use tidewire_testbed::writer::ProducerRecord;
 
 use super::Scenario;
@@ -17,6 +18,7 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     Scenario::new("cdc-start-now", start_now),
     Scenario::new("cdc-start-lsn", start_at_lsn),
     Scenario::new("cdc-resume", resume),
+    Scenario::new("cdc-catch-up", catch_up_by_sql).with_flags("short_intervals,small_backlogs"),
     Scenario::new("cdc-wait", wait_until_caught_up),
     Scenario::new("cdc-rewind", rewind),
     Scenario::new("cdc-snapshot", snapshot),
@@ -176,6 +178,30 @@ fn resume(run: &Run<'_>) -> Result<()> {
         run.task("pause --wait")?;
         fixture.insert(Some('c'))?;
         run.step(|| run.resume())?;
+        fixture.finish()
+    })
+}
+
+/// Unpublished WAL makes the backlog long enough for several ranges.
+fn catch_up_by_sql(run: &Run<'_>) -> Result<()> {
+    let mut fixture = Fixture::running(run)?;
+    run.rounds(|| {
+        run.task("pause --wait")?;
+        for _ in 0..3 {
+            fixture.insert(Some('c'))?;
+            let padding = "SELECT pg_logical_emit_message(true, 'padding', repeat('x', 20000))";
+            fixture.client.batch_execute(padding)?;
+        }
+        run.step(|| {
+            run.resume()?;
+            run.catch_up()?;
+            let copies = "SELECT FROM pg_replication_slots \
+                          WHERE temporary AND database = current_database()";
+            wait::until("the task streams", || {
+                anyhow::Ok(fixture.client.query(copies, &[])?.is_empty())
+            })?;
+            fixture.check()
+        })?;
         fixture.finish()
     })
 }

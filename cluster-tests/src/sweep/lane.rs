@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use anyhow::{Result, ensure};
 use tidewire_testbed::cluster::ClusterOptions;
+use tidewire_testbed::fault_points::FaultPoints;
 use tidewire_testbed::postgres_proxy::Simulation;
 use tidewire_testbed::process;
 use tidewire_testbed::proxy::KafkaProxy;
@@ -101,9 +102,12 @@ impl Lane {
 
     /// Runs a scenario, and then removes what it created.
     pub(super) fn run(&mut self, scenario: Scenario, batch: &Batch<'_>) -> Result<()> {
-        self.cluster = match scenario.has_own_cluster {
-            true => TestCluster::with(self.servers.options.clone())?,
-            false => self.servers.cluster()?,
+        self.cluster = match scenario.own_cluster {
+            Some(flags) => {
+                let env = vec![FaultPoints::flags(flags)];
+                TestCluster::with(ClusterOptions { env, ..self.servers.options.clone() })?
+            }
+            None => self.servers.cluster()?,
         };
         let name = unique_name();
         let run = Run::new(self, &name, batch);

@@ -14,6 +14,7 @@
 //!    * [`objects`], [`filter`], [`table_rules`]: table selection, row filters and each table's settings.
 //! 3. Slots, publications and positions
 //!    * [`holder`]: ownership of replication slots.
+//!    * [`catch_up`]: when and in which ranges a backlog is read by SQL.
 //!    * [`publication_mark`]: detection of temporary gaps in a publication.
 //!    * [`publish`]: contents of managed publications.
 //!    * [`reconnect`], [`rewind`]: validation of resume and rewind positions.
@@ -32,6 +33,7 @@
 
 pub mod batch;
 pub mod catalog;
+pub mod catch_up;
 pub mod change;
 pub(crate) mod data_type;
 pub mod decode;

@@ -38,5 +38,5 @@ mod transport;
 mod wire;
 
 pub use connect::Sql;
-pub use replication::{Feedback, RawBatch, ReplicationClient, StreamReader};
+pub use replication::{ChangeReader, Feedback, RawBatch, ReplicationClient, StreamReader};
 pub use source::{Source, Writable};

@@ -47,9 +47,14 @@ pub fn literal(text: &str) -> Result<String, Fault> {
 ///
 /// # Errors
 /// As [`identifier`]; `Configuration` if the list is empty.
-pub fn publication_names(names: &[&str]) -> Result<String, Fault> {
-    let quoted = names.iter().map(|name| identifier(name)).collect::<Result<Vec<_>, _>>()?;
-    doubled(&quoted.join(","), '\'')
+pub fn publication_names(names: &[impl AsRef<str>]) -> Result<String, Fault> {
+    doubled(&identifiers(names)?, '\'')
+}
+
+/// Quotes identifiers and separates them with commas.
+pub(crate) fn identifiers(names: &[impl AsRef<str>]) -> Result<String, Fault> {
+    let quoted = names.iter().map(|name| identifier(name.as_ref()));
+    Ok(quoted.collect::<Result<Vec<_>, _>>()?.join(","))
 }
 
 /// A slot name, `[a-z0-9_]{1,63}`, in double quotes. Replication commands need the quotes for a name
@@ -94,7 +99,7 @@ mod tests {
     fn invalid_names_are_rejected() {
         assert!(identifier("").is_err());
         assert!(identifier("a\0b").is_err());
-        assert!(publication_names(&[]).is_err());
+        assert!(publication_names(&[""; 0]).is_err());
     }
 
     #[test]

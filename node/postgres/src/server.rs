@@ -82,11 +82,11 @@ pub(crate) async fn flavor_facts(sql: &Sql) -> Result<FlavorFacts, Fault> {
     })
 }
 
-/// Whether a promotion keeps the timeline, as on PolarDB. Slot positions may then move backwards.
+/// Whether the server is PolarDB.
 ///
 /// # Errors
 /// `SourceUnreachable` if the connection fails.
-pub async fn keeps_timeline(source: &Source, sql: &Sql) -> Result<bool, Fault> {
+pub async fn is_polardb(source: &Source, sql: &Sql) -> Result<bool, Fault> {
     let reported = flavor_facts(sql).await?;
     Ok(matches!(detect_flavor(source.login.flavor, &reported), DetectedFlavor::PolarDb { .. }))
 }

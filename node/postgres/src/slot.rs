@@ -2,10 +2,14 @@
 //!
 //! A slot provides mutual exclusion but not fencing, because the server checks no epoch. Acquiring
 //! it only ends the previous owner's stream. The Kafka target fences that owner.
+//!
+//! While a backlog is read by SQL, the slot is inactive and the session that has its temporary copy counts
+//! as its holder.
 
 use std::pin::pin;
 use std::time::Duration;
 
+use sha2::{Digest, Sha256};
 use tidewire_node_core::cdc::facts::SlotFacts;
 use tidewire_node_core::cdc::holder::{Holder, Owner};
 use tidewire_node_core::cdc::remedy::{recover_remedy, terminate_remedy};
@@ -20,21 +24,35 @@ use crate::{ReplicationClient, Source, Sql, quote};
 /// How long to wait for the previous walsender to exit.
 const EVICTION_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Joins each slot `s` with the session `a` of its holder. `$2` is the name of the copy.
+const WITH_HOLDER: &str = "pg_replication_slots s \
+    LEFT JOIN pg_replication_slots c ON c.slot_name = $2::text::name AND c.temporary \
+    LEFT JOIN pg_stat_activity a ON a.pid = coalesce(s.active_pid, c.active_pid) \
+    WHERE s.slot_name = $1::text::name";
+
+/// Returns the name of a slot's temporary copy. The hash distinguishes names that had to be shortened.
+#[must_use]
+pub fn copy_name(slot: &str) -> String {
+    let hash = Sha256::digest(slot).iter().take(4).fold(0, |sum, byte| sum << 8 | u32::from(*byte));
+    format!("{slot:.48}_copy_{hash:08x}")
+}
+
 /// Returns the slot, or `None` if it does not exist.
 ///
 /// # Errors
 /// `SourceUnreachable` if the connection fails.
 pub async fn fetch(sql: &Sql, name: &str) -> Result<Option<SlotFacts>, Fault> {
-    let rows = sql.query_for(&object(name), &fetch_statement(sql.version_num()), &[&name]).await?;
+    let statement = fetch_statement(sql.version_num());
+    let rows = sql.query_for(&object(name), &statement, &[&name, &copy_name(name)]).await?;
     rows.first().map(facts).transpose()
 }
 
-/// Returns the names of the logical slots of the connection's database.
+/// Returns the names of the persistent logical slots of the connection's database.
 ///
 /// # Errors
 /// As [`fetch`].
 pub async fn logical_names(sql: &Sql) -> Result<Vec<String>, Fault> {
-    let query = "SELECT slot_name::text FROM pg_replication_slots WHERE database = current_database() ORDER BY 1";
+    let query = "SELECT slot_name::text FROM pg_replication_slots WHERE database = current_database() AND NOT temporary ORDER BY 1";
     sql.all(query, &[]).await?.iter().map(|row| row.text(0)).collect()
 }
 
@@ -50,7 +68,8 @@ pub async fn untouched(sql: &Sql, name: &str) -> Result<Option<SlotFacts>, Fault
         return Ok(None);
     }
     let statement = fetch_statement(sql.version_num()) + UNTOUCHED;
-    sql.query_for(&object(name), &statement, &[&name]).await?.first().map(facts).transpose()
+    let rows = sql.query_for(&object(name), &statement, &[&name, &copy_name(name)]).await?;
+    rows.first().map(facts).transpose()
 }
 
 /// Returns the inactive slots in `synchronized_standby_slots` (17+). The server waits for them
@@ -83,9 +102,8 @@ pub enum Walsender {
 /// # Errors
 /// As [`fetch`].
 pub async fn walsender(sql: &Sql, name: &str) -> Result<Walsender, Fault> {
-    const WAIT: &str = "SELECT a.wait_event_type FROM pg_replication_slots s \
-         JOIN pg_stat_activity a ON a.pid = s.active_pid WHERE s.slot_name = $1::text::name";
-    let rows = sql.query_for(&object(name), WAIT, &[&name]).await?;
+    let query = format!("SELECT a.wait_event_type FROM {WITH_HOLDER} AND a.pid IS NOT NULL");
+    let rows = sql.query_for(&object(name), &query, &[&name, &copy_name(name)]).await?;
     let Some(row) = rows.first() else { return Ok(Walsender::Idle) };
     Ok(match row.value::<Option<String>>(0)?.as_deref() {
         Some("Activity" | "Client" | "IPC") => Walsender::Idle,
@@ -111,9 +129,8 @@ fn fetch_statement(version_num: u32) -> String {
     format!(
         "SELECT s.slot_name::text, s.plugin::text, s.database::text, \
          s.temporary, {two_phase}, s.restart_lsn::text, s.confirmed_flush_lsn::text, {wal_status}, \
-         {invalidation}, s.active_pid, a.application_name, {failover}, {synced} \
-         FROM pg_replication_slots s LEFT JOIN pg_stat_activity a ON a.pid = s.active_pid \
-         WHERE s.slot_name = $1::text::name"
+         {invalidation}, coalesce(s.active_pid, c.active_pid), a.application_name, {failover}, {synced} \
+         FROM {WITH_HOLDER}"
     )
 }
 
@@ -300,10 +317,27 @@ async fn is_running(sql: &Sql, pid: i32) -> Result<bool, Fault> {
 
 /// Terminates the session only if its PID and application name still match.
 async fn evict(sql: &Sql, name: &str, pid: i32, holder: &str) -> Result<(), Fault> {
-    let statement = "SELECT pg_terminate_backend(s.active_pid) FROM pg_replication_slots s \
-         JOIN pg_stat_activity a ON a.pid = s.active_pid \
-         WHERE s.slot_name = $1::text::name AND s.active_pid = $2 AND a.application_name = $3";
-    sql.query_for(&object(name), statement, &[&name, &pid, &holder]).await.map(|_| ())
+    let statement = format!(
+        "SELECT pg_terminate_backend(a.pid) FROM {WITH_HOLDER} AND a.pid = $3 AND a.application_name = $4"
+    );
+    let copy = copy_name(name);
+    sql.query_for(&object(name), &statement, &[&name, &copy, &pid, &holder]).await.map(|_| ())
+}
+
+/// Confirms a durable position to a slot that has no walsender.
+///
+/// # Errors
+/// `SourceBusy` if the slot is active.
+pub async fn advance(sql: &Sql, name: &str, durable: Lsn) -> Result<(), Fault> {
+    sql.run(&object(name), &advance_statement(&quote::literal(name)?, durable)).await
+}
+
+/// Returns the statement of [`advance`] for a quoted name. It does nothing if the slot is further ahead.
+pub(crate) fn advance_statement(name: &str, durable: Lsn) -> String {
+    format!(
+        "SELECT pg_replication_slot_advance(slot_name, '{durable}') FROM pg_replication_slots \
+         WHERE slot_name = {name} AND confirmed_flush_lsn <= '{durable}'"
+    )
 }
 
 /// Drops the slot if it exists.

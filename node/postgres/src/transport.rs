@@ -55,6 +55,11 @@ impl Transport {
         matches!(self, Self::Tls(_))
     }
 
+    /// Whether the connection is unencrypted and has the same address at both ends.
+    pub(crate) fn is_local_plaintext(&self) -> bool {
+        matches!(self, Self::Plain(socket) if is_on_this_machine(&SockRef::from(socket)))
+    }
+
     /// Whether the connection is encrypted or uses the loopback interface.
     pub(crate) fn is_private(&self) -> bool {
         match self {
@@ -78,6 +83,12 @@ impl Transport {
             }
         }
     }
+}
+
+/// Whether the peer has the same IP address as the local endpoint.
+pub(crate) fn is_on_this_machine(socket: &socket2::Socket) -> bool {
+    let ip = |address: io::Result<socket2::SockAddr>| Some(address.ok()?.as_socket()?.ip());
+    ip(socket.local_addr()).is_some_and(|local| Some(local) == ip(socket.peer_addr()))
 }
 
 /// Fails while a drill isolates this process from the server.

@@ -6,9 +6,8 @@ mod login;
 use std::str;
 use std::time::Duration;
 
-use bytes::{Buf, BufMut, BytesMut};
+use bytes::{Buf, BytesMut};
 use postgres_protocol::message::backend::{DataRowBody, Header, Message};
-use postgres_protocol::message::frontend;
 use tidewire_node_core::cdc::decode::Charset;
 use tidewire_shared::Fault;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -233,20 +232,18 @@ impl Wire {
     }
 
     pub(crate) async fn send_query(&mut self, text: &str) -> Result<(), Fault> {
-        let mut message = BytesMut::new();
-        if let Some(charset) = &self.charset {
-            let invalid =
-                || protocol_error(&self.host, "a name is not valid in the database's encoding");
-            let text = charset.encode(text).ok_or_else(invalid)?;
-            message.put_u8(b'Q');
-            message.put_u32(u32::try_from(text.len() + 5).map_err(|_| invalid())?);
-            message.put_slice(&text);
-            message.put_u8(0);
-        } else {
-            frontend::query(text, &mut message)
-                .map_err(|error| protocol_error(&self.host, error))?;
-        }
-        self.send(&message).await
+        let text = self.encode(text)?;
+        let length = u32::try_from(text.len() + 5).ok().filter(|_| !text.contains(&0));
+        let length = length.ok_or_else(|| protocol_error(&self.host, "cannot encode a command"))?;
+        self.send(&[b"Q", &length.to_be_bytes()[..], &text, &[0]].concat()).await
+    }
+
+    /// Converts text to the encoding that the server expects.
+    pub(crate) fn encode(&self, text: &str) -> Result<Vec<u8>, Fault> {
+        let Some(charset) = &self.charset else { return Ok(text.into()) };
+        charset.encode(text).ok_or_else(|| {
+            protocol_error(&self.host, "a name is not valid in the database's encoding")
+        })
     }
 
     pub(crate) fn columns(&self, row: &DataRowBody) -> Result<TextRow, Fault> {

@@ -200,6 +200,7 @@ impl SourceMonitor {
         let at_ms = now_ms();
         let end = server::facts(sql).await?.flush_lsn;
         self.end.send_modify(|it| (it.lsn, it.at_ms) = (end, at_ms));
+        self.feedback.set_source_end(end);
         if let Some(slot) = slot::fetch(sql, &self.slot).await? {
             self.check_retention(&slot, end, tracker)?;
             let before = tracker.slot.replace(slot.clone());
@@ -208,7 +209,7 @@ impl SourceMonitor {
                     Some(known) => known,
                     None => *tracker
                         .restart_may_regress
-                        .insert(server::keeps_timeline(&self.source, sql).await?),
+                        .insert(server::is_polardb(&self.source, sql).await?),
                 };
                 if !restart_may_regress {
                     self.end.send_modify(|it| it.slot_restart = restart);
@@ -493,8 +494,8 @@ struct WalTracker {
     since: Instant,
     /// The slot at the previous poll.
     slot: Option<SlotFacts>,
-    /// Whether restart_lsn can move backwards after a promotion that keeps the timeline. `None`
-    /// until checked.
+    /// Whether restart_lsn can move backwards after a promotion that keeps the timeline, as on
+    /// PolarDB. `None` until checked.
     restart_may_regress: Option<bool>,
 }
 

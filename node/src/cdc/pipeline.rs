@@ -23,7 +23,7 @@ use std::time::Duration;
 use actix::prelude::{ArbiterHandle, Recipient};
 use tidewire_node_core::cdc::decode::Decoder;
 use tidewire_node_core::cdc::encode::EncodedBatch;
-use tidewire_postgres::{Source, StreamReader};
+use tidewire_postgres::{ChangeReader, Source};
 use tidewire_shared::Fault;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -55,7 +55,7 @@ const CHANNEL_CAPACITY: usize = 1;
 pub(crate) struct PostgresParts {
     pub(crate) source: Source,
     pub(crate) context: ShardContext,
-    pub(crate) reader: StreamReader,
+    pub(crate) reader: ChangeReader,
     pub(crate) snapshots: Snapshots,
     pub(crate) decoder: Decoder,
     pub(crate) encoding: Encoding,

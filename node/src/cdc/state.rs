@@ -3,8 +3,10 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use tidewire_node_core::cdc::catch_up::StreamReason;
 use tidewire_proto::node::v1::ConfirmOwnershipRequest;
 use tidewire_shared::Fault;
+use tokio::time::Instant;
 
 use super::verify::RepairComparison;
 use crate::leader::Leader;
@@ -36,6 +38,10 @@ pub(super) struct State {
     pub(super) routed_topics: BTreeSet<String>,
     /// It outlives a rebuild, which can be more frequent than a large table can be compared.
     pub(super) comparison: Option<RepairComparison>,
+    /// The end of the pause after an error in reading a backlog by SQL.
+    pub(super) streams_until: Option<Instant>,
+    /// The last reason that was logged for not doing so.
+    pub(super) declined: Option<StreamReason>,
     log_ends: SharedLogEnds,
 }
 

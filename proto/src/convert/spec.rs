@@ -10,18 +10,18 @@ use tidewire_shared::alert::When;
 use tidewire_shared::channel::{ChannelTransport, Mail, MailSecurity, Shape, Webhook};
 use tidewire_shared::connection::{Endpoint, KafkaEndpoint, PostgresEndpoint};
 use tidewire_shared::spec::{
-    AddedField, AtLimit, AwsIam, BadCopyRecord, BadRecord, BinaryMode, ColumnChoice, Compression,
-    CreateTopics, DataPath, DebeziumOptions, DebeziumVersion, DecimalMode, Delivered, Delivery,
-    Encoding, ExistingData, Flatten, FlattenedDelete, Flavor, Format, FormatKind, HashAlgorithm,
-    Heartbeat, HeartbeatMode, HeartbeatRecords, HstoreMode, IntervalMode, KafkaSecurity,
-    KafkaSource, KafkaStart, KafkaTarget, KafkaTask, Kerberos, KeyChange, Limits, Managed, Mask,
-    MaskHash, MessageRecords, NameAdjustment, NamePattern, NameRegex, NewTopics, OAuth, ObjectRule,
-    OnDrift, OnSlotLoss, Operations, Outbox, OutboxColumn, PartitionPolicy, PartitionedTables,
-    PostgresSource, PostgresTask, RecordKey, Rename, Retry, Sasl, SaslKeys, SaslMechanism,
-    SchemaChanges, SchemaRegistry, Schemas, SecurityProtocol, Shards, SlotFailover, Snapshot,
-    SnapshotMarker, SnapshotMode, StartAt, StartOffset, SyncConfigs, SyncGroups, TableName,
-    TablePattern, TimeMode, TimestampUnit, Tls, TlsMode, TokenSource, TopicChange, TopicRewrite,
-    TopicRule, TransactionRecords, UnchangedValues, WalBudget,
+    AddedField, AtLimit, AwsIam, BadCopyRecord, BadRecord, BinaryMode, CatchUpMode, ColumnChoice,
+    Compression, CreateTopics, DataPath, DebeziumOptions, DebeziumVersion, DecimalMode, Delivered,
+    Delivery, Encoding, ExistingData, Flatten, FlattenedDelete, Flavor, Format, FormatKind,
+    HashAlgorithm, Heartbeat, HeartbeatMode, HeartbeatRecords, HstoreMode, IntervalMode,
+    KafkaSecurity, KafkaSource, KafkaStart, KafkaTarget, KafkaTask, Kerberos, KeyChange, Limits,
+    Managed, Mask, MaskHash, MessageRecords, NameAdjustment, NamePattern, NameRegex, NewTopics,
+    OAuth, ObjectRule, OnDrift, OnSlotLoss, Operations, Outbox, OutboxColumn, PartitionPolicy,
+    PartitionedTables, PostgresSource, PostgresTask, RecordKey, Rename, Retry, Sasl, SaslKeys,
+    SaslMechanism, SchemaChanges, SchemaRegistry, Schemas, SecurityProtocol, Shards, SlotFailover,
+    Snapshot, SnapshotMarker, SnapshotMode, StartAt, StartOffset, SyncConfigs, SyncGroups,
+    TableName, TablePattern, TimeMode, TimestampUnit, Tls, TlsMode, TokenSource, TopicChange,
+    TopicRewrite, TopicRule, TransactionRecords, UnchangedValues, WalBudget,
 };
 use tidewire_shared::{
     AlertName, AlertRule, ByteSize, Channel, ChannelName, Connection, ConnectionName, Health, Lsn,
@@ -208,10 +208,11 @@ map_message!(PostgresSource => pb::PostgresSource {
     connection, hosts, database, user, password, password_token, tls, flavor,
     slot as existing_slot = Managed::Managed,
     publication as existing_publication = Managed::Managed,
-    slot_failover, heartbeat, wal_budget, on_slot_loss, unchanged_values,
+    slot_failover, heartbeat, wal_budget, on_slot_loss, unchanged_values, catch_up,
 } prepare one_source_password);
 map_value!(Managed => String, |object| object.name(""), |name, _| Some(Self::Existing(name)));
 map_enum!(Flavor => pb::Flavor, [Auto, Postgresql, Polardb]);
+map_enum!(CatchUpMode => pb::CatchUpMode, [Auto, Stream]);
 map_enum!(OnSlotLoss => pb::OnSlotLoss, [Stop, Repair]);
 map_enum!(UnchangedValues => pb::UnchangedValues, [Placeholder, Fetch]);
 map_enum!(SlotFailover => pb::SlotFailover, [Auto, On, Off]);

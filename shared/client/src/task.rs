@@ -20,6 +20,11 @@ pub fn data_path(shard: &pb::Shard) -> Option<&'static str> {
     }
 }
 
+/// Returns whether a shard is reading a backlog by SQL instead of streaming.
+pub fn reads_by_sql(shard: &pb::Shard) -> bool {
+    shard.report.as_ref().is_some_and(|report| report.reads_by_sql)
+}
+
 /// Returns a task's delay, or `None` if it is unknown.
 pub fn delay_ms(task: &pb::Task) -> Option<u64> {
     reports(task).map(|report| report.delay_ms).max().max(task.delay_ms)

@@ -53,8 +53,8 @@ pub use postgres_task::{
 };
 pub use snapshot::{OnDrift, Snapshot, SnapshotMarker, SnapshotMode};
 pub use source::{
-    AtLimit, Flavor, Heartbeat, HeartbeatMode, Managed, OnSlotLoss, PostgresSource, SlotFailover,
-    Tls, TlsMode, UnchangedValues, WalBudget, WalState,
+    AtLimit, CatchUpMode, Flavor, Heartbeat, HeartbeatMode, Managed, OnSlotLoss, PostgresSource,
+    SlotFailover, Tls, TlsMode, UnchangedValues, WalBudget, WalState,
 };
 pub use target::{
     Compression, CreateTopics, KafkaSecurity, KafkaTarget, SecurityProtocol, TopicChange,

@@ -57,6 +57,8 @@ pub struct ShardReport {
     pub topic_problems: Vec<TopicProblem>,
     /// The path in use, which is `Auto` until the shard first streams.
     pub data_path: DataPath,
+    /// Whether a CDC shard is reading a backlog by SQL instead of streaming.
+    pub reads_by_sql: bool,
 }
 
 impl ShardReport {
@@ -86,6 +88,7 @@ impl ShardReport {
             snapshot_request: 0,
             topic_problems: Vec::new(),
             data_path: DataPath::Auto,
+            reads_by_sql: false,
         }
     }
 }

@@ -66,6 +66,7 @@ fn cdc(is_new: bool) -> (Vec<Group>, Group) {
         field("source.walBudget.atLimit", "At the limit", Select),
         field("source.onSlotLoss", "When the slot is lost", Select),
         field("source.unchangedValues", "Large values that an update omits", Select),
+        field("source.catchUp", "Reading a large backlog", Select),
         field("source.heartbeat.mode", "Heartbeat", Select),
         field("onBadRecord", "Records that cannot be written", Select),
         field("atomic", "Atomic transactions", Checkbox),

@@ -60,7 +60,7 @@ fn variants_of_stored_enums_are_only_appended() {
         channel::{MailSecurity, Shape, ChannelTransport},
         connection::{Endpoint},
         spec::{
-            AtLimit, BadCopyRecord, BadRecord, BinaryMode, Compression, DecimalMode, Delivery, ExistingData,
+            AtLimit, BadCopyRecord, BadRecord, BinaryMode, CatchUpMode, Compression, DecimalMode, Delivery, ExistingData,
             Flavor, FormatKind, HeartbeatMode, HstoreMode, IntervalMode, KafkaStart, KeyChange,
             Managed, NamePattern, OnSlotLoss, PartitionPolicy, RecordKey, SaslMechanism, SecurityProtocol,
             Shards, SlotFailover, SnapshotMarker, SnapshotMode, StartAt, TimeMode, TimestampUnit,

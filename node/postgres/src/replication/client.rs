@@ -1,12 +1,14 @@
 //! Replication commands: identify the server, read timeline history, create slots and start
 //! streaming.
 
+use std::sync::Arc;
+
 use postgres_protocol::message::backend::Message;
 use tidewire_node_core::cdc::decode::Charset;
 use tidewire_node_core::cdc::facts::{ServerFacts, TimelineEnd};
 use tidewire_shared::{Fault, FaultKind, Lsn};
 
-use super::feedback::Feedback;
+use super::feedback::{Feedback, Progress};
 use super::reader::StreamReader;
 use crate::fault::{ServerError, protocol_error};
 use crate::quote;
@@ -26,6 +28,17 @@ pub enum NewSlot {
     Temporary,
 }
 
+/// What is read from a slot, on any connection.
+#[derive(Debug)]
+pub(super) struct Subscription {
+    pub(super) slot: String,
+    pub(super) publications: Vec<String>,
+    pub(super) wants_messages: bool,
+    /// The database's encoding, if the server must not convert text.
+    pub(super) charset: Option<Charset>,
+    pub(super) progress: Arc<Progress>,
+}
+
 /// A replication connection before it streams.
 #[derive(Debug)]
 pub struct ReplicationClient {
@@ -35,6 +48,7 @@ pub struct ReplicationClient {
     /// `wal_sender_timeout` in milliseconds; 0 if disabled.
     sender_timeout_ms: u64,
     wants_messages: bool,
+    charset: Option<Charset>,
 }
 
 impl Session for ReplicationClient {
@@ -63,6 +77,7 @@ impl ReplicationClient {
             wal_level,
             sender_timeout_ms: number(&timeout, &host)?,
             wants_messages: false,
+            charset: None,
         })
     }
 
@@ -76,6 +91,12 @@ impl ReplicationClient {
     #[must_use]
     pub fn pid(&self) -> i32 {
         self.wire.pid
+    }
+
+    /// Whether the server is on this machine and the connection is not encrypted.
+    #[must_use]
+    pub fn is_local_plaintext(&self) -> bool {
+        self.wire.transport.is_local_plaintext()
     }
 
     /// `server_version_num`, like 150018.
@@ -148,12 +169,9 @@ impl ReplicationClient {
         self.wire.command(&format!("slot {name}"), &command).await.map(|_| ())
     }
 
-    /// Makes the server send text in the database's encoding, which `charset` describes.
-    ///
-    /// # Errors
-    /// `SourceUnreachable` when the connection breaks.
-    pub async fn disable_conversion(&mut self, charset: Charset) -> Result<(), Fault> {
-        self.wire.disable_conversion(Some(charset)).await
+    /// Makes the stream have text in the database's encoding, which `charset` describes.
+    pub fn disable_conversion(&mut self, charset: Charset) {
+        self.charset = Some(charset);
     }
 
     /// Makes the stream include logical decoding messages (14+).
@@ -175,10 +193,29 @@ impl ReplicationClient {
         start: Lsn,
         publications: &[&str],
     ) -> Result<(StreamReader, Feedback), Fault> {
-        let quoted = quote::slot(slot)?;
-        let object = format!("slot {slot}");
-        let publications = quote::publication_names(publications)?;
-        let messages = if self.wants_messages { ", messages 'true'" } else { "" };
+        let subscription = Arc::new(Subscription {
+            slot: slot.to_owned(),
+            publications: publications.iter().map(|name| (*name).to_owned()).collect(),
+            wants_messages: self.wants_messages,
+            charset: self.charset.take(),
+            progress: Arc::default(),
+        });
+        let feedback = Feedback::new(Arc::clone(&subscription.progress));
+        Ok((self.subscribe(subscription, start).await?, feedback))
+    }
+
+    pub(super) async fn subscribe(
+        mut self,
+        subscription: Arc<Subscription>,
+        start: Lsn,
+    ) -> Result<StreamReader, Fault> {
+        if subscription.charset.is_some() {
+            self.wire.disable_conversion(subscription.charset.clone()).await?;
+        }
+        let quoted = quote::slot(&subscription.slot)?;
+        let object = format!("slot {}", subscription.slot);
+        let publications = quote::publication_names(&subscription.publications)?;
+        let messages = if subscription.wants_messages { ", messages 'true'" } else { "" };
         let command = format!(
             "START_REPLICATION SLOT {quoted} LOGICAL {start} \
              (proto_version '1', publication_names {publications}{messages})"
@@ -189,7 +226,9 @@ impl ReplicationClient {
             self.wire.receive().await
         };
         match with_timeout(&host, response).await? {
-            Received::CopyBoth => StreamReader::begin(self.wire, self.sender_timeout_ms),
+            Received::CopyBoth => {
+                StreamReader::begin(self.wire, self.sender_timeout_ms, subscription, start)
+            }
             Received::Message(Message::ErrorResponse(body)) => {
                 Err(ServerError::from_response(&body).fault(&object, &self.wire.session))
             }

@@ -2,7 +2,7 @@
 //! under backpressure.
 //!
 //! A logical slot uses only the flush position. The server accepts any value and discards all
-//! earlier changes, so the position is capped at the highest LSN received on this connection.
+//! earlier changes, so the position is capped at the highest LSN that the reader has received.
 
 use std::io::{self, Write};
 use std::net::TcpStream;
@@ -76,6 +76,17 @@ impl Feedback {
         self.progress.waiting.load(Ordering::Acquire).then(|| self.progress.last_lsn())
     }
 
+    /// Records the end of the server's WAL, from which the reader knows its backlog.
+    pub fn set_source_end(&self, end: Lsn) {
+        self.progress.source_end.store(end.0, Ordering::Release);
+    }
+
+    /// Whether the reader has left the stream, so that no status updates are sent.
+    #[must_use]
+    pub fn reads_by_sql(&self) -> bool {
+        self.progress.reads_by_sql.load(Ordering::Acquire)
+    }
+
     /// Records that the walsender is busy, which extends the idle timeout. Older releases send
     /// nothing while decoding a transaction that has no published changes.
     pub fn mark_server_busy(&self) {
@@ -83,7 +94,8 @@ impl Feedback {
     }
 }
 
-/// Stream state shared by the reader, the feedback task and the stream's owner.
+/// Stream state shared by the reader, the feedback task and the stream's owner. It outlives the connection
+/// when a backlog is read by SQL.
 #[derive(Debug, Default)]
 pub(super) struct Progress {
     /// The LSN reported as durable.
@@ -92,6 +104,10 @@ pub(super) struct Progress {
     highest_lsn: AtomicU64,
     /// The most recent LSN received.
     last_lsn: AtomicU64,
+    /// The end of the server's WAL, or zero if it is unknown.
+    source_end: AtomicU64,
+    /// The reader has no replication connection.
+    reads_by_sql: AtomicBool,
     /// A status update is due now.
     due: AtomicBool,
     /// The server requested a reply, and the flush position has not advanced since.
@@ -139,6 +155,14 @@ impl Progress {
         self.server_busy.swap(false, Ordering::AcqRel)
     }
 
+    pub(super) fn set_reads_by_sql(&self, reads_by_sql: bool) {
+        self.reads_by_sql.store(reads_by_sql, Ordering::Release);
+    }
+
+    pub(super) fn source_end(&self) -> Lsn {
+        Lsn(self.source_end.load(Ordering::Acquire))
+    }
+
     fn last_lsn(&self) -> Lsn {
         Lsn(self.last_lsn.load(Ordering::Acquire))
     }
@@ -148,7 +172,7 @@ impl Progress {
     }
 
     /// Returns the durable LSN, capped at the highest LSN received.
-    fn flush(&self) -> Lsn {
+    pub(super) fn flush(&self) -> Lsn {
         Lsn(self.flush.load(Ordering::Acquire)).min(self.highest_lsn())
     }
 }

@@ -1,13 +1,34 @@
-//! Finds frame boundaries in the replication stream and extracts LSNs and reply requests.
+//! Finds frame boundaries in the replication stream, extracts LSNs and reply requests, and writes the
+//! frames for messages that were read by SQL.
 //!
 //! A frame is a protocol message: a tag, a length that includes itself, and the content. Nearly all
 //! streamed frames are CopyData: `w` (WAL data: start, end, clock) or `k` (keepalive: end, clock,
 //! reply requested).
 
+use bytes::BufMut;
 use tidewire_shared::Lsn;
 
 /// The longest frame that is accepted: PostgreSQL builds messages below 1 GiB.
 const MAX_FRAME_BYTES: usize = 1 << 30;
+
+/// The length of WAL data before its message.
+const WAL_HEADER_BYTES: usize = 24;
+
+/// How far a stream has been read.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Cursor {
+    /// All transactions that commit before it have been read.
+    pub(super) lsn: Lsn,
+    /// Whether a part of the next one has been read too.
+    pub(super) is_in_transaction: bool,
+}
+
+/// Where a scan stops at the latest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Until {
+    EndOfInput,
+    EndOfTransaction,
+}
 
 /// Summary of the complete CopyData frames at the start of a buffer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -18,6 +39,8 @@ pub(super) struct FrameScan {
     pub(super) highest_lsn: Lsn,
     /// Whether a keepalive requested a reply.
     pub(super) reply_requested: bool,
+    /// The cursor after the frames.
+    pub(super) cursor: Cursor,
     /// Tag and total length of the next frame, if its header has arrived.
     pub(super) next_header: Option<(u8, usize)>,
 }
@@ -27,8 +50,12 @@ pub(super) struct FrameScan {
 pub(super) struct InvalidFrame(pub(super) &'static str);
 
 /// Scans complete CopyData frames, stopping at any other message or the end of `bytes`.
-pub(super) fn scan_frames(bytes: &[u8]) -> Result<FrameScan, InvalidFrame> {
-    let mut scan = FrameScan::default();
+pub(super) fn scan_frames(
+    bytes: &[u8],
+    cursor: Cursor,
+    until: Until,
+) -> Result<FrameScan, InvalidFrame> {
+    let mut scan = FrameScan { cursor, ..FrameScan::default() };
     loop {
         let rest = bytes.get(scan.complete_bytes..).unwrap_or_default();
         let Some((tag, length)) = header(rest)? else { return Ok(scan) };
@@ -41,7 +68,32 @@ pub(super) fn scan_frames(bytes: &[u8]) -> Result<FrameScan, InvalidFrame> {
         };
         peek(content, &mut scan)?;
         scan.complete_bytes += length;
+        if until == Until::EndOfTransaction && !scan.cursor.is_in_transaction {
+            return Ok(scan);
+        }
     }
+}
+
+/// Appends the frame in which a walsender sends `message`, without its clock.
+pub(super) fn put_message(out: &mut Vec<u8>, lsn: Lsn, message: &[u8]) {
+    out.put_u8(b'd');
+    // A message is shorter than 1 GiB.
+    out.put_u32(u32::try_from(5 + WAL_HEADER_BYTES + message.len()).unwrap_or(u32::MAX));
+    out.put_u8(b'w');
+    out.put_u64(lsn.0);
+    out.put_u64(lsn.0);
+    out.put_u64(0);
+    out.put_slice(message);
+}
+
+/// Appends a keepalive that requests a reply.
+pub(super) fn put_keepalive(out: &mut Vec<u8>, end: Lsn) {
+    out.put_u8(b'd');
+    out.put_u32(4 + 18);
+    out.put_u8(b'k');
+    out.put_u64(end.0);
+    out.put_u64(0);
+    out.put_u8(1);
 }
 
 fn header(bytes: &[u8]) -> Result<Option<(u8, usize)>, InvalidFrame> {
@@ -54,19 +106,27 @@ fn header(bytes: &[u8]) -> Result<Option<(u8, usize)>, InvalidFrame> {
 }
 
 fn peek(content: &[u8], scan: &mut FrameScan) -> Result<(), InvalidFrame> {
-    match content.split_first() {
-        Some((b'w', wal)) if wal.len() >= 24 => {
-            let highest = lsn(wal, 0).max(lsn(wal, 8));
-            scan.highest_lsn = scan.highest_lsn.max(highest);
-            Ok(())
+    let position = match content.split_first() {
+        Some((b'w', wal)) if wal.len() >= WAL_HEADER_BYTES => {
+            // The LSN of a commit or a logical decoding message is the end of its WAL record.
+            match wal.get(WAL_HEADER_BYTES) {
+                Some(b'B') => scan.cursor.is_in_transaction = true,
+                Some(b'C') => scan.cursor.is_in_transaction = false,
+                _ => {}
+            }
+            lsn(wal, 0).max(lsn(wal, 8))
         }
         Some((b'k', keepalive)) if keepalive.len() == 17 => {
-            scan.highest_lsn = scan.highest_lsn.max(lsn(keepalive, 0));
             scan.reply_requested |= keepalive.last() == Some(&1);
-            Ok(())
+            lsn(keepalive, 0)
         }
-        _ => Err(InvalidFrame("a frame is neither WAL data nor a keepalive")),
+        _ => return Err(InvalidFrame("a frame is neither WAL data nor a keepalive")),
+    };
+    scan.highest_lsn = scan.highest_lsn.max(position);
+    if !scan.cursor.is_in_transaction {
+        scan.cursor.lsn = scan.cursor.lsn.max(position);
     }
+    Ok(())
 }
 
 fn lsn(bytes: &[u8], at: usize) -> Lsn {
@@ -79,6 +139,10 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    fn scan_frames(bytes: &[u8]) -> Result<FrameScan, InvalidFrame> {
+        super::scan_frames(bytes, Cursor::default(), Until::EndOfInput)
+    }
 
     fn frame(tag: u8, content: &[u8]) -> Vec<u8> {
         let length = u32::try_from(content.len() + 4).expect("length");
@@ -116,6 +180,17 @@ mod tests {
         let scan = scan_frames(&bytes).expect("front");
         assert_eq!((scan.complete_bytes, scan.highest_lsn), (wal(7, b"").len(), Lsn(7)));
         assert_eq!(scan.next_header, Some((b'N', notice.len())));
+    }
+
+    #[test]
+    fn cursor_moves_only_between_transactions() {
+        let open = [keepalive(5, 0), wal(3, b"B"), wal(7, b"I"), keepalive(8, 0)].concat();
+        let cursor = scan_frames(&open).expect("frames").cursor;
+        assert_eq!(cursor, Cursor { lsn: Lsn(5), is_in_transaction: true });
+        let rest = [wal(9, b"C"), wal(6, b"B")].concat();
+        let scan = super::scan_frames(&rest, cursor, Until::EndOfTransaction).expect("frames");
+        assert_eq!(scan.cursor, Cursor { lsn: Lsn(9), is_in_transaction: false });
+        assert_eq!(scan.complete_bytes, wal(9, b"C").len());
     }
 
     #[test]

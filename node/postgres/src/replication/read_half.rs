@@ -10,6 +10,7 @@ use tokio::time::sleep_until;
 
 use super::cipher::Cipher;
 use super::pace::{Pace, ReadDelays};
+use crate::transport::is_on_this_machine;
 
 /// Buffer size and read delays under load.
 #[derive(Clone, Copy, Debug)]
@@ -131,7 +132,7 @@ impl Socket {
 
 impl PacedSocket {
     fn new(socket: std::net::TcpStream) -> Self {
-        let profile = if is_on_this_machine(&socket) { LOCAL } else { REMOTE };
+        let profile = if is_on_this_machine(&SockRef::from(&socket)) { LOCAL } else { REMOTE };
         set_buffer(&socket, profile.buffer);
         Self {
             socket: Socket::Unregistered(socket),
@@ -179,12 +180,6 @@ impl PacedSocket {
 fn drain(mut socket: &socket2::Socket, buffer: &mut Vec<u8>) -> io::Result<()> {
     let spare = u64::try_from(buffer.capacity() - buffer.len()).unwrap_or(u64::MAX);
     socket.by_ref().take(spare).read_to_end(buffer).map(|_| ())
-}
-
-/// Whether the peer has the same IP address as the local endpoint.
-fn is_on_this_machine(socket: &std::net::TcpStream) -> bool {
-    let addresses = socket.local_addr().ok().zip(socket.peer_addr().ok());
-    addresses.is_some_and(|(local, peer)| local.ip() == peer.ip())
 }
 
 /// Sets the receive buffer only if `net.core.rmem_max` allows the full size, because setting it

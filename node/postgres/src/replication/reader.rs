@@ -10,8 +10,9 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use super::cipher::Cipher;
-use super::feedback::{Feedback, Progress, WriteHalf, send_status_updates};
-use super::frames::scan_frames;
+use super::client::Subscription;
+use super::feedback::{Progress, WriteHalf, send_status_updates};
+use super::frames::{Cursor, Until, scan_frames};
 use super::read_half::ReadHalf;
 use crate::fault::{ServerError, connection_error, io_error, protocol_error};
 use crate::session::SessionName;
@@ -44,7 +45,11 @@ pub struct StreamReader {
     buffer: Vec<u8>,
     /// Size estimate for the next batch, based on the previous one.
     size_hint: usize,
-    progress: Arc<Progress>,
+    pub(super) subscription: Arc<Subscription>,
+    /// The position after the batches that were returned.
+    pub(super) cursor: Cursor,
+    /// The PID of the walsender.
+    pub(super) pid: i32,
     reporter: JoinHandle<()>,
     host: String,
     session: SessionName,
@@ -53,41 +58,47 @@ pub struct StreamReader {
 }
 
 impl StreamReader {
-    pub(super) fn begin(wire: Wire, timeout_ms: u64) -> Result<(Self, Feedback), Fault> {
-        let Wire { transport, inbox, host, session, .. } = wire;
+    pub(super) fn begin(
+        wire: Wire,
+        timeout_ms: u64,
+        subscription: Arc<Subscription>,
+        start: Lsn,
+    ) -> Result<Self, Fault> {
+        let Wire { transport, inbox, host, session, pid, .. } = wire;
         let (read_half, write_half) = split(transport).map_err(|error| io_error(&error, &host))?;
-        let progress = Arc::new(Progress::default());
-        let feedback = Feedback::new(Arc::clone(&progress));
-        let reporter =
-            tokio::spawn(send_status_updates(write_half, Arc::clone(&progress), timeout_ms));
+        let progress = Arc::clone(&subscription.progress);
+        let reporter = tokio::spawn(send_status_updates(write_half, progress, timeout_ms));
         let buffer = inbox.to_vec();
         let idle_timeout = match Duration::from_millis(timeout_ms) {
             Duration::ZERO => FALLBACK_IDLE_TIMEOUT,
             limit => MIN_IDLE_TIMEOUT.max(limit * IDLE_TIMEOUT_FACTOR),
         };
-        Ok((
-            Self {
-                read_half,
-                buffer,
-                size_hint: 0,
-                progress,
-                reporter,
-                host,
-                session,
-                idle_timeout,
-            },
-            feedback,
-        ))
+        Ok(Self {
+            read_half,
+            buffer,
+            size_hint: 0,
+            subscription,
+            cursor: Cursor { lsn: start, is_in_transaction: false },
+            pid,
+            reporter,
+            host,
+            session,
+            idle_timeout,
+        })
+    }
+
+    pub(super) fn progress(&self) -> &Progress {
+        &self.subscription.progress
     }
 
     /// Reads available data, waiting up to the idle timeout. Status updates request a reply from a
     /// silent server, so a timeout means that it is down or stuck even if the socket is open.
     async fn fill(&mut self) -> Result<(), Fault> {
-        self.progress.mark_waiting();
+        self.progress().mark_waiting();
         let filled = loop {
             match timeout(self.idle_timeout, self.read_half.fill(&mut self.buffer)).await {
                 Ok(filled) => break filled,
-                Err(_) if self.progress.take_server_busy() => {}
+                Err(_) if self.progress().take_server_busy() => {}
                 Err(_) => {
                     let idle_timeout = self.idle_timeout;
                     let message =
@@ -101,7 +112,7 @@ impl StreamReader {
         };
         filled.map_err(|error| self.read_error(&error))?;
         check_isolation(&self.host)?;
-        self.progress.mark_received();
+        self.progress().mark_received();
         Ok(())
     }
 
@@ -111,11 +122,16 @@ impl StreamReader {
     /// `SourceUnreachable` if the connection fails or the server ends the stream, `Decode` on a
     /// protocol violation, or the error that the server sent.
     pub async fn next(&mut self) -> Result<RawBatch, Fault> {
+        self.read(Until::EndOfInput).await
+    }
+
+    pub(super) async fn read(&mut self, until: Until) -> Result<RawBatch, Fault> {
         loop {
-            let scan =
-                scan_frames(&self.buffer).map_err(|error| protocol_error(&self.host, error.0))?;
+            let scan = scan_frames(&self.buffer, self.cursor, until)
+                .map_err(|error| protocol_error(&self.host, error.0))?;
             if scan.complete_bytes > 0 {
-                self.progress.record_lsn(scan.highest_lsn, scan.reply_requested);
+                self.cursor = scan.cursor;
+                self.progress().record_lsn(scan.highest_lsn, scan.reply_requested);
                 let bytes = self.split_to(scan.complete_bytes);
                 return Ok(RawBatch { bytes });
             }
@@ -136,7 +152,7 @@ impl StreamReader {
     /// Returns the highest LSN received on this connection.
     #[must_use]
     pub fn highest_lsn(&self) -> Lsn {
-        self.progress.highest_lsn()
+        self.progress().highest_lsn()
     }
 
     /// Splits the first `len` bytes off the buffer without copying them.

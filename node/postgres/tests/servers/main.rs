@@ -1,5 +1,6 @@
 //! Integration tests against real servers of several PostgreSQL major versions.
 
+mod catch_up;
 mod discover;
 mod facts;
 mod filter;

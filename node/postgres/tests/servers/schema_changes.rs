@@ -109,7 +109,7 @@ async fn decode(source: &Source, slot: &str, publication: &str, options: Options
     let mut client = source.replicate().await.expect("replication");
     let end = client.server().await.expect("server").flush_lsn;
     if let Some(charset) = &options.charset {
-        client.disable_conversion(charset.clone()).await.expect("encoding");
+        client.disable_conversion(charset.clone());
     }
     let (mut reader, _feedback) =
         client.start(slot, Lsn::ZERO, &[publication]).await.expect("stream");

@@ -12,7 +12,7 @@ use tidewire_node_core::cdc::catalog::ObservedTable;
 use tidewire_node_core::cdc::decode::{Lookahead, Shortfall, ValueRequest};
 use tidewire_node_core::cdc::snapshot::{Chunk, ChunkLimits};
 use tidewire_postgres::snapshot::{TableReader, ValueLookup};
-use tidewire_postgres::{Feedback, RawBatch, Source, StreamReader, catalog};
+use tidewire_postgres::{ChangeReader, Feedback, RawBatch, Source, catalog};
 use tidewire_shared::{Fault, FaultKind};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
@@ -76,7 +76,7 @@ impl Fetcher {
     /// Forwards the stream until it fails.
     pub(super) async fn run(
         mut self,
-        stream: &mut StreamReader,
+        stream: &mut ChangeReader,
         link: MergerLink,
     ) -> Result<Infallible, Fault> {
         loop {
@@ -164,7 +164,7 @@ impl Fetcher {
         &mut self,
         request: &ValueRequest,
         response: &Arc<Chunk>,
-        stream: &mut StreamReader,
+        stream: &mut ChangeReader,
     ) -> Result<(), Fault> {
         let deadline = Instant::now() + FENCE_TIMEOUT;
         loop {

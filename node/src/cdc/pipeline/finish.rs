@@ -67,7 +67,11 @@ impl Finish {
 
     async fn confirm_final_position(&self) -> Result<(), Fault> {
         self.feedback.prepare_to_close();
-        self.wait_until_confirmed(&self.source.connect().await?, self.feedback.flushed()).await
+        let (sql, lsn) = (self.source.connect().await?, self.feedback.flushed());
+        if self.feedback.reads_by_sql() {
+            return slot::advance(&sql, &self.slot, lsn).await;
+        }
+        self.wait_until_confirmed(&sql, lsn).await
     }
 
     async fn wait_until_confirmed(&self, sql: &Sql, lsn: Lsn) -> Result<(), Fault> {

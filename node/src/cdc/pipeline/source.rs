@@ -7,7 +7,7 @@
 use std::convert::Infallible;
 
 use actix::prelude::*;
-use tidewire_postgres::{Feedback, StreamReader};
+use tidewire_postgres::{ChangeReader, Feedback};
 use tidewire_shared::Fault;
 use tokio_util::sync::CancellationToken;
 
@@ -18,7 +18,7 @@ use crate::runtime::stage::forward;
 
 /// The replication connection.
 pub(super) struct Stream {
-    pub(super) reader: StreamReader,
+    pub(super) reader: ChangeReader,
     pub(super) feedback: Feedback,
     /// After a requested stop, the connection stays open until then, for the last status update.
     pub(super) closed: CancellationToken,
@@ -60,7 +60,7 @@ impl Actor for SourceActor {
 }
 
 async fn read(
-    reader: &mut StreamReader,
+    reader: &mut ChangeReader,
     fetcher: Option<Fetcher>,
     link: MergerLink,
 ) -> Result<Infallible, Fault> {

@@ -14,6 +14,7 @@ use tidewire_node_core::cdc::snapshot::{Gaps, Roster, StatusBoard};
 use tidewire_node_core::cdc::table_rules::TaskTables;
 use tidewire_node_core::delivery::startup::Start;
 use tidewire_node_core::delivery::throttle::Throttle;
+use tidewire_postgres::ChangeReader;
 use tidewire_postgres::heartbeat::{self, HeartbeatMethod, Schedule};
 use tidewire_registry::Registry;
 use tidewire_shared::spec::{
@@ -25,6 +26,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::policy;
 use super::source::OpenStream;
+use crate::cdc::catch_up;
 use crate::cdc::dead_letters::DeadLetterReporter;
 use crate::cdc::delivery::{PostgresWriter, PostgresWriterParts};
 use crate::cdc::monitor::{SourceMonitor, WalEnd};
@@ -91,13 +93,14 @@ impl PipelineBuilder<'_> {
             topics: self.tables.topics().to_vec(),
         });
         let throttle = Throttle::new(&task.limits, 1);
+        let catch_up = stream.may_catch_up.then(|| catch_up::permit(&stream.source, context));
         Ok(PostgresParts {
             context: context.clone(),
             fetcher: self.fetcher(&stream, &options, heartbeat_request.clone()),
             decoder: Decoder::new(options),
             finish: self.finish(&stream, heartbeat),
             snapshots: self.snapshots(&stream, &target, heartbeat_request.clone(), tables.clone()),
-            reader: stream.reader,
+            reader: ChangeReader::new(stream.reader, catch_up),
             encoding: self.encoding(encoder)?,
             tick: task.format.debezium.heartbeats.as_ref().map(|it| it.interval.duration()),
             source_monitor: SourceMonitor {

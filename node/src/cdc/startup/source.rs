@@ -28,6 +28,7 @@ use tidewire_shared::{
 };
 
 use super::primary::Primary;
+use crate::cdc::catch_up;
 use crate::cdc::publication::{MissingTopic, SourceObjects};
 use crate::runtime::assignment::Assignment;
 use crate::runtime::meter::Meter;
@@ -41,6 +42,7 @@ pub(super) struct SourceSide {
     spec: PostgresSource,
     start: StartAt,
     wants_messages: bool,
+    wants_catch_up: bool,
     snapshot_mode: SnapshotMode,
     snapshot_requests: Vec<SnapshotRequest>,
     repair_requests: Vec<SnapshotRequest>,
@@ -90,6 +92,8 @@ pub(super) struct OpenStream {
     pub(super) repair_requests: Vec<SnapshotRequest>,
     /// Whether the stream must reconnect after a table has joined.
     pub(super) must_reconnect: bool,
+    /// Whether a backlog may be read by SQL.
+    pub(super) may_catch_up: bool,
 }
 
 impl SourceSide {
@@ -116,6 +120,7 @@ impl SourceSide {
             spec,
             start: task.start,
             wants_messages: task.format.debezium.messages.is_some(),
+            wants_catch_up: catch_up::is_wanted(task),
             snapshot_mode: task.snapshot.mode,
             snapshot_requests: assignment.snapshot_requests.clone(),
             owner,
@@ -394,14 +399,17 @@ impl SourceSide {
         let types = catalog::column_types(&sql, &tables).await?;
         let charset = catalog::charset(&sql).await?;
         if let Some(charset) = &charset {
-            client.disable_conversion(charset.clone()).await?;
+            client.disable_conversion(charset.clone());
         }
         let server = self.server.ok_or_else(step_out_of_order)?;
         if self.wants_messages {
             client.request_messages();
         }
+        let may_catch_up = self.wants_catch_up
+            && catch_up::is_suitable(&self.source, &sql, &server, &client).await?;
         let (reader, feedback) =
             client.start(&self.slot, start.params.from, &self.objects.names()).await?;
+        feedback.set_source_end(server.flush_lsn);
         Ok(OpenStream {
             source: self.source,
             reader,
@@ -418,6 +426,7 @@ impl SourceSide {
             charset,
             snapshot_requests: self.snapshot_requests,
             must_reconnect: loses_changes_of_open_writers(&server),
+            may_catch_up,
         })
     }
 }

@@ -274,6 +274,7 @@ prop_compose! {
             position, record, caught_up, delay_ms, counters, records_per_second,
             wal_retained_bytes, predicted_failover_ms, restarts, partitions, tables,
             snapshot_request, topic_problems, data_path: tidewire_shared::spec::DataPath::Batch,
+            reads_by_sql: true,
         }
     }
 }

@@ -71,6 +71,29 @@ pub struct PostgresSource {
     #[serde(default, skip_serializing_if = "UnchangedValues::is_default")]
     #[schemars(!skip_serializing_if)]
     pub unchanged_values: UnchangedValues,
+    /// How a large backlog is read.
+    #[serde(default, skip_serializing_if = "CatchUpMode::is_default")]
+    #[schemars(!skip_serializing_if)]
+    pub catch_up: CatchUpMode,
+}
+
+/// How a large backlog is read.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum CatchUpMode {
+    /// By SQL from a temporary copy of the slot, where that is faster and safe.
+    #[default]
+    Auto,
+    /// Always from the replication stream.
+    Stream,
+}
+
+impl CatchUpMode {
+    /// Whether this is the default value.
+    #[must_use]
+    pub fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 /// What happens when the source database has lost the task's slot.

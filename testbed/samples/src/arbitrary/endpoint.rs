@@ -4,10 +4,10 @@ use proptest::collection::{btree_map, vec};
 use proptest::option;
 use proptest::prelude::*;
 use tidewire_shared::spec::{
-    AtLimit, AwsIam, Compression, CreateTopics, Flavor, Heartbeat, HeartbeatMode, KafkaSecurity,
-    KafkaTarget, Kerberos, Managed, OAuth, OnSlotLoss, PostgresSource, Sasl, SaslMechanism,
-    SaslPassword, SecurityProtocol, SlotFailover, TableName, Tls, TlsMode, TokenSource,
-    TopicChange, UnchangedValues, WalBudget,
+    AtLimit, AwsIam, CatchUpMode, Compression, CreateTopics, Flavor, Heartbeat, HeartbeatMode,
+    KafkaSecurity, KafkaTarget, Kerberos, Managed, OAuth, OnSlotLoss, PostgresSource, Sasl,
+    SaslMechanism, SaslPassword, SecurityProtocol, SlotFailover, TableName, Tls, TlsMode,
+    TokenSource, TopicChange, UnchangedValues, WalBudget,
 };
 use tidewire_shared::{ByteSize, Period};
 
@@ -53,7 +53,10 @@ prop_compose! {
         (slot, publication) in (option::of("[a-z0-9_]{1,20}"), option::of(text())),
         slot_failover in one_of(&[SlotFailover::Auto, SlotFailover::On, SlotFailover::Off]),
         (heartbeat, recovers) in (heartbeat(), any::<bool>()),
-        unchanged_values in one_of(&[UnchangedValues::Placeholder, UnchangedValues::Fetch]),
+        (unchanged_values, catch_up) in (
+            one_of(&[UnchangedValues::Placeholder, UnchangedValues::Fetch]),
+            one_of(&[CatchUpMode::Auto, CatchUpMode::Stream]),
+        ),
         (warn, margin, drop_slot) in (0..1_u64 << 50, 1..1_u64 << 50, any::<bool>()),
     ) -> PostgresSource {
         // `drop_slot` requires a managed slot.
@@ -61,7 +64,7 @@ prop_compose! {
         PostgresSource {
             connection: None,
             password: password.filter(|_| token.is_none()), password_token: token.map(Box::new),
-            hosts, database, user, tls, flavor, slot_failover, heartbeat, unchanged_values,
+            hosts, database, user, tls, flavor, slot_failover, heartbeat, unchanged_values, catch_up,
             on_slot_loss: if recovers && slot.is_none() { OnSlotLoss::Repair } else { OnSlotLoss::Stop },
             slot: slot.map_or(Managed::Managed, Managed::Existing),
             publication: publication.map_or(Managed::Managed, Managed::Existing),

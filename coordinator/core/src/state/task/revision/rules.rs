@@ -51,6 +51,7 @@ const RULES: &[(&str, Mutability)] = &[
     ("source.walBudget", Mutable),
     ("source.onSlotLoss", Mutable),
     ("source.unchangedValues", Mutable),
+    ("source.catchUp", Mutable),
     ("target.connection", Mutable),
     ("target.brokers", Mutable),
     ("target.security", Mutable),

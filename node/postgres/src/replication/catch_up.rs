@@ -1,0 +1,224 @@
+//! Reads a backlog by SQL from a temporary copy of the slot, and returns to streaming.
+//!
+//! The stream ends between two transactions, once the copy is positioned there. Until then a refusal
+//! costs nothing. After that, any error ends the reader, and its owner starts again from the durable
+//! position. The real slot is only ever advanced to that position.
+
+mod queue;
+mod slot_copy;
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidewire_node_core::cdc::catch_up::{Limits, Planner, SourceState, StreamReason};
+use tidewire_shared::{Fault, FaultKind, Lsn};
+use tokio::time::{Instant, sleep};
+
+use self::queue::Sender;
+pub(super) use self::queue::{Receiver, queue};
+use self::slot_copy::{SlotCopy, Slots};
+use super::StreamReader;
+use super::client::Subscription;
+use crate::Source;
+
+/// Advancing the slot rereads WAL, so it happens only this often unless it releases WAL.
+const ADVANCE_INTERVAL: Duration = Duration::from_secs(10);
+/// How long the last range may take to become durable before the stream starts anyway.
+const DURABLE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long the walsender may take to exit.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// What a reader tells its owner.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Event {
+    /// It keeps streaming.
+    Declined(StreamReason),
+    /// It keeps streaming, because of this error.
+    Refused(Fault),
+    /// It has left the stream, with this many bytes of WAL to read.
+    Began(u64),
+    /// It streams again from this position.
+    Ended(Lsn, StreamReason),
+    /// It has no stream, and is about to return this error.
+    Failed(Fault),
+}
+
+/// Permits a reader to catch up by SQL.
+#[derive(Clone)]
+pub struct CatchUp {
+    /// The server of the stream.
+    pub source: Source,
+    /// The sizes of backlogs and ranges.
+    pub limits: Limits,
+    /// The time of the next attempt, at the earliest.
+    pub not_before: Instant,
+    /// Receives the events.
+    pub observer: Arc<dyn Fn(Event) + Send + Sync>,
+}
+
+impl fmt::Debug for CatchUp {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("CatchUp").field("limits", &self.limits).finish_non_exhaustive()
+    }
+}
+
+/// The stream that follows the batches of an attempt.
+#[derive(Debug)]
+pub(super) struct Resumed {
+    pub(super) stream: StreamReader,
+    pub(super) next_attempt: Instant,
+}
+
+impl CatchUp {
+    /// Makes one attempt. `stream` must be between two transactions.
+    pub(super) async fn run(self, stream: StreamReader, queue: Sender) -> Result<Resumed, Fault> {
+        let resumed = |stream, pause| Resumed { stream, next_attempt: Instant::now() + pause };
+        let (subscription, position) = (Arc::clone(&stream.subscription), stream.cursor.lsn);
+        let copy = match self.prepare(&subscription, position, stream.pid).await {
+            Ok(Ok(copy)) => copy,
+            Ok(Err(reason)) => {
+                (self.observer)(Event::Declined(reason));
+                return Ok(resumed(stream, self.limits.retry_interval));
+            }
+            Err(fault) => {
+                (self.observer)(Event::Refused(fault));
+                return Ok(resumed(stream, self.limits.suspension));
+            }
+        };
+        drop(stream);
+        let progress = Arc::clone(&subscription.progress);
+        progress.set_reads_by_sql(true);
+        (self.observer)(Event::Began(progress.source_end().0.saturating_sub(position.0)));
+        let mut backlog = Backlog { copy, subscription, position, queue };
+        let read = async {
+            let reason = backlog.read(Planner::new(self.limits)).await?;
+            Ok((reason, backlog.resume(&self.source).await?))
+        };
+        let (reason, stream) = read
+            .await
+            .inspect_err(|fault: &Fault| (self.observer)(Event::Failed(fault.clone())))?;
+        progress.set_reads_by_sql(false);
+        (self.observer)(Event::Ended(stream.cursor.lsn, reason));
+        let is_slow = reason == StreamReason::SlowPipeline;
+        Ok(resumed(
+            stream,
+            if is_slow { self.limits.suspension } else { self.limits.retry_interval },
+        ))
+    }
+
+    /// Returns a copy of the slot at `position`, or the reason not to make one.
+    async fn prepare(
+        &self,
+        subscription: &Subscription,
+        position: Lsn,
+        walsender: i32,
+    ) -> Result<Result<SlotCopy, StreamReason>, Fault> {
+        let mut copy =
+            SlotCopy::connect(&self.source, subscription, self.limits.step_timeout).await?;
+        let slots = copy.slots().await?;
+        check_same_slot(subscription, &slots, walsender, position)?;
+        let free_slots = slots.free - 1;
+        let source = SourceState { restart: slots.real.restart, end: slots.end, free_slots };
+        if let Err(reason) = Planner::new(self.limits).first(position, source) {
+            return Ok(Err(reason));
+        }
+        copy.create(position).await?;
+        Ok(Ok(copy))
+    }
+}
+
+/// A backlog that is being read.
+struct Backlog {
+    copy: SlotCopy,
+    subscription: Arc<Subscription>,
+    /// All transactions that commit before it have been queued.
+    position: Lsn,
+    queue: Sender,
+}
+
+impl Backlog {
+    /// Reads ranges until there is a reason to stream.
+    async fn read(&mut self, mut planner: Planner) -> Result<StreamReason, Fault> {
+        let mut advanced_at = Instant::now();
+        loop {
+            let slots = self.released_slots().await?;
+            let copy = slots.copy.filter(|copy| copy.confirmed == self.position);
+            let copy = copy.ok_or_else(|| {
+                changed(&self.subscription, "its copy is not at the position of the reader")
+            })?;
+            let source =
+                SourceState { restart: copy.restart, end: slots.end, free_slots: slots.free };
+            let range = match planner.next(self.position, source) {
+                Ok(range) => range,
+                Err(reason) => return Ok(reason),
+            };
+            let progress = &self.subscription.progress;
+            let is_due =
+                copy.restart > slots.real.restart || advanced_at.elapsed() >= ADVANCE_INTERVAL;
+            if is_due && progress.flush() > slots.real.confirmed {
+                self.copy.advance_real_slot(progress.flush()).await?;
+                advanced_at = Instant::now();
+            }
+            let Some(outcome) = self.copy.read(range, &mut self.queue, progress).await? else {
+                return Ok(StreamReason::Near);
+            };
+            planner.record(source, outcome);
+            self.position = outcome.end;
+        }
+    }
+
+    /// Returns the slots once no walsender has the real one.
+    async fn released_slots(&mut self) -> Result<Slots, Fault> {
+        let deadline = Instant::now() + RELEASE_TIMEOUT;
+        loop {
+            let slots = self.copy.slots().await?;
+            match slots.active_pid {
+                None => return Ok(slots),
+                Some(pid) if Instant::now() >= deadline => {
+                    return Err(changed(&self.subscription, &format!("backend {pid} is using it")));
+                }
+                Some(_) => sleep(POLL_INTERVAL).await,
+            }
+        }
+    }
+
+    /// Starts the stream at the position. The slot is advanced first, so that it rereads less.
+    async fn resume(&mut self, source: &Source) -> Result<StreamReader, Fault> {
+        self.copy.wait_for(self.queue.drained()).await?;
+        let (progress, deadline) = (&self.subscription.progress, Instant::now() + DURABLE_TIMEOUT);
+        while progress.flush() < self.position && Instant::now() < deadline {
+            sleep(POLL_INTERVAL).await;
+        }
+        // One call moves `restart_lsn` only to the first new candidate, and the next call to the last.
+        for _ in 0..2 {
+            self.copy.advance_real_slot(progress.flush()).await?;
+        }
+        let client = source.replicate().await?;
+        let stream = client.subscribe(Arc::clone(&self.subscription), self.position).await?;
+        check_same_slot(&self.subscription, &self.copy.slots().await?, stream.pid, self.position)?;
+        Ok(stream)
+    }
+}
+
+/// Checks that a walsender and the copy's session are on the same server, and that the slot is not ahead
+/// of `position`. The walsender would silently skip the changes in between.
+fn check_same_slot(
+    subscription: &Subscription,
+    slots: &Slots,
+    walsender: i32,
+    position: Lsn,
+) -> Result<(), Fault> {
+    if slots.active_pid != Some(walsender) {
+        return Err(changed(subscription, "it is not held by the task's walsender on this server"));
+    }
+    if slots.real.confirmed > position {
+        return Err(changed(subscription, "another client has moved it ahead of the task"));
+    }
+    Ok(())
+}
+
+fn changed(subscription: &Subscription, message: &str) -> Fault {
+    Fault::new(FaultKind::SourceBusy, format!("slot {}", subscription.slot), message)
+}

@@ -1,0 +1,63 @@
+//! Buffers the end of a result, so that the server decodes the next range while this one is delivered.
+
+use tidewire_node_core::delivery::memory::{MemoryBudget, MemoryShare};
+use tokio::sync::{mpsc, watch};
+
+use crate::RawBatch;
+
+/// Covers all backlogs of this process. A single one gets half.
+static BUDGET: MemoryBudget = MemoryBudget::new(96 << 20);
+/// Matters only for ranges with few changes, each of which is one small batch.
+const MAX_BATCHES: usize = 256;
+
+pub(in crate::replication) fn queue() -> (Sender, Receiver) {
+    let (batches, received) = mpsc::channel(MAX_BATCHES);
+    let (taken, taken_receiver) = watch::channel(0);
+    let sender = Sender { batches, sent: 0, taken: taken_receiver, memory: BUDGET.share() };
+    (sender, Receiver { batches: received, taken })
+}
+
+#[derive(Debug)]
+pub(in crate::replication) struct Sender {
+    batches: mpsc::Sender<RawBatch>,
+    /// The total sizes of the batches at each end.
+    sent: u64,
+    taken: watch::Receiver<u64>,
+    memory: MemoryShare<'static>,
+}
+
+impl Sender {
+    /// Adds a batch, and waits until the queue is within its share of memory.
+    pub(super) async fn push(&mut self, mut frames: Vec<u8>) {
+        frames.shrink_to_fit();
+        self.sent += frames.len() as u64;
+        // The receiver's owner aborts the sending task when it is dropped.
+        drop(self.batches.send(RawBatch { bytes: frames.into() }).await);
+        let has_room = |taken: &u64| {
+            self.memory.resize(self.sent - taken);
+            !self.memory.is_full()
+        };
+        drop(self.taken.wait_for(has_room).await);
+    }
+
+    /// Waits until the queue is empty.
+    pub(super) async fn drained(&mut self) {
+        drop(self.taken.wait_for(|taken| *taken == self.sent).await);
+        self.memory.resize(0);
+    }
+}
+
+#[derive(Debug)]
+pub(in crate::replication) struct Receiver {
+    batches: mpsc::Receiver<RawBatch>,
+    taken: watch::Sender<u64>,
+}
+
+impl Receiver {
+    /// Returns `None` after the sender's last batch. Cancel safe.
+    pub(in crate::replication) async fn next(&mut self) -> Option<RawBatch> {
+        let batch = self.batches.recv().await?;
+        self.taken.send_modify(|taken| *taken += batch.bytes.len() as u64);
+        Some(batch)
+    }
+}

@@ -1,0 +1,288 @@
+//! A session that decodes a temporary copy of a slot.
+//!
+//! It must not be used after an error. The server has then dropped the copy, and some releases crash
+//! on another call.
+
+use std::str::FromStr;
+use std::time::Duration;
+
+use bytes::{BufMut, BytesMut};
+use futures::FutureExt as _;
+use postgres_protocol::IsNull;
+use postgres_protocol::message::backend::{DataRowBody, Message};
+use postgres_protocol::message::frontend;
+use tidewire_node_core::cdc::catch_up::{Range, RangeOutcome};
+use tidewire_shared::{Fault, Lsn};
+use tokio::time::{Instant, timeout};
+
+use super::queue::Sender;
+use crate::fault::{ServerError, connection_error, protocol_error};
+use crate::replication::client::Subscription;
+use crate::replication::feedback::Progress;
+use crate::replication::frames::{put_keepalive, put_message};
+use crate::transport::check_isolation;
+use crate::wire::{Received, Wire};
+use crate::{Source, quote, slot};
+
+/// The client waits this much longer than the server, so that the server's error comes first.
+const TIMEOUT_MARGIN: Duration = Duration::from_secs(5);
+/// A failover slot (17+) may deliver only what these standbys have. Its copy does not know that.
+const STANDBYS_END: &str = "(SELECT min(coalesce(p.restart_lsn, '0/0')) \
+    FROM regexp_split_to_table(lower(current_setting('synchronized_standby_slots', true)), \
+    '[^a-z0-9_]+') AS name LEFT JOIN pg_replication_slots p ON p.slot_name = name \
+    WHERE name <> '' AND (to_jsonb(s) ->> 'failover')::bool)";
+/// The name of the portal that has the result of a call.
+const PORTAL: &str = "changes";
+const BINARY: i16 = 1;
+const BATCH_BYTES: usize = 512 << 10;
+
+/// The positions of a slot.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct SlotPosition {
+    pub(super) restart: Lsn,
+    pub(super) confirmed: Lsn,
+}
+
+/// The server's slots, as far as they concern the backlog.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Slots {
+    pub(super) real: SlotPosition,
+    /// The backend that uses the real slot.
+    pub(super) active_pid: Option<i32>,
+    pub(super) copy: Option<SlotPosition>,
+    /// The end of the WAL that a walsender would send.
+    pub(super) end: Lsn,
+    /// The number of slots that can still be created.
+    pub(super) free: i64,
+}
+
+#[derive(Debug)]
+pub(super) struct SlotCopy {
+    wire: Wire,
+    /// The object of errors.
+    object: String,
+    /// The names of the slots, as literals.
+    real: String,
+    copy: String,
+    /// The statement of a call. Its parameters are the limits of the range and `publications`.
+    call: String,
+    publications: Vec<u8>,
+    deadline: Deadline,
+}
+
+impl SlotCopy {
+    /// Opens a session that writes values as the subscription's walsender does.
+    pub(super) async fn connect(
+        source: &Source,
+        subscription: &Subscription,
+        step_timeout: Duration,
+    ) -> Result<Self, Fault> {
+        let name = slot::copy_name(&subscription.slot);
+        let (real, copy) = (quote::literal(&subscription.slot)?, quote::literal(&name)?);
+        let (mut wire, object) = (source.open_wire().await?, format!("slot {name}"));
+        if subscription.charset.is_some() {
+            wire.disable_conversion(subscription.charset.clone()).await?;
+        }
+        wire.command(&object, &limits_statement(step_timeout)).await?;
+        let publications = wire.encode(&quote::identifiers(&subscription.publications)?)?;
+        let messages = if subscription.wants_messages { ", 'messages', 'true'" } else { "" };
+        // With a later protocol's `streaming`, each call would repeat the open transactions.
+        let call = format!(
+            "SELECT lsn, data FROM pg_logical_slot_get_binary_changes({copy}, $1, $2, \
+             'proto_version', '1', 'publication_names', $3{messages})"
+        );
+        let deadline = Deadline { host: wire.host.clone(), limit: step_timeout + TIMEOUT_MARGIN };
+        Ok(Self { wire, object, real, copy, call, publications, deadline })
+    }
+
+    /// Fails if the real slot is gone or invalidated.
+    pub(super) async fn slots(&mut self) -> Result<Slots, Fault> {
+        let Self { wire, object, real, copy, .. } = self;
+        let query = format!(
+            "SELECT s.restart_lsn, s.confirmed_flush_lsn, s.active_pid, \
+             c.restart_lsn, c.confirmed_flush_lsn, least(pg_current_wal_flush_lsn(), {STANDBYS_END}), \
+             current_setting('max_replication_slots')::int8 - (SELECT count(*) FROM pg_replication_slots) \
+             FROM pg_replication_slots s LEFT JOIN pg_replication_slots c \
+             ON c.slot_name = {copy} AND c.active_pid = pg_backend_pid() WHERE s.slot_name = {real}"
+        );
+        let row = wire.command(object, &query).await?.pop().unwrap_or_default();
+        let position = |at| {
+            Some(SlotPosition { restart: column(&row, at)?, confirmed: column(&row, at + 1)? })
+        };
+        let slots = || {
+            Some(Slots {
+                real: position(0)?,
+                active_pid: column(&row, 2),
+                copy: position(3),
+                end: column(&row, 5)?,
+                free: column(&row, 6)?,
+            })
+        };
+        slots().ok_or_else(|| protocol_error(object, "the slot that it copies has no position"))
+    }
+
+    /// Creates the copy at `position`.
+    pub(super) async fn create(&mut self, position: Lsn) -> Result<(), Fault> {
+        let Self { real, copy, .. } = self;
+        let statements = format!(
+            "SELECT pg_copy_logical_replication_slot({real}, {copy}, true); \
+             SELECT pg_replication_slot_advance({copy}, '{position}')"
+        );
+        self.run(&statements).await
+    }
+
+    /// Confirms `durable` to the real slot.
+    pub(super) async fn advance_real_slot(&mut self, durable: Lsn) -> Result<(), Fault> {
+        self.run(&slot::advance_statement(&self.real, durable)).await
+    }
+
+    /// Queues the messages of a range, followed by a keepalive at its end. Queues nothing and returns
+    /// `None` if its last WAL record is not on the standbys yet.
+    pub(super) async fn read(
+        &mut self,
+        range: Range,
+        queue: &mut Sender,
+        progress: &Progress,
+    ) -> Result<Option<RangeOutcome>, Fault> {
+        let deadline = self.deadline.clone();
+        let first = deadline.limit(self.decode(range)).await?;
+        // The server stores the whole result before it returns a row, so the copy is already at its end.
+        let slots = self.slots().await?;
+        let copy = slots.copy.ok_or_else(|| protocol_error(&self.object, "has disappeared"))?;
+        let outcome = match copy.confirmed <= slots.end {
+            true => Some(deadline.limit(self.fetch(first, copy.confirmed, queue, progress)).await?),
+            false => None,
+        };
+        self.wire.command(&self.object, "COMMIT").await?;
+        Ok(outcome)
+    }
+
+    /// Waits for something during which the session is idle, but not for ever.
+    pub(super) async fn wait_for(&self, event: impl Future<Output = ()>) -> Result<(), Fault> {
+        self.deadline.limit(event.map(Ok)).await
+    }
+
+    /// Makes the call, and returns its first row.
+    async fn decode(&mut self, range: Range) -> Result<Option<DataRowBody>, Fault> {
+        self.wire.command(&self.object, "BEGIN ISOLATION LEVEL READ COMMITTED").await?;
+        let mut request = BytesMut::new();
+        let (upto, messages) = (range.upto.to_string(), range.messages.to_string());
+        let arguments = [upto.as_bytes(), messages.as_bytes(), &self.publications];
+        let put = |text: &[u8], out: &mut BytesMut| {
+            out.put_slice(text);
+            Ok(IsNull::No)
+        };
+        let invalid = || protocol_error(&self.object, "cannot encode the call for a range");
+        frontend::parse("", &self.call, [], &mut request).map_err(|_| invalid())?;
+        frontend::bind(PORTAL, "", [], arguments, put, [BINARY], &mut request)
+            .map_err(|_| invalid())?;
+        self.execute(request, 1).await?;
+        let first = self.next_row().await?;
+        if first.is_some() {
+            self.next_row().await?;
+        }
+        Ok(first)
+    }
+
+    async fn fetch(
+        &mut self,
+        first: Option<DataRowBody>,
+        end: Lsn,
+        queue: &mut Sender,
+        progress: &Progress,
+    ) -> Result<RangeOutcome, Fault> {
+        let (started, mut messages, mut bytes) = (Instant::now(), 0, 0);
+        let (mut row, mut frames) = (first, Vec::with_capacity(BATCH_BYTES));
+        if row.is_some() {
+            self.execute(BytesMut::new(), 0).await?;
+        }
+        while let Some(body) = &row {
+            let (lsn, message) = split_row(body.buffer())
+                .ok_or_else(|| protocol_error(&self.object, "returned a malformed row"))?;
+            put_message(&mut frames, lsn, message);
+            progress.record_lsn(lsn, false);
+            (messages, bytes) = (messages + 1, bytes + message.len() as u64);
+            if frames.len() >= BATCH_BYTES - BATCH_BYTES / 16 {
+                check_isolation(&self.wire.host)?;
+                queue.push(std::mem::replace(&mut frames, Vec::with_capacity(BATCH_BYTES))).await;
+            }
+            row = self.next_row().await?;
+        }
+        put_keepalive(&mut frames, end);
+        progress.record_lsn(end, false);
+        queue.push(frames).await;
+        Ok(RangeOutcome { end, messages, bytes, delivery: started.elapsed() })
+    }
+
+    /// Sends `request`, and asks for `rows` rows of the portal, or for all if that is 0.
+    async fn execute(&mut self, mut request: BytesMut, rows: i32) -> Result<(), Fault> {
+        frontend::execute(PORTAL, rows, &mut request)
+            .map_err(|error| protocol_error(&self.object, error))?;
+        frontend::sync(&mut request);
+        self.wire.send(&request).await
+    }
+
+    /// Returns `None` once the server awaits the next request.
+    async fn next_row(&mut self) -> Result<Option<DataRowBody>, Fault> {
+        loop {
+            match self.wire.receive().await? {
+                Received::Message(Message::DataRow(body)) => return Ok(Some(body)),
+                Received::Message(Message::ReadyForQuery(_)) => return Ok(None),
+                Received::Message(Message::ErrorResponse(body)) => {
+                    let error = ServerError::from_response(&body);
+                    return Err(error.fault(&self.object, &self.wire.session));
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// Runs statements that decode WAL.
+    async fn run(&mut self, statements: &str) -> Result<(), Fault> {
+        let deadline = self.deadline.clone();
+        deadline.limit(self.wire.query(&self.object, statements)).await.map(drop)
+    }
+}
+
+/// The client's time limit for a step that can take long.
+#[derive(Clone, Debug)]
+struct Deadline {
+    host: String,
+    limit: Duration,
+}
+
+impl Deadline {
+    async fn limit<T>(&self, step: impl Future<Output = Result<T, Fault>>) -> Result<T, Fault> {
+        let Self { host, limit } = self;
+        let timed_out = |_| connection_error(host, format!("a range took more than {limit:?}"));
+        timeout(*limit, step).await.map_err(timed_out)?
+    }
+}
+
+/// Bounds what the session holds on the server, also after this node has frozen or vanished. Settings
+/// that the release lacks, or that the role may not change, are skipped. A lower `temp_file_limit` stays.
+fn limits_statement(step_timeout: Duration) -> String {
+    let ms = step_timeout.as_millis();
+    format!(
+        "SELECT set_config(name, l.value, false) FROM pg_settings JOIN (VALUES \
+         ('work_mem', '32MB'), ('temp_file_limit', '2GB'), ('statement_timeout', '{ms}'), \
+         ('idle_in_transaction_session_timeout', '{ms}'), ('idle_session_timeout', '{ms}'), \
+         ('tcp_user_timeout', '{ms}'), ('tcp_keepalives_idle', '30s'), \
+         ('client_connection_check_interval', '1s')) AS l (name, value) USING (name) \
+         WHERE CASE WHEN name = 'temp_file_limit' \
+         THEN current_setting('is_superuser')::bool AND setting::int8 NOT BETWEEN 0 AND 2097152 \
+         ELSE true END"
+    )
+}
+
+fn column<T: FromStr>(row: &[Option<String>], index: usize) -> Option<T> {
+    row.get(index)?.as_ref()?.parse().ok()
+}
+
+/// Splits the two binary columns of a row, each of which follows its length.
+fn split_row(columns: &[u8]) -> Option<(Lsn, &[u8])> {
+    let (lsn, rest) = columns.strip_prefix(&8_u32.to_be_bytes())?.split_first_chunk()?;
+    let (length, message) = rest.split_first_chunk()?;
+    let is_complete = u32::from_be_bytes(*length) as usize == message.len();
+    is_complete.then_some((Lsn(u64::from_be_bytes(*lsn)), message))
+}

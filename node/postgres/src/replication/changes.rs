@@ -1,0 +1,79 @@
+//! Reads the changes of a slot from the stream, and by SQL while there is a large backlog.
+
+use std::sync::Arc;
+
+use tidewire_shared::{Fault, FaultKind};
+use tokio::time::Instant;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::catch_up::{CatchUp, Receiver, Resumed, queue};
+use super::feedback::Progress;
+use super::frames::Until;
+use super::{RawBatch, StreamReader};
+
+/// Returns the same frames whichever way it reads them, except that Relation and Type messages and
+/// keepalives can repeat. Dropping it ends its connections.
+#[derive(Debug)]
+pub struct ChangeReader {
+    /// `None` while the attempt has it, and after the attempt has failed.
+    stream: Option<StreamReader>,
+    attempt: Option<Attempt>,
+    catch_up: Option<CatchUp>,
+    progress: Arc<Progress>,
+}
+
+/// A task that reads the backlog, or finds that it should not.
+#[derive(Debug)]
+struct Attempt {
+    batches: Receiver,
+    task: AbortOnDropHandle<Result<Resumed, Fault>>,
+}
+
+impl ChangeReader {
+    /// Without `catch_up`, the reader always streams.
+    #[must_use]
+    pub fn new(stream: StreamReader, catch_up: Option<CatchUp>) -> Self {
+        let progress = Arc::clone(&stream.subscription.progress);
+        Self { stream: Some(stream), attempt: None, catch_up, progress }
+    }
+
+    /// Waits for the next batch of frames. Cancel safe.
+    ///
+    /// # Errors
+    /// Those of [`StreamReader::next`], and any error after the reader has left the stream.
+    pub async fn next(&mut self) -> Result<RawBatch, Fault> {
+        loop {
+            if let Some(attempt) = &mut self.attempt {
+                self.progress.mark_waiting();
+                if let Some(batch) = attempt.batches.next().await {
+                    self.progress.mark_received();
+                    return Ok(batch);
+                }
+                let ended = (&mut attempt.task).await;
+                self.attempt = None;
+                let Resumed { stream, next_attempt } = ended.map_err(internal)??;
+                self.stream = Some(stream);
+                self.catch_up.iter_mut().for_each(|it| it.not_before = next_attempt);
+            }
+            let stream = self.stream.as_mut().ok_or_else(|| internal("has already failed"))?;
+            let backlog = self.progress.source_end().0.saturating_sub(stream.cursor.lsn.0);
+            let is_due =
+                |it: &&CatchUp| backlog >= it.limits.backlog && it.not_before <= Instant::now();
+            let Some(catch_up) = self.catch_up.as_ref().filter(is_due) else {
+                return stream.read(Until::EndOfInput).await;
+            };
+            if stream.cursor.is_in_transaction {
+                return stream.read(Until::EndOfTransaction).await;
+            }
+            self.attempt = self.stream.take().map(|stream| {
+                let (sender, batches) = queue();
+                let task = tokio::spawn(catch_up.clone().run(stream, sender));
+                Attempt { batches, task: AbortOnDropHandle::new(task) }
+            });
+        }
+    }
+}
+
+fn internal(error: impl std::fmt::Display) -> Fault {
+    Fault::new(FaultKind::Internal, "reader of the backlog", error)
+}

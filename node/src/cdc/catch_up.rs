@@ -1,0 +1,95 @@
+//! Permits a shard to read its backlog by SQL, and reports what its reader does about that.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidewire_node_core::cdc::catch_up::{self, Limits, StreamReason};
+use tidewire_node_core::cdc::facts::ServerFacts;
+use tidewire_postgres::replication::catch_up::{CatchUp, Event};
+use tidewire_postgres::{ReplicationClient, Source, Sql, server};
+use tidewire_shared::spec::{CatchUpMode, PostgresTask};
+use tidewire_shared::{ByteSize, Fault};
+use tokio::time::Instant;
+
+use super::state::ShardContext;
+use crate::fault_point;
+
+/// The fault injection flag under which any backlog is read by SQL, also from a local server.
+const SMALL_BACKLOGS: &str = "small_backlogs";
+
+/// Whether the task's document allows it. A task with a rate limit gains nothing.
+pub(super) fn is_wanted(task: &PostgresTask) -> bool {
+    let is_limited = task.limits.rows_per_second > 0 || task.limits.bytes_per_second.0 > 0;
+    task.source.catch_up == CatchUpMode::Auto && !is_limited
+}
+
+/// Whether it is safe on this server, and pays on this connection.
+pub(super) async fn is_suitable(
+    source: &Source,
+    sql: &Sql,
+    server: &ServerFacts,
+    stream: &ReplicationClient,
+) -> Result<bool, Fault> {
+    let pays = !stream.is_local_plaintext() || fault_point::is_enabled(SMALL_BACKLOGS);
+    Ok(pays && catch_up::is_supported(server) && !server::is_polardb(source, sql).await?)
+}
+
+/// Returns the permission for one pipeline.
+pub(super) fn permit(source: &Source, context: &ShardContext) -> CatchUp {
+    let is_small = fault_point::is_enabled(SMALL_BACKLOGS);
+    let limits = if is_small { Limits::SMALL } else { Limits::default() };
+    let not_before = context.state.lock().streams_until.unwrap_or_else(Instant::now);
+    let reporter = Reporter { context: context.clone(), suspension: limits.suspension };
+    CatchUp {
+        source: source.clone(),
+        limits,
+        not_before,
+        observer: Arc::new(move |event| reporter.report(event)),
+    }
+}
+
+/// Writes the task log and the shard's report, until it is dropped with the reader.
+struct Reporter {
+    context: ShardContext,
+    suspension: Duration,
+}
+
+impl Reporter {
+    fn report(&self, event: Event) {
+        let ShardContext { meter, kill, state } = &self.context;
+        meter.update(|report| report.reads_by_sql = matches!(event, Event::Began(_)));
+        match &event {
+            Event::Declined(StreamReason::Near) => {}
+            Event::Declined(reason) => {
+                if state.lock().declined.replace(*reason) != Some(*reason) {
+                    meter.log().info(format!("the backlog is streamed, because {reason}"));
+                }
+            }
+            Event::Began(backlog) => {
+                state.lock().declined = None;
+                let size = ByteSize(*backlog).rounded();
+                meter.log().info(format!("reading a backlog of {size} of WAL by SQL"));
+            }
+            Event::Ended(lsn, reason) => {
+                meter.log().info(format!("streaming again from {lsn}, because {reason}"));
+            }
+            Event::Refused(fault) | Event::Failed(fault) => {
+                let seconds = self.suspension.as_secs();
+                state.lock().streams_until = Some(Instant::now() + self.suspension);
+                meter.log().notice(format!(
+                    "could not read the backlog by SQL, so the task streams for {seconds} s: {fault}"
+                ));
+            }
+        }
+        // Startup finds out whether the source or the task's ownership has a problem too.
+        if matches!(event, Event::Failed(_)) {
+            kill.rebuild();
+        }
+    }
+}
+
+impl Drop for Reporter {
+    fn drop(&mut self) {
+        self.context.meter.update(|report| report.reads_by_sql = false);
+    }
+}
