@@ -1,24 +1,37 @@
 //! Writes a backlog of rows and measures the throughput and resource use of its readers.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use postgres::Client;
 use tidewire_testbed::cluster::Cluster;
+use tidewire_testbed::wait;
 
 use crate::report::{ResultTable, median, step};
 use crate::task::Task;
 use crate::{Servers, task, usage};
 
-/// Rows per backlog transaction.
-const PER_TRANSACTION: u64 = 100;
+/// The size of a backlog.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Backlog {
+    pub(crate) rows: u64,
+    pub(crate) per_transaction: u64,
+}
+
+impl Backlog {
+    /// Returns a backlog in transactions of 100 rows.
+    pub(crate) fn of(rows: u64) -> Self {
+        Self { rows, per_transaction: 100 }
+    }
+}
 
 /// Throughput and resource use of one reader in one round.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Run {
     pub(crate) rows_per_second: f64,
     pub(crate) tool_cpu: f64,
-    pub(crate) walsender_cpu: f64,
+    /// Of all the processes of PostgreSQL.
+    pub(crate) source_cpu: f64,
     pub(crate) broker_cpu: f64,
     pub(crate) peak_mib: f64,
 }
@@ -31,17 +44,17 @@ impl Run {
     }
 }
 
-/// Writes the backlog in transactions of 100 rows, then runs `CHECKPOINT`.
-pub(crate) fn load(sql: &mut Client, rows: u64) -> Result<()> {
-    let transactions = rows.div_ceil(PER_TRANSACTION);
+/// Writes the backlog, then runs `CHECKPOINT`.
+pub(crate) fn load(sql: &mut Client, Backlog { rows, per_transaction }: Backlog) -> Result<()> {
+    let transactions = rows.div_ceil(per_transaction);
     sql.batch_execute(&format!(
         "DO $$ BEGIN FOR t IN 0..{} LOOP
-           INSERT INTO orders SELECT t * {PER_TRANSACTION} + i, i, i * 1.25, 'paid',
+           INSERT INTO orders SELECT t * {per_transaction} + i, i, i * 1.25, 'paid',
              repeat('n', 101), jsonb_build_object('sku', repeat('s', 40), 'count', i, 'gift', false,
              'note', repeat('p', 30)), clock_timestamp() FROM generate_series(0, {}) AS i;
            COMMIT; END LOOP; END $$",
         transactions - 1,
-        PER_TRANSACTION - 1,
+        per_transaction - 1,
     ))?;
     sql.batch_execute("CHECKPOINT").map_err(Into::into)
 }
@@ -56,25 +69,20 @@ pub(crate) fn replicate(
 ) -> Result<Run> {
     let broker = servers.kafka.broker_pid(0).context("the broker has exited")?;
     let before = task::committed(&servers.kafka, &task.topic())?;
+    let source_before = usage::family_cpu_seconds(servers.postgres.pid())?;
     cluster.cli_ok(&["task", "resume", &task.name()])?;
-    let walsender = loop {
-        if let Some(walsender) = walsender(sql, "tidewire%")? {
-            break walsender;
-        }
-        std::thread::sleep(Duration::from_millis(5));
-    };
-    let started = Instant::now();
+    let started = task::wait_for_reader(sql)?;
     let owner = cluster.owner(&task.name())?.pid;
-    let costs = [owner, walsender, broker].map(usage::cpu_seconds);
+    let (owner_before, broker_before) = (usage::cpu_seconds(owner)?, usage::cpu_seconds(broker)?);
     let ended = task::wait_for_records(&servers.kafka, &task.topic(), before, rows)?;
-    let cost = |pid, before: &Result<f64>| -> Result<f64> {
-        Ok(usage::cpu_seconds(pid)? - before.as_ref().copied().unwrap_or(0.0))
-    };
+    // The return to streaming is a part of the cost.
+    let is_streaming = "SELECT FROM pg_stat_replication WHERE state = 'streaming'";
+    wait::until("the task streams", || anyhow::Ok(!sql.query(is_streaming, &[])?.is_empty()))?;
     Ok(Run {
         rows_per_second: rate(rows, ended - started),
-        tool_cpu: cost(owner, &costs[0])?,
-        walsender_cpu: cost(walsender, &costs[1])?,
-        broker_cpu: cost(broker, &costs[2])?,
+        tool_cpu: usage::cpu_seconds(owner)? - owner_before,
+        source_cpu: usage::family_cpu_seconds(servers.postgres.pid())? - source_before,
+        broker_cpu: usage::cpu_seconds(broker)? - broker_before,
         peak_mib: usage::peak_mib(owner)?,
     })
 }
@@ -95,7 +103,10 @@ pub(crate) fn rate(rows: u64, time: Duration) -> f64 {
 
 /// Tabulates the medians of each reader's runs. Ratios are relative to the first reader.
 #[allow(clippy::cast_precision_loss)]
-pub(crate) fn results(rows: u64, readers: &[(String, Vec<Run>)]) -> ResultTable {
+pub(crate) fn results(
+    Backlog { rows, per_transaction }: Backlog,
+    readers: &[(String, Vec<Run>)],
+) -> ResultTable {
     let median_of =
         |runs: &[Run], value: fn(&Run) -> f64| median(&runs.iter().map(value).collect::<Vec<_>>());
     let millions = rows as f64 / 1e6;
@@ -107,14 +118,14 @@ pub(crate) fn results(rows: u64, readers: &[(String, Vec<Run>)]) -> ResultTable 
             format!("{speed:.0}"),
             format!("{:.2}", speed / base),
             format!("{:.2}", median_of(runs, |run| run.tool_cpu) / millions),
-            format!("{:.2}", median_of(runs, |run| run.walsender_cpu) / millions),
+            format!("{:.2}", median_of(runs, |run| run.source_cpu) / millions),
             format!("{:.2}", median_of(runs, |run| run.broker_cpu) / millions),
             format!("{:.0}", median_of(runs, |run| run.peak_mib)),
         ]
     };
     ResultTable {
         title: format!(
-            "catch-up of {rows} rows of about 300 bytes, transactions of {PER_TRANSACTION}, medians of {}",
+            "catch-up of {rows} rows of about 300 bytes, transactions of {per_transaction}, medians of {}",
             readers.first().map_or(0, |(_, runs)| runs.len())
         ),
         headers: vec![
@@ -122,7 +133,7 @@ pub(crate) fn results(rows: u64, readers: &[(String, Vec<Run>)]) -> ResultTable 
             "rows/s",
             "ratio",
             "tool CPU s/M",
-            "walsender CPU s/M",
+            "source CPU s/M",
             "broker CPU s/M",
             "peak RSS MiB",
         ],

@@ -12,7 +12,7 @@ use postgres::Client;
 use tidewire_testbed::cluster::Cluster;
 use tidewire_testbed::document::Document;
 
-use crate::backlog::{self, Run, rate, walsender};
+use crate::backlog::{self, Backlog, Run, rate};
 use crate::peers::{self, Baseline};
 use crate::report::{ResultTable, step};
 use crate::servers::Topology;
@@ -88,17 +88,26 @@ pub(crate) fn by_delivery(
         let reader = |baseline| Reader::Debezium { baseline, properties: String::new() };
         readers.extend([peers::DEBEZIUM_EXACTLY_ONCE, peers::DEBEZIUM].map(reader));
     }
-    measure(servers, &readers, rows, rounds)
+    measure(servers, &readers, Backlog::of(rows), rounds)
 }
 
+/// Measures a task with and without reading by SQL.
 pub(crate) fn on_topology(
     topology: Topology,
     data_path: &str,
-    rows: u64,
+    backlog: Backlog,
     rounds: usize,
+    peers: bool,
 ) -> Result<ResultTable> {
     let table = topology.with_servers(data_path, |servers| {
-        measure(servers, &[Reader::Recvlogical, Reader::task(servers, DEBEZIUM_JSON)], rows, rounds)
+        let mut readers = vec![
+            Reader::Recvlogical,
+            Reader::task(servers, DEBEZIUM_JSON),
+            Reader::task(servers, Task { catch_up: "stream", ..DEBEZIUM_JSON }),
+        ];
+        let debezium = Reader::Debezium { baseline: peers::DEBEZIUM, properties: String::new() };
+        readers.extend(peers.then_some(debezium));
+        measure(servers, &readers, backlog, rounds)
     })?;
     Ok(ResultTable { title: format!("{topology:?}: {}", table.title), ..table })
 }
@@ -106,7 +115,7 @@ pub(crate) fn on_topology(
 pub(crate) fn measure(
     servers: &Servers,
     readers: &[Reader],
-    rows: u64,
+    backlog: Backlog,
     rounds: usize,
 ) -> Result<ResultTable> {
     let cluster = task::start(servers, &[])?;
@@ -124,24 +133,30 @@ pub(crate) fn measure(
         servers,
         &cluster,
         std::slice::from_ref(first_task.context("no reader is a task")?),
-        rows,
+        backlog,
     )?;
     let mut results = Vec::from_iter(readers.iter().map(|it| (it.title(), Vec::new())));
     for number in 1..=rounds {
         step(&format!("round {number} of {rounds}"));
-        for ((_, runs), run) in results.iter_mut().zip(round(servers, &cluster, readers, rows)?) {
+        for ((_, runs), run) in results.iter_mut().zip(round(servers, &cluster, readers, backlog)?)
+        {
             runs.push(run);
         }
     }
-    Ok(backlog::results(rows, &results))
+    Ok(backlog::results(backlog, &results))
 }
 
-fn round(servers: &Servers, cluster: &Cluster, readers: &[Reader], rows: u64) -> Result<Vec<Run>> {
-    let sql = &mut servers.postgres.connect()?;
+fn round(
+    servers: &Servers,
+    cluster: &Cluster,
+    readers: &[Reader],
+    backlog: Backlog,
+) -> Result<Vec<Run>> {
+    let (sql, rows) = (&mut servers.postgres.connect()?, backlog.rows);
     sql.batch_execute("TRUNCATE orders")?;
     readers.iter().try_for_each(|reader| reader.create_slot(cluster, sql))?;
     step(&format!("writing {rows} rows"));
-    backlog::load(sql, rows)?;
+    backlog::load(sql, backlog)?;
     let read = |reader: &Reader| {
         step(&format!("reading the backlog with {}", reader.title()));
         let run = match reader {
@@ -162,6 +177,7 @@ fn read_with_recvlogical(servers: &Servers, sql: &mut Client, rows: u64) -> Resu
     let end: String = sql.query_one("SELECT pg_current_wal_lsn()::text", &[])?.get(0);
     let dsn = servers.postgres.dsn();
     let program = servers.postgres.programs().join("pg_recvlogical");
+    let source_before = usage::family_cpu_seconds(servers.postgres.pid())?;
     let started = Instant::now();
     let mut child = Command::new(program)
         .args(["-d", &dsn, "--slot", BASELINE_SLOT, "--start", "--no-loop", "--endpos", &end])
@@ -178,12 +194,10 @@ fn read_with_recvlogical(servers: &Servers, sql: &mut Client, rows: u64) -> Resu
         }
         run.tool_cpu = usage::cpu_seconds(child.id()).unwrap_or(run.tool_cpu);
         run.peak_mib = usage::peak_mib(child.id()).unwrap_or(run.peak_mib);
-        if let Some(walsender) = walsender(sql, "pg_recvlogical")? {
-            run.walsender_cpu = usage::cpu_seconds(walsender).unwrap_or(run.walsender_cpu);
-        }
         std::thread::sleep(Duration::from_millis(50));
     };
     ensure!(status.success(), "pg_recvlogical failed with {status}");
     run.rows_per_second = rate(rows, started.elapsed());
+    run.source_cpu = usage::family_cpu_seconds(servers.postgres.pid())? - source_before;
     Ok(run)
 }

@@ -3,6 +3,7 @@
 use anyhow::Result;
 use postgres::Client;
 
+use crate::backlog::Backlog;
 use crate::report::{ResultTable, step};
 use crate::task::{self, DEBEZIUM_JSON};
 use crate::{Servers, backlog};
@@ -13,7 +14,7 @@ pub(crate) fn without_large_values(
     rows: u64,
     rounds: usize,
 ) -> Result<ResultTable> {
-    measure(servers, rows, rounds, |_| Ok(()), |sql| backlog::load(sql, rows))
+    measure(servers, rows, rounds, |_| Ok(()), |sql| backlog::load(sql, Backlog::of(rows)))
 }
 
 /// Measures a backlog of updates, each of which omits a value of 4 kB.
@@ -69,5 +70,5 @@ fn measure(
             cluster.cli_ok(&["task", "delete", &task.name(), "--yes"])?;
         }
     }
-    Ok(backlog::results(rows, &results))
+    Ok(backlog::results(Backlog::of(rows), &results))
 }

@@ -5,6 +5,7 @@ use tidewire_testbed::servers::Registry;
 use tidewire_testbed::servers::maven::DEBEZIUM_VERSION;
 
 use crate::Servers;
+use crate::backlog::Backlog;
 use crate::catch_up::{self, Reader};
 use crate::peers::{Baseline, DEBEZIUM};
 use crate::report::ResultTable;
@@ -26,7 +27,7 @@ pub(crate) fn measure(servers: &Servers, rows: u64, peers: bool) -> Result<Resul
             readers.push(Reader::Debezium { baseline, properties: encoding.properties(&registry) });
         }
     }
-    catch_up::measure(servers, &readers, rows, 1)
+    catch_up::measure(servers, &readers, Backlog::of(rows), 1)
 }
 
 /// Settings with which a task and a connector write the same records.

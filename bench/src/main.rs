@@ -7,6 +7,7 @@
 use anyhow::Result;
 use clap::{Parser, ValueEnum};
 
+use crate::backlog::Backlog;
 use crate::report::ResultTable;
 use crate::servers::{Servers, Topology};
 
@@ -43,15 +44,15 @@ enum Measurement {
     Formats,
     /// Backlog throughput with PostgreSQL in another network namespace, with TLS and to a far target.
     Network,
-    /// Throughput of an initial snapshot, compared with COPY, and latency meanwhile (one round).
+    /// Throughput of an initial snapshot, compared with COPY, and latency meanwhile.
     Snapshot,
-    /// Time and node memory for a repair of 1,000 rows, compared with a verification (one round).
+    /// Time and node memory for a verification and a repair, compared with a snapshot.
     Repair,
     /// Backlog throughput with `unchangedValues: fetch`, compared with placeholders.
     Fetch,
     /// Latency from a PostgreSQL commit to receipt by a read_committed consumer.
     Latency,
-    /// Latency and broker CPU with a topic per table (one round).
+    /// Latency and broker CPU with a topic per table.
     Tables,
     /// Delivery gap when the owning node is killed, frozen or drained.
     Interruption,
@@ -81,8 +82,11 @@ struct Arguments {
     #[arg(long, default_value_t = 2_000_000)]
     rows: u64,
     /// Topologies of the network measurement (comma-separated)
-    #[arg(long, value_delimiter = ',', default_values = ["loopback", "namespace", "tls", "far-target"])]
+    #[arg(long, value_delimiter = ',', default_values = ["loopback", "namespace", "tls", "namespace-tls", "far-target"])]
     topology: Vec<Topology>,
+    /// Rows per transaction in the network measurement
+    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..))]
+    rows_per_transaction: u64,
     /// Key types of the snapshot (repeatable)
     #[arg(long, default_values = ["bigint", "uuid"])]
     snapshot_key: Vec<snapshot::Key>,
@@ -105,6 +109,9 @@ struct Arguments {
     /// Numbers of tables that have a topic each (comma-separated)
     #[arg(long, value_delimiter = ',', default_values = ["200", "1000"])]
     tables: Vec<u32>,
+    /// Commits per second to those tables
+    #[arg(long, default_value_t = 500, value_parser = clap::value_parser!(u32).range(1..))]
+    commits_per_second: u32,
     /// The dataPath of PostgreSQL tasks
     #[arg(long, default_value = "auto")]
     data_path: String,
@@ -144,7 +151,7 @@ fn main() -> Result<()> {
 }
 
 fn run(measurement: Measurement, arguments: &Arguments) -> Result<()> {
-    let &Arguments { rows, rounds, peers, ref data_path, .. } = arguments;
+    let &Arguments { rows, rounds, peers, commits_per_second, ref data_path, .. } = arguments;
     let print = |results: Result<ResultTable>| results.map(|table| report::print(&table));
     let on_loopback = |measure: &(dyn Fn(&Servers) -> Result<ResultTable> + Sync)| {
         print(Topology::Loopback.with_servers(data_path, measure))
@@ -153,20 +160,20 @@ fn run(measurement: Measurement, arguments: &Arguments) -> Result<()> {
         Measurement::CatchUp => on_loopback(&|it| catch_up::by_delivery(it, rows, rounds, peers)),
         Measurement::Formats => on_loopback(&|it| formats::measure(it, rows, peers)),
         Measurement::Network => arguments.topology.iter().try_for_each(|topology| {
-            print(catch_up::on_topology(*topology, data_path, rows, rounds))
+            let backlog = Backlog { rows, per_transaction: arguments.rows_per_transaction };
+            print(catch_up::on_topology(*topology, data_path, backlog, rounds, peers))
         }),
-        Measurement::Snapshot => arguments
-            .snapshot_key
-            .iter()
-            .try_for_each(|key| on_loopback(&|it| snapshot::measure(it, *key, rows, peers))),
-        Measurement::Repair => on_loopback(&|it| repair::measure(it, rows)),
+        Measurement::Snapshot => arguments.snapshot_key.iter().try_for_each(|key| {
+            on_loopback(&|it| snapshot::measure(it, *key, rows, rounds, peers))
+        }),
+        Measurement::Repair => on_loopback(&|it| repair::measure(it, rows, rounds)),
         Measurement::Fetch => on_loopback(&|it| fetch::with_omitted_values(it, rows / 20, rounds))
             .and_then(|()| on_loopback(&|it| fetch::without_large_values(it, rows, rounds))),
         Measurement::Latency => print(latency::measure(data_path, rounds, peers)),
-        Measurement::Tables => arguments
-            .tables
-            .iter()
-            .try_for_each(|count| on_loopback(&|it| tables::measure(it, *count, peers))),
+        Measurement::Tables => arguments.tables.iter().try_for_each(|&tables| {
+            let load = tables::Load { tables, commits_per_second, rounds };
+            on_loopback(&|it| tables::measure(it, load, peers))
+        }),
         Measurement::Interruption => on_loopback(&|it| interruption::measure(it, rounds)),
         Measurement::Transaction => {
             on_loopback(&|it| transaction::measure(it, arguments.transaction_rows))

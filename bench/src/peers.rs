@@ -84,11 +84,11 @@ impl Baseline {
     }
 }
 
-/// Waits for the connector's walsender to start and returns its PID.
-pub(crate) fn wait_for_walsender(sql: &mut Client, connect: &mut Connect) -> Result<u32> {
+/// Waits for the connector's walsender to start.
+pub(crate) fn wait_for_walsender(sql: &mut Client, connect: &mut Connect) -> Result<()> {
     loop {
-        if let Some(sender) = walsender(sql, "Debezium%")? {
-            return Ok(sender);
+        if walsender(sql, "Debezium%")?.is_some() {
+            return Ok(());
         }
         ensure!(connect.is_running(), "Kafka Connect exited\n{}", connect.log());
         std::thread::sleep(Duration::from_millis(5));
@@ -109,7 +109,8 @@ pub(crate) fn replicate(
     let before = task::committed(&servers.kafka, &topic)?;
     let broker_before = usage::cpu_seconds(broker)?;
     let mut connect = baseline.start(servers, properties)?;
-    let sender = wait_for_walsender(sql, &mut connect)?;
+    wait_for_walsender(sql, &mut connect)?;
+    let source_before = usage::family_cpu_seconds(servers.postgres.pid())?;
     let started = Instant::now();
     let (delivered, ended) = task::wait_until_idle(&servers.kafka, &topic, before, rows)?;
     // In exactly-once mode Debezium can stall before its last batch. Tolerate this, as it does not
@@ -123,7 +124,7 @@ pub(crate) fn replicate(
     Ok(Run {
         rows_per_second: rate(delivered, ended - started),
         tool_cpu: usage::cpu_seconds(connect.pid())?,
-        walsender_cpu: usage::cpu_seconds(sender)?,
+        source_cpu: usage::family_cpu_seconds(servers.postgres.pid())? - source_before,
         broker_cpu: usage::cpu_seconds(broker)? - broker_before,
         peak_mib: usage::peak_mib(connect.pid())?,
     })

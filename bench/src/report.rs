@@ -27,6 +27,19 @@ pub(crate) fn print(results: &ResultTable) {
     drop(writeln!(std::io::stdout(), "\n{}\n\n{table}\n", results.title));
 }
 
+/// Returns a table row with the median of each figure over the rounds, and its number of decimal places.
+pub(crate) fn row_of_medians<const N: usize>(
+    title: &str,
+    rounds: &[[f64; N]],
+    places: [usize; N],
+) -> Vec<String> {
+    let cell = |(figure, places)| {
+        let value = median(&Vec::from_iter(rounds.iter().map(|round: &[f64; N]| round[figure])));
+        if value.is_nan() { String::new() } else { format!("{value:.places$}") }
+    };
+    [title.to_owned()].into_iter().chain((0..N).zip(places).map(cell)).collect()
+}
+
 /// Returns the median of `values`, which need not be sorted.
 pub(crate) fn median(values: &[f64]) -> f64 {
     quantile(values, 0.5)

@@ -25,6 +25,8 @@ pub(crate) enum Topology {
     Namespace,
     /// Connections to PostgreSQL use TLS.
     Tls,
+    /// Both of the above.
+    NamespaceTls,
     /// The round trip to Kafka takes 60 ms.
     FarTarget,
 }
@@ -37,24 +39,21 @@ impl Topology {
         measure: impl FnOnce(&Servers) -> Result<T> + Send,
     ) -> Result<T> {
         step("starting PostgreSQL and Kafka");
-        let run = |postgres, distance| {
+        let run = |postgres: Postgres| {
+            if matches!(self, Self::Tls | Self::NamespaceTls) {
+                let authority = Authority::new("bench")?;
+                postgres.enable_tls(&authority, &authority.server(&[&postgres.address().host])?)?;
+            }
+            let distance = if self == Self::FarTarget { Distance::Far } else { Distance::Local };
             let (kafka, _proxy) = broker::start(distance)?;
             measure(&Servers { postgres, kafka, data_path: data_path.to_owned() })
         };
-        match self {
-            Self::Loopback => run(Postgres::start(options())?, Distance::Local),
-            Self::FarTarget => run(Postgres::start(options())?, Distance::Far),
-            Self::Tls => {
-                let (postgres, authority) = (Postgres::start(options())?, Authority::new("bench")?);
-                postgres.enable_tls(&authority, &authority.server(&["127.0.0.1"])?)?;
-                run(postgres, Distance::Local)
-            }
-            Self::Namespace => {
-                let network = Network::new(&["source", "readers"])?;
-                let postgres = Postgres::start_on(&network["source"], options())?;
-                network["readers"].enter_network(|| run(postgres, Distance::Local))
-            }
+        if !matches!(self, Self::Namespace | Self::NamespaceTls) {
+            return run(Postgres::start(options())?);
         }
+        let network = Network::new(&["source", "readers"])?;
+        let postgres = Postgres::start_on(&network["source"], options())?;
+        network["readers"].enter_network(|| run(postgres))
     }
 }
 

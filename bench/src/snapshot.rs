@@ -10,7 +10,7 @@ use tidewire_testbed::reader::Reader;
 use tidewire_testbed::servers::connect::{Connect, DebeziumConnector};
 
 use crate::backlog::rate;
-use crate::report::{ResultTable, quantile, step};
+use crate::report::{ResultTable, quantile, row_of_medians, step};
 use crate::task::{self, DEBEZIUM_JSON};
 use crate::{Servers, latency, peers, usage};
 
@@ -37,40 +37,50 @@ struct Run {
     live_p99_ms: Option<f64>,
 }
 
-/// Reads a table of `rows` rows with each reader once.
-pub(crate) fn measure(servers: &Servers, key: Key, rows: u64, peers: bool) -> Result<ResultTable> {
+impl Run {
+    fn figures(&self) -> [f64; 4] {
+        step(&format!("{self:.1?}"));
+        [Some(self.rows_per_second), self.peak_mib, self.longest_transaction, self.live_p99_ms]
+            .map(|figure| figure.unwrap_or(f64::NAN))
+    }
+}
+
+/// Reads a table of `rows` rows with each reader. Debezium does so once.
+pub(crate) fn measure(
+    servers: &Servers,
+    key: Key,
+    rows: u64,
+    rounds: usize,
+    peers: bool,
+) -> Result<ResultTable> {
     let mut sql = servers.postgres.connect()?;
     step(&format!("writing {rows} rows with {key:?} keys"));
     load(&mut sql, key, rows)?;
-    let mut lines = Vec::new();
-    let mut add = |reader: &str, run: Run| {
-        step(&format!("{reader}: {run:.1?}"));
-        let figure = |value: Option<f64>, digits| value.map(|it| format!("{it:.digits$}"));
-        let figures = [
-            figure(Some(run.rows_per_second), 0),
-            figure(run.peak_mib, 0),
-            figure(run.longest_transaction, 2),
-            figure(run.live_p99_ms, 0),
-        ];
-        lines.push(
-            [vec![reader.to_owned()], figures.map(Option::unwrap_or_default).to_vec()].concat(),
-        );
-    };
-    add("COPY to /dev/null", copy(&mut sql, rows)?);
     // Otherwise the first reader would share the cores with the broker's JIT compiler.
     step("warming up the broker");
-    tidewire(servers, rows, "warm-up", false)?;
-    add("tidewire", tidewire(servers, rows, "alone", false)?);
-    add("tidewire, with live changes", tidewire(servers, rows, "mixed", true)?);
-    if peers {
-        add(peers::DEBEZIUM.title, debezium(servers, rows)?);
+    tidewire(servers, rows, "warm-up", true)?;
+    let (mut copies, mut alone, mut mixed) = (Vec::new(), Vec::new(), Vec::new());
+    for round in 1..=rounds {
+        step(&format!("round {round} of {rounds}"));
+        copies.push(copy(&mut sql, rows)?.figures());
+        alone.push(tidewire(servers, rows, &format!("alone-{round}"), false)?.figures());
+        mixed.push(tidewire(servers, rows, &format!("mixed-{round}"), true)?.figures());
     }
+    let mut readers = vec![
+        ("COPY to /dev/null", copies),
+        ("tidewire", alone),
+        ("tidewire, with live changes", mixed),
+    ];
+    if peers {
+        readers.push((peers::DEBEZIUM.title, vec![debezium(servers, rows)?.figures()]));
+    }
+    let lines = readers.iter().map(|(title, runs)| row_of_medians(title, runs, [0, 0, 2, 0]));
     Ok(ResultTable {
         title: format!(
-            "snapshot of {rows} rows of about 300 bytes with {key:?} keys, debezium_json"
+            "snapshot of {rows} rows of about 300 bytes with {key:?} keys, debezium_json, medians of {rounds}"
         ),
         headers: vec!["reader", "rows/s", "peak RSS MiB", "longest transaction s", "live p99 ms"],
-        rows: lines,
+        rows: lines.collect(),
     })
 }
 
@@ -111,10 +121,7 @@ fn tidewire(servers: &Servers, rows: u64, run: &str, with_changes: bool) -> Resu
     let document = document.with(&format!("objects.0.topic: {topic}\nsnapshot: {{mode: initial}}"));
     cluster.cli_ok(&["task", "apply", "-f", &cluster.document(document)?, "--start"])?;
     let mut sql = servers.postgres.connect()?;
-    while crate::backlog::walsender(&mut sql, "tidewire%")?.is_none() {
-        std::thread::sleep(Duration::from_millis(5));
-    }
-    let (started, stop) = (Instant::now(), &AtomicBool::new(false));
+    let (started, stop) = (task::wait_for_reader(&mut sql)?, &AtomicBool::new(false));
     let run = std::thread::scope(|scope| {
         let age = scope.spawn(|| longest_transaction(&mut sql, stop));
         let live = live.map(|reader| scope.spawn(move || live_p99(servers, reader, stop)));

@@ -1,4 +1,4 @@
-//! Measures latency and broker CPU with a topic per table, at 500 single-row commits per second.
+//! Measures latency and broker CPU with a topic per table, at a steady rate of single-row commits.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -9,12 +9,12 @@ use tidewire_testbed::cluster::{Cluster, ClusterOptions};
 use tidewire_testbed::reader::Reader;
 use tidewire_testbed::servers::connect::{Connect, DebeziumConnector};
 
+use crate::backlog::rate;
 use crate::latency::{MEASURED, debezium_delays, read_for, under_load, warm_up};
 use crate::peers::{TUNED, wait_for_walsender};
-use crate::report::{ResultTable, quantile, step};
+use crate::report::{ResultTable, quantile, row_of_medians, step};
 use crate::{Servers, task, usage};
 
-const COMMITS_PER_SECOND: u32 = 500;
 const WRITERS: u32 = 4;
 const PARTITIONS: u32 = 3;
 /// A consumer of thousands of partitions would overload the broker itself.
@@ -22,8 +22,17 @@ const OBSERVED_TOPICS: usize = 50;
 /// The topic prefix, and the name of Debezium's slot and publication.
 const NAME: &str = "shop";
 
+/// What is written, and for how many rounds.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Load {
+    pub(crate) tables: u32,
+    pub(crate) commits_per_second: u32,
+    pub(crate) rounds: usize,
+}
+
 /// Runs the tools in turn on the same tables and topics.
-pub(crate) fn measure(servers: &Servers, count: u32, peers: bool) -> Result<ResultTable> {
+pub(crate) fn measure(servers: &Servers, load: Load, peers: bool) -> Result<ResultTable> {
+    let Load { tables: count, commits_per_second, rounds } = load;
     step(&format!("creating {count} tables and topics"));
     let mut sql = servers.postgres.connect()?;
     let tables = Vec::from_iter((0..count).map(|number| format!("public.t{number}")));
@@ -39,8 +48,8 @@ pub(crate) fn measure(servers: &Servers, count: u32, peers: bool) -> Result<Resu
     cluster.apply_and_start(task::document(servers, &task).with(&objects))?;
     let node = cluster.member("node-1")?.pid;
     // The first tool would otherwise pay for the JIT compiler of the broker.
-    round(servers, &tables, "the warm-up", node)?;
-    let mut rows = vec![round(servers, &tables, &task.title(), node)?];
+    run(servers, &tables, Load { rounds: 1, ..load }, "the warm-up", node)?;
+    let mut rows = vec![run(servers, &tables, load, &task.title(), node)?];
     task::pause(&cluster, &task)?;
     drop(cluster);
     if peers {
@@ -55,38 +64,59 @@ pub(crate) fn measure(servers: &Servers, count: u32, peers: bool) -> Result<Resu
         };
         let mut connect = Connect::start_exactly_once(&servers.kafka, &connector)?;
         wait_for_walsender(&mut sql, &mut connect)?;
-        rows.push(round(servers, &tables, "Debezium tuned, exactly once", connect.pid())?);
+        rows.push(run(servers, &tables, load, "Debezium tuned, exactly once", connect.pid())?);
     }
     Ok(ResultTable {
-        title: format!("{count} tables with a topic each, {COMMITS_PER_SECOND} commits/s"),
-        headers: vec!["", "records read", "p50 ms", "p99 ms", "broker cores", "own cores"],
+        title: format!(
+            "{count} tables with a topic each, {commits_per_second} commits/s, medians of {rounds}"
+        ),
+        headers: vec!["", "records/s read", "p50 ms", "p99 ms", "broker cores", "own cores"],
         rows,
     })
 }
 
-fn round(servers: &Servers, tables: &[String], title: &str, pid: u32) -> Result<Vec<String>> {
+fn run(
+    servers: &Servers,
+    tables: &[String],
+    load: Load,
+    title: &str,
+    pid: u32,
+) -> Result<Vec<String>> {
     step(&format!("measuring {title}"));
     let topics =
         Vec::from_iter(tables.iter().take(OBSERVED_TOPICS).map(|it| format!("{NAME}.{it}")));
     let mut reader =
         Reader::follow(&servers.kafka, &Vec::from_iter(topics.iter().map(String::as_str)))?;
     let broker = servers.kafka.broker_pid(0).context("the broker has exited")?;
-    let writer = |seed, stop: &AtomicBool| write(servers, tables, seed, stop);
-    under_load(WRITERS, writer, || {
-        warm_up(&mut reader)?;
+    let writer = |seed, stop: &AtomicBool| write(servers, tables, load, seed, stop);
+    let round = |reader: &mut Reader| -> Result<[f64; 5]> {
         let (broker_before, own_before) = (usage::cpu_seconds(broker)?, usage::cpu_seconds(pid)?);
-        let delays = debezium_delays(&read_for(&mut reader, MEASURED)?)?;
+        let records = read_for(reader, MEASURED)?;
         let cpu =
             [usage::cpu_seconds(broker)? - broker_before, usage::cpu_seconds(pid)? - own_before];
+        let [broker_cores, own_cores] = cpu.map(|it| it / MEASURED.as_secs_f64());
+        let delays = debezium_delays(&records)?;
         ensure!(!delays.is_empty(), "{title} delivered no records");
-        let latencies = [0.5, 0.99].map(|it| format!("{:.0}", quantile(&delays, it)));
-        let cores = cpu.map(|it| format!("{:.2}", it / MEASURED.as_secs_f64()));
-        Ok([[title.to_owned(), delays.len().to_string()], latencies, cores].concat())
-    })
+        let [p50, p99] = [0.5, 0.99].map(|it| quantile(&delays, it));
+        let figures = [rate(delays.len().try_into()?, MEASURED), p50, p99, broker_cores, own_cores];
+        step(&format!("{figures:.2?}"));
+        Ok(figures)
+    };
+    let rounds = under_load(WRITERS, writer, || {
+        warm_up(&mut reader)?;
+        (0..load.rounds).map(|_| round(&mut reader)).collect::<Result<Vec<_>>>()
+    })?;
+    Ok(row_of_medians(title, &rounds, [0, 0, 0, 2, 2]))
 }
 
 /// Inserts into random tables at one writer's share of the rate.
-fn write(servers: &Servers, tables: &[String], seed: u32, stop: &AtomicBool) -> Result<()> {
+fn write(
+    servers: &Servers,
+    tables: &[String],
+    load: Load,
+    seed: u32,
+    stop: &AtomicBool,
+) -> Result<()> {
     let (mut sql, mut random) =
         (servers.postgres.connect()?, rand::rngs::StdRng::seed_from_u64(seed.into()));
     let (started, mut due) = (Instant::now(), Duration::ZERO);
@@ -95,7 +125,7 @@ fn write(servers: &Servers, tables: &[String], seed: u32, stop: &AtomicBool) -> 
         sql.batch_execute(&format!(
             "INSERT INTO {table} VALUES (DEFAULT, 7, 12.50, 'paid', repeat('n', 101))"
         ))?;
-        due += Duration::from_secs(1) * WRITERS / COMMITS_PER_SECOND;
+        due += Duration::from_secs(1) * WRITERS / load.commits_per_second;
         std::thread::sleep(due.saturating_sub(started.elapsed()));
     }
     Ok(())

@@ -14,10 +14,12 @@ use crate::Servers;
 pub(crate) struct Task {
     pub(crate) format: &'static str,
     pub(crate) delivery: &'static str,
+    pub(crate) catch_up: &'static str,
 }
 
 /// A task with the default format and delivery mode.
-pub(crate) const DEFAULT: Task = Task { format: "dts_avro", delivery: "exactly_once" };
+pub(crate) const DEFAULT: Task =
+    Task { format: "dts_avro", delivery: "exactly_once", catch_up: "auto" };
 
 /// The task that is compared with Debezium.
 pub(crate) const DEBEZIUM_JSON: Task = Task { format: "debezium_json", ..DEFAULT };
@@ -25,15 +27,15 @@ pub(crate) const DEBEZIUM_JSON: Task = Task { format: "debezium_json", ..DEFAULT
 impl Task {
     /// Returns the task's label in result tables.
     pub(crate) fn title(&self) -> String {
-        format!("tidewire, {}, {}, lz4", self.delivery, self.format)
+        format!("tidewire, {}, {}, lz4, catchUp: {}", self.delivery, self.format, self.catch_up)
     }
 
     pub(crate) fn topic(&self) -> String {
-        format!("{}.{}", self.format, self.delivery)
+        format!("{}.{}.{}", self.format, self.delivery, self.catch_up)
     }
 
     pub(crate) fn name(&self) -> String {
-        format!("{}-{}", self.format, self.delivery).replace('_', "-")
+        self.topic().replace(['_', '.'], "-")
     }
 }
 
@@ -62,15 +64,29 @@ pub(crate) fn pause(cluster: &Cluster, task: &Task) -> Result<()> {
 }
 
 pub(crate) fn document(servers: &Servers, task: &Task) -> Document {
-    let Task { format, delivery } = task;
+    let Task { format, delivery, catch_up } = task;
+    // Earlier releases, which can be measured too, do not have the key.
+    let catch_up =
+        if *catch_up == "auto" { String::new() } else { format!("source.catchUp: {catch_up}") };
     Document::cdc(&task.name(), servers.postgres.address(), &servers.kafka.bootstrap())
         .tables(&["public.orders"], &task.topic())
         .format(format)
         .without("source.tls")
+        .with(&catch_up)
         .with(&format!(
             "target.compression: lz4\ndelivery: {delivery}\ndataPath: {}",
             servers.data_path
         ))
+}
+
+/// Returns the time at which a task has begun to read its slot, in either way.
+pub(crate) fn wait_for_reader(sql: &mut postgres::Client) -> Result<Instant> {
+    let readers = "SELECT FROM pg_stat_replication WHERE application_name LIKE 'tidewire%' \
+                   UNION ALL SELECT FROM pg_replication_slots WHERE temporary";
+    while sql.query(readers, &[])?.is_empty() {
+        std::thread::sleep(Duration::from_millis(5));
+    }
+    Ok(Instant::now())
 }
 
 /// Delivery counts as stalled after this long without progress.

@@ -12,15 +12,34 @@ const TICKS: f64 = 100.0;
 
 /// CPU seconds (user and system) that a process has used so far.
 pub(crate) fn cpu_seconds(pid: u32) -> Result<f64> {
+    // utime and stime.
+    stat_seconds(pid, &[14, 15])
+}
+
+/// Like [`cpu_seconds`], including the children of the process, running or ended.
+pub(crate) fn family_cpu_seconds(pid: u32) -> Result<f64> {
+    loop {
+        let children = || fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"));
+        let before = children()?;
+        let running = before.split_whitespace().map(|child| cpu_seconds(child.parse()?));
+        // cutime and cstime count the children that have ended.
+        let (running, own) = (running.sum::<Result<f64>>(), stat_seconds(pid, &[14, 15, 16, 17])?);
+        if children()? == before {
+            return Ok(own + running?);
+        }
+    }
+}
+
+/// Adds up fields of /proc/PID/stat, which are counted from 1.
+fn stat_seconds(pid: u32, fields: &[usize]) -> Result<f64> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
-    // The process name in parentheses may contain spaces. The fields after it do not.
+    // The process name in parentheses may contain spaces. The fields after it, from the third, do not.
     let (_, rest) = stat.rsplit_once(')').context("stat has no name")?;
-    let ticks = |field: usize| -> Result<f64> {
-        let text = rest.split_whitespace().nth(field).context("stat is too short")?;
-        Ok(text.parse()?)
+    let seconds = |field: &usize| -> Result<f64> {
+        let ticks = rest.split_whitespace().nth(field - 3).context("stat is too short")?;
+        Ok(ticks.parse::<f64>()? / TICKS)
     };
-    // utime and stime are fields 14 and 15, counted from 1; the rest begins at field 3.
-    Ok((ticks(11)? + ticks(12)?) / TICKS)
+    fields.iter().map(seconds).sum()
 }
 
 /// Returns the peak resident set size in MiB.
