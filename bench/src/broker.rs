@@ -19,10 +19,25 @@ pub(crate) enum Distance {
 
 /// Starts a broker. The proxy of a far broker must be kept for as long as the broker is used.
 pub(crate) fn start(distance: Distance) -> Result<(Kafka, Option<DelayProxy>)> {
+    start_with(KafkaOptions::default(), distance)
+}
+
+/// Like [`start`], with other options.
+pub(crate) fn start_with(
+    options: KafkaOptions,
+    distance: Distance,
+) -> Result<(Kafka, Option<DelayProxy>)> {
     match distance {
-        Distance::Local => Ok((Kafka::start(KafkaOptions::default())?, None)),
-        Distance::Far => {
-            DelayProxy::start_kafka(FAR_ROUND_TRIP).map(|(kafka, proxy)| (kafka, Some(proxy)))
-        }
+        Distance::Local => Ok((Kafka::start(options)?, None)),
+        Distance::Far => DelayProxy::start_kafka(options, FAR_ROUND_TRIP)
+            .map(|(kafka, proxy)| (kafka, Some(proxy))),
     }
+}
+
+/// Returns the options for a broker of a release, or of the testbed's own.
+pub(crate) fn options(release: Option<&str>) -> KafkaOptions {
+    let Some(release) = release else { return KafkaOptions::default() };
+    // The testbed turns off the optimizing compiler of brokers with ZooKeeper, so that they start sooner.
+    let java = vec!["-XX:TieredStopAtLevel=4".to_owned()];
+    KafkaOptions { java, ..KafkaOptions::of(release.to_owned().leak()) }
 }

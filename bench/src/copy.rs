@@ -97,25 +97,25 @@ pub(crate) enum Reader {
     MirrorExactlyOnce,
 }
 
-/// Copies `mebibytes` with each reader.
+/// Copies `mebibytes` with each reader, between brokers of `release` if it is given.
 pub(crate) fn measure(
     case: Case,
     readers: &[Reader],
     mebibytes: u64,
     rounds: usize,
+    release: Option<&str>,
 ) -> Result<ResultTable> {
+    let options = broker::options(release);
     let (codec, (source_distance, target_distance)) = (case.codec(), case.distances());
     step("starting the source cluster");
-    let (source, _source_proxy) = broker::start(source_distance)?;
+    let (source, _source_proxy) = broker::start_with(options.clone(), source_distance)?;
     source.create_topic(TOPIC, PARTITIONS, &[])?;
     let records = mebibytes * (1 << 20) / u64::try_from(RECORD_BYTES)?;
     step(&format!("writing {mebibytes} MiB, {codec}"));
     load(&source, case, records)?;
     let (target, _target_proxy) = match case {
-        Case::SmallReplicated => {
-            (Kafka::start(KafkaOptions { brokers: 3, ..KafkaOptions::default() })?, None)
-        }
-        _ => broker::start(target_distance)?,
+        Case::SmallReplicated => (Kafka::start(KafkaOptions { brokers: 3, ..options })?, None),
+        _ => broker::start_with(options, target_distance)?,
     };
     let run = |reader: &Reader| -> Result<Run> {
         // This also removes the positions of the previous reader.
@@ -148,7 +148,9 @@ pub(crate) fn measure(
         }
     }
     let rows = readers.iter().zip(&runs).map(|(reader, runs)| row(&name(reader), runs)).collect();
-    let title = format!("Kafka to Kafka, {mebibytes} MiB of 1 KiB records, {}", name(&case));
+    let release = release.map(|it| format!(", Kafka {it}")).unwrap_or_default();
+    let title =
+        format!("Kafka to Kafka, {mebibytes} MiB of 1 KiB records, {}{release}", name(&case));
     let headers = vec!["reader", "MB/s", "CPU s/GB", "peak RSS MiB", "target CPU s/GB"];
     Ok(ResultTable { title, headers, rows })
 }

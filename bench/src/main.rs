@@ -103,6 +103,9 @@ struct Arguments {
     /// with --peers]
     #[arg(long, value_delimiter = ',')]
     copy_reader: Vec<copy::Reader>,
+    /// Kafka release of the Kafka-to-Kafka measurement, such as 3.7.2 [default: that of the tests]
+    #[arg(long, value_name = "RELEASE")]
+    kafka: Option<String>,
     /// Number of topics, with ten partitions each, that each consumer group reads
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=100))]
     topics_per_group: u32,
@@ -179,7 +182,8 @@ fn run(measurement: Measurement, arguments: &Arguments) -> Result<()> {
             on_loopback(&|it| transaction::measure(it, arguments.transaction_rows))
         }
         Measurement::Copy => arguments.copy_cases().iter().try_for_each(|case| {
-            print(copy::measure(*case, arguments.copy_readers(), arguments.copy_mebibytes, rounds))
+            let (readers, kafka) = (arguments.copy_readers(), arguments.kafka.as_deref());
+            print(copy::measure(*case, readers, arguments.copy_mebibytes, rounds, kafka))
         }),
         Measurement::CopyInterruption => print(copy_interruption::measure(rounds)),
         Measurement::Groups => print(groups::measure(arguments.topics_per_group, rounds)),

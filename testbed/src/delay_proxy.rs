@@ -28,10 +28,10 @@ pub struct DelayProxy {
 
 impl DelayProxy {
     /// Starts one broker whose [`Kafka::bootstrap`] address is `round_trip` away.
-    pub fn start_kafka(round_trip: Duration) -> Result<(Kafka, Self)> {
+    pub fn start_kafka(options: KafkaOptions, round_trip: Duration) -> Result<(Kafka, Self)> {
         let listener = free_listener()?;
         let advertised = Some(vec![listener.local_addr()?.port()]);
-        let kafka = Kafka::start(KafkaOptions { advertised, ..KafkaOptions::default() })?;
+        let kafka = Kafka::start(KafkaOptions { advertised, ..options })?;
         let port = *kafka.broker_ports().first().context("the cluster has no broker")?;
         let proxy = Self::serve(listener, SocketAddr::from(([127, 0, 0, 1], port)), round_trip)?;
         Ok((kafka, proxy))

@@ -212,7 +212,8 @@ fn transactions_require_a_sufficient_max_timeout() {
 
 #[test]
 fn slow_new_cluster_gets_only_a_warning_about_its_socket_buffer() {
-    let (kafka, _proxy) = DelayProxy::start_kafka(Duration::from_millis(600)).expect("a broker");
+    let (kafka, _proxy) =
+        DelayProxy::start_kafka(Default::default(), Duration::from_millis(600)).expect("a broker");
     let item = only_finding(&task(&kafka, &fresh_topic(&kafka, 1)), "target_network");
     assert_eq!(item.result, CheckResult::Warn);
     assert!(item.found.ends_with("socket.receive.buffer.bytes 102400"), "{item:?}");
