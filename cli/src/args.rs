@@ -90,7 +90,7 @@ pub(crate) enum Command {
     #[command(after_help = "Examples:
   tidewire node --name node-1 --coordinators http://c1.example:7400,http://c2.example:7400
   tidewire node --config /etc/tidewire/node.yaml")]
-    Node(server::NodeArgs),
+    Node(Box<server::NodeArgs>),
     /// Serve the web console.
     ///
     /// The console reaches the cluster through the client options, but never uses their token: on a

@@ -68,6 +68,8 @@ node:
   drainSeconds: 20
   # How long a machine may be unreachable or not ready before its node pods are replaced.
   replaceAfterSeconds: 30
+  # Pod label that holds the node's rack, such as topology.kubernetes.io/zone. See docs/guides/kafka.md.
+  rackLabel: ""
   antiAffinity: preferred
   resources:
     requests: {cpu: 500m, memory: 512Mi}

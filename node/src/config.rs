@@ -17,6 +17,10 @@ pub struct NodeConfig {
     /// Maximum number of shards on this node.
     #[serde(default = "NodeConfig::default_capacity")]
     pub capacity: u32,
+    /// Rack or availability zone of the node, as in the brokers' `broker.rack`. Copies use it as
+    /// `client.rack` of their source, unless they set that property.
+    #[serde(default)]
+    pub rack: Option<String>,
     /// How long a graceful shutdown waits for shards to be handed over to other nodes.
     #[serde(default = "NodeConfig::default_drain")]
     pub drain: Period,

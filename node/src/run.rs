@@ -70,6 +70,7 @@ async fn run(config: NodeConfig) -> Result<(), Fault> {
     let log = TaskLog::new();
     let context = NodeContext {
         node: config.name.clone(),
+        rack: config.rack.clone(),
         instance,
         cluster: cluster_rx,
         leader: leader.clone(),

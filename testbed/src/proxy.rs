@@ -7,6 +7,7 @@
 mod bandwidth;
 mod error_reply;
 mod request;
+mod served;
 mod tls;
 
 use std::collections::HashMap;
@@ -22,6 +23,7 @@ use kafka_protocol::messages::{ApiKey, EndTxnRequest};
 
 pub use self::bandwidth::Bandwidth;
 use self::request::Header;
+pub use self::served::Served;
 use crate::request_faults::{Failure, Injector, Received};
 use crate::servers::{Kafka, KafkaOptions, free_listener};
 use crate::wait;
@@ -93,6 +95,8 @@ struct Plan {
     request_rewrite: Option<Rewrite>,
     /// The number of requests by API key.
     requests: HashMap<i16, u64>,
+    /// By broker. Empty until counting begins.
+    served: Vec<Served>,
 }
 
 /// A replacement of bytes in the requests or responses of one API.
@@ -205,11 +209,11 @@ impl KafkaProxy {
     /// Starts forwarding each proxy port to the corresponding broker port.
     fn serve(&self, brokers: &[u16]) -> Result<()> {
         ensure!(brokers.len() == self.listeners.len(), "one port per broker");
-        for (listener, port) in self.listeners.iter().zip(brokers) {
+        for (index, (listener, port)) in self.listeners.iter().zip(brokers).enumerate() {
             let listener = listener.try_clone()?;
             let broker = SocketAddr::from(([127, 0, 0, 1], *port));
             let shared = Arc::clone(&self.shared);
-            thread::spawn(move || accept(&listener, broker, &shared));
+            thread::spawn(move || accept(&listener, index, broker, &shared));
         }
         Ok(())
     }
@@ -268,6 +272,13 @@ impl KafkaProxy {
         self.shared.plan().requests.get(&api_key).copied().unwrap_or(0)
     }
 
+    /// Runs `action`, and returns what each broker's Fetch responses contained meanwhile.
+    pub fn served_during(&self, action: impl FnOnce()) -> Vec<Served> {
+        self.shared.plan().served = vec![Served::default(); self.listeners.len()];
+        action();
+        std::mem::take(&mut self.shared.plan().served)
+    }
+
     /// Waits until `count` failures have been injected and their requests forwarded.
     pub fn wait_events(&self, count: usize, limit: Duration) -> Result<Vec<FaultEvent>> {
         wait::within(limit, &format!("{count} failures are injected"), || {
@@ -290,7 +301,7 @@ impl Drop for KafkaProxy {
     }
 }
 
-fn accept(listener: &TcpListener, broker: SocketAddr, shared: &Arc<Shared>) {
+fn accept(listener: &TcpListener, index: usize, broker: SocketAddr, shared: &Arc<Shared>) {
     for client in listener.incoming() {
         if shared.closed.load(Ordering::Relaxed) {
             return;
@@ -305,7 +316,7 @@ fn accept(listener: &TcpListener, broker: SocketAddr, shared: &Arc<Shared>) {
         let shared = Arc::clone(shared);
         thread::spawn(move || {
             // An error means that one side has closed. Close both.
-            drop(Link::run(&client, &broker, &shared));
+            drop(Link::run(index, &client, &broker, &shared));
             drop(broker.shutdown(Shutdown::Both));
             drop(client.shutdown(Shutdown::Both));
         });
@@ -341,16 +352,23 @@ impl Pending {
 /// State shared by both directions of a connection.
 #[derive(Debug, Default)]
 struct Link {
+    /// The number of the broker.
+    index: usize,
     responses: AtomicU64,
     /// By correlation ID.
     pending: Mutex<HashMap<[u8; 4], Pending>>,
 }
 
 impl Link {
-    fn run(client: &TcpStream, broker: &TcpStream, shared: &Arc<Shared>) -> Result<()> {
+    fn run(
+        index: usize,
+        client: &TcpStream,
+        broker: &TcpStream,
+        shared: &Arc<Shared>,
+    ) -> Result<()> {
         client.set_nodelay(true)?;
         broker.set_nodelay(true)?;
-        let link = Arc::new(Self::default());
+        let link = Arc::new(Self { index, ..Self::default() });
         let (from, to) = (broker.try_clone()?, client.try_clone()?);
         let back = Arc::clone(&link);
         let of_proxy = Arc::clone(shared);
@@ -423,6 +441,13 @@ impl Link {
         while read_frame(&mut broker, &mut frame).is_ok() {
             self.responses.fetch_add(1, Ordering::Release);
             let pending = frame.get(4..8).and_then(|id| self.pending().remove(id));
+            if let Some(Pending { header, .. }) = &pending
+                && header.api() == Some(ApiKey::Fetch)
+                && let Some(served) = shared.plan().served.get_mut(self.index)
+                && let Err(error) = served.add(&frame, header.version)
+            {
+                eprintln!("cannot count the response to {header:?}: {error}");
+            }
             if pending.is_none_or(|pending| pending.apply(&mut frame, &shared.injector)) {
                 // A client that has gone uses no more bandwidth.
                 drop(shared.from_brokers.write(client, &frame));

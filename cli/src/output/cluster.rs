@@ -65,6 +65,8 @@ pub(crate) struct NodeView {
     version: String,
     pid: u32,
     supported_version: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    rack: Option<String>,
 }
 
 impl From<pb::Node> for NodeView {
@@ -79,6 +81,7 @@ impl From<pb::Node> for NodeView {
             version: node.version,
             pid: node.pid,
             supported_version: node.supported_version,
+            rack: node.rack,
         }
     }
 }
@@ -180,6 +183,7 @@ pub(crate) fn node_table(nodes: &[NodeView], wide: bool) -> String {
         .column_if(wide, "VERSION", |it| &it.version)
         .column_if(wide, "PID", |it| &it.pid)
         .column_if(wide, "SUPPORTS", |it| version(it.supported_version))
+        .column_if(nodes.iter().any(|it| it.rack.is_some()), "RACK", |it| or_dash(it.rack.clone()))
         .render_or("no nodes")
 }
 

@@ -219,6 +219,7 @@ fn node(
         version: node.version().to_owned(),
         supported_version: observed.session(node.name()).map(|it| it.supported_version),
         pid: node.pid(),
+        rack: observed.session(node.name()).and_then(|it| it.rack.clone()),
     }
 }
 

@@ -69,6 +69,7 @@ impl Leader {
         &self,
         node: NodeRegistration,
         supported_version: u32,
+        rack: Option<String>,
     ) -> Result<(SessionKey, Inbox<ToNode>), OpenError> {
         let (name, instance) = (node.name.clone(), node.instance);
         self.check_admission(&name, instance)?;
@@ -94,6 +95,7 @@ impl Leader {
         let term = term.as_mut().ok_or(OpenError::NotLeader)?;
         let serial = term.next_serial();
         term.observed.session_opened(name.clone(), instance, supported_version, clock::mono_ms());
+        term.observed.set_rack(&name, rack);
         term.sessions.insert(name.clone(), Outbox { serial, instance, sender });
         tracing::info!(node = %name, "session opened");
         self.wake();

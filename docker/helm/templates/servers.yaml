@@ -132,6 +132,11 @@ spec:
             {{- if not $isCoordinator }}
             # `task verify` writes temporary files.
             - {name: TMPDIR, value: /var/lib/tidewire}
+            {{- with $values.rackLabel }}
+            - name: TIDEWIRE_NODE_RACK
+              valueFrom:
+                fieldRef: {fieldPath: {{ printf "metadata.labels['%s']" . | quote }}}
+            {{- end }}
             {{- end }}
             {{- range $values.env }}
             - {{ toJson . }}

@@ -157,25 +157,43 @@ impl Cluster {
     /// Returns the first connection that succeeds.
     async fn connect(&mut self) -> Result<Connection, Fault> {
         let unlisted = self.bootstrap.iter().filter(|it| !self.advertised.contains(it));
-        let mut addresses = Vec::from_iter(self.advertised.iter().chain(unlisted));
+        let advertised = self.advertised.iter().map(|it| (it, false));
+        let mut addresses = Vec::from_iter(advertised.chain(unlisted.map(|it| (it, true))));
         let first = self.turn % addresses.len();
         addresses.rotate_left(first);
         (self.turn, self.connected_at) = (first + 1, Instant::now());
-        let (connector, now) = (&self.connector, self.connected_at);
-        let mut attempts = FuturesUnordered::new();
-        for (address, index) in addresses.into_iter().zip(0..) {
+        let connector = &self.connector;
+        let mut attempts = Vec::new();
+        for (address, is_bootstrap) in addresses {
             attempts.push(async move {
-                pause_until(now + ATTEMPT_DELAY * index).await;
-                connector.open(address).await
+                if !is_bootstrap {
+                    return connector.open(address).await;
+                }
+                let names = connector.expand(address).await?;
+                first_connection(Vec::from_iter(names.iter().map(|it| connector.open(it)))).await
             });
         }
-        while let Some(outcome) = attempts.next().await {
-            if attempts.is_empty() || !outcome.as_ref().is_err_and(is_transient) {
-                return outcome;
-            }
-        }
-        Err(Fault::new(FaultKind::Internal, "Kafka client", "has no brokers"))
+        first_connection(attempts).await
     }
+}
+
+/// Starts the attempts one after the other, until one succeeds or fails permanently.
+async fn first_connection(
+    attempts: Vec<impl Future<Output = Result<Connection, Fault>>>,
+) -> Result<Connection, Fault> {
+    let (now, mut running) = (Instant::now(), FuturesUnordered::new());
+    for (attempt, index) in attempts.into_iter().zip(0..) {
+        running.push(async move {
+            pause_until(now + ATTEMPT_DELAY * index).await;
+            attempt.await
+        });
+    }
+    while let Some(outcome) = running.next().await {
+        if running.is_empty() || !outcome.as_ref().is_err_and(is_transient) {
+            return outcome;
+        }
+    }
+    Err(Fault::new(FaultKind::Internal, "Kafka client", "has no brokers"))
 }
 
 pub(crate) fn topic_name(name: &str) -> TopicName {

@@ -42,8 +42,10 @@ const MIN_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 const TLS_ATTEMPTS: u64 = 8;
 /// A larger response gets its memory only as its bytes arrive.
 const PREALLOCATED_BYTES: usize = 8 << 20;
-/// Allowed task properties whose effect only librdkafka has.
-const LIBRDKAFKA_PROPERTIES: [&str; 3] = ["client.dns.lookup", "client.rack", "compression.level"];
+/// The allowed task property whose effect only librdkafka has.
+const LIBRDKAFKA_PROPERTY: &str = "compression.level";
+/// The value of `client.dns.lookup` that replaces bootstrap hosts with their canonical names.
+const CANONICAL_LOOKUP: &str = "resolve_canonical_bootstrap_servers_only";
 
 trait Stream: AsyncRead + AsyncWrite + Debug + Send + Sync + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Debug + Send + Sync + Unpin> Stream for T {}
@@ -62,11 +64,9 @@ pub(crate) struct Connector {
 
 impl Connector {
     pub(crate) fn new(settings: &Settings, fallback: &Fallback) -> Result<Arc<Self>, Fault> {
-        if let Some(name) =
-            LIBRDKAFKA_PROPERTIES.iter().find(|it| settings.property::<String>(it).is_some())
-        {
+        if settings.property::<String>(LIBRDKAFKA_PROPERTY).is_some() {
             let key = settings.side().key("properties");
-            return Err(fallback.unsupported(key, format_args!("sets {name}")));
+            return Err(fallback.unsupported(key, format_args!("sets {LIBRDKAFKA_PROPERTY}")));
         }
         Self::for_admin(settings, fallback)
     }
@@ -132,6 +132,18 @@ impl Connector {
             connection.requests.expires_at = lifetime.and_then(|it| now.checked_add(it / 2));
         }
         Ok(connection)
+    }
+
+    /// Returns the addresses that a bootstrap address stands for under `client.dns.lookup`.
+    pub(crate) async fn expand(self: &Arc<Self>, address: &Address) -> Result<Vec<Address>, Fault> {
+        let lookup = self.settings.property::<String>("client.dns.lookup");
+        if !lookup.is_some_and(|it| it.eq_ignore_ascii_case(CANONICAL_LOOKUP)) {
+            return Ok(vec![address.clone()]);
+        }
+        let peer = Peer { connector: Arc::clone(self), address: address.clone() };
+        socket::canonical_names(address, &self.settings)
+            .await
+            .map_err(|error| peer.io_fault(&error))
     }
 
     /// Returns `cached` if it is still usable for this address, and otherwise a new connection.

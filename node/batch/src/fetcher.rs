@@ -1,9 +1,15 @@
-//! Reads the committed batches of a shard's partitions, with one request in flight per leader.
+//! Reads the committed batches of a shard's partitions, with one fetch in flight per broker.
 //!
 //! The caller's thread owns all state, and the I/O thread only carries out requests. Every request names
 //! the leader's epoch, so a new leader refuses it. The position is then compared with that leader's log
 //! before reading continues.
+//!
+//! With `client.rack`, a leader may name a follower that serves the records. The leader still decides
+//! where the partition ends and whether records are lost (docs/adr/0038-write-whole-batches.md).
 
+mod exchange;
+mod follower;
+mod partition;
 mod partitions;
 mod session;
 
@@ -11,9 +17,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use kafka_protocol::messages::{
-    FetchRequest, FetchResponse, OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse,
-};
 use tidewire_kafka::topics::Topics;
 use tidewire_kafka::{Settings, SourceLimits, SourcePartition, Unreachable};
 use tidewire_node_core::copy::batch_read::Steps;
@@ -22,15 +25,19 @@ use tokio::task::JoinSet;
 
 use crate::Fallback;
 use crate::cluster::{Cluster, Metadata};
-use crate::connection::{Connection, Connector, RESPONSE_TIMEOUT, is_transient, pause_until};
+use crate::connection::{Connection, Connector, is_transient, pause_until};
 use crate::io_thread::IoThread;
+use exchange::{Request, Response};
 use partitions::Partitions;
-use session::{Fetch, FetchLimits, Session};
+use session::{FetchLimits, Session};
 
 /// The minimum interval between Metadata requests.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// The default interval between lookups of all leaders, which reveal a deposed one that still responds.
+/// A leader also serves its partitions itself for one interval after a follower has failed.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
+/// The minimum interval between requests for a leader's ends. They otherwise follow the fetch wait.
+const ENDS_INTERVAL: Duration = Duration::from_millis(100);
 /// A response that is this late may hide new records.
 const FRESHNESS_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -39,24 +46,28 @@ enum Completion {
     Metadata(Cluster, Result<Metadata, Fault>),
     /// `late` is how long the response was overdue.
     Broker {
-        id: i32,
+        id: LinkId,
         outcome: Result<(Connection, Response), Fault>,
         late: Duration,
     },
 }
 
-enum Request {
-    Fetch(Fetch),
-    Epochs(OffsetForLeaderEpochRequest),
+/// What a connection is for. Requests for ends have their own, so that they do not wait behind a fetch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Purpose {
+    Records,
+    Ends,
 }
 
-enum Response {
-    Fetch(FetchResponse),
-    Epochs(OffsetForLeaderEpochResponse),
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct LinkId {
+    broker: i32,
+    purpose: Purpose,
 }
 
+/// A connection to a broker, with at most one request in flight.
 #[derive(Debug, Default)]
-struct Broker {
+struct Link {
     connection: Option<Connection>,
     session: Session,
     /// When the response to the request in flight is due.
@@ -78,7 +89,7 @@ pub struct Fetcher {
     refresh_interval: Duration,
     metadata_requests: u64,
     partitions: Partitions,
-    brokers: BTreeMap<i32, Broker>,
+    links: BTreeMap<LinkId, Link>,
     error: Option<Fault>,
 }
 
@@ -109,7 +120,7 @@ impl Fetcher {
                 .unwrap_or(REFRESH_INTERVAL),
             metadata_requests: 0,
             partitions: Partitions::new(partitions, topics, fallback.clone()),
-            brokers: BTreeMap::new(),
+            links: BTreeMap::new(),
             error: None,
         })
     }
@@ -158,15 +169,17 @@ impl Fetcher {
         outages.min_by_key(|it| it.since).map(|it| (it.duration, &it.fault))
     }
 
-    /// Returns whether all leaders respond promptly, so that a lack of records means that there are none.
+    /// Returns whether all brokers respond promptly and no follower withholds records, so that a lack of
+    /// records means that there are none.
     #[must_use]
     pub fn is_responsive(&self) -> bool {
-        let is_late = |broker: &Broker| {
-            broker.session.is_withheld
-                || broker.due.is_some_and(|due| due.elapsed() > FRESHNESS_TIMEOUT)
+        let is_late = |link: &Link| {
+            link.session.is_withheld
+                || link.due.is_some_and(|due| due.elapsed() > FRESHNESS_TIMEOUT)
         };
         self.partitions.outages().next().is_none()
-            && !self.partitions.leaders().iter().filter_map(|id| self.brokers.get(id)).any(is_late)
+            && !self.partitions.has_outdated_end()
+            && !self.needed_links().iter().filter_map(|id| self.links.get(id)).any(is_late)
     }
 
     /// Returns the high watermark of a slot's partition, from the latest response.
@@ -197,42 +210,58 @@ impl Fetcher {
             };
             self.requests.spawn_on(lookup, &self.io.handle);
         }
-        for id in self.partitions.leaders() {
-            let broker = self.brokers.entry(id).or_default();
-            let Some(address) =
-                self.partitions.address(id).filter(|_| broker.due.is_none()).cloned()
-            else {
-                continue;
-            };
-            let (connector, cached, wait) =
-                (Arc::clone(&self.connector), broker.connection.take(), self.limits.wait);
-            let due = *broker.due.insert(Instant::now() + wait);
-            let request = match self.partitions.validation_request(id) {
-                Some(request) => Request::Epochs(request),
-                None => Request::Fetch(
-                    broker.session.request(self.partitions.start_fetch(id), &self.limits),
-                ),
-            };
-            let exchange = async move {
-                let mut connection = connector.reuse(cached, &address).await?;
-                let response = match request {
-                    Request::Epochs(request) => {
-                        Response::Epochs(connection.call(&request, &[3]).await?)
-                    }
-                    Request::Fetch(Fetch { request, versions }) => {
-                        let version = connection.version::<FetchRequest>(versions)?;
-                        Response::Fetch(
-                            connection.exchange(&request, version, wait + RESPONSE_TIMEOUT).await?,
-                        )
-                    }
-                };
-                Ok((connection, response))
-            };
-            let completion = async move {
-                Completion::Broker { id, outcome: exchange.await, late: due.elapsed() }
-            };
-            self.requests.spawn_on(completion, &self.io.handle);
+        for id in self.needed_links() {
+            self.send_request(id);
         }
+    }
+
+    fn needed_links(&self) -> Vec<LinkId> {
+        let link = |purpose| move |broker| LinkId { broker, purpose };
+        let records = self.partitions.brokers().into_iter().map(link(Purpose::Records));
+        let ends = self.partitions.delegating_leaders().into_iter().map(link(Purpose::Ends));
+        records.chain(ends).collect()
+    }
+
+    /// Sends the next request of a link, unless one is in flight.
+    fn send_request(&mut self, id: LinkId) {
+        let link = self.links.entry(id).or_default();
+        let Some(address) =
+            self.partitions.address(id.broker).filter(|_| link.due.is_none()).cloned()
+        else {
+            return;
+        };
+        let (now, wait) = (Instant::now(), self.limits.wait);
+        let (request, start, due) = match id.purpose {
+            Purpose::Ends => {
+                let start =
+                    if link.connection.is_some() { now + wait.max(ENDS_INTERVAL) } else { now };
+                (Request::Ends(self.partitions.ends_request(id.broker)), start, start)
+            }
+            Purpose::Records => {
+                let request = if let Some(request) = self.partitions.validation_request(id.broker) {
+                    Request::Epochs(request)
+                } else {
+                    // Otherwise the leader would name the same follower again, and return no records.
+                    let rack = self.connector.settings.rack().filter(|_| {
+                        !self.partitions.avoids_followers(id.broker, self.refresh_interval)
+                    });
+                    let wanted = self.partitions.start_fetch(id.broker);
+                    Request::Fetch(link.session.request(wanted, &self.limits, rack))
+                };
+                (request, now, now + wait)
+            }
+        };
+        link.due = Some(due);
+        let (connector, cached) = (Arc::clone(&self.connector), link.connection.take());
+        let exchange = async move {
+            pause_until(start.into()).await;
+            let mut connection = connector.reuse(cached, &address).await?;
+            let response = request.send(&mut connection, wait).await?;
+            Ok((connection, response))
+        };
+        let completion =
+            async move { Completion::Broker { id, outcome: exchange.await, late: due.elapsed() } };
+        self.requests.spawn_on(completion, &self.io.handle);
     }
 
     fn complete(&mut self, completion: Completion, steps: &mut Steps) -> Result<(), Fault> {
@@ -249,17 +278,21 @@ impl Fetcher {
                 self.interrupt(Some(id), fault, late)
             }
             Completion::Broker { id, outcome: Ok((connection, response)), late } => {
-                let broker = self.brokers.entry(id).or_default();
-                (broker.connection, broker.due) = (Some(connection), None);
+                let link = self.links.entry(id).or_default();
+                (link.connection, link.due) = (Some(connection), None);
                 match response {
-                    Response::Epochs(response) => self.partitions.validate(id, &response),
-                    Response::Fetch(response) => match broker.session.advance(&response) {
-                        Ok(true) => self.partitions.read(id, response, steps),
+                    Response::Epochs(response) => self.partitions.validate(id.broker, &response),
+                    Response::Ends(response) => {
+                        self.partitions.compare_ends(id.broker, &response, steps);
+                        Ok(())
+                    }
+                    Response::Fetch(response) => match link.session.advance(&response) {
+                        Ok(true) => self.partitions.read(id.broker, response, steps),
                         Ok(false) => Ok(()),
                         Err(error) => {
                             let fault = Fault::new(
                                 FaultKind::SourceBusy,
-                                format!("source broker {id}"),
+                                format!("source broker {}", id.broker),
                                 error.text,
                             );
                             self.interrupt(Some(id), fault, late)
@@ -270,15 +303,20 @@ impl Fetcher {
         }
     }
 
-    /// Handles a failed request to a leader, or for the partitions that have none.
+    /// Handles a failed request to a broker, or for the partitions that have no leader.
     fn interrupt(
         &mut self,
-        leader: Option<i32>,
+        link: Option<LinkId>,
         fault: Fault,
         late: Duration,
     ) -> Result<(), Fault> {
-        self.brokers.retain(|id, _| Some(*id) != leader);
-        self.partitions.interrupt(leader, &fault, late);
+        self.links.retain(|id, _| Some(*id) != link);
+        match link {
+            Some(LinkId { broker, purpose: Purpose::Ends }) => {
+                self.partitions.interrupt_ends(broker, &fault, late);
+            }
+            _ => self.partitions.interrupt(link.map(|it| it.broker), &fault, late),
+        }
         if is_transient(&fault) { Ok(()) } else { Err(fault) }
     }
 }

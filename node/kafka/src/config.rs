@@ -36,6 +36,9 @@ const FAR_BATCH_BYTES: u64 = 4 << 20;
 /// Lower bound for `receive.message.max.bytes`, the largest response that librdkafka accepts.
 const MIN_RESPONSE_BYTES: u64 = 100_000_000;
 
+/// The property with which a consumer asks for the nearest replica.
+const RACK: &str = "client.rack";
+
 /// Validated connection and producer settings from which clients are created.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
@@ -193,6 +196,17 @@ impl Settings {
     #[must_use]
     pub fn duration(&self, key: &str) -> Option<Duration> {
         self.property(key).filter(|millis| *millis > 0).map(Duration::from_millis)
+    }
+
+    /// Uses a node's rack, unless the task sets `client.rack`. An empty value there turns it off.
+    pub fn default_to_rack(&mut self, rack: &str) {
+        self.properties.entry(RACK.to_owned()).or_insert_with(|| rack.to_owned());
+    }
+
+    /// Returns the rack in which a copy prefers to read.
+    #[must_use]
+    pub fn rack(&self) -> Option<&str> {
+        self.properties.get(RACK).map(String::as_str).filter(|rack| !rack.is_empty())
     }
 
     /// Returns the codec for topics that have none of their own.
@@ -414,5 +428,21 @@ mod tests {
         let plaintext = KafkaSecurity::default();
         assert!(Settings::for_inspection(&["a:1,b:2".to_owned()], &plaintext).is_err());
         assert!(Settings::for_inspection(&[], &plaintext).is_err());
+    }
+
+    #[test]
+    fn rack_of_the_task_overrides_that_of_the_node_and_reaches_only_the_copy() {
+        for (own, expected) in
+            [(None, Some("node")), (Some("task"), Some("task")), (Some(""), None)]
+        {
+            let properties = Vec::from_iter(own.map(|rack| (RACK, rack)));
+            let mut settings =
+                Settings::new(&target(&properties), ByteSize(1 << 20)).expect("settings");
+            settings.default_to_rack("node");
+            let limits = SourceLimits::default();
+            assert_eq!(settings.copy_reader(&limits).get(RACK), expected);
+            assert_eq!(settings.source_reader(&limits).get(RACK), None);
+            assert_eq!(settings.reader(Isolation::Committed).get(RACK), None);
+        }
     }
 }

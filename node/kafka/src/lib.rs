@@ -35,7 +35,7 @@ pub mod topics;
 
 pub use config::{Idempotence, Isolation, Settings};
 pub use fault::{KafkaError, unreadable_batch};
-pub use ffi::{HeaderList, Headers, Record, Timestamp};
+pub use ffi::{HeaderList, Headers, Record, Timestamp, host_name};
 pub use limits::SourceLimits;
 pub use positions::{PositionRead, Positions};
 pub use producer::{

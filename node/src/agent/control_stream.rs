@@ -78,6 +78,7 @@ fn registration(agent: &Agent) -> pb::Register {
         version: version::RELEASE.to_owned(),
         host: host(),
         pid: std::process::id(),
+        rack: agent.config.rack.clone().unwrap_or_default(),
     }
 }
 

@@ -1,6 +1,6 @@
 //! Polls the source's end offsets while records may be waiting that the pipeline does not see: it is
-//! stalled, leaves out partitions, or has stopped at an open transaction. Reports their lag, their
-//! age and the obstacle.
+//! stalled, leaves out partitions, has stopped at an open transaction, or is idle at a follower. Reports
+//! their lag, their age and the obstacle.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -38,7 +38,12 @@ pub(crate) async fn monitor(task: &TaskSpec, meter: &Meter, state: &CopyState) {
         tokio::time::sleep(POLL_INTERVAL.max(topic_check_interval(cut_over_topics))).await;
         let (now, cut_over_ids) = (meter.report(), state.lock().cut_over_ids.clone());
         let has_unread = meter.has_unread_partitions() || !cut_over_ids.is_empty();
-        if has_unread || waiting.since_ms().is_some() || is_stalled(&before, &now) {
+        let may_miss_records = state.lock().trusts_followers && before.position == now.position;
+        if has_unread
+            || may_miss_records
+            || waiting.since_ms().is_some()
+            || is_stalled(&before, &now)
+        {
             match poll(task, &mut client, now.partitions.clone(), cut_over_ids).await {
                 Ok(poll) => report(&poll, &brokers, &mut waiting, meter, state),
                 Err(fault) => tracing::debug!(%fault, "could not fetch the source end offsets"),

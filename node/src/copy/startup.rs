@@ -82,6 +82,14 @@ impl<'a> KafkaStartup<'a> {
         })
     }
 
+    /// Reads the source in the node's rack, if it has one and the task names none.
+    pub(crate) fn in_rack(mut self, rack: Option<&str>) -> Self {
+        if let Some(rack) = rack {
+            self.source.default_to_rack(rack);
+        }
+        self
+    }
+
     async fn clients(&mut self) -> Result<Clients, Fault> {
         if let Some(clients) = &self.clients {
             return Ok(clients.clone());

@@ -29,6 +29,8 @@ pub(crate) struct State {
     pub(super) layout: Option<Layout>,
     pub(super) tombstone_warnings: Vec<TopicProblem>,
     pub(super) setting_warnings: Vec<TopicProblem>,
+    /// Whether the consumer may take a follower's end for that of the partition, as librdkafka does.
+    pub(super) trusts_followers: bool,
     /// The size of a record that was too large for an earlier producer.
     pub(super) largest_record: u64,
     /// The topic, partition and offset of records that were too large even after compression, with

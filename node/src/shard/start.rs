@@ -74,7 +74,8 @@ pub(super) async fn start(
             Box::pin(driver.run(meter, path, is_retry)).await.map(Parts::Postgres)
         }
         TaskSpec::KafkaToKafka(task) => {
-            let route = KafkaStartup::new(task, assignment, &cluster, node, copy.clone())?;
+            let route = KafkaStartup::new(task, assignment, &cluster, node, copy.clone())?
+                .in_rack(context.rack.as_deref());
             let driver = StartupDriver { assignment, context, lease, route };
             Box::pin(driver.run(meter, path, is_retry)).await.map(Parts::Kafka)
         }

@@ -29,6 +29,7 @@ use crate::task_log::{RepeatLimiter, TaskLog};
 #[derive(Clone)]
 pub(crate) struct NodeContext {
     pub(crate) node: NodeName,
+    pub(crate) rack: Option<String>,
     pub(crate) instance: u64,
     pub(crate) cluster: watch::Receiver<Option<ClusterId>>,
     pub(crate) leader: Leader,

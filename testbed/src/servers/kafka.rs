@@ -41,6 +41,8 @@ pub struct KafkaOptions {
     /// A release from 2.5 on. Those before 4.0 run with ZooKeeper. Defaults to the release of the
     /// testbed's clients, which work with all of these.
     pub release: Option<&'static str>,
+    /// Whether broker N is in the rack `rack-N`, and consumers may read from their own rack.
+    pub has_racks: bool,
 }
 
 impl Default for KafkaOptions {
@@ -53,6 +55,7 @@ impl Default for KafkaOptions {
             format: Vec::new(),
             java: Vec::new(),
             release: None,
+            has_racks: false,
         }
     }
 }

@@ -162,6 +162,12 @@ impl BrokerPlan {
             agreement = self.quorum_settings(broker),
             data = data.display(),
         );
+        if options.has_racks {
+            let selector = "org.apache.kafka.common.replica.RackAwareReplicaSelector";
+            text.push_str(&format!(
+                "broker.rack=rack-{broker}\nreplica.selector.class={selector}\n"
+            ));
+        }
         for (name, value) in &options.settings {
             text.push_str(&format!("{name}={value}\n"));
         }

@@ -79,14 +79,14 @@ fn path_changes_under_load_without_a_lost_or_repeated_record() {
     let change_paths = |task: &mut CopyTask| {
         for (lines, path) in [
             ("", "batch"),
-            ("source.properties: {client.rack: a}", "librdkafka"),
+            ("target.properties: {compression.level: 1}", "librdkafka"),
             ("dataPath: batch", "batch"),
         ] {
             task.update(&format!("shards: 1\n{lines}"));
             wait_for_path(task, path);
             task.wait_for_more_records()?;
         }
-        task.wait_for_log(&["using librdkafka: source.properties: sets client.rack"]);
+        task.wait_for_log(&["using librdkafka: target.properties: sets compression.level"]);
         Ok(())
     };
     CopyTask::new(1).prove_under_load("shards: 1\ndataPath: librdkafka", change_paths).unwrap();

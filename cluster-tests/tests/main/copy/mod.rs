@@ -20,6 +20,7 @@ mod metadata_sync;
 mod offset_map;
 mod old_brokers;
 mod options;
+mod racks;
 mod reshard;
 mod rewind;
 mod schemas;

@@ -13,6 +13,8 @@ pub struct Session {
     pub instance: u64,
     /// The newest cluster version that the process supports.
     pub supported_version: u32,
+    /// The node's rack, for display.
+    pub rack: Option<String>,
     /// When the session opened.
     pub opened_ms: u64,
     /// Start of the node's current run of short-lived sessions. Equals `opened_ms` if the previous

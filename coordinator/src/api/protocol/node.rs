@@ -44,14 +44,16 @@ impl NodeService for Service {
         let supported = supported_version(request.metadata());
         let caller = Caller::of(&request);
         let mut messages = request.into_inner();
-        let register = match first_message(&mut messages).await?.message {
-            Some(Message::Register(register)) => registration(register)?,
+        let (rack, register) = match first_message(&mut messages).await?.message {
+            Some(Message::Register(register)) => {
+                (Some(register.rack.clone()).filter(|it| !it.is_empty()), registration(register)?)
+            }
             Some(_) | None => {
                 return Err(ConvertError::new("register", "must be the first message").into());
             }
         };
         caller.check_node(&register.name)?;
-        let opened = leader.open_session(register, supported).await;
+        let opened = leader.open_session(register, supported, rack).await;
         let (key, inbox) = opened.map_err(|error| open_failed(&leader, error))?;
         tokio::spawn(async move {
             if let Err(status) = listen(&leader, &key, messages).await {

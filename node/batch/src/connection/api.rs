@@ -100,6 +100,8 @@ api!(Fetch: FetchRequest => FetchResponse.throttle_time_ms,
 api!(OffsetForLeaderEpoch:
     OffsetForLeaderEpochRequest => OffsetForLeaderEpochResponse.throttle_time_ms,
     [THROTTLE, Array(&[Text, Array(&[ERROR, INT, INT, LONG])])]);
+api!(ListOffsets: ListOffsetsRequest => ListOffsetsResponse.throttle_time_ms,
+    [THROTTLE, Array(&[Text, Array(&[INT, ERROR, LONG, LONG, INT])])]);
 api!(ListGroups: ListGroupsRequest => ListGroupsResponse.throttle_time_ms,
     [THROTTLE, ERROR, Array(&[Text, Text, Text, Text, TAGS]), TAGS]);
 api!(AlterShareGroupOffsets:

@@ -6,8 +6,9 @@ use std::{fmt, io};
 
 use futures::future::select_ok;
 use rustls::pki_types::ServerName;
-use tidewire_kafka::Settings;
+use tidewire_kafka::{Settings, host_name};
 use tokio::net::{TcpSocket, TcpStream, lookup_host};
+use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout};
 
 use super::{Peer, RESPONSE_TIMEOUT, Stream, pause_until};
@@ -60,16 +61,46 @@ pub(super) async fn connect(Peer { connector, address }: &Peer) -> io::Result<Bo
         let name = name.map_err(|_| io::Error::other(rustls::Error::UnsupportedNameType))?;
         Ok(Box::new(tokio_rustls::TlsConnector::from(config).connect(name, stream).await?))
     };
-    let limit = settings.duration("socket.connection.setup.timeout.ms");
-    let timed_out = |_| io::Error::new(io::ErrorKind::TimedOut, "connection setup timed out");
-    timeout(limit.unwrap_or(RESPONSE_TIMEOUT), set_up).await.map_err(timed_out)?
+    within_setup_timeout(settings, set_up).await
 }
 
-async fn connect_to_host(address: &Address, settings: &Settings) -> io::Result<TcpStream> {
+async fn resolve(address: &Address, settings: &Settings) -> io::Result<Vec<SocketAddr>> {
     let family = settings.property::<String>("broker.address.family");
     let is_allowed =
         |it: &SocketAddr| family.as_deref() != Some(if it.is_ipv4() { "v6" } else { "v4" });
     let resolved = lookup_host((address.host.as_str(), address.port)).await?.filter(is_allowed);
+    let resolved = Vec::from_iter(resolved);
+    if resolved.is_empty() {
+        return Err(io::Error::other("has no address of the family in broker.address.family"));
+    }
+    Ok(resolved)
+}
+
+/// Returns the name that a reverse lookup gives for each IP address of a host.
+pub(super) async fn canonical_names(
+    address: &Address,
+    settings: &Settings,
+) -> io::Result<Vec<Address>> {
+    let look_up = async {
+        let resolved = resolve(address, settings).await?;
+        let named = |it: SocketAddr| Ok(Address { host: host_name(it)?, port: it.port() });
+        spawn_blocking(move || resolved.into_iter().map(named).collect::<io::Result<_>>()).await?
+    };
+    within_setup_timeout(settings, look_up).await
+}
+
+async fn within_setup_timeout<T>(
+    settings: &Settings,
+    step: impl Future<Output = io::Result<T>>,
+) -> io::Result<T> {
+    let limit = settings.duration("socket.connection.setup.timeout.ms");
+    let timed_out = |_| io::Error::new(io::ErrorKind::TimedOut, "connection setup timed out");
+    timeout(limit.unwrap_or(RESPONSE_TIMEOUT), step).await.map_err(timed_out)?
+}
+
+/// Tries all IP addresses of the host, as `client.dns.lookup: use_all_dns_ips` demands.
+async fn connect_to_host(address: &Address, settings: &Settings) -> io::Result<TcpStream> {
+    let resolved = resolve(address, settings).await?.into_iter();
     let now = Instant::now();
     let attempts = Vec::from_iter(resolved.zip(0..).map(|(resolved, index)| {
         Box::pin(async move {
@@ -77,9 +108,6 @@ async fn connect_to_host(address: &Address, settings: &Settings) -> io::Result<T
             socket(resolved, settings)?.connect(resolved).await
         })
     }));
-    if attempts.is_empty() {
-        return Err(io::Error::other("has no address of the family in broker.address.family"));
-    }
     Ok(select_ok(attempts).await?.0)
 }
 

@@ -1,11 +1,13 @@
-//! The position and the leader of each partition that a fetcher reads.
+//! The partitions that a fetcher reads: their requests, and the effect of each response.
 //!
-//! A partition loses its leader only through that leader's response or failure, so a response never
-//! describes a position that has moved since its request.
+//! A response never describes a position that has moved since its request. A partition that changes its
+//! broker leaves [`Phase::Fetching`], and enters it again only with the next request to the new broker.
+
+mod leader_ends;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kafka_protocol::messages::fetch_response::PartitionData;
 use kafka_protocol::messages::offset_for_leader_epoch_request::{
@@ -19,108 +21,18 @@ use tidewire_kafka::{Code, KafkaError, SourcePartition, unreadable_batch};
 use tidewire_node_core::copy::batch_read::{Step, Steps, read_steps, release_response};
 use tidewire_node_core::copy::diverged_source;
 use tidewire_node_core::record_batch::{AbortedTransaction, BatchError, CommittedFilter};
-use tidewire_shared::{Fault, FaultKind, PartitionPosition};
+use tidewire_shared::{Fault, FaultKind};
 use uuid::Uuid;
 
+use super::partition::{Outage, Partition, Phase};
 use super::session::Wanted;
 use crate::Fallback;
-use crate::cluster::{Leader, Metadata, topic_name};
-use crate::connection::{Address, is_retriable, is_transient};
+use crate::cluster::{Leader, Metadata};
+use crate::connection::{Address, is_transient};
 
 /// The replica ID of a consumer.
 const CONSUMER: i32 = -1;
 const FENCED_LEADER: i16 = Code::FencedLeaderEpoch as i16;
-const STALE_METADATA_TIMEOUT: Duration = Duration::from_secs(15);
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Phase {
-    /// The leader has yet to confirm that its log contains the position.
-    Unvalidated,
-    Ready,
-    /// The partition is in the leader's fetch session.
-    Fetching,
-}
-
-/// Failed attempts to read a partition, without a success between them.
-#[derive(Debug)]
-pub(super) struct Outage {
-    pub(super) since: Instant,
-    /// The time up to the latest one. The caller may not have let the fetcher try again since.
-    pub(super) duration: Duration,
-    pub(super) fault: Fault,
-}
-
-#[derive(Debug)]
-struct Partition {
-    topic: TopicName,
-    topic_id: Uuid,
-    number: i32,
-    position: PartitionPosition,
-    leader: Option<i32>,
-    /// The epoch of that leader, or the least that the next one should have.
-    leader_epoch: i32,
-    phase: Phase,
-    high_watermark: Option<i64>,
-    last_stable_offset: Option<i64>,
-    /// Whether [`Step::End`] was returned for the position.
-    is_at_end: bool,
-    /// The epoch of a later leader. A leader that is cut off from its cluster does not know of it.
-    later_epoch: Option<i32>,
-    stale_since: Option<Instant>,
-    outage: Option<Outage>,
-}
-
-impl Partition {
-    fn object(&self) -> String {
-        format!("topic {}, partition {}", self.topic.as_str(), self.number)
-    }
-
-    fn is(&self, phase: Phase, broker: i32) -> bool {
-        self.leader == Some(broker) && self.phase == phase
-    }
-
-    /// Whether metadata names a former leader, whose shorter log would look like a truncation. The epoch
-    /// also falls if the log was restored or recreated, so this has a time limit.
-    fn is_stale(&mut self, epoch: i32) -> bool {
-        let is_older = (0..self.leader_epoch).contains(&epoch);
-        self.stale_since = is_older.then(|| self.stale_since.unwrap_or_else(Instant::now));
-        self.stale_since.is_some_and(|since| since.elapsed() < STALE_METADATA_TIMEOUT)
-    }
-
-    /// Notes an attempt that has just failed, after its response was overdue for `late`.
-    fn interrupt(&mut self, fault: Fault, late: Duration) {
-        let since =
-            self.outage.as_ref().map_or_else(|| Instant::now() - late, |earlier| earlier.since);
-        (self.leader, self.outage) =
-            (None, Some(Outage { since, duration: since.elapsed(), fault }));
-    }
-
-    fn retry(&mut self, error: &KafkaError) {
-        let fault = Fault::new(FaultKind::SourceBusy, self.object(), &error.text).remedy(
-            "check that the source brokers are running and that the partition has a leader",
-        );
-        self.interrupt(fault, Duration::ZERO);
-    }
-
-    fn diagnose(&self, topics: &Topics, error: &KafkaError) -> Fault {
-        topics.diagnose_fetch(&self.topic, self.number, self.position.next, error)
-    }
-
-    /// Handles a leader's error for the partition. The metadata decides whether an unknown topic is gone.
-    fn refuse(&mut self, topics: &Topics, error_code: i16) -> Result<(), Fault> {
-        let error = KafkaError::from_code(error_code);
-        if is_retriable(error_code) {
-            self.retry(&error);
-            return Ok(());
-        }
-        let fault = self.diagnose(topics, &error);
-        if !is_transient(&fault) {
-            return Err(fault);
-        }
-        self.interrupt(fault, Duration::ZERO);
-        Ok(())
-    }
-}
 
 #[derive(Debug)]
 pub(super) struct Partitions {
@@ -139,21 +51,7 @@ impl Partitions {
         topics: Arc<Topics>,
         fallback: Fallback,
     ) -> Self {
-        let all = Vec::from_iter(partitions.iter().map(|start| Partition {
-            topic: topic_name(&start.topic),
-            topic_id: Uuid::nil(),
-            number: start.partition.cast_signed(),
-            position: PartitionPosition { next: start.offset, leader_epoch: start.leader_epoch },
-            leader: None,
-            leader_epoch: start.leader_epoch.unwrap_or(-1),
-            phase: Phase::Unvalidated,
-            high_watermark: None,
-            last_stable_offset: None,
-            is_at_end: false,
-            later_epoch: None,
-            stale_since: None,
-            outage: None,
-        }));
+        let all = Vec::from_iter(partitions.iter().map(Partition::new));
         let slots = all.iter().map(|it| (it.topic.clone(), it.number)).zip(0..).collect();
         Self { all, slots, names: BTreeMap::new(), metadata: Metadata::default(), topics, fallback }
     }
@@ -166,8 +64,19 @@ impl Partitions {
         self.all.iter().filter_map(|it| it.outage.as_ref())
     }
 
-    pub(super) fn leaders(&self) -> BTreeSet<i32> {
-        self.all.iter().filter_map(|it| it.leader).collect()
+    /// Returns the brokers that serve records.
+    pub(super) fn brokers(&self) -> BTreeSet<i32> {
+        self.all.iter().filter_map(Partition::broker).collect()
+    }
+
+    pub(super) fn has_outdated_end(&self) -> bool {
+        self.all.iter().any(Partition::has_outdated_end)
+    }
+
+    /// Whether a follower of one of a leader's partitions has failed within `period`.
+    pub(super) fn avoids_followers(&self, leader: i32, period: Duration) -> bool {
+        let led = self.all.iter().filter(|it| it.leader == Some(leader));
+        led.filter_map(|it| it.follower_failed_at).any(|time| time.elapsed() < period)
     }
 
     pub(super) fn address(&self, broker: i32) -> Option<&Address> {
@@ -181,12 +90,14 @@ impl Partitions {
         BTreeSet::from_iter(topics).into_iter().cloned().collect()
     }
 
-    /// Takes the partitions away from a leader, or notes why those without one still have none.
-    pub(super) fn interrupt(&mut self, leader: Option<i32>, fault: &Fault, late: Duration) {
-        self.all
-            .iter_mut()
-            .filter(|it| it.leader == leader)
-            .for_each(|it| it.interrupt(fault.clone(), late));
+    /// Takes the partitions away from a broker, or notes why those without one still have none.
+    pub(super) fn interrupt(&mut self, broker: Option<i32>, fault: &Fault, late: Duration) {
+        for partition in self.all.iter_mut().filter(|it| it.broker() == broker) {
+            match partition.follower {
+                Some(_) => partition.leave_follower(fault),
+                None => partition.interrupt(fault.clone(), late),
+            }
+        }
     }
 
     /// Gives the partitions without a leader the one in the metadata, and notes which others have a new one.
@@ -204,9 +115,7 @@ impl Partitions {
                     partition.retry(&KafkaError::from_code(FENCED_LEADER))
                 }
                 Ok(Leader { broker, epoch }) => {
-                    let has_history =
-                        partition.position.leader_epoch.is_some() && partition.position.next > 0;
-                    partition.phase = if has_history { Phase::Unvalidated } else { Phase::Ready };
+                    partition.read_from_leader();
                     (partition.leader, partition.leader_epoch) = (Some(broker), epoch);
                     partition.topic_id = self.metadata.topic_id(&partition.topic);
                     self.names.insert(partition.topic_id, partition.topic.clone());
@@ -305,7 +214,8 @@ impl Partitions {
         wanted.collect()
     }
 
-    /// Appends the steps of a response. A partition is at its end once a fetch brings it nothing new.
+    /// Appends the steps of a response. A partition is at its end once a fetch from its leader brings it
+    /// nothing new.
     pub(super) fn read(
         &mut self,
         broker: i32,
@@ -337,11 +247,10 @@ impl Partitions {
                 partition.retry(&KafkaError::from_code(FENCED_LEADER));
                 continue;
             }
-            let next = partition.position.next;
-            let is_at_end = !advanced.contains(&slot)
-                && partition.last_stable_offset.is_some_and(|end| next >= end);
-            steps.extend((is_at_end && !partition.is_at_end).then_some((slot, Step::End(next))));
-            (partition.is_at_end, partition.outage) = (is_at_end, None);
+            if partition.follower.is_none() && !advanced.contains(&slot) {
+                steps.extend(partition.take_end().map(|end| (slot, end)));
+            }
+            (partition.is_recalled, partition.outage) = (false, None);
         }
         Ok(())
     }
@@ -353,28 +262,38 @@ impl Partitions {
         steps: &mut Steps,
     ) -> Result<(), Fault> {
         let partition = &mut self.all[slot];
-        if data.error_code != 0 {
-            return partition.refuse(&self.topics, data.error_code);
+        match (data.error_code, &partition.follower) {
+            (0, _) => {}
+            // The follower knows of a new leader.
+            (FENCED_LEADER, _) | (_, None) => {
+                return partition.refuse(&self.topics, data.error_code);
+            }
+            (code, Some(_)) => {
+                partition.leave_follower(KafkaError::from_code(code).text);
+                return Ok(());
+            }
         }
-        partition.high_watermark = Some(data.high_watermark);
-        partition.last_stable_offset = Some(if data.last_stable_offset < 0 {
-            data.high_watermark
-        } else {
-            data.last_stable_offset
-        });
+        partition.note_ends(&data);
+        let preferred = data.preferred_read_replica.0;
+        if preferred >= 0 && Some(preferred) != partition.broker() {
+            if partition.follower.is_none() && self.metadata.brokers.contains_key(&preferred) {
+                partition.read_from_follower(preferred);
+            } else {
+                partition.leave_follower(format_args!("cannot be redirected to {preferred}"));
+            }
+            return Ok(());
+        }
         let aborted = data.aborted_transactions.iter().flatten();
         let aborted = aborted.map(|it| AbortedTransaction {
             producer: it.producer_id.0,
             first_offset: it.first_offset,
         });
         let filter = CommittedFilter::new(aborted.collect());
-        if data.preferred_read_replica.0 >= 0 {
-            return Err(self
-                .fallback
-                .unsupported(partition.object(), "must be read from a follower"));
-        }
         let (read, outcome) =
             read_steps(data.records.unwrap_or_default(), filter, &mut partition.position);
+        if read.iter().any(|step| matches!(step, Step::Records(_))) {
+            partition.reported_end = None;
+        }
         steps.extend(read.into_iter().map(|step| (slot, step)));
         outcome.map_err(|error| match error {
             BatchError::OldFormat => self.fallback.unsupported(partition.object(), error),

@@ -9,7 +9,7 @@ use kafka_protocol::messages::{FetchRequest, FetchResponse, TopicName};
 use tidewire_kafka::{Code, KafkaError, Settings, SourceLimits};
 use uuid::Uuid;
 
-const READ_COMMITTED: i8 = 1;
+pub(super) const READ_COMMITTED: i8 = 1;
 
 /// The sizes and the wait of every fetch.
 #[derive(Debug)]
@@ -64,8 +64,13 @@ pub(super) struct Session {
 }
 
 impl Session {
-    /// Returns the next request. `wanted` is sorted by slot.
-    pub(super) fn request(&mut self, mut wanted: Vec<Wanted<'_>>, limits: &FetchLimits) -> Fetch {
+    /// Returns the next request. `wanted` is sorted by slot. `rack` lets a leader name a follower.
+    pub(super) fn request(
+        &mut self,
+        mut wanted: Vec<Wanted<'_>>,
+        limits: &FetchLimits,
+        rack: Option<&str>,
+    ) -> Fetch {
         let has_ids = wanted.iter().all(|it| !it.topic_id.is_nil());
         if self.epoch == 0 || !self.known.keys().eq(wanted.iter().map(|it| &it.slot)) {
             (self.epoch, self.full_requests) = (0, self.full_requests + 1);
@@ -96,6 +101,7 @@ impl Session {
             .with_min_bytes(limits.min_bytes)
             .with_max_bytes(limits.max_bytes)
             .with_isolation_level(READ_COMMITTED)
+            .with_rack_id(rack.unwrap_or_default().to_owned().into())
             .with_session_id(self.id)
             .with_session_epoch(self.epoch)
             .with_topics(topics.collect());

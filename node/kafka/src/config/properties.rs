@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tidewire_shared::spec::SaslMechanism;
 
-use super::{Idempotence, Isolation, MIN_MESSAGE_BYTES, Settings, TRANSACTION_TIMEOUT_MS};
+use super::{Idempotence, Isolation, MIN_MESSAGE_BYTES, RACK, Settings, TRANSACTION_TIMEOUT_MS};
 use crate::limits::SourceLimits;
 
 /// Minimum size of the producer queue, in KiB.
@@ -63,7 +63,10 @@ impl Settings {
             properties.set("reconnect.backoff.ms", MSK_BACKOFF_MS.to_string());
         }
         for (key, value) in &self.properties {
-            if !PRODUCER_ONLY.contains(&key.as_str()) && !CONSUMER_ONLY.contains(&key.as_str()) {
+            if key != RACK
+                && !PRODUCER_ONLY.contains(&key.as_str())
+                && !CONSUMER_ONLY.contains(&key.as_str())
+            {
                 properties.set(key, value.as_str());
             }
         }
@@ -173,9 +176,15 @@ impl Settings {
 
     /// Returns the properties of a copy task's consumer. librdkafka's timeout covers a whole response,
     /// which a slow link can exceed. The task replaces the consumer instead if a broker is silent.
+    ///
+    /// Only this consumer gets the rack. The others stop at the end of a partition, which a follower
+    /// reports too early.
     pub(crate) fn copy_reader(&self, limits: &SourceLimits) -> Properties {
         let mut properties = self.source_reader(limits);
         properties.set("socket.timeout.ms", LONGEST_TIMEOUT_MS.to_string());
+        if let Some(rack) = self.rack() {
+            properties.set(RACK, rack);
+        }
         properties
     }
 

@@ -25,6 +25,7 @@ mod partitions;
 mod record;
 mod request;
 mod request_tracker;
+mod resolver;
 mod socket;
 mod sys;
 mod topic;
@@ -45,6 +46,7 @@ pub(crate) use message::Message;
 pub(crate) use metadata::{MetadataScope, TopicMetadata};
 pub(crate) use partitions::{EARLIEST, Element, LATEST, Partitions};
 pub use record::{Headers, Record, Timestamp};
+pub use resolver::host_name;
 pub(crate) use topic::{Topic, TopicOptions};
 pub(crate) use transaction::{CallError, queued_size};
 

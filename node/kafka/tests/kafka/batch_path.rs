@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use tidewire_batch::{Fallback, Fetcher};
 use tidewire_kafka::topics::Topics;
-use tidewire_kafka::{Headers, Record, SourcePartition, Transactional};
+use tidewire_kafka::{Headers, Record, Settings, SourcePartition, Transactional};
 use tidewire_node_core::copy::batch_read::Step;
 use tidewire_shared::{Fault, FaultKind};
 use tidewire_testbed::proxy::{EndTxnFault, Ending, KafkaProxy};
@@ -15,14 +15,18 @@ use crate::broker::{
     PRODUCERS, REQUEST_TIMEOUT, batch_producer, broker, fresh_topic, proxied_broker, settings,
     unique_name, values,
 };
-use crate::source::{POLL_TIMEOUT, fast_limits, from, source, source_at};
+use crate::source::{POLL_TIMEOUT, fast_limits, from, source, source_at, source_with};
 use crate::source_faults::topic_with_records;
 
-const PRODUCE: i16 = 0;
+pub(crate) const PRODUCE: i16 = 0;
 
 pub(crate) fn fetcher_at(kafka: &Kafka, position: SourcePartition) -> Fetcher {
-    let topics = Arc::new(Topics::new(&source(kafka)).expect("topics"));
-    Fetcher::open(&source(kafka), &fast_limits(), &[position], topics, &Fallback::default())
+    fetcher_with(&source(kafka), position)
+}
+
+pub(crate) fn fetcher_with(settings: &Settings, position: SourcePartition) -> Fetcher {
+    let topics = Arc::new(Topics::new(settings).expect("topics"));
+    Fetcher::open(settings, &fast_limits(), &[position], topics, &Fallback::default())
         .expect("fetcher")
 }
 
@@ -52,7 +56,7 @@ fn send(producer: &mut dyn Transactional, topic: &str, values: &[impl AsRef<str>
     }
 }
 
-fn commit(
+pub(crate) fn commit(
     producer: &mut dyn Transactional,
     topic: &str,
     values: &[impl AsRef<str>],
@@ -198,4 +202,25 @@ fn leader_with_an_older_epoch_is_not_asked_about_truncation() {
         fetcher.metadata_requests() > 3
     });
     assert!(!fetcher.is_responsive());
+}
+
+#[test]
+fn dns_lookup_decides_the_name_of_a_bootstrap_broker() {
+    let (topic, proxy) =
+        (topic_with_records(broker(), 1), KafkaProxy::in_front_of(broker()).unwrap());
+    for (lookup, host) in [
+        ("use_all_dns_ips", "127.0.0.1"),
+        ("resolve_canonical_bootstrap_servers_only", "localhost"),
+    ] {
+        let settings = source_with(&proxy.bootstrap().unwrap(), &[("client.dns.lookup", lookup)]);
+        proxy.refuse(true);
+        let mut fetcher = fetcher_with(&settings, from(&topic, 0, 0));
+        let outage = crate::wait_for("a refused connection", REQUEST_TIMEOUT, || {
+            assert!(fetcher.next(POLL_TIMEOUT).expect("no verdict").is_empty());
+            fetcher.unreachable()
+        });
+        assert!(outage.fault.object.contains(host), "{outage:?}");
+        proxy.refuse(false);
+        assert_eq!(fetch_to_end(&mut fetcher), Ok(10));
+    }
 }

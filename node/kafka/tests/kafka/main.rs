@@ -10,6 +10,7 @@ mod copy_precheck;
 mod discover;
 mod divergence;
 mod failed_requests;
+mod followers;
 mod groups;
 mod late_requests;
 mod manage;

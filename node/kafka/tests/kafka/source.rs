@@ -18,9 +18,15 @@ use crate::{wait_for, wait_until};
 pub(crate) const POLL_TIMEOUT: Duration = Duration::from_millis(100);
 
 pub(crate) fn source_at(bootstrap: &str) -> Settings {
+    source_with(bootstrap, &[])
+}
+
+pub(crate) fn source_with(bootstrap: &str, properties: &[(&str, &str)]) -> Settings {
+    let properties =
+        BTreeMap::from_iter(properties.iter().map(|&(key, value)| (key.into(), value.into())));
     let brokers: Vec<String> = bootstrap.split(',').map(str::to_owned).collect();
     let plaintext = KafkaSecurity::default();
-    Settings::source(&brokers, &plaintext, &BTreeMap::new(), ByteSize(64 << 20)).expect("settings")
+    Settings::source(&brokers, &plaintext, &properties, ByteSize(64 << 20)).expect("settings")
 }
 
 pub(crate) fn source(kafka: &Kafka) -> Settings {

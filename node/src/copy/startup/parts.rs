@@ -281,6 +281,8 @@ impl PipelineBuilder<'_> {
         let limits = SourceLimits::for_partitions(partitions.len());
         let limits = cap_to_rate_limits(limits, &self.task.limits)
             .at_distance(self.clients.source.round_trip());
+        self.state.lock().trusts_followers =
+            matches!(path, PathChoice::Librdkafka) && settings.rack().is_some();
         if let PathChoice::Batch(fallback) = path {
             let fetcher = Fetcher::open(
                 &settings,

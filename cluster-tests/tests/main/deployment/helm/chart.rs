@@ -42,6 +42,12 @@ fn optional_values_reach_the_pods() {
     assert!(node["terminationGracePeriodSeconds"].as_u64() > Some(100));
     assert!(release.find("Service", "console").is_none());
 
+    let release = Release::render("node.rackLabel=topology.kubernetes.io/zone");
+    let node = &release.spec("Deployment", "node")["template"]["spec"]["containers"][0];
+    let rack = items(&node["env"]).find(|it| it["name"] == "TIDEWIRE_NODE_RACK").unwrap();
+    let field = &rack["valueFrom"]["fieldRef"]["fieldPath"];
+    assert_eq!(field, "metadata.labels['topology.kubernetes.io/zone']");
+
     let release = Release::render("console.tlsSecret=web,console.hosts={console.example.com}");
     let console = release.pod("console", "a").spec.to_string();
     let expected = ["--listen=0.0.0.0:7490", "--host=console.example.com", "--tls-key=", "HTTPS"];

@@ -159,6 +159,7 @@ impl Observed {
         let session = Session {
             instance,
             supported_version,
+            rack: None,
             opened_ms: now_ms,
             flapping_since_ms,
             closed_ms: None,
@@ -168,6 +169,13 @@ impl Observed {
         // Directives sent on the previous stream may have been lost, so allow resending them.
         self.recent_actions.retain(|(to, _), _| to.as_ref() != Some(&node));
         self.sessions.insert(node, session);
+    }
+
+    /// Records the rack that a node has named when it opened its session.
+    pub fn set_rack(&mut self, node: &NodeName, rack: Option<String>) {
+        if let Some(session) = self.sessions.get_mut(node) {
+            session.rack = rack;
+        }
     }
 
     /// Records that the session of this process has ended.

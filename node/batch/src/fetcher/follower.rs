@@ -1,0 +1,97 @@
+//! Decides how long a follower may serve a partition in place of its leader (KIP-392).
+
+use std::time::{Duration, Instant};
+
+/// How long a follower may take to offer an offset that its leader has. A healthy one learns the high
+/// watermark within `replica.fetch.wait.max.ms`, by default 500 ms.
+const LAG_TIMEOUT: Duration = Duration::from_secs(5);
+/// The leader must also have been asked this often, because the caller may have paused the fetcher.
+const LAG_CHECKS: u32 = 3;
+/// After this long, the leader chooses again, because replicas move between brokers.
+const LEASE: Duration = Duration::from_secs(300);
+
+/// What to do after the leader has reported its end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Continue,
+    LeaseExpired,
+    Lagging,
+}
+
+/// An end of the leader that the follower has not reached.
+#[derive(Debug)]
+struct Awaited {
+    offset: i64,
+    since: Instant,
+    checks: u32,
+}
+
+#[derive(Debug)]
+pub(super) struct Follower {
+    pub(super) broker: i32,
+    /// Its last stable offset, from its latest response.
+    pub(super) stable_offset: i64,
+    chosen_at: Instant,
+    awaited: Option<Awaited>,
+}
+
+impl Follower {
+    pub(super) fn new(broker: i32, now: Instant) -> Self {
+        Self { broker, stable_offset: -1, chosen_at: now, awaited: None }
+    }
+
+    /// Compares the follower with its leader's last stable offset. `next` is the position.
+    pub(super) fn check(&mut self, leader_end: i64, next: i64, now: Instant) -> Verdict {
+        let reached = self.stable_offset.max(next);
+        self.awaited.take_if(|it| it.offset <= reached);
+        if leader_end > reached {
+            let awaited =
+                self.awaited.get_or_insert(Awaited { offset: leader_end, since: now, checks: 0 });
+            awaited.checks += 1;
+            if awaited.checks > LAG_CHECKS && now - awaited.since >= LAG_TIMEOUT {
+                return Verdict::Lagging;
+            }
+        }
+        if now - self.chosen_at >= LEASE { Verdict::LeaseExpired } else { Verdict::Continue }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Checks once a second. `offsets` gives the leader's end, the follower's end and the position.
+    fn first_verdict(offsets: impl Fn(i64) -> [i64; 3]) -> Option<(i64, Verdict)> {
+        let start = Instant::now();
+        let mut follower = Follower::new(1, start);
+        (0..400).find_map(|second: i64| {
+            let [leader_end, follower_end, next] = offsets(second);
+            follower.stable_offset = follower_end;
+            let now = start + Duration::from_secs(second.cast_unsigned());
+            let verdict = follower.check(leader_end, next, now);
+            (verdict != Verdict::Continue).then_some((second, verdict))
+        })
+    }
+
+    #[test]
+    fn follower_that_keeps_up_serves_until_its_lease_expires() {
+        let expiry = Some((300, Verdict::LeaseExpired));
+        assert_eq!(first_verdict(|second| [second + 1, second, second]), expiry, "under load");
+        assert_eq!(first_verdict(|second| [9_000, 9_000, second]), expiry, "with a backlog");
+        assert_eq!(first_verdict(|_| [7, 3, 7]), expiry, "after the leader served the records");
+    }
+
+    #[test]
+    fn stuck_or_slow_follower_lags() {
+        assert_eq!(first_verdict(|_| [8, 7, 7]), Some((5, Verdict::Lagging)));
+        assert_eq!(first_verdict(|second| [60 + second, second, 0]), Some((5, Verdict::Lagging)));
+    }
+
+    #[test]
+    fn paused_caller_does_not_make_a_follower_lag() {
+        let start = Instant::now();
+        let mut follower = Follower::new(1, start);
+        assert_eq!(follower.check(8, 7, start), Verdict::Continue);
+        assert_eq!(follower.check(8, 7, start + 10 * LAG_TIMEOUT), Verdict::Continue);
+    }
+}

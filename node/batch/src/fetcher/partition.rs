@@ -1,0 +1,194 @@
+//! The position of one partition, and the broker that serves it.
+
+use std::time::{Duration, Instant};
+
+use kafka_protocol::messages::TopicName;
+use kafka_protocol::messages::fetch_response::PartitionData;
+use tidewire_kafka::topics::Topics;
+use tidewire_kafka::{KafkaError, SourcePartition};
+use tidewire_node_core::copy::batch_read::Step;
+use tidewire_shared::{Fault, FaultKind, PartitionPosition};
+use uuid::Uuid;
+
+use super::follower::Follower;
+use crate::cluster::topic_name;
+use crate::connection::{is_retriable, is_transient};
+
+const STALE_METADATA_TIMEOUT: Duration = Duration::from_secs(15);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Phase {
+    /// The leader has yet to confirm that its log contains the position.
+    Unvalidated,
+    Ready,
+    /// The partition is in the fetch session of its leader or follower.
+    Fetching,
+}
+
+/// Failed attempts to read a partition, without a success between them.
+#[derive(Debug)]
+pub(super) struct Outage {
+    pub(super) since: Instant,
+    /// The time up to the latest one. The caller may not have let the fetcher try again since.
+    pub(super) duration: Duration,
+    pub(super) fault: Fault,
+}
+
+#[derive(Debug)]
+pub(super) struct Partition {
+    pub(super) topic: TopicName,
+    pub(super) topic_id: Uuid,
+    pub(super) number: i32,
+    pub(super) position: PartitionPosition,
+    pub(super) leader: Option<i32>,
+    /// The epoch of that leader, or the least that the next one should have.
+    pub(super) leader_epoch: i32,
+    /// The replica that the leader has chosen to serve the records.
+    pub(super) follower: Option<Follower>,
+    /// When a follower last failed or lagged.
+    pub(super) follower_failed_at: Option<Instant>,
+    /// Whether the leader has yet to serve a fetch since then.
+    pub(super) is_recalled: bool,
+    pub(super) phase: Phase,
+    pub(super) high_watermark: Option<i64>,
+    /// Always the leader's, because that of a follower is older.
+    pub(super) last_stable_offset: Option<i64>,
+    /// The offset of the last [`Step::End`], unless records have followed it.
+    pub(super) reported_end: Option<i64>,
+    /// The epoch of a later leader. A leader that is cut off from its cluster does not know of it.
+    pub(super) later_epoch: Option<i32>,
+    stale_since: Option<Instant>,
+    pub(super) outage: Option<Outage>,
+}
+
+impl Partition {
+    pub(super) fn new(start: &SourcePartition) -> Self {
+        Self {
+            topic: topic_name(&start.topic),
+            topic_id: Uuid::nil(),
+            number: start.partition.cast_signed(),
+            position: PartitionPosition { next: start.offset, leader_epoch: start.leader_epoch },
+            leader: None,
+            leader_epoch: start.leader_epoch.unwrap_or(-1),
+            follower: None,
+            follower_failed_at: None,
+            is_recalled: false,
+            phase: Phase::Unvalidated,
+            high_watermark: None,
+            last_stable_offset: None,
+            reported_end: None,
+            later_epoch: None,
+            stale_since: None,
+            outage: None,
+        }
+    }
+
+    pub(super) fn object(&self) -> String {
+        format!("topic {}, partition {}", self.topic.as_str(), self.number)
+    }
+
+    pub(super) fn is(&self, phase: Phase, broker: i32) -> bool {
+        self.broker() == Some(broker) && self.phase == phase
+    }
+
+    /// Returns the broker that serves the records.
+    pub(super) fn broker(&self) -> Option<i32> {
+        self.follower.as_ref().map(|it| it.broker).or(self.leader)
+    }
+
+    /// Returns the leader if a follower serves the records.
+    pub(super) fn delegating_leader(&self) -> Option<i32> {
+        self.leader.filter(|_| self.follower.is_some())
+    }
+
+    /// Continues at the leader, which must first confirm the position.
+    pub(super) fn read_from_leader(&mut self) {
+        let has_history = self.position.leader_epoch.is_some() && self.position.next > 0;
+        self.phase = if has_history { Phase::Unvalidated } else { Phase::Ready };
+        self.follower = None;
+    }
+
+    /// Continues at the replica that the leader has named in place of records.
+    pub(super) fn read_from_follower(&mut self, broker: i32) {
+        self.follower = Some(Follower::new(broker, Instant::now()));
+        self.phase = Phase::Ready;
+        (self.is_recalled, self.outage) = (false, None);
+    }
+
+    /// Notes the end offsets in a response of the broker that serves the records.
+    pub(super) fn note_ends(&mut self, data: &PartitionData) {
+        let high = data.high_watermark;
+        let stable = if data.last_stable_offset < 0 { high } else { data.last_stable_offset };
+        if let Some(follower) = &mut self.follower {
+            follower.stable_offset = stable;
+            self.high_watermark = self.high_watermark.max(Some(high));
+        } else {
+            (self.high_watermark, self.last_stable_offset) = (Some(high), Some(stable));
+        }
+    }
+
+    /// Gives up on the follower and looks up the leader again. That is no outage, and the follower's error
+    /// is no verdict about the log.
+    pub(super) fn leave_follower(&mut self, reason: impl std::fmt::Display) {
+        let follower = self.follower.take().map(|it| it.broker);
+        tracing::info!(partition = %self.object(), follower, %reason, "returning to the leader");
+        self.leader = None;
+        self.follower_failed_at = Some(Instant::now());
+        self.is_recalled = true;
+    }
+
+    /// Returns [`Step::End`] if the position has reached the leader's end, once for each position.
+    pub(super) fn take_end(&mut self) -> Option<Step> {
+        let next = self.position.next;
+        let is_at_end = self.last_stable_offset.is_some_and(|end| next >= end);
+        (is_at_end && self.reported_end.replace(next) != Some(next)).then_some(Step::End(next))
+    }
+
+    /// Whether the leader may have records beyond the reported end, which a follower has not served.
+    pub(super) fn has_outdated_end(&self) -> bool {
+        let is_behind = self.last_stable_offset.is_some_and(|end| self.position.next < end);
+        self.reported_end.is_some() && (self.is_recalled || (self.follower.is_some() && is_behind))
+    }
+
+    /// Whether metadata names a former leader, whose shorter log would look like a truncation. The epoch
+    /// also falls if the log was restored or recreated, so this has a time limit.
+    pub(super) fn is_stale(&mut self, epoch: i32) -> bool {
+        let is_older = (0..self.leader_epoch).contains(&epoch);
+        self.stale_since = is_older.then(|| self.stale_since.unwrap_or_else(Instant::now));
+        self.stale_since.is_some_and(|since| since.elapsed() < STALE_METADATA_TIMEOUT)
+    }
+
+    /// Notes an attempt that has just failed, after its response was overdue for `late`.
+    pub(super) fn interrupt(&mut self, fault: Fault, late: Duration) {
+        let since =
+            self.outage.as_ref().map_or_else(|| Instant::now() - late, |earlier| earlier.since);
+        (self.leader, self.follower) = (None, None);
+        self.outage = Some(Outage { since, duration: since.elapsed(), fault });
+    }
+
+    pub(super) fn retry(&mut self, error: &KafkaError) {
+        let fault = Fault::new(FaultKind::SourceBusy, self.object(), &error.text).remedy(
+            "check that the source brokers are running and that the partition has a leader",
+        );
+        self.interrupt(fault, Duration::ZERO);
+    }
+
+    pub(super) fn diagnose(&self, topics: &Topics, error: &KafkaError) -> Fault {
+        topics.diagnose_fetch(&self.topic, self.number, self.position.next, error)
+    }
+
+    /// Handles a leader's error for the partition. The metadata decides whether an unknown topic is gone.
+    pub(super) fn refuse(&mut self, topics: &Topics, error_code: i16) -> Result<(), Fault> {
+        let error = KafkaError::from_code(error_code);
+        if is_retriable(error_code) {
+            self.retry(&error);
+            return Ok(());
+        }
+        let fault = self.diagnose(topics, &error);
+        if !is_transient(&fault) {
+            return Err(fault);
+        }
+        self.interrupt(fault, Duration::ZERO);
+        Ok(())
+    }
+}
