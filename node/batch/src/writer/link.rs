@@ -20,9 +20,10 @@ use crate::connection::{
 const STANDARD_WINDOW: usize = 5;
 /// The memory budget is usually the lower limit.
 const DEEP_WINDOW: usize = 256;
-/// The newest versions of Produce, Fetch and ListOffsets in Kafka 2.8, 3.9 and 4.1, the releases on which
-/// the deep window is tested. Brokers do not report their release.
-const DEEP_WINDOW_RELEASES: [[i16; 3]; 3] = [[9, 12, 6], [11, 17, 9], [13, 18, 10]];
+/// The deep window relies on Apache Kafka's broker, which does not report its name or release. Every release
+/// offers these APIs for its own transaction coordinator and log directories. Other implementations have
+/// no use for them.
+const APACHE_KAFKA_APIS: [ApiKey; 2] = [ApiKey::WriteTxnMarkers, ApiKey::AlterReplicaLogDirs];
 /// How long a leader may wait for its followers. Shorter than a commit's timeout, so its error is known.
 const REPLICATION_TIMEOUT_MS: i32 = 20_000;
 /// From this version on, requests name topics by ID, so a recreated topic is refused.
@@ -83,10 +84,8 @@ impl<'a> Link<'a> {
         // A leader infers the version of the transaction protocol from that of the request.
         let is_v2 = shared.lock().session.is_v2;
         let version = connection.version::<ProduceRequest>(if is_v2 { &[13, 12] } else { &[8] })?;
-        let release = [ApiKey::Produce, ApiKey::Fetch, ApiKey::ListOffsets]
-            .map(|key| connection.max_version(key));
-        let window =
-            if DEEP_WINDOW_RELEASES.contains(&release) { DEEP_WINDOW } else { STANDARD_WINDOW };
+        let is_apache_kafka = APACHE_KAFKA_APIS.iter().all(|key| connection.max_version(*key) >= 0);
+        let window = if is_apache_kafka { DEEP_WINDOW } else { STANDARD_WINDOW };
         tracing::debug!(%address, version, window, "connected to a partition leader");
         let link = Self {
             shared,

@@ -9,7 +9,7 @@ use tidewire_kafka::{Headers, Record, Settings, SourcePartition, Transactional};
 use tidewire_node_core::copy::batch_read::Step;
 use tidewire_shared::{Fault, FaultKind};
 use tidewire_testbed::proxy::{EndTxnFault, Ending, KafkaProxy};
-use tidewire_testbed::servers::kafka::{Kafka, KafkaOptions, V4_1};
+use tidewire_testbed::servers::kafka::Kafka;
 
 use crate::broker::{
     PRODUCERS, REQUEST_TIMEOUT, batch_producer, broker, fresh_topic, proxied_broker, settings,
@@ -63,30 +63,6 @@ pub(crate) fn commit(
 ) -> Result<(), Fault> {
     send(producer, topic, values);
     producer.commit(REQUEST_TIMEOUT).outcome
-}
-
-/// The first refusal meets a partition without producer state, and the second a deep window.
-/// The producer opens a deep window only to some releases, so this test has its own broker.
-#[test]
-fn refused_batch_is_resent_before_the_later_ones() {
-    // Transactions v1 make the producer name topics, which the proxy rewrites.
-    let format = vec!["--feature=transaction.version=1".to_owned()];
-    let options = KafkaOptions { release: Some(V4_1), format, ..KafkaOptions::default() };
-    let (proxy, kafka) = &KafkaProxy::start_kafka(options).expect("a broker");
-    let topic = format!("{}.refused", unique_name("topic"));
-    kafka.create_topic(&topic, 1, &[]).expect("topic");
-    let mut producer = batch_producer(&settings(kafka), &unique_name("id"));
-    let (unknown, expected) =
-        (topic.to_uppercase(), Vec::from_iter((0..80).map(|it| it.to_string())));
-    proxy.rewrite_responses(PRODUCE, unknown.as_bytes(), topic.as_bytes());
-    for half in expected.chunks(40) {
-        let before = proxy.requests(PRODUCE);
-        proxy.rewrite_next_request(PRODUCE, topic.as_bytes(), unknown.as_bytes());
-        assert_eq!(commit(&mut producer, &topic, half), Ok(()));
-        let resent = proxy.requests(PRODUCE) - before - 40;
-        assert!(resent > if half[0] == "0" { 0 } else { 5 }, "{resent} batches were sent again");
-    }
-    assert_eq!(values(kafka, &topic), expected);
 }
 
 #[test]

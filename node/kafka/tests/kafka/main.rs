@@ -7,6 +7,7 @@ mod broker;
 mod broker_startup;
 mod copy;
 mod copy_precheck;
+mod deep_window;
 mod discover;
 mod divergence;
 mod failed_requests;
