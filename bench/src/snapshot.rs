@@ -16,6 +16,7 @@ use crate::{Servers, latency, peers, usage};
 
 /// The interval between the commits to another table while a snapshot runs.
 const LIVE_INTERVAL: Duration = Duration::from_millis(5);
+const LIVE_WARM_UP: Duration = Duration::from_secs(4);
 /// How often the age of the source's transactions is sampled.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -109,30 +110,39 @@ fn copy(sql: &mut Client, rows: u64) -> Result<Run> {
     Ok(Run { rows_per_second: rate(rows, started.elapsed()), ..Run::default() })
 }
 
-/// Times a task from the moment it is streaming until its last row is committed.
+/// Times a running task from the request for a snapshot until its last row is committed.
 fn tidewire(servers: &Servers, rows: u64, run: &str, with_changes: bool) -> Result<Run> {
     let (topic, live_topic) = (format!("orders-{run}"), format!("live-{run}"));
+    let mut sql = servers.postgres.connect()?;
     let cluster = Cluster::start(ClusterOptions::default())?;
     for topic in [&topic, &live_topic] {
         servers.kafka.create_topic(topic, 4, &[])?;
     }
-    let live = with_changes.then(|| Reader::follow(&servers.kafka, &[&live_topic])).transpose()?;
+    let mut live =
+        with_changes.then(|| Reader::follow(&servers.kafka, &[&live_topic])).transpose()?;
     let document = task::document(servers, &DEBEZIUM_JSON).tables(&["public.live"], &live_topic);
-    let document = document.with(&format!("objects.0.topic: {topic}\nsnapshot: {{mode: initial}}"));
-    cluster.cli_ok(&["task", "apply", "-f", &cluster.document(document)?, "--start"])?;
-    let mut sql = servers.postgres.connect()?;
-    let (started, stop) = (task::wait_for_reader(&mut sql)?, &AtomicBool::new(false));
+    let document = document.with(&format!("objects.0.topic: {topic}\nsnapshot: {{mode: never}}"));
+    cluster.apply_and_start(document)?;
+    if let Some(reader) = &mut live {
+        // The startup of the task and of the consumer is not a part of the snapshot.
+        let started = Instant::now();
+        live_delays(servers, reader, || started.elapsed() > LIVE_WARM_UP)?;
+    }
+    cluster.cli_ok(&["task", "snapshot", &DEBEZIUM_JSON.name(), "--table", "public.orders"])?;
+    let (started, stop) = (Instant::now(), &AtomicBool::new(false));
     let run = std::thread::scope(|scope| {
         let age = scope.spawn(|| longest_transaction(&mut sql, stop));
-        let live = live.map(|reader| scope.spawn(move || live_p99(servers, reader, stop)));
+        let is_done = || stop.load(Ordering::Relaxed);
+        let live = live.map(|mut it| scope.spawn(move || live_delays(servers, &mut it, is_done)));
         let ended = task::wait_for_records(&servers.kafka, &topic, 0, rows);
         stop.store(true, Ordering::Relaxed);
         let panicked = |_| anyhow!("a measuring thread panicked");
+        let delays = live.map(|it| it.join().map_err(panicked)?).transpose()?;
         Ok(Run {
             rows_per_second: rate(rows, ended? - started),
             peak_mib: Some(usage::peak_mib(cluster.owner(&DEBEZIUM_JSON.name())?.pid)?),
             longest_transaction: Some(age.join().map_err(panicked)??),
-            live_p99_ms: live.map(|it| it.join().map_err(panicked)?).transpose()?,
+            live_p99_ms: delays.map(|delays| quantile(&delays, 0.99)),
         })
     });
     cluster.cli_ok(&["task", "delete", &DEBEZIUM_JSON.name(), "--yes"])?;
@@ -151,20 +161,23 @@ fn longest_transaction(sql: &mut Client, stop: &AtomicBool) -> Result<f64> {
     Ok(longest)
 }
 
-/// Commits rows to `live` until `stop` is set, and returns the 99th percentile of their latency.
-fn live_p99(servers: &Servers, mut reader: Reader, stop: &AtomicBool) -> Result<f64> {
+/// Commits rows to `live` until `is_done`, and returns their latencies.
+fn live_delays(
+    servers: &Servers,
+    reader: &mut Reader,
+    is_done: impl Fn() -> bool,
+) -> Result<Vec<f64>> {
     let mut sql = servers.postgres.connect()?;
-    let (mut written, mut records) = (0_i64, Vec::new());
-    while !stop.load(Ordering::Relaxed) {
-        sql.execute("INSERT INTO live (id) VALUES ($1)", &[&written])?;
-        written += 1;
+    let mut records = Vec::new();
+    while !is_done() {
+        sql.execute("INSERT INTO live (id) VALUES (txid_current())", &[])?;
         std::thread::sleep(LIVE_INTERVAL);
         while let Some(record) = reader.next_within(Duration::ZERO)? {
             records
                 .push((record.value.context("a record has no value")?, record.received_at_micros));
         }
     }
-    Ok(quantile(&latency::debezium_delays(&records)?, 0.99))
+    latency::debezium_delays(&records)
 }
 
 /// Times the connector from its first record, so that the worker's startup does not count.
