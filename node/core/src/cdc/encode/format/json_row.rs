@@ -15,6 +15,11 @@ use crate::cdc::change::Operation;
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct JsonRow<'a>(pub(super) Row<'a>);
 
+/// Parses a record. Validating all its text at once is faster than doing so for each string.
+pub(super) fn parse<'a, T: Deserialize<'a>>(json: &'a [u8]) -> Option<T> {
+    serde_json::from_str(str::from_utf8(json).ok()?).ok()
+}
+
 /// Returns the old and the new row of a format whose `data` is the old row of a delete.
 pub(super) fn images<'a>(
     operation: Operation,

@@ -26,7 +26,7 @@ pub(crate) struct Reader;
 
 impl RecordReader for Reader {
     fn change<'a>(&self, value: &'a [u8]) -> Option<RowChange<'a>> {
-        let record: Record<'a> = serde_json::from_slice(value).ok()?;
+        let record: Record<'a> = json_row::parse(value)?;
         let names = ["INSERT", "INIT", "UPDATE", "DELETE", "TRUNCATE"];
         let operation = reader::operation(record.r#type, names)?;
         let ([data], [old]) = (record.data.unwrap_or_default(), record.old.unwrap_or_default());

@@ -12,7 +12,7 @@ use serde_json::json;
 use tidewire_shared::spec::TableName;
 
 use crate::cdc::change::Operation;
-use crate::cdc::encode::format::json_row::JsonRow;
+use crate::cdc::encode::format::json_row::{self, JsonRow};
 use crate::cdc::encode::format::reader::{self, RecordReader, Row, RowChange};
 
 /// The forms in which a record marks an unchanged TOAST value, depending on the column type.
@@ -66,7 +66,7 @@ pub(crate) struct Reader;
 
 impl RecordReader for Reader {
     fn change<'a>(&self, value: &'a [u8]) -> Option<RowChange<'a>> {
-        let mut outer: Envelope<'a> = serde_json::from_slice(value).ok()?;
+        let mut outer: Envelope<'a> = json_row::parse(value)?;
         let envelope = outer.payload.take().map_or(outer, |payload| *payload);
         let Source { db, schema, table, sequence } = envelope.source?;
         let position = || {
@@ -128,8 +128,8 @@ impl RecordReader for FlattenedReader {
 
 /// Parses an object or null, with or without a schema.
 fn payload(json: &[u8]) -> Option<Option<JsonRow<'_>>> {
-    let payload = serde_json::from_slice(json).map(|it: WithSchema<'_>| it.payload);
-    payload.or_else(|_| serde_json::from_slice(json)).ok()
+    let payload = json_row::parse(json).map(|it: WithSchema<'_>| it.payload);
+    payload.or_else(|| json_row::parse(json))
 }
 
 fn carried(image: Option<JsonRow<'_>>) -> Row<'_> {

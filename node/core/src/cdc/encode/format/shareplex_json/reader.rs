@@ -30,7 +30,7 @@ pub(crate) struct Reader;
 
 impl RecordReader for Reader {
     fn change<'a>(&self, value: &'a [u8]) -> Option<RowChange<'a>> {
-        let Record { meta, data, key } = serde_json::from_slice(value).ok()?;
+        let Record { meta, data, key } = json_row::parse(value)?;
         let operation = reader::operation(meta.op, ["ins", "ins", "upd", "del", "trunc"])?;
         let (before, after) = json_row::images(operation, data, key.unwrap_or_default());
         let position = reader::position(&meta.rowid, '.');
