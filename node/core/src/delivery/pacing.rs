@@ -57,6 +57,12 @@ impl Default for TransactionSizeLimit {
 }
 
 impl TransactionSizeLimit {
+    /// Returns the limit.
+    #[must_use]
+    pub fn bytes(self) -> u64 {
+        self.0
+    }
+
     /// Whether a transaction of `bytes` must be committed now.
     #[must_use]
     pub fn is_full(self, bytes: u64) -> bool {
@@ -136,10 +142,16 @@ pub enum Pace {
 ///
 /// `since_commit` is the time since the previous commit returned. After an idle period the interval
 /// has already elapsed, so an isolated change is committed immediately.
+///
+/// Near the end of the source, the wait also counts the brokers' part of the previous commit twice. They
+/// then spend at most a third of the time on a shard's commits, however slow those become.
 #[must_use]
 pub fn pace(full: bool, since_commit: Duration, timing: Timing, backlog: Backlog) -> Pace {
     let minimum = match backlog {
-        Backlog::Near => NEAR_INTERVAL,
+        Backlog::Near => {
+            let work = timing.last_commit.saturating_sub(timing.round_trip * COMMIT_ROUND_TRIPS);
+            NEAR_INTERVAL.max(timing.last_commit + work)
+        }
         Backlog::CatchUp => CATCH_UP_INTERVAL.max(timing.round_trip * CATCH_UP_ROUND_TRIPS),
     };
     let wait = timing.last_commit.max(minimum).min(MAX_COMMIT_INTERVAL);
@@ -197,10 +209,10 @@ mod tests {
     }
 
     #[test]
-    fn the_wait_is_at_least_as_long_as_the_commit_took() {
+    fn slow_commit_lengthens_the_wait() {
         assert_eq!(pace(false, ms(0), took(8), Backlog::Near), Pace::Wait(ms(20)));
-        assert_eq!(pace(false, ms(30), took(70), Backlog::Near), Pace::Wait(ms(40)));
-        assert_eq!(pace(false, ms(70), took(70), Backlog::Near), Pace::Commit);
+        assert_eq!(pace(false, ms(30), took(70), Backlog::Near), Pace::Wait(ms(110)));
+        assert_eq!(pace(false, ms(140), took(70), Backlog::Near), Pace::Commit);
         assert_eq!(pace(false, ms(100), took(8), Backlog::CatchUp), Pace::Wait(ms(150)));
         assert_eq!(pace(false, ms(0), took(60_000), Backlog::CatchUp), Pace::Wait(ms(10_000)));
     }

@@ -24,6 +24,8 @@ use super::{
 
 /// The number of chunks that may wait for the stream. One is emitted while the next is read.
 const MAX_WAITING_CHUNKS: u64 = 2;
+/// A pipeline delivers this in about 30 ms. Half of it would make a snapshot a quarter slower.
+const MAX_CHUNK_BYTES: usize = 2 << 20;
 /// How long a table waits for open transactions before tables that had an error get another turn.
 const WRITER_YIELD_TIMEOUT: Duration = Duration::from_secs(60);
 /// The longest wait of a table that keeps having errors.
@@ -242,13 +244,16 @@ impl ReadLoop<'_> {
         Ok(())
     }
 
-    /// Under a rate limit, small chunks keep the load even and changes from waiting behind them.
+    /// Changes wait behind the chunks in flight, so a chunk is no larger than a Kafka transaction, whose size
+    /// follows the target's speed. Under a rate limit, small chunks also keep the load even.
     fn chunk_limits(&self) -> ChunkLimits {
         let cap = |most: usize, limit: Option<u64>| {
             limit.and_then(|limit| usize::try_from(limit).ok()).map_or(most, |it| it.min(most))
         };
         let (default, (rows, bytes)) = (ChunkLimits::default(), self.throttle.batch_limits());
-        ChunkLimits { rows: cap(default.rows, rows), bytes: cap(default.bytes, bytes) }
+        let transaction = self.snapshots.context.meter.size_limit().bytes();
+        let bytes = cap(cap(MAX_CHUNK_BYTES, Some(transaction)), bytes);
+        ChunkLimits { rows: cap(default.rows, rows), bytes }
     }
 }
 
