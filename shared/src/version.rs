@@ -96,7 +96,7 @@ impl Feature {
     pub const RECOVERY: Self = Self { version: 4, name: "recovering from a lost slot" };
     /// The value `fetch` of that key.
     pub const UNCHANGED_VALUES: Self = Self { version: 4, name: "`source.unchangedValues`" };
-    /// The value `stream` of that key.
+    /// Reading a backlog by SQL, and the key that turns it off.
     pub const CATCH_UP: Self = Self { version: 4, name: "`source.catchUp`" };
     /// The keys of these names, which `tidewire import` writes.
     pub const SWITCH_KEYS: Self =

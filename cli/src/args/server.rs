@@ -108,7 +108,7 @@ pub(crate) struct NodeArgs {
     /// Maximum number of shards to run.
     #[arg(long, env = "TIDEWIRE_NODE_CAPACITY")]
     pub(crate) capacity: Option<u32>,
-    /// Rack or availability zone, in which copies prefer to read their source.
+    /// Rack or availability zone, in which copy tasks prefer to read their source.
     #[arg(long, env = "TIDEWIRE_NODE_RACK")]
     pub(crate) rack: Option<String>,
     /// Maximum time to wait at shutdown for shards to move to other nodes.

@@ -124,6 +124,7 @@ fn message((state, vault): SpecContext<'_>, directive: &Directive) -> Result<Mes
                 resumed_over: acknowledgements.iter().map(Acknowledgement::legacy_text).collect(),
                 acknowledgements: acknowledgements.iter().map(Acknowledgement::to_json).collect(),
                 stores_acknowledgements: state.allows(Feature::ACKNOWLEDGEMENTS),
+                may_read_by_sql: state.allows(Feature::CATCH_UP),
                 lineage: state.task(&shard.task).map(|task| Lineage {
                     restored_at_ms: state.restored().unwrap_or_default().at_ms,
                     task_created_at_ms: task.created_at_ms(),

@@ -91,23 +91,23 @@ pub async fn absent_standbys(sql: &Sql) -> Result<Vec<String>, Fault> {
 pub enum Walsender {
     /// It is absent, or waits for WAL, the client or another process.
     Idle,
-    /// It waits for a lock that another session holds.
-    Locked,
+    /// The backend with this PID waits for a lock that another session holds.
+    Locked(i32),
     /// It reads or decodes WAL.
     Decoding,
 }
 
-/// Returns what the slot's walsender is doing.
+/// Returns what the slot's walsender, or the session of its copy, is doing.
 ///
 /// # Errors
 /// As [`fetch`].
 pub async fn walsender(sql: &Sql, name: &str) -> Result<Walsender, Fault> {
-    let query = format!("SELECT a.wait_event_type FROM {WITH_HOLDER} AND a.pid IS NOT NULL");
+    let query = format!("SELECT a.wait_event_type, a.pid FROM {WITH_HOLDER} AND a.pid IS NOT NULL");
     let rows = sql.query_for(&object(name), &query, &[&name, &copy_name(name)]).await?;
     let Some(row) = rows.first() else { return Ok(Walsender::Idle) };
     Ok(match row.value::<Option<String>>(0)?.as_deref() {
         Some("Activity" | "Client" | "IPC") => Walsender::Idle,
-        Some("Lock") => Walsender::Locked,
+        Some("Lock") => Walsender::Locked(row.value(1)?),
         _ => Walsender::Decoding,
     })
 }

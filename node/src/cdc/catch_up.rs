@@ -77,7 +77,7 @@ impl Reporter {
                 let seconds = self.suspension.as_secs();
                 state.lock().streams_until = Some(Instant::now() + self.suspension);
                 meter.log().notice(format!(
-                    "could not read the backlog by SQL, so the task streams for {seconds} s: {fault}"
+                    "could not read the backlog by SQL, and will not try again for {seconds} s: {fault}"
                 ));
             }
         }

@@ -21,7 +21,7 @@ use tidewire_node_core::delivery::obstacles::Side;
 use tidewire_postgres::slot::Walsender;
 use tidewire_postgres::{Feedback, Source, Sql, server, slot};
 use tidewire_shared::spec::{AtLimit, TableName, WalBudget, WalState};
-use tidewire_shared::{Fault, FaultKind, Lsn, RetryClass};
+use tidewire_shared::{Fault, FaultKind, Lsn, Remedy, RetryClass};
 use tokio::sync::{Notify, watch};
 
 use self::catalog::CatalogMonitor;
@@ -423,7 +423,7 @@ impl SourceMonitor {
         sql: &Sql,
         tracker: &WalTracker,
     ) -> Result<Option<Fault>, Fault> {
-        let obstacle = |message: String, remedy: &str| {
+        let obstacle = |message: String, remedy: Remedy| {
             let object = format!("slot {}", self.slot);
             Some(Fault::new(FaultKind::SourceBusy, object, message).remedy(remedy))
         };
@@ -433,11 +433,15 @@ impl SourceMonitor {
                 self.context.meter.mark_progress();
                 return Ok(None);
             }
-            Walsender::Locked => {
+            Walsender::Locked(pid) => {
                 self.feedback.mark_server_busy();
                 return Ok(obstacle(
                     "its walsender waits for a lock".to_owned(),
-                    "end the session that pg_blocking_pids() returns for the slot's active_pid",
+                    Remedy::run(
+                        "find the session that holds it",
+                        format!("SELECT pg_blocking_pids({pid});"),
+                    )
+                    .then("end that session"),
                 ));
             }
             Walsender::Decoding | Walsender::Idle => {}
@@ -456,7 +460,7 @@ impl SourceMonitor {
                  connected",
                 absent.join(", ")
             ),
-            "reconnect the standby, or remove its slot from synchronized_standby_slots",
+            "reconnect the standby, or remove its slot from synchronized_standby_slots".into(),
         ))
     }
 

@@ -29,6 +29,8 @@ pub(crate) struct Assignment {
     pub(crate) acknowledged: Vec<Acknowledgement>,
     /// Whether the cluster stores the acknowledgement of an error. If not, it stores only the text.
     pub(crate) stores_acknowledgements: bool,
+    /// Whether the cluster version allows reading a backlog by SQL.
+    pub(crate) may_read_by_sql: bool,
     /// Requests to start or cancel snapshots, oldest first.
     pub(crate) snapshot_requests: Vec<SnapshotRequest>,
     /// Requests to repair tables or dismiss their warnings, oldest first.

@@ -22,6 +22,7 @@ pub(crate) fn stopped_assignment(
         predecessors: Vec::new(),
         acknowledged: Vec::new(),
         stores_acknowledgements: false,
+        may_read_by_sql: false,
         snapshot_requests: Vec::new(),
         repair_requests: Vec::new(),
         paused_topics: Vec::new(),

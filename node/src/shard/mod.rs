@@ -55,6 +55,7 @@ impl Command {
             unstarted_tasks: unstarted.collect::<Result<_, _>>().map_err(|error| bad(&error))?,
             acknowledged,
             stores_acknowledgements: assign.stores_acknowledgements,
+            may_read_by_sql: assign.may_read_by_sql,
             paused_topics: assign.paused_topics,
             cut_over_topics: assign.cut_over_topics,
             snapshot_requests: each("snapshot_requests", assign.snapshot_requests)

@@ -13,7 +13,7 @@ use crate::{Sql, inheritance, server};
 /// Settings that the server version does not have are read as unset.
 const ENVIRONMENT: &str = "SELECT EXISTS (SELECT 1 FROM pg_largeobject_metadata), \
      ARRAY(SELECT slot_name::text FROM pg_replication_slots WHERE slot_type = 'logical' \
-       AND database = current_database() AND slot_name <> $1::text::name ORDER BY 1), \
+       AND database = current_database() AND NOT temporary AND slot_name <> $1::text::name ORDER BY 1), \
      ARRAY(SELECT slot_name::text FROM pg_replication_slots WHERE slot_type = 'physical' \
        ORDER BY 1), \
      ARRAY(SELECT active FROM pg_replication_slots WHERE slot_type = 'physical' \

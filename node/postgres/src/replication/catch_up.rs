@@ -196,6 +196,10 @@ impl Backlog {
             self.copy.advance_real_slot(progress.flush()).await?;
         }
         let client = source.replicate().await?;
+        // A stream confirms the position at once, which must not happen on a promoted standby.
+        if !self.copy.has_walsender(client.pid()).await? {
+            return Err(changed(&self.subscription, "two connections reached different servers"));
+        }
         let stream = client.subscribe(Arc::clone(&self.subscription), self.position).await?;
         check_same_slot(&self.subscription, &self.copy.slots().await?, stream.pid, self.position)?;
         Ok(stream)

@@ -254,6 +254,16 @@ async fn nothing_is_read_before_the_synchronized_standbys_have_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn backlog_is_streamed_if_an_extension_waits_for_standbys() {
+    let server = server(POSTGRES_VERSION, &[("pg_failover_slots.standby_slot_names", "standby")]);
+    let start = prepare(&server).await;
+    sql(&server, BACKLOG).await;
+    let mut reader = Reader::behind(&server, start, Limits::SMALL).await;
+    assert_equals_stream(&server, start, &mut reader).await;
+    assert!(matches!(reader.events.lock().expect("events")[0], Event::Declined(_)));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn last_free_slot_is_left_to_others() {
     let server = server(POSTGRES_VERSION, &[("max_replication_slots", "3")]);
     let start = prepare(&server).await;

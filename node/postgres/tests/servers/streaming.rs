@@ -340,7 +340,8 @@ async fn next_owner_recreates_abandoned_slot() {
     let connection = next.connect().await.expect("connection");
     let fetch_slot = async || slot::fetch(&connection, SLOT).await.expect("fetch");
     // Until it waits for the transaction, the backend still notices that its client has gone.
-    let waits = async || slot::walsender(&connection, SLOT).await == Ok(slot::Walsender::Locked);
+    let waits =
+        async || matches!(slot::walsender(&connection, SLOT).await, Ok(slot::Walsender::Locked(_)));
     assert!(until(Duration::from_secs(60), waits).await);
     creator.abort();
     assert!(creator.await.expect_err("aborted").is_cancelled());

@@ -69,7 +69,12 @@ impl Finish {
         self.feedback.prepare_to_close();
         let (sql, lsn) = (self.source.connect().await?, self.feedback.flushed());
         if self.feedback.reads_by_sql() {
-            return slot::advance(&sql, &self.slot, lsn).await;
+            // Without a holder, the address may by now lead to another server.
+            let slot = slot::fetch(&sql, &self.slot).await?;
+            return match slot.and_then(|slot| slot.active_pid) {
+                Some(_) => slot::advance(&sql, &self.slot, lsn).await,
+                None => Ok(()),
+            };
         }
         self.wait_until_confirmed(&sql, lsn).await
     }

@@ -43,6 +43,8 @@ fn backlog_that_is_read_by_sql_survives_a_frozen_owner() {
     assert_mentions(&task.run("get"), &["reading the backlog by SQL"]);
     let holders = copy_holders(&mut task);
     assert_eq!(holders.len(), 1);
+    let (_, items) = task.cluster.precheck(&task.document);
+    assert!(items.iter().all(|it| !it.to_string().contains("_copy_")), "{items:?}");
 
     let frozen = Frozen::new(owner.pid).unwrap();
     task.cluster.points.release("after_end_txn").unwrap();

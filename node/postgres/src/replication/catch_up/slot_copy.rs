@@ -12,7 +12,7 @@ use postgres_protocol::IsNull;
 use postgres_protocol::message::backend::{DataRowBody, Message};
 use postgres_protocol::message::frontend;
 use tidewire_node_core::cdc::catch_up::{Range, RangeOutcome};
-use tidewire_shared::{Fault, Lsn};
+use tidewire_shared::{Fault, FaultKind, Lsn};
 use tokio::time::{Instant, timeout};
 
 use super::queue::Sender;
@@ -31,6 +31,10 @@ const STANDBYS_END: &str = "(SELECT min(coalesce(p.restart_lsn, '0/0')) \
     FROM regexp_split_to_table(lower(current_setting('synchronized_standby_slots', true)), \
     '[^a-z0-9_]+') AS name LEFT JOIN pg_replication_slots p ON p.slot_name = name \
     WHERE name <> '' AND (to_jsonb(s) ->> 'failover')::bool)";
+/// Before release 17, extensions make walsenders wait for standbys. Nothing may be read past them.
+const EXTENSIONS_END: &str = "CASE WHEN concat(\
+    current_setting('pg_failover_slots.standby_slot_names', true), \
+    current_setting('spock.pg_standby_slot_names', true)) <> '' THEN '0/0'::pg_lsn END";
 /// The name of the portal that has the result of a call.
 const PORTAL: &str = "changes";
 const BINARY: i16 = 1;
@@ -100,7 +104,8 @@ impl SlotCopy {
         let Self { wire, object, real, copy, .. } = self;
         let query = format!(
             "SELECT s.restart_lsn, s.confirmed_flush_lsn, s.active_pid, \
-             c.restart_lsn, c.confirmed_flush_lsn, least(pg_current_wal_flush_lsn(), {STANDBYS_END}), \
+             c.restart_lsn, c.confirmed_flush_lsn, \
+             least(pg_current_wal_flush_lsn(), {STANDBYS_END}, {EXTENSIONS_END}), \
              current_setting('max_replication_slots')::int8 - (SELECT count(*) FROM pg_replication_slots) \
              FROM pg_replication_slots s LEFT JOIN pg_replication_slots c \
              ON c.slot_name = {copy} AND c.active_pid = pg_backend_pid() WHERE s.slot_name = {real}"
@@ -118,7 +123,18 @@ impl SlotCopy {
                 free: column(&row, 6)?,
             })
         };
-        slots().ok_or_else(|| protocol_error(object, "the slot that it copies has no position"))
+        slots().ok_or_else(|| {
+            Fault::new(FaultKind::SourceState, format!("slot {real}"), "was dropped or invalidated")
+        })
+    }
+
+    /// Whether the session's server has a walsender of the same owner with this PID.
+    pub(super) async fn has_walsender(&mut self, pid: i32) -> Result<bool, Fault> {
+        let query = format!(
+            "SELECT 1 FROM pg_stat_replication \
+             WHERE pid = {pid} AND application_name = current_setting('application_name')"
+        );
+        Ok(!self.wire.command(&self.object, &query).await?.is_empty())
     }
 
     /// Creates the copy at `position`.
