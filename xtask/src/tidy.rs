@@ -20,7 +20,7 @@ const LAYERS: &[(&str, &str)] = &[
         "node/core/src/cdc",
         "identifier hash remedy visibility facts flavor data_type pgoutput change envelope \
          relation objects filter table_rules \
-         holder publication_mark publish reconnect rewind progress \
+         holder catch_up publication_mark publish reconnect rewind progress \
          catalog recovery batch transform snapshot decode encode \
          verify precheck",
     ),
