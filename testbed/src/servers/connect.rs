@@ -32,7 +32,7 @@ pub struct DebeziumConnector<'a> {
 }
 
 /// How long to wait for a worker to accept a connector.
-const START_TIMEOUT: Duration = Duration::from_secs(90);
+const START_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// How a worker runs.
 #[derive(Clone, Copy, Debug)]
