@@ -25,13 +25,15 @@ pub(super) struct Window<'a> {
 }
 
 impl<'a> Window<'a> {
-    /// Starts the window at the topic's current end.
+    /// Starts the window at the topic's current end. The last stable offset can be much earlier, and a
+    /// window from there would accept states that the topic has already lost.
     pub(super) fn open(
         settings: &'a Settings,
         topics: &'a Topics,
         topic: &'a str,
     ) -> Result<Self, Fault> {
-        let (starts, _) = topics.stable_ends(&partitions(topics, topic)?)?;
+        let end = OffsetSpec::Latest(Isolation::Uncommitted);
+        let starts = topics.all_offsets(&partitions(topics, topic)?, end)?;
         Ok(Self { settings, topics, topic, starts })
     }
 

@@ -140,3 +140,23 @@ fn finds_three_planted_rows_among_a_million() {
     task.kafka.send(name, &planted);
     assert_finds_planted_rows(&task);
 }
+
+/// The table is empty, as the topic was at its last stable offset.
+#[test]
+fn extra_row_is_found_behind_the_open_transaction_of_another_producer() -> Result<()> {
+    let name = "verified-held-back";
+    let mut task = CdcTask::start(name);
+    let mut writer = Writer::start(kafka(), "none", Some(name))?;
+    writer.begin()?;
+    writer.send(name, &[ProducerRecord::value("aborted")])?;
+    task.sql("INSERT INTO t VALUES (1); TRUNCATE t");
+    task.catch_up();
+    assert_eq!(kafka().stable_offsets(name)?, 0);
+    let abort = std::thread::spawn(move || {
+        // Longer than a reader waits for the markers of a committed transaction.
+        std::thread::sleep(Duration::from_secs(6));
+        writer.abort()
+    });
+    assert_eq!(report(&task, "", 1)["tables"][0]["extra"], 1);
+    abort.join().unwrap()
+}
