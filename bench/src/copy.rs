@@ -120,7 +120,9 @@ pub(crate) fn measure(
     let run = |reader: &Reader| -> Result<Run> {
         // This also removes the positions of the previous reader.
         target.topics()?.iter().try_for_each(|topic| target.delete_topic(topic))?;
-        target.create_topic(TOPIC, PARTITIONS, &[("file.delete.delay.ms", "0")])?;
+        // With ZooKeeper, a deletion continues after the topic is no longer listed.
+        let create = || target.create_topic(TOPIC, PARTITIONS, &[("file.delete.delay.ms", "0")]);
+        tidewire_testbed::wait::until("the topic can be created", || create().map(Some))?;
         let mirror = |tuning| mirror(tuning, &source, &target, codec, records);
         let cpu_before = brokers_cpu(&target)?;
         let run = match reader {
