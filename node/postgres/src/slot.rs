@@ -72,17 +72,22 @@ pub async fn untouched(sql: &Sql, name: &str) -> Result<Option<SlotFacts>, Fault
     rows.first().map(facts).transpose()
 }
 
+/// A table with the `name` of each slot in `synchronized_standby_slots` (17+).
+pub(crate) const STANDBY_SLOTS: &str = "(SELECT name FROM regexp_split_to_table(\
+    lower(current_setting('synchronized_standby_slots', true)), '[^a-z0-9_]+') AS name \
+    WHERE length(name) > 0) AS standby";
+
 /// Returns the inactive slots in `synchronized_standby_slots` (17+). The server waits for them
 /// before sending WAL to failover slots.
 ///
 /// # Errors
 /// As [`fetch`].
 pub async fn absent_standbys(sql: &Sql) -> Result<Vec<String>, Fault> {
-    const ABSENT: &str = "SELECT name FROM regexp_split_to_table(\
-         current_setting('synchronized_standby_slots', true), '[\\s,\"]+') AS name \
-         WHERE length(name) > 0 AND NOT EXISTS \
-         (SELECT 1 FROM pg_replication_slots WHERE slot_name = name AND active)";
-    let rows = sql.query_for("standbys", ABSENT, &[]).await?;
+    let absent = format!(
+        "SELECT name FROM {STANDBY_SLOTS} \
+         WHERE NOT EXISTS (SELECT 1 FROM pg_replication_slots WHERE slot_name = name AND active)"
+    );
+    let rows = sql.query_for("standbys", &absent, &[]).await?;
     rows.iter().map(|row| row.value(0)).collect()
 }
 

@@ -59,10 +59,14 @@ enum Finding {
         partition: u32,
         expects_tombstone: bool,
     },
-    /// A tombstone, with the delete that it stands for unless it repeats one. `None` if it is unreadable.
+    /// A tombstone, with the delete that it stands for unless it repeats one. `None` if its table is unknown.
     Tombstone {
         partition: u32,
-        delete: Option<Option<Entry>>,
+        delete: Option<Entry>,
+    },
+    /// A tombstone whose key cannot be read.
+    UnreadableTombstone {
+        partition: u32,
     },
     Unreadable {
         partition: u32,
@@ -263,9 +267,11 @@ impl Collector {
             }
             Finding::Tombstone { partition, delete } => {
                 if !self.after_delete.remove(&partition) {
-                    self.has_unreadable |= delete.is_none();
-                    return delete?;
+                    return delete;
                 }
+            }
+            Finding::UnreadableTombstone { partition } => {
+                self.has_unreadable |= !self.after_delete.remove(&partition);
             }
             Finding::Unreadable { partition } => {
                 self.after_delete.remove(&partition);
@@ -311,8 +317,7 @@ impl Collector {
             has_foreign_key: false,
         };
         let Some(value) = value.filter(|value| !self.reader.is_tombstone(value)) else {
-            return out
-                .push(Finding::Tombstone { partition, delete: self.tombstone(event, record) });
+            return out.push(self.tombstone(event, record));
         };
         let Some(change) = self.reader.change(value) else {
             return out.push(Finding::Unreadable { partition });
@@ -347,14 +352,16 @@ impl Collector {
         !has_columns(own) && others.any(has_columns)
     }
 
-    /// Returns the delete of a tombstone that stands alone, as compaction leaves it, if its table is known.
-    /// The outer `None` is an unreadable key.
-    fn tombstone(&self, event: Event, record: TopicRecord<'_>) -> Option<Option<Entry>> {
+    /// Reads a tombstone as a delete, in case that it stands alone, as compaction leaves it.
+    fn tombstone(&self, event: Event, record: TopicRecord<'_>) -> Finding {
+        let partition = event.partition;
         let columns = record.readable_key.and_then(|key| self.reader.tombstone_key(key));
-        let key = columns.or_else(|| self.deletes_by_address().then(Row::new))?;
+        let Some(key) = columns.or_else(|| self.deletes_by_address().then(Row::new)) else {
+            return Finding::UnreadableTombstone { partition };
+        };
         let has_table = self.exclusive && self.tables.iter().any(|it| !it.key.is_empty());
-        let delete = || self.entry(0, Some(event), (event.partition, record.key), [&key; 2]);
-        Some(has_table.then(delete).flatten())
+        let delete = || self.entry(0, Some(event), (partition, record.key), [&key; 2]);
+        Finding::Tombstone { partition, delete: has_table.then(delete).flatten() }
     }
 
     /// Returns `None` if the record does not identify its row.

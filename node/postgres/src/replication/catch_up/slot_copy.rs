@@ -26,11 +26,6 @@ use crate::{Source, quote, slot};
 
 /// The client waits this much longer than the server, so that the server's error comes first.
 const TIMEOUT_MARGIN: Duration = Duration::from_secs(5);
-/// A failover slot (17+) may deliver only what these standbys have. Its copy does not know that.
-const STANDBYS_END: &str = "(SELECT min(coalesce(p.restart_lsn, '0/0')) \
-    FROM regexp_split_to_table(lower(current_setting('synchronized_standby_slots', true)), \
-    '[^a-z0-9_]+') AS name LEFT JOIN pg_replication_slots p ON p.slot_name = name \
-    WHERE name <> '' AND (to_jsonb(s) ->> 'failover')::bool)";
 /// Before release 17, extensions make walsenders wait for standbys. Nothing may be read past them.
 const EXTENSIONS_END: &str = "CASE WHEN concat(\
     current_setting('pg_failover_slots.standby_slot_names', true), \
@@ -102,10 +97,17 @@ impl SlotCopy {
     /// Fails if the real slot is gone or invalidated.
     pub(super) async fn slots(&mut self) -> Result<Slots, Fault> {
         let Self { wire, object, real, copy, .. } = self;
+        // A failover slot may deliver only what its standbys have. Its copy does not know that.
+        let standbys_end = format!(
+            "(SELECT min(coalesce(p.restart_lsn, '0/0')) FROM {} \
+             LEFT JOIN pg_replication_slots p ON p.slot_name = name \
+             WHERE (to_jsonb(s) ->> 'failover')::bool)",
+            slot::STANDBY_SLOTS
+        );
         let query = format!(
             "SELECT s.restart_lsn, s.confirmed_flush_lsn, s.active_pid, \
              c.restart_lsn, c.confirmed_flush_lsn, \
-             least(pg_current_wal_flush_lsn(), {STANDBYS_END}, {EXTENSIONS_END}), \
+             least(pg_current_wal_flush_lsn(), {standbys_end}, {EXTENSIONS_END}), \
              current_setting('max_replication_slots')::int8 - (SELECT count(*) FROM pg_replication_slots) \
              FROM pg_replication_slots s LEFT JOIN pg_replication_slots c \
              ON c.slot_name = {copy} AND c.active_pid = pg_backend_pid() WHERE s.slot_name = {real}"
