@@ -49,7 +49,11 @@ impl Mirror {
         let jars = maven::mirror(&Cache::open()?)?;
         let folder = Scratch::new("tidewire-mirror-")?;
         let properties = folder.path().join("mm2.properties");
-        fs::write(&properties, configuration)?;
+        // Otherwise the worker of each cluster scans every class, which takes most of the startup.
+        let aliases = configuration.lines().filter_map(|it| it.split_once(".bootstrap.servers"));
+        let discovery =
+            aliases.map(|(alias, _)| format!("\n{}.plugin.discovery=service_load", alias.trim()));
+        fs::write(&properties, format!("{configuration}{}\n", String::from_iter(discovery)))?;
         let logging = folder.path().join("log4j2.properties");
         fs::write(&logging, log4j("INFO"))?;
         let mut command = Command::new("java");
