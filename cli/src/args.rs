@@ -8,11 +8,13 @@ pub(crate) mod console;
 pub(crate) mod drill;
 pub(crate) mod goal;
 pub(crate) mod import;
+pub(crate) mod init;
 pub(crate) mod membership;
 pub(crate) mod parse;
 pub(crate) mod profile;
 #[cfg(test)]
 mod reference;
+pub(crate) mod run;
 pub(crate) mod secret;
 pub(crate) mod server;
 pub(crate) mod setup;
@@ -64,10 +66,9 @@ impl Args {
     }
 }
 
-const EXAMPLE: &str = "Example: start a local cluster and run a task
-  tidewire dev &
-  tidewire apply -f orders.yaml --start --wait
-  tidewire task get orders
+const EXAMPLE: &str = "Example: replicate a database
+  tidewire init --source postgres://USER@HOST/DATABASE --brokers HOST:9092 > tasks.yaml
+  tidewire run -f tasks.yaml
 
 Exit codes: 0 success, 1 failed, 2 invalid usage or document, 3 not found,
 4 refused in this state, 5 precheck failed, 6 unreachable or the outcome is unknown, 7 not allowed";
@@ -80,6 +81,20 @@ pub(crate) enum LogFormat {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
+    /// Inspect a source and a target, and print a task document for them.
+    ///
+    /// Changes nothing. Exits with 5, after printing the document, if its precheck needs further steps.
+    #[command(after_help = "Examples: a database; another Kafka cluster
+  tidewire init --source postgres://tidewire@db1:5432/shop --brokers kafka1:9092 > tasks.yaml
+  tidewire init --source old1:9092 --brokers new1:9092 --target-config client.properties > tasks.yaml")]
+    Init(init::InitArgs),
+    /// Run the tasks of some documents in one process, which is a coordinator, a node and the console.
+    ///
+    /// SIGHUP reads the documents again, and SIGTERM stops the process.
+    #[command(after_help = "Examples:
+  tidewire run -f tasks.yaml
+  tidewire run -f /etc/tidewire/tasks --data-dir /var/lib/tidewire-run")]
+    Run(Box<run::RunArgs>),
     /// Run a coordinator.
     #[command(after_help = "Examples:
   tidewire coordinator --name c1 --listen 0.0.0.0:7400 --advertise c1.example:7400 --data-dir /var/lib/tidewire \\
@@ -106,7 +121,7 @@ pub(crate) enum Command {
     Dev(server::DevArgs),
     /// Create or update connections, channels and tasks from documents, in dependency order.
     #[command(after_help = "Examples:
-  tidewire apply -f examples/shop --dry-run
+  tidewire apply -f examples/shop --diff --prune
   tidewire apply -f connections.yaml -f orders.yaml --start --wait")]
     Apply(apply::ApplyArgs),
     /// Delete the tasks, channels and connections that documents define; on a terminal, prompts first.
@@ -195,7 +210,10 @@ pub(crate) enum Command {
 impl Command {
     /// Whether the command runs a server, which needs more verbose logging.
     pub(crate) fn is_server(&self) -> bool {
-        matches!(self, Self::Coordinator(_) | Self::Node(_) | Self::Console(_) | Self::Dev(_))
+        matches!(
+            self,
+            Self::Run(_) | Self::Coordinator(_) | Self::Node(_) | Self::Console(_) | Self::Dev(_)
+        )
     }
 }
 

@@ -78,6 +78,5 @@ fn with_token(client: &Client, token: &Token) -> Result<Client, Failure> {
 fn caller() -> String {
     let user = ["USER", "LOGNAME"].into_iter().find_map(|name| std::env::var(name).ok());
     let user = user.unwrap_or_else(|| format!("uid{}", rustix::process::geteuid().as_raw()));
-    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    format!("{user}@{}", host.trim())
+    format!("{user}@{}", rustix::system::uname().nodename().to_string_lossy())
 }

@@ -24,7 +24,6 @@ pub(crate) struct Signals {
 
 impl Signals {
     pub(crate) fn listen() -> Result<Self, Failure> {
-        let listen = |kind| signal(kind).map_err(|error| exhausted("signal handler", &error));
         Ok(Self {
             interrupt: listen(SignalKind::interrupt())?,
             terminate: listen(SignalKind::terminate())?,
@@ -37,6 +36,10 @@ impl Signals {
             _ = self.terminate.recv() => {}
         }
     }
+}
+
+pub(crate) fn listen(kind: SignalKind) -> Result<Signal, Failure> {
+    signal(kind).map_err(|error| exhausted("signal handler", &error))
 }
 
 fn exhausted(object: &str, error: &std::io::Error) -> Failure {

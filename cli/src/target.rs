@@ -9,7 +9,7 @@ use tidewire_client::Failure;
 
 use crate::input;
 
-const DEFAULT_ENDPOINT: &str = "127.0.0.1:7400";
+pub(crate) const DEFAULT_ENDPOINT: &str = "127.0.0.1:7400";
 pub(crate) const HELP_HEADING: &str = "Client options";
 
 // The variables are not declared to clap, because `--profile` takes precedence over them.

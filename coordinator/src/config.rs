@@ -10,6 +10,8 @@ use tidewire_coordinator_core::Timing;
 use tidewire_coordinator_core::state::token::TokenHash;
 use tidewire_shared::{Fault, FaultKind, NodeName, Period};
 
+use crate::raft::restore::DATA_FILES;
+
 /// Configuration of one coordinator. File keys are camelCase, and unknown keys are rejected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
@@ -174,6 +176,20 @@ impl Config {
         let TimingConfig { election_max, raft_heartbeat, .. } = &self.timing;
         let default = 2 * election_max.duration() + 4 * raft_heartbeat.duration();
         self.bootstrap_wait.map_or(default, Period::duration)
+    }
+
+    /// Returns the files in the data directory that hold the cluster.
+    #[must_use]
+    pub fn data_files(&self) -> [PathBuf; 2] {
+        DATA_FILES.map(|name| self.data_dir.join(name))
+    }
+
+    /// Returns the files with this coordinator's keys and data, which no document may read.
+    #[must_use]
+    pub fn private_files(&self) -> Vec<PathBuf> {
+        let keys = [&self.secret_key_file, &self.ca_key_file, &self.join_token_file];
+        let keys = keys.into_iter().flatten().chain(self.tls.iter().map(|tls| &tls.key));
+        keys.cloned().chain(self.data_files()).collect()
     }
 
     /// Validates the configuration.

@@ -124,7 +124,7 @@ fn create_cluster(config: &Config) -> Result<Identity, Fault> {
     let cluster = random_id::random()
         .parse()
         .map_err(|error| Fault::new(FaultKind::Internal, "cluster id", error))?;
-    tracing::info!(%cluster, "creating a new cluster");
+    tracing::info!("creating a new cluster");
     Ok(Identity { id: FIRST_ID, name: config.name.clone(), cluster })
 }
 

@@ -11,11 +11,14 @@ use std::path::{Path, PathBuf};
 use serde::Deserialize;
 use tempfile::TempDir;
 pub use tidewire_coordinator_core::apply::restore::{RestoreNotice, RestoreOptions};
+use tidewire_coordinator_core::state::task::revision::output_settings;
 use tidewire_coordinator_core::state::token::{TokenCommand, TokenHash};
 use tidewire_coordinator_core::{ClusterState, Command, CommandKind, apply};
 use tidewire_proto::transport::MESSAGE_BYTES_MAX;
 use tidewire_shared::remedy::shell_word;
-use tidewire_shared::{ClusterId, Fault, FaultKind, NodeName, Remedy, Secret};
+use tidewire_shared::{
+    ClusterId, Fault, FaultKind, NodeName, Predecessor, Remedy, Secret, TaskSpec,
+};
 
 use crate::raft::Identity;
 use crate::raft::restore::{DATA_FILES, read_state, write_sole_voter};
@@ -93,23 +96,66 @@ pub async fn restore(
     }
     let notices = state.restore(clock::wall_ms(), options);
     let admin_token = replaces_tokens.then(|| add_admin_token(&mut state)).transpose()?;
-    let restored = state.restored().unwrap_or_default();
-    let identity =
-        Identity { id: restored.counter_floor(), name: target.name.to_string(), cluster };
-
-    let staging = staging_in(directory)?;
-    let written = write_sole_voter(staging.path(), &identity, &state).await;
-    written.map_err(|error| unwritable(directory, error))?;
-    install(staging.path(), directory).map_err(|error| unwritable(directory, error))?;
+    write_directory(directory, target.name.as_str(), &cluster, &state).await?;
     Ok(RestoreReport {
-        cluster_id: identity.cluster,
-        state_at_ms: restored.backup_at_ms,
+        cluster_id: cluster,
+        state_at_ms: state.restored().unwrap_or_default().backup_at_ms,
         tasks: state.tasks().count(),
         notices,
         unreadable_secrets: unreadable_secrets(&state, &keys),
         has_tokens,
         admin_token,
     })
+}
+
+/// Makes the coordinator `name`, whose `directory` holds no cluster, the only member of one that
+/// continues `tasks`.
+pub(crate) async fn succeed(
+    directory: &Path,
+    name: &str,
+    tasks: &[(TaskSpec, Predecessor)],
+) -> Result<(), Fault> {
+    for (spec, earlier) in tasks {
+        if ![0, output_digest(spec)].contains(&earlier.output_digest) {
+            let message = "has another `format`, `partition` or `partitionedTables` than the records \
+                           that it has delivered, and these keys cannot change";
+            return Err(Fault::new(
+                FaultKind::Configuration,
+                format!("task {}", spec.name()),
+                message,
+            )
+            .remedy(
+                "restore the earlier values; to start over, then delete the task and its topics",
+            ));
+        }
+    }
+    let state = ClusterState::succeeding(tasks, clock::wall_ms()).map_err(|rejection| {
+        Fault::new(FaultKind::Configuration, rejection.object, rejection.message)
+            .remedy(rejection.advice)
+    })?;
+    match state.cluster_id() {
+        Some(cluster) => write_directory(directory, name, cluster, &state).await,
+        None => Ok(()),
+    }
+}
+
+/// Returns the hash by which a position record tells how its task writes records. It is never 0.
+pub(crate) fn output_digest(spec: &TaskSpec) -> u32 {
+    crc32c::crc32c(output_settings(spec).as_bytes()) | 1
+}
+
+async fn write_directory(
+    directory: &Path,
+    name: &str,
+    cluster: &ClusterId,
+    state: &ClusterState,
+) -> Result<(), Fault> {
+    let id = state.restored().unwrap_or_default().counter_floor();
+    let identity = Identity { id, name: name.to_owned(), cluster: cluster.clone() };
+    let staging = staging_in(directory)?;
+    let written = write_sole_voter(staging.path(), &identity, state).await;
+    written.map_err(|error| unwritable(directory, error))?;
+    install(staging.path(), directory).map_err(|error| unwritable(directory, error))
 }
 
 fn open_backup(path: &Path) -> Result<File, Fault> {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use tidewire_shared::{Fault, FaultKind, version};
+use tidewire_shared::{Fault, FaultKind, Predecessor, TaskSpec, version};
 use tidewire_tls::{Dialer, Role};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -21,8 +21,10 @@ use crate::formation;
 use crate::grpc;
 use crate::leader::Leader;
 use crate::leader::certificates::AuthorityFiles;
-use crate::raft::start::Stores;
+use crate::raft::Identity;
+use crate::raft::start::{FIRST_ID, Stores};
 use crate::readiness::report_health;
+use crate::restore;
 use crate::startup::{ApiContext, StartupState};
 use crate::vault::Vault;
 
@@ -35,16 +37,29 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Fails if the configuration is invalid, the address is in use, storage is corrupt or fails, or
 /// the cluster rejects this coordinator.
 pub async fn run(config: Config, shutdown: impl Future<Output = ()> + Send) -> Result<(), Fault> {
-    run_boxed(config, Box::pin(shutdown)).await
+    run_with_predecessors(config, Box::pin(async { Ok(Vec::new()) }), Box::pin(shutdown)).await
 }
 
-/// Erases the future's type, so that the coordinator is compiled here and not in each calling crate.
+/// Finds the tasks that a new cluster continues. It is awaited only before a cluster is created.
+pub type Predecessors<'a> = BoxFuture<'a, Result<Vec<(TaskSpec, Predecessor)>, Fault>>;
+
+/// Like [`run`]. If this coordinator creates a cluster, that takes the place of the one that ran the
+/// `predecessors`.
+// The boxes let the coordinator be compiled here and not in each calling crate.
 #[inline(never)]
-fn run_boxed(config: Config, shutdown: BoxFuture<'_, ()>) -> BoxFuture<'_, Result<(), Fault>> {
-    Box::pin(serve(config, shutdown))
+pub fn run_with_predecessors<'a>(
+    config: Config,
+    predecessors: Predecessors<'a>,
+    shutdown: BoxFuture<'a, ()>,
+) -> BoxFuture<'a, Result<(), Fault>> {
+    Box::pin(serve(config, predecessors, shutdown))
 }
 
-async fn serve(config: Config, shutdown: BoxFuture<'_, ()>) -> Result<(), Fault> {
+async fn serve(
+    config: Config,
+    predecessors: Predecessors<'_>,
+    shutdown: BoxFuture<'_, ()>,
+) -> Result<(), Fault> {
     config.validate()?;
     let dialer = Dialer::for_member_in(
         Some(&config.data_dir),
@@ -65,7 +80,7 @@ async fn serve(config: Config, shutdown: BoxFuture<'_, ()>) -> Result<(), Fault>
         AbortOnDropHandle::new(tokio::spawn(report_health(startup_state.subscribe(), health)));
     let outcome = tokio::select! {
         () = hand_over_after(shutdown, &startup_state) => Ok(()),
-        result = run_member(&config, &dialer, &address, vault, &startup_state) => result,
+        result = run_member(&config, &dialer, &address, vault, predecessors, &startup_state) => result,
         result = &mut server => Err(server_stopped(result)),
     };
     let last = startup_state.borrow().clone();
@@ -124,29 +139,54 @@ fn advertised(config: &Config, listener: &TcpListener) -> Result<String, Fault> 
     Ok(local.to_string())
 }
 
-/// Opens storage, joins the cluster if necessary, and runs the background tasks until Raft fails or
-/// this coordinator is removed.
+async fn open_stores(config: &Config) -> Result<Stores, Fault> {
+    let directory = config.data_dir.clone();
+    let opened = tokio::task::spawn_blocking(move || Stores::open(&directory)).await;
+    opened.map_err(|error| Fault::new(FaultKind::Internal, "disk", error))?
+}
+
+/// Opens storage, and joins or creates a cluster if it holds none. Also returns the version to
+/// bootstrap with.
+async fn become_member(
+    config: &Config,
+    dialer: &Dialer,
+    address: &str,
+    predecessors: Predecessors<'_>,
+    startup_state: &watch::Sender<StartupState>,
+) -> Result<(Stores, Identity, u32), Fault> {
+    let mut stores = open_stores(config).await?;
+    if let Some(identity) = stores.identity().cloned() {
+        return Ok((stores, identity, version::OLDEST));
+    }
+    let contacted_by = Arc::default();
+    startup_state.send_replace(StartupState::Unjoined(Arc::clone(&contacted_by)));
+    let (identity, version) =
+        formation::join_or_create(config, address, &contacted_by, dialer).await?;
+    let tasks = if identity.id == FIRST_ID { predecessors.await? } else { Vec::new() };
+    if !tasks.is_empty() {
+        restore::succeed(&config.data_dir, &config.name, &tasks).await?;
+        stores = open_stores(config).await?;
+    }
+    match stores.identity().cloned() {
+        Some(identity) => Ok((stores, identity, version)),
+        None => {
+            stores.become_member(identity.clone()).await?;
+            Ok((stores, identity, version))
+        }
+    }
+}
+
+/// Becomes a member, and runs the background tasks until Raft fails or this coordinator is removed.
 async fn run_member(
     config: &Config,
     dialer: &Dialer,
     address: &str,
     vault: Vault,
+    predecessors: Predecessors<'_>,
     startup_state: &watch::Sender<StartupState>,
 ) -> Result<(), Fault> {
-    let directory = config.data_dir.clone();
-    let opened = tokio::task::spawn_blocking(move || Stores::open(&directory)).await;
-    let mut stores = opened.map_err(|error| Fault::new(FaultKind::Internal, "disk", error))??;
-    let (identity, initial_version) = match stores.identity().cloned() {
-        Some(identity) => (identity, version::OLDEST),
-        None => {
-            let contacted_by = Arc::default();
-            startup_state.send_replace(StartupState::Unjoined(Arc::clone(&contacted_by)));
-            let (identity, version) =
-                formation::join_or_create(config, address, &contacted_by, dialer).await?;
-            stores.become_member(identity.clone()).await?;
-            (identity, version)
-        }
-    };
+    let (stores, identity, initial_version) =
+        become_member(config, dialer, address, predecessors, startup_state).await?;
     if identity.name != config.name {
         let message = format!("it belongs to coordinator {}", identity.name);
         let object = format!("directory {}", config.data_dir.display());

@@ -26,7 +26,6 @@ pub(crate) use self::key::SealKey;
 pub use self::key::create_key_file;
 use self::key::generate_key;
 use crate::config::Config;
-use crate::raft::restore::DATA_FILES;
 
 /// A coordinator's access to secrets: the keys for stored ones, and the allow list for local ones.
 #[derive(Clone, Debug, Default)]
@@ -56,11 +55,7 @@ impl Vault {
     pub(crate) fn for_config(config: &Config) -> Result<Self, Fault> {
         let (files, variables) = (config.allow_files.as_deref(), config.allow_env.as_deref());
         let allow_list = AllowList::new(files, variables, config.tls.is_some())?
-            .excluding(config.secret_key_file.clone())
-            .excluding(config.ca_key_file.clone())
-            .excluding(config.join_token_file.clone())
-            .excluding(config.tls.iter().map(|tls| tls.key.clone()))
-            .excluding(DATA_FILES.map(|name| config.data_dir.join(name)));
+            .excluding(config.private_files());
         Ok(Self {
             allow_list: Arc::new(allow_list),
             ..Self::new(config.secret_key_file.as_deref())?

@@ -81,6 +81,14 @@ node:
   # Defaults to an even spread over machines.
   topologySpreadConstraints: []
 
+tasks:
+  # Task, connection and channel documents, which a Job applies after each installation and upgrade.
+  documents: []
+  # Also deletes every task, connection and channel of the cluster that is not among them.
+  prune: false
+  # Secret with an operator token under the key `token`. Defaults to RELEASE-tasks.
+  tokenSecret: ""
+
 backup:
   # Creates a CronJob that writes backups to a volume.
   enabled: false

@@ -9,6 +9,7 @@ pub(crate) mod publication;
 mod snapshot;
 pub(crate) mod startup;
 pub(crate) mod state;
+pub(crate) mod succession;
 pub(crate) mod verify;
 mod wal;
 pub(crate) mod work_order;

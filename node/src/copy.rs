@@ -21,6 +21,7 @@ mod schemas;
 mod slot;
 pub(crate) mod startup;
 pub(crate) mod state;
+pub(crate) mod succession;
 pub(crate) mod translate;
 mod truncation;
 pub(crate) mod verify;

@@ -5,10 +5,12 @@
 //! * [`cdc`], [`copy`]: the routes from PostgreSQL and from Kafka. They never import each other.
 //! * [`runtime`]: code common to both routes, such as the thread that commits Kafka transactions.
 //! * [`work_order`]: prechecks, cleanups and other requests from the leader.
+//! * [`standalone`]: what `tidewire init` and `tidewire run` find out without a cluster.
 //! * [`task_log`]: per-task log lines, which are forwarded to the leader.
 //!
 //! The decision logic is in `tidewire-node-core`; this crate performs the I/O.
 
+mod addresses;
 mod agent;
 mod arbiters;
 mod cdc;
@@ -23,8 +25,9 @@ mod metrics;
 mod run;
 mod runtime;
 mod shard;
+pub mod standalone;
 mod task_log;
 mod work_order;
 
 pub use config::NodeConfig;
-pub use run::run_blocking;
+pub use run::Node;

@@ -1,8 +1,10 @@
 //! Node startup and graceful shutdown.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use rand::Rng;
 use tidewire_secret::{AllowList, restrict_node};
 use tidewire_shared::{Fault, FaultKind};
@@ -28,29 +30,48 @@ const WORKERS: usize = 2;
 /// How long a node without shards waits to be dismissed, so that its last releases reach the leader.
 const DISMISSAL_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// Runs a node until the leader dismisses it or a signal stops it. The first SIGTERM or SIGINT
-/// hands the shards over before exiting; a second one stops immediately.
-///
-/// # Errors
-/// If the node cannot start, or its certificate is revoked.
-pub fn run_blocking(config: NodeConfig) -> Result<(), Fault> {
-    let (files, variables) = (config.allow_files.as_deref(), config.allow_env.as_deref());
-    let allowed = AllowList::new(files, variables, config.tls.is_some())?
-        .with_cloud_identity(config.allow_cloud_identity);
-    let tls_key = config.tls.iter().map(|tls| tls.key.clone());
-    restrict_node(allowed.excluding(tls_key).excluding(config.join_token_file.clone()))?;
-    let system = actix_rt::System::with_tokio_rt(|| {
-        let built = tokio::runtime::Builder::new_multi_thread()
-            .worker_threads(WORKERS)
-            .enable_all()
-            .build();
-        // The node cannot run without a runtime, and this Actix callback cannot return an error.
-        built.unwrap_or_else(|error| panic!("cannot start the node's threads: {error}"))
-    });
-    system.block_on(run(config))
+/// A node that has not started yet. A process can have only one.
+#[derive(Debug)]
+pub struct Node {
+    config: NodeConfig,
 }
 
-async fn run(config: NodeConfig) -> Result<(), Fault> {
+impl Node {
+    /// Limits the secrets that this process reads from now on to those that `config` allows. Documents
+    /// can never read the node's own credentials, or `private_files`.
+    ///
+    /// # Errors
+    /// If the allow-list is invalid.
+    pub fn new(config: NodeConfig, private_files: Vec<PathBuf>) -> Result<Self, Fault> {
+        let (files, variables) = (config.allow_files.as_deref(), config.allow_env.as_deref());
+        let allowed = AllowList::new(files, variables, config.tls.is_some())?
+            .with_cloud_identity(config.allow_cloud_identity)
+            .excluding(config.tls.iter().map(|tls| tls.key.clone()))
+            .excluding(config.join_token_file.clone())
+            .excluding(private_files);
+        restrict_node(allowed)?;
+        Ok(Self { config })
+    }
+
+    /// Runs until the leader dismisses the node, `shutdown` resolves, or a signal stops it. The first
+    /// SIGTERM or SIGINT hands the shards over before exiting; a second one stops immediately.
+    ///
+    /// # Errors
+    /// If the node cannot start, or its certificate is revoked.
+    pub fn run_blocking(self, shutdown: BoxFuture<'_, ()>) -> Result<(), Fault> {
+        let system = actix_rt::System::with_tokio_rt(|| {
+            let built = tokio::runtime::Builder::new_multi_thread()
+                .worker_threads(WORKERS)
+                .enable_all()
+                .build();
+            // The node cannot run without a runtime, and this Actix callback cannot return an error.
+            built.unwrap_or_else(|error| panic!("cannot start the node's threads: {error}"))
+        });
+        system.block_on(run(self.config, shutdown))
+    }
+}
+
+async fn run(config: NodeConfig, shutdown: BoxFuture<'_, ()>) -> Result<(), Fault> {
     if config.coordinators.is_empty() {
         return Err(Fault::new(
             FaultKind::Configuration,
@@ -96,19 +117,20 @@ async fn run(config: NodeConfig) -> Result<(), Fault> {
     let agent = agent.start()?;
     let manager = actix_rt::spawn(Manager::new(context, events).run(command_rx, ended.clone()));
     tracing::info!(node = %config.name, "node started");
-    drain_on_signal(&config, &board, &leaving, &ended).await?;
+    drain_on_signal(&config, &board, &leaving, &ended, shutdown).await?;
     drop(manager.await);
     let joined = tokio::task::spawn_blocking(move || agent.join()).await;
     tracing::info!(node = %config.name, "node stopped");
     if let Ok(Ok(outcome)) = joined { outcome } else { Ok(()) }
 }
 
-/// Waits for a signal, then for all shards to be handed over.
+/// Waits for a signal or `shutdown`, then for all shards to be handed over.
 async fn drain_on_signal(
     config: &NodeConfig,
     board: &ReportBoard,
     leaving: &CancellationToken,
     ended: &CancellationToken,
+    shutdown: BoxFuture<'_, ()>,
 ) -> Result<(), Fault> {
     let listen = |kind| {
         signal(kind).map_err(|error| Fault::new(FaultKind::Internal, "signal handler", error))
@@ -116,8 +138,11 @@ async fn drain_on_signal(
     let (mut terminate, mut interrupt) =
         (listen(SignalKind::terminate())?, listen(SignalKind::interrupt())?);
     tokio::select! {
+        // A signal that also caused `shutdown` must not count as the second one.
+        biased;
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}
+        () = shutdown => {}
         () = ended.cancelled() => return Ok(()),
     }
     tracing::info!(node = %config.name, "shutdown requested; handing shards over to other nodes");

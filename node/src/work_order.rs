@@ -2,7 +2,7 @@
 //! probes, drill steps, and reads of a source or target.
 
 mod compare;
-mod connection;
+pub(crate) mod connection;
 mod probe;
 mod readers;
 mod source_end;
@@ -33,7 +33,7 @@ use crate::runtime::target::blocking;
 use crate::runtime::verification;
 use crate::runtime::work_order::{first_shard, parse};
 use crate::task_log::TaskLog;
-use crate::{cdc, copy};
+use crate::{addresses, cdc, copy};
 use readers::Readers;
 
 /// Timeout of one request to the target.
@@ -92,7 +92,7 @@ pub(crate) async fn run(
             .remedy("run the same release on all coordinators and nodes")),
     };
     outcome.unwrap_or_else(|fault| {
-        let fault = fault.on_node(node);
+        let fault = addresses::add_to_fault(fault).on_node(node);
         let fault = task.iter().fold(fault, Fault::of_task);
         Outcome::Fault(fault.into())
     })
@@ -151,7 +151,7 @@ async fn verify(
     Ok(VerifyTaskResponse { node: node.to_string(), ..response })
 }
 
-async fn precheck(
+pub(crate) async fn precheck(
     cluster: &ClusterId,
     order: pb::Precheck,
 ) -> Result<tidewire_proto::task::v1::PrecheckReport, Fault> {
@@ -193,6 +193,7 @@ async fn precheck(
     };
     for item in &mut items {
         item.remedy = item.remedy.of_task(&name);
+        addresses::add_to_item(item);
     }
     let report = PrecheckReport { at_ms: now_ms(), items }.into();
     Ok(tidewire_proto::task::v1::PrecheckReport { clusters: Some(clusters.into()), ..report })

@@ -34,6 +34,7 @@ pub use phase::{Desired, Phase};
 pub use position::{
     Clearing, InTransaction, KafkaPosition, PartitionPosition, PgPosition, TopicPosition,
 };
+pub use predecessor::Predecessor;
 pub use publication_mark::{CatalogRow, PublicationMark};
 pub use remedy::Remedy;
 pub use report::{

@@ -4,6 +4,7 @@ pub mod epoch;
 pub mod lsn;
 pub mod offset_map;
 pub mod position;
+pub mod predecessor;
 pub mod publication_mark;
 pub mod rewind;
 pub mod table_catalog;

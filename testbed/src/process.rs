@@ -85,6 +85,13 @@ impl Process {
         self.guard = None;
     }
 
+    /// Waits until the process exits by itself, and returns its exit code.
+    pub fn exit_code(&mut self) -> Result<Option<i32>> {
+        let child = self.child.as_mut().context("the process was stopped")?;
+        let what = format!("{} exits", self.name);
+        Ok(crate::wait::until(&what, || anyhow::Ok(child.try_wait()?))?.code())
+    }
+
     /// Leaves the process running and returns its PID.
     #[must_use]
     pub fn detach(mut self) -> u32 {

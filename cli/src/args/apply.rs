@@ -15,6 +15,16 @@ pub(crate) struct ApplyArgs {
     /// Check the documents and their references, and change nothing.
     #[arg(long)]
     pub(crate) dry_run: bool,
+    /// Show how the documents differ from those in the cluster, and change nothing.
+    #[arg(long)]
+    pub(crate) diff: bool,
+    /// Also delete every task, channel and connection of the cluster that the directory neither declares
+    /// nor uses. Asks first.
+    #[arg(long)]
+    pub(crate) prune: bool,
+    /// Confirm what --prune deletes.
+    #[arg(short, long, requires = "prune")]
+    pub(crate) yes: bool,
     #[command(flatten)]
     pub(crate) tasks: TaskOptions,
 }
@@ -34,6 +44,9 @@ pub(crate) struct TaskOptions {
     /// Also start or resume each applied task.
     #[arg(long)]
     pub(crate) start: bool,
+    /// Also start each applied task that has never run. Paused and failed tasks stay as they are.
+    #[arg(long, conflicts_with = "start")]
+    pub(crate) start_new: bool,
     /// Wait until each started task reaches a phase; defaults to Synchronizing.
     #[arg(long, value_name = "PHASE", num_args = 0..=1, require_equals = true, default_missing_value = "Synchronizing")]
     pub(crate) wait: Option<Goal>,

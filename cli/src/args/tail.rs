@@ -17,6 +17,12 @@ pub(crate) struct TailArgs {
     /// Read only the target topics that match. Accepts `*` and `?`.
     #[arg(long, value_name = "PATTERN")]
     pub(crate) topic: Option<String>,
+    /// Show only records with this key, or with this value in a column of a JSON key.
+    #[arg(long, value_name = "TEXT")]
+    pub(crate) with_key: Option<String>,
+    /// Show the first records from an offset, from `PARTITION@OFFSET` or from a time, instead of the last.
+    #[arg(long, value_name = "START")]
+    pub(crate) from: Option<String>,
 }
 
 impl TailArgs {

@@ -162,12 +162,17 @@ pub(crate) enum TaskCommand {
   tidewire task translate mirror --reverse -o json < offsets.txt")]
     Translate(TranslateArgs),
     /// Show the state of tasks.
-    #[command(after_help = "Example:
-  tidewire task get orders -o json")]
+    #[command(after_help = "Examples:
+  tidewire task get orders -o json
+  tidewire task get orders --document > orders.yaml")]
     Get {
         /// Task names.
         #[arg(required = true, value_name = "NAME")]
         names: Vec<TaskName>,
+        /// Print the stored document, which `tidewire apply` accepts. An inline secret appears as `***`,
+        /// which keeps its value.
+        #[arg(long)]
+        document: bool,
     },
     /// Show the state of tasks with all their tables, their history and their document.
     #[command(after_help = "Example:

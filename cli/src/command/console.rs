@@ -6,7 +6,7 @@ use tidewire_tls::HttpsAcceptor;
 use tokio::runtime::Builder;
 
 use crate::args::Common;
-use crate::args::console::ConsoleArgs;
+use crate::args::console::{ConsoleArgs, DEFAULT_ADDRESS};
 use crate::process::{Signals, disable_core_dumps, runtime};
 use crate::target::Target;
 use crate::{connect, profile};
@@ -28,9 +28,25 @@ pub(super) fn run(args: ConsoleArgs, common: &Common) -> Result<(), Failure> {
     })
 }
 
+/// Binds a console at `listen`, or else at the default address, or else at a free port.
+pub(super) async fn bind_local(
+    listen: Option<String>,
+    target: &Target,
+    tls: impl Fn() -> Result<Option<HttpsAcceptor>, Failure>,
+) -> Result<Console, Failure> {
+    let at =
+        async |listen| bind(Settings { listen, tls: tls()?, ..Settings::default() }, target).await;
+    if listen.is_none()
+        && let Ok(console) = at(DEFAULT_ADDRESS.to_owned()).await
+    {
+        return Ok(console);
+    }
+    at(listen.unwrap_or_else(|| "127.0.0.1:0".to_owned())).await
+}
+
 /// Binds a console for `target`. It gets none of the target's credentials, which every visitor would
 /// share.
-pub(super) async fn bind(settings: Settings, target: &Target) -> Result<Console, Failure> {
+async fn bind(settings: Settings, target: &Target) -> Result<Console, Failure> {
     let (endpoints, ca) = (target.endpoints.clone(), target.ca.clone());
     let anonymous = Target { endpoints, ca, ..Target::default() };
     Console::bind(settings, connect::without_token(&anonymous, "console", None)?).await

@@ -78,7 +78,7 @@ fn translate(args: &ImportArgs, api: Option<&ConnectApi>) -> Result<Import, Fail
     tidewire_import::import(request).map_err(|problems| failure(&origin, &problems))
 }
 
-fn resolve(reference: &Reference<'_>) -> Option<String> {
+pub(super) fn resolve(reference: &Reference<'_>) -> Option<String> {
     let text = |path: &str| read_text(Path::new(path)).ok();
     match reference {
         Reference::Variable(name) => std::env::var(name).ok(),
@@ -142,7 +142,7 @@ async fn secrets(import: &Import, stores: bool, common: &Common) -> Result<(), F
     Ok(())
 }
 
-fn failure(origin: &str, problems: &[Problem]) -> Failure {
+pub(super) fn failure(origin: &str, problems: &[Problem]) -> Failure {
     let failures = problems.iter().map(|it| {
         let object = match (it.line, it.path.as_str()) {
             (0, "") => origin.to_owned(),

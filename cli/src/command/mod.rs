@@ -11,11 +11,13 @@ mod console;
 mod dev;
 mod drill;
 mod import;
+mod init;
 mod man;
 mod membership;
 mod nodes;
 mod positions;
 mod profile;
+mod run;
 mod secret;
 mod server;
 mod setup;
@@ -41,6 +43,8 @@ use crate::process;
 pub(crate) fn run(command: Command, common: &Common) -> Result<(), Failure> {
     let format = common.output;
     match command {
+        Command::Init(args) => block_on(init::run(args, format)),
+        Command::Run(args) => run::run(&args, common),
         Command::Coordinator(args) => server::coordinator(&args),
         Command::Node(args) => server::node(&args),
         Command::Console(args) => console::run(args, common),

@@ -1,16 +1,16 @@
 //! Implements `tidewire coordinator` and `tidewire node`.
 
 mod config;
-mod enroll;
+pub(super) mod enroll;
 
 use tidewire_client::{Exit, Failure};
-use tidewire_node::NodeConfig;
+use tidewire_node::{Node, NodeConfig};
 use tidewire_shared::{Fault, FaultKind};
 use tidewire_tls::TlsMode;
 use tokio::runtime::Builder;
 
 use self::config::missing;
-pub(super) use self::config::settings;
+pub(super) use self::config::{settings, settings_with_defaults};
 use crate::args::server::{CoordinatorArgs, NodeArgs, ProcessArgs};
 use crate::parent_watchdog;
 use crate::process::{Signals, disable_core_dumps, runtime};
@@ -43,7 +43,8 @@ pub(super) fn node(args: &NodeArgs) -> Result<(), Failure> {
     for endpoint in config.coordinators.iter_mut().filter(|it| !it.contains("://")) {
         endpoint.insert_str(0, if dials_tls { "https://" } else { "http://" });
     }
-    tidewire_node::run_blocking(config).map_err(|fault| exit_failure(fault, &args.process))
+    let result = Node::new(config, Vec::new())?.run_blocking(Box::pin(std::future::pending()));
+    result.map_err(|fault| exit_failure(fault, &args.process))
 }
 
 /// Converts the error that stopped a server. `Fenced` means that it was removed or revoked, for

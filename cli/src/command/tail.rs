@@ -13,17 +13,20 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) async fn run(client: &Client, args: TailArgs, format: Format) -> Result<(), Failure> {
     let object = format!("task {}", args.name);
+    let [key, start] = [&args.with_key, &args.from].map(|it| it.as_deref().unwrap_or_default());
     let mut request = TailTaskRequest {
         name: args.name.to_string(),
         topic: args.topic.clone().unwrap_or_default(),
         limit: args.records,
+        search: tidewire_client::record::search(key, start)?,
         ..TailTaskRequest::default()
     };
     let mut page = client.call(&object, request.clone(), Admin::tail_task).await?;
     if page.records.is_empty() && args.records > 0 && format != Format::Json {
         let topics = args.topic.as_deref().unwrap_or("its target topics");
         let next = if args.follow { "waiting for new ones" } else { "use -f to wait for new ones" };
-        note(&format!("{object} has no delivered records in {topics}; {next}"));
+        let which = if request.search.is_some() { "such" } else { "delivered" };
+        note(&format!("{object} has no {which} records in {topics}; {next}"));
     }
     loop {
         page.warnings.iter().for_each(|warning| warn(format, warning));

@@ -38,7 +38,7 @@ use crate::output::task::{TaskView, state_table, tables, task_list, task_table};
 use crate::output::{Format, print, print_json, progress, write};
 
 /// Timeout for prechecks and deletions, which contact servers that may be slow or unreachable.
-const WORK_TIMEOUT: Duration = Duration::from_secs(120);
+pub(super) const WORK_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(super) async fn run(
     client: &Client,
@@ -80,13 +80,7 @@ pub(super) async fn run(
             show_state(repair::dismiss(client, args, format).await?, format)
         }
         TaskCommand::Move(args) => show(relocate(client, args).await?, format),
-        TaskCommand::Indicators { name } => {
-            let request = pb::GetTaskRequest { name: name.to_string() };
-            let response =
-                client.call(&object_name(&name), request, Admin::task_indicators).await?;
-            let view = IndicatorsView::new(name.as_str(), response);
-            print(format, &view, |_| indicators_table(&view))
-        }
+        TaskCommand::Indicators { name } => indicators(client, &name, format).await,
         TaskCommand::History { name } => {
             let view = history(client, &name).await?;
             print(format, &view, |_| history_table(&view))
@@ -98,7 +92,11 @@ pub(super) async fn run(
         TaskCommand::Compare { name, period } => compare::run(client, &name, period, format).await,
         TaskCommand::Cutover(args) => cutover::run(client, args, format).await,
         TaskCommand::Translate(args) => translate::run(client, args, format).await,
-        TaskCommand::Get { names } => {
+        TaskCommand::Get { names, document: true } => {
+            let format = if format == Format::Json { format } else { Format::Yaml };
+            for_each(&names, format, async |it| show_document(client, it, format).await).await
+        }
+        TaskCommand::Get { names, document: false } => {
             for_each(&names, format, async |it| show(wait::get(client, it).await?, format)).await
         }
         TaskCommand::Describe { names } => {
@@ -173,10 +171,22 @@ async fn relocate(client: &Client, args: RelocateArgs) -> Result<pb::Task, Failu
     Ok(response.task.unwrap_or_default())
 }
 
+async fn indicators(client: &Client, name: &TaskName, format: Format) -> Result<(), Failure> {
+    let request = pb::GetTaskRequest { name: name.to_string() };
+    let response = client.call(&object_name(name), request, Admin::task_indicators).await?;
+    let view = IndicatorsView::new(name.as_str(), response);
+    print(format, &view, |_| indicators_table(&view))
+}
+
 async fn history(client: &Client, name: &TaskName) -> Result<HistoryView, Failure> {
     let request = pb::GetTaskRequest { name: name.to_string() };
     let response = client.call(&object_name(name), request, Admin::task_history).await?;
     Ok(HistoryView::new(name.as_str(), response))
+}
+
+async fn show_document(client: &Client, name: &TaskName, format: Format) -> Result<(), Failure> {
+    let spec: TaskSpec = required("spec", wait::get(client, name).await?.spec)?;
+    print(format, &Explained::new(&spec), |_| String::new())
 }
 
 async fn describe(client: &Client, name: &TaskName, format: Format) -> Result<(), Failure> {

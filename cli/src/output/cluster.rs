@@ -67,6 +67,7 @@ pub(crate) struct NodeView {
     supported_version: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
     rack: Option<String>,
+    ip_addresses: Vec<String>,
 }
 
 impl From<pb::Node> for NodeView {
@@ -82,6 +83,7 @@ impl From<pb::Node> for NodeView {
             pid: node.pid,
             supported_version: node.supported_version,
             rack: node.rack,
+            ip_addresses: node.ip_addresses,
         }
     }
 }
@@ -184,6 +186,7 @@ pub(crate) fn node_table(nodes: &[NodeView], wide: bool) -> String {
         .column_if(wide, "PID", |it| &it.pid)
         .column_if(wide, "SUPPORTS", |it| version(it.supported_version))
         .column_if(nodes.iter().any(|it| it.rack.is_some()), "RACK", |it| or_dash(it.rack.clone()))
+        .column("IP", |it| or_dash(Some(it.ip_addresses.join(","))))
         .render_or("no nodes")
 }
 

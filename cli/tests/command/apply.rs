@@ -148,7 +148,8 @@ fn files_under(path: PathBuf) -> Vec<PathBuf> {
 
 #[test]
 fn examples_pass_a_dry_run_without_warnings() {
-    let files = files_under(Path::new(ROOT).join("examples"));
+    let mut files = files_under(Path::new(ROOT).join("examples"));
+    files.retain(|file| !file.ends_with("README.md"));
     let (output, calls) =
         apply(&files.iter().map(PathBuf::as_path).collect::<Vec<_>>(), &["--dry-run", "--start"]);
     assert_eq!((code(&output), &*stderr(&output), calls.len()), (0, "", 0));

@@ -141,12 +141,18 @@ fn text_of(value: &Value) -> String {
     }
 }
 
-/// Splits a list at commas, including full-width ones, except inside double quotes.
+/// Splits a list at commas, including full-width ones, except inside double quotes and the brackets of a
+/// regular expression.
 fn entries(text: &str) -> Vec<&str> {
-    let mut is_quoted = false;
+    let (mut is_quoted, mut depth) = (false, 0_usize);
     let is_separator = |c| {
         is_quoted ^= c == '"';
-        !is_quoted && matches!(c, ',' | '，' | '\n')
+        match c {
+            '{' | '[' | '(' if !is_quoted => depth += 1,
+            '}' | ']' | ')' if !is_quoted => depth = depth.saturating_sub(1),
+            _ => {}
+        }
+        !is_quoted && depth == 0 && matches!(c, ',' | '，' | '\n')
     };
     text.split(is_separator).map(str::trim).filter(|entry| !entry.is_empty()).collect()
 }
@@ -165,4 +171,14 @@ fn offsets(text: &str) -> Option<Value> {
         topics.entry(topic).or_insert(Value::Null)[partition] = offset.parse::<i64>().ok()?.into();
     }
     Some(topics.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn commas_of_an_expression_separate_nothing() {
+        assert_eq!(entries(r#"card\d{1,3}, "a,b"，[x,y]"#), [r"card\d{1,3}", "\"a,b\"", "[x,y]"]);
+    }
 }

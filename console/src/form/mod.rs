@@ -84,7 +84,9 @@ impl Field {
             .condition(&self.path)
             .is_some_and(|(on, values)| on == "password" && values != params.all(&on));
         // An untouched field keeps its value, even one that the control cannot express.
-        if self.control == Control::Fixed || is_hidden || (input == shown && !is_missing) {
+        let is_untouched = input.chosen == shown.chosen
+            && [&*shown.text, shown.text.trim()].contains(&&*input.text);
+        if self.control == Control::Fixed || is_hidden || (is_untouched && !is_missing) {
             return;
         }
         let changes_form =

@@ -209,6 +209,7 @@ fn node(
     now_ms: u64,
 ) -> pb::Node {
     let last_seen_ms = observed.session(node.name()).map(|session| session.last_heartbeat_ms);
+    let location = observed.session(node.name()).map(|it| it.location.clone()).unwrap_or_default();
     pb::Node {
         name: node.name().to_string(),
         address: node.host().to_owned(),
@@ -219,7 +220,8 @@ fn node(
         version: node.version().to_owned(),
         supported_version: observed.session(node.name()).map(|it| it.supported_version),
         pid: node.pid(),
-        rack: observed.session(node.name()).and_then(|it| it.rack.clone()),
+        rack: location.rack,
+        ip_addresses: location.ip_addresses,
     }
 }
 

@@ -15,6 +15,7 @@ use tidewire_shared::{Acknowledgement, Fault, FaultKind, NodeName, SnapshotReque
 use super::observation::{wire_generation, wire_hint};
 use super::term::{Purpose, Term};
 use super::work::step_order;
+use crate::restore::output_digest;
 use crate::vault::Vault;
 
 /// Time allowed for a new session to open its work stream.
@@ -130,6 +131,7 @@ fn message((state, vault): SpecContext<'_>, directive: &Directive) -> Result<Mes
                     task_created_at_ms: task.created_at_ms(),
                     revision: *revision,
                     shard_count: *count,
+                    output_digest: output_digest(task.spec()),
                 }),
                 backup_at_ms: state.restored().unwrap_or_default().backup_at_ms,
                 unstarted_task_ids: state

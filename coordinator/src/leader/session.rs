@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use tidewire_coordinator_core::state::activity::Reading;
 use tidewire_coordinator_core::{
-    ClusterState, Command, CommandKind, DrainCause, NodeRegistration, Rejection, ShardObservation,
-    admit, may_renew,
+    ClusterState, Command, CommandKind, DrainCause, Location, NodeRegistration, Rejection,
+    ShardObservation, admit, may_renew,
 };
 use tidewire_proto::convert::{ConvertError, optional, parsed};
 use tidewire_proto::node::v1::to_node::Message;
@@ -69,7 +69,7 @@ impl Leader {
         &self,
         node: NodeRegistration,
         supported_version: u32,
-        rack: Option<String>,
+        location: Location,
     ) -> Result<(SessionKey, Inbox<ToNode>), OpenError> {
         let (name, instance) = (node.name.clone(), node.instance);
         self.check_admission(&name, instance)?;
@@ -95,7 +95,7 @@ impl Leader {
         let term = term.as_mut().ok_or(OpenError::NotLeader)?;
         let serial = term.next_serial();
         term.observed.session_opened(name.clone(), instance, supported_version, clock::mono_ms());
-        term.observed.set_rack(&name, rack);
+        term.observed.set_location(&name, location);
         term.sessions.insert(name.clone(), Outbox { serial, instance, sender });
         tracing::info!(node = %name, "session opened");
         self.wake();

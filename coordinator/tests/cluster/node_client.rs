@@ -91,7 +91,7 @@ async fn open_as(
         version: "0.1.0".to_owned(),
         host: "127.0.0.1".to_owned(),
         pid: 1,
-        rack: String::new(),
+        ..Register::default()
     };
     let first = FromNode { message: Some(Message::Register(register)) };
     to_leader.send(first).await.expect("channel is open");

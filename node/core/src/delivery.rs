@@ -17,5 +17,6 @@ pub mod obstacles;
 pub mod pacing;
 pub mod send_queue;
 pub mod startup;
+pub mod succession;
 pub mod throttle;
 pub mod transaction;

@@ -18,6 +18,7 @@ pub mod drill;
 pub mod facts;
 pub mod precheck;
 pub mod record_batch;
+pub mod record_key;
 pub mod record_merge;
 pub mod rehearsal;
 mod varint;

@@ -8,8 +8,8 @@ use tidewire_shared::{Fault, FaultKind, Remedy};
 
 use crate::side::Side;
 use crate::text::{
-    broker_of, is_certificate_alert, is_connection_rate_limit, normalize_message,
-    parse_connection_error,
+    broker_of, is_certificate_alert, is_connection_rate_limit, is_sasl_unexpected,
+    normalize_message, parse_connection_error,
 };
 
 /// An error of a broker or a client.
@@ -72,6 +72,14 @@ impl KafkaError {
             Side::Source => {
                 (source_kind_of(self.code), source_remedy_of(self.code, "TOPIC/PARTITION"))
             }
+        };
+        let remedy = match is_sasl_unexpected(self.code, &self.text) {
+            true => Remedy::from(format!(
+                "this listener has no SASL: use the port of one that has, or set {}.protocol to \
+                 plaintext or ssl",
+                side.key("security")
+            )),
+            false => remedy,
         };
         let fault = match parse_connection_error(self.code, &self.text) {
             Some((broker, detail)) => {

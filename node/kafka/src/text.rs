@@ -53,6 +53,11 @@ pub(crate) fn is_connection_rate_limit(text: &str) -> bool {
     text.contains("Too many connects")
 }
 
+/// Whether a broker has answered the SASL handshake as a listener without SASL does.
+pub(crate) fn is_sasl_unexpected(code: Code, text: &str) -> bool {
+    code == Code::IllegalSASLState || text.contains("Request not valid in current SASL state")
+}
+
 /// Extracts `host:port` from a librdkafka message of the form `ssl://host:port/bootstrap: text`.
 pub(crate) fn broker_of(text: &str) -> &str {
     let name = text.split_once("://").map_or(text, |(_, rest)| rest);

@@ -189,7 +189,7 @@ fn tables_statement() -> String {
             ORDER BY k.place), \
       (SELECT x.relname::text FROM pg_index i JOIN pg_class x ON x.oid = i.indexrelid \
        WHERE i.indrelid = c.oid AND i.indisreplident LIMIT 1), \
-      size.bytes::int8, size.rows::int8 \
+      size.bytes::int8, size.rows::int8, pg_has_role(c.relowner, 'USAGE') \
     FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
     CROSS JOIN LATERAL ( \
       SELECT sum(CASE WHEN (SELECT count(*) FROM pg_class WHERE relkind = 'r') <= {MEASURED_MAX} \
@@ -237,6 +237,7 @@ fn table(row: &tokio_postgres::Row) -> Result<TableRow, Fault> {
         identity,
         kind,
         may_select: row.value(4)?,
+        is_owned: row.value(9)?,
         bytes: row.value::<Option<i64>>(7)?.map_or(0, count),
         rows: row.value::<Option<i64>>(8)?.map(count),
     })

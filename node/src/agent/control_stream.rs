@@ -79,14 +79,13 @@ fn registration(agent: &Agent) -> pb::Register {
         host: host(),
         pid: std::process::id(),
         rack: agent.config.rack.clone().unwrap_or_default(),
+        ip_addresses: crate::addresses::local(),
     }
 }
 
 /// Returns the host name, for display only.
 fn host() -> String {
-    std::fs::read_to_string("/proc/sys/kernel/hostname")
-        .map(|name| name.trim().to_owned())
-        .unwrap_or_default()
+    rustix::system::uname().nodename().to_string_lossy().into_owned()
 }
 
 fn redirect_or_error(status: &Status) -> Result<SessionEnd, String> {

@@ -202,7 +202,7 @@ fn omit_irrelevant_tables(
 }
 
 /// Returns the topics that a task writes to, including those for dead letters and schema changes.
-fn topics(spec: &PostgresTask, tables: &[ResolvedTable]) -> BTreeSet<String> {
+pub(super) fn topics(spec: &PostgresTask, tables: &[ResolvedTable]) -> BTreeSet<String> {
     let topics = tables
         .iter()
         .filter(|table| table.has_topic())

@@ -19,7 +19,7 @@ use crate::runtime::target::REQUEST_TIMEOUT;
 
 const DETAILS: &str = "map/";
 /// A cutover stores each map once more, complete, and under a key that no shard writes.
-const CUTOVER: &str = "cutover/";
+pub(super) const CUTOVER: &str = "cutover/";
 
 /// The map of a partition, and the topic to which it leads.
 #[derive(Clone, Debug)]

@@ -116,8 +116,8 @@ fn decode(own_cluster: &ClusterId, scanned: &ScannedPosition) -> Option<PriorRec
     })
 }
 
-fn from_wire(lineage: Option<pb::Lineage>) -> Lineage {
-    let pb::Lineage { restored_at_ms, task_created_at_ms, revision, shard_count } =
+pub(crate) fn from_wire(lineage: Option<pb::Lineage>) -> Lineage {
+    let pb::Lineage { restored_at_ms, task_created_at_ms, revision, shard_count, .. } =
         lineage.unwrap_or_default();
     Lineage { restored_at_ms, task_created_at_ms, revision, shard_count }
 }

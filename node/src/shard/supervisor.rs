@@ -11,6 +11,7 @@ use tokio_util::sync::CancellationToken;
 use super::ReportBoard;
 use super::backoff::Backoff;
 use super::start::{self, Parts};
+use crate::addresses;
 use crate::arbiters::Arbiters;
 use crate::cdc::state::CdcState;
 use crate::clock::{mono_ms, now_ms};
@@ -244,9 +245,11 @@ impl Supervisor {
         first.or_else(|| last.map(|fault| self.meter.with_blocking_cause(fault)))
     }
 
-    /// Adds the node name to node-local errors, and the task name to the commands in the remedy.
+    /// Adds the node's name or addresses where they matter, and the task name to the commands in the remedy.
     fn with_names(&self, fault: Fault) -> Fault {
-        fault.on_node(&self.context.node).of_task(self.assignment.spec.name())
+        addresses::add_to_fault(fault)
+            .on_node(&self.context.node)
+            .of_task(self.assignment.spec.name())
     }
 }
 

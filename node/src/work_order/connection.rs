@@ -12,6 +12,7 @@ use tidewire_shared::connection::{
 use tidewire_shared::spec::PostgresSource;
 use tidewire_shared::{Connection, Fault, NodeName};
 
+use crate::addresses;
 use crate::clock::now_ms;
 use crate::runtime::target::blocking;
 use crate::runtime::work_order::invalid;
@@ -20,7 +21,7 @@ use crate::runtime::work_order::invalid;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The `application_name` of these PostgreSQL sessions.
-const APPLICATION_NAME: &str = "tidewire-connection";
+pub(crate) const APPLICATION_NAME: &str = "tidewire-connection";
 
 /// Used if the connection specifies no database.
 const DEFAULT_DATABASE: &str = "postgres";
@@ -30,7 +31,7 @@ pub(super) async fn test(
     node: &NodeName,
     work: pb::ConnectionWork,
 ) -> Result<ConnectionTest, Fault> {
-    let (hosts, privileges) = match parse(work)?.endpoint {
+    let (mut hosts, privileges) = match parse(work)?.endpoint {
         Endpoint::Postgres(endpoint) => {
             let source = source(&endpoint)?;
             let hosts = tidewire_postgres::discover::try_hosts(&source).await;
@@ -43,6 +44,9 @@ pub(super) async fn test(
         }
         Endpoint::Kafka(endpoint) => blocking(move || test_kafka(&endpoint)).await?,
     };
+    for host in &mut hosts {
+        host.fault = host.fault.take().map(addresses::add_to_fault);
+    }
     Ok(ConnectionTest { node: node.to_string(), at_ms: now_ms(), hosts, rights: privileges })
 }
 

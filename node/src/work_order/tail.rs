@@ -23,6 +23,7 @@ use super::readers::Readers;
 use crate::runtime::work_order::{parse, parse_rules};
 use page::PageReader;
 use tidewire_node_core::copy::SourceTopic;
+use tidewire_node_core::record_key::WantedKey;
 
 const PARTITIONS_MAX: usize = 1_000;
 const METADATA_TIMEOUT: Duration = Duration::from_secs(10);
@@ -50,14 +51,23 @@ fn read_page(order: Tail) -> Result<pb::TailTaskResponse, Fault> {
         !request.topic.is_empty() || heartbeats.is_none_or(|it| it.topic != topic.name)
     });
 
-    let partitions = select_partitions(&listed, &request.topic)?;
-    let reader = PageReader::new(&settings, &topics, &partitions, request.limit as usize);
-    let mut page = match &request.cursor {
-        Some(cursor) => reader.after(cursor)?,
-        None => reader.last()?,
+    let search = request.search.clone().unwrap_or_default();
+    let mut partitions = select_partitions(&listed, &request.topic)?;
+    partitions.retain(|(_, number)| search.partition.is_none_or(|wanted| wanted == *number));
+    let key = search.key.as_deref().map(WantedKey::new);
+    let reader = PageReader::new(&settings, &topics, &partitions, request.limit as usize, key);
+    let mut page = match (&request.cursor, search.start) {
+        (Some(cursor), _) => reader.after(cursor)?,
+        (None, Some(start)) => reader.after(&reader.cursor_at(start)?)?,
+        (None, None) => reader.last()?,
     };
+    page.has_searched = request.search.is_some();
     if listed.is_empty() && request.cursor.is_none() {
-        page.warnings.push(format!("found no target topic; if one exists, {ACL_REMEDY}"));
+        page.warnings.push(format!(
+            "found no target topic; the task creates none before it has started, which `tidewire task get {}` \
+             shows. If one exists, {ACL_REMEDY}",
+            spec.name()
+        ));
     }
     if let Some(task) = spec.as_postgres() {
         let reader = reader_for(task.format.kind);
@@ -108,6 +118,7 @@ fn decode_binary(reader: &dyn RecordReader, record: &mut pb::Record) {
         before: columns(change.before),
         after: columns(change.after),
         statement: change.statement,
+        is_snapshot: reader.is_snapshot(bytes),
     }));
 }
 
@@ -125,6 +136,7 @@ fn decode_json(reader: &dyn RecordReader, record: &pb::Record) -> Option<pb::Row
         table: change.table.into_owned(),
         before: columns(change.before),
         after: columns(change.after),
+        is_snapshot: reader.is_snapshot(bytes),
         ..pb::RowChange::default()
     })
 }

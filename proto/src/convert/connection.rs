@@ -16,7 +16,7 @@ map_message!(AccountPrivilege => pb::Right { name, granted, remark });
 map_message!(Discovery => pb::Discovery { databases, database, tables, topics, truncated });
 map_message!(DatabaseRow => pb::DatabaseRow { name, bytes, may_connect });
 map_message!(TableRow => pb::TableRow {
-    schema, name, key, identity, keyed, kind, bytes, rows, may_select,
+    schema, name, key, identity, keyed, kind, bytes, rows, may_select, is_owned,
 });
 map_message!(ColumnRow => pb::ColumnRow { name, data_type as r#type, key });
 map_message!(TopicRow => pb::TopicRow { name, partitions, replicas, internal, rights });

@@ -102,6 +102,7 @@ fn released_keys_and_names_are_unchanged() {
 #[test]
 fn lineage_is_read_whole() {
     let lineage = Some(Lineage {
+        output_digest: 0,
         restored_at_ms: 1_790_000_000_500,
         task_created_at_ms: 1_780_000_000_000,
         revision: 4,

@@ -234,7 +234,7 @@ impl Client {
                 format_args!("no coordinator is listening at {}", self.names),
             )
             .remedy(
-                "start a coordinator, or point --endpoint or TIDEWIRE_ENDPOINT at a running one",
+                "start `tidewire run -f FILE` or a coordinator, or point --endpoint or TIDEWIRE_ENDPOINT at a running one",
             ),
         }
     }

@@ -1,9 +1,11 @@
 //! The properties of Kafka's Java clients.
 
 use serde_json::{Value, json};
+use tidewire_document::Problem;
 
-use crate::login;
+use crate::file::{self, Configuration};
 use crate::translation::Translation;
+use crate::{Import, Request, Resolver, document, login, problem};
 
 pub(crate) const TUNING: &str = "they tune Kafka's Java client";
 
@@ -16,6 +18,33 @@ pub(crate) fn is_connection_setting(name: &str) -> bool {
 pub(crate) fn brokers(list: &str) -> Vec<String> {
     let entries = list.split([',', ' ']).filter(|it| !it.is_empty());
     entries.map(|it| it.split_once("://").map_or(it, |(_, address)| address).to_owned()).collect()
+}
+
+/// Translates a client's properties file, such as Kafka's tools take with `--command-config`, into the
+/// `security` of a document that connects to `brokers`. Passwords are inline. Returns null for plaintext.
+///
+/// # Errors
+/// Each property that a task cannot reproduce.
+pub fn client_security(
+    text: &str,
+    brokers: &str,
+    resolver: Resolver<'_>,
+) -> Result<Value, Vec<Problem>> {
+    let Some(Configuration::Worker(mut properties)) =
+        file::read(text).map_err(|it| vec![it])?.pop()
+    else {
+        let remedy = "use a file with security.protocol and the sasl. and ssl. properties";
+        return Err(vec![problem("", "is not the properties of a Kafka client", remedy)]);
+    };
+    properties.retain(|name, _| is_connection_setting(name));
+    properties.insert("bootstrap.servers".to_owned(), brokers.to_owned());
+    let mut import = Import::default();
+    let request = Request { resolver: Some(resolver), ..Request::default() };
+    let mut translation = Translation::new(properties, request, &mut import);
+    translate(&mut translation, "", "source");
+    let mut security = translation.document.get("source.security").clone();
+    document::fill(&mut security, &import.secrets);
+    if import.problems.is_empty() { Ok(security) } else { Err(import.problems) }
 }
 
 /// Translates the client whose properties start with `prefix` into the section `side`.

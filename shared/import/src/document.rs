@@ -71,7 +71,7 @@ impl TaskDocument {
     }
 }
 
-fn fill(value: &mut Value, secrets: &BTreeMap<String, NewSecret>) {
+pub(crate) fn fill(value: &mut Value, secrets: &BTreeMap<String, NewSecret>) {
     let known = value["secret"].as_str().and_then(|name| secrets.get(name)?.value.as_ref());
     match (known, value) {
         (Some(secret), value) => *value = json!({"value": secret.expose()}),

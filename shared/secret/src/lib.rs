@@ -55,7 +55,10 @@ impl Reader {
             ),
             Refusal::Unset => (
                 format!("is not set on this {role}, or is not UTF-8"),
-                format!("set the variable on {required_on}"),
+                format!(
+                    "set the variable in the environment of {required_on}, and restart it; the \
+                     {role} reads it, not the shell in which you apply the document"
+                ),
             ),
             Refusal::Unreadable(kind) => (
                 format!("cannot be read on this {role}: {kind}"),

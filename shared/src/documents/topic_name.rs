@@ -40,6 +40,19 @@ pub fn sanitize(name: &str) -> String {
     name.chars().map(|it| if is_legal(it) { it } else { '_' }).collect()
 }
 
+/// Proposes a topic template for a table whose name has characters outside ASCII, of which the default
+/// topic keeps only the number. Each becomes `_u` and its code point, as with Debezium's `avro_unicode`.
+#[must_use]
+pub fn propose(schema: &str, table: &str) -> Option<String> {
+    let name = format!("{schema}.{table}");
+    let spell = |it: char| match it.is_ascii() {
+        true => sanitize(&it.to_string()),
+        false => format!("_u{:04x}", u32::from(it)),
+    };
+    (!name.is_ascii())
+        .then(|| format!("{{database}}.{}", String::from_iter(name.chars().map(spell))))
+}
+
 /// Checks that Kafka accepts `name`.
 ///
 /// # Errors
@@ -77,6 +90,13 @@ mod tests {
             assert_eq!(check(name), Err(InvalidName::IllegalCharacter), "{name}");
         }
         assert_eq!(check(&"x".repeat(MAX_LENGTH + 1)), Err(InvalidName::TooLong));
+    }
+
+    #[test]
+    fn names_of_equal_length_get_distinct_topics() {
+        assert_eq!(propose("public", "订单").unwrap(), "{database}.public._u8ba2_u5355");
+        assert_eq!(propose("public", "客户 2").unwrap(), "{database}.public._u5ba2_u6237_2");
+        assert_eq!(propose("public", "order items"), None);
     }
 
     #[test]

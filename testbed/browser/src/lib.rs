@@ -151,10 +151,16 @@ impl Browser {
     }
 
     /// Checks that every control has a label and every ID is unique. If `TIDEWIRE_SCREENSHOTS` names
-    /// a directory, also saves the page there in both themes and two widths.
+    /// a directory, also saves the page there in both themes and two widths. If `TIDEWIRE_AXE` names the
+    /// script of axe-core, also checks its rules.
     pub fn inspect(&self, name: &str) -> Result<()> {
         let defects = self.run("return defects()", &[])?;
         ensure!(defects == json!([]), "{name}: {defects}");
+        if let Some(axe) = env::var_os("TIDEWIRE_AXE") {
+            let script = fs::read_to_string(axe)? + ";\nreturn violations(window.axe)";
+            let violations = self.run(&script, &[])?;
+            ensure!(violations == json!([]), "{name}: {violations}");
+        }
         let Some(folder) = env::var_os("TIDEWIRE_SCREENSHOTS").map(PathBuf::from) else {
             return Ok(());
         };

@@ -1,5 +1,5 @@
 // Precedes every script that the tests run in a page.
-/* exported control, defects */
+/* exported control, defects, violations */
 
 /** @returns {Element[]} */
 function controls() {
@@ -30,4 +30,13 @@ function defects() {
   const unlabelled = controls().filter((it) => !labelOf(it));
   const repeated = [...document.querySelectorAll("[id]")].filter((it) => document.getElementById(it.getAttribute("id") ?? "") !== it);
   return [...unlabelled, ...repeated].map((it) => it.outerHTML.slice(0, 200));
+}
+
+/**
+ * Returns each rule of axe-core that the page breaks, with the first elements that do.
+ * @param {{run(): Promise<{violations: {id: string, nodes: {html: string}[]}[]}>}} axe
+ */
+async function violations(axe) {
+  const results = await axe.run();
+  return results.violations.map((it) => [it.id, ...it.nodes.slice(0, 3).map((node) => node.html.slice(0, 200))]);
 }

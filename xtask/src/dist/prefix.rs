@@ -10,12 +10,13 @@ use tidewire_testbed::process;
 use crate::cargo;
 
 /// Files and directories of the repository, and where they are installed.
-const COPIES: [(&str, &str); 9] = [
+const COPIES: [(&str, &str); 10] = [
     (
         "docker/systemd/tidewire-coordinator.service",
         "lib/systemd/system/tidewire-coordinator.service",
     ),
     ("docker/systemd/tidewire-node.service", "lib/systemd/system/tidewire-node.service"),
+    ("docker/systemd/tidewire-run.service", "lib/systemd/system/tidewire-run.service"),
     ("docker/monitoring", "share/tidewire/monitoring"),
     ("proto/tidewire", "share/tidewire/proto/tidewire"),
     ("examples", "share/doc/tidewire/examples"),

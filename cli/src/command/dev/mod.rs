@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use serde::Serialize;
 use tidewire_client::{Exit, Failure};
-use tidewire_console::{Console, Settings};
+use tidewire_console::Console;
 use tidewire_shared::drill::KILLED_EXIT_STATUS;
 
 use self::child::Child;
@@ -17,7 +17,6 @@ use self::credentials::Credentials;
 use self::plan::Plan;
 use super::cluster::status;
 use super::console;
-use crate::args::console::DEFAULT_ADDRESS;
 use crate::args::server::DevArgs;
 use crate::cert_dir::{ADMIN_DIR, ADMIN_TOKEN};
 use crate::connect;
@@ -96,17 +95,8 @@ async fn bind_console(plan: &Plan, port: Option<u16>) -> Result<Console, Failure
     let credentials = plan.credentials.as_ref();
     let ca = credentials.map(|it| it.ca.clone());
     let target = Target { endpoints: plan.endpoints.clone(), ca, ..Target::default() };
-    let bind = async |listen: String| {
-        let tls =
-            credentials.map(|it| it.for_console(&plan.dir.join("tls/console"))).transpose()?;
-        console::bind(Settings { listen, tls, ..Settings::default() }, &target).await
-    };
-    if port.is_none()
-        && let Ok(console) = bind(DEFAULT_ADDRESS.to_owned()).await
-    {
-        return Ok(console);
-    }
-    bind(format!("127.0.0.1:{}", port.unwrap_or(0))).await
+    let tls = || credentials.map(|it| it.for_console(&plan.dir.join("tls/console"))).transpose();
+    console::bind_local(port.map(|port| format!("127.0.0.1:{port}")), &target, tls).await
 }
 
 /// Reports the children that exited since the last poll, and restarts those that a drill killed.

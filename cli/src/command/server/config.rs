@@ -24,7 +24,19 @@ pub(crate) fn settings<T: DeserializeOwned>(
     file: Option<&Path>,
     flags: &impl Serialize,
 ) -> Result<T, Failure> {
+    settings_with_defaults(server, file, flags, &[])
+}
+
+/// Like [`settings`], with values for the top-level keys that the file omits.
+pub(crate) fn settings_with_defaults<T: DeserializeOwned>(
+    server: &str,
+    file: Option<&Path>,
+    flags: &impl Serialize,
+    defaults: &[(&str, Value)],
+) -> Result<T, Failure> {
     let mut settings = file.map_or_else(|| Ok(Settings::default()), read_file)?;
+    let omitted = defaults.iter().filter(|(key, _)| !settings.contains(key));
+    settings.merge(&omitted.cloned().collect(), "peers");
     // A peer without an address is an error.
     settings.merge(&to_value(server, flags)?, "peers");
     settings.read().map_err(|error| match (error, file) {

@@ -34,7 +34,7 @@ struct Applicant<'a> {
 }
 
 /// Enrolls the coordinator if necessary, and points `config` at its stored credentials.
-pub(super) fn coordinator(config: &mut Config, token: Option<&Token>) -> Result<(), Failure> {
+pub(crate) fn coordinator(config: &mut Config, token: Option<&Token>) -> Result<(), Failure> {
     let token_file = config.join_token_file.as_deref();
     let requested =
         is_requested(config.tls.as_ref(), config.cert_dir.as_deref(), token, token_file)?;
@@ -69,7 +69,7 @@ pub(super) fn coordinator(config: &mut Config, token: Option<&Token>) -> Result<
 }
 
 /// Enrolls the node if necessary, and points `config` at its stored credentials.
-pub(super) fn node(config: &mut NodeConfig, token: Option<&Token>) -> Result<(), Failure> {
+pub(crate) fn node(config: &mut NodeConfig, token: Option<&Token>) -> Result<(), Failure> {
     let (dir, token_file) = (config.cert_dir.as_deref(), config.join_token_file.as_deref());
     if is_requested(config.tls.as_ref(), dir, token, token_file)? {
         let dir = dir.ok_or_else(|| super::missing("node", "certDir"))?;

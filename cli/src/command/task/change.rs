@@ -20,7 +20,7 @@ pub(super) async fn request<R>(
 }
 
 /// Starts a task and waits for its precheck.
-pub(super) async fn start(
+pub(crate) async fn start(
     client: &Client,
     name: &TaskName,
     waive: WaiveArgs,
@@ -65,7 +65,7 @@ pub(crate) async fn apply(
     Ok((task, outcome))
 }
 
-/// Carries out `--start` for a task that was just applied. Without it, points out a failed task.
+/// Carries out `--start` or `--start-new` for a task that was just applied. Otherwise points out a failed task.
 pub(crate) async fn start_if_requested(
     client: &Client,
     name: &TaskName,
@@ -85,6 +85,8 @@ pub(crate) async fn start_if_requested(
             }
             _ => task,
         };
+    } else if options.start_new && is_unstarted(&task) {
+        task = start(client, name, WaiveArgs::default(), format).await?;
     } else if needs_resume(&task) {
         let resume = format!("tidewire task resume {name}");
         if options.wait.is_some() {
@@ -110,6 +112,13 @@ pub(crate) async fn wait_if_requested(
         Some(goal) => wait::until(client, name, goal.or(Phase::Synchronizing), format).await,
         None => Ok(task),
     }
+}
+
+/// Whether the task has never passed the precheck of a start.
+pub(crate) fn is_unstarted(task: &pb::Task) -> bool {
+    [Phase::NotStarted, Phase::PrecheckFailed, Phase::Ready]
+        .iter()
+        .any(|it| it.as_str() == task.phase)
 }
 
 /// Whether the task has failed. Applying a corrected document does not restart it.

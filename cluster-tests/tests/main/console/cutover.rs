@@ -52,12 +52,14 @@ fn console_pauses_verifies_and_cuts_over_topics() -> Result<()> {
     browser.wait_for("#cut-over-done", &task.target.bootstrap())?;
     assert_eq!(task.status()["heldTopics"], json!({"clicks": "cut_over"}));
     inspect(browser, "cutover-done")?;
+    assert!(!browser.offers("Check")?);
     assert!(!browser.text("#task")?.contains("All topics"));
 
     task.run("cutover --force");
     open("shards")?;
     browser.wait_for("#resume:not(.primary)", "Resume")?;
     browser.wait_for("#task", "All topics are cut over")?;
+    inspect(browser, "cutover-finished")?;
     open("records?topic=clicks")?;
     browser.wait_for(".record", "clicks 4")?;
     inspect(browser, "records-copy")

@@ -50,7 +50,12 @@ fn default_task_on_one_broker_shows_its_rows_as_text() -> Result<()> {
     assert_eq!(browser.text(".changed td:nth-child(2)")?, "existing");
     let command = browser.text("#consumer pre")?;
     assert!(command.contains(&broker.bootstrap()) && command.contains("read_committed"));
+    client.batch_execute("INSERT INTO orders VALUES (2, repeat('long ', 100))")?;
+    browser.wait_for(".folded summary", "long …")?;
     inspect(browser, "records")?;
+    browser.fill("Key", "7")?;
+    browser.click("Show")?;
+    browser.wait_for(".record:only-of-type .badge", "SNAPSHOT")?;
 
     (cluster, "first")
         .wait_for(|it| it["tables"][1]["inserts"] == 1 && it["tables"][1]["updates"] == 1);

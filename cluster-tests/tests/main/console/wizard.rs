@@ -65,6 +65,8 @@ fn choose_cdc_settings(browser: &Browser, odd_table: &str) -> Result<()> {
     browser.fill("Table name", "purchases")?;
     browser.fill("Name of note in records", "remark")?;
     browser.click("card")?;
+    browser.fill("Masked columns", "note")?;
+    browser.fill("Or keep characters", "2")?;
     inspect(browser, "wizard-columns")?;
     browser.click("Done")?;
     inspect(browser, "wizard-mapping")?;
@@ -180,8 +182,8 @@ fn postgres_task_is_created_repaired_modified_and_deleted() -> Result<()> {
     ))?;
     browser.wait_for("#records", "3")?;
     let expected = [
-        (json!("purchases"), json!({"id": 1, "remark": "old"})),
-        (json!("purchases"), json!({"id": 2, "remark": "new"})),
+        (json!("purchases"), json!({"id": 1, "remark": "ol"})),
+        (json!("purchases"), json!({"id": 2, "remark": "ne"})),
         (json!(ODD_TEXT), json!({"id": 3})),
     ];
     assert_eq!(after_images(cluster, "console-cdc"), expected);

@@ -32,6 +32,11 @@ fn shows_and_follows_only_committed_rows() -> Result<()> {
     let last =
         [1_099, 1_100].map(|id| format!(r#"INSERT tailed.public.t {{"id":"{id}","note":"x"}}"#));
     assert_eq!(contents(&task.run("tail -n 2")), last);
+    assert_eq!(contents(&task.run("tail --with-key 1099")), last[..1]);
+    let offset = &task.query("tail --with-key 1099")["offset"];
+    assert_eq!(contents(&task.run(&format!("tail --from 0@{offset}"))), last);
+    assert_mentions(&task.run("tail -n 1 --from 2020-01-01"), &["confidential"]);
+    task.exits("tail --from 2999-01-01", 0, &["has no such records"]);
 
     writer.begin()?;
     writer.send(name, &[ProducerRecord::value("not Avro")])?;

@@ -1,7 +1,7 @@
-//! Runs the shell blocks of docs/getting-started.md, and checks the task and the record in the README.
+//! Runs the shell blocks of docs/getting-started.md, and checks the task in the README.
 //!
-//! The `cargo` commands are replaced by their results: the shared test servers and the binary under
-//! test. The cluster uses a free port, so the test never reaches a developer's own `tidewire dev`.
+//! The shared test servers take the place of the first block. `tidewire run` uses free ports, so the test
+//! never reaches a developer's own.
 
 use std::fs;
 use std::process::Command;
@@ -11,45 +11,27 @@ use tidewire_cluster_tests::prelude::*;
 use tidewire_testbed::cluster::{binary, isolated_command};
 use tidewire_testbed::servers::{free_port, shell_exports};
 
-use super::text;
-
 const PAGE: &str = include_str!("../../../../docs/getting-started.md");
 const README: &str = include_str!("../../../../README.md");
 
-const PRELUDE: &str = r#"
-trap 'kill $(jobs -p) 2>/dev/null || true; wait' EXIT
-cargo() {
-    case "$*" in
-        "x servers up" | "x servers down") ;;
-        "x servers env") echo "$SERVERS_ENV" ;;
-        "build --package tidewire") install -D wrapper target/debug/tidewire ;;
-        *) echo "the test does not know: cargo $*" >&2; return 1 ;;
-    esac
-}
-"#;
-
-const WRAPPER: &str = r#"#!/bin/sh
-[ "$1" = dev ] && set -- "$@" --port "${TIDEWIRE_ENDPOINT##*:}"
-exec "$TIDEWIRE_BIN" "$@"
-"#;
+const PRELUDE: &str = "trap 'kill $(jobs -p) 2>/dev/null || true; wait' EXIT";
 
 fn blocks(page: &'static str, language: &str) -> Vec<&'static str> {
     let fence = format!("```{language}\n");
     page.split(&fence).skip(1).map(|rest| rest.split_once("```").unwrap().0).collect()
 }
 
-/// Asserts that `output` has each line of `sample`, apart from the digits of the time and the offset.
+/// Asserts that `output` has each line of `sample`, in which `…` stands for any text.
 #[track_caller]
-fn assert_tail_prints(output: &str, sample: &str) {
-    let normalize = |line: &str| {
-        let (time_and_offset, change) = line.split_once("  ")?;
-        let (time_and_partition, _) = time_and_offset.split_once('@')?;
-        let (time, partition) = time_and_partition.split_once(' ')?;
-        Some(format!("{} {partition} {change}", time.replace(char::is_numeric, "0")))
-    };
-    let printed = Vec::from_iter(output.lines().filter_map(normalize));
-    for line in sample.lines() {
-        assert!(printed.contains(&normalize(line).unwrap()), "{line} is not in {output}");
+fn assert_prints(output: &str, sample: &str) {
+    for expected in sample.lines() {
+        let is_match = |line: &str| {
+            expected
+                .split('…')
+                .try_fold(line, |rest, part| Some(rest.split_once(part)?.1))
+                .is_some()
+        };
+        assert!(output.lines().any(is_match), "{expected} is not in {output}");
     }
 }
 
@@ -65,29 +47,26 @@ fn task_of_the_readme_equals_the_example() {
 }
 
 #[test]
-fn commands_of_the_page_show_the_first_row() {
-    let database = postgres().create_database("getting_started").unwrap();
-    let directory = tempfile::tempdir().unwrap();
-    fs::write(directory.path().join("wrapper"), WRAPPER).unwrap();
-    let script = format!("{PRELUDE}{}", blocks(PAGE, "sh").concat());
+fn commands_of_the_page_show_the_first_row() -> Result<()> {
+    let (database, home) = (postgres().create_database("gettingstarted")?, tempfile::tempdir()?);
+    std::os::unix::fs::symlink(binary()?.canonicalize()?, home.path().join("tidewire"))?;
+    let page = |language| {
+        blocks(PAGE, language).into_iter().map(|it| it.replace("shop", &database.database))
+    };
+    let servers = shell_exports(Some(&database), &kafka().bootstrap());
+    let script = format!("{PRELUDE}\n{servers}\n{}", String::from_iter(page("sh").skip(1)));
+    let address = format!("127.0.0.1:{}", free_port()?);
     let output = Command::new("timeout")
         .args(["300", "bash", "-euxc", &script])
-        .current_dir(&directory)
+        .current_dir(&home)
         .env_clear()
-        .env("PATH", std::env::var_os("PATH").unwrap())
-        .env("TMPDIR", directory.path())
-        .env("SERVERS_ENV", shell_exports(Some(&database), &kafka().bootstrap()))
-        .env("TIDEWIRE_BIN", binary().unwrap().canonicalize().unwrap())
-        .env("TIDEWIRE_ENDPOINT", format!("http://127.0.0.1:{}", free_port().unwrap()))
-        .output()
-        .unwrap();
+        .env("PATH", format!("{}:{}", home.path().display(), std::env::var("PATH")?))
+        .env("HOME", home.path())
+        .envs([("TIDEWIRE_ENDPOINT", &address), ("TIDEWIRE_RUN_LISTEN", &address)])
+        .env("TIDEWIRE_RUN_CONSOLE_LISTEN", "127.0.0.1:0")
+        .output()?;
     let stdout = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success(), "{stdout}\n{}", String::from_utf8_lossy(&output.stderr));
-
-    let stdout = stdout.replace(&database.database, "shop");
-    assert_tail_prints(&stdout, &blocks(PAGE, "text").concat());
-    // The README's task has other addresses and another topic.
-    let task: Value = serde_saphyr::from_str(blocks(README, "yaml")[0]).unwrap();
-    let stdout = stdout.replace("tutorial.orders", text(&task["objects"][0]["topic"]));
-    assert_tail_prints(&stdout, blocks(README, "text")[0]);
+    assert_prints(&stdout, &String::from_iter(page("text")));
+    Ok(())
 }

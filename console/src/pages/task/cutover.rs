@@ -20,6 +20,7 @@ struct Cutover<'a> {
     /// Absent before the first check.
     response: Option<&'a CutOverTaskResponse>,
     topics: Vec<CutoverTopic<'a>>,
+    is_done: bool,
 }
 
 pub(crate) async fn cutover(cx: Arc<Context>) -> Page {
@@ -43,5 +44,6 @@ pub(crate) async fn cutover(cx: Arc<Context>) -> Page {
     };
     let (page, response) = (&Header::fetch(&cx).await?, response.as_ref());
     let topics = response.into_iter().flat_map(cutover_topics).collect();
-    page.render(&Cutover { page, request: &request, response, topics })
+    let is_done = response.is_some_and(|it| it.stage() == Stage::Done);
+    page.render(&Cutover { page, request: &request, response, topics, is_done })
 }

@@ -23,12 +23,14 @@ const RECORDS_SHOWN: u32 = 25;
 const RECORDS_SEARCHED: u32 = 1_000;
 /// Longer values are cut. `task tail` prints them whole.
 const VALUE_CHARS_MAX: usize = 2_000;
+/// Longer values show only this much until they are unfolded.
+const FOLDED_CHARS: usize = 120;
 
 #[derive(Template)]
 #[template(path = "task/records.html")]
 struct View<'a> {
     page: &'a Header<'a>,
-    /// The latest first.
+    /// The latest first, unless the user has chosen a start.
     records: Vec<Record>,
     warnings: Vec<String>,
     failure: Option<Failure>,
@@ -36,7 +38,8 @@ struct View<'a> {
     tables: &'a [TableReport],
     topics: BTreeSet<String>,
     consumer_command: String,
-    /// Each refresh makes a node read the topics, so only following or waiting for a first record does it.
+    /// Each refresh makes a node read the topics, so only following or waiting for a first record does it,
+    /// and never a search.
     is_live: bool,
 }
 
@@ -78,6 +81,11 @@ fn shortened(text: &str) -> String {
     }
 }
 
+/// Returns the start of a text that is long enough to be folded.
+fn folded(text: &str) -> Option<String> {
+    text.chars().nth(FOLDED_CHARS).map(|_| format!("{text:.FOLDED_CHARS$}…"))
+}
+
 fn printable(bytes: &[u8]) -> String {
     shortened(&bytes_text(bytes))
 }
@@ -105,25 +113,37 @@ pub(crate) async fn records(cx: Arc<Context>) -> Page {
     let has_own_topic =
         known.is_some_and(|known| tables.iter().filter(|it| it.topic == known.topic).count() == 1);
     let searches = !table.is_empty() && !has_own_topic;
-    let request = TailTaskRequest {
-        name: cx.name(),
-        topic: known.map_or_else(|| topic.to_owned(), topic_pattern),
-        limit: if searches { RECORDS_SEARCHED } else { RECORDS_SHOWN },
-        cursor: None,
-        decode_json: true,
-    };
-    let (mut records, mut warnings, failure) =
-        match cx.worker().call(&page.object(), request, Admin::tail_task).await {
-            Ok(response) => (response.records, response.warnings, None),
-            Err(failure) => (Vec::new(), Vec::new(), Some(failure)),
+    let search = tidewire_client::record::search(cx.params.get("key"), cx.params.get("from"));
+    let is_searching = !matches!(search, Ok(None));
+    let is_forward = !cx.params.get("from").is_empty();
+    let read = async {
+        let request = TailTaskRequest {
+            name: cx.name(),
+            topic: known.map_or_else(|| topic.to_owned(), topic_pattern),
+            limit: if searches { RECORDS_SEARCHED } else { RECORDS_SHOWN },
+            cursor: None,
+            decode_json: true,
+            search: search?,
         };
-    let is_live = cx.params.has("follow") || (records.is_empty() && failure.is_none());
+        cx.worker().call(&page.object(), request, Admin::tail_task).await
+    };
+    let (mut records, mut warnings, failure) = match read.await {
+        Ok(response) => (response.records, response.warnings, None),
+        Err(failure) => (Vec::new(), Vec::new(), Some(failure)),
+    };
+    let is_waiting = records.is_empty() && failure.is_none();
+    let is_live = !is_searching && (cx.params.has("follow") || is_waiting);
     if searches && !records.is_empty() {
-        warnings.push(format!("The latest {} records were searched for this table name. Use the new name of a renamed table. \
-             Flattened rows name no table, so select them by topic.", records.len().grouped()));
+        warnings.push(format!(
+            "{} records were searched for this table name. Use the new name of a renamed table. \
+             Flattened rows name no table, so select them by topic.",
+            records.len().grouped()
+        ));
         records.retain(|record| change(record).is_some_and(|it| is_table(&it.table, table)));
     }
-    records.reverse();
+    if !is_forward {
+        records.reverse();
+    }
     records.truncate(RECORDS_SHOWN as usize);
     let topics = records.iter().map(|it| it.topic.clone()).chain(tables.iter().map(topic_pattern));
     let example = topics.clone().next().unwrap_or_else(|| "TOPIC".to_owned());

@@ -1,7 +1,10 @@
 //! The first step: the task's name, and its source and target.
 
+use std::collections::BTreeSet;
+
 use askama::Template;
-use tidewire_client::Failure;
+use tidewire_client::{Admin, Failure};
+use tidewire_proto::admin::v1::ListNodesRequest;
 use tidewire_proto::admin::v1::test_connection_request::Subject;
 use tidewire_shared::TaskName;
 use tidewire_shared::connection::Endpoint;
@@ -23,6 +26,7 @@ struct View<'a> {
     names: Form,
     sides: [Side; 2],
     tests: Vec<TestResult>,
+    node_addresses: Vec<String>,
 }
 
 struct Side {
@@ -60,6 +64,7 @@ fn side_fields(draft: &Draft, side: &str, registered: &[Registered]) -> Option<V
 
 pub(super) async fn show(cx: &Context, draft: &mut Draft) -> Page {
     let registered = connections::fetch(cx).await?;
+    let node_addresses = node_addresses(cx).await?;
     let tests = std::mem::take(&mut draft.tests);
     let wizard = &Frame::new(cx, draft, Step::Connections)?;
     let form = |groups, side: Option<&str>| {
@@ -71,7 +76,15 @@ pub(super) async fn show(cx: &Context, draft: &mut Draft) -> Page {
         let form = side_fields(draft, name, &registered).map(|groups| form(groups, Some(name)));
         Side { name, kind: kind(draft, name), form }
     });
-    wizard.render(&View { wizard, names: form(name_fields(draft), None), sides, tests })
+    let names = form(name_fields(draft), None);
+    wizard.render(&View { wizard, names, sides, tests, node_addresses })
+}
+
+/// Returns the IP addresses of all nodes.
+async fn node_addresses(cx: &Context) -> Result<Vec<String>, Failure> {
+    let nodes = cx.reader().call("nodes", ListNodesRequest {}, Admin::list_nodes).await?.nodes;
+    let addresses = BTreeSet::from_iter(nodes.into_iter().flat_map(|node| node.ip_addresses));
+    Ok(Vec::from_iter(addresses))
 }
 
 pub(super) async fn submit(cx: &Context, draft: &mut Draft) -> Result<Option<String>, Failure> {

@@ -1,6 +1,7 @@
 //! The third step: the target topic of each rule. A page of its own has a rule's other settings.
 
 use askama::Template;
+use serde_json::Value;
 use tidewire_client::Failure;
 use tidewire_document::Problem;
 use tidewire_shared::key_path::is_within;
@@ -9,9 +10,10 @@ use super::columns::{self, Column};
 use super::selection::{Selection, is_pattern};
 use super::{Draft, Frame, Step};
 use crate::context::{Context, Page};
-use crate::document::check_digest;
+use crate::document::{Document, check_digest};
 use crate::form::{self, Control, Field, Form, Group, field, group};
 use crate::format::Quantity;
+use crate::params::Params;
 
 /// The ID of the `datalist` with the target's topics.
 const TOPICS: &str = "topics";
@@ -44,6 +46,7 @@ struct RulePage<'a> {
     entries: Vec<String>,
     form: Form,
     columns: Vec<Column>,
+    masks: usize,
     topics: Vec<&'a str>,
 }
 
@@ -90,6 +93,14 @@ fn rule_fields(draft: &Draft, rule: usize, entries: &[String], lists_columns: bo
             key("partitionBy", "Partition by columns", Control::List),
         ],
     ));
+    let masks = draft.document.list(&format!("{path}.masks")).len();
+    groups.extend((0..masks).map(|mask| group("Mask", mask_fields(&path, mask))));
+    groups.push(group("New mask", mask_fields(&path, masks)));
+    let expressions = [
+        key("columns.includeMatching", "Only matching columns", Control::List),
+        key("columns.excludeMatching", "All except matching columns", Control::List),
+    ];
+    groups.push(group("Columns by regular expression", expressions).advanced());
     if !lists_columns {
         groups.push(group(
             "Columns",
@@ -101,6 +112,41 @@ fn rule_fields(draft: &Draft, rule: usize, entries: &[String], lists_columns: bo
         ));
     }
     groups
+}
+
+fn mask_fields(rule: &str, mask: usize) -> [Field; 5] {
+    let key = |key, label, control| field(format!("{rule}.masks[{mask}].{key}"), label, control);
+    [
+        key("columns", "Masked columns", Control::List)
+            .help("Set one of the last three fields. Empty all fields to remove the mask."),
+        key("matching", "Or those that match", Control::List),
+        key("replace", "Replace with", Control::Text),
+        key("truncate", "Or keep characters", Control::Number),
+        key("hash.salt.secret", "Or hash with the salt in", Control::Text)
+            .help("The name of a stored secret. Each value becomes its SHA-256 digest."),
+    ]
+}
+
+/// Removes the masks of a rule whose fields are all empty, and a hash without a salt.
+fn remove_empty_masks(document: &mut Document, rule: usize) {
+    let path = format!("{}.masks", Selection::of(document).path(rule));
+    let mut masks = document.list(&path).to_vec();
+    for mask in masks.iter_mut().filter_map(Value::as_object_mut) {
+        mask.retain(|key, value| key != "hash" || !value["salt"].is_null());
+    }
+    let is_set = |value: &Value| !value.is_null() && value != "";
+    let keys = ["columns", "matching", "replace", "truncate", "hash"];
+    masks.retain(|mask| keys.iter().any(|key| is_set(&mask[key])));
+    if masks.is_empty() { document.remove(&path) } else { document.set(&path, masks) }
+}
+
+/// Whether a group is an empty mask that the submitted page showed as new, or not at all. Another tab
+/// may have put a mask in its place.
+fn is_unseen_mask(group: &Group, params: &Params) -> bool {
+    let mask = |field: &Field| field.path.split_once(".masks[")?.1.split_once(']')?.0.parse().ok();
+    let shown = params.number("masks").unwrap_or_default();
+    let is_unseen = |field| mask(field).is_some_and(|index: usize| index >= shown);
+    group.fields.iter().all(|field| is_unseen(field) && params.get(&field.path).is_empty())
 }
 
 /// Returns the rule in the path, if there is one, and its entries.
@@ -127,7 +173,8 @@ pub(super) async fn show(cx: &Context, draft: &mut Draft) -> Page {
         wizard.problems.retain(|problem| is_on_page(cx, problem));
         let groups = rule_fields(draft, rule, &entries, !columns.is_empty());
         let form = Form::new(groups, &draft.document, &cx.params, &wizard.problems);
-        return wizard.render(&RulePage { wizard: &wizard, entries, form, columns, topics });
+        let masks = draft.document.list(&format!("objects[{rule}].masks")).len();
+        return wizard.render(&RulePage { wizard: &wizard, entries, form, columns, masks, topics });
     }
     let (wizard, document) = (&Frame::new(cx, draft, Step::Mapping)?, &draft.document);
     let selection = Selection::of(document);
@@ -167,8 +214,10 @@ pub(super) fn submit(cx: &Context, draft: &mut Draft) -> Result<Option<String>, 
             let includes = draft.columns.as_ref().is_some_and(|list| list.includes);
             columns::apply(&mut draft.document, rule, includes, &cx.params);
         }
-        let groups = rule_fields(draft, rule, &entries, lists_columns);
+        let mut groups = rule_fields(draft, rule, &entries, lists_columns);
+        groups.retain(|group| !is_unseen_mask(group, &cx.params));
         form::apply(&groups, &mut draft.document, &cx.params);
+        remove_empty_masks(&mut draft.document, rule);
         return Ok(None);
     }
     let count = draft.document.list(Selection::of(&draft.document).rules).len();

@@ -23,6 +23,7 @@ fn groups(draft: &Draft) -> Vec<Group> {
             field("retry.other", "For other errors", Text),
         ],
     ));
+    groups.extend((!draft.is_copy()).then(|| record_details().advanced()));
     groups.push(own.advanced());
     groups.push(
         group(
@@ -33,6 +34,8 @@ fn groups(draft: &Draft) -> Vec<Group> {
                 field("limits.rowsPerSecond", "Records per second", Number),
                 field("limits.bytesPerSecond", "Bytes per second", Text),
                 field("limits.recordBytes", "Largest record", Text),
+                field("dataPath", "Data path", Select),
+                field("target.properties", "Producer properties", Map),
             ],
         )
         .advanced(),
@@ -67,12 +70,35 @@ fn cdc(is_new: bool) -> (Vec<Group>, Group) {
         field("source.onSlotLoss", "When the slot is lost", Select),
         field("source.unchangedValues", "Large values that an update omits", Select),
         field("source.catchUp", "Reading a large backlog", Select),
+        field("source.slot.failover", "Failover slot", Select),
         field("source.heartbeat.mode", "Heartbeat", Select),
+        field("partitionedTables", "Partitioned tables", Select),
+        field("target.onTopicChange", "When a topic is recreated or resized", Select),
         field("onBadRecord", "Records that cannot be written", Select),
         field("atomic", "Atomic transactions", Checkbox),
     ];
     let advanced = existing.into_iter().filter(|_| is_new).chain(advanced);
     (vec![group("Records", records), group("Start", start)], group("Source and errors", advanced))
+}
+
+fn record_details() -> Group {
+    const ENCODINGS: &str = "`json`, `json_with_schema`, or `avro` with a schema registry.";
+    let fields = [
+        field("format.key", "Record key", Select),
+        field("keyChange", "Updates that change the key", Select),
+        field("format.headers", "Headers", Select),
+        field("format.keyColumns", "Key columns", List),
+        field("format.keyEncoding", "Encoding of keys", Text).help(ENCODINGS),
+        field("format.valueEncoding", "Encoding of values", Text).help(ENCODINGS),
+        field("format.schemaRegistry.url", "Schema registry", Text),
+        field("format.schemaRegistry.register", "Register schemas", Checkbox),
+        field("format.fieldNames", "Field names in Avro", Select),
+        field("format.schemaNames", "Schema names in Avro", Select),
+        field("format.heartbeats.topic", "Topic for heartbeat records", Text),
+        field("format.heartbeats.interval", "Interval of heartbeat records", Text),
+        field("format.messages.topic", "Topic for logical messages", Text),
+    ];
+    group("Keys and encodings", fields)
 }
 
 fn copy() -> (Vec<Group>, Group) {
@@ -94,6 +120,8 @@ fn copy() -> (Vec<Group>, Group) {
         field("newTopics.configs", "Configurations of new topics", Map),
         field("onBadRecord", "Records that cannot be written", Select),
         field("shards", "Shards", Number),
+        field("syncConfigs.exclude", "Configurations that are not synchronized", List),
+        field("source.properties", "Consumer properties", Map),
     ];
     (
         vec![group("Start", start), group("Offsets, configurations and ACLs", synchronized)],

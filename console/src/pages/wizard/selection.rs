@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 use tidewire_document::parse_table_reference;
+use tidewire_shared::topic_name;
 
 use super::coverage::{Coverage, Patterns};
 use crate::document::Document;
@@ -77,12 +78,24 @@ impl Selection {
         for entry in new.into_iter().filter(|it| !it.is_empty() && known.insert(it.clone())) {
             match patterns.coverage(&entry) {
                 _ if is_pattern(&entry) => self.append(document, vec![entry]),
-                Coverage::Unmatched | Coverage::Undecided => unmatched.push(entry),
+                Coverage::Unmatched | Coverage::Undecided => match self.proposed_topic(&entry) {
+                    Some(topic) => {
+                        document.extend(self.rules, [json!({"tables": [entry], "topic": topic})]);
+                    }
+                    None => unmatched.push(entry),
+                },
                 Coverage::Selected(_) => {}
                 Coverage::Excluded(rule) => self.include_again(document, rule, &entry),
             }
         }
         self.append(document, unmatched);
+    }
+
+    /// Returns a topic for a table whose default topic would not tell it from others.
+    fn proposed_topic(self, entry: &str) -> Option<String> {
+        let (schema, table) =
+            parse_table_reference(entry).ok().filter(|_| self.rules == "objects")?;
+        topic_name::propose(&schema?, &table)
     }
 
     /// Adds entries to the last rule, because an earlier one could take objects from later patterns.

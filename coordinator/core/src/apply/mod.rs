@@ -17,6 +17,7 @@ mod vault;
 
 pub(crate) mod activity;
 pub mod restore;
+mod succession;
 pub(crate) mod task;
 
 use self::task::{

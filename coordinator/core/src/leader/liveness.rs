@@ -83,7 +83,7 @@ mod tests {
         Session {
             instance: 1,
             supported_version: 1,
-            rack: None,
+            location: Default::default(),
             opened_ms: 0,
             flapping_since_ms: 0,
             closed_ms,

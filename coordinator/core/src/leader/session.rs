@@ -6,6 +6,15 @@ use tidewire_shared::{Epoch, Fault, Lsn, ShardId, TableReport, TopicProblem};
 
 use crate::state::task::shard::PositionHint;
 
+/// Where a node says that it is. Only for display.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Location {
+    /// Its rack or availability zone.
+    pub rack: Option<String>,
+    /// The IP addresses of its network interfaces.
+    pub ip_addresses: Vec<String>,
+}
+
 /// A node's open or recently closed control stream to the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Session {
@@ -13,8 +22,8 @@ pub struct Session {
     pub instance: u64,
     /// The newest cluster version that the process supports.
     pub supported_version: u32,
-    /// The node's rack, for display.
-    pub rack: Option<String>,
+    /// Where the node is.
+    pub location: Location,
     /// When the session opened.
     pub opened_ms: u64,
     /// Start of the node's current run of short-lived sessions. Equals `opened_ms` if the previous

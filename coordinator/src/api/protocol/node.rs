@@ -3,7 +3,9 @@
 use std::pin::Pin;
 use std::time::Duration;
 
-use tidewire_coordinator_core::{Command, CommandKind, NodeRegistration, Outcome, RejectionCode};
+use tidewire_coordinator_core::{
+    Command, CommandKind, Location, NodeRegistration, Outcome, RejectionCode,
+};
 use tidewire_proto::convert::{ConvertError, parsed};
 use tidewire_proto::node::v1::from_node::Message;
 use tidewire_proto::node::v1::node_service_server::NodeService;
@@ -44,16 +46,18 @@ impl NodeService for Service {
         let supported = supported_version(request.metadata());
         let caller = Caller::of(&request);
         let mut messages = request.into_inner();
-        let (rack, register) = match first_message(&mut messages).await?.message {
+        let (location, register) = match first_message(&mut messages).await?.message {
             Some(Message::Register(register)) => {
-                (Some(register.rack.clone()).filter(|it| !it.is_empty()), registration(register)?)
+                let rack = Some(register.rack.clone()).filter(|it| !it.is_empty());
+                let ip_addresses = register.ip_addresses.clone();
+                (Location { rack, ip_addresses }, registration(register)?)
             }
             Some(_) | None => {
                 return Err(ConvertError::new("register", "must be the first message").into());
             }
         };
         caller.check_node(&register.name)?;
-        let opened = leader.open_session(register, supported, rack).await;
+        let opened = leader.open_session(register, supported, location).await;
         let (key, inbox) = opened.map_err(|error| open_failed(&leader, error))?;
         tokio::spawn(async move {
             if let Err(status) = listen(&leader, &key, messages).await {

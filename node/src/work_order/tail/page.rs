@@ -8,8 +8,9 @@ use prost::Message;
 use tidewire_kafka::source::scan;
 use tidewire_kafka::topics::{OffsetSpec, Topics};
 use tidewire_kafka::{Isolation, Item, Settings, SourcePartition, SourceRecord};
+use tidewire_node_core::record_key::WantedKey;
 use tidewire_node_core::record_merge::{Entry, RecordMerge};
-use tidewire_proto::tail::v1::{self as pb, record::Value};
+use tidewire_proto::tail::v1::{self as pb, record::Value, search::Start};
 use tidewire_shared::{ByteSize, Fault, FaultKind};
 
 const PAGE_BYTES_MAX: usize = 16 << 20;
@@ -25,6 +26,8 @@ pub(super) struct PageReader<'a> {
     topics: &'a Topics,
     partitions: &'a [(&'a str, u32)],
     limit: usize,
+    /// Records with another key are skipped.
+    key: Option<WantedKey>,
     deadline: Instant,
 }
 
@@ -34,8 +37,29 @@ impl<'a> PageReader<'a> {
         topics: &'a Topics,
         partitions: &'a [(&'a str, u32)],
         limit: usize,
+        key: Option<WantedKey>,
     ) -> Self {
-        Self { settings, topics, partitions, limit, deadline: Instant::now() + PAGE_TIMEOUT }
+        Self { settings, topics, partitions, limit, key, deadline: Instant::now() + PAGE_TIMEOUT }
+    }
+
+    /// Returns the cursor at an offset or a time, or as close to it as each partition allows.
+    pub(super) fn cursor_at(&self, start: Start) -> Result<pb::Cursor, Fault> {
+        let ends =
+            self.topics.all_offsets(self.partitions, OffsetSpec::Latest(Isolation::Committed))?;
+        let offsets = match start {
+            Start::Offset(offset) => vec![Some(offset); self.partitions.len()],
+            Start::TimestampMs(at) => {
+                let times = Vec::from_iter(self.partitions.iter().map(|it| (it.0, it.1, at)));
+                let found = self.topics.offsets_for_times(&times, PAGE_TIMEOUT)?;
+                found.into_iter().collect::<Result<_, _>>()?
+            }
+        };
+        let wanted = self.partitions.iter().zip(offsets).zip(self.retained(&ends)?);
+        let partitions = wanted.map(|((&(topic, partition), offset), retained)| {
+            let offset = offset.unwrap_or(retained.end).min(retained.end).max(retained.start);
+            pb::PartitionOffset { topic: topic.to_owned(), partition, offset }
+        });
+        Ok(pb::Cursor { partitions: partitions.collect() })
     }
 
     /// Returns the last records. Transaction markers, aborted records and compaction leave offsets
@@ -47,14 +71,15 @@ impl<'a> PageReader<'a> {
         let (mut merge, mut exceeded_bytes) = (RecordMerge::default(), false);
         // One step is enough even if a marker follows every record.
         let mut step = i64::try_from(2 * (self.limit + 1)).unwrap_or(i64::MAX);
-        while self.limit > 0 && unread.iter().any(|range| !range.is_empty()) {
+        let mut is_on_time = true;
+        while is_on_time && self.limit > 0 && unread.iter().any(|range| !range.is_empty()) {
             let split_off = |range: &mut Range<i64>| {
                 let end = range.end;
                 range.end = range.start.max(end.saturating_sub(step));
                 range.end..end
             };
             let mut ranges: Vec<_> = unread.iter_mut().map(split_off).collect();
-            self.read(&mut ranges, |entry| {
+            is_on_time = self.read(&mut ranges, |entry| {
                 // Skipping records before an evicted one keeps the page free of gaps.
                 if entry.offset >= unread[entry.partition].start {
                     merge.push(entry);
@@ -69,7 +94,7 @@ impl<'a> PageReader<'a> {
             })?;
             step = step.saturating_mul(STEP_GROWTH);
         }
-        let mut warnings = Vec::new();
+        let mut warnings = Vec::from_iter((!is_on_time).then(unfinished_search));
         if held_back {
             warnings.push("an open transaction hides later records until it ends".to_owned());
         }
@@ -102,13 +127,14 @@ impl<'a> PageReader<'a> {
             }
         }
         let mut merge = RecordMerge::default();
-        self.read(&mut unread, |entry| {
+        let is_on_time = self.read(&mut unread, |entry| {
             let fits = merge.count() < self.limit && merge.bytes() + entry.bytes <= PAGE_BYTES_MAX;
             if fits {
                 merge.push(entry);
             }
             fits
         })?;
+        warnings.extend((!is_on_time).then(unfinished_search));
         next.extend(self.partitions.iter().copied().zip(unread.iter().map(|range| range.start)));
         let more = unread.iter().any(|range| !range.is_empty());
         Ok(pb::TailTaskResponse { more, ..response(merge, next, warnings) })
@@ -121,12 +147,12 @@ impl<'a> PageReader<'a> {
     }
 
     /// Offers the records in each partition's range to `accept` until it declines one, and shrinks
-    /// the range to what remains.
+    /// the range to what remains. Returns `false` if the time has run out in a search for a key.
     fn read(
         &self,
         ranges: &mut [Range<i64>],
         mut accept: impl FnMut(Entry<pb::Record>) -> bool,
-    ) -> Result<(), Fault> {
+    ) -> Result<bool, Fault> {
         let indexes: Vec<_> =
             (0..ranges.len()).filter(|index| !ranges[*index].is_empty()).collect();
         let start_of = |&index: &usize| {
@@ -140,6 +166,7 @@ impl<'a> PageReader<'a> {
             range.start = match item {
                 Item::EndOfPartition { offset, .. } => offset.min(range.end),
                 Item::Record(record) if record.offset >= range.end => range.end,
+                Item::Record(record) if !self.is_wanted(&record) => record.offset + 1,
                 Item::Record(record) if accept(self.entry(indexes[slot], &record)) => {
                     record.offset + 1
                 }
@@ -147,12 +174,16 @@ impl<'a> PageReader<'a> {
             };
             range.start < range.end
         })?;
-        if finished.len() < from.len() {
+        if finished.len() < from.len() && self.key.is_none() {
             let reason = format!("could not be read within {PAGE_TIMEOUT:?}");
             return Err(Fault::new(FaultKind::TargetBusy, "target topics", reason)
                 .remedy("check the brokers, or read less with -n or --topic"));
         }
-        Ok(())
+        Ok(finished.len() == from.len())
+    }
+
+    fn is_wanted(&self, record: &SourceRecord<'_>) -> bool {
+        self.key.as_ref().is_none_or(|wanted| record.key.is_some_and(|key| wanted.matches(key)))
     }
 
     fn entry(&self, index: usize, source: &SourceRecord<'_>) -> Entry<pb::Record> {
@@ -182,6 +213,13 @@ impl<'a> PageReader<'a> {
     }
 }
 
+fn unfinished_search() -> String {
+    format!(
+        "the search ended after {PAGE_TIMEOUT:?}, so there may be more records with this key; select a \
+         topic or a start"
+    )
+}
+
 /// Returns the offset at which a cursor continues. A cursor beyond the end means that the topic was
 /// recreated or truncated, so any of its records may be new.
 fn resume_offset(cursor: i64, retained: &Range<i64>) -> i64 {
@@ -201,8 +239,8 @@ fn response(
     pb::TailTaskResponse {
         records: std::iter::from_fn(|| merge.pop()).map(|entry| entry.record).collect(),
         cursor: Some(pb::Cursor { partitions: partitions.collect() }),
-        more: false,
         warnings,
+        ..pb::TailTaskResponse::default()
     }
 }
 

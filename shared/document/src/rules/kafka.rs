@@ -11,6 +11,7 @@ use tidewire_shared::spec::{
 
 use super::address::expand_listeners;
 use crate::cursor::Cursor;
+use crate::node::Node;
 use crate::registry::Registry;
 use crate::schema::remove_key;
 
@@ -41,6 +42,12 @@ fn reject_zero(at: &Cursor<'_>) {
     at.error("0 is out of range", "use a positive number, or -1 for the brokers' default");
 }
 
+/// Reads `true` as `{enabled: true}`.
+fn expand_switch(at: &Cursor<'_>) -> Option<Node> {
+    let is_switch = at.node.json_type() == "boolean";
+    is_switch.then(|| Node { position: at.node.position, ..Node::of(json!({"enabled": at.node})) })
+}
+
 pub(super) fn register(types: &mut Registry) {
     types
         .of::<Replicas>()
@@ -64,6 +71,7 @@ pub(super) fn register(types: &mut Registry) {
         json!({"type": ["string", "integer", "number", "boolean"], "minLength": 0});
     types
         .of::<TopicCreation>()
+        .expand(expand_switch)
         .form(|at, Creation { enabled, topics }| {
             if topics.partitions == 0 {
                 reject_zero(&at.key("partitions"));
@@ -73,7 +81,8 @@ pub(super) fn register(types: &mut Registry) {
         .write(|topics: Option<_>| Creation {
             enabled: topics.is_some(),
             topics: topics.unwrap_or_default(),
-        });
+        })
+        .schema()["type"] = json!(["object", "boolean"]);
 
     let mut copy = types.of::<CopyTarget>().like::<KafkaTarget>().expand(expand_listeners);
     remove_key(copy.schema(), "createTopics");

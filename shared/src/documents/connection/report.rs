@@ -131,6 +131,8 @@ pub struct TableRow {
     pub rows: Option<u64>,
     /// Whether the account has the SELECT privilege.
     pub may_select: bool,
+    /// Whether the account has the privileges of the owner, which a managed publication needs.
+    pub is_owned: bool,
 }
 
 /// A topic.

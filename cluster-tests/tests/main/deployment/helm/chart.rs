@@ -186,3 +186,23 @@ fn node_pod_waits_only_for_older_coordinators_that_answer() {
     cluster.kill(&coordinator.name).unwrap();
     process::run(&mut start("100.0.0")).unwrap();
 }
+
+#[test]
+#[ignore = "needs Helm"]
+fn job_applies_the_declared_documents() -> Result<()> {
+    let keys = "apiVersion=tidewire/v1 kind=kafka_connection name=bus brokers=k1:9092";
+    let values = keys.split(' ').map(|it| format!("tasks.documents[0].{it},")).collect::<String>();
+    let release = Release::render(&format!("{values}tasks.prune=true"));
+    let directory = tempfile::tempdir()?;
+    for (name, document) in release.find("ConfigMap", "tasks").unwrap()["data"].as_object().unwrap()
+    {
+        fs::write(directory.path().join(name), text(document))?;
+    }
+    let arguments = &release.spec("Job", "tasks")["template"]["spec"]["containers"][0]["args"];
+    let arguments = items(arguments).map(text).take_while(|it| !it.starts_with("--ca"));
+    let line = Vec::from_iter(arguments).join(" ");
+    let line = line.replace("/etc/tidewire/tasks", directory.path().to_str().unwrap());
+    assert_eq!(TestCluster::start(1, 1).query(&line)[0]["outcome"], "created");
+    assert!(Release::render("tasks.prune=true").find("Job", "tasks").is_none());
+    Ok(())
+}

@@ -25,7 +25,7 @@ pub(crate) struct RequestOrigin<'c> {
 }
 
 /// Returns the first entry of a task's revision history.
-pub(super) fn first_revision(origin: RequestOrigin<'_>) -> Revision {
+pub(crate) fn first_revision(origin: RequestOrigin<'_>) -> Revision {
     Revision {
         number: 1,
         at_ms: origin.at_ms,

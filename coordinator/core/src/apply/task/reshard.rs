@@ -23,7 +23,7 @@ pub(super) fn new_shards(
         .collect()
 }
 
-fn new_shard(ordinal: u64) -> Shard {
+pub(crate) fn new_shard(ordinal: u64) -> Shard {
     Shard {
         assignment: None,
         epoch: Epoch::default(),

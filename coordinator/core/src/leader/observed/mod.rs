@@ -15,7 +15,7 @@ use super::action::{Action, Directive, WorkKind};
 use super::delay::ShardHealth;
 use super::liveness::{NodeLiveness, lease_expired, node_liveness};
 use super::routes::{ProbeResult, RoundId, Routes};
-use super::session::{Session, ShardObservation, ShardPhase};
+use super::session::{Location, Session, ShardObservation, ShardPhase};
 use super::timing::{STABLE_INTERVAL_MS, Timing};
 use crate::state::cluster::ClusterState;
 use crate::state::command::{Command, CommandKind};
@@ -159,7 +159,7 @@ impl Observed {
         let session = Session {
             instance,
             supported_version,
-            rack: None,
+            location: Location::default(),
             opened_ms: now_ms,
             flapping_since_ms,
             closed_ms: None,
@@ -171,10 +171,10 @@ impl Observed {
         self.sessions.insert(node, session);
     }
 
-    /// Records the rack that a node has named when it opened its session.
-    pub fn set_rack(&mut self, node: &NodeName, rack: Option<String>) {
+    /// Records the location that a node has named when it opened its session.
+    pub fn set_location(&mut self, node: &NodeName, location: Location) {
         if let Some(session) = self.sessions.get_mut(node) {
-            session.rack = rack;
+            session.location = location;
         }
     }
 

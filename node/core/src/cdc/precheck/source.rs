@@ -153,22 +153,23 @@ fn version(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding {
 
 fn account(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding {
     let user = identifier(&input.spec.source.user);
+    let database = identifier(&input.spec.source.database);
+    let grant_create = (facts.publication.is_none() && !facts.may_create).then(|| {
+        let statement = format!("GRANT CREATE ON DATABASE {database} TO {user};");
+        Remedy::run("let the role create the publication", statement)
+    });
     if facts.may_replicate == Some(false) {
         return Finding::fail(
             format!("role {user} has no REPLICATION"),
             "the role may not stream changes",
-            grant_replication(&user, facts.rds),
+            grant_create.into_iter().fold(grant_replication(&user, facts.rds), Remedy::then),
         );
     }
-    if facts.publication.is_none() && !facts.may_create {
-        let database = identifier(&input.spec.source.database);
+    if let Some(grant_create) = grant_create {
         return Finding::fail(
             format!("role {user} has no CREATE on database {database}"),
             "the role cannot create the publication",
-            Remedy::run(
-                "grant the privilege",
-                format!("GRANT CREATE ON DATABASE {database} TO {user};"),
-            ),
+            grant_create,
         );
     }
     if facts.may_replicate.is_none() {

@@ -18,7 +18,7 @@ use tidewire_shared::precheck::PrecheckReport;
 use crate::state::collections::Ring;
 
 pub use difference::{Change, difference};
-pub use rules::{Mutability, changed_immutable_key, immutable_keys, mutability};
+pub use rules::{Mutability, changed_immutable_key, immutable_keys, mutability, output_settings};
 
 /// Maximum number of revisions in a task's history.
 pub const MAX_REVISIONS: usize = 100;

@@ -122,6 +122,22 @@ pub fn changed_immutable_key(old: &TaskSpec, new: &TaskSpec) -> Option<(String, 
     changes_partitioning(old, new).then(|| ("objects[].partitionBy".to_owned(), TWO_PARTITIONS))
 }
 
+/// Lists the immutable keys that decide the format and the partitions of a task's records. Keys with
+/// their default value are left out, so that a new key does not change the result.
+#[must_use]
+pub fn output_settings(spec: &TaskSpec) -> String {
+    let Some(task) = spec.as_postgres() else { return String::new() };
+    let defaults = TaskSpec::PostgresToKafka(PostgresTask {
+        format: Default::default(),
+        partition: Default::default(),
+        partitioned_tables: Default::default(),
+        ..task.clone()
+    });
+    let mut changes = full_difference(&defaults, spec);
+    changes.retain(|change| mutability(&change.path) != Some(Mutable));
+    changes.into_iter().map(|it| format!("{}={}\n", it.path, it.new.unwrap_or_default())).collect()
+}
+
 fn changes_partitioning(old: &PostgresTask, new: &PostgresTask) -> bool {
     let rules = || old.objects.iter().chain(&new.objects);
     let first = rules().next().map(|rule| &rule.partition_by);

@@ -11,6 +11,9 @@ use tidewire_shared::spec::TableName;
 
 use crate::cdc::change::Operation;
 
+/// WAL records start at multiples of this, even on a 32-bit server.
+const WAL_ALIGNMENT: u64 = 4;
+
 /// Parses the records of one format. Its input may come from any producer.
 pub trait RecordReader: Debug + Sync {
     /// Parses a record's value. Returns `None` if it is not a row change of this format.
@@ -22,6 +25,13 @@ pub trait RecordReader: Debug + Sync {
     /// Returns the record's ordinal without parsing its rows, if the format has ordinals.
     fn ordinal(&self, _value: &[u8]) -> Option<u64> {
         None
+    }
+
+    /// Whether a snapshot or a repair has read the record's row. Its LSN is then one below a position of
+    /// the stream, whereas WAL records are aligned.
+    fn is_snapshot(&self, value: &[u8]) -> bool {
+        let position = self.change(value).and_then(|change| change.position);
+        position.is_some_and(|(lsn, _)| lsn % WAL_ALIGNMENT == WAL_ALIGNMENT - 1)
     }
 
     /// Whether a tombstone may follow a delete.

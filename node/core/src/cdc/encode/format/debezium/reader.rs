@@ -88,6 +88,12 @@ impl RecordReader for Reader {
         format!("{database}.{name}")
     }
 
+    fn is_snapshot(&self, value: &[u8]) -> bool {
+        let record: serde_json::Value = serde_json::from_slice(value).unwrap_or_default();
+        let envelope = record.get("payload").unwrap_or(&record);
+        envelope["source"]["snapshot"].as_str().is_some_and(|it| it != "false")
+    }
+
     fn has_tombstones(&self) -> bool {
         true
     }

@@ -1,0 +1,25 @@
+//! Arguments of `tidewire init`.
+
+use std::path::PathBuf;
+
+use tidewire_shared::TaskName;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct InitArgs {
+    /// `postgres://USER@HOST:PORT/DATABASE`, or the brokers of a Kafka cluster to copy. The password of a
+    /// database can be in PGPASSWORD.
+    #[arg(long, value_name = "URL|HOST:PORT,…")]
+    pub(crate) source: String,
+    /// Brokers of the target.
+    #[arg(long, alias = "target", value_name = "HOST:PORT,…")]
+    pub(crate) brokers: String,
+    /// Name of the task; that of the database, or `copy`, by default.
+    #[arg(long)]
+    pub(crate) name: Option<TaskName>,
+    /// Properties file of a Java client, with the TLS and SASL settings of a Kafka source.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) source_config: Option<PathBuf>,
+    /// The same for the target.
+    #[arg(long, alias = "command-config", value_name = "FILE")]
+    pub(crate) target_config: Option<PathBuf>,
+}

@@ -1,0 +1,117 @@
+//! Reads the documents of a command, and checks them before the first change.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+
+use tidewire_client::{Admin, Client, Failure};
+use tidewire_document::{Resource, parse_all};
+use tidewire_proto::admin::v1 as pb;
+use tidewire_shared::Remedy;
+
+use crate::args::apply::WaiveArgs;
+use crate::input;
+use crate::output::apply::AppliedView;
+use crate::output::{Format, warn};
+
+/// A document and its row in the report.
+pub(crate) struct Entry {
+    pub(crate) resource: Resource,
+    pub(crate) view: AppliedView,
+    /// The latest state of an applied task. `None` after an error, when it would be outdated.
+    pub(crate) task: Option<pb::Task>,
+}
+
+/// Returns the documents in dependency order, or the problems of all files.
+pub(crate) fn load(paths: &[PathBuf], format: Format) -> Result<Vec<Entry>, Failure> {
+    let (mut files, mut entries, mut problems) = (Vec::new(), Vec::new(), Vec::new());
+    for path in paths {
+        match input::document_files(path) {
+            Ok(found) => files.extend(found),
+            Err(failure) => problems.push(failure),
+        }
+    }
+    let (mut read, mut defined) = (BTreeSet::new(), BTreeMap::new());
+    for file in files.iter().filter(|file| read.insert(*file)) {
+        let documents = input::parse(file, parse_all).map_err(|failure| problems.push(failure));
+        for document in documents.unwrap_or_default() {
+            let location = format!("{}:{}", file.display(), document.line);
+            document.warnings.iter().for_each(|it| warn(format, &format!("{location}: {it}")));
+            let (noun, name) = (document.resource.noun(), document.resource.name().to_owned());
+            if let Some(other) = defined.insert((noun, name.clone()), location.clone()) {
+                let reason = format!("{noun} {name} is also defined at {other}");
+                problems.push(Failure::invalid(&location, reason).remedy("rename or remove one"));
+            }
+            let view = AppliedView { location, ..AppliedView::skipped(noun, name) };
+            entries.push(Entry { resource: document.resource, view, task: None });
+        }
+    }
+    entries.sort_by_key(|entry| entry.resource.apply_order());
+    Failure::all(problems).map_or(Ok(entries), Err)
+}
+
+/// A waiver is stored with the task, so one flag must not disable a check for a whole directory.
+pub(crate) fn check_waivers(entries: &[Entry], waive: &WaiveArgs) -> Result<(), Failure> {
+    let tasks = entries.iter().filter(|it| matches!(it.resource, Resource::Task(_))).count();
+    if tasks == 1 || (waive.ignore.is_empty() && waive.overrides.is_empty()) {
+        return Ok(());
+    }
+    let reason = format!("these flags need exactly one task, and the documents have {tasks}");
+    Err(Failure::invalid("--ignore, --override", reason).remedy("apply that task separately"))
+}
+
+/// Checks that each referenced object is among the documents or, failing that, in the cluster.
+pub(crate) async fn check_references(client: &Client, entries: &[Entry]) -> Result<(), Failure> {
+    let defined: BTreeSet<_> = entries.iter().map(|it| (it.view.r#type, &*it.view.name)).collect();
+    let external: BTreeSet<_> = entries
+        .iter()
+        .flat_map(|it| references(&it.resource).into_iter().map(|to| (&it.view.location, to)))
+        .filter(|(_, to)| !defined.contains(to))
+        .collect();
+    if external.is_empty() {
+        return Ok(());
+    }
+    let existing = existing_objects(client).await?;
+    let missing =
+        external.into_iter().filter(|&(_, (noun, name))| !existing.contains(&(noun, name.into())));
+    let problems = missing.map(|(location, (noun, name))| {
+        Failure::not_found(location, format!("{noun} {name} does not exist")).remedy(match noun {
+            "secret" => Remedy::run("store it", format!("tidewire secret set {name}")),
+            _ => "correct the name, or add its document with -f".into(),
+        })
+    });
+    Failure::all(problems).map_or(Ok(()), Err)
+}
+
+/// Returns the type and name of each object that `resource` uses.
+pub(super) fn references(resource: &Resource) -> Vec<(&'static str, &str)> {
+    let mut found = Vec::new();
+    let secrets: Vec<_> = match resource {
+        Resource::Connection(connection) => connection.stored_secrets().collect(),
+        Resource::Channel(channel) => channel.stored_secrets().collect(),
+        Resource::Task(task) => {
+            let connections = task.source_connection().into_iter().chain(&task.target().connection);
+            found.extend(connections.map(|name| ("connection", name.as_str())));
+            let channels = task.alerts().iter().flat_map(|rule| &rule.to);
+            found.extend(channels.map(|name| ("channel", name.as_str())));
+            task.stored_secrets().collect()
+        }
+    };
+    found.extend(secrets.into_iter().map(|name| ("secret", name.as_str())));
+    found
+}
+
+/// Returns the type and name of each secret, connection and channel of the cluster.
+pub(super) async fn existing_objects(
+    client: &Client,
+) -> Result<BTreeSet<(&'static str, String)>, Failure> {
+    let listed = client.call("connections", pb::ListConnectionsRequest {}, Admin::list_connections);
+    let connections = listed.await?.connections.into_iter().filter_map(|it| it.connection);
+    let listed = client.call("channels", pb::ListAlertsRequest {}, Admin::list_alerts);
+    let channels = listed.await?.channels.into_iter().filter_map(|it| it.channel);
+    let listed = client.call("secrets", pb::ListSecretsRequest {}, Admin::list_secrets);
+    let secrets = listed.await?.secrets.into_iter().map(|it| ("secret", it.name));
+    Ok(secrets
+        .chain(connections.map(|it| ("connection", it.name)))
+        .chain(channels.map(|it| ("channel", it.name)))
+        .collect())
+}

@@ -1,0 +1,102 @@
+//! Deletes the objects that a directory no longer declares.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use tidewire_client::{Admin, Client, Exit, Failure, request_id};
+use tidewire_proto::admin::v1 as pb;
+
+use super::documents::{Entry, existing_objects, references};
+use crate::command::confirm;
+use crate::command::task::WORK_TIMEOUT;
+use crate::output::apply::AppliedView;
+use crate::output::{Format, warn};
+
+/// Returns the tasks, channels and connections that `entries` neither declare nor use, each before
+/// those that it may use.
+pub(super) async fn undeclared(
+    client: &Client,
+    paths: &[PathBuf],
+    entries: &[Entry],
+) -> Result<Vec<AppliedView>, Failure> {
+    if !paths.iter().any(|path| path.is_dir()) {
+        let reason = "would delete every task of the cluster that is not in these files";
+        return Err(Failure::invalid("--prune", reason)
+            .remedy("pass the directory with all documents of the cluster to -f"));
+    }
+    paths.iter().filter(|path| path.is_dir()).try_for_each(|it| check_subdirectories(it, paths))?;
+    let declared = entries.iter().map(|it| (it.view.r#type, it.view.name.as_str()));
+    let used = entries.iter().flat_map(|it| references(&it.resource));
+    let kept = BTreeSet::from_iter(declared.chain(used));
+    let tasks = client.call("tasks", pb::ListTasksRequest {}, Admin::list_tasks).await?.tasks;
+    let others = existing_objects(client).await?.into_iter().filter(|(noun, _)| *noun != "secret");
+    let existing = tasks.into_iter().map(|task| ("task", task.name)).chain(others);
+    let undeclared = existing.filter(|(noun, name)| !kept.contains(&(*noun, name.as_str())));
+    Ok(undeclared.map(|(noun, name)| AppliedView::skipped(noun, name)).collect())
+}
+
+/// Subdirectories are not read, so whatever they declare would be deleted.
+fn check_subdirectories(directory: &Path, given: &[PathBuf]) -> Result<(), Failure> {
+    let unreadable = |error| Failure::invalid(directory.display().to_string(), error);
+    for entry in directory.read_dir().map_err(unreadable)? {
+        let entry = entry.map_err(unreadable)?;
+        let is_hidden = entry.file_name().to_string_lossy().starts_with('.');
+        let path = entry.path();
+        if path.is_dir() && !is_hidden && !given.contains(&path) {
+            let reason = "is a subdirectory, so --prune would delete whatever it declares";
+            return Err(Failure::invalid(path.display().to_string(), reason)
+                .remedy("pass it to -f as well, or move it elsewhere"));
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn confirm(undeclared: &[AppliedView]) -> Result<(), Failure> {
+    if undeclared.is_empty() {
+        return Ok(());
+    }
+    let objects = Vec::from_iter(undeclared.iter().map(|it| format!("{} {}", it.r#type, it.name)));
+    let effects = "not declared; a deleted task loses its slot and its position";
+    confirm::required(&objects.join(", "), effects, "Delete")
+}
+
+/// Deletes the objects in order, up to the first error.
+pub(super) async fn delete(
+    client: &Client,
+    undeclared: &mut [AppliedView],
+    format: Format,
+) -> Result<(), Failure> {
+    let client = client.with_default_timeout(WORK_TIMEOUT);
+    for view in undeclared {
+        let result = delete_one(&client, view, format).await;
+        view.outcome = match &result {
+            Ok(()) => "deleted",
+            Err(failure) if failure.exit == Exit::Unreachable => "unknown",
+            Err(_) => "failed",
+        }
+        .into();
+        result?;
+    }
+    Ok(())
+}
+
+async fn delete_one(client: &Client, view: &AppliedView, format: Format) -> Result<(), Failure> {
+    let object = format!("{} {}", view.r#type, view.name);
+    let (request_id, name) = (request_id(), view.name.clone());
+    match view.r#type {
+        "task" => {
+            let request = pb::TaskRequest { request_id, name, waive: None };
+            let left = client.call(&object, request, Admin::delete_task).await?.left;
+            left.iter().for_each(|it| warn(format, &format!("{object} left behind {it}")));
+            Ok(())
+        }
+        "channel" => {
+            let request = pb::ChannelRequest { request_id, name };
+            client.call(&object, request, Admin::delete_channel).await.map(drop)
+        }
+        _ => {
+            let request = pb::ConnectionRequest { request_id, name };
+            client.call(&object, request, Admin::delete_connection).await.map(drop)
+        }
+    }
+}

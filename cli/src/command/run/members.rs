@@ -1,0 +1,151 @@
+//! The configuration of the coordinator and the node of `tidewire run`.
+
+use std::net::{TcpListener, ToSocketAddrs};
+use std::path::PathBuf;
+
+use serde_json::{Value, json};
+use tidewire_client::Failure;
+use tidewire_coordinator::{Config, create_key_file};
+use tidewire_node::NodeConfig;
+use tidewire_shared::{NodeName, Period};
+use tidewire_tls::TlsMode;
+
+use crate::args::Common;
+use crate::args::run::RunArgs;
+use crate::cert_dir::SECRET_KEY;
+use crate::command::server::{enroll, settings_with_defaults};
+use crate::target::{DEFAULT_ENDPOINT, Target, variable};
+use crate::{private_file, profile};
+
+const COORDINATOR_NAME: &str = "c1";
+
+/// Returns the default name of the node. Position records have it, which tells them from those of a
+/// cluster with several nodes.
+pub(crate) fn node_name() -> NodeName {
+    "local".parse().expect("the name is valid")
+}
+
+pub(super) struct Members {
+    pub(super) coordinator: Config,
+    pub(super) node: NodeConfig,
+    /// How the process reaches its own coordinator.
+    pub(super) target: Target,
+    /// The files of the coordinator and the client, which the node could otherwise read for a document.
+    pub(super) private_files: Vec<PathBuf>,
+}
+
+impl Members {
+    pub(super) fn configure(args: &RunArgs, common: &Common) -> Result<Self, Failure> {
+        let coordinator = coordinator(args)?;
+        let target = target(&coordinator, common)?;
+        let flags = flags(
+            args,
+            json!({
+                "httpListen": args.node_http_listen,
+                "allowCloudIdentity": args.allow_cloud_identity.then_some(true),
+            }),
+        );
+        let defaults = [("name", json!(node_name())), ("coordinators", json!([]))];
+        let mut node: NodeConfig =
+            settings_with_defaults("node", args.node_config.as_deref(), &flags, &defaults)?;
+        node.coordinators = target.urls();
+        enroll::node(&mut node, None)?;
+        if coordinator.tls.is_some() && node.tls.is_none() {
+            return Err(Failure::invalid(
+                "node",
+                "has no certificate, although the coordinator uses TLS",
+            )
+            .remedy("pass the node.yaml of `tidewire cluster init` to --node-config"));
+        }
+        let mut private_files = coordinator.private_files();
+        private_files.extend(target.token_file.clone());
+        Ok(Self { coordinator, node, target, private_files })
+    }
+}
+
+/// Adds the flags that apply to both members to `own`.
+fn flags(args: &RunArgs, mut own: Value) -> Value {
+    for (key, value) in json!(args.allow).as_object().into_iter().flatten() {
+        own[key] = value.clone();
+    }
+    own
+}
+
+fn coordinator(args: &RunArgs) -> Result<Config, Failure> {
+    let data_dir = args.data_dir.as_ref().map(|dir| dir.to_string_lossy());
+    let flags = flags(
+        args,
+        json!({"listen": args.listen, "dataDir": data_dir, "httpListen": args.http_listen}),
+    );
+    let defaults = [
+        ("name", json!(COORDINATOR_NAME)),
+        ("listen", json!(DEFAULT_ENDPOINT)),
+        ("dataDir", json!(default_data_dir())),
+    ];
+    let file = args.coordinator_config.as_deref();
+    let mut config: Config = settings_with_defaults("coordinator", file, &flags, &defaults)?;
+    config.bootstrap |= config.join.is_empty() && config.peers.is_empty();
+    config.validate()?;
+    enroll::coordinator(&mut config, None)?;
+    if config.tls.as_ref().is_none_or(|tls| tls.mode != TlsMode::Require) {
+        check_loopback(&config.listen)?;
+        // No other machine can have a member at this address.
+        config.bootstrap_wait.get_or_insert(Period(0));
+    }
+    check_free(&config.listen)?;
+    if config.secret_key_file.is_none() {
+        private_file::create_dir(&config.data_dir)?;
+        create_key_file(config.secret_key_file.insert(config.data_dir.join(SECRET_KEY)))?;
+    }
+    Ok(config)
+}
+
+fn default_data_dir() -> Option<String> {
+    let state = variable("XDG_STATE_HOME").or_else(|| Some(variable("HOME")? + "/.local/state"))?;
+    Some(state + "/tidewire")
+}
+
+fn check_loopback(listen: &str) -> Result<(), Failure> {
+    let invalid = |reason: String| Failure::invalid(format!("--listen {listen}"), reason);
+    let remedy = "use an address such as 127.0.0.1:7400";
+    let addresses =
+        listen.to_socket_addrs().map_err(|it| invalid(it.to_string()).remedy(remedy))?;
+    for address in addresses {
+        if address.port() == 0 {
+            return Err(invalid("has no fixed port".to_owned()).remedy(remedy));
+        }
+        if !address.ip().is_loopback() {
+            let reason = "is not a loopback address, so anyone who can reach it could run tasks";
+            return Err(invalid(reason.to_owned()).remedy(
+                "create credentials with `tidewire cluster init`, and pass them with \
+                 --coordinator-config, --node-config and --token-file",
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// The documents must not reach another cluster, in the moment before the coordinator finds its port in use.
+fn check_free(listen: &str) -> Result<(), Failure> {
+    TcpListener::bind(listen).map(drop).map_err(|error| {
+        Failure::invalid(format!("address {listen}"), format_args!("cannot listen: {error}")).remedy(
+            "if `tidewire run` is already running, add the documents to its files and send it SIGHUP; \
+             otherwise choose another --listen and --data-dir",
+        )
+    })
+}
+
+fn target(coordinator: &Config, common: &Common) -> Result<Target, Failure> {
+    let endpoints = vec![coordinator.advertise.as_ref().unwrap_or(&coordinator.listen).clone()];
+    let Some(tls) = &coordinator.tls else { return Ok(Target { endpoints, ..Target::default() }) };
+    let Target { token, token_file, .. } =
+        profile::resolve(&common.target, common.profile.as_deref())?;
+    if token.is_none() && token_file.is_none() {
+        return Err(Failure::invalid(
+            "token",
+            "is needed to apply documents to a coordinator with TLS",
+        )
+        .remedy("pass the admin.token of `tidewire cluster init` to --token-file"));
+    }
+    Ok(Target { endpoints, ca: Some(tls.ca.clone()), token, token_file, ..Target::default() })
+}

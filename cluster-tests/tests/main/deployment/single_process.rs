@@ -1,0 +1,313 @@
+//! `tidewire init` and `tidewire run`.
+
+use std::fs;
+use std::process::{Command, Output};
+
+use tempfile::TempDir;
+use tidewire_cluster_tests::prelude::*;
+use tidewire_testbed::cluster::{binary, isolated_command};
+use tidewire_testbed::copy_load::CopyLoad;
+use tidewire_testbed::oracle::CopyProof;
+use tidewire_testbed::process::Process;
+use tidewire_testbed::servers::free_port;
+use tidewire_testbed::servers::postgres::PostgresAddress;
+use tidewire_testbed::wait::TIMEOUT;
+
+/// A user's machine, with a home directory and a port for `tidewire run`.
+struct Machine {
+    home: TempDir,
+    address: String,
+    variables: Vec<(&'static str, String)>,
+}
+
+impl Machine {
+    fn new() -> Self {
+        let address = format!("127.0.0.1:{}", free_port().unwrap());
+        Self { home: tempfile::tempdir().unwrap(), address, variables: Vec::new() }
+    }
+
+    fn command(&self, line: &str) -> Command {
+        let mut command = isolated_command(&binary().unwrap().canonicalize().unwrap());
+        command.current_dir(&self.home).args(line.split_whitespace());
+        command.env("HOME", self.home.path()).env_remove("XDG_STATE_HOME");
+        command.env("TIDEWIRE_ENDPOINT", &self.address).envs(self.variables.clone());
+        command
+    }
+
+    /// Returns stdout and stderr.
+    #[track_caller]
+    fn exits(&self, line: &str, code: i32) -> [String; 2] {
+        let tidewire = self.command(line);
+        // A `run` that should have refused to start would never end.
+        let mut limited = Command::new("timeout");
+        limited.arg(TIMEOUT.as_secs().to_string()).arg(tidewire.get_program());
+        limited.args(tidewire.get_args()).current_dir(&self.home);
+        for (name, value) in tidewire.get_envs() {
+            match value {
+                Some(value) => limited.env(name, value),
+                None => limited.env_remove(name),
+            };
+        }
+        let Output { status, stdout, stderr } = limited.output().unwrap();
+        let texts = [stdout, stderr].map(|it| String::from_utf8(it).unwrap());
+        assert_eq!(status.code(), Some(code), "{line}\n{}\n{}", texts.concat(), self.log());
+        texts
+    }
+
+    fn query(&self, line: &str) -> Result<Value> {
+        Ok(serde_json::from_str(&process::run(&mut self.command(&format!("{line} -o json")))?)?)
+    }
+
+    fn write(&self, file: &str, text: &str) {
+        fs::write(self.home.path().join(file), text).unwrap();
+    }
+
+    fn spawn(&self, line: &str) -> Process {
+        let mut command = self.command(&format!("{line} --exit-with-parent"));
+        Process::spawn(line, &mut command, &self.home.path().join("log")).unwrap()
+    }
+
+    /// Starts `tidewire run`, and waits until it has applied the documents.
+    fn run(&self, flags: &str) -> Process {
+        let ready = || self.log().matches("the console is at").count();
+        let before = ready();
+        let listen = format!("--listen {} --console-listen 127.0.0.1:0", self.address);
+        let mut process = self.spawn(&format!("run -f tasks.yaml {listen} {flags}"));
+        process.wait_ready(TIMEOUT, || ready() > before).unwrap();
+        process
+    }
+
+    fn log(&self) -> String {
+        fs::read_to_string(self.home.path().join("log")).unwrap_or_default()
+    }
+
+    fn lose_data_directory(&self) {
+        fs::remove_dir_all(self.home.path().join(".local/state/tidewire")).unwrap();
+    }
+
+    #[track_caller]
+    fn catch_up(&self, task: &str) {
+        self.exits(&format!("task wait {task} --for caught-up"), 0);
+    }
+}
+
+fn url(PostgresAddress { host, port, user, database, .. }: &PostgresAddress) -> String {
+    format!("postgres://{user}@{host}:{port}/{database}")
+}
+
+fn wait_for_more(kafka: &Broker, topic: &str) {
+    let before = until("the topic exists", || kafka.stable_offsets(topic).map(Some));
+    until("more records are delivered", || kafka.stable_offsets(topic).map(|now| now > before));
+}
+
+/// Secures the process and adds two coordinators, as docs/guides/one-process.md describes.
+fn grow(machine: &mut Machine) -> Result<Vec<Process>> {
+    machine.exits(
+        &format!("cluster init --dir tls --coordinators c1={} --nodes local", machine.address),
+        0,
+    );
+    machine.variables.push(("TIDEWIRE_CA", "tls/admin/ca.crt".into()));
+    machine.variables.push(("TIDEWIRE_TOKEN_FILE", "tls/admin/admin.token".into()));
+    let mut processes = vec![machine.run(
+        "--coordinator-config tls/c1/coordinator.yaml --node-config tls/local/node.yaml \
+         --data-dir .local/state/tidewire --allow-env PGPASSWORD",
+    )];
+    machine.write("join.token", &machine.exits("cluster join-token --role coordinator", 0)[0]);
+    machine.variables.clear();
+    for name in ["c2", "c3"] {
+        processes.push(machine.spawn(&format!(
+            "coordinator --name {name} --listen 127.0.0.1:{} --data-dir {name} --join {} \
+             --join-token-file join.token",
+            free_port()?,
+            machine.address
+        )));
+    }
+    machine.variables.push(("TIDEWIRE_CA", "tls/admin/ca.crt".into()));
+    machine.variables.push(("TIDEWIRE_TOKEN_FILE", "tls/admin/admin.token".into()));
+    until("three coordinators vote", || {
+        let status = machine.query("cluster status")?;
+        anyhow::Ok(items(&status["members"]).filter(|it| it["role"] != "learner").count() == 3)
+    });
+    Ok(processes)
+}
+
+#[test]
+fn each_change_arrives_once_across_kills_a_lost_data_directory_and_growth() -> Result<()> {
+    let (kafka, database) = (Broker::lease(), postgres().create_database("one_process")?);
+    let mut client = database.connect()?;
+    client.batch_execute(
+        "CREATE TABLE t (id serial PRIMARY KEY); INSERT INTO t SELECT FROM generate_series(1, 50);
+         CREATE TABLE log (line text); CREATE TABLE 订单 (id int PRIMARY KEY); CREATE TABLE 客户 (LIKE 订单 INCLUDING ALL)",
+    )?;
+    let mut machine = Machine::new();
+    machine.variables.push(("PGPASSWORD", database.password.clone()));
+    let init = format!("init --source {} --brokers {}", url(&database), kafka.bootstrap());
+    let [document, _] = machine.exits(&init, 0);
+    assert_mentions(
+        &document,
+        &["{env: PGPASSWORD}", "ALTER TABLE public.log REPLICA IDENTITY FULL"],
+    );
+    machine.write("tasks.yaml", &document);
+
+    let mut run = machine.run("");
+    // A row that is inserted during the snapshot may be in both the snapshot and the stream.
+    machine.catch_up("one-process");
+    let topic = "one_process.public.t";
+    let (writing, stopped) = std::sync::mpsc::sync_channel::<()>(0);
+    let writer = std::thread::spawn(move || {
+        while stopped.recv_timeout(Duration::from_millis(20)).is_err() {
+            client.batch_execute("INSERT INTO t SELECT FROM generate_series(1, 3)").unwrap();
+        }
+        client.query_one("SELECT max(id) FROM t", &[]).unwrap().get::<_, i32>(0)
+    });
+    wait_for_more(&kafka, topic);
+    let id = machine.query("task get one-process")?["id"].clone();
+
+    let second = Machine { variables: machine.variables.clone(), ..Machine::new() };
+    second.write("tasks.yaml", &document);
+    let [_, error] = second.exits(&format!("run -f tasks.yaml --listen {}", second.address), 1);
+    assert_mentions(&error, &["still runs elsewhere"]);
+
+    run.stop(Signal::KILL, TIMEOUT);
+    run = machine.run("");
+    wait_for_more(&kafka, topic);
+    run.stop(Signal::KILL, TIMEOUT);
+    machine.lose_data_directory();
+    let is_idle =
+        "SELECT FROM pg_replication_slots WHERE database = current_database() AND NOT active";
+    until("the slot is free", || anyhow::Ok(database.connect()?.query(is_idle, &[])?.len() == 1));
+    second.write("tasks.yaml", &document.replace("debezium_json", "canal_json"));
+    let [_, error] = second.exits(&format!("run -f tasks.yaml --listen {}", second.address), 2);
+    assert_mentions(&error, &["cannot change"]);
+    run = machine.run("");
+    wait_for_more(&kafka, topic);
+    assert_eq!(machine.query("task get one-process")?["id"], id);
+    process::signal(run.pid(), Signal::TERM)?;
+    assert_eq!(run.exit_code()?, Some(0), "{}", machine.log());
+
+    let _cluster = grow(&mut machine)?;
+    wait_for_more(&kafka, topic);
+    writing.send(())?;
+    let last = writer.join().unwrap();
+    machine.catch_up("one-process");
+    let records = kafka.records(topic);
+    let mut ids =
+        Vec::from_iter(records.iter().map(|it| it.json()["after"]["id"].as_i64().unwrap()));
+    ids.sort_unstable();
+    assert!(ids == Vec::from_iter(1..=i64::from(last)), "{} records for {last} rows", ids.len());
+    assert_eq!(kafka.topics()?.iter().filter(|it| it.contains("public._u")).count(), 2);
+
+    machine.exits("task delete one-process --yes", 0);
+    assert_eq!(database.connect()?.query(is_idle, &[])?.len(), 0, "the slot is still managed");
+    Ok(())
+}
+
+#[test]
+fn copy_is_reloaded_stays_paused_and_continues_without_its_data_directory() -> Result<()> {
+    let (kafka, machine) = (Broker::lease(), Machine::new());
+    kafka.create_topic("orders", 3, &[])?;
+    let load = CopyLoad::start(&kafka, "orders", 3, 60)?;
+    // A cluster cannot be copied into itself under the same names.
+    let [document, error] =
+        machine.exits(&format!("init --source {0} --brokers {0}", kafka.bootstrap()), 5);
+    assert_mentions(&error, &["loop"]);
+    machine.write("tasks.yaml", &document);
+    machine.exits(&format!("run -f tasks.yaml --listen {}", machine.address), 5);
+    machine.exits("run -f tasks.yaml --listen 0.0.0.0:7400", 2);
+
+    let document = document.replace("- all: true", "- {match: [orders], rename: copied}");
+    machine.write("tasks.yaml", &format!("{document}shards: 1"));
+    let mut run = machine.run("");
+    wait_for_more(&kafka, "copied");
+    machine.exits("task pause copy", 0);
+    for (text, logged) in [("shards: [", "tasks.yaml:"), ("shards: 2", "task copy stays Paused")] {
+        machine.write("tasks.yaml", &format!("{document}{text}"));
+        process::signal(run.pid(), Signal::HUP)?;
+        until(logged, || machine.log().contains(logged));
+    }
+    machine.exits("task resume copy --wait", 0);
+    machine.catch_up("copy");
+
+    run.stop(Signal::KILL, TIMEOUT);
+    machine.lose_data_directory();
+    // A start that fails must not keep the next one from finding the position.
+    machine.write("other.yaml", &document.replace("name: copy", "name: mistyped"));
+    machine.exits(&format!("run -f other.yaml --listen {}", machine.address), 5);
+    let _run = machine.run("");
+    wait_for_more(&kafka, "copied");
+    let written = load.finish()?;
+    machine.catch_up("copy");
+    let mut proof = CopyProof::default();
+    proof.compare("orders", &kafka.records("orders"), &kafka.records("copied"));
+    assert!(proof.holds() && proof.originals == written, "{written} records written\n{proof}");
+    Ok(())
+}
+
+#[test]
+fn init_lists_the_statements_that_a_new_role_needs() -> Result<()> {
+    let database = postgres().create_database("unprepared")?;
+    let mut client = database.connect()?;
+    client.batch_execute(&format!("{TABLE}; CREATE ROLE newcomer LOGIN PASSWORD 'secret'"))?;
+    let source = url(&PostgresAddress { user: "newcomer:secret".into(), ..database });
+    let init = format!("init --source {source} --brokers {}", kafka().bootstrap());
+    let machine = Machine::new();
+    let [_, error] = machine.exits(&init, 5);
+    let lines = error.lines().map(str::trim);
+    let statements =
+        Vec::from_iter(lines.filter(|it| it.starts_with("ALTER ") || it.starts_with("GRANT ")));
+    client.batch_execute(&statements.concat())?;
+    let [document, notes] = machine.exits(&init, 0);
+    assert_mentions(&document, &["newcomer:secret@"]);
+    assert_mentions(&notes, &["contains a password", "selected 1 of 1 tables"]);
+    Ok(())
+}
+
+#[test]
+fn directory_is_compared_with_the_cluster_and_pruned() -> Result<()> {
+    let (cluster, directory) = (TestCluster::start(1, 1), tempfile::tempdir()?);
+    let write = |name: &str, lines: &str| {
+        let document = Document::copy(name, &kafka().bootstrap(), &kafka().bootstrap()).with(lines);
+        fs::write(directory.path().join(format!("{name}.yaml")), document.to_string())
+    };
+    let apply = format!("apply -f {}", directory.path().display());
+    let outcomes = |flags: &str| {
+        let report = cluster.query(&format!("{apply} {flags}"));
+        Vec::from_iter(
+            items(&report).map(|it| format!("{} {}", it["name"], it["outcome"]).replace('"', "")),
+        )
+    };
+    let login =
+        "target.security: {protocol: sasl_ssl, mechanism: PLAIN, user: u, password: {value: hush}}";
+    for (name, lines) in [("changed", "shards: 1"), ("gone", ""), ("same", ""), ("secret", login)] {
+        write(name, lines)?;
+    }
+    cluster.run(&apply);
+    let stored = cluster.run("task get secret --document");
+    assert!(!stored.contains("hush"), "{stored}");
+    assert_eq!(
+        cluster.query(&format!("apply -f {}", cluster.file(stored)))[0]["outcome"],
+        "unchanged"
+    );
+
+    write("changed", "shards: 2")?;
+    write("new", "")?;
+    fs::remove_file(directory.path().join("gone.yaml"))?;
+    let expected = [
+        "changed to change",
+        "new to create",
+        "same unchanged",
+        "secret unknown",
+        "gone to delete",
+    ];
+    assert_eq!(outcomes("--diff --prune"), expected);
+    assert_mentions(&cluster.run(&format!("{apply} --diff")), &["\n-shards: 1\n+shards: 2\n"]);
+    cluster.exits(&format!("{apply} --prune"), 2, &["task gone", "--yes"]);
+    cluster.exits(&format!("{apply}/new.yaml --prune --yes"), 2, &["directory"]);
+    fs::create_dir(directory.path().join("team"))?;
+    cluster.exits(&format!("{apply} --prune --yes"), 2, &["subdirectory"]);
+    fs::remove_dir(directory.path().join("team"))?;
+    cluster.exits("task get new", 3, &[]);
+    assert_eq!(outcomes("--prune --yes")[4], "gone deleted");
+    cluster.exits("task get gone", 3, &[]);
+    Ok(())
+}

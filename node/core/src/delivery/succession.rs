@@ -1,0 +1,144 @@
+//! Decides from position records whether a new task is an earlier one whose cluster has lost its data.
+//!
+//! Without a predecessor the task is created anew, and the precheck `earlier_position` then stops it
+//! from skipping or repeating anything.
+
+use std::collections::BTreeMap;
+
+use tidewire_shared::{ClusterId, NodeName, PositionHint, Predecessor, ShardId};
+
+use super::lineage::Lineage;
+
+/// The last position record of a shard. It may be aborted.
+#[derive(Clone, Debug)]
+pub struct ShardRecord {
+    /// The cluster that wrote it.
+    pub cluster: ClusterId,
+    /// The shard that wrote it.
+    pub shard: ShardId,
+    /// The state that it was written under.
+    pub lineage: Lineage,
+    /// See [`Predecessor::output_digest`].
+    pub output_digest: u32,
+    /// Whether its task has the name of the new one.
+    pub has_same_name: bool,
+    /// The partition of the positions topic that holds it.
+    pub partition: u32,
+    /// Its serial number.
+    pub serial: u64,
+    /// When it was written, in Unix milliseconds.
+    pub written_at_ms: i64,
+    /// The node that wrote it.
+    pub node: String,
+    /// Whether a tombstone follows it.
+    pub is_deleted: bool,
+    /// Whether it is about the new task's source and one of its topics.
+    pub is_related: bool,
+}
+
+/// Returns the task that wrote the latest related record, unless it has another name, was deleted, last ran
+/// on another node than `node`, or was being resharded. `topic_id` and `partitions` describe the positions topic.
+#[must_use]
+pub fn predecessor(
+    records: &[ShardRecord],
+    topic_id: (i64, i64),
+    partitions: u32,
+    node: &NodeName,
+) -> Option<Predecessor> {
+    let latest = records.iter().filter(|it| it.is_related).max_by_key(|it| it.written_at_ms)?;
+    let is_own =
+        |it: &&ShardRecord| it.cluster == latest.cluster && it.shard.task == latest.shard.task;
+    let mut own = BTreeMap::from_iter(records.iter().filter(is_own).map(|it| (it.shard.index, it)));
+    if !latest.has_same_name || own.values().any(|it| it.is_deleted) {
+        return None;
+    }
+    let (last, count) = own.last_key_value().map(|(index, it)| (*index, it.lineage.shard_count))?;
+    let current = own.split_off(&(last + 1).checked_sub(count)?);
+    let is_whole = current.len() == count as usize
+        && current.values().all(|it| it.lineage.shard_count == count && it.node == node.as_str());
+    // A shard writes a record only once it knows the outcome of the previous one. Until its first is
+    // committed, it depends on the retired shards.
+    let has_inherited = own.is_empty() || current.values().all(|it| it.serial > 1);
+    let hint = |it: &ShardRecord| PositionHint {
+        topic_id,
+        partition: it.partition,
+        offset: 0,
+        serial: it.serial.min(2).saturating_sub(1),
+    };
+    (is_whole && has_inherited).then_some(Predecessor {
+        cluster: latest.cluster.clone(),
+        task: latest.shard.task.clone(),
+        created_at_ms: latest.lineage.task_created_at_ms,
+        revision: current.values().map(|it| it.lineage.revision).max()?,
+        output_digest: latest.output_digest,
+        shards: current.iter().map(|(index, it)| (*index, hint(it))).collect(),
+        retired: own.iter().map(|(index, it)| (*index, it.partition)).collect(),
+        partitions,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn record(task: &str, index: u32, shard_count: u32) -> ShardRecord {
+        ShardRecord {
+            cluster: "lost".parse().unwrap(),
+            shard: ShardId { task: task.parse().unwrap(), index },
+            lineage: Lineage { shard_count, revision: 1, ..Lineage::default() },
+            output_digest: 0,
+            has_same_name: true,
+            partition: index,
+            serial: 9,
+            written_at_ms: 100,
+            node: "local".to_owned(),
+            is_deleted: false,
+            is_related: true,
+        }
+    }
+
+    fn find(records: &[ShardRecord]) -> Option<Predecessor> {
+        predecessor(records, (1, 2), 64, &"local".parse().unwrap())
+    }
+
+    #[test]
+    fn last_generation_continues_with_the_shards_that_had_no_topic() {
+        let idle = ShardRecord { is_related: false, ..record("aaaa", 2, 2) };
+        let found = find(&[record("aaaa", 0, 1), record("aaaa", 1, 2), idle]).unwrap();
+        assert_eq!(Vec::from_iter(found.shards.into_keys()), [1, 2]);
+        assert_eq!(found.retired, BTreeMap::from([(0, 0)]));
+    }
+
+    #[test]
+    fn first_record_may_be_aborted() {
+        let serial = |serial| {
+            find(&[ShardRecord { serial, ..record("aaaa", 0, 1) }]).unwrap().shards[&0].serial
+        };
+        assert_eq!([serial(1), serial(2), serial(9)], [0, 1, 1]);
+    }
+
+    #[test]
+    fn doubtful_records_yield_no_predecessor() {
+        let only = record("aaaa", 0, 1);
+        let deleted_later =
+            ShardRecord { is_deleted: true, written_at_ms: 200, ..record("bbbb", 0, 1) };
+        let replacement =
+            ShardRecord { has_same_name: false, written_at_ms: 200, ..record("bbbb", 0, 1) };
+        let first_claim = ShardRecord { serial: 1, ..record("aaaa", 2, 1) };
+        let cases = [
+            ("a replacement", vec![only.clone(), replacement]),
+            (
+                "an unfinished reshard",
+                vec![record("aaaa", 0, 2), record("aaaa", 1, 2), first_claim],
+            ),
+            ("another source", vec![ShardRecord { is_related: false, ..only.clone() }]),
+            ("another node", vec![ShardRecord { node: "node-2".to_owned(), ..only.clone() }]),
+            ("a deleted successor", vec![only.clone(), deleted_later]),
+            ("half a generation", vec![only, record("aaaa", 1, 2)]),
+            ("release 0.1.0", vec![record("aaaa", 0, 0)]),
+        ];
+        for (case, records) in cases {
+            assert_eq!(find(&records), None, "{case}");
+        }
+    }
+}

@@ -1,0 +1,62 @@
+//! The node's IP addresses, which a source or target with an allow-list must admit.
+
+use tidewire_shared::precheck::{CheckItem, CheckResult};
+use tidewire_shared::{Fault, FaultKind, Remedy};
+
+/// Bounds the list on a host with an interface for each container.
+const LISTED_MAX: usize = 8;
+
+/// Returns the addresses that other hosts can reach, IPv4 first. Empty if they cannot be read.
+pub(crate) fn local() -> Vec<String> {
+    let interfaces = if_addrs::get_if_addrs().unwrap_or_default().into_iter();
+    let reachable = interfaces.filter(|it| !it.is_loopback() && !it.is_link_local());
+    let mut addresses = Vec::from_iter(reachable.map(|it| it.ip()));
+    addresses.sort_by_key(std::net::IpAddr::is_ipv6);
+    addresses.iter().take(LISTED_MAX).map(ToString::to_string).collect()
+}
+
+/// Names the addresses in an error that a firewall or `pg_hba.conf` can cause.
+pub(crate) fn add_to_fault(mut fault: Fault) -> Fault {
+    use FaultKind::{SourceLogin, SourceUnreachable, TargetUnreachable};
+    if matches!(fault.kind, SourceUnreachable | TargetUnreachable | SourceLogin) {
+        extend(&mut fault.remedy, &local());
+    }
+    fault
+}
+
+/// Names the addresses in a failed check of a connection.
+pub(crate) fn add_to_item(item: &mut CheckItem) {
+    let is_connection = ["source_connect", "target_connect"].contains(&item.name.as_str());
+    if is_connection && item.result == CheckResult::Fail {
+        extend(&mut item.remedy, &local());
+    }
+}
+
+fn extend(remedy: &mut Remedy, addresses: &[String]) {
+    // Text after a command would become part of it.
+    if !addresses.is_empty() && !remedy.is_empty() && remedy.all_commands().is_empty() {
+        let list = addresses.join(", ");
+        *remedy =
+            Remedy::from_text(format!("{} (this machine's IP addresses: {list})", remedy.text()));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn addresses_follow_prose_but_never_a_command() {
+        let addresses = ["10.0.0.5".to_owned(), "fd00::5".to_owned()];
+        let mut prose = Remedy::from("check pg_hba.conf");
+        extend(&mut prose, &addresses);
+        assert_eq!(
+            prose.text(),
+            "check pg_hba.conf (this machine's IP addresses: 10.0.0.5, fd00::5)"
+        );
+        let command = Remedy::run("resume the task", "tidewire task resume a");
+        let mut extended = command.clone();
+        extend(&mut extended, &addresses);
+        assert_eq!(extended, command);
+    }
+}
