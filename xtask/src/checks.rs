@@ -9,7 +9,7 @@ use tidewire_testbed::servers::java::ClassPath;
 use tidewire_testbed::servers::{kerberos, maven, postgres};
 use tidewire_testbed::{process, tools};
 
-use crate::{cargo, dependencies, explore, screen, test_map, tidy};
+use crate::{cargo, dependencies, explore, screen, site, test_map, tidy};
 
 /// Runs the static checks, cheapest first. They need no server and modify no files.
 pub(crate) fn verify() -> Result<()> {
@@ -24,7 +24,9 @@ pub(crate) fn check_files() -> Result<()> {
     check_tidy()?;
     check_shell_scripts()?;
     dependencies::check()?;
-    check_web_assets()
+    build_site()?;
+    // ESLint for the scripts and style sheets, and the type checker for the scripts.
+    npm(&["run", "check"])
 }
 
 fn lint() -> Result<()> {
@@ -100,13 +102,13 @@ fn check_shell_scripts() -> Result<()> {
     process::run(shellcheck.current_dir(root).args(scripts)).map(drop)
 }
 
-/// Runs ESLint on the scripts and style sheets, and the type checker on the console's script.
-fn check_web_assets() -> Result<()> {
-    let linters = cargo::repo_root().join("xtask/web");
-    for arguments in [&["ci", "--prefer-offline", "--no-audit", "--no-fund"][..], &["run", "check"]]
-    {
-        let mut npm = tools::require("npm", "apt install npm")?;
-        process::run(npm.current_dir(&linters).args(arguments))?;
-    }
-    Ok(())
+/// Installs the packages of `xtask/web`, and builds the manual's site. Returns its directory.
+pub(crate) fn build_site() -> Result<PathBuf> {
+    npm(&["ci", "--prefer-offline", "--no-audit", "--no-fund"])?;
+    site::build()
+}
+
+fn npm(arguments: &[&str]) -> Result<()> {
+    let mut npm = tools::require("npm", "apt install npm")?;
+    process::run(npm.current_dir(cargo::repo_root().join("xtask/web")).args(arguments)).map(drop)
 }

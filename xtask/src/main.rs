@@ -15,10 +15,12 @@ mod explore;
 mod parity;
 mod screen;
 mod servers;
+mod site;
 mod sweep;
 mod test_map;
 mod test_run;
 mod tidy;
+mod tool;
 
 #[derive(Parser)]
 #[command(name = "cargo x", bin_name = "cargo x", about = "Development commands for Tidewire")]
@@ -50,6 +52,8 @@ enum Command {
     Explore(explore::ExploreArguments),
     /// Build a tarball and a Debian package
     Dist(dist::DistArguments),
+    /// Render the manual as a site with search, and check its links (part of verify)
+    Site,
     /// Run all static checks without modifying files
     Verify,
     /// Run only the repository's own lint rules (part of verify)
@@ -93,6 +97,7 @@ fn run(command: Command) -> Result<ExitCode> {
         Command::Sweep(arguments) => return sweep::run(&arguments),
         Command::Explore(arguments) => return explore::run(&arguments),
         Command::Dist(arguments) => dist::run(arguments)?,
+        Command::Site => screen::result(checks::build_site()?.join("index.html").display())?,
         Command::Verify => checks::verify()?,
         Command::Tidy => checks::check_tidy()?,
         Command::Advisories => dependencies::check_advisories()?,
