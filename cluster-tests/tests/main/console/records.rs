@@ -58,7 +58,7 @@ fn default_task_on_one_broker_shows_its_rows_as_text() -> Result<()> {
     browser.wait_for(".record:only-of-type .badge", "SNAPSHOT")?;
 
     (cluster, "first")
-        .wait_for(|it| it["tables"][1]["inserts"] == 1 && it["tables"][1]["updates"] == 1);
+        .wait_for(|it| it["tables"][1]["inserts"] == 2 && it["tables"][1]["updates"] == 1);
     browser.click("Tables")?;
     inspect(browser, "tables-counted")?;
     browser.click("console_first.public.lines")?;

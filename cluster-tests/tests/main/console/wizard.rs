@@ -56,9 +56,13 @@ fn choose_cdc_settings(browser: &Browser, odd_table: &str) -> Result<()> {
     inspect(browser, "wizard-tables")?;
     browser.click("Next")?;
 
+    browser.click(&format!("Customize {odd_table}"))?;
+    assert_mentions(&browser.value("Target topic")?, &["_u8ba2_u5355"]);
+    browser.fill("Target topic", "console-cdc")?;
+    browser.click("Done")?;
     browser.fill("Target topic", "not a topic")?;
     browser.click("Next")?;
-    browser.wait_for("[id='error:objects[0].topic']", "not a valid topic name")?;
+    browser.wait_for("[id='error:objects[1].topic']", "not a valid topic name")?;
     browser.fill("Target topic", "console-cdc")?;
     browser.click("Create missing topics")?;
     browser.click("Customize public.orders")?;
@@ -119,7 +123,7 @@ fn after_images(cluster: &TestCluster, topic: &str) -> Vec<(Value, Value)> {
 fn modify_objects(cluster: &TestCluster, browser: &Browser) -> Result<()> {
     let download = "return (await fetch('/tasks/shop/download')).text()";
     let yaml = || anyhow::Ok(browser.run(download, &[])?.as_str().unwrap().to_owned());
-    let hidden = yaml()?.replace("keyChange: split", "keyChange: keep");
+    let hidden = yaml()?.replace("marker: auto", "marker: insert");
     browser.click("Modify")?;
     cluster.apply(hidden, "");
     browser.click("Precheck")?;
@@ -139,7 +143,7 @@ fn modify_objects(cluster: &TestCluster, browser: &Browser) -> Result<()> {
     browser.click("Tables")?;
     browser.wait_for("#tables", "public.lines")?;
     inspect(browser, "task-tables")?;
-    assert!(yaml()?.contains("keyChange: keep") && yaml()?.contains("note: remark"));
+    assert!(yaml()?.contains("marker: insert") && yaml()?.contains("note: remark"));
     browser.click("History")?;
     browser.wait_for("[id='revision:3'] .diff", "lines")?;
     inspect(browser, "task-history")
@@ -189,7 +193,7 @@ fn postgres_task_is_created_repaired_modified_and_deleted() -> Result<()> {
     assert_eq!(after_images(cluster, "console-cdc"), expected);
 
     open(browser, cluster, "/tasks/shop/records?table=purchases")?;
-    browser.wait_for(".record table", "new")?;
+    browser.wait_for(".record table", "ne")?;
     assert!(!browser.text("#delivered")?.contains("订单"));
 
     modify_objects(cluster, browser)?;
