@@ -263,6 +263,22 @@ fn init_lists_the_statements_that_a_new_role_needs() -> Result<()> {
 }
 
 #[test]
+fn init_reads_client_properties_and_names_a_listener_without_sasl() {
+    let machine = Machine::new();
+    machine.write(
+        "client.properties",
+        "security.protocol=SASL_PLAINTEXT\nsasl.mechanism=PLAIN\nlinger.ms=5\nsasl.jaas.config=\
+         org.apache.kafka.common.security.plain.PlainLoginModule required username=\"u\" password=\"p\";",
+    );
+    let brokers = kafka().bootstrap();
+    let init =
+        format!("init --source {brokers} --brokers {brokers} --target-config client.properties");
+    let [document, error] = machine.exits(&init, 5);
+    assert_mentions(&document, &["sasl_plaintext", r#"password: {"value":"p"}"#]);
+    assert_mentions(&error, &["this listener has no SASL"]);
+}
+
+#[test]
 fn directory_is_compared_with_the_cluster_and_pruned() -> Result<()> {
     let (cluster, directory) = (TestCluster::start(1, 1), tempfile::tempdir()?);
     let write = |name: &str, lines: &str| {
