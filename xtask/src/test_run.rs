@@ -219,13 +219,15 @@ fn cluster_threads() -> u32 {
     if idle_cores.is_some_and(|it| it < 1.3) { 3 } else { 6 }
 }
 
-/// Returns options for JVMs that live for seconds: less JIT compilation and, where the kernel
-/// offers huge pages, fewer page faults. They affect every JVM, so bench, demo and chaos omit them.
-fn quick_java() -> &'static str {
-    let huge_pages = fs::read_to_string("/sys/kernel/mm/transparent_hugepage/enabled");
-    if huge_pages.is_ok_and(|mode| mode.contains("[madvise]")) {
-        "-XX:TieredStopAtLevel=1 -XX:MetaspaceSize=128m -Xmn32m -XX:+UseTransparentHugePages"
-    } else {
-        "-XX:TieredStopAtLevel=1 -XX:MetaspaceSize=128m -Xmn32m"
-    }
+/// Returns options for JVMs that live for seconds: less JIT compilation, no bytecode verification and,
+/// where the kernel offers huge pages, fewer page faults. They affect every JVM, so bench, demo and chaos
+/// omit them.
+fn quick_java() -> String {
+    let modes = fs::read_to_string("/sys/kernel/mm/transparent_hugepage/enabled");
+    let has_huge_pages = modes.is_ok_and(|modes| modes.contains("[madvise]"));
+    let huge_pages = if has_huge_pages { "-XX:+UseTransparentHugePages" } else { "" };
+    format!(
+        "-XX:TieredStopAtLevel=1 -XX:MetaspaceSize=128m -Xmn32m -XX:+UnlockDiagnosticVMOptions \
+         -XX:-PrintWarnings -XX:-BytecodeVerificationRemote {huge_pages}"
+    )
 }

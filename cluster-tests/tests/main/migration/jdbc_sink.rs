@@ -66,6 +66,7 @@ fn take_over(connector: &str, connect: &Connect) {
 
 #[test]
 fn jdbc_sink_reads_json_and_avro_across_a_takeover_and_an_added_column() -> Result<()> {
+    let _turn = super::take_turn();
     let (registry, database) = (Registry::start()?, postgres().create_database("jdbc_sink")?);
     let mut client = database.connect()?;
     client.batch_execute(&format!("{TABLE}; {CHANGES}; CREATE PUBLICATION sink_json FOR TABLE items; CREATE PUBLICATION sink_avro FOR TABLE items"))?;
@@ -126,6 +127,7 @@ fn jdbc_sink_reads_json_and_avro_across_a_takeover_and_an_added_column() -> Resu
 #[test]
 #[ignore = "variant of fetched_values_equal_those_of_a_twin_with_complete_rows"]
 fn jdbc_sink_ends_with_the_values_that_updates_omit() -> Result<()> {
+    let _turn = super::take_turn();
     let (name, topic) = ("sink_toast", "sink_toast.public.items");
     let schema = "CREATE TABLE items (id int PRIMARY KEY, n int, note text);
                   ALTER TABLE items ALTER note SET STORAGE EXTERNAL";
