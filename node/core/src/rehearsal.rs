@@ -1,7 +1,8 @@
 //! Matches the records of a rehearsal with those of the tool in production, change by change.
 //!
 //! The two sides begin and end at different changes. A record without a counterpart is therefore a
-//! difference only if its side has matched records both before and after it.
+//! difference only if its side has matched records both before and after it. Neither side writes its
+//! partitions at the same instant, so only matches that are settled on both sides count for that.
 
 use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 
@@ -33,7 +34,7 @@ pub struct Sample {
     pub headers: u64,
     /// The hash of the value. `None` for a tombstone.
     pub value: Option<u64>,
-    /// Whether the other side has had time to write the same change.
+    /// Whether it was written some time before the sides were read.
     pub is_settled: bool,
 }
 
@@ -124,7 +125,7 @@ impl Sample {
 struct Side<'a> {
     samples: &'a [Sample],
     is_paired: Vec<bool>,
-    /// The first and last place of a pair in each sequence.
+    /// The first and last place of a settled pair in each sequence.
     extent: HashMap<Sequence, (u64, u64)>,
 }
 
@@ -161,11 +162,11 @@ impl<'a> Side<'a> {
         candidates
     }
 
-    fn pair(&mut self, index: usize, criterion: Criterion) {
+    fn pair(&mut self, index: usize, criterion: Criterion, is_settled: bool) {
         self.is_paired[index] = true;
         let sample = &self.samples[index];
         let is_certain = sample.lsn.is_some() || criterion == Criterion::Unique;
-        if let Some((sequence, at)) = sample.place().filter(|_| is_certain) {
+        if let Some((sequence, at)) = sample.place().filter(|_| is_certain && is_settled) {
             let (first, last) = self.extent.entry(sequence).or_insert((at, at));
             (*first, *last) = (at.min(*first), at.max(*last));
         }
@@ -187,8 +188,9 @@ pub fn compare(production: &[Sample], rehearsal: &[Sample], now_ms: i64) -> Outc
                 continue;
             }
             for (theirs, ours) in theirs.into_iter().zip(ours) {
-                sides[0].pair(theirs, criterion);
-                sides[1].pair(ours, criterion);
+                let is_settled = production[theirs].is_settled && rehearsal[ours].is_settled;
+                sides[0].pair(theirs, criterion, is_settled);
+                sides[1].pair(ours, criterion, is_settled);
                 pairs.push((theirs, ours));
             }
         }
@@ -321,6 +323,16 @@ mod tests {
         production[7].is_settled = false;
         rehearsal.remove(7);
         assert_eq!(kinds(&production, &rehearsal), []);
+    }
+
+    #[test]
+    fn lagging_side_may_write_its_partitions_out_of_order() {
+        let all = samples(0..20, true);
+        let mut lagging = samples(0..9, true);
+        lagging.remove(7);
+        lagging[7].is_settled = false;
+        assert_eq!(kinds(&lagging, &all), []);
+        assert_eq!(kinds(&all, &lagging), []);
     }
 
     #[test]

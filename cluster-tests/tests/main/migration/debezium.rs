@@ -69,6 +69,17 @@ impl Connector {
         until("records arrive", || self.records() >= count);
     }
 
+    /// Waits until the topic has the newest row of this moment, or a later one.
+    fn wait_until_current(&self) {
+        let mut client = self.address.connect().unwrap();
+        let newest: i32 = client.query_one("SELECT max(id) FROM orders", &[]).unwrap().get(0);
+        let is_current = |record: &Record| {
+            let key: Value = serde_json::from_slice(record.key.as_ref().unwrap()).unwrap();
+            key["payload"]["id"].as_i64() >= Some(newest.into())
+        };
+        until("the connector is current", || kafka().records(&self.topic).iter().any(is_current));
+    }
+
     /// Runs `steps` while transactions commit, and then checks the topic.
     fn under_load(&self, steps: impl FnOnce()) -> Result<()> {
         let is_done = AtomicBool::new(false);
@@ -196,6 +207,7 @@ fn find_planted_differences(connector: &Connector) {
         cluster().apply(document, "--start --wait");
         let before = kafka().stable_offsets(topic).unwrap();
         until("records arrive", || kafka().stable_offsets(topic).unwrap() > before + 50);
+        connector.wait_until_current();
         let output = cluster().exits("task compare orders-rehearsal -o json", 1, &[]);
         serde_json::from_str::<Value>(&output.stdout).unwrap()
     };
