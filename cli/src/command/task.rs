@@ -247,8 +247,12 @@ pub(super) async fn delete(
     })
 }
 
+pub(super) async fn all(client: &Client) -> Result<pb::ListTasksResponse, Failure> {
+    client.call("tasks", pb::ListTasksRequest {}, Admin::list_tasks).await
+}
+
 async fn list(client: &Client, leftovers: bool, format: Format) -> Result<(), Failure> {
-    let response = client.call("tasks", pb::ListTasksRequest {}, Admin::list_tasks).await?;
+    let response = all(client).await?;
     if leftovers {
         let left: Vec<_> = response.leftovers.into_iter().map(LeftoversView::from).collect();
         return print(format, &left, |_| leftovers_table(&left));

@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use console::Term;
-use tidewire_client::{Admin, Client, Exit, Failure};
-use tidewire_proto::admin::v1 as pb;
+use tidewire_client::{Client, Exit, Failure};
 
 use crate::args::top::TopArgs;
 use crate::output::top::{Sort, TopView, frame};
@@ -52,6 +51,6 @@ async fn refresh(client: &Client, args: &TopArgs, first: TopView) -> Result<(), 
 
 async fn sample(client: &Client, sort: Sort) -> Result<TopView, Failure> {
     let cluster = super::cluster::status(client).await?;
-    let tasks = client.call("tasks", pb::ListTasksRequest {}, Admin::list_tasks).await?.tasks;
+    let tasks = super::task::all(client).await?.tasks;
     Ok(TopView::new(jiff::Timestamp::now().as_millisecond(), cluster, &tasks, sort))
 }

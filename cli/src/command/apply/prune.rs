@@ -8,7 +8,7 @@ use tidewire_proto::admin::v1 as pb;
 
 use super::documents::{Entry, existing_objects, references};
 use crate::command::confirm;
-use crate::command::task::WORK_TIMEOUT;
+use crate::command::task::{self, WORK_TIMEOUT};
 use crate::output::apply::AppliedView;
 use crate::output::{Format, warn};
 
@@ -28,7 +28,7 @@ pub(super) async fn undeclared(
     let declared = entries.iter().map(|it| (it.view.r#type, it.view.name.as_str()));
     let used = entries.iter().flat_map(|it| references(&it.resource));
     let kept = BTreeSet::from_iter(declared.chain(used));
-    let tasks = client.call("tasks", pb::ListTasksRequest {}, Admin::list_tasks).await?.tasks;
+    let tasks = task::all(client).await?.tasks;
     let others = existing_objects(client).await?.into_iter().filter(|(noun, _)| *noun != "secret");
     let existing = tasks.into_iter().map(|task| ("task", task.name)).chain(others);
     let undeclared = existing.filter(|(noun, name)| !kept.contains(&(*noun, name.as_str())));

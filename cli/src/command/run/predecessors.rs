@@ -54,7 +54,7 @@ pub(super) async fn find(
         let name = spec.name().clone();
         if spec.delivery() == Delivery::AtLeastOnce {
             tracing::warn!(
-                "task {name} starts anew: with at_least_once, only the data directory holds a position"
+                "task {name} starts as a new task: with at_least_once, only the data directory holds a position"
             );
             continue;
         }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tidewire_client::{Admin, Client, Exit, Failure};
+use tidewire_client::{Client, Exit, Failure};
 use tidewire_document::Resource;
 use tidewire_proto::admin::v1 as pb;
 use tidewire_shared::Phase;
@@ -10,6 +10,7 @@ use tidewire_shared::Phase;
 use crate::args::apply::WaiveArgs;
 use crate::command::apply::{self, Entry};
 use crate::command::cluster::status;
+use crate::command::task;
 use crate::command::task::change::{self, is_unstarted};
 use crate::output::{self, Format};
 
@@ -36,7 +37,7 @@ pub(super) async fn start(
     format: Format,
 ) -> Result<(), Failure> {
     let mut failures = apply(client, entries, waive, format).await;
-    let is_idle = list(client).await.is_ok_and(|tasks| tasks.iter().all(is_unstarted));
+    let is_idle = task::all(client).await.is_ok_and(|all| all.tasks.iter().all(is_unstarted));
     // A missing secret can only be stored while the process runs.
     let awaits_secret = failures.iter().any(|failure| failure.exit == Exit::NotFound);
     let last = failures.pop_if(|_| is_idle && !awaits_secret);
@@ -55,8 +56,8 @@ pub(super) async fn apply(
     for entry in &mut entries {
         failures.extend(Box::pin(apply_one(client, entry, waive, format)).await.err());
     }
-    match list(client).await {
-        Ok(tasks) => tasks.iter().for_each(|task| warn_about(task, &entries)),
+    match task::all(client).await {
+        Ok(all) => all.tasks.iter().for_each(|task| warn_about(task, &entries)),
         Err(failure) => failures.push(failure),
     }
     failures
@@ -95,8 +96,4 @@ fn warn_about(task: &pb::Task, entries: &[Entry]) {
     {
         tracing::warn!("task {name} stays {}; see `tidewire task get {name}`", task.phase);
     }
-}
-
-async fn list(client: &Client) -> Result<Vec<pb::Task>, Failure> {
-    Ok(client.call("tasks", pb::ListTasksRequest {}, Admin::list_tasks).await?.tasks)
 }

@@ -1,6 +1,6 @@
 //! Decides from position records whether a new task is an earlier one whose cluster has lost its data.
 //!
-//! Without a predecessor the task is created anew, and the precheck `earlier_position` then stops it
+//! Without a predecessor a new task is created, and the precheck `earlier_position` then stops it
 //! from skipping or repeating anything.
 
 use std::collections::BTreeMap;
