@@ -7,6 +7,7 @@ pub(crate) mod connection;
 pub(crate) mod console;
 pub(crate) mod drill;
 pub(crate) mod goal;
+pub(crate) mod health;
 pub(crate) mod import;
 pub(crate) mod init;
 pub(crate) mod membership;
@@ -182,6 +183,14 @@ pub(crate) enum Command {
     /// Read task positions directly from the target Kafka cluster, even without coordinators.
     #[command(subcommand, alias = "position")]
     Positions(PositionsCommand),
+    /// Request a server's HTTP health endpoint, and print the response.
+    ///
+    /// Exits with 1 if the server is not ready, and with 6 if it does not answer.
+    #[command(after_help = "Examples:
+  tidewire health
+  tidewire health c1.example:7480
+  tidewire health http://127.0.0.1:7490/healthz")]
+    Health(health::HealthArgs),
     /// Show the release of this program, and of every coordinator and node.
     #[command(after_help = "Examples:
   tidewire version

@@ -10,6 +10,7 @@ mod connection;
 mod console;
 mod dev;
 mod drill;
+mod health;
 mod import;
 mod init;
 mod man;
@@ -68,6 +69,7 @@ pub(crate) fn run(command: Command, common: &Common) -> Result<(), Failure> {
         Command::Drill(args) => with_client(drill::run, args, common),
         Command::Audit(args) => with_client(audit::run, args, common),
         Command::Positions(PositionsCommand::Show(args)) => block_on(positions::run(args, common)),
+        Command::Health(args) => health::run(&args, common),
         Command::Version { client } => block_on(version::run(client, common)),
         Command::Man { dir } => man::run(&dir, common.output),
         Command::Completion { shell } => completion(shell),

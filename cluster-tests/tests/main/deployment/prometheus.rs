@@ -109,9 +109,14 @@ fn assert_quorum_loss_is_reported(cluster: &TestCluster, prometheus: &Prometheus
     for (server, reason) in [(&leader, "no quorum"), (&cluster.nodes()[0], "no leader")] {
         until(reason, || matches!(get(server, "/readyz"), (503, body) if body.contains(reason)));
         assert_eq!(get(server, "/healthz").0, 200);
+        let health = |path: &str| cluster.output(&format!("health {}{path}", server.http)).code;
+        assert_eq!([health(""), health("/healthz")], [1, 0]);
     }
     assert!(!get(&leader, "/metrics").1.contains("tidewire_task"));
     cluster.kill(&leader.name).unwrap();
+    until("health finds no server", || {
+        cluster.output(&format!("health {}", leader.http)).code == 6
+    });
     prometheus.wait_for(&format!("{ALERT} and on () absent_over_time(tidewire_raft_term[3s])"));
     prometheus.wait_for("tidewire_shard_records_total");
 }

@@ -1,0 +1,111 @@
+//! Implements `tidewire health`, the health check of a container that has no HTTP client.
+
+use std::io::ErrorKind;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::time::Duration;
+
+use serde::Serialize;
+use tidewire_client::{Exit, Failure};
+use ureq::Agent;
+
+use crate::args::Common;
+use crate::args::health::HealthArgs;
+use crate::output;
+use crate::target::variable;
+
+const LISTEN_VARIABLES: [&str; 2] =
+    ["TIDEWIRE_COORDINATOR_HTTP_LISTEN", "TIDEWIRE_NODE_HTTP_LISTEN"];
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
+
+#[derive(Serialize)]
+struct Response {
+    url: String,
+    status: u16,
+    body: String,
+}
+
+pub(super) fn run(args: &HealthArgs, common: &Common) -> Result<(), Failure> {
+    let addresses = match &args.url {
+        Some(url) => vec![url.clone()],
+        None => Vec::from_iter(LISTEN_VARIABLES.into_iter().filter_map(variable)),
+    };
+    if addresses.is_empty() {
+        return Err(Failure::invalid("health", "has no address to check")
+            .remedy("pass the server's --http-listen, as in `tidewire health 127.0.0.1:7480`"));
+    }
+    let config = Agent::config_builder().proxy(None).max_redirects(0).http_status_as_error(false);
+    let agent: Agent =
+        config.timeout_global(Some(common.timeout().unwrap_or(DEFAULT_TIMEOUT))).build().into();
+
+    let mut responses = Vec::new();
+    for url in addresses.iter().map(|address| url_of(address)) {
+        match get(&agent, &url) {
+            Ok(response) => responses.push(response),
+            // The image sets both variables, but a container may run only one of the two servers.
+            Err(ureq::Error::Io(error)) if error.kind() == ErrorKind::ConnectionRefused => {}
+            Err(error @ (ureq::Error::Http(_) | ureq::Error::BadUri(_))) => {
+                return Err(Failure::invalid(url, error).remedy("use HOST:PORT, or a whole URL"));
+            }
+            Err(error) => return Err(unreachable(&url, &error.to_string())),
+        }
+    }
+    if responses.is_empty() {
+        return Err(unreachable(&addresses.join(", "), "the connection was refused"));
+    }
+    output::print(common.output, &responses, |_| {
+        Vec::from_iter(responses.iter().map(|response| response.body.trim_end())).join("\n")
+    })?;
+    match responses.iter().find(|response| response.status != 200) {
+        None => Ok(()),
+        Some(Response { url, status, .. }) => {
+            Err(Failure::failed(url, format_args!("answers with HTTP status {status}"))
+                .remedy("see the response, and the server's log"))
+        }
+    }
+}
+
+/// Completes an address to a URL. A server that listens on all interfaces is reached on loopback.
+fn url_of(address: &str) -> String {
+    let address = match address.parse() {
+        Ok(SocketAddr::V4(any)) if any.ip().is_unspecified() => {
+            SocketAddr::from((Ipv4Addr::LOCALHOST, any.port())).to_string()
+        }
+        Ok(SocketAddr::V6(any)) if any.ip().is_unspecified() => {
+            SocketAddr::from((Ipv6Addr::LOCALHOST, any.port())).to_string()
+        }
+        _ => address.to_owned(),
+    };
+    let (scheme, rest) = address.split_once("://").unwrap_or(("http", &address));
+    let rest = rest.trim_end_matches('/');
+    let path = if rest.contains('/') { "" } else { "/readyz" };
+    format!("{scheme}://{rest}{path}")
+}
+
+fn get(agent: &Agent, url: &str) -> Result<Response, ureq::Error> {
+    let mut response = agent.get(url).call()?;
+    // The metrics of a large cluster exceed the default limit of 10 MB.
+    let body = response.body_mut().with_config().lossy_utf8(true).read_to_string()?;
+    Ok(Response { url: url.to_owned(), status: response.status().as_u16(), body })
+}
+
+fn unreachable(object: &str, reason: &str) -> Failure {
+    Failure::new(Exit::Unreachable, "unreachable", object, reason)
+        .remedy("check that the server runs, with this address as its --http-listen")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn address_is_completed_to_the_readiness_url() {
+        for (address, url) in [
+            ("0.0.0.0:7480", "http://127.0.0.1:7480/readyz"),
+            ("[::]:7481", "http://[::1]:7481/readyz"),
+            ("http://c1.example:7480/", "http://c1.example:7480/readyz"),
+            ("c1.example:7490/healthz", "http://c1.example:7490/healthz"),
+        ] {
+            assert_eq!(url_of(address), url);
+        }
+    }
+}
