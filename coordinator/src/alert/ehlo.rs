@@ -9,9 +9,9 @@ use lettre::transport::smtp::extension::ClientId;
 
 /// The name of this machine in a session with the given server.
 pub(super) async fn client_id(host: &str, port: u16) -> ClientId {
-    let hostname = tokio::fs::read_to_string("/proc/sys/kernel/hostname").await.unwrap_or_default();
+    let hostname = rustix::system::uname().nodename().to_string_lossy().into_owned();
     let servers = tokio::net::lookup_host((host, port)).await;
-    choose(hostname.trim(), servers.into_iter().flatten().find_map(source_address))
+    choose(&hostname, servers.into_iter().flatten().find_map(source_address))
 }
 
 /// The local address on the route to `server`. Connecting a UDP socket sends nothing.

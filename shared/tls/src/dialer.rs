@@ -6,7 +6,7 @@
 use std::error::Error;
 use std::io::{self, ErrorKind};
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use http::Uri;
@@ -83,7 +83,9 @@ impl Dialer {
         let load = |config| Credentials::load_in(data_dir, config, role, name);
         let credentials = config.map(load).transpose()?;
         if let Some(warning) = insecure_warning(config.map(|it| it.mode)) {
-            tracing::warn!("{warning}");
+            // One process can be both a coordinator and a node.
+            static WARNED: Once = Once::new();
+            WARNED.call_once(|| tracing::warn!("{warning}"));
         }
         Ok(Self::new(credentials.map(ClientTls::Member)))
     }

@@ -174,7 +174,13 @@ async fn listen(
     key: &SessionKey,
     mut messages: Streaming<FromNode>,
 ) -> Result<(), Status> {
-    while let Some(message) = messages.message().await? {
+    let mut is_leaving = false;
+    // A node that has announced its exit may reset the stream.
+    while let Some(message) = messages
+        .message()
+        .await
+        .or_else(|status| if is_leaving { Ok(None) } else { Err(status) })?
+    {
         match message.message {
             Some(Message::Heartbeat(heartbeat)) => {
                 if !leader.heartbeat(key, heartbeat)? {
@@ -182,7 +188,10 @@ async fn listen(
                 }
             }
             Some(Message::Released(released)) => leader.released(key, released)?,
-            Some(Message::Leaving(_)) => leader.leaving(key).await,
+            Some(Message::Leaving(_)) => {
+                is_leaving = true;
+                leader.leaving(key).await;
+            }
             Some(Message::Register(_)) => {
                 return Err(ConvertError::new("register", "must be sent only once").into());
             }

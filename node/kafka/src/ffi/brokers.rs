@@ -25,7 +25,7 @@ pub(super) struct BrokerThreads {
 }
 
 impl BrokerThreads {
-    /// Returns whether the last broker thread has exited since the previous call.
+    /// Returns whether the last broker thread has exited since the previous call, and none has started.
     pub(super) fn take_none_left(&self) -> bool {
         self.none_left.load(Ordering::Relaxed) && self.none_left.swap(false, Ordering::AcqRel)
     }
@@ -38,7 +38,10 @@ impl BrokerThreads {
     /// address.
     fn thread_started(&self, name: &str) {
         if name.contains(':') && !name.ends_with("/internal") {
-            self.threads().insert(thread::current().id());
+            let mut threads = self.threads();
+            threads.insert(thread::current().id());
+            // The bootstrap thread can exit before the threads that replace it have started.
+            self.none_left.store(false, Ordering::Release);
         }
     }
 
@@ -123,6 +126,11 @@ mod tests {
         assert!(!brokers.take_none_left());
         brokers.thread_exited();
         assert!(brokers.take_none_left());
+        assert!(!brokers.take_none_left());
+
+        brokers.thread_started("ssl://k1:9093/bootstrap");
+        brokers.thread_exited();
+        brokers.thread_started("ssl://k1:9093/1");
         assert!(!brokers.take_none_left());
     }
 }

@@ -185,6 +185,8 @@ pub(super) unsafe extern "C" fn on_log(
     let message = unsafe { text_of(message) };
     match level {
         0..=2 => tracing::error!(target: "librdkafka", facility, "{message}"),
+        // librdkafka repeats this request by itself. It fails routinely on a new cluster.
+        4 if facility == "GETPID" => tracing::info!(target: "librdkafka", facility, "{message}"),
         // librdkafka logs every disconnect as an error, but the retrying caller decides its
         // severity.
         3 | 4 => tracing::warn!(target: "librdkafka", facility, "{message}"),
