@@ -15,7 +15,6 @@ use tidewire_testbed::document::Document;
 use crate::backlog::{self, Backlog, Run, rate};
 use crate::peers::{self, Baseline};
 use crate::report::{ResultTable, step};
-use crate::servers::Topology;
 use crate::task::{self, DEBEZIUM_JSON, Task};
 use crate::{Servers, usage};
 
@@ -92,24 +91,20 @@ pub(crate) fn by_delivery(
 }
 
 /// Measures a task with and without reading by SQL.
-pub(crate) fn on_topology(
-    topology: Topology,
-    data_path: &str,
+pub(crate) fn by_sql_and_streaming(
+    servers: &Servers,
     backlog: Backlog,
     rounds: usize,
     peers: bool,
 ) -> Result<ResultTable> {
-    let table = topology.with_servers(data_path, |servers| {
-        let mut readers = vec![
-            Reader::Recvlogical,
-            Reader::task(servers, DEBEZIUM_JSON),
-            Reader::task(servers, Task { catch_up: "stream", ..DEBEZIUM_JSON }),
-        ];
-        let debezium = Reader::Debezium { baseline: peers::DEBEZIUM, properties: String::new() };
-        readers.extend(peers.then_some(debezium));
-        measure(servers, &readers, backlog, rounds)
-    })?;
-    Ok(ResultTable { title: format!("{topology:?}: {}", table.title), ..table })
+    let mut readers = vec![
+        Reader::Recvlogical,
+        Reader::task(servers, DEBEZIUM_JSON),
+        Reader::task(servers, Task { catch_up: "stream", ..DEBEZIUM_JSON }),
+    ];
+    let debezium = Reader::Debezium { baseline: peers::DEBEZIUM, properties: String::new() };
+    readers.extend(peers.then_some(debezium));
+    measure(servers, &readers, backlog, rounds)
 }
 
 pub(crate) fn measure(

@@ -11,7 +11,12 @@ use crate::peers::{Baseline, DEBEZIUM};
 use crate::report::ResultTable;
 use crate::task::{self, Task};
 
-pub(crate) fn measure(servers: &Servers, rows: u64, peers: bool) -> Result<ResultTable> {
+pub(crate) fn measure(
+    servers: &Servers,
+    rows: u64,
+    rounds: usize,
+    peers: bool,
+) -> Result<ResultTable> {
     let registry = Registry::start()?;
     let mut readers = Vec::new();
     for format in ["dts_avro", "shareplex_json", "canal_json"] {
@@ -27,7 +32,7 @@ pub(crate) fn measure(servers: &Servers, rows: u64, peers: bool) -> Result<Resul
             readers.push(Reader::Debezium { baseline, properties: encoding.properties(&registry) });
         }
     }
-    catch_up::measure(servers, &readers, Backlog::of(rows), 1)
+    catch_up::measure(servers, &readers, Backlog::of(rows), rounds)
 }
 
 /// Settings with which a task and a connector write the same records.

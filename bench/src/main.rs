@@ -40,7 +40,7 @@ mod usage;
 enum Measurement {
     /// Backlog throughput in rows per second, compared with pg_recvlogical.
     CatchUp,
-    /// Backlog throughput of each record format (one round).
+    /// Backlog throughput of each record format.
     Formats,
     /// Backlog throughput with PostgreSQL in another network namespace, with TLS and to a far target.
     Network,
@@ -56,7 +56,7 @@ enum Measurement {
     Tables,
     /// Delivery gap when the owning node is killed, frozen or drained.
     Interruption,
-    /// Delivery time and node memory for one very large transaction (one round).
+    /// Delivery time and node memory for one very large transaction.
     Transaction,
     /// Kafka-to-Kafka throughput by codec and distance.
     Copy,
@@ -81,8 +81,9 @@ struct Arguments {
     /// Number of rows in the backlog and in the snapshot
     #[arg(long, default_value_t = 2_000_000)]
     rows: u64,
-    /// Topologies of the network measurement (comma-separated)
-    #[arg(long, value_delimiter = ',', default_values = ["loopback", "namespace", "tls", "namespace-tls", "far-target"])]
+    /// How the tools reach the servers in measurements of PostgreSQL (comma-separated) [default: all
+    /// for network, and otherwise loopback]
+    #[arg(long, value_delimiter = ',')]
     topology: Vec<Topology>,
     /// Rows per transaction in the network measurement
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..))]
@@ -127,6 +128,14 @@ struct Arguments {
 }
 
 impl Arguments {
+    fn topologies(&self, measurement: Measurement) -> &[Topology] {
+        match (self.topology.as_slice(), measurement) {
+            ([], Measurement::Network) => Topology::value_variants(),
+            ([], _) => &[Topology::Loopback],
+            (selected, _) => selected,
+        }
+    }
+
     fn copy_cases(&self) -> &[copy::Case] {
         if self.copy_case.is_empty() { copy::Case::value_variants() } else { &self.copy_case }
     }
@@ -156,39 +165,46 @@ fn main() -> Result<()> {
 fn run(measurement: Measurement, arguments: &Arguments) -> Result<()> {
     let &Arguments { rows, rounds, peers, commits_per_second, ref data_path, .. } = arguments;
     let print = |results: Result<ResultTable>| results.map(|table| report::print(&table));
-    let on_loopback = |measure: &(dyn Fn(&Servers) -> Result<ResultTable> + Sync)| {
-        print(Topology::Loopback.with_servers(data_path, measure))
+    let on_topologies = |measure: &dyn Fn(Topology) -> Result<ResultTable>| {
+        arguments.topologies(measurement).iter().try_for_each(|&topology| {
+            let table = measure(topology)?;
+            print(Ok(ResultTable { title: format!("{topology:?}: {}", table.title), ..table }))
+        })
+    };
+    let with_servers = |measure: &(dyn Fn(&Servers) -> Result<ResultTable> + Sync)| {
+        on_topologies(&|topology| topology.with_servers(data_path, measure))
     };
     match measurement {
-        Measurement::CatchUp => on_loopback(&|it| catch_up::by_delivery(it, rows, rounds, peers)),
-        Measurement::Formats => on_loopback(&|it| formats::measure(it, rows, peers)),
-        Measurement::Network => arguments.topology.iter().try_for_each(|topology| {
+        Measurement::CatchUp => with_servers(&|it| catch_up::by_delivery(it, rows, rounds, peers)),
+        Measurement::Formats => with_servers(&|it| formats::measure(it, rows, rounds, peers)),
+        Measurement::Network => {
             let backlog = Backlog { rows, per_transaction: arguments.rows_per_transaction };
-            print(catch_up::on_topology(*topology, data_path, backlog, rounds, peers))
-        }),
+            with_servers(&|it| catch_up::by_sql_and_streaming(it, backlog, rounds, peers))
+        }
         Measurement::Snapshot => arguments.snapshot_key.iter().try_for_each(|key| {
-            on_loopback(&|it| snapshot::measure(it, *key, rows, rounds, peers))
+            with_servers(&|it| snapshot::measure(it, *key, rows, rounds, peers))
         }),
-        Measurement::Repair => on_loopback(&|it| repair::measure(it, rows, rounds)),
-        Measurement::Fetch => on_loopback(&|it| fetch::with_omitted_values(it, rows / 20, rounds))
-            .and_then(|()| on_loopback(&|it| fetch::without_large_values(it, rows, rounds))),
+        Measurement::Repair => with_servers(&|it| repair::measure(it, rows, rounds)),
+        Measurement::Fetch => with_servers(&|it| fetch::with_omitted_values(it, rows / 20, rounds))
+            .and_then(|()| with_servers(&|it| fetch::without_large_values(it, rows, rounds))),
         Measurement::Latency => print(latency::measure(data_path, rounds, peers)),
         Measurement::Tables => arguments.tables.iter().try_for_each(|&tables| {
             let load = tables::Load { tables, commits_per_second, rounds };
-            on_loopback(&|it| tables::measure(it, load, peers))
+            with_servers(&|it| tables::measure(it, load, peers))
         }),
-        Measurement::Interruption => on_loopback(&|it| interruption::measure(it, rounds)),
-        Measurement::Transaction => {
-            on_loopback(&|it| transaction::measure(it, arguments.transaction_rows))
-        }
+        Measurement::Interruption => with_servers(&|it| interruption::measure(it, rounds)),
+        Measurement::Transaction => on_topologies(&|topology| {
+            let measure = |it: &Servers| transaction::measure(it, arguments.transaction_rows);
+            report::medians(rounds, || topology.with_servers(data_path, measure))
+        }),
         Measurement::Copy => arguments.copy_cases().iter().try_for_each(|case| {
             let (readers, kafka) = (arguments.copy_readers(), arguments.kafka.as_deref());
             print(copy::measure(*case, readers, arguments.copy_mebibytes, rounds, kafka))
         }),
         Measurement::CopyInterruption => print(copy_interruption::measure(rounds)),
         Measurement::Groups => print(groups::measure(arguments.topics_per_group, rounds)),
-        Measurement::Idle => print(idle::measure(1_000)),
-        Measurement::Scale => print(scale::measure()),
-        Measurement::Console => on_loopback(&|it| console::measure(it, rounds)),
+        Measurement::Idle => print(report::medians(rounds, || idle::measure(1_000))),
+        Measurement::Scale => print(report::medians(rounds, scale::measure)),
+        Measurement::Console => with_servers(&|it| console::measure(it, rounds)),
     }
 }

@@ -2,6 +2,7 @@
 
 use std::io::Write as _;
 
+use anyhow::{Context as _, Result};
 use comfy_table::{Table, presets};
 
 /// The result table of one measurement.
@@ -38,6 +39,26 @@ pub(crate) fn row_of_medians<const N: usize>(
         if value.is_nan() { String::new() } else { format!("{value:.places$}") }
     };
     [title.to_owned()].into_iter().chain((0..N).zip(places).map(cell)).collect()
+}
+
+/// Repeats a whole measurement, and returns its table with the median of each number.
+pub(crate) fn medians(
+    rounds: usize,
+    measure: impl Fn() -> Result<ResultTable>,
+) -> Result<ResultTable> {
+    let tables = (0..rounds).map(|_| measure()).collect::<Result<Vec<_>>>()?;
+    let first = tables.first().context("no round was run")?;
+    let mut rows = first.rows.clone();
+    for (row_index, row) in rows.iter_mut().enumerate() {
+        for (column, cell) in row.iter_mut().enumerate() {
+            let numbers = tables.iter().map(|table| table.rows[row_index][column].parse().ok());
+            if let Some(numbers) = numbers.collect::<Option<Vec<f64>>>() {
+                *cell = median(&numbers).to_string();
+            }
+        }
+    }
+    let title = format!("{}, medians of {rounds}", first.title);
+    Ok(ResultTable { title, headers: first.headers.clone(), rows })
 }
 
 /// Returns the median of `values`, which need not be sorted.

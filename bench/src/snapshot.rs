@@ -46,7 +46,7 @@ impl Run {
     }
 }
 
-/// Reads a table of `rows` rows with each reader. Debezium does so once.
+/// Reads a table of `rows` rows with each reader.
 pub(crate) fn measure(
     servers: &Servers,
     key: Key,
@@ -61,11 +61,15 @@ pub(crate) fn measure(
     step("warming up the broker");
     tidewire(servers, rows, "warm-up", true)?;
     let (mut copies, mut alone, mut mixed) = (Vec::new(), Vec::new(), Vec::new());
+    let mut connectors = Vec::new();
     for round in 1..=rounds {
         step(&format!("round {round} of {rounds}"));
         copies.push(copy(&mut sql, rows)?.figures());
         alone.push(tidewire(servers, rows, &format!("alone-{round}"), false)?.figures());
         mixed.push(tidewire(servers, rows, &format!("mixed-{round}"), true)?.figures());
+        if peers {
+            connectors.push(debezium(servers, rows, &format!("dbz{round}"))?.figures());
+        }
     }
     let mut readers = vec![
         ("COPY to /dev/null", copies),
@@ -73,7 +77,7 @@ pub(crate) fn measure(
         ("tidewire, with live changes", mixed),
     ];
     if peers {
-        readers.push((peers::DEBEZIUM.title, vec![debezium(servers, rows)?.figures()]));
+        readers.push((peers::DEBEZIUM.title, connectors));
     }
     let lines = readers.iter().map(|(title, runs)| row_of_medians(title, runs, [0, 0, 2, 0]));
     Ok(ResultTable {
@@ -181,14 +185,14 @@ fn live_delays(
 }
 
 /// Times the connector from its first record, so that the worker's startup does not count.
-fn debezium(servers: &Servers, rows: u64) -> Result<Run> {
+fn debezium(servers: &Servers, rows: u64, name: &str) -> Result<Run> {
     let mut sql = servers.postgres.connect()?;
-    sql.batch_execute("CREATE PUBLICATION dbz FOR TABLE orders")?;
-    let topic = "dbz.public.orders";
+    sql.batch_execute(&format!("CREATE PUBLICATION {name} FOR TABLE orders"))?;
+    let topic = &format!("{name}.public.orders");
     servers.kafka.create_topic(topic, 4, &[])?;
     let properties = [&peers::TUNED[..], &[("snapshot.mode", "initial")]].concat();
     let (postgres, tables) = (servers.postgres.address(), &["public.orders"]);
-    let connector = DebeziumConnector { name: "dbz", postgres, tables, properties: &properties };
+    let connector = DebeziumConnector { name, postgres, tables, properties: &properties };
     let mut connect = Connect::start(&servers.kafka, &[connector])?;
     while task::committed(&servers.kafka, topic)? == 0 {
         anyhow::ensure!(connect.is_running(), "Kafka Connect exited\n{}", connect.log());
