@@ -1,5 +1,7 @@
 //! The scenarios of PostgreSQL to Kafka.
 
+mod documents;
+
 use anyhow::{Result, ensure};
 use postgres::Client;
 use serde_json::{Value, json};
@@ -30,6 +32,8 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     Scenario::new("cdc-takeover", takeover),
     Scenario::new("cdc-takeover-start", start_after_takeover),
     Scenario::new("cdc-compare", compare).on_own_cluster(),
+    Scenario::new("cdc-run", documents::run_without_data_directory),
+    Scenario::new("cdc-prune", documents::prune).on_own_cluster(),
 ];
 
 /// A table, and the changes that its topic must have.

@@ -256,7 +256,11 @@ impl<'a> Run<'a> {
         })
     }
 
+    /// Deletes the task, if the scenario has left it in the cluster.
     pub(super) fn delete_task(&self) -> Result<()> {
+        if !items(&self.lane.cluster.json(&["task", "list"])?).any(|it| it["name"] == self.name) {
+            return Ok(());
+        }
         self.task("delete --yes").context("clean up")
     }
 }
