@@ -1,4 +1,5 @@
-# Build from the repository root:
+# The image with Kerberos. `cargo x dist` writes a smaller one without it, which has the same paths and
+# settings. Build from the repository root:
 #   docker build -f docker/Dockerfile -t tidewire .
 FROM rust:1.95-slim-bookworm AS build
 # librdkafka is compiled from source.
@@ -12,7 +13,7 @@ RUN cargo build --release --locked --package tidewire --features kerberos \
     && install -D target/release/tidewire /out/tidewire
 
 FROM debian:bookworm-slim
-# curl is for health checks.
+# curl is for the health checks of existing Compose files.
 RUN apt-get update \
     && apt-get install --yes --no-install-recommends ca-certificates curl libsasl2-modules-gssapi-mit libssl3 zlib1g \
     && rm -rf /var/lib/apt/lists/* \
@@ -21,8 +22,12 @@ RUN apt-get update \
     && install -d -o tidewire -g tidewire -m 700 /var/lib/tidewire
 COPY --from=build /out/tidewire /usr/local/bin/tidewire
 USER 10001:10001
+ENV TIDEWIRE_COORDINATOR_HTTP_LISTEN=0.0.0.0:7480
+ENV TIDEWIRE_NODE_HTTP_LISTEN=0.0.0.0:7481
+ENV TIDEWIRE_RUN_DATA_DIR=/var/lib/tidewire/data
 VOLUME /var/lib/tidewire
 # gRPC, the metrics and health endpoints of a coordinator and of a node, and the console.
 EXPOSE 7400 7480 7481 7490
+HEALTHCHECK CMD ["tidewire", "health"]
 ENTRYPOINT ["tidewire"]
 CMD ["--help"]

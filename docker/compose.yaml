@@ -29,7 +29,7 @@ x-coordinator: &coordinator
   restart: unless-stopped
   healthcheck:
     <<: *healthcheck
-    test: [CMD, curl, --fail, --silent, "http://127.0.0.1:7480/readyz"]
+    test: [CMD, tidewire, health, "127.0.0.1:7480"]
 
 x-node: &node
   <<: *tidewire
@@ -50,7 +50,7 @@ x-node: &node
     coordinator-3: {condition: service_started}
   healthcheck:
     <<: *healthcheck
-    test: [CMD, curl, --fail, --silent, "http://127.0.0.1:7481/readyz"]
+    test: [CMD, tidewire, health, "127.0.0.1:7481"]
 
 services:
   # Creates the credentials. Each other service mounts only its own.
@@ -124,7 +124,7 @@ services:
     volumes: ["console-config:/etc/tidewire:ro"]
     healthcheck:
       <<: *healthcheck
-      test: [CMD, curl, --fail, --silent, "http://127.0.0.1:7490/healthz"]
+      test: [CMD, tidewire, health, "127.0.0.1:7490/healthz"]
 
   # The CLI with the admin token: docker compose run --rm cli cluster status
   cli:

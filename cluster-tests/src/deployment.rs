@@ -12,6 +12,8 @@ use tidewire_testbed::{cluster, process, wait};
 use crate::items;
 use crate::servers::kafka;
 
+const IMAGE_PROGRAMS: &str = "/opt/image";
+
 /// Returns the location of a file of the repository.
 #[must_use]
 pub fn repository_path(path: &str) -> PathBuf {
@@ -43,11 +45,24 @@ pub fn forward_kafka(network: &Network) -> Result<()> {
     Ok(())
 }
 
-/// Returns a command that runs its arguments on `host` as an unprivileged user, like a container.
+/// Gives every host the binary under test, and the other programs of the image for [`in_container`].
+pub fn install_image(network: &Network) -> Result<()> {
+    install_binary(network)?;
+    let root = network.folder().join("image");
+    let architecture = process::run(Command::new("dpkg").arg("--print-architecture"))?;
+    let mut unpack = Command::new(repository_path("docker/image/unpack-packages.sh"));
+    process::run(unpack.arg(&root).args([architecture.trim(), "busybox"]))?;
+    let programs = root.join("usr/bin");
+    network.hosts().iter().try_for_each(|host| host.mount(&programs, IMAGE_PROGRAMS, true))
+}
+
+/// Returns a command that runs its arguments on `host` like a container: as `user`, in `directory`, and
+/// with only the image's programs on `PATH`.
 #[must_use]
-pub fn as_user(host: &Host, id: &str) -> Command {
+pub fn in_container(host: &Host, user: &str, directory: &str) -> Command {
     let mut command = host.command("setpriv");
-    command.args(["--reuid", id, "--regid", id, "--clear-groups", "--no-new-privs"]);
+    command.args(["--reuid", user, "--regid", user, "--clear-groups", "--no-new-privs"]);
+    command.args(["env", "--chdir", directory, &format!("PATH=/usr/local/bin:{IMAGE_PROGRAMS}")]);
     command
 }
 

@@ -7,10 +7,11 @@ tidewire cluster init --if-missing --dir "$cluster" --nodes node-1,node-2,node-3
     --coordinators coordinator-1=coordinator-1:7400,coordinator-2=coordinator-2:7400,coordinator-3=coordinator-3:7400
 
 for volume in /run/config/*; do
-    cp --update "$cluster/${volume##*/}"/* "$volume"
+    cp -u "$cluster/${volume##*/}"/* "$volume"
     chown -R 10001:10001 "$volume"
 done
-install --mode 644 "$cluster/admin/ca.crt" /run/console
+cp "$cluster/admin/ca.crt" /run/console
+chmod 644 /run/console/ca.crt
 
 # These files are world-readable, because the images that mount them run as different users.
 for file in /run/postgres-password/password /run/grafana-password/password; do

@@ -1,5 +1,5 @@
 image:
-  # Required: where you pushed the image built from docker/Dockerfile.
+  # Required: where you pushed the image of `cargo x dist` or of docker/Dockerfile.
   repository: ""
   # Defaults to the chart's appVersion.
   tag: ""

@@ -9,6 +9,7 @@ use tidewire_testbed::servers::java::ClassPath;
 use tidewire_testbed::servers::{kerberos, maven, postgres};
 use tidewire_testbed::{process, tools};
 
+use crate::tool::Tool;
 use crate::{cargo, dependencies, explore, screen, site, test_map, tidy};
 
 /// Runs the static checks, cheapest first. They need no server and modify no files.
@@ -23,6 +24,7 @@ pub(crate) fn check_files() -> Result<()> {
     cargo::run("format", &["fmt", "--all", "--check"], &[])?;
     check_tidy()?;
     check_shell_scripts()?;
+    check_workflows()?;
     dependencies::check()?;
     build_site()?;
     // ESLint for the scripts and style sheets, and the type checker for the scripts.
@@ -100,6 +102,16 @@ fn check_shell_scripts() -> Result<()> {
     let scripts = matches.lines().filter_map(|line| Some(line.split_once(":1:")?.0));
     let mut shellcheck = tools::require("shellcheck", "apt install shellcheck")?;
     process::run(shellcheck.current_dir(root).args(scripts)).map(drop)
+}
+
+/// Runs actionlint, which `cargo install` cannot provide.
+fn check_workflows() -> Result<()> {
+    const ACTIONLINT: Tool = Tool { name: "actionlint", version: "1.7.12" };
+    if [ACTIONLINT.name, "micromamba"].iter().all(|program| tools::require(program, "").is_err()) {
+        screen::note("the workflows are not checked: install actionlint or micromamba");
+        return Ok(());
+    }
+    ACTIONLINT.run([])
 }
 
 /// Installs the packages of `xtask/web`, and builds the manual's site. Returns its directory.

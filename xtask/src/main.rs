@@ -50,7 +50,7 @@ enum Command {
     Sweep(sweep::SweepArguments),
     /// Run random PostgreSQL tasks through random histories, and check invariants
     Explore(explore::ExploreArguments),
-    /// Build a tarball and a Debian package
+    /// Build a tarball, a Debian package and an OCI image
     Dist(dist::DistArguments),
     /// Render the manual as a site with search, and check its links (part of verify)
     Site,

@@ -202,7 +202,10 @@ fn install_tools() -> Result<()> {
         ("shellcheck", "shellcheck"),
         ("npm", "npm"),
         ("chromedriver", "chromium-driver"),
+        ("bwrap", "bubblewrap"),
+        ("dpkg-shlibdeps", "dpkg-dev"),
     ])?;
+    tools::unpacked("umoci", "umoci")?;
     tools::unpacked("prometheus", "prometheus")?;
     kerberos::install_kdc()?;
     kerberos::install_libraries()

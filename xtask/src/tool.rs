@@ -9,7 +9,7 @@ use tidewire_testbed::{process, tools};
 
 use crate::{cargo, screen};
 
-/// A program that has the same name on crates.io and conda-forge.
+/// A program from conda-forge, or else from crates.io under the same name.
 pub(crate) struct Tool {
     pub(crate) name: &'static str,
     /// The version to install if the program is not on `PATH`.

@@ -5,5 +5,5 @@ set -eu
 
 prefix=$1 keep=$2
 shift 2
-tidewire cluster backup "$prefix-$(date --utc +%Y%m%dT%H%M%SZ).backup" "$@"
-printf '%s\n' "$prefix"-????????T??????Z.backup | head --lines "-$keep" | xargs --no-run-if-empty rm --verbose
+tidewire cluster backup "$prefix-$(date -u +%Y%m%dT%H%M%SZ).backup" "$@"
+printf '%s\n' "$prefix"-????????T??????Z.backup | head -n "-$keep" | xargs -r rm -v

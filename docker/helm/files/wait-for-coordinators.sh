@@ -3,13 +3,14 @@
 # One that does not answer is ignored: it may have been on the dead machine whose node this pod replaces.
 set -eu
 
-own=$(tidewire --version | cut -d ' ' -f 2)
+own=$(tidewire --version)
+own=${own#tidewire }
 while :; do
     older=
     for address in "$@"; do
-        version=$(curl --silent --noproxy '*' --max-time 5 "http://$address/metrics" |
+        version=$(tidewire health "$address/metrics" 2>/dev/null |
             sed -n 's/^tidewire_build_info{.*version="\([^"]*\)".*/\1/p')
-        if [ -n "$version" ] && ! printf '%s\n' "$own" "$version" | sort --version-sort --check=quiet; then
+        if [ -n "$version" ] && ! printf '%s\n' "$own" "$version" | sort -V -c 2>/dev/null; then
             older="$older $address ($version)"
         fi
     done

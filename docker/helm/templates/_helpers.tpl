@@ -25,7 +25,7 @@ labels:
 
 {{/* Takes the chart's context. */}}
 {{- define "tidewire.image" -}}
-{{- $repository := required "set image.repository to an image built from docker/Dockerfile" .Values.image.repository -}}
+{{- $repository := required "set image.repository to where you pushed the image; see docs/guides/containers.md" .Values.image.repository -}}
 image: "{{ $repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
 imagePullPolicy: {{ .Values.image.pullPolicy }}
 {{- end }}

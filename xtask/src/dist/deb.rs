@@ -7,12 +7,20 @@ use std::process::Command;
 use anyhow::Result;
 use tidewire_testbed::process;
 
+use super::binary::Binary;
 use crate::cargo;
 
 const MAINTAINER_SCRIPTS: [&str; 3] = ["postinst", "prerm", "postrm"];
 
-/// Moves `prefix` into a package in `out`, and returns the package's file name.
-pub(super) fn build(prefix: &Path, version: &str, out: &Path) -> Result<String> {
+/// Moves `prefix` into a package in `out`, and returns its file name, which starts with `product`.
+/// Every product is the package `tidewire`, so that one replaces another without stopping the services.
+pub(super) fn build(
+    prefix: &Path,
+    product: &str,
+    version: &str,
+    binary: &Binary,
+    out: &Path,
+) -> Result<String> {
     // dpkg's tools expect the layout of a source package, with the files to install in debian/tmp.
     let work = tempfile::tempdir()?;
     let debian = work.path().join("debian");
@@ -31,15 +39,13 @@ pub(super) fn build(prefix: &Path, version: &str, out: &Path) -> Result<String> 
     let version = version.replace('-', "~");
     fs::write(debian.join("changelog"), changelog(&version)?)?;
 
-    // Derives Depends from the symbols that the binary imports.
-    process::run(
-        Command::new("dpkg-shlibdeps").current_dir(&work).arg("debian/tmp/usr/bin/tidewire"),
-    )?;
-    process::run(Command::new("dpkg-gencontrol").current_dir(&work))?;
+    let architecture = binary.architecture.debian_name();
+    let mut gencontrol = Command::new("dpkg-gencontrol");
+    gencontrol.current_dir(&work).env("DEB_HOST_ARCH", architecture);
+    process::run(gencontrol.arg(format!("-Vshlibs:Depends={}", binary.dependencies()?)))?;
     super::normalize_modes(&root)?;
 
-    let architecture = process::run(Command::new("dpkg").arg("--print-architecture"))?;
-    let name = format!("tidewire_{version}_{}.deb", architecture.trim());
+    let name = format!("{product}_{version}_{architecture}.deb");
     let options = ["--root-owner-group", "-Zgzip", "-z6", "--build"];
     process::run(Command::new("dpkg-deb").args(options).arg(&root).arg(out.join(&name)))?;
     Ok(name)

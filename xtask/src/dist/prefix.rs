@@ -7,6 +7,7 @@ use std::process::Command;
 use anyhow::Result;
 use tidewire_testbed::process;
 
+use super::binary::Binary;
 use crate::cargo;
 
 /// Files and directories of the repository, and where they are installed.
@@ -32,24 +33,28 @@ const COMPLETIONS: [(&str, &str); 3] = [
     ("zsh", "share/zsh/site-functions/_tidewire"),
 ];
 
-/// Installs everything under `prefix`. The binary generates its own completions and man pages.
-pub(super) fn fill(prefix: &Path, binary: &Path) -> Result<()> {
+/// Installs everything under `prefix`. The command `tidewire` generates the completions and man pages.
+pub(super) fn fill(
+    prefix: &Path,
+    binary: &Binary,
+    tidewire: &dyn Fn() -> Result<Command>,
+) -> Result<()> {
     let target = |path: &str| -> Result<PathBuf> {
         let path = prefix.join(path);
         fs::create_dir_all(path.parent().unwrap_or(prefix))?;
         Ok(path)
     };
-    process::run(Command::new("install").arg("--strip").arg(binary).arg(target("bin/tidewire")?))?;
+    binary.install(&prefix.join("bin/tidewire"))?;
     for (from, to) in COPIES {
         process::run(
             Command::new("cp").arg("-R").arg(cargo::repo_root().join(from)).arg(target(to)?),
         )?;
     }
     for (shell, to) in COMPLETIONS {
-        fs::write(target(to)?, process::run(Command::new(binary).args(["completion", shell]))?)?;
+        fs::write(target(to)?, process::run(tidewire()?.args(["completion", shell]))?)?;
     }
     let pages = target("share/man/man1")?;
-    process::run(Command::new(binary).arg("man").arg(&pages))?;
+    process::run(tidewire()?.arg("man").arg(&pages))?;
     process::run(Command::new("gzip").args(["--best", "--no-name", "--recursive"]).arg(&pages))?;
     super::normalize_modes(prefix)
 }

@@ -58,6 +58,7 @@ const SUBJECTS: &[(&str, &[&str])] = &[
     ("testbed/samples/", &[]),
     ("bench/", &[]),
     ("xtask/", &[]),
+    (".github/", &[]),
     ("docs/", FILES),
     ("docker/", FILES),
     ("examples/", FILES),

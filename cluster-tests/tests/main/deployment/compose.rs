@@ -6,7 +6,7 @@ use std::process::Command;
 
 use serde_json::Map;
 use tidewire_cluster_tests::deployment::{
-    Cli, as_user, forward_kafka, install_binary, repository_path,
+    Cli, forward_kafka, in_container, install_image, repository_path,
 };
 use tidewire_cluster_tests::prelude::*;
 use tidewire_testbed::network::{Host, Network};
@@ -15,7 +15,7 @@ use tidewire_testbed::tools;
 
 use super::text;
 
-/// The user of docker/Dockerfile.
+/// The user of the image.
 const IMAGE_USER: u32 = 10001;
 
 /// Returns the services as Compose validates and resolves them.
@@ -47,9 +47,9 @@ fn mount_volumes(network: &Network, name: &str, service: &Value) {
 }
 
 fn service_command(host: &Host, service: &Value) -> Command {
-    let mut command = as_user(host, &IMAGE_USER.to_string());
-    command.args(["env", "--chdir", service["working_dir"].as_str().unwrap_or("/"), "tidewire"]);
-    command.args(strings(&service["command"]));
+    let directory = service["working_dir"].as_str().unwrap_or("/");
+    let mut command = in_container(host, &IMAGE_USER.to_string(), directory);
+    command.arg("tidewire").args(strings(&service["command"]));
     for (name, value) in service["environment"].as_object().into_iter().flatten() {
         command.env(name, text(value));
     }
@@ -74,13 +74,13 @@ fn ports_are_on_loopback_and_mounted_files_exist() {
 fn services_form_a_secure_cluster_and_run_the_sample_task() {
     let services = services();
     let network = Network::new(&services.keys().collect::<Vec<_>>()).unwrap();
-    install_binary(&network).unwrap();
+    install_image(&network).unwrap();
     let tidewire = services.iter().filter(|(_, it)| it["image"] == services["init"]["image"]);
     tidewire.clone().for_each(|(name, service)| mount_volumes(&network, name, service));
 
-    let init = strings(&services["init"]["entrypoint"]).collect::<Vec<_>>().join(" ");
     let credentials = || {
-        network["init"].shell(&init).unwrap();
+        let mut init = in_container(&network["init"], "0", "/");
+        process::run(init.args(strings(&services["init"]["entrypoint"]))).unwrap();
         network["init"].shell("sha256sum /run/config/*/* /run/*-password/*").unwrap()
     };
     assert_eq!(credentials(), credentials(), "a second start must keep the credentials");
@@ -101,8 +101,9 @@ fn services_form_a_secure_cluster_and_run_the_sample_task() {
     forward_kafka(&network).unwrap();
 
     for (host, service) in &servers {
-        let check: Vec<_> = strings(&service["healthcheck"]["test"]).skip(1).collect();
-        until("the health check passes", || host.shell(&check.join(" ")).map(Some));
+        let mut check = in_container(host, &IMAGE_USER.to_string(), "/");
+        check.args(strings(&service["healthcheck"]["test"]).skip(1));
+        until("the health check passes", || process::run(&mut check).map(Some));
     }
     let cli = Cli(&|| service_command(&network["cli"], &services["cli"]));
     cli.wait_for_secure_cluster(3).unwrap();

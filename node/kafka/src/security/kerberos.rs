@@ -60,5 +60,7 @@ pub(super) fn obtain(login: &Kerberos) -> Result<CString, Fault> {
 #[cfg(not(feature = "kerberos"))]
 pub(super) fn obtain(_: &Kerberos) -> Result<CString, Fault> {
     Err(Fault::new(FaultKind::NodeState, "the Tidewire binary", "was built without Kerberos")
-        .remedy("install a released package, or build with `--features kerberos`"))
+        .remedy(
+            "install the tidewire-kerberos package or tarball, or build with `--features kerberos`",
+        ))
 }

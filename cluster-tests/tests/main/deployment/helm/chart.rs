@@ -169,11 +169,13 @@ fn node_pod_waits_only_for_older_coordinators_that_answer() {
     let log = folder.join("wait.log");
     let start = |version: &str| {
         let binary = folder.join("tidewire");
-        fs::write(&binary, format!("echo tidewire {version}")).unwrap();
+        let script = r#"[ "$1" = --version ] && echo "tidewire $VERSION" || exec "$REAL" "$@""#;
+        fs::write(&binary, script).unwrap();
         fs::set_permissions(&binary, fs::Permissions::from_mode(0o755)).unwrap();
         let mut command = Command::new("sh");
         command.arg(repository_path("docker/helm/files/wait-for-coordinators.sh"));
         command.arg(coordinator.http.trim_start_matches("http://"));
+        command.env("VERSION", version).env("REAL", tidewire_testbed::cluster::binary().unwrap());
         command.env("PATH", format!("{}:{}", folder.display(), std::env::var("PATH").unwrap()));
         command
     };

@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Command;
 
-use tidewire_cluster_tests::deployment::{Cli, as_user, guide_block, install_binary};
+use tidewire_cluster_tests::deployment::{Cli, guide_block, in_container, install_image};
 use tidewire_cluster_tests::prelude::*;
 use tidewire_testbed::network::{Host, Network};
 use tidewire_testbed::process::Process;
@@ -19,7 +19,7 @@ helm() { :; }
 kubectl() {
     case "$3 $4" in
         "create secret") install -D /dev/stdin "tidewire-cluster/${6#tidewire-}/${8%%=*}" ;;
-        "exec tidewire-coordinator-0") setpriv --reuid 10001 --regid 10001 --clear-groups "${@:6}" ;;
+        "exec tidewire-coordinator-0") setpriv --reuid 10001 --regid 10001 --clear-groups env PATH=/usr/local/bin:/opt/image "${@:6}" ;;
     esac
 }
 "#;
@@ -55,7 +55,7 @@ impl Pod {
 
     fn command(&self, container: &Value, network: &Network) -> Command {
         let user = self.spec["securityContext"]["runAsUser"].to_string();
-        let mut command = as_user(&network[&self.host], &user);
+        let mut command = in_container(&network[&self.host], &user, "/");
         if container["command"].is_null() {
             command.arg("tidewire");
         }
@@ -98,7 +98,7 @@ impl Pod {
 fn network_for<'a>(pods: impl IntoIterator<Item = &'a Pod>) -> Network {
     let names: Vec<_> = pods.into_iter().map(|it| &*it.host).chain(["workstation"]).collect();
     let network = Network::new(&names).unwrap();
-    install_binary(&network).unwrap();
+    install_image(&network).unwrap();
     network["workstation"].shell(&guide_block(GUIDE, "Create the credentials").unwrap()).unwrap();
     network
 }
