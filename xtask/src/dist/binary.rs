@@ -66,7 +66,15 @@ impl Binary {
         let target = format!("{}-unknown-linux-gnu", architecture.name());
         let target_option = format!("--target={target}.2.{OLDEST_GLIBC}");
         let options = ["--locked", "--release", "--package=tidewire", "--features=vendored"];
-        cargo::run("build", &[&["zigbuild", &target_option], &options[..]].concat(), &[])?;
+        let zig_target = format!("{}-linux-gnu.2.{OLDEST_GLIBC}", architecture.name());
+        let variables = [
+            ("CC", concat!(env!("CARGO_MANIFEST_DIR"), "/src/dist/zig-cc.sh")),
+            ("ZIG_TARGET", &zig_target),
+            ("HOST_CC", "cc"),
+            // Leaves out librdkafka's C++ library, and a version script that Zig's linker refuses.
+            ("GNUMAKEFLAGS", "LIBSUBDIRS=src WITH_LDS=n"),
+        ];
+        cargo::run("build", &[&["zigbuild", &target_option], &options[..]].concat(), &variables)?;
 
         let binary = Self::inspect(&cargo::target().join(target).join("release/tidewire"))?;
         let needs = binary.further_needs.join(", ");
