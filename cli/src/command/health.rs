@@ -1,7 +1,6 @@
 //! Implements `tidewire health`, the health check of a container that has no HTTP client.
 
 use std::io::ErrorKind;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use serde::Serialize;
@@ -38,14 +37,15 @@ pub(super) fn run(args: &HealthArgs, common: &Common) -> Result<(), Failure> {
         config.timeout_global(Some(common.timeout().unwrap_or(DEFAULT_TIMEOUT))).build().into();
 
     let mut responses = Vec::new();
-    for url in addresses.iter().map(|address| url_of(address)) {
+    for address in &addresses {
+        let url = url_of(address).ok_or_else(|| {
+            Failure::invalid(address, "is not an address with a port")
+                .remedy("use the server's --http-listen, such as 127.0.0.1:7480")
+        })?;
         match get(&agent, &url) {
             Ok(response) => responses.push(response),
             // The image sets both variables, but a container may run only one of the two servers.
             Err(ureq::Error::Io(error)) if error.kind() == ErrorKind::ConnectionRefused => {}
-            Err(error @ (ureq::Error::Http(_) | ureq::Error::BadUri(_))) => {
-                return Err(Failure::invalid(url, error).remedy("use HOST:PORT, or a whole URL"));
-            }
             Err(error) => return Err(unreachable(&url, &error.to_string())),
         }
     }
@@ -65,20 +65,18 @@ pub(super) fn run(args: &HealthArgs, common: &Common) -> Result<(), Failure> {
 }
 
 /// Completes an address to a URL. A server that listens on all interfaces is reached on loopback.
-fn url_of(address: &str) -> String {
-    let address = match address.parse() {
-        Ok(SocketAddr::V4(any)) if any.ip().is_unspecified() => {
-            SocketAddr::from((Ipv4Addr::LOCALHOST, any.port())).to_string()
-        }
-        Ok(SocketAddr::V6(any)) if any.ip().is_unspecified() => {
-            SocketAddr::from((Ipv6Addr::LOCALHOST, any.port())).to_string()
-        }
-        _ => address.to_owned(),
+fn url_of(address: &str) -> Option<String> {
+    let (scheme, rest) = address.split_once("://").unwrap_or(("http", address));
+    let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
+    let (host, port) = authority.rsplit_once(':').unwrap_or(("", authority));
+    let port: u16 = port.parse().ok()?;
+    let host = match host {
+        "" | "0.0.0.0" => "127.0.0.1",
+        "[::]" => "[::1]",
+        host => host,
     };
-    let (scheme, rest) = address.split_once("://").unwrap_or(("http", &address));
-    let rest = rest.trim_end_matches('/');
-    let path = if rest.contains('/') { "" } else { "/readyz" };
-    format!("{scheme}://{rest}{path}")
+    let path = if path.is_empty() { "readyz" } else { path };
+    Some(format!("{scheme}://{host}:{port}/{path}"))
 }
 
 fn get(agent: &Agent, url: &str) -> Result<Response, ureq::Error> {
@@ -89,8 +87,9 @@ fn get(agent: &Agent, url: &str) -> Result<Response, ureq::Error> {
 }
 
 fn unreachable(object: &str, reason: &str) -> Failure {
-    Failure::new(Exit::Unreachable, "unreachable", object, reason)
-        .remedy("check that the server runs, with this address as its --http-listen")
+    Failure::new(Exit::Unreachable, "unreachable", object, reason).remedy(
+        "check that the server runs, and that this is its --http-listen, which is not its API port",
+    )
 }
 
 #[cfg(test)]
@@ -101,11 +100,15 @@ mod tests {
     fn address_is_completed_to_the_readiness_url() {
         for (address, url) in [
             ("0.0.0.0:7480", "http://127.0.0.1:7480/readyz"),
+            ("7480", "http://127.0.0.1:7480/readyz"),
             ("[::]:7481", "http://[::1]:7481/readyz"),
             ("http://c1.example:7480/", "http://c1.example:7480/readyz"),
             ("c1.example:7490/healthz", "http://c1.example:7490/healthz"),
         ] {
-            assert_eq!(url_of(address), url);
+            assert_eq!(url_of(address).unwrap(), url);
+        }
+        for address in ["c1.example", "127.0.0.1:74800", "http://c1.example/readyz"] {
+            assert_eq!(url_of(address), None);
         }
     }
 }

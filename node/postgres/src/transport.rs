@@ -24,6 +24,7 @@ use crate::session::Host;
 use crate::tls::{TlsPolicy, server_end_point};
 
 /// How long sent data may remain unacknowledged before the kernel closes the connection.
+#[cfg(target_os = "linux")]
 const TCP_USER_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Idle time before TCP keepalive probes begin.

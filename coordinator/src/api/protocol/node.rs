@@ -15,7 +15,7 @@ use tidewire_proto::node::v1::{
 };
 use tidewire_shared::{Epoch, NodeName, ShardId};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Code, Request, Response, Status, Streaming};
 
 use crate::auth::Caller;
 use crate::formation::supported_version;
@@ -95,6 +95,8 @@ impl NodeService for Service {
                         leader.work_done(done).await.map_err(Status::from)
                     }
                     Ok(None) => break,
+                    // The session shares the connection, and reports its loss.
+                    Err(status) if status.code() == Code::Unknown => break,
                     Err(status) => Err(status),
                 };
                 if let Err(status) = done {
