@@ -12,7 +12,7 @@ use tidewire_testbed::{cluster, process, wait};
 use crate::items;
 use crate::servers::kafka;
 
-const IMAGE_PROGRAMS: &str = "/opt/image";
+const IMAGE_PROGRAMS: &str = "/usr/local/image";
 
 /// Returns the location of a file of the repository.
 #[must_use]

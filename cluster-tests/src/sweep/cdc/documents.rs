@@ -28,7 +28,8 @@ fn run_until_caught_up(run: &Run<'_>, file: &str, data: &Path) -> Result<()> {
     command.args(["--console-listen", "127.0.0.1:0", "--data-dir"]).arg(data);
     let mut server = Process::spawn("run", &mut command, &log)?;
     let is_applied = || process::tail(&log, 100_000).contains("the console is at");
-    wait::until("run exits or applies its documents", || {
+    // The search for a position gives up after two minutes.
+    wait::within(wait::TIMEOUT * 2, "run exits or applies its documents", || {
         anyhow::Ok(!server.is_running() || is_applied())
     })?;
     if !server.is_running() {

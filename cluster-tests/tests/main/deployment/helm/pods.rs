@@ -19,7 +19,7 @@ helm() { :; }
 kubectl() {
     case "$3 $4" in
         "create secret") install -D /dev/stdin "tidewire-cluster/${6#tidewire-}/${8%%=*}" ;;
-        "exec tidewire-coordinator-0") setpriv --reuid 10001 --regid 10001 --clear-groups env PATH=/usr/local/bin:/opt/image "${@:6}" ;;
+        "exec tidewire-coordinator-0") setpriv --reuid 10001 --regid 10001 --clear-groups env PATH=/usr/local/bin:/usr/local/image "${@:6}" ;;
     esac
 }
 "#;
