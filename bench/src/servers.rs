@@ -3,7 +3,9 @@
 use anyhow::Result;
 use tidewire_testbed::authority::Authority;
 use tidewire_testbed::network::Network;
+use tidewire_testbed::servers::cache::Cache;
 use tidewire_testbed::servers::kafka::Kafka;
+use tidewire_testbed::servers::maven;
 use tidewire_testbed::servers::postgres::{DEBIAN_15, Postgres, PostgresOptions};
 
 use crate::broker::{self, Distance};
@@ -51,10 +53,19 @@ impl Topology {
         if !matches!(self, Self::Namespace | Self::NamespaceTls) {
             return run(Postgres::start(options())?);
         }
+        download_peers()?;
         let network = Network::new(&["source", "readers"])?;
         let postgres = Postgres::start_on(&network["source"], options())?;
         network["readers"].enter_network(|| run(postgres))
     }
+}
+
+/// Fills the cache, because nothing can be downloaded from within a namespace.
+fn download_peers() -> Result<()> {
+    let cache = Cache::open()?;
+    maven::debezium(&cache, "postgres", maven::DEBEZIUM_VERSION)?;
+    maven::avro_converter(&cache)?;
+    maven::registry(&cache).map(drop)
 }
 
 /// PostgreSQL runs with fsync on, as in production, and enough buffers for the backlog.
