@@ -8,8 +8,8 @@ use rdkafka::types::RDKafkaErrorCode as Code;
 use super::client::Client;
 use super::configs::Altered;
 use super::partitions::{Element, Partitions, elements};
-use super::request::{Options, Owned, Queue, admin_request, admin_request_with_options};
-use super::{Config, c_string, code_error, sys, text_from};
+use super::request::{Options, Owned, Queue, admin_request_with_options};
+use super::{Config, c_string, code_error, main_thread, sys, text_from};
 use crate::config::Isolation;
 use crate::fault::KafkaError;
 
@@ -108,10 +108,18 @@ impl Client {
         let request =
             unsafe { Owned::new(native, sys::rd_kafka_DeleteRecords_destroy, error_text) }?;
         let operation = sys::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_DELETERECORDS;
-        // SAFETY: the function matches the operation, and the request copies its arguments.
-        let event = unsafe {
-            admin_request(self, operation, sys::rd_kafka_DeleteRecords, &[request], timeout)
-        }?;
+        let options = Options::new(self, operation, timeout);
+        let queue = Queue::new(self);
+        let mut start = || {
+            let requests = &mut request.ptr();
+            // SAFETY: all four pointers are valid, and the request copies its arguments.
+            unsafe {
+                sys::rd_kafka_DeleteRecords(self.ptr(), requests, 1, options.ptr(), queue.ptr())
+            };
+        };
+        // SAFETY: any thread may start a request, which does not wait.
+        unsafe { main_thread::run(self, &mut start) };
+        let event = queue.wait(self, timeout)?;
         // SAFETY: the accessor matches the event type.
         let result = unsafe { event.result(sys::rd_kafka_event_DeleteRecords_result) }?;
         // SAFETY: a live result; the list lives as long as the event.
@@ -134,9 +142,11 @@ impl Client {
         options.set_isolation(isolation);
         let queue = Queue::new(self);
         // SAFETY: all four pointers are valid, and the request copies its arguments.
-        unsafe {
+        let mut start = || unsafe {
             sys::rd_kafka_ListOffsets(self.ptr(), requested.ptr(), options.ptr(), queue.ptr());
         };
+        // SAFETY: any thread may start a request, which does not wait.
+        unsafe { main_thread::run(self, &mut start) };
         let event = queue.wait(self, timeout)?;
         let result = sys::rd_kafka_event_ListOffsets_result;
         // SAFETY: both accessors belong to this request.

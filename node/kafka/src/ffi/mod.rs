@@ -18,6 +18,7 @@ mod groups;
 pub(crate) mod krb5;
 mod log_reader;
 mod login;
+mod main_thread;
 mod manage;
 mod message;
 mod metadata;

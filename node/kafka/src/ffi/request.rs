@@ -196,6 +196,13 @@ impl Queue {
         self.0.as_ptr()
     }
 
+    /// Returns the next event, or `None` if `timeout` expires.
+    pub(super) fn poll(&self, timeout: Duration) -> Option<Event> {
+        // SAFETY: the queue is live.
+        let event = unsafe { sys::rd_kafka_queue_poll(self.0.as_ptr(), millis(timeout)) };
+        (!event.is_null()).then(|| Event(event))
+    }
+
     /// Waits for the response. Fails early on authentication errors, which librdkafka would retry
     /// until the timeout.
     pub(super) fn wait(&self, client: &Client, timeout: Duration) -> Result<Event, KafkaError> {
@@ -203,11 +210,10 @@ impl Queue {
         let deadline = Instant::now() + timeout + poll_interval;
         let mut next_refresh = Instant::now() + CONTROLLER_REFRESH_INTERVAL;
         loop {
-            // SAFETY: the queue is live.
-            let event = unsafe { sys::rd_kafka_queue_poll(self.0.as_ptr(), millis(poll_interval)) };
+            let event = self.poll(poll_interval);
             client.poll(Duration::ZERO);
-            if !event.is_null() {
-                return Event(event).checked();
+            if let Some(event) = event {
+                return event.checked();
             }
             client.check_authentication()?;
             let now = Instant::now();

@@ -44,13 +44,14 @@ impl Positions {
         // If another task has just created the topic, a busy broker can take many seconds to lead it.
         let topics = Topics::new(&self.settings)?.waiting_for_leaders();
         let requested: Vec<_> = partitions.iter().map(|partition| (TOPIC, *partition)).collect();
-        let offsets =
-            |at| topics.offsets(&requested, at, deadline.saturating_duration_since(Instant::now()));
+        let offsets = |at| -> Result<Vec<i64>, Fault> {
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            topics.offsets(&requested, at, remaining)?.into_iter().collect()
+        };
         let (starts, ends) =
             (offsets(OffsetSpec::Earliest)?, offsets(OffsetSpec::Latest(Isolation::Uncommitted))?);
         let mut logs = Vec::new();
         for ((&partition, start), end) in partitions.iter().zip(starts).zip(ends) {
-            let (start, end) = (start?, end?);
             if start < end {
                 let native = i32::try_from(partition).unwrap_or(i32::MAX);
                 logs.push((Log { client, partition, native }, start, end));
