@@ -114,7 +114,7 @@ source:
 {password}  unchangedValues: fetch  # Complete rows, also if an update leaves a large value unchanged.
 target:
 {target}  createTopics: true
-format: {{type: debezium_json}}
+format: {{type: debezium_json, decimal: string}}  # Numeric values as text instead of base64.
 snapshot: {{mode: initial}}  # The existing rows first, then every change.
 objects:
 {rules}",
@@ -244,7 +244,7 @@ mod tests {
             target:
               brokers: [k1:9092]
               createTopics: true
-            format: {type: debezium_json}
+            format: {type: debezium_json, decimal: string}  # Numeric values as text instead of base64.
             snapshot: {mode: initial}  # The existing rows first, then every change.
             objects:
               - {tables: ['public."订单"'], topic: '{database}.public._u8ba2_u5355'}
