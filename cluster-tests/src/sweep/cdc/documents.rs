@@ -40,7 +40,7 @@ fn run_until_caught_up(run: &Run<'_>, file: &str, data: &Path) -> Result<()> {
     run.task(&format!("wait --for caught-up --endpoint {address}"))
 }
 
-/// A failed lookup of the position must not start the task anew, which would skip changes.
+/// A failed lookup of the position must not start the task without one, which would skip changes.
 pub(super) fn run_without_data_directory(run: &Run<'_>) -> Result<()> {
     let mut fixture = Fixture::new(run)?;
     let file = run.lane.cluster.document(fixture.document("")?)?;
@@ -65,10 +65,10 @@ pub(super) fn run_without_data_directory(run: &Run<'_>) -> Result<()> {
 /// A slot retains WAL, so it must be dropped or reported.
 pub(super) fn prune(run: &Run<'_>) -> Result<()> {
     let directory = tempfile::tempdir()?;
-    let connection =
-        "{apiVersion: tidewire/v1, kind: kafka_connection, name: kept, brokers: BROKERS}";
-    let connection =
-        connection.replace("BROKERS", &format!("'{}'", run.lane.servers.target.bootstrap()));
+    let connection = format!(
+        "{{apiVersion: tidewire/v1, kind: kafka_connection, name: kept, brokers: '{}'}}",
+        run.lane.servers.target.bootstrap()
+    );
     fs::write(directory.path().join("kept.yaml"), connection)?;
     let command = format!("apply -f {} --prune --yes", directory.path().display());
 
