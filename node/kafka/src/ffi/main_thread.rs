@@ -89,7 +89,7 @@ mod tests {
 
     #[test]
     fn offsets_are_listed_while_another_thread_refreshes_the_metadata() {
-        let list = |client: &Client| (0..500).all(|_| ends(client, TIMEOUT) == [0]);
+        let list = |client: &Client| (0..5000).all(|_| ends(client, TIMEOUT) == [0]);
         with_client(|client| {
             let is_done = AtomicBool::new(false);
             let listed = thread::scope(|scope| {
