@@ -34,6 +34,7 @@ import org.apache.kafka.common.acl.AclOperation;
 import org.apache.kafka.common.acl.AclPermissionType;
 import org.apache.kafka.common.config.ConfigResource;
 import org.apache.kafka.common.errors.InvalidReplicationFactorException;
+import org.apache.kafka.common.errors.TopicExistsException;
 import org.apache.kafka.common.quota.ClientQuotaAlteration;
 import org.apache.kafka.common.quota.ClientQuotaEntity;
 import org.apache.kafka.common.resource.PatternType;
@@ -45,6 +46,8 @@ public final class Admin {
     private static final ObjectMapper JSON = new ObjectMapper();
     /** Brokers that are too few for a topic for longer do not come back by themselves. */
     private static final Duration TOPIC_LIMIT = Duration.ofSeconds(30);
+    /** The default of request.timeout.ms, after which the client sends a request again. */
+    private static final Duration REQUEST_TIMEOUT = Duration.ofSeconds(30);
 
     private final org.apache.kafka.clients.admin.Admin admin;
 
@@ -140,10 +143,12 @@ public final class Admin {
 
     /** False while brokers are taken for lost that have just come, or whose signs of life are late. */
     private boolean made(NewTopic topic, long end) throws Exception {
+        long resendAt = System.nanoTime() + REQUEST_TIMEOUT.toNanos();
         try {
             admin.createTopics(List.of(topic)).all().get();
             return true;
         } catch (ExecutionException refused) {
+            if (refused.getCause() instanceof TopicExistsException && System.nanoTime() > resendAt) return true;
             boolean passes = refused.getCause() instanceof InvalidReplicationFactorException;
             if (passes && System.nanoTime() < end) return false;
             throw refused;
