@@ -7,6 +7,7 @@
 
 mod forward;
 mod host;
+mod loopback;
 mod namespace;
 
 use std::net::Ipv4Addr;
@@ -16,6 +17,7 @@ use std::path::Path;
 use anyhow::{Context, Result, ensure};
 
 pub use self::host::{Host, Partition};
+pub use self::loopback::Loopback;
 use self::namespace::Namespace;
 use crate::guard::Scratch;
 use crate::tools;

@@ -143,6 +143,12 @@ impl Client {
         self.state.requests.round_trip().unwrap_or_default()
     }
 
+    /// Returns the TCP round-trip time to the nearest broker, if the kernel reports it. Unlike the
+    /// response time, it does not grow with the broker's load.
+    pub(crate) fn tcp_round_trip(&self) -> Option<Duration> {
+        self.state.requests.tcp_round_trip()
+    }
+
     /// Returns the lowest release among the brokers. Requires `debug=feature`.
     pub(crate) fn release(&self) -> Option<Release> {
         lock(&self.state.api_versions).release()

@@ -47,6 +47,8 @@ struct Broker {
     last_response: Option<Instant>,
     /// The shortest response time of a request that had no later one in flight.
     round_trip: Option<Duration>,
+    /// The kernel's round-trip time when the latest Metadata request was sent.
+    tcp_round_trip: Option<Duration>,
     /// When the latest request was sent.
     last_request: Option<Instant>,
     /// The connection of the latest request.
@@ -60,7 +62,7 @@ impl Broker {
 
     fn silent_since(&self) -> Option<Instant> {
         let waiting_since = self.waiting_since()?;
-        let silence = self.socket.and_then(socket::silence);
+        let silence = self.socket.and_then(socket::timing).map(|it| it.silence);
         silence.and_then(|it| Instant::now().checked_sub(it)).max(Some(waiting_since))
     }
 }
@@ -95,9 +97,14 @@ impl RequestTracker {
         self.brokers().values().filter_map(Broker::silent_since).min()
     }
 
-    /// Returns the network round-trip time to the nearest broker.
+    /// Returns the shortest response time of any broker.
     pub(super) fn round_trip(&self) -> Option<Duration> {
         self.brokers().values().filter_map(|broker| broker.round_trip).min()
+    }
+
+    /// Returns the TCP round-trip time to the nearest broker, if the kernel reports it.
+    pub(super) fn tcp_round_trip(&self) -> Option<Duration> {
+        self.brokers().values().filter_map(|broker| broker.tcp_round_trip).min()
     }
 
     fn brokers(&self) -> MutexGuard<'_, HashMap<ThreadId, Broker>> {
@@ -114,6 +121,9 @@ impl RequestTracker {
         let broker = brokers.entry(thread::current().id()).or_default();
         broker.last_request = Some(Instant::now());
         broker.socket = socket;
+        if api_key == METADATA {
+            broker.tcp_round_trip = socket.and_then(socket::timing).map(|it| it.round_trip);
+        }
         if broker.in_flight == 0 {
             broker.awaited_since = broker.last_request;
         }

@@ -3,9 +3,19 @@
 use std::os::fd::RawFd;
 use std::time::Duration;
 
-/// Returns the time since a TCP socket last received data, if the kernel reports it.
+/// The kernel's measurements of a TCP connection.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Timing {
+    /// The time since data last arrived.
+    pub(super) silence: Duration,
+    /// The shortest time until a segment was acknowledged. The peer's kernel acknowledges the
+    /// handshake, so the load of neither process adds to it.
+    pub(super) round_trip: Duration,
+}
+
+/// Returns the timing of a socket, if the kernel reports it.
 #[cfg(target_os = "linux")]
-pub(super) fn silence(socket: RawFd) -> Option<Duration> {
+pub(super) fn timing(socket: RawFd) -> Option<Timing> {
     // SAFETY: the struct consists of integers.
     let mut info: libc::tcp_info = unsafe { std::mem::zeroed() };
     let mut size = libc::socklen_t::try_from(size_of_val(&info)).ok()?;
@@ -14,10 +24,13 @@ pub(super) fn silence(socket: RawFd) -> Option<Duration> {
         let info = (&raw mut info).cast();
         libc::getsockopt(socket, libc::IPPROTO_TCP, libc::TCP_INFO, info, &raw mut size)
     };
-    (outcome == 0).then(|| Duration::from_millis(info.tcpi_last_data_recv.into()))
+    (outcome == 0).then(|| Timing {
+        silence: Duration::from_millis(info.tcpi_last_data_recv.into()),
+        round_trip: Duration::from_micros(info.tcpi_min_rtt.into()),
+    })
 }
 
 #[cfg(not(target_os = "linux"))]
-pub(super) fn silence(_socket: RawFd) -> Option<Duration> {
+pub(super) fn timing(_socket: RawFd) -> Option<Timing> {
     None
 }

@@ -196,23 +196,17 @@ impl Topics {
         self.client.cluster(timeout).map_err(|error| self.fault(&error))
     }
 
-    /// Describes the link to the brokers if they are far away.
+    /// Describes the link to the brokers if they are far away. Requires an earlier metadata request.
     pub(crate) fn distant_link(&self, timeout: Duration) -> Option<DistantLink> {
-        // A busy broker nearby answers at least one of many requests quickly.
-        let (started, mut broker) = (Instant::now(), None);
-        while started.elapsed() < timeout {
-            broker = Some(self.client.any_broker(timeout)?);
-            if self.round_trip() < FAR_ROUND_TRIP {
-                return None;
-            }
-        }
+        let round_trip = self.client.tcp_round_trip().filter(|it| *it >= FAR_ROUND_TRIP)?;
         let setting = match self.settings.side() {
             Side::Source => "socket.send.buffer.bytes",
             Side::Target | Side::Connection => "socket.receive.buffer.bytes",
         };
-        let buffer_bytes =
-            self.client.broker_setting(broker?, setting, timeout).and_then(|it| it.parse().ok());
-        Some(DistantLink { round_trip: self.round_trip(), setting, buffer_bytes })
+        let broker = self.client.any_broker(timeout);
+        let value = broker.and_then(|id| self.client.broker_setting(id, setting, timeout));
+        let buffer_bytes = value.and_then(|it| it.parse().ok());
+        Some(DistantLink { round_trip, setting, buffer_bytes })
     }
 
     /// Returns the ID and partition count of each topic, using batched requests.

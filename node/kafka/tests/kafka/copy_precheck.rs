@@ -408,9 +408,7 @@ fn time_precheck(number: u32) {
     let to_create = task(&source.bootstrap(), &target.bootstrap(), &rules);
     let remote = task(&source.bootstrap(), &source.bootstrap(), &rules);
     for (task, expected) in [(&to_create, vec![]), (&remote, vec![("loop", Fail)])] {
-        let mut all = items(task);
-        // A broker that has just created thousands of logs answers slowly.
-        all.retain(|item| !item.name.ends_with("_network"));
+        let all = items(task);
         assert_eq!(non_passing(&all), expected, "{all:?}");
         let found = format!("{number} topics, {} partitions", 3 * number);
         assert_eq!(named(&all, "topics_match").found, found);

@@ -13,6 +13,7 @@ use tidewire_shared::spec::{
     SecurityProtocol,
 };
 use tidewire_testbed::delay_proxy::DelayProxy;
+use tidewire_testbed::network::Loopback;
 use tidewire_testbed::servers::kafka::{Kafka, KafkaOptions};
 use tidewire_testbed::servers::kafka_security::{PASSWORD, USER};
 
@@ -210,11 +211,25 @@ fn transactions_require_a_sufficient_max_timeout() {
     assert_eq!(non_passing(&spec), [], "at_least_once uses no transactions");
 }
 
+/// The proxy delays the responses, but not TCP's acknowledgements. So does a busy broker.
 #[test]
-fn slow_new_cluster_gets_only_a_warning_about_its_socket_buffer() {
+fn new_cluster_that_answers_slowly_passes() {
     let (kafka, _proxy) =
         DelayProxy::start_kafka(Default::default(), Duration::from_millis(600)).expect("a broker");
-    let item = only_finding(&task(&kafka, &fresh_topic(&kafka, 1)), "target_network");
+    assert_eq!(non_passing(&task(&kafka, &fresh_topic(&kafka, 1))), []);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn distant_cluster_gets_a_warning_about_its_socket_buffer() {
+    let item = Loopback::with_own(|loopback| {
+        let kafka = Kafka::start(KafkaOptions::default()).expect("a broker");
+        let spec = task(&kafka, &fresh_topic(&kafka, 1));
+        assert_eq!(non_passing(&spec), []);
+        loopback.delay(Duration::from_millis(12)).expect("a delay");
+        only_finding(&spec, "target_network")
+    })
+    .expect("a namespace");
     assert_eq!(item.result, CheckResult::Warn);
     assert!(item.found.ends_with("socket.receive.buffer.bytes 102400"), "{item:?}");
 }
