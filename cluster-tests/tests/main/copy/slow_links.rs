@@ -49,7 +49,8 @@ fn response_may_take_longer_than_the_timeout_while_it_arrives() {
     assert!(started.elapsed() > Duration::from_secs(16), "the link was not limited");
 }
 
-/// Each shard gets a sixth of 125 kB/s, at which its backlog takes twice as long as a commit may.
+/// Each shard gets a third of 40 kB/s. Its first transaction can end after one read of 512 KiB, which
+/// then takes 39 s, well above the 25 s that a commit may take.
 #[test]
 fn transactions_shrink_until_they_commit() {
     let (cluster, target) = (TestCluster::start(1, 1), Broker::lease());
@@ -57,7 +58,7 @@ fn transactions_shrink_until_they_commit() {
         let (name, proxy) =
             (format!("slow-target-{path}"), KafkaProxy::in_front_of(&target).unwrap());
         fill_with_noise(&name, 3);
-        proxy.request_bandwidth().limit(Some(62_500));
+        proxy.request_bandwidth().limit(Some(40_000));
         let document = document(&name, &kafka().bootstrap(), &proxy.bootstrap().unwrap(), path);
         cluster.apply(document.with("shards: 3"), "--start");
         (name, proxy)
