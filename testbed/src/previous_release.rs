@@ -9,8 +9,8 @@ use anyhow::{Context, Result, ensure};
 use crate::process;
 use crate::servers::cache::Cache;
 
-/// The commit of release 0.3.0.
-const COMMIT: &str = "80438ad40f15f9b0f5cfb52a679b2cf931b7a6db";
+/// The commit of release 0.4.0.
+const COMMIT: &str = "721a671dd149015b8d7b98223d76c5a5f999cfb6";
 const OVERRIDE: &str = "TIDEWIRE_PREVIOUS_BIN";
 
 /// Returns `TIDEWIRE_PREVIOUS_BIN` if set, and otherwise a cached build of the previous release.

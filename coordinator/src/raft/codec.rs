@@ -187,6 +187,7 @@ mod tests {
             (CommandKind::RaiseClusterVersion { version: 2 }, 8),
             (CommandKind::RaiseClusterVersion { version: 3 }, 9),
             (CommandKind::RaiseClusterVersion { version: 4 }, 10),
+            (CommandKind::RaiseClusterVersion { version: 5 }, 11),
         ] {
             apply(&mut state, &Command::internal(0, kind)).expect("done");
             let bytes = encode_state(&state).expect("encode");

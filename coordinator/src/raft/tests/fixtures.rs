@@ -26,7 +26,7 @@ use crate::raft::types::{
 use crate::raft::{Addressed, Identity, Member, codec};
 
 /// The fixture directory of each release, oldest first.
-pub(super) const RELEASES: [&str; 4] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0"];
+pub(super) const RELEASES: [&str; 5] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0"];
 const HEADER_BYTES: usize = 14;
 
 fn path(release: &str, name: &str) -> PathBuf {
@@ -137,11 +137,14 @@ fn writable_state_formats_are_written_unchanged() {
     assert!(codec::encode_state(&v10).expect("encode") == bytes);
     assert_eq!(v10.table_summary(&"t4".parse().expect("an ID")).map(|it| it.warnings), Some(3));
     assert_eq!(v10, replay("0.4.0"));
+    let (v11, bytes) = read_state("0.5.0", 11);
+    assert!(codec::encode_state(&v11).expect("encode") == bytes);
+    assert_eq!(v11, replay("0.5.0"));
 }
 
 #[test]
 fn commands_of_a_version_are_refused_while_the_previous_format_is_written() {
-    for (previous, release) in [("0.2.0", "0.3.0"), ("0.3.0", "0.4.0")] {
+    for [previous, release] in RELEASES[1..].array_windows() {
         let state = replay(previous);
         // The first command raises the version.
         for command in &commands(release)[1..] {

@@ -53,6 +53,16 @@ mod tests {
 
     const TIMEOUT: Duration = Duration::from_secs(30);
 
+    #[test]
+    fn librdkafka_is_the_release_whose_locks_were_checked() {
+        let (_, release) = rdkafka::util::get_rdkafka_version();
+        assert_eq!(
+            release, "2.12.1",
+            "rdkafka.h forbids calls from an event callback. Check in the new release that the \
+             callback still holds only the lock of its queue, or that `run` is no longer needed"
+        );
+    }
+
     /// Partition 0 of `orders` has a leader, and partition 1 has none.
     fn with_client(test: impl FnOnce(&Client)) {
         let cluster = MockCluster::new(1).unwrap();
