@@ -8,8 +8,7 @@
 
 use std::time::Duration;
 
-/// The longest polling interval under the flag `short_intervals`.
-const SHORT_INTERVAL: Duration = Duration::from_millis(2_500);
+use tidewire_shared::Period;
 
 /// Blocks until released if a test has armed the point.
 #[cfg(feature = "fault-points")]
@@ -33,19 +32,22 @@ pub(crate) fn reach(point: &str) {
 #[cfg(not(feature = "fault-points"))]
 pub(crate) fn reach(_point: &str) {}
 
-/// Returns whether a test has set the flag in `TIDEWIRE_FAULT_WISHES`.
-#[cfg(feature = "fault-points")]
+/// Returns whether a test has set the flag.
 pub(crate) fn is_enabled(flag: &str) -> bool {
-    std::env::var("TIDEWIRE_FAULT_WISHES").is_ok_and(|flags| flags.split(',').any(|it| it == flag))
+    flags().split(',').any(|it| it == flag)
 }
 
-/// Returns `false` without the `fault-points` feature.
-#[cfg(not(feature = "fault-points"))]
-pub(crate) fn is_enabled(_flag: &str) -> bool {
-    false
+/// Returns the duration in a test's flag `NAME=DURATION`.
+pub(crate) fn timer(name: &str) -> Option<Duration> {
+    let flags = flags();
+    let value = flags.split(',').find_map(|flag| flag.strip_prefix(name)?.strip_prefix('='))?;
+    Some(value.parse::<Period>().expect("a test sets a valid duration").duration())
 }
 
-/// Returns `interval`, or a shorter one if a test has set the flag `short_intervals`.
-pub(crate) fn interval(interval: Duration) -> Duration {
-    if is_enabled("short_intervals") { interval.min(SHORT_INTERVAL) } else { interval }
+fn flags() -> String {
+    if cfg!(feature = "fault-points") {
+        std::env::var("TIDEWIRE_FAULT_WISHES").unwrap_or_default()
+    } else {
+        String::new()
+    }
 }

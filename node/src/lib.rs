@@ -27,6 +27,7 @@ mod runtime;
 mod shard;
 pub mod standalone;
 mod task_log;
+mod timing;
 mod work_order;
 
 pub use config::NodeConfig;

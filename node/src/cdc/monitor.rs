@@ -30,13 +30,13 @@ use super::snapshot::{MergerLink, TableStatus};
 use super::state::ShardContext;
 use super::wal;
 use crate::clock::now_ms;
-use crate::fault_point;
 use crate::runtime::target::blocking;
+use crate::timing::TIMING;
 
 /// How often the source's WAL end is polled. This bounds the staleness of the caught-up status.
 const WAL_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// How often the publication and its tables are checked.
-const OBJECTS_POLL_INTERVAL: Duration = Duration::from_secs(10);
+/// The timeout of a search for missing topics.
+const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long new tables wait for a stream that has not reached its start.
 const REBUILD_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the stream may stay at one LSN while the WAL advances. It is long because the server
@@ -167,7 +167,7 @@ impl SourceMonitor {
             if self.trip_if_permanent(result, &mut sql) {
                 return;
             }
-            tokio::time::sleep(fault_point::interval(OBJECTS_POLL_INTERVAL)).await;
+            tokio::time::sleep(TIMING.objects_poll).await;
             // A job that keeps replacing tables must leave the stream time to advance.
             let start = self.objects.start_lsn();
             tracker.may_rebuild |= self.feedback.flushed() > start
@@ -293,10 +293,8 @@ impl SourceMonitor {
         }
         let settings = self.target.clone();
         let described = blocking(move || {
-            Topics::new(&settings)?.describe(
-                &Vec::from_iter(missing.iter().map(String::as_str)),
-                OBJECTS_POLL_INTERVAL,
-            )
+            Topics::new(&settings)?
+                .describe(&Vec::from_iter(missing.iter().map(String::as_str)), DESCRIBE_TIMEOUT)
         });
         let described = described.await.unwrap_or_default().into_iter();
         described.filter(|(_, topic)| matches!(topic, Ok(Some(_)))).map(|(name, _)| name).collect()

@@ -6,7 +6,7 @@ mod logs;
 mod schemas;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use tidewire_kafka::Isolation;
 use tidewire_kafka::topics::OffsetSpec;
@@ -22,13 +22,10 @@ use super::groups::lookup::{Clusters, Lookup};
 use super::inspection::{InspectedTask, Selection, TopicPositions, copied_offset};
 use super::maps::{Maps, identify};
 use crate::fault_point;
+use crate::timing::TIMING;
 use clients::ClientChecks;
 use groups::{GroupInspection, SourceOffsets};
 use schemas::SchemaInspection;
-
-/// A partition that does not grow for this long has no producers, and a group that does not commit has
-/// no consumers. Java consumers commit every 5 s by default.
-const WATCH_INTERVAL: Duration = Duration::from_secs(6);
 
 /// The high watermark of each source partition, and whether a transaction is open in it.
 type Ends = BTreeMap<(String, u32), (i64, bool)>;
@@ -43,7 +40,7 @@ pub(crate) fn inspect(cluster: &ClusterId, order: Cutover) -> Result<CutoverFact
     let mut earlier = Ok(SourceOffsets::new());
     if watch && before.is_ok() {
         earlier = groups::source_offsets(&task);
-        std::thread::sleep(fault_point::interval(WATCH_INTERVAL));
+        std::thread::sleep(TIMING.cutover_watch);
     }
     let copied = task.copied()?;
     if !translate.is_empty() {

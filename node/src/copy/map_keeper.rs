@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, TryRecvError};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
 use tidewire_kafka::topics::OffsetSpec;
 use tidewire_node_core::copy::PartitionKey;
@@ -18,10 +17,8 @@ use super::groups::REQUEST_TIMEOUT;
 use super::groups::sync::GroupSync;
 use super::maps::{MapStore, Maps};
 use super::truncation::target_ends;
-use crate::fault_point;
 use crate::runtime::kill::KillSwitch;
-
-const ROUND_INTERVAL: Duration = Duration::from_secs(10);
+use crate::timing::TIMING;
 
 /// The latest points of a shard's maps, by slot. The delivery thread adds those of each commit.
 #[derive(Clone)]
@@ -92,7 +89,7 @@ impl MapKeeper {
         let last_points =
             self.maps.iter().filter_map(|(at, it)| Some((at.clone(), *it.map.points.last()?)));
         let mut stored = Stored { store: None, saved: last_points.collect() };
-        let interval = fault_point::interval(ROUND_INTERVAL);
+        let interval = TIMING.offset_map_round;
         loop {
             let is_last = self.ended.recv_timeout(interval) != Err(RecvTimeoutError::Timeout);
             if let Err(fault) = self.save(&mut stored, is_last) {

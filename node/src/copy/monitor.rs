@@ -12,16 +12,11 @@ use tidewire_shared::{Fault, RetryClass};
 use super::clients::identify_confirmed;
 use super::metadata_sync::SyncRunner;
 use super::state::CopyState;
-use crate::fault_point::interval;
 use crate::runtime::kill::KillSwitch;
 use crate::runtime::meter::Meter;
 use crate::runtime::monitor::topic_check_interval;
+use crate::timing::TIMING;
 
-/// Minimum interval between searches for new topics and partitions. They run with the next topic ID
-/// check.
-const DISCOVERY_INTERVAL: Duration = Duration::from_secs(8);
-/// Minimum interval between metadata synchronizations. They run with the next topic ID check.
-const METADATA_SYNC_INTERVAL: Duration = Duration::from_secs(58);
 /// A pipeline that runs for this long shows that its retried topics work, even if it has a backlog.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(8);
 /// Timeout of one metadata request.
@@ -79,10 +74,10 @@ impl SourceTopicsMonitor {
     pub(crate) fn run(mut self) {
         let _guard = self.kill.guard("watch-source");
         let period = topic_check_interval(self.identity.expected.len());
-        let mut discovery_timer = Timer::every(interval(DISCOVERY_INTERVAL));
+        let mut discovery_timer = Timer::every(TIMING.topic_discovery);
         // Synchronize at the first poll to record the baseline from which later removals are
         // detected.
-        let mut sync_timer = Timer::immediately_then_every(interval(METADATA_SYNC_INTERVAL));
+        let mut sync_timer = Timer::immediately_then_every(TIMING.metadata_sync);
         let started = Instant::now();
         while matches!(self.ended.recv_timeout(period), Err(RecvTimeoutError::Timeout)) {
             self.retry_blocks(started.elapsed());

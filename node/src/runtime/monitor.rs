@@ -14,7 +14,7 @@ use tidewire_shared::{Fault, FaultKind, RetryClass};
 
 use super::kill::KillSwitch;
 use super::meter::Meter;
-use crate::fault_point;
+use crate::timing::TIMING;
 
 /// How often topic IDs are checked. This bounds how much can be written to a recreated topic.
 const MIN_TOPIC_CHECK_INTERVAL: Duration = Duration::from_secs(3);
@@ -25,8 +25,6 @@ const MAX_TOPIC_CHECK_INTERVAL: Duration = Duration::from_secs(20);
 const TOPIC_CHECKS_PER_SECOND: usize = 25;
 /// Timeout of one topic check.
 const TOPIC_CHECK_TIMEOUT: Duration = Duration::from_secs(10);
-/// Minimum interval between polls of the end offsets. They run with the next topic check.
-const END_POLL_INTERVAL: Duration = Duration::from_secs(8);
 
 /// Returns the interval between topic ID checks. It grows with the topic count to keep large idle
 /// tasks cheap.
@@ -107,7 +105,7 @@ impl TargetMonitor {
                 Ok(true) if self.policy != PinPolicy::Mirrored => return self.kill.rebuild(),
                 Ok(_) => {
                     self.meter.set_obstacle(Side::Target, None);
-                    if polled_at.elapsed() >= fault_point::interval(END_POLL_INTERVAL) {
+                    if polled_at.elapsed() >= TIMING.end_offsets_poll {
                         if let Err(fault) = self.poll_ends() {
                             tracing::debug!(%fault, "could not check the target's end offsets");
                         }

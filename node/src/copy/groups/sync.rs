@@ -19,13 +19,12 @@ use super::requests::Listing;
 use crate::copy::clients::ClusterClient;
 use crate::copy::maps::{MapStore, Maps};
 use crate::runtime::meter::Meter;
-use crate::{fault_point, task_log};
+use crate::task_log;
+use crate::timing::TIMING;
 
 /// How often unchanged offsets are committed again. Brokers expire the offsets of an empty group
 /// after `offsets.retention.minutes`, usually a week.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(3600);
-/// How often streams groups and share groups are searched for, which takes a description of every group.
-const FULL_LISTING_INTERVAL: Duration = Duration::from_secs(60);
 /// The number of offsets from which groups are translated and committed together.
 const BATCH_OFFSETS: usize = 2_000;
 /// How many groups a round checks on the target even if they have not changed on the source.
@@ -113,7 +112,7 @@ impl GroupSync {
     }
 
     fn list(&mut self) -> Result<Listing, Fault> {
-        let interval = fault_point::interval(FULL_LISTING_INTERVAL);
+        let interval = TIMING.group_listing;
         if let Some((_, others)) =
             self.other_types.as_ref().filter(|(at, _)| at.elapsed() < interval)
         {

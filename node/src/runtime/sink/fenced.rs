@@ -15,9 +15,8 @@ use tidewire_shared::{Fault, FaultKind};
 use crate::fault_point;
 use crate::runtime::meter::Meter;
 use crate::runtime::positions::{PositionWriter, StoredPosition};
+use crate::timing::TIMING;
 
-/// Shorter than the 30 s after which the broker aborts the transaction.
-const COMMIT_TIMEOUT: Duration = Duration::from_secs(25);
 /// Short, because aborting only unblocks consumers earlier than the broker's timeout would.
 const ABORT_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -39,7 +38,7 @@ impl FencedSink {
     }
 
     pub(super) fn wait_for_delivery(&mut self) -> Result<(), Fault> {
-        self.producer.wait_for_delivery(COMMIT_TIMEOUT)
+        self.producer.wait_for_delivery(TIMING.commit_timeout)
     }
 
     pub(super) fn commit<P: StoredPosition>(
@@ -48,7 +47,7 @@ impl FencedSink {
     ) -> Result<Option<PositionHint>, Fault> {
         let started = Instant::now();
         self.wait_for_delivery()?;
-        let remaining = COMMIT_TIMEOUT.saturating_sub(started.elapsed());
+        let remaining = TIMING.commit_timeout.saturating_sub(started.elapsed());
         fault_point::reach("before_end_txn");
         let end = self.producer.commit(remaining);
         fault_point::reach("after_end_txn");

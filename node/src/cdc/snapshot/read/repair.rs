@@ -5,7 +5,6 @@
 //! warning if nothing differs.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use tidewire_node_core::cdc::facts::record_key;
 use tidewire_node_core::cdc::snapshot::{MergerView, NeighbourKeys, ReaderEvent};
@@ -22,15 +21,12 @@ use super::{MAX_FUTILE_ATTEMPTS, POLL_INTERVAL, ReadLoop, unmergeable};
 use crate::cdc::verify::{
     Differences, Mode, RepairComparison, RepairInput, RepairOutcomes, RowEncoder, RowFormat,
 };
-use crate::fault_point;
+use crate::timing::TIMING;
 
 /// The rounds after which a table whose repairs do not show any effect is given up.
 const MAX_ROUNDS: u32 = 4;
 /// The tables of one comparison, each of which can keep a temporary file open.
 const MAX_TABLES: usize = 64;
-/// The shortest pause between two automatic comparisons of a table. It is also at least as long as the
-/// last round, because a round reads the whole table.
-const AUTOMATIC_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The repairs of one pipeline.
 #[derive(Default)]
@@ -66,8 +62,7 @@ impl ReadLoop<'_> {
     pub(super) async fn repair(&mut self, reader: &mut Option<TableReader>) -> bool {
         let started = Instant::now();
         let Some((mode, outcomes)) = self.compare().await else { return false };
-        let next =
-            || Instant::now() + fault_point::interval(AUTOMATIC_INTERVAL).max(started.elapsed());
+        let next = || Instant::now() + TIMING.automatic_repair.max(started.elapsed());
         for (table, outcome) in outcomes {
             if mode == Mode::Check {
                 self.repairs.automatic_at.insert(table, next());

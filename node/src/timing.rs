@@ -1,0 +1,61 @@
+//! The intervals and timeouts that tests wait for.
+//!
+//! Released binaries always have the defaults. With the `fault-points` feature, the flag `short_intervals`
+//! shortens all polling, and a flag such as `commit_timeout=11s` sets one timer.
+
+use std::sync::LazyLock;
+use std::time::Duration;
+
+use crate::fault_point;
+
+/// The timers of this process.
+pub(crate) static TIMING: LazyLock<Timing> = LazyLock::new(Timing::new);
+
+/// Every polling interval under the flag `short_intervals`.
+const SHORT_INTERVAL: Duration = Duration::from_millis(2_500);
+
+#[derive(Debug)]
+pub(crate) struct Timing {
+    /// How often a publication and its tables are checked.
+    pub(crate) objects_poll: Duration,
+    /// The shortest pause between two automatic comparisons of a table. The pause is also at least as long
+    /// as the last round, because a round reads the whole table.
+    pub(crate) automatic_repair: Duration,
+    /// A partition that does not grow for this long has no producers, and a group that does not commit has
+    /// no consumers. Java consumers commit every 5 s by default.
+    pub(crate) cutover_watch: Duration,
+    /// How often streams groups and share groups are searched for, which takes a description of every group.
+    pub(crate) group_listing: Duration,
+    /// The interval between the rounds that maintain offset maps.
+    pub(crate) offset_map_round: Duration,
+    /// The minimum interval between searches for new topics and partitions. Like the next two, they run
+    /// with the next topic check.
+    pub(crate) topic_discovery: Duration,
+    /// The minimum interval between synchronizations of topic settings and ACLs.
+    pub(crate) metadata_sync: Duration,
+    /// The minimum interval between polls of the target's end offsets.
+    pub(crate) end_offsets_poll: Duration,
+    /// Shorter than the 30 s after which the broker aborts the transaction.
+    pub(crate) commit_timeout: Duration,
+}
+
+impl Timing {
+    fn new() -> Self {
+        let is_short = fault_point::is_enabled("short_intervals");
+        let polling =
+            |seconds| if is_short { SHORT_INTERVAL } else { Duration::from_secs(seconds) };
+        let timer =
+            |name, seconds| fault_point::timer(name).unwrap_or(Duration::from_secs(seconds));
+        Self {
+            objects_poll: polling(10),
+            automatic_repair: polling(60),
+            cutover_watch: polling(6),
+            group_listing: polling(60),
+            offset_map_round: polling(10),
+            topic_discovery: polling(8),
+            metadata_sync: polling(58),
+            end_offsets_poll: polling(8),
+            commit_timeout: timer("commit_timeout", 25),
+        }
+    }
+}
