@@ -64,8 +64,7 @@ impl CdcTask {
 
     /// Starts a task on the workload's tables for a fault test, with its own cluster and broker.
     #[must_use]
-    pub fn for_faults(name: &str, coordinators: usize, nodes: usize) -> Self {
-        let cluster = TestCluster::start(coordinators, nodes);
+    pub fn for_faults(name: &str, cluster: TestCluster) -> Self {
         Self::named(name).workload().cluster(cluster).kafka(&Broker::lease()).start()
     }
 

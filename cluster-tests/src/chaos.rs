@@ -11,5 +11,5 @@ mod source;
 
 pub use fault::{Fault, Kind, Side, SourceAccess, SourceStop};
 pub use kafka::KafkaRounds;
-pub use postgres::{Plan, PostgresRounds, VERSIONS};
+pub use postgres::{Plan, PostgresRounds};
 pub use round::{Brokers, FaultOutcome, Round, Verdict};

@@ -4,7 +4,7 @@
 
 use std::fmt::Display;
 use std::ops::{Deref, DerefMut};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::sync::{Arc, LazyLock};
 
 use anyhow::{Result, ensure};
@@ -12,7 +12,8 @@ use serde_json::Value;
 use tidewire_testbed::cluster::{CliOutput, Cluster, ClusterOptions, Member};
 use tidewire_testbed::fault_points::FaultPoints;
 use tidewire_testbed::process::{self, Signal};
-use tidewire_testbed::wait;
+use tidewire_testbed::servers::http;
+use tidewire_testbed::{admission, wait};
 
 use crate::servers::postgres;
 use crate::{assert_mentions, items, until};
@@ -24,7 +25,9 @@ pub const PASSWORD: &str = "TIDEWIRE_TEST_PASSWORD";
 pub fn cluster() -> &'static TestCluster {
     static SHARED: LazyLock<TestCluster> = LazyLock::new(|| {
         let env = vec![(PASSWORD.to_owned(), postgres().address().password.clone())];
-        TestCluster::with(ClusterOptions { env, ..ClusterOptions::of(1, 1) }).unwrap()
+        admission::shared(|| {
+            TestCluster::with(ClusterOptions { env, ..ClusterOptions::of(1, 1) }).unwrap()
+        })
     });
     &SHARED
 }
@@ -52,8 +55,28 @@ impl TestCluster {
             .unwrap()
     }
 
-    /// Starts a cluster. [`FaultPoints::flags`] in `options.env` replace `short_intervals`.
+    /// Starts a cluster that replaces a frozen node as quickly as in production.
+    #[must_use]
+    pub fn for_freezes(coordinators: usize, nodes: usize) -> Self {
+        Self::with_production_detection(ClusterOptions::of(coordinators, nodes)).unwrap()
+    }
+
+    /// Starts one coordinator, and one node with a timer of `node/src/timing.rs`, as `NAME=DURATION`.
+    #[must_use]
+    pub fn with_timer(timer: &str) -> Self {
+        let env = vec![FaultPoints::flags(&format!("short_intervals,{timer}"))];
+        Self::with(ClusterOptions { env, ..ClusterOptions::of(1, 1) }).unwrap()
+    }
+
+    /// Starts a cluster that does not take a starved node for a failed one. It still replaces a killed node
+    /// at once, because the node's connection closes.
     pub fn with(mut options: ClusterOptions) -> Result<Self> {
+        options.timing.push("goneAfterSilence: 10m");
+        Self::with_production_detection(options)
+    }
+
+    /// Starts a cluster. [`FaultPoints::flags`] in `options.env` replace `short_intervals`.
+    pub fn with_production_detection(mut options: ClusterOptions) -> Result<Self> {
         let points = FaultPoints::new()?;
         options.env.splice(..0, [points.variable(), FaultPoints::flags("short_intervals")]);
         Ok(Self { cluster: Cluster::start(options)?.into(), points: points.into() })
@@ -214,7 +237,7 @@ impl TestCluster {
     pub fn wait_for_sample(&self, sample: &str) {
         until(sample, || {
             let url = format!("{}/metrics", self.leader()?.http);
-            let metrics = process::run(Command::new("curl").args(["-s", "--noproxy", "*", &url]))?;
+            let metrics = http("GET", &url, "")?;
             anyhow::Ok(metrics.lines().any(|line| line == sample))
         });
     }

@@ -6,11 +6,12 @@ mod admin;
 
 use std::ops::{Deref, Range};
 use std::sync::{Arc, LazyLock, Mutex, PoisonError};
-use std::thread;
 
 use anyhow::Result;
+use tidewire_testbed::admission::shared;
 use tidewire_testbed::proxy::KafkaProxy;
 use tidewire_testbed::reader::{Reader, Record};
+use tidewire_testbed::servers::pool::{Lease, Pool};
 use tidewire_testbed::servers::postgres::POSTGRES_VERSION;
 use tidewire_testbed::servers::{Kafka, KafkaOptions, Postgres, PostgresOptions};
 use tidewire_testbed::writer::{ProducerRecord, Writer};
@@ -21,7 +22,7 @@ pub fn postgres() -> &'static Postgres {
     const LIMITS: [(&str, &str); 3] =
         [("max_replication_slots", "300"), ("max_wal_senders", "300"), ("max_connections", "300")];
     static SHARED: LazyLock<Postgres> =
-        LazyLock::new(|| dedicated_postgres(POSTGRES_VERSION, &LIMITS));
+        LazyLock::new(|| shared(|| dedicated_postgres(POSTGRES_VERSION, &LIMITS)));
     &SHARED
 }
 
@@ -34,18 +35,17 @@ pub fn dedicated_postgres(version: &str, settings: &[(&str, &str)]) -> Postgres 
 
 /// The broker of the tests that do not disrupt it. Each test uses its own topics.
 pub fn kafka() -> &'static Broker {
-    static SHARED: LazyLock<Broker> = LazyLock::new(|| Broker::start(KafkaOptions::default()));
+    static SHARED: LazyLock<Broker> =
+        LazyLock::new(|| shared(|| Broker::start(KafkaOptions::default())));
     &SHARED
 }
 
 /// A second shared Kafka cluster, which enforces the ACLs of topics that have any.
 pub fn acl_broker() -> &'static Broker {
-    static SHARED: LazyLock<Broker> = LazyLock::new(|| Broker::start(KafkaOptions::authorizing()));
+    static SHARED: LazyLock<Broker> =
+        LazyLock::new(|| shared(|| Broker::start(KafkaOptions::authorizing())));
     &SHARED
 }
-
-/// Brokers whose lease has ended.
-static IDLE: Mutex<Vec<Kafka>> = Mutex::new(Vec::new());
 
 /// A handle to a Kafka cluster.
 #[derive(Clone, Debug)]
@@ -54,9 +54,13 @@ pub struct Broker(Arc<Handle>);
 #[derive(Debug)]
 struct Handle {
     writer: Mutex<Option<Writer>>,
-    /// `None` only during the drop.
-    kafka: Option<Kafka>,
-    is_leased: bool,
+    kafka: Holding,
+}
+
+#[derive(Debug)]
+enum Holding {
+    Owned(Box<Kafka>),
+    Leased(Box<Lease<Kafka>>),
 }
 
 impl Broker {
@@ -76,17 +80,17 @@ impl Broker {
     /// test may stop it, but must undo quotas.
     ///
     /// Kafka deletes a topic's committed offsets with the topic, so earlier consumer groups are empty.
-    /// A broker with an open transaction is not reused, because the abort marker would later be
+    /// A broker is not reused while it has an open transaction, because the abort marker would later be
     /// written to a new topic of the same name, and shift its offsets.
     #[must_use]
     pub fn lease() -> Self {
-        let idle = IDLE.lock().unwrap_or_else(PoisonError::into_inner).pop();
-        let idle = idle.filter(|kafka| !has_open_transaction(kafka));
-        let kafka = idle.unwrap_or_else(|| Kafka::start(KafkaOptions::default()).unwrap());
+        static POOL: Pool<Kafka> =
+            Pool::new(usize::MAX, || Kafka::start(KafkaOptions::default()).unwrap());
+        let kafka = POOL.lease_if(|it| it.broker_pid(0).is_some() && !has_open_transaction(it));
         for topic in kafka.topics().unwrap() {
             kafka.delete_topic(&topic).unwrap();
         }
-        Self(Arc::new(Handle { writer: Mutex::default(), kafka: Some(kafka), is_leased: true }))
+        Self(Arc::new(Handle { writer: Mutex::default(), kafka: Holding::Leased(kafka.into()) }))
     }
 
     /// Writes uncompressed records outside a transaction, and returns their offsets.
@@ -128,7 +132,7 @@ fn has_open_transaction(kafka: &Kafka) -> bool {
 
 impl From<Kafka> for Broker {
     fn from(kafka: Kafka) -> Self {
-        Self(Arc::new(Handle { writer: Mutex::default(), kafka: Some(kafka), is_leased: false }))
+        Self(Arc::new(Handle { writer: Mutex::default(), kafka: Holding::Owned(kafka.into()) }))
     }
 }
 
@@ -136,17 +140,9 @@ impl Deref for Broker {
     type Target = Kafka;
 
     fn deref(&self) -> &Kafka {
-        self.0.kafka.as_ref().unwrap()
-    }
-}
-
-impl Drop for Handle {
-    fn drop(&mut self) {
-        // A failed test may have left the broker frozen.
-        let is_reusable = |kafka: &mut Kafka| {
-            self.is_leased && !thread::panicking() && kafka.broker_pid(0).is_some()
-        };
-        let reusable = self.kafka.take_if(is_reusable);
-        IDLE.lock().unwrap_or_else(PoisonError::into_inner).extend(reusable);
+        match &self.0.kafka {
+            Holding::Owned(kafka) => kafka,
+            Holding::Leased(kafka) => kafka,
+        }
     }
 }

@@ -2,9 +2,10 @@
 
 use anyhow::{Context, Result};
 
-use crate::guard::{Guard, Scratch};
+use crate::guard::Guard;
 use crate::json_lines::JsonLines;
 use crate::process;
+use crate::scratch::Scratch;
 use crate::servers::Kafka;
 use crate::servers::cache::Cache;
 use crate::servers::java::ClassPath;

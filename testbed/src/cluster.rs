@@ -15,9 +15,11 @@ use serde::Deserialize;
 use serde_json::Value;
 use tempfile::NamedTempFile;
 
-use crate::guard::{Guard, Scratch};
+use crate::admission::Fixture;
+use crate::guard::Guard;
 use crate::json_lines::JsonLines;
 use crate::process::{self, Process, Signal};
+use crate::scratch::Scratch;
 use crate::servers::first_free_port;
 use crate::wait;
 
@@ -34,8 +36,8 @@ pub struct ClusterOptions {
     pub env: Vec<(String, String)>,
     /// Whether the cluster requires TLS and tokens.
     pub secure: bool,
-    /// Additional arguments for the initial coordinators.
-    pub coordinator_args: Vec<String>,
+    /// The initial coordinators' `timing` settings, such as `lease: 9s`.
+    pub timing: Vec<&'static str>,
     /// Additional arguments for the initial nodes.
     pub node_args: Vec<String>,
 }
@@ -48,7 +50,7 @@ impl Default for ClusterOptions {
             binary: None,
             env: Vec::new(),
             secure: false,
-            coordinator_args: Vec::new(),
+            timing: Vec::new(),
             node_args: Vec::new(),
         }
     }
@@ -203,6 +205,7 @@ pub fn isolated_command(binary: &Path) -> Command {
 impl Cluster {
     /// Starts coordinators and nodes and waits until all are up.
     pub fn start(options: ClusterOptions) -> Result<Self> {
+        Fixture::Servers(options.coordinators + options.nodes).declare();
         let binary = options.binary.map_or_else(binary, Ok)?;
         let folder = Scratch::new("tidewire-cluster-")?;
         let log = folder.path().join("dev.log");
@@ -218,9 +221,13 @@ impl Cluster {
             // Release 0.1.0 would reject the flag, but ignores the variable.
             .env("TIDEWIRE_DEV_HTTP_PORT", http_port.to_string())
             .args(options.secure.then_some("--secure"))
-            .args(options.coordinator_args.iter().flat_map(|it| ["--coordinator-arg", it]))
             .args(options.node_args.iter().flat_map(|it| ["--node-arg", it]))
             .envs(options.env.iter().cloned());
+        if !options.timing.is_empty() {
+            let config = folder.path().join("timing.yaml");
+            fs::write(&config, format!("timing: {{{}}}", options.timing.join(", ")))?;
+            command.arg(format!("--coordinator-arg=--config={}", config.display()));
+        }
         let mut dev = JsonLines::spawn(&mut command, Some(&log))?;
         let announced = dev
             .next::<Announcement>()

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow};
 
+use crate::admission::Fixture;
 use crate::servers::Kafka;
 use crate::writer::{ProducerRecord, Writer};
 
@@ -21,6 +22,7 @@ pub struct CopyLoad {
 impl CopyLoad {
     /// Starts writing about `per_second` records per second.
     pub fn start(kafka: &Kafka, topic: &str, partitions: u32, per_second: u32) -> Result<Self> {
+        Fixture::Load.declare();
         let mut writer = Writer::start(kafka, "lz4", None)?;
         let (stop, topic) = (Arc::new(AtomicBool::new(false)), topic.to_owned());
         let written = Arc::new(AtomicU64::new(0));

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result};
 
-use crate::guard::Scratch;
+use crate::scratch::Scratch;
 use crate::wait;
 
 /// Controls the fault points of processes started with [`FaultPoints::variable`].

@@ -5,11 +5,9 @@
 //! process exits.
 
 use std::os::unix::process::CommandExt as _;
-use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, Result};
-use tempfile::TempDir;
 
 /// A script that runs when this process exits. Dropping the guard cancels it.
 #[derive(Debug)]
@@ -42,32 +40,5 @@ impl Drop for Guard {
         // An error means that the guard has already exited.
         drop(self.0.kill());
         drop(self.0.wait());
-    }
-}
-
-/// A temporary directory that is removed on drop or when this process exits.
-#[derive(Debug)]
-pub(crate) struct Scratch {
-    folder: TempDir,
-    guard: Guard,
-}
-
-impl Scratch {
-    pub(crate) fn new(prefix: &str) -> Result<Self> {
-        let folder = tempfile::Builder::new().prefix(prefix).tempdir()?;
-        // Allow time for other guards to kill the processes that write to the directory.
-        let remove = "sleep 2; rm -rf \"$1\"";
-        let guard = Guard::new(remove, &[folder.path().display().to_string()])?;
-        Ok(Self { folder, guard })
-    }
-
-    pub(crate) fn path(&self) -> &Path {
-        self.folder.path()
-    }
-
-    /// Cancels removal and returns the path.
-    pub(crate) fn keep(self) -> PathBuf {
-        drop(self.guard);
-        self.folder.keep()
     }
 }

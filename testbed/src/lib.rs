@@ -4,6 +4,7 @@
 //! * [`servers`]: real PostgreSQL, Kafka and mail servers, downloaded once and run as processes.
 //! * [`cluster`]: a local Tidewire cluster and its CLI.
 //! * [`document`]: builds task, connection and channel documents.
+//! * [`admission`], [`scratch`]: when a test starts, and where its servers' logs are kept.
 //! * [`wait`]: waits for a condition.
 //! * [`network`]: separate hosts in network namespaces, and partitions between them.
 //! * [`tools`]: external programs that some tests need.
@@ -22,6 +23,7 @@
 //!
 //! All APIs are blocking, so tests can be written as sequential code.
 
+pub mod admission;
 pub mod application;
 pub mod authority;
 pub mod cluster;
@@ -40,6 +42,7 @@ pub mod process;
 pub mod proxy;
 pub mod reader;
 pub mod request_faults;
+pub mod scratch;
 pub mod servers;
 pub mod shards;
 pub mod variety;

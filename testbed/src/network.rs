@@ -19,7 +19,8 @@ use anyhow::{Context, Result, ensure};
 pub use self::host::{Host, Partition};
 pub use self::loopback::Loopback;
 use self::namespace::Namespace;
-use crate::guard::Scratch;
+use crate::admission::Fixture;
+use crate::scratch::Scratch;
 use crate::tools;
 
 /// Hosts on one subnet, indexed by name. Dropping it kills their processes and removes them.
@@ -34,6 +35,7 @@ impl Network {
     /// Creates one host per name. Every host resolves all of the names. Needs root, iproute2 and
     /// nftables.
     pub fn new(names: &[impl AsRef<str>]) -> Result<Self> {
+        Fixture::Heavy.declare();
         ensure!(
             rustix::process::geteuid().is_root(),
             "run this test as root: it creates namespaces"
@@ -93,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    #[ignore = "long"]
+    #[ignore = "needs root"]
     fn hosts_have_private_files_and_reach_only_forwarded_ports() {
         let network = Network::new(&["a", "b"]).unwrap();
         network["a"].write("/etc/tidewire-host-test", "a").unwrap();

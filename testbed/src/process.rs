@@ -228,7 +228,7 @@ mod tests {
 
     #[test]
     fn process_is_alive_until_its_last_thread_exits() -> Result<()> {
-        let directory = crate::guard::Scratch::new("tidewire-process-")?;
+        let directory = crate::scratch::Scratch::new("tidewire-process-")?;
         let path = |name| directory.path().join(name);
         fs::write(path("main.c"), MAIN_THREAD_EXITS)?;
         run(Command::new("cc").arg("-pthread").arg(path("main.c")).arg("-o").arg(path("main")))?;

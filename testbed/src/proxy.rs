@@ -89,6 +89,7 @@ impl FaultEvent {
 
 #[derive(Debug, Default)]
 struct Plan {
+    max_request_bytes: Option<usize>,
     armed: Option<(EndTxnFault, Ending)>,
     events: Vec<FaultEvent>,
     rewrites: Vec<Rewrite>,
@@ -123,7 +124,6 @@ impl Rewrite {
 struct Shared {
     plan: Mutex<Plan>,
     injector: Injector,
-    to_brokers: Bandwidth,
     from_brokers: Bandwidth,
     tls: OnceLock<Arc<rustls::ServerConfig>>,
     refuses: AtomicBool,
@@ -131,6 +131,10 @@ struct Shared {
 }
 
 impl Shared {
+    fn holds(&self, request: &[u8]) -> bool {
+        self.plan().max_request_bytes.is_some_and(|limit| request.len() > limit)
+    }
+
     fn plan(&self) -> MutexGuard<'_, Plan> {
         self.plan.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -181,12 +185,6 @@ impl KafkaProxy {
     #[must_use]
     pub fn injector(&self) -> &Injector {
         &self.shared.injector
-    }
-
-    /// Returns the bandwidth that all requests share.
-    #[must_use]
-    pub fn request_bandwidth(&self) -> &Bandwidth {
-        &self.shared.to_brokers
     }
 
     /// Returns the bandwidth that all responses share.
@@ -253,6 +251,12 @@ impl KafkaProxy {
         assert_eq!(from.len(), to.len());
         let rewrite = Rewrite { api_key, from: from.to_vec(), to: to.to_vec() };
         self.shared.plan().request_rewrite = Some(rewrite);
+    }
+
+    /// Withholds each request of more than this size, and all later ones of its connection. With `None`,
+    /// those connections are closed, and requests pass again.
+    pub fn hold_requests_over(&self, bytes: Option<usize>) {
+        self.shared.plan().max_request_bytes = bytes;
     }
 
     /// Sets whether new connections are closed immediately. Existing connections stay open.
@@ -391,6 +395,9 @@ impl Link {
             if shared.injector.injects(&received, Failure::LostRequest) {
                 return Ok(());
             }
+            if shared.holds(&frame) {
+                return wait::until("the request is released", || !shared.holds(&frame));
+            }
             let mut rewrites = shared.plan().rewrites.clone();
             rewrites.retain(|rewrite| rewrite.api_key == header.api_key);
             rewrite_request(&mut frame, shared);
@@ -402,7 +409,7 @@ impl Link {
             let pending = Pending { header, received, rewrites, drops_response };
             self.pending().insert(header.correlation_id, pending);
             let Some((fault, event)) = due else {
-                shared.to_brokers.write(broker, &frame)?;
+                broker.write_all(&frame)?;
                 continue;
             };
             match fault {

@@ -12,9 +12,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
 
-use crate::guard::{Guard, Scratch};
+use crate::guard::Guard;
 use crate::json_lines::JsonLines;
 use crate::process::{self, Signal};
+use crate::scratch::Scratch;
 use crate::servers::Kafka;
 use crate::servers::java::ClassPath;
 

@@ -14,6 +14,7 @@ use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use serde::Serialize;
 
+use crate::admission::Fixture;
 use crate::servers::postgres::PostgresAddress;
 
 /// The tables, as `schema.table` without quotes.
@@ -90,6 +91,7 @@ pub struct Workload {
 impl Workload {
     /// Starts the writers on the tables from [`create_tables`].
     pub fn start(address: &PostgresAddress, options: &WorkloadOptions) -> Result<Self> {
+        Fixture::Load.declare();
         let shared = Arc::new(Shared::default());
         let connections = options.connections.max(1);
         let row_time = Duration::from_secs(1) * connections / options.rows_per_second.max(1);

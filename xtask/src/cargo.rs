@@ -7,11 +7,12 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use tidewire_testbed::cluster;
-use tidewire_testbed::servers::kerberos;
 
-use crate::screen;
+use crate::{prerequisites, screen};
 
-/// The features of the build that is linted and tested. Fault points are inert unless enabled by name.
+/// The feature that fault tests need. Fault points are inert unless enabled by name.
+pub(crate) const FAULT_POINTS: &str = "tidewire/fault-points";
+/// The features of the build that is linted and tested.
 pub(crate) const TEST_FEATURES: &str = "tidewire/fault-points,tidewire/kerberos";
 
 /// Returns the repository root.
@@ -78,9 +79,9 @@ pub(crate) fn build_binary(profile: Profile) -> Result<PathBuf> {
             "--config=profile.dev.incremental=false",
             "--config=profile.dev.debug=false",
         ],
-        Profile::FaultPoints => &["--workspace", "--features", "tidewire/fault-points"],
+        Profile::FaultPoints => &["--workspace", "--features", FAULT_POINTS],
         Profile::Release => {
-            kerberos::install_libraries()?;
+            prerequisites::require(&[prerequisites::KERBEROS_BUILD])?;
             &["--package", "tidewire", "--release", "--features", "kerberos"]
         }
     };

@@ -8,12 +8,13 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail, ensure};
 use clap::{Args, ValueEnum};
 use tidewire_cluster_tests::chaos::{
-    Brokers, Fault, FaultOutcome, KafkaRounds, Kind, Plan, PostgresRounds, Round, VERSIONS,
+    Brokers, Fault, FaultOutcome, KafkaRounds, Kind, Plan, PostgresRounds, Round,
 };
 use tidewire_testbed::oracle::Format;
 use tidewire_testbed::servers::kafka::{V2_5, V2_8, V3_9};
+use tidewire_testbed::servers::postgres::VERSIONS;
 
-use crate::{checks, screen};
+use crate::{checks, downloads, screen};
 
 const KAFKA_RELEASES: [&str; 3] = [V2_5, V2_8, V3_9];
 
@@ -88,7 +89,7 @@ struct FaultStats {
 
 pub(crate) fn run(arguments: &ChaosArguments) -> Result<ExitCode> {
     check(arguments)?;
-    screen::step("fetch the test servers", checks::fetch_servers)?;
+    downloads::default_servers()?;
     let binary = checks::build_for_faults()?;
     let release = KAFKA_RELEASES.into_iter().find(|it| arguments.kafka.as_deref() == Some(it));
     let brokers = Brokers { release, tls: arguments.tls };

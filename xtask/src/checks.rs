@@ -3,24 +3,29 @@
 use std::path::PathBuf;
 use std::process::Command;
 
-use anyhow::{Result, bail};
-use tidewire_testbed::servers::cache::Cache;
-use tidewire_testbed::servers::java::ClassPath;
-use tidewire_testbed::servers::{kerberos, maven, postgres};
+use anyhow::{Result, bail, ensure};
 use tidewire_testbed::{process, tools};
 
+use crate::prerequisites::{self, BUILD, CHECKS, KERBEROS_BUILD};
+use crate::test_run::guarantees;
 use crate::tool::Tool;
-use crate::{cargo, dependencies, explore, screen, site, test_map, tidy};
+use crate::{build, cargo, dependencies, explore, screen, site, tidy};
 
 /// Runs the static checks, cheapest first. They need no server and modify no files.
 pub(crate) fn verify() -> Result<()> {
+    prerequisites::require(&[BUILD, KERBEROS_BUILD, CHECKS])?;
     check_files()?;
-    kerberos::install_libraries()?;
-    lint()
+
+    // The tests reuse this build.
+    let build = build::workspace()?;
+    cargo::remove_debug_binary()?;
+    ensure!(build.is_linted, "Clippy is missing: run `rustup component add clippy`");
+    ensure!(!build.has_warnings, "the lints failed; `cargo x fix` repairs what it can");
+    Ok(())
 }
 
 /// Runs the static checks that compile nothing.
-pub(crate) fn check_files() -> Result<()> {
+fn check_files() -> Result<()> {
     cargo::run("format", &["fmt", "--all", "--check"], &[])?;
     check_tidy()?;
     check_shell_scripts()?;
@@ -29,21 +34,6 @@ pub(crate) fn check_files() -> Result<()> {
     build_site()?;
     // ESLint for the scripts and style sheets, and the type checker for the scripts.
     npm(&["run", "check"])
-}
-
-fn lint() -> Result<()> {
-    let clippy = [
-        "clippy",
-        "--quiet",
-        "--workspace",
-        "--all-targets",
-        "--features",
-        cargo::TEST_FEATURES,
-        "--",
-        "-D",
-        "warnings",
-    ];
-    cargo::run("lints", &clippy, &[])
 }
 
 /// Applies automatic fixes, then reports the remaining findings.
@@ -69,22 +59,11 @@ pub(crate) fn build_for_faults() -> Result<PathBuf> {
     cargo::build_binary(cargo::Profile::FaultPoints)
 }
 
-/// Fills the cache, so that no test waits for a download.
-pub(crate) fn fetch_servers() -> Result<()> {
-    let cache = Cache::open()?;
-    maven::install_tools()?;
-    maven::postgres(&cache, postgres::POSTGRES_VERSION)?;
-    ClassPath::kafka(&cache)?;
-    ClassPath::dts(&cache)?;
-    ClassPath::mail(&cache)?;
-    Ok(())
-}
-
 /// Runs the repository's own lint rules.
 pub(crate) fn check_tidy() -> Result<()> {
     let root = cargo::repo_root();
     let findings =
-        [tidy::findings(root)?, test_map::findings(root)?, explore::findings(root)?].concat();
+        [tidy::findings(root)?, guarantees::findings(root)?, explore::findings(root)?].concat();
     for finding in &findings {
         screen::note(finding);
     }
@@ -107,7 +86,7 @@ fn check_shell_scripts() -> Result<()> {
 /// Runs actionlint, which `cargo install` cannot provide.
 fn check_workflows() -> Result<()> {
     const ACTIONLINT: Tool = Tool { name: "actionlint", version: "1.7.12" };
-    if [ACTIONLINT.name, "micromamba"].iter().all(|program| tools::require(program, "").is_err()) {
+    if [ACTIONLINT.name, "micromamba"].iter().all(|program| tools::find(program).is_none()) {
         screen::note("the workflows are not checked: install actionlint or micromamba");
         return Ok(());
     }

@@ -11,7 +11,7 @@ use anyhow::{Context as _, Result};
 use clap::Args;
 use tidewire_cluster_tests::explore::{self, Explorer, Outcome, Script, Violation};
 
-use crate::{cargo, checks, screen};
+use crate::{cargo, checks, downloads, screen};
 
 const KEYS_PAGE: &str = "docs/reference/document-keys.md";
 
@@ -43,7 +43,7 @@ pub(crate) fn run(arguments: &ExploreArguments) -> Result<ExitCode> {
         Ok((format!("{name}-again"), text.parse()?))
     };
     let given: Vec<(String, Script)> = arguments.scripts.iter().map(read).collect::<Result<_>>()?;
-    screen::step("fetch the test servers", checks::fetch_servers)?;
+    downloads::default_servers()?;
     let explorer = Explorer::start(checks::build_for_faults()?);
     let deadline = Instant::now() + Duration::from_secs(arguments.minutes * 60);
     let started = AtomicU64::new(0);

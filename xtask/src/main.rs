@@ -5,19 +5,22 @@ use std::process::ExitCode;
 use anyhow::Result;
 use clap::{Parser, Subcommand};
 
+mod build;
 mod cargo;
 mod chaos;
 mod checks;
 mod demo;
 mod dependencies;
 mod dist;
+mod downloads;
 mod explore;
+mod logs;
 mod parity;
+mod prerequisites;
 mod screen;
 mod servers;
 mod site;
 mod sweep;
-mod test_map;
 mod test_run;
 mod tidy;
 mod tool;
@@ -33,7 +36,7 @@ struct Arguments {
 enum Command {
     /// Start servers and a cluster, run a task under load, kill a node and verify delivery
     Demo(demo::DemoArguments),
-    /// Run the static checks and the tests
+    /// Run the tests
     Test(test_run::TestArguments),
     /// Run the benchmarks in bench/; all options, including `--help`, are passed through
     #[command(disable_help_flag = true)]
@@ -79,7 +82,7 @@ fn main() -> ExitCode {
 
 /// Measures the release build.
 fn bench(options: &[String]) -> Result<()> {
-    screen::step("fetch the benchmark servers", checks::fetch_servers)?;
+    downloads::default_servers()?;
     let binary = cargo::build_binary(cargo::Profile::Release)?;
     let binary = binary.to_string_lossy();
     let mut arguments = vec!["run", "--quiet", "--release", "--package", "tidewire-bench", "--"];

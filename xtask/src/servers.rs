@@ -16,7 +16,7 @@ use tidewire_testbed::servers::kafka_admin::KafkaAdmin;
 use tidewire_testbed::servers::postgres::PostgresAddress;
 use tidewire_testbed::servers::{Kafka, KafkaOptions, Postgres, PostgresOptions, shell_exports};
 
-use crate::{checks, screen};
+use crate::{downloads, screen};
 
 #[derive(Subcommand)]
 pub(crate) enum ServersCommand {
@@ -94,7 +94,7 @@ fn up(brokers: usize, json: bool) -> Result<()> {
         screen::note("the servers are already running");
         return servers.print(json);
     }
-    screen::step("fetch PostgreSQL and Kafka", checks::fetch_servers)?;
+    downloads::default_servers()?;
     let postgres =
         screen::step("start PostgreSQL", || Postgres::start(PostgresOptions::default()))?;
     let kafka = screen::step("start Kafka", || {

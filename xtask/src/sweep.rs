@@ -8,7 +8,7 @@ use anyhow::{Result, ensure};
 use clap::Args;
 use tidewire_cluster_tests::sweep::{self, Case, Outcome, Scenario, Sweep};
 
-use crate::{checks, screen};
+use crate::{checks, downloads, screen};
 
 #[derive(Args)]
 pub(crate) struct SweepArguments {
@@ -33,7 +33,7 @@ pub(crate) struct SweepArguments {
 
 pub(crate) fn run(arguments: &SweepArguments) -> Result<ExitCode> {
     let scenarios = scenarios(&arguments.scenarios)?;
-    screen::step("fetch the test servers", checks::fetch_servers)?;
+    downloads::default_servers()?;
     let binary = checks::build_for_faults()?;
     let started = Instant::now();
     let mut sweep =

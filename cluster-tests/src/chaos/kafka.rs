@@ -61,7 +61,7 @@ impl KafkaRounds {
         let mut task = CopyTask::between(
             source.kafka,
             target.kafka,
-            TestCluster::with(round::cluster_options(&self.binary))?,
+            TestCluster::with_production_detection(round::cluster_options(&self.binary))?,
         );
         let mut load = Load::start(&task.source, seed)?;
         let security =

@@ -44,17 +44,13 @@ pub struct Plan {
     pub seed: u64,
     /// The faults to inject.
     pub faults: Vec<Fault>,
-    /// The PostgreSQL version, one of [`VERSIONS`].
+    /// The PostgreSQL version.
     pub postgres: &'static str,
     /// Output formats, with one task for each. Task-specific faults target the first task.
     pub formats: Vec<Format>,
     /// Number of rows in the large transaction.
     pub large: i64,
 }
-
-/// The versions of PostgreSQL that rounds run on.
-pub const VERSIONS: [&str; 8] =
-    ["11.22.1", "12.22.0", "13.22.0", "14.19.0", "15.14.0", "16.10.0", "17.6.0", "18.0.0"];
 
 /// Runs CDC rounds against a shared Kafka cluster.
 #[derive(Debug)]
@@ -83,7 +79,7 @@ impl PostgresRounds {
         faults.retain(|fault| fault.supports_version(major(postgres)));
         faults.shuffle(&mut random);
         let promoted = faults.contains(&Fault::Promote);
-        let cluster = TestCluster::with(round::cluster_options(&self.binary))?;
+        let cluster = TestCluster::with_production_detection(round::cluster_options(&self.binary))?;
         let task = CdcTask::named(&format!("chaos-{seed}")).cluster(cluster).kafka(&self.kafka);
         let task =
             task.with(&format!("target.security: {}", self.security)).with(round::data_path(seed));

@@ -8,6 +8,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, ensure};
+use tidewire_testbed::admission::Fixture;
 use tidewire_testbed::writer::{Writer, WriterPlan};
 
 use super::RecordGenerator;
@@ -54,6 +55,7 @@ impl Stream {
         shape: Shape,
         seed: u64,
     ) -> Self {
+        Fixture::Load.declare();
         let shared = Shared { stop: false.into(), partitions: partitions.into() };
         let shared = Arc::new(shared);
         let generator = RecordGenerator::new(seed);

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use anyhow::{Result, ensure};
+use tidewire_testbed::admission::Fixture;
 use tidewire_testbed::cluster::ClusterOptions;
 use tidewire_testbed::fault_points::FaultPoints;
 use tidewire_testbed::postgres_proxy::Simulation;
@@ -40,6 +41,7 @@ pub(super) struct Servers {
 
 impl Servers {
     pub(super) fn start(binary: PathBuf) -> Result<Self> {
+        Fixture::Heavy.declare();
         let options = ClusterOptions { binary: Some(binary), ..ClusterOptions::of(1, 1) };
         let cluster = Mutex::new(TestCluster::with(options.clone())?);
         Ok(Self { options, cluster, source: Broker::lease(), target: Broker::lease() })

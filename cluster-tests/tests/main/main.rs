@@ -3,6 +3,10 @@
 
 #![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
+// Replaces `#[test]` in every module, so that each test waits for the runner to admit it.
+#[macro_use]
+extern crate tidewire_test_macros;
+
 mod cdc;
 mod console;
 mod control;

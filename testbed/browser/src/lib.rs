@@ -14,8 +14,9 @@ pub use fantoccini::key::Key;
 use fantoccini::{Client, ClientBuilder};
 use hyper_util::client::legacy::connect::HttpConnector;
 use serde_json::{Value, json};
-use tempfile::TempDir;
+use tidewire_testbed::admission::Fixture;
 use tidewire_testbed::process::Process;
+use tidewire_testbed::scratch::Scratch;
 use tidewire_testbed::servers::free_port;
 use tidewire_testbed::{tools, wait};
 use tokio::runtime::Runtime;
@@ -33,16 +34,18 @@ pub struct Browser {
     client: Client,
     runtime: Runtime,
     _driver: Process,
-    _folder: TempDir,
+    _folder: Scratch,
 }
 
 impl Browser {
     /// Starts Chromium. It accepts any certificate, and resolves only `localhost`.
     pub fn start() -> Result<Self> {
-        let (folder, port) = (tempfile::tempdir()?, free_port()?);
+        Fixture::Heavy.declare();
+        let (folder, port) = (Scratch::new("browser-")?, free_port()?);
         let mut command = tools::require("chromedriver", "apt install chromium-driver")?;
         command.arg(format!("--port={port}")).env("TMPDIR", folder.path());
-        let mut driver = Process::spawn("chromedriver", &mut command, &folder.path().join("log"))?;
+        let mut driver =
+            Process::spawn("chromedriver", &mut command, &folder.path().join("chromedriver.log"))?;
         driver.wait_ready(TIMEOUT, || std::net::TcpStream::connect(("127.0.0.1", port)).is_ok())?;
         let mut arguments = vec![
             "--headless",

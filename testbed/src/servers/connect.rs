@@ -14,8 +14,9 @@ use super::cache::Cache;
 use super::java::log4j;
 use super::postgres::PostgresAddress;
 use super::{Kafka, free_port, http, maven};
-use crate::guard::Scratch;
+use crate::admission::Fixture;
 use crate::process::{self, Process, Signal};
+use crate::scratch::Scratch;
 use crate::wait;
 
 /// One Debezium connector.
@@ -79,6 +80,7 @@ impl Connect {
 
     /// Starts a worker with connectors that are given as the texts of properties files.
     pub fn with(kafka: &Kafka, options: WorkerOptions<'_>, connectors: &[String]) -> Result<Self> {
+        Fixture::Heavy.declare();
         let (folder, port) = (Scratch::new("tidewire-connect-")?, free_port()?);
         let mut command = worker(options, folder.path())?;
         command.arg(write(

@@ -67,8 +67,7 @@ impl ClassPath {
             Kafka::archive_classes(&classes, &into.join(ARCHIVE))
         })?;
         let mapped = format!("-XX:SharedArchiveFile={}", archive.join(ARCHIVE).display());
-        // A different JVM ignores the archive, but would print a warning into the JSON output.
-        let options = vec![mapped, "-Xlog:cds*=off".to_owned(), format!("{LOG_LEVEL}=off")];
+        let options = vec![mapped, format!("{LOG_LEVEL}=off")];
         Ok(Self { options, ..classes })
     }
 
@@ -125,6 +124,8 @@ impl ClassPath {
         // The DTS SDK writes a log file to its working directory, so run outside the checkout.
         command.current_dir(std::env::temp_dir());
         command.args(["-XX:+UseSerialGC", "-Xss512k", "-cp", &self.path]).args(&self.options);
+        // By default, the JVM prints its warnings to standard output, among the helpers' JSON.
+        command.args(["-Xlog:disable", "-Xlog:all=warning:stderr"]);
         // Java decodes arguments with the locale's charset, and the locale may be unset.
         command.env("LC_ALL", "C.UTF-8");
         command
@@ -140,7 +141,6 @@ fn compiled(
     let mut hasher = DefaultHasher::new();
     (libraries, sources).hash(&mut hasher);
     let programs = cache.entry(&format!("programs-{:016x}", hasher.finish()), |into| {
-        maven::install_tools()?;
         let files = sources
             .iter()
             .map(|(name, text)| {

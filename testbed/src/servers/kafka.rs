@@ -12,6 +12,7 @@ use super::cache::Cache;
 use super::java::ClassPath;
 use super::kafka_admin::{EndOffsets, KafkaAdmin};
 use super::kafka_plan::BrokerPlan;
+use crate::admission::Fixture;
 use crate::process::{Process, Signal};
 
 /// The oldest release supported as an `exactly_once` target. It has no topic IDs.
@@ -111,6 +112,7 @@ pub struct Kafka {
 impl Kafka {
     /// Formats and starts the brokers, and waits until all respond.
     pub fn start(options: KafkaOptions) -> Result<Self> {
+        Fixture::JavaServers(options.brokers).declare();
         ensure!(matches!(options.brokers, 1 | 3), "{} brokers: only 1 or 3", options.brokers);
         let classes = ClassPath::kafka(&Cache::open()?)?;
         // Another process may take a port before the broker binds it, so retry once with new ports.

@@ -10,8 +10,8 @@ use super::java::{ClassPath, LOG_LEVEL};
 use super::kafka::{KafkaOptions, Listener};
 use super::zookeeper::ZooKeeper;
 use super::{free_port, maven};
-use crate::guard::Scratch;
 use crate::process::Process;
+use crate::scratch::Scratch;
 
 /// The ports of one broker.
 #[derive(Clone, Copy, Debug)]

@@ -6,43 +6,17 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 
-use super::cache::Cache;
+use super::free_port;
 use super::kafka::{KafkaOptions, Listener};
-use super::{free_port, maven};
-use crate::guard::Scratch;
 use crate::process::{self, Process};
+use crate::scratch::Scratch;
+use crate::tools;
 
 /// The realm of all principals.
 pub const REALM: &str = "TIDEWIRE.TEST";
 const BROKER: &str = "kafka/127.0.0.1";
-
-/// Installs what the Cargo feature `kerberos` needs to build.
-pub fn install_libraries() -> Result<()> {
-    let is_missing = |(library, _): &(&str, &str)| {
-        process::run(Command::new("pkg-config").args(["--exists", library])).is_err()
-    };
-    let libraries = [("libsasl2", "libsasl2-dev"), ("krb5-gssapi", "libkrb5-dev")];
-    maven::install_packages(&Vec::from_iter(
-        libraries.into_iter().filter(is_missing).map(|(_, package)| package),
-    ))
-}
-
-/// Installs the Kerberos module of Cyrus SASL and the libraries of the KDC, and returns the directory of its
-/// programs. Their packages are only unpacked, because installing them would start services.
-pub fn install_kdc() -> Result<PathBuf> {
-    const SCRIPT: &str = r#"apt-get update -qq || true; apt-get download krb5-kdc krb5-admin-server &&
-        for package in ./*.deb; do dpkg-deb -x "$package" .; done"#;
-    let is_missing =
-        |package: &&str| process::run(Command::new("dpkg").args(["--verify", package])).is_err();
-    // libkrb5-dev depends on most of the KDC's libraries.
-    let packages = ["libsasl2-modules-gssapi-mit", "libkrb5-dev", "libverto-libev1"];
-    maven::install_packages(&Vec::from_iter(packages.into_iter().filter(is_missing)))?;
-    Cache::open()?.entry("debian-krb5-kdc", |into| {
-        process::run(Command::new("sh").current_dir(into).args(["-c", SCRIPT])).map(drop)
-    })
-}
 
 /// A running KDC. Dropping it stops the server and deletes its files.
 #[derive(Debug)]
@@ -55,25 +29,21 @@ pub struct Kdc {
 impl Kdc {
     /// Creates the realm with a keytab for each of `clients`, whose tickets are valid for `lifetime`.
     pub fn start(clients: &[&str], lifetime: Duration) -> Result<Self> {
-        let (programs, folder, port) =
-            (install_kdc()?, Scratch::new("tidewire-kdc-")?, free_port()?);
+        let folder = Scratch::new("tidewire-kdc-")?;
+        let port = free_port()?;
         let home = folder.path().display();
-        let plugins = fs::read_dir(programs.join("usr/lib"))?
-            .flatten()
-            .map(|it| it.path().join("krb5/plugins/kdb"));
-        let plugins = plugins.into_iter().find(|it| it.is_dir()).unwrap_or_default();
+        let plugins = plugin_setting()?;
         let settings = format!(
             "[libdefaults]\ndefault_realm = {REALM}\ndns_lookup_kdc = false\ndns_lookup_realm = false\n\
              dns_canonicalize_hostname = false\nrdns = false\nudp_preference_limit = 1\nqualify_shortname = \"\"\n\
              [realms]\n{REALM} = {{\nkdc = 127.0.0.1:{port}\nkdc_listen = \"\"\nkdc_tcp_listen = 127.0.0.1:{port}\n\
              database_name = {home}/principals\nkey_stash_file = {home}/stash\n}}\n\
-             [dbmodules]\ndb_module_dir = {}\n[logging]\nkdc = FILE:{home}/kdc.log\n",
-            plugins.display()
+             [dbmodules]\n{plugins}\n[logging]\nkdc = FILE:{home}/kdc.log\n"
         );
         let config = folder.path().join("krb5.conf");
         fs::write(&config, settings)?;
         let command = |program: &str| {
-            let mut command = Command::new(programs.join("usr/sbin").join(program));
+            let mut command = Command::new(program);
             command.env("KRB5_CONFIG", &config).env("KRB5_KDC_PROFILE", &config);
             command
         };
@@ -147,6 +117,19 @@ impl Kdc {
         };
         Ok((options, port))
     }
+}
+
+/// Names the database plugins beside the KDC, which it would not find in a Debian package that is only
+/// unpacked. Other layouts need no setting.
+fn plugin_setting() -> Result<String> {
+    let kdc = tools::find("krb5kdc").context("krb5kdc is not on PATH")?;
+    for entry in fs::read_dir(kdc.with_file_name("../lib"))? {
+        let plugins = entry?.path().join("krb5/plugins/kdb");
+        if plugins.is_dir() {
+            return Ok(format!("db_module_dir = {}", plugins.display()));
+        }
+    }
+    Ok(String::new())
 }
 
 fn keytab(folder: &Path, name: &str) -> PathBuf {

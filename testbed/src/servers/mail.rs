@@ -10,8 +10,9 @@ use serde::Deserialize;
 use super::cache::Cache;
 use super::java::ClassPath;
 use crate::authority::Identity;
-use crate::guard::{Guard, Scratch};
+use crate::guard::Guard;
 use crate::json_lines::JsonLines;
+use crate::scratch::Scratch;
 
 /// The SMTP user name.
 pub const USER: &str = "tidewire";

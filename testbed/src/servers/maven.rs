@@ -4,10 +4,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, bail};
 
 use super::cache::Cache;
-use crate::process;
+use crate::{process, tools};
 
 /// The Kafka version of brokers, admin client and reader.
 pub const KAFKA_VERSION: &str = "4.4.0";
@@ -17,6 +17,9 @@ const MIRROR_VERSION: &str = "4.3.2";
 
 /// The version of Debezium that `debezium_json` is compared with.
 pub const DEBEZIUM_VERSION: &str = "3.7.0.Final";
+
+/// The version of Debezium's JDBC sink.
+pub const JDBC_SINK_VERSION: &str = "3.3.1.Final";
 
 /// A library with its coordinates `group:artifact:version`.
 type Coordinates<'a> = &'a str;
@@ -186,52 +189,9 @@ fn project(artifacts: &[Coordinates<'_>]) -> Result<String> {
 }
 
 fn maven() -> Result<Command> {
-    install_tools()?;
-    let mut command = Command::new("mvn");
+    let mut command = tools::require("mvn", "apt install maven")?;
     command.args(["-q", "-B"]);
     Ok(command)
-}
-
-/// Ensures that a JDK and Maven are installed. Installs them if running as root on Debian.
-pub fn install_tools() -> Result<()> {
-    install(&[("javac", "default-jdk-headless"), ("mvn", "maven")])
-}
-
-/// Installs the Debian package of each missing program, given as `(program, package)`. Installing
-/// needs root.
-pub fn install(programs: &[(&str, &str)]) -> Result<()> {
-    let missing: Vec<&str> = programs
-        .iter()
-        .filter(|(program, _)| !installed(program))
-        .map(|(_, package)| *package)
-        .collect();
-    install_packages(&missing)
-}
-
-/// Installs Debian packages.
-pub(super) fn install_packages(missing: &[&str]) -> Result<()> {
-    if missing.is_empty() {
-        return Ok(());
-    }
-    if !(rustix::process::geteuid().is_root() && installed("apt-get")) {
-        return Err(anyhow!(
-            "required programs are missing; install {} (Debian package names) and try again",
-            missing.join(" and ")
-        ));
-    }
-    process::run(Command::new("apt-get").args(["update", "-qq"]))?;
-    process::run(
-        Command::new("apt-get")
-            .env("DEBIAN_FRONTEND", "noninteractive")
-            .args(["install", "-y", "-qq", "--no-install-recommends"])
-            .args(missing),
-    )
-    .map(drop)
-}
-
-fn installed(program: &str) -> bool {
-    let folders = std::env::var_os("PATH").unwrap_or_default();
-    std::env::split_paths(&folders).any(|folder| folder.join(program).is_file())
 }
 
 fn only_file(folder: &Path, extension: &str) -> Result<PathBuf> {

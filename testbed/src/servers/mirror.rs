@@ -9,8 +9,9 @@ use anyhow::Result;
 use super::cache::Cache;
 use super::java::log4j;
 use super::{Kafka, maven};
-use crate::guard::Scratch;
+use crate::admission::Fixture;
 use crate::process::{self, Process};
+use crate::scratch::Scratch;
 
 /// A MirrorMaker 2 configuration preset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,6 +47,7 @@ impl Mirror {
 
     /// Starts MirrorMaker with the text of its `mm2.properties`.
     pub fn with(configuration: &str) -> Result<Self> {
+        Fixture::Heavy.declare();
         let jars = maven::mirror(&Cache::open()?)?;
         let folder = Scratch::new("tidewire-mirror-")?;
         let properties = folder.path().join("mm2.properties");

@@ -22,6 +22,7 @@ pub mod mirror;
 mod mock_http;
 pub mod mock_registry;
 pub mod old_kafka;
+pub mod pool;
 pub mod postgres;
 mod postgres_security;
 pub mod registry;

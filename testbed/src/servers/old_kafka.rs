@@ -10,9 +10,10 @@ use super::cache::Cache;
 use super::java::ClassPath;
 use super::zookeeper::ZooKeeper;
 use super::{free_port, maven};
-use crate::guard::Scratch;
+use crate::admission::Fixture;
 use crate::process::Process;
 use crate::reader::{Reader, Record};
+use crate::scratch::Scratch;
 use crate::wait;
 use crate::writer::{Writer, WriterPlan};
 
@@ -39,6 +40,7 @@ pub struct OldKafka {
 impl OldKafka {
     /// Starts ZooKeeper and the broker, and waits until the broker accepts connections.
     pub fn start(version: &str) -> Result<Self> {
+        Fixture::JavaServers(2).declare();
         let cache = Cache::open()?;
         let libraries = maven::old_kafka(&cache, version)?;
         let classes = ClassPath::old_kafka(&cache, version)?;

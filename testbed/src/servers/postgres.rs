@@ -16,13 +16,17 @@ use serde::{Deserialize, Serialize};
 
 use super::cache::Cache;
 use super::{free_port, maven};
-use crate::guard::Scratch;
+use crate::admission::Fixture;
 use crate::network::Host;
 use crate::process::{self, Process, Signal};
+use crate::scratch::Scratch;
 use crate::wait;
 
 /// The default server version.
 pub const POSTGRES_VERSION: &str = "17.6.0";
+/// One version of each supported major.
+pub const VERSIONS: [&str; 8] =
+    ["11.22.1", "12.22.0", "13.22.0", "14.19.0", "15.14.0", "16.10.0", "17.6.0", "18.0.0"];
 /// The version that stands for conda-forge's build, with PostGIS and pgvector.
 pub const WITH_EXTENSIONS: &str = "17.extensions";
 /// Ends a version such as `17.conda`, which stands for conda-forge's build with all its programs.
@@ -131,6 +135,7 @@ pub struct Postgres {
 impl Postgres {
     /// Initializes and starts a new database cluster.
     pub fn start(options: PostgresOptions) -> Result<Self> {
+        Fixture::Servers(1).declare();
         let folder = Scratch::new("tidewire-postgres-")?;
         let programs = programs(&options.version, folder.path())?;
         initialize(&programs, folder.path(), major(&options.version), &[])?;
@@ -223,6 +228,15 @@ impl Postgres {
         };
         self.server.stop(first, STOP_GRACE);
         self.resume()
+    }
+
+    /// Requests a fast shutdown, and fails unless the server completes it. [`Self::restart`] would kill a
+    /// server that a client holds up.
+    pub fn shut_down(&mut self) -> Result<()> {
+        process::signal(self.pid(), Signal::INT)?;
+        let code = self.server.exit_code()?;
+        ensure!(code == Some(0), "PostgreSQL exited with {code:?}");
+        Ok(())
     }
 
     /// Briefly stops the server and copies its data directory, simulating a disk snapshot.

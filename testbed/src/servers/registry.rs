@@ -11,8 +11,9 @@ use serde_json::Value;
 
 use super::cache::Cache;
 use super::{free_port, http, maven};
-use crate::guard::Scratch;
+use crate::admission::Fixture;
 use crate::process::Process;
+use crate::scratch::Scratch;
 use crate::wait;
 
 /// A schema registry that keeps its schemas in memory. Stops on drop.
@@ -27,6 +28,7 @@ pub struct Registry {
 impl Registry {
     /// Starts the registry on 127.0.0.1.
     pub fn start() -> Result<Self> {
+        Fixture::JavaServers(2).declare();
         let (folder, port) = (Scratch::new("tidewire-registry-")?, free_port()?);
         let mut command = Command::new("java");
         command

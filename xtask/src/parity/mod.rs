@@ -24,7 +24,7 @@ use tidewire_testbed::servers::{
 };
 use tidewire_testbed::wait;
 
-use crate::{cargo, checks, screen};
+use crate::{cargo, downloads, screen};
 use compare::Difference;
 use fixture::TABLES;
 use variant::{VARIANTS, Variant};
@@ -97,7 +97,7 @@ fn without_version(arguments: &ParityArguments) -> Result<()> {
 
 impl Environment {
     fn prepare(schemas: bool) -> Result<Self> {
-        screen::step("fetch PostgreSQL, Kafka and Debezium (once)", checks::fetch_servers)?;
+        downloads::default_servers()?;
         let binary = cargo::build_binary(cargo::Profile::Debug)?;
         let (postgres, kafka) = screen::step("start PostgreSQL and Kafka", || {
             let kafka = thread::spawn(|| Kafka::start(KafkaOptions::default()));

@@ -28,7 +28,8 @@ const RECORDS: &[&str] = &[
     "migration::debezium",
     "migration::jdbc_sink",
 ];
-const CDC: &[&str] = &["cdc", "console", "control", "deployment", "migration", "security", "sweep"];
+const CDC: &[&str] =
+    &["cdc", "console", "control", "deployment", "explore", "migration", "security", "sweep"];
 const COPY: &[&str] =
     &["copy", "console", "control", "deployment", "migration", "security", "sweep"];
 const IMPORT: &[&str] = &["console::import", "migration"];
@@ -56,6 +57,7 @@ const SUBJECTS: &[(&str, &[&str])] = &[
     ("shared/import/", &["console::import", "control::api_documents", "migration"]),
     ("testbed/browser/", &["console"]),
     ("testbed/samples/", &[]),
+    ("cluster-tests/costs.txt", &[]),
     ("bench/", &[]),
     ("xtask/", &[]),
     (".github/", &[]),

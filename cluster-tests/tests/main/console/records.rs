@@ -24,6 +24,7 @@ fn create_task(browser: &Browser) -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs a browser"]
 fn default_task_on_one_broker_shows_its_rows_as_text() -> Result<()> {
     let (address, broker) = (postgres().create_database("console_first")?, Broker::lease());
     let mut client = address.connect()?;

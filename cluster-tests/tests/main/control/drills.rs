@@ -111,7 +111,7 @@ fn open_transaction(writer: &mut Writer, kafka: &Broker, topic: &str) -> Result<
 
 #[test]
 fn each_fault_passes_and_reports_its_interruption() -> Result<()> {
-    let mut task = CdcTask::for_faults("drills", 3, 2);
+    let mut task = CdcTask::for_faults("drills", TestCluster::for_freezes(3, 2));
     let faults = ["drain-node", "kill-node", "freeze-node", "kill-leader"];
     task.prove_under_load(|task| {
         let reports = faults.iter().map(|it| measure(task, it)).collect::<Result<Vec<_>>>()?;
@@ -126,7 +126,7 @@ fn each_fault_passes_and_reports_its_interruption() -> Result<()> {
 
 #[test]
 fn isolated_owner_is_replaced_and_the_log_says_why() -> Result<()> {
-    CdcTask::for_faults("drill-isolate", 1, 2).prove_under_load(|task| {
+    CdcTask::for_faults("drill-isolate", TestCluster::start(1, 2)).prove_under_load(|task| {
         let victim = task.settled_owner()?.name;
         assert_eq!(pass(start(task, "isolate-node"))["victim"], victim);
         assert_ne!(task.settled_owner()?.name, victim);
@@ -140,7 +140,7 @@ fn isolated_owner_is_replaced_and_the_log_says_why() -> Result<()> {
 #[test]
 #[ignore = "variant of isolated_owner_is_replaced_and_the_log_says_why"]
 fn isolated_owners_of_an_at_least_once_task_and_a_copy_are_replaced() -> Result<()> {
-    let task = CdcTask::for_faults("drill-isolate-more", 1, 2);
+    let task = CdcTask::for_faults("drill-isolate-more", TestCluster::start(1, 2));
     let _load = task.start_load()?;
     task.start_sibling("leased", Format::DtsAvro, "delivery: at_least_once")?;
     let copy = LoadedCopy::start(&task, "isolated", "shards: 1")?;
@@ -187,7 +187,7 @@ fn idle_task_is_drilled_without_a_client_and_unsafe_drills_are_refused() -> Resu
 
 #[test]
 fn repeated_record_fails_the_drill() -> Result<()> {
-    let task = CdcTask::for_faults("drill-repeat", 1, 2);
+    let task = CdcTask::for_faults("drill-repeat", TestCluster::start(1, 2));
     let _load = task.start_load()?;
     let first = until("a record arrives", || task.kafka.records(&task.name).into_iter().next());
     let run = sabotage(&task, "drain-node", || {
@@ -201,7 +201,7 @@ fn repeated_record_fails_the_drill() -> Result<()> {
 #[test]
 #[ignore = "variant of each_fault_passes_and_reports_its_interruption"]
 fn counted_and_at_least_once_tasks_pass() -> Result<()> {
-    let task = CdcTask::for_faults("drill-formats", 1, 2);
+    let task = CdcTask::for_faults("drill-formats", TestCluster::start(1, 2));
     let _load = task.start_load()?;
     for (name, format, delivery) in [
         ("counted", Format::DebeziumJson, "exactly_once"),
@@ -219,7 +219,7 @@ fn counted_and_at_least_once_tasks_pass() -> Result<()> {
 #[ignore = "variant of each_fault_passes_and_reports_its_interruption"]
 fn stall_that_outlasts_the_recovery_counts_as_interruption() -> Result<()> {
     const STALL: Duration = Duration::from_secs(8);
-    let task = CdcTask::for_faults("drill-stall", 1, 2);
+    let task = CdcTask::for_faults("drill-stall", TestCluster::start(1, 2));
     let _load = task.start_load()?;
     let mut writer = Writer::start(&task.kafka, "none", Some("drill-stall"))?;
     let run =

@@ -80,6 +80,7 @@ fn insert_only_tables_continue_in_a_second_task() -> Result<()> {
 }
 
 #[test]
+#[ignore = "variant of postgres_task_continues_from_the_earlier_position"]
 fn resharded_copy_continues_from_the_earlier_offsets() -> Result<()> {
     let name = "stranded";
     kafka().create_topic(name, 3, &[])?;

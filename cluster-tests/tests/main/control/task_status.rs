@@ -5,11 +5,14 @@ use std::thread;
 use tidewire_cluster_tests::prelude::*;
 use tidewire_testbed::copy_load::CopyLoad;
 
-use super::support::{disruptable, wait_for_failure};
+use super::support::wait_for_failure;
 
 /// Starts a task that has caught up on the only node of its cluster.
 fn on_single_node(name: &str) -> CdcTask {
-    let task = disruptable(name, 1, 1).start();
+    let task = CdcTask::named(name)
+        .cluster(TestCluster::for_freezes(1, 1))
+        .kafka(&Broker::lease())
+        .start();
     task.catch_up();
     task
 }
@@ -31,6 +34,7 @@ fn wait_for_outage(task: &CdcTask) -> Value {
 }
 
 #[test]
+#[ignore = "variant of stale_report_from_dead_node_is_not_caught_up_under_any_leader"]
 fn task_is_retrying_while_its_only_node_is_frozen() -> Result<()> {
     let task = on_single_node("node-frozen");
     let frozen = Frozen::new(task.cluster.nodes()[0].pid)?;
@@ -105,6 +109,7 @@ fn start_copy(name: &str, shards: u32) -> (&'static TestCluster, &str) {
 }
 
 #[test]
+#[ignore = "variant of wait_for_caught_up_returns_while_postgres_is_written_to"]
 fn wait_for_caught_up_returns_while_kafka_is_written_to_and_covers_new_topics() -> Result<()> {
     let name = "busy-copy";
     kafka().create_topic("busy-copy-a", 2, &[])?;
@@ -172,6 +177,7 @@ fn open_transaction_degrades_a_copy_while_its_other_topic_flows() -> Result<()> 
 }
 
 #[test]
+#[ignore = "variant of open_transaction_degrades_a_copy_while_its_other_topic_flows"]
 fn records_in_paused_or_cut_over_topics_degrade_a_copy() -> Result<()> {
     let name = "held-copy";
     let (task, [first, second]) = two_topic_copy(name);

@@ -6,7 +6,7 @@ use tidewire_cluster_tests::prelude::*;
 use tidewire_testbed::copy_load::CopyLoad;
 use tidewire_testbed::shards::ShardStatus;
 
-use super::{FREEZE, with_three_coordinators};
+use super::{FREEZE, for_freezes, with_three_coordinators};
 
 /// Runs `faults` while each of two partitions per shard gets `rate` records per second, then compares
 /// source and target.
@@ -55,7 +55,7 @@ fn mixed_workload_survives_killed_owner_and_leader() {
 
 #[test]
 fn frozen_owner_is_fenced_at_every_fault_point() {
-    survives(CopyTask::new(2), 2, 4, "", |task| {
+    survives(for_freezes(2), 2, 4, "", |task| {
         let points = ["before_init_producer", "after_claim", "before_end_txn", "after_end_txn"];
         points.into_iter().try_for_each(|point| faults::freeze_at(task, point, FREEZE))
     });

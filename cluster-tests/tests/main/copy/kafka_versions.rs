@@ -28,6 +28,7 @@ fn open_transaction_of_killed_owner_is_aborted_on_kafka_2_5() {
 }
 
 #[test]
+#[ignore = "variant of syncs_topic_configs_except_excluded_keys"]
 fn topic_is_created_without_a_setting_that_the_target_no_longer_has() {
     let task = CopyTask::between(broker(V2_5), Broker::lease(), TestCluster::start(1, 1));
     let configs = [("message.downconversion.enable", "false"), ("segment.ms", "7000000")];

@@ -42,6 +42,11 @@ fn with_three_coordinators(nodes: usize) -> CopyTask {
     CopyTask::between(Broker::lease(), Broker::lease(), TestCluster::start(3, nodes))
 }
 
+/// Like [`CopyTask::new`], on [`TestCluster::for_freezes`].
+fn for_freezes(nodes: usize) -> CopyTask {
+    CopyTask::between(Broker::lease(), Broker::lease(), TestCluster::for_freezes(1, nodes))
+}
+
 /// Creates a topic whose first partition has the values `TOPIC 0` and so on, and returns them.
 fn fill(kafka: &Broker, topic: &str, partitions: u32, records: u32) -> Vec<String> {
     kafka.create_topic(topic, partitions, &[]).unwrap();

@@ -14,7 +14,7 @@ const PARTITIONS: u32 = 5;
 
 /// Starts a task with two shards, and a producer for each topic.
 fn start(lines: &str) -> (CopyTask, [CopyLoad; 2]) {
-    let task = CopyTask::new(3);
+    let task = super::for_freezes(3);
     let loads = TOPICS.map(|topic| {
         task.source.create_topic(topic, PARTITIONS, &[]).unwrap();
         CopyLoad::start(&task.source, topic, PARTITIONS, 25).unwrap()

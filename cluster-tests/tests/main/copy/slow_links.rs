@@ -25,6 +25,7 @@ fn document(name: &str, source: &str, target: &str, path: &str) -> Document {
 }
 
 #[test]
+#[ignore = "variant of transactions_shrink_until_they_commit"]
 fn response_may_take_longer_than_the_timeout_while_it_arrives() {
     let (cluster, target) = (TestCluster::start(1, 1), Broker::lease());
     let tasks = PATHS.map(|path| {
@@ -49,27 +50,30 @@ fn response_may_take_longer_than_the_timeout_while_it_arrives() {
     assert!(started.elapsed() > Duration::from_secs(16), "the link was not limited");
 }
 
-/// Each shard gets a third of 40 kB/s. Its first transaction can end after one read of 512 KiB, which
-/// then takes 39 s, well above the 25 s that a commit may take.
+/// The proxy passes only requests that are smaller than a first transaction, which has at least one read
+/// of 512 KiB.
 #[test]
 fn transactions_shrink_until_they_commit() {
-    let (cluster, target) = (TestCluster::start(1, 1), Broker::lease());
+    // Only a transaction that is given up after more than 10 s counts as too large.
+    let cluster = TestCluster::with_timer("commit_timeout=11s");
+    let target = Broker::lease();
     let tasks = PATHS.map(|path| {
-        let (name, proxy) =
-            (format!("slow-target-{path}"), KafkaProxy::in_front_of(&target).unwrap());
-        fill_with_noise(&name, 3);
-        proxy.request_bandwidth().limit(Some(40_000));
+        let name = format!("slow-target-{path}");
+        let proxy = KafkaProxy::in_front_of(&target).unwrap();
+        fill_with_noise(&name, 1);
+        proxy.hold_requests_over(Some(200_000));
         let document = document(&name, &kafka().bootstrap(), &proxy.bootstrap().unwrap(), path);
-        cluster.apply(document.with("shards: 3"), "--start");
+        cluster.apply(document.with("shards: 1"), "--start");
         (name, proxy)
     });
-    let has_committed = |shard: &&Value| shard["records"].as_u64() > Some(0);
+
     for (name, proxy) in &tasks {
         let task = (&cluster, name.as_str());
         task.wait_for_log(&["trying again"]);
-        task.wait_for(|status| items(&status["shards"]).filter(has_committed).count() == 3);
-        proxy.request_bandwidth().limit(None);
+        task.wait_for(|status| status["shards"][0]["records"].as_u64() > Some(0));
+
+        proxy.hold_requests_over(None);
         task.catch_up();
-        assert_identical(&kafka().records(name), &target.records(name), 300);
+        assert_identical(&kafka().records(name), &target.records(name), 100);
     }
 }

@@ -70,7 +70,7 @@ fn ports_are_on_loopback_and_mounted_files_exist() {
 }
 
 #[test]
-#[ignore = "needs Compose"]
+#[ignore = "needs Compose; needs root"]
 fn services_form_a_secure_cluster_and_run_the_sample_task() {
     let services = services();
     let network = Network::new(&services.keys().collect::<Vec<_>>()).unwrap();

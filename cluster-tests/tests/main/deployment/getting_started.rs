@@ -47,6 +47,7 @@ fn task_of_the_readme_equals_the_example() {
 }
 
 #[test]
+#[ignore = "needs psql"]
 fn commands_of_the_page_show_the_first_row() -> Result<()> {
     let (database, home) = (postgres().create_database("gettingstarted")?, tempfile::tempdir()?);
     std::os::unix::fs::symlink(binary()?.canonicalize()?, home.path().join("tidewire"))?;

@@ -10,6 +10,7 @@ use tidewire_testbed::wait;
 use super::http;
 
 #[test]
+#[ignore = "needs IPv6"]
 fn secure_cluster_listens_and_advertises_on_ipv6() -> Result<()> {
     let (folder, binary) = (tempfile::tempdir()?, binary()?.canonicalize()?);
     let (address, probes) = (format!("[::1]:{}", free_port()?), format!("[::1]:{}", free_port()?));

@@ -22,7 +22,7 @@ fn http() -> ureq::Agent {
 }
 
 fn promtool(arguments: &[&str]) -> Command {
-    let mut command = tools::unpacked("promtool", "prometheus").unwrap();
+    let mut command = tools::require("promtool", "apt install prometheus").unwrap();
     command.args(arguments).current_dir(repository_path("docker/monitoring"));
     command
 }

@@ -3,32 +3,35 @@
 use std::fs;
 use std::process::{Command, Output};
 
-use tempfile::TempDir;
+use tidewire_cluster_tests::deployment::repository_path;
 use tidewire_cluster_tests::prelude::*;
+use tidewire_testbed::admission::Fixture;
 use tidewire_testbed::cluster::{binary, isolated_command};
 use tidewire_testbed::copy_load::CopyLoad;
 use tidewire_testbed::oracle::CopyProof;
 use tidewire_testbed::process::Process;
+use tidewire_testbed::scratch::Scratch;
 use tidewire_testbed::servers::free_port;
 use tidewire_testbed::servers::postgres::PostgresAddress;
 use tidewire_testbed::wait::TIMEOUT;
 
 /// A user's machine, with a home directory and a port for `tidewire run`.
 struct Machine {
-    home: TempDir,
+    home: Scratch,
     address: String,
     variables: Vec<(&'static str, String)>,
 }
 
 impl Machine {
     fn new() -> Self {
+        Fixture::Servers(2).declare();
         let address = format!("127.0.0.1:{}", free_port().unwrap());
-        Self { home: tempfile::tempdir().unwrap(), address, variables: Vec::new() }
+        Self { home: Scratch::new("tidewire-home-").unwrap(), address, variables: Vec::new() }
     }
 
     fn command(&self, line: &str) -> Command {
         let mut command = isolated_command(&binary().unwrap().canonicalize().unwrap());
-        command.current_dir(&self.home).args(line.split_whitespace());
+        command.current_dir(self.home.path()).args(line.split_whitespace());
         command.env("HOME", self.home.path()).env_remove("XDG_STATE_HOME");
         command.env("TIDEWIRE_ENDPOINT", &self.address).envs(self.variables.clone());
         command
@@ -41,7 +44,7 @@ impl Machine {
         // A `run` that should have refused to start would never end.
         let mut limited = Command::new("timeout");
         limited.arg(TIMEOUT.as_secs().to_string()).arg(tidewire.get_program());
-        limited.args(tidewire.get_args()).current_dir(&self.home);
+        limited.args(tidewire.get_args()).current_dir(self.home.path());
         for (name, value) in tidewire.get_envs() {
             match value {
                 Some(value) => limited.env(name, value),
@@ -64,7 +67,7 @@ impl Machine {
 
     fn spawn(&self, line: &str) -> Process {
         let mut command = self.command(&format!("{line} --exit-with-parent"));
-        Process::spawn(line, &mut command, &self.home.path().join("log")).unwrap()
+        Process::spawn(line, &mut command, &self.home.path().join("run.log")).unwrap()
     }
 
     /// Starts `tidewire run`, and waits until it has applied the documents.
@@ -78,7 +81,7 @@ impl Machine {
     }
 
     fn log(&self) -> String {
-        fs::read_to_string(self.home.path().join("log")).unwrap_or_default()
+        fs::read_to_string(self.home.path().join("run.log")).unwrap_or_default()
     }
 
     fn lose_data_directory(&self) {
@@ -204,6 +207,7 @@ fn each_change_arrives_once_across_kills_a_lost_data_directory_and_growth() -> R
 }
 
 #[test]
+#[ignore = "variant of each_change_arrives_once_across_kills_a_lost_data_directory_and_growth"]
 fn copy_is_reloaded_stays_paused_and_continues_without_its_data_directory() -> Result<()> {
     let (kafka, machine) = (Broker::lease(), Machine::new());
     kafka.create_topic("orders", 3, &[])?;
@@ -245,6 +249,25 @@ fn copy_is_reloaded_stays_paused_and_continues_without_its_data_directory() -> R
 }
 
 #[test]
+fn data_directory_of_release_0_4_keeps_its_cluster_and_its_secret() -> Result<()> {
+    let machine = Machine::new();
+    let archive = repository_path("cli/fixtures/0.4.0/run-home.tar.gz");
+    process::run(Command::new("tar").arg("-xzf").arg(archive).current_dir(machine.home.path()))?;
+    let name = "released-directory";
+    let mut task = CdcTask::named(name).with("source.password: {secret: shop-password}").create();
+    machine.write("tasks.yaml", &task.document.to_string());
+
+    let _run = machine.run("");
+    assert_eq!(machine.query("cluster status")?["clusterId"], "hszj7c");
+    machine.catch_up(name);
+    task.insert(1..=2);
+    machine.catch_up(name);
+    assert_eq!(task.ids_in(name), [1, 2]);
+    machine.exits(&format!("task delete {name} --yes"), 0);
+    Ok(())
+}
+
+#[test]
 fn init_lists_the_statements_that_a_new_role_needs() -> Result<()> {
     let database = postgres().create_database("unprepared")?;
     let mut client = database.connect()?;
@@ -264,6 +287,7 @@ fn init_lists_the_statements_that_a_new_role_needs() -> Result<()> {
 }
 
 #[test]
+#[ignore = "variant of init_lists_the_statements_that_a_new_role_needs"]
 fn init_reads_client_properties_and_names_a_listener_without_sasl() {
     let machine = Machine::new();
     machine.write(

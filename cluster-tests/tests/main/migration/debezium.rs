@@ -168,7 +168,6 @@ fn start_worker(group: &str) -> Result<Connect> {
 
 #[test]
 fn guide_rehearses_compares_takes_over_and_undoes() -> Result<()> {
-    let _turn = super::take_turn();
     let connect = start_worker("switch")?;
     let connector = Connector::start("orders", &connect, &[])?;
     let step = |heading, expected| {
@@ -281,7 +280,6 @@ fn take_over_after_a_rejected_record(connect: &Connect) -> Result<()> {
 /// One worker serves the three cases, because starting it takes longer than they do.
 #[test]
 fn takeover_delivers_each_change_once_however_debezium_stopped() -> Result<()> {
-    let _turn = super::take_turn();
     let mut connect = start_worker("takeover")?;
     take_over_after_a_rejected_record(&connect)?;
 

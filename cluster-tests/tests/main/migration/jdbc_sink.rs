@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use tidewire_cluster_tests::prelude::*;
 use tidewire_testbed::servers::connect::WorkerOptions;
+use tidewire_testbed::servers::maven::JDBC_SINK_VERSION;
 use tidewire_testbed::servers::postgres::PostgresAddress;
 use tidewire_testbed::servers::{Connect, DebeziumConnector, Registry};
 use tidewire_testbed::wait;
@@ -66,7 +67,6 @@ fn take_over(connector: &str, connect: &Connect) {
 
 #[test]
 fn jdbc_sink_reads_json_and_avro_across_a_takeover_and_an_added_column() -> Result<()> {
-    let _turn = super::take_turn();
     let (registry, database) = (Registry::start()?, postgres().create_database("jdbc_sink")?);
     let mut client = database.connect()?;
     client.batch_execute(&format!("{TABLE}; {CHANGES}; CREATE PUBLICATION sink_json FOR TABLE items; CREATE PUBLICATION sink_avro FOR TABLE items"))?;
@@ -84,7 +84,7 @@ fn jdbc_sink_reads_json_and_avro_across_a_takeover_and_an_added_column() -> Resu
             + converters
     });
     let mut connect = Connect::with(kafka(), WorkerOptions::default(), &sources)?;
-    let options = WorkerOptions { plugin: ("jdbc", "3.3.1.Final"), ..WorkerOptions::default() };
+    let options = WorkerOptions { plugin: ("jdbc", JDBC_SINK_VERSION), ..WorkerOptions::default() };
     let sinks = Connect::with(
         kafka(),
         options,
@@ -127,7 +127,6 @@ fn jdbc_sink_reads_json_and_avro_across_a_takeover_and_an_added_column() -> Resu
 #[test]
 #[ignore = "variant of fetched_values_equal_those_of_a_twin_with_complete_rows"]
 fn jdbc_sink_ends_with_the_values_that_updates_omit() -> Result<()> {
-    let _turn = super::take_turn();
     let (name, topic) = ("sink_toast", "sink_toast.public.items");
     let schema = "CREATE TABLE items (id int PRIMARY KEY, n int, note text);
                   ALTER TABLE items ALTER note SET STORAGE EXTERNAL";
@@ -138,7 +137,7 @@ fn jdbc_sink_ends_with_the_values_that_updates_omit() -> Result<()> {
          target.createTopics: {{enabled: true, partitions: 4, replicationFactor: 1}}"
     ));
     let mut task = task.start();
-    let options = WorkerOptions { plugin: ("jdbc", "3.3.1.Final"), ..WorkerOptions::default() };
+    let options = WorkerOptions { plugin: ("jdbc", JDBC_SINK_VERSION), ..WorkerOptions::default() };
     let sinks = Connect::with(kafka(), options, &[sink(name, &task.address, &json_converters())])?;
     task.sql(
         "INSERT INTO items SELECT g, 0, repeat(md5(g::text), 99) FROM generate_series(1, 30) g",

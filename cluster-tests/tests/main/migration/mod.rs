@@ -6,26 +6,10 @@ mod mirror;
 mod secrets;
 
 use std::path::Path;
-use std::sync::{Mutex, MutexGuard, TryLockError};
 
 use tidewire_cluster_tests::prelude::*;
 
 const GUIDE: &str = include_str!("../../../../docs/guides/debezium-and-mirrormaker.md");
-
-/// Waits for one of three turns. Each test starts several JVMs, and more at once starve each other until
-/// their waits expire.
-fn take_turn() -> MutexGuard<'static, ()> {
-    static TURNS: [Mutex<()>; 3] = [const { Mutex::new(()) }; 3];
-    loop {
-        for turn in &TURNS {
-            match turn.try_lock() {
-                Ok(guard) => return guard,
-                Err(TryLockError::Poisoned(failed)) => return failed.into_inner(),
-                Err(TryLockError::WouldBlock) => std::thread::sleep(Duration::from_millis(100)),
-            }
-        }
-    }
-}
 
 /// Returns the guide's first block of this language after a heading.
 fn block(heading: &str, language: &str) -> &'static str {

@@ -5,6 +5,7 @@ use tidewire_testbed::servers::kerberos::{Kdc, REALM};
 
 /// The source and the target have different principals.
 #[test]
+#[ignore = "needs a KDC"]
 fn copy_is_exact_across_ticket_renewals() -> Result<()> {
     let kdc = Kdc::start(&["reader", "writer", "unlisted"], Duration::from_secs(20))?;
     let [(source, source_port), (target, target_port)] = [kdc.broker()?, kdc.broker()?];

@@ -11,7 +11,7 @@ const MEMBERS: [&str; 4] = ["c1", "c2", "c3", "node-1"];
 
 #[test]
 fn securing_a_running_cluster_and_replacing_its_ca_preserve_exactly_once() -> Result<()> {
-    CdcTask::for_faults("tls-migration", 3, 1).prove_under_load(|task| {
+    CdcTask::for_faults("tls-migration", TestCluster::start(3, 1)).prove_under_load(|task| {
         let files = init(&task.cluster, "tls");
         secure(task, &files)?;
         replace_ca(task, &files)

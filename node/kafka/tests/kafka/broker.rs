@@ -1,7 +1,7 @@
 //! Test helpers and shared brokers. Starting a broker takes several seconds of CPU time.
 
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use tidewire_batch::{BatchProducer, Fallback};
@@ -13,6 +13,7 @@ use tidewire_testbed::proxy::KafkaProxy;
 use tidewire_testbed::reader::{Reader, Record};
 use tidewire_testbed::servers::kafka::{Kafka, KafkaOptions};
 use tidewire_testbed::servers::kafka_security::SecuredKafka;
+use tidewire_testbed::servers::pool::{Lease, Pool};
 
 use crate::wait_until;
 
@@ -42,13 +43,13 @@ pub(crate) fn secured_broker() -> &'static SecuredKafka {
 }
 
 /// Lends out a broker that a test may freeze or restart. The test must leave it running.
-pub(crate) fn exclusive_broker() -> MutexGuard<'static, Kafka> {
-    static EXCLUSIVE: OnceLock<Mutex<Kafka>> = OnceLock::new();
-    lend(&EXCLUSIVE, start_broker)
+pub(crate) fn exclusive_broker() -> Lease<Kafka> {
+    static EXCLUSIVE: Pool<Kafka> = Pool::new(1, start_broker);
+    EXCLUSIVE.lease()
 }
 
 /// Like [`exclusive_broker`], for tests that need a cluster without a positions topic.
-pub(crate) fn broker_without_positions() -> MutexGuard<'static, Kafka> {
+pub(crate) fn broker_without_positions() -> Lease<Kafka> {
     let kafka = exclusive_broker();
     if kafka.topics().expect("topics").iter().any(|topic| topic == positions::TOPIC) {
         kafka.delete_topic(positions::TOPIC).expect("deleted");
@@ -58,24 +59,13 @@ pub(crate) fn broker_without_positions() -> MutexGuard<'static, Kafka> {
 
 /// Lends out a broker and the proxy through which clients reach it. It has transactions v1, which
 /// do not protect against late requests.
-pub(crate) fn proxied_broker() -> MutexGuard<'static, (KafkaProxy, Kafka)> {
-    static EXCLUSIVE: OnceLock<Mutex<(KafkaProxy, Kafka)>> = OnceLock::new();
-    lend(&EXCLUSIVE, || {
+pub(crate) fn proxied_broker() -> Lease<(KafkaProxy, Kafka)> {
+    static EXCLUSIVE: Pool<(KafkaProxy, Kafka)> = Pool::new(1, || {
         let format = vec!["--feature=transaction.version=1".to_owned()];
         KafkaProxy::start_kafka(KafkaOptions { format, ..KafkaOptions::default() })
             .expect("a broker")
-    })
-}
-
-/// Gives one test at a time a server. Replaces it after a failed test, which may have broken it.
-fn lend<T>(server: &OnceLock<Mutex<T>>, start: fn() -> T) -> MutexGuard<'_, T> {
-    let server = server.get_or_init(|| Mutex::new(start()));
-    server.lock().unwrap_or_else(|poisoned| {
-        let mut guard = poisoned.into_inner();
-        *guard = start();
-        server.clear_poison();
-        guard
-    })
+    });
+    EXCLUSIVE.lease()
 }
 
 pub(crate) fn settings_at(bootstrap: &str, record_bytes: u64) -> Settings {

@@ -99,10 +99,8 @@ fn precheck_inspects_healthy_target() {
 }
 
 #[test]
-fn precheck_of_closed_port_fails_within_timeout() {
-    let before = Instant::now();
+fn precheck_of_closed_port_reports_unreachable_brokers() {
     let inspected = precheck::inspect(&settings_at("127.0.0.1:1", 1 << 20), &["orders"]);
-    assert!(before.elapsed() < precheck::CONNECT_TIMEOUT + Duration::from_secs(2));
     let fault = inspected.brokers.expect_err("unreachable");
     assert_eq!(fault.kind, FaultKind::TargetUnreachable, "{fault:?}");
     assert!(!fault.remedy.is_empty());

@@ -4,15 +4,13 @@ use std::time::{Duration, Instant};
 
 use tidewire_kafka::{Sent, Transactional as _, TransactionalProducer};
 use tidewire_shared::FaultKind;
+use tidewire_testbed::proxy::KafkaProxy;
 
 use crate::broker::{
     PRODUCERS, REQUEST_TIMEOUT, broker, fresh_topic, producer, settings, settings_at, unique_name,
     values, wait_for_delivery,
 };
 use crate::wait_for;
-
-/// Far below the timeouts that a drop must not wait for, with room for a busy machine.
-const QUICK_DROP: Duration = Duration::from_secs(2);
 
 #[test]
 fn commit_publishes_all_record_fields() {
@@ -205,29 +203,30 @@ fn full_queue_is_reported_and_drains() {
 }
 
 #[test]
-fn closed_port_is_unreachable_and_drop_is_quick() {
+fn closed_port_is_unreachable() {
     let mut producer = TransactionalProducer::create(&settings_at("127.0.0.1:1", 1 << 20), "id")
         .expect("producer");
     let fault = producer.init(Duration::from_millis(1500)).expect_err("unreachable");
     assert_eq!(fault.kind, FaultKind::TargetUnreachable, "{fault:?}");
-    let before = Instant::now();
-    drop(producer);
-    assert!(before.elapsed() < QUICK_DROP, "{:?}", before.elapsed());
 }
 
 #[test]
-fn a_drop_with_a_full_queue_is_quick() {
+fn drop_does_not_wait_for_a_full_queue() {
     let kafka = broker();
     let topic = fresh_topic(kafka, 1);
-    let mut producer = producer(&settings(kafka), &unique_name("id"));
+    let proxy = KafkaProxy::in_front_of(kafka).expect("a proxy");
+    let settings = settings_at(&proxy.bootstrap().expect("an address"), 1 << 20);
+    let mut producer = producer(&settings, &unique_name("id"));
     let handle = producer.topic(&topic);
     producer.begin().expect("begin");
-    for _ in 0..20_000 {
-        if producer.send(&handle, 0, None, &[1; 1000], &[]).expect("send") == Sent::Full {
-            break;
-        }
-    }
-    let before = Instant::now();
+    producer.send(&handle, 0, None, b"delivered", &[]).expect("send");
+    wait_for_delivery(&mut producer);
+
+    proxy.hold_requests_over(Some(0));
+    while producer.send(&handle, 0, None, &[1; 10_000], &[]).expect("send") != Sent::Full {}
     drop(producer);
-    assert!(before.elapsed() < QUICK_DROP, "{:?}", before.elapsed());
+
+    // By the time that the queued records expire, the broker has aborted their transaction.
+    let ends = kafka.end_offsets(&topic).expect("offsets");
+    assert_eq!((ends.stable[&0], ends.written[&0]), (0, 1));
 }

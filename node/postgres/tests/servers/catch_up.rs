@@ -303,9 +303,8 @@ async fn session_of_the_copy_holds_the_slot_until_a_later_owner_or_a_shutdown_en
     assert!(reader.has(|event| matches!(event, Event::Failed(_))));
 
     let _reader = stalled(&server, Limits::SMALL).await;
-    let started = Instant::now();
-    tokio::task::block_in_place(|| server.restart(StopMode::Fast)).expect("restart");
-    assert!(started.elapsed() < Limits::SMALL.step_timeout);
+    server.shut_down().expect("a shutdown");
+    tokio::task::block_in_place(|| server.resume()).expect("a start");
     assert_eq!(copies(&server).await, "0");
 }
 

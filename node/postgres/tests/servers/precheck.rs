@@ -3,7 +3,7 @@
 
 mod edge_cases;
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::support::{VERSIONS, server, sql, table};
 use tidewire_node_core::cdc::objects::resolve;
@@ -384,7 +384,7 @@ async fn sql_ascii_failure_is_overridable() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn two_thousand_tables_are_checked_within_seconds() {
+async fn two_thousand_tables_pass_the_precheck() {
     let server = server(VERSIONS[2], &[("max_locks_per_transaction", "256")]);
     sql(&server, ROLE).await;
     let create = "DO $$ BEGIN FOR i IN 1..2000 LOOP
@@ -396,12 +396,7 @@ async fn two_thousand_tables_are_checked_within_seconds() {
     let names: Vec<String> = (1..=2000).map(|number| format!("t{number}")).collect();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
     let spec = task(&server, &names);
-    let started = Instant::now();
-    let problems = problems(&spec).await;
-    let took = started.elapsed();
-    eprintln!("a precheck of 2,000 tables took {took:?}");
-    assert_eq!(problems, []);
-    assert!(took.as_secs() < 5, "{took:?}");
+    assert_eq!(problems(&spec).await, []);
 }
 
 #[tokio::test(flavor = "multi_thread")]

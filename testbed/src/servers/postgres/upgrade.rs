@@ -6,8 +6,8 @@ use super::{
     PASSWORD, Postgres, PostgresOptions, STOP_GRACE, as_server_user, initialize, launch, major,
     programs,
 };
-use crate::guard::Scratch;
 use crate::process::{self, Signal};
+use crate::scratch::Scratch;
 
 impl Postgres {
     /// Stops the server, and starts its data under `version` on the same port. Both versions must end with

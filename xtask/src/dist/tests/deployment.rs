@@ -54,7 +54,7 @@ fn assert_package_is_complete(host: &Host) {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "needs root; needs image tools"]
 fn deployment_guide_leads_from_the_package_to_a_replicated_row() {
     for (program, package) in
         [("dpkg-shlibdeps", "dpkg-dev"), ("man", "man-db"), ("systemd-analyze", "systemd")]

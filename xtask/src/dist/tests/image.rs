@@ -34,7 +34,7 @@ impl Container {
         let is_root = work.metadata()?.uid() == 0;
         process::run(Command::new("chmod").arg("755").arg(work))?;
         process::run(Command::new("tar").current_dir(work).arg("-xf").arg(archive))?;
-        let mut umoci = tools::unpacked("umoci", "umoci")?;
+        let mut umoci = tools::require("umoci", "apt install umoci")?;
         umoci.current_dir(work).args(["raw", "unpack"]).args((!is_root).then_some("--rootless"));
         process::run(umoci.args(["--image", ".:test", "rootfs"]))?;
 
@@ -77,6 +77,7 @@ impl Container {
 }
 
 #[test]
+#[ignore = "needs image tools"]
 fn unpacked_image_delivers_a_first_record_without_a_shell() -> Result<()> {
     let (build, work) = (tempfile::tempdir()?, tempfile::tempdir()?);
     let binary = Binary::inspect(&cluster::binary()?)?;

@@ -96,12 +96,13 @@ fn check_old_broker_delivery(name: &str, version: &str) {
 }
 
 #[test]
+#[ignore = "variant of cdc_replays_contiguously_after_owner_is_killed"]
 fn cdc_to_kafka_0_10_loses_nothing() {
     check_old_broker_delivery("at-least-once-0-10", V0_10);
 }
 
 #[test]
-#[ignore = "variant of cdc_to_kafka_0_10_loses_nothing"]
+#[ignore = "variant of cdc_replays_contiguously_after_owner_is_killed"]
 fn cdc_to_kafka_1_0_loses_nothing() {
     check_old_broker_delivery("at-least-once-1-0", V1_0);
 }
@@ -155,7 +156,7 @@ fn pause_after_catching_up_repeats_nothing() {
 /// further records.
 #[test]
 fn frozen_owner_sends_only_already_queued_records() {
-    let task = CdcTask::named("late-rows").cluster(TestCluster::start(1, 2));
+    let task = CdcTask::named("late-rows").cluster(TestCluster::for_freezes(1, 2));
     // Keep unflushed records in librdkafka's queue long enough to freeze the node.
     let task = task.with(AT_LEAST_ONCE).with("target.properties: {linger.ms: 10000}");
     let mut task = task.format(Format::CanalJson).start();
@@ -192,6 +193,7 @@ fn frozen_owner_sends_only_already_queued_records() {
 
 /// A crash can move a slot back, but by an unpredictable distance, so the test puts back a copy.
 #[test]
+#[ignore = "variant of rewind_recovers_from_advanced_slot"]
 fn rewinds_within_wal_retained_by_slot() {
     let mut task = CdcTask::named("back").with(AT_LEAST_ONCE).start();
     let slot = task.slot.clone();

@@ -11,12 +11,15 @@ const FREEZE_DURATION: Duration = Duration::from_secs(6);
 #[test]
 #[ignore = "variant of freeze_before_commit_preserves_exactly_once"]
 fn replaced_owner_writes_nothing() {
-    let mut task = CdcTask::for_faults("zombie", 1, 2);
+    let mut task = CdcTask::for_faults("zombie", TestCluster::for_freezes(1, 2));
     task.prove_under_load(|task| faults::freeze_owner(task, FREEZE_DURATION)).unwrap();
 }
 
 fn survives_frozen_at(point: &str) {
-    let mut task = CdcTask::for_faults(&format!("zombie-{}", point.replace('_', "-")), 1, 2);
+    let mut task = CdcTask::for_faults(
+        &format!("zombie-{}", point.replace('_', "-")),
+        TestCluster::for_freezes(1, 2),
+    );
     task.prove_under_load(|task| faults::freeze_at(task, point, FREEZE_DURATION)).unwrap();
 }
 
@@ -26,6 +29,7 @@ fn freeze_before_producer_init_preserves_exactly_once() {
 }
 
 #[test]
+#[ignore = "variant of freeze_before_producer_init_preserves_exactly_once"]
 fn freeze_after_claim_preserves_exactly_once() {
     survives_frozen_at("after_claim");
 }
@@ -49,6 +53,7 @@ fn freeze_before_source_feedback_preserves_exactly_once() {
 /// The foreign producer fences the task's producer and is fenced in turn when the task restarts.
 /// Its uncommitted records never become visible.
 #[test]
+#[ignore = "variant of freeze_before_commit_preserves_exactly_once"]
 fn foreign_use_of_transactional_id_preserves_exactly_once() {
     let kafka = Broker::lease();
     let mut task = CdcTask::named("outsider").workload().kafka(&kafka).start();

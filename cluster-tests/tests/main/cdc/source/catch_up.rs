@@ -7,7 +7,8 @@ const BEGAN: &str = "of WAL by SQL";
 
 fn eager_cluster(nodes: usize) -> TestCluster {
     let env = vec![FaultPoints::flags("short_intervals,small_backlogs")];
-    TestCluster::with(ClusterOptions { env, ..ClusterOptions::of(1, nodes) }).unwrap()
+    TestCluster::with_production_detection(ClusterOptions { env, ..ClusterOptions::of(1, nodes) })
+        .unwrap()
 }
 
 /// Pauses the task, and commits 100 transactions of `rows` rows.
@@ -59,6 +60,7 @@ fn backlog_that_is_read_by_sql_survives_a_frozen_owner() {
 }
 
 #[test]
+#[ignore = "variant of backlog_that_is_read_by_sql_survives_a_frozen_owner"]
 fn task_streams_its_backlog_if_told_to_or_if_the_server_refuses_a_call() {
     let mut task = CdcTask::named("sql-refused").cluster(eager_cluster(1)).create();
     let password = task.address.password.clone();

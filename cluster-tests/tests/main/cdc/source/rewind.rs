@@ -157,7 +157,7 @@ fn rewind_recovers_on_other_postgresql_versions() {
 }
 
 #[test]
-#[ignore = "variant of rewinds_within_wal_retained_by_slot"]
+#[ignore = "variant of rewind_recovers_from_advanced_slot"]
 fn rewind_recovers_at_least_once_task() {
     check_advanced_slot("ahead-alo", AT_LEAST_ONCE);
     check_dropped_slot("regained-alo", AT_LEAST_ONCE);
@@ -166,6 +166,7 @@ fn rewind_recovers_at_least_once_task() {
 }
 
 #[test]
+#[ignore = "variant of temporary_publication_gap_fails_task"]
 fn narrowed_publication_loses_only_unpublished_changes() {
     let mut task = start("narrowed", postgres(), "");
     task.pause();
@@ -179,6 +180,7 @@ fn narrowed_publication_loses_only_unpublished_changes() {
 }
 
 #[test]
+#[ignore = "variant of rewind_recovers_from_advanced_slot"]
 fn rewind_to_the_durable_position_repeats_nothing() {
     let mut task = start("unmoved", postgres(), "");
     task.pause();

@@ -73,7 +73,7 @@ fn inject_faults(task: &mut CdcTask, server: &mut Postgres) {
 fn run(name: &str, version: &str, format: Format, partition: &str) {
     let mut server = dedicated_postgres(version, &[]);
     let task = CdcTask::named(name).server(&server).schema(SCHEMA).format(format).partitions(3);
-    let task = task.kafka(&Broker::lease()).cluster(TestCluster::start(1, 2));
+    let task = task.kafka(&Broker::lease()).cluster(TestCluster::for_freezes(1, 2));
     let lines = format!("snapshot: {{mode: initial, rowsPerSecond: 100}}\npartition: {partition}");
     let mut task = task.with(&lines).start();
     // Duplicate keys, deadlocks and server restarts are expected.

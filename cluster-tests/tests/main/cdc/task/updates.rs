@@ -16,7 +16,7 @@ fn insert_into_both(task: &mut CdcTask, id: i32) {
 
 #[test]
 fn table_list_update_survives_owner_kill_under_load() {
-    let mut task = CdcTask::for_faults("change-over", 1, 2);
+    let mut task = CdcTask::for_faults("change-over", TestCluster::start(1, 2));
     for table in ["came", "gone"] {
         task.sql(&format!("CREATE TABLE {table} (id int PRIMARY KEY)"));
         task.kafka.create_topic(table, 2, &[]).unwrap();

@@ -114,7 +114,7 @@ fn connect<'a>(network: &'a Network, coordinator: &Pod, nodes: usize) -> &'a Hos
 }
 
 #[test]
-#[ignore = "needs Helm"]
+#[ignore = "needs Helm; needs root"]
 fn pods_form_a_secure_cluster_and_replace_a_dead_node() {
     let release = Release::render("allowDrills=true");
     let [first, second, spare] = ["aaaaa", "bbbbb", "ccccc"].map(|it| release.pod("node", it));
@@ -163,7 +163,7 @@ fn pods_form_a_secure_cluster_and_replace_a_dead_node() {
 }
 
 #[test]
-#[ignore = "needs Helm"]
+#[ignore = "needs Helm; needs root"]
 fn pods_work_without_ipv4() {
     let release = Release::render("ipv6=true,console.allowHttp=true");
     let mut pods = release.coordinators();
@@ -186,7 +186,7 @@ fn pods_work_without_ipv4() {
 }
 
 #[test]
-#[ignore = "needs Helm"]
+#[ignore = "needs Helm; needs root"]
 fn backup_of_the_cron_job_is_restored_as_the_guide_describes() -> Result<()> {
     let release = Release::render("backup.enabled=true,backup.keep=2");
     let (coordinators, node) = (release.coordinators(), release.pod("node", "aaaaa"));

@@ -3,19 +3,23 @@
 use std::collections::BTreeSet;
 use std::io::{self, BufRead, BufReader, IsTerminal};
 use std::path::PathBuf;
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use serde::Deserialize;
+use tidewire_testbed::process;
 
+use crate::prerequisites::{KERBEROS_BUILD, Missing};
 use crate::{cargo, screen};
 
+const CLIPPY: &str = "clippy-driver";
+
 /// An executable that contains tests.
-pub(super) struct TestProgram {
+pub(crate) struct TestProgram {
     /// The directory of its package, relative to the repository root.
-    pub(super) package: String,
-    pub(super) target: String,
-    pub(super) path: PathBuf,
+    pub(crate) package: String,
+    pub(crate) target: String,
+    pub(crate) path: PathBuf,
 }
 
 /// A line of cargo's JSON output.
@@ -56,25 +60,44 @@ struct Profile {
     test: bool,
 }
 
-/// Builds every target, and returns the test programs. Fails on any warning.
-pub(super) fn linted() -> Result<Vec<TestProgram>> {
+/// The result of a successful build.
+pub(crate) struct Build {
+    pub(crate) programs: Vec<TestProgram>,
+    /// Whether Clippy is installed.
+    pub(crate) is_linted: bool,
+    pub(crate) has_warnings: bool,
+}
+
+/// Builds every target. Leaves out Kerberos if its libraries are missing.
+pub(crate) fn workspace() -> Result<Build> {
+    let features = match Missing::among(&[KERBEROS_BUILD]) {
+        None => cargo::TEST_FEATURES,
+        Some(_) => cargo::FAULT_POINTS,
+    };
+    // rustup has a proxy of this name even without the component.
+    let is_linted = process::run(Command::new(CLIPPY).arg("--version")).is_ok();
+
     // Doctests are not built: there are none.
-    let mut build = cargo::command(&["build", "--workspace", "--features", cargo::TEST_FEATURES]);
+    let mut build = cargo::command(&["build", "--workspace", "--features", features]);
     build.args(["--lib", "--bins", "--tests", "--bench=*", "--keep-going", "--message-format"]);
     build.arg(if io::stderr().is_terminal() { "json-diagnostic-rendered-ansi" } else { "json" });
-    build.env("RUSTC_WORKSPACE_WRAPPER", "clippy-driver");
-    screen::timed("build and lints", || {
+    if is_linted {
+        build.env("RUSTC_WORKSPACE_WRAPPER", CLIPPY);
+    }
+
+    screen::timed("build", || {
         let mut cargo = build.stdin(Stdio::null()).stdout(Stdio::piped()).spawn()?;
         let output = BufReader::new(cargo.stdout.take().context("read cargo's output")?);
-        let programs = read(output);
+        let build = read(output, is_linted);
         ensure!(cargo.wait()?.success(), "the build failed");
-        programs
+        build
     })
 }
 
 /// Prints each diagnostic once. Cargo repeats those of crates that are already compiled.
-fn read(output: impl BufRead) -> Result<Vec<TestProgram>> {
-    let (mut programs, mut diagnostics) = (Vec::new(), BTreeSet::new());
+fn read(output: impl BufRead, is_linted: bool) -> Result<Build> {
+    let mut programs = Vec::new();
+    let mut diagnostics = BTreeSet::new();
     for line in output.lines() {
         match serde_json::from_str(&line?).context("parse cargo's output")? {
             Message::Diagnostic { message } if !diagnostics.contains(&message.rendered) => {
@@ -91,9 +114,8 @@ fn read(output: impl BufRead) -> Result<Vec<TestProgram>> {
             _ => {}
         }
     }
-    ensure!(diagnostics.is_empty(), "the lints failed; `cargo x fix` repairs what it can");
     programs.sort_by(|a, b| (&a.package, &a.target).cmp(&(&b.package, &b.target)));
-    Ok(programs)
+    Ok(Build { programs, is_linted, has_warnings: !diagnostics.is_empty() })
 }
 
 #[cfg(test)]
@@ -103,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_tests_are_returned_and_a_warning_fails_the_build() {
+    fn only_tests_are_returned_and_a_warning_is_noticed() {
         let artifact = |name: &str, has_tests: bool, has_harness: bool| {
             json!({
                 "reason": "compiler-artifact",
@@ -119,11 +141,12 @@ mod tests {
             artifact("bin", true, false),
         ];
         let output = lines.map(|line| format!("{line}\n")).concat();
-        let programs = read(output.as_bytes()).unwrap();
+        let Build { programs, has_warnings, .. } = read(output.as_bytes(), true).unwrap();
+        assert!(!has_warnings);
         let found = Vec::from_iter(programs.iter().map(|it| (&*it.package, &*it.target)));
         assert_eq!(found, [("node/core", "model")]);
 
         let warning = json!({"reason": "compiler-message", "message": {"rendered": "(expected)"}});
-        assert!(read(format!("{output}{warning}").as_bytes()).is_err());
+        assert!(read(format!("{output}{warning}").as_bytes(), true).unwrap().has_warnings);
     }
 }

@@ -1,0 +1,73 @@
+//! The recorded duration and weight of each cluster test, and the duration of each other test program.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::Path;
+
+use anyhow::{Context, Result};
+
+use super::reason::Scope;
+use super::runner::Results;
+
+pub(super) const FILE: &str = "cluster-tests/costs.txt";
+const HEADER: &str =
+    "# Seconds, weight and name. Written by `cargo x test --record-costs` on two idle cores.\n";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Cost {
+    pub(super) seconds: u64,
+    /// See `tidewire_testbed::admission`.
+    pub(super) weight: u32,
+}
+
+/// Assumed for a new test: that of a typical one with its own cluster.
+const UNRECORDED: Cost = Cost { seconds: 20, weight: 7 };
+
+#[derive(Debug, Default)]
+pub(super) struct Costs(BTreeMap<String, Cost>);
+
+impl Costs {
+    pub(super) fn read(root: &Path) -> Result<Self> {
+        Self::parse(&fs::read_to_string(root.join(FILE)).with_context(|| format!("read {FILE}"))?)
+    }
+
+    pub(super) fn parse(text: &str) -> Result<Self> {
+        let lines = text.lines().filter(|line| !line.starts_with('#'));
+        let rows = lines.map(|line| {
+            parse_row(line)
+                .with_context(|| format!("{FILE}: `{line}` is not `SECONDS WEIGHT NAME`"))
+        });
+        rows.collect::<Result<_>>().map(Self)
+    }
+
+    pub(super) fn of(&self, name: &str) -> Cost {
+        self.0.get(name).copied().unwrap_or(UNRECORDED)
+    }
+
+    /// Returns the names of the recorded cluster tests.
+    pub(super) fn tests(&self) -> impl Iterator<Item = &String> {
+        self.0.keys().filter(|name| name.contains("::"))
+    }
+
+    /// A program's duration depends on the selected tests, so only the default run records it.
+    pub(super) fn record(&mut self, results: &Results, scope: Scope) {
+        self.0.extend(results.test_costs.clone());
+        if scope == Scope::Default {
+            self.0.extend(results.program_costs.clone());
+        }
+    }
+
+    pub(super) fn write(&self, root: &Path) -> Result<()> {
+        let mut text = HEADER.to_owned();
+        for (name, Cost { seconds, weight }) in &self.0 {
+            text += &format!("{seconds:>4} {weight:>2} {name}\n");
+        }
+        fs::write(root.join(FILE), text).with_context(|| format!("write {FILE}"))
+    }
+}
+
+fn parse_row(line: &str) -> Option<(String, Cost)> {
+    let (seconds, rest) = line.trim().split_once(' ')?;
+    let (weight, name) = rest.trim().split_once(' ')?;
+    Some((name.to_owned(), Cost { seconds: seconds.parse().ok()?, weight: weight.parse().ok()? }))
+}

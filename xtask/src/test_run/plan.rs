@@ -1,0 +1,107 @@
+//! Selects the tests of a run.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Context, Result, ensure};
+
+use super::changes::Selection;
+use super::reason::{Reason, Scope};
+use super::{CLUSTER_TESTS, TestArguments, program};
+use crate::build::TestProgram;
+use crate::prerequisites::{Missing, PREVIOUS_RELEASE};
+
+/// The tests to run from one program.
+pub(super) struct Suite {
+    pub(super) program: TestProgram,
+    /// The smallest scope that includes each test, by its name.
+    pub(super) tests: BTreeMap<String, Scope>,
+}
+
+impl Suite {
+    /// Whether these are the cluster tests, each of which waits for its admission.
+    pub(super) fn is_cluster(&self) -> bool {
+        self.program.package == CLUSTER_TESTS && self.program.target == "main"
+    }
+
+    pub(super) fn name(&self) -> String {
+        format!("{} ({})", self.program.package, self.program.target)
+    }
+
+    /// Returns the top module of a cluster test, and the package of any other.
+    pub(super) fn group_of(&self, test: &str) -> String {
+        match test.split_once("::") {
+            Some((module, _)) if self.is_cluster() => format!("cluster tests in {module}"),
+            _ => format!("crate tests in {}", self.program.package),
+        }
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Plan {
+    pub(super) suites: Vec<Suite>,
+    /// The selected tests that cannot run here, by what is missing.
+    pub(super) not_run: BTreeMap<String, Vec<String>>,
+    /// How many tests `--changed` omits, by group.
+    pub(super) left_out: BTreeMap<String, usize>,
+    pub(super) needs_previous_release: bool,
+}
+
+impl Plan {
+    pub(super) fn new(
+        programs: Vec<TestProgram>,
+        arguments: &TestArguments,
+        selection: Option<&Selection>,
+    ) -> Result<Self> {
+        let mut plan = Self::default();
+        for program in programs {
+            let mut suite = Suite { program, tests: BTreeMap::new() };
+            if suite.is_cluster() && arguments.quick {
+                continue;
+            }
+
+            for test in program::list(&suite.program, &arguments.names)? {
+                let reason = match test.ignore_reason {
+                    Some(text) => Reason::parse(&text).with_context(|| test.name.clone())?,
+                    None => Reason::default(),
+                };
+                if reason.scope > arguments.scope() {
+                    continue;
+                }
+                if selection.is_some_and(|it| !is_selected(it, &suite, &test.name)) {
+                    *plan.left_out.entry(suite.group_of(&test.name)).or_default() += 1;
+                } else {
+                    plan.add(&mut suite, test.name, &reason);
+                }
+            }
+
+            if !suite.tests.is_empty() {
+                plan.suites.push(suite);
+            }
+        }
+
+        ensure!(
+            !plan.suites.is_empty() || !plan.not_run.is_empty() || selection.is_some(),
+            "no test is named like {:?}; some tests also need --all",
+            arguments.names
+        );
+        Ok(plan)
+    }
+
+    fn add(&mut self, suite: &mut Suite, test: String, reason: &Reason) {
+        let lists = reason.needs.iter().flat_map(|need| need.prerequisites).copied();
+        if let Some(missing) = Missing::among(&Vec::from_iter(lists)) {
+            self.not_run.entry(missing.describe()).or_default().push(test);
+            return;
+        }
+        self.needs_previous_release |= reason.needs.iter().any(|it| it.name == PREVIOUS_RELEASE);
+        suite.tests.insert(test, reason.scope);
+    }
+}
+
+fn is_selected(selection: &Selection, suite: &Suite, test: &str) -> bool {
+    if suite.is_cluster() {
+        selection.has_cluster_test(test)
+    } else {
+        selection.has_package(&suite.program.package)
+    }
+}
