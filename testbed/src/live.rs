@@ -1,14 +1,14 @@
 //! Measures delivery latency and gaps with a consumer on a background thread.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::thread;
 use std::time::{Duration, SystemTime};
 
 use crate::oracle::dts_avro::DtsAvro;
 use crate::reader::Reader;
 use crate::servers::Kafka;
-use anyhow::Result;
+use anyhow::{Result, bail};
 
 /// One received record. Times are in microseconds since the Unix epoch.
 #[derive(Clone, Copy, Debug)]
@@ -26,15 +26,22 @@ enum RecordKind {
     Copies,
 }
 
-/// A shared handle to the arrival times recorded so far.
-#[derive(Clone, Debug)]
-pub struct LatencyMonitor(Arc<Mutex<Vec<Receipt>>>);
+/// The arrival times recorded so far. Dropping it stops the consumer.
+#[derive(Debug, Default)]
+pub struct LatencyMonitor(Arc<Shared>);
+
+#[derive(Debug, Default)]
+struct Shared {
+    receipts: Mutex<Vec<Receipt>>,
+    /// Why the consumer has stopped.
+    error: OnceLock<anyhow::Error>,
+}
 
 /// The window for the current delay, in microseconds.
 const RECENT_WINDOW_MICROS: i64 = 1_000_000;
 
 impl LatencyMonitor {
-    /// Starts consuming `dts_avro` records. The thread stops when all handles are dropped.
+    /// Starts consuming `dts_avro` records.
     pub fn start(kafka: &Kafka, topics: &[&str]) -> Result<Self> {
         Ok(Self::follow(Reader::follow(kafka, topics)?, RecordKind::Changes))
     }
@@ -45,27 +52,30 @@ impl LatencyMonitor {
     }
 
     fn follow(mut reader: Reader, kind: RecordKind) -> Self {
-        let live = Self(Arc::default());
-        let receipts = Arc::downgrade(&live.0);
-        thread::spawn(move || -> Result<()> {
-            let avro = DtsAvro::new()?;
-            let decoder = avro.decoder()?;
-            while let Some(receipts) = receipts.upgrade() {
-                let Some(record) = reader.next_within(Duration::from_millis(200))? else {
-                    continue;
-                };
-                let value = record.value.as_deref().unwrap_or_default();
-                let committed = match kind {
-                    RecordKind::Changes => decoder.decode(value)?.source_timestamp,
-                    RecordKind::Copies => record.timestamp,
-                };
-                let (partition, received) = (record.partition, record.received_at_micros);
-                let receipt = Receipt { partition, received, committed: committed * 1_000 };
-                receipts.lock().unwrap_or_else(PoisonError::into_inner).push(receipt);
+        let live = Self::default();
+        let shared = Arc::downgrade(&live.0);
+        thread::spawn(move || {
+            if let Err(error) = consume(&mut reader, kind, &shared)
+                && let Some(shared) = shared.upgrade()
+            {
+                shared.error.get_or_init(|| error);
             }
-            Ok(())
         });
         live
+    }
+
+    /// Fails if the consumer has stopped.
+    pub fn check(&self) -> Result<()> {
+        match self.0.error.get() {
+            Some(error) => bail!("the consumer failed: {error:#}"),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns whether a record has arrived that was written after `micros`, in one of `partitions`.
+    #[must_use]
+    pub fn has_record_after(&self, micros: i64, partitions: &BTreeSet<u32>) -> bool {
+        self.receipts().iter().any(|it| it.committed > micros && partitions.contains(&it.partition))
     }
 
     /// Returns the number of records received.
@@ -90,23 +100,14 @@ impl LatencyMonitor {
         median(&self.receipts()).unwrap_or_default()
     }
 
-    /// Returns the time from a kill to the new owner's first record. The old owner's committed
-    /// records may arrive just after the kill, so this is the record that ends the longest gap.
+    /// Returns the time from a kill to the new owner's first record in the `partitions` that moved. The old
+    /// owner's committed records may arrive just after the kill, so this is the record that ends the longest
+    /// gap.
     #[must_use]
-    pub fn takeover(&self, kill: i64) -> Option<Duration> {
-        self.longest_after(kill, |_| true)
-    }
-
-    /// Like [`LatencyMonitor::takeover`], but only for `partitions`. Others may belong to a
-    /// surviving node.
-    #[must_use]
-    pub fn takeover_of(&self, kill: i64, partitions: &BTreeSet<u32>) -> Option<Duration> {
-        self.longest_after(kill, |receipt| partitions.contains(&receipt.partition))
-    }
-
-    fn longest_after(&self, kill: i64, counts: impl Fn(&Receipt) -> bool) -> Option<Duration> {
+    pub fn takeover(&self, kill: i64, partitions: &BTreeSet<u32>) -> Option<Duration> {
         let receipts = self.receipts();
-        let after = receipts.iter().filter(|receipt| receipt.received > kill && counts(receipt));
+        let after =
+            receipts.iter().filter(|it| it.received > kill && partitions.contains(&it.partition));
         let after = after.map(|receipt| receipt.received);
         let mut last = kill;
         let mut longest = None;
@@ -120,20 +121,28 @@ impl LatencyMonitor {
         Some(Duration::from_micros(u64::try_from(first - kill).ok()?))
     }
 
-    /// Returns the longest gap between consecutive records.
-    #[must_use]
-    pub fn longest_gap(&self) -> Option<Duration> {
-        let receipts = self.receipts();
-        let gap = receipts.windows(2).map(|pair| match pair {
-            [before, after] => after.received - before.received,
-            _ => 0,
-        });
-        gap.max().and_then(|micros| Some(Duration::from_micros(u64::try_from(micros).ok()?)))
-    }
-
     fn receipts(&self) -> MutexGuard<'_, Vec<Receipt>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.receipts.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+fn consume(reader: &mut Reader, kind: RecordKind, shared: &Weak<Shared>) -> Result<()> {
+    let avro = DtsAvro::new()?;
+    let decoder = avro.decoder()?;
+    while let Some(shared) = shared.upgrade() {
+        let Some(record) = reader.next_within(Duration::from_millis(200))? else { continue };
+        let value = record.value.as_deref().unwrap_or_default();
+        let committed_ms = match kind {
+            RecordKind::Changes => decoder.decode(value)?.source_timestamp,
+            RecordKind::Copies => record.timestamp,
+        };
+        shared.receipts.lock().unwrap_or_else(PoisonError::into_inner).push(Receipt {
+            partition: record.partition,
+            received: record.received_at_micros,
+            committed: committed_ms * 1_000,
+        });
+    }
+    Ok(())
 }
 
 fn median(receipts: &[Receipt]) -> Option<Duration> {
@@ -162,11 +171,11 @@ mod tests {
             received,
             committed: received - 7,
         });
-        let live = LatencyMonitor(Arc::new(Mutex::new(receipts.to_vec())));
-        assert_eq!(live.takeover(1_000), Some(Duration::from_micros(4_000)));
-        assert_eq!(live.takeover(6_000), None);
-        assert_eq!(live.takeover_of(1_000, &[1].into()), Some(Duration::from_micros(4_000)));
-        assert_eq!(live.takeover_of(1_000, &[0, 2].into()), None);
+        let live = LatencyMonitor::default();
+        live.receipts().extend(receipts);
+        assert_eq!(live.takeover(6_000, &[1].into()), None);
+        assert_eq!(live.takeover(1_000, &[1].into()), Some(Duration::from_micros(4_000)));
+        assert_eq!(live.takeover(1_000, &[0, 2].into()), None);
         assert_eq!(live.median_delay(), Duration::from_micros(7));
     }
 }

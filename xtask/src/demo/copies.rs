@@ -1,24 +1,23 @@
 //! The Kafka-to-Kafka demo, which copies a topic between two clusters while it is being written.
 
-use std::collections::BTreeSet;
 use std::thread;
-use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
 use serde_json::Value;
 use tidewire_cluster_tests::copy::{self, COPY};
-use tidewire_testbed::cluster::{Cluster, ClusterOptions, Member};
+use tidewire_testbed::cluster::{Cluster, ClusterOptions};
 use tidewire_testbed::copy_load::CopyLoad;
 use tidewire_testbed::document::Document;
 use tidewire_testbed::live::LatencyMonitor;
+use tidewire_testbed::reader::{Reader, Record};
 use tidewire_testbed::servers::{Kafka, KafkaOptions};
 use tidewire_testbed::shards::shards_of;
-use tidewire_testbed::wait::TIMEOUT;
+use tidewire_testbed::wait::{self, TIMEOUT};
 
-use super::Demo;
 use super::report::ProofSummary;
+use super::{Demo, SAMPLES, Victim};
+use crate::screen;
 use crate::servers::DetachedServers;
-use crate::{cargo, checks, screen};
 
 const TOPIC: &str = "clicks";
 const PARTITIONS: u32 = 12;
@@ -32,33 +31,31 @@ pub(super) struct CopyDemo {
     cluster: Cluster,
     source: Kafka,
     target: Kafka,
-    /// The partitions copied by the node that is killed.
-    moved: BTreeSet<u32>,
 }
 
 impl Demo for CopyDemo {
     const KIND: &'static str = "kafka";
 
-    fn start() -> Result<Self> {
-        screen::step("fetch Kafka (once)", checks::fetch_servers)?;
-        let binary = cargo::build_binary(cargo::Profile::Demo)?;
+    fn start(options: ClusterOptions) -> Result<Self> {
         let (source, target) = screen::step("start two Kafka clusters", || {
             let source = thread::spawn(|| Kafka::start(KafkaOptions::default()));
             let target = Kafka::start(KafkaOptions::default())?;
             let source = source.join().map_err(|_| anyhow!("Kafka startup panicked"))??;
             Ok((source, target))
         })?;
-        let cluster = screen::step("start 3 coordinators and 2 nodes", || {
-            Cluster::start(ClusterOptions { binary: Some(binary), ..ClusterOptions::default() })
-        })?;
+        let cluster = screen::step("start 3 coordinators and 2 nodes", || Cluster::start(options))?;
         screen::step("create topic and task", || {
             source.create_topic(TOPIC, PARTITIONS, &[])?;
             let document = Document::copy(COPY, &source.bootstrap(), &target.bootstrap());
             cluster.apply_and_start(document.with("topics: [{match: [clicks]}]"))
         })?;
+        // The consumer reads the partitions that exist at its start.
+        wait::until("the task has created its topic", || {
+            target.end_offsets(TOPIC).map(|ends| ends.stable.len() == PARTITIONS as usize)
+        })?;
         let live = LatencyMonitor::start_copies(&target, &[TOPIC])?;
         let load = CopyLoad::start(&source, TOPIC, PARTITIONS, RECORDS_PER_SECOND)?;
-        Ok(Self { load: Some(load), live, cluster, source, target, moved: BTreeSet::new() })
+        Ok(Self { load: Some(load), live, cluster, source, target })
     }
 
     fn cluster(&self) -> &Cluster {
@@ -82,7 +79,7 @@ impl Demo for CopyDemo {
     }
 
     /// Returns the owner of the shard that has copied the most records.
-    fn victim(&mut self) -> Result<Member> {
+    fn victim(&self) -> Result<Victim> {
         let task = self.cluster().task(COPY)?;
         let shards = task.get("shards").and_then(Value::as_array).context("no shards")?;
         let records = |shard: &&Value| shard.get("records").and_then(Value::as_u64);
@@ -90,13 +87,9 @@ impl Demo for CopyDemo {
         let node = busiest.get("node").and_then(Value::as_str).context("no owner")?;
         let node_shards =
             shards_of(&self.cluster, COPY)?.into_iter().filter(|shard| shard.node == node);
-        self.moved =
+        let partitions =
             node_shards.flat_map(|shard| shard.partitions).map(|(_, number)| number).collect();
-        self.cluster().member(node)
-    }
-
-    fn takeover(&self, kill: i64) -> Option<Duration> {
-        self.live.takeover_of(kill, &self.moved)
+        Ok(Victim { node: self.cluster().member(node)?, partitions })
     }
 
     fn stop_load(&mut self) -> Result<String> {
@@ -110,6 +103,11 @@ impl Demo for CopyDemo {
             .map(ProofSummary::from)
     }
 
+    fn samples(&self) -> Result<Vec<String>> {
+        let records = Reader::until_end(&self.target, &[TOPIC])?;
+        records.take(SAMPLES).map(|record| Ok(describe(&record?))).collect()
+    }
+
     fn keep(self) -> Result<()> {
         let Self { cluster, source, target, .. } = self;
         let endpoints = cluster.endpoints.join(",");
@@ -118,4 +116,11 @@ impl Demo for CopyDemo {
         detached.stop_first(pid, folder);
         detached.announce(&endpoints)
     }
+}
+
+fn describe(record: &Record) -> String {
+    let Record { topic, partition, offset, timestamp, key, .. } = record;
+    let key = String::from_utf8_lossy(key.as_deref().unwrap_or_default());
+    let value = record.text();
+    format!("{topic}-{partition}  offset={offset}  timestamp={timestamp}  key={key}  value={value}")
 }

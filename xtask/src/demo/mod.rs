@@ -1,16 +1,19 @@
 //! `cargo x demo`: starts a cluster, runs a task under load, kills a node and verifies exactly-once
 //! delivery.
 
+use std::collections::BTreeSet;
 use std::process::ExitCode;
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{fs, thread};
 
 use anyhow::{Context, Result, ensure};
 use clap::{Args, ValueEnum};
 use serde_json::Value;
-use tidewire_testbed::cluster::{Cluster, Member};
+use tidewire_testbed::cluster::{Cluster, ClusterOptions, Member};
 use tidewire_testbed::live::{self, LatencyMonitor};
 use tidewire_testbed::process::{self, Signal};
+use tidewire_testbed::scratch;
+use tidewire_testbed::wait::{self, Condition};
 
 mod copies;
 mod postgres;
@@ -20,7 +23,8 @@ use copies::CopyDemo;
 use postgres::CdcDemo;
 use report::{DemoResult, ProofSummary};
 
-use crate::screen;
+use crate::prerequisites::{self, BUILD, SERVERS};
+use crate::{cargo, downloads, logs, screen};
 
 #[derive(Args)]
 pub(crate) struct DemoArguments {
@@ -48,17 +52,23 @@ enum Kind {
     Both,
 }
 
-/// How long a takeover may take before the demo gives up.
-const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(60);
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(120);
+/// How many records the demo shows.
+const SAMPLES: usize = 4;
+
+/// The node that is killed.
+struct Victim {
+    node: Member,
+    /// The target partitions that it writes.
+    partitions: BTreeSet<u32>,
+}
 
 /// A demo of one task kind, running under load.
 trait Demo: Sized {
     /// `postgres` or `kafka`.
     const KIND: &'static str;
 
-    /// Downloads, builds and starts everything, including the workload.
-    fn start() -> Result<Self>;
+    /// Starts everything, including the workload.
+    fn start(options: ClusterOptions) -> Result<Self>;
 
     fn cluster(&self) -> &Cluster;
     fn task(&self) -> &'static str;
@@ -71,16 +81,16 @@ trait Demo: Sized {
     fn written(&self) -> (&'static str, u64);
 
     /// Chooses the node to kill.
-    fn victim(&mut self) -> Result<Member>;
-
-    /// Returns the time from the kill to the first record from the new owner.
-    fn takeover(&self, kill: i64) -> Option<Duration>;
+    fn victim(&self) -> Result<Victim>;
 
     /// Stops the workload and returns its line for the report.
     fn stop_load(&mut self) -> Result<String>;
 
     /// Compares source and target. The task must have caught up.
     fn prove(&mut self) -> Result<ProofSummary>;
+
+    /// Describes [`SAMPLES`] records of the target topic.
+    fn samples(&self) -> Result<Vec<String>>;
 
     /// Leaves everything running.
     fn keep(self) -> Result<()>;
@@ -89,20 +99,39 @@ trait Demo: Sized {
 pub(crate) fn run(arguments: &DemoArguments) -> Result<ExitCode> {
     let both = arguments.kind == Kind::Both;
     ensure!(!(both && arguments.keep), "--keep requires --kind postgres or --kind kafka");
+    prerequisites::require(&[BUILD, SERVERS])?;
+
+    let logs = logs::create("demo")?;
+    scratch::keep_logs_in(&logs);
+    let result = run_kinds(arguments);
+    if matches!(result, Ok(true)) {
+        fs::remove_dir_all(&logs)?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    screen::note(&format!("\nThe servers' logs are in {}", logs.display()));
+    result.map(|_| ExitCode::FAILURE)
+}
+
+/// Returns whether verification passed.
+fn run_kinds(arguments: &DemoArguments) -> Result<bool> {
+    downloads::default_servers()?;
+    let binary = cargo::build_binary(cargo::Profile::Demo)?;
+    let options = ClusterOptions { binary: Some(binary), ..ClusterOptions::default() };
+
     let mut passed = true;
     if arguments.kind != Kind::Kafka {
-        passed &= run_demo::<CdcDemo>(arguments)?;
+        passed &= run_demo::<CdcDemo>(arguments, options.clone())?;
     }
     if arguments.kind != Kind::Postgres {
-        passed &= run_demo::<CopyDemo>(arguments)?;
+        passed &= run_demo::<CopyDemo>(arguments, options)?;
     }
-    Ok(if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(passed)
 }
 
 /// Runs the demo of one task kind. Returns whether verification passed.
-fn run_demo<P: Demo>(arguments: &DemoArguments) -> Result<bool> {
+fn run_demo<D: Demo>(arguments: &DemoArguments, options: ClusterOptions) -> Result<bool> {
     let start = Instant::now();
-    let mut demo = P::start()?;
+    let mut demo = D::start(options)?;
     screen::note(&format!(
         "\n  {} coordinators, {} nodes; task {}: {}",
         demo.cluster().coordinators().len(),
@@ -110,29 +139,14 @@ fn run_demo<P: Demo>(arguments: &DemoArguments) -> Result<bool> {
         demo.task(),
         demo.title(),
     ));
-    let before = Duration::from_secs(arguments.seconds / 2);
-    show_progress(&demo, before)?;
-    let killed = demo.victim()?;
-    ensure!(demo.live().received() > 0, "no record arrived: {}", error(&demo));
-    let delay = demo.live().median_delay();
-    screen::note(&format!("\n  kill -9 {} (pid {}), the owner", killed.name, killed.pid));
-    let kill = live::now_micros();
-    process::signal(killed.pid, Signal::KILL)?;
-    show_progress(&demo, Duration::from_secs(arguments.seconds) - before)?;
-    let takeover = wait_takeover(&demo, kill, &killed)?;
-    let load = demo.stop_load()?;
-    let caught_up = || demo.cluster().wait(demo.task(), "caught-up", CATCH_UP_TIMEOUT);
-    screen::step("let the task catch up", caught_up).with_context(|| error(&demo))?;
-    let proof = screen::step("read everything back and compare", || demo.prove())?;
-    let seconds = start.elapsed().as_secs();
-    let console = arguments.keep.then(|| demo.cluster().console.clone());
-    let result =
-        DemoResult { kind: P::KIND, load, killed, takeover, delay, proof, seconds, console };
+
+    let result = kill_and_verify(&mut demo, arguments, start).inspect_err(|_| show_task(&demo))?;
     if arguments.json {
         screen::result(report::json(&result))?;
     } else {
         screen::result(report::text(&result))?;
     }
+
     if let Some(console) = &result.console {
         demo.keep()?;
         screen::note(&format!("  open the console at {console}"));
@@ -140,11 +154,65 @@ fn run_demo<P: Demo>(arguments: &DemoArguments) -> Result<bool> {
     Ok(result.proof.passed)
 }
 
-/// Describes the task's phase and error, for error messages.
-fn error(demo: &impl Demo) -> String {
-    let status = demo.cluster().task(demo.task()).unwrap_or_default();
-    let part = |name| status.get(name).map_or_else(String::new, Value::to_string);
-    format!("task {} is {} with error {}", demo.task(), part("phase"), part("error"))
+fn kill_and_verify<D: Demo>(
+    demo: &mut D,
+    arguments: &DemoArguments,
+    start: Instant,
+) -> Result<DemoResult> {
+    let half = Duration::from_secs(arguments.seconds) / 2;
+    wait_for(demo, "the consumer receives a record", || demo.live().received() > 0)?;
+    show_progress(demo, half)?;
+
+    let delay = demo.live().median_delay();
+    let victim = wait_for(demo, "the task has an owner", || demo.victim().map(Some))?;
+    let Victim { node: killed, partitions } = victim;
+    screen::note(&format!("\n  kill -9 {} (pid {}), the owner", killed.name, killed.pid));
+    process::signal(killed.pid, Signal::KILL)?;
+    let kill = live::now_micros();
+    show_progress(demo, half)?;
+
+    wait_for(demo, "another node takes over", || has_failed_over(demo, &killed.name))?;
+    wait_for(demo, "delivery resumes", || demo.live().has_record_after(kill, &partitions))?;
+    let takeover =
+        demo.live().takeover(kill, &partitions).context("no record followed the kill")?;
+    screen::note(&format!("  delivery resumed after {} ms", takeover.as_millis()));
+
+    let load = demo.stop_load()?;
+    let catch_up = || demo.cluster().wait(demo.task(), "caught-up", wait::TIMEOUT);
+    screen::step("let the task catch up", catch_up)?;
+    let proof = screen::step("read everything back and compare", || demo.prove())?;
+    Ok(DemoResult {
+        kind: D::KIND,
+        samples: demo.samples()?,
+        seconds: start.elapsed().as_secs(),
+        console: arguments.keep.then(|| demo.cluster().console.clone()),
+        load,
+        killed,
+        takeover,
+        delay,
+        proof,
+    })
+}
+
+/// Like [`wait::until`], but ends with the consumer's error as soon as it has one.
+fn wait_for<C: Condition>(
+    demo: &impl Demo,
+    what: &str,
+    mut poll: impl FnMut() -> C,
+) -> Result<C::Value> {
+    wait::until(what, || match demo.live().check() {
+        Ok(()) => poll().into_result().map(|value| Some(Ok(value))),
+        Err(error) => Ok(Some(Err(error))),
+    })?
+}
+
+/// Prints the task's status and log, which explain most failures.
+fn show_task(demo: &impl Demo) {
+    for verb in ["get", "logs"] {
+        let output = demo.cluster().cli_ok(&["task", verb, demo.task()]);
+        let output = output.unwrap_or_else(|error| format!("{error:#}"));
+        screen::note(&format!("\n$ tidewire task {verb} {}\n{output}", demo.task()));
+    }
 }
 
 /// Prints progress every second for `time`.
@@ -153,8 +221,10 @@ fn show_progress(demo: &impl Demo, time: Duration) -> Result<()> {
     while Instant::now() < end {
         thread::sleep(Duration::from_secs(1).min(end.saturating_duration_since(Instant::now())));
         let owner = demo.cluster().owner(demo.task());
-        let owner = owner.map_or_else(|_| "none".to_owned(), |owner| owner.name);
-        let (live, (what, written)) = (demo.live(), demo.written());
+        let owner = owner.map_or_else(|_| "-".to_owned(), |owner| owner.name);
+        let (what, written) = demo.written();
+        let live = demo.live();
+        live.check()?;
         screen::note(&format!(
             "  {what} written {written:>8}   records received {:>8}   delay {:>6}   owner {owner}",
             live.received(),
@@ -165,28 +235,11 @@ fn show_progress(demo: &impl Demo, time: Duration) -> Result<()> {
     Ok(())
 }
 
-/// Waits for the first record of the new owner; returns how long after the kill it was received.
-fn wait_takeover(demo: &impl Demo, kill: i64, killed: &Member) -> Result<Duration> {
-    let end = Instant::now() + TAKEOVER_TIMEOUT;
-    loop {
-        if has_failed_over(demo, &killed.name)
-            && let Some(takeover) = demo.takeover(kill)
-        {
-            screen::note(&format!("  delivery resumed after {} ms", takeover.as_millis()));
-            return Ok(takeover);
-        }
-        ensure!(Instant::now() < end, "no takeover in {TAKEOVER_TIMEOUT:?}: {}", error(demo));
-        thread::sleep(Duration::from_millis(100));
-    }
-}
-
 /// Returns whether every shard has an owner other than `node`.
-fn has_failed_over(demo: &impl Demo, node: &str) -> bool {
-    let task = demo.cluster().task(demo.task()).unwrap_or_default();
-    let shards = task.get("shards").and_then(Value::as_array);
-    let elsewhere = |shard: &Value| {
-        let owner = shard.get("node").and_then(Value::as_str).unwrap_or_default();
-        !owner.is_empty() && owner != node
-    };
-    shards.is_some_and(|shards| !shards.is_empty() && shards.iter().all(elsewhere))
+fn has_failed_over(demo: &impl Demo, node: &str) -> Result<bool> {
+    let task = demo.cluster().task(demo.task())?;
+    let shards = task["shards"].as_array().context("the task has no shards")?;
+    let is_elsewhere =
+        |shard: &Value| shard["node"].as_str().is_some_and(|it| !["", node].contains(&it));
+    Ok(!shards.is_empty() && shards.iter().all(is_elsewhere))
 }

@@ -1,25 +1,26 @@
 //! The PostgreSQL CDC demo, which delivers existing rows and then a transactional workload on three
 //! tables to one topic.
 
+use std::collections::BTreeMap;
 use std::thread;
-use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
-use tidewire_testbed::cluster::{Cluster, ClusterOptions, Member};
+use tidewire_testbed::cluster::{Cluster, ClusterOptions};
 use tidewire_testbed::document::Document;
 use tidewire_testbed::live::LatencyMonitor;
-use tidewire_testbed::oracle::dts_avro::DtsAvro;
+use tidewire_testbed::oracle::dts_avro::{DeliveredChange, DtsAvro};
 use tidewire_testbed::oracle::expected::keys;
 use tidewire_testbed::oracle::fold::Fold;
-use tidewire_testbed::oracle::{Format, OracleSlot, prove};
+use tidewire_testbed::oracle::{Datum, Format, OracleSlot, prove};
 use tidewire_testbed::reader::{Reader, Record};
 use tidewire_testbed::servers::{Kafka, KafkaOptions, Postgres, PostgresOptions};
+use tidewire_testbed::wait::TIMEOUT;
 use tidewire_testbed::workload::{self, TABLES, Workload, WorkloadOptions};
 
-use super::Demo;
 use super::report::ProofSummary;
+use super::{Demo, SAMPLES, Victim};
+use crate::screen;
 use crate::servers::DetachedServers;
-use crate::{cargo, checks, screen};
 
 const TASK: &str = "orders";
 /// The topic of all three tables.
@@ -27,7 +28,6 @@ const TOPIC: &str = "shop";
 const PARTITIONS: u32 = 4;
 /// The number of rows that exist before the task starts. The workload does not use their IDs.
 const EXISTING_ROWS: i64 = 500;
-const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The running servers, task and workload.
 pub(super) struct CdcDemo {
@@ -43,18 +43,14 @@ pub(super) struct CdcDemo {
 impl Demo for CdcDemo {
     const KIND: &'static str = "postgres";
 
-    fn start() -> Result<Self> {
-        screen::step("fetch PostgreSQL and Kafka (once)", checks::fetch_servers)?;
-        let binary = cargo::build_binary(cargo::Profile::Demo)?;
+    fn start(options: ClusterOptions) -> Result<Self> {
         let (postgres, kafka) = screen::step("start PostgreSQL and Kafka", || {
             let kafka = thread::spawn(|| Kafka::start(KafkaOptions::default()));
             let postgres = Postgres::start(PostgresOptions::default())?;
             let kafka = kafka.join().map_err(|_| anyhow!("Kafka startup panicked"))??;
             Ok((postgres, kafka))
         })?;
-        let cluster = screen::step("start 3 coordinators and 2 nodes", || {
-            Cluster::start(ClusterOptions { binary: Some(binary), ..ClusterOptions::default() })
-        })?;
+        let cluster = screen::step("start 3 coordinators and 2 nodes", || Cluster::start(options))?;
         let expected = screen::step("create tables, topic and task", || {
             let mut client = postgres.connect()?;
             workload::create_tables(&mut client)?;
@@ -67,7 +63,7 @@ impl Demo for CdcDemo {
             Ok(expected)
         })?;
         screen::step(&format!("deliver {EXISTING_ROWS} existing rows"), || {
-            cluster.wait(TASK, "caught-up", SNAPSHOT_TIMEOUT)
+            cluster.wait(TASK, "caught-up", TIMEOUT)
         })?;
         let live = LatencyMonitor::start(&kafka, &[TOPIC])?;
         let load = Some(Workload::start(postgres.address(), &WorkloadOptions::default())?);
@@ -94,12 +90,8 @@ impl Demo for CdcDemo {
         ("rows", self.load.as_ref().map_or(0, |load| load.written().rows))
     }
 
-    fn victim(&mut self) -> Result<Member> {
-        self.cluster.owner(TASK)
-    }
-
-    fn takeover(&self, kill: i64) -> Option<Duration> {
-        self.live.takeover(kill)
+    fn victim(&self) -> Result<Victim> {
+        Ok(Victim { node: self.cluster.owner(TASK)?, partitions: (0..PARTITIONS).collect() })
     }
 
     fn stop_load(&mut self) -> Result<String> {
@@ -127,6 +119,25 @@ impl Demo for CdcDemo {
         prove(&changes, &keys, Format::DtsAvro, PARTITIONS, records).map(ProofSummary::from)
     }
 
+    /// Shows an existing row, an insert, an update and a delete of `orders`.
+    fn samples(&self) -> Result<Vec<String>> {
+        let avro = DtsAvro::new()?;
+        let decoder = avro.decoder()?;
+        let mut samples = BTreeMap::new();
+        for record in Reader::until_end(&self.kafka, &[TOPIC])? {
+            let change = decoder.decode(&record?.value.unwrap_or_default())?;
+            if change.object.last().is_some_and(|table| table == "orders") {
+                samples
+                    .entry((change.xid != 0, change.operation))
+                    .or_insert_with(|| describe(&change));
+            }
+            if samples.len() == SAMPLES {
+                break;
+            }
+        }
+        Ok(samples.into_values().collect())
+    }
+
     fn keep(self) -> Result<()> {
         let Self { cluster, postgres, kafka, expected: truth, .. } = self;
         // An unconsumed slot would retain WAL indefinitely.
@@ -137,4 +148,18 @@ impl Demo for CdcDemo {
         detached.stop_first(pid, folder);
         detached.announce(&endpoints)
     }
+}
+
+/// Formats a change with its first three columns.
+fn describe(change: &DeliveredChange) -> String {
+    let operation = match change.xid {
+        0 => "Snapshot".to_owned(),
+        _ => format!("{:?}", change.operation),
+    };
+    let row = change.after.as_ref().or(change.before.as_ref());
+    let columns = row.into_iter().flatten().take(3).filter_map(|(name, value)| match value {
+        Datum::Text(text) => Some(format!("  {name}={text}")),
+        _ => None,
+    });
+    format!("{operation:<8}  {}{}", change.object.join("."), String::from_iter(columns))
 }

@@ -11,6 +11,8 @@ pub(crate) struct DemoResult {
     pub(crate) kind: &'static str,
     /// The report line that summarizes the workload.
     pub(crate) load: String,
+    /// Some records of the target topic, decoded.
+    pub(crate) samples: Vec<String>,
     pub(crate) killed: Member,
     pub(crate) takeover: Duration,
     /// Median latency from commit to receipt before the kill.
@@ -91,13 +93,14 @@ pub(crate) fn json(demo: &DemoResult) -> Value {
 /// Formats the result as text.
 pub(crate) fn text(demo: &DemoResult) -> String {
     let proof = demo.proof.details.replace('\n', "\n  ");
+    let samples = demo.samples.join("\n    ");
     let verdict = if demo.proof.passed {
         "No records were lost, duplicated or reordered."
     } else {
         "Verification FAILED."
     };
     format!(
-        "\n  {}\n\n  {}\n  {proof}\n\n  \
+        "\n  Some of the records in Kafka:\n\n    {samples}\n\n  {}\n\n  {}\n  {proof}\n\n  \
          killed node             {:>10}\n  \
          kill to next record     {:>10} ms\n  \
          commit to receipt, p50  {:>10} ms\n\n  {verdict}",
