@@ -11,18 +11,15 @@ permissions:
 
 jobs:
   test:
+    uses: ./.github/workflows/test.yml
+
+  tag:
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
     steps:
       - uses: actions/checkout@v5
-        with: {fetch-depth: 0}
-      - run: rustup default 1.95 && rustup component add clippy rustfmt
       - name: Check that the tag names the workspace's version
         if: github.ref_type == 'tag'
         run: grep --line-regexp --fixed-strings "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
-      # The image test runs bubblewrap without privileges, and PostgreSQL's user must reach the cache.
-      - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
-      - run: sudo --preserve-env env "PATH=$PATH" TIDEWIRE_CACHE=/var/tmp/tidewire .ci/run
 
   linux:
     strategy:
@@ -59,7 +56,7 @@ jobs:
       - run: cargo run --locked --package tidewire --features vendored -- version --client
 
   publish:
-    needs: [test, linux]
+    needs: [tag, test, linux]
     if: github.ref_type == 'tag'
     runs-on: ubuntu-24.04
     permissions:

@@ -1,0 +1,28 @@
+# Runs the static checks and the default tests. The release workflow also calls it.
+name: test
+
+on:
+  pull_request:
+  push:
+    branches: [main]
+  workflow_call:
+
+permissions:
+  contents: read
+
+jobs:
+  test:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v5
+        with: {fetch-depth: 0}
+      - run: rustup default 1.95 && rustup component add clippy rustfmt
+      # The image test runs bubblewrap without privileges, and PostgreSQL's user must reach the cache.
+      - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
+      - run: sudo --preserve-env env "PATH=$PATH" TIDEWIRE_CACHE=/var/tmp/tidewire .ci/run
+      - if: failure()
+        run: sudo chmod -R a+rX target/logs
+      - if: failure()
+        uses: actions/upload-artifact@v4
+        with: {name: logs, path: target/logs}
