@@ -64,7 +64,8 @@ impl Target {
             self.endpoints = fallback.endpoints;
         }
         if !self.has_token() {
-            (self.token, self.token_file) = (fallback.token, fallback.token_file);
+            self.token = fallback.token;
+            self.token_file = fallback.token_file;
         }
         Self {
             ca: self.ca.or(fallback.ca),

@@ -108,7 +108,8 @@ impl fmt::Display for Chart {
         let mut svg = String::new();
         let hovers = self.draw(&mut svg).map_err(|_| fmt::Error)?;
         f.write_str(svg.trim_end().trim_end_matches("</svg>"))?;
-        let (mut previous, (width, height)) = (0, SIZE);
+        let mut previous = 0;
+        let (width, height) = SIZE;
         for Hover { x, y, label } in hovers {
             // Each area covers the end of the one before, from halfway between their points.
             let left = std::mem::replace(&mut previous, x).midpoint(x).max(x - 30);

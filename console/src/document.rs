@@ -108,7 +108,8 @@ impl Document {
     /// Returns the document without the keys that do not apply with the values of their siblings, such
     /// as the Debezium options of another format. Drafts keep those, because the user may switch back.
     pub(crate) fn pruned(&self) -> Self {
-        let (mut pruned, mut sections) = (self.clone(), vec![String::new()]);
+        let mut pruned = self.clone();
+        let mut sections = vec![String::new()];
         while let Some(section) = sections.pop() {
             for key in
                 self.get(&section).and_then(Value::as_object).into_iter().flat_map(|it| it.keys())

@@ -75,12 +75,14 @@ pub(crate) async fn join_or_create(
         )
         .remedy("use --bootstrap for a new cluster, or --join ADDRESS of a running coordinator"));
     }
-    let (started, wait) = (Instant::now(), config.effective_bootstrap_wait());
+    let started = Instant::now();
+    let wait = config.effective_bootstrap_wait();
     if first && !wait.is_zero() {
         tracing::info!(?wait, "checking for an existing cluster before creating one");
     }
     for round in 0_u64.. {
-        let (mut without_cluster, mut errors) = (Vec::new(), Vec::new());
+        let mut without_cluster = Vec::new();
+        let mut errors = Vec::new();
         for other in &others {
             match try_join(config, address, other, dialer).await? {
                 JoinOutcome::Admitted(identity) => return Ok((identity, version::OLDEST)),

@@ -53,7 +53,8 @@ impl Vault {
     /// # Errors
     /// Fails if either is invalid.
     pub(crate) fn for_config(config: &Config) -> Result<Self, Fault> {
-        let (files, variables) = (config.allow_files.as_deref(), config.allow_env.as_deref());
+        let files = config.allow_files.as_deref();
+        let variables = config.allow_env.as_deref();
         let allow_list = AllowList::new(files, variables, config.tls.is_some())?
             .excluding(config.private_files());
         Ok(Self {

@@ -43,7 +43,8 @@ impl Node {
     /// # Errors
     /// If the allow-list is invalid.
     pub fn new(config: NodeConfig, private_files: Vec<PathBuf>) -> Result<Self, Fault> {
-        let (files, variables) = (config.allow_files.as_deref(), config.allow_env.as_deref());
+        let files = config.allow_files.as_deref();
+        let variables = config.allow_env.as_deref();
         let allowed = AllowList::new(files, variables, config.tls.is_some())?
             .with_cloud_identity(config.allow_cloud_identity)
             .excluding(config.tls.iter().map(|tls| tls.key.clone()))
@@ -84,9 +85,12 @@ async fn run(config: NodeConfig, shutdown: BoxFuture<'_, ()>) -> Result<(), Faul
     let (commands, command_rx) = mpsc::channel(COMMAND_CAPACITY);
     let (events, outbox) = mpsc::channel(OUTBOX_CAPACITY);
     let (cluster, cluster_rx) = watch::channel(None);
-    let (leaving, ended) = (CancellationToken::new(), CancellationToken::new());
-    let (board, leader) = (ReportBoard::default(), Leader::new(dialer.clone()));
-    let (instance, lease) = (rand::rng().random(), Lease::default());
+    let leaving = CancellationToken::new();
+    let ended = CancellationToken::new();
+    let board = ReportBoard::default();
+    let leader = Leader::new(dialer.clone());
+    let instance = rand::rng().random();
+    let lease = Lease::default();
     let _http = crate::metrics::listen(&config, &dialer, &board, &lease, &leaving).await?;
     let log = TaskLog::new();
     let context = NodeContext {
@@ -135,8 +139,8 @@ async fn drain_on_signal(
     let listen = |kind| {
         signal(kind).map_err(|error| Fault::new(FaultKind::Internal, "signal handler", error))
     };
-    let (mut terminate, mut interrupt) =
-        (listen(SignalKind::terminate())?, listen(SignalKind::interrupt())?);
+    let mut terminate = listen(SignalKind::terminate())?;
+    let mut interrupt = listen(SignalKind::interrupt())?;
     tokio::select! {
         // A signal that also caused `shutdown` must not count as the second one.
         biased;

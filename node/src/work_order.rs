@@ -84,7 +84,8 @@ pub(crate) async fn run(
             translate(cluster.clone(), order).await.map(Outcome::Translate)
         }
         Some(Work::Failback(order)) => {
-            let (cluster, log) = (cluster.clone(), log.clone());
+            let cluster = cluster.clone();
+            let log = log.clone();
             blocking(move || failback::run(&cluster, &log, order)).await.map(Outcome::Failback)
         }
         Some(Work::Drill(order)) => drills.run(cluster, order).await.map(Outcome::Drill),

@@ -10,7 +10,8 @@ use crate::output::cluster::{ClusterView, cluster_table};
 use crate::output::{Format, print};
 
 pub(super) async fn run(command: ClusterCommand, common: &Common) -> Result<(), Failure> {
-    let (client, format) = (|| connect::client(common), common.output);
+    let client = || connect::client(common);
+    let format = common.output;
     match command {
         ClusterCommand::Setup(command) => setup::run(command, common).await,
         ClusterCommand::Status => show_status(&client()?, format).await,
@@ -31,7 +32,8 @@ async fn finalize_upgrade(client: &Client, format: Format) -> Result<(), Failure
         }
         response => response?,
     };
-    let (version, raised) = (response.cluster_version, response.raised);
+    let version = response.cluster_version;
+    let raised = response.raised;
     let view = serde_json::json!({"clusterVersion": version, "raised": raised});
     let verb = if raised { "raised to" } else { "is already" };
     print(format, &view, |_| format!("cluster version {verb} {version}"))

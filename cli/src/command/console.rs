@@ -47,7 +47,8 @@ pub(super) async fn bind_local(
 /// Binds a console for `target`. It gets none of the target's credentials, which every visitor would
 /// share.
 async fn bind(settings: Settings, target: &Target) -> Result<Console, Failure> {
-    let (endpoints, ca) = (target.endpoints.clone(), target.ca.clone());
+    let endpoints = target.endpoints.clone();
+    let ca = target.ca.clone();
     let anonymous = Target { endpoints, ca, ..Target::default() };
     Console::bind(settings, connect::without_token(&anonymous, "console", None)?).await
 }

@@ -71,7 +71,9 @@ async fn get(client: &Client, id: &str) -> Result<DrillView, Failure> {
 /// Shows each stage until the drill has finished, then prints the report.
 async fn follow(client: &Client, mut drill: DrillView, format: Format) -> Result<(), Failure> {
     let deadline = client.with_default_timeout(WAIT_TIMEOUT).deadline();
-    let (id, mut shown, mut answered) = (drill.id.clone(), String::new(), Instant::now());
+    let id = drill.id.clone();
+    let mut shown = String::new();
+    let mut answered = Instant::now();
     let object = format!("drill {id}");
     let remedy = Remedy::run(
         "the drill continues; follow it on any coordinator",
@@ -88,7 +90,10 @@ async fn follow(client: &Client, mut drill: DrillView, format: Format) -> Result
         }
         tokio::time::sleep(POLL_INTERVAL).await;
         match get(client, &id).await {
-            Ok(latest) => (drill, answered) = (latest, Instant::now()),
+            Ok(latest) => {
+                drill = latest;
+                answered = Instant::now();
+            }
             Err(error)
                 if error.exit == Exit::Unreachable && answered.elapsed() < RESTART_TIMEOUT => {}
             Err(error) => return Err(error.remedy(remedy)),

@@ -48,7 +48,8 @@ pub(super) async fn run(
 }
 
 async fn add(client: &Client, args: &AddMemberArgs, format: Format) -> Result<(), Failure> {
-    let (name, object) = (args.name.as_str(), format!("coordinator {}", args.name));
+    let name = args.name.as_str();
+    let object = format!("coordinator {}", args.name);
     let address = args.address.trim_start_matches("http://").trim_start_matches("https://");
     let address = address.trim_end_matches('/');
     let request = pb::AddMemberRequest { name: name.to_owned(), address: address.to_owned() };

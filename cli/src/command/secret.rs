@@ -77,7 +77,8 @@ async fn list(client: &Client, format: Format) -> Result<(), Failure> {
 async fn reseal(client: &Client, format: Format) -> Result<(), Failure> {
     let response =
         client.call("secrets", ResealSecretsRequest {}, Recovery::reseal_secrets).await?;
-    let (key, resealed) = (response.key_id, response.resealed);
+    let key = response.key_id;
+    let resealed = response.resealed;
     print(format, &json!({"keyId": key, "resealed": resealed}), |_| {
         format!(
             "all secrets are sealed with key {key}, the first in the key file ({resealed} resealed)"

@@ -43,8 +43,8 @@ async fn create_join_token(
 ) -> Result<(), Failure> {
     let request = CreateJoinTokenRequest { role: role.to_string(), ttl_ms: ttl.0 };
     let created = client.call_once("join token", request, Enrollment::create_join_token).await?;
-    let (name, token) =
-        (created.name, join_token::encode(&created.ca_fingerprint, &created.secret));
+    let name = created.name;
+    let token = join_token::encode(&created.ca_fingerprint, &created.secret);
     let expires = Timestamp::from_millisecond(created.expires_at_ms).ok();
     let view =
         json!({"name": name, "role": role.to_string(), "token": token, "expiresAt": expires});

@@ -194,7 +194,8 @@ async fn describe(client: &Client, name: &TaskName, format: Format) -> Result<()
     let spec: TaskSpec = required("spec", task.spec.clone())?;
     let document = Explained::new(&spec).yaml();
     let document = document.map_err(|error| Failure::failed(object_name(name), error))?;
-    let (view, history) = (TaskView::try_from(task)?, history(client, name).await?);
+    let view = TaskView::try_from(task)?;
+    let history = history(client, name).await?;
     print(format, &view, |wide| {
         let parts = [
             Some(task_table(&view, wide)),

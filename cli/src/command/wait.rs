@@ -276,7 +276,9 @@ pub(super) fn precheck_failed(object: &str, report: &PrecheckReport) -> Failure 
         return failure(format!("{}: {}", item.found, item.message)).remedy(&item.remedy);
     }
     let causes = failed.iter().map(|item| {
-        let (name, message, found) = (&item.name, &item.message, &item.found);
+        let name = &item.name;
+        let message = &item.message;
+        let found = &item.found;
         let what = match found.contains('\n') {
             false => format!(", found {found}: {message}"),
             true => format!(": {message}\n{found}"),

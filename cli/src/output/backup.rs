@@ -34,7 +34,8 @@ impl<'a> BackupView<'a> {
     }
 
     pub(crate) fn text(&self) -> String {
-        let (Self { file, cluster_id, key_id, .. }, size) = (self, size(self.bytes));
+        let Self { file, cluster_id, key_id, .. } = self;
+        let size = size(self.bytes);
         format!("cluster {cluster_id} backed up to {file} ({size}); a restore needs key {key_id}")
     }
 }

@@ -131,7 +131,8 @@ fn security_warnings(members: &[MemberView]) -> Vec<String> {
 
 pub(crate) fn quorum_summary(members: &[MemberView]) -> String {
     let voters = members.iter().filter(|member| member.is_voter());
-    let (all, healthy) = (voters.clone().count(), voters.filter(|it| it.healthy).count());
+    let all = voters.clone().count();
+    let healthy = voters.filter(|it| it.healthy).count();
     format!("{healthy} of {all} voters healthy; the quorum is {}", all / 2 + 1)
 }
 

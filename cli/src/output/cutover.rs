@@ -80,7 +80,8 @@ impl<'a> CutoverView<'a> {
         };
         let finding = |it: &'a pb::Finding| {
             let fault = it.fault.as_ref()?;
-            let (message, remedy) = (format!("{} {}", fault.object, fault.message), &fault.remedy);
+            let message = format!("{} {}", fault.object, fault.message);
+            let remedy = &fault.remedy;
             Some(FindingView {
                 name: &it.name,
                 message,

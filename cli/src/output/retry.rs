@@ -36,7 +36,9 @@ impl RetryView {
     /// Renders the retry state as text.
     pub(super) fn lines(&self, shard: &str) -> String {
         let at = |time: &Option<String>| time.clone().unwrap_or_else(|| "-".to_owned());
-        let (since, until, next) = (at(&self.since), at(&self.until), at(&self.next_attempt));
+        let since = at(&self.since);
+        let until = at(&self.until);
+        let next = at(&self.next_attempt);
         let why = self.error.as_ref().map_or_else(String::new, |fault| format!("\n  why: {fault}"));
         format!("retrying: shard {shard} since {since}, next attempt {next}, fails at {until}{why}")
     }

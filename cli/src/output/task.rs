@@ -196,7 +196,8 @@ impl TryFrom<pb::Task> for TaskView {
         let budget =
             spec.as_ref().and_then(TaskSpec::as_postgres).map(|task| task.source.wal_budget);
         let budget = budget.unwrap_or_default();
-        let (retained, totals) = (wal_retained_bytes(&task), totals(&task));
+        let retained = wal_retained_bytes(&task);
+        let totals = totals(&task);
         let precheck: Option<PrecheckReport> = optional("task.precheck", task.precheck.clone())?;
         let modification = task.modification.clone().map(|it| {
             let refused: Option<PrecheckReport> = optional("task.modification", it.refused)?;

@@ -138,7 +138,8 @@ pub(crate) fn take_over(
     takeover: Takeover<'_>,
 ) -> Result<(), Fault> {
     let Takeover { offsets, is_dry_run, document, report } = takeover;
-    let (from, to) = (&task.source, &task.target);
+    let from = &task.source;
+    let to = &task.target;
     let source = Topics::new(&Settings::source(
         &from.brokers,
         &from.security,

@@ -138,7 +138,8 @@ fn activity_in_topic(name: &str, worker: &Worker, topics: &Topics) -> Result<Opt
 
 /// Returns `None` if the topic does not exist.
 fn read_topic(topics: &Topics, topic: &str) -> Result<Option<Entries>, Fault> {
-    let (logs, mut entries) = (topics.ranges(|name| name == topic)?, Entries::new());
+    let logs = topics.ranges(|name| name == topic)?;
+    let mut entries = Entries::new();
     topics.read(&logs, READ_TIMEOUT, |_, record| {
         let key = record.key.unwrap_or_default().to_vec();
         match record.value {
@@ -168,7 +169,8 @@ fn read_file(path: &str) -> Result<Option<Entries>, Fault> {
 fn java_map(file: File) -> Option<Entries> {
     let content = jaded::Parser::new(BufReader::new(file)).ok()?.read().ok()?;
     let mut map = content.value()?.object_data()?.get_annotation(0)?;
-    let (_capacity, size) = (map.read_i32().ok()?, map.read_i32().ok()?);
+    let _capacity = map.read_i32().ok()?;
+    let size = map.read_i32().ok()?;
     let mut bytes = || {
         let items = map.read_object().ok()?.primitive_array().unwrap_or_default();
         items

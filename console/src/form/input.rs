@@ -144,7 +144,8 @@ fn text_of(value: &Value) -> String {
 /// Splits a list at commas, including full-width ones, except inside double quotes and the brackets of a
 /// regular expression.
 fn entries(text: &str) -> Vec<&str> {
-    let (mut is_quoted, mut depth) = (false, 0_usize);
+    let mut is_quoted = false;
+    let mut depth = 0_usize;
     let is_separator = |c| {
         is_quoted ^= c == '"';
         match c {

@@ -132,8 +132,8 @@ impl Group {
 pub(crate) fn lock(mut groups: Vec<Group>, immutable: &[String]) -> Vec<Group> {
     for field in groups.iter_mut().flat_map(|group| &mut group.fields) {
         if immutable.iter().any(|key| is_within(&field.path, key)) {
-            (field.control, field.help) =
-                (Control::Fixed, Some("Cannot change after the task has run."));
+            field.control = Control::Fixed;
+            field.help = Some("Cannot change after the task has run.");
         }
     }
     groups

@@ -60,7 +60,8 @@ pub(crate) async fn edit_rule(cx: Arc<Context>) -> Page {
     cx.require("ApplyTask")?;
     let task = Status::fetch(&cx, cx.params.get("task")).await?;
     let mut document = Document::of(&task.spec()?);
-    let (rules, rule) = (document.list("alerts"), cx.params.get("rule"));
+    let rules = document.list("alerts");
+    let rule = cx.params.get("rule");
     let existing = rules.iter().position(|it| it["name"] == rule);
     let path = format!("alerts[{}]", existing.unwrap_or(rules.len()));
     let digest = digest(document.get(&path));
@@ -69,7 +70,8 @@ pub(crate) async fn edit_rule(cx: Arc<Context>) -> Page {
     }
     let channels = fetch(&cx).await?.channels.into_iter().filter_map(|it| it.channel);
     let groups = rule_fields(&path, channels.map(|it| (it.name.clone(), it.name)).collect(), &task);
-    let (mut problems, mut failure) = (Vec::new(), None);
+    let mut problems = Vec::new();
+    let mut failure = None;
     if cx.is_post {
         check_digest(&cx.params, &digest)?;
         if cx.params.has("delete") {

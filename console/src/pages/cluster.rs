@@ -43,7 +43,8 @@ pub(crate) async fn overview(cx: Arc<Context>) -> Page {
 }
 
 pub(crate) async fn change_node(cx: Arc<Context>) -> Page {
-    let (client, object) = (cx.worker(), format!("node {}", cx.name()));
+    let client = cx.worker();
+    let object = format!("node {}", cx.name());
     let request = pb::NodeRequest { request_id: request_id(), name: cx.name() };
     match cx.path.get("action") {
         "drain" => {

@@ -44,8 +44,8 @@ impl HtmlSafe for TestResult {}
 
 impl TestResult {
     pub(super) async fn of(cx: &Context, name: &str, subject: Subject) -> Self {
-        let (object, request) =
-            (format!("connection {name}"), pb::TestConnectionRequest { subject: Some(subject) });
+        let object = format!("connection {name}");
+        let request = pb::TestConnectionRequest { subject: Some(subject) };
         let response = cx.worker().call(&object, request, Admin::test_connection).await;
         Self {
             name: name.to_owned(),

@@ -28,8 +28,9 @@ pub(crate) async fn import(cx: Arc<Context>) -> Page {
     if cx.is_post {
         let optional = |name| Some(cx.params.get(name)).filter(|it| !it.is_empty());
         // References are not resolved, because they would read the console's own files.
-        let (configuration, worker, version) =
-            (cx.params.raw("configuration"), optional("worker"), optional("version"));
+        let configuration = cx.params.raw("configuration");
+        let worker = optional("worker");
+        let version = optional("version");
         let purpose = if cx.params.has("rehearse") { Purpose::Rehearsal } else { Purpose::NewTask };
         let translated = tidewire_import::import(Request {
             configuration,

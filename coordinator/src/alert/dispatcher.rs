@@ -84,7 +84,8 @@ impl Leader {
             } else {
                 (0, result.clone())
             };
-            let (at_ms, attempts) = (clock::wall_ms(), attempts + extra_attempts);
+            let at_ms = clock::wall_ms();
+            let attempts = attempts + extra_attempts;
             let push = match result {
                 Ok(()) => PushStatus::Delivered { at_ms, attempts },
                 Err(error) => PushStatus::Failed { at_ms, attempts, why: error.why },

@@ -20,7 +20,8 @@ pub(super) async fn send_to_channel(
     content: &Notification,
     pacer: &Pacer,
 ) -> Result<(), DeliveryError> {
-    let (owned_channel, content) = (channel.clone(), content.clone());
+    let owned_channel = channel.clone();
+    let content = content.clone();
     let read = tokio::task::spawn_blocking(move || Secrets::read(&owned_channel, &allowed)).await;
     let secrets =
         read.map_err(|_| DeliveryError::transient("could not read the channel's secrets"))??;

@@ -23,7 +23,8 @@ const STALE_REPORT_MS: u64 = 1_000;
 /// Adds the node's silence to the delay of a stale report and clears `caught_up` and its rate.
 fn adjust_for_silence(mut report: ShardReport, silent_ms: u64) -> ShardReport {
     if silent_ms > STALE_REPORT_MS {
-        (report.caught_up, report.records_per_second) = (false, 0.0);
+        report.caught_up = false;
+        report.records_per_second = 0.0;
         report.delay_ms = report.delay_ms.saturating_add(silent_ms);
     }
     report
@@ -42,7 +43,9 @@ fn shard(task: &Task, id: &ShardId, shard: &Shard, term: &Term, now_ms: u64) -> 
         report.set_phase(ShardPhase::Retrying);
         report.fault = term.observed.outage(id, shard, now_ms).map(Into::into);
         // The retry schedule ended with the node.
-        (report.retrying_since_ms, report.retry_until_ms, report.next_attempt_ms) = (0, 0, 0);
+        report.retrying_since_ms = 0;
+        report.retry_until_ms = 0;
+        report.next_attempt_ms = 0;
     }
     let is_cdc = task.spec().as_postgres().is_some();
     pb::Shard {
@@ -166,7 +169,8 @@ pub(crate) fn awaited_end(
 
 /// Returns what a user can do with a task in the reported `phase`.
 fn actions(state: &ClusterState, task: &Task, term: &Term, phase: Phase) -> Vec<String> {
-    let (settled, is_copy) = (settled_phase(task), task.spec().as_copy().is_some());
+    let settled = settled_phase(task);
+    let is_copy = task.spec().as_copy().is_some();
     let lifecycle = allowed_actions(settled).iter().map(|action| action.as_str());
     let others = [
         ("modify", settled != Phase::Terminated),

@@ -34,7 +34,8 @@ pub(crate) async fn import_initial_token(raft: Handle, hash: Option<TokenHash>) 
 
 /// Returns whether nothing is left to import.
 async fn try_import(raft: &Handle, hash: Option<&TokenHash>) -> bool {
-    let (state, now_ms) = (raft.state(), clock::wall_ms());
+    let state = raft.state();
+    let now_ms = clock::wall_ms();
     let Some(hash) = hash else { return true };
     let Some(token) = state.tokens().pending_import(hash, now_ms) else { return true };
     let kind = CommandKind::Token { command: TokenCommand::Import { hash: hash.clone() } };

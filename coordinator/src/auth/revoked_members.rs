@@ -33,8 +33,8 @@ pub(super) fn check(
     let state = raft.state();
     let Some(revocation) = revocation_of(state.revocations(), certificate) else { return Ok(()) };
     let at = Timestamp::from_millisecond(revocation.issued_until_ms).unwrap_or_default();
-    let (object, message) =
-        (certificate.identity.to_string(), format!("its certificate was revoked at {at:.0}"));
+    let object = certificate.identity.to_string();
+    let message = format!("its certificate was revoked at {at:.0}");
     if is_relayed {
         // The client is not at fault, and tries its next endpoint.
         return Err(error::unavailable(&object, &message, "remove it from the endpoints"));

@@ -48,7 +48,8 @@ impl Verifier {
         lookup: impl TokenLookupService,
         admin_token_hash: Option<TokenHash>,
     ) -> Self {
-        let (lookup, lookups) = (Box::new(lookup), Semaphore::new(LOOKUPS_MAX));
+        let lookup = Box::new(lookup);
+        let lookups = Semaphore::new(LOOKUPS_MAX);
         Self { context, lookup, admin_token_hash, failed_logins: Mutex::default(), lookups }
     }
 

@@ -57,7 +57,8 @@ pub(super) fn incoming(
     clients_max: usize,
 ) -> impl Stream<Item = io::Result<Connection>> {
     raise_open_file_limit(clients_max.saturating_add(PENDING_MAX + RESERVED_FILES));
-    let (slots, handshakes) = (Slots::new(clients_max), JoinSet::new());
+    let slots = Slots::new(clients_max);
+    let handshakes = JoinSet::new();
     let listener = Listener { socket, credentials, slots, handshakes, warnings: Arc::default() };
     stream::unfold(listener, |mut it| async move { Some((Ok(it.next().await), it)) })
 }
@@ -106,7 +107,8 @@ impl Listener {
                 slot.close_if_pending();
             }
         }));
-        let (credentials, warnings) = (self.credentials.clone(), Arc::clone(&self.warnings));
+        let credentials = self.credentials.clone();
+        let warnings = Arc::clone(&self.warnings);
         self.handshakes.spawn(async move {
             let handshake = tidewire_tls::accept(tcp, credentials.as_ref());
             match slot.closed.run_until_cancelled(handshake).await? {

@@ -69,7 +69,8 @@ impl Slots {
             counts.close_pending(id);
         }
         counts.last_id += 1;
-        let (id, closed) = (counts.last_id, CancellationToken::new());
+        let id = counts.last_id;
+        let closed = CancellationToken::new();
         counts.pending.insert(id, (remote, closed.clone()));
         Slot { slots: Arc::clone(self), id, pool: OnceLock::new(), closed }
     }

@@ -24,7 +24,9 @@ impl Leader {
         let Some(term) = term.as_mut() else { return };
         for pb::LogLine { serial, at_ms, task_id, shard, epoch, level, text } in lines {
             let Ok(task) = task_id.parse() else { continue };
-            let (node, shard, epoch) = (node.clone(), ShardId { task, index: shard }, Epoch(epoch));
+            let node = node.clone();
+            let shard = ShardId { task, index: shard };
+            let epoch = Epoch(epoch);
             let line = LogLine { at_ms, node, instance, serial, shard, epoch, level, text };
             term.activity.record_line(&state, line);
         }
@@ -51,7 +53,9 @@ impl Leader {
 
     /// Returns a command for each of some tasks whose tables differ from their stored summary.
     fn changed_tables(&self) -> Vec<CommandKind> {
-        let (state, now_ms, term) = (self.handle.state(), clock::now().mono_ms, self.lock());
+        let state = self.handle.state();
+        let now_ms = clock::now().mono_ms;
+        let term = self.lock();
         let is_supported = state.cluster_version() >= Feature::TABLE_SUMMARIES.version;
         let Some(term) = term.as_ref().filter(|_| is_supported) else { return Vec::new() };
         let changed = state.tasks().filter_map(|task| {

@@ -100,15 +100,16 @@ impl Access {
     }
 
     fn of_connection(verb: &'static str, mut connection: Connection) -> Self {
-        let (hosts, mut secrets) =
-            (connection.destinations(), references(connection.secrets_mut()));
+        let hosts = connection.destinations();
+        let mut secrets = references(connection.secrets_mut());
         secrets.extend(connection.node_credential());
         Self { object: format!("connection {}", connection.name), verb, hosts, secrets }
     }
 
     /// Describes a use of an alert channel. The path of a webhook's URL is secret, and is left out.
     pub(crate) fn of_channel(verb: &'static str, mut channel: Channel) -> Self {
-        let (hosts, secrets) = (vec![channel.destination()], references(channel.secrets_mut()));
+        let hosts = vec![channel.destination()];
+        let secrets = references(channel.secrets_mut());
         Self { object: format!("channel {}", channel.name), verb, hosts, secrets }
     }
 
@@ -177,10 +178,12 @@ impl Leader {
             return Ok(());
         }
         access.secrets.extend(self.vault.decrypted().iter().map(|name| format!("secret {name}")));
-        let (by, object, action) = (self.caller(), access.object.as_str(), access.action());
+        let by = self.caller();
+        let object = access.object.as_str();
+        let action = access.action();
         let key = BASE64_STANDARD.encode(Sha256::digest(format!("{by}\n{object}\n{action}")));
-        let (RecentAccesses { entries, log_lines }, now_ms) =
-            (self.recent_accesses.as_ref(), clock::mono_ms());
+        let RecentAccesses { entries, log_lines } = self.recent_accesses.as_ref();
+        let now_ms = clock::mono_ms();
         if log_lines.is_due(&key, now_ms) {
             tracing::info!(by, object, action, "access");
             log_lines.record(&key, now_ms);
@@ -219,7 +222,8 @@ impl Leader {
     /// Copies every new audit entry to this coordinator's log, where it outlives the audit log's
     /// limit. Followers do so too, because a leader may fail between committing and logging.
     pub(crate) async fn log_audit_entries(self) {
-        let (started_ms, mut states) = (clock::wall_ms(), self.handle.watch_state());
+        let started_ms = clock::wall_ms();
+        let mut states = self.handle.watch_state();
         let mut last = None;
         loop {
             let state = Arc::clone(&states.borrow_and_update());

@@ -94,7 +94,8 @@ pub(crate) fn is_member(raft: &Handle, member: &MemberName) -> bool {
 impl Leader {
     /// Returns the reports of the current members.
     pub(crate) fn certificate_reports(&self) -> BTreeMap<MemberName, Report> {
-        let (term, mut reports) = (self.handle().leader_term(), self.certificates.lock().clone());
+        let term = self.handle().leader_term();
+        let mut reports = self.certificates.lock().clone();
         reports.retain(|member, it| Some(it.term) == term && is_member(self.handle(), member));
         reports
     }
@@ -110,7 +111,8 @@ impl Leader {
         let raft = self.handle();
         let term = raft.leader_term().ok_or_else(|| error::not_leader(None))?;
         if !is_member(raft, &member) {
-            let (message, remedy) = ("is not a member of the cluster", "let it join first");
+            let message = "is not a member of the cluster";
+            let remedy = "let it join first";
             return Err(error::refused(&member.to_string(), message, remedy));
         }
         let authority = authority.load().and_then(Result::ok);
@@ -153,7 +155,8 @@ impl Leader {
         certificate: Arc<MemberCertificate>,
         expiry: Expiry,
     ) -> Result<Option<String>, Status> {
-        let (raft, name) = (self.handle(), self.handle().identity().name.clone());
+        let raft = self.handle();
+        let name = self.handle().identity().name.clone();
         let leader = raft.leader().ok_or_else(|| error::not_leader(None))?;
         if leader.name == name {
             let member = MemberName::Coordinator(tidewire_proto::convert::parsed("name", &name)?);
@@ -170,7 +173,8 @@ impl Leader {
 }
 
 async fn audit_renewal(raft: &Handle, member: &MemberName) -> Result<(), Status> {
-    let (object, action) = (member.to_string(), "renew certificate".to_owned());
+    let object = member.to_string();
+    let action = "renew certificate".to_owned();
     let kind = CommandKind::RecordAction { object, action, refused: None };
     match raft.propose(Command::internal(clock::wall_ms(), kind)).await {
         // Cluster version 1 rejects the entry, which is no reason to let a certificate expire.

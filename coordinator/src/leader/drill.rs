@@ -156,7 +156,8 @@ impl Leader {
     }
 
     async fn prepare_and_inject(&self, drill: &mut Drill) -> Result<(), DrillError> {
-        let (id, plan) = (drill.id, drill.plan.clone());
+        let id = drill.id;
+        let plan = drill.plan.clone();
         if clock::wall_ms().abs_diff(drill.started_at_ms) > START_TIMEOUT_MS {
             return Err(DrillError::Failed("the drill was interrupted".to_owned()));
         }
@@ -282,7 +283,8 @@ impl Leader {
     }
 
     fn view<T>(&self, inspect: impl FnOnce(LeaderView<'_>, &Term) -> T) -> Result<T, DrillError> {
-        let (state, term) = (self.handle.state(), self.lock());
+        let state = self.handle.state();
+        let term = self.lock();
         let term = term.as_ref().ok_or(DrillError::NotLeader)?;
         let view = LeaderView {
             state: &state,

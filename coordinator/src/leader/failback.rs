@@ -49,7 +49,8 @@ impl Leader {
         reverse: &Task,
         warnings: Vec<String>,
     ) -> Option<Vec<String>> {
-        let (forward, reverse) = (self.copy_task(forward).ok()?, self.copy_task(reverse).ok()?);
+        let forward = self.copy_task(forward).ok()?;
+        let reverse = self.copy_task(reverse).ok()?;
         let order = Failback { forward: Some(forward), reverse: Some(reverse), warnings };
         let done = timeout(POLL_TIMEOUT, self.run_order(order)).await.ok()?;
         if let Err(error) = &done {
@@ -87,8 +88,10 @@ pub(crate) fn are_opposite(state: &ClusterState, forward: &Task, reverse: &Task)
     if let Some(((source, target), back)) = ids(forward).zip(ids(reverse)) {
         return Some((target, source) == back);
     }
-    let (one, other) = (state.resolve(forward.spec()).ok()?, state.resolve(reverse.spec()).ok()?);
-    let (one, other) = (one.as_copy()?, other.as_copy()?);
+    let one = state.resolve(forward.spec()).ok()?;
+    let other = state.resolve(reverse.spec()).ok()?;
+    let one = one.as_copy()?;
+    let other = other.as_copy()?;
     let overlap = |a: &[String], b: &[String]| a.iter().any(|broker| b.contains(broker));
     Some(
         !overlap(&one.source.brokers, &one.target.brokers)

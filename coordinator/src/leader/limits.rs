@@ -78,7 +78,8 @@ impl Leader {
             return Ok(None);
         }
         let mut used = self.used_space.lock().await;
-        let (term, state) = (self.handle.leader_term(), self.handle.state());
+        let term = self.handle.leader_term();
+        let state = self.handle.state();
         // A repeated request gets its recorded outcome and stores nothing.
         if state.outcome_of(request_id).is_none()
             && let Some(change) = SizeChange::of(&state, command)

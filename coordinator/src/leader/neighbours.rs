@@ -120,7 +120,8 @@ fn others<'s>(
     id: Option<&TaskId>,
     name: &TaskName,
 ) -> impl Iterator<Item = &'s Task> {
-    let (id, name) = (id.cloned(), name.clone());
+    let id = id.cloned();
+    let name = name.clone();
     state.tasks().filter(move |task| match &id {
         Some(id) => task.id() != id,
         None => *task.name() != name,

@@ -71,7 +71,8 @@ impl Leader {
         supported_version: u32,
         location: Location,
     ) -> Result<(SessionKey, Inbox<ToNode>), OpenError> {
-        let (name, instance) = (node.name.clone(), node.instance);
+        let name = node.name.clone();
+        let instance = node.instance;
         self.check_admission(&name, instance)?;
         let command = Command::internal(clock::wall_ms(), CommandKind::RegisterNode { node });
         match self.handle.propose(command).await {
@@ -139,7 +140,8 @@ impl Leader {
             let report = ShardReport::try_from(wire.clone())
                 .map_err(|error| error.within(&format!("shards[{index}]")))?;
             // Only the observation keeps these, so that listing tasks does not copy them.
-            (wire.tables, wire.topic_problems) = (Vec::new(), Vec::new());
+            wire.tables = Vec::new();
+            wire.topic_problems = Vec::new();
             reports.insert(report.shard.clone(), wire);
             let reading = Reading {
                 epoch: report.epoch,
@@ -231,7 +233,8 @@ fn stored_checkpoints(
             return None;
         }
         let serial = state.shard(id)?.checkpoint()?.hint.serial;
-        let (task_id, epoch) = (id.task.to_string(), report.epoch.0);
+        let task_id = id.task.to_string();
+        let epoch = report.epoch.0;
         Some(Kept { task_id, shard: id.index, epoch, serial })
     };
     reports.iter().filter_map(stored).collect()

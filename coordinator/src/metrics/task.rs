@@ -100,7 +100,8 @@ fn collect_topics<'a>(
 }
 
 fn collect_totals(scrape: &mut Scrape, task: &Task, totals: Totals) {
-    let (name, counters) = (task.name().as_str(), totals.counters);
+    let name = task.name().as_str();
+    let counters = totals.counters;
     scrape.add(leader::TASK_RECORDS, [name], counters.records);
     scrape.add(leader::TASK_BYTES, [name], counters.bytes);
     scrape.add(leader::TASK_ERRORS, [name], totals.errors);

@@ -40,7 +40,8 @@ impl Handle {
 
     /// Whether a majority agrees to an election within one election timeout.
     async fn wins_pre_vote(&self, interval: Duration) -> bool {
-        let (me, membership) = (self.identity.id, self.membership());
+        let me = self.identity.id;
+        let membership = self.membership();
         let voters: BTreeSet<MemberId> = membership.voter_ids().collect();
         if !voters.contains(&me) {
             return false;

@@ -97,7 +97,8 @@ impl Handle {
             // A restored leader must record its address first.
             return Err(ChangeError::NotLeader(None));
         }
-        let (name, version) = (&member.name, self.state().cluster_version());
+        let name = &member.name;
+        let version = self.state().cluster_version();
         if supported_version < version {
             let message = format!(
                 "its release is too old for cluster version {version}; upgrade it before it joins"
@@ -162,7 +163,8 @@ impl Change<'_> {
             ids => ids?,
         };
         let voters: BTreeSet<MemberId> = self.handle.membership().voter_ids().collect();
-        let (remaining, learners) = (&voters - &ids, &ids - &voters);
+        let remaining = &voters - &ids;
+        let learners = &ids - &voters;
         if remaining.is_empty() {
             return Err(refused(name, "it is the only voter", "add another coordinator first"));
         }
@@ -270,7 +272,8 @@ impl Change<'_> {
     /// Commits a change, and waits until [`Handle::membership`] includes it.
     async fn commit(&self, changes: ChangeMembers<MemberId, Member>) -> Result<(), ChangeError> {
         tracing::debug!(?changes, "changing the Raft membership");
-        let (handle, raft) = (self.handle, &self.handle.raft);
+        let handle = self.handle;
+        let raft = &self.handle.raft;
         let index = handle.in_time(raft.change_membership(changes, false)).await?.log_id.index;
         handle.in_time(raft.wait(None).applied_index_at_least(Some(index), "membership")).await?;
         Ok(())

@@ -56,7 +56,8 @@ struct Transfer {
 
 impl Transfer {
     fn start(connection: Connection, request: Append, last: LogId, timeout: Duration) -> Self {
-        let (vote, previous) = (request.vote, request.prev_log_id);
+        let vote = request.vote;
+        let previous = request.prev_log_id;
         let task = tokio::spawn(async move { connection.append(request, timeout).await });
         Self { vote, previous, last, task: AbortOnDropHandle::new(task) }
     }

@@ -52,7 +52,8 @@ pub(crate) async fn write_sole_voter(
     state: &ClusterState,
 ) -> Result<(), DiskError> {
     let [log, snapshots] = DATA_FILES.map(|name| directory.join(name));
-    let (mut log, (snapshots, _)) = (LogStore::open(&log)?, SnapshotStore::open(&snapshots)?);
+    let mut log = LogStore::open(&log)?;
+    let (snapshots, _) = SnapshotStore::open(&snapshots)?;
     let id = identity.id;
     let last = LogId::new(CommittedLeaderId::new(1, id), id);
     let member = Member { name: identity.name.clone(), address: String::new() };

@@ -54,7 +54,8 @@ impl Stores {
             Fault::new(FaultKind::Configuration, directory.display().to_string(), error)
                 .remedy("choose a data directory that this user can create and write to")
         })?;
-        let (log_path, state_path) = (directory.join("log.redb"), directory.join("state.redb"));
+        let log_path = directory.join("log.redb");
+        let state_path = directory.join("state.redb");
         let log = LogStore::open(&log_path)?;
         let (snapshots, newest) = SnapshotStore::open(&state_path)?;
         let in_log = log.identity().map_err(|error| damaged(&log_path, error))?;
@@ -104,8 +105,8 @@ impl Stores {
         let me = Member { name: identity.name.clone(), address: address.to_owned() };
         let contacts = PeerContacts::default();
         let network = Network::new(identity.cluster.clone(), contacts.clone(), dialer.clone());
-        let (log_health, snapshot_health) =
-            (self.log.disk().health(), self.snapshots.disk().health());
+        let log_health = self.log.disk().health();
+        let snapshot_health = self.snapshots.disk().health();
         #[cfg(test)]
         let files = [self.log.disk().downgrade(), self.snapshots.disk().downgrade()];
         let mut log = self.log.backed_by(&self.snapshots).await?;

@@ -43,7 +43,8 @@ impl StateMachine {
             None => (SnapshotMeta::default(), Arc::new(ClusterState::default())),
         };
         let (published, watcher) = watch::channel(Arc::clone(&state));
-        let (applied, membership) = (meta.last_log_id, meta.last_membership);
+        let applied = meta.last_log_id;
+        let membership = meta.last_membership;
         (Self { state, applied, membership, published, term_start: Arc::default(), store }, watcher)
     }
 

@@ -84,7 +84,8 @@ impl SealKey {
     /// Reverses [`Self::seal`]. Returns `None` if the key, the context or the data differs.
     pub(crate) fn open(&self, context: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
         let (nonce, ciphertext) = sealed.split_first_chunk::<NONCE_LEN>()?;
-        let (nonce, mut data) = (Nonce::assume_unique_for_key(*nonce), ciphertext.to_vec());
+        let nonce = Nonce::assume_unique_for_key(*nonce);
+        let mut data = ciphertext.to_vec();
         let length = self.key.open_in_place(nonce, Aad::from(context), &mut data).ok()?.len();
         data.truncate(length);
         Some(data)

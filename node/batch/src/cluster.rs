@@ -161,7 +161,8 @@ impl Cluster {
         let mut addresses = Vec::from_iter(advertised.chain(unlisted.map(|it| (it, true))));
         let first = self.turn % addresses.len();
         addresses.rotate_left(first);
-        (self.turn, self.connected_at) = (first + 1, Instant::now());
+        self.turn = first + 1;
+        self.connected_at = Instant::now();
         let connector = &self.connector;
         let mut attempts = Vec::new();
         for (address, is_bootstrap) in addresses {
@@ -181,7 +182,8 @@ impl Cluster {
 async fn first_connection(
     attempts: Vec<impl Future<Output = Result<Connection, Fault>>>,
 ) -> Result<Connection, Fault> {
-    let (now, mut running) = (Instant::now(), FuturesUnordered::new());
+    let now = Instant::now();
+    let mut running = FuturesUnordered::new();
     for (attempt, index) in attempts.into_iter().zip(0..) {
         running.push(async move {
             pause_until(now + ATTEMPT_DELAY * index).await;

@@ -215,10 +215,8 @@ impl Peer {
                 .fallback
                 .note(self.fault(Code::SSL, format_args!("TLS failed: {error}"))),
             io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset => {
-                let (connector, fault) = (
-                    &self.connector,
-                    self.fault(Code::BrokerTransportFailure, "closed the connection"),
-                );
+                let connector = &self.connector;
+                let fault = self.fault(Code::BrokerTransportFailure, "closed the connection");
                 let is_repeated =
                     connector.closed_connections.fetch_add(1, Ordering::Relaxed) >= TLS_ATTEMPTS;
                 if is_repeated && connector.tls.is_some() && connector.round_trip().is_zero() {
@@ -335,7 +333,8 @@ impl Requests {
     }
 
     pub(crate) async fn send<R: Api>(&mut self, request: &R, version: i16) -> Result<(), Fault> {
-        (self.correlation, self.used_at) = (next_correlation(self.correlation), Instant::now());
+        self.correlation = next_correlation(self.correlation);
+        self.used_at = Instant::now();
         let header = RequestHeader::default()
             .with_request_api_key(R::KEY as i16)
             .with_request_api_version(version)

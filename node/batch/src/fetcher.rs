@@ -130,7 +130,8 @@ impl Fetcher {
     /// # Errors
     /// Those of `tidewire_kafka::Consumer::next`. An error ends the fetcher, after the steps before it.
     pub fn next(&mut self, timeout: Duration) -> Result<Steps, Fault> {
-        let (deadline, mut steps) = (Instant::now() + timeout, Steps::new());
+        let deadline = Instant::now() + timeout;
+        let mut steps = Steps::new();
         while steps.is_empty() {
             self.error.clone().map_or(Ok(()), Err)?;
             self.send_requests();
@@ -230,7 +231,8 @@ impl Fetcher {
         else {
             return;
         };
-        let (now, wait) = (Instant::now(), self.limits.wait);
+        let now = Instant::now();
+        let wait = self.limits.wait;
         let (request, start, due) = match id.purpose {
             Purpose::Ends => {
                 let start =
@@ -252,7 +254,8 @@ impl Fetcher {
             }
         };
         link.due = Some(due);
-        let (connector, cached) = (Arc::clone(&self.connector), link.connection.take());
+        let connector = Arc::clone(&self.connector);
+        let cached = link.connection.take();
         let exchange = async move {
             pause_until(start.into()).await;
             let mut connection = connector.reuse(cached, &address).await?;
@@ -267,7 +270,8 @@ impl Fetcher {
     fn complete(&mut self, completion: Completion, steps: &mut Steps) -> Result<(), Fault> {
         match completion {
             Completion::Metadata(cluster, metadata) => {
-                (self.cluster, self.next_lookup) = (Some(cluster), Instant::now() + RETRY_INTERVAL);
+                self.cluster = Some(cluster);
+                self.next_lookup = Instant::now() + RETRY_INTERVAL;
                 self.metadata_requests += 1;
                 match metadata {
                     Ok(metadata) => self.partitions.find_leaders(metadata),
@@ -279,7 +283,8 @@ impl Fetcher {
             }
             Completion::Broker { id, outcome: Ok((connection, response)), late } => {
                 let link = self.links.entry(id).or_default();
-                (link.connection, link.due) = (Some(connection), None);
+                link.connection = Some(connection);
+                link.due = None;
                 match response {
                     Response::Epochs(response) => self.partitions.validate(id.broker, &response),
                     Response::Ends(response) => {

@@ -15,7 +15,8 @@ impl IoThread {
     pub(crate) fn start(name: &str) -> Result<Self, Fault> {
         let failed = |error| Fault::new(FaultKind::Internal, format!("thread {name}"), error);
         let runtime = Builder::new_current_thread().enable_all().build().map_err(failed)?;
-        let (handle, (stop, stopped)) = (runtime.handle().clone(), oneshot::channel());
+        let handle = runtime.handle().clone();
+        let (stop, stopped) = oneshot::channel();
         std::thread::Builder::new()
             .name(name.to_owned())
             .spawn(move || runtime.block_on(stopped))

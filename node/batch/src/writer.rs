@@ -141,7 +141,8 @@ impl BatchProducer {
         is_wanted: &dyn Fn() -> bool,
     ) -> Result<(), Fault> {
         self.lifecycle.phase = Phase::Unusable;
-        let (deadline, (sender, receiver)) = (Instant::now() + timeout, sync_channel(1));
+        let deadline = Instant::now() + timeout;
+        let (sender, receiver) = sync_channel(1);
         let task = self.io.handle.spawn(async move { drop(sender.send(call.await)) });
         let session = loop {
             match receiver.recv_timeout(POLL_INTERVAL) {
@@ -160,7 +161,8 @@ impl BatchProducer {
         }
         self.shared.lock().reset(session);
         self.partitions.clear();
-        (self.session, self.lifecycle.phase) = (session, Phase::Ready);
+        self.session = session;
+        self.lifecycle.phase = Phase::Ready;
         Ok(())
     }
 
@@ -169,7 +171,8 @@ impl BatchProducer {
             self.lifecycle.phase = Phase::Ready;
             return EndReport { clean: true, outcome: Ok(()), end_requests: 0 };
         }
-        let (coordinator, session) = (Arc::clone(&self.coordinator), self.session);
+        let coordinator = Arc::clone(&self.coordinator);
+        let session = self.session;
         let call = async move { coordinator.lock().await.end_transaction(session, kind).await };
         let outcome = self.renew_session(call, timeout, &|| true);
         EndReport { clean: outcome.is_ok(), outcome, end_requests: 1 }

@@ -99,7 +99,8 @@ impl Finding {
 
     pub(crate) fn item(self, name: &str) -> CheckItem {
         let Self { result, found, message, remedy, overridable, setting } = self;
-        let (name, setting) = (name.to_owned(), setting.map(|it| *it));
+        let name = name.to_owned();
+        let setting = setting.map(|it| *it);
         CheckItem { name, result, found, message, remedy, overridable, waiver: None, setting }
     }
 }

@@ -105,7 +105,8 @@ type Signature = (Result<u64, usize>, Option<u64>, Option<u64>);
 
 impl Sample {
     fn signature(&self, criterion: Criterion) -> Option<Signature> {
-        let (change, has_value) = (self.lsn.ok_or(self.topic), self.value.map(|_| 0));
+        let change = self.lsn.ok_or(self.topic);
+        let has_value = self.value.map(|_| 0);
         match criterion {
             Criterion::Unique | Criterion::Content => Some((change, Some(self.key), self.value)),
             Criterion::Value => Some((change, None, Some(self.value?))),
@@ -168,7 +169,8 @@ impl<'a> Side<'a> {
         let is_certain = sample.lsn.is_some() || criterion == Criterion::Unique;
         if let Some((sequence, at)) = sample.place().filter(|_| is_certain && is_settled) {
             let (first, last) = self.extent.entry(sequence).or_insert((at, at));
-            (*first, *last) = (at.min(*first), at.max(*last));
+            *first = at.min(*first);
+            *last = at.max(*last);
         }
     }
 }

@@ -60,7 +60,8 @@ impl TopicIdentity {
             },
         )?;
         let brokers = self.topics.settings().brokers();
-        let (mut changed, mut under_replicated) = (false, Vec::new());
+        let mut changed = false;
+        let mut under_replicated = Vec::new();
         for (pin, (_, result)) in pins.iter().zip(results) {
             let current = result?;
             changed |= compare(pin, current.as_ref(), policy, brokers)?;

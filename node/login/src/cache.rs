@@ -77,7 +77,8 @@ impl<K: PartialEq, T: Clone> Cache<K, T> {
         if let Some(state) = lock(&entry.state).clone().filter(|it| it.due_at > now()) {
             return state.result;
         }
-        let (result, requested_at) = (request(), now());
+        let result = request();
+        let requested_at = now();
         let left =
             |it: &Expiring<T>| it.expires_at.duration_since(requested_at).unwrap_or_default();
         let (result, wait) = match (result, valid()) {

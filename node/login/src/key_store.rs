@@ -119,11 +119,15 @@ impl<'a> KeyStore<'a> {
 /// Replaces `jks::KeyStore::load`, which needs the store's password beside the key's, and aborts the process
 /// on a damaged chain length.
 fn jks_entries(mut bytes: &[u8]) -> Result<JksEntries, KeyStoreError> {
-    let (mut decoder, mut entries) = (Decoder::new(&mut bytes), JksEntries::default());
-    let (_magic, version, count) = (decoder.read_u32()?, decoder.read_u32()?, decoder.read_u32()?);
+    let mut decoder = Decoder::new(&mut bytes);
+    let mut entries = JksEntries::default();
+    let _magic = decoder.read_u32()?;
+    let version = decoder.read_u32()?;
+    let count = decoder.read_u32()?;
     for _ in 0..count {
-        let (tag, _alias, _created) =
-            (decoder.read_u32()?, decoder.read_string()?, decoder.read_u64()?);
+        let tag = decoder.read_u32()?;
+        let _alias = decoder.read_string()?;
+        let _created = decoder.read_u64()?;
         match tag {
             TRUSTED_CERT_TAG => entries.trusted.push(decoder.read_certificate(version)?.content),
             PRIVATE_KEY_TAG => {

@@ -165,7 +165,8 @@ async fn gather(
     condition: &str,
     parameters: &[&(dyn ToSql + Sync)],
 ) -> Result<Vec<TableFacts>, Fault> {
-    let (host, session) = (sql.host().to_owned(), sql.session().to_owned());
+    let host = sql.host().to_owned();
+    let session = sql.session().to_owned();
     let version_num = sql.version_num();
     let failed = |error| query_error(&error, &host, &session);
     let lookup = async {
@@ -251,7 +252,8 @@ fn table(row: &Row) -> Result<TableFacts, Fault> {
 }
 
 fn column(row: &Row, types: &HashMap<u32, TypeFacts>) -> Result<ColumnFacts, Fault> {
-    let (name, type_oid): (String, u32) = (row.value(1)?, row.value(2)?);
+    let name: String = row.value(1)?;
+    let type_oid: u32 = row.value(2)?;
     let base = types.get(&type_oid).cloned().ok_or_else(|| {
         let message = format!("has type {type_oid}, which is missing from pg_type");
         Fault::new(FaultKind::Decode, format!("column {name}"), message)

@@ -145,7 +145,8 @@ impl Sql {
     /// Starts a read-only transaction with a consistent view of the catalog. It ends when dropped.
     /// Callers must limit its duration with [`Sql::with_timeout`].
     pub(crate) async fn snapshot(&mut self) -> Result<Transaction<'_>, Fault> {
-        let (host, session) = (self.host.clone(), self.session.clone());
+        let host = self.host.clone();
+        let session = self.session.clone();
         self.client
             .build_transaction()
             .isolation_level(tokio_postgres::IsolationLevel::RepeatableRead)

@@ -88,8 +88,11 @@ pub async fn privileges(source: &Source) -> Result<Vec<AccountPrivilege>, Fault>
         )
         .await?;
     let create: bool = row.value(0)?;
-    let (wal_level, database, role) = (row.text(1)?, row.text(2)?, row.text(3)?);
-    let (role, database) = (identifier(&role), identifier(&database));
+    let wal_level = row.text(1)?;
+    let database = row.text(2)?;
+    let role = row.text(3)?;
+    let role = identifier(&role);
+    let database = identifier(&database);
     let privilege = |name: &str, granted, needed_by: &str, repair: &str| AccountPrivilege {
         name: name.to_owned(),
         granted,

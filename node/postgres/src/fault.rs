@@ -36,7 +36,8 @@ impl ServerError {
     }
 
     pub(crate) fn from_response(body: &ErrorResponseBody) -> Self {
-        let (mut code, mut message) = (String::new(), String::new());
+        let mut code = String::new();
+        let mut message = String::new();
         let mut fields = body.fields();
         while let Ok(Some(field)) = fields.next() {
             let text = || String::from_utf8_lossy(field.value_bytes()).into_owned();

@@ -76,7 +76,8 @@ pub async fn emit_message(sql: &Sql) -> Result<Lsn, Fault> {
 /// `SourceDenied` if the role cannot create the table.
 pub async fn ensure_table(sql: &Sql, table: &TableName) -> Result<(), Fault> {
     let object = object(table);
-    let (quoted, schema) = (quote::table(table)?, quote::identifier(&table.schema)?);
+    let quoted = quote::table(table)?;
+    let schema = quote::identifier(&table.schema)?;
     let exists = "SELECT to_regclass($1) IS NOT NULL, to_regnamespace($2) IS NOT NULL";
     let exists = sql.query_for(&object, exists, &[&quoted, &schema]).await?;
     let exists = |at| exists.first().map_or(Ok(false), |row| row.value::<bool>(at));
@@ -109,7 +110,8 @@ pub async fn ensure_table(sql: &Sql, table: &TableName) -> Result<(), Fault> {
 /// # Errors
 /// `SourceDenied` if the role cannot delete from the table.
 pub async fn delete_row(sql: &Sql, table: &TableName, slot: &str) -> Result<(), Fault> {
-    let (object, quoted) = (object(table), quote::table(table)?);
+    let object = object(table);
+    let quoted = quote::table(table)?;
     let exists = sql.query_for(&object, "SELECT to_regclass($1) IS NOT NULL", &[&quoted]).await?;
     if !exists.first().map_or(Ok(false), |row| row.value(0))? {
         return Ok(());
@@ -231,8 +233,10 @@ impl RowWriter {
             quote::table(&self.table)?
         );
         let (received, at) = self.received;
-        let (received, flushed) = (received.to_string(), self.feedback.flushed().to_string());
-        let (at, now) = (millis(at), millis(SystemTime::now()));
+        let received = received.to_string();
+        let flushed = self.feedback.flushed().to_string();
+        let at = millis(at);
+        let now = millis(SystemTime::now());
         let values: [&(dyn tokio_postgres::types::ToSql + Sync); 5] =
             [&self.slot, &at, &received, &flushed, &now];
         let written = sql.query_for(&object(&self.table), &statement, &values).await;

@@ -30,7 +30,8 @@ pub(crate) async fn probe_replication(
     const ROLE: &str = "SELECT rolreplication OR rolsuper, to_regrole('rds_replication') IS NOT NULL \
          FROM pg_roles WHERE rolname = current_user";
     let row = sql.one(ROLE, &[]).await?;
-    let (has_attribute, rds): (bool, bool) = (row.value(0)?, row.value(1)?);
+    let has_attribute: bool = row.value(0)?;
+    let rds: bool = row.value(1)?;
     // The errors of standbys in the host list would hide the primary's answer.
     let primary = source.only_at(sql.host());
     let attempt = || async { primary.replicate().await?.server().await };

@@ -176,7 +176,8 @@ pub async fn align(
     const REPLACED: &str = "SELECT FROM unnest($1::text[], $2::oid[]) AS w(name, id) \
         WHERE to_regclass(w.name)::oid IS DISTINCT FROM w.id";
     let Some(first) = steps.first() else { return Ok(()) };
-    let (object, statements) = (object(first.name), statements(sql.version_num(), steps)?);
+    let object = object(first.name);
+    let statements = statements(sql.version_num(), steps)?;
     let names = tables.iter().map(|(name, _)| quote::table(name)).collect::<Result<Vec<_>, _>>()?;
     let oids: Vec<u32> = tables.iter().map(|(_, oid)| *oid).collect();
     // The statements lock their tables, so the check holds until the commit.
@@ -300,7 +301,8 @@ pub(crate) fn parse_xid(object: &str, text: &str) -> Result<u32, Fault> {
 /// # Errors
 /// `SourceDenied` without ownership of both; `SourceState` when one of them does not exist.
 pub async fn add_table(sql: &Sql, name: &str, table: &TableName) -> Result<(), Fault> {
-    let (publication, table) = (quote::identifier(name)?, quote::only(table)?);
+    let publication = quote::identifier(name)?;
+    let table = quote::only(table)?;
     sql.run(&object(name), &format!("ALTER PUBLICATION {publication} ADD TABLE {table}")).await
 }
 

@@ -22,7 +22,8 @@ pub async fn fetch(
     managed: bool,
 ) -> Result<Option<PublicationSnapshot>, Fault> {
     let planned = |name: &TableName| plan.tables.iter().find(|table| table.name == *name);
-    let (mut tables, mut named) = (Vec::new(), Vec::new());
+    let mut tables = Vec::new();
+    let mut named = Vec::new();
     for table in &facts.tables {
         if let Some(planned) = planned(&table.name) {
             tables.push(table.oid);
@@ -76,7 +77,8 @@ fn statement(version_num: u32) -> String {
 fn read(object: &str, row: &Row, state: &mut PublicationSnapshot) -> Result<(), Fault> {
     let Some(table) = row.value::<Option<u32>>(2)? else { return Ok(()) };
     let name = row.table_name(3)?;
-    let (namespace, schema): (u32, String) = (row.value(8)?, row.value(3)?);
+    let namespace: u32 = row.value(8)?;
+    let schema: String = row.value(3)?;
     let catalog_row = |at: usize, name: &str| -> Result<Option<CatalogRow>, Fault> {
         let Some(oid) = row.value::<Option<u32>>(at)? else { return Ok(None) };
         let xmin = publication::parse_xid(object, row.value(at + 1)?)?;

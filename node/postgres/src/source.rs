@@ -89,7 +89,8 @@ impl Source {
                 (at, sql.map(|sql| Writable { source, sql }))
             });
         }
-        let (mut found, mut faults) = (BTreeMap::new(), Vec::new());
+        let mut found = BTreeMap::new();
+        let mut faults = Vec::new();
         let mut deadline = None;
         loop {
             let next = async {

@@ -140,7 +140,8 @@ impl Wire {
         charset: Option<Charset>,
     ) -> Result<(), Fault> {
         self.command("client_encoding", "SET client_encoding TO 'SQL_ASCII'").await?;
-        (self.charset, self.raw_text) = (charset, true);
+        self.charset = charset;
+        self.raw_text = true;
         Ok(())
     }
 

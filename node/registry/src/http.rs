@@ -71,7 +71,8 @@ impl Http {
         path: &str,
         body: Option<&str>,
     ) -> Result<Response, Fault> {
-        let (authorization, mut problem) = (self.authorization()?, String::new());
+        let authorization = self.authorization()?;
+        let mut problem = String::new();
         for base in self.settings.url.split(',') {
             let url = format!("{}{path}", base.trim().trim_end_matches('/'));
             problem = match self.send_to(method, &url, body, authorization.as_ref()) {

@@ -268,7 +268,8 @@ impl Registries {
             return Ok(false);
         }
         self.ignores_ids.clone().map_or(Ok(()), Err)?;
-        let (object, subject) = (self.target.http.object(), &version.subject);
+        let object = self.target.http.object();
+        let subject = &version.subject;
         let refusal = |message: String| Fault::new(FaultKind::TargetState, &object, message);
         if let Some(other) = found.version_id {
             let message =

@@ -67,7 +67,9 @@ async fn stream(
     let mut in_progress = JoinSet::new();
     while let Some(order) = orders.message().await? {
         while in_progress.try_join_next().is_some() {}
-        let (responses, node, log) = (responses.clone(), name.clone(), log.clone());
+        let responses = responses.clone();
+        let node = name.clone();
+        let log = log.clone();
         let Some(cluster) = cluster.borrow().clone() else { continue };
         let drills = Arc::clone(drills);
         in_progress.spawn(async move {

@@ -108,7 +108,8 @@ impl SourceMonitor {
     }
 
     async fn monitor_wal(&self, tracker: &mut WalTracker) {
-        let (mut sql, mut polled_at) = (None, Instant::now());
+        let mut sql = None;
+        let mut polled_at = Instant::now();
         self.context.meter.set_obstacle(Side::Source, None);
         loop {
             let result = self.report_if_slow(self.poll_wal(&mut sql, tracker)).await;
@@ -159,8 +160,9 @@ impl SourceMonitor {
     async fn monitor_objects(&self, link: MergerLink) {
         let mut tracker =
             ObjectTracker { published: self.objects.start_lsn(), ..ObjectTracker::default() };
-        let (mut sql, mut catalog, started) =
-            (None, CatalogMonitor::new(self, link), Instant::now());
+        let mut sql = None;
+        let mut catalog = CatalogMonitor::new(self, link);
+        let started = Instant::now();
         loop {
             catalog.poll(&mut sql).await;
             let result = self.poll_objects(&mut sql, &mut tracker, catalog.forgotten()).await;
@@ -199,7 +201,10 @@ impl SourceMonitor {
         let sql = self.source.reconnect(open).await?;
         let at_ms = now_ms();
         let end = server::facts(sql).await?.flush_lsn;
-        self.end.send_modify(|it| (it.lsn, it.at_ms) = (end, at_ms));
+        self.end.send_modify(|it| {
+            it.lsn = end;
+            it.at_ms = at_ms;
+        });
         self.feedback.set_source_end(end);
         if let Some(slot) = slot::fetch(sql, &self.slot).await? {
             self.check_retention(&slot, end, tracker)?;
@@ -359,8 +364,8 @@ impl SourceMonitor {
         }
         for partition in self.objects.mismatched_partitions(sql).await? {
             if tracker.identity_warned.insert(partition.name.clone()) {
-                let (MismatchedPartition { name, root, .. }, repair) =
-                    (&partition, match_root_identity_sql(&partition));
+                let MismatchedPartition { name, root, .. } = &partition;
+                let repair = match_root_identity_sql(&partition);
                 self.context.meter.log().notice(format!(
                     "partition {name} has a different replica identity than {root}, so its old \
                      rows differ from those of other partitions, and UPDATE and DELETE fail if \

@@ -105,7 +105,8 @@ pub(crate) fn build_postgres(
     if let Some(interval) = parts.tick {
         source.spawn(tick(interval, decode, kill.clone()));
     }
-    let (feedback, closed) = (parts.finish.feedback.clone(), CancellationToken::new());
+    let feedback = parts.finish.feedback.clone();
+    let closed = CancellationToken::new();
     let (finish, close) = parts.finish.into_steps(closed.clone().drop_guard());
     let stream = Stream { reader: parts.reader, feedback, closed };
     SourceActor::start(source, &kill, stream, parts.fetcher, link);

@@ -388,7 +388,9 @@ impl SourceObjects {
         self.defer_blocked_tables(sql).await?;
         self.omit_unused_publication();
         let position = self.stored.as_ref().map(|stored| stored.lsn);
-        let (mut changes, mut faults, mut to_defer) = (Vec::new(), Vec::new(), Vec::new());
+        let mut changes = Vec::new();
+        let mut faults = Vec::new();
+        let mut to_defer = Vec::new();
         for Publication { name, plan, observed, .. } in &self.publications {
             let current = CurrentPublication::read(sql, observed.as_ref(), plan).await?;
             let align = |plan: &PublicationPlan| {
@@ -543,7 +545,8 @@ impl SourceObjects {
         let tables = published.filter_map(|table| {
             let rule = self.tables.rule(&table.name)?;
             let topic = self.tables.topic_of(rule).to_owned();
-            let (name, inserts) = (table.name.clone(), rule.operations.insert);
+            let name = table.name.clone();
+            let inserts = rule.operations.insert;
             let keys = self.keys.get(&table.oid).cloned().unwrap_or_default();
             (!self.missing_topics.contains_key(&topic)).then_some(TaskTable {
                 oid: table.oid,

@@ -61,7 +61,8 @@ pub(crate) fn start(
     id: u64,
     mut order: VerifyStart,
 ) -> Result<pb::VerifyTaskResponse, Fault> {
-    let (task, shard) = (parse_postgres(order.spec.take())?, first_shard(&order.task_id)?);
+    let task = parse_postgres(order.spec.take())?;
+    let shard = first_shard(&order.task_id)?;
     let source = source(cluster, &task, &shard)?;
     let settings = Settings::new(&task.target, task.limits.record_bytes)?;
     verification::start(id, async move |verification: &Verification| {
@@ -71,7 +72,8 @@ pub(crate) fn start(
         objects.resolve(&mut sql).await?;
         let request = order.request.take().unwrap_or_default();
         let money_scale = Some(catalog::money_scale(&mut sql).await?);
-        let (task, sql) = (&task, Some(sql));
+        let task = &task;
+        let sql = Some(sql);
         let mut run = Run {
             verification,
             task,
@@ -167,7 +169,8 @@ impl Run<'_> {
 
     /// Returns the requested tables by topic.
     fn select(&self) -> Result<BTreeMap<String, Vec<Table>>, Fault> {
-        let (tables, requested) = (self.objects.tables(), &self.request.tables);
+        let tables = self.objects.tables();
+        let requested = &self.request.tables;
         let known: HashSet<_> = tables.names().map(ToString::to_string).collect();
         if let Some(name) = requested.iter().find(|name| !known.contains(*name)) {
             let object = format!("table {name}");
@@ -235,7 +238,8 @@ impl Run<'_> {
 
     /// Marks the tables on which a query also returns rows that this verification does not compare.
     async fn note_child_tables(&mut self, tables: &mut [Table]) -> Result<(), Fault> {
-        let (sql, requested) = (self.source.reconnect(&mut self.sql).await?, &self.request.tables);
+        let sql = self.source.reconnect(&mut self.sql).await?;
+        let requested = &self.request.tables;
         let is_compared = |child: &ChildTable| {
             child.logged
                 && self.objects.tables().rule(&child.name).is_some()
@@ -256,7 +260,8 @@ impl Run<'_> {
         tables: &mut [Table],
         accept: &mut dyn FnMut(&Table, Difference) -> Result<(), Fault>,
     ) -> Result<Vec<Tally>, Fault> {
-        let (all, topic) = (self.objects.tables(), window.topic);
+        let all = self.objects.tables();
+        let topic = window.topic;
         let in_topic = Vec::from_iter(all.iter().filter(|(_, it)| all.topic_of(it) == topic));
         let exclusive = in_topic.len() == 1 && !self.has_other_task(topic);
         let has_partition_by = in_topic.iter().any(|(_, rule)| !rule.partition_by.is_empty());
@@ -292,7 +297,8 @@ impl Run<'_> {
         }
         neighbours.iter().for_each(|(database, name)| collector.add_neighbour(database, name));
         self.wait_for_delivery().await?;
-        let (mut entries, mut avro) = (Vec::new(), AvroDecoder::new(&self.task.format)?);
+        let mut entries = Vec::new();
+        let mut avro = AvroDecoder::new(&self.task.format)?;
         let trimmed = window.read(self.verification, |records| {
             add_records(&mut collector, &mut avro, records, &mut entries)?;
             entries.drain(..).try_for_each(|entry| spill.push(&entry))
@@ -331,7 +337,8 @@ impl Run<'_> {
     /// Waits for the transactions that have written to the table so far. Returns whether they ended.
     async fn wait_for_writers(&mut self, table: &Table) -> Result<bool, Fault> {
         let sql = self.source.reconnect(&mut self.sql).await?;
-        let (mut open, started) = (open_writers(sql, table.oid).await?, Instant::now());
+        let mut open = open_writers(sql, table.oid).await?;
+        let started = Instant::now();
         while !open.is_empty() && started.elapsed() < WRITERS_TIMEOUT {
             self.verification.progress(format!("waiting for writers of table {}", table.name))?;
             tokio::time::sleep(WAIT_INTERVAL).await;

@@ -62,7 +62,8 @@ pub(crate) fn inspect(cluster: &ClusterId, order: Cutover) -> Result<CutoverFact
         ..Default::default()
     };
 
-    let (translate, cut_over) = (BTreeSet::from_iter(translate), BTreeSet::from_iter(cut_over));
+    let translate = BTreeSet::from_iter(translate);
+    let cut_over = BTreeSet::from_iter(cut_over);
     let maps = task.maps(&copied, |topic| selection.includes(topic))?.partitions;
     save_maps(&task, &maps, &copied, &translate)?;
     let clients = ClientChecks::new(&task, layout.as_ref(), &cut_over)?;
@@ -131,8 +132,8 @@ fn unreturned(
         offsets: [0].into(),
         ..Lookup::new(at.clone(), &it.target_topic, &it.map)
     });
-    let (clusters, mut lookups) =
-        (Clusters { from: Some(&task.source), to: &task.target }, Vec::from_iter(lookups));
+    let clusters = Clusters { from: Some(&task.source), to: &task.target };
+    let mut lookups = Vec::from_iter(lookups);
     clusters.fetch_bounds(&mut lookups)?;
     clusters.run(&mut lookups, &|| false, |translator, _, _| translator.count_unreturned());
     let mut counts = BTreeMap::<_, Count>::new();
@@ -167,7 +168,8 @@ fn ends(task: &InspectedTask, layout: &Layout) -> Result<Ends, Fault> {
     let names: Vec<_> =
         layout.partitions().map(|at| (at.copied.source.name.as_str(), at.partition)).collect();
     let fetch = |isolation| task.source.topics.all_offsets(&names, OffsetSpec::Latest(isolation));
-    let (high, stable) = (fetch(Isolation::Uncommitted)?, fetch(Isolation::Committed)?);
+    let high = fetch(Isolation::Uncommitted)?;
+    let stable = fetch(Isolation::Committed)?;
     let ends = names
         .iter()
         .zip(high.into_iter().zip(stable))

@@ -134,8 +134,8 @@ impl CopyWriter {
         }
         self.watched_ms = now;
         let unread = |number: usize| {
-            let (slot, next) =
-                (&self.slots[number], self.progress.next(number).unwrap_or_default());
+            let slot = &self.slots[number];
+            let next = self.progress.next(number).unwrap_or_default();
             next..if slot.at_end { next } else { slot.end }
         };
         if self.checks.tombstones.observe(now, unread) {
@@ -191,7 +191,8 @@ impl CopyWriter {
     fn report_partitions_if_due(&mut self) {
         if self.progress_changed && self.last_report.elapsed() >= REPORT_INTERVAL {
             self.report_partitions();
-            (self.progress_changed, self.last_report) = (false, Instant::now());
+            self.progress_changed = false;
+            self.last_report = Instant::now();
         }
     }
 
@@ -295,10 +296,8 @@ impl RouteWriter for CopyWriter {
                 continue;
             };
             self.pending.points.push((number, points));
-            let (map, topic) = (
-                slot.recorder.map(),
-                entry.position.topics.get_mut(&slot.topic).ok_or_else(unknown_slot)?,
-            );
+            let map = slot.recorder.map();
+            let topic = entry.position.topics.get_mut(&slot.topic).ok_or_else(unknown_slot)?;
             is_changed |= topic.maps.insert(slot.partition, map.clone()).as_ref() != Some(map);
         }
         if is_changed {

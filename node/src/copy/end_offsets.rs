@@ -30,13 +30,15 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Polls whenever records may be waiting. Never returns.
 pub(crate) async fn monitor(task: &TaskSpec, meter: &Meter, state: &CopyState) {
     let TaskSpec::KafkaToKafka(task) = task else { return std::future::pending().await };
-    let (mut before, mut client) = (meter.report(), Client(None));
+    let mut before = meter.report();
+    let mut client = Client(None);
     let mut waiting = WaitingRecords::default();
     let brokers = task.source.brokers.join(",");
     loop {
         let cut_over_topics = state.lock().cut_over_ids.len();
         tokio::time::sleep(POLL_INTERVAL.max(topic_check_interval(cut_over_topics))).await;
-        let (now, cut_over_ids) = (meter.report(), state.lock().cut_over_ids.clone());
+        let now = meter.report();
+        let cut_over_ids = state.lock().cut_over_ids.clone();
         let has_unread = meter.has_unread_partitions() || !cut_over_ids.is_empty();
         let may_miss_records = state.lock().trusts_followers && before.position == now.position;
         if has_unread
@@ -171,7 +173,8 @@ fn report(
             hold: state.holds.get(&at.topic).copied(),
         })
     });
-    let (ends, now) = (ends.collect::<Vec<_>>(), ClockReading::now().monotonic_ms);
+    let ends = ends.collect::<Vec<_>>();
+    let now = ClockReading::now().monotonic_ms;
     meter.set_obstacle(Side::Source, waiting.observe(&ends, meter.is_pipeline_caught_up(), now));
     meter.set_waiting_since(waiting.since_ms());
 }

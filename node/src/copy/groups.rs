@@ -18,7 +18,8 @@ pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(480);
 
 /// Divides `items` among at most `threads` threads, and waits for them.
 fn in_parallel<T: Send>(items: &mut [T], threads: usize, work: impl Fn(&mut [T]) + Sync) {
-    let (size, work) = (items.len().div_ceil(threads).max(1), &work);
+    let size = items.len().div_ceil(threads).max(1);
+    let work = &work;
     std::thread::scope(|scope| {
         for chunk in items.chunks_mut(size) {
             scope.spawn(move || work(chunk));

@@ -167,7 +167,8 @@ impl MapKeeper {
     fn save(&mut self, stored: &mut Stored, is_last: bool) -> Result<(), Fault> {
         self.catch_up();
         let changed = self.maps.iter().filter_map(|(at, partition)| {
-            let (saved, last) = (*stored.saved.get(at)?, *partition.map.points.last()?);
+            let saved = *stored.saved.get(at)?;
+            let last = *partition.map.points.last()?;
             (saved != last && (is_last || Detail::is_worth_saving(saved, last)))
                 .then(|| (at.clone(), last))
         });

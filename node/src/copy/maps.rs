@@ -126,7 +126,8 @@ impl MapStore {
 
     /// Adds the stored details to `maps`. Returns the topics that were once cut over.
     pub(super) fn load(&self, maps: &mut Maps) -> Result<BTreeSet<String>, Fault> {
-        let (mut stored, mut once_cut_over) = (BTreeMap::new(), BTreeSet::new());
+        let mut stored = BTreeMap::new();
+        let mut once_cut_over = BTreeSet::new();
         self.read(|key, record| {
             let Some(at) = partition_of(key).filter(|at| maps.contains_key(at)) else { return };
             stored.insert((key.starts_with(CUTOVER), at), record.and_then(|it| it.map?.map));
@@ -165,8 +166,8 @@ impl MapStore {
         };
         let records = maps.iter().filter_map(|(at, partition)| {
             let [source, target] = topics.get(&at.0)?.clone().map(pin);
-            let (map, source_cluster) =
-                (Some((&partition.map).into()), source_cluster.cloned().unwrap_or_default());
+            let map = Some((&partition.map).into());
+            let source_cluster = source_cluster.cloned().unwrap_or_default();
             Some((at, pb::MapRecord { map, source_cluster, source, target }))
         });
         self.write(CUTOVER, records)
@@ -226,7 +227,8 @@ pub(super) fn returned_maps(
         pin.name == *name && !topic_ids_differ((pin.id_high, pin.id_low), *id)
     };
     let returning = |key: &str, record: pb::MapRecord| {
-        let (original, copy) = (record.source?, record.target?);
+        let original = record.source?;
+        let copy = record.target?;
         let [ours, our_target] = topics.get(&copy.name)?;
         let is_same_cluster = match (original.id_high, original.id_low) {
             (0, 0) => target_cluster == Some(&record.source_cluster),

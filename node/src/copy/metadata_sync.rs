@@ -122,7 +122,8 @@ impl MetadataSync for ConfigSync {
         let desired = source.config_overrides(&source_names, REQUEST_TIMEOUT)?;
         let present = target.config_overrides(&target_names, REQUEST_TIMEOUT)?;
         let has_backlog = self.meter.report().delay_ms > BACKLOG_DELAY_MS;
-        let (mut changes, mut observed) = (Vec::new(), BTreeMap::new());
+        let mut changes = Vec::new();
+        let mut observed = BTreeMap::new();
         let mut outcome = Ok(());
         for ((name, (_, desired)), (_, present)) in target_names.iter().zip(desired).zip(present) {
             let (desired, present) = match (desired, present) {

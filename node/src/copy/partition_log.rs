@@ -54,7 +54,8 @@ impl<'a> ClusterReader<'a> {
         at: (&'r str, u32),
         offsets: Range<i64>,
     ) -> Result<PartitionLog<'r, 'a>, Fault> {
-        let (start, fetched) = (offsets.start, VecDeque::new());
+        let start = offsets.start;
+        let fetched = VecDeque::new();
         self.bytes = 0;
         let mut log = PartitionLog {
             cluster: self,

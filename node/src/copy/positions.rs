@@ -44,7 +44,9 @@ async fn fence_and_read(
     cluster: &ClusterId,
 ) -> Result<Vec<LastPosition>, Fault> {
     let positions = target.positions.clone().ok_or_else(step_out_of_order)?;
-    let (settings, cluster, shards) = (target.settings.clone(), cluster.clone(), shards.to_vec());
+    let settings = target.settings.clone();
+    let cluster = cluster.clone();
+    let shards = shards.to_vec();
     blocking(move || {
         read_all(&shards, |it| {
             fence(&settings, it, &cluster)?;

@@ -131,7 +131,8 @@ impl SchemaSync {
         topics: Vec<CopiedTopic>,
         meter: Meter,
     ) -> Self {
-        let (running, (rounds, requested)) = (Arc::new(()), sync_channel(1));
+        let running = Arc::new(());
+        let (rounds, requested) = sync_channel(1);
         let copier = SchemaCopier {
             settings,
             registries: None,

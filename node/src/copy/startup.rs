@@ -94,7 +94,8 @@ impl<'a> KafkaStartup<'a> {
         if let Some(clients) = &self.clients {
             return Ok(clients.clone());
         }
-        let (source, target) = (self.source.clone(), self.target.settings.clone());
+        let source = self.source.clone();
+        let target = self.target.settings.clone();
         let clients = blocking(move || Clients::new(&source, &target)).await?;
         Ok(self.clients.insert(clients).clone())
     }
@@ -113,7 +114,8 @@ impl<'a> KafkaStartup<'a> {
 
     /// Fetches the offset bounds of the shard's source partitions.
     async fn fetch_partition_bounds(&mut self) -> Result<(), Fault> {
-        let (topics, layout) = (self.clients().await?.source, self.layout.clone());
+        let topics = self.clients().await?.source;
+        let layout = self.layout.clone();
         self.facts = blocking(move || bounds(&topics, &partitions_of(&layout))).await?;
         Ok(())
     }
@@ -162,7 +164,8 @@ impl<'a> KafkaStartup<'a> {
         let target = match new.is_empty() {
             true => Vec::new(),
             false => {
-                let (topics, layout) = (self.clients().await?.target, self.layout.clone());
+                let topics = self.clients().await?.target;
+                let layout = self.layout.clone();
                 let of_new = move |source: &str, _| new.contains(source);
                 blocking(move || target_partitions(&topics, &layout, of_new)).await?
             }
@@ -216,8 +219,9 @@ impl<'a> KafkaStartup<'a> {
     async fn initial_position(&mut self) -> Result<Fact<KafkaPosition>, Fault> {
         let inherited = self.predecessor_positions().await?;
         self.fetch_partition_bounds().await?;
-        let (clients, layout, start) =
-            (self.clients().await?, self.layout.clone(), self.task.start.clone());
+        let clients = self.clients().await?;
+        let layout = self.layout.clone();
+        let start = self.task.start.clone();
         let known = Arc::clone(&inherited);
         let (at_timestamp, target) = blocking(move || {
             let at_timestamp = match start {
@@ -327,7 +331,9 @@ impl RouteStartup for KafkaStartup<'_> {
         &mut self,
         known: Option<KafkaPosition>,
     ) -> Result<Fact<KafkaPosition>, Fault> {
-        let (clients, shard, task) = (self.clients().await?, self.shard, self.task.clone());
+        let clients = self.clients().await?;
+        let shard = self.shard;
+        let task = self.task.clone();
         let state = self.state.clone();
         let inherited = match known {
             Some(_) => None,
@@ -344,7 +350,8 @@ impl RouteStartup for KafkaStartup<'_> {
             position.map_or(Ok(()), |position| check_same_targets(&layout, &position))?;
             let inherits = inherited.is_some();
             let pins = inherited.map_or(pins, |inherited| inherited.pins(&layout));
-            let (source, target) = (&clients.source, &clients.target);
+            let source = &clients.source;
+            let target = &clients.target;
             let target_topics =
                 TargetTopics { source, target, task: &task, pins: &pins, layout: &layout };
             let (described, log_lines) = target_topics.ensure()?;
@@ -403,7 +410,8 @@ impl RouteStartup for KafkaStartup<'_> {
     ) -> Result<Fact<KafkaPosition>, Fault> {
         // The shard has a position now, also on its first start.
         let layout = self.state.lock().blocks.apply(std::mem::take(&mut self.layout));
-        (self.state.lock().layout, self.layout) = (Some(layout.clone()), layout);
+        self.state.lock().layout = Some(layout.clone());
+        self.layout = layout;
         self.check_unlisted_topics(position).await?;
         self.verify_target_logs(position).await?;
         self.fetch_partition_bounds().await?;

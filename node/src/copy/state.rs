@@ -67,8 +67,8 @@ impl CopyState {
         let Assignment { paused_topics, cut_over_topics, .. } = assignment;
         let paused = paused_topics.iter().map(|topic| (topic.clone(), TopicHold::Paused));
         let cut_over = cut_over_topics.iter().map(|topic| (topic.clone(), TopicHold::CutOver));
-        let (blocks, holds) =
-            (Blocks::new(paused_topics.clone()), paused.chain(cut_over).collect());
+        let blocks = Blocks::new(paused_topics.clone());
+        let holds = paused.chain(cut_over).collect();
         Self(Arc::new(Mutex::new(State { blocks, holds, ..State::default() })))
     }
 

@@ -23,8 +23,8 @@ pub(crate) fn run(
     cluster: &ClusterId,
     order: Translate,
 ) -> Result<TranslateOffsetsResponse, Fault> {
-    let (task, request) =
-        (InspectedTask::new(cluster, order.task)?, order.request.unwrap_or_default());
+    let task = InspectedTask::new(cluster, order.task)?;
+    let request = order.request.unwrap_or_default();
     let named = request.offsets.iter().map(|it| it.topic.as_str()).collect();
     let copied = task.copied()?;
     let maps = maps(&task, &copied, &named, request.reverse)?;
@@ -39,7 +39,8 @@ pub(crate) fn run(
             lookups.entry(at).or_insert_with(new).offsets.insert(requested.offset);
         }
     }
-    let (mut lookups, started) = (Vec::from_iter(lookups.into_values()), Instant::now());
+    let mut lookups = Vec::from_iter(lookups.into_values());
+    let started = Instant::now();
     if !lookups.is_empty() {
         clusters.fetch_bounds(&mut lookups)?;
         let source = clusters.from.is_some().then_some(&task.source);

@@ -34,7 +34,8 @@ pub(crate) fn start(
     let task = InspectedTask::new(cluster, Some(CopyTask { spec, task_id, shards }))?;
     verification::start(id, async move |verification: &Verification| {
         verification.progress("reading the task's positions".to_owned())?;
-        let (progress, copied) = (|activity| verification.progress(activity), task.copied()?);
+        let progress = |activity| verification.progress(activity);
+        let copied = task.copied()?;
         let mut run = Run {
             source: ClusterReader::new(&task.source.settings, &progress),
             target: ClusterReader::new(&task.target.settings, &progress),
@@ -121,8 +122,8 @@ impl Run<'_> {
         (source_config, target_config): &(Config, Config),
     ) -> Result<Evidence, Fault> {
         let InspectedTask { spec, source, target, .. } = self.task;
-        let (from, to) =
-            ([(topic.source.name.as_str(), partition)], [(topic.target.as_str(), partition)]);
+        let from = [(topic.source.name.as_str(), partition)];
+        let to = [(topic.target.as_str(), partition)];
         let copied = copied_offset(&self.copied, &topic.source.name, partition)
             .filter(|_| !topic_ids_differ(self.copied[&topic.source.name].id, topic.source.id))
             .ok_or_else(|| {
@@ -160,7 +161,8 @@ impl Run<'_> {
             target_config.get("message.timestamp.type").is_some_and(|it| it == "LogAppendTime");
         let mut source = self.source.open(from[0], source_low..source_end)?;
         let mut target = self.target.open(to[0], target_low..target_ends[0])?;
-        (source.ignores_timestamps, target.ignores_timestamps) = (is_restamped, is_restamped);
+        source.ignores_timestamps = is_restamped;
+        target.ignores_timestamps = is_restamped;
         let expects_producers = is_cut_over || self.maps.once_cut_over.contains(&topic.source.name);
         target.foreign = map.filter(|_| expects_producers).map(foreign_ranges).unwrap_or_default();
         let outcome = compare(source, target, allowed)?;

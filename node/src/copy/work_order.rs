@@ -35,7 +35,9 @@ pub(crate) async fn previous_targets(
     if shards.is_empty() {
         return Ok(None);
     }
-    let (task, first, cluster) = (task.clone(), first.clone(), cluster.clone());
+    let task = task.clone();
+    let first = first.clone();
+    let cluster = cluster.clone();
     let previous = blocking(move || {
         let positions = latest_positions(&task, &first, shards, &cluster)?;
         let topics = positions.into_iter().flat_map(|position| position.topics);
@@ -62,8 +64,8 @@ pub(crate) async fn with_unskipped_topics(
     }
     let spec = task.clone();
     let maps = blocking(move || {
-        let (source, target) =
-            (ClusterClient::new(source_settings(&spec)?)?, target_client(&spec)?);
+        let source = ClusterClient::new(source_settings(&spec)?)?;
+        let target = target_client(&spec)?;
         let listed = source.topics.list(CONNECT_TIMEOUT)?.with_all_of(&spec.topics)?;
         let topics = selected_topics(&spec.topics, &listed)?.into_iter();
         let topics = identify(
@@ -97,8 +99,9 @@ pub(crate) async fn precheck(
         Ok(inspect_copy(source, target, &spec))
     });
     let (previous, facts) = tokio::join!(previous, facts);
-    let (previous, facts, other_tasks) =
-        (previous.as_ref().map(Option::as_ref), &facts?, &other_tasks);
+    let previous = previous.as_ref().map(Option::as_ref);
+    let facts = &facts?;
+    let other_tasks = &other_tasks;
     let [source, target] = [&facts.source, &facts.target].map(|end| end.cluster_id().cloned());
     let clusters = ClusterIds { source, target };
     let input = CopyInput { task, positions_in, previous_targets: previous, other_tasks, facts };
@@ -127,7 +130,8 @@ pub(crate) async fn rewind(
     let shards: Result<Vec<_>, ConvertError> = shards.collect();
     let targets: Result<Vec<_>, _> =
         order.places.into_iter().map(CopyRewindTarget::try_from).collect();
-    let (shards, targets) = (shards.map_err(invalid)?, targets.map_err(invalid)?);
+    let shards = shards.map_err(invalid)?;
+    let targets = targets.map_err(invalid)?;
     let done =
         startup::rewind::rewind(task, (&shards, &predecessors), &targets, cluster, node).await?;
     if let Some(first_assignment) = shards.first() {

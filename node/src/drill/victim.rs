@@ -94,7 +94,8 @@ impl Victim {
         }
         tracing::warn!(drill, addresses = ?fault.addresses, "cutting connections for a drill");
         let isolation = Isolation::begin(fault.addresses);
-        let (mut ended, last) = (self.ended_isolation.subscribe(), self.last_isolation.clone());
+        let mut ended = self.ended_isolation.subscribe();
+        let last = self.last_isolation.clone();
         // Detached, because the work stream does not survive a leader change.
         tokio::spawn(async move {
             let limit = Duration::from_millis(fault.duration_ms);

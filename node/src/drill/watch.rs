@@ -80,15 +80,17 @@ struct WatchedShard {
 impl Watch {
     /// Reads each shard's position, and then starts to consume at the end of its topics.
     pub(super) fn open(cluster: &ClusterId, order: pb::WatchTarget) -> Result<Self, Fault> {
-        let (spec, first) = (parse(order.spec)?, first_shard(&order.task_id)?);
+        let spec = parse(order.spec)?;
+        let first = first_shard(&order.task_id)?;
         let settings = Settings::new(spec.target(), spec.limits().record_bytes)?;
         let topics = Topics::new(&settings)?;
         let positions = match spec.delivery() {
             Delivery::ExactlyOnce => Positions::existing(&settings, REQUEST_TIMEOUT)?,
             Delivery::AtLeastOnce => None,
         };
-        let (mut shards, mut slots, mut position_starts) =
-            (Vec::new(), Vec::new(), BTreeMap::new());
+        let mut shards = Vec::new();
+        let mut slots = Vec::new();
+        let mut position_starts = BTreeMap::new();
         for shard in order.shards {
             let key = ShardId { index: shard.shard, ..first.clone() }.position_key(cluster);
             let (record, positions_from) = match &positions {
@@ -200,7 +202,8 @@ impl Watch {
         self.read_to_end()?;
         let mut findings = Vec::new();
         for (index, shard) in self.shards.iter().enumerate() {
-            let (end, pauses) = (&ends[index], pauses[index]);
+            let end = &ends[index];
+            let pauses = pauses[index];
             let tally = match &self.spec {
                 TaskSpec::PostgresToKafka(_) => {
                     shard.changes.tally(&shard.begin, end, self.spec.delivery())
@@ -301,7 +304,8 @@ impl WatchedShard {
         end: &ShardPosition,
         copies: impl Iterator<Item = (Partition, Vec<Fingerprint>)>,
     ) -> Result<RecordTally, Fault> {
-        let (mut from, mut copied) = (Vec::new(), Vec::new());
+        let mut from = Vec::new();
+        let mut copied = Vec::new();
         for (partition, target) in copies {
             let offset = |at: &ShardPosition| at.source.offset(&partition).unwrap_or_default();
             let offsets = offset(&self.begin)..offset(end);

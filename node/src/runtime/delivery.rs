@@ -239,7 +239,8 @@ impl Writer {
         &mut self,
         route_writer: &mut impl RouteWriter,
     ) -> Result<Option<PositionHint>, Fault> {
-        let (started, partitions) = (Instant::now(), self.sink.queue().partitions());
+        let started = Instant::now();
+        let partitions = self.sink.queue().partitions();
         let Some(mut entry) = route_writer.seal()? else {
             return Err(Fault::new(FaultKind::Internal, "progress", "has no position to commit"));
         };

@@ -35,7 +35,8 @@ pub(crate) async fn search<P: StoredPosition>(
     target: &KafkaTarget,
     record_bytes: ByteSize,
 ) -> Result<CheckItem, Fault> {
-    let (deadline, target) = (Instant::now() + SEARCH_TIMEOUT, target.clone());
+    let deadline = Instant::now() + SEARCH_TIMEOUT;
+    let target = target.clone();
     let positions = blocking(move || {
         Positions::existing(&Settings::new(&target, record_bytes)?, SEARCH_TIMEOUT)
     });
@@ -68,7 +69,8 @@ fn decode<P: StoredPosition>(
 ) -> Option<EarlierPosition<P>> {
     let (cluster, shard) = parse_key(&scanned.key)?;
     let record = PositionRecord::decode(scanned.value.as_slice()).ok()?;
-    let (task_name, written_at_ms) = (record.task_name.clone(), record.written_at_ms);
+    let task_name = record.task_name.clone();
+    let written_at_ms = record.written_at_ms;
     let predates_restore = shard.task != *origin.task
         && record.lineage.unwrap_or_default().restored_at_ms != origin.restored_at_ms;
     let entry = entry(record, &scanned.key).ok()?;

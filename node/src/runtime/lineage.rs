@@ -50,7 +50,8 @@ impl LineageChecker {
         // Coordinators of release 0.1.0 send no lineage, and were never restored.
         let lineage = from_wire(assignment.lineage);
         let positions = target.positions.as_ref().ok_or_else(step_out_of_order)?;
-        let (shard, (rank, count)) = (&assignment.shard, assignment.rank);
+        let shard = &assignment.shard;
+        let (rank, count) = assignment.rank;
         let first = shard.index - rank;
         let retired = assignment.predecessors.iter();
         let ranges = retired

@@ -174,8 +174,8 @@ impl Meter {
     pub(crate) fn set_unread_partitions(&self, has_any: bool, blocked_as_of_ms: Option<i64>) {
         let mut state = self.state();
         let as_of = blocked_as_of_ms.map(|ms| ClockReading::now().to_monotonic(ms));
-        (state.has_unread_partitions, state.blocked_as_of) =
-            (has_any, as_of.or(state.blocked_as_of));
+        state.has_unread_partitions = has_any;
+        state.blocked_as_of = as_of.or(state.blocked_as_of);
     }
 
     /// Records since when records have waited in a source partition, on the monotonic clock. The delay

@@ -148,7 +148,8 @@ impl PositionWriter {
         producer: &dyn Transactional,
         serial: u64,
     ) -> Option<PositionHint> {
-        let (topic_id, partition) = (self.topic_id, self.partition);
+        let topic_id = self.topic_id;
+        let partition = self.partition;
         let offset = producer.marked_offset()?;
         self.catalog.committed(offset);
         Some(PositionHint { topic_id, partition, offset, serial })

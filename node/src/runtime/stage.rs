@@ -47,7 +47,8 @@ impl<S: Stage + Send> StageActor<S> {
         kill: &KillSwitch,
         stage: S,
     ) -> Recipient<Batch<S::Batch>> {
-        let (kill, guard) = (kill.clone(), kill.guard(name));
+        let guard = kill.guard(name);
+        let kill = kill.clone();
         Self::start_in_arbiter(arbiter, move |ctx| {
             ctx.set_mailbox_capacity(MAILBOX_CAPACITY);
             Self { stage: Some(stage), kill, _guard: guard }

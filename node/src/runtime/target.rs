@@ -105,8 +105,10 @@ impl TargetSide {
     /// Replaces the transactional producer. Initialising the new one fences all earlier producers
     /// of the shard.
     pub(crate) async fn init_producer(&mut self) -> Result<(), Fault> {
-        let (settings, id) = (self.settings.clone(), self.transactional_id.clone());
-        let (previous, path) = (self.producer.take(), self.path.clone());
+        let settings = self.settings.clone();
+        let id = self.transactional_id.clone();
+        let previous = self.producer.take();
+        let path = self.path.clone();
         // A stopped shard drops this future but cannot cancel the call. Without this guard, the call
         // would fence the next owner if the brokers became reachable again.
         let abandoned = CancellationToken::new();
@@ -139,7 +141,9 @@ impl TargetSide {
         &mut self,
         hint: Option<PositionHint>,
     ) -> Result<Option<PositionEntry<P>>, Fault> {
-        let (settings, key, ordinal) = (self.settings.clone(), self.key.clone(), self.ordinal);
+        let settings = self.settings.clone();
+        let key = self.key.clone();
+        let ordinal = self.ordinal;
         let cached = self.positions.clone();
         let (positions, read, ranges) = blocking(move || {
             let positions = match cached {
@@ -218,7 +222,8 @@ impl TargetSide {
         claim: PositionEntry<P>,
     ) -> Result<EndReport, Fault> {
         let mut producer = self.producer.take().ok_or_else(step_out_of_order)?;
-        let (mut writer, as_of) = (self.writer(&mut *producer)?, self.as_of);
+        let mut writer = self.writer(&mut *producer)?;
+        let as_of = self.as_of;
         let (producer, end, catalog) = blocking(move || {
             producer.begin()?;
             writer.send(&mut *producer, &claim, as_of)?;
@@ -340,8 +345,10 @@ impl TargetSide {
             Delivery::ExactlyOnce => self.fenced_sink(serial, topics, meter).map(Sink::Fenced),
             Delivery::AtLeastOnce => {
                 let producer = self.plain_producer(topics).await?;
-                let (task, node) = (self.task.clone(), self.node.clone());
-                let (meter, kill) = (meter.clone(), kill.clone());
+                let task = self.task.clone();
+                let node = self.node.clone();
+                let meter = meter.clone();
+                let kill = kill.clone();
                 Ok(Sink::Leased(LeasedSink { producer, task, node, meter, lease, kill }))
             }
         }
@@ -391,7 +398,8 @@ impl TargetSide {
     }
 
     async fn plain_producer(&self, topics: &[SinkTopic]) -> Result<PlainProducer, Fault> {
-        let (settings, idempotence) = (self.settings.clone(), self.idempotence);
+        let settings = self.settings.clone();
+        let idempotence = self.idempotence;
         let mut producer = blocking(move || PlainProducer::create(&settings, idempotence)).await?;
         for topic in topics {
             producer.topic(&topic.name, topic.compression);

@@ -54,14 +54,16 @@ pub(crate) fn spawn(
         delivered: Lsn::ZERO,
         abandoned_at: Instant::now() + POLL_TIMEOUT,
     })));
-    let (shared, ended) = (verification.clone(), verification.clone());
+    let shared = verification.clone();
+    let ended = verification.clone();
     spawn_runtime(
         "verify",
         async move || compare(&shared).await,
         move |result| {
             drop(permit);
             let mut state = lock(&ended.0);
-            (state.update.done, state.fault) = (true, result.err());
+            state.update.done = true;
+            state.fault = result.err();
         },
     )?;
     Ok(verification)
@@ -106,7 +108,8 @@ impl Verification {
     /// Tells the comparison how far the task has delivered. Returns what it is doing.
     pub(crate) fn keep_alive(&self, delivered: Lsn) -> String {
         let mut state = lock(&self.0);
-        (state.delivered, state.abandoned_at) = (delivered, Instant::now() + POLL_TIMEOUT);
+        state.delivered = delivered;
+        state.abandoned_at = Instant::now() + POLL_TIMEOUT;
         state.update.activity.clone()
     }
 

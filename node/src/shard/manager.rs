@@ -83,15 +83,19 @@ impl Manager {
     /// Starts the shard once its previous supervisor on this node has exited. Ignores stale and
     /// repeated epochs.
     fn assign(&mut self, assignment: Assignment) {
-        let (shard, epoch) = (assignment.shard.clone(), assignment.epoch);
+        let shard = assignment.shard.clone();
+        let epoch = assignment.epoch;
         if self.running.get(&shard).is_some_and(|running| running.epoch >= epoch) {
             return;
         }
         let previous = self.running.remove(&shard).inspect(|running| running.stop.cancel());
         tracing::info!(%shard, %epoch, task = %assignment.spec.name(), "assigned");
-        let (stop, ended) = (CancellationToken::new(), CancellationToken::new());
+        let stop = CancellationToken::new();
+        let ended = CancellationToken::new();
         let supervisor = Supervisor::new(assignment, self.context.clone(), stop.clone());
-        let (meter, outbox, id) = (supervisor.meter().clone(), self.outbox.clone(), shard.clone());
+        let meter = supervisor.meter().clone();
+        let outbox = self.outbox.clone();
+        let id = shard.clone();
         let done = ended.clone().drop_guard();
         actix_rt::spawn(async move {
             if let Some(previous) = previous {
@@ -115,7 +119,8 @@ impl Manager {
             }
             _ => None,
         };
-        let (outbox, board) = (self.outbox.clone(), self.context.board.clone());
+        let outbox = self.outbox.clone();
+        let board = self.context.board.clone();
         let meter =
             self.running.get(&shard).filter(|it| it.epoch == epoch).map(|it| it.meter.clone());
         actix_rt::spawn(async move {

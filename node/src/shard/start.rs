@@ -60,7 +60,8 @@ pub(super) async fn start(
     is_retry: bool,
 ) -> Result<Parts, StartError> {
     let cluster = context.cluster.borrow().clone().ok_or_else(no_cluster)?;
-    let (node, lease) = (&context.node, context.lease.fresh_handle());
+    let node = &context.node;
+    let lease = context.lease.fresh_handle();
     // Box the large startup future so that its memory is freed while the pipeline runs.
     match &assignment.spec {
         TaskSpec::PostgresToKafka(task) => {
@@ -137,7 +138,8 @@ impl<E: RouteStartup> StartupDriver<'_, E> {
         self.route.connect_ahead();
         let (mut sequence, mut step) = self.begin(meter, is_retry)?;
         loop {
-            let (shard, epoch) = (&self.assignment.shard, self.assignment.epoch);
+            let shard = &self.assignment.shard;
+            let epoch = self.assignment.epoch;
             tracing::debug!(%shard, %epoch, step = step_name(&step));
             let fact = match step {
                 Step::Stream(start) => {
@@ -163,7 +165,8 @@ impl<E: RouteStartup> StartupDriver<'_, E> {
     /// over the older one in the assignment.
     fn begin(&mut self, meter: &Meter, is_retry: bool) -> Result<InitialState<E::Position>, Fault> {
         let assignment = self.assignment;
-        let (shard, epoch) = (assignment.shard.clone(), assignment.epoch);
+        let shard = assignment.shard.clone();
+        let epoch = assignment.epoch;
         let policy = self.route.pin_policy();
         let brokers = self.route.target().settings.brokers().to_owned();
         match assignment.spec.delivery() {

@@ -104,7 +104,8 @@ impl Supervisor {
         self.context.board.put(shard.clone(), self.meter.clone());
         self.meter.log().info(format!("assigned to {}", self.context.node));
         let mut backoff = Backoff::new(self.assignment.spec.retry());
-        let (mut is_retry, mut repeats) = (false, RepeatLimiter::default());
+        let mut is_retry = false;
+        let mut repeats = RepeatLimiter::default();
         let mut path = PathChoice::first(&self.assignment.spec);
         loop {
             let outcome = self.attempt(&path, std::mem::replace(&mut is_retry, true)).await;
@@ -204,7 +205,8 @@ impl Supervisor {
             }
         };
         let before = self.meter.report().counters.records;
-        let (source, codec) = (self.context.arbiters.next(), self.context.arbiters.next());
+        let source = self.context.arbiters.next();
+        let codec = self.context.arbiters.next();
         let started_at = tokio::time::Instant::now();
         let pipeline = match start::build(parts, &source, &codec) {
             Ok(pipeline) => pipeline,

@@ -42,7 +42,8 @@ static READERS: Readers = Readers {
 
 pub(super) async fn run(order: Compare) -> Result<pb::CompareTaskResponse, Fault> {
     let compare = move || {
-        let (spec, rules) = (parse(order.spec)?, parse_rules(order.topics)?);
+        let spec = parse(order.spec)?;
+        let rules = parse_rules(order.topics)?;
         Comparison::new(&spec, &rules)?.run(order.period_ms)
     };
     READERS.run(compare).await
@@ -71,7 +72,8 @@ impl<'a> Comparison<'a> {
             .collect();
         // The rehearsal may have no topic for a table that it omits.
         let prefix = task.map(|task| format!("{}.", task.topic_prefix()));
-        let (mut names, mut is_rehearsal) = (BTreeSet::new(), false);
+        let mut names = BTreeSet::new();
+        let mut is_rehearsal = false;
         for topic in topics.list_basic(REQUEST_TIMEOUT)?.with_all_of(rules)? {
             match topic.name.strip_prefix(REHEARSAL_PREFIX) {
                 Some(name) if try_any(rules, |rule| rule.selects(&topic.name))? => {
@@ -95,7 +97,8 @@ impl<'a> Comparison<'a> {
             .remedy(import.then("apply and start it").then("compare that task")));
         }
         names.retain(|name| !ignored.contains(name.as_str()));
-        let (names, contents) = (Vec::from_iter(names), ContentReader::new(spec)?);
+        let names = Vec::from_iter(names);
+        let contents = ContentReader::new(spec)?;
         let mut comparison = Self { spec, topics, contents, names, sides: Default::default() };
         comparison.sides = comparison.partitions()?;
         Ok(comparison)
@@ -114,7 +117,8 @@ impl<'a> Comparison<'a> {
     fn run(mut self, period_ms: u64) -> Result<pb::CompareTaskResponse, Fault> {
         let period_ms = self.limit_to(period_ms)?;
         std::thread::sleep(SETTLE_TIME);
-        let (now, later) = (now_ms(), self.partitions()?);
+        let now = now_ms();
+        let later = self.partitions()?;
         let samples = [self.read(0, &later[0])?, self.read(1, &later[1])?];
         let outcome = rehearsal::compare(&samples[0], &samples[1], now);
         let Outcome { common, equal, uncompared, .. } = outcome;
@@ -193,7 +197,8 @@ impl<'a> Comparison<'a> {
             range.offsets.end =
                 *ends.get(&(&range.topic, range.partition)).unwrap_or(&range.offsets.end);
         }
-        let (task, mut samples) = (self.spec.as_postgres(), Vec::new());
+        let task = self.spec.as_postgres();
+        let mut samples = Vec::new();
         self.topics.read(&ranges, READ_TIMEOUT, |index, record| {
             let (topic, [in_production, own], settled_end, envelopes) = &mut partitions[index];
             let (content, provenance) = self.contents.read(record, envelopes)?;
@@ -278,7 +283,8 @@ impl<'a> Comparison<'a> {
             match pair.each_ref().map(|topic| codecs.get(topic)) {
                 [Some(Ok(theirs)), Some(Ok(ours))] if theirs == ours => {}
                 [Some(Ok(theirs)), Some(Ok(ours))] => {
-                    let (theirs, ours) = (theirs.as_str(), ours.as_str());
+                    let theirs = theirs.as_str();
+                    let ours = ours.as_str();
                     let detail = format!("{theirs} in production, {ours} in the rehearsal");
                     add_topic_difference(response, DifferenceKind::Codec, &pair[0], detail);
                 }

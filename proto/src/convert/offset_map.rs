@@ -12,7 +12,8 @@ type Values = [i64; 7];
 
 impl From<&OffsetMap> for pb::OffsetMap {
     fn from(map: &OffsetMap) -> Self {
-        let (mut points, mut previous) = (Vec::new(), Values::default());
+        let mut points = Vec::new();
+        let mut previous = Values::default();
         for &MapPoint { pass, copied, target, source, skipped, foreign, bytes } in map.points.iter()
         {
             let values = [pass, copied, target, source, skipped, foreign, bytes];
@@ -30,7 +31,8 @@ impl TryFrom<pb::OffsetMap> for OffsetMap {
     fn try_from(map: pb::OffsetMap) -> Result<Self, Self::Error> {
         let invalid = || ConvertError::new("points", "has an incomplete point or a negative value");
         let (stored, []) = map.points.as_chunks::<7>() else { return Err(invalid()) };
-        let (mut points, mut values) = (Vec::with_capacity(stored.len()), Values::default());
+        let mut points = Vec::with_capacity(stored.len());
+        let mut values = Values::default();
         for differences in stored {
             for (value, difference) in values.iter_mut().zip(differences) {
                 *value =

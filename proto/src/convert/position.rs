@@ -96,13 +96,15 @@ impl TryFrom<pb::PublicationMark> for PublicationMark {
 impl From<&BTreeMap<u32, CatalogRow>> for pb::CatalogRows {
     fn from(rows: &BTreeMap<u32, CatalogRow>) -> Self {
         let mut wire = Self::default();
-        let (mut previous_oid, mut before) = (0, CatalogRow::default());
+        let mut previous_oid = 0;
+        let mut before = CatalogRow::default();
         for (object_oid, row) in rows {
             wire.holds.push(object_oid - previous_oid);
             wire.names.push(row.name);
             wire.oids.push(i64::from(row.oid) - i64::from(before.oid));
             wire.xmins.push(i64::from(row.xmin) - i64::from(before.xmin));
-            (previous_oid, before) = (*object_oid, *row);
+            previous_oid = *object_oid;
+            before = *row;
         }
         wire
     }
@@ -113,13 +115,15 @@ fn catalog_rows(wire: &pb::CatalogRows) -> Option<BTreeMap<u32, CatalogRow>> {
     if [wire.names.len(), wire.oids.len(), wire.xmins.len()] != [count; 3] {
         return None;
     }
-    let (mut previous_oid, mut before) = (0_u32, CatalogRow::default());
+    let mut previous_oid = 0_u32;
+    let mut before = CatalogRow::default();
     let fields = wire.holds.iter().zip(&wire.names).zip(&wire.oids).zip(&wire.xmins);
     let rows = fields.map(|(((object_oid, name), oid), xmin)| {
         previous_oid = previous_oid.checked_add(*object_oid)?;
         let after =
             |before: u32, encoded: i64| u32::try_from(i64::from(before).checked_add(encoded)?).ok();
-        let (oid, xmin) = (after(before.oid, *oid)?, after(before.xmin, *xmin)?);
+        let oid = after(before.oid, *oid)?;
+        let xmin = after(before.xmin, *xmin)?;
         before = CatalogRow { name: *name, oid, xmin };
         Some((previous_oid, before))
     });

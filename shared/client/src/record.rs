@@ -19,7 +19,8 @@ pub fn search(key: &str, start: &str) -> Result<Option<Search>, Failure> {
             Failure::invalid(format!("start `{start}`"), "is neither an offset nor a time")
                 .remedy("use 1500, 2@1500 for partition 2, or a time such as 2026-01-31T08:00:00Z")
         })?;
-        (search.partition, search.start) = (partition, Some(at));
+        search.partition = partition;
+        search.start = Some(at);
     }
     Ok((search != Search::default()).then_some(search))
 }

@@ -106,7 +106,9 @@ pub fn parse_all(text: &str) -> Result<Vec<Parsed>, Problems> {
     let documents = read::all(yaml::parse(text)?.iter().map(|node| {
         let at = Cursor::root(node, &report);
         let resource = read_document(&at, None)?;
-        let (noun, name, line) = (resource.noun(), resource.name(), node.position.0);
+        let noun = resource.noun();
+        let name = resource.name();
+        let line = node.position.0;
         if let Some(earlier) = lines.insert((noun, name.to_owned()), line) {
             let problem = format!("{noun} {name} is already defined on line {earlier}");
             at.key("name").error(problem, "rename or remove one of them");

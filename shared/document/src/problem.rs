@@ -28,7 +28,8 @@ pub struct Problem {
 impl Problem {
     pub(crate) fn new(problem: impl AsRef<str>, remedy: impl AsRef<str>) -> Self {
         let cut = |text: &str| text.chars().take(MAX_MESSAGE_CHARS).collect();
-        let (problem, remedy) = (cut(problem.as_ref()), cut(remedy.as_ref()));
+        let problem = cut(problem.as_ref());
+        let remedy = cut(remedy.as_ref());
         Self { line: 0, column: 0, path: String::new(), problem, remedy }
     }
 

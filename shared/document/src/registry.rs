@@ -188,7 +188,8 @@ impl Steps<'_> {
     pub(crate) fn split(self, key: &'static str, second: &'static str) -> Self {
         self.read(move |_, mut keys: Value| {
             if let Some(mut pair) = keys.get_mut(key).map(Value::take) {
-                (keys[key], keys[second]) = (pair[0].take(), pair[1].take());
+                keys[key] = pair[0].take();
+                keys[second] = pair[1].take();
             }
             Some(keys)
         })

@@ -30,7 +30,8 @@ pub(crate) fn translate(mut it: Translation<'_>, worker: Option<&Properties>) {
     let release = release(&mut it);
     properties::adopt_old_names(&mut it, release);
     properties::ignore_outside_their_releases(&mut it, release);
-    let (name, prefix) = (it.text("name"), it.required("topic.prefix"));
+    let name = it.text("name");
+    let prefix = it.required("topic.prefix");
     it.begin("postgres_to_kafka", name.as_deref().unwrap_or(&prefix));
     let state = worker::inherit(&mut it, worker);
     source(&mut it);
@@ -92,8 +93,8 @@ fn release(it: &mut Translation<'_>) -> Release {
 }
 
 fn source(it: &mut Translation<'_>) {
-    let (hosts, port) =
-        (it.required("database.hostname"), it.number::<u16>("database.port").unwrap_or(5432));
+    let hosts = it.required("database.hostname");
+    let port = it.number::<u16>("database.port").unwrap_or(5432);
     let with_port = |host: &str| match host.rsplit(']').next().is_some_and(|it| it.contains(':')) {
         true => host.to_owned(),
         false => format!("{host}:{port}"),
@@ -176,7 +177,8 @@ fn target(it: &mut Translation<'_>) {
         it.warn("only the worker's settings name the brokers, so the task uses a connection named `kafka`; register it, or provide them with --worker FILE");
     }
     // Without these properties, the brokers create a topic when it is first written to.
-    let (mut counts, mut configs) = ([CreateTopics::BROKER_DEFAULT; 2], BTreeMap::new());
+    let mut counts = [CreateTopics::BROKER_DEFAULT; 2];
+    let mut configs = BTreeMap::new();
     if it.flag("worker.topic.creation.enable") == Some(false) {
         it.ignore_all("topic.creation.", "the worker does not create topics");
     }

@@ -44,7 +44,8 @@ fn values(text: &str) -> Result<Vec<Value>, Problem> {
         // YAML accepts trailing commas, but not repeated keys, of which Kafka Connect takes the last.
         return serde_json::from_str(&json).map(|value| vec![value]).or_else(|error| {
             let invalid = problem("", "is not valid JSON", "correct the syntax there; if this is a script, save the JSON that it sends in a file of its own");
-            let (line, column) = (error.line() as u64, error.column() as u64);
+            let line = error.line() as u64;
+            let column = error.column() as u64;
             parse_values(&json).map_err(|_| Problem { line, column, ..invalid })
         });
     }

@@ -252,6 +252,8 @@ fn connector(
 }
 
 fn problem(property: &str, problem: impl Into<String>, remedy: impl Into<String>) -> Problem {
-    let (path, problem, remedy) = (property.to_owned(), problem.into(), remedy.into());
+    let path = property.to_owned();
+    let problem = problem.into();
+    let remedy = remedy.into();
     Problem { line: 0, column: 0, path, problem, remedy }
 }

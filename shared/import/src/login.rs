@@ -23,7 +23,8 @@ struct Module<'t, 'a> {
 
 /// Translates the login of the client whose properties start with `prefix` into the section `side`.
 pub(crate) fn translate(it: &mut Translation<'_>, prefix: &str, side: &str, brokers: &str) {
-    let (name, key) = (format!("{prefix}sasl.mechanism"), format!("{prefix}sasl.jaas.config"));
+    let name = format!("{prefix}sasl.mechanism");
+    let key = format!("{prefix}sasl.jaas.config");
     if !it.has(&name) {
         it.add(&name, &name, "GSSAPI");
     }
@@ -204,7 +205,8 @@ fn options(module: &str) -> BTreeMap<String, String> {
         .expect("a valid expression");
     let option = |groups: fancy_regex::Captures<'_, str>| {
         let mut parts = groups.iter().skip(1).flatten().map(|it| it.as_str());
-        let (name, value) = (parts.next()?, parts.next()?);
+        let name = parts.next()?;
+        let value = parts.next()?;
         Some((
             name.to_owned(),
             value.split(r"\\").map(|it| it.replace("\\\"", "\"")).collect::<Vec<_>>().join(r"\"),

@@ -51,7 +51,8 @@ fn regex(expression: &str) -> Regex {
 
 fn here_document(text: &str) -> Result<Option<String>, Problem> {
     let operator = regex(r#"(?<!<)<<-?\s*(['"\\]?)(\w+)"#);
-    let (mut lines, mut bodies) = (text.lines(), Vec::new());
+    let mut lines = text.lines();
+    let mut bodies = Vec::new();
     while let Some(line) = lines.next() {
         let Some(parts) = operator.captures(line).ok().flatten().filter(|_| !is_comment(line))
         else {
@@ -96,7 +97,8 @@ fn curl_argument(text: &str) -> Result<Option<String>, Problem> {
 /// Removes the backslashes that a shell removes before `$`, a backquote, a backslash, a line break and
 /// `quotes`. `${NAME}` stays a reference to a variable.
 fn expand(text: &str, quotes: &str) -> Result<String, Problem> {
-    let (mut expanded, mut characters) = (String::new(), text.chars().peekable());
+    let mut expanded = String::new();
+    let mut characters = text.chars().peekable();
     while let Some(character) = characters.next() {
         let next = characters.peek().copied().unwrap_or(' ');
         match character {

@@ -41,7 +41,8 @@ fn cluster(prefix: &str, spec: &Value, default_group: &str) -> Properties {
     set("offset.storage.topic", format!("{default_group}-offsets"));
     set("status.storage.topic", format!("{default_group}-status"));
 
-    let (login, uses_tls) = (&spec["authentication"], spec.get("tls").is_some());
+    let login = &spec["authentication"];
+    let uses_tls = spec.get("tls").is_some();
     let mechanism = login["type"].as_str().filter(|it| *it != "tls");
     let protocol = match (mechanism, uses_tls) {
         (Some(_), true) => "SASL_SSL",
@@ -110,7 +111,8 @@ fn login_module(login: &Value) -> String {
 
 fn mirrors(spec: &Value) -> Properties {
     let list = |key: &str| spec[key].as_array().into_iter().flatten();
-    let (mut properties, mut aliases) = (Properties::new(), Vec::new());
+    let mut properties = Properties::new();
+    let mut aliases = Vec::new();
     // Version v1 of the resource has `target` and `mirrors[].source` in place of `clusters`.
     for it in
         list("clusters").chain([&spec["target"]]).chain(list("mirrors").map(|it| &it["source"]))

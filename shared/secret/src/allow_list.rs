@@ -52,7 +52,8 @@ impl AllowList {
         uses_tls: bool,
     ) -> Result<Self, Fault> {
         let restricted = uses_tls || files.is_some() || variables.is_some();
-        let (files, variables) = (files.unwrap_or_default(), variables.unwrap_or_default());
+        let files = files.unwrap_or_default();
+        let variables = variables.unwrap_or_default();
         let invalid = |key, message: String, remedy| {
             Err(Fault::new(FaultKind::Configuration, key, message).remedy(remedy))
         };
@@ -78,7 +79,8 @@ impl AllowList {
                 "use a name like PGPASSWORD or a prefix like KAFKA_*",
             );
         }
-        let (files, variables) = (files.to_vec(), variables.to_vec());
+        let files = files.to_vec();
+        let variables = variables.to_vec();
         Ok(Self { restricted, is_server: true, files, variables, ..Self::default() })
     }
 

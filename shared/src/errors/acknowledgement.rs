@@ -126,7 +126,8 @@ impl fmt::Display for ChangedEntries {
             EntryChange::Recreated => "dropped and recreated",
             EntryChange::Replaced => "removed, possibly before a covering entry was added",
         };
-        let (names, xid) = (self.names.join(", "), self.xid);
+        let names = self.names.join(", ");
+        let xid = self.xid;
         match (self.names.len(), self.unnamed) {
             (1, 0) => write!(f, "{noun} {names} was {change} by transaction {xid}"),
             (_, 0) => write!(f, "{noun}s {names} were {change}, last by transaction {xid}"),

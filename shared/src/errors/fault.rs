@@ -30,7 +30,8 @@ pub struct Fault {
 impl Fault {
     /// Creates an error without a remedy; add one with [`Fault::remedy`].
     pub fn new(kind: FaultKind, object: impl Into<String>, message: impl fmt::Display) -> Self {
-        let (object, message) = (object.into(), message.to_string());
+        let object = object.into();
+        let message = message.to_string();
         Self { kind, object, message, remedy: Remedy::default(), acknowledgement: None }
     }
 

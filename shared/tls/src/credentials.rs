@@ -158,7 +158,8 @@ impl Credentials {
 
     /// Stores a renewal of the certificate in use, and switches to it.
     pub(crate) fn install(&self, pem: &str) -> Result<(), Fault> {
-        let (Shared { config, role, name, .. }, mut renewal) = (&*self.0, self.renewal());
+        let Shared { config, role, name, .. } = &*self.0;
+        let mut renewal = self.renewal();
         let files = Files::read(config)?;
         if files != self.current().files {
             return Err(files.cert.fault("is being replaced"));
@@ -193,7 +194,8 @@ impl Credentials {
     }
 
     fn expiry_warning(&self) -> Option<String> {
-        let (Expiry { certificate, ca }, config) = (self.expiry(), &self.0.config);
+        let Expiry { certificate, ca } = self.expiry();
+        let config = &self.0.config;
         let (at, path) = (certificate, &config.cert).min((ca, &config.ca));
         (at - jiff::Timestamp::now().as_second() < EXPIRY_WARNING.as_secs().cast_signed()).then(
             || {
@@ -215,7 +217,8 @@ impl fmt::Debug for Credentials {
 
 fn watch(shared: &Weak<Shared>) {
     let mut previous = None;
-    let (mut rejected, mut expiring) = (Warning::default(), Warning::default());
+    let mut rejected = Warning::default();
+    let mut expiring = Warning::default();
     while let Some(credentials) = shared.upgrade().map(Credentials) {
         let files = Files::read(&credentials.0.config);
         // Files that changed since the previous poll may still be being written.

@@ -282,10 +282,12 @@ impl MemberCertificate {
 
     /// Reads a certificate without verifying it. Returns `None` unless it names a member.
     pub(crate) fn parse(der: &[u8]) -> Option<Self> {
-        let (cert, identity) = (parse(der).ok()?, PeerIdentity::of_certificate(der)?);
+        let cert = parse(der).ok()?;
+        let identity = PeerIdentity::of_certificate(der)?;
         let names = &cert.subject_alternative_name().ok()??.value.general_names;
         let validity = cert.validity();
-        let (start, end) = (validity.not_before.timestamp(), validity.not_after.timestamp());
+        let start = validity.not_before.timestamp();
+        let end = validity.not_after.timestamp();
         let first_issued = cert.subject().iter_organizational_unit().find_map(|unit| {
             unit.as_str().ok()?.strip_prefix(FIRST_ISSUED_PREFIX)?.parse::<Timestamp>().ok()
         });

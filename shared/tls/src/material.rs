@@ -68,7 +68,8 @@ impl Files {
             let (problem, remedy) = verify::explain(&error);
             self.cert.fault(problem).remedy(remedy)
         };
-        let (authorities, roots) = (self.ca.certificates()?, self.ca.roots()?);
+        let authorities = self.ca.certificates()?;
+        let roots = self.ca.roots()?;
         let own = self.cert.with_key(&self.key)?;
         let certificate = Arc::new(self.check_identity(&own.cert[0], role, name)?);
         verify_chain(&roots, &own.cert, role).map_err(unusable)?;

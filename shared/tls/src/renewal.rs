@@ -65,7 +65,8 @@ impl Renewal {
                 config.cert.display()
             );
         }
-        (self.cert, self.is_stored) = (Some(PemFile::new(KIND, text)), stored.is_ok());
+        self.cert = Some(PemFile::new(KIND, text));
+        self.is_stored = stored.is_ok();
     }
 }
 

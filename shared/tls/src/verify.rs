@@ -63,7 +63,8 @@ pub(crate) fn verify_server_chain(
     intermediates: &[CertificateDer<'_>],
     now: UnixTime,
 ) -> Result<(), Error> {
-    let (leaf, algorithms) = (leaf.try_into()?, PROVIDER.signature_verification_algorithms.all);
+    let leaf = leaf.try_into()?;
+    let algorithms = PROVIDER.signature_verification_algorithms.all;
     verify_server_cert_signed_by_trust_anchor(&leaf, roots, intermediates, now, algorithms)
 }
 

@@ -21,7 +21,8 @@ pub(super) async fn compare(client: &Client, entry: &mut Entry) -> Result<(), Fa
     let text = |resource: &Resource| {
         explained(resource).yaml().map_err(|error| Failure::failed(&object, error))
     };
-    let (before, after) = (stored.as_ref().map(text).transpose()?, text(&new)?);
+    let before = stored.as_ref().map(text).transpose()?;
+    let after = text(&new)?;
     view.outcome = match &before {
         None => "to create",
         Some(before) if *before != after => "to change",

@@ -23,20 +23,24 @@ pub(crate) struct Entry {
 
 /// Returns the documents in dependency order, or the problems of all files.
 pub(crate) fn load(paths: &[PathBuf], format: Format) -> Result<Vec<Entry>, Failure> {
-    let (mut files, mut entries, mut problems) = (Vec::new(), Vec::new(), Vec::new());
+    let mut files = Vec::new();
+    let mut entries = Vec::new();
+    let mut problems = Vec::new();
     for path in paths {
         match input::document_files(path) {
             Ok(found) => files.extend(found),
             Err(failure) => problems.push(failure),
         }
     }
-    let (mut read, mut defined) = (BTreeSet::new(), BTreeMap::new());
+    let mut read = BTreeSet::new();
+    let mut defined = BTreeMap::new();
     for file in files.iter().filter(|file| read.insert(*file)) {
         let documents = input::parse(file, parse_all).map_err(|failure| problems.push(failure));
         for document in documents.unwrap_or_default() {
             let location = format!("{}:{}", file.display(), document.line);
             document.warnings.iter().for_each(|it| warn(format, &format!("{location}: {it}")));
-            let (noun, name) = (document.resource.noun(), document.resource.name().to_owned());
+            let noun = document.resource.noun();
+            let name = document.resource.name().to_owned();
             if let Some(other) = defined.insert((noun, name.clone()), location.clone()) {
                 let reason = format!("{noun} {name} is also defined at {other}");
                 problems.push(Failure::invalid(&location, reason).remedy("rename or remove one"));

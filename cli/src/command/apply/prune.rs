@@ -82,7 +82,8 @@ pub(super) async fn delete(
 
 async fn delete_one(client: &Client, view: &AppliedView, format: Format) -> Result<(), Failure> {
     let object = format!("{} {}", view.r#type, view.name);
-    let (request_id, name) = (request_id(), view.name.clone());
+    let request_id = request_id();
+    let name = view.name.clone();
     match view.r#type {
         "task" => {
             let request = pb::TaskRequest { request_id, name, waive: None };

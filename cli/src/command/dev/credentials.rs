@@ -27,7 +27,8 @@ impl Credentials {
     /// Loads the credentials in `dir`. If there are none, creates them only if `create` is set.
     pub(super) fn open(dir: &Path, create: bool) -> Result<Option<Self>, Failure> {
         let admin = dir.join(ADMIN_DIR);
-        let (ca, token_file) = (admin.join(CA_CERT), admin.join(ADMIN_TOKEN));
+        let ca = admin.join(CA_CERT);
+        let token_file = admin.join(ADMIN_TOKEN);
         if !ca.exists() {
             if !create {
                 return Ok(None);
@@ -37,8 +38,8 @@ impl Credentials {
         if !token_file.exists() {
             private_file::create(&token_file, generate_token() + "\n")?;
         }
-        let (token, authority) =
-            (Token::from_file(&token_file)?, cert_dir::load_authority(&admin)?);
+        let token = Token::from_file(&token_file)?;
+        let authority = cert_dir::load_authority(&admin)?;
         Ok(Some(Self { ca, token, token_file, authority }))
     }
 

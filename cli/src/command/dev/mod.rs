@@ -190,7 +190,8 @@ fn announce(plan: &Plan, children: &[Child], console: &str, json: bool) -> Resul
         of.iter().map(line).collect::<Vec<_>>().join("\n                ")
     };
     let exports = credentials.map(|Credentials { ca, token_file, .. }| {
-        let (ca, token) = (ca.display(), token_file.display());
+        let ca = ca.display();
+        let token = token_file.display();
         format!("  export TIDEWIRE_CA='{ca}'\n  export TIDEWIRE_TOKEN_FILE='{token}'\n")
     });
     write(&format!(

@@ -58,7 +58,8 @@ impl Plan {
                 command.extend(credentials.issue(&dir.join("tls").join(&name), role, &name)?);
             }
             command.extend_from_slice(if is_node { &args.node_arg } else { &args.coordinator_arg });
-            let (log, http) = (dir.join(format!("{name}.log")), format!("http://{http}"));
+            let log = dir.join(format!("{name}.log"));
+            let http = format!("http://{http}");
             Ok(Member { name, command, log, http, pid: 0, is_node })
         };
         let scheme = if credentials.is_some() { "https" } else { "http" };

@@ -32,13 +32,15 @@ pub(super) async fn check(
     format: Format,
 ) -> Result<(), Failure> {
     let secrets = if stores_secrets { import.secrets.clone() } else { BTreeMap::new() };
-    let (mut checked, mut failures) = (Vec::new(), Vec::new());
+    let mut checked = Vec::new();
+    let mut failures = Vec::new();
     for task in &import.tasks {
         let spec = task
             .document
             .spec(&secrets)
             .map_err(|it| Failure::failed("the imported document", it))?;
-        let (name, object) = (spec.name().to_string(), format!("task {}", spec.name()));
+        let name = spec.name().to_string();
+        let object = format!("task {}", spec.name());
         check_name(client, &name, &object).await?;
         progress(format, &format!("prechecking {object}"));
         let report = precheck(client, spec, &object).await?;

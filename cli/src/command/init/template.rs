@@ -57,7 +57,8 @@ impl<'a> Selection<'a> {
     }
 
     pub(super) fn summary(&self) -> String {
-        let (included, excluded) = (self.included.len(), self.excluded.len());
+        let included = self.included.len();
+        let excluded = self.excluded.len();
         let counts = format!("selected {included} of {} tables", included + excluded);
         if excluded == 0 { counts } else { counts + "; the document says what the others lack" }
     }

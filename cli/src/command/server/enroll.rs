@@ -50,7 +50,9 @@ pub(crate) fn coordinator(config: &mut Config, token: Option<&Token>) -> Result<
     if !enrolled && matches!(host, "0.0.0.0" | "[::]") {
         return Err(super::missing("coordinator", "advertise"));
     }
-    let (role, name, data_dir) = (Role::Coordinator, &config.name, Some(&*config.data_dir));
+    let role = Role::Coordinator;
+    let name = &config.name;
+    let data_dir = Some(&*config.data_dir);
     let applicant = Applicant {
         role,
         name,
@@ -70,10 +72,13 @@ pub(crate) fn coordinator(config: &mut Config, token: Option<&Token>) -> Result<
 
 /// Enrolls the node if necessary, and points `config` at its stored credentials.
 pub(crate) fn node(config: &mut NodeConfig, token: Option<&Token>) -> Result<(), Failure> {
-    let (dir, token_file) = (config.cert_dir.as_deref(), config.join_token_file.as_deref());
+    let dir = config.cert_dir.as_deref();
+    let token_file = config.join_token_file.as_deref();
     if is_requested(config.tls.as_ref(), dir, token, token_file)? {
         let dir = dir.ok_or_else(|| super::missing("node", "certDir"))?;
-        let (role, name, coordinators) = (Role::Node, config.name.as_str(), &config.coordinators);
+        let role = Role::Node;
+        let name = config.name.as_str();
+        let coordinators = &config.coordinators;
         let applicant = Applicant {
             role,
             name,
@@ -158,7 +163,9 @@ impl Applicant<'_> {
         signing_request: String,
     ) -> Result<EnrollResponse, Failure> {
         let client = connect::for_enrollment(self.coordinators, token)?;
-        let (role, name, host) = (self.role.to_string(), self.name.into(), self.host.into());
+        let role = self.role.to_string();
+        let name = self.name.into();
+        let host = self.host.into();
         let request = EnrollRequest { role, name, signing_request, host };
         let deadline = Instant::now() + ENROLL_TIMEOUT;
         loop {

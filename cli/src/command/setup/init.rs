@@ -121,7 +121,8 @@ impl<'a> Layout<'a> {
     }
 
     fn create(&self, args: &InitArgs) -> Result<(), Failure> {
-        let (authority, token) = (Authority::generate()?, generate_token());
+        let authority = Authority::generate()?;
+        let token = generate_token();
         // An invalid host fails here, before anything is written.
         let issued = self.members.iter().map(|member| member.issue(&authority, args));
         let issued = issued.collect::<Result<Vec<_>, _>>()?;

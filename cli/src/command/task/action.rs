@@ -119,7 +119,8 @@ fn describe_leftovers(task: &pb::Task) -> Result<String, Failure> {
         Managed::Managed => format!("; `tidewire task delete {name}` drops the slot"),
         Managed::Existing(_) => String::new(),
     };
-    let (slot, publication) = (slot.name(&managed_name), publication.name(&managed_name));
+    let slot = slot.name(&managed_name);
+    let publication = publication.name(&managed_name);
     Ok(format!(
         "slot {slot} is kept and retains the undelivered changes: another task can resume from \
          it with source: {{slot: {{mode: existing, name: {slot}}}, publication: {{mode: \

@@ -46,11 +46,13 @@ pub(crate) async fn apply(
         Err(failure) if failure.exit == Exit::NotFound => None,
         task => Some(task?.revision),
     };
-    let (spec, waive) = (Some(spec.into()), Some(waive.into()));
+    let spec = Some(spec.into());
+    let waive = Some(waive.into());
     let request = pb::ApplyTaskRequest { request_id: request_id(), spec, waive };
     let response = client.call(&format!("task {name}"), request, Admin::apply_task).await?;
     let mut task = response.task.unwrap_or_default();
-    let (active, new) = (task.revision, response.revision);
+    let active = task.revision;
+    let new = response.revision;
     if task.modification.as_ref().is_some_and(|it| it.revision == new) {
         let text =
             format!("task {name} keeps revision {active} while revision {new} is prechecked");

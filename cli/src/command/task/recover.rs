@@ -16,7 +16,8 @@ use crate::output::{Format, print, progress};
 /// Shows what a recovery does, starts it, and follows its repairs.
 pub(super) async fn run(client: &Client, args: RecoverArgs, format: Format) -> Result<(), Failure> {
     let RecoverArgs { name, dry_run, yes } = args;
-    let (object, patient) = (object_name(&name), client.with_default_timeout(wait::WAIT_TIMEOUT));
+    let object = object_name(&name);
+    let patient = client.with_default_timeout(wait::WAIT_TIMEOUT);
     let request = |dry_run| pb::RecoverTaskRequest {
         request_id: request_id(),
         name: name.to_string(),
@@ -59,7 +60,8 @@ pub(super) async fn release_slot(
     name: &TaskName,
     format: Format,
 ) -> Result<pb::Task, Failure> {
-    let (object, client) = (object_name(name), &client.with_default_timeout(wait::WAIT_TIMEOUT));
+    let object = object_name(name);
+    let client = &client.with_default_timeout(wait::WAIT_TIMEOUT);
     let task = wait::get(client, name).await?;
     let is_stopped = matches!(task.phase.parse(), Ok(Phase::Paused | Phase::Failed));
     let spec: TaskSpec = required("spec", task.spec)?;

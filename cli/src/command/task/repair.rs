@@ -77,7 +77,8 @@ pub(super) async fn follow(
 ) -> Result<Vec<TableReport>, Failure> {
     // indicatif draws only on a terminal.
     let spinner = ProgressBar::new_spinner().with_finish(ProgressFinish::AndClear);
-    let (mut printed_at, deadline) = (Instant::now(), client.deadline());
+    let mut printed_at = Instant::now();
+    let deadline = client.deadline();
     loop {
         let task = wait::get(client, name).await?;
         wait::check_active(name, &task)?;

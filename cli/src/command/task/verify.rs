@@ -78,7 +78,8 @@ async fn compare(
     let mut updates = client.stream(object, request, Admin::verify_task).await?;
     // indicatif draws only on a terminal.
     let spinner = ProgressBar::new_spinner().with_finish(ProgressFinish::AndClear);
-    let (mut comparisons, mut printed_at) = (Vec::new(), Instant::now());
+    let mut comparisons = Vec::new();
+    let mut printed_at = Instant::now();
     while let Some(update) =
         updates.message().await.map_err(|status| Failure::from_status(&status, object))?
     {
@@ -86,7 +87,8 @@ async fn compare(
         if update.done {
             return Ok(VerifyTaskResponse { comparisons, ..update });
         }
-        let (done, total) = (comparisons.len(), update.total);
+        let done = comparisons.len();
+        let total = update.total;
         let line = format!("{done} of {total} done; {} is {}", update.node, update.activity);
         if !std::io::stderr().is_terminal() && printed_at.elapsed() >= PROGRESS_INTERVAL {
             progress(format, &line);

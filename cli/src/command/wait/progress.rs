@@ -47,7 +47,8 @@ impl Progress {
             return self.bar.tick();
         };
         let (done, total) = self.count_rows(&pending);
-        let (all, finished) = (self.sizes.len(), self.sizes.len() - pending.len());
+        let all = self.sizes.len();
+        let finished = self.sizes.len() - pending.len();
         let message = format!(
             "snapshot of {}: {}; {finished} of {all} tables done",
             current.name,

@@ -31,7 +31,8 @@ impl Offset {
             .any(|it| offset["messageType"] == *it);
         let change = xid(&offset["txId"]).zip(lsn(&offset["lsn"]));
         if let Some((xid, lsn)) = change.filter(|_| is_change && !is_in_snapshot) {
-            (delivered.xid, delivered.lsn) = (Some(xid), Some(lsn));
+            delivered.xid = Some(xid);
+            delivered.lsn = Some(lsn);
             delivered.count = offset["lsn_events_processed"].as_u64().unwrap_or(1);
         }
         let tables = offset["incremental_snapshot_collections"].as_str().unwrap_or_default();
@@ -111,7 +112,8 @@ impl Tail {
                 return self.forget_earlier_records();
             }
         };
-        (self.ends_in_stream, self.lacks_positions) = (start.retains(change), false);
+        self.ends_in_stream = start.retains(change);
+        self.lacks_positions = false;
         let previous = std::mem::replace(&mut self.xid, change.xid);
         if !start.retains(change) || start.is_stored(change) {
             return self.forget_earlier_records();
@@ -125,7 +127,8 @@ impl Tail {
     }
 
     fn forget_earlier_records(&mut self) {
-        (self.first_offset, self.is_complete) = (None, true);
+        self.first_offset = None;
+        self.is_complete = true;
     }
 }
 

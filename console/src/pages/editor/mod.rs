@@ -87,7 +87,8 @@ async fn edit(cx: &Context, mut document: Document, is_new: bool) -> Page {
     let (product, noun) = kind.split_once('_').unwrap_or_default();
     cx.require(if noun == "connection" { "ApplyConnection" } else { "ApplyChannel" })?;
     let back = wizard::return_path(cx).unwrap_or_else(|| format!("/{noun}s"));
-    let (stored, digest) = ((!is_new).then(|| document.clone()), digest(&document));
+    let stored = (!is_new).then(|| document.clone());
+    let digest = digest(&document);
     let mut outcome = Outcome::default();
     if cx.is_post {
         check_digest(&cx.params, &digest)?;
@@ -195,7 +196,8 @@ async fn store_secrets(
     stored: &mut Vec<String>,
 ) -> Result<(), Failure> {
     for field in groups.iter().flat_map(|group| &group.fields) {
-        let (path, value) = (&field.path, document.text(&format!("{}.value", field.path)));
+        let path = &field.path;
+        let value = document.text(&format!("{}.value", field.path));
         if cx.params.get(path) == NEW_SECRET && !["", REDACTED].contains(&value) {
             let key = path.rsplit('.').next().unwrap_or(path);
             let name = secrets::unused_name(cx, document.text("name"), key).await?;

@@ -25,7 +25,9 @@ fn recorded(url: &str) -> Page {
 
 /// Starts, pauses or resumes a task.
 pub(crate) async fn request(cx: Arc<Context>) -> Page {
-    let (client, request, object) = (cx.worker(), task_request(&cx), format!("task {}", cx.name()));
+    let client = cx.worker();
+    let request = task_request(&cx);
+    let object = format!("task {}", cx.name());
     let response = match cx.path.get("action") {
         "start" => client.call(&object, request, Admin::start_task).await,
         "pause" => client.call(&object, request, Admin::pause_task).await,
@@ -37,8 +39,9 @@ pub(crate) async fn request(cx: Arc<Context>) -> Page {
 
 /// Pauses or resumes one topic of a copy task.
 pub(crate) async fn hold_topic(cx: Arc<Context>) -> Page {
-    let (client, object, pauses) =
-        (cx.worker(), format!("task {}", cx.name()), cx.params.has("pause"));
+    let client = cx.worker();
+    let object = format!("task {}", cx.name());
+    let pauses = cx.params.has("pause");
     let topics = cx.params.all(if pauses { "pause" } else { "resume" });
     let request = pb::TopicsRequest { request_id: request_id(), name: cx.name(), topics };
     let response = match pauses {
@@ -100,7 +103,8 @@ pub(crate) async fn snapshot(cx: Arc<Context>) -> Page {
     }
     let mut tables = cx.params.all("table");
     tables.retain(|table| !table.is_empty());
-    let (name, cancel) = (cx.name(), cx.params.has("cancel"));
+    let name = cx.name();
+    let cancel = cx.params.has("cancel");
     let request = pb::SnapshotTaskRequest { request_id: request_id(), name, tables, cancel };
     cx.worker().call(&page.object(), request, Admin::snapshot_task).await?;
     recorded(&format!("{}/tables", page.url))
@@ -110,7 +114,8 @@ pub(crate) async fn snapshot(cx: Arc<Context>) -> Page {
 pub(crate) async fn repair(cx: Arc<Context>) -> Page {
     cx.require("RepairTask")?;
     let page = Header::fetch(&cx).await?;
-    let (table, dismiss) = (cx.params.get("table"), cx.params.has("dismiss"));
+    let table = cx.params.get("table");
+    let dismiss = cx.params.has("dismiss");
     let (action, effects) = match dismiss {
         true => (
             "Dismiss warnings",

@@ -44,7 +44,9 @@ impl Shards<'_> {
 pub(crate) async fn shards(cx: Arc<Context>) -> Page {
     let page = &Header::fetch(&cx).await?;
     let lines = log_lines(page).await?;
-    let (mut seen, mut nodes, mut owners) = (BTreeSet::new(), BTreeMap::new(), Vec::new());
+    let mut seen = BTreeSet::new();
+    let mut nodes = BTreeMap::new();
+    let mut owners = Vec::new();
     for line in lines.iter().filter(|line| line.epoch > 0 && seen.insert((line.shard, line.epoch)))
     {
         owners.push((line, nodes.insert(line.shard, &*line.node)));

@@ -25,7 +25,8 @@ struct Cutover<'a> {
 
 pub(crate) async fn cutover(cx: Arc<Context>) -> Page {
     cx.require("CutOverTask")?;
-    let (name, params) = (cx.name(), &cx.params);
+    let name = cx.name();
+    let params = &cx.params;
     let topics = params.get("topics").split([',', ' ']).filter(|topic| !topic.is_empty());
     let request = CutOverTaskRequest {
         topics: topics.map(str::to_owned).collect(),
@@ -42,7 +43,8 @@ pub(crate) async fn cutover(cx: Arc<Context>) -> Page {
         ),
         false => None,
     };
-    let (page, response) = (&Header::fetch(&cx).await?, response.as_ref());
+    let page = &Header::fetch(&cx).await?;
+    let response = response.as_ref();
     let topics = response.into_iter().flat_map(cutover_topics).collect();
     let is_done = response.is_some_and(|it| it.stage() == Stage::Done);
     page.render(&Cutover { page, request: &request, response, topics, is_done })

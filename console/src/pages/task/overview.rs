@@ -76,7 +76,8 @@ pub(crate) async fn overview(cx: Arc<Context>) -> Page {
     tables.sort_by_key(super::objects::rank);
     let more_tables = tables.len().saturating_sub(TABLES_SHOWN);
     tables.truncate(TABLES_SHOWN);
-    let (counters, settings) = (task.counters(), settings(&Document::of(&task.spec()?)));
+    let counters = task.counters();
+    let settings = settings(&Document::of(&task.spec()?));
     page.render(&Overview { page, minutes, charts, counters, tables, more_tables, settings })
 }
 

@@ -106,7 +106,8 @@ pub(crate) async fn records(cx: Arc<Context>) -> Page {
     cx.require("TailTask")?;
     let page = &Header::fetch(&cx).await?;
     let tables = &tidewire_client::task::tables(&page.task)?;
-    let (table, topic) = (cx.params.get("table"), cx.params.get("topic"));
+    let table = cx.params.get("table");
+    let topic = cx.params.get("topic");
     let is_named =
         |it: &&TableReport| it.name == table || it.name.strip_prefix("public.") == Some(table);
     let known = tables.iter().find(is_named).filter(|it| topic.is_empty() && it.published);
@@ -147,7 +148,8 @@ pub(crate) async fn records(cx: Arc<Context>) -> Page {
     records.truncate(RECORDS_SHOWN as usize);
     let topics = records.iter().map(|it| it.topic.clone()).chain(tables.iter().map(topic_pattern));
     let example = topics.clone().next().unwrap_or_else(|| "TOPIC".to_owned());
-    let (topics, consumer_command) = (topics.collect(), consumer_command(page, &example).await?);
+    let topics = topics.collect();
+    let consumer_command = consumer_command(page, &example).await?;
     page.render(&View {
         page,
         records,

@@ -81,7 +81,8 @@ impl Status {
         let is_complete = is_complete.unwrap_or(false);
         if !cut_over.is_empty() && checked_at.is_none_or(|it| it.elapsed() > SOURCE_INTERVAL) {
             cx.app.cutovers.insert(&key, (Instant::now(), is_complete));
-            let (app, client) = (Arc::clone(&cx.app), cx.reader().with_timeout(SOURCE_INTERVAL));
+            let app = Arc::clone(&cx.app);
+            let client = cx.reader().with_timeout(SOURCE_INTERVAL);
             let request = pb::GetTaskRequest { name: self.name.clone() };
             tokio::spawn(async move {
                 if let Ok(end) = client.call("task", request, Admin::get_source_end).await {

@@ -87,7 +87,8 @@ pub(crate) async fn verify(cx: Arc<Context>) -> Page {
 }
 
 async fn start(page: &Header<'_>) -> Result<Verification, Failure> {
-    let (params, object) = (&page.cx.params, page.object());
+    let params = &page.cx.params;
+    let object = page.object();
     let selected = |name| params.all(name).into_iter().filter(|it| !it.is_empty()).collect();
     let request = VerifyTaskRequest {
         name: page.task.name.clone(),

@@ -87,7 +87,8 @@ fn rows(document: &Document, rule: usize, mut found: Vec<ColumnRow>) -> Vec<Colu
 /// Writes the submitted table into a rule, as an `include` list if `includes` is set.
 pub(super) fn apply(document: &mut Document, rule: usize, includes: bool, params: &Params) {
     let [include, exclude, aliases] = paths(rule);
-    let (names, replicated) = (params.all("column"), params.all("replicate"));
+    let names = params.all("column");
+    let replicated = params.all("replicate");
     // An empty `include` list would select every column.
     let includes = (includes || !document.list(&include).is_empty()) && !replicated.is_empty();
     let listed = names.iter().filter(|name| replicated.contains(name) == includes);

@@ -50,7 +50,8 @@ fn name_fields(draft: &Draft) -> Vec<Group> {
 }
 
 fn side_fields(draft: &Draft, side: &str, registered: &[Registered]) -> Option<Vec<Group>> {
-    let (path, kind) = (format!("{side}.connection"), kind(draft, side));
+    let path = format!("{side}.connection");
+    let kind = kind(draft, side);
     draft.document.get(&path)?;
     let usable = registered.iter().map(|it| &it.connection).filter(|it| it.kind() == kind);
     let choices = usable
@@ -94,7 +95,8 @@ pub(super) async fn submit(cx: &Context, draft: &mut Draft) -> Result<Option<Str
     // The user may have repaired a connection, or created a table or topic.
     draft.forget_discoveries();
     if let Some(side) = SIDES.into_iter().find(|side| *side == cx.params.get("create")) {
-        let (kind, id) = (kind(draft, side), cx.name());
+        let kind = kind(draft, side);
+        let id = cx.name();
         return Ok(Some(format!("/new-connection/{kind}_connection?draft={id}&side={side}")));
     }
     if cx.params.has("test") {

@@ -176,7 +176,8 @@ pub(super) async fn show(cx: &Context, draft: &mut Draft) -> Page {
         let masks = draft.document.list(&format!("objects[{rule}].masks")).len();
         return wizard.render(&RulePage { wizard: &wizard, entries, form, columns, masks, topics });
     }
-    let (wizard, document) = (&Frame::new(cx, draft, Step::Mapping)?, &draft.document);
+    let wizard = &Frame::new(cx, draft, Step::Mapping)?;
+    let document = &draft.document;
     let selection = Selection::of(document);
     let form = |groups, section: &str| {
         let problems: Vec<_> =

@@ -86,9 +86,11 @@ pub(super) async fn show(cx: &Context, draft: &mut Draft) -> Page {
 }
 
 pub(super) async fn submit(cx: &Context, draft: &mut Draft) -> Option<String> {
-    let (params, selection) = (&cx.params, Selection::of(&draft.document));
+    let params = &cx.params;
+    let selection = Selection::of(&draft.document);
     if params.get("search") != draft.search {
-        (draft.search, draft.pages) = (params.get("search").to_owned(), [None; 2]);
+        params.get("search").clone_into(&mut draft.search);
+        draft.pages = [None; 2];
     }
     for (page, button) in draft.pages.iter_mut().zip(PAGE_BUTTONS) {
         *page = params.number(button).or(*page);
@@ -110,8 +112,8 @@ pub(super) async fn submit(cx: &Context, draft: &mut Draft) -> Option<String> {
     selection.add(&mut draft.document, added);
     let mut removed = BTreeSet::from_iter(params.all("remove"));
     if params.has("remove-matches") {
-        let (entries, search) =
-            (selection.entries(&draft.document).concat(), Search::new(&draft.search));
+        let entries = selection.entries(&draft.document).concat();
+        let search = Search::new(&draft.search);
         removed.extend(entries.into_iter().filter(|it| search.matches(&[it])).map(str::to_owned));
     }
     selection.remove(&mut draft.document, &removed);

@@ -76,7 +76,8 @@ pub(super) async fn submit(cx: &Context, draft: &mut Draft) -> Result<Option<Str
     }
     update_waivers(&mut draft.waive, &cx.params);
     let object = format!("task {}", spec.name());
-    let (subject, waive) = (Some(Subject::Spec(spec.into())), Some(draft.waive.clone()));
+    let subject = Some(Subject::Spec(spec.into()));
+    let waive = Some(draft.waive.clone());
     let request = pb::PrecheckTaskRequest { subject, waive };
     let response = cx.worker().call(&object, request, Admin::precheck_task).await;
     let report = response.and_then(|it| Ok(required("report", it.report)?));
@@ -88,7 +89,8 @@ pub(super) async fn submit(cx: &Context, draft: &mut Draft) -> Result<Option<Str
 
 /// Applies the draft, and returns the path of the task's page.
 async fn apply(cx: &Context, draft: &mut Draft, spec: TaskSpec) -> Result<String, Failure> {
-    let (name, object) = (spec.name().to_string(), format!("task {}", spec.name()));
+    let name = spec.name().to_string();
+    let object = format!("task {}", spec.name());
     if let Some((id, revision)) = &draft.base {
         let current = Status::fetch(cx, &name).await?;
         let is_pending = current.modification.as_ref().is_some_and(|it| it.refused.is_none());
@@ -99,7 +101,8 @@ async fn apply(cx: &Context, draft: &mut Draft, spec: TaskSpec) -> Result<String
                 ));
         }
     }
-    let (spec, waive) = (Some(spec.into()), Some(draft.waive.clone()));
+    let spec = Some(spec.into());
+    let waive = Some(draft.waive.clone());
     let request = pb::ApplyTaskRequest { request_id: request_id(), spec, waive };
     let applied = cx.worker().call(&object, request, Admin::apply_task).await?;
     let mut done = task::notice(&applied);

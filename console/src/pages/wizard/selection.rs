@@ -74,7 +74,8 @@ impl Selection {
     pub(super) fn add(self, document: &mut Document, new: Vec<String>) {
         let known = self.entries(document).concat().into_iter().map(str::to_owned);
         let mut known: BTreeSet<_> = known.collect();
-        let (patterns, mut unmatched) = (self.patterns(document), Vec::new());
+        let patterns = self.patterns(document);
+        let mut unmatched = Vec::new();
         for entry in new.into_iter().filter(|it| !it.is_empty() && known.insert(it.clone())) {
             match patterns.coverage(&entry) {
                 _ if is_pattern(&entry) => self.append(document, vec![entry]),
@@ -130,7 +131,8 @@ impl Selection {
     /// Appends a rule for one name with the settings of another rule, and returns it.
     fn copy_rule(self, document: &mut Document, rule: usize, name: &str) -> usize {
         let rules = document.list(self.rules);
-        let (index, mut copy) = (rules.len(), rules[rule].as_object().cloned().unwrap_or_default());
+        let index = rules.len();
+        let mut copy = rules[rule].as_object().cloned().unwrap_or_default();
         copy.retain(|key, _| key != "all" && key != "exclude");
         copy.insert(self.entries.to_owned(), json!([name]));
         document.set(&self.path(index), copy);

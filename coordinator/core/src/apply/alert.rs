@@ -42,7 +42,8 @@ fn prune(state: &mut ClusterState, at_ms: i64) {
 fn fire_or_repeat(state: &mut ClusterState, transition: &AlertTransition, at_ms: i64) {
     let Some(rule) = state.alert_rule(&transition.task, &transition.alert) else { return };
     let Some(task) = state.task(&transition.task).map(|task| task.name().clone()) else { return };
-    let (repeat, condition) = (rule.repeat, rule.when.to_string());
+    let repeat = rule.repeat;
+    let condition = rule.when.to_string();
     let to: BTreeSet<ChannelName> = rule.to.iter().cloned().collect();
     let key = (transition.task.clone(), transition.alert.clone());
     let alert_state = match transition.step {
@@ -95,7 +96,8 @@ fn enqueue(
     at_ms: i64,
 ) {
     state.alerts.made = state.alerts.made.saturating_add(1);
-    let (task_id, alert): (TaskId, AlertName) = (transition.task.clone(), transition.alert.clone());
+    let task_id: TaskId = transition.task.clone();
+    let alert: AlertName = transition.alert.clone();
     let seen: Option<TaskObservation> = transition.seen.clone();
     let message = Message {
         id: state.alerts.made,

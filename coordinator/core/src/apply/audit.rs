@@ -102,7 +102,6 @@ fn describe_reshard(state: &ClusterState, id: &TaskId) -> String {
     format!("reshard from {old} to {new}")
 }
 
-#[expect(clippy::too_many_lines, reason = "a plain dispatch with one arm per command")]
 fn describe(state: &ClusterState, kind: &CommandKind) -> Option<(String, String)> {
     let task = |id: &TaskId| match state.task(id) {
         Some(task) => format!("task {}", task.name()),
@@ -176,7 +175,8 @@ fn describe(state: &ClusterState, kind: &CommandKind) -> Option<(String, String)
             describe_tables(if *dismiss { "dismiss warnings of" } else { "repair" }, tables),
         ),
         CommandKind::HoldTopics { task: id, topics, hold, notes } => {
-            let (verb, topics) = (hold_verb(*hold), bounded_list(topics.iter(), ", "));
+            let verb = hold_verb(*hold);
+            let topics = bounded_list(topics.iter(), ", ");
             let separator = if notes.is_empty() { "" } else { ": " };
             (task(id), format!("{verb} {topics}{separator}{}", bounded_list(notes.iter(), "; ")))
         }

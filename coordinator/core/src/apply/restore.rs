@@ -91,7 +91,8 @@ fn restore_task(
     // This includes shards that had never run, because they may have run since.
     for shard in task.shards.values_mut() {
         shard.epoch = shard.epoch.max(Epoch(restored.counter_floor()));
-        (shard.assignment, shard.wanted_on) = (None, None);
+        shard.assignment = None;
+        shard.wanted_on = None;
     }
     let at_ms = restored.at_ms;
     let entry =
@@ -107,7 +108,8 @@ fn restore_task(
     let fault = Fault::new(FaultKind::SourceHistory, "restored cluster", message);
     let fault = fault.remedy(remedy).of_task(task.name());
     if matches!(task.desired, Desired::Running | Desired::Paused) {
-        let (shard, node) = (task.shards().next()?.0, "restore".parse().ok()?);
+        let shard = task.shards().next()?.0;
+        let node = "restore".parse().ok()?;
         let mut fault = fault.clone();
         // One resume acknowledges both errors, so the operator has to see both.
         match task.fault() {

@@ -81,10 +81,12 @@ const ENDPOINT_CHANGED: [&str; 4] = [
 
 /// Returns whether the source and the target connection settings are unchanged, ignoring secrets.
 fn endpoints_unchanged(requested: &TaskSpec, current: &TaskSpec) -> [bool; 4] {
-    let (a, b) = (requested.clone().redacted(), current.clone().redacted());
+    let a = requested.clone().redacted();
+    let b = current.clone().redacted();
     let source = match (&a, &b) {
         (TaskSpec::PostgresToKafka(a), TaskSpec::PostgresToKafka(b)) => {
-            let (a, b) = (&a.source, &b.source);
+            let a = &a.source;
+            let b = &b.source;
             (&a.hosts, &a.user, &a.tls, &a.password_token)
                 == (&b.hosts, &b.user, &b.tls, &b.password_token)
         }
@@ -98,7 +100,8 @@ fn endpoints_unchanged(requested: &TaskSpec, current: &TaskSpec) -> [bool; 4] {
     let [masks, other_masks] = [&a, &b].map(|it| {
         it.as_postgres().into_iter().flat_map(|task| &task.objects).flat_map(|rule| &rule.masks)
     });
-    let (a, b) = (a.target(), b.target());
+    let a = a.target();
+    let b = b.target();
     [
         source,
         (&a.brokers, &a.security) == (&b.brokers, &b.security),

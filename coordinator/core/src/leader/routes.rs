@@ -219,8 +219,10 @@ impl Routes {
             previous: Results::new(),
             isolated: BTreeMap::new(),
         });
-        (probes.task, probes.rounds) = (task.clone(), round.number);
-        let (pending, results) = (nodes.clone(), Results::new());
+        probes.task.clone_from(task);
+        probes.rounds = round.number;
+        let pending = nodes.clone();
+        let results = Results::new();
         probes.running = Some(RunningRound { started_ms: now_ms, pending, results });
     }
 

@@ -101,7 +101,8 @@ impl From<StateV7> for ClusterState {
 
 impl From<ClusterState> for StateV7 {
     fn from(mut state: ClusterState) -> Self {
-        let (secrets, clusters) = (mem::take(&mut state.secrets), mem::take(&mut state.clusters));
+        let secrets = mem::take(&mut state.secrets);
+        let clusters = mem::take(&mut state.clusters);
         Self(StateV6(StateV5(state), secrets), clusters)
     }
 }

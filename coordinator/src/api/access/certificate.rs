@@ -29,7 +29,8 @@ pub(crate) async fn list(
     });
     let revocations = state.revocations().iter().map(|(member, revocation)| {
         let (role, name) = role_and_name(member);
-        let (revoked_at_ms, by) = (revocation.issued_until_ms, revocation.by.clone());
+        let revoked_at_ms = revocation.issued_until_ms;
+        let by = revocation.by.clone();
         pb::Revocation { role, name, revoked_at_ms, by }
     });
     Ok(pb::ListCertificatesResponse {

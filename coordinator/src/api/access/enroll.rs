@@ -71,10 +71,12 @@ impl EnrollmentService for Service {
         let request = request.into_inner();
         let name: NodeName = parsed("name", &request.name)?;
         let Some(presented) = presented.filter(|it| it.identity.may_act_as(name.as_str())) else {
-            let (message, remedy) = ("belongs to another member", "use the name in it");
+            let message = "belongs to another member";
+            let remedy = "use the name in it";
             return Err(error::not_allowed("client certificate", message, remedy));
         };
-        let (leader, member) = (self.context.leader()?, member_name(presented.identity.role, name));
+        let leader = self.context.leader()?;
+        let member = member_name(presented.identity.role, name);
         let expiry = Expiry { certificate: request.expires_at_s, ca: request.ca_expires_at_s };
         let certificate =
             leader.renew_certificate(&self.authority_files, member, presented, expiry).await?;
@@ -98,8 +100,8 @@ impl Service {
         self.authority(&leader, role, "NAME")?;
         let (secret, token) =
             token::issue(&leader, None, token_role(role), Some(Period(request.ttl_ms))).await?;
-        let (name, expires_at_ms) =
-            (token.name.to_string(), token.expires_at_ms.unwrap_or_default());
+        let name = token.name.to_string();
+        let expires_at_ms = token.expires_at_ms.unwrap_or_default();
         Ok(pb::CreateJoinTokenResponse { name, secret, ca_fingerprint, expires_at_ms })
     }
 
@@ -109,8 +111,8 @@ impl Service {
         caller: Caller,
         request: pb::EnrollRequest,
     ) -> Result<pb::EnrollResponse, Status> {
-        let (role, name): (_, NodeName) =
-            (member_role(&request.role)?, parsed("name", &request.name)?);
+        let role = member_role(&request.role)?;
+        let name: NodeName = parsed("name", &request.name)?;
         let identity = PeerIdentity::new(role, name.as_str());
         if is_running(&leader, role, &name).await? {
             let remedy =

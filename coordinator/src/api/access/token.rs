@@ -82,7 +82,8 @@ pub(crate) async fn issue(
         Some(name) => name,
         None => parsed("name", &format!("join-{:08x}", rand::random::<u32>()))?,
     };
-    let (object, now_ms) = (format!("token {name}"), clock::wall_ms());
+    let object = format!("token {name}");
+    let now_ms = clock::wall_ms();
     let token = Token {
         name,
         role,

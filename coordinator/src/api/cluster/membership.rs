@@ -77,7 +77,8 @@ async fn revoke(
     let id = request_id(request.request_id)?;
     let member =
         member_name(certificate::member_role(&request.role)?, parsed("name", &request.name)?);
-    let (object, state) = (member.to_string(), leader.handle().state());
+    let object = member.to_string();
+    let state = leader.handle().state();
     let issued_until_ms = certificate::newest_issue_ms(&leader, &member)?;
     let kind = CommandKind::RevokeMember { member: member.clone(), issued_until_ms };
     state.check_version(&kind).map_err(|rejection| error::rejected(&rejection))?;

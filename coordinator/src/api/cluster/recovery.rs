@@ -65,7 +65,8 @@ async fn take_backup(
         Err(error) => return Err(error::propose_failed(leader.handle(), "backup", error).await),
     }
     let state = leader.handle().state();
-    let (cluster, taken_at_ms) = (leader.handle().identity().cluster.clone(), clock::wall_ms());
+    let cluster = leader.handle().identity().cluster.clone();
+    let taken_at_ms = clock::wall_ms();
     let encoded = tokio::task::spawn_blocking(move || {
         Ok(pb::BackupResponse {
             file: backup::encode(&state, taken_at_ms, &key).map_err(Status::internal)?,
@@ -117,7 +118,8 @@ async fn reseal(
     leader: Leader,
     _: pb::ResealSecretsRequest,
 ) -> Result<pb::ResealSecretsResponse, Status> {
-    let (raft, vault) = (leader.handle(), leader.vault());
+    let raft = leader.handle();
+    let vault = leader.vault();
     let _exclusive = vault.lock_writes().await;
     // Another leader may have changed the secrets while this call waited for the lock.
     let state = read(&leader).await?;

@@ -25,7 +25,8 @@ impl MemberService for Service {
         let leader = self.0.leader()?;
         let identity = leader.handle().identity();
         let cluster_id = identity.cluster.to_string();
-        let (member_id, supported_version) = (identity.id, version::NEWEST);
+        let member_id = identity.id;
+        let supported_version = version::NEWEST;
         let tls_mode = leader.handle().dialer().mode().map(|it| it.to_string()).unwrap_or_default();
         Ok(Response::new(IdentifyResponse {
             cluster_id,

@@ -22,7 +22,8 @@ pub(crate) async fn apply(
 ) -> Result<pb::ApplyChannelResponse, Status> {
     let request_id = request_id(request.request_id)?;
     let channel = validate::channel(request.channel).await?;
-    let (name, object) = (channel.name.clone(), format!("channel {}", channel.name));
+    let name = channel.name.clone();
+    let object = format!("channel {}", channel.name);
     let kind = CommandKind::ApplyChannel { channel: Arc::new(channel) };
     let outcome = propose(&leader, request_id, kind, &object).await?;
     let state = leader.handle().state();
@@ -116,7 +117,8 @@ pub(crate) async fn test(
     );
     state.check_secrets_exist(channel.stored_secrets()).map_err(|it| error::rejected(&it))?;
     let result = leader.test_channel(&channel, &notification).await;
-    let (at_ms, attempts) = (clock::wall_ms(), 1);
+    let at_ms = clock::wall_ms();
+    let attempts = 1;
     let push = match result {
         Ok(()) => PushStatus::Delivered { at_ms, attempts },
         Err(error) => PushStatus::Failed { at_ms, attempts, why: error.why },

@@ -24,7 +24,8 @@ pub(crate) async fn apply(
 ) -> Result<pb::ApplyConnectionResponse, Status> {
     let request_id = request_id(request.request_id)?;
     let connection = validate::connection(&leader, request.connection).await?;
-    let (name, object) = (connection.name.clone(), format!("connection {}", connection.name));
+    let name = connection.name.clone();
+    let object = format!("connection {}", connection.name);
     let kind = CommandKind::ApplyConnection { connection: Arc::new(connection) };
     let outcome = propose(&leader, request_id, kind, &object).await?;
     let state = leader.handle().state();
@@ -121,8 +122,8 @@ fn with_database(leader: &Leader, name: &str, database: String) -> Result<Connec
         _ if database.is_empty() => {}
         Endpoint::Postgres(to) => to.database = Some(database),
         Endpoint::Kafka(_) => {
-            let (object, message) =
-                (format!("connection {name}"), "a Kafka connection has no databases");
+            let object = format!("connection {name}");
+            let message = "a Kafka connection has no databases";
             return Err(error::invalid(&object, message, "omit the database"));
         }
     }

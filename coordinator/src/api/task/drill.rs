@@ -102,7 +102,8 @@ async fn first_possible_plan(
 }
 
 async fn get(leader: Leader, request: pb::GetDrillRequest) -> Result<pb::Drill, Status> {
-    let (state, id) = (leader.handle().state(), request.id);
+    let state = leader.handle().state();
+    let id = request.id;
     let drill = state.drills().rfind(|drill| id.is_empty() || drill.id.to_string() == id);
     let object = format!("drill {id}");
     let remedy = Remedy::run("list the drills", "tidewire drill list");

@@ -47,7 +47,8 @@ pub(crate) async fn precheck(
             let report = leader.run_precheck(task.spec(), Some(task)).await;
             let (report, clusters) = report.map_err(|error| work_failed(&object, error))?;
             let (report, cluster_update) = leader.finalize_report(&id, report, clusters);
-            let (revision, stored_report) = (task.revision(), report.clone());
+            let revision = task.revision();
+            let stored_report = report.clone();
             let record = CommandKind::RecordPrecheck { task: id, revision, report: stored_report };
             for kind in cluster_update.into_iter().chain([record]) {
                 let command = Command::internal(clock::wall_ms(), kind);

@@ -97,7 +97,8 @@ fn shard_of(task: &Task, index: u32) -> Result<ShardId, Status> {
     if let Some(shard) = shards.find(|shard| shard.index == index) {
         return Ok(shard);
     }
-    let (name, first) = (task.name(), task.first_shard());
+    let name = task.name();
+    let first = task.first_shard();
     let last = first + task.shard_count().saturating_sub(1);
     let remedy = match last == first {
         true => format!("the task has one shard, {name}/{first}"),

@@ -26,7 +26,8 @@ struct TableRequest {
 
 impl TableRequest {
     fn command(&self, task: &Task, tables: BTreeMap<u32, String>) -> CommandKind {
-        let (task, cancel) = (task.id().clone(), self.cancel);
+        let task = task.id().clone();
+        let cancel = self.cancel;
         match self.work {
             TableWork::Snapshot => CommandKind::RequestSnapshot { task, tables, cancel },
             TableWork::Repair => CommandKind::RequestRepair { task, tables, dismiss: cancel },
@@ -84,7 +85,9 @@ fn select(
     task: &Task,
     request: &TableRequest,
 ) -> Result<BTreeMap<u32, String>, Status> {
-    let (names, work, cancel) = (&request.tables, request.work, request.cancel);
+    let names = &request.tables;
+    let work = request.work;
+    let cancel = request.cancel;
     let feature = match work {
         TableWork::Snapshot => Feature::SNAPSHOTS,
         TableWork::Repair => Feature::REPAIRS,
@@ -130,7 +133,8 @@ fn reported_tables(observed: &Observed, task: &Task) -> Result<Vec<TableReport>,
     if !tables.is_empty() || observed.is_streaming(task, now_ms) {
         return Ok(tables.to_vec());
     }
-    let (name, phase) = (task.name(), phase_of(task, observed));
+    let name = task.name();
+    let phase = phase_of(task, observed);
     // Clients retry `unavailable`, which outlasts the restart that an earlier request has caused.
     let status = if phase == Phase::Retrying { error::refused } else { error::unavailable };
     Err(status(

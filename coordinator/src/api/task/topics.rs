@@ -26,7 +26,8 @@ pub(crate) async fn hold(
     }
     if state.outcome_of(&request_id).is_none() {
         let view = view_task(&leader, task.id(), &object)?;
-        let (holds, reported) = (state.topic_holds(task.name()), reported_topics(&view));
+        let holds = state.topic_holds(task.name());
+        let reported = reported_topics(&view);
         request
             .topics
             .iter()

@@ -23,7 +23,8 @@ pub(super) fn precheck_order(
     spec: &Arc<TaskSpec>,
     for_node: wire::TaskSpec,
 ) -> Precheck {
-    let (id, started) = (task.map(Task::id), task.filter(|task| task.started_before()));
+    let id = task.map(Task::id);
+    let started = task.filter(|task| task.started_before());
     let shards = task.into_iter().flat_map(Task::shards);
     let newest = shards.filter_map(|(_, shard)| shard.checkpoint()).max_by_key(|it| it.at_ms);
     // Its stored secrets stay encrypted.

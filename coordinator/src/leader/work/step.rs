@@ -19,7 +19,8 @@ pub(in crate::leader) fn step_order(
     kind: WorkKind,
 ) -> Option<Result<(Work, Purpose), Fault>> {
     let precheck = |spec, revision| {
-        let (task, spec) = (state.task(id)?, state.resolve(spec).ok()?);
+        let task = state.task(id)?;
+        let spec = state.resolve(spec).ok()?;
         Some(vault.for_node(state, &spec).map(|for_node| {
             let mut order = precheck_order(state, Some(task), &spec, for_node);
             if kind == WorkKind::Precheck {

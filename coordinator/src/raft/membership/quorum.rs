@@ -47,10 +47,12 @@ impl Change<'_> {
 fn shortfall(members: &[MemberStatus], voters: &BTreeSet<MemberId>) -> Option<String> {
     let (up, down): (Vec<_>, Vec<_>) =
         members.iter().filter(|it| voters.contains(&it.id)).partition(|it| it.healthy);
-    let (up, needed) = (up.len(), voters.len() / 2 + 1);
+    let up = up.len();
+    let needed = voters.len() / 2 + 1;
     let down: Vec<_> = down.iter().map(|it| format!("{} at {}", it.name, it.address)).collect();
     (up < needed).then(|| {
-        let (all, down) = (voters.len(), down.join(", "));
+        let all = voters.len();
+        let down = down.join(", ");
         format!("{up} of {all} voters reachable, {needed} needed; unreachable: {down}")
     })
 }

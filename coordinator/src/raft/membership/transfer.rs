@@ -104,7 +104,8 @@ impl Change<'_> {
 
     /// Runs a transfer and returns the name of the coordinator that won the election.
     async fn transfer(&self, participants: &Participants) -> Result<String, ChangeError> {
-        let (handle, Participants { successor, others }) = (self.handle, participants);
+        let handle = self.handle;
+        let Participants { successor, others } = participants;
         let term = handle.leader_term().ok_or_else(|| handle.not_leader())?;
         let action = format!("transfer leadership to {}", successor.name);
         self.audit(&handle.identity.name, &action).await?;

@@ -68,7 +68,8 @@ impl Scanner {
         let count = varint(rest)?;
         self.elements_left = self.elements_left.checked_sub(count)?;
         (0..count).try_for_each(|_| {
-            let (tag, size) = (varint(rest)?, varint(rest)?);
+            let tag = varint(rest)?;
+            let size = varint(rest)?;
             let value = rest.split_off(..size)?;
             known.get(tag).is_none_or(|layout| self.matches(layout, value)).then_some(())
         })

@@ -34,7 +34,8 @@ impl<'a> Credential<'a> {
                 password,
             })),
             Some(Sasl::Token(source)) => {
-                let (owned, side) = (source.clone(), settings.side());
+                let owned = source.clone();
+                let side = settings.side();
                 let token =
                     tokio::task::spawn_blocking(move || tidewire_kafka::obtain_token(&owned, side))
                         .await;

@@ -112,7 +112,8 @@ impl Partition {
     pub(super) fn read_from_follower(&mut self, broker: i32) {
         self.follower = Some(Follower::new(broker, Instant::now()));
         self.phase = Phase::Ready;
-        (self.is_recalled, self.outage) = (false, None);
+        self.is_recalled = false;
+        self.outage = None;
     }
 
     /// Notes the end offsets in a response of the broker that serves the records.
@@ -123,7 +124,8 @@ impl Partition {
             follower.stable_offset = stable;
             self.high_watermark = self.high_watermark.max(Some(high));
         } else {
-            (self.high_watermark, self.last_stable_offset) = (Some(high), Some(stable));
+            self.high_watermark = Some(high);
+            self.last_stable_offset = Some(stable);
         }
     }
 
@@ -162,7 +164,8 @@ impl Partition {
     pub(super) fn interrupt(&mut self, fault: Fault, late: Duration) {
         let since =
             self.outage.as_ref().map_or_else(|| Instant::now() - late, |earlier| earlier.since);
-        (self.leader, self.follower) = (None, None);
+        self.leader = None;
+        self.follower = None;
         self.outage = Some(Outage { since, duration: since.elapsed(), fault });
     }
 

@@ -116,7 +116,8 @@ impl Partitions {
                 }
                 Ok(Leader { broker, epoch }) => {
                     partition.read_from_leader();
-                    (partition.leader, partition.leader_epoch) = (Some(broker), epoch);
+                    partition.leader = Some(broker);
+                    partition.leader_epoch = epoch;
                     partition.topic_id = self.metadata.topic_id(&partition.topic);
                     self.names.insert(partition.topic_id, partition.topic.clone());
                 }
@@ -250,7 +251,8 @@ impl Partitions {
             if partition.follower.is_none() && !advanced.contains(&slot) {
                 steps.extend(partition.take_end().map(|end| (slot, end)));
             }
-            (partition.is_recalled, partition.outage) = (false, None);
+            partition.is_recalled = false;
+            partition.outage = None;
         }
         Ok(())
     }

@@ -73,7 +73,8 @@ impl Session {
     ) -> Fetch {
         let has_ids = wanted.iter().all(|it| !it.topic_id.is_nil());
         if self.epoch == 0 || !self.known.keys().eq(wanted.iter().map(|it| &it.slot)) {
-            (self.epoch, self.full_requests) = (0, self.full_requests + 1);
+            self.epoch = 0;
+            self.full_requests += 1;
             self.known.clear();
             // The first partitions can fill a response. Within a session, the broker rotates them.
             let first = self.full_requests % wanted.len().max(1);
@@ -115,7 +116,8 @@ impl Session {
             [Code::FetchSessionIdNotFound as i16, Code::InvalidFetchSessionEpoch as i16]
                 .contains(&response.error_code);
         if is_evicted && self.epoch != 0 {
-            (self.id, self.epoch) = (0, 0);
+            self.id = 0;
+            self.epoch = 0;
             return Ok(false);
         }
         KafkaError::check(response.error_code)?;

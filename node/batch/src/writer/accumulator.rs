@@ -61,7 +61,8 @@ impl Accumulator {
                 largest_record: 0,
             }
         });
-        let (index, memory) = (batch.builder.count(), batch.builder.memory());
+        let index = batch.builder.count();
+        let memory = batch.builder.memory();
         if batch.label.tag != record.tag
             || index == self.max_records
             || !push(&mut batch.builder, record)
@@ -90,7 +91,8 @@ impl Accumulator {
     }
 
     pub(super) fn take_all(&mut self) -> impl Iterator<Item = OpenBatch> + use<> {
-        (self.memory, self.records) = (0, 0);
+        self.memory = 0;
+        self.records = 0;
         std::mem::take(&mut self.batches).into_values()
     }
 
@@ -110,8 +112,9 @@ impl Accumulator {
 fn push(builder: &mut BatchBuilder, record: &Record<'_>) -> bool {
     let now_ms =
         || i64::try_from(UNIX_EPOCH.elapsed().unwrap_or_default().as_millis()).unwrap_or(i64::MAX);
-    let (timestamp, key, value) =
-        (record.timestamp.unwrap_or_else(now_ms), record.key, record.value);
+    let timestamp = record.timestamp.unwrap_or_else(now_ms);
+    let key = record.key;
+    let value = record.value;
     match record.headers {
         Headers::None => builder.push(timestamp, key, value, std::iter::empty()),
         Headers::Pairs(pairs) => builder.push(

@@ -88,7 +88,8 @@ impl Router {
 
     /// Returns the unrouted partitions that have a leader. The others wait for the next round.
     fn leaders(&mut self) -> Result<Vec<(Destination, i32)>, Fault> {
-        let (state, mut leaders) = (&mut *self.shared.lock(), Vec::new());
+        let state = &mut *self.shared.lock();
+        let mut leaders = Vec::new();
         let unknown_since = self.unknown_since.take().unwrap_or_else(Instant::now);
         for to in state.queue.unrouted().clone() {
             match state.metadata.leader(&state.topics[to.topic], to.partition) {

@@ -70,13 +70,16 @@ impl State {
     /// Prepares for the next transaction.
     pub(super) fn reset(&mut self, session: Session) {
         self.queue.end_transaction();
-        (self.session, self.obstacle, self.backoff) = (session, None, Duration::ZERO);
+        self.session = session;
+        self.obstacle = None;
+        self.backoff = Duration::ZERO;
     }
 
     /// Notes an error that is retried.
     pub(super) fn retry_after(&mut self, fault: Fault) {
         tracing::debug!(%fault, "retrying a Kafka request");
-        (self.obstacle, self.needs_pause) = (Some(fault), true);
+        self.obstacle = Some(fault);
+        self.needs_pause = true;
     }
 
     /// Returns how long to pause if there was an error since the last call.

@@ -98,7 +98,8 @@ fn change(source: &Value) -> Option<RecordPosition> {
 fn boundary(value: &Value) -> Option<RecordPosition> {
     let id = value["id"].as_str().filter(|_| value.get("event_count").is_some())?;
     let (xid, lsn) = id.split_once(':')?;
-    let (xid, lsn) = (xid.parse().ok()?, Lsn(lsn.parse().ok()?));
+    let xid = xid.parse().ok()?;
+    let lsn = Lsn(lsn.parse().ok()?);
     Some(match value["status"].as_str()? {
         "END" => RecordPosition { lsn, xid: None, previous_commit: Some(lsn) },
         _ => RecordPosition { lsn, xid: Some(xid), previous_commit: None },

@@ -32,7 +32,8 @@ impl ServerFacts {
     /// unlisted major version includes it only if it is newer than all listed ones.
     #[must_use]
     pub fn includes_fix(&self, releases: &[(u32, u32)]) -> bool {
-        let (major, minor) = (self.version_num / 10_000, self.version_num % 10_000);
+        let major = self.version_num / 10_000;
+        let minor = self.version_num % 10_000;
         match releases.iter().find(|(of, _)| *of == major) {
             Some((_, first)) => minor >= *first,
             None => releases.iter().all(|(of, _)| major > *of),

@@ -76,7 +76,8 @@ impl Comparison<'_> {
     /// and schemas, and the task's own changes, are ignored.
     #[must_use]
     pub fn gap(&self) -> Option<PublicationGap> {
-        let (before, now) = (self.before, &self.now.mark);
+        let before = self.before;
+        let now = &self.now.mark;
         // A dropped or recreated publication is reported by a separate check.
         if before.oid != now.oid {
             return None;
@@ -103,7 +104,8 @@ impl Comparison<'_> {
     }
 
     fn row_changes(&self) -> Vec<RowChange<'_>> {
-        let (before, now) = (self.before, &self.now.mark);
+        let before = self.before;
+        let now = &self.now.mark;
         let table = |oid: &u32| self.now.tables.get(oid).map(|table| table.name.as_str());
         let schema = |oid: &u32| self.now.schemas.get(oid).map(String::as_str);
         let tables = Rows { before: &before.tables, now: &now.tables };

@@ -126,7 +126,8 @@ impl PublicationPlans {
         let none = Operations { insert: false, update: false, delete: false, truncate: false };
         let mut plan = PublicationPlan { tables: Vec::new(), publish: none };
         for (name, rule) in tables.iter() {
-            let (publish, requested) = (&mut plan.publish, rule.operations);
+            let publish = &mut plan.publish;
+            let requested = rule.operations;
             publish.insert |= requested.insert;
             publish.update |= requested.update;
             publish.delete |= requested.delete;

@@ -117,7 +117,8 @@ impl ResumeCheck<'_> {
 
     /// Checks the server's history and returns the LSN to resume from.
     fn history(&self) -> Result<Lsn, Fault> {
-        let (position, server) = (self.position, self.server);
+        let position = self.position;
+        let server = self.server;
         let reached = last_read_lsn(position);
         match Lineage::of(position, server, self.history) {
             Lineage::Foreign => Err(other_server(position, server)),

@@ -171,7 +171,8 @@ impl Rewind<'_> {
     }
 
     fn out_of_range(&self) -> Fault {
-        let (confirmed, end) = (self.confirmed, self.server.flush_lsn);
+        let confirmed = self.confirmed;
+        let end = self.server.flush_lsn;
         let reason = if self.to < confirmed {
             format!("the server sends nothing before {confirmed}, the slot's confirmed LSN")
         } else {
@@ -188,7 +189,9 @@ impl Rewind<'_> {
     }
 
     fn summarize(&self, before: &PgPosition) -> Vec<String> {
-        let (from, to, server) = (before.lsn, self.to, self.server);
+        let from = before.lsn;
+        let to = self.to;
+        let server = self.server;
         let reached = last_read_lsn(before);
         let mut summary = Vec::new();
         match Lineage::of(before, server, self.history) {

@@ -50,7 +50,8 @@ pub fn read_steps(
     mut filter: CommittedFilter,
     position: &mut PartitionPosition,
 ) -> (Vec<Step>, Result<(), BatchError>) {
-    let (mut steps, mut skipped) = (Vec::new(), None);
+    let mut steps = Vec::new();
+    let mut skipped = None;
     let mut read_all = || {
         while let Some(batch) = RecordBatch::take(&mut data)? {
             let is_visible = filter.is_visible(&batch)?;
@@ -92,12 +93,17 @@ pub fn release_response(steps: &mut Steps, response_bytes: usize) {
 /// for one group, and count the bytes of keys and values.
 #[must_use]
 pub fn divide(steps: Steps, max_records: Option<u64>, max_bytes: Option<u64>) -> Vec<Steps> {
-    let (mut groups, mut group, mut stored, mut records, mut bytes) =
-        (Vec::new(), Vec::new(), 0, 0, 0);
+    let mut groups = Vec::new();
+    let mut group = Vec::new();
+    let mut stored = 0;
+    let mut records = 0;
+    let mut bytes = 0;
     for (slot, mut step) in steps {
         if stored >= GROUP_BYTES {
             groups.push(std::mem::take(&mut group));
-            (stored, records, bytes) = (0, 0, 0);
+            stored = 0;
+            records = 0;
+            bytes = 0;
         }
         stored += step.size();
         // The delivery thread reports a batch that cannot be read.
@@ -119,9 +125,11 @@ pub fn divide(steps: Steps, max_records: Option<u64>, max_bytes: Option<u64>) ->
                         group.push((slot, Step::Records(part)));
                     }
                     groups.push(std::mem::take(&mut group));
-                    (records, bytes) = (0, 0);
+                    records = 0;
+                    bytes = 0;
                 }
-                (records, bytes) = (records + 1, bytes + record.size());
+                records += 1;
+                bytes += record.size();
             }
         }
         group.push((slot, step));

@@ -82,7 +82,8 @@ impl Blocks {
     }
 
     fn insert(&mut self, new: TopicProblem) {
-        let (topic, partition) = (new.topic.as_str(), new.partition);
+        let topic = new.topic.as_str();
+        let partition = new.partition;
         let covers = |it: &TopicProblem| {
             it.topic == topic && it.partition.is_none_or(|blocked| Some(blocked) == partition)
         };

@@ -54,10 +54,8 @@ impl Finding {
     /// Returns the finding for a source whose groups cannot be listed.
     #[must_use]
     pub fn unlisted_groups(cause: &Fault) -> Self {
-        let (message, remedy) = (
-            format!("cannot be listed: {cause}"),
-            "check yourself that no group reads these topics",
-        );
+        let message = format!("cannot be listed: {cause}");
+        let remedy = "check yourself that no group reads these topics";
         let fault = Fault::new(FaultKind::SourceState, "consumer groups", message).remedy(remedy);
         Self { name: "unlisted:groups".to_owned(), fault, records: None }
     }

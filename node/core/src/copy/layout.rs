@@ -70,7 +70,8 @@ impl Layout {
         let mut by_target = BTreeMap::new();
         for (index, topic) in topics.iter().enumerate() {
             if let Some(earlier) = by_target.insert(topic.target.clone(), index) {
-                let (first, second) = (&topics[earlier].source.name, &topic.source.name);
+                let first = &topics[earlier].source.name;
+                let second = &topic.source.name;
                 return Err(Fault::new(
                     FaultKind::Configuration,
                     format!("topics {first} and {second}"),

@@ -112,7 +112,8 @@ pub fn add_details(map: &mut OffsetMap, earlier: &OffsetMap) {
     points.sort_unstable();
     points.dedup();
     let is_possible = |span: Span| {
-        let (source, target) = (span.source(), span.target());
+        let source = span.source();
+        let target = span.target();
         span.copied().min(span.skipped()).min(span.foreign()) >= 0
             && target.end - target.start >= span.copied() + span.foreign()
             && (span.is_rewound() || source.end - source.start >= span.copied() + span.skipped())

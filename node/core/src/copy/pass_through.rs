@@ -78,7 +78,9 @@ impl PassRules<'_> {
         part: &BatchPart,
         sizes: &mut SizeEstimate,
     ) -> Result<Option<PassedBatch>, BatchError> {
-        let (source, codec, stored) = (&part.batch, part.batch.codec(), part.batch.size() as u64);
+        let source = &part.batch;
+        let codec = part.batch.codec();
+        let stored = part.batch.size() as u64;
         let is_small = source.size() < self.merge_threshold(codec);
         let is_passable = part.offsets == source.offsets()
             && !(is_small && (self.has_sent || !part.is_alone))

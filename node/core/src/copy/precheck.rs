@@ -100,7 +100,8 @@ impl CopyContext<'_> {
     }
 
     fn target(&self) -> Vec<CheckItem> {
-        let (facts, target) = (self.facts, &self.task.target);
+        let facts = self.facts;
+        let target = &self.task.target;
         let mut items = auth::connection("target", facts.target.brokers(), &target.security);
         if facts.target.cluster.is_err() {
             return items;

@@ -64,7 +64,8 @@ impl LogRecord {
             key.hash(&mut hasher);
             hasher.finish()
         });
-        let (timestamp, is_tombstone) = (fingerprint.millis, !has_value);
+        let timestamp = fingerprint.millis;
+        let is_tombstone = !has_value;
         Self {
             offset,
             fingerprint,

@@ -175,7 +175,8 @@ pub fn rewound(
             if topic.target.replace(copy.clone()).is_some_and(|before| before != copy) {
                 topic.maps.values_mut().for_each(|map| *map = OffsetMap::default());
             }
-            (topic.complete_at_ms, topic.missed_tombstones) = (0, false);
+            topic.complete_at_ms = 0;
+            topic.missed_tombstones = false;
         }
         reset_targets.insert(copy);
     }
@@ -197,7 +198,8 @@ pub fn rewound(
 
 impl PartitionMove {
     fn apply(&self, known: &mut TopicPosition, id: (i64, i64)) -> Result<String, Fault> {
-        let (topic, partition) = (&self.topic, self.partition);
+        let topic = &self.topic;
+        let partition = self.partition;
         let before = known.partitions.get(&partition).map_or(0, |known| known.next);
         known.diverged.remove(&partition);
         let Some(found) = self.found else {

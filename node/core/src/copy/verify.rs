@@ -63,7 +63,8 @@ struct Comparison<S, T> {
 
 impl<S: Log, T: Log> Comparison<S, T> {
     fn new(source: S, target: T, allowed: Allowances, window: usize) -> Self {
-        let (source, target) = (Cursor::new(source, window), Cursor::new(target, window));
+        let source = Cursor::new(source, window);
+        let target = Cursor::new(target, window);
         Self { source, target, copied: allowed.copied, window, tally: Tally::new(allowed) }
     }
 
@@ -97,10 +98,12 @@ impl<S: Log, T: Log> Comparison<S, T> {
 
     /// Returns the source and target offsets of the nearest record that both sides have.
     fn find_common_record(&mut self) -> Result<Option<(i64, i64)>, Fault> {
-        let (mut in_source, mut in_target) = (HashMap::new(), HashMap::new());
+        let mut in_source = HashMap::new();
+        let mut in_target = HashMap::new();
         let mut depth = 0;
         let found = loop {
-            let (source, target) = (self.source.look_ahead()?, self.target.look_ahead()?);
+            let source = self.source.look_ahead()?;
+            let target = self.target.look_ahead()?;
             if source.is_none() && target.is_none() {
                 break None;
             }

@@ -114,7 +114,8 @@ impl LineageCheck<'_> {
     }
 
     fn fits_layout(&self, record: &PriorRecord) -> bool {
-        let (index, count) = (record.shard.index, record.lineage.shard_count);
+        let index = record.shard.index;
+        let count = record.lineage.shard_count;
         let generation = self.generations.iter().find(|it| it.contains(&index));
         let partition = self.partitions.iter().find(|(number, _)| *number == index);
         generation.is_some_and(|it| count == 0 || count == it.end - it.start)

@@ -52,7 +52,8 @@ impl Obstacles {
 
     /// Records that the shard has advanced, is idle, or waits for a good reason such as a rate limit.
     pub fn on_progress(&mut self, now_ms: i64) {
-        (self.progressed_ms, self.unrecovered) = (Some(now_ms), None);
+        self.progressed_ms = Some(now_ms);
+        self.unrecovered = None;
     }
 
     /// Records the error that ended a pipeline.

@@ -145,7 +145,8 @@ impl<B: SealedBatch> SendQueue<B> {
 
     /// Returns the batches of a broker's next request, sorted by partition.
     pub fn next_request(&mut self, broker: i32) -> Vec<(Destination, B)> {
-        let (mut request, mut bytes) = (Vec::new(), 0);
+        let mut request = Vec::new();
+        let mut bytes = 0;
         while let Some(ready) = self.ready.get_mut(&broker)
             && let Some(&to) = ready.front()
             && let Some(window) = self.windows.get_mut(&to)
@@ -156,7 +157,8 @@ impl<B: SealedBatch> SendQueue<B> {
                 break;
             }
             ready.pop_front();
-            (window.sent, window.is_listed) = (window.sent + 1, false);
+            window.sent += 1;
+            window.is_listed = false;
             request.push((to, batch));
         }
         request.iter().for_each(|(to, _)| self.update(*to));
@@ -219,7 +221,9 @@ impl<B: SealedBatch> SendQueue<B> {
     fn rewind(&mut self, to: Destination) {
         self.unlist(to);
         if let Some(window) = self.windows.get_mut(&to) {
-            (window.sent, window.refused, window.leader) = (0, 0, None);
+            window.sent = 0;
+            window.refused = 0;
+            window.leader = None;
         }
         self.update(to);
     }

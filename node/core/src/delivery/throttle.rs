@@ -38,7 +38,8 @@ impl Throttle {
     #[must_use]
     pub fn new(limits: &Limits, shards: u32) -> Self {
         let bucket = |per_second: u64| (per_second > 0).then(|| Bucket::full(per_second));
-        let (bytes, rows) = (bucket(limits.bytes_per_second.0), bucket(limits.rows_per_second));
+        let bytes = bucket(limits.bytes_per_second.0);
+        let rows = bucket(limits.rows_per_second);
         Self { bytes, rows, shards: u64::from(shards.max(1)) }
     }
 

@@ -102,7 +102,8 @@ impl PositionChain {
     /// Appends the next record.
     pub fn push(&mut self, next: ShardPosition) {
         if let Some(problem) = discontinuity(&self.last, &next) {
-            let (from, to) = (&self.last, &next);
+            let from = &self.last;
+            let to = &next;
             self.error.get_or_insert_with(|| {
                 format!(
                     "serial {} (epoch {}) follows serial {} (epoch {}): {problem}",

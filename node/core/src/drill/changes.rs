@@ -78,7 +78,8 @@ impl ChangeLedger {
             None if is_older => self.repeated += 1,
             None => *self.unnumbered.entry(change.timestamp_ms).or_default() += 1,
             Some(ordinal) => {
-                let (word, bit) = (self.ordinals.entry(ordinal / 64).or_default(), ordinal % 64);
+                let word = self.ordinals.entry(ordinal / 64).or_default();
+                let bit = ordinal % 64;
                 if ordinal < self.first_ordinal || *word >> bit & 1 == 1 {
                     self.repeated += 1;
                 } else {

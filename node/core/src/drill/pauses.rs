@@ -26,7 +26,9 @@ impl Pauses {
             let waited_ms = now_ms.saturating_sub(to_ms);
             // The stall may have hidden the flow. Earlier pauses say nothing, so only the wait counts.
             if !self.flowing && waited_ms >= STALL_MS {
-                (self.flowing, self.longest_ms, pause_ms) = (true, Some(waited_ms), None);
+                self.flowing = true;
+                self.longest_ms = Some(waited_ms);
+                pause_ms = None;
             }
         }
         match self.fault_ms {

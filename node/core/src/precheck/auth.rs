@@ -46,10 +46,12 @@ pub(crate) fn connection(
     security: &KafkaSecurity,
 ) -> Vec<CheckItem> {
     use FaultKind::{SourceDenied, SourceLogin, TargetDenied, TargetLogin};
-    let (connect, auth) = (format!("{side}_connect"), format!("{side}_auth"));
+    let connect = format!("{side}_connect");
+    let auth = format!("{side}_auth");
     match brokers {
         Ok(brokers) => {
-            let (brokers, login) = (counted(brokers, "broker"), login(side, security));
+            let brokers = counted(brokers, "broker");
+            let login = login(side, security);
             vec![Finding::pass(brokers).item(&connect), login.item(&auth)]
         }
         Err(fault)

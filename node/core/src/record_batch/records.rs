@@ -53,9 +53,11 @@ impl Records<'_> {
     /// Iterates over the records. An error is the last item; it also reports a body with more or fewer
     /// records than the header counts.
     pub fn iter(&self) -> impl Iterator<Item = Result<BatchRecord<'_>, BatchError>> {
-        let (mut rest, mut remaining) = (&*self.body, self.batch.count());
+        let mut rest = &*self.body;
+        let mut remaining = self.batch.count();
         let mut offsets = self.batch.offsets();
-        let (base_offset, base_timestamp) = (offsets.start, self.batch.long(field::BASE_TIMESTAMP));
+        let base_offset = offsets.start;
+        let base_timestamp = self.batch.long(field::BASE_TIMESTAMP);
         let append_time = self.batch.has_log_append_time().then(|| self.batch.max_timestamp());
         std::iter::from_fn(move || {
             if remaining == 0 && rest.is_empty() {
@@ -63,10 +65,12 @@ impl Records<'_> {
             }
             let next = record(&mut rest, base_offset, base_timestamp);
             let Some(next) = next.filter(|it| remaining > 0 && offsets.contains(&it.offset)) else {
-                (rest, remaining) = (&[], 0);
+                rest = &[];
+                remaining = 0;
                 return Some(Err(BatchError::Malformed));
             };
-            (offsets.start, remaining) = (next.offset + 1, remaining - 1);
+            offsets.start = next.offset + 1;
+            remaining -= 1;
             Some(Ok(BatchRecord { timestamp: append_time.unwrap_or(next.timestamp), ..next }))
         })
     }
@@ -88,7 +92,8 @@ fn record<'a>(
     let (_attributes, mut rest) = nullable(body)??.split_first()?;
     let timestamp = base_timestamp.wrapping_add(varint(&mut rest)?);
     let offset = base_offset.checked_add(varint(&mut rest)?)?;
-    let (key, value) = (nullable(&mut rest)?, nullable(&mut rest)?);
+    let key = nullable(&mut rest)?;
+    let value = nullable(&mut rest)?;
     let count = usize::try_from(varint(&mut rest)?).ok()?;
     let headers = RecordHeaders(rest);
     (0..count).try_for_each(|_| header(&mut rest).map(drop))?;

@@ -79,7 +79,8 @@ impl Conf {
 
     fn set(&self, key: &str, value: &str) -> Result<(), KafkaError> {
         let mut message = [0 as c_char; 512];
-        let (name, value) = (c_string(key)?, c_string(value)?);
+        let name = c_string(key)?;
+        let value = c_string(value)?;
         // SAFETY: all strings are live, and the length matches the buffer.
         let outcome = unsafe {
             sys::rd_kafka_conf_set(

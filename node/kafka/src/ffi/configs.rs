@@ -79,7 +79,8 @@ impl Client {
                     Some(_) => Change::RD_KAFKA_ALTER_CONFIG_OP_TYPE_SET,
                     None => Change::RD_KAFKA_ALTER_CONFIG_OP_TYPE_DELETE,
                 };
-                let (key, value) = (c_string(key)?, value.as_deref().map(c_string).transpose()?);
+                let key = c_string(key)?;
+                let value = value.as_deref().map(c_string).transpose()?;
                 let value = value.as_ref().map_or(ptr::null(), |value| value.as_ptr());
                 // SAFETY: the resource is live; both strings are copied.
                 let error = unsafe {
@@ -115,7 +116,8 @@ impl Client {
         let to_resource = |(name, config): &(&str, &Config)| {
             let resource = resource(name)?;
             for (key, value) in *config {
-                let (key, value) = (c_string(key)?, c_string(value)?);
+                let key = c_string(key)?;
+                let value = c_string(value)?;
                 // SAFETY: the resource is live; both strings are copied.
                 let code = unsafe {
                     sys::rd_kafka_ConfigResource_set_config(

@@ -66,8 +66,10 @@ impl ConsumerQueue {
         timeout: Duration,
         mut on_message: impl FnMut(Message),
     ) {
-        let (mut messages, mut bytes) = (0, 0);
-        let (mut limit, mut timeout) = (1, timeout);
+        let mut messages = 0;
+        let mut bytes = 0;
+        let mut limit = 1;
+        let mut timeout = timeout;
         while limit > 0 {
             let count = self.consume_batch(limit, timeout, &mut |message: Message| {
                 bytes += message.size();
@@ -132,7 +134,8 @@ impl Client {
     /// request.
     pub(crate) fn cached_watermarks(&self, topic: &str, partition: i32) -> Option<(i64, i64)> {
         let topic = c_string(topic).ok()?;
-        let (mut low, mut end) = (-1, -1);
+        let mut low = -1;
+        let mut end = -1;
         // SAFETY: the handle and the name are live, and both out-pointers refer to locals.
         let code = unsafe {
             sys::rd_kafka_get_watermark_offsets(

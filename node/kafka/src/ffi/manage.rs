@@ -64,8 +64,8 @@ impl Client {
     ) -> Result<Altered, KafkaError> {
         let plans = plans.iter().map(new_topic).collect::<Result<Vec<_>, _>>()?;
         let operation = sys::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_CREATETOPICS;
-        let (options, create) =
-            (mode.options(self, operation, timeout), sys::rd_kafka_CreateTopics);
+        let options = mode.options(self, operation, timeout);
+        let create = sys::rd_kafka_CreateTopics;
         // SAFETY: the function matches the operation, and the request copies its arguments.
         let event = unsafe { admin_request_with_options(self, &options, create, &plans, timeout) }?;
         let result = sys::rd_kafka_event_CreateTopics_result;
@@ -83,8 +83,8 @@ impl Client {
     ) -> Result<Altered, KafkaError> {
         let totals = totals.iter().map(new_partitions).collect::<Result<Vec<_>, _>>()?;
         let operation = sys::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_CREATEPARTITIONS;
-        let (options, create) =
-            (mode.options(self, operation, timeout), sys::rd_kafka_CreatePartitions);
+        let options = mode.options(self, operation, timeout);
+        let create = sys::rd_kafka_CreatePartitions;
         // SAFETY: the function matches the operation, and the request copies its arguments.
         let event =
             unsafe { admin_request_with_options(self, &options, create, &totals, timeout) }?;
@@ -196,7 +196,8 @@ fn new_topic(plan: &NewTopic) -> Result<Owned<sys::rd_kafka_NewTopic_t>, KafkaEr
     // SAFETY: the object was just created and has no other owner.
     let topic = unsafe { Owned::new(native, sys::rd_kafka_NewTopic_destroy, error_text) }?;
     for (key, value) in &plan.configs {
-        let (key, value) = (c_string(key)?, c_string(value)?);
+        let key = c_string(key)?;
+        let value = c_string(value)?;
         // SAFETY: the topic is live; both strings are copied.
         let code =
             unsafe { sys::rd_kafka_NewTopic_set_config(topic.ptr(), key.as_ptr(), value.as_ptr()) };

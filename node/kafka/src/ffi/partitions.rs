@@ -57,7 +57,8 @@ impl Partitions {
         unsafe {
             std::ptr::copy_nonoverlapping(metadata.as_ptr(), copy.cast::<u8>(), metadata.len())
         };
-        (element.metadata, element.metadata_size) = (copy, metadata.len());
+        element.metadata = copy;
+        element.metadata_size = metadata.len();
         Ok(())
     }
 

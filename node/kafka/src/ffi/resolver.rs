@@ -15,10 +15,12 @@ const NAME_BYTES: u16 = 1025;
 /// # Errors
 /// If the resolver fails permanently.
 pub fn host_name(address: SocketAddr) -> io::Result<String> {
-    let (socket, mut name) = (SockAddr::from(address), [0_u8; NAME_BYTES as usize]);
+    let socket = SockAddr::from(address);
+    let mut name = [0_u8; NAME_BYTES as usize];
     // SAFETY: both pointers are valid for their stated lengths, and no service name is requested.
     let code = unsafe {
-        let (host, service) = (name.as_mut_ptr().cast(), std::ptr::null_mut());
+        let host = name.as_mut_ptr().cast();
+        let service = std::ptr::null_mut();
         libc::getnameinfo(
             socket.as_ptr().cast(),
             socket.len(),

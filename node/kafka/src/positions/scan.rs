@@ -48,8 +48,8 @@ impl Positions {
             let remaining = deadline.saturating_duration_since(Instant::now());
             topics.offsets(&requested, at, remaining)?.into_iter().collect()
         };
-        let (starts, ends) =
-            (offsets(OffsetSpec::Earliest)?, offsets(OffsetSpec::Latest(Isolation::Uncommitted))?);
+        let starts = offsets(OffsetSpec::Earliest)?;
+        let ends = offsets(OffsetSpec::Latest(Isolation::Uncommitted))?;
         let mut logs = Vec::new();
         for ((&partition, start), end) in partitions.iter().zip(starts).zip(ends) {
             if start < end {

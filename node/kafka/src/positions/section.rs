@@ -49,7 +49,8 @@ impl Positions {
     }
 
     fn section(&self, ordinal: u32) -> Section {
-        let (settings, partition) = (self.settings.clone(), self.partition_of(ordinal.into()));
+        let settings = self.settings.clone();
+        let partition = self.partition_of(ordinal.into());
         Section {
             settings,
             partition,
@@ -76,7 +77,8 @@ impl Section {
         mut accept: impl FnMut(&str, Option<PositionRecord>),
     ) -> Result<(), Fault> {
         let reader = self.reader.take().map_or_else(|| self.connect(), Ok)?;
-        let (partition, deadline) = (self.partition, Instant::now() + TIMEOUT);
+        let partition = self.partition;
+        let deadline = Instant::now() + TIMEOUT;
         let log = Log {
             client: &reader,
             partition,
@@ -97,7 +99,8 @@ impl Section {
                 Ok(())
             })?;
         }
-        (self.next, self.reader) = (end, Some(reader));
+        self.next = end;
+        self.reader = Some(reader);
         let Some(key) = self.undecodable.first() else { return Ok(()) };
         let object = format!("topic {TOPIC}, partition {partition}");
         let message = format!("cannot decode the last record with the key {key:?}");
@@ -136,7 +139,8 @@ impl Section {
             }
         };
         for (key, value) in records {
-            let (key, value) = (Some(key.as_bytes()), value.map(|it| it.encode_to_vec()));
+            let key = Some(key.as_bytes());
+            let value = value.map(|it| it.encode_to_vec());
             let record = Record {
                 partition: self.partition,
                 key,

@@ -363,7 +363,8 @@ fn partition_offsets(
     let low = list_offsets(OffsetSpec::Earliest);
     let end = list_offsets(OffsetSpec::Latest(isolation));
     let facts = low.into_iter().zip(end).map(|(low, end)| {
-        let (low, end) = (low?, end?);
+        let low = low?;
+        let end = end?;
         Ok(PartitionFacts { low, end, high: end })
     });
     let mut ends: Vec<_> = facts.collect();

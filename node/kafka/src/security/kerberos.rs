@@ -38,8 +38,8 @@ pub(super) fn obtain(login: &Kerberos) -> Result<CString, Fault> {
             .map_err(|_| Fault::new(FaultKind::Configuration, &object, "contains a NUL byte"))
     };
     let cache = text(format!("MEMORY:tidewire {:?} {:?}", login.principal, login.keytab))?;
-    let (principal, keytab) =
-        (text(login.principal.clone())?, text(format!("FILE:{}", keytab.display()))?);
+    let principal = text(login.principal.clone())?;
+    let keytab = text(format!("FILE:{}", keytab.display()))?;
     TICKETS.get(cache.clone(), || match krb5::get_ticket(&principal, &keytab, &cache) {
         Ok(expires_at) => Ok(Expiring { value: (), expires_at }),
         Err(error) if error.is_unreachable() => {

@@ -155,8 +155,8 @@ impl Consumer {
         client.poll(Duration::ZERO);
         let mut messages = Vec::new();
         let slots = &self.slots;
-        let (max_records, max_bytes) =
-            (self.limits.batch_records, self.limits.batch_bytes.min(max_bytes));
+        let max_records = self.limits.batch_records;
+        let max_bytes = self.limits.batch_bytes.min(max_bytes);
         self.queue.consume(max_records, max_bytes, timeout, |mut message| {
             // A message of a partition that was removed meanwhile has no slot.
             if let Some(slot) = slots.of(&message) {

@@ -34,7 +34,8 @@ impl PartitionReader {
     /// See [`Consumer::open`].
     pub fn open(settings: &Settings, fetch_wait: Duration) -> Result<Self, Fault> {
         // The limit applies before decompression, and change records compress more than tenfold.
-        let (fetch_bytes, queue_bytes) = (1 << 20, 4 << 20);
+        let fetch_bytes = 1 << 20;
+        let queue_bytes = 4 << 20;
         let limits = SourceLimits { fetch_bytes, queue_bytes, fetch_wait, ..Default::default() };
         Self::with_limits(settings, limits)
     }

@@ -148,7 +148,8 @@ impl Topics {
         request: impl Fn(&Client, Duration) -> Result<T, KafkaError>,
     ) -> Result<T, Fault> {
         let cached = || self.group_client.lock().unwrap_or_else(PoisonError::into_inner);
-        let (mut remaining, mut limit) = (timeout, FIRST_ATTEMPT_TIMEOUT);
+        let mut remaining = timeout;
+        let mut limit = FIRST_ATTEMPT_TIMEOUT;
         loop {
             let client =
                 match &mut *cached() {
@@ -162,7 +163,8 @@ impl Topics {
                 Err(error) => error,
             };
             cached().take_if(|it| Arc::ptr_eq(it, &client));
-            (remaining, limit) = (remaining.saturating_sub(limit), 2 * limit);
+            remaining = remaining.saturating_sub(limit);
+            limit = 2 * limit;
             if error.code != Code::OperationTimedOut || remaining.is_zero() {
                 return Err(self.group_fault(group, operation, &error));
             }
@@ -250,8 +252,8 @@ impl Topics {
 }
 
 fn partition_list(group: &str, offsets: &[GroupOffset]) -> Result<Partitions, Fault> {
-    let (mut list, object) =
-        (Partitions::with_capacity(offsets.len()), format!("consumer group {group}"));
+    let mut list = Partitions::with_capacity(offsets.len());
+    let object = format!("consumer group {group}");
     for GroupOffset { topic, partition, offset, metadata } in offsets {
         let partition = i32::try_from(*partition).map_err(|_| {
             Fault::new(FaultKind::Internal, object.as_str(), "partition number is out of range")

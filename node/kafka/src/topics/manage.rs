@@ -107,7 +107,8 @@ impl Topics {
         mode: AdminMode,
         timeout: Duration,
     ) -> Result<Outcomes<bool>, Fault> {
-        let (mut outcomes, deadline) = (Vec::new(), Instant::now() + timeout);
+        let mut outcomes = Vec::new();
+        let deadline = Instant::now() + timeout;
         for plans in topics.chunks_mut(TOPICS_PER_REQUEST) {
             let result = self.create_with_fallbacks(
                 plans,
@@ -141,7 +142,8 @@ impl Topics {
         let mut outcomes = self.client.create_topics(plans, mode, timeout)?;
 
         for is_optional in tuning::FALLBACKS {
-            let (mut retries, mut rejected) = (Vec::new(), Vec::new());
+            let mut retries = Vec::new();
+            let mut rejected = Vec::new();
             for (plan, outcome) in plans.iter_mut().zip(&mut outcomes) {
                 if !tuning::is_rejected(&outcome.1) {
                     continue;

@@ -47,7 +47,8 @@ pub(crate) fn retry_if_stale<T>(
     may_be_stale: impl Fn(&T) -> bool,
 ) -> Result<T, Fault> {
     let startup_deadline = Instant::now() + BROKER_STARTUP_TIMEOUT;
-    let (mut fetched, mut attempts) = (fetch()?, 1);
+    let mut fetched = fetch()?;
+    let mut attempts = 1;
     while attempts < STALE_ATTEMPTS && may_be_stale(&fetched) {
         let starting = Instant::now() < startup_deadline && client.reports_no_topics();
         std::thread::sleep(STALE_RETRY_INTERVAL);
@@ -119,7 +120,8 @@ impl Topics {
     /// `Configuration`, naming the property that librdkafka rejects.
     pub fn new(settings: &Settings) -> Result<Self, Fault> {
         let client = settings.client(Kind::Producer, &settings.admin())?;
-        let (group_client, settings) = (Mutex::default(), settings.clone());
+        let group_client = Mutex::default();
+        let settings = settings.clone();
         Ok(Self { client, group_client, settings, leader_timeout: offsets::LEADER_TIMEOUT })
     }
 

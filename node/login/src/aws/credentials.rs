@@ -53,8 +53,8 @@ fn access_key(settings: &AwsIam) -> Result<Option<Credentials>, Fault> {
         it.as_ref().map(|it| Ok(resolve(it)?.expose().trim().to_owned())).transpose()
     };
     let session: Result<_, Fault> = read(&settings.session_token);
-    let (key, session) =
-        (read(&settings.access_key_id)?.zip(read(&settings.secret_access_key)?), session?);
+    let key = read(&settings.access_key_id)?.zip(read(&settings.secret_access_key)?);
+    let session = session?;
     Ok(key.map(|(id, secret)| Credentials::new(id, secret, session, None, "document")))
 }
 

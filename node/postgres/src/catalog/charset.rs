@@ -38,7 +38,8 @@ const CHARACTERS: &str = "SELECT c, convert_from(c, getdatabaseencoding()) \
 /// `SourceUnreachable` when the connection breaks.
 pub async fn charset(sql: &Sql) -> Result<Option<Charset>, Fault> {
     let row = sql.one(ENCODING, &[]).await?;
-    let (encoding, single_byte) = (row.value::<&str>(0)?, row.value::<i32>(1)? == 1);
+    let encoding = row.value::<&str>(0)?;
+    let single_byte = row.value::<i32>(1)? == 1;
     if matches!(encoding, "UTF8" | "SQL_ASCII") {
         return Ok(None);
     }

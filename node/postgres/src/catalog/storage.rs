@@ -70,7 +70,8 @@ pub async fn storage(sql: &Sql, tables: &[u32]) -> Result<HashMap<u32, StorageFa
     );
     let mut storage = HashMap::<u32, StorageFacts>::new();
     for row in sql.all(&statement, &[&tables]).await? {
-        let (table, relation) = (storage.entry(row.value(0)?).or_default(), row.value(1)?);
+        let table = storage.entry(row.value(0)?).or_default();
+        let relation = row.value(1)?;
         if let Some(file) = row.value(2)? {
             table.files.insert(relation, file);
             table.attached_by.extend(row.value::<Option<u32>>(6)?.map(|xid| (relation, xid)));
@@ -91,7 +92,8 @@ pub async fn storage(sql: &Sql, tables: &[u32]) -> Result<HashMap<u32, StorageFa
 /// # Errors
 /// `SourceUnreachable` if the connection fails.
 pub async fn money_scale(sql: &mut Sql) -> Result<u32, Fault> {
-    let (host, session) = (sql.host().to_owned(), sql.session().to_owned());
+    let host = sql.host().to_owned();
+    let session = sql.session().to_owned();
     let failed = |error| query_error(&error, &host, &session);
     let read = async {
         let transaction = sql.snapshot().await?;

@@ -72,8 +72,10 @@ fn base(row: &Row, rows: &HashMap<u32, &Row>) -> Result<TypeFacts, Fault> {
         let modifier = Some(row.value::<i32>(5)?).filter(|modifier| *modifier >= 0);
         return Ok(TypeFacts { domain_modifier: modifier.or(base.domain_modifier), ..base });
     }
-    let (oid, name, schema, kind) =
-        (row.value(0)?, row.value(1)?, row.value(2)?, char_column(row, 3)?);
+    let oid = row.value(0)?;
+    let name = row.value(1)?;
+    let schema = row.value(2)?;
+    let kind = char_column(row, 3)?;
     let contents = match row.value::<Option<u32>>(6)?.and_then(|oid| rows.get(&oid)) {
         None => {
             let labels = row.value::<Vec<Option<String>>>(7)?;

@@ -75,7 +75,8 @@ impl CatchUp {
     /// Makes one attempt. `stream` must be between two transactions.
     pub(super) async fn run(self, stream: StreamReader, queue: Sender) -> Result<Resumed, Fault> {
         let resumed = |stream, pause| Resumed { stream, next_attempt: Instant::now() + pause };
-        let (subscription, position) = (Arc::clone(&stream.subscription), stream.cursor.lsn);
+        let subscription = Arc::clone(&stream.subscription);
+        let position = stream.cursor.lsn;
         let copy = match self.prepare(&subscription, position, stream.pid).await {
             Ok(Ok(copy)) => copy,
             Ok(Err(reason)) => {
@@ -187,7 +188,8 @@ impl Backlog {
     /// Starts the stream at the position. The slot is advanced first, so that it rereads less.
     async fn resume(&mut self, source: &Source) -> Result<StreamReader, Fault> {
         self.copy.wait_for(self.queue.drained()).await?;
-        let (progress, deadline) = (&self.subscription.progress, Instant::now() + DURABLE_TIMEOUT);
+        let progress = &self.subscription.progress;
+        let deadline = Instant::now() + DURABLE_TIMEOUT;
         while progress.flush() < self.position && Instant::now() < deadline {
             sleep(POLL_INTERVAL).await;
         }

@@ -70,7 +70,9 @@ impl ReplicationClient {
         let row = first(wire.query(&host, settings).await?, &host)?;
         let mut columns = row.into_iter();
         let mut next = || columns.next().flatten().unwrap_or_default();
-        let (version, wal_level, timeout) = (next(), next(), next());
+        let version = next();
+        let wal_level = next();
+        let timeout = next();
         Ok(Self {
             wire,
             version_num: number(&version, &host)?,

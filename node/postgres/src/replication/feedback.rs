@@ -209,7 +209,8 @@ pub(super) async fn send_status_updates(
             tracing::debug!(%error, "failed to send standby status update");
             return;
         }
-        (sent, at) = (flush, Instant::now());
+        sent = flush;
+        at = Instant::now();
     }
 }
 

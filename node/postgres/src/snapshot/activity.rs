@@ -205,7 +205,8 @@ pub async fn end_predecessor_reads(sql: &Sql, owner: &Owner) -> Result<(), Fault
     let terminate = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity \
          WHERE pid = $1 AND application_name = $2";
     for row in sql.all(sessions, &[]).await? {
-        let (pid, name): (i32, String) = (row.value(0)?, row.text(1)?);
+        let pid: i32 = row.value(0)?;
+        let name: String = row.text(1)?;
         if owner.succeeds(&name) {
             sql.all(terminate, &[&pid, &name]).await?;
         }

@@ -26,7 +26,9 @@ pub(super) async fn check_pages(
     start: u64,
     version_num: u32,
 ) -> Result<u64, Failure> {
-    let (facts, target, pages) = (&plan.shape.facts, &plan.target, PageRange::starting_at(start));
+    let facts = &plan.shape.facts;
+    let target = &plan.target;
+    let pages = PageRange::starting_at(start);
     let (heap, is_last) = if facts.may_read("ctid") {
         let table = format!("{}::oid", facts.oid);
         let is_last = format!(

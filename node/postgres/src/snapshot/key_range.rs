@@ -56,7 +56,8 @@ impl KeyRange<'_> {
         if self.key.len() > 1 {
             end = format!("{end} AND NOT {}", any(self.after(upper)));
         }
-        let (source, order) = (self.source, self.order(false));
+        let source = self.source;
+        let order = self.order(false);
         let query = |start: &String| {
             format!("(SELECT {columns} {source} AND {start} AND {end} {order} LIMIT {limit})")
         };

@@ -67,7 +67,9 @@ pub(super) async fn look_up(
         .collect();
     let printed = print(wire, plan, columns, &given).await?;
 
-    let (mut wanted, mut present, mut doubtful) = (BTreeMap::new(), Vec::new(), 0);
+    let mut wanted = BTreeMap::new();
+    let mut present = Vec::new();
+    let mut doubtful = 0;
     for ((key, given), printed) in keys.iter().zip(given).zip(printed) {
         let Some(row_key) =
             printed.iter().take(plan.key.len()).cloned().collect::<Option<_>>().map(RowKey)

@@ -28,7 +28,8 @@ pub(super) struct PageRange {
 impl PageRange {
     /// The pages after `cursor` for about `rows` rows. Returns `None` if a key is not a `ctid`.
     pub(super) fn new((cursor, upper): (Option<&RowKey>, &RowKey), rows: usize) -> Option<Self> {
-        let (start, (pages, _)) = (cursor.map_or(Some((0, 0)), parse)?, parse(upper)?);
+        let start = cursor.map_or(Some((0, 0)), parse)?;
+        let (pages, _) = parse(upper)?;
         let end = pages.min(start.0 + (rows as u64 / ROWS_PER_PAGE).clamp(1, MAX_PAGES));
         Some(Self { start, end, is_last: end == pages })
     }
@@ -57,8 +58,8 @@ impl PageRange {
         limit: usize,
         version_num: u32,
     ) -> String {
-        let (separator, pages) =
-            (if columns.is_empty() { "" } else { ", " }, self.condition(version_num));
+        let separator = if columns.is_empty() { "" } else { ", " };
+        let pages = self.condition(version_num);
         format!(
             "SELECT {columns}{separator}t.ctid {source} AND {pages} ORDER BY t.ctid LIMIT {limit}"
         )

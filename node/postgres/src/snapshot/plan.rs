@@ -132,7 +132,8 @@ impl PublishedPart {
         if sql.version_num() >= 150_000
             && let Some(row) = sql.all(PUBLICATION_ENTRY, &[&table, &publications]).await?.first()
         {
-            (part.row_filter, part.columns) = (row.value(0)?, row.value(1)?);
+            part.row_filter = row.value(0)?;
+            part.columns = row.value(1)?;
         }
         if sql.version_num() >= 180_000 {
             let stored = "SELECT FROM pg_publication \
@@ -306,7 +307,8 @@ async fn key_columns(
     if rows.len() != index.columns.len() {
         return Err(changed());
     }
-    let (mut key, mut order) = (Vec::new(), String::new());
+    let mut key = Vec::new();
+    let mut order = String::new();
     for row in rows {
         let name: &str = row.value(0)?;
         let facts = table.columns.iter().find(|it| it.name == name).ok_or_else(changed)?;
@@ -322,7 +324,8 @@ async fn key_columns(
             true => [greater, at_least, equal, less],
             false => [less, at_most, equal, greater],
         };
-        let (base, column) = (&facts.base, format!("t.{}", quote::identifier(name)?));
+        let base = &facts.base;
+        let column = format!("t.{}", quote::identifier(name)?);
         let type_name =
             format!("{}.{}", quote::identifier(&base.schema)?, quote::identifier(&base.name)?);
         let mut operand = column.clone();
@@ -335,8 +338,8 @@ async fn key_columns(
         let collation: u32 = row.value(5)?;
         order +=
             &format!("{name} {} {} {collation} {};", base.oid, facts.type_modifier, operators[0]);
-        let (nulls_first, is_collated) =
-            (row.value(2)?, !BYTE_ORDER_COLLATIONS.contains(&collation));
+        let nulls_first = row.value(2)?;
+        let is_collated = !BYTE_ORDER_COLLATIONS.contains(&collation);
         key.push(KeyColumn { column, operand, type_name, operators, nulls_first, is_collated });
     }
     Ok((key, order))

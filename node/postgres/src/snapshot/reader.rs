@@ -118,12 +118,15 @@ impl TableReader {
 
     /// Sets the order of the next scan, and the rule that says which columns it needs.
     pub fn configure(&mut self, order: ScanOrder, rule: Option<&TableRule>) {
-        (self.scope.order, self.scope.rule) = (order, rule.cloned());
+        self.scope.order = order;
+        self.scope.rule = rule.cloned();
     }
 
     /// Selects the table to read, from its beginning or from where `resume` ended.
     pub fn start(&mut self, table: u32, resume: Option<&Scan>) {
-        (self.scope.table, self.plan, self.rows_per_chunk) = (table, None, FIRST_ROWS);
+        self.scope.table = table;
+        self.plan = None;
+        self.rows_per_chunk = FIRST_ROWS;
         self.scope.from_relation = resume.map_or(0, |scan| scan.range.relation);
         self.scan = resume.cloned();
     }
@@ -326,7 +329,8 @@ impl TableReader {
 
                 is_exhausted = upper.is_none() && (unchecked.is_none() || checked_pages == CHECKED);
                 scan = Scan { range: plan.range(upper), checked_pages, ..Scan::default() };
-                (kind, response) = (ChunkKind::Bounds, bounds);
+                kind = ChunkKind::Bounds;
+                response = bounds;
             }
             Some(valid) if !keys.is_empty() => {
                 scan = valid;
@@ -339,7 +343,8 @@ impl TableReader {
                 response = run(wire, plan, Query::plain(&query, limits.bytes)).await?;
                 // After a cut, the absence of a key means nothing.
                 let requested = if response.is_cut { Vec::new() } else { keys.to_vec() };
-                (kind, is_exhausted) = (ChunkKind::Reread(requested), scan.scanned);
+                kind = ChunkKind::Reread(requested);
+                is_exhausted = scan.scanned;
             }
             Some(valid) => {
                 scan = valid;
@@ -353,7 +358,9 @@ impl TableReader {
             None => scan.scanned = is_exhausted,
         }
         let Response { visibility, fence, read_at_us, rows, is_cut, .. } = response;
-        let (shape, range, scanned) = (Arc::clone(&plan.shape), scan.range.clone(), scan.scanned);
+        let shape = Arc::clone(&plan.shape);
+        let range = scan.range.clone();
+        let scanned = scan.scanned;
         self.scan = Some(scan);
         let chunk = Chunk {
             shape,
@@ -391,7 +398,8 @@ impl TableReader {
             None => KeyRange { key: &plan.key, source: &plan.source, raw_text: wire.raw_text }
                 .rows(&columns, range, limit),
         };
-        let (has_filter, has_location) = (plan.row_filter.is_some(), pages.is_some());
+        let has_filter = plan.row_filter.is_some();
+        let has_location = pages.is_some();
         let started = tokio::time::Instant::now();
         let response = run(wire, plan, Query { text, has_filter, has_location, bytes }).await?;
         let examined = response.rows.examined();

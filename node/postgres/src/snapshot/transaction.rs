@@ -73,7 +73,8 @@ pub(super) async fn run(
     plan: &ScanPlan,
     query: Query<'_>,
 ) -> Result<Response, Failure> {
-    let (ScanPlan { target, is_current, .. }, text) = (plan, query.text);
+    let ScanPlan { target, is_current, .. } = plan;
+    let text = query.text;
     // LOCK needs a privilege on the whole table. With a query instead, the snapshot comes first, and
     // `is_current` detects a rewrite in between.
     let lock = match plan.shape.facts.selectable {

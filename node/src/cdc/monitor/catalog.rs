@@ -46,8 +46,9 @@ enum Description {
 
 impl<'a> CatalogMonitor<'a> {
     pub(super) fn new(monitor: &'a SourceMonitor, link: MergerLink) -> Self {
-        let (descriptions, locks, names) =
-            (HashMap::new(), BTreeMap::new(), monitor.objects.published());
+        let descriptions = HashMap::new();
+        let locks = BTreeMap::new();
+        let names = monitor.objects.published();
         Self {
             monitor,
             link,
@@ -91,7 +92,8 @@ impl<'a> CatalogMonitor<'a> {
         if !is_waiting {
             let mut observation = self.observe(sql, &view).await?;
             self.add_truncations(&mut observation, &view);
-            (self.fence, is_waiting) = (observation.fence, !observation.is_empty());
+            self.fence = observation.fence;
+            is_waiting = !observation.is_empty();
             let link = self.link.clone();
             let send = async move { link.send(ReaderEvent::Observed(Box::new(observation))).await };
             self.sending = Some(AbortOnDropHandle::new(actix_rt::spawn(send)));
@@ -172,11 +174,12 @@ impl<'a> CatalogMonitor<'a> {
         let outdated: Vec<u32> =
             versions.keys().filter(|it| !self.descriptions.contains_key(it)).copied().collect();
         for oids in outdated.chunks(DESCRIBED_TABLES) {
-            let (money_scale, tables) =
-                (catalog::money_scale(sql).await?, catalog::tables_by_oid(sql, oids).await?);
+            let money_scale = catalog::money_scale(sql).await?;
+            let tables = catalog::tables_by_oid(sql, oids).await?;
             let mut storage = catalog::storage(sql, oids).await?;
             for table in tables {
-                let (oid, name) = (table.oid, self.names.get(&table.oid).unwrap_or(&table.name));
+                let oid = table.oid;
+                let name = self.names.get(&table.oid).unwrap_or(&table.name);
                 let Some(storage) = storage.remove(&oid) else { continue };
                 let description =
                     match self.monitor.objects.tables().match_table(name)? {

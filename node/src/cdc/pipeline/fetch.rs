@@ -122,7 +122,8 @@ impl Fetcher {
         self.retry_at.remove(&table);
         self.responses.push(Arc::downgrade(&chunk));
         // The decoder's catalog precedes the waiting changes, and the definition follows the lookup.
-        let (tables, (_, definition)) = (link.view().tables, self.definitions.get(&table)?);
+        let tables = link.view().tables;
+        let (_, definition) = self.definitions.get(&table)?;
         let is_valid = !tables.joining.contains_key(&table)
             && definition.keeps_values_of(tables.catalog.get(&table)?, &request.columns);
         is_valid.then_some(chunk)
@@ -141,7 +142,8 @@ impl Fetcher {
                 self.reader.insert(TableReader::open(&self.source, &publications).await?)
             }
         };
-        let (table, key) = (request.table, request.key_columns());
+        let table = request.table;
+        let key = request.key_columns();
         let lookup =
             ValueLookup { table, key: &key, keys: &request.keys, columns: Some(&request.columns) };
         let chunk = reader.look_up_values(lookup, Some(request.rule()), bytes).await?;

@@ -67,7 +67,8 @@ impl Finish {
 
     async fn confirm_final_position(&self) -> Result<(), Fault> {
         self.feedback.prepare_to_close();
-        let (sql, lsn) = (self.source.connect().await?, self.feedback.flushed());
+        let sql = self.source.connect().await?;
+        let lsn = self.feedback.flushed();
         if self.feedback.reads_by_sql() {
             // Without a holder, the address may by now lead to another server.
             let slot = slot::fetch(&sql, &self.slot).await?;

@@ -36,7 +36,8 @@ impl SourceActor {
         fetcher: Option<Fetcher>,
         link: MergerLink,
     ) {
-        let (guard, kill) = (kill.guard("source"), kill.clone());
+        let guard = kill.guard("source");
+        let kill = kill.clone();
         let read = async move {
             let Stream { mut reader, feedback, closed } = stream;
             tokio::select! {

@@ -43,7 +43,8 @@ impl SourceObjects {
                     return Err(self.with_ongoing_omissions(fault, current.as_ref()));
                 }
             }
-            let (all_tables, mut before) = (before.all_tables, before.clone());
+            let all_tables = before.all_tables;
+            let mut before = before.clone();
             let dropped_oids = self.dropped(sql, &before, current.as_ref(), plan).await?;
             let names = before.tables.iter().filter(|entry| dropped_oids.contains(&entry.oid));
             removed.dropped.extend(names.map(|entry| entry.name.clone()));

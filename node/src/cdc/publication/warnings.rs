@@ -39,7 +39,8 @@ impl SourceObjects {
         if names.is_empty() {
             return Ok(Vec::new());
         }
-        let (tables, version_num) = (catalog::tables(sql, &names).await?, sql.version_num());
+        let tables = catalog::tables(sql, &names).await?;
+        let version_num = sql.version_num();
         let repaired =
             |table: &TableFacts| (table.name.clone(), replica_identity_remedy(table, version_num));
         Ok(tables.iter().map(repaired).collect())

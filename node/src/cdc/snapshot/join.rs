@@ -26,7 +26,8 @@ pub(super) async fn run(snapshots: &Snapshots, link: &MergerLink) {
     let state = link.view().tables;
     let waiting = state.joining.iter().filter(|(_, reconnect_lsn)| **reconnect_lsn == Lsn::ZERO);
     let mut tables = waiting.map(|(table, _)| (*table, None)).collect::<BTreeMap<_, _>>();
-    let (mut sql, started) = (None, Instant::now());
+    let mut sql = None;
+    let started = Instant::now();
     while !tables.is_empty() {
         let poll = async {
             let sql = snapshots.source.reconnect(&mut sql).await?;
@@ -51,7 +52,8 @@ async fn poll(
     tables: &mut BTreeMap<u32, Option<FirstCheck>>,
     started: Instant,
 ) -> Result<(), Fault> {
-    let (status, pending) = (&snapshots.status, &link.view().tables.pending);
+    let status = &snapshots.status;
+    let pending = &link.view().tables.pending;
     for (table, check) in tables.iter_mut().filter(|(_, check)| check.is_none()) {
         let writers = open_writers(sql, *table).await?;
         let has_rows = match status.table(*table).filter(|it| it.inserts) {

@@ -91,7 +91,8 @@ impl ReadLoop<'_> {
 
     /// The tables that can be read now: those without an error first, then those that have begun.
     fn ready_tables(&self) -> Vec<u32> {
-        let (tables, now) = (self.link.view().tables, Instant::now());
+        let tables = self.link.view().tables;
+        let now = Instant::now();
         let pending = tables.pending.iter().filter(|it| !tables.joining.contains_key(it));
         let mut ready: Vec<_> = pending
             .filter(|it| self.retry_at.get(it).is_none_or(|(at, _)| *at <= now))
@@ -160,7 +161,8 @@ impl ReadLoop<'_> {
     /// Waits until a new transaction sees every change that was streamed before the attempt began.
     /// Fails if that takes long and another table could be read instead.
     async fn wait_for_writers(&self, sql: &Sql, table: u32) -> Result<(), Fault> {
-        let (writers, since) = (open_writers(sql, table).await?, Instant::now());
+        let writers = open_writers(sql, table).await?;
+        let since = Instant::now();
         loop {
             let now = visibility(sql).await?;
             let open = writers.iter().find(|writer| !now.sees(writer.xid));
@@ -191,7 +193,8 @@ impl ReadLoop<'_> {
 
     /// Sends chunks until the attempt ends.
     async fn send_chunks(&mut self, reader: &mut TableReader, table: u32) -> Result<(), Fault> {
-        let (mut sent, mut fence) = (0, Lsn::ZERO);
+        let mut sent = 0;
+        let mut fence = Lsn::ZERO;
         // The value of `sent` after the last chunk of reread rows.
         let mut last_reread = 0;
         while let MergerView { emitted: Some(emitted), tables, .. } = self.link.view() {
@@ -212,7 +215,8 @@ impl ReadLoop<'_> {
             };
             self.accept(&chunk)?;
             self.snapshots.status.set_reading(table);
-            (sent, fence) = (sent + 1, chunk.fence);
+            sent += 1;
+            fence = chunk.fence;
             if !keys.is_empty() {
                 last_reread = sent;
             }
@@ -250,7 +254,8 @@ impl ReadLoop<'_> {
         let cap = |most: usize, limit: Option<u64>| {
             limit.and_then(|limit| usize::try_from(limit).ok()).map_or(most, |it| it.min(most))
         };
-        let (default, (rows, bytes)) = (ChunkLimits::default(), self.throttle.batch_limits());
+        let default = ChunkLimits::default();
+        let (rows, bytes) = self.throttle.batch_limits();
         let transaction = self.snapshots.context.meter.size_limit().bytes();
         let bytes = cap(cap(MAX_CHUNK_BYTES, Some(transaction)), bytes);
         ChunkLimits { rows: cap(default.rows, rows), bytes }

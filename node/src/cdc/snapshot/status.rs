@@ -42,8 +42,12 @@ impl TableStatus {
     fn update(&self, change: impl FnOnce(&mut StatusBoard) -> bool) {
         let board = &mut self.state().board;
         if change(board) {
-            let (tables, request) = (board.reports(mono_ms()), board.durable.last_request);
-            self.meter.update(|it| (it.tables, it.snapshot_request) = (tables, request));
+            let tables = board.reports(mono_ms());
+            let request = board.durable.last_request;
+            self.meter.update(|it| {
+                it.tables = tables;
+                it.snapshot_request = request;
+            });
         }
     }
 

@@ -33,7 +33,8 @@ pub(super) async fn read(
     if offsets.is_empty() || position.incarnation > 0 {
         return Ok(FoundRecords::default());
     }
-    let (task, settings) = (task.clone(), settings.clone());
+    let task = task.clone();
+    let settings = settings.clone();
     blocking(move || read_topics(&task, &settings, &offsets)).await
 }
 
@@ -43,7 +44,8 @@ fn read_topics(
     offsets: &Offsets,
 ) -> Result<FoundRecords, Fault> {
     let topics = Topics::new(settings)?;
-    let (mut ranges, mut ends) = (Vec::new(), Vec::new());
+    let mut ranges = Vec::new();
+    let mut ends = Vec::new();
     for range in topics.ranges(|name| offsets.keys().any(|(topic, _)| topic == name))? {
         if let Some((from, to)) = offsets.get(&(range.topic.clone(), range.partition)) {
             ranges.push(range.from(*from));
@@ -57,7 +59,8 @@ fn read_topics(
     topics.read(&ranges, READ_TIMEOUT, |index, record| {
         let value = record.value.map(|bytes| decoder.decode(bytes)).transpose()?;
         let value = value.map(|json| payload(&json));
-        let (key, value) = (record.key, value.as_ref());
+        let key = record.key;
+        let value = value.as_ref();
         if let Provenance::Stream(position) = readers[index].next(prefix, key, value) {
             let add =
                 if record.offset < ends[index] { FoundRecords::add } else { FoundRecords::add_own };

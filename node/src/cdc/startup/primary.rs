@@ -27,7 +27,9 @@ impl Primary {
         {
             return Ok(Self { source, sql, log_lines: Vec::new() });
         }
-        let (mut servers, mut candidates, mut log_lines) = (Vec::new(), Vec::new(), Vec::new());
+        let mut servers = Vec::new();
+        let mut candidates = Vec::new();
+        let mut log_lines = Vec::new();
         let mut last_error = None;
         for candidate in writable {
             match fetch_server_history(&candidate.source).await {

@@ -33,8 +33,8 @@ impl SourceRewind<'_> {
         objects: &SourceObjects,
     ) -> Result<Course, Fault> {
         let (server, history) = self.server().await?;
-        let (slot, tables) =
-            (slot::fetch(&self.sql, &self.slot).await?, self.tables(objects).await?);
+        let slot = slot::fetch(&self.sql, &self.slot).await?;
+        let tables = self.tables(objects).await?;
         let situation = Situation {
             position,
             server: &server,
@@ -96,7 +96,8 @@ impl SourceRewind<'_> {
         }
         if is_other_database {
             situation.check_not_empty(&Vec::from_iter(tables.iter().map(|table| table.rows)))?;
-            let (database, host) = (&self.spec.source.database, self.sql.host());
+            let database = &self.spec.source.database;
+            let host = self.sql.host();
             self.log_lines.push(format!(
                 "database {database} on {host} is not the one that the task last read"
             ));
@@ -116,7 +117,8 @@ impl SourceRewind<'_> {
 
     /// Returns `None` if the role may not count the rows.
     async fn count(&self, table: &SourceTable) -> Result<Option<u64>, Fault> {
-        let (oid, name) = (table.facts.oid, &table.facts.name);
+        let oid = table.facts.oid;
+        let name = &table.facts.name;
         match count_rows(&self.sql, oid, name, MAX_COUNTED_ROWS + 1).await {
             Ok(rows) if rows <= MAX_COUNTED_ROWS => Ok(Some(rows)),
             Ok(rows) => Ok(estimate_rows(&self.sql, &[oid]).await?.remove(&oid).max(Some(rows))),

@@ -246,9 +246,11 @@ impl SourceSide {
     /// Finds the slot, or creates it if it is managed. Called only at the first start. Reports
     /// blocking transactions through `meter`.
     pub(super) async fn ensure_slot(&mut self, meter: &Meter) -> Result<Fact<PgPosition>, Fault> {
-        let (name, source) = (self.slot.clone(), self.source.clone());
+        let name = self.slot.clone();
+        let source = self.source.clone();
         let managed = self.spec.slot == Managed::Managed;
-        let (failover, own) = (self.spec.slot_failover, self.owner.clone());
+        let failover = self.spec.slot_failover;
+        let own = self.owner.clone();
         let sql = self.sql().await?;
         let facts = server::facts(sql).await?;
         let failover = failover.enabled_for(facts.version_num)?;
@@ -294,7 +296,8 @@ impl SourceSide {
     }
 
     pub(super) async fn take_slot(&mut self) -> Result<Fact<PgPosition>, Fault> {
-        let (name, own) = (self.slot.clone(), self.owner.clone());
+        let name = self.slot.clone();
+        let own = self.owner.clone();
         let sql = self.sql().await?;
         if slot::fetch(sql, &name).await?.is_some_and(|slot| slot.active_pid.is_some()) {
             slot::acquire(sql, &name, &own).await?;
@@ -305,7 +308,8 @@ impl SourceSide {
 
     /// Updates a managed slot's failover option to match the task's current setting.
     async fn sync_failover(&mut self) -> Result<(), Fault> {
-        let (name, setting) = (self.slot.clone(), self.spec.slot_failover);
+        let name = self.slot.clone();
+        let setting = self.spec.slot_failover;
         let sql = self.sql().await?;
         let desired = setting.enabled_for(sql.version_num())?;
         let existing = slot::fetch(sql, &name).await?;

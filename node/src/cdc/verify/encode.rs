@@ -72,7 +72,8 @@ impl RowEncoder {
     ) -> Result<Option<(&Arc<Relation>, EncodedRows<'_>)>, Fault> {
         self.changes.clear();
         self.rows = self.decoder.decode_chunk(chunk, &mut self.changes)?;
-        let (changes, (encoder, values)) = (&self.changes, &mut self.values);
+        let changes = &self.changes;
+        let (encoder, values) = &mut self.values;
         encoder.encode(changes, 0, values)?;
         let (encoder, addresses) = &mut self.addresses;
         while let Err(error) = encoder.encode(changes, 0, addresses) {
@@ -81,7 +82,8 @@ impl RowEncoder {
             else {
                 return Err(error.into());
             };
-            let (subject, schema) = (self.key_subject.clone(), Arc::clone(&request.schema));
+            let subject = self.key_subject.clone();
+            let schema = Arc::clone(&request.schema);
             let schema = blocking(move || registry.id(&subject, &schema)).await?;
             encoder.provide_schema(request, schema.id);
         }

@@ -70,7 +70,8 @@ impl RepairComparison {
     /// Waits for the node's other repairs, and starts the comparison.
     pub(crate) async fn start(input: RepairInput) -> Result<Self, Fault> {
         let permit = THREADS.acquire().await.map_err(|_| ended())?;
-        let (tables, other_topics) = (input.tables.clone(), input.other_topics.clone());
+        let tables = input.tables.clone();
+        let other_topics = input.other_topics.clone();
         let mode = input.mode;
         let (sender, result) = oneshot::channel();
         let verification =
@@ -273,17 +274,18 @@ pub(super) fn too_large(topic: &str) -> Fault {
 
 async fn compare(verification: &Verification, input: RepairInput) -> Result<RepairOutcomes, Fault> {
     let RepairInput { task, source, target, objects, other_topics, money_scale, mode, .. } = input;
-    let (names, requested) = (objects.published(), input.tables);
+    let names = objects.published();
+    let requested = input.tables;
     let tables = requested.iter().chain(&input.doubtful_tables);
     let tables = tables.filter_map(|oid| Some(names.get(oid)?.to_string())).collect();
-    let (order, request) = (
-        VerifyStart { other_topics, ..VerifyStart::default() },
-        VerifyTaskRequest { tables, ..VerifyTaskRequest::default() },
-    );
-    let (task, rules) = (&task, objects.tables().clone());
+    let order = VerifyStart { other_topics, ..VerifyStart::default() };
+    let request = VerifyTaskRequest { tables, ..VerifyTaskRequest::default() };
+    let task = &task;
+    let rules = objects.tables().clone();
     let mut run =
         Run { verification, task, order, request, source, sql: None, objects, money_scale, mode };
-    let (topics, mut outcomes) = (Topics::new(&target)?, Vec::new());
+    let topics = Topics::new(&target)?;
+    let mut outcomes = Vec::new();
     for (topic, mut tables) in run.select()? {
         if let Some(obstacles) = tables
             .iter()
@@ -312,7 +314,8 @@ async fn compare(verification: &Verification, input: RepairInput) -> Result<Repa
         };
         let tallies = run.compare(&window, &mut tables, &mut accept).await?;
         for table in tables {
-            let (oid, tally) = (table.oid, table.index.and_then(|index| tallies.get(index)));
+            let oid = table.oid;
+            let tally = table.index.and_then(|index| tallies.get(index));
             let differences = collected.remove(&oid).unwrap_or_default().finish(task, table, tally);
             let only_values = input.only_values.contains(&oid);
             outcomes.push((oid, differences.map(|it| Differences { only_values, ..it })));

@@ -38,8 +38,12 @@ impl Run<'_> {
             money_scale: self.money_scale,
             mode: self.mode,
         };
-        let (mut entries, mut rows, started) = (Vec::new(), 0, Instant::now());
-        let (mut encoder, mut order, mut is_scanned) = (None, None, false);
+        let mut entries = Vec::new();
+        let mut rows = 0;
+        let started = Instant::now();
+        let mut encoder = None;
+        let mut order = None;
+        let mut is_scanned = false;
         while !is_scanned {
             self.verification.progress(format!("reading table {name}: {rows} rows"))?;
             let HeapChunk { chunk, charset, is_last } =

@@ -69,7 +69,8 @@ impl<'a> Window<'a> {
 
         let remaining =
             |reader: &PartitionReader| -> i64 { reader.unread().map(|it| it.end - it.start).sum() };
-        let (total, mut advanced_at) = (remaining(&reader), Instant::now());
+        let total = remaining(&reader);
+        let mut advanced_at = Instant::now();
         while let before @ 1.. = remaining(&reader) {
             let percent = (total - before) * 100 / total;
             verification.progress(format!("reading topic {}: {percent}%", self.topic))?;

@@ -37,7 +37,8 @@ impl Executor<'_> {
         goal: Goal,
         dry_run: bool,
     ) -> Result<pb::RewindDone, Fault> {
-        let (spec, first) = (parse_postgres(spec)?, first_shard(task_id)?);
+        let spec = parse_postgres(spec)?;
+        let first = first_shard(task_id)?;
         let shard = shard.ok_or_else(|| invalid("has no shard"))?;
         let assignment =
             stopped_assignment(&spec.clone().into(), &first, shard).map_err(invalid)?;
@@ -56,7 +57,8 @@ pub(crate) async fn release_slot(
     cluster: &ClusterId,
     order: pb::ReleaseSlot,
 ) -> Result<pb::CleanUpDone, Fault> {
-    let (spec, shard) = (parse_postgres(order.spec)?, first_shard(&order.task_id)?);
+    let spec = parse_postgres(order.spec)?;
+    let shard = first_shard(&order.task_id)?;
     let mut left = Vec::new();
     clean_source(cluster, &spec, &shard, &order.in_use, &mut left).await;
     Ok(pb::CleanUpDone { left })

@@ -16,7 +16,8 @@ pub(crate) async fn measure(
     cluster: &ClusterId,
     order: pb::WeighWal,
 ) -> Result<pb::WalWeighed, Fault> {
-    let (spec, shard) = (parse_postgres(order.spec)?, first_shard(&order.task_id)?);
+    let spec = parse_postgres(order.spec)?;
+    let shard = first_shard(&order.task_id)?;
     let name = SourceNames::new(&spec, &shard).slot;
     let sql = source(cluster, &spec, &shard)?.connect().await?;
     let end = server::facts(&sql).await?.flush_lsn;

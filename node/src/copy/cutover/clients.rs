@@ -32,9 +32,11 @@ impl<'a> ClientChecks<'a> {
             .iter()
             .flat_map(|it| it.topics())
             .filter(|it| !cut_over.contains(&it.source.name));
-        let (source, target) = (Arc::clone(&task.source.topics), Arc::clone(&task.target.topics));
+        let source = Arc::clone(&task.source.topics);
+        let target = Arc::clone(&task.target.topics);
         let topics = CopiedTopics { source, target, topics: topics.cloned().collect() };
-        let (mut warnings, mut uncompacted) = (Vec::new(), BTreeSet::new());
+        let mut warnings = Vec::new();
+        let mut uncompacted = BTreeSet::new();
         for TopicPair { copied, target_partitions, source, target } in topics.settings()? {
             if let (Ok(source), Ok(target)) = (&source, &target) {
                 warnings.extend(setting_differences(&task.spec, &copied.target, source, target));

@@ -141,7 +141,8 @@ impl GroupInspection<'_> {
     fn prove(&self, groups: &mut [Group]) -> Result<Option<Fault>, Fault> {
         let clusters =
             Clusters { from: self.has_source.then_some(&self.task.source), to: &self.task.target };
-        let (mut lookups, started) = (lookups_for(groups, self.maps), Instant::now());
+        let mut lookups = lookups_for(groups, self.maps);
+        let started = Instant::now();
         clusters.fetch_bounds(&mut lookups)?;
         clusters.run(
             &mut lookups,
@@ -152,7 +153,8 @@ impl GroupInspection<'_> {
             },
         );
         Ok(distribute(groups, &lookups, |offsets, (translation, losses)| {
-            (offsets.translation, offsets.losses) = (Some(*translation), *losses);
+            offsets.translation = Some(*translation);
+            offsets.losses = *losses;
         }))
     }
 

@@ -88,7 +88,8 @@ impl CopyWriter {
                 let BatchRecord { offset, timestamp, key, value, headers } =
                     record.map_err(|it| self.unreadable(slot, part, it))?;
                 if part.offsets.contains(&offset) {
-                    let (timestamp, headers) = (Timestamp::Create(timestamp), headers.into());
+                    let timestamp = Timestamp::Create(timestamp);
+                    let headers = headers.into();
                     self.copy(
                         &SourceRecord {
                             slot,

@@ -103,8 +103,8 @@ fn translate(
         ..Lookup::new(((*copy).clone(), at.1), &at.0, map)
     });
     let mut lookups: Vec<_> = lookups.filter(|it| !it.offsets.is_empty()).collect();
-    let (clusters, started) =
-        (Clusters { from: Some(&forward.target), to: &forward.source }, Instant::now());
+    let clusters = Clusters { from: Some(&forward.target), to: &forward.source };
+    let started = Instant::now();
     clusters.fetch_bounds(&mut lookups)?;
     clusters.run(&mut lookups, &|| started.elapsed() > READ_TIMEOUT, |translator, _, offset| {
         translator.translate(offset)
@@ -119,8 +119,10 @@ fn return_group(
     translations: &Translations,
 ) -> Result<Option<String>, Fault> {
     group.fault.take().map_or(Ok(()), Err)?;
-    let (name, mut warning) = (group.name.escape_debug(), None);
-    let (mut commits, mut histories) = (Vec::new(), Vec::new());
+    let name = group.name.escape_debug();
+    let mut warning = None;
+    let mut commits = Vec::new();
+    let mut histories = Vec::new();
     for (at, offsets) in &group.partitions {
         let Some((consumed, target)) = offsets.consumed().zip(offsets.target.clone()) else {
             continue;
@@ -134,7 +136,8 @@ fn return_group(
             None => None,
         };
         let Some(&Translation { offset, precision, .. }) = translation else { continue };
-        let (current, topic) = (offsets.source.as_ref().map(|it| it.offset), &at.0);
+        let current = offsets.source.as_ref().map(|it| it.offset);
+        let topic = &at.0;
         if precision == Precision::Inexact {
             warning = Some(format!(
                 "cannot translate the offset of consumer group {name} back to topic {topic} exactly, so it may read records again"

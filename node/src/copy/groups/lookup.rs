@@ -136,7 +136,9 @@ impl<'a> ClusterLog<'a> {
     }
 
     fn select(&mut self, at: PartitionKey, bounds: Option<Range<i64>>) {
-        (self.at, self.bounds, self.last_read) = (at, bounds, None);
+        self.at = at;
+        self.bounds = bounds;
+        self.last_read = None;
     }
 }
 

@@ -270,7 +270,8 @@ impl GroupOffsets {
         let renews = mode == CommitMode::Renewal && !group.is_share;
         // It may be a share group, whose offsets were then not read.
         let keeps_history = group.on_source == Membership::Unknown;
-        let (mut changes, mut is_different) = (Vec::new(), false);
+        let mut changes = Vec::new();
+        let mut is_different = false;
         for (at, offsets) in group.partitions.iter_mut().filter(|(at, _)| includes(&at.0)) {
             offsets.history.written = offsets.last_translation();
             offsets.history.pending = None;
@@ -302,7 +303,8 @@ impl GroupOffsets {
             let object = format!("{} group {}", group.kind(), group.name);
             let fault = Fault::new(FaultKind::TargetState, object, "is in use by active consumers on the target")
                 .remedy("no action is needed if the consumers have moved to the target; otherwise stop them");
-            (group.fault, changes) = (is_different.then_some(fault), Vec::new());
+            group.fault = is_different.then_some(fault);
+            changes = Vec::new();
         }
         Update { group, changes }
     }
@@ -315,7 +317,8 @@ impl GroupOffsets {
             now.get(&self.targets[at]).map(progress)
                 == group.partitions[at].target.as_ref().map(progress)
         });
-        let (mut commits, mut removals) = (Vec::new(), Vec::new());
+        let mut commits = Vec::new();
+        let mut removals = Vec::new();
         for (at, wanted) in changes.iter() {
             match wanted {
                 Some((_, commit)) => commits.push(group_offset(&self.targets[at], commit.clone())),

@@ -226,7 +226,8 @@ impl GroupSync {
                 .find(|(_, offsets)| offsets.source.is_some() && has(offsets))?;
             Some(&maps.get(at)?.target_topic)
         };
-        let (kind, name) = (group.kind(), group.name.escape_debug());
+        let kind = group.kind();
+        let name = group.name.escape_debug();
         if let Some(copy) = copy_where(PartitionOffsets::has_moved) {
             return Some(format!(
                 "{kind} group {name} is in use on the target, so its offsets are not synchronized; to synchronize \
@@ -263,7 +264,8 @@ impl Round {
             return;
         }
         for lookup in lookups {
-            let (basis, end) = (basis(&lookup), lookup.map.points.last().map(|it| it.source));
+            let basis = basis(&lookup);
+            let end = lookup.map.points.last().map(|it| it.source);
             let kept = self.translated.entry(lookup.from).or_insert((basis, BTreeMap::new()));
             let results = lookup.results.into_iter().flatten().filter(|_| kept.0 == basis);
             let settled: Vec<_> = results.filter(|(offset, _)| Some(*offset) < end).collect();

@@ -135,7 +135,8 @@ impl PipelineBuilder<'_> {
         maps: RecentMaps,
     ) -> Result<Checks, Fault> {
         let copied: Vec<_> = self.layout.topics_of_shard().cloned().collect();
-        let (clients, listed) = (self.clients.clone(), copied.clone());
+        let clients = self.clients.clone();
+        let listed = copied.clone();
         let (of_source, of_target) = blocking(move || {
             let of_source = configs(&clients.source, &listed, |it| &it.source.name)?;
             Ok((of_source, configs(&clients.target, &listed, |it| &it.target)?))
@@ -180,7 +181,8 @@ impl PipelineBuilder<'_> {
 
     /// Returns the earliest time at which a blocked topic was recorded as complete.
     fn blocked_as_of_ms(&self) -> Option<i64> {
-        let (state, recorded) = (self.state.lock(), &self.start.claim.position.topics);
+        let state = self.state.lock();
+        let recorded = &self.start.claim.position.topics;
         let blocked = state.blocks.reported().filter_map(|it| recorded.get(&it.topic));
         blocked.map(|topic| topic.complete_at_ms).filter(|ms| *ms > 0).min()
     }
@@ -188,7 +190,8 @@ impl PipelineBuilder<'_> {
     /// Returns the recorded offsets of blocked, paused and cut-over partitions, so that their lag is still
     /// reported, and has their end offsets polled.
     fn unread_partitions(&self) -> Vec<PartitionProgress> {
-        let (mut unread, mut has_blocked) = (Vec::new(), false);
+        let mut unread = Vec::new();
+        let mut has_blocked = false;
         for (topic, recorded) in &self.start.claim.position.topics {
             let state = &mut *self.state.lock();
             let is_cut_over = state.holds.get(topic) == Some(&TopicHold::CutOver);
@@ -258,7 +261,8 @@ impl PipelineBuilder<'_> {
                 stored: (self.start.claim.position.topics.get(&start.topic))
                     .and_then(|it| it.maps.get(&start.partition).cloned()),
             });
-        let (partitions, target) = (Vec::from_iter(partitions), Arc::clone(&self.clients.target));
+        let partitions = Vec::from_iter(partitions);
+        let target = Arc::clone(&self.clients.target);
         let has_new = partitions.iter().any(|it| !is_current(it.stored.as_ref(), it.next));
         Ok((blocking(move || open_maps(&target, partitions)).await?, has_new))
     }
@@ -369,7 +373,8 @@ impl PipelineBuilder<'_> {
         }
         let copied = topics(&|name| !self.layout.is_blocked(name, None));
         let configs = self.task.sync_configs.enabled.then(|| {
-            let (sync, meter) = (self.task.effective_sync(), self.meter.clone());
+            let sync = self.task.effective_sync();
+            let meter = self.meter.clone();
             SyncRunner::new(ConfigSync {
                 copied: copied.clone(),
                 sync,

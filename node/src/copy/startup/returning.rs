@@ -29,7 +29,8 @@ impl KafkaStartup<'_> {
         if !has_new || self.task.existing_data != ExistingData::Append {
             return Ok(position);
         }
-        let (source, target) = (self.source.clone(), self.clients().await?.target);
+        let source = self.source.clone();
+        let target = self.clients().await?.target;
         let topics = self
             .layout
             .topics_of_shard()
@@ -56,8 +57,8 @@ impl KafkaStartup<'_> {
             return Ok(position);
         }
         for ((topic, partition), details) in &maps {
-            let (mut map, start) =
-                (details.clone(), position.of(topic, *partition).map_or(0, |it| it.next));
+            let mut map = details.clone();
+            let start = position.of(topic, *partition).map_or(0, |it| it.next);
             let next = map.points.last().map_or(start, |last| last.source.max(start));
             append(&mut map, &[], Detail::POSITION);
             move_source(&mut map, next, false);
@@ -69,7 +70,9 @@ impl KafkaStartup<'_> {
             "{} partitions start after the records that were cut over from the target",
             maps.len()
         ));
-        let (task, cluster, id) = (self.task.clone(), self.cluster.clone(), self.task_id.clone());
+        let task = self.task.clone();
+        let cluster = self.cluster.clone();
+        let id = self.task_id.clone();
         blocking(move || MapStore::open(&task, &cluster, &id)?.save(maps.iter())).await?;
         Ok(position)
     }

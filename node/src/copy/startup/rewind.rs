@@ -47,16 +47,20 @@ pub(crate) async fn rewind(
     cluster: &ClusterId,
     node: &NodeName,
 ) -> Result<pb::RewindDone, Fault> {
-    let (mut stopped, mut inherited) = (Vec::new(), None);
+    let mut stopped = Vec::new();
+    let mut inherited = None;
     for assignment in shards {
         let mut route = KafkaStartup::new(task, assignment, cluster, node, CopyState::default())?;
-        (route.predecessors, route.inherited) = (predecessors, inherited);
+        route.predecessors = predecessors;
+        route.inherited = inherited;
         let latest = match route.target.stopped_position(task.delivery, assignment).await? {
             Some(latest) => Some(latest),
             None => route.inherited_position(assignment.epoch).await?,
         };
         inherited = route.inherited;
-        let (shard, epoch, target) = (&assignment.shard, assignment.epoch, route.target);
+        let shard = &assignment.shard;
+        let epoch = assignment.epoch;
+        let target = route.target;
         match latest {
             Some(latest) => stopped.push(StoppedShard { shard, epoch, target, latest }),
             // If a target names one of this shard's partitions, that partition is rejected
@@ -142,8 +146,9 @@ impl KafkaStartup<'_> {
         if self.predecessor_positions().await?.is_empty() {
             return Ok(None);
         }
-        let (source, rules, shard) =
-            (self.clients().await?.source, self.task.topics.clone(), self.shard);
+        let source = self.clients().await?.source;
+        let rules = self.task.topics.clone();
+        let shard = self.shard;
         self.layout = blocking(move || layout(&rules, &source, shard, true)).await?;
         let Fact::StartInherited(position, pins) = self.initial_position().await? else {
             return Ok(None);
@@ -203,7 +208,8 @@ fn facts(
     let topic_of = |it: &PartitionMove| {
         existing.get(&it.topic).filter(|topic| it.partition < topic.partitions)
     };
-    let (mut partitions, mut times) = (Vec::new(), Vec::new());
+    let mut partitions = Vec::new();
+    let mut times = Vec::new();
     for it in moves.iter().filter(|it| topic_of(it).is_some()) {
         partitions.push((it.topic.as_str(), it.partition));
         if let RewindOffset::Timestamp(ms) = it.at {

@@ -51,7 +51,9 @@ impl KafkaStartup<'_> {
         let target = ClusterClient::with(&self.target.settings, &clients.target);
         let mut maps = recorded_maps(&self.layout, position);
         let reused = self.state.lock().reused_offsets.clone();
-        let (task, cluster, id) = (self.task.clone(), self.cluster.clone(), self.task_id.clone());
+        let task = self.task.clone();
+        let cluster = self.cluster.clone();
+        let id = self.task_id.clone();
         blocking(move || {
             if cuts(&target.topics, &maps, &reused)?.is_empty() {
                 return Ok(Maps::new());

@@ -48,7 +48,8 @@ pub(super) fn compare(
 }
 
 fn subject(source: &str, target: &str) -> pb::Comparison {
-    let (source, topic) = (source.to_owned(), target.to_owned());
+    let source = source.to_owned();
+    let topic = target.to_owned();
     pb::Comparison { source, topic, is_of_schemas: true, ..Default::default() }
 }
 

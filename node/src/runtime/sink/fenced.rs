@@ -79,7 +79,8 @@ impl FencedSink {
 /// Returns an error unless the transaction ended cleanly and the producer is safe to reuse.
 fn check_clean_end(end: &EndReport) -> Result<(), Fault> {
     let outcome = if end.outcome.is_ok() { CallOutcome::Success } else { CallOutcome::Failed };
-    let (kind, end_requests) = (EndKind::Commit, end.end_requests);
+    let kind = EndKind::Commit;
+    let end_requests = end.end_requests;
     let observed = TransactionEnd { kind, outcome, end_requests, produced: true };
     match (&end.outcome, observed.verdict()) {
         (Err(fault), _) => Err(fault.clone()),

@@ -40,7 +40,8 @@ impl LeasedSink {
 
     pub(super) fn wait_for_delivery(&mut self) -> Result<(), Fault> {
         fault_point::reach("before_flush");
-        let (lease, kill) = (&self.lease, &self.kill);
+        let lease = &self.lease;
+        let kill = &self.kill;
         self.producer.flush(FLUSH_TIMEOUT, || {
             check_lease(lease)?;
             if kill.is_tripped() { Err(stopping()) } else { Ok(()) }

@@ -68,7 +68,8 @@ impl<'a> PageReader<'a> {
     pub(super) fn last(&self) -> Result<pb::TailTaskResponse, Fault> {
         let (ends, held_back) = self.topics.stable_ends(self.partitions)?;
         let mut unread = self.retained(&ends)?;
-        let (mut merge, mut exceeded_bytes) = (RecordMerge::default(), false);
+        let mut merge = RecordMerge::default();
+        let mut exceeded_bytes = false;
         // One step is enough even if a marker follows every record.
         let mut step = i64::try_from(2 * (self.limit + 1)).unwrap_or(i64::MAX);
         let mut is_on_time = true;
@@ -156,7 +157,8 @@ impl<'a> PageReader<'a> {
         let indexes: Vec<_> =
             (0..ranges.len()).filter(|index| !ranges[*index].is_empty()).collect();
         let start_of = |&index: &usize| {
-            let ((topic, partition), offset) = (self.partitions[index], ranges[index].start);
+            let (topic, partition) = self.partitions[index];
+            let offset = ranges[index].start;
             SourcePartition { topic: topic.to_owned(), partition, offset, leader_epoch: None }
         };
         let from: Vec<_> = indexes.iter().map(start_of).collect();
@@ -188,7 +190,8 @@ impl<'a> PageReader<'a> {
 
     fn entry(&self, index: usize, source: &SourceRecord<'_>) -> Entry<pb::Record> {
         let (topic, partition) = self.partitions[index];
-        let (offset, timestamp) = (source.offset, source.timestamp.millis());
+        let offset = source.offset;
+        let timestamp = source.timestamp.millis();
         let mut record = pb::Record {
             topic: topic.to_owned(),
             partition,

@@ -94,7 +94,8 @@ impl Client {
             timeout(QUORUM_TIMEOUT, async move { client.check_quorum(request).await })
         });
         let probes: JoinSet<_> = probes.collect();
-        let (mut summary, mut inconclusive) = (None, false);
+        let mut summary = None;
+        let mut inconclusive = false;
         for answer in probes.join_all().await.into_iter().flatten() {
             match answer {
                 Ok(response) if response.get_ref().has_quorum => return Ok(()),

@@ -139,7 +139,8 @@ fn offsets(at: &Cursor<'_>, _: ByPartition<String>) -> Option<Vec<StartOffset>> 
             return partitions.fail("has too long a topic name", remedy);
         }
         for (partition, at) in partitions.entries() {
-            let (topic, offset) = (topic.to_owned(), at.node.to()?);
+            let topic = topic.to_owned();
+            let offset = at.node.to()?;
             match partition.parse() {
                 Ok(partition) => starts.push(StartOffset { topic, partition, offset }),
                 Err(_) => at.error("is not a partition number", "use the form PARTITION: OFFSET"),

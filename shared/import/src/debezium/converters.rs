@@ -27,7 +27,8 @@ pub(super) fn translate(it: &mut Translation<'_>) -> bool {
         it.rename("value.converter.delegate.converter.type", "value.converter");
     }
     for side in ["key", "value"] {
-        let (key, prefix) = (format!("{side}.converter"), format!("{side}.converter."));
+        let key = format!("{side}.converter");
+        let prefix = format!("{side}.converter.");
         let (encoding, null_as_default) = match it.text(&key).as_deref() {
             Some("org.apache.kafka.connect.json.JsonConverter" | "JsonConverter") => {
                 json_converter(it, &prefix)

@@ -41,7 +41,8 @@ impl Fields {
         it.rename(&key("blacklist"), &key("exclude"));
         it.rename(&key("whitelist"), &key("include"));
         it.only_default(&key("replace.null.with.default"), "true", "remove it");
-        let (include, exclude) = (it.list(&key("include")), it.list(&key("exclude")));
+        let include = it.list(&key("include"));
+        let exclude = it.list(&key("exclude"));
         for entry in it.list(&key("renames")) {
             match entry.split_once(':').filter(|(old, _)| !is_added(it, old)) {
                 Some((old, new)) => {
@@ -80,7 +81,8 @@ impl Fields {
                 "use column.include.list",
             );
         }
-        (self.include, self.exclude) = (include_columns, exclude_columns);
+        self.include = include_columns;
+        self.exclude = exclude_columns;
         if let Some(added) = it.document.entry(ADDED_FIELDS).as_array_mut() {
             added.retain(|field| field["name"].as_str().is_some_and(is_kept));
         }

@@ -24,7 +24,8 @@ struct Selection {
 pub(super) fn translate(it: &mut Translation<'_>, prefix: &str, chain: &Chain) {
     let Selection { named, patterns, exclude } = select(it);
     let shared = columns(it, &chain.fields);
-    let (topic, operations) = (format!("{prefix}.{{schema}}.{{table}}"), operations(it));
+    let topic = format!("{prefix}.{{schema}}.{{table}}");
+    let operations = operations(it);
     if chain.router.is_some() && operations.as_ref().is_some_and(|it| !it.contains(&"insert")) {
         it.refuse(
             "skipped.operations",
@@ -121,7 +122,8 @@ fn split(
     let Some((regex, wanted)) = &router.condition else { return Ok((tables, Vec::new())) };
     let topic_rewrites = chain.rewrites.iter().take(router.position).cloned().collect();
     let rule = ObjectRule { topic: template.to_owned(), topic_rewrites, ..ObjectRule::default() };
-    let (mut outboxes, mut others) = (Vec::new(), Vec::new());
+    let mut outboxes = Vec::new();
+    let mut others = Vec::new();
     for table in tables {
         if regex.matches(&rule.topic_of("", &table)?)? == *wanted {
             outboxes.push(table);

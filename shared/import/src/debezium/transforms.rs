@@ -46,7 +46,8 @@ pub(super) struct Router {
 pub(super) fn translate(it: &mut Translation<'_>, release: Release) -> Chain {
     let mut chain = Chain::default();
     for alias in it.list("transforms") {
-        let (prefix, key) = (format!("transforms.{alias}."), format!("transforms.{alias}.type"));
+        let prefix = format!("transforms.{alias}.");
+        let key = format!("transforms.{alias}.type");
         let class = it.required(&key);
         let is_flat = !it.document.get("format.flatten").is_null();
         let sees_columns = is_flat && chain.router.is_none() && !chain.fields.is_replaced();
@@ -174,11 +175,13 @@ fn router(it: &mut Translation<'_>, prefix: &str, position: usize) -> Router {
     }
     outbox["expandPayload"] = json!(it.flag(&key("table.expand.json.payload")));
     outbox["tombstoneIfEmpty"] = json!(it.flag(&key("route.tombstone.on.empty.payload")));
-    let (placements, mut headers, mut fields) =
-        (key("table.fields.additional.placement"), Vec::new(), Vec::new());
+    let placements = key("table.fields.additional.placement");
+    let mut headers = Vec::new();
+    let mut fields = Vec::new();
     for entry in it.list(&placements) {
         let parts: Vec<_> = entry.split(':').map(str::trim).collect();
-        let (column, name) = (parts.first().unwrap_or(&""), parts.get(2).or_else(|| parts.first()));
+        let column = parts.first().unwrap_or(&"");
+        let name = parts.get(2).or_else(|| parts.first());
         let added = json!({"name": name, "column": tidewire_document::quote_identifier(column)});
         match parts.get(1).copied() {
             Some("header") => headers.push(added),

@@ -273,7 +273,8 @@ impl NamePattern {
 pub fn glob_matches(glob: &str, name: &str) -> bool {
     let glob: Vec<char> = glob.chars().collect();
     let name: Vec<char> = name.chars().collect();
-    let (mut at, mut from) = (0, 0);
+    let mut at = 0;
+    let mut from = 0;
     let mut star: Option<(usize, usize)> = None;
     while from < name.len() {
         match glob.get(at) {

@@ -9,7 +9,8 @@ use crate::state::task::shard::Shard;
 ///
 /// The command is never rejected, so that one stale report cannot discard the others.
 pub(crate) fn record(state: &mut ClusterState, reports: &[CheckpointReport]) -> Outcome {
-    let (mut accepted, mut stale) = (0_u32, 0_u32);
+    let mut accepted = 0_u32;
+    let mut stale = 0_u32;
     for report in reports {
         let Some(task) = state.tasks.get_mut(&report.shard.task) else {
             stale = stale.saturating_add(1);

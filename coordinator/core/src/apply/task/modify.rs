@@ -151,7 +151,8 @@ fn differs_only_in_alerts(old: &TaskSpec, new: &TaskSpec) -> bool {
 
 /// Promotes a draft to the task's spec without restarting its shards.
 fn promote_without_restart(task: &mut Task, draft: Draft) {
-    let (old, new) = (task.revision, draft.revision);
+    let old = task.revision;
+    let new = draft.revision;
     promote(task, draft);
     let owners = task.shards.values_mut().filter_map(|shard| shard.assignment.as_mut());
     for owner in owners.filter(|owner| owner.given.task == old) {

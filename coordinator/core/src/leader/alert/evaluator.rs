@@ -133,7 +133,8 @@ impl AlertEvaluator {
                     }
                     _ => continue,
                 };
-                let (task, alert) = (task.id().clone(), rule.name.clone());
+                let task = task.id().clone();
+                let alert = rule.name.clone();
                 transitions.push(AlertTransition {
                     task,
                     alert,
@@ -196,7 +197,8 @@ impl AlertEvaluator {
             } else {
                 ResolveReason::TaskGone
             };
-            let (task, alert) = (task.clone(), alert.clone());
+            let task = task.clone();
+            let alert = alert.clone();
             Some(AlertTransition { task, alert, step: TransitionKind::Ends(reason), seen: None })
         };
         state.alerts().firing().filter_map(orphan).collect()

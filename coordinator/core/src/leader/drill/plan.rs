@@ -94,7 +94,8 @@ fn main_owner<'a>(view: LeaderView<'a>, task: &Task) -> Result<&'a Node, Rejecti
         return Err(refused(format_args!("task {}", task.name()), &message, remedy));
     }
     owner.filter(|_| streams).ok_or_else(|| {
-        let (name, phase) = (task.name(), phase_of(task, view.observed));
+        let name = task.name();
+        let phase = phase_of(task, view.observed);
         refused(
             format_args!("task {name}"),
             &format!("is not streaming (phase {phase}), so a drill could not measure it"),

@@ -42,7 +42,9 @@ impl Recovery {
             return Err(format!("{} was not replaced", plan.victim.name()));
         }
         let replaced_ms = *self.replaced_ms.get_or_insert(elapsed_ms);
-        let (mut owners, mut restarted, mut stalled) = (BTreeSet::new(), false, None);
+        let mut owners = BTreeSet::new();
+        let mut restarted = false;
+        let mut stalled = None;
         for (id, epoch) in plan.shard_ids().zip(plan.shards.values()) {
             let (owner, report) = view.streaming(&id).ok_or_else(|| view.not_streaming(&id))?;
             let first_serial = *self.serials.entry(id.index).or_insert(report.hint.serial);

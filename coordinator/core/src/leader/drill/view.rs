@@ -30,7 +30,8 @@ impl<'a> LeaderView<'a> {
     #[must_use]
     pub fn streaming(self, id: &ShardId) -> Option<(&'a NodeName, &'a ShardObservation)> {
         let shard = self.state.shard(id)?;
-        let (owner, report) = (&shard.assignment()?.node, self.observed.owner_report(id, shard)?);
+        let owner = &shard.assignment()?.node;
+        let report = self.observed.owner_report(id, shard)?;
         let is_live = self.observed.liveness(owner, self.now.mono_ms) == NodeLiveness::Live;
         (is_live && report.phase == ShardPhase::Synchronizing).then_some((owner, report))
     }

@@ -20,9 +20,11 @@ use crate::state::command::{CheckpointReport, CommandKind};
 use crate::state::task::shard::{Checkpoint, Shard};
 
 pub(super) fn reconcile(plan: &mut Plan<'_>) {
-    let (timing, stopping) = (plan.observed.timing(), plan.stopping_shards());
+    let timing = plan.observed.timing();
+    let stopping = plan.stopping_shards();
     let mut period_ms = timing.checkpoint_ms;
-    let (mut reports, mut can_wait) = (Vec::new(), Vec::new());
+    let mut reports = Vec::new();
+    let mut can_wait = Vec::new();
     for (id, task, shard) in plan.state.shards() {
         let Some(report) = report_of(plan, &id, shard) else { continue };
         if task.spec().delivery() == Delivery::AtLeastOnce {

@@ -141,6 +141,7 @@ fn next_round(plan: &Plan<'_>, route: Route, stalled: &[Stalled<'_>]) -> Option<
     let isolated = probes.into_iter().flat_map(Probes::isolated_nodes);
     let nodes = witnesses.into_iter().take(MAX_WITNESSES).chain(suspects).chain(isolated);
     let nodes: BTreeSet<_> = nodes.filter(is_capable).cloned().collect();
-    let (round, task) = (RoundId { route, number }, task.id().clone());
+    let round = RoundId { route, number };
+    let task = task.id().clone();
     (!nodes.is_empty()).then_some(Action::Probe { round, task, nodes })
 }

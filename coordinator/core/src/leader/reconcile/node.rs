@@ -38,7 +38,8 @@ fn revoke_if_stray(
         return revoke(plan, node, session, id, report);
     };
     if report.epoch > shard.epoch() {
-        let (shard, above) = (id.clone(), report.epoch);
+        let shard = id.clone();
+        let above = report.epoch;
         return plan.propose(CommandKind::RaiseEpoch { shard, above });
     }
     let owns = shard

@@ -162,7 +162,8 @@ impl<'r> Plan<'r> {
             return Some(ready.clone());
         }
         let fallback = || {
-            let (failed_on, anywhere) = (self.failed_on(id, shard), BTreeSet::new());
+            let failed_on = self.failed_on(id, shard);
+            let anywhere = BTreeSet::new();
             let least_bad =
                 || choose(capable(), id, &failed_on).or_else(|| choose(capable(), id, &anywhere));
             (!self.has_untried_node(spec, avoided)).then(least_bad).flatten()

@@ -96,7 +96,8 @@ impl OwnedShard<'_> {
     }
 
     fn release(&self, plan: &mut Plan<'_>) {
-        let (shard, epoch) = (self.id.clone(), self.shard.epoch());
+        let shard = self.id.clone();
+        let epoch = self.shard.epoch();
         plan.propose(CommandKind::Release { shard, epoch });
     }
 
@@ -168,7 +169,9 @@ impl OwnedShard<'_> {
             }
             return;
         }
-        let (shard, epoch, node) = (self.id.clone(), self.shard.epoch(), self.owner.node.clone());
+        let shard = self.id.clone();
+        let epoch = self.shard.epoch();
+        let node = self.owner.node.clone();
         plan.propose(match fault.acknowledgement.take() {
             Some(acknowledgement) if plan.state.allows(Feature::ACKNOWLEDGEMENTS) => {
                 let acknowledgement = *acknowledgement;
@@ -226,10 +229,12 @@ impl OwnedShard<'_> {
             _ => {
                 let Some(spec) = self.resolved_spec(plan) else { return true };
                 let reason = obstacle.map(|obstacle| {
-                    let (from, to) = (&self.owner.node, &next.node);
+                    let from = &self.owner.node;
+                    let to = &next.node;
                     format!("moving from {from} to {to}, because {from} cannot connect: {obstacle}")
                 });
-                let (shard, epoch) = (self.id.clone(), self.shard.epoch());
+                let shard = self.id.clone();
+                let epoch = self.shard.epoch();
                 plan.prepare(&next, Directive::Prepare { shard, spec, epoch, reason });
             }
         }

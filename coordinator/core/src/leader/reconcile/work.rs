@@ -70,7 +70,8 @@ fn sweep(plan: &mut Plan<'_>) {
         if let Some((node, instance)) =
             plan.worker(&leftovers.document.spec, &attempts.failed_on, turn)
         {
-            let (kind, task) = (WorkKind::Sweep, id.clone());
+            let kind = WorkKind::Sweep;
+            let task = id.clone();
             plan.push(Action::Order { kind, draft: 0, task, node, instance });
         }
     }
@@ -121,11 +122,13 @@ fn give_up(plan: &mut Plan<'_>, task: &Task, kind: WorkKind, fault: &Fault) {
             remove(plan, task, vec![describe_leftover(fault)])
         }
         (WorkKind::Revision, Some(draft)) => {
-            let (revision, report) = (draft.revision, failure_report(plan, fault));
+            let revision = draft.revision;
+            let report = failure_report(plan, fault);
             plan.propose(CommandKind::RecordRevision { task: id, revision, report });
         }
         (WorkKind::Precheck | WorkKind::Revision, _) => {
-            let (revision, report) = (task.revision(), failure_report(plan, fault));
+            let revision = task.revision();
+            let report = failure_report(plan, fault);
             plan.propose(CommandKind::RecordPrecheck { task: id, revision, report });
         }
     }

@@ -72,7 +72,8 @@ impl AlertState {
         if self.open.is_some() {
             return None;
         }
-        let (task, heard) = (task.clone(), BTreeSet::new());
+        let task = task.clone();
+        let heard = BTreeSet::new();
         self.open = Some(FiringAlert { since_ms: at_ms, task, condition, told_ms: None, heard });
         self.notify(Period::default(), at_ms)
     }

@@ -51,7 +51,8 @@ impl Task {
             TableWork::Repair if is_dismissal => "dismissals",
             TableWork::Repair => "repairs",
         };
-        let (name, phase) = (self.name(), settled_phase(self));
+        let name = self.name();
+        let phase = settled_phase(self);
         let (message, remedy) = if self.spec.as_postgres().is_none() {
             (
                 format!("{subject} apply only to PostgreSQL tasks"),

@@ -20,8 +20,9 @@ impl ClusterState {
     /// that stay selected but are not read.
     #[must_use]
     pub fn apply_topic_holds(&self, spec: &TaskSpec) -> (TaskSpec, Vec<String>) {
-        let (holds, mut spec, mut paused) =
-            (self.topic_holds(spec.name()), spec.clone(), Vec::new());
+        let holds = self.topic_holds(spec.name());
+        let mut spec = spec.clone();
+        let mut paused = Vec::new();
         if let TaskSpec::KafkaToKafka(task) = &mut spec {
             for (topic, hold) in holds {
                 match hold {

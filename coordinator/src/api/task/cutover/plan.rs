@@ -46,7 +46,8 @@ pub(super) struct Step {
 
 impl Situation<'_> {
     pub(super) fn step(&self) -> Step {
-        let (is_forced, topics) = (self.request.force, self.topics(|_| true));
+        let is_forced = self.request.force;
+        let topics = self.topics(|_| true);
         let change = |topics: BTreeSet<String>, hold| {
             (!topics.is_empty() && !self.request.dry_run).then_some((topics, hold))
         };

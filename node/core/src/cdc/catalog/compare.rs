@@ -84,7 +84,8 @@ impl ObservedTable {
             .occupied
             .extend(self.storage.occupied.iter().filter(|it| !before.files.contains_key(it)));
         entry.occupied.retain(|partition| self.definition.files.contains_key(partition));
-        (entry.definition, entry.keys) = (Some(self.definition), self.keys);
+        entry.definition = Some(self.definition);
+        entry.keys = self.keys;
         entry.first_xid = None;
     }
 

@@ -43,7 +43,8 @@ pub(crate) fn bytea(text: &[u8], out: &mut Vec<u8>) -> Option<()> {
     // Valid digits are below 16, so an invalid one sets a high bit in the accumulated OR.
     let mut combined = 0;
     out.extend(pairs.iter().map(|[high, low]| {
-        let (high, low) = (HEX_DIGITS[usize::from(*high)], HEX_DIGITS[usize::from(*low)]);
+        let high = HEX_DIGITS[usize::from(*high)];
+        let low = HEX_DIGITS[usize::from(*low)];
         combined |= high | low;
         (high << 4) | (low & 15)
     }));

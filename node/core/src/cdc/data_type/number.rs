@@ -130,13 +130,15 @@ impl<'a> Decimal<'a> {
             self.fraction.iter().copied().chain(std::iter::repeat(b'0')).take(fraction_digits);
         let digits = self.whole.iter().copied().take(count).chain(fraction);
         limbs.clear();
-        let (mut group, mut base) = (0_u64, 1_u64);
+        let mut group = 0_u64;
+        let mut base = 1_u64;
         for digit in digits {
             group = group * 10 + u64::from(digit.wrapping_sub(b'0'));
             base *= 10;
             if base == 1_000_000_000 {
                 push_group(limbs, base, group);
-                (group, base) = (0, 1);
+                group = 0;
+                base = 1;
             }
         }
         push_group(limbs, base, group);
@@ -171,7 +173,8 @@ fn twos_complement(limbs: &[u32], negative: bool, bytes: &mut Vec<u8>) {
         let mut carry = true;
         for byte in bytes.iter_mut().rev() {
             let (value, over) = (!*byte).overflowing_add(u8::from(carry));
-            (*byte, carry) = (value, over);
+            *byte = value;
+            carry = over;
         }
     }
     let redundant = |pair: &[u8]| matches!(pair, [0, 0..=127] | [255, 128..=255]);

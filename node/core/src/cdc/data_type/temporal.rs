@@ -94,7 +94,8 @@ impl Zone {
 #[inline]
 fn unix_days(year: i64, month: i64, day: i64) -> i64 {
     let year = year - i64::from(month <= 2);
-    let (era, of_era) = (year.div_euclid(400), year.rem_euclid(400));
+    let era = year.div_euclid(400);
+    let of_era = year.rem_euclid(400);
     let from_march = (month + 9).rem_euclid(12);
     let of_year = (153 * from_march + 2) / 5 + day - 1;
     era * 146_097 + of_era * 365 + of_era / 4 - of_era / 100 + of_year - 719_468
@@ -147,13 +148,16 @@ pub(crate) fn time(text: &[u8]) -> Option<Time> {
 #[inline]
 pub(crate) fn time_with_zone(text: &[u8]) -> Option<(Time, Zone)> {
     let mut cursor = Cursor { rest: text };
-    let (time, zone) = (cursor.time()?, cursor.zone()?);
+    let time = cursor.time()?;
+    let zone = cursor.zone()?;
     cursor.rest.is_empty().then_some((time, zone))
 }
 
 /// Parses an interval such as `1 year 2 mons -3 days +04:05:06.7`.
 pub(crate) fn interval(text: &[u8]) -> Option<Interval> {
-    let (mut months, mut days, mut micros) = (0, 0, 0);
+    let mut months = 0;
+    let mut days = 0;
+    let mut micros = 0;
     let mut words = str::from_utf8(text).ok()?.split(' ');
     while let Some(word) = words.next() {
         if let Some(colon) = word.find(':') {

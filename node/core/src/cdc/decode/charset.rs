@@ -78,7 +78,8 @@ impl Charset {
             b'O' => &[9],
             _ => return None,
         };
-        let (mut out, mut rest) = (Vec::new(), payload);
+        let mut out = Vec::new();
+        let mut rest = payload;
         for gap in gaps.iter().chain(std::iter::repeat(gaps.last()?)) {
             if rest.len() <= *gap {
                 break;

@@ -118,7 +118,8 @@ impl Lookahead {
 
     /// Appends complete frames. Malformed ones pass through, for the decoder to report.
     pub fn push(&mut self, bytes: &Bytes) {
-        let (mut queued, mut at) = (0, 0);
+        let mut queued = 0;
+        let mut at = 0;
         while let Next::Frame(frame, length) = frames::next(&bytes[at..]) {
             if let Some(mut change) = self.observe(frame) {
                 self.queue.extend((queued < at).then(|| Segment::Frames(bytes.slice(queued..at))));
@@ -160,7 +161,10 @@ impl Lookahead {
     fn observe_other(&mut self, message: &Message<'_>) {
         match message {
             Message::Begin { xid, .. } => self.open = Some(*xid),
-            Message::Commit { end_lsn, .. } => (self.open, self.lsn) = (None, *end_lsn),
+            Message::Commit { end_lsn, .. } => {
+                self.open = None;
+                self.lsn = *end_lsn;
+            }
             Message::Relation(relation) => self.describe(relation),
             Message::Truncate(truncate) => {
                 for oid in truncate.relations() {
@@ -236,8 +240,11 @@ impl Lookahead {
     #[must_use]
     pub fn request(&self, bytes: usize) -> Option<ValueRequest> {
         let Segment::Partial(oldest) = self.queue.front()? else { return None };
-        let (layout, table) = (&oldest.layout, self.tables.get(&oldest.layout.table)?);
-        let (mut keys, mut columns, mut last_serial) = (BTreeSet::new(), BTreeSet::new(), None);
+        let layout = &oldest.layout;
+        let table = self.tables.get(&oldest.layout.table)?;
+        let mut keys = BTreeSet::new();
+        let mut columns = BTreeSet::new();
+        let mut last_serial = None;
         let partial = self.queue.iter().filter_map(|segment| match segment {
             Segment::Partial(change) => Some(change),
             Segment::Frames(_) => None,
@@ -279,7 +286,8 @@ impl Lookahead {
         let found = (0..response.len())
             .filter_map(|row| Some((response.rows.cursor(row, &layout.key)?, Some(row))));
         rows.extend(found);
-        let (has_all_changes, open) = (self.lsn >= response.fence, self.open);
+        let has_all_changes = self.lsn >= response.fence;
+        let open = self.open;
         let mut shortfall = None;
         for change in requested(&mut self.queue, request) {
             match (table.last_writer(change), rows.get(&change.key)) {

@@ -43,7 +43,8 @@ pub(super) fn relation(
     let indexes = |names: &[String]| names.iter().map(index_of).collect::<Option<Vec<_>>>();
 
     let Keys { record, unique: mut unique_keys, is_guess } = keys;
-    let (key_known, key) = (!is_guess, record.unwrap_or_default());
+    let key_known = !is_guess;
+    let key = record.unwrap_or_default();
     let key = indexes(&key)
         .ok_or_else(|| format!("one of the key columns is excluded: {}", key.join(", ")))?;
     let partition_columns = match rule.partition_by.as_slice() {

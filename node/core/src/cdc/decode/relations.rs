@@ -114,7 +114,8 @@ impl IncludedTable {
         tuples: &'a [u8],
     ) -> StreamedChange<'a> {
         let columns = self.selection.as_ref().map_or(&self.relation.columns, |it| &it.sent);
-        let (table, layout) = (self.relation.oid, self.layout);
+        let table = self.relation.oid;
+        let layout = self.layout;
         StreamedChange { table, xid, operation, tuples, columns, layout }
     }
 
@@ -133,14 +134,16 @@ impl IncludedTable {
     /// Rewrites the values of `money_columns` in the batch's last row.
     #[cold]
     pub(super) fn rescale_money(&self, images: Images, batch: &mut ChangeBatch) {
-        let (columns, mut text) = (&self.relation.columns, Vec::new());
+        let columns = &self.relation.columns;
+        let mut text = Vec::new();
         for image in batch.columns[images.old as usize..].chunks_mut(columns.len()) {
             for at in &self.money_columns {
                 let Some(value) = image.get_mut(*at).filter(|it| it.kind == ColumnKind::Text)
                 else {
                     continue;
                 };
-                let (start, scale) = (value.offset as usize, columns[*at].detail.type_modifier);
+                let start = value.offset as usize;
+                let scale = columns[*at].detail.type_modifier;
                 text.clear();
                 money::rescale(
                     &batch.bytes[start..start + value.len as usize],
@@ -202,8 +205,8 @@ pub(super) struct Relations {
 impl Relations {
     /// Takes the keys and types out of `options`.
     pub(super) fn new(options: &mut Options) -> Self {
-        let (stored, heartbeat) =
-            (Arc::clone(&options.table_positions.catalog), options.heartbeat.clone());
+        let stored = Arc::clone(&options.table_positions.catalog);
+        let heartbeat = options.heartbeat.clone();
         let mut relations = Self { heartbeat, stored: Arc::clone(&stored), ..Self::default() };
         let stored_keys = stored.iter().map(|(oid, entry)| (*oid, entry.keys.clone()));
         for (oid, keys) in stored_keys.chain(std::mem::take(&mut options.keys)) {
@@ -352,7 +355,8 @@ impl Relations {
     ) -> Result<IncludedTable, String> {
         let included = |message: &RelationMessage<'_>, keys, key_only| -> Result<_, String> {
             let (relation, selection) = prepare::relation(message, rule, table, &self.types, keys)?;
-            let (relation, operations) = (Arc::new(relation), rule.operations);
+            let relation = Arc::new(relation);
+            let operations = rule.operations;
             let is_rescaled = |at: &usize| {
                 let column = &relation.columns[*at];
                 let element = column

@@ -74,7 +74,8 @@ pub(super) fn copy(
     if operation == Operation::Delete && !operations.delete {
         return Ok(None);
     }
-    let (bytes, columns) = (batch.bytes.len(), batch.columns.len());
+    let bytes = batch.bytes.len();
+    let columns = batch.columns.len();
     let mut images = copy_tuples(operation, rows, table, &selection.sent, charset, batch)?;
     let effective = match images.defect {
         Some(RowDefect::NoOldRow) if selection.filter.is_some() => Err(no_old_row()),
@@ -253,8 +254,10 @@ fn copy_tuple(
         return Err("row and Relation message have different column counts".to_owned());
     }
     let from = rows.position();
-    let (base, first) = (batch.bytes.len(), batch.columns.len());
-    let (start, mut is_utf8) = (*rows, true);
+    let base = batch.bytes.len();
+    let first = batch.columns.len();
+    let start = *rows;
+    let mut is_utf8 = true;
     for described in columns {
         let sent = kind != TupleKind::OldKey || described.in_identity;
         let column = match rows.column()? {

@@ -124,7 +124,9 @@ impl Selection {
     /// Removes unselected columns from the images at the end of `columns`.
     pub(super) fn project(&self, images: &mut Images, columns: &mut Vec<Column>) {
         let Some(selected) = &self.selected else { return };
-        let (old, new, end) = (images.old as usize, images.new as usize, columns.len());
+        let old = images.old as usize;
+        let new = images.new as usize;
+        let end = columns.len();
         let mut to = old;
         let mut keep = |from: usize| {
             for index in selected {

@@ -74,7 +74,8 @@ impl<F: RecordFormat> EncodeBatch for BatchEncoder<F> {
     ) -> Result<(), EncodeError> {
         self.plan(batch)?;
         self.writer.format.begin_batch(now_us);
-        (out.next_ordinal, out.end) = (self.state.next_ordinal, batch.end);
+        out.next_ordinal = self.state.next_ordinal;
+        out.end = batch.end;
         let before = (self.state.clone(), self.writer.counts.clone());
         if let Err(error) = self.records(batch, now_us, out) {
             (self.state, self.writer.counts) = before;
@@ -103,7 +104,8 @@ impl<F: RecordFormat> EncodeBatch for BatchEncoder<F> {
 
 impl<F: RecordFormat> BatchEncoder<F> {
     pub(super) fn new(format: F, config: EncodeConfig, partitions: Vec<i32>) -> Self {
-        let (options, topics) = (&config.format.debezium, config.context.tables.topics());
+        let options = &config.format.debezium;
+        let topics = config.context.tables.topics();
         let index = |topic: &String| u16::try_from(topics.iter().position(|it| it == topic)?).ok();
         let transaction_topic = options.transactions.as_ref().and_then(|it| index(&it.topic));
         let heartbeats = options.heartbeats.as_ref().and_then(|it| {
@@ -269,9 +271,11 @@ impl<F: RecordFormat> BatchEncoder<F> {
                 None => self.writer.write(plan, &row, out),
             };
         }
-        let (first, counters) = (out.records.len(), out.counters);
+        let first = out.records.len();
+        let counters = out.counters;
         self.writer.write(plan, &row, out)?;
-        let (at, seen) = ((transaction, change.lsn), &mut self.state.seen);
+        let at = (transaction, change.lsn);
+        let seen = &mut self.state.seen;
         let is_delivered =
             self.delivered.covers_change(seen, at, out.records.len() - first) || change.is_replayed;
         let subject = match change.operation {
@@ -303,7 +307,8 @@ impl<F: RecordFormat> BatchEncoder<F> {
         if !self.delivered.reaches(lsn.min(transaction.final_lsn)) {
             return Ok(());
         }
-        let (at, seen) = ((transaction, lsn), &mut self.state.seen);
+        let at = (transaction, lsn);
+        let seen = &mut self.state.seen;
         let is_delivered = self.delivered.covers_boundary(at);
         let first = out.records.len() - 1;
         self.delivered.remove(

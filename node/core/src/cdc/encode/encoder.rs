@@ -108,8 +108,8 @@ impl Encoder {
         });
         let partitions = counts.collect::<Result<Vec<_>, _>>()?;
         let inner = Box::new(BatchEncoder::new(format, config, partitions));
-        let (splits_key_changes, counts_changes) =
-            (inner.splits_key_changes(), inner.counts_changes());
+        let splits_key_changes = inner.splits_key_changes();
+        let counts_changes = inner.counts_changes();
         Ok(Self {
             inner,
             needs_transaction_size: F::NEEDS_TRANSACTION_SIZE,

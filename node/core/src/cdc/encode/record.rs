@@ -140,7 +140,8 @@ impl EncodedBatch {
         self.records.clear();
         self.records.shrink_to(RETAINED_RECORDS);
         self.headers.clear();
-        let (buf, records) = (std::mem::take(&mut self.buf), std::mem::take(&mut self.records));
+        let buf = std::mem::take(&mut self.buf);
+        let records = std::mem::take(&mut self.records);
         let headers = std::mem::take(&mut self.headers);
         let mut activity = std::mem::take(&mut self.activity);
         activity.clear();
@@ -178,7 +179,8 @@ impl EncodedBatch {
     /// Returns the address of each change's first record, unless that is a dead letter.
     pub fn addresses(&self) -> impl Iterator<Item = Option<Address>> {
         self.first_records().map(|record| {
-            let (partition, key) = (record.partition.unsigned_abs(), self.key(record));
+            let partition = record.partition.unsigned_abs();
+            let key = self.key(record);
             (!record.dead_letter).then(|| Address { partition, key: key.map(<[u8]>::to_vec) })
         })
     }

@@ -89,7 +89,8 @@ pub(crate) fn fraction(out: &mut Vec<u8>, micros: u64, digits: usize) {
 /// Counts in eras of 400 years that begin on a 1 March, so that the leap day is the last of its year.
 pub(crate) fn civil_date(day: i64) -> (i64, i64, i64) {
     let shifted = day + 719_468;
-    let (era, of_era) = (shifted.div_euclid(146_097), shifted.rem_euclid(146_097));
+    let era = shifted.div_euclid(146_097);
+    let of_era = shifted.rem_euclid(146_097);
     let year = (of_era - of_era / 1_460 + of_era / 36_524 - of_era / 146_096) / 365;
     let of_year = of_era - (365 * year + year / 4 - year / 100);
     let from_march = (5 * of_year + 2) / 153;

@@ -213,15 +213,16 @@ impl<F: RecordFormat> RecordWriter<F> {
         out: &mut EncodedBatch,
     ) -> Result<(), Rejection> {
         let row = &self.place(row)?;
-        let (image, start) = (row.image(), out.buf.len());
+        let image = row.image();
+        let start = out.buf.len();
         let mut key = None;
         if row.is_keyed {
             self.partitioner.check_key(row.relation, image)?;
             let has_key = self.format.write_key(&mut out.buf, &plan.format, &plan.key, row)?;
             key = has_key.then_some(start..out.buf.len());
         }
-        let (bytes, partitions) =
-            (key.clone().map(|key| &out.buf[key]), self.partitions_of(row.topic)?);
+        let bytes = key.clone().map(|key| &out.buf[key]);
+        let partitions = self.partitions_of(row.topic)?;
         let partition =
             self.partitioner.partition(row.relation, plan.table_hash, image, bytes, partitions)?;
         self.record_at(plan, row, Keyed { partition, key }, out)
@@ -256,8 +257,9 @@ impl<F: RecordFormat> RecordWriter<F> {
         disposition: Option<Disposition>,
         out: &mut EncodedBatch,
     ) -> Result<(), Rejection> {
-        let (value, headers, header_bytes) =
-            (out.buf.len(), out.headers.len(), out.headers.bytes());
+        let value = out.buf.len();
+        let headers = out.headers.len();
+        let header_bytes = out.headers.bytes();
         let has_value = disposition == Some(Disposition::Value);
         if has_value && self.writes_values {
             self.format.write_value(&mut out.buf, &plan.format, row)?;

@@ -103,7 +103,8 @@ fn exact(left: &str, right: &str) -> Option<Ordering> {
         "NaN" => 2,
         _ => 0,
     };
-    let (left_rank, right_rank) = (rank(left), rank(right));
+    let left_rank = rank(left);
+    let right_rank = rank(right);
     if left_rank != 0 || right_rank != 0 {
         return Some(left_rank.cmp(&right_rank));
     }

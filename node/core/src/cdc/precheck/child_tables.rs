@@ -17,7 +17,8 @@ pub(super) fn check(children: &[ChildTable]) -> Finding {
         return Finding::pass("no child table is left out");
     }
     let describe = |child: &ChildTable| {
-        let (name, parent) = (qualified(&child.name), qualified(&child.parent));
+        let name = qualified(&child.name);
+        let parent = qualified(&child.parent);
         if child.logged {
             (
                 format!("{name} inherits from {parent} and is not selected"),

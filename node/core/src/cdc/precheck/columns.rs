@@ -139,7 +139,8 @@ fn missing_partition_columns(input: &SourceInput<'_>, facts: &SourcePrecheck) ->
     let mut missing = Vec::new();
     for (table, rule) in tables::present(input, facts) {
         for name in rule.map_or(&[][..], |rule| &rule.partition_by) {
-            let (table_name, quoted) = (qualified(&table.name), identifier(name));
+            let table_name = qualified(&table.name);
+            let quoted = identifier(name);
             match table.columns.iter().find(|column| column.name == *name) {
                 None => missing.push(format!("{table_name} has no column {quoted}")),
                 Some(column) if !is_published(facts, table, included(rule), column) => {

@@ -85,7 +85,9 @@ impl CdcSuccessor<'_> {
 
     /// Explains how to continue from `position`. Managed objects are named after `creator`.
     fn remedy(&self, position: &PgPosition, creator: &ShardId) -> Remedy {
-        let (source, lsn, managed) = (&self.spec.source, position.lsn, creator.slot_name());
+        let source = &self.spec.source;
+        let lsn = position.lsn;
+        let managed = creator.slot_name();
         let named = self
             .source
             .slot

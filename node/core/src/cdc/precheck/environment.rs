@@ -162,7 +162,8 @@ fn enable_failover_command(spec: &PostgresTask, slot: &str) -> String {
 pub(super) fn wal_retention(spec: &PostgresTask, facts: &SourcePrecheck) -> Finding {
     let environment = &facts.environment;
     let budget = spec.source.wal_budget.limit;
-    let (mut found, mut statements) = (Vec::new(), Vec::new());
+    let mut found = Vec::new();
+    let mut statements = Vec::new();
     if let Some(limit) = environment.wal_keep_bytes.filter(|bytes| *bytes < budget.0).map(ByteSize)
     {
         found.push(format!("max_slot_wal_keep_size {limit}, source.walBudget.limit {budget}"));
@@ -232,7 +233,8 @@ fn check_writable(
     role: &str,
     facts: &SourcePrecheck,
 ) -> Result<String, Finding> {
-    let (table, schema) = (qualified(named), identifier(&named.schema));
+    let table = qualified(named);
+    let schema = identifier(&named.schema);
     let privileges = facts.environment.heartbeat;
     let (found, statements) = match (privileges.table, privileges.schema) {
         (Some(true), _) if privileges.usage => return Ok(format!("{table} is writable")),
@@ -269,7 +271,8 @@ fn unpublished(
     role: &str,
     facts: &SourcePrecheck,
 ) -> Option<Finding> {
-    let (table, privileges) = (qualified(named), facts.environment.heartbeat);
+    let table = qualified(named);
+    let privileges = facts.environment.heartbeat;
     let includes_table = |publication: &PublicationFacts| {
         publication.all_tables || publication.tables.iter().any(|it| it.name == *named)
     };
@@ -304,7 +307,8 @@ fn unpublished(
 
 /// Warns about other tasks on the database, because each slot decodes all of its WAL.
 pub(super) fn slots_on_database(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding {
-    let (spec, slots) = (input.spec, &facts.environment.other_slots);
+    let spec = input.spec;
+    let slots = &facts.environment.other_slots;
     let (tasks, others): (Vec<_>, Vec<_>) =
         slots.iter().cloned().partition(|name| name.starts_with(MANAGED_SLOT_PREFIX));
     let is_rehearsal = input.tables.iter().all(|table| table.topic.starts_with(REHEARSAL_PREFIX));

@@ -110,7 +110,8 @@ fn omissions(
     let alter = |text: &str, clause: &str| {
         Remedy::run(text, format!("ALTER PUBLICATION {} {clause};", identifier(input.publication)))
     };
-    let (mut problems, mut remedies) = (Vec::new(), Vec::new());
+    let mut problems = Vec::new();
+    let mut remedies = Vec::new();
     let mut wanted = operations(input.spec);
     let missing = published.missing(&wanted);
     if !missing.is_empty() {
@@ -138,7 +139,8 @@ fn omissions(
 
 /// Warns about selected tables that have a row filter or column list.
 fn filtered_tables(input: &SourceInput<'_>, published: &PublicationFacts) -> Option<Finding> {
-    let (mut found, mut filtered) = (Vec::new(), Vec::new());
+    let mut found = Vec::new();
+    let mut filtered = Vec::new();
     let members: BTreeMap<_, _> = published.tables.iter().map(|it| (&it.name, it)).collect();
     for table in tables::selected(input).filter_map(|name| members.get(name)) {
         let name = qualified(&table.name);

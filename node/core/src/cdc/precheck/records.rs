@@ -17,7 +17,9 @@ const TOASTED: &str = "PostgreSQL does not send TOASTed values that an UPDATE le
 
 /// The result of `tables_keyed` once every table has a usable replica identity.
 pub(super) fn completeness(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding {
-    let (mut found, mut messages, mut remedies) = (Vec::new(), Vec::new(), Vec::new());
+    let mut found = Vec::new();
+    let mut messages = Vec::new();
+    let mut remedies = Vec::new();
     for (table, _) in tables::present(input, facts).filter(|it| loses_key(input.spec, it.0, it.1)) {
         let name = qualified(&table.name);
         let columns: Vec<_> = table.deferrable_key.iter().map(|it| identifier(it)).collect();

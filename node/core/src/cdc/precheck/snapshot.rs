@@ -15,7 +15,8 @@ const KEYLESS: &str = "in a table without a key, a row that changes during the s
 /// Tells how to allow `role` to read all rows of a table.
 #[must_use]
 pub fn read_remedy(table: &TableFacts, role: &str) -> Remedy {
-    let (name, role) = (qualified(&table.name), identifier(role));
+    let name = qualified(&table.name);
+    let role = identifier(role);
     match (table.row_security, table.unusable_key_schemas.first(), table.selectable, table.kind) {
         (true, ..) => Remedy::run(
             "exempt the role from row-level security",

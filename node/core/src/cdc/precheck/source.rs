@@ -67,8 +67,8 @@ pub fn check_source(input: &SourceInput<'_>) -> Vec<CheckItem> {
         Ok(facts) => facts,
         Err(fault) => return vec![Finding::from_fault(fault).item("source_connect")],
     };
-    let (connect, version) =
-        (connect(facts).item("source_connect"), version(input, facts).item("source_version"));
+    let connect = connect(facts).item("source_connect");
+    let version = version(input, facts).item("source_version");
     if is_too_old(facts) {
         return vec![connect, version];
     }
@@ -305,7 +305,8 @@ fn keep_more_wal(spec: &PostgresTask) -> Remedy {
 /// Reports that a previously started task has no slot, either because it was dropped or because the
 /// spec now points to another database.
 fn missing(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding {
-    let (source, found) = (&input.spec.source, format!("slot {} does not exist", input.slot));
+    let source = &input.spec.source;
+    let found = format!("slot {} does not exist", input.slot);
     let before = input
         .before
         .map(|before| &before.source)
@@ -393,7 +394,8 @@ fn lost_wal_remedy(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Remedy {
 
 /// Checks that the start LSN is within the range that the slot can provide.
 fn start_position(start: StartAt, slot: &SlotFacts, facts: &SourcePrecheck) -> Finding {
-    let (from, to) = (slot.confirmed_flush.unwrap_or_default(), facts.server.flush_lsn);
+    let from = slot.confirmed_flush.unwrap_or_default();
+    let to = facts.server.flush_lsn;
     match start {
         StartAt::Lsn(start) if !(from..=to).contains(&start) => Finding::fail(
             format!("start {start}; slot {} covers WAL from {from} to {to}", slot.name),

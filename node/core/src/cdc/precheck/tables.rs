@@ -48,7 +48,8 @@ pub(super) fn exist(input: &SourceInput<'_>, observed: &SourcePrecheck) -> Findi
     let published = observed.publication.iter().flat_map(|it| &it.tables);
     let published: BTreeMap<_, _> = published.map(|table| (&table.name, table)).collect();
     let role = identifier(&input.spec.source.user);
-    let (mut problems, mut remedies) = (Vec::new(), Vec::new());
+    let mut problems = Vec::new();
+    let mut remedies = Vec::new();
     let facts: BTreeMap<_, _> = observed.tables.iter().map(|table| (&table.name, table)).collect();
     for name in selected(input) {
         let quoted = qualified(name);
@@ -124,7 +125,8 @@ pub fn missing_privileges(
     needs_column: impl Fn(&str) -> bool,
     role: &str,
 ) -> (Vec<String>, Vec<String>) {
-    let (mut missing, mut grants) = (Vec::new(), Vec::new());
+    let mut missing = Vec::new();
+    let mut grants = Vec::new();
     // A temporary schema belongs to its session. `tables_logged` reports temporary tables.
     if !table.reachable && table.persistence != 't' {
         let schema = identifier(&table.name.schema);
@@ -176,7 +178,8 @@ fn unmatched_patterns(input: &SourceInput<'_>) -> Result<Option<Finding>, MatchE
                 && pattern.matches(&table.name)?)
         })
     };
-    let (mut idle, mut unused_excludes) = (Vec::new(), Vec::new());
+    let mut idle = Vec::new();
+    let mut unused_excludes = Vec::new();
     for rule in &input.spec.objects {
         for pattern in &rule.patterns {
             if !try_any(input.tables, |table| pattern.matches(&table.name))? {
@@ -189,8 +192,8 @@ fn unmatched_patterns(input: &SourceInput<'_>) -> Result<Option<Finding>, MatchE
             }
         }
     }
-    let (mut found, mut consequences) =
-        (vec![counted(selected(input).count(), "table")], Vec::new());
+    let mut found = vec![counted(selected(input).count(), "table")];
+    let mut consequences = Vec::new();
     if !idle.is_empty() {
         found.push(format!("no table matches {}", listed(&idle, ", ")));
         consequences.push("these patterns select nothing until matching tables are created");
@@ -208,8 +211,10 @@ fn unmatched_patterns(input: &SourceInput<'_>) -> Result<Option<Finding>, MatchE
 /// UPDATE and DELETE fail. The identity must also cover the columns used for the record key,
 /// partitioning and row filter.
 pub(super) fn keyed(input: &SourceInput<'_>, observed: &SourcePrecheck) -> Finding {
-    let (mut problems, mut remedies) = (Vec::new(), Vec::new());
-    let (mut breaks_writes, mut incomplete) = (false, false);
+    let mut problems = Vec::new();
+    let mut remedies = Vec::new();
+    let mut breaks_writes = false;
+    let mut incomplete = false;
     for (table, rule) in present(input, observed) {
         // Foreign tables and views have no replica identity. `tables_logged` and `tables_exist`
         // report them.
@@ -229,8 +234,8 @@ pub(super) fn keyed(input: &SourceInput<'_>, observed: &SourcePrecheck) -> Findi
         let identified = unusable.then(|| narrowest(table, version_num));
         match withheld {
             Some(column) => {
-                (breaks_writes, incomplete) =
-                    (breaks_writes || version_num >= 180_000, incomplete || version_num < 180_000);
+                breaks_writes |= version_num >= 180_000;
+                incomplete |= version_num < 180_000;
                 problems.push(format!(
                     "{name} has generated column {} in its replica identity, which is not published",
                     identifier(column)
@@ -266,7 +271,8 @@ pub(super) fn keyed(input: &SourceInput<'_>, observed: &SourcePrecheck) -> Findi
     }
     for partition in &observed.mismatched_partitions {
         incomplete = true;
-        let (name, root) = (qualified(&partition.name), qualified(&partition.root));
+        let name = qualified(&partition.name);
+        let root = qualified(&partition.root);
         problems.push(format!("partition {name} has a different replica identity than {root}"));
         remedies.push(match_root_identity(partition));
     }
@@ -460,7 +466,8 @@ fn narrowest(original: &TableFacts, version_num: u32) -> (TableFacts, Option<Str
 
 /// Rejects temporary, unlogged and foreign tables, whose changes are not in the WAL.
 pub(super) fn logged(input: &SourceInput<'_>, observed: &SourcePrecheck) -> Finding {
-    let (mut problems, mut remedies) = (Vec::new(), Vec::new());
+    let mut problems = Vec::new();
+    let mut remedies = Vec::new();
     for (table, _) in present(input, observed) {
         let name = qualified(&table.name);
         let (kind, remedy) = match (table.kind, table.persistence) {

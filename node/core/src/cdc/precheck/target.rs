@@ -142,7 +142,8 @@ fn exist(input: &TargetInput<'_>) -> Finding {
     let TargetInput { spec, observed, .. } = *input;
     let by_name: BTreeMap<_, _> =
         observed.topics.iter().map(|(topic, result)| (topic.as_str(), result)).collect();
-    let (mut failures, mut remedies) = (Vec::new(), Vec::new());
+    let mut failures = Vec::new();
+    let mut remedies = Vec::new();
     let required_topics = required_topics(input);
     for name in &required_topics {
         match by_name.get(name) {
@@ -263,7 +264,8 @@ fn keyless(input: &TargetInput<'_>, topic: &str) -> Option<Keyless> {
         let truncates = spec.objects.get(table.rule).is_some_and(|rule| rule.operations.truncate);
         let name = qualified(&table.name);
         if facts.iter().any(|facts| facts.name == table.name && !has_key(facts)) {
-            let (reason, remedy) = (format!("{name} has no key"), "give the table a primary key");
+            let reason = format!("{name} has no key");
+            let remedy = "give the table a primary key";
             return Some(Keyless { reason, is_certain: !dead_letter, remedy });
         }
         // A rejected TRUNCATE stops the task, because it has no row to put in a dead letter.
@@ -279,7 +281,8 @@ fn keyless(input: &TargetInput<'_>, topic: &str) -> Option<Keyless> {
 const OLD_MESSAGE_BYTES: u64 = 1_000_012;
 
 fn topic_problems(input: &TargetInput<'_>, topic: &TopicFacts, brokers: u32) -> Vec<Problem> {
-    let (spec, name) = (input.spec, &topic.name);
+    let spec = input.spec;
+    let name = &topic.name;
     let set = |setting: &str| alter_config(&spec.target.brokers, name, setting);
     let mut problems = Vec::new();
     if topic.cleanup_policy.split(',').any(|policy| policy.trim() == "compact") {

@@ -41,7 +41,8 @@ fn template_collisions(input: &TargetInput<'_>) -> Vec<String> {
 
 /// Checks that every partition is writable and that partition counts match `createTopics`.
 pub(super) fn partitions(spec: &PostgresTask, facts: &TargetPrecheck) -> Finding {
-    let (mut problems, mut counts) = (Vec::new(), Vec::new());
+    let mut problems = Vec::new();
+    let mut counts = Vec::new();
     for topic in facts.existing_topics() {
         counts.push(format!("{} {}", topic.name, topic.partitions));
         let health = facts.health.iter().find(|health| health.topic == topic.name);
@@ -71,7 +72,8 @@ fn partition_mismatches(spec: &PostgresTask, facts: &TargetPrecheck) -> Vec<Stri
     topics
         .filter(|topic| topic.partitions != wanted.partitions.unsigned_abs())
         .map(|topic| {
-            let (name, has) = (&topic.name, topic.partitions);
+            let name = &topic.name;
+            let has = topic.partitions;
             format!("{name} has {has} partitions instead of {}", wanted.partitions)
         })
         .collect()

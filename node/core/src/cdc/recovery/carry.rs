@@ -100,7 +100,8 @@ fn entry_of_new_table(orphans: &[&CatalogEntry], table: &SourceTable) -> Option<
 /// unknown column may be a renamed one if a hidden name is gone, or if it was not added at the end. Without
 /// one, so may the column that has the number of the missing column.
 fn renumber_hidden(before: &CatalogEntry, table: &SourceTable) -> Vec<HiddenColumn> {
-    let (columns, earlier) = (numbered_columns(table), hidden_names(before, table));
+    let columns = numbered_columns(table);
+    let earlier = hidden_names(before, table);
     let defined = before.definition.iter().flat_map(|it| &it.columns).map(|it| it.name.as_str());
     let known: BTreeSet<_> =
         defined.chain(before.sent_columns.iter().map(String::as_str)).collect();

@@ -31,7 +31,8 @@ impl Upgrade<'_> {
     /// Returns the task's position on this server, if it is an upgrade. `fingerprint` computes that of the
     /// publications on a server with a given major version.
     pub fn position(self, fingerprint: impl Fn(u32) -> Fingerprint) -> Option<PgPosition> {
-        let (before, major) = (self.position, self.server.version_num / 10_000);
+        let before = self.position;
+        let major = self.server.version_num / 10_000;
         let tables = before.tables.as_deref()?;
         let slot = Some(self.untouched_slot).filter(|slot| !is_lost(Some(slot)))?;
         let lsn = slot.confirmed_flush.filter(|confirmed| *confirmed > before.lsn)?;

@@ -48,7 +48,9 @@ impl TableShape {
             type_oid: column.type_oid,
             type_modifier: column.type_modifier,
         });
-        let (schema, name, columns) = (&name.schema, &name.table, columns.collect());
+        let schema = &name.schema;
+        let name = &name.table;
+        let columns = columns.collect();
         RelationMessage { oid: *oid, schema, name, identity: *identity, columns }
     }
 }

@@ -76,7 +76,8 @@ impl Gaps<'_> {
             (high, low) => name_hash(&format!("{high} {low}")),
         };
         let before = (entry.topic_id, entry.topic_partitions);
-        (entry.topic_id, entry.topic_partitions) = (id, topic.partitions);
+        entry.topic_id = id;
+        entry.topic_partitions = topic.partitions;
         if !entry.has_records || before.1 == 0 {
             return;
         }

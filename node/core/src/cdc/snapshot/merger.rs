@@ -295,8 +295,10 @@ impl Merger {
             }
         }
         scan.rows += chunk.rows.skipped as u64;
-        (scan.scanned, scan.checked_pages) = (chunk.scanned, chunk.checked_pages);
-        let (table, is_done) = (*table, scan.scanned && scan.reread.is_empty());
+        scan.scanned = chunk.scanned;
+        scan.checked_pages = chunk.checked_pages;
+        let table = *table;
+        let is_done = scan.scanned && scan.reread.is_empty();
         if is_done {
             self.finish(table)
         } else {
@@ -311,7 +313,8 @@ impl Merger {
             return;
         };
         let Some(chunk) = attempt.chunks.front() else { return };
-        let (table, message) = (attempt.table, chunk.shape.message());
+        let table = attempt.table;
+        let message = chunk.shape.message();
         let key: Option<Vec<_>> = match chunk.range.key.as_slice() {
             // A table that is read in `ctid` order may still have an index that identifies its rows.
             [] if message.identity != 'f' => Some(
@@ -350,7 +353,8 @@ impl Merger {
     fn next_chunk(&mut self) {
         let Some(attempt) = &mut self.attempt else { return };
         attempt.chunks.pop_front();
-        (attempt.emitted, attempt.emission) = (attempt.emitted + 1, None);
+        attempt.emitted += 1;
+        attempt.emission = None;
         if let Some(visibility) = attempt.chunks.front().map(|next| next.visibility.clone()) {
             attempt.advance_horizon(visibility);
         }

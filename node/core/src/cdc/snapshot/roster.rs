@@ -157,7 +157,8 @@ impl Roster<'_> {
                 .for_each(|it| writers.entry(it.destination).or_default().extend([*oid]));
         }
         for table in self.tables {
-            let (earlier, destination) = (before.get(&table.oid), table.destination());
+            let earlier = before.get(&table.oid);
+            let destination = table.destination();
             let stays = earlier == Some(&destination);
             if stays && state.catalog.contains_key(&table.oid) {
                 continue;
@@ -169,7 +170,8 @@ impl Roster<'_> {
             let entry = Arc::make_mut(entry);
             if earlier.is_some() && !stays {
                 (entry.has_records, entry.drift, entry.repair) = Default::default();
-                (entry.topic_id, entry.topic_partitions) = (0, 0);
+                entry.topic_id = 0;
+                entry.topic_partitions = 0;
             }
             // Under FOR ALL TABLES, the stream delivers a new table's own rows before it joins.
             let mut writers = writers.get(&destination).into_iter().flatten();

@@ -55,7 +55,8 @@ impl StatusBoard {
         unpublished: Vec<UnpublishedTable>,
         durable: Arc<TablePositions>,
     ) -> Self {
-        let (mode, tables) = (roster.mode, roster.tables.to_vec());
+        let mode = roster.mode;
+        let tables = roster.tables.to_vec();
         Self { mode, tables, unpublished, durable, ..Self::default() }
     }
 
@@ -88,8 +89,8 @@ impl StatusBoard {
 
     fn report(&self, table: &TaskTable, now_ms: u64) -> TableReport {
         let oid = table.oid;
-        let (pending, joining) =
-            (self.durable.pending.contains(&oid), self.durable.joining.contains_key(&oid));
+        let pending = self.durable.pending.contains(&oid);
+        let joining = self.durable.joining.contains_key(&oid);
         let entry = self.durable.catalog.get(&oid).cloned().unwrap_or_default();
         let is_repairing = entry.repair.as_ref().is_some_and(|repair| repair.running);
         let is_awaited =
@@ -102,7 +103,8 @@ impl StatusBoard {
             (false, true, true) => TableState::Snapshotting,
             _ => TableState::Waiting,
         };
-        let (rows, estimated_rows) = (self.rows(oid), self.estimates.get(&oid).copied());
+        let rows = self.rows(oid);
+        let estimated_rows = self.estimates.get(&oid).copied();
         let remaining_ms = self.reading.filter(|_| is_read).and_then(|(_, since_ms, before)| {
             let elapsed = now_ms.checked_sub(since_ms).filter(|ms| *ms >= MIN_RATE_MS)?;
             let remaining = estimated_rows?.checked_sub(rows)?;

@@ -19,13 +19,17 @@ pub(crate) struct RowImages<'a> {
 impl<'a> RowImages<'a> {
     /// Returns `None` if the tuples are malformed.
     pub(crate) fn parse(tuples: &'a [u8]) -> Option<Self> {
-        let (mut rows, mut images) = (Rows::new(tuples), Self::default());
+        let mut rows = Rows::new(tuples);
+        let mut images = Self::default();
         while rows.end().is_err() {
             let (kind, width) = rows.header().ok()?;
             let columns = (0..width).map(|_| rows.column().ok()).collect::<Option<_>>()?;
             match kind {
                 TupleKind::New => images.new = columns,
-                _ => (images.old, images.old_is_key) = (columns, kind == TupleKind::OldKey),
+                _ => {
+                    images.old = columns;
+                    images.old_is_key = kind == TupleKind::OldKey;
+                }
             }
         }
         Some(images)

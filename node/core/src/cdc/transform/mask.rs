@@ -50,7 +50,8 @@ pub(crate) fn bind(
     column: &RelationColumn,
     locates_rows: bool,
 ) -> Result<Option<Arc<ColumnMask>>, String> {
-    let (logical_type, modifier) = (column.logical_type(), column.detail.type_modifier);
+    let logical_type = column.logical_type();
+    let modifier = column.detail.type_modifier;
     if let Some(reason) = refusal(mask, (logical_type, modifier), locates_rows) {
         return Err(format!("column {} {reason}", column.name));
     }
@@ -87,8 +88,8 @@ impl ColumnMask {
             Self::Replace { text, .. } => out.extend_from_slice(text.as_bytes()),
             Self::Truncate(length) => out.extend_from_slice(truncated(column, value, *length)),
             Self::Hash { algorithm, salt, is_serialized } => {
-                let (start, serialized) =
-                    (out.len(), is_serialized.then(|| java_serialization(value)));
+                let start = out.len();
+                let serialized = is_serialized.then(|| java_serialization(value));
                 let digest = match algorithm {
                     HashAlgorithm::Md5 => digest::<md5::Md5>,
                     HashAlgorithm::Sha1 => digest::<sha1::Sha1>,

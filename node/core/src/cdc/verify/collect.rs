@@ -245,7 +245,8 @@ impl Collector {
             let locator = locating.iter().flatten().map(text).collect();
             out.extend(entry.map(|entry| Entry { locator, ..entry }));
         }));
-        let (rows, tally) = (values.counters.insert, &mut self.tables[table].tally);
+        let rows = values.counters.insert;
+        let tally = &mut self.tables[table].tally;
         tally.rows += rows;
         tally.unverified += rows.saturating_sub((out.len() - before) as u64);
     }

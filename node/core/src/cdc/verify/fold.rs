@@ -241,7 +241,8 @@ impl Fold {
 
     /// Compares a table's row. `others` are the tables that have used the same key.
     fn evaluate<'k>(&mut self, state: &Keyed, mut others: impl Iterator<Item = &'k Keyed>) {
-        let (outcome, tables) = (state.outcome(), &self.collected.tables);
+        let outcome = state.outcome();
+        let tables = &self.collected.tables;
         let is_deleted_by_other = outcome.is_none()
             && self.collected.deletes_by_address()
             && others.any(|other| other.deletes_row_of(state));
@@ -315,12 +316,14 @@ impl Keyed {
             self.partitions.push(KeyInPartition { partition: event.partition, ..<_>::default() });
             self.partitions.len() - 1
         });
-        let (state, source) = (&mut self.partitions[index], self.source.as_deref());
+        let state = &mut self.partitions[index];
+        let source = self.source.as_deref();
         if event.in_window && state.at_window_start.is_none() {
             state.at_window_start = Some((state.version(), state.compare(source).is_none()));
         }
         state.position = event.position.unwrap_or(state.position);
-        (state.offset, state.record_key) = (event.offset, record_key);
+        state.offset = event.offset;
+        state.record_key = record_key;
         state.has_foreign_key = event.has_foreign_key;
         state.patched = event.effect == Effect::Update && cells.contains(&NOT_CARRIED);
         let mut values = cells.iter().zip(source.unwrap_or_default());

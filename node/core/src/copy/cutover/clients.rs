@@ -77,7 +77,8 @@ pub fn acl_findings(
         &mut groups.iter().map(|name| (*name, *name)),
     ));
 
-    let (mut commands, own) = (BTreeMap::<_, BTreeSet<_>>::new(), task.source.security.principal());
+    let mut commands = BTreeMap::<_, BTreeSet<_>>::new();
+    let own = task.source.security.principal();
     for (resource, acl) in
         needed.into_iter().filter(|(_, acl)| Some(&acl.principal) != own.as_ref())
     {
@@ -144,7 +145,8 @@ pub fn setting_differences(
     target: &TopicSettings,
 ) -> Option<String> {
     let different = CLIENT_SETTINGS.iter().filter_map(|name| {
-        let (wanted, present) = (&source.get(*name)?.value, &target.get(*name)?.value);
+        let wanted = &source.get(*name)?.value;
+        let present = &target.get(*name)?.value;
         // kafka-configs.sh requires brackets around comma-separated values.
         let value = if wanted.contains(',') { format!("[{wanted}]") } else { wanted.clone() };
         (wanted != present).then(|| format!("{name}={value}"))

@@ -201,7 +201,8 @@ impl GroupChecks<'_> {
     /// Returns the command that changes a group's offsets in the copy of a topic. It ends with the topic.
     fn command(&self, group: &Group, action: &str, topic: &str) -> String {
         let copy = self.copy_of(topic).unwrap_or_default();
-        let (brokers, kind) = (self.task.target.brokers.join(","), group.kind());
+        let brokers = self.task.target.brokers.join(",");
+        let kind = group.kind();
         let group = shell_word(&group.name);
         format!(
             "kafka-{kind}-groups.sh --bootstrap-server {brokers} --group {group} {action} --topic {copy}"

@@ -70,7 +70,8 @@ impl<L: RangeLog> Translator<'_, L> {
             }
         }
         sample.extend(read(&mut self.source, offset..end.source, SAMPLE_RECORDS)?);
-        let (mut from_source, mut from_target) = (start.source, start.target);
+        let mut from_source = start.source;
+        let mut from_target = start.target;
         // Start 1 ms early: a time index may point past the first of several records with one timestamp.
         if let Some(since) = sample.iter().map(|it| it.timestamp - 1).min().filter(|it| *it >= 0) {
             from_source = from_source.max(self.source.offset_at(since)?.unwrap_or(0).min(offset));

@@ -43,8 +43,8 @@ impl AddAssign for Count {
 
 impl fmt::Display for Count {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (bound, plural) =
-            (if self.is_bound { "up to " } else { "" }, if self.records == 1 { "" } else { "s" });
+        let bound = if self.is_bound { "up to " } else { "" };
+        let plural = if self.records == 1 { "" } else { "s" };
         write!(f, "{bound}{} record{plural}", self.records)
     }
 }
@@ -81,7 +81,8 @@ impl<L: RangeLog> Translator<'_, L> {
         offset: i64,
         is_compacted: bool,
     ) -> Result<(Translation, Losses), Fault> {
-        let (mut translation, last) = (self.translate(offset)?, self.last());
+        let mut translation = self.translate(offset)?;
+        let last = self.last();
         let mut losses = Losses { uncopied: self.count_uncopied(offset)?, ..Losses::default() };
         self.count_skipped(translation.offset, is_compacted, &mut losses)?;
 
@@ -155,7 +156,8 @@ impl<L: RangeLog> Translator<'_, L> {
     /// # Errors
     /// If the source cannot be read.
     pub fn count_unreturned(&mut self) -> Result<Count, Fault> {
-        let (mut total, map) = (Count::default(), self.map);
+        let mut total = Count::default();
+        let map = self.map;
         for span in Span::all(&map.points)
             .filter(|it| it.skipped() > 0 && Some(it.start.target) < map.returned_until)
         {
@@ -171,8 +173,8 @@ impl<L: RangeLog> Translator<'_, L> {
     /// Counts the records at target offsets that hold no recorded copy, and returns the first one's offset.
     /// Without transactions, some are copies that were written before a failure, and again after it.
     fn count_foreign(&mut self, offsets: Range<i64>) -> Result<(Count, i64), Fault> {
-        let (end, mut records) =
-            (self.last().target, read(&mut self.target, offsets.clone(), COUNT_LIMIT)?);
+        let end = self.last().target;
+        let mut records = read(&mut self.target, offsets.clone(), COUNT_LIMIT)?;
         if records.len() == COUNT_LIMIT {
             return Ok((Count::up_to(offsets.end - offsets.start), records[0].offset));
         }
@@ -193,7 +195,8 @@ impl<L: RangeLog> Translator<'_, L> {
     }
 
     fn count_uncopied(&mut self, offset: i64) -> Result<Count, Fault> {
-        let (first, pass) = (self.first(), self.pass_of(offset).first().map_or(0, |it| it.pass));
+        let first = self.first();
+        let pass = self.pass_of(offset).first().map_or(0, |it| it.pass);
         let mut total = Count::default();
         if pass == first.pass && !self.map.has_unmapped_past {
             total += count(&mut self.source, offset..first.source)?;
@@ -243,7 +246,8 @@ impl<L: RangeLog> Translator<'_, L> {
         is_compacted: bool,
         losses: &mut Losses,
     ) -> Result<(), Fault> {
-        let (map, first) = (self.map, self.first());
+        let map = self.map;
+        let first = self.first();
         let has_own_past = map.has_unmapped_past || map.returned_until.is_some();
         let existing = (!has_own_past).then_some((0..first.target, None));
         let spans = Span::all(&map.points).filter(|span| span.foreign() > 0);

@@ -60,7 +60,8 @@ impl MapRecorder {
             Some(last)
                 if (last.offsets.end, last.is_skipped) == (run.offsets.start, run.is_skipped) =>
             {
-                (last.offsets.end, last.bytes) = (run.offsets.end, last.bytes + run.bytes);
+                last.offsets.end = run.offsets.end;
+                last.bytes += run.bytes;
             }
             _ => self.runs.push(run),
         }
@@ -127,9 +128,10 @@ impl MapRecorder {
 
     /// Pairs the sent offsets with the acknowledged ones. Returns `None` if they do not correspond.
     fn new_points(&mut self, source: i64) -> Option<Vec<MapPoint>> {
-        let (mut points, runs) = (Vec::new(), std::mem::take(&mut self.runs));
-        let (mut at, mut markers) =
-            (*self.map.points.last()?, i64::from(self.map.has_pending_marker));
+        let mut points = Vec::new();
+        let runs = std::mem::take(&mut self.runs);
+        let mut at = *self.map.points.last()?;
+        let mut markers = i64::from(self.map.has_pending_marker);
         let mut advance = |to: MapPoint, at: &mut MapPoint| {
             points.extend((to != *at).then_some(to));
             *at = to;
@@ -148,8 +150,9 @@ impl MapRecorder {
 
                 let count = (batch.end - batch.start).min(offsets.end - at.source);
                 let share = bytes / (offsets.end - at.source) * count;
-                let (source, target, copied) =
-                    (at.source + count, at.target + count, at.copied + count);
+                let source = at.source + count;
+                let target = at.target + count;
+                let copied = at.copied + count;
                 advance(
                     MapPoint { source, target, copied, bytes: at.bytes + share, ..at },
                     &mut at,

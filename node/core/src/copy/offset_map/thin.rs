@@ -94,7 +94,8 @@ fn merge_by_age(points: &mut Vec<MapPoint>, goal: usize, may_merge: impl Fn(Span
 
 /// Removes points, oldest first, if `may_merge` accepts the span that results.
 fn merge(points: &mut Vec<MapPoint>, goal: usize, may_merge: impl Fn(Span) -> bool) {
-    let (mut excess, mut length) = (points.len().saturating_sub(goal), points.len().min(1));
+    let mut excess = points.len().saturating_sub(goal);
+    let mut length = points.len().min(1);
     for index in 1..points.len() {
         let merged = points.get(index + 1).map(|end| Span { start: points[length - 1], end: *end });
         if excess > 0 && merged.is_some_and(&may_merge) {

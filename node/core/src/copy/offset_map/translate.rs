@@ -91,8 +91,10 @@ impl<'m, L: RangeLog> Translator<'m, L> {
     /// # Errors
     /// If a log cannot be read.
     pub fn translate(&mut self, offset: i64) -> Result<Translation, Fault> {
-        let (pass, target) = (self.pass_of(offset), self.target.offsets().unwrap_or(0..i64::MAX));
-        let (first, last) = (self.first(), self.last());
+        let pass = self.pass_of(offset);
+        let target = self.target.offsets().unwrap_or(0..i64::MAX);
+        let first = self.first();
+        let last = self.last();
         let index = pass.partition_point(|point| point.source < offset);
         let span = Span::all(pass).nth(index.saturating_sub(1)).filter(|_| index > 0);
         let (boundary, next_copy) = match span

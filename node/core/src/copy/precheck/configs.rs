@@ -183,7 +183,8 @@ fn policy(
     original: &CopyTopicFacts,
     copy: &CopyTopicFacts,
 ) -> Option<Problem> {
-    let (source, target) = (original.setting("cleanup.policy")?, copy.setting("cleanup.policy")?);
+    let source = original.setting("cleanup.policy")?;
+    let target = copy.setting("cleanup.policy")?;
     if target.value == source.value || is_settled(task, "cleanup.policy", source) {
         return None;
     }
@@ -246,7 +247,8 @@ fn size_retention(
 ) -> Option<Problem> {
     const BYTES: &str = "retention.bytes";
     let bytes = |topic: &CopyTopicFacts| capacity(topic.settings.as_ref().ok()?, BYTES);
-    let (source, target) = (original.setting(BYTES)?, copy.setting(BYTES)?);
+    let source = original.setting(BYTES)?;
+    let target = copy.setting(BYTES)?;
     (deletes(copy) && !is_settled(task, BYTES, source) && bytes(copy)? < bytes(original)?).then(
         || {
             Problem::warn(
@@ -340,7 +342,9 @@ fn check_planned(
     copied: &CopiedTopic,
     original: &CopyTopicFacts,
 ) -> Vec<Problem> {
-    let (task, name, defaults) = (context.task, &copied.target, &context.facts.defaults);
+    let task = context.task;
+    let name = &copied.target;
+    let defaults = &context.facts.defaults;
     let given = original
         .settings
         .as_ref()

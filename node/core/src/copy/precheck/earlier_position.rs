@@ -72,7 +72,8 @@ impl Successor for CopySuccessor<'_> {
     }
 
     fn check(&self, predecessors: &[Earlier]) -> CheckItem {
-        let (mut offsets, mut authors) = (self.start_offsets(), BTreeSet::new());
+        let mut offsets = self.start_offsets();
+        let mut authors = BTreeSet::new();
         let mut topic_count = 0;
         for topic in &self.topics {
             let mut shards: Vec<_> = predecessors

@@ -134,14 +134,16 @@ impl CopyContext<'_> {
     /// Whether cluster IDs identify clusters. False if the source and target share an ID but are
     /// known to be distinct.
     pub(super) fn cluster_ids_are_reliable(&self) -> bool {
-        let (source, target) = (&self.facts.source, &self.facts.target);
+        let source = &self.facts.source;
+        let target = &self.facts.target;
         same_topics(self) != Some(false) || source.cluster_id() != target.cluster_id()
     }
 }
 
 /// Builds the replication graph over numbered clusters. The first edge is the task being checked.
 fn edges<'a>(context: &'a CopyContext<'_>, match_by: MatchBy) -> Vec<Edge<'a>> {
-    let (facts, task) = (context.facts, context.task);
+    let facts = context.facts;
+    let task = context.task;
     let topics = same_topics(context);
     let use_ids = match_by == MatchBy::Ids && context.cluster_ids_are_reliable();
     let mut clusters = Clusters::default();
@@ -208,7 +210,8 @@ impl Clusters {
         let number = self.names.len();
         for (other, known) in self.names.iter().enumerate() {
             if !known.is_disjoint(&names) {
-                let (from, to) = (self.canonical(other), number);
+                let from = self.canonical(other);
+                let to = number;
                 for canonical in &mut self.canonical {
                     if *canonical == from {
                         *canonical = to;

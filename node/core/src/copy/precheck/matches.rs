@@ -171,7 +171,8 @@ fn is_absent(context: &CopyContext<'_>, name: &str) -> bool {
 /// Returns the exact names that do not exist and the patterns that match no topic.
 fn unmatched(context: &CopyContext<'_>) -> Result<(Vec<String>, Vec<String>), MatchError> {
     let listed = context.facts.listed.as_deref().unwrap_or_default();
-    let (mut absent, mut idle) = (Vec::new(), Vec::new());
+    let mut absent = Vec::new();
+    let mut idle = Vec::new();
     for pattern in context.task.topics.iter().flat_map(|rule| &rule.topics) {
         match pattern {
             // `source_rights` reports topics that the principal may not describe.

@@ -49,7 +49,8 @@ pub(super) fn exist(context: &CopyContext<'_>) -> Finding {
     if let Some(finding) = failed(&failures, "these target topics cannot be found or created") {
         return finding;
     }
-    let (there, missing) = (context.pairs().count(), context.missing().count());
+    let there = context.pairs().count();
+    let missing = context.missing().count();
     let there = count(there, "target topic exists", "target topics exist");
     if missing == 0 {
         return Finding::pass(there);
@@ -89,10 +90,13 @@ pub(super) fn partition_counts(context: &CopyContext<'_>) -> Finding {
     if let Some(finding) = failed(&failures, "these target topics have too few partitions") {
         return finding;
     }
-    let (mut too_few, mut too_many) = (Vec::new(), Vec::new());
+    let mut too_few = Vec::new();
+    let mut too_many = Vec::new();
     for (copied, _, copy) in context.pairs() {
-        let (has, wanted) = (copy.partitions(), copied.source.partitions);
-        let (here, there) = (counted(has as usize, "partition"), &copied.source.name);
+        let has = copy.partitions();
+        let wanted = copied.source.partitions;
+        let here = counted(has as usize, "partition");
+        let there = &copied.source.name;
         let found = format!("{} has {here}, {there} has {wanted}", copied.target);
         match has.cmp(&wanted) {
             std::cmp::Ordering::Less => too_few.push((copied.target.clone(), found)),

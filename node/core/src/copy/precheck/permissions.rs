@@ -63,7 +63,8 @@ impl<'a> AclCommand<'a> {
 
 /// Checks that the task may read the source topics and, if needed, their settings.
 pub(super) fn source(context: &CopyContext<'_>) -> Finding {
-    let (command, facts) = (AclCommand::for_source(context.task), &context.facts.source);
+    let command = AclCommand::for_source(context.task);
+    let facts = &context.facts.source;
     let hidden: Vec<String> = facts
         .topics
         .iter()

@@ -17,9 +17,12 @@ const DEFAULT_MAX_BYTES: u64 = 1_048_588;
 
 /// Compares the source and target `max.message.bytes` with `limits.recordBytes`.
 pub(super) fn check(context: &CopyContext<'_>) -> Finding {
-    let (task_limit, sync) = (context.task.record_limit(), context.task.effective_sync());
-    let (mut over, mut small, mut unknown, mut remedies) =
-        (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    let task_limit = context.task.record_limit();
+    let sync = context.task.effective_sync();
+    let mut over = Vec::new();
+    let mut small = Vec::new();
+    let mut unknown = Vec::new();
+    let mut remedies = Vec::new();
     let mut largest = 0;
     for copied in &context.copies {
         let Some(original) = context.facts.source.topic(&copied.source.name) else { continue };

@@ -119,7 +119,8 @@ fn timestamp(context: &CopyContext<'_>) -> Finding {
     let topics = context.copies.iter().filter_map(|it| {
         Some((it.source.name.as_str(), context.facts.source.topic(&it.source.name)?))
     });
-    let (mut without_records, mut found) = (Vec::new(), 0_usize);
+    let mut without_records = Vec::new();
+    let mut found = 0_usize;
     for (topic, topic_facts) in topics {
         for (partition, at) in topic_facts.at_timestamp.iter().enumerate() {
             match at {

@@ -61,7 +61,8 @@ impl TopicDifference {
     /// Compares topic IDs and partition counts. An unknown ID matches any ID.
     #[must_use]
     pub fn between(pinned: TopicIdentity, current: TopicIdentity) -> Option<Self> {
-        let ((old, from), (new, to)) = (pinned, current);
+        let (old, from) = pinned;
+        let (new, to) = current;
         match to.cmp(&from) {
             _ if topic_ids_differ(old, new) => Some(Self::Recreated),
             Ordering::Greater => Some(Self::Grew { from, to }),

@@ -77,8 +77,10 @@ impl SlotCopy {
         step_timeout: Duration,
     ) -> Result<Self, Fault> {
         let name = slot::copy_name(&subscription.slot);
-        let (real, copy) = (quote::literal(&subscription.slot)?, quote::literal(&name)?);
-        let (mut wire, object) = (source.open_wire().await?, format!("slot {name}"));
+        let real = quote::literal(&subscription.slot)?;
+        let copy = quote::literal(&name)?;
+        let mut wire = source.open_wire().await?;
+        let object = format!("slot {name}");
         if subscription.charset.is_some() {
             wire.disable_conversion(subscription.charset.clone()).await?;
         }
@@ -184,7 +186,8 @@ impl SlotCopy {
     async fn decode(&mut self, range: Range) -> Result<Option<DataRowBody>, Fault> {
         self.wire.command(&self.object, "BEGIN ISOLATION LEVEL READ COMMITTED").await?;
         let mut request = BytesMut::new();
-        let (upto, messages) = (range.upto.to_string(), range.messages.to_string());
+        let upto = range.upto.to_string();
+        let messages = range.messages.to_string();
         let arguments = [upto.as_bytes(), messages.as_bytes(), &self.publications];
         let put = |text: &[u8], out: &mut BytesMut| {
             out.put_slice(text);
@@ -209,8 +212,11 @@ impl SlotCopy {
         queue: &mut Sender,
         progress: &Progress,
     ) -> Result<RangeOutcome, Fault> {
-        let (started, mut messages, mut bytes) = (Instant::now(), 0, 0);
-        let (mut row, mut frames) = (first, Vec::with_capacity(BATCH_BYTES));
+        let started = Instant::now();
+        let mut messages = 0;
+        let mut bytes = 0;
+        let mut row = first;
+        let mut frames = Vec::with_capacity(BATCH_BYTES);
         if row.is_some() {
             self.execute(BytesMut::new(), 0).await?;
         }
@@ -219,7 +225,8 @@ impl SlotCopy {
                 .ok_or_else(|| protocol_error(&self.object, "returned a malformed row"))?;
             put_message(&mut frames, lsn, message);
             progress.record_lsn(lsn, false);
-            (messages, bytes) = (messages + 1, bytes + message.len() as u64);
+            messages += 1;
+            bytes += message.len() as u64;
             if frames.len() >= BATCH_BYTES - BATCH_BYTES / 16 {
                 check_isolation(&self.wire.host)?;
                 queue.push(std::mem::replace(&mut frames, Vec::with_capacity(BATCH_BYTES))).await;

@@ -150,8 +150,10 @@ impl ReadLoop<'_> {
 
     /// Returns the tables of one topic that are due for a repair or a check.
     fn due_tables(&self, mode: Mode) -> Vec<u32> {
-        let (view, now) = (self.link.view(), Instant::now());
-        let (tables, status) = (&view.tables, &self.snapshots.status);
+        let view = self.link.view();
+        let now = Instant::now();
+        let tables = &view.tables;
+        let status = &self.snapshots.status;
         let is_due = |(oid, entry): &(&u32, &std::sync::Arc<CatalogEntry>)| {
             let may_compare = self.repairs.automatic_at.get(oid).is_none_or(|at| *at <= now);
             let is_suspect = entry.drift.iter().any(|drift| drift.cause.is_cleared_by_check());
@@ -312,7 +314,8 @@ impl ReadLoop<'_> {
 
     /// Fails if the first repair on another database would delete most of a topic's keys.
     fn check_plausible(&self, table: u32, differences: &Differences) -> Result<(), Fault> {
-        let (tables, Differences { extra, shared, .. }) = (self.link.view().tables, differences);
+        let tables = self.link.view().tables;
+        let Differences { extra, shared, .. } = differences;
         let is_replaced =
             tables.catalog.get(&table).is_some_and(|it| it.has_drift(DriftCause::SourceReplaced));
         if !is_replaced || extra <= shared {
@@ -342,7 +345,8 @@ impl ReadLoop<'_> {
         self.check_plausible(table, &differences)?;
         let snapshots = self.snapshots;
         let dead_letters = snapshots.context.meter.report().counters.dead_letters;
-        let (mut written, withheld) = (Written::default(), self.link.view().withheld_deletes);
+        let mut written = Written::default();
+        let withheld = self.link.view().withheld_deletes;
         match self.write_keys(cached, table, &mut differences, true, &mut written).await {
             // The columns may no longer accept the values of an extra key.
             Err(fault) if fault.retry_class() == RetryClass::Permanent => {
@@ -382,8 +386,11 @@ impl ReadLoop<'_> {
         extras: bool,
         written: &mut Written,
     ) -> Result<(), Fault> {
-        let (snapshots, total) = (self.snapshots, differences.count);
-        let (mut keys, mut encoder, mut futile_attempts) = (Vec::new(), None, 0);
+        let snapshots = self.snapshots;
+        let total = differences.count;
+        let mut keys = Vec::new();
+        let mut encoder = None;
+        let mut futile_attempts = 0;
         differences.rewind()?;
         while differences.fill(&mut keys, extras)? {
             let activity = format!("writing: {} of {total} keys", written.keys);
@@ -405,7 +412,8 @@ impl ReadLoop<'_> {
                 Some(encoder) => encoder.spare_live_rows(&mut found.chunk).await?,
                 None => false,
             };
-            let (fence, before) = (found.chunk.fence, self.link.view().repair_chunks);
+            let fence = found.chunk.fence;
+            let before = self.link.view().repair_chunks;
             self.link.send(ReaderEvent::Chunk(Box::new(found.chunk))).await;
             let is_waiting = |it: MergerView| it.emitted.is_some() && it.repair_chunks == before;
             while is_waiting(self.link.view()) {
@@ -427,7 +435,8 @@ impl ReadLoop<'_> {
                 self.wait_until_durable(table).await;
                 let extra = done.into_iter().filter(|key| key.extra.is_some());
                 let again = Vec::from_iter(extra.map(|key| LookupKey { extra: None, ..key }));
-                (written.keys, written.has_moved_rows) = (written.keys - again.len(), true);
+                written.keys -= again.len();
+                written.has_moved_rows = true;
                 keys.splice(..0, again);
             }
         }

@@ -12,7 +12,8 @@ use super::{POLL_INTERVAL, ReadLoop};
 impl ReadLoop<'_> {
     /// The tables whose partial rows can be read now.
     pub(super) fn tables_with_partial_rows(&self) -> Vec<u32> {
-        let (tables, now) = (self.link.view().tables, Instant::now());
+        let tables = self.link.view().tables;
+        let now = Instant::now();
         let is_due = |table: &u32| {
             !tables.joining.contains_key(table)
                 && self.retry_at.get(table).is_none_or(|(at, _)| *at <= now)
@@ -47,7 +48,8 @@ impl ReadLoop<'_> {
         cached: &mut Option<TableReader>,
         table: u32,
     ) -> Result<(), Fault> {
-        let (snapshots, reader) = (self.snapshots, self.reader(cached).await?);
+        let snapshots = self.snapshots;
+        let reader = self.reader(cached).await?;
         self.begin_attempt(table).await;
         self.wait_for_writers(reader.sql(), table).await?;
         let listed = self.link.view().tables.partial_rows.get(&table).cloned();

@@ -133,7 +133,8 @@ impl Situation<'_> {
 
     /// Returns what clients may lose or read twice.
     pub(in crate::api::task::cutover) fn warnings(&self) -> Vec<String> {
-        let (partitions, is_forced) = (&self.facts.partitions, self.request.force);
+        let partitions = &self.facts.partitions;
+        let is_forced = self.request.force;
         let ended = || partitions.iter().filter(|at| is_forced || self.is_cut_over(&at.topic));
         let mut warnings = Vec::new();
         if self.facts.source_fault.is_some() && ended().next().is_some() {

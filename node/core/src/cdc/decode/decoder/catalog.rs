@@ -97,7 +97,8 @@ fn is_insert(batch: &ChangeBatch, splits_key_changes: bool) -> bool {
     else {
         return false;
     };
-    let (old, new) = (batch.old_image(change), batch.new_image(change));
+    let old = batch.old_image(change);
+    let new = batch.new_image(change);
     let is_split = || {
         let mut columns = relation.key.iter().chain(&relation.partition_columns);
         splits_key_changes

@@ -37,7 +37,8 @@ impl Decoder {
             open.heartbeats += u64::from(message.prefix == MessageRecords::HEARTBEAT_PREFIX);
             open
         } else if self.open.is_none() && self.resume.is_none() && message.lsn > self.lsn {
-            (self.lsn, self.previous_commit) = (message.lsn, Some(message.lsn));
+            self.lsn = message.lsn;
+            self.previous_commit = Some(message.lsn);
             self.taken = if is_selected { message.lsn } else { self.taken };
             // Its identity must differ from that of a commit record that starts where it ends.
             let before = tidewire_shared::Lsn(message.lsn.0 - 1);

@@ -37,7 +37,8 @@ impl Decoder {
     /// Fails if the table cannot be replicated as configured.
     pub fn emit_snapshot(&mut self, batch: &mut ChangeBatch) -> Result<(), DecodeError> {
         if let Some(chunk) = self.due_chunk() {
-            let (shape, xid) = (Arc::clone(&chunk.shape), chunk.visibility.xmax());
+            let shape = Arc::clone(&chunk.shape);
+            let xid = chunk.visibility.xmax();
             let mut open = self.snapshot_transaction(chunk);
             let is_repair = matches!(chunk.kind, ChunkKind::Repair(_));
             let is_lookup = matches!(chunk.kind, ChunkKind::Lookup(_));
@@ -71,14 +72,16 @@ impl Decoder {
             };
             merger.neighbour_keys = neighbour_keys;
             if let Some(table) = table.1.as_mut().filter(|_| !batch.is_empty()) {
-                let (xid, lsn) = (xid.wrapping_sub(1), open.transaction.final_lsn);
+                let xid = xid.wrapping_sub(1);
+                let lsn = open.transaction.final_lsn;
                 let record = Record { xid, lsn };
                 note(record, table, &self.options, &mut merger, batch);
             }
             if !is_repair && !is_lookup {
                 mark_places(table.0.facts.oid, &before, &merger.view().tables, batch);
             }
-            (self.merger, self.snapshot_table) = (merger, Some(table));
+            self.merger = merger;
+            self.snapshot_table = Some(table);
             emitted?;
         }
         self.write_end(batch);
@@ -118,7 +121,8 @@ impl Decoder {
         catalog: &Catalog,
         chunk: &Chunk,
     ) -> Result<(), DecodeError> {
-        let (shape, at) = (&chunk.shape, (chunk.fence, chunk.visibility.xmax()));
+        let shape = &chunk.shape;
+        let at = (chunk.fence, chunk.visibility.xmax());
         Relations::default()
             .describe_current(&shape.message(), &shape.facts, tables, catalog, at)
             .map(drop)
@@ -142,9 +146,11 @@ impl Decoder {
         }
         let mut message = shape.message();
         if let Some(name) = self.options.names.get(&message.oid) {
-            (message.schema, message.name) = (&name.schema, &name.table);
+            message.schema = &name.schema;
+            message.name = &name.table;
         }
-        let (tables, at) = (&self.options.tables, (self.lsn, xid));
+        let tables = &self.options.tables;
+        let at = (self.lsn, xid);
         let included = self.relations.describe_current(
             &message,
             &shape.facts,

@@ -61,7 +61,8 @@ impl PartialChange {
         else {
             return None;
         };
-        let (start, mut copied) = (output.len(), 0);
+        let start = output.len();
+        let mut copied = 0;
         while let Ok((kind, width)) = rows.header() {
             for index in 0..width {
                 let at = self.frame.len() - rows.remaining().len();

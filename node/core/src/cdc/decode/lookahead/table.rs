@@ -92,7 +92,8 @@ impl Table {
             return None;
         }
         let images = RowImages::parse(rows.remaining()).unwrap_or_default();
-        let (old, new) = (images.old_key(&self.layout.key), images.new_key(&self.layout.key));
+        let old = images.old_key(&self.layout.key);
+        let new = images.new_key(&self.layout.key);
         if old.is_none() || (new.is_none() && operation != Operation::Delete) {
             self.forget_rows();
             return None;
@@ -119,7 +120,8 @@ impl Table {
                 row.set_by.push((*column, 0));
             }
         }
-        let (layout, outcome) = (Arc::clone(&self.layout), Outcome::Pending);
+        let layout = Arc::clone(&self.layout);
+        let outcome = Outcome::Pending;
         Some(PartialChange { frame: Bytes::new(), layout, xid, serial, key, omitted, outcome })
     }
 

@@ -120,7 +120,8 @@ impl<'a> Alignment<'a> {
 
     /// Every pair of attribute index and message position that some alignment contains.
     fn pairs(&self, assumption: Assumption) -> Vec<(usize, usize)> {
-        let (attributes, width) = (&self.attributes, self.message.columns.len());
+        let attributes = &self.attributes;
+        let width = self.message.columns.len();
         let namesakes: Vec<_> =
             attributes.iter().map(|it| self.message.position(&it.as_ref()?.name)).collect();
         let has_namesake: Vec<_> = (0..width).map(|at| namesakes.contains(&Some(at))).collect();
@@ -142,7 +143,8 @@ impl<'a> Alignment<'a> {
                     (may_pair(a, p) && fits[a + 1][p + 1]) || (may_skip(a) && fits[a + 1][p]);
             }
         }
-        let (mut pairs, mut reached) = (Vec::new(), vec![0]);
+        let mut pairs = Vec::new();
+        let mut reached = vec![0];
         for (a, rest_fits) in fits.iter().skip(1).enumerate() {
             for p in std::mem::take(&mut reached).into_iter().filter(|p| *p < width) {
                 if may_skip(a) && rest_fits[p] {

@@ -133,7 +133,8 @@ impl Merger {
             if entry.definition.is_none() && !entry.has_records {
                 entry.first_xid = Some(xid);
             }
-            (entry.layout, entry.has_records) = (Some(layout.clone()), true);
+            entry.layout = Some(layout.clone());
+            entry.has_records = true;
         });
         self.compare_layouts(relation, entry.layout.as_ref(), layout);
         if has_replaced_unobserved_column(&entry, layout) {
@@ -148,7 +149,8 @@ impl Merger {
         before: Option<&RecordLayout>,
         layout: &RecordLayout,
     ) {
-        let (table, key) = (relation.oid, layout.key.join(", "));
+        let table = relation.oid;
+        let key = layout.key.join(", ");
         if !relation.key_known {
             let delivered = if key.is_empty() {
                 "without a key".to_owned()

@@ -54,7 +54,8 @@ impl NeighbourKeys {
 /// Returns the table of the batch's last change, and a hash of the names and values of its key.
 fn last_key(batch: &ChangeBatch) -> Option<(u32, u64)> {
     let change = batch.changes.last()?;
-    let (relation, mut hasher) = (batch.relation(change)?, DefaultHasher::new());
+    let relation = batch.relation(change)?;
+    let mut hasher = DefaultHasher::new();
     let image = match change.operation {
         Operation::Delete => batch.old_image(change),
         _ => batch.new_image(change),

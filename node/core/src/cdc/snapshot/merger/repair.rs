@@ -90,7 +90,9 @@ impl Merger {
         };
         let rows = chunk.rows.by_key(patches.key());
         let changed = tail.keys(patches.key());
-        let (table, mut written, mut deleted) = (*table, 0, 0);
+        let table = *table;
+        let mut written = 0;
+        let mut deleted = 0;
         for RepairKey { key, deletes } in keys {
             for (tuple, address) in deletes {
                 // The stream may have written a row to the address. Only another comparison can tell.

@@ -21,7 +21,8 @@ impl Merger {
     /// other drift they leave running comparisons valid.
     pub(crate) fn note_placeholder(&mut self, table: u32) {
         self.without_placeholders.remove(&table);
-        let (cause, entry) = (DriftCause::ValueOmitted, self.tables.catalog.get(&table));
+        let cause = DriftCause::ValueOmitted;
+        let entry = self.tables.catalog.get(&table);
         if entry.is_some_and(|entry| !entry.accepts_placeholders && !entry.has_drift(cause)) {
             let message = "a change was delivered without a TOASTed value that it left unchanged";
             self.observations.new_drift.push((table, message.to_owned()));

@@ -41,7 +41,8 @@ fn pk_names(relation: &Relation) -> Vec<u8> {
 
 /// Serializes the column types. Every record lists all columns, including those that were not sent.
 fn row_types(relation: &Relation, columns: &Columns) -> Vec<u8> {
-    let (mut codes, mut names) = (Vec::new(), Vec::new());
+    let mut codes = Vec::new();
+    let mut names = Vec::new();
     for (name, column) in columns.names().zip(&relation.columns) {
         codes.push([name, sql_type::code(column).to_string().as_bytes()].concat());
         names.push([name, &quoted(&sql_type::name(column))].concat());

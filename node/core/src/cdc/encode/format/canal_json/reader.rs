@@ -29,7 +29,8 @@ impl RecordReader for Reader {
         let record: Record<'a> = json_row::parse(value)?;
         let names = ["INSERT", "INIT", "UPDATE", "DELETE", "TRUNCATE"];
         let operation = reader::operation(record.r#type, names)?;
-        let ([data], [old]) = (record.data.unwrap_or_default(), record.old.unwrap_or_default());
+        let [data] = record.data.unwrap_or_default();
+        let [old] = record.old.unwrap_or_default();
         let (before, after) = json_row::images(operation, data, old);
         let table = format!("{}.{}", record.database, record.table).into();
         let position = reader::position(&record.gtid, '@');

@@ -58,8 +58,8 @@ fn layout(schema: &Json, namespace: &str, records: &mut Vec<String>) -> Option<J
         "array" => json!({"type": kind, "items": layout(&schema["items"], namespace, records)?}),
         "map" => json!({"type": kind, "values": layout(&schema["values"], namespace, records)?}),
         "record" => {
-            let (namespace, name) =
-                (schema["namespace"].as_str().unwrap_or(namespace), format!("r{}", records.len()));
+            let namespace = schema["namespace"].as_str().unwrap_or(namespace);
+            let name = format!("r{}", records.len());
             records.push(format!("{namespace}.{}", schema["name"].as_str()?));
             let field = |field: &Json| {
                 Some(

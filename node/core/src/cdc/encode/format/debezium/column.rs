@@ -82,7 +82,8 @@ impl Column {
 
     fn of_kind(relation: &Relation, index: usize, kind: Kind, profile: &Profile) -> Self {
         let column = &relation.columns[index];
-        let (field, mut name) = (profile.field_name(&column.out_name), Vec::new());
+        let field = profile.field_name(&column.out_name);
+        let mut name = Vec::new();
         json::name(&mut name, &field);
         let mut schema = kind.schema(profile);
         schema.is_optional |= !column.detail.not_null;
@@ -258,7 +259,8 @@ impl Values {
                 }
             }
             _ if !column.replacements.is_empty() && deviation::is_extreme(text) => {
-                let (mut json, start) = (Vec::new(), out.len());
+                let mut json = Vec::new();
+                let start = out.len();
                 column
                     .kind
                     .write(&mut json, text, &mut self.scratch)

@@ -36,7 +36,8 @@ impl Kind {
             Self::Decimal(_, numeric) => numeric.scaled(&text),
             _ => text,
         };
-        let (mut out, mut work) = (Vec::new(), Scratch::default());
+        let mut out = Vec::new();
+        let mut work = Scratch::default();
         self.write(&mut out, text.as_bytes(), &mut work)?;
         Some(out)
     }

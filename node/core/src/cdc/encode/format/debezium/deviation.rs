@@ -51,7 +51,8 @@ pub(super) fn replace(out: &mut Vec<u8>, json: &[u8], replacements: &[Replacemen
 
 /// Returns the text of a geometric value with its numbers as Java prints them.
 pub(super) fn shape_text(text: &[u8]) -> Option<Vec<u8>> {
-    let (mut out, is_punctuation) = (Vec::new(), |byte: &u8| b"(){}[]<>,".contains(byte));
+    let mut out = Vec::new();
+    let is_punctuation = |byte: &u8| b"(){}[]<>,".contains(byte);
     for piece in text.chunk_by(|a, b| is_punctuation(a) == is_punctuation(b)) {
         match piece.first().is_some_and(is_punctuation) {
             true => out.extend_from_slice(piece),

@@ -19,7 +19,8 @@ pub(super) fn write(out: &mut Vec<u8>, name: &str, payload: &[u8]) -> Option<Sch
         return None;
     }
     let node = parse(&mut Scanner(payload))?;
-    let (schema, start) = (infer(name, &node)??, out.len());
+    let schema = infer(name, &node)??;
+    let start = out.len();
     if write_node(out, &schema, &node).is_none() {
         out.truncate(start);
         return None;

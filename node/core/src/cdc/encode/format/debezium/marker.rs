@@ -25,7 +25,8 @@ impl Markers {
         let [keys, values] = profile.encodings();
         let serializers =
             |key, value| [Serializer::new(keys, || key), Serializer::new(values, || value)];
-        let (string, number) = (|| Type::String.required(), || Type::Int64.required());
+        let string = || Type::String.required();
+        let number = || Type::Int64.required();
         let count = Schema::structure([("data_collection", string()), ("event_count", number())])
             .named("event.collection")
             .version(1)

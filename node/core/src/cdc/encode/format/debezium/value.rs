@@ -195,7 +195,8 @@ impl Kind {
             Self::Text(_) | Self::Enum(_) | Self::Unknown(_) | Self::Bits(_) => b"",
             Self::Hstore(_) | Self::Vector(_) | Self::Dropped | Self::Undetermined => b"",
         };
-        let (mut out, mut work) = (Vec::new(), Scratch::default());
+        let mut out = Vec::new();
+        let mut work = Scratch::default();
         if self.write(&mut out, zero, &mut work).is_none() {
             out = b"null".to_vec();
         }

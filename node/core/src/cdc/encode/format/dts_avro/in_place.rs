@@ -32,7 +32,8 @@ pub(super) fn change(value: &[u8]) -> Option<RowChange<'_>> {
         names.push(input.string()?);
         input.skip_longs(1) // dataTypeNumber
     })?;
-    let (before, after) = (input.image(&names)?, input.image(&names)?);
+    let before = input.image(&names)?;
+    let after = input.image(&names)?;
     input.long()?; // bornTimestamp
     input.0.is_empty().then_some(RowChange { table, operation, position, before, after })
 }
@@ -42,7 +43,8 @@ struct Input<'a>(&'a [u8]);
 
 impl<'a> Input<'a> {
     fn image(&mut self, names: &[&'a str]) -> Option<Row<'a>> {
-        let (mut row, mut unread) = (Row::new(), names.iter());
+        let mut row = Row::new();
+        let mut unread = names.iter();
         let is_array = self.array(|input| {
             row.reserve(unread.len());
             let name = Cow::from(*unread.next()?);

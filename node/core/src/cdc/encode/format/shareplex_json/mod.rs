@@ -74,7 +74,8 @@ impl RecordFormat for ShareplexJson {
         plan: &Plan,
         row: &Row<'_>,
     ) -> Result<(), Rejection> {
-        let (update, image) = (row.operation == Operation::Update, row.image());
+        let update = row.operation == Operation::Update;
+        let image = row.image();
         self.meta(out, plan, row);
         out.extend_from_slice(b",\"data\":");
         if update && row.change.old_row == OldRow::Full {

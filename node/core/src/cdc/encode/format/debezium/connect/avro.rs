@@ -76,7 +76,8 @@ fn block(
     json: &mut Scanner<'_>,
     item: impl Fn(&mut Vec<u8>, &mut Scanner<'_>) -> Option<()>,
 ) -> Option<()> {
-    let (start, mut count) = (out.len(), 0);
+    let start = out.len();
+    let mut count = 0;
     out.push(0);
     while !json.accept(Token::End) {
         item(out, json)?;

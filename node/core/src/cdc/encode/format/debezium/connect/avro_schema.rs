@@ -117,7 +117,8 @@ fn default(schema: &Schema) -> Option<Vec<u8>> {
     let (Type::Bytes, Some(Token::String(text))) = (&schema.kind, Scanner(default).next()) else {
         return Some(default.clone());
     };
-    let (mut bytes, mut out) = (Vec::new(), Vec::new());
+    let mut bytes = Vec::new();
+    let mut out = Vec::new();
     scanner::bytes(&mut bytes, text)?;
     json::string(&mut out, String::from_iter(bytes.into_iter().map(char::from)).as_bytes());
     Some(out)

@@ -59,7 +59,8 @@ impl Serializer {
                 Self::JsonWithSchema(prefix)
             }
             Encoding::Avro => {
-                let (schema, mut hasher) = (schema(), DefaultHasher::new());
+                let schema = schema();
+                let mut hasher = DefaultHasher::new();
                 let text = avro_schema::text(&schema);
                 text.hash(&mut hasher);
                 Self::Avro { schema, text: text.into(), hash: hasher.finish() }

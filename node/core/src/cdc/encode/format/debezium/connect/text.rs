@@ -113,7 +113,8 @@ fn list(
 
 /// Writes a `java.util.Date` for a JVM that runs in UTC.
 fn date(out: &mut Vec<u8>, unix_ms: i64, style: Style) {
-    let (day, time_us) = (unix_ms.div_euclid(DAY_MS), unix_ms.rem_euclid(DAY_MS) * 1_000);
+    let day = unix_ms.div_euclid(DAY_MS);
+    let time_us = unix_ms.rem_euclid(DAY_MS) * 1_000;
     if style == Style::Java {
         let name = |names: &'static str, index: i64| {
             names.split(' ').nth(index.try_into().unwrap_or(0)).unwrap_or_default()
