@@ -35,6 +35,8 @@ pub(crate) struct Timing {
     pub(crate) metadata_sync: Duration,
     /// The minimum interval between polls of the target's end offsets.
     pub(crate) end_offsets_poll: Duration,
+    /// A limit on the growing interval after which a blocked partition is tried again.
+    pub(crate) max_block_retry: Duration,
     /// Shorter than the 30 s after which the broker aborts the transaction.
     pub(crate) commit_timeout: Duration,
 }
@@ -55,6 +57,7 @@ impl Timing {
             topic_discovery: polling(8),
             metadata_sync: polling(58),
             end_offsets_poll: polling(8),
+            max_block_retry: polling(u64::MAX),
             commit_timeout: timer("commit_timeout", 25),
         }
     }

@@ -99,7 +99,11 @@ impl SourceTopicsMonitor {
         }
         self.state.update(&self.meter, |state| {
             state.blocks.confirm();
-            if state.blocks.retry_interval().is_some_and(|retry| running >= interval(retry)) {
+            if state
+                .blocks
+                .retry_interval()
+                .is_some_and(|retry| running >= retry.min(TIMING.max_block_retry))
+            {
                 state.blocks.retry();
                 self.kill.rebuild();
             }

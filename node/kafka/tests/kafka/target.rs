@@ -1,7 +1,5 @@
 //! Tests describing target topics, detecting changes to them, and gathering precheck facts.
 
-use std::time::{Duration, Instant};
-
 use tidewire_kafka::topics::{Identity, Topics};
 use tidewire_kafka::{Settings, TopicIdentity, Transactional as _, precheck};
 use tidewire_node_core::delivery::startup::PinPolicy;

@@ -1,6 +1,6 @@
 //! Tests the transactional producer: visibility, fencing, size limits and backpressure.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tidewire_kafka::{Sent, Transactional as _, TransactionalProducer};
 use tidewire_shared::FaultKind;

@@ -8,7 +8,7 @@ use tidewire_node_core::cdc::catch_up::{Limits, StreamReason};
 use tidewire_postgres::replication::catch_up::{CatchUp, Event};
 use tidewire_postgres::{ChangeReader, Feedback, Source, slot};
 use tidewire_shared::{Fault, FaultKind, Lsn};
-use tidewire_testbed::servers::postgres::{POSTGRES_VERSION, Postgres, StopMode};
+use tidewire_testbed::servers::postgres::{POSTGRES_VERSION, Postgres};
 use tokio::time::{Instant, timeout};
 
 use crate::streaming::until;
