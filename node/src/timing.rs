@@ -47,7 +47,7 @@ impl Timing {
         let polling =
             |seconds| if is_short { SHORT_INTERVAL } else { Duration::from_secs(seconds) };
         let timer =
-            |name, seconds| fault_point::timer(name).unwrap_or(Duration::from_secs(seconds));
+            |name, seconds| fault_point::timer(name).unwrap_or_else(|| Duration::from_secs(seconds));
         Self {
             objects_poll: polling(10),
             automatic_repair: polling(60),

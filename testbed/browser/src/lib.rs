@@ -4,6 +4,7 @@
 //! then for the page to settle. This is a crate of its own so that `cargo x` does not compile it.
 
 use std::path::PathBuf;
+use std::process::Command;
 use std::time::Duration;
 use std::{env, fs};
 
@@ -43,6 +44,13 @@ impl Browser {
         Fixture::Heavy.declare();
         let (folder, port) = (Scratch::new("browser-")?, free_port()?);
         let mut command = tools::require("chromedriver", "apt install chromium-driver")?;
+        let is_root = rustix::process::geteuid().is_root();
+        if is_root {
+            // Chromium would raise its own priority, and starve the servers of all tests.
+            let chromedriver = command.get_program().to_owned();
+            command = Command::new("setpriv");
+            command.args(["--bounding-set=-sys_nice", "--inh-caps=-sys_nice"]).arg(chromedriver);
+        }
         command.arg(format!("--port={port}")).env("TMPDIR", folder.path());
         let mut driver =
             Process::spawn("chromedriver", &mut command, &folder.path().join("chromedriver.log"))?;
@@ -62,7 +70,7 @@ impl Browser {
             "--remote-debugging-pipe",
         ];
         // Chromium's sandbox does not work for root.
-        arguments.extend(rustix::process::geteuid().is_root().then_some("--no-sandbox"));
+        arguments.extend(is_root.then_some("--no-sandbox"));
         let capabilities = [
             ("goog:chromeOptions".to_owned(), json!({"args": arguments})),
             ("acceptInsecureCerts".to_owned(), json!(true)),

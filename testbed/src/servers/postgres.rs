@@ -1,5 +1,6 @@
 //! A local PostgreSQL server with logical decoding enabled.
 
+mod template;
 mod upgrade;
 
 use std::fs;
@@ -139,6 +140,11 @@ impl Postgres {
         let folder = Scratch::new("tidewire-postgres-")?;
         let programs = programs(&options.version, folder.path())?;
         initialize(&programs, folder.path(), major(&options.version), &[])?;
+        Self::start_in(folder, programs, options)
+    }
+
+    /// Starts a server on a new data directory.
+    fn start_in(folder: Scratch, programs: PathBuf, options: PostgresOptions) -> Result<Self> {
         let address = PostgresAddress {
             host: "127.0.0.1".to_owned(),
             port: free_port()?,

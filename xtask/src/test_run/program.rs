@@ -50,6 +50,8 @@ pub(super) enum Event {
         #[serde(default)]
         stdout: String,
     },
+    /// A test has run for a minute, which includes the wait for its admission.
+    Timeout,
     /// The program has closed its output.
     #[serde(skip)]
     Ended,

@@ -81,7 +81,7 @@ pub(super) fn run(
     let started_at = Instant::now();
     let cores = thread::available_parallelism().context("count the cores")?.get().try_into()?;
     // Holds every event, so that no program waits for the runner while the runner waits for its tests.
-    let (events, received) = sync_channel(suites.iter().map(|it| 2 * it.tests.len() + 1).sum());
+    let (events, received) = sync_channel(suites.iter().map(|it| 3 * it.tests.len() + 1).sum());
     let mut runner = Runner {
         suites,
         environment,
@@ -154,7 +154,7 @@ impl Runner<'_> {
                 active.running.insert(name, Instant::now());
                 Ok(())
             }
-            Event::Started { .. } | Event::Discovered { .. } => Ok(()),
+            Event::Started { .. } | Event::Discovered { .. } | Event::Timeout => Ok(()),
             Event::Passed { name } | Event::Failed { name, .. }
                 if active.overdue.contains(&name) =>
             {

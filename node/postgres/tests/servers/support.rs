@@ -18,7 +18,7 @@ pub(crate) fn server(version: &str, settings: &[(&str, &str)]) -> Postgres {
     let settings = settings.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();
     let options = PostgresOptions { version: version.to_owned(), settings };
     // The testbed's blocking client starts its own runtime.
-    tokio::task::block_in_place(|| Postgres::start(options)).expect("server")
+    tokio::task::block_in_place(|| Postgres::start_from_template(options)).expect("server")
 }
 
 /// Runs SQL as superuser, from inside a test's runtime.
