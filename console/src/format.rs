@@ -111,7 +111,10 @@ pub(crate) trait Moment {
 
 impl Moment for i64 {
     fn time(&self) -> Time {
-        Time { at: Timestamp::from_millisecond(*self).ok().filter(|_| *self != 0) }
+        if *self == 0 {
+            return Time { at: None };
+        }
+        Time { at: Timestamp::from_millisecond(*self).ok() }
     }
 }
 

@@ -185,6 +185,9 @@ async fn identify(cx: &Context) -> Result<Caller, Failure> {
 fn to_sign_in(cx: &Context) -> Response {
     // Polling with a revoked token would count towards the coordinator's limit of failed logins.
     cx.app.sessions.close(&cx.headers);
-    let next = cx.uri.path_and_query().filter(|_| !cx.is_post).map_or("/", |it| it.as_str());
+    let next = match cx.uri.path_and_query() {
+        Some(page) if !cx.is_post => page.as_str(),
+        _ => "/",
+    };
     Redirect::to(&format!("{}?next={}", sign_in::PATH, encode(next))).into_response()
 }

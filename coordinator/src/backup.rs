@@ -94,8 +94,11 @@ pub(crate) fn decode(file: &[u8], keys: &[SealKey]) -> Result<ClusterState, Back
 /// Returns the header and the sealed state if the checksum matches.
 fn split_verified(file: &[u8]) -> Option<(&[u8], &[u8])> {
     let (content, checksum) = file.split_last_chunk::<SHA256_OUTPUT_LEN>()?;
+    if digest(&SHA256, content).as_ref() != checksum {
+        return None;
+    }
     let mut parts = content.splitn(2, |byte| *byte == b'\n');
-    parts.next().zip(parts.next()).filter(|_| digest(&SHA256, content).as_ref() == checksum)
+    parts.next().zip(parts.next())
 }
 
 #[cfg(test)]

@@ -91,7 +91,9 @@ pub(crate) async fn join_or_create(
             }
         }
         if first && without_cluster.len() == others.len() {
-            if let Some(cluster) = contacted_by.get().filter(|_| !wait.is_zero()) {
+            if !wait.is_zero()
+                && let Some(cluster) = contacted_by.get()
+            {
                 return Err(already_a_member(config, address, cluster));
             }
             if started.elapsed() >= wait {

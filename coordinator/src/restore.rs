@@ -91,7 +91,7 @@ pub async fn restore(
     let has_tokens = state.tokens().iter().next().is_some() || target.admin_token_hash.is_some();
     let replaces_tokens = has_tokens && !options.keep_tokens;
     // The lost cluster may have imported and revoked this hash after the backup.
-    if let Some(hash) = target.admin_token_hash.as_ref().filter(|_| replaces_tokens) {
+    if replaces_tokens && let Some(hash) = target.admin_token_hash.as_ref() {
         state.block_token_import(hash);
     }
     let notices = state.restore(clock::wall_ms(), options);

@@ -46,7 +46,7 @@ impl Leader {
 
     /// Returns the node's credentials if it connects with TLS.
     pub(crate) fn credentials(&self) -> Option<&Credentials> {
-        self.dialer.credentials().filter(|_| self.dialer.uses_tls())
+        if self.dialer.uses_tls() { self.dialer.credentials() } else { None }
     }
 
     pub(crate) fn endpoint(&self) -> Option<String> {

@@ -138,9 +138,11 @@ fn coordinator(text: &str) -> Result<CoordinatorAddress, String> {
     const EXPECTED: &str = "expected NAME=HOST:PORT, such as c1=10.0.0.1:7400 or c1=[fd00::1]:7400";
     let (member, address) = text.split_once('=').ok_or(EXPECTED)?;
     let address = address.trim().trim_start_matches("https://").trim_end_matches('/');
-    let (host, port) = match address.rsplit_once(':').filter(|_| !address.ends_with(']')) {
-        Some((host, port)) => (host, port.parse().ok().filter(|port| *port != 0).ok_or(EXPECTED)?),
-        None => (address, DEFAULT_PORT),
+    let (host, port) = match address.rsplit_once(':') {
+        Some((host, port)) if !address.ends_with(']') => {
+            (host, port.parse().ok().filter(|port| *port != 0).ok_or(EXPECTED)?)
+        }
+        _ => (address, DEFAULT_PORT),
     };
     if host.contains(':') && !host.starts_with('[') {
         return Err(EXPECTED.to_owned());

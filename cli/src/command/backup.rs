@@ -114,7 +114,9 @@ async fn restore(args: &RestoreArgs, format: Format) -> Result<(), Failure> {
             &format!("no key was provided for secret {name}; the coordinators will need it"),
         );
     }
-    if let Some(warning) = certificate.warning(&target.data_dir).filter(|_| report.has_tokens) {
+    if report.has_tokens
+        && let Some(warning) = certificate.warning(&target.data_dir)
+    {
         warn(format, &warning);
     }
     let view = RestoreView::new(&target, &report);

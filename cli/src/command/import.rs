@@ -118,7 +118,7 @@ async fn check_unused(import: &Import, common: &Common) -> Result<(), Failure> {
 /// Stores the secrets if `stores` is set and their values are known, and says how to store the others.
 async fn secrets(import: &Import, stores: bool, common: &Common) -> Result<(), Failure> {
     for (name, secret) in &import.secrets {
-        if let Some(value) = secret.value.as_ref().filter(|_| stores) {
+        if stores && let Some(value) = secret.value.as_ref() {
             let request = pb::SetSecretRequest {
                 request_id: request_id(),
                 name: name.clone(),

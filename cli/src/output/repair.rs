@@ -32,7 +32,7 @@ impl RepairView {
                     let failure = Some(RepairFailure { message, remedy: "repair again".into() });
                     Repair { failure, ..Repair::default() }
                 });
-            let warning = table.warning(task).filter(|_| failure.is_none());
+            let warning = if failure.is_none() { table.warning(task) } else { None };
             TableView {
                 table: table.name.clone(),
                 result: if failure.is_none() { "repaired" } else { "failed" },

@@ -94,7 +94,10 @@ fn record_json(record: &Record) -> Json {
 }
 
 fn timestamp(record: &Record) -> Option<String> {
-    time(record.timestamp_ms).filter(|_| record.timestamp_ms != -1)
+    if record.timestamp_ms == -1 {
+        return None;
+    }
+    time(record.timestamp_ms)
 }
 
 fn bytes_json(bytes: &[u8]) -> Json {

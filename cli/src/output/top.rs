@@ -80,8 +80,8 @@ impl TaskRow {
                 .filter(|it| !it.is_empty())
                 .collect(),
             delay_ms: delay_ms(task),
-            lag_bytes: task.lag.filter(|_| !is_copy),
-            lag_offsets: task.lag.filter(|_| is_copy),
+            lag_bytes: if is_copy { None } else { task.lag },
+            lag_offsets: if is_copy { task.lag } else { None },
             records_per_second: rate(live.flat_map(|shard| &shard.report)),
             records: totals.records,
             bytes: totals.bytes,

@@ -73,8 +73,8 @@ pub(crate) async fn take_over(
     if has_other_readers(&sql, &slot, report).await? {
         document.set("source.heartbeat.mode", "off");
     }
-    let stored =
-        Some(stored_bound(&offset.delivered)).filter(|_| offset.delivered != Delivered::default());
+    let has_delivered = offset.delivered != Delivered::default();
+    let stored = has_delivered.then(|| stored_bound(&offset.delivered));
     let found = ends.iter().filter_map(|(log, tail)| {
         Some(json!({
             "topic": log.topic, "partition": log.partition, "before": start.wal_end.to_string(),
@@ -153,7 +153,7 @@ async fn replication(
         .remedy(REMEDY)
     };
     let mut slot = slot::fetch(sql, name).await?.ok_or_else(|| missing(format!("slot {name}")))?;
-    if let Some(pid) = slot.active_pid.filter(|_| !is_dry_run) {
+    if !is_dry_run && let Some(pid) = slot.active_pid {
         let evidence = format!("process {pid} of the database streams from slot {name}");
         let fault = crate::still_running("the connector", evidence);
         let remedy =
@@ -223,7 +223,9 @@ fn tails(
             let provenance = readers[index].next(task.topic_prefix(), record.key, value.as_ref());
             let tail = &mut tails[index];
             // A tombstone has no position of its own, and says nothing about the converters.
-            if let Some(value) = value.filter(|_| provenance != Provenance::OtherConnector) {
+            if provenance != Provenance::OtherConnector
+                && let Some(value) = value
+            {
                 tail.push(record.offset, provenance, start);
                 tail.lacks_keys |= record.key.is_none();
                 tail.last_shape = Some(Shape::of(record, &value));

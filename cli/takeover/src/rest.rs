@@ -98,7 +98,11 @@ impl ConnectApi {
             used.filter_map(|plugin| plugin["version"].as_str()).collect();
         Ok(Connectors {
             configuration: Value::from_iter(selected.into_iter().cloned()).to_string(),
-            version: versions.pop_first().filter(|_| versions.is_empty()).map(str::to_owned),
+            version: if versions.len() == 1 {
+                versions.pop_first().map(str::to_owned)
+            } else {
+                None
+            },
         })
     }
 

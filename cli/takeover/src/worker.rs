@@ -45,7 +45,11 @@ pub(crate) fn stored_offsets(
         Some(api) => activity_in_api(name, api)?,
         None => activity_in_topic(name, worker, &topics)?,
     };
-    running.filter(|_| !options.is_dry_run).map_or(Ok(()), Err)?;
+    if !options.is_dry_run
+        && let Some(fault) = running
+    {
+        return Err(fault);
+    }
     if let Some(offsets) = options.api.map(|api| api.offsets(name)).transpose()?.flatten() {
         return Ok(offsets);
     }

@@ -100,8 +100,10 @@ impl Field {
         }
         let key = document.key(&self.path);
         // Typed text is always stored, because the default of some keys depends on others.
-        let default =
-            key.as_ref().and_then(tidewire_document::Key::default).filter(|_| self.has_options());
+        let default = match &key {
+            Some(key) if self.has_options() => key.default(),
+            _ => None,
+        };
         match input.value(self, key.as_ref()) {
             Some(value) if Some(&value) != default.as_ref() => document.set(&self.path, value),
             _ => document.remove(&self.path),

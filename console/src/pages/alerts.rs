@@ -125,8 +125,13 @@ fn rule_fields(rule: &str, channels: Vec<(String, String)>, task: &Status) -> Ve
         key("when.phase", "Phase", Control::Keywords),
     ];
     let warning = key("when.warning", "A table has a warning", Control::Checkbox);
-    let for_cdc = [wal, warning].into_iter().filter(|_| !task.is_copy());
-    let conditions = limits.into_iter().chain(for_cdc).chain(states);
+
+    let mut conditions = Vec::from(limits);
+    if !task.is_copy() {
+        conditions.extend([wal, warning]);
+    }
+    conditions.extend(states);
+
     let to = key("to", "Channels", Control::AnyOf(channels)).required();
     vec![
         group("", [key("name", "Name", Control::Text).required()]),

@@ -41,7 +41,9 @@ pub(crate) async fn import(cx: Arc<Context>) -> Page {
         });
         form.import = translated.map_err(|problems| form.problems = problems).ok();
     }
-    if let Some(import) = form.import.as_ref().filter(|_| cx.params.has("create")) {
+    if cx.params.has("create")
+        && let Some(import) = form.import.as_ref()
+    {
         match create(&cx, import).await {
             Ok(()) => return redirect("/?done=saved"),
             Err(failure) => form.failure = Some(failure),

@@ -115,7 +115,10 @@ async fn validated<W: Message + 'static, T: Mapped<W> + Send + 'static>(
         if let Some(Err(more)) = value.as_ref().map(validate) {
             problems.extend(wire_problems(&more));
         }
-        value.filter(|_| problems.is_empty()).ok_or(problems)
+        match value {
+            Some(value) if problems.is_empty() => Ok(value),
+            _ => Err(problems),
+        }
     })
     .await
 }

@@ -39,7 +39,9 @@ fn shard(task: &Task, id: &ShardId, shard: &Shard, term: &Term, now_ms: u64) -> 
         .and_then(|node| term.report(node, id))
         .filter(|report| report.epoch == shard.epoch().0)
         .map(|report| adjust_for_silence(report.clone(), silent_ms));
-    if let Some(report) = report.as_mut().filter(|_| term.observed.is_stranded(id)) {
+    if let Some(report) = report.as_mut()
+        && term.observed.is_stranded(id)
+    {
         report.set_phase(ShardPhase::Retrying);
         report.fault = term.observed.outage(id, shard, now_ms).map(Into::into);
         // The retry schedule ended with the node.
@@ -54,7 +56,10 @@ fn shard(task: &Task, id: &ShardId, shard: &Shard, term: &Term, now_ms: u64) -> 
         epoch: shard.epoch().0,
         report,
         totals: Some(term.activity.shard_totals(id).counters.into()),
-        committed_lsn: shard.checkpoint().filter(|_| is_cdc).map_or(0, |it| it.lsn.0),
+        committed_lsn: match shard.checkpoint() {
+            Some(checkpoint) if is_cdc => checkpoint.lsn.0,
+            _ => 0,
+        },
     }
 }
 
@@ -96,11 +101,17 @@ pub(crate) fn task(state: &ClusterState, task: &Task, term: &Term) -> pb::Task {
     let totals = term.activity.task_totals(task.id());
     // Report a lost slot only for paused tasks. A running task detects the loss itself, and may be
     // waiting for a standby that has the slot.
-    let lost = || term.lost.get(task.id()).filter(|_| task.desired() == Desired::Paused).cloned();
+    let lost = || match task.desired() {
+        Desired::Paused => term.lost.get(task.id()).cloned(),
+        _ => None,
+    };
     let delay = term.observed.delay(task, now).filter(|delay| delay.basis != DelayBasis::Unknown);
     let withheld = || {
-        let ids = task.shards().zip(&shards).filter(|(_, shard)| shard.report.is_none());
-        ids.filter(|_| task.may_run()).find_map(|((id, _), _)| term.withheld.get(&id)).cloned()
+        if !task.may_run() {
+            return None;
+        }
+        let mut unreported = task.shards().zip(&shards).filter(|(_, shard)| shard.report.is_none());
+        unreported.find_map(|((id, _), _)| term.withheld.get(&id)).cloned()
     };
     pb::Task {
         name: task.name().to_string(),

@@ -56,8 +56,10 @@ impl Leader {
         let state = self.handle.state();
         let now_ms = clock::now().mono_ms;
         let term = self.lock();
-        let is_supported = state.cluster_version() >= Feature::TABLE_SUMMARIES.version;
-        let Some(term) = term.as_ref().filter(|_| is_supported) else { return Vec::new() };
+        if state.cluster_version() < Feature::TABLE_SUMMARIES.version {
+            return Vec::new();
+        }
+        let Some(term) = term.as_ref() else { return Vec::new() };
         let changed = state.tasks().filter_map(|task| {
             let summary = TableSummary::of(task, term.observed.tables(task, now_ms))?;
             (state.table_summary(task.id()) != Some(&summary)).then(|| CommandKind::RecordTables {

@@ -125,7 +125,10 @@ impl Leader {
         let mut renewed =
             earlier.filter(|it| it.certificate == certificate).and_then(|it| it.renewed);
         let is_due = certificate.expires <= SystemTime::now() + certificate.lifetime / 2;
-        if let Some(authority) = authority.as_ref().filter(|_| is_due && renewed.is_none()) {
+        if is_due
+            && renewed.is_none()
+            && let Some(authority) = authority.as_ref()
+        {
             let pem = authority.renew(&certificate, certificate.lifetime);
             renewed = Some(pem.map_err(|it| error::refused(&it.object, &it.message, &it.remedy))?);
             audit_renewal(raft, &member).await?;
@@ -143,7 +146,9 @@ impl Leader {
     /// Reports this coordinator's certificate to the leader, and installs its renewals.
     pub(crate) async fn keep_certificate_renewed(self, authority: AuthorityFiles) {
         let dialer = self.handle().dialer();
-        if let Some(credentials) = dialer.credentials().filter(|_| dialer.uses_tls()) {
+        if let Some(credentials) = dialer.credentials()
+            && dialer.uses_tls()
+        {
             let report = |expiry| self.report_own(&authority, credentials.certificate(), expiry);
             credentials.keep_renewed(report).await;
         }

@@ -111,9 +111,9 @@ impl Leader {
     pub(crate) async fn run_drills(self) {
         loop {
             let running = self.handle.state().running_drill().cloned();
-            let advanced = match running.filter(|_| self.is_leader()) {
-                Some(drill) => Box::pin(self.advance(drill)).await.is_ok(),
-                None => false,
+            let advanced = match running {
+                Some(drill) if self.is_leader() => Box::pin(self.advance(drill)).await.is_ok(),
+                _ => false,
             };
             if !advanced {
                 sleep(IDLE_INTERVAL).await;

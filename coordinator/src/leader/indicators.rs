@@ -116,9 +116,10 @@ impl Minute {
             records_per_second: per_second(totals.records, minute.baseline.records),
             bytes_per_second: per_second(totals.bytes, minute.baseline.bytes),
             lag: reports(task, term).map(offset_lag).sum(),
-            wal_retained_bytes: wal_bytes(task, &term.observed, &term.idle_wal)
-                .filter(|_| !term.wal_is_stale(state, task, now.mono_ms))
-                .unwrap_or_default(),
+            wal_retained_bytes: match wal_bytes(task, &term.observed, &term.idle_wal) {
+                Some(bytes) if !term.wal_is_stale(state, task, now.mono_ms) => bytes,
+                _ => 0,
+            },
         }
     }
 }

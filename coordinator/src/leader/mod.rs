@@ -139,7 +139,7 @@ impl Leader {
     /// Returns the Raft term if this coordinator leads and a quorum has recently acknowledged it.
     pub(crate) fn quorum_term(&self) -> Option<u64> {
         let has_quorum = may_renew(self.handle.quorum_acked_ms(), &self.timing, clock::mono_ms());
-        self.handle.leader_term().filter(|_| has_quorum)
+        if has_quorum { self.handle.leader_term() } else { None }
     }
 
     fn wake(&self) {

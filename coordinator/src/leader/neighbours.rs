@@ -43,7 +43,10 @@ pub(super) fn neighbours(
 /// are checked for loops when it is resumed instead.
 fn separate_cut_over(state: &ClusterState, task: &Task, neighbour: &mut Neighbour) {
     let cut_over = state.cut_over_topics(task.spec());
-    let Some(copy) = task.spec().as_copy().filter(|_| !cut_over.is_empty()) else { return };
+    if cut_over.is_empty() {
+        return;
+    }
+    let Some(copy) = task.spec().as_copy() else { return };
     let exact = cut_over.into_iter().filter_map(|topic| {
         // Without a rule, the topic is checked for loops when the task is resumed.
         let rename = target_of(&copy.topics, &topic).ok()??;
@@ -146,7 +149,10 @@ pub(super) fn slot_owners(
             Desired::Deleted => spec.source.slot == Managed::Managed,
             Desired::Stopped | Desired::Running | Desired::Paused => true,
         };
-        let slot = task.slot().filter(|_| holds)?;
+        if !holds {
+            return None;
+        }
+        let slot = task.slot()?;
         Some(SlotOwner { slot, task: task.name().to_string(), deleted })
     });
     let left = state.leftovers().filter_map(|(id, left)| {
@@ -221,8 +227,9 @@ pub(crate) fn target_topic_rules(
 
 fn copy_target_rule(rule: &TopicRule) -> TopicRule {
     // With a fixed target name, a renamed exclusion would match the rule's only topic.
-    let exclude = rule.exclude.iter().filter(|_| rule.rename.contains(TopicRule::SAME_NAME));
-    selecting(copy_topics(rule), exclude.map(|topic| topic.renamed(&rule.rename)))
+    let exclude =
+        if rule.rename.contains(TopicRule::SAME_NAME) { rule.exclude.as_slice() } else { &[] };
+    selecting(copy_topics(rule), exclude.iter().map(|topic| topic.renamed(&rule.rename)))
 }
 
 fn selecting(
@@ -255,8 +262,8 @@ fn topics(
     for rule in &spec.objects {
         let has_unknown_names =
             !rule.topic_rewrites.is_empty() && (!rule.patterns.is_empty() || rule.routes_rows());
-        match resolved.filter(|_| !rule.routes_rows()) {
-            Some(resolved) if has_unknown_names => {
+        match resolved {
+            Some(resolved) if has_unknown_names && !rule.routes_rows() => {
                 topics.extend(resolved.iter().filter(|it| !it.contains(Outbox::ROUTE)).cloned());
             }
             _ if has_unknown_names && unresolved == Unresolved::Cover => {

@@ -23,7 +23,7 @@ pub(super) fn collect(
     let facts = facts(task, (&term.observed, &term.idle_wal), now);
     scrape.add(leader::TASK_PHASE, [name, facts.phase.as_str()], true);
     scrape.add(leader::TASK_HEALTH, [name, facts.health.as_str()], true);
-    let lost_slot = term.lost.get(task.id()).filter(|_| task.desired() == Desired::Paused);
+    let lost_slot = if task.desired() == Desired::Paused { term.lost.get(task.id()) } else { None };
     let object_fault = facts.object_fault.as_ref().map(|it| &it.fault);
     if let Some(fault) = facts.fault.as_ref().or(object_fault).or(lost_slot) {
         scrape.add(leader::TASK_ERROR, [name, &format!("{:?}", fault.kind)], true);
@@ -33,10 +33,13 @@ pub(super) fn collect(
     let source = task.spec().as_postgres().map(|it| &it.source);
     let lag = if source.is_some() { leader::TASK_LAG_BYTES } else { leader::TASK_LAG_OFFSETS };
     scrape.add(lag, [name], term.lag(task, now.mono_ms));
-    if let Some(source) = source.filter(|_| task.may_hold_wal() && !state.is_slot_taken_over(task))
+    if let Some(source) = source
+        && task.may_hold_wal()
+        && !state.is_slot_taken_over(task)
     {
-        let is_stale = term.wal_is_stale(state, task, now.mono_ms);
-        scrape.add(leader::TASK_WAL_RETAINED, [name], facts.wal_bytes.filter(|_| !is_stale));
+        if !term.wal_is_stale(state, task, now.mono_ms) {
+            scrape.add(leader::TASK_WAL_RETAINED, [name], facts.wal_bytes);
+        }
         scrape.add(leader::TASK_WAL_BUDGET, [name, "warn"], source.wal_budget.warn.0);
         scrape.add(leader::TASK_WAL_BUDGET, [name, "limit"], source.wal_budget.limit.0);
     }
@@ -47,9 +50,11 @@ pub(super) fn collect(
             None => collect_topics(scrape, name, term.observed.topic_problems(task, now.mono_ms)),
         }
     }
-    for hold in TopicHold::ALL.into_iter().filter(|_| source.is_none()) {
-        let count = state.topic_holds(task.name()).values().filter(|it| **it == hold).count();
-        scrape.add(leader::TASK_HELD_TOPICS, [name, hold.as_str()], count);
+    if source.is_none() {
+        for hold in TopicHold::ALL {
+            let count = state.topic_holds(task.name()).values().filter(|it| **it == hold).count();
+            scrape.add(leader::TASK_HELD_TOPICS, [name, hold.as_str()], count);
+        }
     }
     if !awaits_first_heartbeat(task, term, now) {
         collect_totals(scrape, task, term.activity.task_totals(task.id()));

@@ -85,8 +85,10 @@ pub(crate) fn encode_state(state: &ClusterState) -> Result<Vec<u8>, CodecError> 
 /// Encodes a value in an envelope of the given format version.
 pub(super) fn encode_as<T: Serialize>(version: u16, value: &T) -> Result<Vec<u8>, CodecError> {
     let body = &bincode::serde::encode_to_vec(value, bincode::config::standard())?;
-    let length = u32::try_from(body.len()).ok().filter(|_| body.len() <= BODY_BYTES_MAX);
-    let length = length.ok_or(bincode::error::EncodeError::Other("value over 256 MiB"))?;
+    let length = match u32::try_from(body.len()) {
+        Ok(length) if body.len() <= BODY_BYTES_MAX => length,
+        _ => return Err(bincode::error::EncodeError::Other("value over 256 MiB").into()),
+    };
     let mut envelope = Vec::with_capacity(HEADER_BYTES + body.len());
     envelope.extend_from_slice(&MAGIC);
     envelope.extend_from_slice(&version.to_le_bytes());

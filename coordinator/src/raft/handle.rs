@@ -262,8 +262,8 @@ impl Handle {
 
     /// The leader, if it is live. Raft names the last leader until an election starts.
     pub(crate) fn leader(&self) -> Option<Member> {
-        let leader = leader_of(&self.raft.metrics().borrow());
-        leader.filter(|_| self.has_live_leader()).map(|(_, member)| member)
+        let (_, leader) = leader_of(&self.raft.metrics().borrow())?;
+        self.has_live_leader().then_some(leader)
     }
 
     /// The group as this coordinator sees it. Health and lag are known to the leader only.

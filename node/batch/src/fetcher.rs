@@ -202,7 +202,9 @@ impl Fetcher {
             self.refreshed_at = Instant::now();
         }
         let topics = self.partitions.topics(is_refresh_due);
-        if let Some(mut cluster) = self.cluster.take_if(|_| !topics.is_empty()) {
+        if !topics.is_empty()
+            && let Some(mut cluster) = self.cluster.take()
+        {
             let start = self.next_lookup.into();
             let lookup = async move {
                 pause_until(start).await;
@@ -226,9 +228,10 @@ impl Fetcher {
     /// Sends the next request of a link, unless one is in flight.
     fn send_request(&mut self, id: LinkId) {
         let link = self.links.entry(id).or_default();
-        let Some(address) =
-            self.partitions.address(id.broker).filter(|_| link.due.is_none()).cloned()
-        else {
+        if link.due.is_some() {
+            return;
+        }
+        let Some(address) = self.partitions.address(id.broker).cloned() else {
             return;
         };
         let now = Instant::now();
@@ -244,9 +247,12 @@ impl Fetcher {
                     Request::Epochs(request)
                 } else {
                     // Otherwise the leader would name the same follower again, and return no records.
-                    let rack = self.connector.settings.rack().filter(|_| {
-                        !self.partitions.avoids_followers(id.broker, self.refresh_interval)
-                    });
+                    let mut rack = self.connector.settings.rack();
+                    if rack.is_some()
+                        && self.partitions.avoids_followers(id.broker, self.refresh_interval)
+                    {
+                        rack = None;
+                    }
                     let wanted = self.partitions.start_fetch(id.broker);
                     Request::Fetch(link.session.request(wanted, &self.limits, rack))
                 };

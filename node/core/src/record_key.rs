@@ -24,7 +24,10 @@ impl WantedKey {
     }
 
     fn matches_json(&self, key: &Value) -> bool {
-        let key = key.get("payload").filter(|_| key.get("schema").is_some()).unwrap_or(key);
+        let key = match key.get("payload") {
+            Some(payload) if key.get("schema").is_some() => payload,
+            _ => key,
+        };
         let is_wanted = |value: &Value| self.json.as_ref() == Some(value) || *value == *self.text;
         is_wanted(key) || key.as_object().is_some_and(|columns| columns.values().any(is_wanted))
     }

@@ -167,7 +167,10 @@ impl<'a> Side<'a> {
         self.is_paired[index] = true;
         let sample = &self.samples[index];
         let is_certain = sample.lsn.is_some() || criterion == Criterion::Unique;
-        if let Some((sequence, at)) = sample.place().filter(|_| is_certain && is_settled) {
+        if is_certain
+            && is_settled
+            && let Some((sequence, at)) = sample.place()
+        {
             let (first, last) = self.extent.entry(sequence).or_insert((at, at));
             *first = at.min(*first);
             *last = at.max(*last);

@@ -70,8 +70,11 @@ impl ServerError {
     /// Returns the GRANT for a permission error that names an object. Only English messages are
     /// recognized.
     fn grant(&self, role: &str) -> Option<Remedy> {
+        if self.code != "42501" {
+            return None;
+        }
         let refused = self.message.strip_prefix("permission denied for ");
-        let (kind, name) = refused.filter(|_| self.code == "42501")?.split_once(' ')?;
+        let (kind, name) = refused?.split_once(' ')?;
         // Only the error for a missing CONNECT privilege quotes the database name.
         let quoted = name.strip_prefix('"').and_then(|name| name.strip_suffix('"'));
         let privilege = match (kind, quoted) {

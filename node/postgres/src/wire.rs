@@ -234,8 +234,10 @@ impl Wire {
 
     pub(crate) async fn send_query(&mut self, text: &str) -> Result<(), Fault> {
         let text = self.encode(text)?;
-        let length = u32::try_from(text.len() + 5).ok().filter(|_| !text.contains(&0));
-        let length = length.ok_or_else(|| protocol_error(&self.host, "cannot encode a command"))?;
+        let length = match u32::try_from(text.len() + 5) {
+            Ok(length) if !text.contains(&0) => length,
+            _ => return Err(protocol_error(&self.host, "cannot encode a command")),
+        };
         self.send(&[b"Q", &length.to_be_bytes()[..], &text, &[0]].concat()).await
     }
 

@@ -32,7 +32,10 @@ pub(crate) struct Response {
 impl Response {
     /// Parses the body of a successful response.
     pub(crate) fn json<T: DeserializeOwned>(&self) -> Option<T> {
-        T::deserialize(&self.body).ok().filter(|_| self.status == 200)
+        if self.status != 200 {
+            return None;
+        }
+        T::deserialize(&self.body).ok()
     }
 
     pub(crate) fn error_code(&self) -> Option<u32> {

@@ -182,7 +182,9 @@ impl Registries {
     fn finish_imports(&mut self) -> Result<(), Fault> {
         let mut result = Ok(());
         // A version cannot be deleted while a live one refers to it.
-        while let Some(version) = self.deleted.last().filter(|_| result.is_ok()) {
+        while result.is_ok()
+            && let Some(version) = self.deleted.last()
+        {
             result = self.target.soft_delete(version);
             if !is_transient(&result) {
                 self.deleted.pop();

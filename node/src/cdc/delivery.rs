@@ -193,7 +193,9 @@ impl PostgresWriter {
                 self.progress.accept(StreamPosition::End(end), std::mem::take(&mut records))?;
             }
         }
-        if let Some(inside) = end.inside.filter(|_| end.inside != inside_before) {
+        if end.inside != inside_before
+            && let Some(inside) = end.inside
+        {
             self.progress.accept(StreamPosition::Inside(inside), std::mem::take(&mut records))?;
         }
         if let Some(tables) = &batch.tables {

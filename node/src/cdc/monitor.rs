@@ -408,8 +408,8 @@ impl SourceMonitor {
         let state = self.budget.state(retained);
         wal::log_state_change(&slot.name, tracker.wal, state, retained, self.context.meter.log());
         tracker.wal = state;
-        if let Some(line) =
-            wal::invalidation_warning(slot, retained).filter(|_| !tracker.wal_at_risk)
+        if !tracker.wal_at_risk
+            && let Some(line) = wal::invalidation_warning(slot, retained)
         {
             self.context.meter.log().notice(line);
         }

@@ -229,17 +229,21 @@ impl SourceObjects {
         }
         self.create_missing(sql).await?;
         let mut changes = Vec::new();
-        for Publication { name, plan, observed, .. } in
-            self.publications.iter().filter(|_| self.managed)
-        {
-            let Some(existing) = observed else { continue };
-            let comment = publication::note(sql, name).await?;
-            let mut alignment =
-                publish::repair(plan, existing, comment.as_ref(), intact.contains(&name.as_str()))?;
-            // The publication comment must record the last transaction that altered it.
-            alignment.publish |= restored || !existing.via_root;
-            // Apply even an empty alignment, to rewrite the publication comment.
-            changes.push(Change::new(name, plan, Some(alignment)));
+        if self.managed {
+            for Publication { name, plan, observed, .. } in &self.publications {
+                let Some(existing) = observed else { continue };
+                let comment = publication::note(sql, name).await?;
+                let mut alignment = publish::repair(
+                    plan,
+                    existing,
+                    comment.as_ref(),
+                    intact.contains(&name.as_str()),
+                )?;
+                // The publication comment must record the last transaction that altered it.
+                alignment.publish |= restored || !existing.via_root;
+                // Apply even an empty alignment, to rewrite the publication comment.
+                changes.push(Change::new(name, plan, Some(alignment)));
+            }
         }
         self.check_and_apply(sql, &changes).await?;
         // Clear the marks so that the repair is not detected as a gap.
@@ -270,7 +274,9 @@ impl SourceObjects {
         self.defer_blocked_tables(sql).await?;
         let missing = self.publications.iter().filter(|it| it.observed.is_none());
         let missing: Vec<_> = missing.map(|it| Change::new(&it.name, &it.plan, None)).collect();
-        if let Some(first) = missing.first().filter(|_| !self.managed) {
+        if !self.managed
+            && let Some(first) = missing.first()
+        {
             let object = format!("publication {}", first.name);
             return Err(Fault::new(FaultKind::SourceState, object, "does not exist")
                 .remedy("create the publication, or set source.publication.mode: managed"));
@@ -313,7 +319,9 @@ impl SourceObjects {
         let stored = self.stored.as_ref().map_or(&[][..], |stored| stored.publications.as_slice());
         let before = mark.as_ref().or_else(|| stored.iter().find(|it| it.oid == now.mark.oid));
         let mut new_mark = now.mark.clone();
-        if let Some(before) = before.filter(|_| self.managed) {
+        if self.managed
+            && let Some(before) = before
+        {
             let absent = plan.tables.iter().filter(|table| table.named && table.oid == 0);
             retain_absent_tables(&mut new_mark, before, absent.map(|table| &table.name));
         }

@@ -360,7 +360,10 @@ impl Run<'_> {
             reasons: table.obstacle.iter().map(|it| reason(&it.to_string(), &it.remedy)).collect(),
             ..pb::Comparison::default()
         };
-        let Some(mut tally) = tally.filter(|_| table.obstacle.is_none()) else { return result };
+        if table.obstacle.is_some() {
+            return result;
+        }
+        let Some(mut tally) = tally else { return result };
         tally.caveats.extend(table.caveats);
         let (verdict, reasons) = tally.verdict();
         result.set_verdict(match verdict {

@@ -110,7 +110,7 @@ fn add_ends(
         let is_recreated = (layout.find(&at.0).zip(copied.get(&at.0)))
             .is_some_and(|(now, known)| topic_ids_differ(known.id, now.source.id));
         let partition = partitions.entry(at.clone()).or_insert(partition(task, copied, at)?);
-        partition.end_offset = Some(*end).filter(|_| !is_recreated);
+        partition.end_offset = if is_recreated { None } else { Some(*end) };
         partition.has_producer = *is_open || before.get(at).is_some_and(|before| before.0 != *end);
     }
     Ok(())

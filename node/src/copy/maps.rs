@@ -234,9 +234,10 @@ pub(super) fn returned_maps(
             (0, 0) => target_cluster == Some(&record.source_cluster),
             _ => our_target.1 != (0, 0),
         };
-        let map = record.map.filter(|_| {
-            is_same_cluster && is_same(&copy, ours) && is_same(&original, our_target)
-        })?;
+        let map = record.map?;
+        if !is_same_cluster || !is_same(&copy, ours) || !is_same(&original, our_target) {
+            return None;
+        }
         Some(((copy.name, partition_of(key)?.1), map))
     };
     let mut stored = BTreeMap::new();

@@ -78,8 +78,10 @@ impl PartitionLog<'_, '_> {
             let Range { start, end } = self.unread;
             let activity = format!("reading {topic}/{partition} at offset {start} of {end}");
             (self.cluster.progress)(activity)?;
-            let reader = self.cluster.reader.take().filter(|_| Instant::now() < deadline);
-            let mut reader = reader.ok_or_else(|| self.stalled())?;
+            let mut reader = self.cluster.reader.take().ok_or_else(|| self.stalled())?;
+            if Instant::now() >= deadline {
+                return Err(self.stalled());
+            }
             for record in reader.next(POLL_TIMEOUT)?.iter().flat_map(Fetched::records) {
                 let summary = self.summarize(&record);
                 self.fetched.push_back(summary);

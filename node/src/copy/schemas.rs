@@ -93,7 +93,8 @@ fn sample(
     let by_topic = all.chunk_by(|one, next| one.topic == next.topic);
     let chosen: Vec<_> = by_topic.flat_map(|partitions| partitions.iter().take(count)).collect();
     let last = chosen.iter().map(|it| it.from(it.offsets.end - SAMPLED_OFFSETS));
-    let first = chosen.iter().filter(|_| depth == Depth::BothEnds).map(|&it| {
+    let from_start = if depth == Depth::BothEnds { &chosen[..] } else { &[] };
+    let first = from_start.iter().map(|&it| {
         let end = (it.offsets.start + SAMPLED_OFFSETS).min(it.offsets.end - SAMPLED_OFFSETS);
         PartitionRange { offsets: it.offsets.start..end, ..it.clone() }
     });

@@ -124,14 +124,17 @@ impl Run<'_> {
         let InspectedTask { spec, source, target, .. } = self.task;
         let from = [(topic.source.name.as_str(), partition)];
         let to = [(topic.target.as_str(), partition)];
-        let copied = copied_offset(&self.copied, &topic.source.name, partition)
-            .filter(|_| !topic_ids_differ(self.copied[&topic.source.name].id, topic.source.id))
-            .ok_or_else(|| {
-                Fault::new(FaultKind::SourceState, "the partition", "has not been copied").remedy(
-                    Remedy::run("see the task's status", "tidewire task get <task>")
-                        .then("verify again once it is being copied"),
-                )
-            })?;
+        let is_recreated = || topic_ids_differ(self.copied[&topic.source.name].id, topic.source.id);
+        let copied = match copied_offset(&self.copied, &topic.source.name, partition) {
+            Some(offset) if !is_recreated() => offset,
+            _ => {
+                let fault =
+                    Fault::new(FaultKind::SourceState, "the partition", "has not been copied");
+                let remedy = Remedy::run("see the task's status", "tidewire task get <task>")
+                    .then("verify again once it is being copied");
+                return Err(fault.remedy(remedy));
+            }
+        };
         let (target_ends, is_held_back) = target.topics.stable_ends(&to)?;
         let source_end =
             source.topics.all_offsets(&from, OffsetSpec::Latest(Isolation::Committed))?[0];
@@ -164,7 +167,10 @@ impl Run<'_> {
         source.ignores_timestamps = is_restamped;
         target.ignores_timestamps = is_restamped;
         let expects_producers = is_cut_over || self.maps.once_cut_over.contains(&topic.source.name);
-        target.foreign = map.filter(|_| expects_producers).map(foreign_ranges).unwrap_or_default();
+        target.foreign = match map {
+            Some(map) if expects_producers => foreign_ranges(map),
+            _ => Vec::new(),
+        };
         let outcome = compare(source, target, allowed)?;
         let size_limit = retention(target_config, "retention.bytes");
         let is_full = size_limit.is_some_and(|limit| self.target.bytes >= limit.unsigned_abs());

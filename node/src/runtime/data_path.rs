@@ -28,7 +28,10 @@ impl PathChoice {
     /// reason.
     pub(crate) fn fall_back(&mut self, spec: &TaskSpec) -> Option<Fault> {
         let Self::Batch(fallback) = self else { return None };
-        let reason = fallback.reason().filter(|_| spec.data_path() == DataPath::Auto)?.clone();
+        if spec.data_path() != DataPath::Auto {
+            return None;
+        }
+        let reason = fallback.reason()?.clone();
         *self = Self::Librdkafka;
         Some(reason)
     }

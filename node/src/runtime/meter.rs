@@ -267,7 +267,7 @@ impl Meter {
     /// is degraded meanwhile. Logs the obstacle only when its object changes.
     pub(crate) fn set_obstacle(&self, side: Side, fault: Option<Fault>) {
         let is_new = self.state().obstacles.set(side, fault.clone());
-        if let Some(fault) = fault.filter(|_| is_new) {
+        if is_new && let Some(fault) = fault {
             self.log.warn(&fault.of_task(&self.task), "waiting");
         }
     }
@@ -351,7 +351,7 @@ impl State {
         let started = self.streaming_since.unwrap_or(self.owned_since);
         let grace_elapsed = now - started > STARTUP_GRACE_MS;
         let own = self.own_as_of();
-        let before = self.resumed_as_of.filter(|_| grace_elapsed || own.is_some());
+        let before = if grace_elapsed || own.is_some() { self.resumed_as_of } else { None };
         u64::try_from(now - own.max(before).unwrap_or(started)).unwrap_or(0)
     }
 

@@ -240,7 +240,9 @@ impl Supervisor {
         }
         let first = pipeline.kill.fault().map(|fault| self.meter.with_blocking_cause(fault));
         // Report the error now, because shutdown can wait about 30 s for unresponsive brokers.
-        if let Some(fault) = first.clone().filter(|_| !self.stop.is_cancelled()) {
+        if let Some(fault) = first.clone()
+            && !self.stop.is_cancelled()
+        {
             self.meter.set_retrying(self.with_names(fault));
         }
         let last = pipeline.join().await;

@@ -123,10 +123,12 @@ impl Module<'_, '_> {
     fn aws(&mut self, brokers: &str) {
         let mut labels =
             brokers.split('.').skip_while(|it| !["kafka", "kafka-serverless"].contains(it));
-        match labels.nth(1).filter(|_| brokers.contains(".amazonaws.com")) {
-            Some(region) => self.set("awsIam.region", region.into()),
-            None if self.copy(&["awsStsRegion"], "awsIam.region") => {}
-            None => self.it.refuse(
+        match labels.nth(1) {
+            Some(region) if brokers.contains(".amazonaws.com") => {
+                self.set("awsIam.region", region.into())
+            }
+            _ if self.copy(&["awsStsRegion"], "awsIam.region") => {}
+            _ => self.it.refuse(
                 &self.key,
                 "does not tell the region, and neither do the brokers' names",
                 "add awsStsRegion=\"REGION\"",

@@ -115,7 +115,7 @@ fn scope_of(name: &str, aliases: &[&str]) -> Option<String> {
         Some(format!("{source}->{target}."))
     });
     let is_shared = name.starts_with("source.cluster.") || name.starts_with("target.cluster.");
-    let cluster = cluster_of(name).filter(|_| !is_shared).map(|alias| format!("{alias}."));
+    let cluster = if is_shared { None } else { cluster_of(name).map(|alias| format!("{alias}.")) };
     flows.max_by_key(String::len).or(cluster)
 }
 

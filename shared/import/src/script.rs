@@ -54,8 +54,10 @@ fn here_document(text: &str) -> Result<Option<String>, Problem> {
     let mut lines = text.lines();
     let mut bodies = Vec::new();
     while let Some(line) = lines.next() {
-        let Some(parts) = operator.captures(line).ok().flatten().filter(|_| !is_comment(line))
-        else {
+        if is_comment(line) {
+            continue;
+        }
+        let Some(parts) = operator.captures(line).ok().flatten() else {
             continue;
         };
         let body =

@@ -268,11 +268,12 @@ impl<'a> Translation<'a> {
     pub(crate) fn name_of(&self, key: &str) -> String {
         let name = self.written.get(key).map_or(key, String::as_str);
         // Even in a misspelled name, whatever follows the algorithm may be a salt.
-        match name
-            .find("salt")
-            .map(|at| at + "salt".len())
-            .or_else(|| name.find(".with.").filter(|_| name.contains("hash")))
-        {
+        let salt_start = match name.find("salt") {
+            Some(at) => Some(at + "salt".len()),
+            None if name.contains("hash") => name.find(".with."),
+            None => None,
+        };
+        match salt_start {
             Some(end) => format!("{}.***", name.get(..end).unwrap_or_default()),
             None => name.to_owned(),
         }

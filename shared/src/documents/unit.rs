@@ -36,7 +36,10 @@ fn parse_bytes(text: &str) -> Option<u64> {
 fn parse_millis(text: &str) -> Option<u64> {
     let span: jiff::Span = text.to_ascii_lowercase().parse().ok()?;
     let duration = span.to_duration(jiff::SpanRelativeTo::days_are_24_hours()).ok()?;
-    u64::try_from(duration.as_millis()).ok().filter(|_| duration.subsec_nanos() % 1_000_000 == 0)
+    if duration.subsec_nanos() % 1_000_000 != 0 {
+        return None;
+    }
+    u64::try_from(duration.as_millis()).ok()
 }
 
 macro_rules! quantity {

@@ -169,14 +169,16 @@ impl Remedy {
         if !self.0.contains('\n') {
             return steps_of_sentence(&self.0);
         }
-        let mut steps = Vec::new();
+        let mut steps: Vec<Step> = Vec::new();
         for line in self.0.split('\n') {
             let numbered = line.strip_prefix(&format!("{}. ", steps.len() + 1));
-            let Some(step) = steps.last_mut().filter(|_| numbered.is_none()) else {
+            if numbered.is_none()
+                && let Some(step) = steps.last_mut()
+            {
+                step.add_line(line);
+            } else {
                 steps.push(Step::new(numbered.unwrap_or(line)));
-                continue;
-            };
-            step.add_line(line);
+            }
         }
         steps
     }

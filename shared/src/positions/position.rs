@@ -127,7 +127,7 @@ impl PartitionPosition {
     /// of the old epoch would be mistaken for log truncation.
     #[must_use]
     pub fn advanced_to(self, later: Self) -> Self {
-        let same = self.leader_epoch.filter(|_| later.next == self.next);
+        let same = if later.next == self.next { self.leader_epoch } else { None };
         Self { next: later.next, leader_epoch: later.leader_epoch.or(same) }
     }
 }

@@ -180,8 +180,10 @@ impl Dialer {
                     "pass the cluster's CA file with --ca; a node also needs --cert and --key",
                 )
             })?)
+        } else if self.uses_tls() {
+            self.tls.clone()
         } else {
-            self.tls.clone().filter(|_| self.uses_tls())
+            None
         };
         // With an https URI, tonic would add its own TLS, whose certificates cannot be replaced.
         let mut endpoint = Endpoint::from_shared(format!("http://{rest}"))

@@ -110,9 +110,11 @@ pub(crate) async fn wait_if_requested(
     options: &TaskOptions,
     format: Format,
 ) -> Result<pb::Task, Failure> {
-    match options.wait.filter(|_| task.desired == Desired::Running.as_str()) {
-        Some(goal) => wait::until(client, name, goal.or(Phase::Synchronizing), format).await,
-        None => Ok(task),
+    match options.wait {
+        Some(goal) if task.desired == Desired::Running.as_str() => {
+            wait::until(client, name, goal.or(Phase::Synchronizing), format).await
+        }
+        _ => Ok(task),
     }
 }
 

@@ -135,8 +135,9 @@ pub(crate) fn snapshots_done(task: &pb::Task, with_unpublished: bool) -> bool {
 
 /// Describes a table's snapshot, such as `1200 rows, 40%, 12s left`.
 pub(crate) fn describe_progress(table: &TableReport) -> String {
-    let Some(progress) = table.snapshot.filter(|_| table.state != TableState::Waiting) else {
-        return table.state.as_str().to_owned();
+    let progress = match table.snapshot {
+        Some(progress) if table.state != TableState::Waiting => progress,
+        _ => return table.state.as_str().to_owned(),
     };
     let parts = [
         Some(format!("{} rows", progress.rows)),

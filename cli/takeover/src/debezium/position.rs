@@ -30,7 +30,10 @@ impl Offset {
             .iter()
             .any(|it| offset["messageType"] == *it);
         let change = xid(&offset["txId"]).zip(lsn(&offset["lsn"]));
-        if let Some((xid, lsn)) = change.filter(|_| is_change && !is_in_snapshot) {
+        if is_change
+            && !is_in_snapshot
+            && let Some((xid, lsn)) = change
+        {
             delivered.xid = Some(xid);
             delivered.lsn = Some(lsn);
             delivered.count = offset["lsn_events_processed"].as_u64().unwrap_or(1);

@@ -182,9 +182,11 @@ async fn save(cx: &Context, groups: &[Group], mut document: Document) -> Result<
         Ok(()) => apply(cx, &document).await,
         failed => failed,
     };
-    for name in stored.into_iter().filter(|_| result.is_err()) {
-        // This fails if the document was applied after all, because it then uses the secret.
-        drop(secrets::remove(cx, name).await);
+    if result.is_err() {
+        for name in stored {
+            // This fails if the document was applied after all, because it then uses the secret.
+            drop(secrets::remove(cx, name).await);
+        }
     }
     result
 }

@@ -154,7 +154,8 @@ fn destination(cx: &Context, draft: &mut Draft, step: Step) -> String {
         "next" => {
             draft.validated.insert(step);
             let next = if cx.path.has("rule") { Some(step) } else { step.next() };
-            next.filter(|_| draft.problems(step).iter().all(|it| !mapping::is_on_page(cx, it)))
+            let has_problem = draft.problems(step).iter().any(|it| mapping::is_on_page(cx, it));
+            if has_problem { None } else { next }
         }
         name => Step::named(name),
     };

@@ -77,8 +77,9 @@ fn cdc(is_new: bool) -> (Vec<Group>, Group) {
         field("onBadRecord", "Records that cannot be written", Select),
         field("atomic", "Atomic transactions", Checkbox),
     ];
-    let advanced = existing.into_iter().filter(|_| is_new).chain(advanced);
-    (vec![group("Records", records), group("Start", start)], group("Source and errors", advanced))
+    let mut source = if is_new { Vec::from(existing) } else { Vec::new() };
+    source.extend(advanced);
+    (vec![group("Records", records), group("Start", start)], group("Source and errors", source))
 }
 
 fn record_details() -> Group {

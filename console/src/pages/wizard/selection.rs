@@ -94,8 +94,10 @@ impl Selection {
 
     /// Returns a topic for a table whose default topic would not tell it from others.
     fn proposed_topic(self, entry: &str) -> Option<String> {
-        let (schema, table) =
-            parse_table_reference(entry).ok().filter(|_| self.rules == "objects")?;
+        if self.rules != "objects" {
+            return None;
+        }
+        let (schema, table) = parse_table_reference(entry).ok()?;
         topic_name::propose(&schema?, &table)
     }
 
@@ -182,7 +184,10 @@ impl Selection {
         let mut entries = self.entries_of(rule);
         let count = entries.len();
         entries.retain(|entry| is_kept(entry));
-        let mut rule = rule.as_object().filter(|_| !entries.is_empty())?.clone();
+        if entries.is_empty() {
+            return None;
+        }
+        let mut rule = rule.as_object()?.clone();
         if entries.len() < count {
             rule.insert(self.entries.to_owned(), json!(entries));
             if !entries.iter().any(|entry| is_pattern(entry)) {

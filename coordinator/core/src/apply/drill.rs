@@ -72,13 +72,14 @@ pub(super) fn drain_node(
             && it.stage > DrillStage::Preparing
             && !it.report.drained_by_operator
     });
-    match state.drills.0.last_mut().filter(|_| would_resume && cause == DrainCause::Asked) {
-        Some(StoredDrill(drill)) => {
-            Arc::make_mut(drill).report.drained_by_operator = true;
-            Ok(Outcome::Done)
-        }
-        None => Ok(outcome),
+    if would_resume
+        && cause == DrainCause::Asked
+        && let Some(StoredDrill(drill)) = state.drills.0.last_mut()
+    {
+        Arc::make_mut(drill).report.drained_by_operator = true;
+        return Ok(Outcome::Done);
     }
+    Ok(outcome)
 }
 
 /// Returns the object and the action for the audit log.

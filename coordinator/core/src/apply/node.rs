@@ -22,9 +22,10 @@ pub(super) fn register(
         pid: node.pid,
         asked_to_drain: existing.is_some_and(|existing| existing.asked_to_drain),
         leaving: same_process && existing.is_some_and(|existing| existing.leaving),
-        registered_at_ms: existing
-            .filter(|_| same_process)
-            .map_or(at_ms, |existing| existing.registered_at_ms),
+        registered_at_ms: match existing {
+            Some(existing) if same_process => existing.registered_at_ms,
+            _ => at_ms,
+        },
     };
     if existing == Some(&registered) {
         return Ok(Outcome::Unchanged);

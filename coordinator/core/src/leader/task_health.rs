@@ -26,8 +26,11 @@ impl Observed {
     /// Returns the tables in the current report of a running task's live owner.
     #[must_use]
     pub fn tables(&self, task: &Task, now_ms: u64) -> &[TableReport] {
+        if !task.may_run() {
+            return &[];
+        }
         // Only CDC tasks have tables, and they have one shard.
-        let shard = task.shards().next().filter(|_| task.may_run());
+        let shard = task.shards().next();
         let report = shard
             .filter(|(_, shard)| self.has_live_owner(shard, now_ms))
             .and_then(|(id, shard)| self.owner_report(&id, shard));
@@ -107,7 +110,7 @@ impl Observed {
         let tables = self.tables(task, now_ms).iter();
         let faults = tables.filter_map(|table| {
             let lacks_changes = table.drift.iter().any(|it| it.cause.degrades_task());
-            let warning = || table.warning(task.name().as_str()).filter(|_| lacks_changes);
+            let warning = || if lacks_changes { table.warning(task.name().as_str()) } else { None };
             Some((table, table.fault.clone().or_else(warning)?))
         });
         let (table, fault) =

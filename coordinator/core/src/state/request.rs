@@ -76,8 +76,8 @@ impl Requests {
             self.order.enqueue_mut(id.clone());
         }
         self.outcomes.insert_mut(id, outcome);
-        while let Some(oldest) =
-            self.order.peek().filter(|_| self.order.len() > MAX_REQUEST_OUTCOMES)
+        while self.order.len() > MAX_REQUEST_OUTCOMES
+            && let Some(oldest) = self.order.peek()
         {
             self.outcomes.remove_mut(oldest);
             self.order.dequeue_mut();

@@ -24,7 +24,10 @@ impl TableSummary {
     /// Summarizes a report. Returns `None` if it has no tables, as before the stream has started.
     #[must_use]
     pub fn of(task: &Task, tables: &[TableReport]) -> Option<Self> {
-        let rules = &task.spec().as_postgres().filter(|_| !tables.is_empty())?.objects;
+        if tables.is_empty() {
+            return None;
+        }
+        let rules = &task.spec().as_postgres()?.objects;
         let warnings = tables.iter().filter(|table| table.incomplete || !table.drift.is_empty());
         let topics = tables.iter().map(|table| table.topic.clone()).filter(|it| !it.is_empty());
         let has_rewrites = rules.iter().any(|rule| !rule.topic_rewrites.is_empty());
@@ -39,6 +42,6 @@ impl TableSummary {
     /// Returns the topics of the tables, if they are known for the task's current revision.
     #[must_use]
     pub fn topics(&self, task: &Task) -> Option<&BTreeSet<String>> {
-        self.topics.as_ref().filter(|_| self.revision == task.revision())
+        if self.revision == task.revision() { self.topics.as_ref() } else { None }
     }
 }

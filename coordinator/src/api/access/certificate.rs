@@ -54,7 +54,8 @@ pub(crate) fn member_role(text: &str) -> Result<Role, Status> {
 /// Returns the time up to which certificates must be revoked, unless that would have no effect.
 pub(crate) fn newest_issue_ms(leader: &Leader, member: &MemberName) -> Result<i64, Status> {
     let raft = leader.handle();
-    let Some(own) = raft.dialer().credentials().filter(|_| is_enforced(raft)) else {
+    let own = if is_enforced(raft) { raft.dialer().credentials() } else { None };
+    let Some(own) = own else {
         return Err(error::refused(
             "cluster",
             "certificates can be revoked only if the coordinators require TLS",

@@ -187,13 +187,16 @@ async fn is_running(leader: &Leader, role: Role, name: &NodeName) -> Result<bool
 /// Refuses enrollment while plaintext is accepted, because anyone could then create a join token.
 fn credentials(leader: &Leader) -> Result<&Credentials, Status> {
     let raft = leader.handle();
-    raft.dialer().credentials().filter(|_| is_enforced(raft)).ok_or_else(|| {
-        error::refused(
-            "cluster",
-            "enrollment is available only if the coordinators require TLS",
-            "start the member without a join token, or secure the cluster: see docs/guides/tls.md",
-        )
-    })
+    if let Some(credentials) = raft.dialer().credentials()
+        && is_enforced(raft)
+    {
+        return Ok(credentials);
+    }
+    Err(error::refused(
+        "cluster",
+        "enrollment is available only if the coordinators require TLS",
+        "start the member without a join token, or secure the cluster: see docs/guides/tls.md",
+    ))
 }
 
 fn token_role(role: Role) -> TokenRole {

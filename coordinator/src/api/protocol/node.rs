@@ -251,7 +251,7 @@ impl OwnershipQuery {
                 other_topics: Vec::new(),
             });
         }
-        let task = state.task(&self.shard.task).filter(|_| self.with_other_topics);
+        let task = if self.with_other_topics { state.task(&self.shard.task) } else { None };
         Ok(ConfirmOwnershipResponse {
             current: state.owns(&self.node, self.instance, &self.shard, self.epoch),
             current_epoch: shard.epoch().0,

@@ -95,8 +95,8 @@ pub(crate) async fn request_action(
     let waivers = RequestedWaivers::parse(request.waive)?;
     let (id, object) = resolve(&leader, &request.name)?;
     let state = leader.handle().state();
-    if let Some(task) =
-        state.task(&id).filter(|_| matches!(action, TaskAction::Start | TaskAction::Resume))
+    if matches!(action, TaskAction::Start | TaskAction::Resume)
+        && let Some(task) = state.task(&id)
     {
         check_resume(&state, task, &[])?;
     }

@@ -47,10 +47,10 @@ pub(crate) async fn step(
     let is_selected = |topic: &String| request.topics.is_empty() || request.topics.contains(topic);
     let stopped =
         holds.iter().filter(|(topic, hold)| **hold == TopicHold::CuttingOver && is_selected(topic));
-    let translated: Vec<String> = stopped
-        .filter(|_| has_restarted && !request.dry_run)
-        .map(|(topic, _)| topic.clone())
-        .collect();
+    let mut translated = Vec::new();
+    if has_restarted && !request.dry_run {
+        translated.extend(stopped.map(|(topic, _)| topic.clone()));
+    }
     let mut facts = inspect(&leader, task, &request, translated.clone())
         .await
         .map_err(|it| work_failed(&object, it))?;

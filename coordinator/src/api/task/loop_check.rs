@@ -16,7 +16,10 @@ pub(super) fn check_resume(
     released: &[String],
 ) -> Result<(), Status> {
     let cut_over = state.cut_over_topics(task.spec());
-    let Some(ours) = task.spec().as_copy().filter(|_| !cut_over.is_empty()) else { return Ok(()) };
+    if cut_over.is_empty() {
+        return Ok(());
+    }
+    let Some(ours) = task.spec().as_copy() else { return Ok(()) };
     // A task stops at a topic for which one of its expressions fails, so no loop passes through that.
     let copy_of = |rules: &[TopicRule], topic: &str| target_of(rules, topic).ok()?;
     let is_live =

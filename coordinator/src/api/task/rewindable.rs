@@ -11,11 +11,14 @@ use crate::{clock, error};
 
 /// Returns the topics that a running copy task can rewind: those that are paused or have a block.
 pub(crate) fn idle_topics(state: &ClusterState, task: &Task, term: &Term) -> BTreeSet<String> {
+    if !task.may_run() {
+        return BTreeSet::new();
+    }
     let held =
         state.topic_holds(task.name()).iter().filter(|(_, hold)| **hold == TopicHold::Paused);
     let blocked = term.observed.topic_problems(task, clock::mono_ms()).filter(|it| it.blocked);
     let topics = held.map(|(topic, _)| topic).chain(blocked.map(|it| &it.topic));
-    topics.filter(|_| task.may_run()).cloned().collect()
+    topics.cloned().collect()
 }
 
 pub(crate) fn is_owned(task: &Task) -> bool {

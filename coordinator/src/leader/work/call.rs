@@ -79,8 +79,12 @@ impl Leader {
                 let mut term = self.lock();
                 let term = term.as_mut().ok_or(WorkError::NotLeader)?;
                 let Some(node) = term.worker(&tried, feature) else {
-                    let unsupported = feature.filter(|_| term.worker(&tried, None).is_some());
-                    let no_node = unsupported.map_or(WorkError::NoNode, WorkError::Unsupported);
+                    let no_node = match feature {
+                        Some(feature) if term.worker(&tried, None).is_some() => {
+                            WorkError::Unsupported(feature)
+                        }
+                        _ => WorkError::NoNode,
+                    };
                     return Err(local_error.map_or(no_node, WorkError::Failed));
                 };
                 if !term.send_order(&node, work.clone(), Purpose::Call(call)) {

@@ -106,7 +106,7 @@ impl Handle {
 
     async fn hears_from_leader(&self) -> bool {
         let heard = self.raft.with_raft_state(|state| {
-            state.vote_last_modified().filter(|_| state.vote_ref().is_committed())
+            if state.vote_ref().is_committed() { state.vote_last_modified() } else { None }
         });
         heard.await.ok().flatten().is_some_and(|at| at.elapsed() < self.health_timeout)
     }

@@ -34,7 +34,10 @@ impl Address {
 
     /// Parses `host:port`.
     pub(crate) fn parse(text: &str) -> Option<Self> {
-        let (host, port) = text.rsplit_once(':').filter(|_| !text.contains('/'))?;
+        if text.contains('/') {
+            return None;
+        }
+        let (host, port) = text.rsplit_once(':')?;
         Some(Self::new(host, port.parse().ok()?))
     }
 }

@@ -98,7 +98,7 @@ impl Partition {
 
     /// Returns the leader if a follower serves the records.
     pub(super) fn delegating_leader(&self) -> Option<i32> {
-        self.leader.filter(|_| self.follower.is_some())
+        if self.follower.is_some() { self.leader } else { None }
     }
 
     /// Continues at the leader, which must first confirm the position.

@@ -227,7 +227,8 @@ impl Partitions {
             response.responses.iter().flat_map(|it| &it.partitions).flat_map(|it| &it.records);
         let response_bytes = all_data.map(|it| it.len()).sum();
         for topic in response.responses {
-            let by_id = self.names.get(&topic.topic_id).filter(|_| !topic.topic_id.is_nil());
+            let by_id =
+                if topic.topic_id.is_nil() { None } else { self.names.get(&topic.topic_id) };
             let name = by_id.cloned().unwrap_or(topic.topic);
             for data in topic.partitions {
                 if let Some(slot) = self.slot(&name, data.partition_index, Phase::Fetching, broker)

@@ -38,12 +38,8 @@ pub(super) async fn run(shared: Arc<Shared>, broker: i32) {
     loop {
         let address = shared
             .next_work(|state| {
-                state
-                    .metadata
-                    .brokers
-                    .get(&broker)
-                    .filter(|_| state.queue.has_request(broker))
-                    .cloned()
+                let address = state.metadata.brokers.get(&broker)?;
+                state.queue.has_request(broker).then(|| address.clone())
             })
             .await;
         match shared.connector.open(&address).await {

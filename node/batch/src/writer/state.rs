@@ -220,11 +220,13 @@ impl Shared {
     pub(super) async fn next_work<T>(&self, mut take: impl FnMut(&mut State) -> Option<T>) -> T {
         loop {
             let notified = self.work.notified();
-            if let Some(work) = Some(self.lock())
-                .filter(|_| !self.has_failed())
-                .and_then(|mut state| take(&mut state))
             {
-                return work;
+                let mut state = self.lock();
+                if !self.has_failed()
+                    && let Some(work) = take(&mut state)
+                {
+                    return work;
+                }
             }
             notified.await;
         }

@@ -144,8 +144,10 @@ impl ChangeBatch {
     }
 
     fn image(&self, present: bool, start: u32, change: &Change) -> Image<'_> {
-        let relation = self.relation(change).filter(|_| present);
-        let width = relation.map_or(0, |relation| relation.columns.len());
+        let width = match self.relation(change) {
+            Some(relation) if present => relation.columns.len(),
+            _ => 0,
+        };
         let start = start as usize;
         let columns = self.columns.get(start..start + width).unwrap_or_default();
         Image { bytes: &self.bytes, columns }

@@ -80,7 +80,10 @@ impl EnvelopeReader {
         } else {
             Provenance::Snapshot
         };
-        self.last_delete = key.filter(|_| value["op"] == "d").map(|key| (key.to_vec(), provenance));
+        self.last_delete = match key {
+            Some(key) if value["op"] == "d" => Some((key.to_vec(), provenance)),
+            _ => None,
+        };
         provenance
     }
 }
@@ -96,7 +99,9 @@ fn change(source: &Value) -> Option<RecordPosition> {
 }
 
 fn boundary(value: &Value) -> Option<RecordPosition> {
-    let id = value["id"].as_str().filter(|_| value.get("event_count").is_some())?;
+    // Only the markers of a transaction have this field.
+    value.get("event_count")?;
+    let id = value["id"].as_str()?;
     let (xid, lsn) = id.split_once(':')?;
     let xid = xid.parse().ok()?;
     let lsn = Lsn(lsn.parse().ok()?);

@@ -109,7 +109,9 @@ impl PublicationPlans {
                 columns: None,
                 row_filter: None,
             };
-            if let Some(known) = facts.get(name).filter(|_| version_num >= 150_000) {
+            if version_num >= 150_000
+                && let Some(known) = facts.get(name)
+            {
                 let needs_identity = plan.publish.update;
                 let pushdown = Pushdown { rule, table: known, needs_identity, version_num };
                 table.row_filter = pushdown.row_filter();
@@ -280,9 +282,11 @@ pub fn filter_columns_outside_identity<'a>(
     rule: &'a TableRule,
     table: &TableFacts,
 ) -> Vec<&'a str> {
-    let condition = rule.filter.as_ref().filter(|_| !inserts_only(rule) && table.identity != 'f');
+    if inserts_only(rule) || table.identity == 'f' {
+        return Vec::new();
+    }
     let identity = identity_columns(table).unwrap_or_default();
-    let columns = condition.map(Condition::columns).unwrap_or_default();
+    let columns = rule.filter.as_ref().map(Condition::columns).unwrap_or_default();
     columns.into_iter().filter(|name| !identity.iter().any(|column| column == name)).collect()
 }
 
@@ -439,7 +443,7 @@ pub fn align(
         let before = lines.iter().find(|(oid, _, recorded)| {
             *recorded == name && !plan.tables.iter().any(|it| it.oid == *oid && it.oid != 0)
         });
-        let before = before.filter(|_| table.named);
+        let before = if table.named { before } else { None };
         if let (false, Some((oid, ..))) = (published, before)
             && let Some(now) = actual.tables.iter().find(|published| published.oid == *oid)
         {

@@ -90,8 +90,11 @@ impl Situation<'_> {
             Lineage::Foreign => self.has_publications && !self.has_other_tables(),
             _ => Fingerprint::from(self.position.fingerprint).same_publications(self.fingerprint),
         };
+        if !can_decode || is_lost(self.slot) {
+            return WalRewindTarget::Now;
+        }
         let confirmed = self.slot.and_then(|slot| slot.confirmed_flush);
-        let Some(confirmed) = confirmed.filter(|_| can_decode && !is_lost(self.slot)) else {
+        let Some(confirmed) = confirmed else {
             return WalRewindTarget::Now;
         };
         match self.lineage() {

@@ -68,7 +68,8 @@ impl Relation {
             }
         }
         let key = match key.is_empty() {
-            true => self.debezium_key.clone().filter(|_| options.debezium_version.is_some()),
+            true if options.debezium_version.is_some() => self.debezium_key.clone(),
+            true => None,
             false => Some(key).filter(|key| *key != self.key),
         };
         let mut columns = key.iter().flatten().map(|index| &self.columns[*index]);

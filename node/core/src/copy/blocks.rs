@@ -186,8 +186,10 @@ fn subject<'a>(fault: &'a Fault, layout: &'a Layout) -> Option<(&'a str, Option<
         _ => return None,
     };
     // ACLs and existence apply to whole topics.
-    let partition =
-        partition.filter(|_| matches!(fault.kind, SourceHistory | TargetHistory | Decode | Encode));
+    let partition = match fault.kind {
+        SourceHistory | TargetHistory | Decode | Encode => partition,
+        _ => None,
+    };
     layout.selects(topic).then_some((topic, partition))
 }
 

@@ -40,7 +40,10 @@ pub fn new_topic_configs(
     for (name, kafka_default) in CAPACITIES {
         // Excluding the retention protects copied records from a shorter one, not from a longer one.
         let is_allowed = name == RETENTION || is_synced_config(name, &sync);
-        let Some(needed) = capacity(source, name).filter(|_| is_allowed) else { continue };
+        if !is_allowed {
+            continue;
+        }
+        let Some(needed) = capacity(source, name) else { continue };
         let default = capacity(defaults, name);
         let value = if needed > default.unwrap_or(kafka_default) {
             source.get(name).map(|it| it.value.clone())

@@ -34,8 +34,10 @@ impl Commit {
     /// Kafka advances a start offset late, so without lag, the end takes its place.
     #[must_use]
     pub fn of_share_group(start_offset: i64, lag: Option<i64>, end: Option<i64>) -> Self {
-        let offset =
-            end.filter(|_| lag == Some(0)).map_or(start_offset, |end| end.max(start_offset));
+        let offset = match end {
+            Some(end) if lag == Some(0) => end.max(start_offset),
+            _ => start_offset,
+        };
         let acknowledged =
             end.zip(lag).map(|(end, lag)| u64::try_from(end - offset - lag).unwrap_or(0));
         Self { offset, metadata: String::new(), acknowledged }
@@ -167,7 +169,7 @@ impl PartitionOffsets {
         // Once the task has committed, no other offset can be from before the copy.
         let has_committed = self.history.written.is_some() && !self.history.is_of_other_task;
         let replaces_until =
-            self.translation.and_then(|it| it.replaces_until).filter(|_| !has_committed);
+            if has_committed { None } else { self.translation.and_then(|it| it.replaces_until) };
         self.own_commit().is_none()
             && self.target.as_ref().is_some_and(|it| Some(it.offset) > replaces_until)
     }
@@ -202,8 +204,10 @@ impl PartitionOffsets {
     /// Returns what the target should have, unless the group has moved.
     #[must_use]
     pub fn wanted(&self) -> Option<(TranslatedOffset, Commit)> {
-        let (source, translation) =
-            self.source.as_ref().zip(self.translation).filter(|_| !self.has_moved())?;
+        if self.has_moved() {
+            return None;
+        }
+        let (source, translation) = self.source.as_ref().zip(self.translation)?;
         let is_exact = translation.precision == Precision::Exact;
         // An earlier translation skips nothing either. It may be better than an inexact one, or be after a
         // marker or records that the group has read on the target.

@@ -103,8 +103,10 @@ pub fn move_source(map: &mut OffsetMap, source: i64, is_recreated: bool) {
 /// Adds the points of an earlier version of the same map. Does nothing if `earlier` is another map, or
 /// describes writes that were repeated after a failure.
 pub fn add_details(map: &mut OffsetMap, earlier: &OffsetMap) {
-    let Some(last) = map.points.last().filter(|_| map.points.first() == earlier.points.first())
-    else {
+    if map.points.first() != earlier.points.first() {
+        return;
+    }
+    let Some(last) = map.points.last() else {
         return;
     };
     let details = earlier.points.iter().filter(|point| *point < last);

@@ -95,7 +95,9 @@ impl PassRules<'_> {
             || self.needs_exact_size
             || self.record_limit.is_some()
             || self.limits.depends_on_each_record();
-        if let Some(bytes) = sizes.estimate(codec, stored).filter(|_| !needs_records) {
+        if let Some(bytes) = sizes.estimate(codec, stored)
+            && !needs_records
+        {
             return Ok(Some(PassedBatch { batch, bytes }));
         }
         let mut bytes = 0;

@@ -61,7 +61,10 @@ impl PredecessorPositions {
             position.topics.entry(name.to_owned()).or_default();
         }
         for (name, partition) in self.partitions() {
-            let known = self.record_for(name, partition).filter(|_| layout.owns(name, partition));
+            if !layout.owns(name, partition) {
+                continue;
+            }
+            let known = self.record_for(name, partition);
             let Some(before) = known.map(|record| &record.position) else { continue };
             let Some(known) = before.topics.get(name) else { continue };
             let Some(at) = known.partitions.get(&partition) else { continue };

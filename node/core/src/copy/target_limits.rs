@@ -52,11 +52,10 @@ impl TargetLimits {
         let is_restamped =
             config.get("message.timestamp.type").is_some_and(|it| it == "LogAppendTime");
         let time_limit = |name: &str| {
-            config
-                .get(name)
-                .filter(|_| !is_restamped)
-                .and_then(|it| it.parse().ok())
-                .unwrap_or(i64::MAX)
+            if is_restamped {
+                return i64::MAX;
+            }
+            config.get(name).and_then(|it| it.parse().ok()).unwrap_or(i64::MAX)
         };
         let size = |name| config.get(name).and_then(|it| it.parse().ok()).unwrap_or(u64::MAX);
         let policy = config.get(POLICY).cloned().unwrap_or_default();
@@ -127,8 +126,11 @@ impl TargetLimits {
             Violation::NoKey => {
                 let retention =
                     ["retention.ms", "retention.bytes"].map(|name| (name, "-1".to_owned()));
-                let retention = retention.into_iter().filter(|_| !self.policy.contains("delete"));
-                [(POLICY, "delete".to_owned())].into_iter().chain(retention).collect()
+                let mut settings = vec![(POLICY, "delete".to_owned())];
+                if !self.policy.contains("delete") {
+                    settings.extend(retention);
+                }
+                settings
             }
             Violation::TooNew => unlimited((AFTER, self.after_ms)),
             Violation::TooOld => unlimited((BEFORE, self.before_ms)),

@@ -151,9 +151,10 @@ impl TombstoneWatch {
 
 impl WatchedTopic {
     fn complete_at_ms(&self, partitions: &[Completeness]) -> i64 {
-        let own = partitions
-            .get(self.slots.clone())
-            .filter(|_| !self.has_blocked_partition || self.recorded_ms == 0);
+        if self.has_blocked_partition && self.recorded_ms != 0 {
+            return self.recorded_ms;
+        }
+        let own = partitions.get(self.slots.clone());
         own.into_iter().flatten().map(|it| it.at_ms).min().unwrap_or(self.recorded_ms)
     }
 }

@@ -122,8 +122,10 @@ impl<S: Log, T: Log> Comparison<S, T> {
             if let Some(source) = forms.iter().find_map(|form| in_source.get(form)) {
                 break Some((*source, target.offset));
             }
-            for form in forms.into_iter().filter(|_| is_kept) {
-                in_target.entry(form).or_insert(target.offset);
+            if is_kept {
+                for form in forms {
+                    in_target.entry(form).or_insert(target.offset);
+                }
             }
         };
         self.source.end_look_ahead()?;

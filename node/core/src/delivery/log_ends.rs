@@ -70,7 +70,10 @@ impl LogEnds {
 
     /// Notes the offsets of written records. They are negative if the broker did not report them.
     pub fn acknowledge(&mut self, topic: &str, partition: u32, offsets: Range<i64>) {
-        let Some(topic) = self.0.get_mut(topic).filter(|_| offsets.start >= 0) else { return };
+        if offsets.start < 0 {
+            return;
+        }
+        let Some(topic) = self.0.get_mut(topic) else { return };
         let end = topic.partitions.entry(partition).or_default();
         if offsets.start < end.acknowledged {
             topic.truncations += 1;

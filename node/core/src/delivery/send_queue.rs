@@ -124,7 +124,9 @@ impl<B: SealedBatch> SendQueue<B> {
 
     /// Names the leader of an unrouted partition.
     pub fn route(&mut self, to: Destination, leader: i32) {
-        if let Some(window) = self.windows.get_mut(&to).filter(|_| self.unrouted.remove(&to)) {
+        if let Some(window) = self.windows.get_mut(&to)
+            && self.unrouted.remove(&to)
+        {
             window.leader = Some(leader);
             self.update(to);
         }

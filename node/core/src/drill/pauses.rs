@@ -57,7 +57,7 @@ impl Pauses {
     /// Returns the longest pause, if records arrived on both sides of the fault.
     #[must_use]
     pub fn longest_ms(&self) -> Option<u64> {
-        self.longest_ms.filter(|_| self.flowing)
+        if self.flowing { self.longest_ms } else { None }
     }
 
     /// Returns the time from the fault to the last record, or 0 if none followed it.

@@ -23,7 +23,10 @@ fn login(side: &str, security: &KafkaSecurity) -> Finding {
         (None, Some(_)) => "a client certificate".to_owned(),
         (None, None) => "no authentication".to_owned(),
     };
-    match security.sasl.as_ref().filter(|_| security.protocol == SecurityProtocol::SaslPlaintext) {
+    if security.protocol != SecurityProtocol::SaslPlaintext {
+        return Finding::pass(found);
+    }
+    match security.sasl.as_ref() {
         Some(Sasl::Password(login)) if login.mechanism == SaslMechanism::Plain => Finding::warn(
             format!("{found}, PLAIN without TLS"),
             "the password is sent unencrypted",

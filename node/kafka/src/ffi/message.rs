@@ -169,7 +169,7 @@ impl<'a> HeaderList<'a> {
         // SAFETY: the message is live and keeps ownership of the list.
         let code =
             unsafe { sys::rd_kafka_message_headers(self.message?.native.as_ptr(), &raw mut list) };
-        NonNull::new(list).filter(|_| code == Resp::RD_KAFKA_RESP_ERR_NO_ERROR)
+        if code == Resp::RD_KAFKA_RESP_ERR_NO_ERROR { NonNull::new(list) } else { None }
     }
 
     /// Returns a header list owned by the caller, or `None` if there are no headers. This can be

@@ -57,7 +57,7 @@ struct Broker {
 
 impl Broker {
     fn waiting_since(&self) -> Option<Instant> {
-        self.awaited_since.filter(|_| self.in_flight > 0)
+        if self.in_flight > 0 { self.awaited_since } else { None }
     }
 
     fn silent_since(&self) -> Option<Instant> {

@@ -32,8 +32,8 @@ pub(crate) fn log_in(
             token::install(&client, &source, &current).map_err(at_side)?;
             repeat(&client, move |client| {
                 let newest = token::obtain_token(&source, side)?;
-                if let Some(client) =
-                    client.upgrade().filter(|_| token::is_newer(&newest, &current))
+                if let Some(client) = client.upgrade()
+                    && token::is_newer(&newest, &current)
                 {
                     token::install(&client, &source, &newest)?;
                     current = newest;

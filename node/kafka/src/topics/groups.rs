@@ -118,8 +118,11 @@ impl Topics {
     ) -> Result<Vec<GroupOffset>, Fault> {
         let convert = |element: Element<'_>| {
             element.error().map_or(Ok(()), Err)?;
+            if element.offset() < 0 {
+                return Ok(None);
+            }
             let partition = u32::try_from(element.partition()).ok();
-            Ok(partition.filter(|_| element.offset() >= 0).map(|partition| GroupOffset {
+            Ok(partition.map(|partition| GroupOffset {
                 topic: element.topic(),
                 partition,
                 offset: element.offset(),

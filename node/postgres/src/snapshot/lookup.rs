@@ -129,12 +129,13 @@ pub(super) async fn look_up(
 fn positions(plan: &ScanPlan, columns: &[String]) -> Result<Vec<usize>, Fault> {
     let position = |name: &String| plan.shape.columns.iter().position(|it| it.name == *name);
     let positions: Option<Vec<_>> = columns.iter().map(position).collect();
-    positions.filter(|_| !plan.key.is_empty() && columns.starts_with(&plan.key_names)).ok_or_else(
-        || {
-            let object = format!("table {}", plan.shape.facts.name);
-            Fault::new(FaultKind::SourceBusy, object, "was altered during the repair")
-        },
-    )
+    let has_same_key = !plan.key.is_empty() && columns.starts_with(&plan.key_names);
+    if has_same_key && let Some(positions) = positions {
+        return Ok(positions);
+    }
+
+    let object = format!("table {}", plan.shape.facts.name);
+    Err(Fault::new(FaultKind::SourceBusy, object, "was altered during the repair"))
 }
 
 /// Has the server read values as the types of `columns` and print them, as the stream would.

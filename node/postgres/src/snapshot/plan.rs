@@ -219,10 +219,10 @@ impl ScanPlan {
         });
         Ok(Some(Self {
             relation,
-            next_relation: next_relation.filter(|_| index.is_none()),
+            next_relation: if index.is_none() { next_relation } else { None },
             file_of: stored,
             file,
-            checked_index: index.filter(|_| is_checked).map(|index| index.name.clone()),
+            checked_index: if is_checked { index.map(|index| index.name.clone()) } else { None },
             source: format!("FROM {target} t WHERE true"),
             row_filter: part.row_filter,
             target,

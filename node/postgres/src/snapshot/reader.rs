@@ -304,9 +304,9 @@ impl TableReader {
         let mut resumed = self.scan.clone().filter(|scan| plan.continues(&scan.range));
         let mut checked_pages = resumed.as_ref().map_or(0, |scan| scan.checked_pages);
         // Only an index that has passed the check can give the range, so each step starts a new one.
-        let unchecked = plan.checked_index.as_ref().filter(|_| {
-            checked_pages != CHECKED && resumed.as_ref().is_none_or(|scan| scan.cursor.is_none())
-        });
+        let needs_check =
+            checked_pages != CHECKED && resumed.as_ref().is_none_or(|scan| scan.cursor.is_none());
+        let unchecked = if needs_check { plan.checked_index.as_ref() } else { None };
         if let Some(index) = unchecked {
             checked_pages =
                 check_pages(wire, plan, index, checked_pages, self.sql.version_num()).await?;
@@ -335,7 +335,7 @@ impl TableReader {
             Some(valid) if !keys.is_empty() => {
                 scan = valid;
                 let keys = &keys[..keys.len().min(limit).min(FIRST_ROWS)];
-                let unread = scan.range.upper.as_ref().filter(|_| !scan.scanned);
+                let unread = if scan.scanned { None } else { scan.range.upper.as_ref() };
                 let unread = unread.map(|upper| (scan.cursor.as_ref(), upper));
                 let filter = plan.row_filter.as_deref().unwrap_or("true");
                 let query =
@@ -353,9 +353,9 @@ impl TableReader {
                 kind = ChunkKind::Rows(scan.cursor.clone());
             }
         }
-        match plan.next_relation.filter(|_| is_exhausted) {
-            Some(next) => self.scope.from_relation = next,
-            None => scan.scanned = is_exhausted,
+        match plan.next_relation {
+            Some(next) if is_exhausted => self.scope.from_relation = next,
+            _ => scan.scanned = is_exhausted,
         }
         let Response { visibility, fence, read_at_us, rows, is_cut, .. } = response;
         let shape = Arc::clone(&plan.shape);
@@ -410,7 +410,7 @@ impl TableReader {
                 if started.elapsed() > SLOW_CHUNK { limit / 2 } else { limit * GROWTH_FACTOR };
             self.rows_per_chunk = most.min(bytes / response.bytes.div_ceil(examined));
         }
-        if let Some(pages) = pages.filter(|_| is_complete) {
+        if is_complete && let Some(pages) = pages {
             scan.cursor = Some(pages.end());
         }
         Ok((response, is_complete && pages.is_none_or(|pages| pages.is_last)))

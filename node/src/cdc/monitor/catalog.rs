@@ -67,7 +67,9 @@ impl<'a> CatalogMonitor<'a> {
     pub(super) async fn poll(&mut self, open: &mut Option<Sql>) {
         let result = async { self.compare(self.monitor.source.reconnect(open).await?).await };
         let error = result.await.err().filter(|it| it.retry_class() != RetryClass::Connection);
-        if let Some(fault) = error.as_ref().filter(|_| error != self.last_error) {
+        if error != self.last_error
+            && let Some(fault) = error.as_ref()
+        {
             self.monitor
                 .context
                 .meter

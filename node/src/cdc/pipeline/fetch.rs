@@ -112,7 +112,9 @@ impl Fetcher {
         let chunk = match self.look_up(request, bytes).await {
             Ok(chunk) => Arc::new(chunk?),
             Err(fault) => {
-                self.reader.take_if(|_| fault.kind == FaultKind::SourceUnreachable);
+                if fault.kind == FaultKind::SourceUnreachable {
+                    self.reader = None;
+                }
                 if self.retry_at.insert(table, Instant::now() + RETRY_INTERVAL).is_none() {
                     self.log.warn(&fault, "could not fetch TOASTed values; complete rows follow");
                 }

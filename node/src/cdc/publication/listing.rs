@@ -26,8 +26,8 @@ impl SourceObjects {
                 || (self.skips_postgis && table.name.table == "spatial_ref_sys")
         };
         listed.retain(|table| !needs_name(table) || is_named(table));
-        let first = self.publications.first().filter(|_| !self.managed);
-        if let Some(Publication { name, .. }) = first
+        if !self.managed
+            && let Some(Publication { name, .. }) = self.publications.first()
             && let Some(observed) = publication::fetch(sql, name).await?
         {
             listed.retain(|table| observed.tables.iter().any(|entry| entry.name == table.name));

@@ -55,7 +55,10 @@ impl SourceObjects {
             let remedy = Remedy::from(growing).then(omission.remedy).then(&fault.remedy);
             return fault.remedy(remedy);
         }
-        let tables = current.filter(|_| !self.managed).map_or(&[][..], |current| &current.tables);
+        let tables = match current {
+            Some(current) if !self.managed => current.tables.as_slice(),
+            _ => &[],
+        };
         let is_partial = |it: &&PublishedTable| it.columns.is_some() || it.row_filter.is_some();
         let task_tables = tables.iter().filter(|it| self.tables.rule(&it.name).is_some());
         let names: Vec<_> = task_tables.filter(is_partial).map(|it| it.name.to_string()).collect();

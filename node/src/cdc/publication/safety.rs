@@ -115,8 +115,10 @@ fn blocking_generated_column<'a>(
     list: &[String],
     version_num: u32,
 ) -> Option<&'a str> {
+    if version_num < 180_000 {
+        return None;
+    }
     publish::unpublished_identity_column(table, list, version_num)
-        .filter(|_| version_num >= 180_000)
 }
 
 fn table_fault(table: &TableName, message: impl Into<String>) -> Fault {

@@ -73,7 +73,9 @@ pub(super) async fn run(snapshots: &Snapshots, link: MergerLink) {
             }
         } else if !reads.repair(&mut reader).await && !has_read_rows {
             let is_idle = reads.link.view().tables.pending.is_empty();
-            reader.take_if(|_| is_idle && !fetches_values);
+            if is_idle && !fetches_values {
+                reader = None;
+            }
             reads.link.changed_within(if is_idle { IDLE_INTERVAL } else { POLL_INTERVAL }).await;
         }
     }
@@ -82,7 +84,9 @@ pub(super) async fn run(snapshots: &Snapshots, link: MergerLink) {
 impl ReadLoop<'_> {
     /// Reports an error, and sets when the table is tried again.
     fn postpone(&mut self, reader: &mut Option<TableReader>, table: u32, fault: Fault) {
-        reader.take_if(|_| fault.kind == FaultKind::SourceUnreachable);
+        if fault.kind == FaultKind::SourceUnreachable {
+            *reader = None;
+        }
         self.snapshots.status.set_fault(table, Some(fault));
         let before = self.retry_at.get(&table).map_or(Duration::ZERO, |(_, wait)| *wait);
         let wait = (before * 2).clamp(RETRY_INTERVAL, MAX_RETRY_INTERVAL);
@@ -200,8 +204,10 @@ impl ReadLoop<'_> {
         while let MergerView { emitted: Some(emitted), tables, .. } = self.link.view() {
             // Rereads alternate with the scan. Each waits for the previous one, which changes the list.
             let may_reread = emitted >= last_reread && (sent > last_reread || reader.is_scanned());
-            let listed = tables.scans.get(&table).filter(|_| may_reread).map(|scan| &scan.reread);
-            let keys: Vec<RowKey> = listed.into_iter().flatten().cloned().collect();
+            let keys: Vec<RowKey> = match tables.scans.get(&table) {
+                Some(scan) if may_reread => scan.reread.iter().cloned().collect(),
+                _ => Vec::new(),
+            };
             if sent - emitted >= MAX_WAITING_CHUNKS || (keys.is_empty() && reader.is_scanned()) {
                 self.snapshots.flush_wal(fence);
                 self.link.changed().await;

@@ -188,18 +188,18 @@ impl Collected {
             Correction::Delete(_) => return self.keep_extra(Caveat::SharedTopic),
             Correction::Keep(caveat) => return self.keep_extra(caveat),
         };
-        let is_extra = extra.is_some();
-        for (value, at) in locator.iter_mut().zip(relation.locating_columns()).filter(|_| is_extra)
-        {
-            let Some(delivered) = value else { continue };
-            let Some(text) = source_text(&task.format, &relation.columns[at], delivered) else {
-                self.kept_extra = Some((
-                    "the format does not preserve the values of its key",
-                    "delete them in the consumer".into(),
-                ));
-                return Ok(());
-            };
-            *delivered = text;
+        if extra.is_some() {
+            for (value, at) in locator.iter_mut().zip(relation.locating_columns()) {
+                let Some(delivered) = value else { continue };
+                let Some(text) = source_text(&task.format, &relation.columns[at], delivered) else {
+                    self.kept_extra = Some((
+                        "the format does not preserve the values of its key",
+                        "delete them in the consumer".into(),
+                    ));
+                    return Ok(());
+                };
+                *delivered = text;
+            }
         }
         self.count += 1;
         bincode::encode_into_std_write((extra, locator), &mut self.file, standard())
@@ -233,7 +233,9 @@ impl Collected {
             );
             refusal(&message, "correct those rows, or raise limits.recordBytes".into())
         });
-        if let Some(fault) = unencodable.clone().filter(|_| task.on_bad_record == BadRecord::Stop) {
+        if task.on_bad_record == BadRecord::Stop
+            && let Some(fault) = unencodable.clone()
+        {
             return Err(fault);
         }
         let mut unreadable = [Caveat::Unreadable, Caveat::KeyNotCarried].into_iter();

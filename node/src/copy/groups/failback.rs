@@ -167,8 +167,10 @@ fn return_group(
             commits.into_iter().map(|(at, commit)| group_offset(at, commit)).collect();
         origin.set_offsets(group, &commits)?;
     }
-    for (at, history) in histories.into_iter().filter(|_| group.on_target != Membership::Active) {
-        group.partitions.entry(at).or_default().history = history;
+    if group.on_target != Membership::Active {
+        for (at, history) in histories {
+            group.partitions.entry(at).or_default().history = history;
+        }
     }
     Ok(warning)
 }

@@ -139,17 +139,18 @@ impl GroupOffsets {
             names.map(|name| Group { is_synchronized: true, ..listed.group(name) }).collect();
         for_each(&mut groups, |group| {
             self.read_target(group)?;
-            source
-                .filter(|_| !group.partitions.is_empty())
-                .map_or(Ok(()), |source| self.read_source(source, group))
+            match source {
+                Some(source) if !group.partitions.is_empty() => self.read_source(source, group),
+                _ => Ok(()),
+            }
         });
         let mut groups = self.complete(groups)?;
-        for offsets in
-            groups.iter_mut().flat_map(|it| it.partitions.values_mut()).filter(|_| source.is_none())
-        {
-            let last = offsets.last_translation().zip(offsets.target.clone());
-            offsets.source =
-                last.map(|(last, commit)| Commit { offset: last.source_offset, ..commit });
+        if source.is_none() {
+            for offsets in groups.iter_mut().flat_map(|it| it.partitions.values_mut()) {
+                let last = offsets.last_translation().zip(offsets.target.clone());
+                offsets.source =
+                    last.map(|(last, commit)| Commit { offset: last.source_offset, ..commit });
+            }
         }
         Ok(groups)
     }

@@ -139,7 +139,10 @@ impl GroupSync {
     ) -> Result<Option<Vec<Group>>, Fault> {
         let count = (BATCH_OFFSETS / maps.len().max(1)).next_multiple_of(THREADS).max(THREADS);
         let mut groups = Vec::from_iter(round.unread.by_ref().take(count));
-        let Some(offsets) = self.offsets.as_mut().filter(|_| !groups.is_empty()) else {
+        if groups.is_empty() {
+            return Ok(None);
+        }
+        let Some(offsets) = self.offsets.as_mut() else {
             return Ok(None);
         };
         offsets.read_sources(&self.source, &mut groups);
@@ -202,7 +205,8 @@ impl GroupSync {
 
     /// Ends a round whose batches were all committed.
     pub(in crate::copy) fn finish(&mut self, mut round: Round) {
-        self.last_turn = round.turn.pop_last().filter(|_| !round.is_last_turn);
+        let last_turn = round.turn.pop_last();
+        self.last_turn = if round.is_last_turn { None } else { last_turn };
         if round.is_last_turn {
             self.renewed = self.renews.then(Instant::now).or(self.renewed);
             self.renews = self.renewed.is_none_or(|it| it.elapsed() >= RENEWAL_INTERVAL);
@@ -266,10 +270,12 @@ impl Round {
         for lookup in lookups {
             let basis = basis(&lookup);
             let end = lookup.map.points.last().map(|it| it.source);
-            let kept = self.translated.entry(lookup.from).or_insert((basis, BTreeMap::new()));
-            let results = lookup.results.into_iter().flatten().filter(|_| kept.0 == basis);
-            let settled: Vec<_> = results.filter(|(offset, _)| Some(*offset) < end).collect();
-            kept.1.extend(settled);
+            let (kept_basis, kept) =
+                self.translated.entry(lookup.from).or_insert((basis, BTreeMap::new()));
+            if *kept_basis == basis {
+                let results = lookup.results.into_iter().flatten();
+                kept.extend(results.filter(|(offset, _)| Some(*offset) < end));
+            }
         }
     }
 }

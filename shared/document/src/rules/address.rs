@@ -47,9 +47,9 @@ fn address(text: &str, default_port: u16) -> Result<String, Problem> {
             "use HOST:PORT; a PostgreSQL URL belongs in `url`",
         ));
     }
-    let (host, port) = match text.find(']').filter(|_| text.starts_with('[')) {
-        Some(bracket) => text.split_at(bracket + 1),
-        None => text.split_at(text.find(':').unwrap_or(text.len())),
+    let (host, port) = match text.find(']') {
+        Some(bracket) if text.starts_with('[') => text.split_at(bracket + 1),
+        _ => text.split_at(text.find(':').unwrap_or(text.len())),
     };
     let is_invalid = |c: char| c.is_whitespace() || matches!(c, '/' | ',' | '?' | '{');
     if host.is_empty() || host.contains(is_invalid) {

@@ -137,7 +137,10 @@ fn split(
 /// Returns a pattern for the tables to whose topics the router does not apply. Returns `None` if its
 /// predicate may depend on more of a topic than `SCHEMA.TABLE`.
 fn unrouted_tables(router: &Router, prefix: &str) -> Option<String> {
-    let (regex, wanted) = router.condition.as_ref().filter(|_| router.position == 0)?;
+    if router.position != 0 {
+        return None;
+    }
+    let (regex, wanted) = router.condition.as_ref()?;
     let text = Some(regex.as_str().trim_start_matches('^')).filter(|it| !it.contains('|'))?;
     let starts = [format!(r"{}\.", prefix.replace('.', r"\.")), format!("{prefix}.")];
     let table = match starts.iter().find_map(|start| text.strip_prefix(start)) {

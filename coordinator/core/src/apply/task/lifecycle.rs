@@ -130,7 +130,9 @@ fn clear_failure(task: &mut Task) {
     let failed = task.failure.take().map(|failure| failure.shard.index);
     for (index, shard) in &mut task.shards {
         shard.crashed_on.clear();
-        if let Some(owner) = shard.assignment.as_mut().filter(|_| failed == Some(*index)) {
+        if failed == Some(*index)
+            && let Some(owner) = shard.assignment.as_mut()
+        {
             owner.given = SpecRevisions::default();
         }
     }

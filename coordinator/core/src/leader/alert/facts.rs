@@ -92,7 +92,10 @@ pub fn facts(
 fn precheck_error(task: &Task) -> Option<Fault> {
     let failed = |item: &&CheckItem| item.result == CheckResult::Fail;
     let items = || task.precheck().into_iter().flat_map(|report| &report.items).filter(failed);
-    let first = items().next().filter(|_| settled_phase(task) == Phase::PrecheckFailed)?;
+    if settled_phase(task) != Phase::PrecheckFailed {
+        return None;
+    }
+    let first = items().next()?;
     let names: Vec<&str> = items().map(|item| item.name.as_str()).collect();
     let message = format!("failed checks: {}", names.join(", "));
     Some(Fault::new(FaultKind::Configuration, "precheck", message).remedy(first.remedy.clone()))

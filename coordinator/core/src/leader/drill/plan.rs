@@ -86,23 +86,25 @@ fn main_owner<'a>(view: LeaderView<'a>, task: &Task) -> Result<&'a Node, Rejecti
     let streams = task.may_run() && view.observed.is_streaming(task, view.now.mono_ms);
     let owned = |node: &Node| task.shards().filter(|(_, shard)| shard.is_on(node.name())).count();
     let owner = view.state.nodes().min_by_key(|node| Reverse(owned(node)));
-    if let Some(obstacle) =
-        view.observed.shard_fault(task, view.now.mono_ms).filter(|_| task.may_run())
+    if task.may_run()
+        && let Some(obstacle) = view.observed.shard_fault(task, view.now.mono_ms)
     {
         let message = format!("is degraded, so a drill could not measure it: {obstacle}");
         let remedy = obstacle.of_task(task.name()).remedy;
         return Err(refused(format_args!("task {}", task.name()), &message, remedy));
     }
-    owner.filter(|_| streams).ok_or_else(|| {
-        let name = task.name();
-        let phase = phase_of(task, view.observed);
-        refused(
-            format_args!("task {name}"),
-            &format!("is not streaming (phase {phase}), so a drill could not measure it"),
-            Remedy::run("check its state", format!("tidewire task get {name}"))
-                .then("start or resume it"),
-        )
-    })
+    if streams && let Some(owner) = owner {
+        return Ok(owner);
+    }
+
+    let name = task.name();
+    let phase = phase_of(task, view.observed);
+    Err(refused(
+        format_args!("task {name}"),
+        &format!("is not streaming (phase {phase}), so a drill could not measure it"),
+        Remedy::run("check its state", format!("tidewire task get {name}"))
+            .then("start or resume it"),
+    ))
 }
 
 fn check_quorum(Coordinators { voters, healthy }: Coordinators) -> Result<(), Rejection> {

@@ -44,9 +44,12 @@ impl Drill {
     pub fn conclude(&mut self, findings: &[ShardFindings]) {
         let complete = findings.iter().map(|found| &found.shard).eq(self.plan.shards.keys());
         let longest = findings.iter().map(|found| self.interruption(found)).max_by_key(|it| it.ms);
-        let Some(interruption) = longest.filter(|_| complete) else {
-            return self
-                .check("records", Err("the observer did not report every shard".to_owned()));
+        let interruption = match longest {
+            Some(longest) if complete => longest,
+            _ => {
+                let reason = "the observer did not report every shard";
+                return self.check("records", Err(reason.to_owned()));
+            }
         };
         let records: RecordTally = findings.iter().map(|found| found.records).sum();
         self.report.interruption = Some(interruption);

@@ -77,7 +77,10 @@ impl Observed {
         shard: &Shard,
         now_ms: u64,
     ) -> Option<&ShardObservation> {
-        let report = self.owner_report(id, shard).filter(|_| self.has_live_owner(shard, now_ms))?;
+        if !self.has_live_owner(shard, now_ms) {
+            return None;
+        }
+        let report = self.owner_report(id, shard)?;
         (report.phase == ShardPhase::Synchronizing).then_some(report)
     }
 
@@ -95,7 +98,9 @@ impl Observed {
             return Some(fault.remedy("restart it, or start another node with free capacity"));
         }
         let unreported_since_ms = self.health.get(id).and_then(|it| it.unreported_since_ms);
-        if let Some(node) = owner.filter(|_| self.outlasts_failover(unreported_since_ms)) {
+        if let Some(node) = owner
+            && self.outlasts_failover(unreported_since_ms)
+        {
             let message = format!("has not started shard {}", id.index);
             let fault = Fault::new(FaultKind::NodeState, format!("node {node}"), message);
             return Some(fault.remedy("check the logs of that node and of the leader"));
@@ -115,8 +120,10 @@ impl Observed {
     /// Returns the largest delay among the shards, or `None` if the task is not meant to replicate now.
     #[must_use]
     pub fn delay(&self, task: &Task, now: Now) -> Option<Delay> {
-        let shards = task.shards().filter(|_| should_replicate(task));
-        shards
+        if !should_replicate(task) {
+            return None;
+        }
+        task.shards()
             .map(|(id, shard)| self.shard_delay(task, &id, shard, now))
             .reduce(|a, b| Delay { ms: a.ms.max(b.ms), basis: a.basis.min(b.basis) })
     }

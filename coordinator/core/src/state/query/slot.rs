@@ -16,9 +16,9 @@ impl ClusterState {
     /// does not contain may have adopted the slot.
     #[must_use]
     pub fn idle_slot_spec(&self, task: &Task) -> Arc<TaskSpec> {
-        let Some(spec) = task.spec.as_postgres().filter(|_| self.is_idle_since_restore(task))
-        else {
-            return Arc::clone(&task.spec);
+        let spec = match task.spec.as_postgres() {
+            Some(spec) if self.is_idle_since_restore(task) => spec,
+            _ => return Arc::clone(&task.spec),
         };
         let mut spec = spec.clone();
         spec.source.wal_budget.at_limit = AtLimit::Alert;
@@ -29,7 +29,10 @@ impl ClusterState {
     /// terminated or was created later. The terminated task's slot policy then no longer applies.
     #[must_use]
     pub fn is_slot_taken_over(&self, task: &Task) -> bool {
-        let Some(slot) = task.slot().filter(|_| task.desired == Desired::Terminated) else {
+        if task.desired != Desired::Terminated {
+            return false;
+        }
+        let Some(slot) = task.slot() else {
             return false;
         };
         let mut others = self.tasks().filter(|other| other.id != task.id);

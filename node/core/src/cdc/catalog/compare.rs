@@ -24,14 +24,13 @@ impl ObservedTable {
         if !self.rule.operations.insert {
             return Vec::new();
         }
-        let column = entry
-            .definition
-            .as_ref()
-            .filter(|_| entry.has_records)
-            .and_then(|before| self.column_change(entry, before));
+        let column = match &entry.definition {
+            Some(before) if entry.has_records => self.column_change(entry, before),
+            _ => None,
+        };
         // A topic without deletes is not meant to lose rows when its table does.
         let loses_rows = self.rule.operations.delete;
-        let rewrite = self.rewrite(entry).filter(|_| self.rule.purpose == Purpose::Table);
+        let rewrite = if self.rule.purpose == Purpose::Table { self.rewrite(entry) } else { None };
         let has_lost_partition =
             entry.occupied.iter().any(|it| !self.definition.files.contains_key(it));
         let was_away = |(partition, by): (&u32, &u32)| {
@@ -40,7 +39,7 @@ impl ObservedTable {
         };
         let has_returned = entry.definition.iter().flat_map(|it| &it.attached_by).any(was_away);
         let messages = [
-            (DriftCause::ColumnChanged, column.clone().filter(|_| rewrite.is_none())),
+            (DriftCause::ColumnChanged, if rewrite.is_none() { column.clone() } else { None }),
             (DriftCause::Rewritten, rewrite.map(|it| column.unwrap_or_else(|| it.to_owned()))),
             (
                 DriftCause::PartitionAttached,

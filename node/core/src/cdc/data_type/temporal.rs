@@ -141,7 +141,8 @@ fn instant(
 #[inline]
 pub(crate) fn time(text: &[u8]) -> Option<Time> {
     let mut cursor = Cursor { rest: text };
-    cursor.time().filter(|_| cursor.rest.is_empty())
+    let time = cursor.time()?;
+    cursor.rest.is_empty().then_some(time)
 }
 
 /// Parses a time such as `06:16:00.123456+02`.
@@ -163,7 +164,11 @@ pub(crate) fn interval(text: &[u8]) -> Option<Interval> {
         if let Some(colon) = word.find(':') {
             let (hours, rest) = word.split_at(colon);
             let mut cursor = Cursor { rest: rest.as_bytes() };
-            let rest = cursor.time_after(0).filter(|_| cursor.rest.is_empty())?.micros();
+            let time = cursor.time_after(0)?;
+            if !cursor.rest.is_empty() {
+                return None;
+            }
+            let rest = time.micros();
             // The hours lose their sign if they are zero.
             let rest = if hours.starts_with('-') { -rest } else { rest };
             micros = hours.parse::<i64>().ok()?.checked_mul(3_600_000_000)?.checked_add(rest)?;

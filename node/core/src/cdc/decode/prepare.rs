@@ -58,10 +58,12 @@ pub(super) fn relation(
     };
     let has_primary_key =
         unique_keys.iter().any(|key| key.primary) || (message.identity == 'd' && !key.is_empty());
-    let debezium_key = facts
-        .filter(|_| !has_primary_key)
-        .and_then(|table| indexes(table.debezium_key()))
-        .filter(|columns| !columns.is_empty() && *columns != key);
+    let debezium_key = match facts {
+        Some(table) if !has_primary_key => {
+            indexes(table.debezium_key()).filter(|columns| !columns.is_empty() && *columns != key)
+        }
+        _ => None,
+    };
     unique_keys.retain(|key| indexes(&key.columns).is_some());
     for column in unique_keys.iter_mut().flat_map(|key| &mut key.columns) {
         *column = rule.out_column(column);

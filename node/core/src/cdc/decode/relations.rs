@@ -170,7 +170,10 @@ impl IncludedTable {
     fn sent_columns(&self) -> Vec<String> {
         let sent = self.selection.as_ref().map_or(&self.relation.columns, |it| &it.sent);
         let hides_any = self.has_masks || sent.len() > self.relation.columns.len();
-        sent.iter().filter(|_| hides_any).map(|column| column.name.clone()).collect()
+        if !hides_any {
+            return Vec::new();
+        }
+        sent.iter().map(|column| column.name.clone()).collect()
     }
 
     /// Returns the table's index in `batch`, adding it if necessary.

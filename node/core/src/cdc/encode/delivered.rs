@@ -115,14 +115,15 @@ impl DeliveredFilter {
         margin: u64,
     ) -> bool {
         let Some(bound) = self.bounds.get(&scope) else { return false };
-        match bound.lsn.filter(|_| bound.xid == Some(transaction.xid)) {
-            Some(last) if lsn == last => {
+        let is_same_transaction = bound.xid == Some(transaction.xid);
+        match bound.lsn {
+            Some(last) if is_same_transaction && lsn == last => {
                 let seen = seen.at_bounds.entry(scope).or_default();
                 *seen += 1;
                 *seen + margin <= bound.count
             }
-            Some(last) => lsn < last,
-            None => Some(transaction.final_lsn) < bound.before,
+            Some(last) if is_same_transaction => lsn < last,
+            _ => Some(transaction.final_lsn) < bound.before,
         }
     }
 }

@@ -126,9 +126,9 @@ impl FoundInTopic {
                 || writes.keys.contains(&hash(key))
                 || (subject == Subject::Table && writes.has_records)
         };
-        let fingerprint = match value.filter(|_| subject != Subject::Key) {
-            Some(value) => by_content(lsn, key, &payload(value)),
-            None => by_key(lsn, key, value.is_some()),
+        let fingerprint = match value {
+            Some(value) if subject != Subject::Key => by_content(lsn, key, &payload(value)),
+            _ => by_key(lsn, key, value.is_some()),
         };
         if progress.taken.0 != lsn {
             progress.taken = (lsn, HashSet::new());

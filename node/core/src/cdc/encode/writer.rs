@@ -148,11 +148,11 @@ impl<F: RecordFormat> RecordWriter<F> {
     #[inline]
     fn place<'r>(&mut self, row: &Row<'r>) -> Result<Row<'r>, Rejection> {
         let is_counted = self.counts_messages || !matches!(row.relation.purpose, Purpose::Messages);
-        let counts = self
-            .counts
-            .as_mut()
-            .filter(|_| is_counted && row.transaction.kind == TransactionKind::Committed);
-        let order = counts.map(|counts| counts.count(row.relation));
+        let is_committed = row.transaction.kind == TransactionKind::Committed;
+        let order = match &mut self.counts {
+            Some(counts) if is_counted && is_committed => Some(counts.count(row.relation)),
+            _ => None,
+        };
         Ok(Row { topic: self.router.topic(row.relation, row.new)?, order, ..*row })
     }
 

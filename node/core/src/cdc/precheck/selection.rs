@@ -25,8 +25,8 @@ pub(super) fn errors(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Vec<Str
             Ok(errors) => problems.extend(errors),
             Err(error) => problems.push(format!("{name}: {error}; {}", error.remedy())),
         }
-        if let Some(what) =
-            filter_error(table, rule).filter(|_| !filter_has_unknown_column(table, rule))
+        if let Some(what) = filter_error(table, rule)
+            && !filter_has_unknown_column(table, rule)
         {
             problems.push(format!("{name}: the `where` condition {what}"));
         }

@@ -73,8 +73,11 @@ pub(super) fn exist(input: &SourceInput<'_>, observed: &SourcePrecheck) -> Findi
             }
             Some(table) => {
                 let publishes = !managed || table.owned || published.contains_key(name);
-                let listed =
-                    published.get(name).filter(|_| !managed).and_then(|it| it.columns.as_ref());
+                let listed = if managed {
+                    None
+                } else {
+                    published.get(name).and_then(|it| it.columns.as_ref())
+                };
                 let needs = |column: &str| {
                     listed.is_none_or(|listed| listed.iter().any(|it| it == column))
                         && selection::needs_column(input.spec, name, column)
@@ -82,8 +85,9 @@ pub(super) fn exist(input: &SourceInput<'_>, observed: &SourcePrecheck) -> Findi
                 let (missing, grants) = missing_privileges(table, publishes, needs, &role);
                 let mut steps =
                     Vec::from_iter(grants.iter().map(|it| Remedy::run("give the role access", it)));
-                if let Some(change_owner) =
-                    steps.last_mut().filter(|_| !publishes && table.superuser_owned)
+                if !publishes
+                    && table.superuser_owned
+                    && let Some(change_owner) = steps.last_mut()
                 {
                     *change_owner = change_owner.clone().or(format!(
                         "create a publication as {} and set it in source.publication",

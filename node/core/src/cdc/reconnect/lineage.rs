@@ -40,7 +40,10 @@ impl Lineage {
             let between = position.timeline..server.timeline;
             let ends = history.iter().filter(|end| between.contains(&end.timeline));
             let known = history.iter().any(|end| end.timeline == position.timeline);
-            let Some(switch) = ends.map(|end| end.switch_lsn).min().filter(|_| known) else {
+            if !known {
+                return Self::Unrelated;
+            }
+            let Some(switch) = ends.map(|end| end.switch_lsn).min() else {
                 return Self::Unrelated;
             };
             if delivered_after(position, switch) {

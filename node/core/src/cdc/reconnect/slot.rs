@@ -37,7 +37,7 @@ const MONOTONIC_RESTART_VERSIONS: &[(u32, u32)] =
 /// server saves a new value before it processes the next confirmation.
 #[must_use]
 pub fn restart_on_disk(before: &SlotFacts, now: &SlotFacts) -> Option<Lsn> {
-    before.restart_lsn.filter(|_| now.confirmed_flush > before.confirmed_flush)
+    if now.confirmed_flush > before.confirmed_flush { before.restart_lsn } else { None }
 }
 
 /// Fails if the server was restored to an earlier state on the same timeline, for example from a

@@ -110,7 +110,9 @@ fn renumber_hidden(before: &CatalogEntry, table: &SourceTable) -> Vec<HiddenColu
     let gone = earlier.iter().find(|(_, name)| number(name).is_none());
     let are_all_known = columns.iter().all(|(_, name)| known.contains(name));
     let mut hidden = Vec::new();
-    if let Some((column, _)) = gone.or_else(|| earlier.first()).filter(|_| !known.is_empty()) {
+    if !known.is_empty()
+        && let Some((column, _)) = gone.or_else(|| earlier.first())
+    {
         let suspects = columns.iter().filter(|(number, name)| match known.contains(name) {
             true => gone.is_some() && are_all_known && *number == column.number,
             false => gone.is_some() || Some(*number) < last_known,

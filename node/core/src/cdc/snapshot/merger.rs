@@ -234,7 +234,8 @@ impl Merger {
             // After the scan, a row's values have been delivered unless its old key is still listed.
             let is_listed = || images.old_key(&key).is_some_and(|old| scan.reread.contains(&old));
             let matters = !scan.scanned || change.operation == Operation::Insert || is_listed();
-            Some(key_to_reread(change.operation, &images, &key)?.filter(|_| matters))
+            let to_reread = key_to_reread(change.operation, &images, &key)?;
+            Some(if matters { to_reread } else { None })
         });
         match needed {
             Some(Some(key)) => self.reread(change.table, [key]),
@@ -275,7 +276,8 @@ impl Merger {
             if let Some(key) = listed.filter(|key| !patches.reread.contains(key)) {
                 scan.reread.remove(&key);
             }
-            if let Some(row) = patches.apply(row, tail).filter(|_| wanted)
+            if let Some(row) = patches.apply(row, tail)
+                && wanted
                 && !write(&row)?
                 && *next < chunk.len()
             {
@@ -327,8 +329,10 @@ impl Merger {
             self.attempt = None;
             return;
         };
-        let unseen_keys = patches.reread.iter().filter(|_| !chunk.range.key.is_empty());
-        let unseen_keys: Vec<_> = unseen_keys.cloned().collect();
+        let mut unseen_keys = Vec::new();
+        if !chunk.range.key.is_empty() {
+            unseen_keys.extend(patches.reread.iter().cloned());
+        }
         attempt.emission = Some((0, patches));
         if chunk.kind != ChunkKind::Bounds {
             return;

@@ -96,7 +96,10 @@ impl StatusBoard {
         let is_awaited =
             pending || joining || is_repairing || self.durable.partial_rows.contains_key(&oid);
         let lock = self.locks.get(&oid);
-        let fault = self.faults.get(&oid).filter(|_| is_awaited).or(lock).cloned();
+        let fault = match self.faults.get(&oid) {
+            Some(fault) if is_awaited => Some(fault.clone()),
+            _ => lock.cloned(),
+        };
         let is_read = self.reading.is_some_and(|(table, ..)| table == oid) && fault.is_none();
         let state = match (joining, pending, is_read) {
             (false, false, _) if lock.is_none() => TableState::Streaming,
@@ -105,7 +108,10 @@ impl StatusBoard {
         };
         let rows = self.rows(oid);
         let estimated_rows = self.estimates.get(&oid).copied();
-        let remaining_ms = self.reading.filter(|_| is_read).and_then(|(_, since_ms, before)| {
+        let remaining_ms = self.reading.and_then(|(_, since_ms, before)| {
+            if !is_read {
+                return None;
+            }
             let elapsed = now_ms.checked_sub(since_ms).filter(|ms| *ms >= MIN_RATE_MS)?;
             let remaining = estimated_rows?.checked_sub(rows)?;
             remaining.saturating_mul(elapsed).checked_div(rows.checked_sub(before)?)
@@ -126,12 +132,10 @@ impl StatusBoard {
                 && !table.is_outbox
                 && record_key(&entry.keys).is_some(),
             repair: entry.repair.clone(),
-            repair_activity: self
-                .repair_activities
-                .get(&oid)
-                .filter(|_| is_repairing)
-                .cloned()
-                .unwrap_or_default(),
+            repair_activity: match self.repair_activities.get(&oid) {
+                Some(activity) if is_repairing => activity.clone(),
+                _ => String::new(),
+            },
         }
     }
 

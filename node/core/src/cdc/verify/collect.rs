@@ -197,8 +197,8 @@ impl Collector {
         let index = self.tables.len();
         let name = self.reader.table_name(relation.database(database), &relation.out_name);
         self.by_name.insert(name, vec![index]);
-        let locating = relation.locating_columns().into_iter().filter(|_| self.repairs);
-        let locating_columns = locating.map(|at| columns[at].clone()).collect();
+        let locating = if self.repairs { relation.locating_columns() } else { Vec::new() };
+        let locating_columns = locating.into_iter().map(|at| columns[at].clone()).collect();
         self.tables.push(Table { columns, key, locating_columns, ..Table::default() });
         index
     }
@@ -229,14 +229,16 @@ impl Collector {
     pub fn add_rows(&mut self, table: usize, rows: EncodedRows<'_>, out: &mut Vec<Entry>) {
         let EncodedRows { changes, values, addresses } = rows;
         let before = out.len();
-        let locating =
-            changes.relations().first().filter(|_| self.repairs).map(|it| it.locating_columns());
+        let locating = match changes.relations().first() {
+            Some(relation) if self.repairs => Some(relation.locating_columns()),
+            _ => None,
+        };
         let records = values.first_records().zip(addresses.first_records());
         let rows = Vec::from_iter(records.zip(changes.changes()));
         out.extend(parallel::flat_map(&rows, self.threads, |((record, keyed), change), out| {
             let is_encoded = !record.dead_letter && !keyed.dead_letter;
             let address = (keyed.partition.unsigned_abs(), addresses.key(keyed));
-            let row = self.reader.change(values.value(record)).filter(|_| is_encoded);
+            let row = if is_encoded { self.reader.change(values.value(record)) } else { None };
             let entry = row.and_then(|row| self.entry(table, None, address, [&row.after; 2]));
             let text = |at: &usize| match changes.new_image(change).value(*at) {
                 Value::Text(text) => Some(String::from_utf8_lossy(text).into_owned()),

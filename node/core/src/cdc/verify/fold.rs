@@ -233,8 +233,10 @@ impl Fold {
                 }
             }
         }
-        for state in self.keyless.values().filter(|_| !self.preparing) {
-            state.count(&mut self.collected.tables[state.table].tally);
+        if !self.preparing {
+            for state in self.keyless.values() {
+                state.count(&mut self.collected.tables[state.table].tally);
+            }
         }
         self.discard_bucket();
     }
@@ -254,9 +256,11 @@ impl Fold {
         let Some((mismatch, column)) = outcome else { return };
         // No record can tell rows apart whose keys the format writes alike.
         if self.collected.repairs && (!state.ambiguous || state.moved) {
-            let correction = match state.latest().filter(|_| state.source.is_none()) {
-                None if state.latest().is_some_and(|it| it.row.is_some()) => Correction::Overwrite,
+            let is_in_source = state.source.is_some();
+            let correction = match state.latest() {
                 None => Correction::Write,
+                Some(it) if is_in_source && it.row.is_some() => Correction::Overwrite,
+                Some(_) if is_in_source => Correction::Write,
                 Some(_) if others.any(|other| other.is_alive(tables[other.table].is_scanned)) => {
                     Correction::Keep(Caveat::SharedKey)
                 }
@@ -341,7 +345,7 @@ impl Keyed {
             }
         };
         self.matched |= event.in_window && state.compare(source).is_none();
-        previous.filter(|_| event.effect == Effect::Delete)
+        if event.effect == Effect::Delete { previous } else { None }
     }
 
     /// Returns the rows whose delete is in another partition, with the position of that delete. An

@@ -96,7 +96,7 @@ impl<'m, L: RangeLog> Translator<'m, L> {
         let first = self.first();
         let last = self.last();
         let index = pass.partition_point(|point| point.source < offset);
-        let span = Span::all(pass).nth(index.saturating_sub(1)).filter(|_| index > 0);
+        let span = if index > 0 { Span::all(pass).nth(index - 1) } else { None };
         let (boundary, next_copy) = match span
             .filter(|it| it.copied() > 0 && offset < it.end.source)
         {

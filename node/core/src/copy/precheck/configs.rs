@@ -274,7 +274,7 @@ fn timestamp_problems(
     let is_relaxable = |setting| {
         may_relax(setting, &task.effective_sync()) && copy.allows(Operation::AlterConfigs)
     };
-    let limit = |setting| timestamp_limit(copy, setting).filter(|_| !is_relaxable(setting));
+    let limit = |setting| if is_relaxable(setting) { None } else { timestamp_limit(copy, setting) };
     let mut problems = Vec::new();
     let ahead = timestamp_limit(original, AFTER);
     if let Some(target_ms) =

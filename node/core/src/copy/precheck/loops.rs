@@ -149,9 +149,10 @@ fn edges<'a>(context: &'a CopyContext<'_>, match_by: MatchBy) -> Vec<Edge<'a>> {
     let mut clusters = Clusters::default();
     let mut number = |brokers: &[String], facts: Option<&EndpointFacts>, id: Option<&String>| {
         let addresses = facts.into_iter().flat_map(|end| &end.cluster).flat_map(|it| &it.addresses);
-        let one = facts.filter(|_| topics == Some(true)).map(|_| "one cluster".to_owned());
+        let one = (facts.is_some() && topics == Some(true)).then(|| "one cluster".to_owned());
+        let id = if use_ids { id.cloned() } else { None };
         let names = brokers.iter().chain(addresses).map(|name| name.to_ascii_lowercase());
-        clusters.number(names.chain(one).chain(id.filter(|_| use_ids).cloned()).collect())
+        clusters.number(names.chain(one).chain(id).collect())
     };
     let from = number(&task.source.brokers, Some(&facts.source), facts.source.cluster_id());
     let to = number(&task.target.brokers, Some(&facts.target), facts.target.cluster_id());

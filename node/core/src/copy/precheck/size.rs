@@ -28,7 +28,8 @@ pub(super) fn check(context: &CopyContext<'_>) -> Finding {
         let Some(original) = context.facts.source.topic(&copied.source.name) else { continue };
         let existing = context.facts.target.topic(&copied.target);
         let is_reported = existing.is_none_or(|copy| copy.number(MAX).is_some());
-        let Some(source) = bytes(original.number(MAX)).filter(|_| is_reported) else {
+        let source = if is_reported { bytes(original.number(MAX)) } else { None };
+        let Some(source) = source else {
             unknown.push(format!(
                 "the size limit of {} or of its target is unknown",
                 copied.source.name

@@ -69,7 +69,7 @@ struct Side {
 impl Side {
     fn add(&mut self, record: &LogRecord, gap: u64, is_allowed: bool) {
         let at = Unmatched { gap, offset: record.offset };
-        let key = record.key.filter(|_| self.other_is_compacted);
+        let key = if self.other_is_compacted { record.key } else { None };
         self.starts_earlier |= gap == 0 && key.is_none() && !record.is_foreign;
         match key {
             _ if is_allowed => self.allowed += 1,
@@ -122,7 +122,7 @@ impl Tally {
 
     pub(super) fn matched(&mut self, record: &LogRecord) {
         self.supersede(record);
-        self.first_match = Some(record.fingerprint).filter(|_| self.is_at_start(record));
+        self.first_match = self.is_at_start(record).then_some(record.fingerprint);
         self.outcome.matched += 1;
     }
 

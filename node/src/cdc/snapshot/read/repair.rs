@@ -175,7 +175,10 @@ impl ReadLoop<'_> {
                 && self.retry_at.get(oid).is_none_or(|(at, _)| *at <= now)
         };
         // Drift that is found during a round outdates it, so the first observation comes first.
-        let due = tables.catalog.iter().filter(is_due).filter(|_| view.is_observed);
+        if !view.is_observed {
+            return Vec::new();
+        }
+        let due = tables.catalog.iter().filter(is_due);
         let mut due = due.filter_map(|(oid, _)| status.table(*oid)).peekable();
         let topic = due.peek().map(|table| table.topic.clone()).unwrap_or_default();
         due.take(MAX_TABLES).filter(|table| table.topic == topic).map(|table| table.oid).collect()
@@ -408,9 +411,9 @@ impl ReadLoop<'_> {
             let mut found =
                 reader.look_up(lookup, self.chunk_limits()).await?.ok_or_else(dropped)?;
             self.accept(&found.chunk)?;
-            let has_moved_rows = match encoder.as_mut().filter(|_| extras) {
-                Some(encoder) => encoder.spare_live_rows(&mut found.chunk).await?,
-                None => false,
+            let has_moved_rows = match encoder.as_mut() {
+                Some(encoder) if extras => encoder.spare_live_rows(&mut found.chunk).await?,
+                _ => false,
             };
             let fence = found.chunk.fence;
             let before = self.link.view().repair_chunks;
@@ -422,8 +425,8 @@ impl ReadLoop<'_> {
             }
             let consumed = if self.link.view().repair_chunks > before { found.consumed } else { 0 };
             futile_attempts = if consumed == 0 { futile_attempts + 1 } else { 0 };
-            if let Some(known) =
-                snapshots.status.table(table).filter(|_| futile_attempts >= MAX_FUTILE_ATTEMPTS)
+            if futile_attempts >= MAX_FUTILE_ATTEMPTS
+                && let Some(known) = snapshots.status.table(table)
             {
                 return Err(unmergeable(&known.name));
             }

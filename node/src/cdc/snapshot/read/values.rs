@@ -55,7 +55,9 @@ impl ReadLoop<'_> {
         let listed = self.link.view().tables.partial_rows.get(&table).cloned();
         let PartialRows { columns, keys } = listed.unwrap_or_default();
         let mut keys = Vec::from_iter(keys);
-        while let Some(emitted) = self.link.view().emitted.filter(|_| !keys.is_empty()) {
+        while !keys.is_empty()
+            && let Some(emitted) = self.link.view().emitted
+        {
             self.wait_for_throttle().await;
             let limits = self.chunk_limits();
             let first = &keys[..keys.len().min(limits.rows.max(1))];

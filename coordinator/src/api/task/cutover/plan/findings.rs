@@ -68,7 +68,15 @@ impl Situation<'_> {
             Some(topic_fault(&at.topic, message).remedy(remedy))
         };
         let mut named = BTreeSet::new();
-        self.remaining().filter_map(|at| obstacle(at).filter(|_| named.insert(&at.topic))).collect()
+        let mut obstacles = Vec::new();
+        for partition in self.remaining() {
+            if let Some(fault) = obstacle(partition)
+                && named.insert(&partition.topic)
+            {
+                obstacles.push(fault);
+            }
+        }
+        obstacles
     }
 
     fn group_obstacles(&self) -> Vec<Fault> {
@@ -93,11 +101,16 @@ impl Situation<'_> {
             )
         });
         let obstacles: Vec<_> = active.chain(in_both).collect();
-        let failed = parsed(self.facts.group_fault.as_ref()).filter(|_| obstacles.is_empty());
-        let failed = failed.map(|it| {
-            if it.kind == FaultKind::TargetState { it.remedy(STOP_ON_TARGET) } else { it }
-        });
-        obstacles.into_iter().chain(failed).collect()
+        if !obstacles.is_empty() {
+            return obstacles;
+        }
+
+        match parsed(self.facts.group_fault.as_ref()) {
+            Some(fault) if fault.kind == FaultKind::TargetState => {
+                vec![fault.remedy(STOP_ON_TARGET)]
+            }
+            fault => Vec::from_iter(fault),
+        }
     }
 
     /// Returns the step that deletes the offsets that a group has committed on the target.
@@ -152,17 +165,16 @@ impl Situation<'_> {
         warnings.extend(
             accepted.filter_map(|it| parsed(it.fault.as_ref())).map(|fault| fault.to_string()),
         );
-        let group_fault = parsed(self.facts.group_fault.as_ref()).filter(|_| is_forced);
-        warnings.extend(group_fault.map(|fault| fault.to_string()));
+        if is_forced && let Some(fault) = parsed(self.facts.group_fault.as_ref()) {
+            warnings.push(fault.to_string());
+        }
         warnings.extend(self.group_warnings());
+        if self.remaining().next().is_none() {
+            return warnings;
+        }
         let is_unused =
             |name: &&String| !self.facts.findings.iter().any(|it| glob_matches(name, &it.name));
-        let unused = self
-            .request
-            .accept
-            .iter()
-            .filter(is_unused)
-            .filter(|_| self.remaining().next().is_some());
+        let unused = self.request.accept.iter().filter(is_unused);
         warnings.extend(unused.map(|name| {
             format!(
                 "--accept {} matches no finding; their names have the form KIND:GROUP",

@@ -27,7 +27,10 @@ impl Decoder {
     /// The chunk that can be emitted at the current position of the stream.
     #[inline]
     pub(super) fn due_chunk(&self) -> Option<&Chunk> {
-        self.merger.due(self.lsn).filter(|_| self.open.is_none() && self.resume.is_none())
+        if self.open.is_some() || self.resume.is_some() {
+            return None;
+        }
+        self.merger.due(self.lsn)
     }
 
     /// Fills the empty `batch` with rows of the chunk that [`super::FeedOutcome::snapshot`]
@@ -71,7 +74,9 @@ impl Decoder {
                 }),
             };
             merger.neighbour_keys = neighbour_keys;
-            if let Some(table) = table.1.as_mut().filter(|_| !batch.is_empty()) {
+            if !batch.is_empty()
+                && let Some(table) = table.1.as_mut()
+            {
                 let xid = xid.wrapping_sub(1);
                 let lsn = open.transaction.final_lsn;
                 let record = Record { xid, lsn };
@@ -199,10 +204,8 @@ fn mark_places(
         return;
     }
     batch.changes.iter_mut().for_each(|change| change.place = SnapshotPlace::Within);
-    if let Some(first) = batch
-        .changes
-        .first_mut()
-        .filter(|_| before.scans.get(&table).is_none_or(|scan| scan.rows == 0))
+    if let Some(first) = batch.changes.first_mut()
+        && before.scans.get(&table).is_none_or(|scan| scan.rows == 0)
     {
         let has_read = |oid: &u32| {
             !before.pending.contains(oid)
@@ -214,7 +217,9 @@ fn mark_places(
             SnapshotPlace::First
         };
     }
-    if let Some(last) = batch.changes.last_mut().filter(|_| !after.pending.contains(&table)) {
+    if let Some(last) = batch.changes.last_mut()
+        && !after.pending.contains(&table)
+    {
         last.place = if after.pending.is_empty() {
             SnapshotPlace::Last
         } else {

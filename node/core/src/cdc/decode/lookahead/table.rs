@@ -128,8 +128,10 @@ impl Table {
     /// Returns the transaction that last changed the row of `change`, if the row still has the omitted
     /// values after all changes received so far.
     pub(super) fn last_writer(&self, change: &PartialChange) -> Option<u32> {
-        let row =
-            self.rows.get(&change.key).filter(|_| Arc::ptr_eq(&self.layout, &change.layout))?;
+        if !Arc::ptr_eq(&self.layout, &change.layout) {
+            return None;
+        }
+        let row = self.rows.get(&change.key)?;
         let mut omitted = row.set_by.iter().filter(|(column, _)| change.omitted.contains(column));
         let is_kept = row.first <= change.serial && omitted.all(|(_, by)| *by < change.serial);
         is_kept.then_some(row.last_writer)

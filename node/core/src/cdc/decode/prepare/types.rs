@@ -46,7 +46,10 @@ impl Types {
 
     /// The Type message of `oid`, if no lookup has described that type yet.
     pub(crate) fn unresolved(&self, oid: u32) -> Option<&StreamType> {
-        self.stream.get(&oid).filter(|_| !self.catalog.contains_key(&oid))
+        if self.catalog.contains_key(&oid) {
+            return None;
+        }
+        self.stream.get(&oid)
     }
 
     /// Describes a column of a Relation message. NOT NULL and DEFAULT are not in the stream, and
@@ -60,9 +63,12 @@ impl Types {
         let mut current = table.iter().flat_map(|table| &table.columns);
         let current = current.find(|it| it.name == sent.name && it.type_oid == sent.type_oid);
         let base = self.base(sent.type_oid);
-        let money_scale = self.money_scale.filter(|_| money::is_money(&base)).map(u32::cast_signed);
-        let current_default =
-            current.filter(|_| money_scale.is_none()).and_then(|it| it.default.clone());
+        let money_scale =
+            if money::is_money(&base) { self.money_scale.map(u32::cast_signed) } else { None };
+        let current_default = match current {
+            Some(column) if money_scale.is_none() => column.default.clone(),
+            _ => None,
+        };
         let (type_oid, type_name) = match (base.oid, base.name.strip_prefix('_')) {
             (POLARDB_DATE, _) => (TIMESTAMP, "timestamp".to_owned()),
             (POLARDB_DATE_ARRAY, _) => (TIMESTAMP_ARRAY, "timestamp[]".to_owned()),
@@ -100,12 +106,10 @@ impl Types {
             (Some(known), None) => known.clone(),
             // The server sends no Type message for a built-in type.
             (None, None) => plain,
-            (None, Some(sent)) => {
-                match built_in::oid_of(&sent.name).filter(|_| sent.schema == "pg_catalog") {
-                    Some(oid) => TypeFacts { oid, ..plain },
-                    None => TypeFacts { name: sent.name.clone(), kind: DROPPED_TYPE, ..plain },
-                }
-            }
+            (None, Some(sent)) => match built_in::oid_of(&sent.name) {
+                Some(oid) if sent.schema == "pg_catalog" => TypeFacts { oid, ..plain },
+                _ => TypeFacts { name: sent.name.clone(), kind: DROPPED_TYPE, ..plain },
+            },
         }
     }
 }

@@ -95,8 +95,12 @@ impl Merger {
             tables.partial_rows.remove(&table);
             if let Some(entry) = Arc::make_mut(&mut tables.catalog).remove(&table) {
                 let delivered = entry.layout.as_ref().map(|layout| layout.destination);
-                for destination in known.filter(|_| entry.has_records).into_iter().chain(delivered)
+                if entry.has_records
+                    && let Some(destination) = known
                 {
+                    depart(tables, destination);
+                }
+                if let Some(destination) = delivered {
                     depart(tables, destination);
                 }
             }

@@ -101,8 +101,9 @@ impl Merger {
                     false => self.withheld_deletes += 1,
                 }
             }
-            let row = rows.get(key).filter(|_| deletes.is_empty());
-            if let Some(row) = row.and_then(|row| patches.apply(row, tail)) {
+            if deletes.is_empty()
+                && let Some(row) = rows.get(key).and_then(|row| patches.apply(row, tail))
+            {
                 written += u64::from(write(&row, None)?);
             }
         }

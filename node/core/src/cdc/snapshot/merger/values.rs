@@ -62,9 +62,9 @@ impl Merger {
         let identity = change.columns.iter().enumerate().filter(|(_, it)| it.in_identity);
         let (key, names): (Vec<_>, Vec<_>) = identity.map(|(at, it)| (at, &it.name)).unzip();
         let images = RowImages::parse(change.tuples).unwrap_or_default();
-        let old = images.old_key(&key).filter(|_| change.operation != Operation::Insert);
+        let old = if change.operation == Operation::Insert { None } else { images.old_key(&key) };
         let old = old.filter(|old| listed.is_some_and(|rows| rows.keys.contains(old)));
-        let new = images.new_key(&key).filter(|_| is_partial && !key.is_empty());
+        let new = if is_partial && !key.is_empty() { images.new_key(&key) } else { None };
         let has_other_key =
             listed.is_some_and(|rows| !rows.columns.iter().eq(names.iter().copied()));
         if has_other_key || (is_partial && new.is_none()) {

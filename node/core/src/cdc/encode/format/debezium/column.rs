@@ -88,11 +88,10 @@ impl Column {
         let mut schema = kind.schema(profile);
         schema.is_optional |= !column.detail.not_null;
         schema.default = kind.default(column, profile);
-        let null = schema
-            .default
-            .clone()
-            .filter(|_| profile.null_as_default())
-            .unwrap_or_else(|| NULL.to_vec());
+        let null = match &schema.default {
+            Some(default) if profile.null_as_default() => default.clone(),
+            _ => NULL.to_vec(),
+        };
         let mut absent = match column.detail.not_null {
             true => schema.default.clone().unwrap_or_else(|| kind.absent()),
             false => null.clone(),
@@ -104,7 +103,9 @@ impl Column {
                 .typed_unavailable(&schema)
                 .filter(|it| *it == kind.unavailable() && kind.has_substitute_in_debezium()),
         };
-        if let Some(mask) = column.detail.mask.as_deref().filter(|_| profile.is_exact()) {
+        if profile.is_exact()
+            && let Some(mask) = column.detail.mask.as_deref()
+        {
             schema = match mask {
                 ColumnMask::Truncate(length) => schema.with("truncateLength", length),
                 _ => schema.with("masked", true),

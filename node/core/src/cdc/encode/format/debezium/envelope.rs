@@ -237,7 +237,7 @@ impl Envelope {
     #[inline]
     pub(super) fn write(&self, out: &mut Vec<u8>, field: Field, names: &Names, row: &Row<'_>) {
         let transaction = row.transaction;
-        let origin = transaction.origin.as_ref().filter(|_| self.is_exact);
+        let origin = if self.is_exact { transaction.origin.as_ref() } else { None };
         let is_incremental = transaction.is_snapshot()
             && (!self.is_exact || row.change.place == SnapshotPlace::Incremental);
         let text: &[u8] = match field {

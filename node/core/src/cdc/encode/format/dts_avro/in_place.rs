@@ -67,7 +67,11 @@ impl<'a> Input<'a> {
             // Character, TextGeometry and TextObject
             2 | 9 | 11 => self.bytes().and_then(|_| self.string())?.into(),
             // Decimal
-            3 => self.string().filter(|_| self.skip_longs(2).is_some())?.into(),
+            3 => {
+                let digits = self.string()?;
+                self.skip_longs(2)?;
+                digits.into()
+            }
             // Float
             4 => {
                 let (number, rest) = self.0.split_first_chunk()?;
