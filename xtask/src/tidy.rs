@@ -1,5 +1,7 @@
 //! Repository-specific lint rules that no other tool checks.
 
+mod statements;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
@@ -65,6 +67,7 @@ pub(crate) fn findings(root: &Path) -> Result<Vec<String>> {
         }
         if path.ends_with(".rs") {
             check_source(path, &text, &mut findings);
+            findings.extend(statements::findings(path, &text));
             if !is_test_file(path) {
                 check_kafka_commands(path, &text, &mut findings);
                 sources.insert(path, text);
