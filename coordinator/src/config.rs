@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tidewire_coordinator_core::Timing;
 use tidewire_coordinator_core::state::token::TokenHash;
-use tidewire_shared::{Fault, FaultKind, NodeName, Period};
+use tidewire_shared::{Fault, FaultKind, HostPort, NodeName, Period};
 
 use crate::raft::restore::DATA_FILES;
 
@@ -245,9 +245,7 @@ impl Config {
 }
 
 fn is_host_and_port(address: &str) -> bool {
-    address
-        .rsplit_once(':')
-        .is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok())
+    HostPort::parse(address).is_some_and(|it| !it.host.is_empty())
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@ pub mod alert;
 pub mod channel;
 pub mod connection;
 pub mod filter;
+pub mod host_port;
 pub mod key_path;
 pub mod schema;
 pub mod secret;

@@ -24,6 +24,7 @@ pub use drift::{Drift, DriftCause, Repair, RepairFailure};
 pub use epoch::Epoch;
 pub use fault::{Fault, FaultKind, RetryClass};
 pub use health::Health;
+pub use host_port::HostPort;
 pub use id::{
     AlertName, ChannelName, ClusterId, ConnectionName, NodeName, SecretName, ShardId, TaskId,
     TaskName, TokenName,

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{ArgGroup, Args as ClapArgs, Subcommand};
 use serde::Serialize;
-use tidewire_shared::{NodeName, Period};
+use tidewire_shared::{HostPort, NodeName, Period};
 use tidewire_tls::Role;
 
 use crate::target::Token;
@@ -138,13 +138,9 @@ fn coordinator(text: &str) -> Result<CoordinatorAddress, String> {
     const EXPECTED: &str = "expected NAME=HOST:PORT, such as c1=10.0.0.1:7400 or c1=[fd00::1]:7400";
     let (member, address) = text.split_once('=').ok_or(EXPECTED)?;
     let address = address.trim().trim_start_matches("https://").trim_end_matches('/');
-    let (host, port) = match address.rsplit_once(':') {
-        Some((host, port)) if !address.ends_with(']') => {
-            (host, port.parse().ok().filter(|port| *port != 0).ok_or(EXPECTED)?)
-        }
-        _ => (address, DEFAULT_PORT),
-    };
-    if host.contains(':') && !host.starts_with('[') {
+    let HostPort { host, port } =
+        HostPort::with_default_port(address, DEFAULT_PORT).ok_or(EXPECTED)?;
+    if port == 0 || (host.contains(':') && !host.starts_with('[')) {
         return Err(EXPECTED.to_owned());
     }
     if matches!(host, "" | "0.0.0.0" | "[::]") {

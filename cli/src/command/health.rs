@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 use tidewire_client::{Exit, Failure};
+use tidewire_shared::HostPort;
 use ureq::Agent;
 
 use crate::args::Common;
@@ -68,8 +69,10 @@ pub(super) fn run(args: &HealthArgs, common: &Common) -> Result<(), Failure> {
 fn url_of(address: &str) -> Option<String> {
     let (scheme, rest) = address.split_once("://").unwrap_or(("http", address));
     let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
-    let (host, port) = authority.rsplit_once(':').unwrap_or(("", authority));
-    let port: u16 = port.parse().ok()?;
+    let HostPort { host, port } = match authority.parse() {
+        Ok(port) => HostPort { host: "", port },
+        Err(_) => HostPort::parse(authority)?,
+    };
     let host = match host {
         "" | "0.0.0.0" => "127.0.0.1",
         "[::]" => "[::1]",

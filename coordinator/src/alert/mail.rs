@@ -6,8 +6,8 @@ use lettre::transport::smtp::Error;
 use lettre::transport::smtp::authentication::Credentials;
 use lettre::transport::smtp::client::{Certificate, CertificateStore, Tls, TlsParameters};
 use lettre::{AsyncSmtpTransport, AsyncTransport, Message, Tokio1Executor};
-use tidewire_shared::Secret;
 use tidewire_shared::channel::{Mail, MailSecurity};
+use tidewire_shared::{HostPort, Secret};
 
 use super::attempt::{ATTEMPT_TIMEOUT, DeliveryError, Secrets};
 use super::{Notification, ehlo};
@@ -40,9 +40,9 @@ pub(super) async fn send(
 }
 
 fn host_and_port(server: &str) -> Option<(&str, u16)> {
-    let (host, port) = server.rsplit_once(':')?;
+    let HostPort { host, port } = HostPort::parse(server)?;
     let host = host.trim_start_matches('[').trim_end_matches(']');
-    Some((host, port.parse().ok()?)).filter(|(host, _)| !host.is_empty())
+    (!host.is_empty()).then_some((host, port))
 }
 
 fn encryption(

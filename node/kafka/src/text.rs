@@ -7,6 +7,7 @@ pub(crate) mod codecs;
 pub(crate) mod release;
 
 use rdkafka::types::RDKafkaErrorCode as Code;
+use tidewire_shared::HostPort;
 
 /// Parses the broker address and the cause from a librdkafka connection error such as
 /// `TxnCoordinator: k1:9092: Connect to ipv4#10.0.0.1:9092 failed: Connection refused (after
@@ -22,8 +23,7 @@ pub(crate) fn parse_connection_error(code: Code, text: &str) -> Option<(&str, St
         (name, detail) = detail.split_once(": ")?;
     }
     let broker = broker_of(name);
-    let (_, port) = broker.rsplit_once(':')?;
-    port.parse::<u16>().ok()?;
+    HostPort::parse(broker)?;
     let detail = match detail.split_once(" failed: ") {
         Some((attempt, cause)) if attempt.starts_with("Connect to ") => cause,
         _ => detail,

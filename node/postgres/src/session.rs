@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use tidewire_shared::HostPort;
 use tidewire_shared::spec::Flavor;
 
 use crate::password::Password;
@@ -51,11 +52,10 @@ impl fmt::Display for Host {
 
 impl Host {
     pub(crate) fn parse(text: &str) -> Option<Self> {
-        let (name, port) = text.rsplit_once(':')?;
-        let bare = name.strip_prefix('[').and_then(|name| name.strip_suffix(']'));
-        let name = bare.or_else(|| (!name.contains(':')).then_some(name))?;
-        let port = port.parse().ok().filter(|port| *port != 0)?;
-        (!name.is_empty()).then(|| Self { name: name.to_owned(), port })
+        let HostPort { host, port } = HostPort::parse(text)?;
+        let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
+        let name = bare.or_else(|| (!host.contains(':')).then_some(host))?;
+        (!name.is_empty() && port != 0).then(|| Self { name: name.to_owned(), port })
     }
 }
 

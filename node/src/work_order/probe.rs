@@ -9,7 +9,7 @@ use tidewire_kafka::topics::Topics;
 use tidewire_postgres::Source;
 use tidewire_proto::node::v1::{ProbeRoute, RouteProbed};
 use tidewire_shared::spec::PostgresSource;
-use tidewire_shared::{Fault, FaultKind, TaskSpec};
+use tidewire_shared::{Fault, FaultKind, HostPort, TaskSpec};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
@@ -59,8 +59,8 @@ async fn kafka(settings: Settings, unreachable: FaultKind) -> Result<Vec<String>
     let brokers = timeout(LOGIN_TIMEOUT, brokers).await.map_err(|_| no_response)??;
     let attempts = brokers.into_iter().map(|broker| async move {
         // Metadata has IPv6 addresses without brackets.
-        let (host, port) = broker.rsplit_once(':')?;
-        let connected = timeout(BROKER_TIMEOUT, TcpStream::connect((host, port.parse().ok()?)));
+        let HostPort { host, port } = HostPort::parse(&broker)?;
+        let connected = timeout(BROKER_TIMEOUT, TcpStream::connect((host, port)));
         (!matches!(connected.await, Ok(Ok(_)))).then_some(broker)
     });
     Ok(join_all(attempts).await.into_iter().flatten().collect())

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use tidewire_shared::channel::{Mail, MailSecurity};
 use tidewire_shared::schema::{HealthValues, Mailbox, Phases};
-use tidewire_shared::{AlertRule, Health, Phase};
+use tidewire_shared::{AlertRule, Health, HostPort, Phase};
 
 use super::Either;
 use crate::Problem;
@@ -49,8 +49,9 @@ pub(super) fn check(at: &Cursor<'_>, alerts: &[AlertRule], has_slot: bool) {
 }
 
 fn mail(at: &Cursor<'_>, Mail { server, security, user, .. }: &mut Mail) {
-    let (host, port) = server.rsplit_once(':').unwrap_or_default();
-    if host.is_empty() || host.contains('@') || !matches!(port.parse::<u16>(), Ok(1..)) {
+    let is_valid = HostPort::parse(server)
+        .is_some_and(|it| !it.host.is_empty() && !it.host.contains('@') && it.port != 0);
+    if !is_valid {
         at.key("server").error("is not HOST:PORT", "use the form smtp.example.com:587");
     }
     if *security == MailSecurity::None {

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::HostPort;
 use crate::channel::origin;
 use crate::schema::{Pem, Property, needs, only_with};
 use crate::secret::SecretRef;
@@ -201,10 +202,7 @@ impl OAuth {
     pub fn is_private(url: &str) -> bool {
         let Some(origin) = origin(url) else { return false };
         let Some(authority) = origin.strip_prefix("http://") else { return true };
-        let host = match authority.rsplit_once(':') {
-            Some((host, port)) if port.parse::<u16>().is_ok() => host,
-            _ => authority,
-        };
+        let host = HostPort::parse(authority).map_or(authority, |it| it.host);
         host == "localhost"
             || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok_and(|it| it.is_loopback())
     }
