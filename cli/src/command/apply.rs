@@ -65,7 +65,7 @@ pub(super) async fn delete(
     entries.reverse();
     if !args.yes && confirm::is_interactive() {
         let objects =
-            Vec::from_iter(entries.iter().map(|it| format!("{} {}", it.view.r#type, it.view.name)));
+            Vec::from_iter(entries.iter().map(|it| format!("{} {}", it.view.kind, it.view.name)));
         confirm::required(
             &objects.join(", "),
             "a deleted task loses its slot and its position",

@@ -1,14 +1,51 @@
 //! JSON and table output for the result of `tidewire apply`.
 
+use std::fmt;
+
 use serde::Serialize;
+use tidewire_document::Resource;
 
 use super::{Table, or_dash};
+
+/// The type of an object that documents declare or use.
+///
+/// `--prune` and the list of missing references follow the order of the variants.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Kind {
+    Channel,
+    Connection,
+    Secret,
+    Task,
+}
+
+impl Kind {
+    pub(crate) fn of(resource: &Resource) -> Self {
+        match resource {
+            Resource::Channel(_) => Self::Channel,
+            Resource::Connection(_) => Self::Connection,
+            Resource::Task(_) => Self::Task,
+        }
+    }
+}
+
+impl fmt::Display for Kind {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str(match self {
+            Self::Channel => "channel",
+            Self::Connection => "connection",
+            Self::Secret => "secret",
+            Self::Task => "task",
+        })
+    }
+}
 
 /// What happened to one document.
 #[derive(Debug, Serialize)]
 pub(crate) struct AppliedView {
     /// `connection`, `channel` or `task`.
-    pub(crate) r#type: &'static str,
+    #[serde(rename = "type")]
+    pub(crate) kind: Kind,
     pub(crate) name: String,
     /// `FILE:LINE` of the document. Empty for an object that `--prune` deletes.
     pub(crate) location: String,
@@ -23,16 +60,16 @@ pub(crate) struct AppliedView {
 
 impl AppliedView {
     /// Returns the view of an object to which nothing has happened yet.
-    pub(crate) fn skipped(r#type: &'static str, name: String) -> Self {
+    pub(crate) fn skipped(kind: Kind, name: String) -> Self {
         let outcome = "skipped".to_owned();
-        Self { r#type, name, location: String::new(), outcome, phase: None, diff: None }
+        Self { kind, name, location: String::new(), outcome, phase: None, diff: None }
     }
 }
 
 pub(crate) fn applied_table(views: &[AppliedView]) -> String {
     let diffs = views.iter().filter_map(|it| Some(format!("{}\n", it.diff.as_ref()?)));
     let table = Table::of(views)
-        .column("TYPE", |it| it.r#type)
+        .column("TYPE", |it| it.kind)
         .column("NAME", |it| &it.name)
         .column("OUTCOME", |it| &it.outcome)
         .column("PHASE", |it| or_dash(it.phase.as_ref()))

@@ -17,7 +17,7 @@ pub(super) async fn compare(client: &Client, entry: &mut Entry) -> Result<(), Fa
     };
     let new = redacted(entry.resource.clone());
     let view = &mut entry.view;
-    let object = format!("{} {}", view.r#type, view.name);
+    let object = format!("{} {}", view.kind, view.name);
     let text = |resource: &Resource| {
         explained(resource).yaml().map_err(|error| Failure::failed(&object, error))
     };

@@ -10,7 +10,7 @@ use tidewire_shared::Remedy;
 
 use crate::args::apply::WaiveArgs;
 use crate::input;
-use crate::output::apply::AppliedView;
+use crate::output::apply::{AppliedView, Kind};
 use crate::output::{Format, warn};
 
 /// A document and its row in the report.
@@ -39,13 +39,13 @@ pub(crate) fn load(paths: &[PathBuf], format: Format) -> Result<Vec<Entry>, Fail
         for document in documents.unwrap_or_default() {
             let location = format!("{}:{}", file.display(), document.line);
             document.warnings.iter().for_each(|it| warn(format, &format!("{location}: {it}")));
-            let noun = document.resource.noun();
+            let kind = Kind::of(&document.resource);
             let name = document.resource.name().to_owned();
-            if let Some(other) = defined.insert((noun, name.clone()), location.clone()) {
-                let reason = format!("{noun} {name} is also defined at {other}");
+            if let Some(other) = defined.insert((kind, name.clone()), location.clone()) {
+                let reason = format!("{kind} {name} is also defined at {other}");
                 problems.push(Failure::invalid(&location, reason).remedy("rename or remove one"));
             }
-            let view = AppliedView { location, ..AppliedView::skipped(noun, name) };
+            let view = AppliedView { location, ..AppliedView::skipped(kind, name) };
             entries.push(Entry { resource: document.resource, view, task: None });
         }
     }
@@ -65,7 +65,7 @@ pub(crate) fn check_waivers(entries: &[Entry], waive: &WaiveArgs) -> Result<(), 
 
 /// Checks that each referenced object is among the documents or, failing that, in the cluster.
 pub(crate) async fn check_references(client: &Client, entries: &[Entry]) -> Result<(), Failure> {
-    let defined: BTreeSet<_> = entries.iter().map(|it| (it.view.r#type, &*it.view.name)).collect();
+    let defined: BTreeSet<_> = entries.iter().map(|it| (it.view.kind, &*it.view.name)).collect();
     let external: BTreeSet<_> = entries
         .iter()
         .flat_map(|it| references(&it.resource).into_iter().map(|to| (&it.view.location, to)))
@@ -76,10 +76,10 @@ pub(crate) async fn check_references(client: &Client, entries: &[Entry]) -> Resu
     }
     let existing = existing_objects(client).await?;
     let missing =
-        external.into_iter().filter(|&(_, (noun, name))| !existing.contains(&(noun, name.into())));
-    let problems = missing.map(|(location, (noun, name))| {
-        Failure::not_found(location, format!("{noun} {name} does not exist")).remedy(match noun {
-            "secret" => Remedy::run("store it", format!("tidewire secret set {name}")),
+        external.into_iter().filter(|&(_, (kind, name))| !existing.contains(&(kind, name.into())));
+    let problems = missing.map(|(location, (kind, name))| {
+        Failure::not_found(location, format!("{kind} {name} does not exist")).remedy(match kind {
+            Kind::Secret => Remedy::run("store it", format!("tidewire secret set {name}")),
             _ => "correct the name, or add its document with -f".into(),
         })
     });
@@ -87,35 +87,33 @@ pub(crate) async fn check_references(client: &Client, entries: &[Entry]) -> Resu
 }
 
 /// Returns the type and name of each object that `resource` uses.
-pub(super) fn references(resource: &Resource) -> Vec<(&'static str, &str)> {
+pub(super) fn references(resource: &Resource) -> Vec<(Kind, &str)> {
     let mut found = Vec::new();
     let secrets: Vec<_> = match resource {
         Resource::Connection(connection) => connection.stored_secrets().collect(),
         Resource::Channel(channel) => channel.stored_secrets().collect(),
         Resource::Task(task) => {
             let connections = task.source_connection().into_iter().chain(&task.target().connection);
-            found.extend(connections.map(|name| ("connection", name.as_str())));
+            found.extend(connections.map(|name| (Kind::Connection, name.as_str())));
             let channels = task.alerts().iter().flat_map(|rule| &rule.to);
-            found.extend(channels.map(|name| ("channel", name.as_str())));
+            found.extend(channels.map(|name| (Kind::Channel, name.as_str())));
             task.stored_secrets().collect()
         }
     };
-    found.extend(secrets.into_iter().map(|name| ("secret", name.as_str())));
+    found.extend(secrets.into_iter().map(|name| (Kind::Secret, name.as_str())));
     found
 }
 
 /// Returns the type and name of each secret, connection and channel of the cluster.
-pub(super) async fn existing_objects(
-    client: &Client,
-) -> Result<BTreeSet<(&'static str, String)>, Failure> {
+pub(super) async fn existing_objects(client: &Client) -> Result<BTreeSet<(Kind, String)>, Failure> {
     let listed = client.call("connections", pb::ListConnectionsRequest {}, Admin::list_connections);
     let connections = listed.await?.connections.into_iter().filter_map(|it| it.connection);
     let listed = client.call("channels", pb::ListAlertsRequest {}, Admin::list_alerts);
     let channels = listed.await?.channels.into_iter().filter_map(|it| it.channel);
     let listed = client.call("secrets", pb::ListSecretsRequest {}, Admin::list_secrets);
-    let secrets = listed.await?.secrets.into_iter().map(|it| ("secret", it.name));
+    let secrets = listed.await?.secrets.into_iter().map(|it| (Kind::Secret, it.name));
     Ok(secrets
-        .chain(connections.map(|it| ("connection", it.name)))
-        .chain(channels.map(|it| ("channel", it.name)))
+        .chain(connections.map(|it| (Kind::Connection, it.name)))
+        .chain(channels.map(|it| (Kind::Channel, it.name)))
         .collect())
 }

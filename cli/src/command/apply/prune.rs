@@ -9,7 +9,7 @@ use tidewire_proto::admin::v1 as pb;
 use super::documents::{Entry, existing_objects, references};
 use crate::command::confirm;
 use crate::command::task::{self, WORK_TIMEOUT};
-use crate::output::apply::AppliedView;
+use crate::output::apply::{AppliedView, Kind};
 use crate::output::{Format, warn};
 
 /// Returns the tasks, channels and connections that `entries` neither declare nor use, each before
@@ -25,14 +25,15 @@ pub(super) async fn undeclared(
             .remedy("pass the directory with all documents of the cluster to -f"));
     }
     paths.iter().filter(|path| path.is_dir()).try_for_each(|it| check_subdirectories(it, paths))?;
-    let declared = entries.iter().map(|it| (it.view.r#type, it.view.name.as_str()));
+    let declared = entries.iter().map(|it| (it.view.kind, it.view.name.as_str()));
     let used = entries.iter().flat_map(|it| references(&it.resource));
     let kept = BTreeSet::from_iter(declared.chain(used));
     let tasks = task::all(client).await?.tasks;
-    let others = existing_objects(client).await?.into_iter().filter(|(noun, _)| *noun != "secret");
-    let existing = tasks.into_iter().map(|task| ("task", task.name)).chain(others);
-    let undeclared = existing.filter(|(noun, name)| !kept.contains(&(*noun, name.as_str())));
-    Ok(undeclared.map(|(noun, name)| AppliedView::skipped(noun, name)).collect())
+    let others =
+        existing_objects(client).await?.into_iter().filter(|(kind, _)| *kind != Kind::Secret);
+    let existing = tasks.into_iter().map(|task| (Kind::Task, task.name)).chain(others);
+    let undeclared = existing.filter(|(kind, name)| !kept.contains(&(*kind, name.as_str())));
+    Ok(undeclared.map(|(kind, name)| AppliedView::skipped(kind, name)).collect())
 }
 
 /// Subdirectories are not read, so whatever they declare would be deleted.
@@ -55,7 +56,7 @@ pub(super) fn confirm(undeclared: &[AppliedView]) -> Result<(), Failure> {
     if undeclared.is_empty() {
         return Ok(());
     }
-    let objects = Vec::from_iter(undeclared.iter().map(|it| format!("{} {}", it.r#type, it.name)));
+    let objects = Vec::from_iter(undeclared.iter().map(|it| format!("{} {}", it.kind, it.name)));
     let effects = "not declared; a deleted task loses its slot and its position";
     confirm::required(&objects.join(", "), effects, "Delete")
 }
@@ -81,23 +82,24 @@ pub(super) async fn delete(
 }
 
 async fn delete_one(client: &Client, view: &AppliedView, format: Format) -> Result<(), Failure> {
-    let object = format!("{} {}", view.r#type, view.name);
+    let object = format!("{} {}", view.kind, view.name);
     let request_id = request_id();
     let name = view.name.clone();
-    match view.r#type {
-        "task" => {
+    match view.kind {
+        Kind::Task => {
             let request = pb::TaskRequest { request_id, name, waive: None };
             let left = client.call(&object, request, Admin::delete_task).await?.left;
             left.iter().for_each(|it| warn(format, &format!("{object} left behind {it}")));
             Ok(())
         }
-        "channel" => {
+        Kind::Channel => {
             let request = pb::ChannelRequest { request_id, name };
             client.call(&object, request, Admin::delete_channel).await.map(drop)
         }
-        _ => {
+        Kind::Connection => {
             let request = pb::ConnectionRequest { request_id, name };
             client.call(&object, request, Admin::delete_connection).await.map(drop)
         }
+        Kind::Secret => unreachable!("`undeclared` returns no secrets"),
     }
 }

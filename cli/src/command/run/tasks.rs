@@ -12,6 +12,7 @@ use crate::command::apply::{self, Entry};
 use crate::command::cluster::status;
 use crate::command::task;
 use crate::command::task::change::{self, is_unstarted};
+use crate::output::apply::Kind;
 use crate::output::{self, Format};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -71,7 +72,7 @@ async fn apply_one(
 ) -> Result<(), Failure> {
     apply::check_references(client, std::slice::from_ref(entry)).await?;
     apply::apply(client, entry, waive, format).await?;
-    tracing::info!("{} {} {}", entry.view.r#type, entry.view.name, entry.view.outcome);
+    tracing::info!("{} {} {}", entry.view.kind, entry.view.name, entry.view.outcome);
     // Resuming a failed task can accept a gap, and a paused one was paused on purpose.
     if let Resource::Task(spec) = &entry.resource
         && entry.task.as_ref().is_some_and(is_unstarted)
@@ -85,7 +86,7 @@ async fn apply_one(
 /// Points out a task whose state the documents do not explain.
 fn warn_about(task: &pb::Task, entries: &[Entry]) {
     let name = &task.name;
-    if !entries.iter().any(|it| it.view.r#type == "task" && it.view.name == *name) {
+    if !entries.iter().any(|it| it.view.kind == Kind::Task && it.view.name == *name) {
         tracing::warn!(
             "task {name} is {}, although no document declares it; `tidewire task delete {name}` deletes it",
             task.phase
