@@ -264,11 +264,21 @@ impl Wire {
 }
 
 /// Applies the command timeout to a response.
-pub(crate) async fn with_timeout<T>(
+pub(crate) fn with_timeout<T>(
     host: &str,
     response: impl Future<Output = Result<T, Fault>>,
+) -> impl Future<Output = Result<T, Fault>> {
+    within(COMMAND_TIMEOUT, host, "a command timed out after", response)
+}
+
+/// Fails with a connection error if `step` exceeds `limit`. Its message is `problem` and the limit.
+pub(crate) async fn within<T>(
+    limit: Duration,
+    host: &str,
+    problem: &str,
+    step: impl Future<Output = Result<T, Fault>>,
 ) -> Result<T, Fault> {
-    let timed_out =
-        || connection_error(host, format!("a command timed out after {COMMAND_TIMEOUT:?}"));
-    timeout(COMMAND_TIMEOUT, response).await.unwrap_or_else(|_| Err(timed_out()))
+    timeout(limit, step)
+        .await
+        .map_err(|_| connection_error(host, format!("{problem} {limit:?}")))?
 }

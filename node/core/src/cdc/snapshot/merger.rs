@@ -125,7 +125,21 @@ struct Attempt {
     emission: Option<(usize, Patches)>,
 }
 
+/// The oldest chunk of an attempt, with the changes that apply to its rows.
+struct Emission<'a> {
+    table: u32,
+    chunk: &'a Chunk,
+    tail: &'a Tail,
+    patches: &'a mut Patches,
+}
+
 impl Attempt {
+    /// Returns `None` until [`Merger::start_emission`] has indexed the tail.
+    fn emission(&mut self) -> Option<Emission<'_>> {
+        let (_, patches) = self.emission.as_mut()?;
+        Some(Emission { table: self.table, chunk: self.chunks.front()?, tail: &self.tail, patches })
+    }
+
     fn advance_horizon(&mut self, visibility: Visibility) {
         self.tail.prune(&visibility);
         self.horizon = Some(visibility);

@@ -13,15 +13,15 @@ use postgres_protocol::message::backend::{DataRowBody, Message};
 use postgres_protocol::message::frontend;
 use tidewire_node_core::cdc::catch_up::{Range, RangeOutcome};
 use tidewire_shared::{Fault, FaultKind, Lsn};
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 use super::queue::Sender;
-use crate::fault::{ServerError, connection_error, protocol_error};
+use crate::fault::{ServerError, protocol_error};
 use crate::replication::client::Subscription;
 use crate::replication::feedback::Progress;
 use crate::replication::frames::{put_keepalive, put_message};
 use crate::transport::check_isolation;
-use crate::wire::{Received, Wire};
+use crate::wire::{Received, Wire, within};
 use crate::{Source, quote, slot};
 
 /// The client waits this much longer than the server, so that the server's error comes first.
@@ -277,10 +277,11 @@ struct Deadline {
 }
 
 impl Deadline {
-    async fn limit<T>(&self, step: impl Future<Output = Result<T, Fault>>) -> Result<T, Fault> {
-        let Self { host, limit } = self;
-        let timed_out = |_| connection_error(host, format!("a range took more than {limit:?}"));
-        timeout(*limit, step).await.map_err(timed_out)?
+    fn limit<T>(
+        &self,
+        step: impl Future<Output = Result<T, Fault>>,
+    ) -> impl Future<Output = Result<T, Fault>> {
+        within(self.limit, &self.host, "a range took more than", step)
     }
 }
 

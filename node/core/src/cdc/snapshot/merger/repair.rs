@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use tidewire_shared::{DriftCause, Repair, RepairFailure};
 
-use super::{Attempt, Merger};
+use super::{Attempt, Emission, Merger};
 use crate::cdc::change::Address;
 use crate::cdc::snapshot::{ChunkKind, RepairKey};
 
@@ -80,17 +80,12 @@ impl Merger {
         mut write: impl FnMut(&[u8], Option<&Address>) -> Result<bool, E>,
     ) -> Result<(), E> {
         self.start_emission();
-        let Some(Attempt { table, tail, chunks, emission: Some((_, patches)), .. }) =
-            &mut self.attempt
-        else {
-            return Ok(());
-        };
-        let Some((chunk, ChunkKind::Repair(keys))) = chunks.front().map(|it| (it, &it.kind)) else {
-            return Ok(());
-        };
+        let emission = self.attempt.as_mut().and_then(Attempt::emission);
+        let Some(Emission { table, chunk, tail, patches }) = emission else { return Ok(()) };
+        let ChunkKind::Repair(keys) = &chunk.kind else { return Ok(()) };
+
         let rows = chunk.rows.by_key(patches.key());
         let changed = tail.keys(patches.key());
-        let table = *table;
         let mut written = 0;
         let mut deleted = 0;
         for RepairKey { key, deletes } in keys {

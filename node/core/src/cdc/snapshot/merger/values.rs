@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use tidewire_shared::{Drift, DriftCause, PartialRows, Scan};
 
-use super::{Attempt, Merger};
+use super::{Attempt, Emission, Merger};
 use crate::cdc::change::Operation;
 use crate::cdc::snapshot::tuple::RowImages;
 use crate::cdc::snapshot::{ChunkKind, StreamedChange};
@@ -102,17 +102,13 @@ impl Merger {
         mut write: impl FnMut(&[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
         self.start_emission();
-        let Some(Attempt { table, tail, chunks, emission: Some((_, patches)), .. }) =
-            &mut self.attempt
-        else {
-            return Ok(());
-        };
-        let Some((chunk, ChunkKind::Lookup(keys))) = chunks.front().map(|it| (it, &it.kind)) else {
-            return Ok(());
-        };
+        let emission = self.attempt.as_mut().and_then(Attempt::emission);
+        let Some(Emission { table, chunk, tail, patches }) = emission else { return Ok(()) };
+        let ChunkKind::Lookup(keys) = &chunk.kind else { return Ok(()) };
+
         let rows = chunk.rows.by_key(patches.key());
         let all = &mut Arc::make_mut(&mut self.tables).partial_rows;
-        if let Some(listed) = all.get_mut(table).filter(|it| it.columns == chunk.range.key) {
+        if let Some(listed) = all.get_mut(&table).filter(|it| it.columns == chunk.range.key) {
             let changed = tail.keys(patches.key());
             for key in keys {
                 if !listed.keys.contains(key) || patches.reread.contains(key) {
