@@ -6,6 +6,8 @@
 
 use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 
+use tidewire_shared::Lsn;
+
 /// How long a rehearsal may take to start on all partitions.
 const START_SPREAD_MS: i64 = 10_000;
 /// How far it may be behind production.
@@ -86,8 +88,14 @@ pub struct Outcome {
     pub overdue_topics: BTreeSet<usize>,
 }
 
-/// Samples that are ordered among each other: those of one partition, or all that have an LSN.
-type Sequence = Option<(usize, u32)>;
+/// Samples that are ordered among each other.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+enum Sequence {
+    /// All that have an LSN, in the order of their commits.
+    Wal,
+    /// The others of one partition, in the order of their offsets.
+    Partition { topic: usize, partition: u32 },
+}
 
 /// What two samples must have in common to form a pair.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -100,46 +108,93 @@ enum Criterion {
     Lsn,
 }
 
-/// The LSN or else the topic, the key, and the value.
-type Signature = (Result<u64, usize>, Option<u64>, Option<u64>);
+impl Criterion {
+    const STRICTEST_FIRST: [Self; 5] =
+        [Self::Unique, Self::Content, Self::Value, Self::Key, Self::Lsn];
+}
+
+/// Where a sample's counterpart must be: at the same LSN, or without one, in the same topic.
+#[derive(PartialEq, Eq, Hash)]
+enum Scope {
+    Lsn(Lsn),
+    Topic(usize),
+}
+
+/// The parts of a sample that a [`Criterion`] compares. A hash that it ignores is `None`.
+#[derive(PartialEq, Eq, Hash)]
+struct Signature {
+    scope: Scope,
+    key_hash: Option<u64>,
+    value_hash: Option<u64>,
+    is_tombstone: bool,
+}
+
+/// The indexes of two samples of the same change.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Pair {
+    production: usize,
+    rehearsal: usize,
+}
 
 impl Sample {
+    /// Returns `None` if the sample lacks what `criterion` compares.
     fn signature(&self, criterion: Criterion) -> Option<Signature> {
-        let change = self.lsn.ok_or(self.topic);
-        let has_value = self.value.map(|_| 0);
-        match criterion {
-            Criterion::Unique | Criterion::Content => Some((change, Some(self.key), self.value)),
-            Criterion::Value => Some((change, None, Some(self.value?))),
-            Criterion::Key => Some((change, Some(self.key), has_value)),
-            Criterion::Lsn => Some((Ok(self.lsn?), None, has_value)),
+        let scope = match self.lsn {
+            Some(lsn) => Scope::Lsn(Lsn(lsn)),
+            None if criterion == Criterion::Lsn => return None,
+            None => Scope::Topic(self.topic),
+        };
+        let key_hash = match criterion {
+            Criterion::Unique | Criterion::Content | Criterion::Key => Some(self.key),
+            Criterion::Value | Criterion::Lsn => None,
+        };
+        let value_hash = match criterion {
+            Criterion::Unique | Criterion::Content => self.value,
+            Criterion::Value => Some(self.value?),
+            Criterion::Key | Criterion::Lsn => None,
+        };
+        Some(Signature { scope, key_hash, value_hash, is_tombstone: self.value.is_none() })
+    }
+
+    fn sequence(&self) -> Sequence {
+        match self.lsn {
+            Some(_) => Sequence::Wal,
+            None => Sequence::Partition { topic: self.topic, partition: self.partition },
         }
     }
 
-    fn place(&self) -> Option<(Sequence, u64)> {
-        match self.lsn {
-            Some(_) => Some((None, self.previous_commit?)),
-            None => Some((Some((self.topic, self.partition)), self.offset.unsigned_abs())),
+    /// The sample's position in its [`Sequence`], if that is known.
+    fn position(&self) -> Option<u64> {
+        match self.sequence() {
+            Sequence::Wal => self.previous_commit,
+            Sequence::Partition { .. } => Some(self.offset.unsigned_abs()),
         }
     }
 }
 
+/// The positions of the first and the last settled pair in a sequence.
+struct Extent {
+    first: u64,
+    last: u64,
+}
+
+/// The samples of production or of the rehearsal.
 struct Side<'a> {
     samples: &'a [Sample],
     is_paired: Vec<bool>,
-    /// The first and last place of a settled pair in each sequence.
-    extent: HashMap<Sequence, (u64, u64)>,
+    extents: HashMap<Sequence, Extent>,
 }
 
 impl<'a> Side<'a> {
     fn new(samples: &'a [Sample]) -> Self {
-        Self { samples, is_paired: vec![false; samples.len()], extent: HashMap::new() }
+        Self { samples, is_paired: vec![false; samples.len()], extents: HashMap::new() }
     }
 
+    /// Whether `sample` is settled and lies between two pairs, so that it must have a counterpart.
     fn is_inside(&self, sample: &Sample) -> bool {
-        let is_inside = |(sequence, at)| {
-            self.extent.get(&sequence).is_some_and(|(first, last)| *first < at && at < *last)
-        };
-        sample.is_settled && sample.place().is_some_and(is_inside)
+        let Some(position) = sample.position() else { return false };
+        let Some(extent) = self.extents.get(&sample.sequence()) else { return false };
+        sample.is_settled && extent.first < position && position < extent.last
     }
 
     fn unpaired(&self) -> impl Iterator<Item = (usize, &'a Sample)> {
@@ -149,11 +204,12 @@ impl<'a> Side<'a> {
     /// Returns the unpaired samples by signature, those inside the extent first.
     fn candidates(&self, criterion: Criterion) -> HashMap<Signature, VecDeque<usize>> {
         let (inside, outside): (Vec<_>, Vec<_>) =
-            self.unpaired().partition(|it| self.is_inside(it.1));
+            self.unpaired().partition(|(_, sample)| self.is_inside(sample));
         let outside = outside.into_iter().filter(|(_, sample)| match criterion {
             Criterion::Unique | Criterion::Content => true,
             _ => sample.is_settled && sample.lsn.is_some(),
         });
+
         let mut candidates = HashMap::<_, VecDeque<_>>::new();
         for (index, sample) in inside.into_iter().chain(outside) {
             if let Some(signature) = sample.signature(criterion) {
@@ -165,15 +221,17 @@ impl<'a> Side<'a> {
 
     fn pair(&mut self, index: usize, criterion: Criterion, is_settled: bool) {
         self.is_paired[index] = true;
+
         let sample = &self.samples[index];
         let is_certain = sample.lsn.is_some() || criterion == Criterion::Unique;
         if is_certain
             && is_settled
-            && let Some((sequence, at)) = sample.place()
+            && let Some(position) = sample.position()
         {
-            let (first, last) = self.extent.entry(sequence).or_insert((at, at));
-            *first = at.min(*first);
-            *last = at.max(*last);
+            let only_this = Extent { first: position, last: position };
+            let extent = self.extents.entry(sample.sequence()).or_insert(only_this);
+            extent.first = extent.first.min(position);
+            extent.last = extent.last.max(position);
         }
     }
 }
@@ -181,65 +239,95 @@ impl<'a> Side<'a> {
 /// Compares the samples of production with those of the rehearsal, as they were at `now_ms`.
 #[must_use]
 pub fn compare(production: &[Sample], rehearsal: &[Sample], now_ms: i64) -> Outcome {
-    let mut sides = [production, rehearsal].map(Side::new);
+    let mut theirs = Side::new(production);
+    let mut ours = Side::new(rehearsal);
     let mut pairs = Vec::new();
-    for criterion in
-        [Criterion::Unique, Criterion::Content, Criterion::Value, Criterion::Key, Criterion::Lsn]
-    {
-        let [mut theirs, ours] = sides.each_ref().map(|side| side.candidates(criterion));
-        for (signature, ours) in ours {
-            let theirs = theirs.remove(&signature).unwrap_or_default();
-            if criterion == Criterion::Unique && (theirs.len(), ours.len()) != (1, 1) {
-                continue;
-            }
-            for (theirs, ours) in theirs.into_iter().zip(ours) {
-                let is_settled = production[theirs].is_settled && rehearsal[ours].is_settled;
-                sides[0].pair(theirs, criterion, is_settled);
-                sides[1].pair(ours, criterion, is_settled);
-                pairs.push((theirs, ours));
-            }
-        }
+    for criterion in Criterion::STRICTEST_FIRST {
+        pairs.extend(pair_by(criterion, &mut theirs, &mut ours));
     }
     pairs.sort_unstable();
+
     let mut outcome = Outcome::default();
-    for (theirs, ours) in &pairs {
-        let kinds = differences(&production[*theirs], &rehearsal[*ours]);
-        outcome.common += 1;
-        outcome.equal += u64::from(kinds.is_empty());
-        outcome.topics.insert(rehearsal[*ours].topic);
-        let samples = [Some(*theirs), Some(*ours)];
-        outcome.differences.extend(kinds.into_iter().map(|kind| Difference { kind, samples }));
+    for pair in &pairs {
+        outcome.add_pair(pair, &production[pair.production], &rehearsal[pair.rehearsal]);
     }
-    // Debezium repeats records after a restart.
-    let repeated =
-        pairs.iter().map(|(theirs, _)| &production[*theirs]).filter(|it| it.lsn.is_some());
-    let repeated: HashSet<_> = repeated.map(|it| it.signature(Criterion::Content)).collect();
-    let first_ms = pairs.iter().map(|(theirs, _)| production[*theirs].timestamp).min();
-    let overdue = first_ms.map_or(0..0, |first| first + START_SPREAD_MS..now_ms - LAG_MAX_MS);
-    for (index, sample) in sides[0].unpaired() {
-        let is_lacking = !repeated.contains(&sample.signature(Criterion::Content));
-        let is_missing = is_lacking && sides[0].is_inside(sample);
-        if is_lacking && !is_missing && overdue.contains(&sample.timestamp) {
-            outcome.overdue_topics.insert(sample.topic);
-        }
-        outcome.add_unpaired(is_missing, DifferenceKind::Missing, [Some(index), None]);
-    }
-    for (index, sample) in sides[1].unpaired() {
-        outcome.add_unpaired(
-            sides[1].is_inside(sample),
-            DifferenceKind::Extra,
-            [None, Some(index)],
-        );
-    }
+    outcome.add_missing(&theirs, &pairs, now_ms);
+    outcome.add_extra(&ours);
     outcome
 }
 
+/// Pairs the samples that are still unpaired and agree in `criterion`.
+fn pair_by(criterion: Criterion, theirs: &mut Side<'_>, ours: &mut Side<'_>) -> Vec<Pair> {
+    let mut pairs = Vec::new();
+    let mut their_candidates = theirs.candidates(criterion);
+    for (signature, our_indexes) in ours.candidates(criterion) {
+        let their_indexes = their_candidates.remove(&signature).unwrap_or_default();
+        let is_unique = their_indexes.len() == 1 && our_indexes.len() == 1;
+        if criterion == Criterion::Unique && !is_unique {
+            continue;
+        }
+
+        for (production, rehearsal) in their_indexes.into_iter().zip(our_indexes) {
+            let is_settled =
+                theirs.samples[production].is_settled && ours.samples[rehearsal].is_settled;
+            theirs.pair(production, criterion, is_settled);
+            ours.pair(rehearsal, criterion, is_settled);
+            pairs.push(Pair { production, rehearsal });
+        }
+    }
+    pairs
+}
+
 impl Outcome {
-    fn add_unpaired(&mut self, differs: bool, kind: DifferenceKind, samples: [Option<usize>; 2]) {
-        if differs {
-            self.differences.push(Difference { kind, samples });
-        } else {
-            self.uncompared += 1;
+    fn add_pair(&mut self, pair: &Pair, theirs: &Sample, ours: &Sample) {
+        self.common += 1;
+        self.topics.insert(ours.topic);
+
+        let kinds = differences(theirs, ours);
+        if kinds.is_empty() {
+            self.equal += 1;
+        }
+        let samples = [Some(pair.production), Some(pair.rehearsal)];
+        self.differences.extend(kinds.into_iter().map(|kind| Difference { kind, samples }));
+    }
+
+    /// Accounts for the samples that only production has.
+    fn add_missing(&mut self, production: &Side<'_>, pairs: &[Pair], now_ms: i64) {
+        let paired = || pairs.iter().map(|pair| &production.samples[pair.production]);
+        let paired_changes: HashSet<_> = paired()
+            .filter(|sample| sample.lsn.is_some())
+            .map(|sample| sample.signature(Criterion::Content))
+            .collect();
+        let overdue = match paired().map(|sample| sample.timestamp).min() {
+            Some(first_ms) => first_ms + START_SPREAD_MS..now_ms - LAG_MAX_MS,
+            None => 0..0,
+        };
+
+        for (index, sample) in production.unpaired() {
+            if paired_changes.contains(&sample.signature(Criterion::Content)) {
+                // Debezium repeats records after a restart.
+                self.uncompared += 1;
+            } else if production.is_inside(sample) {
+                let samples = [Some(index), None];
+                self.differences.push(Difference { kind: DifferenceKind::Missing, samples });
+            } else {
+                self.uncompared += 1;
+                if overdue.contains(&sample.timestamp) {
+                    self.overdue_topics.insert(sample.topic);
+                }
+            }
+        }
+    }
+
+    /// Accounts for the samples that only the rehearsal has.
+    fn add_extra(&mut self, rehearsal: &Side<'_>) {
+        for (index, sample) in rehearsal.unpaired() {
+            if rehearsal.is_inside(sample) {
+                let samples = [None, Some(index)];
+                self.differences.push(Difference { kind: DifferenceKind::Extra, samples });
+            } else {
+                self.uncompared += 1;
+            }
         }
     }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use tidewire_node_core::copy::cutover::{Finding, acl_findings, setting_differences};
+use tidewire_node_core::copy::facts::TopicSettings;
 use tidewire_node_core::copy::precheck::setting_warnings;
 use tidewire_node_core::copy::{CopiedTopic, Layout, compacts};
 use tidewire_proto::cutover::v1::Group;
@@ -35,21 +36,20 @@ impl<'a> ClientChecks<'a> {
         let source = Arc::clone(&task.source.topics);
         let target = Arc::clone(&task.target.topics);
         let topics = CopiedTopics { source, target, topics: topics.cloned().collect() };
+
         let mut warnings = Vec::new();
         let mut uncompacted = BTreeSet::new();
         for TopicPair { copied, target_partitions, source, target } in topics.settings()? {
             if let (Ok(source), Ok(target)) = (&source, &target) {
                 warnings.extend(setting_differences(&task.spec, &copied.target, source, target));
-                if [source, target]
-                    .iter()
-                    .all(|it| it.get("cleanup.policy").is_some_and(|it| !compacts(&it.value)))
-                {
+                if is_uncompacted(source) && is_uncompacted(target) {
                     uncompacted.insert(copied.source.name.clone());
                 }
             }
             let problems = setting_warnings(&task.spec, copied, target_partitions, source, target);
             warnings.extend(problems.into_iter().map(|it| it.fault.to_string()));
         }
+
         Ok(Self { task, topics: topics.topics, warnings, uncompacted })
     }
 
@@ -58,6 +58,7 @@ impl<'a> ClientChecks<'a> {
         if !spec.sync_acls || self.topics.is_empty() {
             return Ok(Vec::new());
         }
+
         let acls = [
             source.topics.client_acls(REQUEST_TIMEOUT)?,
             target.topics.client_acls(REQUEST_TIMEOUT)?,
@@ -65,4 +66,9 @@ impl<'a> ClientChecks<'a> {
         let groups: Vec<_> = groups.iter().map(|it| it.name.as_str()).collect();
         Ok(acl_findings(spec, &self.topics, &groups, &acls))
     }
+}
+
+/// Whether the topic's cleanup policy is known, and does not compact it.
+fn is_uncompacted(settings: &TopicSettings) -> bool {
+    settings.get("cleanup.policy").is_some_and(|policy| !compacts(&policy.value))
 }

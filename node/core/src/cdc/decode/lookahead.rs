@@ -122,7 +122,9 @@ impl Lookahead {
         let mut at = 0;
         while let Next::Frame(frame, length) = frames::next(&bytes[at..]) {
             if let Some(mut change) = self.observe(frame) {
-                self.queue.extend((queued < at).then(|| Segment::Frames(bytes.slice(queued..at))));
+                if queued < at {
+                    self.queue.push_back(Segment::Frames(bytes.slice(queued..at)));
+                }
                 change.frame = bytes.slice(at..at + length);
                 self.queue.push_back(Segment::Partial(change));
                 self.bytes += PARTIAL_CHANGE_BYTES;
@@ -130,7 +132,10 @@ impl Lookahead {
             }
             at += length;
         }
-        self.queue.extend((queued < bytes.len()).then(|| Segment::Frames(bytes.slice(queued..))));
+
+        if queued < bytes.len() {
+            self.queue.push_back(Segment::Frames(bytes.slice(queued..)));
+        }
         self.bytes += bytes.len();
     }
 
@@ -139,21 +144,25 @@ impl Lookahead {
         let payload = match frame {
             Frame::XLogData { payload, .. } => payload,
             Frame::Keepalive { wal_end, .. } => {
-                self.lsn = if self.open.is_none() { self.lsn.max(wal_end) } else { self.lsn };
+                if self.open.is_none() {
+                    self.lsn = self.lsn.max(wal_end);
+                }
                 return None;
             }
         };
+
         let converted = self.charset.as_ref().and_then(|it| it.convert_names(payload));
-        let (operation, table, rows) =
-            match pgoutput::parse(converted.as_deref().unwrap_or(payload)).ok()? {
-                Message::Insert { relation, rows } => (Operation::Insert, relation, rows),
-                Message::Update { relation, rows } => (Operation::Update, relation, rows),
-                Message::Delete { relation, rows } => (Operation::Delete, relation, rows),
-                other => {
-                    self.observe_other(&other);
-                    return None;
-                }
-            };
+        let message = pgoutput::parse(converted.as_deref().unwrap_or(payload)).ok()?;
+        let (operation, table, rows) = match message {
+            Message::Insert { relation, rows } => (Operation::Insert, relation, rows),
+            Message::Update { relation, rows } => (Operation::Update, relation, rows),
+            Message::Delete { relation, rows } => (Operation::Delete, relation, rows),
+            other => {
+                self.observe_other(&other);
+                return None;
+            }
+        };
+
         self.serial += 1;
         self.tables.get_mut(&table)?.observe(operation, rows, self.open?, self.serial)
     }
@@ -168,7 +177,9 @@ impl Lookahead {
             Message::Relation(relation) => self.describe(relation),
             Message::Truncate(truncate) => {
                 for oid in truncate.relations() {
-                    self.tables.get_mut(&oid).into_iter().for_each(Table::forget_rows);
+                    if let Some(table) = self.tables.get_mut(&oid) {
+                        table.forget_rows();
+                    }
                 }
             }
             _ => {}
@@ -181,10 +192,14 @@ impl Lookahead {
             Ok(TableMatch::Included(rule)) => Layout::new(message, rule),
             _ => None,
         };
-        match layout {
-            Some(layout) if self.tables.get(&message.oid).is_some_and(|it| it.has(&layout)) => {}
-            Some(layout) => drop(self.tables.insert(message.oid, Table::new(layout))),
-            None => drop(self.tables.remove(&message.oid)),
+        let Some(layout) = layout else {
+            self.tables.remove(&message.oid);
+            return;
+        };
+
+        let is_unchanged = self.tables.get(&message.oid).is_some_and(|it| it.has(&layout));
+        if !is_unchanged {
+            self.tables.insert(message.oid, Table::new(layout));
         }
     }
 
@@ -213,27 +228,34 @@ impl Lookahead {
 
     fn pop_settled(&mut self) -> Option<Segment> {
         if let Segment::Partial(change) = self.queue.front()?
-            && change.outcome.is_pending()
+            && self.waits_for_value(change)
         {
-            // Nothing can be proved about a transaction whose end is out of reach.
-            let is_too_large = self.is_full() && self.open == Some(change.xid);
-            let table = self.tables.get(&change.layout.table);
-            if !is_too_large && table.is_some_and(|table| table.last_writer(change).is_some()) {
-                return None;
+            return None;
+        }
+
+        let segment = self.queue.pop_front()?;
+        match &segment {
+            Segment::Frames(frames) => self.bytes -= frames.len(),
+            Segment::Partial(change) => {
+                if let Some(table) = self.tables.get_mut(&change.layout.table) {
+                    table.release(change);
+                }
+                self.bytes -= change.frame.len() + PARTIAL_CHANGE_BYTES;
             }
         }
-        let segment = self.queue.pop_front()?;
-        self.bytes -= match &segment {
-            Segment::Frames(frames) => frames.len(),
-            Segment::Partial(change) => {
-                self.tables
-                    .get_mut(&change.layout.table)
-                    .into_iter()
-                    .for_each(|it| it.release(change));
-                change.frame.len() + PARTIAL_CHANGE_BYTES
-            }
-        };
         Some(segment)
+    }
+
+    /// Whether a lookup can still supply what `change` lacks.
+    fn waits_for_value(&self, change: &PartialChange) -> bool {
+        // Nothing can be proved about a transaction whose end is out of reach.
+        let is_too_large = self.is_full() && self.open == Some(change.xid);
+        if is_too_large || !change.outcome.is_pending() {
+            return false;
+        }
+
+        let table = self.tables.get(&change.layout.table);
+        table.is_some_and(|table| table.last_writer(change).is_some())
     }
 
     /// Returns the rows to look up next, about `bytes` of them, or `None` if more of the stream is needed.
@@ -241,7 +263,8 @@ impl Lookahead {
     pub fn request(&self, bytes: usize) -> Option<ValueRequest> {
         let Segment::Partial(oldest) = self.queue.front()? else { return None };
         let layout = &oldest.layout;
-        let table = self.tables.get(&oldest.layout.table)?;
+        let table = self.tables.get(&layout.table)?;
+
         let mut keys = BTreeSet::new();
         let mut columns = BTreeSet::new();
         let mut last_serial = None;
@@ -260,6 +283,7 @@ impl Lookahead {
                 break;
             }
         }
+
         Some(ValueRequest {
             table: layout.table,
             keys: keys.into_iter().cloned().collect(),
@@ -272,41 +296,45 @@ impl Lookahead {
     /// Settles the changes of `request` as far as its `response` and the stream so far allow. No DDL may
     /// have changed the table's values since those changes.
     pub fn supply(&mut self, request: &ValueRequest, response: &Arc<Chunk>) -> Option<Shortfall> {
-        let layout = &request.layout;
-        let (ChunkKind::Lookup(answered), Some(table), true) = (
-            &response.kind,
-            self.tables.get_mut(&request.table),
-            layout_hash(&response.shape.message()) == layout.hash,
-        ) else {
+        let has_same_layout = layout_hash(&response.shape.message()) == request.layout.hash;
+        if !has_same_layout {
+            self.give_up(request);
+            return None;
+        }
+        let table = self.tables.get_mut(&request.table);
+        let (Some(table), ChunkKind::Lookup(answered)) = (table, &response.kind) else {
             self.give_up(request);
             return None;
         };
         table.row_bytes = response.rows.size().div_ceil(response.len().max(1)).max(1);
-        let mut rows: HashMap<_, _> = answered.iter().map(|key| (key.clone(), None)).collect();
-        let found = (0..response.len())
-            .filter_map(|row| Some((response.rows.cursor(row, &layout.key)?, Some(row))));
-        rows.extend(found);
+
+        let rows = rows_by_key(response, answered, &request.layout);
         let has_all_changes = self.lsn >= response.fence;
-        let open = self.open;
         let mut shortfall = None;
         for change in requested(&mut self.queue, request) {
-            match (table.last_writer(change), rows.get(&change.key)) {
-                (None, _) => change.outcome = Outcome::Unknown,
+            let Some(last_writer) = table.last_writer(change) else {
+                change.outcome = Outcome::Unknown;
+                continue;
+            };
+            let Some(answer) = rows.get(&change.key) else {
                 // The response was cut short.
-                (_, None) => {}
-                _ if !response.visibility.sees(change.xid) => {
-                    shortfall = shortfall.max(Some(Shortfall::NotVisible));
-                }
-                (_, Some(None)) => change.outcome = Outcome::Unknown,
-                (Some(last_writer), Some(Some(row))) => {
-                    let is_received = |xmin: u32| {
-                        (xmin == change.xid || xmin == last_writer) && open != Some(xmin)
-                    };
-                    match has_all_changes || response.rows.xmin(*row).is_some_and(is_received) {
-                        true => change.outcome = Outcome::Found(Arc::clone(response), *row),
-                        false => shortfall = Some(Shortfall::StreamBehind),
-                    }
-                }
+                continue;
+            };
+            if !response.visibility.sees(change.xid) {
+                shortfall = shortfall.max(Some(Shortfall::NotVisible));
+                continue;
+            }
+            let Some(row) = *answer else {
+                change.outcome = Outcome::Unknown;
+                continue;
+            };
+
+            let is_received =
+                |xmin| (xmin == change.xid || xmin == last_writer) && self.open != Some(xmin);
+            if has_all_changes || response.rows.xmin(row).is_some_and(is_received) {
+                change.outcome = Outcome::Found(Arc::clone(response), row);
+            } else {
+                shortfall = Some(Shortfall::StreamBehind);
             }
         }
         shortfall
@@ -314,8 +342,25 @@ impl Lookahead {
 
     /// Lets the unsettled changes of `request` pass without their values.
     pub fn give_up(&mut self, request: &ValueRequest) {
-        requested(&mut self.queue, request).for_each(|change| change.outcome = Outcome::Unknown);
+        for change in requested(&mut self.queue, request) {
+            change.outcome = Outcome::Unknown;
+        }
     }
+}
+
+/// Maps each answered key to the index of its row in `response`, or to `None` if no row has it.
+fn rows_by_key(
+    response: &Chunk,
+    answered: &[RowKey],
+    layout: &Layout,
+) -> HashMap<RowKey, Option<usize>> {
+    let mut rows: HashMap<_, _> = answered.iter().map(|key| (key.clone(), None)).collect();
+    for row in 0..response.len() {
+        if let Some(key) = response.rows.cursor(row, &layout.key) {
+            rows.insert(key, Some(row));
+        }
+    }
+    rows
 }
 
 /// Returns the changes that still wait for the response to `request`.

@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use tidewire_shared::spec::{MatchError, TableName, try_filter};
 
 use super::selection::Selection;
-use crate::cdc::facts::TableFacts;
+use crate::cdc::facts::{TableFacts, UniqueKey};
 use crate::cdc::pgoutput::RelationMessage;
 use crate::cdc::relation::{Purpose, Relation, RelationColumn};
 use crate::cdc::table_rules::TableRule;
@@ -39,43 +39,20 @@ pub(super) fn relation(
     let mut columns =
         try_filter(sent.clone(), |it| rule.includes_column(&it.name)).map_err(explain)?;
     check_unique_names(&columns)?;
-    let index_of = |name: &String| columns.iter().position(|c| c.name == *name);
-    let indexes = |names: &[String]| names.iter().map(index_of).collect::<Option<Vec<_>>>();
 
-    let Keys { record, unique: mut unique_keys, is_guess } = keys;
-    let key_known = !is_guess;
-    let key = record.unwrap_or_default();
-    let key = indexes(&key)
-        .ok_or_else(|| format!("one of the key columns is excluded: {}", key.join(", ")))?;
-    let partition_columns = match rule.partition_by.as_slice() {
-        [] => key.clone(),
-        names => indexes(names).ok_or_else(|| {
-            format!(
-                "one of the partitionBy columns is excluded or not published: {}",
-                names.join(", ")
-            )
-        })?,
-    };
+    let key_names = keys.record.unwrap_or_default();
+    let key = positions(&columns, &key_names)
+        .ok_or_else(|| format!("one of the key columns is excluded: {}", key_names.join(", ")))?;
+    let partition_columns = partition_columns(rule, &columns, &key)?;
     let has_primary_key =
-        unique_keys.iter().any(|key| key.primary) || (message.identity == 'd' && !key.is_empty());
+        keys.unique.iter().any(|key| key.primary) || (message.identity == 'd' && !key.is_empty());
     let debezium_key = match facts {
-        Some(table) if !has_primary_key => {
-            indexes(table.debezium_key()).filter(|columns| !columns.is_empty() && *columns != key)
-        }
+        Some(table) if !has_primary_key => other_debezium_key(table, &columns, &key),
         _ => None,
     };
-    unique_keys.retain(|key| indexes(&key.columns).is_some());
-    for column in unique_keys.iter_mut().flat_map(|key| &mut key.columns) {
-        *column = rule.out_column(column);
-    }
-    if let Purpose::Outbox(route) = &rule.purpose {
-        let is_needed = |name: &&String| route.template.is_some() || **name != route.columns.route;
-        if let Some(name) =
-            route.columns.columns().filter(is_needed).find(|name| index_of(name).is_none())
-        {
-            return Err(format!("the outbox column {name} is missing or excluded"));
-        }
-    }
+    let unique_keys = delivered_keys(keys.unique, rule, &columns);
+    check_outbox_columns(rule, &columns)?;
+
     for (index, column) in columns.iter_mut().enumerate() {
         let Some(mask) = rule.mask(&column.name).map_err(explain)? else { continue };
         let locates_rows = key.contains(&index)
@@ -83,6 +60,7 @@ pub(super) fn relation(
             || (column.in_identity && message.identity != 'f');
         column.detail.mask = transform::bind_mask(mask, column, locates_rows)?;
     }
+
     let relation = Relation {
         purpose: rule.purpose.clone(),
         oid: message.oid,
@@ -96,13 +74,67 @@ pub(super) fn relation(
         identity: message.identity,
         columns,
         key,
-        key_known,
+        key_known: !keys.is_guess,
         partition_columns,
         unique_keys,
         debezium_key,
     };
     let selection = Selection::new(sent, &relation.columns, rule.filter.as_ref())?;
     Ok((relation, selection))
+}
+
+/// Returns the index of each named column, or `None` if one of them is not among `columns`.
+fn positions(columns: &[RelationColumn], names: &[String]) -> Option<Vec<usize>> {
+    names.iter().map(|name| columns.iter().position(|column| column.name == *name)).collect()
+}
+
+/// Returns the columns that choose a record's partition: those of `partitionBy`, or else the key.
+fn partition_columns(
+    rule: &TableRule,
+    columns: &[RelationColumn],
+    key: &[usize],
+) -> Result<Vec<usize>, String> {
+    if rule.partition_by.is_empty() {
+        return Ok(key.to_vec());
+    }
+    positions(columns, &rule.partition_by).ok_or_else(|| {
+        let names = rule.partition_by.join(", ");
+        format!("one of the partitionBy columns is excluded or not published: {names}")
+    })
+}
+
+/// Returns the key that Debezium would choose, if there is one and it differs from `key`.
+fn other_debezium_key(
+    table: &TableFacts,
+    columns: &[RelationColumn],
+    key: &[usize],
+) -> Option<Vec<usize>> {
+    positions(columns, table.debezium_key()).filter(|other| !other.is_empty() && other != key)
+}
+
+/// Keeps the keys whose columns are all delivered, and gives those columns their output names.
+fn delivered_keys(
+    mut keys: Vec<UniqueKey>,
+    rule: &TableRule,
+    columns: &[RelationColumn],
+) -> Vec<UniqueKey> {
+    keys.retain(|key| positions(columns, &key.columns).is_some());
+    for column in keys.iter_mut().flat_map(|key| &mut key.columns) {
+        *column = rule.out_column(column);
+    }
+    keys
+}
+
+/// Requires the columns from which the records of an outbox table are built.
+fn check_outbox_columns(rule: &TableRule, columns: &[RelationColumn]) -> Result<(), String> {
+    let Purpose::Outbox(route) = &rule.purpose else { return Ok(()) };
+    for name in route.columns.columns() {
+        let is_needed = route.template.is_some() || *name != route.columns.route;
+        if is_needed && !columns.iter().any(|column| column.name == *name) {
+            return Err(format!("the outbox column {name} is missing or excluded"));
+        }
+    }
+    Ok(())
 }
 
 fn explain(error: MatchError) -> String {

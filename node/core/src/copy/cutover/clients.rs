@@ -40,69 +40,77 @@ pub fn acl_findings(
     groups: &[&str],
     [source, target]: &[ClusterAcls; 2],
 ) -> Vec<Finding> {
-    let allowing = |acls: &ClusterAcls, resource, operation| -> Vec<Acl> {
-        let all = acls.get(&resource).into_iter().flatten();
-        all.filter(|it| it.allows && [Operation::All, operation].contains(&it.operation))
-            .cloned()
-            .collect()
-    };
-    let topics = || topics.iter().map(|it| (it.source.name.as_str(), it.target.as_str()));
-    let named = |resource,
-                 operation,
-                 names: &mut dyn Iterator<Item = (&str, &str)>|
-     -> Vec<(AclResource, Acl)> {
-        let rules = allowing(source, resource, operation);
-        let copies = names.flat_map(|(name, renamed)| {
-            let rules = rules.iter().filter(move |it| it.applies_to(name));
-            rules.map(move |it| {
-                (
-                    resource,
-                    Acl { name: renamed.to_owned(), prefixed: false, operation, ..it.clone() },
-                )
-            })
-        });
-        copies.collect()
-    };
-    let mut needed = named(AclResource::Topic, Operation::Write, &mut topics());
-    let producers: BTreeSet<_> = needed.iter().map(|(_, it)| it.principal.clone()).collect();
-    let ids = allowing(source, AclResource::TransactionalId, Operation::Write).into_iter();
-    let ids = ids.filter(|it| producers.contains(&it.principal));
-    needed.extend(
-        ids.map(|it| (AclResource::TransactionalId, Acl { operation: Operation::Write, ..it })),
-    );
-    needed.extend(named(AclResource::Topic, Operation::Read, &mut topics()));
-    needed.extend(named(
-        AclResource::Group,
-        Operation::Read,
-        &mut groups.iter().map(|name| (*name, *name)),
-    ));
-
-    let mut commands = BTreeMap::<_, BTreeSet<_>>::new();
-    let own = task.source.security.principal();
-    for (resource, acl) in
-        needed.into_iter().filter(|(_, acl)| Some(&acl.principal) != own.as_ref())
-    {
-        if !target.get(&resource).into_iter().flatten().any(|rule| grants(rule, &acl)) {
-            commands
-                .entry(acl.principal.clone())
-                .or_default()
-                .insert(command(task, resource, &acl));
+    let own_principal = task.source.security.principal();
+    let mut commands = BTreeMap::<String, BTreeSet<String>>::new();
+    for (resource, needed) in needed_acls(source, topics, groups) {
+        for acl in needed {
+            let is_own = Some(&acl.principal) == own_principal.as_ref();
+            if is_own || rules_for(target, resource).any(|rule| grants(rule, &acl)) {
+                continue;
+            }
+            let command = command(task, resource, &acl);
+            commands.entry(acl.principal).or_default().insert(command);
         }
     }
-    let finding = |(principal, commands): (String, BTreeSet<String>)| {
-        let message = format!(
-            "lacks {} of its ACLs on the target, so its clients would not be authorized",
-            commands.len()
-        );
-        let fault = Fault::new(
-            FaultKind::TargetState,
-            format!("principal {}", principal.escape_debug()),
-            message,
-        )
-        .remedy(Remedy::from("grant them on the target").commands(commands));
-        Finding { name: format!("acls:{principal}"), fault, records: None }
-    };
-    commands.into_iter().map(finding).collect()
+
+    commands.into_iter().map(|(principal, commands)| finding(&principal, commands)).collect()
+}
+
+/// Returns the ACLs that let the source's clients use these topics and groups on the target.
+fn needed_acls(source: &ClusterAcls, topics: &[CopiedTopic], groups: &[&str]) -> ClusterAcls {
+    let mut on_topics = Vec::new();
+    for operation in [Operation::Write, Operation::Read] {
+        for rule in allowing(source, AclResource::Topic, operation) {
+            let covered = topics.iter().filter(|topic| rule.applies_to(&topic.source.name));
+            on_topics.extend(covered.map(|topic| for_name(&rule, &topic.target)));
+        }
+    }
+
+    let mut on_groups = Vec::new();
+    for rule in allowing(source, AclResource::Group, Operation::Read) {
+        let covered = groups.iter().filter(|group| rule.applies_to(group));
+        on_groups.extend(covered.map(|group| for_name(&rule, group)));
+    }
+
+    // Only the producers of these topics need their transactional IDs.
+    let writes = on_topics.iter().filter(|acl| acl.operation == Operation::Write);
+    let producers: BTreeSet<_> = writes.map(|acl| &acl.principal).collect();
+    let mut on_ids = allowing(source, AclResource::TransactionalId, Operation::Write);
+    on_ids.retain(|acl| producers.contains(&acl.principal));
+
+    ClusterAcls::from([
+        (AclResource::Topic, on_topics),
+        (AclResource::Group, on_groups),
+        (AclResource::TransactionalId, on_ids),
+    ])
+}
+
+fn rules_for(acls: &ClusterAcls, resource: AclResource) -> impl Iterator<Item = &Acl> {
+    acls.get(&resource).into_iter().flatten()
+}
+
+/// Returns the rules that allow `operation`, each narrowed to that operation.
+fn allowing(acls: &ClusterAcls, resource: AclResource, operation: Operation) -> Vec<Acl> {
+    rules_for(acls, resource)
+        .filter(|rule| rule.allows && [Operation::All, operation].contains(&rule.operation))
+        .map(|rule| Acl { operation, ..rule.clone() })
+        .collect()
+}
+
+/// Returns a copy of `rule` that applies to exactly one name.
+fn for_name(rule: &Acl, name: &str) -> Acl {
+    Acl { name: name.to_owned(), prefixed: false, ..rule.clone() }
+}
+
+fn finding(principal: &str, commands: BTreeSet<String>) -> Finding {
+    let object = format!("principal {}", principal.escape_debug());
+    let message = format!(
+        "lacks {} of its ACLs on the target, so its clients would not be authorized",
+        commands.len()
+    );
+    let remedy = Remedy::from("grant them on the target").commands(commands);
+    let fault = Fault::new(FaultKind::TargetState, object, message).remedy(remedy);
+    Finding { name: format!("acls:{principal}"), fault, records: None }
 }
 
 fn grants(rule: &Acl, needed: &Acl) -> bool {
@@ -151,7 +159,11 @@ pub fn setting_differences(
         let value = if wanted.contains(',') { format!("[{wanted}]") } else { wanted.clone() };
         (wanted != present).then(|| format!("{name}={value}"))
     });
-    let settings = Some(Vec::from_iter(different).join(",")).filter(|it| !it.is_empty())?;
+    let settings = Vec::from_iter(different).join(",");
+    if settings.is_empty() {
+        return None;
+    }
+
     let command = alter_config_command(&task.target.brokers, topic, &shell_word(&settings));
     Some(format!(
         "target topic {topic} has other settings than its source; to apply those after the cutover, run `{command}`"

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use tidewire_shared::{Drift, DriftCause, PartialRows, Scan};
+use tidewire_shared::{Drift, DriftCause, PartialRows, RowKey, Scan};
 
 use super::{Attempt, Emission, Merger};
 use crate::cdc::change::Operation;
@@ -21,28 +21,29 @@ impl Merger {
     /// other drift they leave running comparisons valid.
     pub(crate) fn note_placeholder(&mut self, table: u32) {
         self.without_placeholders.remove(&table);
+
         let cause = DriftCause::ValueOmitted;
-        let entry = self.tables.catalog.get(&table);
-        if entry.is_some_and(|entry| !entry.accepts_placeholders && !entry.has_drift(cause)) {
-            let message = "a change was delivered without a TOASTed value that it left unchanged";
-            self.observations.new_drift.push((table, message.to_owned()));
-            self.edit(table, |entry| {
-                entry.drift.push(Drift { cause, message: message.to_owned() })
-            });
+        let Some(entry) = self.tables.catalog.get(&table) else { return };
+        if entry.accepts_placeholders || entry.has_drift(cause) {
+            return;
         }
+
+        let message = "a change was delivered without a TOASTed value that it left unchanged";
+        self.observations.new_drift.push((table, message.to_owned()));
+        self.edit(table, |entry| entry.drift.push(Drift { cause, message: message.to_owned() }));
     }
 
     /// Records that an insert was delivered without an unchanged TOAST value.
     pub(crate) fn note_missing_value(&mut self, table: u32) {
         // A snapshot reads such a row again until its scan has ended.
-        let has_key = |scan: &Scan| !scan.scanned && !scan.range.key.is_empty();
-        if !self.tables.pending.contains(&table)
-            || !self.tables.scans.get(&table).is_none_or(has_key)
-        {
-            let message =
-                "a key change was delivered as an insert without its unchanged TOASTed value";
-            self.raise(table, DriftCause::ValueMissing, message);
+        let can_reread = |scan: &Scan| !scan.scanned && !scan.range.key.is_empty();
+        let is_pending = self.tables.pending.contains(&table);
+        if is_pending && self.tables.scans.get(&table).is_none_or(can_reread) {
+            return;
         }
+
+        let message = "a key change was delivered as an insert without its unchanged TOASTed value";
+        self.raise(table, DriftCause::ValueMissing, message);
     }
 
     /// Whether any row waits to be read.
@@ -59,32 +60,55 @@ impl Merger {
         if listed.is_none() && !is_partial {
             return;
         }
+
         let identity = change.columns.iter().enumerate().filter(|(_, it)| it.in_identity);
-        let (key, names): (Vec<_>, Vec<_>) = identity.map(|(at, it)| (at, &it.name)).unzip();
+        let (positions, names): (Vec<_>, Vec<_>) = identity.map(|(at, it)| (at, &it.name)).unzip();
         let images = RowImages::parse(change.tuples).unwrap_or_default();
-        let old = if change.operation == Operation::Insert { None } else { images.old_key(&key) };
-        let old = old.filter(|old| listed.is_some_and(|rows| rows.keys.contains(old)));
-        let new = if is_partial && !key.is_empty() { images.new_key(&key) } else { None };
+        let superseded = match listed {
+            Some(rows) if change.operation != Operation::Insert => {
+                images.old_key(&positions).filter(|key| rows.keys.contains(key))
+            }
+            _ => None,
+        };
+        let added =
+            if is_partial && !positions.is_empty() { images.new_key(&positions) } else { None };
+
         let has_other_key =
             listed.is_some_and(|rows| !rows.columns.iter().eq(names.iter().copied()));
-        if has_other_key || (is_partial && new.is_none()) {
-            return self.give_up_partial_rows(change.table);
+        let lacks_key = is_partial && added.is_none();
+        if has_other_key || lacks_key {
+            self.give_up_partial_rows(change.table);
+        } else if superseded != added {
+            self.replace_partial_row(change.table, &names, superseded, added);
         }
-        if old == new {
-            return;
-        }
-        let all = &mut Arc::make_mut(&mut self.tables).partial_rows;
-        let count: usize = all.values().map(|rows| rows.keys.len()).sum();
-        let is_full = new.as_ref().is_some_and(|key| count * key.size() > MAX_KEY_BYTES);
-        let rows = all.entry(change.table).or_insert_with(|| PartialRows {
-            columns: names.into_iter().cloned().collect(),
+    }
+
+    /// Removes one key from a table's partial rows and adds another. Gives up if they get too large.
+    fn replace_partial_row(
+        &mut self,
+        table: u32,
+        key_columns: &[&String],
+        superseded: Option<RowKey>,
+        added: Option<RowKey>,
+    ) {
+        let by_table = &mut Arc::make_mut(&mut self.tables).partial_rows;
+        let count: usize = by_table.values().map(|rows| rows.keys.len()).sum();
+        let is_full = added.as_ref().is_some_and(|key| count * key.size() > MAX_KEY_BYTES);
+
+        let rows = by_table.entry(table).or_insert_with(|| PartialRows {
+            columns: key_columns.iter().copied().cloned().collect(),
             ..PartialRows::default()
         });
-        old.iter().for_each(|key| _ = rows.keys.remove(key));
-        rows.keys.extend(new);
-        all.retain(|_, rows| !rows.keys.is_empty());
+        if let Some(key) = superseded {
+            rows.keys.remove(&key);
+        }
+        if let Some(key) = added {
+            rows.keys.insert(key);
+        }
+        by_table.retain(|_, rows| !rows.keys.is_empty());
+
         if is_full {
-            self.give_up_partial_rows(change.table);
+            self.give_up_partial_rows(table);
         }
     }
 
@@ -107,8 +131,10 @@ impl Merger {
         let ChunkKind::Lookup(keys) = &chunk.kind else { return Ok(()) };
 
         let rows = chunk.rows.by_key(patches.key());
-        let all = &mut Arc::make_mut(&mut self.tables).partial_rows;
-        if let Some(listed) = all.get_mut(&table).filter(|it| it.columns == chunk.range.key) {
+        let by_table = &mut Arc::make_mut(&mut self.tables).partial_rows;
+        if let Some(listed) = by_table.get_mut(&table)
+            && listed.columns == chunk.range.key
+        {
             let changed = tail.keys(patches.key());
             for key in keys {
                 if !listed.keys.contains(key) || patches.reread.contains(key) {
@@ -123,7 +149,8 @@ impl Merger {
                 listed.keys.remove(key);
             }
         }
-        all.retain(|_, rows| !rows.keys.is_empty());
+
+        by_table.retain(|_, rows| !rows.keys.is_empty());
         self.next_chunk();
         Ok(())
     }
