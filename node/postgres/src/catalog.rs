@@ -233,9 +233,9 @@ fn table(row: &Row) -> Result<TableFacts, Fault> {
     Ok(TableFacts {
         oid: row.value(0)?,
         name: row.table_name(1)?,
-        kind: char_column(row, 3)?,
+        kind: char_column(row, 3)?.into(),
         persistence: char_column(row, 4)?,
-        identity: char_column(row, 5)?,
+        identity: char_column(row, 5)?.into(),
         // The privilege functions return NULL for an object that was dropped after the snapshot.
         selectable: row.value::<Option<bool>>(6)?.unwrap_or_default(),
         owned: row.value(7)?,

@@ -4,7 +4,9 @@ mod environment;
 
 use std::time::Duration;
 
-use tidewire_node_core::cdc::facts::{MismatchedPartition, SourceEnvironment, SourcePrecheck};
+use tidewire_node_core::cdc::facts::{
+    MismatchedPartition, ReplicaIdentity, SourceEnvironment, SourcePrecheck,
+};
 use tidewire_node_core::cdc::flavor::{FlavorFacts, detect_flavor};
 use tidewire_node_core::cdc::precheck::is_too_old;
 use tidewire_shared::spec::TableName;
@@ -200,7 +202,11 @@ pub async fn mismatched_partitions(
         Ok(MismatchedPartition {
             name: row.table_name(0)?,
             root: row.table_name(2)?,
-            root_identity: row.value::<String>(4)?.chars().next().unwrap_or('n'),
+            root_identity: row
+                .value::<String>(4)?
+                .chars()
+                .next()
+                .map_or(ReplicaIdentity::Nothing, ReplicaIdentity::from),
         })
     });
     mismatched.collect()

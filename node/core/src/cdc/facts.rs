@@ -1,8 +1,10 @@
 //! Observed state of a CDC task's source and target. The I/O crates collect it and this crate
 //! evaluates it.
 
+mod pg_class;
 mod table;
 
+pub use pg_class::{RelationKind, ReplicaIdentity};
 pub use table::*;
 
 use tidewire_shared::spec::TableName;
@@ -235,7 +237,7 @@ pub struct MismatchedPartition {
     /// The partitioned table that the task selects.
     pub root: TableName,
     /// `pg_class.relreplident` of the root.
-    pub root_identity: char,
+    pub root_identity: ReplicaIdentity,
 }
 
 /// A slot that another task of the cluster holds.

@@ -8,6 +8,8 @@
 use tidewire_shared::Lsn;
 use tidewire_shared::spec::TableName;
 
+use super::facts::ReplicaIdentity;
+
 /// The reason why a message is malformed.
 pub type Malformed = &'static str;
 
@@ -104,7 +106,7 @@ pub struct RelationMessage<'a> {
     /// Name.
     pub name: &'a str,
     /// `pg_class.relreplident`.
-    pub identity: char,
+    pub identity: ReplicaIdentity,
     /// The published columns.
     pub columns: Vec<RelationMessageColumn<'a>>,
 }
@@ -294,7 +296,7 @@ fn relation<'a>(reader: &mut Reader<'a>) -> Result<RelationMessage<'a>, Malforme
         schema => schema,
     };
     let name = reader.name()?;
-    let identity = char::from(reader.u8()?);
+    let identity = ReplicaIdentity::from(char::from(reader.u8()?));
     let count = reader.count16()?;
     let mut columns = Vec::new();
     for _ in 0..count {

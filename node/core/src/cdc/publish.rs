@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use tidewire_shared::spec::{Operations, TableName};
 use tidewire_shared::{Fault, FaultKind, Lsn, WalRewindTarget};
 
-use super::facts::{PublicationFacts, TableFacts};
+use super::facts::{PublicationFacts, RelationKind, ReplicaIdentity, TableFacts};
 use super::filter::{Condition, FilterColumn};
 use super::objects::ListedTable;
 use super::remedy::rewind_remedy;
@@ -184,7 +184,7 @@ impl Pushdown<'_> {
     /// that are added later.
     fn columns(&self) -> Option<Vec<String>> {
         let include = &self.rule.columns.include;
-        if include.is_empty() || self.table.kind != 'r' {
+        if include.is_empty() || self.table.kind != RelationKind::Table {
             return None;
         }
         let mut wanted: Vec<&str> = include.iter().map(String::as_str).collect();
@@ -207,10 +207,10 @@ impl Pushdown<'_> {
     /// Whether the replica identity contains `columns`. Always `false` for a partitioned table,
     /// because each partition has its own replica identity.
     fn identity_contains(&self, columns: &[&str], full: bool) -> bool {
-        if self.table.kind != 'r' {
+        if self.table.kind != RelationKind::Table {
             return false;
         }
-        if self.table.identity == 'f' {
+        if self.table.identity == ReplicaIdentity::Full {
             return full;
         }
         let identity = identity_columns(self.table).unwrap_or_default();
@@ -236,8 +236,8 @@ pub fn filter_columns(table: &TableFacts) -> Vec<FilterColumn<'_>> {
 #[must_use]
 pub fn identity_columns(table: &TableFacts) -> Option<&[String]> {
     let index = table.unique_keys.iter().find(|key| match table.identity {
-        'd' => key.primary,
-        'i' => key.replica_identity,
+        ReplicaIdentity::Default => key.primary,
+        ReplicaIdentity::Index => key.replica_identity,
         _ => false,
     });
     index.map(|key| key.columns.as_slice())
@@ -248,9 +248,11 @@ pub fn identity_columns(table: &TableFacts) -> Option<&[String]> {
 #[must_use]
 pub fn has_replica_identity(table: &TableFacts) -> bool {
     match table.identity {
-        'f' => true,
-        'd' => table.unique_keys.iter().any(|key| key.primary),
-        'i' => table.unique_keys.iter().any(|key| key.replica_identity && key.not_null),
+        ReplicaIdentity::Full => true,
+        ReplicaIdentity::Default => table.unique_keys.iter().any(|key| key.primary),
+        ReplicaIdentity::Index => {
+            table.unique_keys.iter().any(|key| key.replica_identity && key.not_null)
+        }
         _ => false,
     }
 }
@@ -268,8 +270,8 @@ pub fn unpublished_identity_column<'a>(
     let mut generated =
         table.columns.iter().filter(|column| column.generated && !list.contains(&column.name));
     let column = match table.identity {
-        'f' if version_num < 180_000 => None,
-        'f' => generated.next(),
+        ReplicaIdentity::Full if version_num < 180_000 => None,
+        ReplicaIdentity::Full => generated.next(),
         _ => generated.find(|column| identity.contains(&column.name)),
     };
     column.map(|column| column.name.as_str())
@@ -282,7 +284,7 @@ pub fn filter_columns_outside_identity<'a>(
     rule: &'a TableRule,
     table: &TableFacts,
 ) -> Vec<&'a str> {
-    if inserts_only(rule) || table.identity == 'f' {
+    if inserts_only(rule) || table.identity == ReplicaIdentity::Full {
         return Vec::new();
     }
     let identity = identity_columns(table).unwrap_or_default();

@@ -7,7 +7,7 @@ use tidewire_shared::spec::{DebeziumOptions, HashAlgorithm, Outbox, TableName, T
 use tidewire_shared::{Fault, FaultKind, Secret};
 
 use super::data_type::{LogicalType, built_in};
-use super::facts::UniqueKey;
+use super::facts::{ReplicaIdentity, UniqueKey};
 use super::identifier::qualified;
 
 /// A table as one Relation message describes it, prepared for the encoders.
@@ -26,7 +26,7 @@ pub struct Relation {
     /// What its rows are.
     pub purpose: Purpose,
     /// `pg_class.relreplident`.
-    pub identity: char,
+    pub identity: ReplicaIdentity,
     /// The columns, in row image order.
     pub columns: Vec<RelationColumn>,
     /// Indexes of the key columns, in key order; empty without a key.

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use tidewire_node_core::cdc::batch::ChangeBatch;
 use tidewire_node_core::cdc::decode::{Decoder, Options};
 use tidewire_node_core::cdc::encode::{EncodeConfig, EncodedBatch, Encoder, Record};
-use tidewire_node_core::cdc::facts::{ColumnFacts, TableFacts, TypeFacts, UniqueKey};
+use tidewire_node_core::cdc::facts::{ColumnFacts, RelationKind, TableFacts, TypeFacts, UniqueKey};
 use tidewire_node_core::cdc::table_rules::TaskTables;
 use tidewire_shared::Lsn;
 use tidewire_shared::spec::{Format, FormatKind, KeyChange, PartitionPolicy};
@@ -65,9 +65,9 @@ fn table(data: &Value) -> TableFacts {
     TableFacts {
         name: name(&text(&data["schema"]), &text(&data["name"])),
         oid: number(&data["oid"]),
-        kind: 'r',
+        kind: RelationKind::Table,
         persistence: 'p',
-        identity,
+        identity: identity.into(),
         reachable: true,
         selectable: true,
         owner: "shop_owner".into(),

@@ -347,7 +347,7 @@ fn filter_fails_without_old_row_under_full_identity() {
     for (kind, keys) in [('p', vec![primary_key(&["id"])]), ('p', vec![]), ('r', vec![])] {
         let mut decoder = Decoder::new(Options::new(tables.clone(), Lsn::ZERO));
         let facts = facts(OID, name("public", "orders"), &columns('f'), keys);
-        decoder.provide(OID, Some(TableFacts { kind, ..facts }));
+        decoder.provide(OID, Some(TableFacts { kind: kind.into(), ..facts }));
         let mut stream = open_transaction('f');
         stream.update(OID, None, &row("7", "1", "a"));
         let error = decoder.feed(&stream.bytes, &mut Default::default()).expect_err("stops");

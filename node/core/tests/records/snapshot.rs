@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use tidewire_node_core::cdc::batch::ChangeBatch;
 use tidewire_node_core::cdc::decode::{Decoder, Options};
 use tidewire_node_core::cdc::encode::{EncodeConfig, EncodedBatch, Encoder};
-use tidewire_node_core::cdc::facts::TableFacts;
+use tidewire_node_core::cdc::facts::{ReplicaIdentity, TableFacts};
 use tidewire_node_core::cdc::snapshot::{Chunk, ChunkKind, ChunkRows, ReaderEvent, TableShape};
 use tidewire_node_core::cdc::table_rules::TaskTables;
 use tidewire_node_core::cdc::visibility::Visibility;
@@ -85,7 +85,7 @@ impl Task {
     fn describe(&mut self, columns: &[ColumnSpec]) {
         self.decoder.provide(TABLE, Some(self.table.clone()));
         let mut stream = Stream::default();
-        stream.relation(TABLE, ("public", "t"), self.table.identity, columns);
+        stream.relation(TABLE, ("public", "t"), self.table.identity.into(), columns);
         self.feed(&stream.keepalive(self.lsn, false).bytes);
     }
 
@@ -366,7 +366,7 @@ fn new_order_or_too_many_keys_to_reread_start_the_table_over() {
 #[test]
 fn delete_removes_one_of_two_identical_rows_without_a_key() {
     let table = facts(TABLE, name("public", "t"), &columns(), Vec::new());
-    let mut task = Task::with(TableFacts { identity: 'f', ..table }, &[], |_| {});
+    let mut task = Task::with(TableFacts { identity: ReplicaIdentity::Full, ..table }, &[], |_| {});
     task.commit(10, |it| {
         it.delete(TABLE, b'O', &cells("1 1 a"));
     });

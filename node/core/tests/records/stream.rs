@@ -5,7 +5,9 @@
 use tidewire_node_core::cdc::batch::ChangeBatch;
 use tidewire_node_core::cdc::change::{Change, Value};
 use tidewire_node_core::cdc::decode::{Decoder, Options};
-use tidewire_node_core::cdc::facts::{ColumnFacts, TableFacts, TypeFacts, UniqueKey};
+use tidewire_node_core::cdc::facts::{
+    ColumnFacts, RelationKind, ReplicaIdentity, TableFacts, TypeFacts, UniqueKey,
+};
 use tidewire_node_core::cdc::table_rules::TaskTables;
 use tidewire_shared::Lsn;
 use tidewire_shared::spec::{ObjectRule, TableName};
@@ -221,9 +223,9 @@ pub fn facts(
     TableFacts {
         name: table,
         oid,
-        kind: 'r',
+        kind: RelationKind::Table,
         persistence: 'p',
-        identity: 'd',
+        identity: ReplicaIdentity::Default,
         reachable: true,
         selectable: true,
         owner: "shop_owner".into(),

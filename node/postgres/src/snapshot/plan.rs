@@ -5,7 +5,9 @@
 
 use std::sync::Arc;
 
-use tidewire_node_core::cdc::facts::{ColumnFacts, TableFacts, UniqueKey, record_key};
+use tidewire_node_core::cdc::facts::{
+    ColumnFacts, RelationKind, TableFacts, UniqueKey, record_key,
+};
 use tidewire_node_core::cdc::publication_mark::name_hash;
 use tidewire_node_core::cdc::snapshot::{TableShape, scan_key};
 use tidewire_node_core::cdc::table_rules::TableRule;
@@ -193,7 +195,7 @@ impl ScanPlan {
         let key_names = index.map(|index| index.columns.clone()).unwrap_or_default();
         let key_indexes: Vec<_> = key_names.iter().filter_map(|name| position(name)).collect();
         let (leaf, next_relation) = match facts.kind {
-            'p' => {
+            RelationKind::Partitioned => {
                 next_partition(sql, table, if index.is_some() { 0 } else { scope.from_relation })
                     .await?
             }
@@ -210,7 +212,7 @@ impl ScanPlan {
         let is_checked =
             scope.order == ScanOrder::Heap || key.iter().any(|column| column.is_collated);
         let target = match facts.kind {
-            'p' if index.is_some() => quote::table(&version.name)?,
+            RelationKind::Partitioned if index.is_some() => quote::table(&version.name)?,
             _ => quote::only(&version.name)?,
         };
         let list = columns.iter().map(|it| match is_read(&it.name) {
@@ -268,7 +270,8 @@ async fn may_read_heap(sql: &Sql, table: &TableFacts) -> Result<bool, Fault> {
         partitions::leaves("$1::oid")
     );
     Ok(table.may_read("ctid")
-        && (table.kind != 'p' || sql.all(&denied, &[&table.oid]).await?.is_empty()))
+        && (table.kind != RelationKind::Partitioned
+            || sql.all(&denied, &[&table.oid]).await?.is_empty()))
 }
 
 /// Returns the first published partition of `table` whose OID is at least `from`, and the OID of the

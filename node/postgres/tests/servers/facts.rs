@@ -1,7 +1,9 @@
 //! Tests for reading server, table and publication facts across PostgreSQL versions.
 
 use crate::support::{VERSIONS, create_publication, plan, server, source, sql, table, text};
-use tidewire_node_core::cdc::facts::{ColumnFacts, MismatchedPartition, TableFacts};
+use tidewire_node_core::cdc::facts::{
+    ColumnFacts, MismatchedPartition, RelationKind, ReplicaIdentity, TableFacts,
+};
 use tidewire_node_core::cdc::publication_mark::{Comparison, PublicationSnapshot};
 use tidewire_node_core::cdc::publish;
 use tidewire_postgres::precheck::TaskObjects;
@@ -57,8 +59,13 @@ async fn column_types_resolve_to_base_types() {
         let names = ["kinds", "other", "parted", "whole", "seen", "nowhere"].map(table);
         let tables = catalog::tables(&mut connection, &names).await.expect("tables");
         let found: Vec<_> = tables.iter().map(|t| (t.name.table.as_str(), t.kind)).collect();
-        let expected =
-            [("kinds", 'r'), ("other", 'r'), ("parted", 'p'), ("seen", 'v'), ("whole", 'r')];
+        let expected = [
+            ("kinds", RelationKind::Table),
+            ("other", RelationKind::Table),
+            ("parted", RelationKind::Partitioned),
+            ("seen", RelationKind::Other('v')),
+            ("whole", RelationKind::Table),
+        ];
         assert_eq!(found, expected, "{version}");
         let kinds = &tables[0];
         let of = |name| base(kinds, name);
@@ -93,7 +100,7 @@ async fn column_types_resolve_to_base_types() {
         ];
         assert_eq!(keys, expected, "{version}");
         assert_eq!(kinds.unique_keys[0].columns, ["code", "id"]);
-        let identities: String = tables.iter().map(|t| t.identity).collect();
+        let identities: String = tables.iter().map(|t| char::from(t.identity)).collect();
         assert_eq!(identities, "iddnf", "{version}");
         assert_eq!(tables[1].persistence, 'u');
 
@@ -330,8 +337,11 @@ async fn precheck_collects_source_facts() {
         let tables = [table("t"), table("absent"), table("root")];
         let wanted = TaskObjects { slot: "s", publication: "p", tables: &tables, heartbeat: None };
         let observed = precheck::precheck(&source, wanted).await.expect("precheck");
-        let odd =
-            MismatchedPartition { name: table("odd"), root: table("root"), root_identity: 'd' };
+        let odd = MismatchedPartition {
+            name: table("odd"),
+            root: table("root"),
+            root_identity: ReplicaIdentity::Default,
+        };
         assert_eq!(
             (observed.mismatched_partitions, observed.encoding.as_str()),
             (vec![odd], "UTF8"),

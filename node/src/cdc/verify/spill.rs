@@ -97,6 +97,7 @@ pub(super) fn fault<E: std::fmt::Display>(error: E) -> Fault {
 
 #[cfg(test)]
 mod tests {
+    use tidewire_node_core::cdc::facts::ReplicaIdentity;
     use tidewire_node_core::cdc::relation::{ColumnDetail, Relation, RelationColumn};
     use tidewire_node_core::cdc::verify::{Collector, RowIdentity, TopicRecord};
     use tidewire_shared::spec::{Format, FormatKind, TableName};
@@ -121,7 +122,7 @@ mod tests {
             out_database: None,
             topic: 0,
             purpose: tidewire_node_core::cdc::relation::Purpose::Table,
-            identity: 'd',
+            identity: ReplicaIdentity::Default,
             columns: vec![id],
             key: vec![0],
             debezium_key: None,

@@ -9,7 +9,7 @@ use tidewire_shared::{Catalog, CatalogEntry, Lsn};
 use super::hidden::{HiddenColumns, NumberedColumn, is_hidden};
 use crate::cdc::data_type::built_in;
 use crate::cdc::data_type::money::is_money;
-use crate::cdc::facts::{ColumnFacts, StorageFacts, TableFacts, UniqueKey};
+use crate::cdc::facts::{ColumnFacts, RelationKind, StorageFacts, TableFacts, UniqueKey};
 use crate::cdc::table_rules::TableRule;
 use crate::cdc::visibility::Visibility;
 
@@ -98,7 +98,7 @@ impl ObservedTable {
                 .map(|key| UniqueKey { created_by: None, ..key })
                 .collect(),
             storage,
-            is_partitioned: table.kind == 'p',
+            is_partitioned: table.kind == RelationKind::Partitioned,
             rule,
             hidden,
         }

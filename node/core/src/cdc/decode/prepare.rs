@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use tidewire_shared::spec::{MatchError, TableName, try_filter};
 
 use super::selection::Selection;
-use crate::cdc::facts::{TableFacts, UniqueKey};
+use crate::cdc::facts::{ReplicaIdentity, TableFacts, UniqueKey};
 use crate::cdc::pgoutput::RelationMessage;
 use crate::cdc::relation::{Purpose, Relation, RelationColumn};
 use crate::cdc::table_rules::TableRule;
@@ -44,8 +44,8 @@ pub(super) fn relation(
     let key = positions(&columns, &key_names)
         .ok_or_else(|| format!("one of the key columns is excluded: {}", key_names.join(", ")))?;
     let partition_columns = partition_columns(rule, &columns, &key)?;
-    let has_primary_key =
-        keys.unique.iter().any(|key| key.primary) || (message.identity == 'd' && !key.is_empty());
+    let has_primary_key = keys.unique.iter().any(|key| key.primary)
+        || (message.identity == ReplicaIdentity::Default && !key.is_empty());
     let debezium_key = match facts {
         Some(table) if !has_primary_key => other_debezium_key(table, &columns, &key),
         _ => None,
@@ -57,7 +57,7 @@ pub(super) fn relation(
         let Some(mask) = rule.mask(&column.name).map_err(explain)? else { continue };
         let locates_rows = key.contains(&index)
             || partition_columns.contains(&index)
-            || (column.in_identity && message.identity != 'f');
+            || (column.in_identity && message.identity != ReplicaIdentity::Full);
         column.detail.mask = transform::bind_mask(mask, column, locates_rows)?;
     }
 

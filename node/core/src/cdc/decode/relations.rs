@@ -14,7 +14,7 @@ use super::{DecodeError, Options};
 use crate::cdc::batch::ChangeBatch;
 use crate::cdc::change::{Column, ColumnKind, Operation};
 use crate::cdc::data_type::{LogicalType, money};
-use crate::cdc::facts::{TableFacts, UniqueKey};
+use crate::cdc::facts::{RelationKind, ReplicaIdentity, TableFacts, UniqueKey};
 use crate::cdc::pgoutput::{RelationMessage, RelationMessageColumn, Rows};
 use crate::cdc::relation::Relation;
 use crate::cdc::snapshot::{Merger, StreamedChange, layout_hash};
@@ -433,7 +433,7 @@ fn with_default_identity<'a>(
     facts: &TableFacts,
     keys: &Keys,
 ) -> Option<RelationMessage<'a>> {
-    if message.identity != 'f' || facts.kind != 'p' {
+    if message.identity != ReplicaIdentity::Full || facts.kind != RelationKind::Partitioned {
         return None;
     }
     let key = &keys.unique.iter().find(|key| key.primary)?.columns;
@@ -442,5 +442,5 @@ fn with_default_identity<'a>(
         ..*column
     });
     let columns = columns.collect();
-    Some(RelationMessage { identity: 'd', columns, ..message.clone() })
+    Some(RelationMessage { identity: ReplicaIdentity::Default, columns, ..message.clone() })
 }

@@ -7,6 +7,7 @@ use super::relations::IncludedTable;
 use super::selection::Selection;
 use crate::cdc::batch::ChangeBatch;
 use crate::cdc::change::{Column, ColumnKind, OldRow, Operation, RowDefect};
+use crate::cdc::facts::ReplicaIdentity;
 use crate::cdc::pgoutput::{Rows, TupleColumn, TupleKind};
 use crate::cdc::relation::RelationColumn;
 
@@ -218,7 +219,7 @@ fn copy_tuples(
     if operation == Operation::Update {
         if images.old_row != OldRow::Absent {
             fill_unchanged(batch, images);
-        } else if table.relation.identity == 'f' {
+        } else if table.relation.identity == ReplicaIdentity::Full {
             // Under FULL, the server omits the old row only for partitions with a different
             // identity.
             images.defect = Some(RowDefect::NoOldRow);

@@ -3,6 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidewire_shared::spec::TableName;
+
+use super::{RelationKind, ReplicaIdentity};
+
 pub use tidewire_shared::table_catalog::{TypeFacts, UniqueKey};
 
 /// A table of the source.
@@ -12,14 +15,14 @@ pub struct TableFacts {
     pub name: TableName,
     /// Object id.
     pub oid: u32,
-    /// `pg_class.relkind`: `r` table, `p` partitioned, `f` foreign, `v` view, …
-    pub kind: char,
+    /// `pg_class.relkind`.
+    pub kind: RelationKind,
     /// The table whose partition it is.
     pub parent: Option<u32>,
     /// `pg_class.relpersistence`: `p` permanent, `u` unlogged, `t` temporary.
     pub persistence: char,
-    /// `pg_class.relreplident`: `d` default, `n` nothing, `f` full, `i` index.
-    pub identity: char,
+    /// `pg_class.relreplident`.
+    pub identity: ReplicaIdentity,
     /// Whether the role of the task may use its schema.
     pub reachable: bool,
     /// Whether the role of the task may SELECT it.
@@ -65,10 +68,10 @@ impl Default for TableFacts {
         Self {
             name: TableName { schema: String::new(), table: String::new() },
             oid: 0,
-            kind: 'r',
+            kind: RelationKind::Table,
             parent: None,
             persistence: 'p',
-            identity: 'd',
+            identity: ReplicaIdentity::Default,
             reachable: false,
             selectable: false,
             row_security: false,

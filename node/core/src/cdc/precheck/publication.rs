@@ -7,7 +7,7 @@ use tidewire_shared::spec::{Managed, Operations, PostgresTask};
 
 use super::environment::MANAGED_SLOT_PREFIX;
 use super::{SourceInput, tables};
-use crate::cdc::facts::{PublicationFacts, SourcePrecheck};
+use crate::cdc::facts::{PublicationFacts, RelationKind, SourcePrecheck};
 use crate::cdc::identifier::{identifier, qualified};
 use crate::cdc::publish::operation_names;
 use crate::cdc::remedy::recover_remedy;
@@ -121,7 +121,8 @@ fn omissions(
         let clause = format!("SET (publish = '{}')", operation_names(&wanted).join(", "));
         remedies.push(alter("publish the missing operations", &clause));
     }
-    let mut partitioned = tables::present(input, facts).filter(|(table, _)| table.kind == 'p');
+    let mut partitioned =
+        tables::present(input, facts).filter(|(table, _)| table.kind == RelationKind::Partitioned);
     if facts.server.version_num >= 130_000 && !published.via_root && partitioned.next().is_some() {
         problems.push("the publication publishes partitions instead of their roots".to_owned());
         remedies.push(alter("publish the roots", "SET (publish_via_partition_root = true)"));
@@ -172,7 +173,7 @@ pub const SHIFTED_COLUMNS_WARNING: &str =
 /// are.
 pub(super) fn partition_roots(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding {
     let roots: Vec<_> = tables::present(input, facts)
-        .filter(|(table, _)| table.kind == 'p')
+        .filter(|(table, _)| table.kind == RelationKind::Partitioned)
         .map(|(table, _)| qualified(&table.name))
         .collect();
     if roots.is_empty() {

@@ -6,7 +6,7 @@ use tidewire_shared::spec::{
 };
 
 use super::{SourceInput, tables};
-use crate::cdc::facts::{SourcePrecheck, TableFacts};
+use crate::cdc::facts::{RelationKind, ReplicaIdentity, SourcePrecheck, TableFacts};
 use crate::cdc::identifier::{identifier, qualified};
 use crate::precheck::{Finding, combined, lines};
 
@@ -37,8 +37,11 @@ pub(super) fn completeness(input: &SourceInput<'_>, facts: &SourcePrecheck) -> F
         tables::present(input, facts).filter(|it| !fetches && loses_values(it.0, it.1))
     {
         let name = qualified(&table.name);
-        let partitions =
-            if table.kind == 'p' { " of the table, and likewise of each partition" } else { "" };
+        let partitions = if table.kind == RelationKind::Partitioned {
+            " of the table, and likewise of each partition"
+        } else {
+            ""
+        };
         // From 18 on, FULL makes UPDATE fail on a table with an unpublished generated column.
         let generated = table.columns.iter().any(|column| column.generated);
         found.push(format!("{name} holds TOASTed values"));
@@ -78,6 +81,6 @@ fn loses_key(spec: &PostgresTask, table: &TableFacts, rule: Option<&ObjectRule>)
 
 fn loses_values(table: &TableFacts, rule: Option<&ObjectRule>) -> bool {
     table.has_toasted_values == Some(true)
-        && table.identity != 'f'
+        && table.identity != ReplicaIdentity::Full
         && rule.is_none_or(|rule| rule.operations.update)
 }

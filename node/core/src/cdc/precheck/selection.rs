@@ -7,7 +7,7 @@ use tidewire_shared::spec::{
 use super::columns::is_published;
 use super::{SourceInput, tables};
 use crate::cdc::data_type::LogicalType;
-use crate::cdc::facts::{ColumnFacts, SourcePrecheck, TableFacts};
+use crate::cdc::facts::{ColumnFacts, ReplicaIdentity, SourcePrecheck, TableFacts};
 use crate::cdc::filter::Condition;
 use crate::cdc::identifier::{identifier, qualified};
 use crate::cdc::publish::{filter_columns, identity_columns};
@@ -151,7 +151,7 @@ pub(super) fn filter_columns_outside_identity(
     let rule = rule.filter(|rule| rule.operations.update || rule.operations.delete)?;
     let condition = condition(rule)?.ok()?;
     // No replica identity can fix an invalid filter.
-    if table.identity == 'f' || condition.bind(&filter_columns(table)).is_err() {
+    if table.identity == ReplicaIdentity::Full || condition.bind(&filter_columns(table)).is_err() {
         return None;
     }
     let identity = identity_columns(table).unwrap_or_default();

@@ -4,7 +4,7 @@ use tidewire_shared::Remedy;
 use tidewire_shared::spec::SnapshotMode;
 
 use super::{SourceInput, tables};
-use crate::cdc::facts::{SourcePrecheck, TableFacts};
+use crate::cdc::facts::{RelationKind, SourcePrecheck, TableFacts};
 use crate::cdc::identifier::{identifier, qualified};
 use crate::cdc::snapshot::scan_key;
 use crate::precheck::{Finding, lines};
@@ -26,7 +26,7 @@ pub fn read_remedy(table: &TableFacts, role: &str) -> Remedy {
             "let the role use the schema of the key's type",
             format!("GRANT USAGE ON SCHEMA {} TO {role};", identifier(schema)),
         ),
-        (.., true, 'p') => Remedy::run(
+        (.., true, RelationKind::Partitioned) => Remedy::run(
             format!("let the role read every partition of {name}"),
             format!("GRANT SELECT ON PARTITION_NAME TO {role};"),
         )

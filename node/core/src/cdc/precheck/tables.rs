@@ -11,7 +11,10 @@ use tidewire_shared::spec::{
 use tidewire_shared::{Remedy, spelling};
 
 use super::{SourceInput, selection};
-use crate::cdc::facts::{ColumnFacts, MismatchedPartition, SourcePrecheck, TableFacts, UniqueKey};
+use crate::cdc::facts::{
+    ColumnFacts, MismatchedPartition, RelationKind, ReplicaIdentity, SourcePrecheck, TableFacts,
+    UniqueKey,
+};
 use crate::cdc::identifier::{identifier, qualified};
 use crate::cdc::publish::{has_replica_identity, unpublished_identity_column};
 use crate::precheck::{Finding, MAX_LINES, combined, counted, lines, listed};
@@ -68,7 +71,12 @@ pub(super) fn exist(input: &SourceInput<'_>, observed: &SourcePrecheck) -> Findi
                 let what = "is a system table and cannot be published".to_owned();
                 (what, vec![format!("remove {quoted} from objects").into()])
             }
-            Some(table) if !matches!(table.kind, 'r' | 'p' | 'f') => {
+            Some(table)
+                if !matches!(
+                    table.kind,
+                    RelationKind::Table | RelationKind::Partitioned | RelationKind::Foreign
+                ) =>
+            {
                 ("is not a table".to_owned(), vec![format!("remove {quoted} from objects").into()])
             }
             Some(table) => {
@@ -222,7 +230,7 @@ pub(super) fn keyed(input: &SourceInput<'_>, observed: &SourcePrecheck) -> Findi
     for (table, rule) in present(input, observed) {
         // Foreign tables and views have no replica identity. `tables_logged` and `tables_exist`
         // report them.
-        if !matches!(table.kind, 'r' | 'p')
+        if !matches!(table.kind, RelationKind::Table | RelationKind::Partitioned)
             || is_system_table(table)
             || rule.is_some_and(inserts_only)
             || is_published_without_identity(input, observed, table)
@@ -336,7 +344,7 @@ fn outside_identity(
 
 fn match_root_identity(partition: &MismatchedPartition) -> Remedy {
     let text = match partition.root_identity {
-        'd' | 'f' => SET_IDENTITY,
+        ReplicaIdentity::Default | ReplicaIdentity::Full => SET_IDENTITY,
         _ => "set the replica identity to the index attached to the root's identity index",
     };
     Remedy::run(text, match_root_identity_sql(partition))
@@ -346,8 +354,8 @@ fn match_root_identity(partition: &MismatchedPartition) -> Remedy {
 #[must_use]
 pub fn match_root_identity_sql(partition: &MismatchedPartition) -> String {
     let identity = match partition.root_identity {
-        'd' => "DEFAULT",
-        'f' => "FULL",
+        ReplicaIdentity::Default => "DEFAULT",
+        ReplicaIdentity::Full => "FULL",
         _ => "USING INDEX PARTITION_INDEX",
     };
     format!("ALTER TABLE {} REPLICA IDENTITY {identity};", qualified(&partition.name))
@@ -362,7 +370,9 @@ pub(super) fn included(rule: Option<&ObjectRule>) -> &[String] {
 fn list<'a>(table: &TableFacts, rule: Option<&'a ObjectRule>, version_num: u32) -> &'a [String] {
     let include = included(rule);
     let unlisted = |column: &ColumnFacts| column.is_virtual && include.contains(&column.name);
-    let supported = version_num >= 180_000 && table.kind == 'r' && table.identity != 'f';
+    let supported = version_num >= 180_000
+        && table.kind == RelationKind::Table
+        && table.identity != ReplicaIdentity::Full;
     if supported && !table.columns.iter().any(unlisted) { include } else { &[] }
 }
 
@@ -408,8 +418,8 @@ fn hidden_columns<'a>(
     rule: Option<&'a ObjectRule>,
 ) -> Vec<&'a str> {
     let identity = match table.identity {
-        'd' => table.unique_keys.iter().find(|key| key.primary),
-        'i' => table.unique_keys.iter().find(|key| key.replica_identity),
+        ReplicaIdentity::Default => table.unique_keys.iter().find(|key| key.primary),
+        ReplicaIdentity::Index => table.unique_keys.iter().find(|key| key.replica_identity),
         _ => return Vec::new(),
     };
     let key = key(table);
@@ -456,12 +466,12 @@ fn narrowest(original: &TableFacts, version_num: u32) -> (TableFacts, Option<Str
     let keys = table.unique_keys.iter_mut().filter(|key| key.not_null);
     let (identity, how) = match keys.min_by(|a, b| a.name.cmp(&b.name)) {
         None if !primary && !full => return (table, None),
-        _ if primary => ('d', "DEFAULT".to_owned()),
+        _ if primary => (ReplicaIdentity::Default, "DEFAULT".to_owned()),
         Some(key) => {
             key.replica_identity = true;
-            ('i', format!("USING INDEX {}", identifier(&key.name)))
+            (ReplicaIdentity::Index, format!("USING INDEX {}", identifier(&key.name)))
         }
-        None => ('f', "FULL".to_owned()),
+        None => (ReplicaIdentity::Full, "FULL".to_owned()),
     };
     table.identity = identity;
     let statement = format!("ALTER TABLE {} REPLICA IDENTITY {how};", qualified(&table.name));
@@ -475,7 +485,7 @@ pub(super) fn logged(input: &SourceInput<'_>, observed: &SourcePrecheck) -> Find
     for (table, _) in present(input, observed) {
         let name = qualified(&table.name);
         let (kind, remedy) = match (table.kind, table.persistence) {
-            ('f', _) => ("foreign", format!("remove {name} from objects").into()),
+            (RelationKind::Foreign, _) => ("foreign", format!("remove {name} from objects").into()),
             (_, 'u') => (
                 "unlogged",
                 Remedy::run("make the table logged", format!("ALTER TABLE {name} SET LOGGED;")),

@@ -4,8 +4,9 @@ use tidewire_shared::{Fault, FaultKind, Lsn};
 
 use super::*;
 use crate::cdc::facts::{
-    ColumnFacts, PublicationFacts, PublishedTable, ServerFacts, SlotFacts, SlotOwner,
-    SourceEnvironment, SourcePrecheck, TableFacts, TargetPrecheck, TypeFacts, UniqueKey,
+    ColumnFacts, PublicationFacts, PublishedTable, RelationKind, ReplicaIdentity, ServerFacts,
+    SlotFacts, SlotOwner, SourceEnvironment, SourcePrecheck, TableFacts, TargetPrecheck, TypeFacts,
+    UniqueKey,
 };
 use crate::cdc::objects::resolve;
 use crate::facts::{ClusterFacts, OtherTask, Release, TopicFacts};
@@ -172,9 +173,9 @@ fn source() -> SourcePrecheck {
         tables: vec![TableFacts {
             name: public("Orders"),
             oid: 1,
-            kind: 'r',
+            kind: RelationKind::Table,
             persistence: 'p',
-            identity: 'd',
+            identity: ReplicaIdentity::Default,
             reachable: true,
             selectable: true,
             owner: "shop_owner".into(),

@@ -35,9 +35,9 @@ fn orders() -> TableFacts {
     TableFacts {
         name: name("orders"),
         oid: 7,
-        kind: 'r',
+        kind: RelationKind::Table,
         persistence: 'p',
-        identity: 'd',
+        identity: ReplicaIdentity::Default,
         reachable: true,
         selectable: true,
         owner: "shop_owner".into(),
@@ -84,9 +84,9 @@ fn row_filter_pushdown_requires_identity_columns() {
     assert_eq!(pushed("id > 5", &orders(), 150_000).as_deref(), Some("(\"id\" > 5)"));
     assert_eq!(pushed("id > 5", &orders(), 140_000), None);
     assert_eq!(pushed("amount > 5", &orders(), 150_000), None);
-    let full = TableFacts { identity: 'f', ..orders() };
+    let full = TableFacts { identity: ReplicaIdentity::Full, ..orders() };
     assert!(pushed("amount > 5", &full, 150_000).is_some());
-    let root = TableFacts { kind: 'p', ..orders() };
+    let root = TableFacts { kind: RelationKind::Partitioned, ..orders() };
     assert_eq!(pushed("id > 5", &root, 150_000), None);
 }
 
@@ -119,7 +119,7 @@ fn column_pushdown_requires_include_list_covering_identity() {
     assert!(listed(&["id", "amount"], &[], &orders()).is_some());
     assert_eq!(listed(&["amount"], &[], &orders()), None);
     assert_eq!(listed(&[], &["secret"], &orders()), None);
-    let full = TableFacts { identity: 'f', ..orders() };
+    let full = TableFacts { identity: ReplicaIdentity::Full, ..orders() };
     assert_eq!(listed(&["id", "amount"], &[], &full), None);
 }
 
@@ -310,7 +310,14 @@ fn filter_outside_identity_is_reported_unless_insert_only() {
     assert_eq!(outside_identity("id > 5 AND amount > 5", &orders(), true), "amount");
     assert_eq!(outside_identity("id > 5", &orders(), true), "");
     assert_eq!(outside_identity("amount > 5", &orders(), false), "");
-    assert_eq!(outside_identity("amount > 5", &TableFacts { identity: 'f', ..orders() }, true), "");
+    assert_eq!(
+        outside_identity(
+            "amount > 5",
+            &TableFacts { identity: ReplicaIdentity::Full, ..orders() },
+            true
+        ),
+        ""
+    );
 }
 
 #[test]

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use tidewire_shared::{Lsn, RowKey, ScanRange};
 
 use crate::cdc::change::Address;
-use crate::cdc::facts::{ColumnFacts, TableFacts, UniqueKey, record_key};
+use crate::cdc::facts::{ColumnFacts, ReplicaIdentity, TableFacts, UniqueKey, record_key};
 use crate::cdc::pgoutput::{RelationMessage, RelationMessageColumn};
 use crate::cdc::publish::identity_columns;
 use crate::cdc::visibility::Visibility;
@@ -43,7 +43,7 @@ impl TableShape {
         let TableFacts { oid, name, identity, .. } = &self.facts;
         let in_index = identity_columns(&self.facts).unwrap_or_default();
         let columns = self.columns.iter().map(|column| RelationMessageColumn {
-            in_identity: *identity == 'f' || in_index.contains(&column.name),
+            in_identity: *identity == ReplicaIdentity::Full || in_index.contains(&column.name),
             name: &column.name,
             type_oid: column.type_oid,
             type_modifier: column.type_modifier,
@@ -60,7 +60,10 @@ impl TableShape {
 /// its columns are published.
 #[must_use]
 pub fn scan_key(table: &TableFacts, is_published: impl Fn(&str) -> bool) -> Option<&UniqueKey> {
-    let identity = table.unique_keys.iter().find(|it| table.identity == 'i' && it.replica_identity);
+    let identity = table
+        .unique_keys
+        .iter()
+        .find(|it| table.identity == ReplicaIdentity::Index && it.replica_identity);
     let key = identity.or_else(|| record_key(&table.unique_keys))?;
     let is_ordered = !table.unordered_keys.contains(&key.name);
     (is_ordered && key.columns.iter().all(|name| is_published(name))).then_some(key)

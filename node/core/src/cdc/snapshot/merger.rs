@@ -22,6 +22,7 @@ use super::tuple::RowImages;
 use super::{Chunk, ChunkKind};
 use crate::cdc::catalog::Observation;
 use crate::cdc::change::Operation;
+use crate::cdc::facts::ReplicaIdentity;
 use crate::cdc::visibility::Visibility;
 
 /// The size of a table's keys to reread at which its snapshot starts over. They are part of every
@@ -333,7 +334,7 @@ impl Merger {
         let message = chunk.shape.message();
         let key: Option<Vec<_>> = match chunk.range.key.as_slice() {
             // A table that is read in `ctid` order may still have an index that identifies its rows.
-            [] if message.identity != 'f' => Some(
+            [] if message.identity != ReplicaIdentity::Full => Some(
                 (0..message.columns.len()).filter(|at| message.columns[*at].in_identity).collect(),
             ),
             names => names.iter().map(|it| message.position(it)).collect(),

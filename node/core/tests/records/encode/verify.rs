@@ -1,5 +1,6 @@
 //! Tests the comparison of source rows with delivered records, in every format.
 
+use tidewire_node_core::cdc::facts::ReplicaIdentity;
 use tidewire_node_core::cdc::verify::{
     Caveat, Collector, EncodedRows, Fold, Mismatch, RowIdentity, Tally, TopicRecord, Verdict,
 };
@@ -36,7 +37,8 @@ impl Fixture {
     }
 
     fn keyless(kind: FormatKind) -> Self {
-        let table = TableFacts { unique_keys: Vec::new(), identity: 'f', ..orders() };
+        let table =
+            TableFacts { unique_keys: Vec::new(), identity: ReplicaIdentity::Full, ..orders() };
         Self { table, ..Self::new(kind) }
     }
 
@@ -44,7 +46,7 @@ impl Fixture {
         let mut rules = rules(&[("public", "orders", "orders")]);
         rules[0].operations.truncate = true;
         rules[0].partition_by.clone_from(&self.partition_by);
-        let identity = self.table.identity;
+        let identity = char::from(self.table.identity);
         let in_identity =
             |it: ColumnSpec| ColumnSpec { in_identity: it.in_identity || identity == 'f', ..it };
         let columns: Vec<_> = columns().into_iter().map(in_identity).collect();
@@ -214,7 +216,7 @@ fn row_that_moves_between_partitions_survives_a_replay() {
     {
         let fixture = Fixture {
             config: EncodeConfig { key_change, ..config(*kind) },
-            table: TableFacts { identity: 'f', ..orders() },
+            table: TableFacts { identity: ReplicaIdentity::Full, ..orders() },
             partition_by: vec!["note".to_owned()],
             window: u64::MAX,
         };

@@ -11,6 +11,7 @@ use super::changes::append;
 use super::{Decoder, OpenTransaction};
 use crate::cdc::batch::ChangeBatch;
 use crate::cdc::change::{Column, Operation, Transaction, TransactionKind};
+use crate::cdc::facts::ReplicaIdentity;
 use crate::cdc::pgoutput::LogicalMessage;
 use crate::cdc::relation::{ColumnDetail, Purpose, Relation, RelationColumn};
 
@@ -101,7 +102,7 @@ fn relation(topic: u16) -> Relation {
         out_database: None,
         topic,
         purpose: Purpose::Messages,
-        identity: 'f',
+        identity: ReplicaIdentity::Full,
         columns: vec![column("prefix", TEXT), column("content", BYTEA)],
         key: vec![0],
         debezium_key: None,

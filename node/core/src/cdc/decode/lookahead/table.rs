@@ -8,6 +8,7 @@ use tidewire_shared::RowKey;
 
 use super::partial::{Outcome, PartialChange};
 use crate::cdc::change::Operation;
+use crate::cdc::facts::ReplicaIdentity;
 use crate::cdc::pgoutput::{RelationMessage, Rows, TupleColumn};
 use crate::cdc::relation::Purpose;
 use crate::cdc::snapshot::{RowImages, layout_hash};
@@ -37,7 +38,7 @@ impl Layout {
         let is_fetched = rule.purpose == Purpose::Table
             && rule.operations.insert
             && rule.operations.update
-            && message.identity != 'f'
+            && message.identity != ReplicaIdentity::Full
             && !key.is_empty();
         is_fetched.then(|| Self {
             table: message.oid,

@@ -5,7 +5,7 @@
 //! to the message's columns. A column's position is known if all possible alignments agree on it.
 
 use crate::cdc::catalog::hidden::NumberedColumn;
-use crate::cdc::facts::{ColumnFacts, POLARDB_ROWID, TableFacts};
+use crate::cdc::facts::{ColumnFacts, POLARDB_ROWID, ReplicaIdentity, TableFacts};
 use crate::cdc::pgoutput::RelationMessage;
 
 /// Where a catalog column is in a Relation message.
@@ -53,7 +53,7 @@ impl<'a> Alignment<'a> {
         if pairs.is_empty() {
             pairs = alignment.pairs(Assumption::ColumnsOmitted);
             // A column list may have been removed since, but is of little use under FULL.
-            let listed = table.has_column_list || message.identity != 'f';
+            let listed = table.has_column_list || message.identity != ReplicaIdentity::Full;
             if pairs.is_empty() || !listed {
                 pairs.extend(alignment.pairs(Assumption::NamesReused));
             }

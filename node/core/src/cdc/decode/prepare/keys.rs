@@ -5,7 +5,7 @@
 //! catalog.
 
 use super::alignment::{Alignment, Position};
-use crate::cdc::facts::{POLARDB_ROWID, TableFacts, UniqueKey, record_key};
+use crate::cdc::facts::{POLARDB_ROWID, ReplicaIdentity, TableFacts, UniqueKey, record_key};
 use crate::cdc::pgoutput::RelationMessage;
 use crate::cdc::visibility::precedes;
 
@@ -46,14 +46,17 @@ impl KeyEvidence<'_> {
             .filter(|keys| keys.record.is_some());
         let Some(table) = self.table else {
             // The flags give the primary key's columns, but not their order.
-            let is_key = self.message.identity == 'd' && flagged.len() == 1;
+            let is_key = self.message.identity == ReplicaIdentity::Default && flagged.len() == 1;
             return earlier.next().unwrap_or_else(|| Keys { is_guess: !is_key, ..self.guess() });
         };
         let alignment = Alignment::new(self.message, table);
         let current = self.choose(&table.unique_keys, &flagged, xid, |it| alignment.position(it));
         let known = match current.record.as_deref() {
             // Dropping a column drops its indexes, and FULL does not flag key columns.
-            Some([]) if self.message.identity == 'f' && alignment.has_dropped_column() => {
+            Some([])
+                if self.message.identity == ReplicaIdentity::Full
+                    && alignment.has_dropped_column() =>
+            {
                 let is_gone = |name: &String| table.columns.iter().all(|it| it.name != *name);
                 earlier.find(|keys| keys.record.iter().flatten().any(is_gone)).or_else(|| {
                     (self.history_is_older || !table.lost_last_index).then_some(current)
@@ -102,10 +105,10 @@ impl KeyEvidence<'_> {
                 continue;
             }
             let contradicted = if flagged.is_empty() { is_newer } else { !is_flagged(&columns) };
-            if identity == 'd' && key.primary && contradicted {
+            if identity == ReplicaIdentity::Default && key.primary && contradicted {
                 continue;
             }
-            let replica_identity = identity == 'i'
+            let replica_identity = identity == ReplicaIdentity::Index
                 && if flagged.is_empty() { key.replica_identity } else { is_flagged(&columns) };
             unique.push(UniqueKey {
                 name: key.name.clone(),
@@ -155,7 +158,9 @@ impl KeyEvidence<'_> {
     /// The columns of the replica identity index. FULL flags every column and names no index.
     fn flagged(&self) -> Vec<String> {
         let columns = self.message.columns.iter().filter(|column| column.in_identity);
-        if self.message.identity == 'f' || columns.clone().any(|it| it.name == POLARDB_ROWID) {
+        if self.message.identity == ReplicaIdentity::Full
+            || columns.clone().any(|it| it.name == POLARDB_ROWID)
+        {
             return Vec::new();
         }
         columns.map(|column| column.name.to_owned()).collect()

@@ -53,7 +53,7 @@ fn existing_publication_must_cover_selection(check: &Check) {
     });
     truncates.finds("truncate").runs("'insert, update, delete, truncate'");
     let partitions = fails(|it| {
-        it.table().kind = 'p';
+        it.table().kind = RelationKind::Partitioned;
         existing(it).via_root = false;
     });
     partitions.runs("publish_via_partition_root = true");
@@ -83,9 +83,11 @@ fn ownership_is_required_only_for_unpublished_tables(check: &Check) {
 }
 
 fn partitioned_table_warns_and_fails_before_13(check: &Check) {
-    check.only("partition_roots", Warn, |it| it.table().kind = 'p').finds("Orders");
+    check
+        .only("partition_roots", Warn, |it| it.table().kind = RelationKind::Partitioned)
+        .finds("Orders");
     check.item("partition_roots", Fail, |it| {
-        it.table().kind = 'p';
+        it.table().kind = RelationKind::Partitioned;
         it.source.server.version_num = 120_022;
     });
 }

@@ -57,7 +57,7 @@ fn invalid_column_options_fail(check: &Check) {
         .finds("excludeMatching: note matches no column");
     types(Pass, |rule| rule.columns.exclude_matching = vec![r".*\.note".to_owned().into()]);
     check.item("column_types", Pass, |it| {
-        it.table().identity = 'f';
+        it.table().identity = ReplicaIdentity::Full;
         rename(rule(it), "amount", "note");
         it.rule().columns.exclude = vec!["note".into()];
         it.rule().filter = "id > 5 AND note IS NULL".into();
@@ -91,10 +91,12 @@ fn filter_columns_must_be_in_replica_identity(check: &Check) {
     };
     let all = Operations::default();
     let inserts = Operations { update: false, delete: false, ..all };
-    keyed('d', "id > 5 AND amount > 10", all, Fail).finds("needs amount,").runs("IDENTITY FULL");
-    keyed('d', "id > 5", all, Pass);
-    keyed('f', "amount > 10", all, Pass);
-    keyed('d', "amount > 10", inserts, Pass);
-    keyed('n', "amount > 10", inserts, Pass);
-    keyed('n', "", all, Fail);
+    keyed(ReplicaIdentity::Default, "id > 5 AND amount > 10", all, Fail)
+        .finds("needs amount,")
+        .runs("IDENTITY FULL");
+    keyed(ReplicaIdentity::Default, "id > 5", all, Pass);
+    keyed(ReplicaIdentity::Full, "amount > 10", all, Pass);
+    keyed(ReplicaIdentity::Default, "amount > 10", inserts, Pass);
+    keyed(ReplicaIdentity::Nothing, "amount > 10", inserts, Pass);
+    keyed(ReplicaIdentity::Nothing, "", all, Fail);
 }

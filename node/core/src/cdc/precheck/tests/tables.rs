@@ -36,10 +36,10 @@ fn each_table_problem_fails_its_own_item(check: &Check) {
     check.only("tables_keyed", Fail, |it| it.table().unique_keys.clear());
     check.only("tables_keyed", Fail, |it| {
         let other = UniqueKey { columns: vec!["code".into()], ..key("code", false, true) };
-        it.table().identity = 'i';
+        it.table().identity = ReplicaIdentity::Index;
         it.table().unique_keys.push(UniqueKey { replica_identity: true, ..other });
     });
-    for root_identity in ['d', 'i'] {
+    for root_identity in [ReplicaIdentity::Default, ReplicaIdentity::Index] {
         let partition = MismatchedPartition {
             name: public("orders_2026"),
             root: public("Orders"),
@@ -49,8 +49,8 @@ fn each_table_problem_fails_its_own_item(check: &Check) {
     }
     check.only("tables_logged", Fail, |it| it.table().persistence = 'u');
     check.only("tables_logged", Fail, |it| {
-        it.table().kind = 'f';
-        it.table().identity = 'n';
+        it.table().kind = RelationKind::Foreign;
+        it.table().identity = ReplicaIdentity::Nothing;
         it.table().unique_keys.clear();
     });
     check.only("snapshot", Overridable, |it| {
@@ -97,9 +97,10 @@ fn the_narrowest_identity_is_proposed(check: &Check) {
             it.table().unique_keys = keys;
         })
     };
-    with_keys('n', vec![key("pk", true, true)]).runs("IDENTITY DEFAULT;");
-    with_keys('d', vec![key("b", false, true), key("a", false, false)]).runs(r#"INDEX "b";"#);
-    with_keys('d', vec![key("a", false, false)]).runs("IDENTITY FULL;");
+    with_keys(ReplicaIdentity::Nothing, vec![key("pk", true, true)]).runs("IDENTITY DEFAULT;");
+    with_keys(ReplicaIdentity::Default, vec![key("b", false, true), key("a", false, false)])
+        .runs(r#"INDEX "b";"#);
+    with_keys(ReplicaIdentity::Default, vec![key("a", false, false)]).runs("IDENTITY FULL;");
 }
 
 fn partition_by_columns_must_be_in_replica_identity(check: &Check) {
@@ -108,8 +109,11 @@ fn partition_by_columns_must_be_in_replica_identity(check: &Check) {
         it.table().columns = vec![column("tenant", 23)];
         it.table().identity = identity;
     };
-    check.only("tables_keyed", Fail, |it| by_tenant(it, 'd')).finds("tenant").runs("FULL;");
-    check.passes(|it| by_tenant(it, 'f'));
+    check
+        .only("tables_keyed", Fail, |it| by_tenant(it, ReplicaIdentity::Default))
+        .finds("tenant")
+        .runs("FULL;");
+    check.passes(|it| by_tenant(it, ReplicaIdentity::Full));
 }
 
 fn all_identity_problems_are_reported_together(check: &Check) {
@@ -133,12 +137,16 @@ fn generated_column_cannot_be_replica_identity(check: &Check) {
             it.source.server.version_num = version_num;
         })
     };
-    keyed('d', 170_006, "twice", Pass);
+    keyed(ReplicaIdentity::Default, 170_006, "twice", Pass);
     // All other columns are published.
-    keyed('f', 170_006, "id", Pass);
-    keyed('f', 180_000, "twice", Fail).runs("IDENTITY DEFAULT");
-    keyed('d', 170_006, "id", Fail).runs("IDENTITY FULL");
-    assert_eq!(keyed('d', 180_000, "id", Fail).commands(), [""; 0], "no identity would work");
+    keyed(ReplicaIdentity::Full, 170_006, "id", Pass);
+    keyed(ReplicaIdentity::Full, 180_000, "twice", Fail).runs("IDENTITY DEFAULT");
+    keyed(ReplicaIdentity::Default, 170_006, "id", Fail).runs("IDENTITY FULL");
+    assert_eq!(
+        keyed(ReplicaIdentity::Default, 180_000, "id", Fail).commands(),
+        [""; 0],
+        "no identity would work"
+    );
 }
 
 #[test]

@@ -234,6 +234,7 @@ mod tests {
     use tidewire_shared::spec::TableName;
 
     use super::*;
+    use crate::cdc::facts::ReplicaIdentity;
     use crate::cdc::facts::UniqueKey;
 
     fn orders() -> Relation {
@@ -254,7 +255,7 @@ mod tests {
             out_name: TableName { schema: "public".to_owned(), table: "orders".to_owned() },
             out_database: None,
             topic: 0,
-            identity: 'd',
+            identity: ReplicaIdentity::Default,
             columns: types.map(column).into(),
             debezium_key: None,
             key_known: true,
