@@ -49,3 +49,4 @@ pub use table_position::{Gap, PartialRows, RowKey, Scan, ScanRange, TablePositio
 pub use table_report::{SnapshotProgress, SnapshotRequest, TableActivity, TableReport, TableState};
 pub use topic_hold::TopicHold;
 pub use unit::{ByteSize, Period};
+pub use xid::Xid;

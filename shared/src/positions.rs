@@ -9,3 +9,4 @@ pub mod publication_mark;
 pub mod rewind;
 pub mod table_catalog;
 pub mod table_position;
+pub mod xid;

@@ -10,6 +10,7 @@ use tidewire_node_core::cdc::publish::{
     PublicationComment, PublicationPlan, PublishTable, align, format_comment, missing_table_oids,
     repair,
 };
+use tidewire_shared::Xid;
 use tidewire_shared::spec::{Operations, TableName};
 
 /// Reads a comment and checks that it is still written the same way.
@@ -20,7 +21,7 @@ fn comment(name: &str, current: &str, transaction: u32) -> PublicationComment {
     }
     let text = std::fs::read_to_string(path).expect("read");
     assert_eq!(current, text, "{name}");
-    PublicationComment { text, transaction }
+    PublicationComment { text, transaction: Xid(transaction) }
 }
 
 fn plan() -> PublicationPlan {
@@ -74,9 +75,9 @@ fn released_comments_are_read_whole() {
     let repair = repair(&plan, &publication, Some(&altered), false).expect("repair");
     let repaired = comment("publication-repaired.txt", &repair.comment, 702);
 
-    assert_eq!(created.transactions(), [700].into());
-    assert_eq!(altered.transactions(), [700, 701].into());
-    assert_eq!(repaired.transactions(), [700, 701].into(), "a repair marks a gap");
+    assert_eq!(created.transactions(), [700].map(Xid).into());
+    assert_eq!(altered.transactions(), [700, 701].map(Xid).into());
+    assert_eq!(repaired.transactions(), [700, 701].map(Xid).into(), "a repair marks a gap");
 
     let (mut unfiltered, mut dropped) = (plan.clone(), plan.clone());
     unfiltered.tables[0].row_filter = None;

@@ -21,7 +21,7 @@ use tidewire_node_core::cdc::facts::{
 };
 use tidewire_node_core::cdc::snapshot::scan_key;
 use tidewire_shared::spec::TableName;
-use tidewire_shared::{Fault, FaultKind};
+use tidewire_shared::{Fault, FaultKind, Xid};
 use tokio::time::{Instant, sleep};
 use tokio_postgres::types::ToSql;
 use tokio_postgres::{Row, Transaction};
@@ -153,7 +153,7 @@ pub async fn for_change(
 ) -> Result<(Vec<TableFacts>, HashMap<u32, TypeFacts>), Fault> {
     let running = "SELECT EXISTS (SELECT FROM pg_stat_activity WHERE backend_xid::text::oid = $1)";
     let deadline = Instant::now() + VISIBILITY_TIMEOUT;
-    while Instant::now() < deadline && sql.one(running, &[&need.xid]).await?.value(0)? {
+    while Instant::now() < deadline && sql.one(running, &[&need.xid.0]).await?.value(0)? {
         sleep(VISIBILITY_INTERVAL).await;
     }
     let types = types::of_stream(sql, &need.types).await?;
@@ -278,7 +278,7 @@ fn key(row: &Row) -> Result<UniqueKey, Fault> {
         replica_identity: row.value(3)?,
         not_null: row.value(4)?,
         columns: row.value(5)?,
-        created_by: row.value(7)?,
+        created_by: row.value::<Option<u32>>(7)?.map(Xid),
     })
 }
 

@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 
 use tidewire_node_core::cdc::facts::ChildTable;
-use tidewire_shared::Fault;
 use tidewire_shared::spec::TableName;
+use tidewire_shared::{Fault, Xid};
 use tokio_postgres::Row;
 
 use crate::Sql;
@@ -57,7 +57,7 @@ pub async fn uncaptured_children(
 pub async fn published_with_parent(
     sql: &Sql,
     publication: u32,
-    own_transactions: &BTreeSet<u32>,
+    own_transactions: &BTreeSet<Xid>,
 ) -> Result<BTreeSet<u32>, Fault> {
     const CANDIDATES: &str = "SELECT r.prrelid FROM pg_publication_rel r \
          JOIN pg_class c ON c.oid = r.prrelid AND NOT c.relispartition \

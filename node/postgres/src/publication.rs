@@ -5,7 +5,7 @@ use tidewire_node_core::cdc::publish::{
     self, PublicationComment, PublicationDiff, PublicationPlan, PublishTable,
 };
 use tidewire_shared::spec::TableName;
-use tidewire_shared::{Fault, FaultKind, Remedy};
+use tidewire_shared::{Fault, FaultKind, Remedy, Xid};
 use tokio_postgres::Row;
 
 use crate::row::Columns;
@@ -286,8 +286,8 @@ pub async fn note(sql: &Sql, name: &str) -> Result<Option<PublicationComment>, F
 }
 
 /// Parses the transaction ID in an `xmin` value.
-pub(crate) fn parse_xid(object: &str, text: &str) -> Result<u32, Fault> {
-    text.parse().map_err(|_| {
+pub(crate) fn parse_xid(object: &str, text: &str) -> Result<Xid, Fault> {
+    text.parse().map(Xid).map_err(|_| {
         Fault::new(
             FaultKind::Internal,
             object,

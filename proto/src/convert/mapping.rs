@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, HashMap};
 use std::fmt::Display;
 use std::str::FromStr;
 
-use tidewire_shared::Lsn;
 use tidewire_shared::id::InvalidName;
+use tidewire_shared::{Lsn, Xid};
 
 use super::ConvertError;
 
@@ -263,6 +263,7 @@ map_value!(u64 => u64, |value| value, |wire, _| Some(wire));
 map_value!(i64 => i64, |value| value, |wire, _| Some(wire));
 map_value!(String => String, |value| value, |wire, _| Some(wire));
 map_value!(Lsn => u64, |lsn| lsn.0, |wire, _| Some(Self(wire)));
+map_value!(Xid => u32, |xid| xid.0, |wire, _| Some(Self(wire)));
 map_value!(u16 => u32, |value| value.into(), |wire, decoder| {
     decoder.check(wire.try_into().map_err(|_| format!("{wire} is out of range"))).or(Some(1))
 });

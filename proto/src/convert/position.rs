@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tidewire_shared::{
     CatalogRow, Clearing, InTransaction, KafkaPosition, Lsn, OffsetMap, PartitionPosition,
-    PgPosition, PositionHint, PublicationMark, TopicPosition,
+    PgPosition, PositionHint, PublicationMark, TopicPosition, Xid,
 };
 
 use super::mapping::{map_message, non_empty, non_negative, non_zero};
@@ -65,7 +65,7 @@ impl From<&PublicationMark> for pb::PublicationMark {
     fn from(mark: &PublicationMark) -> Self {
         Self {
             oid: mark.oid,
-            xmin: mark.xmin,
+            xmin: mark.xmin.0,
             tables: Some((&mark.tables).into()),
             schemas: Some((&mark.schemas).into()),
             places: (!mark.places.is_empty()).then(|| (&mark.places).into()),
@@ -85,7 +85,7 @@ impl TryFrom<pb::PublicationMark> for PublicationMark {
         };
         Ok(Self {
             oid: mark.oid,
-            xmin: mark.xmin,
+            xmin: Xid(mark.xmin),
             tables: rows("tables", mark.tables)?,
             schemas: rows("schemas", mark.schemas)?,
             places: rows("places", mark.places)?,
@@ -102,7 +102,7 @@ impl From<&BTreeMap<u32, CatalogRow>> for pb::CatalogRows {
             wire.holds.push(object_oid - previous_oid);
             wire.names.push(row.name);
             wire.oids.push(i64::from(row.oid) - i64::from(before.oid));
-            wire.xmins.push(i64::from(row.xmin) - i64::from(before.xmin));
+            wire.xmins.push(i64::from(row.xmin.0) - i64::from(before.xmin.0));
             previous_oid = *object_oid;
             before = *row;
         }
@@ -123,7 +123,7 @@ fn catalog_rows(wire: &pb::CatalogRows) -> Option<BTreeMap<u32, CatalogRow>> {
         let after =
             |before: u32, encoded: i64| u32::try_from(i64::from(before).checked_add(encoded)?).ok();
         let oid = after(before.oid, *oid)?;
-        let xmin = after(before.xmin, *xmin)?;
+        let xmin = Xid(after(before.xmin.0, *xmin)?);
         before = CatalogRow { name: *name, oid, xmin };
         Some((previous_oid, before))
     });

@@ -6,7 +6,7 @@ use tidewire_shared::table_catalog::{
     ColumnDefinition, HiddenColumn, LayoutColumn, RecordLayout, TableDefinition, TypeFacts,
     UniqueKey,
 };
-use tidewire_shared::{CatalogEntry, Drift, DriftCause, Repair, RepairFailure};
+use tidewire_shared::{CatalogEntry, Drift, DriftCause, Repair, RepairFailure, Xid};
 
 use super::mapping::{map_message, map_value};
 use crate::position::v1 as pb;
@@ -45,6 +45,10 @@ map_value!(BTreeSet<u32> => Vec<u32>, |set| Vec::from_iter(set), |wire, _| Some(
 map_value!(BTreeSet<String> => Vec<String>,
     |set| Vec::from_iter(set),
     |wire, _| Some(Self::from_iter(wire))
+);
+map_value!(BTreeMap<u32, Xid> => HashMap<u32, u32>,
+    |map| map.into_iter().map(|(table, xid)| (table, xid.0)).collect(),
+    |wire, _| Some(wire.into_iter().map(|(table, xid)| (table, Xid(xid))).collect())
 );
 map_value!(BTreeMap<u32, u32> => HashMap<u32, u32>,
     |map| map.into_iter().collect(),

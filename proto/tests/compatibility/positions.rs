@@ -11,7 +11,7 @@ use tidewire_shared::table_catalog::{
 use tidewire_shared::{
     CatalogEntry, CatalogRow, Clearing, Drift, DriftCause, Gap, InTransaction, KafkaPosition, Lsn,
     MapPoint, OffsetMap, PartialRows, PartitionPosition, PgPosition, PublicationMark, Repair,
-    RepairFailure, RowKey, Scan, ScanRange, ShardId, TablePositions, TopicPosition,
+    RepairFailure, RowKey, Scan, ScanRange, ShardId, TablePositions, TopicPosition, Xid,
 };
 
 fn common_fields() -> PositionRecord {
@@ -44,19 +44,19 @@ fn read(name: &str, expected: &PositionRecord) -> PositionRecord {
 
 #[test]
 fn released_postgres_position_is_read_whole() {
-    let row = |name, oid, xmin| CatalogRow { name, oid, xmin };
+    let row = |name, oid, xmin| CatalogRow { name, oid, xmin: Xid(xmin) };
     let position = PgPosition {
         system_id: 7_412_345_678_901_234_567,
         timeline: 3,
         lsn: Lsn(0x1_0000_3000),
         delivered: Lsn(0x1_0000_2000),
-        inside: Some(InTransaction { final_lsn: Lsn(0x1_0000_4000), xid: 901, sequence: 17 }),
+        inside: Some(InTransaction { final_lsn: Lsn(0x1_0000_4000), xid: Xid(901), sequence: 17 }),
         incarnation: 2,
         fingerprint: 0xFEDC_BA98_7654_3210,
         next_ordinal: 5_001,
         publications: Arc::new(vec![PublicationMark {
             oid: 16_500,
-            xmin: 750,
+            xmin: Xid(750),
             // Rows are delta-encoded; the second one has negative deltas.
             tables: [(16_400, row(11, 16_502, 760)), (16_410, row(12, 16_501, 751))].into(),
             schemas: [(2_200, row(13, 16_503, 752))].into(),
@@ -187,13 +187,13 @@ fn catalog_record_is_read_whole() {
             replica_identity: true,
             not_null: true,
             columns: names("id"),
-            created_by: Some(900),
+            created_by: Some(Xid(900)),
         }],
         definition: Some(TableDefinition {
             name: "public.t".into(),
             columns: vec![column],
             files: [(16_410, 16_500)].into(),
-            attached_by: [(16_410, 899)].into(),
+            attached_by: [(16_410, Xid(899))].into(),
             money_scale: Some(0),
             parent: None,
         }),
@@ -209,7 +209,7 @@ fn catalog_record_is_read_whole() {
             key: names("id"),
         }),
         has_records: true,
-        first_xid: Some(901),
+        first_xid: Some(Xid(901)),
         occupied: [16_410].into(),
         dropped_columns: ["old".into()].into(),
         is_truncated: true,

@@ -13,7 +13,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::TaskId;
+use crate::{TaskId, Xid};
 
 /// Identifies one occurrence of a problem, so that accepting it does not extend to a later one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -67,7 +67,7 @@ pub struct ProposedKey {
     /// The table's OID.
     pub table: u32,
     /// The transaction that created the key's index, or 0. Later DDL changes this or the next field.
-    pub created_by: u32,
+    pub created_by: Xid,
     /// The number of columns that have been dropped from the table.
     pub dropped_columns: usize,
 }
@@ -85,7 +85,7 @@ pub struct PublicationGap {
     /// The name of the publication.
     pub publication: String,
     /// The transaction that altered the publication itself, if any.
-    pub altered_by: Option<u32>,
+    pub altered_by: Option<Xid>,
     /// The changes to its entries.
     pub entries: Vec<ChangedEntries>,
 }
@@ -111,7 +111,7 @@ pub struct ChangedEntries {
     /// The number of further entries.
     pub unnamed: usize,
     /// The newest transaction involved.
-    pub xid: u32,
+    pub xid: Xid,
 }
 
 impl fmt::Display for ChangedEntries {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::Xid;
 use crate::lsn::Lsn;
 use crate::offset_map::OffsetMap;
 use crate::publication_mark::PublicationMark;
@@ -53,7 +54,7 @@ pub struct InTransaction {
     /// `Begin.final_lsn` of the transaction.
     pub final_lsn: Lsn,
     /// Transaction id.
-    pub xid: u32,
+    pub xid: Xid,
     /// One-based index of the last durable row message in the transaction.
     pub sequence: u64,
 }

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::Xid;
+
 /// A snapshot of a publication's catalog rows for the tables of one task.
 ///
 /// Logical decoding uses the catalog as of each change. Removing and re-adding a table, or
@@ -15,7 +17,7 @@ pub struct PublicationMark {
     /// OID of the publication.
     pub oid: u32,
     /// `xmin` of its row in `pg_publication`.
-    pub xmin: u32,
+    pub xmin: Xid,
     /// Rows in `pg_publication_rel`, by table OID.
     pub tables: BTreeMap<u32, CatalogRow>,
     /// Rows in `pg_publication_namespace`, by schema OID.
@@ -33,5 +35,5 @@ pub struct CatalogRow {
     /// OID of the row.
     pub oid: u32,
     /// `xmin` of the row.
-    pub xmin: u32,
+    pub xmin: Xid,
 }

@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use crate::Xid;
 use crate::drift::{Drift, DriftCause, Repair};
 
 /// The entries of a task's tables, by OID.
@@ -22,7 +23,7 @@ pub struct CatalogEntry {
     /// Whether the topic may have records of the table.
     pub has_records: bool,
     /// The transaction of the first record, while there is no `definition`.
-    pub first_xid: Option<u32>,
+    pub first_xid: Option<Xid>,
     /// The partitions that may have rows.
     pub occupied: BTreeSet<u32>,
     /// The names of dropped columns, which earlier records carry.
@@ -93,7 +94,7 @@ pub struct TableDefinition {
     /// `pg_class.relfilenode` of the table or of each of its partitions, by OID.
     pub files: BTreeMap<u32, u32>,
     /// The transaction that attached each partition.
-    pub attached_by: BTreeMap<u32, u32>,
+    pub attached_by: BTreeMap<u32, Xid>,
     /// The decimal places of `money` in the database, if a delivered column has that type.
     pub money_scale: Option<u32>,
 }
@@ -180,5 +181,5 @@ pub struct UniqueKey {
     /// Key columns in key order (INCLUDE columns left out).
     pub columns: Vec<String>,
     /// The transaction that added the key to its table, if a slot may still hold older changes.
-    pub created_by: Option<u32>,
+    pub created_by: Option<Xid>,
 }

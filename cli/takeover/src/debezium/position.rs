@@ -3,8 +3,8 @@
 use serde_json::Value;
 use tidewire_node_core::cdc::envelope::{Provenance, RecordPosition, lsn, xid};
 use tidewire_node_core::cdc::facts::SlotFacts;
-use tidewire_shared::Lsn;
 use tidewire_shared::spec::Delivered;
+use tidewire_shared::{Lsn, Xid};
 
 use super::shape::Shape;
 
@@ -34,7 +34,7 @@ impl Offset {
             && !is_in_snapshot
             && let Some((xid, lsn)) = change
         {
-            delivered.xid = Some(xid);
+            delivered.xid = Some(xid.0);
             delivered.lsn = Some(lsn);
             delivered.count = offset["lsn_events_processed"].as_u64().unwrap_or(1);
         }
@@ -55,7 +55,7 @@ pub(super) struct Start {
     /// No such transaction has an earlier change.
     restart_lsn: Option<Lsn>,
     /// The transaction and the change that the stored offset names.
-    stored: Option<(u32, Lsn)>,
+    stored: Option<(Xid, Lsn)>,
     /// Debezium has received nothing after this.
     pub(super) wal_end: Lsn,
 }
@@ -67,7 +67,7 @@ impl Start {
         (before.max(lsn) <= Some(wal_end)).then(|| Self {
             lsn: before.max(slot.confirmed_flush),
             restart_lsn: slot.restart_lsn,
-            stored: xid.zip(lsn),
+            stored: xid.map(Xid).zip(lsn),
             wal_end,
         })
     }
@@ -95,7 +95,7 @@ pub(super) struct Tail {
     pub(super) lacks_keys: bool,
     pub(super) last_shape: Option<Shape>,
     /// The transaction of the last record.
-    xid: Option<u32>,
+    xid: Option<Xid>,
 }
 
 impl Tail {
@@ -143,13 +143,14 @@ mod tests {
 
     /// Each change is a transaction ID, the previous commit and an LSN. The stream starts at 200.
     fn tail(changes: &[(u32, u64, u64)], stored: Option<(u32, Lsn)>) -> (Option<i64>, bool) {
+        let stored = stored.map(|(xid, lsn)| (Xid(xid), lsn));
         let start =
             Start { lsn: Some(Lsn(200)), restart_lsn: Some(Lsn(50)), stored, wal_end: Lsn(900) };
         let mut tail = Tail::default();
         for (offset, (xid, previous, lsn)) in (0..).zip(changes) {
             let change = RecordPosition {
                 lsn: Lsn(*lsn),
-                xid: Some(*xid),
+                xid: Some(Xid(*xid)),
                 previous_commit: Some(Lsn(*previous)),
             };
             tail.push(offset, Provenance::Stream(change), &start);

@@ -7,7 +7,7 @@ use tidewire_coordinator_core::{ClusterState, CommandKind, TaskAction};
 use tidewire_shared::acknowledgement::PublicationGap;
 use tidewire_shared::spec::OnSlotLoss;
 use tidewire_shared::version::Feature;
-use tidewire_shared::{Acknowledgement, Fault, FaultKind, Phase};
+use tidewire_shared::{Acknowledgement, Fault, FaultKind, Phase, Xid};
 
 use crate::commands::bincode_round_trip;
 use crate::lifecycle::running;
@@ -15,7 +15,7 @@ use crate::missing_secret::phase;
 use crate::simulation::Cluster;
 
 fn gap(xid: u32) -> Acknowledgement {
-    let (publication, altered_by) = ("p".to_owned(), Some(xid));
+    let (publication, altered_by) = ("p".to_owned(), Some(Xid(xid)));
     Acknowledgement::PublicationGap(PublicationGap { publication, altered_by, entries: Vec::new() })
 }
 

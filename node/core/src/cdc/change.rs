@@ -4,8 +4,8 @@ use std::fmt::Display;
 use std::io::{Cursor, Write};
 use std::sync::Arc;
 
-use tidewire_shared::Lsn;
 use tidewire_shared::spec::Operations;
+use tidewire_shared::{Lsn, Xid};
 
 /// The kind of a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -174,7 +174,7 @@ pub struct Transaction {
     /// Commit time, microseconds since 1970-01-01 UTC.
     pub commit_time_us: i64,
     /// Transaction id.
-    pub xid: u32,
+    pub xid: Xid,
     /// The number of row messages; 0 if unknown.
     pub size: u64,
     /// The LSN of its Begin message.
@@ -195,7 +195,7 @@ pub enum TransactionKind {
     /// The read of snapshot rows.
     Snapshot {
         /// The first transaction ID that the read did not see.
-        xid: u32,
+        xid: Xid,
     },
     /// A logical decoding message outside any transaction.
     Message,
@@ -221,7 +221,7 @@ impl Transaction {
             kind,
             final_lsn,
             commit_time_us,
-            xid: 0,
+            xid: Xid::INVALID,
             size: 0,
             begin_lsn: final_lsn,
             end_lsn: None,
@@ -246,7 +246,7 @@ pub struct Identity {
     /// The 1-based position in the transaction, or the record ordinal of a snapshot row.
     pub sequence: u64,
     /// Transaction id.
-    pub xid: u32,
+    pub xid: Xid,
 }
 
 impl Identity {

@@ -1,7 +1,7 @@
 //! The position in the WAL that a record of Debezium names, or one of a task with `debeziumVersion`.
 
 use serde_json::Value;
-use tidewire_shared::Lsn;
+use tidewire_shared::{Lsn, Xid};
 
 /// Parses JSON that may be wrapped with its schema. Anything else is null.
 #[must_use]
@@ -24,8 +24,8 @@ pub fn lsn(value: &Value) -> Option<Lsn> {
 
 /// Reads a transaction ID. Debezium may include the epoch, which `pgoutput` does not send.
 #[must_use]
-pub fn xid(value: &Value) -> Option<u32> {
-    (value.as_u64()? & u64::from(u32::MAX)).try_into().ok()
+pub fn xid(value: &Value) -> Option<Xid> {
+    (value.as_u64()? & u64::from(u32::MAX)).try_into().ok().map(Xid)
 }
 
 /// The position of a change, a message or a transaction boundary.
@@ -34,7 +34,7 @@ pub struct RecordPosition {
     /// Its own LSN. The rows of a `COPY` share one, and so do the records of a key change.
     pub lsn: Lsn,
     /// The transaction that it is inside of.
-    pub xid: Option<u32>,
+    pub xid: Option<Xid>,
     /// The end of the last commit that the tool had received.
     pub previous_commit: Option<Lsn>,
 }
@@ -103,7 +103,7 @@ fn boundary(value: &Value) -> Option<RecordPosition> {
     value.get("event_count")?;
     let id = value["id"].as_str()?;
     let (xid, lsn) = id.split_once(':')?;
-    let xid = xid.parse().ok()?;
+    let xid = Xid(xid.parse().ok()?);
     let lsn = Lsn(lsn.parse().ok()?);
     Some(match value["status"].as_str()? {
         "END" => RecordPosition { lsn, xid: None, previous_commit: Some(lsn) },

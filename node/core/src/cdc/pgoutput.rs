@@ -5,8 +5,8 @@
 //!
 //! Source: PostgreSQL documentation, "Logical Replication Message Formats".
 
-use tidewire_shared::Lsn;
 use tidewire_shared::spec::TableName;
+use tidewire_shared::{Lsn, Xid};
 
 use super::facts::ReplicaIdentity;
 
@@ -26,7 +26,7 @@ pub enum Message<'a> {
         /// Commit time, microseconds since 1970 UTC.
         commit_time_us: i64,
         /// Transaction id.
-        xid: u32,
+        xid: Xid,
     },
     /// The end of a transaction.
     Commit {
@@ -259,7 +259,7 @@ pub fn parse(payload: &[u8]) -> Result<Message<'_>, Malformed> {
         b'B' => Message::Begin {
             final_lsn: reader.lsn()?,
             commit_time_us: reader.time()?,
-            xid: reader.u32()?,
+            xid: Xid(reader.u32()?),
         },
         b'C' => commit(&mut reader)?,
         b'O' => Message::Origin { lsn: reader.lsn()?, name: reader.name()? },

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tidewire_shared::acknowledgement::{ChangedEntries, EntryChange, EntryKind, PublicationGap};
 use tidewire_shared::spec::TableName;
-use tidewire_shared::{Acknowledgement, CatalogRow, Fault, FaultKind, Lsn, PublicationMark};
+use tidewire_shared::{Acknowledgement, CatalogRow, Fault, FaultKind, Lsn, PublicationMark, Xid};
 
 use super::hash::murmur2;
 use super::remedy::then_repair;
@@ -28,7 +28,7 @@ pub struct PublicationSnapshot {
     /// The schemas of these tables.
     pub schemas: BTreeMap<u32, String>,
     /// IDs of the transactions in which the task itself changed the publication.
-    pub own_xids: BTreeSet<u32>,
+    pub own_xids: BTreeSet<Xid>,
 }
 
 /// A table whose publication membership affects the task.
@@ -99,7 +99,7 @@ impl Comparison<'_> {
         self.row_changes().iter().flat_map(|(.., rows)| rows).any(|(name, _)| *name == table)
     }
 
-    fn is_own_xid(&self, xmin: u32) -> bool {
+    fn is_own_xid(&self, xmin: Xid) -> bool {
         self.now.own_xids.contains(&xmin)
     }
 
@@ -157,11 +157,11 @@ type NameOf<'n, 'a> = &'n dyn Fn(&u32) -> Option<&'a str>;
 type IsForeign<'n> = &'n dyn Fn(&CatalogRow) -> bool;
 
 /// The kind of object, what happened, and the name and transaction of each affected object.
-type RowChange<'a> = (EntryKind, EntryChange, Vec<(&'a str, u32)>);
+type RowChange<'a> = (EntryKind, EntryChange, Vec<(&'a str, Xid)>);
 
 impl<'a> Rows<'a> {
     /// Returns objects whose catalog row was replaced.
-    fn replaced(self, foreign: IsForeign<'_>, name: NameOf<'_, 'a>) -> Vec<(&'a str, u32)> {
+    fn replaced(self, foreign: IsForeign<'_>, name: NameOf<'_, 'a>) -> Vec<(&'a str, Xid)> {
         let pairs =
             self.before.iter().filter_map(|(oid, was)| Some((oid, was, self.now.get(oid)?)));
         pairs
@@ -177,7 +177,7 @@ impl<'a> Rows<'a> {
         foreign: IsForeign<'_>,
         name: NameOf<'_, 'a>,
         exists: &dyn Fn(&u32) -> bool,
-    ) -> Vec<(&'a str, u32)> {
+    ) -> Vec<(&'a str, Xid)> {
         let dropped_names: BTreeSet<u32> =
             self.before.iter().filter(|(oid, _)| !exists(oid)).map(|(_, was)| was.name).collect();
         let new = self.now.iter().filter(|(oid, _)| !self.before.contains_key(oid));
@@ -193,15 +193,15 @@ impl<'a> Rows<'a> {
     }
 
     /// Returns the transaction IDs of rows that other clients added.
-    fn added_xids(self, foreign: IsForeign<'_>) -> impl Iterator<Item = u32> {
+    fn added_xids(self, foreign: IsForeign<'_>) -> impl Iterator<Item = Xid> {
         let new = self.now.iter().filter(|(oid, _)| !self.before.contains_key(oid));
         new.map(|(_, row)| row).filter(|row| foreign(row)).map(|row| row.xmin)
     }
 }
 
 /// Returns the newest transaction ID, allowing for wraparound.
-fn newest(transactions: impl Iterator<Item = u32>) -> Option<u32> {
-    transactions.reduce(|a, b| if b.wrapping_sub(a) < 1 << 31 { b } else { a })
+fn newest(transactions: impl Iterator<Item = Xid>) -> Option<Xid> {
+    transactions.reduce(|a, b| if b.precedes(a) { a } else { b })
 }
 
 /// Keeps the first names and the newest transaction. Returns `None` if no object is affected.

@@ -14,7 +14,7 @@ pub use repair::repair;
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidewire_shared::spec::{Operations, TableName};
-use tidewire_shared::{Fault, FaultKind, Lsn, WalRewindTarget};
+use tidewire_shared::{Fault, FaultKind, Lsn, WalRewindTarget, Xid};
 
 use super::facts::{PublicationFacts, RelationKind, ReplicaIdentity, TableFacts};
 use super::filter::{Condition, FilterColumn};
@@ -332,7 +332,7 @@ pub struct PublicationComment {
     /// The comment text.
     pub text: String,
     /// `xmin` of its row in `pg_description`.
-    pub transaction: u32,
+    pub transaction: Xid,
 }
 
 impl PublicationComment {
@@ -343,19 +343,19 @@ impl PublicationComment {
     /// Empty if Tidewire did not write the comment. Excludes a [`repair()`] of another client's
     /// changes, which counts as a gap until a later position is durable.
     #[must_use]
-    pub fn transactions(&self) -> BTreeSet<u32> {
+    pub fn transactions(&self) -> BTreeSet<Xid> {
         self.own_xids().collect()
     }
 
     /// Iterates over [`Self::transactions`], oldest first.
-    fn own_xids(&self) -> impl DoubleEndedIterator<Item = u32> {
+    fn own_xids(&self) -> impl DoubleEndedIterator<Item = Xid> {
         let recorded = Some(self.text.as_str()).filter(|text| text.starts_with(HEADING));
         let aligned =
             recorded.filter(|text| !text.ends_with(REPAIRED_SUFFIX)).map(|_| self.transaction);
         let line = recorded
             .and_then(|text| text.lines().find_map(|line| line.strip_prefix(HISTORY_PREFIX)));
         let earlier = line.unwrap_or_default().split_ascii_whitespace();
-        earlier.filter_map(|xid| xid.parse().ok()).chain(aligned)
+        earlier.filter_map(|xid| xid.parse().ok().map(Xid)).chain(aligned)
     }
 
     /// Returns the comment for the next change, carrying over recent transaction IDs.

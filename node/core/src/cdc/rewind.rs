@@ -291,6 +291,8 @@ fn describe_partial_transaction(before: &PgPosition, to: Lsn) -> Option<String> 
 
 #[cfg(test)]
 mod tests {
+    use tidewire_shared::Xid;
+
     use std::sync::Arc;
 
     use tidewire_shared::InTransaction;
@@ -333,7 +335,7 @@ mod tests {
 
     /// A publication that transaction 9 altered.
     fn altered() -> PublicationSnapshot {
-        let mark = PublicationMark { oid: 3, xmin: 9, ..PublicationMark::default() };
+        let mark = PublicationMark { oid: 3, xmin: Xid(9), ..PublicationMark::default() };
         PublicationSnapshot { mark, ..PublicationSnapshot::default() }
     }
 
@@ -435,7 +437,8 @@ mod tests {
     #[test]
     fn partly_delivered_transaction_is_reported() {
         let mut newest = newest();
-        newest.position.inside = Some(InTransaction { final_lsn: Lsn(250), xid: 5, sequence: 9 });
+        newest.position.inside =
+            Some(InTransaction { final_lsn: Lsn(250), xid: Xid(5), sequence: 9 });
         for (to, word) in [(200, "delivered again"), (251, "the rest will be skipped")] {
             let RewindPlan { entry, summary } =
                 rewind_to(&newest, &server(1), None, to).expect("within");
@@ -460,7 +463,7 @@ mod tests {
     #[test]
     fn publication_gap_is_reported_for_any_target() {
         let mut newest = newest();
-        let mark = PublicationMark { oid: 3, xmin: 8, ..PublicationMark::default() };
+        let mark = PublicationMark { oid: 3, xmin: Xid(8), ..PublicationMark::default() };
         newest.position.publications = Arc::new(vec![mark]);
         for to in [100, 200, 500] {
             let summary = rewind_to(&newest, &server(1), None, to).expect("within").summary;

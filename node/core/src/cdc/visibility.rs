@@ -1,9 +1,6 @@
 //! Decides whether a PostgreSQL snapshot sees a committed transaction.
 
-/// Whether transaction ID `left` was assigned before `right`, allowing for wraparound.
-pub(crate) fn precedes(left: u32, right: u32) -> bool {
-    left.wrapping_sub(right).cast_signed() < 0
-}
+use tidewire_shared::Xid;
 
 /// A result of `txid_current_snapshot()`.
 ///
@@ -11,17 +8,17 @@ pub(crate) fn precedes(left: u32, right: u32) -> bool {
 /// within 2³¹ of each other, so they still compare correctly across a wraparound.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Visibility {
-    xmin: u32,
-    xmax: u32,
+    xmin: Xid,
+    xmax: Xid,
     /// Transactions before `xmax` that were still running, sorted.
-    running: Vec<u32>,
+    running: Vec<Xid>,
 }
 
 impl Visibility {
     /// Parses `xmin:xmax:xip,…`.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
-        let xid = |text: &str| u32::try_from(text.parse::<u64>().ok()? % (1 << 32)).ok();
+        let xid = |text: &str| u32::try_from(text.parse::<u64>().ok()? % (1 << 32)).ok().map(Xid);
         let (xmin, rest) = text.split_once(':')?;
         let (xmax, running) = rest.split_once(':')?;
         let mut running = running.split_terminator(',').map(xid).collect::<Option<Vec<_>>>()?;
@@ -31,12 +28,12 @@ impl Visibility {
 
     /// Whether transaction `xid` had ended when the snapshot was taken.
     #[must_use]
-    pub fn sees(&self, xid: u32) -> bool {
-        precedes(xid, self.xmax) && self.running.binary_search(&xid).is_err()
+    pub fn sees(&self, xid: Xid) -> bool {
+        xid.precedes(self.xmax) && self.running.binary_search(&xid).is_err()
     }
 
     /// A transaction ID that follows all those that the snapshot sees.
-    pub(crate) fn xmax(&self) -> u32 {
+    pub(crate) fn xmax(&self) -> Xid {
         self.xmax
     }
 }
@@ -48,9 +45,9 @@ mod tests {
     #[test]
     fn sees_ended_transactions_before_xmax() {
         let snapshot = Visibility::parse("100:105:100,103").expect("valid");
-        let seen: Vec<u32> = (99..107).filter(|xid| snapshot.sees(*xid)).collect();
+        let seen: Vec<u32> = (99..107).filter(|xid| snapshot.sees(Xid(*xid))).collect();
         assert_eq!(seen, [99, 101, 102, 104]);
-        assert!(Visibility::parse("7:7:").expect("none running").sees(6));
+        assert!(Visibility::parse("7:7:").expect("none running").sees(Xid(6)));
         assert_eq!(Visibility::parse("7:x:"), None);
     }
 
@@ -59,7 +56,7 @@ mod tests {
         let epoch = 5_u64 << 32;
         let text = format!("{0}:{1}:{0}", epoch - 2, epoch + 4);
         let snapshot = Visibility::parse(&text).expect("valid");
-        assert!(snapshot.sees(u32::MAX) && snapshot.sees(3));
-        assert!(!snapshot.sees(u32::MAX - 1) && !snapshot.sees(4));
+        assert!(snapshot.sees(Xid(u32::MAX)) && snapshot.sees(Xid(3)));
+        assert!(!snapshot.sees(Xid(u32::MAX - 1)) && !snapshot.sees(Xid(4)));
     }
 }

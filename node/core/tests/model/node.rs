@@ -10,7 +10,7 @@ use tidewire_node_core::delivery::startup::{
     Fact, FencedStartup, PinPolicy, PositionEntry, PriorProgress, Start, Step,
 };
 use tidewire_shared::spec::TopicChange;
-use tidewire_shared::{Epoch, InTransaction, Lsn, PgPosition, ShardId};
+use tidewire_shared::{Epoch, InTransaction, Lsn, PgPosition, ShardId, Xid};
 
 use super::source::History;
 
@@ -153,7 +153,7 @@ impl Stream {
         let mut row = 1;
         if let (Some(inside), Some(txn)) = (claim.position.inside, history.txns().get(next)) {
             // Like the decoder, resume only inside the same transaction.
-            if (inside.final_lsn, inside.xid) != (txn.final_lsn, txn.xid) {
+            if (inside.final_lsn, inside.xid) != (txn.final_lsn, Xid(txn.xid)) {
                 return None;
             }
             row = inside.sequence + 1;
@@ -170,7 +170,7 @@ impl Stream {
         } else {
             StreamPosition::Inside(InTransaction {
                 final_lsn: txn.final_lsn,
-                xid: txn.xid,
+                xid: Xid(txn.xid),
                 sequence: row,
             })
         };

@@ -10,7 +10,7 @@ use tidewire_node_core::cdc::decode::{DecodeError, Decoder, Options};
 use tidewire_node_core::cdc::facts::{TableFacts, UniqueKey};
 use tidewire_node_core::cdc::table_rules::TaskTables;
 use tidewire_shared::position::InTransaction;
-use tidewire_shared::{Fault, FaultKind, Lsn};
+use tidewire_shared::{Fault, FaultKind, Lsn, Xid};
 
 const OID: u32 = 16_385;
 const COMMIT_US: i64 = 1_786_342_560_123_456;
@@ -78,7 +78,7 @@ fn decodes_mixed_message_types() {
     assert_eq!(images(&batch, delete).0, vec![seen("1"), OwnedValue::Missing, OwnedValue::Missing]);
 
     let [transaction] = batch.transactions() else { panic!("one transaction") };
-    assert_eq!((transaction.final_lsn, transaction.xid), (Lsn(100), 7));
+    assert_eq!((transaction.final_lsn, transaction.xid), (Lsn(100), Xid(7)));
     assert_eq!(transaction.commit_time_us, COMMIT_US);
     assert_eq!(batch.end.lsn, Lsn(150));
     assert_eq!(batch.end.inside, None);
@@ -95,7 +95,7 @@ fn keepalive_advances_position_only_between_transactions() {
     let batch = single_batch(&stream);
     assert_eq!(batch.end.lsn, Lsn::ZERO);
     assert_eq!(batch.end.server_wal_end, Lsn(5_000));
-    let inside = InTransaction { final_lsn: Lsn(100), xid: 7, sequence: 1 };
+    let inside = InTransaction { final_lsn: Lsn(100), xid: Xid(7), sequence: 1 };
     assert_eq!(batch.end.inside, Some(inside));
     stream.commit(100, 150).keepalive(6_000, false);
     let batch = single_batch(&stream);
@@ -247,7 +247,7 @@ fn filtered_rows_do_not_start_partial_transaction() {
     let end = single_batch(&stream).end;
     assert_eq!((end.inside, end.filtered), (None, 2));
     stream.insert(OID, &row).insert(99, &row);
-    let inside = InTransaction { final_lsn: Lsn(100), xid: 7, sequence: 4 };
+    let inside = InTransaction { final_lsn: Lsn(100), xid: Xid(7), sequence: 4 };
     assert_eq!(
         single_batch(&stream).end.inside,
         Some(inside),
@@ -282,7 +282,7 @@ fn large_transaction_spans_batches() {
     let lengths: Vec<_> = batches.iter().map(|batch| batch.changes().len()).collect();
     assert_eq!(lengths, vec![1_000, 1_000, 500]);
     for (batch, last) in batches.iter().zip([1_000, 2_000]) {
-        let inside = InTransaction { final_lsn: Lsn(100), xid: 7, sequence: last };
+        let inside = InTransaction { final_lsn: Lsn(100), xid: Xid(7), sequence: last };
         assert_eq!((batch.end.lsn, batch.end.inside), (Lsn::ZERO, Some(inside)));
         assert_eq!(batch.end.transactions, 0);
     }
@@ -344,7 +344,7 @@ fn batch_is_held_until_commit() {
 
 #[test]
 fn mid_transaction_resume_skips_durable_rows() {
-    let resume = InTransaction { final_lsn: Lsn(100), xid: 7, sequence: 1_200 };
+    let resume = InTransaction { final_lsn: Lsn(100), xid: Xid(7), sequence: 1_200 };
     let options = Options { resume: Some(resume), ..orders_only() };
     let batches = decode_all(&mut decoder(options), &transaction_with_inserts(1_500).bytes);
     let sequences: Vec<_> =
@@ -355,7 +355,7 @@ fn mid_transaction_resume_skips_durable_rows() {
 
 #[test]
 fn resume_position_is_kept_while_skipping() {
-    let resume = InTransaction { final_lsn: Lsn(100), xid: 7, sequence: 3 };
+    let resume = InTransaction { final_lsn: Lsn(100), xid: Xid(7), sequence: 3 };
     let mut stream = Stream::default();
     stream.keepalive(100, false).begin(100, COMMIT_US, 7);
     stream.relation(OID, ("public", "orders"), 'd', &columns());
@@ -377,7 +377,7 @@ fn resume_position_is_kept_while_skipping() {
 fn rejects_divergent_history() {
     let resume = |final_lsn, xid, sequence| Options {
         start: Lsn(90),
-        resume: Some(InTransaction { final_lsn: Lsn(final_lsn), xid, sequence }),
+        resume: Some(InTransaction { final_lsn: Lsn(final_lsn), xid: Xid(xid), sequence }),
         ..orders_only()
     };
     for options in [resume(101, 7, 1), resume(100, 8, 1), resume(100, 7, 6)] {

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use tidewire_node_core::cdc::facts::StorageFacts;
-use tidewire_shared::Fault;
+use tidewire_shared::{Fault, Xid};
 
 use crate::fault::query_error;
 use crate::row::Columns;
@@ -74,7 +74,7 @@ pub async fn storage(sql: &Sql, tables: &[u32]) -> Result<HashMap<u32, StorageFa
         let relation = row.value(1)?;
         if let Some(file) = row.value(2)? {
             table.files.insert(relation, file);
-            table.attached_by.extend(row.value::<Option<u32>>(6)?.map(|xid| (relation, xid)));
+            table.attached_by.extend(row.value::<Option<u32>>(6)?.map(|xid| (relation, Xid(xid))));
             table.native.extend(row.value::<bool>(7)?.then_some(relation));
             table.occupied.extend(row.value::<bool>(3)?.then_some(relation));
         }
@@ -82,7 +82,7 @@ pub async fn storage(sql: &Sql, tables: &[u32]) -> Result<HashMap<u32, StorageFa
         table.filled_columns.extend(row.value::<Vec<String>>(4)?);
         table.filled_columns.sort_unstable();
         table.filled_columns.dedup();
-        table.altered_by = table.altered_by.or(row.value(5)?);
+        table.altered_by = table.altered_by.or(row.value::<Option<u32>>(5)?.map(Xid));
     }
     Ok(storage)
 }

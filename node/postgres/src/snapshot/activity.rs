@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use tidewire_node_core::cdc::holder::Owner;
 use tidewire_node_core::cdc::visibility::Visibility;
 use tidewire_shared::spec::TableName;
-use tidewire_shared::{Fault, FaultKind, Lsn};
+use tidewire_shared::{Fault, FaultKind, Lsn, Xid};
 
 use crate::row::Columns;
 use crate::{Sql, partitions, quote};
@@ -37,7 +37,7 @@ fn locks() -> String {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Writer {
     /// The ID of the transaction or of one of its subtransactions.
-    pub xid: u32,
+    pub xid: Xid,
     /// Describes its session.
     pub holder: String,
 }
@@ -59,7 +59,7 @@ pub async fn open_writers(sql: &Sql, table: u32) -> Result<Vec<Writer>, Fault> {
         locks()
     );
     let rows = sql.all(&statement, &[&[table].as_slice()]).await?;
-    rows.iter().map(|row| Ok(Writer { xid: row.value(0)?, holder: row.text(1)? })).collect()
+    rows.iter().map(|row| Ok(Writer { xid: Xid(row.value(0)?), holder: row.text(1)? })).collect()
 }
 
 /// Returns an error that names the lock holder for each of `tables` that cannot be added to a

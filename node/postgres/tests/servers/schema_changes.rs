@@ -13,7 +13,7 @@ use tidewire_node_core::cdc::encode::{EncodeConfig, EncodedBatch, Encoder};
 use tidewire_node_core::cdc::table_rules::TaskTables;
 use tidewire_postgres::{Source, Sql, catalog};
 use tidewire_shared::spec::{Format, FormatKind, KeyChange, ObjectRule, PartitionPolicy};
-use tidewire_shared::{Fault, Lsn};
+use tidewire_shared::{Fault, Lsn, Xid};
 use tidewire_testbed::servers::postgres::Postgres;
 
 use crate::support::{VERSIONS, server, source, sql, table, text};
@@ -143,8 +143,13 @@ async fn a_lookup_waits_until_the_streamed_transaction_is_visible() {
             writer.query_one("SELECT 't'::regclass::oid, txid_current()::oid", &[]).expect("IDs");
         (writer, ids.get::<_, u32>(0), ids.get(1))
     });
-    let need =
-        TableLookup { oid, xid, schema: "public".into(), name: "t".into(), types: Vec::new() };
+    let need = TableLookup {
+        oid,
+        xid: Xid(xid),
+        schema: "public".into(),
+        name: "t".into(),
+        types: Vec::new(),
+    };
     let lookup =
         tokio::spawn(async move { catalog::for_change(&mut connection, &need, &[oid]).await });
     let waiting =

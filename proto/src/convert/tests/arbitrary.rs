@@ -15,7 +15,7 @@ use tidewire_shared::{
     ByteSize, CatalogRow, Channel, Clearing, Counters, Epoch, Fault, FaultKind, InTransaction,
     KafkaPosition, Lsn, PartitionPosition, PartitionProgress, PgPosition, PositionHint,
     PublicationMark, RetryWindow, SecretRef, ShardId, ShardPhase, ShardReport, SnapshotProgress,
-    TableReport, TableState, TopicPosition, TopicProblem,
+    TableReport, TableState, TopicPosition, TopicProblem, Xid,
 };
 
 prop_compose! {
@@ -102,7 +102,7 @@ pub(super) fn precheck() -> impl Strategy<Value = PrecheckReport> {
 prop_compose! {
     fn inside()(final_lsn in any::<u64>(), xid in any::<u32>(), sequence in 1..u64::MAX)
         -> InTransaction {
-        InTransaction { final_lsn: Lsn(final_lsn), xid, sequence }
+        InTransaction { final_lsn: Lsn(final_lsn), xid: Xid(xid), sequence }
     }
 }
 
@@ -125,7 +125,11 @@ prop_compose! {
 }
 
 fn catalog_rows() -> impl Strategy<Value = BTreeMap<u32, CatalogRow>> {
-    let row = any::<(u32, u32, u32)>().prop_map(|(name, oid, xmin)| CatalogRow { name, oid, xmin });
+    let row = any::<(u32, u32, u32)>().prop_map(|(name, oid, xmin)| CatalogRow {
+        name,
+        oid,
+        xmin: Xid(xmin),
+    });
     btree_map(any::<u32>(), row, 0..4)
 }
 
@@ -135,7 +139,7 @@ prop_compose! {
         tables in catalog_rows(),
         (schemas, places) in (catalog_rows(), catalog_rows()),
     ) -> PublicationMark {
-        PublicationMark { oid, xmin, tables, schemas, places }
+        PublicationMark { oid, xmin: Xid(xmin), tables, schemas, places }
     }
 }
 

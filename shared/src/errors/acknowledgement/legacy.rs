@@ -111,12 +111,14 @@ fn conflict_message(conflict: &RestoreConflict, restore: i64) -> String {
 mod tests {
     use super::*;
     use crate::FaultKind;
+    use crate::Xid;
 
     /// Problems, each with the error that release 0.2.0 reports for it.
     fn released_errors() -> Vec<(Acknowledgement, &'static str)> {
         let strings = |names: &[&str]| names.iter().map(|it| (*it).to_owned()).collect::<Vec<_>>();
         let key = |columns| {
-            let key = ProposedKey { columns, table: 16_400, created_by: 751, dropped_columns: 2 };
+            let key =
+                ProposedKey { columns, table: 16_400, created_by: Xid(751), dropped_columns: 2 };
             Acknowledgement::ProposedKey(key)
         };
         let entries = |kind, change, names: &[&str], unnamed| ChangedEntries {
@@ -124,7 +126,7 @@ mod tests {
             change,
             names: strings(names),
             unnamed,
-            xid: 12,
+            xid: Xid(12),
         };
         let gap = |altered_by, entries| {
             let publication = "p".to_owned();
@@ -147,11 +149,11 @@ mod tests {
                  is not known any more; proposed key: (none), schema version [16400.751.2]",
             ),
             (
-                gap(Some(15), Vec::new()),
+                gap(Some(Xid(15)), Vec::new()),
                 "publication p: was altered, if only for a moment, by transaction 15",
             ),
             (
-                gap(Some(15), vec![entries(schema, EntryChange::Readded, &["s"], 0)]),
+                gap(Some(Xid(15)), vec![entries(schema, EntryChange::Readded, &["s"], 0)]),
                 "publication p: was altered, if only for a moment, by transaction 15; schema s was \
                  taken out and put back by transaction 12",
             ),

@@ -5,11 +5,10 @@ use std::collections::BTreeSet;
 use tidewire_shared::table_catalog::{
     ColumnDefinition, HiddenColumn, LayoutColumn, TableDefinition,
 };
-use tidewire_shared::{CatalogEntry, Drift, DriftCause};
+use tidewire_shared::{CatalogEntry, Drift, DriftCause, Xid};
 
 use super::ObservedTable;
 use crate::cdc::relation::Purpose;
-use crate::cdc::visibility::precedes;
 
 /// How many former partitions are remembered. A detached one joins the task long before this many follow.
 const FORMER_PARTITIONS_MAX: usize = 256;
@@ -33,7 +32,7 @@ impl ObservedTable {
         let rewrite = if self.rule.purpose == Purpose::Table { self.rewrite(entry) } else { None };
         let has_lost_partition =
             entry.occupied.iter().any(|it| !self.definition.files.contains_key(it));
-        let was_away = |(partition, by): (&u32, &u32)| {
+        let was_away = |(partition, by): (&u32, &Xid)| {
             self.definition.attached_by.get(partition).is_some_and(|now| now != by)
                 && (entry.occupied.contains(partition) || self.storage.occupied.contains(partition))
         };
@@ -92,7 +91,7 @@ impl ObservedTable {
         let is_altered = entry
             .first_xid
             .zip(self.storage.altered_by)
-            .is_some_and(|(first, ddl)| precedes(first, ddl));
+            .is_some_and(|(first, ddl)| first.precedes(ddl));
         if is_altered {
             return Some("was altered or truncated before the task had first read its definition");
         }

@@ -10,8 +10,8 @@ mod verify;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use tidewire_shared::Lsn;
 use tidewire_shared::position::InTransaction;
+use tidewire_shared::{Lsn, Xid};
 
 use super::frames::{self, Frame, Next};
 use super::relations::Relations;
@@ -53,7 +53,7 @@ pub struct TableLookup {
     /// The table's name at the time of the change.
     pub name: String,
     /// The ID of the transaction that wrote the change.
-    pub xid: u32,
+    pub xid: Xid,
     /// Column types that are not known yet, for [`Decoder::provide_types`].
     pub types: Vec<StreamType>,
 }
@@ -487,7 +487,7 @@ impl Decoder {
             ..message.clone()
         });
         let message = renamed.as_ref().unwrap_or(message);
-        let xid = self.open.as_ref().map_or(0, |open| open.transaction.xid);
+        let xid = self.open.as_ref().map_or(Xid::INVALID, |open| open.transaction.xid);
         let catalog = self.merger.catalog();
         if !self.relations.describe(message, &self.options, catalog, (at, xid), looked_up)? {
             let need = TableLookup {

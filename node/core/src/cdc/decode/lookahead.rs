@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tidewire_shared::spec::TableName;
-use tidewire_shared::{Lsn, RowKey};
+use tidewire_shared::{Lsn, RowKey, Xid};
 
 use self::partial::{Outcome, PartialChange};
 use self::table::{Layout, Table};
@@ -47,7 +47,7 @@ pub struct Lookahead {
     /// Numbers the row messages.
     serial: u64,
     /// The transaction that is being received.
-    open: Option<u32>,
+    open: Option<Xid>,
     /// All transactions that committed before this LSN have been received.
     lsn: Lsn,
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tidewire_shared::spec::{Operations, TableName};
 use tidewire_shared::table_catalog::HiddenColumn;
-use tidewire_shared::{Catalog, Lsn};
+use tidewire_shared::{Catalog, Lsn, Xid};
 
 use super::prepare::{self, Exposure, KeyEvidence, Keys, StreamType, Types};
 use super::rows::Images;
@@ -19,7 +19,6 @@ use crate::cdc::pgoutput::{RelationMessage, RelationMessageColumn, Rows};
 use crate::cdc::relation::Relation;
 use crate::cdc::snapshot::{Merger, StreamedChange, layout_hash};
 use crate::cdc::table_rules::{TableMatch, TableRule, TaskTables};
-use crate::cdc::visibility::precedes;
 
 /// How many versions of a table's keys are remembered. Only changes still in flight need old ones.
 const KEY_HISTORY_MAX: usize = 8;
@@ -81,7 +80,7 @@ pub(super) struct IncludedTable {
     pub(super) key_only: bool,
     /// The table with the key that a later transaction created, and that transaction's ID. The
     /// server sends no further Relation message if this one already followed the DDL.
-    successor: Option<(u32, Box<IncludedTable>)>,
+    successor: Option<(Xid, Box<IncludedTable>)>,
 }
 
 impl IncludedTable {
@@ -89,11 +88,11 @@ impl IncludedTable {
     #[inline]
     pub(super) fn variant_for_row(
         &mut self,
-        xid: u32,
+        xid: Xid,
         operation: Operation,
         rows: Rows<'_>,
     ) -> &mut Self {
-        if let Some((_, successor)) = self.successor.take_if(|(from, _)| !precedes(xid, *from)) {
+        if let Some((_, successor)) = self.successor.take_if(|(from, _)| !xid.precedes(*from)) {
             *self = *successor;
         }
         let is_keyed = |keyed: &Self| super::rows::has_default_identity(operation, rows, keyed);
@@ -109,7 +108,7 @@ impl IncludedTable {
     /// Describes a change of this table for a running snapshot.
     pub(super) fn streamed<'a>(
         &'a self,
-        xid: u32,
+        xid: Xid,
         operation: Operation,
         tuples: &'a [u8],
     ) -> StreamedChange<'a> {
@@ -252,7 +251,7 @@ impl Relations {
         message: &RelationMessage<'_>,
         options: &Options,
         catalog: &Catalog,
-        (lsn, xid): (Lsn, u32),
+        (lsn, xid): (Lsn, Xid),
         looked_up: bool,
     ) -> Result<bool, DecodeError> {
         let name = message.table_name();
@@ -336,7 +335,7 @@ impl Relations {
         facts: &TableFacts,
         tables: &TaskTables,
         catalog: &Catalog,
-        (lsn, xid): (Lsn, u32),
+        (lsn, xid): (Lsn, Xid),
     ) -> Result<Option<IncludedTable>, DecodeError> {
         let name = message.table_name();
         let Some(rule) = tables.rule(&name) else { return Ok(None) };

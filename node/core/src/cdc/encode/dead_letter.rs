@@ -98,7 +98,7 @@ impl DeadLetterWriter {
             b",\"sequence\":",
             &number(change.sequence),
             b",\"xid\":",
-            &number(transaction.xid.into()),
+            &number(transaction.xid.0.into()),
             b",\"time\":\"",
             &time,
             b"\",\"operation\":",

@@ -79,7 +79,7 @@ impl DeliveredFilter {
 
     /// Whether the start or end of a transaction at `lsn` was delivered, because a later change was.
     pub(super) fn covers_boundary(&self, (transaction, lsn): (&Transaction, Lsn)) -> bool {
-        self.bounds.get(&None).is_some_and(|bound| match bound.xid == Some(transaction.xid) {
+        self.bounds.get(&None).is_some_and(|bound| match bound.xid == Some(transaction.xid.0) {
             true => Some(lsn) <= bound.lsn,
             false => Some(transaction.final_lsn) < bound.before,
         })
@@ -115,7 +115,7 @@ impl DeliveredFilter {
         margin: u64,
     ) -> bool {
         let Some(bound) = self.bounds.get(&scope) else { return false };
-        let is_same_transaction = bound.xid == Some(transaction.xid);
+        let is_same_transaction = bound.xid == Some(transaction.xid.0);
         match bound.lsn {
             Some(last) if is_same_transaction && lsn == last => {
                 let seen = seen.at_bounds.entry(scope).or_default();

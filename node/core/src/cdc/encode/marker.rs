@@ -1,6 +1,6 @@
 //! Decides when the records that describe no change are due: heartbeats, and the boundaries of transactions.
 
-use tidewire_shared::Lsn;
+use tidewire_shared::{Lsn, Xid};
 
 use crate::cdc::change::{Identity, Transaction};
 use crate::cdc::relation::{Purpose, Relation};
@@ -21,7 +21,7 @@ impl Marker<'_> {
     /// Returns an identity that orders the markers of one topic. `position` is that of the stream.
     pub(super) fn identity(&self, position: Lsn) -> Identity {
         match self {
-            Self::Heartbeat => Identity { commit_lsn: position, sequence: 0, xid: 0 },
+            Self::Heartbeat => Identity { commit_lsn: position, sequence: 0, xid: Xid::INVALID },
             Self::Boundary { transaction, counts, .. } => Identity {
                 commit_lsn: transaction.final_lsn,
                 sequence: counts.map_or(0, |it| it.total),

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tidewire_shared::Xid;
 use tidewire_shared::spec::TableName;
 
 use super::{RelationKind, ReplicaIdentity};
@@ -146,7 +147,7 @@ pub struct StorageFacts {
     /// `pg_class.relfilenode` of the table or of each of its partitions, by OID.
     pub files: BTreeMap<u32, u32>,
     /// The transaction that attached each partition.
-    pub attached_by: BTreeMap<u32, u32>,
+    pub attached_by: BTreeMap<u32, Xid>,
     /// The partitions that may have rows.
     pub occupied: BTreeSet<u32>,
     /// The partitions that were created as partitions, and so never had rows outside the table.
@@ -156,5 +157,5 @@ pub struct StorageFacts {
     /// The columns of an enum type that has had a label renamed or added since they were.
     pub relabeled_columns: Vec<String>,
     /// The newest transaction that altered a column or its enum, or replaced a file.
-    pub altered_by: Option<u32>,
+    pub altered_by: Option<Xid>,
 }

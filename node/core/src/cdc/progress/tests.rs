@@ -1,3 +1,5 @@
+use tidewire_shared::Xid;
+
 use super::*;
 
 const NOW: Duration = Duration::from_secs(100);
@@ -32,7 +34,7 @@ fn progress() -> Progress {
 }
 
 fn inside(final_lsn: u64, sequence: u64) -> StreamPosition {
-    StreamPosition::Inside(InTransaction { final_lsn: Lsn(final_lsn), xid: 3, sequence })
+    StreamPosition::Inside(InTransaction { final_lsn: Lsn(final_lsn), xid: Xid(3), sequence })
 }
 
 #[test]

@@ -3,7 +3,7 @@ use proptest::prelude::*;
 use super::*;
 
 fn row(name: &str, oid: u32, xmin: u32) -> CatalogRow {
-    CatalogRow { name: name_hash(name), oid, xmin }
+    CatalogRow { name: name_hash(name), oid, xmin: Xid(xmin) }
 }
 
 /// Builds a snapshot from tuples of (table OID, name, catalog row OID, transaction ID).
@@ -12,7 +12,7 @@ fn snapshot(xmin: u32, tables: &[(u32, &str, u32, u32)]) -> PublicationSnapshot 
     PublicationSnapshot {
         mark: PublicationMark {
             oid: 3,
-            xmin,
+            xmin: Xid(xmin),
             tables: tables.iter().map(|(it, name, oid, by)| (*it, row(name, *oid, *by))).collect(),
             schemas: BTreeMap::new(),
             places: BTreeMap::new(),
@@ -72,7 +72,7 @@ fn additions_removals_and_own_changes_are_not_gaps() {
 
     let mut ours = snapshot(12, &[(1, "a", 110, 12), (2, "b", 111, 13), (5, "a", 112, 12)]);
     assert!(gap(&two(), &ours).is_some());
-    ours.own_xids = [12, 13].into();
+    ours.own_xids = [12, 13].map(Xid).into();
     assert_eq!(gap(&two(), &ours), None);
     let another = PublicationMark { oid: 4, ..snapshot(30, &[(1, "a", 300, 31)]).mark };
     assert_eq!(gap(&two(), &PublicationSnapshot { mark: another, ..two() }), None);
@@ -134,8 +134,8 @@ fn many_tables_are_counted_and_transactions_wrap_around() {
     let text = gap(&with(100, u32::MAX - 2), &with(200, u32::MAX)).expect("a gap");
     assert!(text.starts_with("tables t00, t01,"), "{text}");
     assert!(text.contains("t07 and 12 more were removed"), "{text}");
-    assert_eq!(newest([u32::MAX, 5].into_iter()), Some(5));
-    assert_eq!(newest([5, u32::MAX].into_iter()), Some(5));
+    assert_eq!(newest([u32::MAX, 5].into_iter().map(Xid)), Some(Xid(5)));
+    assert_eq!(newest([5, u32::MAX].into_iter().map(Xid)), Some(Xid(5)));
     assert_eq!(newest(std::iter::empty()), None);
 }
 
@@ -168,7 +168,7 @@ proptest! {
         let mut altered_by = None;
         for (xmin, (change, ours)) in (10..).zip(changes) {
             if ours {
-                now.own_xids.insert(xmin);
+                now.own_xids.insert(Xid(xmin));
             }
             match change {
                 PublicationChange::DropTable(table) => {
@@ -183,7 +183,7 @@ proptest! {
                     });
                 }
                 PublicationChange::Alter => {
-                    now.mark.xmin = xmin;
+                    now.mark.xmin = Xid(xmin);
                     altered_by = Some((xmin, ours));
                 }
             }

@@ -153,22 +153,22 @@ fn publication(tables: &[(&str, u32)]) -> PublicationFacts {
 }
 
 fn comment_for(tables: &[PublishTable]) -> PublicationComment {
-    PublicationComment { text: format_comment(tables), transaction: 70 }
+    PublicationComment { text: format_comment(tables), transaction: Xid(70) }
 }
 
 #[test]
 fn comment_records_recent_own_transactions() {
     let tables = [planned("a", 1, true)];
     let mut comment = comment_for(&tables);
-    assert_eq!(comment.transactions(), [70].into());
+    assert_eq!(comment.transactions(), [70].map(Xid).into());
     for transaction in 71..100 {
         let alignment = align(&plan(&tables), &publication(&[("a", 1)]), Some(&comment), &[], None)
             .expect("planned");
         assert!(alignment.is_empty(), "the history line is not parsed as a table");
-        comment = PublicationComment { text: alignment.comment, transaction };
+        comment = PublicationComment { text: alignment.comment, transaction: Xid(transaction) };
     }
     let last: Vec<_> = comment.transactions().into_iter().collect();
-    assert_eq!(last, (83..100).collect::<Vec<_>>());
+    assert_eq!(last, (83..100).map(Xid).collect::<Vec<_>>());
 }
 
 #[test]
@@ -243,7 +243,7 @@ fn dropped_named_table_is_tolerated_until_recreated() {
     );
     let without = align(&gone, &actual, Some(&comment), &[1], None).expect("nothing is lost");
     assert!(without.is_empty());
-    let later = PublicationComment { text: without.comment, transaction: 71 };
+    let later = PublicationComment { text: without.comment, transaction: Xid(71) };
     assert_eq!(missing_table_oids(&gone, Some(&later)), [0], "still recorded in the comment");
     let again = plan(&[planned("a", 9, true), planned("b", 2, true)]);
     for comment in [comment, later] {
@@ -323,7 +323,8 @@ fn filter_outside_identity_is_reported_unless_insert_only() {
 #[test]
 fn foreign_comment_does_not_hide_a_removed_table() {
     let named = plan(&[planned("a", 1, true)]);
-    let foreign = PublicationComment { text: "owned by the data team".into(), transaction: 70 };
+    let foreign =
+        PublicationComment { text: "owned by the data team".into(), transaction: Xid(70) };
     assert!(align(&named, &publication(&[]), Some(&foreign), &[], None).is_err());
     assert!(foreign.transactions().is_empty());
     let alignment =
@@ -372,9 +373,9 @@ fn repair_of_intact_publication_is_not_a_gap() {
         let repaired = repair(&plan(&tables), &actual, Some(&comment_for(&tables)), intact)
             .expect("as planned");
         assert_eq!(repaired.add, tables, "filtered tables are always re-added");
-        PublicationComment { text: repaired.comment, transaction: 71 }.transactions()
+        PublicationComment { text: repaired.comment, transaction: Xid(71) }.transactions()
     };
-    assert_eq!((known(true), known(false)), ([70, 71].into(), [70].into()));
+    assert_eq!((known(true), known(false)), ([70, 71].map(Xid).into(), [70].map(Xid).into()));
 }
 
 #[test]
@@ -383,11 +384,11 @@ fn repair_does_not_hide_a_gap() {
     let before = comment_for(&tables);
     let repaired =
         repair(&plan(&tables), &publication(&[]), Some(&before), true).expect("as planned");
-    let repaired = PublicationComment { text: repaired.comment, transaction: 71 };
-    assert_eq!(repaired.transactions(), [70].into(), "the repair marks a gap");
+    let repaired = PublicationComment { text: repaired.comment, transaction: Xid(71) };
+    assert_eq!(repaired.transactions(), [70].map(Xid).into(), "the repair marks a gap");
     let actual = publication(&[("a", 1)]);
     let later = align(&plan(&tables), &actual, Some(&repaired), &[], None).expect("planned");
     assert!(later.is_empty(), "the comment still lists the tables");
-    let later = PublicationComment { text: later.comment, transaction: 72 };
-    assert_eq!(later.transactions(), [70, 72].into());
+    let later = PublicationComment { text: later.comment, transaction: Xid(72) };
+    assert_eq!(later.transactions(), [70, 72].map(Xid).into());
 }

@@ -1,7 +1,7 @@
 use std::sync::Arc;
 
-use tidewire_shared::InTransaction;
 use tidewire_shared::spec::{Operations, StartAt, TableName};
+use tidewire_shared::{InTransaction, Xid};
 
 use super::*;
 use crate::cdc::facts::PublishedTable;
@@ -285,7 +285,7 @@ fn a_partly_delivered_transaction_must_have_survived_the_switch() {
     for (switch, resumes) in [(0x110, false), (0x111, true)] {
         let mut fixture = healthy().switched(switch);
         fixture.position.inside =
-            Some(InTransaction { final_lsn: Lsn(0x110), xid: 3, sequence: 9 });
+            Some(InTransaction { final_lsn: Lsn(0x110), xid: Xid(3), sequence: 9 });
         assert_eq!(matches!(fixture.verdict(), Verdict::Stream(_)), resumes);
     }
 }
@@ -408,7 +408,8 @@ fn decoding_may_change_between_transactions_but_not_inside_one() {
     let mut fixture = healthy();
     fixture.fingerprint = 5 << 40 | 7;
     assert!(matches!(fixture.verdict(), Verdict::Stream(_)));
-    fixture.position.inside = Some(InTransaction { final_lsn: Lsn(0x110), xid: 3, sequence: 9 });
+    fixture.position.inside =
+        Some(InTransaction { final_lsn: Lsn(0x110), xid: Xid(3), sequence: 9 });
     assert!(
         matches!(fixture.verdict(), Verdict::Stop(fault) if fault.kind == FaultKind::SourceHistory)
     );

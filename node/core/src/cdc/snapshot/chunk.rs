@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-use tidewire_shared::{Lsn, RowKey, ScanRange};
+use tidewire_shared::{Lsn, RowKey, ScanRange, Xid};
 
 use crate::cdc::change::Address;
 use crate::cdc::facts::{ColumnFacts, ReplicaIdentity, TableFacts, UniqueKey, record_key};
@@ -226,8 +226,8 @@ impl ChunkRows {
     }
 
     /// Returns the transaction that wrote row `index` of a lookup, if the role may read that.
-    pub(crate) fn xmin(&self, index: usize) -> Option<u32> {
-        str::from_utf8(self.locations.get(index)?).ok()?.parse().ok()
+    pub(crate) fn xmin(&self, index: usize) -> Option<Xid> {
+        str::from_utf8(self.locations.get(index)?).ok()?.parse().ok().map(Xid)
     }
 
     /// Returns the cursor at row `index`: the values of the `key` columns, or else its `ctid`.

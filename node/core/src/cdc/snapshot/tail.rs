@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::fmt;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use tidewire_shared::RowKey;
+use tidewire_shared::{RowKey, Xid};
 
 use super::tuple::RowImages;
 use crate::cdc::change::Operation;
@@ -27,7 +27,7 @@ pub(crate) fn layout_hash(message: &RelationMessage<'_>) -> u64 {
 #[derive(Clone, Copy)]
 pub(crate) struct StreamedChange<'a> {
     pub(crate) table: u32,
-    pub(crate) xid: u32,
+    pub(crate) xid: Xid,
     pub(crate) operation: Operation,
     /// The tuples of the row message; empty for a truncate.
     pub(crate) tuples: &'a [u8],
@@ -37,7 +37,7 @@ pub(crate) struct StreamedChange<'a> {
 }
 
 struct Entry {
-    xid: u32,
+    xid: Xid,
     operation: Operation,
     layout: u64,
     tuples: Box<[u8]>,

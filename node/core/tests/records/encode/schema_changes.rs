@@ -1,5 +1,7 @@
 //! Streams that disagree with the catalog in ways that are hard to produce on a stock server.
 
+use tidewire_shared::Xid;
+
 use super::*;
 
 fn decoded(stream: &Stream, table: TableFacts, keys_at_start: Vec<UniqueKey>) -> ChangeBatch {
@@ -53,7 +55,7 @@ fn a_new_key_applies_without_another_relation_message_across_xid_wraparound() {
     stream.begin(LSN, COMMIT_US, u32::MAX).relation(OID, ("public", "orders"), 'f', &columns());
     stream.insert(OID, &row("1", "a", "0")).commit(LSN, LSN + 8);
     stream.begin(LSN + 16, COMMIT_US, 6).insert(OID, &row("2", "b", "0"));
-    let unique_keys = vec![UniqueKey { created_by: Some(5), ..primary_key(&["note"]) }];
+    let unique_keys = vec![UniqueKey { created_by: Some(Xid(5)), ..primary_key(&["note"]) }];
     let batch = decoded(&stream, TableFacts { unique_keys, ..orders() }, orders().unique_keys);
     let expected = [r#"{"id":"1"}"#, r#"{"note":"b"}"#].map(|key| Some(key.to_owned()));
     assert_eq!(keys(&encode(config(FormatKind::CanalJson), &batch)), expected);

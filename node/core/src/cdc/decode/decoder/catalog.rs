@@ -1,6 +1,6 @@
 //! Tells the task's catalog what the decoder delivers and skips.
 
-use tidewire_shared::{DriftCause, Lsn};
+use tidewire_shared::{DriftCause, Lsn, Xid};
 
 use super::super::Options;
 use super::super::relations::{IncludedTable, RelationEntry};
@@ -14,7 +14,7 @@ use crate::cdc::snapshot::{Merger, StreamedChange};
 /// The circumstances of a batch's last change.
 #[derive(Clone, Copy)]
 pub(super) struct Record {
-    pub(super) xid: u32,
+    pub(super) xid: Xid,
     pub(super) lsn: Lsn,
 }
 

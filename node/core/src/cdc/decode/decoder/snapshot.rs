@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tidewire_shared::{Catalog, Lsn, TablePositions};
+use tidewire_shared::{Catalog, Lsn, TablePositions, Xid};
 
 use super::super::relations::{IncludedTable, Relations};
 use super::super::{DecodeError, rows};
@@ -77,7 +77,7 @@ impl Decoder {
             if !batch.is_empty()
                 && let Some(table) = table.1.as_mut()
             {
-                let xid = xid.wrapping_sub(1);
+                let xid = Xid(xid.0.wrapping_sub(1));
                 let lsn = open.transaction.final_lsn;
                 let record = Record { xid, lsn };
                 note(record, table, &self.options, &mut merger, batch);
@@ -144,7 +144,7 @@ impl Decoder {
     fn take_snapshot_table(
         &mut self,
         shape: Arc<TableShape>,
-        xid: u32,
+        xid: Xid,
     ) -> Result<SnapshotTable, DecodeError> {
         if let Some(cached) = self.snapshot_table.take().filter(|it| Arc::ptr_eq(&it.0, &shape)) {
             return Ok(cached);

@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tidewire_shared::RowKey;
+use tidewire_shared::{RowKey, Xid};
 
 use super::table::Layout;
 use crate::cdc::decode::frames::{self, Frame, Next};
@@ -15,7 +15,7 @@ use crate::cdc::snapshot::{Chunk, RowImages, write_value};
 pub(super) struct PartialChange {
     pub(super) frame: Bytes,
     pub(super) layout: Arc<Layout>,
-    pub(super) xid: u32,
+    pub(super) xid: Xid,
     /// Its place among the row messages of the stream.
     pub(super) serial: u64,
     /// The key of the new row.

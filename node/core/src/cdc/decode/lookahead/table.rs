@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tidewire_shared::RowKey;
+use tidewire_shared::{RowKey, Xid};
 
 use super::partial::{Outcome, PartialChange};
 use crate::cdc::change::Operation;
@@ -67,7 +67,7 @@ struct Row {
     first: u64,
     last: u64,
     /// The transaction of the latest change.
-    last_writer: u32,
+    last_writer: Xid,
     /// The columns that the changes omit, each with the serial of the latest change that has set it.
     set_by: Vec<(usize, u64)>,
 }
@@ -86,7 +86,7 @@ impl Table {
         &mut self,
         operation: Operation,
         rows: Rows<'_>,
-        xid: u32,
+        xid: Xid,
         serial: u64,
     ) -> Option<PartialChange> {
         if self.rows.is_empty() && !has_unchanged_value(rows) {
@@ -128,7 +128,7 @@ impl Table {
 
     /// Returns the transaction that last changed the row of `change`, if the row still has the omitted
     /// values after all changes received so far.
-    pub(super) fn last_writer(&self, change: &PartialChange) -> Option<u32> {
+    pub(super) fn last_writer(&self, change: &PartialChange) -> Option<Xid> {
         if !Arc::ptr_eq(&self.layout, &change.layout) {
             return None;
         }

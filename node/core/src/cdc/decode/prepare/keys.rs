@@ -4,10 +4,11 @@
 //! indexes that are older than the change, and indexes seen earlier, starting with those in the task's
 //! catalog.
 
+use tidewire_shared::Xid;
+
 use super::alignment::{Alignment, Position};
 use crate::cdc::facts::{POLARDB_ROWID, ReplicaIdentity, TableFacts, UniqueKey, record_key};
 use crate::cdc::pgoutput::RelationMessage;
-use crate::cdc::visibility::precedes;
 
 /// The keys of a table at the time of a change, with columns named as in the Relation message.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -33,7 +34,7 @@ pub(crate) struct KeyEvidence<'a> {
 
 impl KeyEvidence<'_> {
     /// The keys for changes of transaction `xid`.
-    pub(crate) fn keys(&self, xid: u32) -> Keys {
+    pub(crate) fn keys(&self, xid: Xid) -> Keys {
         let flagged = self.flagged();
         let by_name =
             |name: &str| self.message.position(name).map_or(Position::Ambiguous, Position::At);
@@ -73,8 +74,8 @@ impl KeyEvidence<'_> {
     }
 
     /// The transaction that created the table's current record key, if that follows `xid`.
-    pub(crate) fn next_change(&self, xid: u32) -> Option<u32> {
-        record_key(&self.table?.unique_keys)?.created_by.filter(|created| precedes(xid, *created))
+    pub(crate) fn next_change(&self, xid: Xid) -> Option<Xid> {
+        record_key(&self.table?.unique_keys)?.created_by.filter(|created| xid.precedes(*created))
     }
 
     /// Chooses the record key from one catalog snapshot, whose columns `locate` finds.
@@ -82,7 +83,7 @@ impl KeyEvidence<'_> {
         &self,
         snapshot: &[UniqueKey],
         flagged: &[String],
-        xid: u32,
+        xid: Xid,
         locate: impl Fn(&str) -> Position,
     ) -> Keys {
         let identity = self.message.identity;
@@ -93,7 +94,7 @@ impl KeyEvidence<'_> {
         let mut unique = Vec::new();
         let mut partly_published = false;
         for key in snapshot {
-            let is_newer = key.created_by.is_some_and(|created| precedes(xid, created));
+            let is_newer = key.created_by.is_some_and(|created| xid.precedes(created));
             let positions: Vec<_> = key.columns.iter().map(|name| locate(name)).collect();
             let mut columns = self.names(&positions);
             if is_newer && (self.was_retyped(key) || is_flagged(&key.columns)) {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tidewire_shared::spec::Operations;
 use tidewire_shared::table_catalog::{HiddenColumn, RecordLayout};
-use tidewire_shared::{Catalog, CatalogEntry, DriftCause, Lsn};
+use tidewire_shared::{Catalog, CatalogEntry, DriftCause, Lsn, Xid};
 
 use super::Merger;
 use crate::cdc::catalog::{Observation, hidden};
@@ -23,7 +23,7 @@ pub(super) struct Observations {
     warned_tables: Vec<u32>,
     /// The transaction with which the stream last changed each entry. An observation that does not
     /// see it would undo that change.
-    changed_by: HashMap<u32, u32>,
+    changed_by: HashMap<u32, Xid>,
     /// The drift that has not been logged yet.
     pub(super) new_drift: Vec<(u32, String)>,
 }
@@ -113,7 +113,7 @@ impl Merger {
         &mut self,
         relation: &Relation,
         layout: &RecordLayout,
-        xid: u32,
+        xid: Xid,
     ) -> Option<RecordLayout> {
         let table = relation.oid;
         let entry = self.tables.catalog.get(&table).cloned().unwrap_or_default();
@@ -202,7 +202,7 @@ impl Merger {
     }
 
     /// Records that transaction `xid` has a row in this partition.
-    pub(crate) fn note_partition(&mut self, table: u32, partition: u32, xid: u32) {
+    pub(crate) fn note_partition(&mut self, table: u32, partition: u32, xid: Xid) {
         if self.tables.catalog.get(&table).is_some_and(|it| !it.occupied.contains(&partition)) {
             self.observations.changed_by.insert(table, xid);
             self.edit(table, |entry| entry.occupied.extend([partition]));

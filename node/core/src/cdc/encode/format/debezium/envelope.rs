@@ -263,8 +263,8 @@ impl Envelope {
             Field::Sequence => return self.write_sequence(out, row, is_incremental),
             Field::Xid | Field::Lsn if is_incremental => b"null",
             Field::Xid => match transaction.kind {
-                TransactionKind::Committed => return text::number(out, transaction.xid),
-                TransactionKind::Snapshot { xid } => return text::number(out, xid),
+                TransactionKind::Committed => return text::number(out, transaction.xid.0),
+                TransactionKind::Snapshot { xid } => return text::number(out, xid.0),
                 TransactionKind::Message => b"null",
             },
             Field::Lsn => {
@@ -327,7 +327,7 @@ fn operation(row: &Row<'_>) -> &'static [u8] {
 /// Writes `"XID:LSN"`.
 pub(super) fn transaction_id(out: &mut Vec<u8>, transaction: &Transaction, lsn: Lsn) {
     out.push(b'"');
-    text::number(out, transaction.xid);
+    text::number(out, transaction.xid.0);
     out.push(b':');
     text::number(out, lsn.0);
     out.push(b'"');

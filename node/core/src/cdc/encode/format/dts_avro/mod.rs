@@ -102,7 +102,7 @@ impl RecordFormat for DtsAvro {
         avro::bytes(&mut self.safe_and_xid, &self.position);
         self.position.push(b'@');
         self.number.clear();
-        text::number(&mut self.number, transaction.xid);
+        text::number(&mut self.number, transaction.xid.0);
         avro::bytes(&mut self.safe_and_xid, &self.number);
     }
 

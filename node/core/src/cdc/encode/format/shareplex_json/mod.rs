@@ -62,7 +62,7 @@ impl RecordFormat for ShareplexJson {
         self.position.push(b'.');
         self.xid.clear();
         self.xid.extend_from_slice(b"\",\"trans\":\"");
-        text::number(&mut self.xid, transaction.xid);
+        text::number(&mut self.xid, transaction.xid.0);
         self.xid.extend_from_slice(b"\",\"seq\":");
         self.size.clear();
         text::number(&mut self.size, transaction.size);
