@@ -45,6 +45,7 @@ pub use rewind::{CopyRewindTarget, RewindOffset, RewindTarget, WalRewindTarget};
 pub use secret::{Secret, SecretRef};
 pub use spec::TaskSpec;
 pub use table_catalog::{Catalog, CatalogEntry};
+pub use table_oid::TableOid;
 pub use table_position::{Gap, PartialRows, RowKey, Scan, ScanRange, TablePositions};
 pub use table_report::{SnapshotProgress, SnapshotRequest, TableActivity, TableReport, TableState};
 pub use topic_hold::TopicHold;

@@ -8,5 +8,6 @@ pub mod predecessor;
 pub mod publication_mark;
 pub mod rewind;
 pub mod table_catalog;
+pub mod table_oid;
 pub mod table_position;
 pub mod xid;

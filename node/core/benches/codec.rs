@@ -11,11 +11,12 @@ use stream::{Stream, described, facts, name, options, primary_key, text};
 use tidewire_node_core::cdc::batch::ChangeBatch;
 use tidewire_node_core::cdc::decode::{Decoder, Options};
 use tidewire_node_core::cdc::encode::{EncodeConfig, EncodedBatch, Encoder};
+use tidewire_shared::TableOid;
 use tidewire_shared::spec::{
     Format, FormatKind, KeyChange, PartitionPolicy, RecordKey, TimestampUnit,
 };
 
-const OID: u32 = 16_385;
+const OID: TableOid = TableOid(16_385);
 const ROWS: u64 = 10_000;
 
 fn rows() -> Stream {

@@ -13,6 +13,7 @@ use stream::{Cell, Stream, described, facts, name, options, primary_key, text};
 use tidewire_node_core::cdc::batch::ChangeBatch;
 use tidewire_node_core::cdc::decode::{Decoder, Options};
 use tidewire_node_core::cdc::encode::{EncodeConfig, EncodedBatch, Encoder};
+use tidewire_shared::TableOid;
 use tidewire_shared::spec::{
     Format, FormatKind, KeyChange, PartitionPolicy, RecordKey, TimestampUnit,
 };
@@ -51,7 +52,7 @@ unsafe impl GlobalAlloc for CountingAllocator {
 #[global_allocator]
 static ALLOCATOR: CountingAllocator = CountingAllocator;
 
-const OID: u32 = 16_385;
+const OID: TableOid = TableOid(16_385);
 const TRANSACTIONS: u64 = 1_000;
 const ROWS: u64 = 100;
 

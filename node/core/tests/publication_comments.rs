@@ -10,8 +10,8 @@ use tidewire_node_core::cdc::publish::{
     PublicationComment, PublicationPlan, PublishTable, align, format_comment, missing_table_oids,
     repair,
 };
-use tidewire_shared::Xid;
 use tidewire_shared::spec::{Operations, TableName};
+use tidewire_shared::{TableOid, Xid};
 
 /// Reads a comment and checks that it is still written the same way.
 fn comment(name: &str, current: &str, transaction: u32) -> PublicationComment {
@@ -27,7 +27,7 @@ fn comment(name: &str, current: &str, transaction: u32) -> PublicationComment {
 fn plan() -> PublicationPlan {
     let table = |name: &str, oid| PublishTable {
         name: TableName { schema: "public".into(), table: name.into() },
-        oid,
+        oid: TableOid(oid),
         named: true,
         columns: None,
         row_filter: None,
@@ -81,10 +81,10 @@ fn released_comments_are_read_whole() {
 
     let (mut unfiltered, mut dropped) = (plan.clone(), plan.clone());
     unfiltered.tables[0].row_filter = None;
-    dropped.tables.iter_mut().for_each(|table| table.oid = 0);
+    dropped.tables.iter_mut().for_each(|table| table.oid = TableOid::INVALID);
     for comment in [&created, &altered, &repaired] {
         assert!(changes(&plan, comment).is_empty());
         assert_eq!(changes(&unfiltered, comment).add, unfiltered.tables[..1]);
-        assert_eq!(missing_table_oids(&dropped, Some(comment)), [16_400, 16_410]);
+        assert_eq!(missing_table_oids(&dropped, Some(comment)), [16_400, 16_410].map(TableOid));
     }
 }

@@ -21,14 +21,14 @@ use tidewire_node_core::cdc::facts::{
 };
 use tidewire_node_core::cdc::snapshot::scan_key;
 use tidewire_shared::spec::TableName;
-use tidewire_shared::{Fault, FaultKind, Xid};
+use tidewire_shared::{Fault, FaultKind, TableOid, Xid};
 use tokio::time::{Instant, sleep};
 use tokio_postgres::types::ToSql;
 use tokio_postgres::{Row, Transaction};
 
 use crate::Sql;
 use crate::fault::query_error;
-use crate::row::Columns;
+use crate::row::{Columns, oid_array};
 
 /// How long a lookup waits for a streamed transaction to become visible. The wait is bounded
 /// because the transaction may be waiting for this task as its synchronous standby.
@@ -121,19 +121,22 @@ pub async fn tables(sql: &mut Sql, names: &[TableName]) -> Result<Vec<TableFacts
 ///
 /// # Errors
 /// `SourceUnreachable` if the connection fails.
-pub async fn tables_by_oid(sql: &mut Sql, oids: &[u32]) -> Result<Vec<TableFacts>, Fault> {
-    gather(sql, BY_OID, &[&oids]).await
+pub async fn tables_by_oid(sql: &mut Sql, oids: &[TableOid]) -> Result<Vec<TableFacts>, Fault> {
+    gather(sql, BY_OID, &[&oid_array(oids)]).await
 }
 
 /// Returns unique keys by table OID. Tables without one have no entry.
 ///
 /// # Errors
 /// `SourceUnreachable` if the connection fails.
-pub async fn keys(sql: &Sql, oids: &[u32]) -> Result<BTreeMap<u32, Vec<UniqueKey>>, Fault> {
-    let mut keys: BTreeMap<u32, Vec<UniqueKey>> = BTreeMap::new();
-    for row in sql.all(KEYS, &[&oids, &POLARDB_ROWID]).await? {
+pub async fn keys(
+    sql: &Sql,
+    oids: &[TableOid],
+) -> Result<BTreeMap<TableOid, Vec<UniqueKey>>, Fault> {
+    let mut keys: BTreeMap<TableOid, Vec<UniqueKey>> = BTreeMap::new();
+    for row in sql.all(KEYS, &[&oid_array(oids), &POLARDB_ROWID]).await? {
         if is_always_unique(&row)? {
-            keys.entry(row.value(0)?).or_default().push(key(&row)?);
+            keys.entry(row.table_oid(0)?).or_default().push(key(&row)?);
         }
     }
     Ok(keys)
@@ -149,7 +152,7 @@ pub async fn keys(sql: &Sql, oids: &[u32]) -> Result<BTreeMap<u32, Vec<UniqueKey
 pub async fn for_change(
     sql: &mut Sql,
     need: &TableLookup,
-    oids: &[u32],
+    oids: &[TableOid],
 ) -> Result<(Vec<TableFacts>, HashMap<u32, TypeFacts>), Fault> {
     let running = "SELECT EXISTS (SELECT FROM pg_stat_activity WHERE backend_xid::text::oid = $1)";
     let deadline = Instant::now() + VISIBILITY_TIMEOUT;
@@ -188,16 +191,16 @@ async fn read(
     let statement = tables_query(version_num, condition);
     let mut tables = BTreeMap::new();
     for row in snapshot.query(&statement, parameters).await.map_err(failed)? {
-        tables.insert(row.value::<u32>(0)?, table(&row)?);
+        tables.insert(row.table_oid(0)?, table(&row)?);
     }
-    let oids: Vec<u32> = tables.keys().copied().collect();
+    let oids: Vec<u32> = tables.keys().map(|oid| oid.0).collect();
     let columns = snapshot.query(&columns_query(version_num), &[&oids]).await.map_err(failed)?;
     let declared: BTreeSet<u32> =
         columns.iter().map(|row| row.value(2)).collect::<Result<_, _>>()?;
     let types = snapshot.query(types::TYPES, &[&Vec::from_iter(declared)]).await.map_err(failed)?;
     let types = types::resolve(&types)?;
     for row in columns {
-        let Some(table) = tables.get_mut(&row.value(0)?) else { continue };
+        let Some(table) = tables.get_mut(&row.table_oid(0)?) else { continue };
         if row.value(8)? {
             table.dropped_columns.push(table.columns.len() + table.dropped_columns.len() + 1);
         } else {
@@ -206,7 +209,7 @@ async fn read(
     }
     let mut unusable_schemas = HashMap::new();
     for row in snapshot.query(KEYS, &[&oids, &POLARDB_ROWID]).await.map_err(failed)? {
-        let Some(table) = tables.get_mut(&row.value(0)?) else { continue };
+        let Some(table) = tables.get_mut(&row.table_oid(0)?) else { continue };
         let key = key(&row)?;
         if table.first_unique_index.is_empty() {
             table.first_unique_index.clone_from(&key.columns);
@@ -231,7 +234,7 @@ async fn read(
 
 fn table(row: &Row) -> Result<TableFacts, Fault> {
     Ok(TableFacts {
-        oid: row.value(0)?,
+        oid: row.table_oid(0)?,
         name: row.table_name(1)?,
         kind: char_column(row, 3)?.into(),
         persistence: char_column(row, 4)?,
@@ -246,7 +249,7 @@ fn table(row: &Row) -> Result<TableFacts, Fault> {
         has_column_list: row.value(12)?,
         row_security: row.value::<Option<bool>>(13)?.unwrap_or_default(),
         readable_columns: row.value(14)?,
-        parent: row.value(15)?,
+        parent: row.value::<Option<u32>>(15)?.map(TableOid),
         ..TableFacts::default()
     })
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use tidewire_node_core::cdc::facts::ChildTable;
 use tidewire_shared::spec::TableName;
-use tidewire_shared::{Fault, Xid};
+use tidewire_shared::{Fault, TableOid, Xid};
 use tokio_postgres::Row;
 
 use crate::Sql;
@@ -58,7 +58,7 @@ pub async fn published_with_parent(
     sql: &Sql,
     publication: u32,
     own_transactions: &BTreeSet<Xid>,
-) -> Result<BTreeSet<u32>, Fault> {
+) -> Result<BTreeSet<TableOid>, Fault> {
     const CANDIDATES: &str = "SELECT r.prrelid FROM pg_publication_rel r \
          JOIN pg_class c ON c.oid = r.prrelid AND NOT c.relispartition \
          WHERE r.prpubid = $1 AND (r.xmin::text = ANY ($2::text[]) OR EXISTS (SELECT FROM pg_inherits i \
@@ -66,5 +66,5 @@ pub async fn published_with_parent(
            WHERE i.inhrelid = r.prrelid))";
     let transactions: Vec<_> = own_transactions.iter().map(ToString::to_string).collect();
     let rows = sql.all(CANDIDATES, &[&publication, &transactions]).await?;
-    rows.iter().map(|row| row.value(0)).collect()
+    rows.iter().map(|row| row.table_oid(0)).collect()
 }

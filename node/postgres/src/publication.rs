@@ -5,10 +5,10 @@ use tidewire_node_core::cdc::publish::{
     self, PublicationComment, PublicationDiff, PublicationPlan, PublishTable,
 };
 use tidewire_shared::spec::TableName;
-use tidewire_shared::{Fault, FaultKind, Remedy, Xid};
+use tidewire_shared::{Fault, FaultKind, Remedy, TableOid, Xid};
 use tokio_postgres::Row;
 
-use crate::row::Columns;
+use crate::row::{Columns, oid_array};
 use crate::{Sql, quote};
 
 /// Returns the publication, or `None` if it does not exist.
@@ -52,7 +52,7 @@ const LISTED_COLUMNS: &str = "CASE WHEN EXISTS (SELECT 1 FROM pg_attribute a WHE
 pub async fn filtered_tables(
     sql: &Sql,
     publications: &[&str],
-    tables: &[u32],
+    tables: &[TableOid],
 ) -> Result<Vec<(String, PublishedTable)>, Fault> {
     if sql.version_num() < 150_000 || tables.is_empty() {
         return Ok(Vec::new());
@@ -66,11 +66,11 @@ pub async fn filtered_tables(
            AND NOT EXISTS (SELECT FROM pg_publication_namespace s \
              WHERE s.pnpubid = p.oid AND s.pnnspid = c.relnamespace) ORDER BY 2, 3"
     );
-    let rows = sql.all(&statement, &[&publications, &tables]).await?;
+    let rows = sql.all(&statement, &[&publications, &oid_array(tables)]).await?;
     let entry = |row: &Row| {
         let table = PublishedTable {
             name: row.table_name(1)?,
-            oid: row.value(3)?,
+            oid: row.table_oid(3)?,
             row_filter: row.value::<bool>(4)?.then(String::new),
             columns: row.value(5)?,
             generated: Vec::new(),
@@ -120,7 +120,7 @@ fn fetch_statement(version_num: u32) -> String {
 
 /// `None` for the only row of an empty publication.
 fn table(row: &Row) -> Result<Option<PublishedTable>, Fault> {
-    let Some(oid) = row.value(10)? else { return Ok(None) };
+    let Some(oid) = row.value::<Option<u32>>(10)?.map(TableOid) else { return Ok(None) };
     Ok(Some(PublishedTable {
         name: row.table_name(8)?,
         oid,
@@ -171,7 +171,7 @@ pub struct Step<'a> {
 pub async fn align(
     sql: &Sql,
     steps: &[Step<'_>],
-    tables: &[(&TableName, u32)],
+    tables: &[(&TableName, TableOid)],
 ) -> Result<(), Fault> {
     const REPLACED: &str = "SELECT FROM unnest($1::text[], $2::oid[]) AS w(name, id) \
         WHERE to_regclass(w.name)::oid IS DISTINCT FROM w.id";
@@ -179,7 +179,7 @@ pub async fn align(
     let object = object(first.name);
     let statements = statements(sql.version_num(), steps)?;
     let names = tables.iter().map(|(name, _)| quote::table(name)).collect::<Result<Vec<_>, _>>()?;
-    let oids: Vec<u32> = tables.iter().map(|(_, oid)| *oid).collect();
+    let oids: Vec<u32> = tables.iter().map(|(_, oid)| oid.0).collect();
     // The statements lock their tables, so the check holds until the commit.
     let altered = async {
         sql.run(&object, &format!("BEGIN; {statements}")).await?;
@@ -417,7 +417,7 @@ mod tests {
     }
 
     fn published(table: &str) -> PublishedTable {
-        let oid = u32::from(table.as_bytes()[0]);
+        let oid = TableOid(u32::from(table.as_bytes()[0]));
         let (row_filter, columns, generated) = (None, None, Vec::new());
         PublishedTable { name: name(table), oid, row_filter, columns, generated }
     }
@@ -452,7 +452,7 @@ mod tests {
             |p| p.update = false,
             |p| p.via_root = false,
             |p| p.tables.truncate(1),
-            |p| p.tables[0].oid = 8,
+            |p| p.tables[0].oid = TableOid(8),
             |p| p.tables[0].name = name("z"),
             |p| p.tables[0].row_filter = Some("(id > 3)".into()),
             |p| p.tables[0].columns = Some(vec!["id".into()]),
@@ -471,7 +471,7 @@ mod tests {
     fn statements_match_server_version() {
         let table = |name: &str| PublishTable {
             name: self::name(name),
-            oid: 7,
+            oid: TableOid(7),
             named: true,
             columns: None,
             row_filter: None,
@@ -501,8 +501,13 @@ mod tests {
 
     #[test]
     fn alterations_are_sent_as_one_query() {
-        let added =
-            PublishTable { name: name("c"), oid: 9, named: false, columns: None, row_filter: None };
+        let added = PublishTable {
+            name: name("c"),
+            oid: TableOid(9),
+            named: false,
+            columns: None,
+            row_filter: None,
+        };
         let plan = PublicationPlan { tables: vec![added.clone()], publish: Operations::default() };
         let alignment = PublicationDiff {
             drop: vec![name("b")],

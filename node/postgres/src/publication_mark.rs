@@ -26,7 +26,7 @@ pub async fn fetch(
     let mut named = Vec::new();
     for table in &facts.tables {
         if let Some(planned) = planned(&table.name) {
-            tables.push(table.oid);
+            tables.push(table.oid.0);
             named.push(planned.named);
         }
     }

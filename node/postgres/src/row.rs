@@ -4,7 +4,7 @@
 //! Oracle-compatible PolarDB treats the empty string as NULL, so no statement may rely on one.
 
 use tidewire_shared::spec::TableName;
-use tidewire_shared::{Fault, FaultKind};
+use tidewire_shared::{Fault, FaultKind, TableOid};
 use tokio_postgres::Row;
 use tokio_postgres::types::FromSql;
 
@@ -18,10 +18,20 @@ pub(crate) trait Columns {
         Ok(self.value::<Option<String>>(index)?.unwrap_or_default())
     }
 
+    /// The `oid` column at `index`, which identifies a table.
+    fn table_oid(&self, index: usize) -> Result<TableOid, Fault> {
+        self.value(index).map(TableOid)
+    }
+
     /// The table whose schema is at `index` and whose name is in the next column.
     fn table_name(&self, index: usize) -> Result<TableName, Fault> {
         Ok(TableName { schema: self.value(index)?, table: self.value(index + 1)? })
     }
+}
+
+/// Returns `tables` as a parameter of type `oid[]`.
+pub(crate) fn oid_array(tables: &[TableOid]) -> Vec<u32> {
+    tables.iter().map(|oid| oid.0).collect()
 }
 
 impl Columns for Row {

@@ -14,7 +14,7 @@ use tidewire_node_core::delivery::pacing::{Backlog, MAX_COMMIT_INTERVAL};
 use tidewire_node_core::delivery::startup::PositionEntry;
 use tidewire_postgres::Feedback;
 use tidewire_shared::report::{Counters, PositionHint};
-use tidewire_shared::{Fault, FaultKind, Lsn, PgPosition, TableActivity};
+use tidewire_shared::{Fault, FaultKind, Lsn, PgPosition, TableActivity, TableOid};
 use tokio::sync::watch;
 
 use super::dead_letters::DeadLetterReporter;
@@ -66,7 +66,7 @@ pub(crate) struct PostgresWriter {
 #[derive(Default)]
 struct Pending {
     counters: Counters,
-    activity: BTreeMap<u32, TableActivity>,
+    activity: BTreeMap<TableOid, TableActivity>,
     last_commit_time_us: i64,
     /// The error of the first uncommitted dead letter.
     first_error: Option<Box<EncodeError>>,

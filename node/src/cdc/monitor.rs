@@ -21,7 +21,7 @@ use tidewire_node_core::delivery::obstacles::Side;
 use tidewire_postgres::slot::Walsender;
 use tidewire_postgres::{Feedback, Source, Sql, server, slot};
 use tidewire_shared::spec::{AtLimit, TableName, WalBudget, WalState};
-use tidewire_shared::{Fault, FaultKind, Lsn, Remedy, RetryClass};
+use tidewire_shared::{Fault, FaultKind, Lsn, Remedy, RetryClass, TableOid};
 use tokio::sync::{Notify, watch};
 
 use self::catalog::CatalogMonitor;
@@ -253,7 +253,7 @@ impl SourceMonitor {
     ) -> Result<(), Fault> {
         let sql = self.source.reconnect(open).await?;
         let end = server::facts(sql).await?.flush_lsn;
-        let published: Vec<u32> = self.objects.published().into_keys().collect();
+        let published: Vec<TableOid> = self.objects.published().into_keys().collect();
         if let Some(fault) = self.objects.detect_external_filter(sql, &published).await? {
             self.context.kill.trip(fault);
             return Ok(());

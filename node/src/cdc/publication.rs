@@ -27,7 +27,7 @@ use tidewire_node_core::cdc::table_rules::TaskTables;
 use tidewire_postgres::{Sql, catalog, publication, publication_mark, server};
 use tidewire_shared::spec::{Managed, ObjectRule, PostgresTask, TableName};
 use tidewire_shared::{
-    Acknowledgement, Fault, FaultKind, Lsn, PgPosition, PublicationMark, ShardId,
+    Acknowledgement, Fault, FaultKind, Lsn, PgPosition, PublicationMark, ShardId, TableOid,
 };
 
 use change::Change;
@@ -57,7 +57,7 @@ pub(crate) struct SourceObjects {
     /// Whether the shard continues after a gap that the user has accepted.
     pub(crate) has_accepted_gap: bool,
     /// The unique keys of the published tables when the stream started, by OID.
-    keys: HashMap<u32, Vec<UniqueKey>>,
+    keys: HashMap<TableOid, Vec<UniqueKey>>,
     /// The main publication, followed by the insert-only publication if there is one.
     publications: Vec<Publication>,
     /// The shard's stored position, including its publication marks. `None` at the first start.
@@ -297,7 +297,7 @@ impl SourceObjects {
     /// Caches the keys of the published tables, because a table may be dropped before its rows
     /// arrive.
     pub(crate) async fn load_keys(&mut self, sql: &Sql) -> Result<(), Fault> {
-        let oids: Vec<u32> = self.published().into_keys().collect();
+        let oids: Vec<TableOid> = self.published().into_keys().collect();
         let mut found = catalog::keys(sql, &oids).await?;
         self.keys =
             oids.into_iter().map(|oid| (oid, found.remove(&oid).unwrap_or_default())).collect();
@@ -305,7 +305,7 @@ impl SourceObjects {
     }
 
     /// Returns the unique keys of the published tables, by OID.
-    pub(crate) fn keys(&self) -> &HashMap<u32, Vec<UniqueKey>> {
+    pub(crate) fn keys(&self) -> &HashMap<TableOid, Vec<UniqueKey>> {
         &self.keys
     }
 
@@ -322,7 +322,8 @@ impl SourceObjects {
         if self.managed
             && let Some(before) = before
         {
-            let absent = plan.tables.iter().filter(|table| table.named && table.oid == 0);
+            let absent =
+                plan.tables.iter().filter(|table| table.named && table.oid == TableOid::INVALID);
             retain_absent_tables(&mut new_mark, before, absent.map(|table| &table.name));
         }
         let log_lines = match before {
@@ -449,7 +450,7 @@ impl SourceObjects {
             };
         }
         let planned = self.publications.iter().flat_map(|publication| &publication.plan.tables);
-        let absent = planned.filter(|table| table.named && table.oid == 0);
+        let absent = planned.filter(|table| table.named && table.oid == TableOid::INVALID);
         let log_lines = absent.map(|table| {
             format!("table {} was dropped; the task continues without it", table.name)
         });
@@ -569,14 +570,14 @@ impl SourceObjects {
     }
 
     /// Returns the names of the currently published tables, by OID.
-    pub(crate) fn published(&self) -> HashMap<u32, TableName> {
+    pub(crate) fn published(&self) -> HashMap<TableOid, TableName> {
         let tables = self.observed().flat_map(|observed| &observed.tables);
         tables.map(|table| (table.oid, table.name.clone())).collect()
     }
 }
 
 /// Returns the OIDs for which no table exists.
-async fn missing_oids(sql: &mut Sql, oids: &[u32]) -> Result<Vec<u32>, Fault> {
+async fn missing_oids(sql: &mut Sql, oids: &[TableOid]) -> Result<Vec<TableOid>, Fault> {
     if oids.is_empty() {
         return Ok(Vec::new());
     }

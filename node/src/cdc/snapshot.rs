@@ -19,7 +19,7 @@ use tidewire_node_core::delivery::startup::TopicPin;
 use tidewire_postgres::snapshot::Writer;
 use tidewire_postgres::{Feedback, Source};
 use tidewire_shared::spec::{Limits, PostgresTask, TableName};
-use tidewire_shared::{Fault, FaultKind, Lsn};
+use tidewire_shared::{Fault, FaultKind, Lsn, TableOid};
 use tokio::sync::{Notify, watch};
 
 pub(crate) use status::TableStatus;
@@ -111,7 +111,7 @@ impl Snapshots {
     }
 
     /// Returns the rule of a published table.
-    fn rule(&self, table: u32) -> Option<&TableRule> {
+    fn rule(&self, table: TableOid) -> Option<&TableRule> {
         self.objects.tables().rule(&self.status.table(table)?.name)
     }
 }

@@ -36,7 +36,7 @@ use tidewire_proto::node::v1::VerifyStart;
 use tidewire_proto::verify::v1 as pb;
 use tidewire_registry::AvroDecoder;
 use tidewire_shared::spec::{NamePattern, PostgresTask, TableName};
-use tidewire_shared::{ClusterId, Fault, FaultKind, Remedy, ShardId};
+use tidewire_shared::{ClusterId, Fault, FaultKind, Remedy, ShardId, TableOid};
 
 use super::publication::SourceObjects;
 use super::work_order::{SourceNames, parse_postgres, source};
@@ -136,7 +136,7 @@ pub(crate) enum Mode {
 /// A table to compare.
 struct Table {
     name: TableName,
-    oid: u32,
+    oid: TableOid,
     /// The table's index in the [`Collector`], once it is added.
     index: Option<usize>,
     caveats: Vec<Caveat>,
@@ -190,7 +190,13 @@ impl Run<'_> {
         Ok(by_topic)
     }
 
-    fn table(&self, name: &TableName, rule: &TableRule, topic: &str, oid: Option<u32>) -> Table {
+    fn table(
+        &self,
+        name: &TableName,
+        rule: &TableRule,
+        topic: &str,
+        oid: Option<TableOid>,
+    ) -> Table {
         let later = Remedy::run("check that the table is streaming", "tidewire task get <task>")
             .then("verify again");
         let mut tables = self.objects.tables().iter().filter(|(_, it)| it.topic == rule.topic);
@@ -203,7 +209,7 @@ impl Run<'_> {
             .map(|(why, remedy)| (why, remedy.into()))
             .or_else(|| match oid {
                 None => Some(("the table is not published", later)),
-                Some(oid) if self.order.pending_tables.contains(&oid) => {
+                Some(oid) if self.order.pending_tables.contains(&oid.0) => {
                     Some(("the table is waiting, or its snapshot has not finished", later))
                 }
                 // The decoder would also filter out every row of the scan.

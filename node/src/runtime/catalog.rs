@@ -8,7 +8,7 @@ use std::sync::Arc;
 use prost::Message;
 use tidewire_kafka::positions::{add_catalog_range, close_catalog_ranges};
 use tidewire_proto::position::v1 as pb;
-use tidewire_shared::Catalog;
+use tidewire_shared::{Catalog, TableOid};
 
 /// The size of the entries in an at_least_once position, all of which enters the Raft log with
 /// every checkpoint.
@@ -37,7 +37,7 @@ impl CatalogLog {
     pub(crate) fn update(
         &mut self,
         catalog: &Arc<Catalog>,
-    ) -> Vec<(u32, Option<pb::CatalogRecord>)> {
+    ) -> Vec<(TableOid, Option<pb::CatalogRecord>)> {
         if Arc::ptr_eq(&self.written, catalog) {
             return Vec::new();
         }
@@ -90,7 +90,7 @@ mod tests {
     fn large_catalog() -> Catalog {
         let entry =
             CatalogEntry { sent_columns: vec!["column".repeat(50)], ..CatalogEntry::default() };
-        (1..=10_000).map(|table| (table, Arc::new(entry.clone()))).collect()
+        (1..=10_000).map(|table| (TableOid(table), Arc::new(entry.clone()))).collect()
     }
 
     #[test]
@@ -99,11 +99,11 @@ mod tests {
         assert_eq!(log.update(&catalog).len(), 10_000);
         log.committed(10_000);
         assert_eq!(log.update(&catalog), []);
-        Arc::make_mut(&mut catalog).remove(&7);
-        Arc::make_mut(&mut catalog).insert(8, Arc::default());
+        Arc::make_mut(&mut catalog).remove(&TableOid(7));
+        Arc::make_mut(&mut catalog).insert(TableOid(8), Arc::default());
         let written: Vec<_> =
             log.update(&catalog).iter().map(|(table, it)| (*table, it.is_some())).collect();
-        assert_eq!(written, [(7, false), (8, true)]);
+        assert_eq!(written, [(TableOid(7), false), (TableOid(8), true)]);
     }
 
     #[test]
@@ -111,7 +111,8 @@ mod tests {
         let drift =
             vec![Drift { cause: DriftCause::Rewritten, message: "was truncated".to_owned() }];
         let mut catalog = large_catalog();
-        catalog.insert(9_999, Arc::new(CatalogEntry { drift, ..CatalogEntry::default() }));
+        catalog
+            .insert(TableOid(9_999), Arc::new(CatalogEntry { drift, ..CatalogEntry::default() }));
         let records = inline_records(&catalog);
         assert_eq!(records[0].table, 9_999);
         assert!(records.iter().map(Message::encoded_len).sum::<usize>() <= MAX_INLINE_BYTES);

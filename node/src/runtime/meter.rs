@@ -9,7 +9,7 @@ use tidewire_metrics::Latency;
 use tidewire_node_core::delivery::obstacles::{Obstacles, Side};
 use tidewire_node_core::delivery::pacing::TransactionSizeLimit;
 use tidewire_shared::report::{Counters, PositionHint, ShardPhase, ShardReport};
-use tidewire_shared::{Fault, FaultKind, TableActivity, TaskName};
+use tidewire_shared::{Fault, FaultKind, TableActivity, TableOid, TaskName};
 
 use crate::clock::ClockReading;
 use crate::task_log::ShardLog;
@@ -51,7 +51,7 @@ struct State {
     waiting_since: Option<i64>,
     obstacles: Obstacles,
     /// By OID. Unlike the tables of the report, it outlasts a restart of the pipeline.
-    table_activity: BTreeMap<u32, TableActivity>,
+    table_activity: BTreeMap<TableOid, TableActivity>,
     /// It also outlasts a restart, because a transaction that is too large causes one.
     size_limit: TransactionSizeLimit,
 }
@@ -144,7 +144,7 @@ impl Meter {
         let mut report = state.report.clone();
         for table in &mut report.tables {
             table.activity =
-                Some(state.table_activity.get(&table.oid).copied().unwrap_or_default());
+                Some(state.table_activity.get(&TableOid(table.oid)).copied().unwrap_or_default());
         }
         if report.phase == ShardPhase::Synchronizing {
             report.fault = state.obstacles.current(now).map(|fault| fault.of_task(&self.task));
@@ -315,11 +315,15 @@ impl Meter {
     }
 
     /// Counts the changes of a commit, by the OID of their table.
-    pub(crate) fn add_table_activity(&self, committed: BTreeMap<u32, TableActivity>) {
+    pub(crate) fn add_table_activity(&self, committed: BTreeMap<TableOid, TableActivity>) {
         let State { table_activity: totals, report, .. } = &mut *self.state();
         // Dropped tables would otherwise accumulate.
         if totals.len() > 2 * report.tables.len() {
-            *totals = report.tables.iter().filter_map(|it| totals.remove_entry(&it.oid)).collect();
+            *totals = report
+                .tables
+                .iter()
+                .filter_map(|it| totals.remove_entry(&TableOid(it.oid)))
+                .collect();
         }
         for (table, activity) in committed {
             *totals.entry(table).or_default() += activity;

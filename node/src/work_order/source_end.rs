@@ -50,6 +50,7 @@ async fn postgres_end(
                 SnapshotMode::Never => Vec::new(),
                 _ => SourceObjects::new(task, shard).matching_oids(&mut sql).await?,
             };
+            let tables = tables.into_iter().map(|oid| oid.0).collect();
             ends.push(SourceEnd { lsn, tables, ..SourceEnd::default() });
         }
     }

@@ -9,7 +9,7 @@ use std::fmt::Display;
 use std::str::FromStr;
 
 use tidewire_shared::id::InvalidName;
-use tidewire_shared::{Lsn, Xid};
+use tidewire_shared::{Lsn, TableOid, Xid};
 
 use super::ConvertError;
 
@@ -264,6 +264,7 @@ map_value!(i64 => i64, |value| value, |wire, _| Some(wire));
 map_value!(String => String, |value| value, |wire, _| Some(wire));
 map_value!(Lsn => u64, |lsn| lsn.0, |wire, _| Some(Self(wire)));
 map_value!(Xid => u32, |xid| xid.0, |wire, _| Some(Self(wire)));
+map_value!(TableOid => u32, |oid| oid.0, |wire, _| Some(Self(wire)));
 map_value!(u16 => u32, |value| value.into(), |wire, decoder| {
     decoder.check(wire.try_into().map_err(|_| format!("{wire} is out of range"))).or(Some(1))
 });

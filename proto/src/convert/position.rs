@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tidewire_shared::{
     CatalogRow, Clearing, InTransaction, KafkaPosition, Lsn, OffsetMap, PartitionPosition,
-    PgPosition, PositionHint, PublicationMark, TopicPosition, Xid,
+    PgPosition, PositionHint, PublicationMark, TableOid, TopicPosition, Xid,
 };
 
 use super::mapping::{map_message, non_empty, non_negative, non_zero};
@@ -35,7 +35,7 @@ impl From<PgPosition> for pb::PgPosition {
             slot_restart: position.slot_restart.0,
             tables: position.tables.as_deref().map(Into::into),
             catalog_xmin: 0,
-            rejected_tables: position.rejected_tables.into_iter().collect(),
+            rejected_tables: position.rejected_tables.iter().map(|oid| oid.0).collect(),
         }
     }
 }
@@ -56,7 +56,7 @@ impl TryFrom<pb::PgPosition> for PgPosition {
             publications: Arc::new(each("publications", position.publications)?),
             slot_restart: Lsn(position.slot_restart),
             tables: optional("tables", position.tables)?.map(Arc::new),
-            rejected_tables: position.rejected_tables.into_iter().collect(),
+            rejected_tables: position.rejected_tables.into_iter().map(TableOid).collect(),
         })
     }
 }

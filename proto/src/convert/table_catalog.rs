@@ -6,7 +6,7 @@ use tidewire_shared::table_catalog::{
     ColumnDefinition, HiddenColumn, LayoutColumn, RecordLayout, TableDefinition, TypeFacts,
     UniqueKey,
 };
-use tidewire_shared::{CatalogEntry, Drift, DriftCause, Repair, RepairFailure, Xid};
+use tidewire_shared::{CatalogEntry, Drift, DriftCause, Repair, RepairFailure, TableOid, Xid};
 
 use super::mapping::{map_message, map_value};
 use crate::position::v1 as pb;
@@ -41,24 +41,27 @@ map_value!(DriftCause => String,
 map_value!(i32 => i32, |value| value, |wire, _| Some(wire));
 map_value!(char => u32, |value| value.into(), |wire, decoder| decoder.check(wire.try_into()));
 map_value!(usize => u64, |value| value as u64, |wire, decoder| decoder.check(wire.try_into()));
-map_value!(BTreeSet<u32> => Vec<u32>, |set| Vec::from_iter(set), |wire, _| Some(Self::from_iter(wire)));
+map_value!(BTreeSet<TableOid> => Vec<u32>,
+    |set| set.into_iter().map(|oid| oid.0).collect(),
+    |wire, _| Some(wire.into_iter().map(TableOid).collect())
+);
 map_value!(BTreeSet<String> => Vec<String>,
     |set| Vec::from_iter(set),
     |wire, _| Some(Self::from_iter(wire))
 );
-map_value!(BTreeMap<u32, Xid> => HashMap<u32, u32>,
-    |map| map.into_iter().map(|(table, xid)| (table, xid.0)).collect(),
-    |wire, _| Some(wire.into_iter().map(|(table, xid)| (table, Xid(xid))).collect())
+map_value!(BTreeMap<TableOid, Xid> => HashMap<u32, u32>,
+    |map| map.into_iter().map(|(table, xid)| (table.0, xid.0)).collect(),
+    |wire, _| Some(wire.into_iter().map(|(table, xid)| (TableOid(table), Xid(xid))).collect())
 );
-map_value!(BTreeMap<u32, u32> => HashMap<u32, u32>,
-    |map| map.into_iter().collect(),
-    |wire, _| Some(wire.into_iter().collect())
+map_value!(BTreeMap<TableOid, u32> => HashMap<u32, u32>,
+    |map| map.into_iter().map(|(table, file)| (table.0, file)).collect(),
+    |wire, _| Some(wire.into_iter().map(|(table, file)| (TableOid(table), file)).collect())
 );
 
 impl pb::CatalogRecord {
     /// Encodes the entry of the table with this OID.
     #[must_use]
-    pub fn new(table: u32, entry: &CatalogEntry) -> Self {
-        Self { table, entry: Some(entry.clone().into()) }
+    pub fn new(table: TableOid, entry: &CatalogEntry) -> Self {
+        Self { table: table.0, entry: Some(entry.clone().into()) }
     }
 }

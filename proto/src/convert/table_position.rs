@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use tidewire_shared::{Gap, Lsn, PartialRows, RowKey, Scan, ScanRange, TablePositions};
+use tidewire_shared::{Gap, Lsn, PartialRows, RowKey, Scan, ScanRange, TableOid, TablePositions};
 
 use super::{ConvertError, required};
 use crate::position::v1 as pb;
@@ -11,13 +11,18 @@ use crate::position::v1 as pb;
 /// Omits the catalog, which is stored in a way that depends on the delivery mode.
 impl From<&TablePositions> for pb::TablePositions {
     fn from(tables: &TablePositions) -> Self {
-        let previous = std::iter::once(&0).chain(tables.known.keys());
+        let previous = std::iter::once(&TableOid::INVALID).chain(tables.known.keys());
         Self {
-            known: tables.known.keys().zip(previous).map(|(oid, before)| oid - before).collect(),
+            known: tables
+                .known
+                .keys()
+                .zip(previous)
+                .map(|(oid, before)| oid.0 - before.0)
+                .collect(),
             destinations: tables.known.values().copied().collect(),
             joining: tables.joining.iter().map(|(oid, lsn)| joining(*oid, *lsn)).collect(),
-            incomplete: tables.incomplete.iter().copied().collect(),
-            pending: tables.pending.iter().copied().collect(),
+            incomplete: tables.incomplete.iter().map(|oid| oid.0).collect(),
+            pending: tables.pending.iter().map(|oid| oid.0).collect(),
             scans: tables.scans.iter().map(|(oid, it)| encode_scan(*oid, it.clone())).collect(),
             last_request: tables.last_request,
             catalog: Vec::new(),
@@ -36,9 +41,9 @@ impl TryFrom<pb::TablePositions> for TablePositions {
     fn try_from(tables: pb::TablePositions) -> Result<Self, Self::Error> {
         let oids = tables.known.iter().scan(0_u32, |oid, delta| {
             *oid = oid.checked_add(*delta)?;
-            Some(*oid)
+            Some(TableOid(*oid))
         });
-        let oids: Vec<u32> = oids.collect();
+        let oids: Vec<TableOid> = oids.collect();
         if [oids.len(), tables.destinations.len()] != [tables.known.len(); 2] {
             let problem = "has mismatched array lengths or out-of-range values";
             return Err(ConvertError::new("known", problem));
@@ -46,27 +51,37 @@ impl TryFrom<pb::TablePositions> for TablePositions {
         let catalog = tables
             .catalog
             .into_iter()
-            .map(|it| Ok((it.table, Arc::new(required("catalog", it.entry)?))));
+            .map(|it| Ok((TableOid(it.table), Arc::new(required("catalog", it.entry)?))));
         let events = tables.streamed_events.into_iter();
         Ok(Self {
             known: Arc::new(oids.into_iter().zip(tables.destinations).collect()),
-            joining: tables.joining.iter().map(|it| (it.table, Lsn(it.reconnect_lsn))).collect(),
-            incomplete: tables.incomplete.into_iter().collect(),
-            pending: tables.pending.into_iter().collect(),
-            scans: tables.scans.into_iter().map(|it| (it.table, decode_scan(it))).collect(),
+            joining: tables
+                .joining
+                .iter()
+                .map(|it| (TableOid(it.table), Lsn(it.reconnect_lsn)))
+                .collect(),
+            incomplete: tables.incomplete.into_iter().map(TableOid).collect(),
+            pending: tables.pending.into_iter().map(TableOid).collect(),
+            scans: tables
+                .scans
+                .into_iter()
+                .map(|it| (TableOid(it.table), decode_scan(it)))
+                .collect(),
             last_request: tables.last_request,
             catalog: Arc::new(catalog.collect::<Result<_, ConvertError>>()?),
             departed: tables.departed,
             money_scale: tables.money_scale,
             gap: decode_gap(tables.gap),
             partial_rows: tables.partial_rows.into_iter().map(decode_partial_rows).collect(),
-            streamed_events: events.map(|it| (it.table, it.keys.into_iter().collect())).collect(),
+            streamed_events: events
+                .map(|it| (TableOid(it.table), it.keys.into_iter().collect()))
+                .collect(),
         })
     }
 }
 
-fn joining(table: u32, lsn: Lsn) -> pb::JoiningTable {
-    pb::JoiningTable { table, reconnect_lsn: lsn.0 }
+fn joining(table: TableOid, lsn: Lsn) -> pb::JoiningTable {
+    pb::JoiningTable { table: table.0, reconnect_lsn: lsn.0 }
 }
 
 fn encode_gap(gap: Option<Gap>) -> pb::Gap {
@@ -88,27 +103,27 @@ fn decode_gap(number: i32) -> Option<Gap> {
     }
 }
 
-fn encode_partial_rows((table, rows): (&u32, &PartialRows)) -> pb::PartialRows {
+fn encode_partial_rows((table, rows): (&TableOid, &PartialRows)) -> pb::PartialRows {
     let keys = rows.keys.iter().map(|key| pb::RowKey { values: key.0.clone() });
-    pb::PartialRows { table: *table, columns: rows.columns.clone(), keys: keys.collect() }
+    pb::PartialRows { table: table.0, columns: rows.columns.clone(), keys: keys.collect() }
 }
 
-fn decode_partial_rows(rows: pb::PartialRows) -> (u32, PartialRows) {
+fn decode_partial_rows(rows: pb::PartialRows) -> (TableOid, PartialRows) {
     let keys = rows.keys.into_iter().map(|key| RowKey(key.values));
-    (rows.table, PartialRows { columns: rows.columns, keys: keys.collect() })
+    (TableOid(rows.table), PartialRows { columns: rows.columns, keys: keys.collect() })
 }
 
-fn encode_events((table, keys): (&u32, &BTreeSet<u64>)) -> pb::StreamedEvents {
-    pb::StreamedEvents { table: *table, keys: keys.iter().copied().collect() }
+fn encode_events((table, keys): (&TableOid, &BTreeSet<u64>)) -> pb::StreamedEvents {
+    pb::StreamedEvents { table: table.0, keys: keys.iter().copied().collect() }
 }
 
-fn encode_scan(table: u32, scan: Scan) -> pb::Scan {
+fn encode_scan(table: TableOid, scan: Scan) -> pb::Scan {
     let key = |key: RowKey| pb::RowKey { values: key.0 };
     pb::Scan {
-        table,
-        relation: scan.range.relation,
+        table: table.0,
+        relation: scan.range.relation.0,
         order: scan.range.order,
-        file_of: scan.range.file_of,
+        file_of: scan.range.file_of.0,
         file: scan.range.file,
         key: scan.range.key,
         upper: scan.range.upper.map(key),
@@ -124,9 +139,9 @@ fn decode_scan(scan: pb::Scan) -> Scan {
     let key = |key: pb::RowKey| RowKey(key.values);
     Scan {
         range: ScanRange {
-            relation: scan.relation,
+            relation: TableOid(scan.relation),
             order: scan.order,
-            file_of: scan.file_of,
+            file_of: TableOid(scan.file_of),
             file: scan.file,
             key: scan.key,
             upper: scan.upper.map(key),

@@ -11,7 +11,7 @@ use tidewire_shared::table_catalog::{
 use tidewire_shared::{
     CatalogEntry, CatalogRow, Clearing, Drift, DriftCause, Gap, InTransaction, KafkaPosition, Lsn,
     MapPoint, OffsetMap, PartialRows, PartitionPosition, PgPosition, PublicationMark, Repair,
-    RepairFailure, RowKey, Scan, ScanRange, ShardId, TablePositions, TopicPosition, Xid,
+    RepairFailure, RowKey, Scan, ScanRange, ShardId, TableOid, TablePositions, TopicPosition, Xid,
 };
 
 fn common_fields() -> PositionRecord {
@@ -117,9 +117,9 @@ fn snapshot_state_is_read_whole() {
     let columns = vec!["shop".into(), "id".into()];
     let scan = Scan {
         range: ScanRange {
-            relation: 16_411,
+            relation: TableOid(16_411),
             order: 77,
-            file_of: 0,
+            file_of: TableOid(0),
             file: 0,
             key: columns,
             upper: Some(key("z")),
@@ -131,11 +131,13 @@ fn snapshot_state_is_read_whole() {
         checked_pages: 0,
     };
     let tables = TablePositions {
-        known: Arc::new([(16_400, 1), (16_410, 2), (16_420, 3)].into()),
-        joining: [(16_420, Lsn(0x5000))].into(),
-        incomplete: [16_400].into(),
-        pending: [16_410, 16_420].into(),
-        scans: [(16_410, scan)].into(),
+        known: Arc::new(
+            [(TableOid(16_400), 1), (TableOid(16_410), 2), (TableOid(16_420), 3)].into(),
+        ),
+        joining: [(TableOid(16_420), Lsn(0x5000))].into(),
+        incomplete: [TableOid(16_400)].into(),
+        pending: [TableOid(16_410), TableOid(16_420)].into(),
+        scans: [(TableOid(16_410), scan)].into(),
         last_request: 1_790_000_000_123,
         ..TablePositions::default()
     };
@@ -148,7 +150,7 @@ fn snapshot_state_is_read_whole() {
 #[track_caller]
 fn assert_catalog_entry(fixture: &str, entry: &CatalogEntry) {
     let record = PositionRecord {
-        table: Some(v1::CatalogRecord::new(16_400, entry)),
+        table: Some(v1::CatalogRecord::new(TableOid(16_400), entry)),
         ..PositionRecord::default()
     };
     let stored = read(fixture, &record).table.and_then(|it| it.entry);
@@ -192,8 +194,8 @@ fn catalog_record_is_read_whole() {
         definition: Some(TableDefinition {
             name: "public.t".into(),
             columns: vec![column],
-            files: [(16_410, 16_500)].into(),
-            attached_by: [(16_410, Xid(899))].into(),
+            files: [(TableOid(16_410), 16_500)].into(),
+            attached_by: [(TableOid(16_410), Xid(899))].into(),
             money_scale: Some(0),
             parent: None,
         }),
@@ -210,7 +212,7 @@ fn catalog_record_is_read_whole() {
         }),
         has_records: true,
         first_xid: Some(Xid(901)),
-        occupied: [16_410].into(),
+        occupied: [TableOid(16_410)].into(),
         dropped_columns: ["old".into()].into(),
         is_truncated: true,
         sent_columns: names("id"),
@@ -290,7 +292,7 @@ fn hidden_columns_are_read_whole() {
     let hidden = HiddenColumn { number: 3, table: "public.t".into(), name: "email".into() };
     let entry = CatalogEntry {
         hidden: vec![hidden],
-        former_partitions: vec![16_410],
+        former_partitions: vec![TableOid(16_410)],
         ..Default::default()
     };
     assert_catalog_entry("0.4.0/position-hidden-columns.binpb", &entry);
@@ -302,7 +304,7 @@ fn evidence_for_warnings_is_read_whole() {
     let entry = CatalogEntry {
         definition: Some(TableDefinition {
             columns: vec![column],
-            parent: Some(16_390),
+            parent: Some(TableOid(16_390)),
             ..Default::default()
         }),
         is_checked: true,
@@ -312,7 +314,7 @@ fn evidence_for_warnings_is_read_whole() {
     };
     assert_catalog_entry("0.4.0/position-catalog-topic.binpb", &entry);
 
-    let streamed_events = [(16_400, [5, u64::MAX].into())].into();
+    let streamed_events = [(TableOid(16_400), [5, u64::MAX].into())].into();
     let tables = TablePositions { gap: Some(Gap::Rewind), streamed_events, ..Default::default() };
     let postgres = v1::PgPosition {
         tables: Some((&tables).into()),
@@ -322,14 +324,17 @@ fn evidence_for_warnings_is_read_whole() {
     let record = PositionRecord { postgres: Some(postgres), ..PositionRecord::default() };
     let stored = read("0.4.0/position-gaps.binpb", &record).postgres.expect("position");
     let stored = PgPosition::try_from(stored).expect("valid");
-    assert_eq!((stored.tables, stored.rejected_tables), (Some(Arc::new(tables)), [16_401].into()));
+    assert_eq!(
+        (stored.tables, stored.rejected_tables),
+        (Some(Arc::new(tables)), [TableOid(16_401)].into())
+    );
 }
 
 #[test]
 fn position_with_a_recovery_and_partial_rows_is_read() {
     let keys = [RowKey(vec![b"1".to_vec(), b"a".to_vec()])].into();
     let rows = PartialRows { columns: vec!["id".into(), "kind".into()], keys };
-    let (gap, partial_rows) = (Some(Gap::OtherDatabase), [(16_400, rows)].into());
+    let (gap, partial_rows) = (Some(Gap::OtherDatabase), [(TableOid(16_400), rows)].into());
     let tables = TablePositions { gap, partial_rows, ..Default::default() };
     let postgres = v1::PgPosition { tables: Some((&tables).into()), ..Default::default() };
     let record = PositionRecord { postgres: Some(postgres), ..PositionRecord::default() };

@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::Xid;
 use crate::lsn::Lsn;
 use crate::offset_map::OffsetMap;
 use crate::publication_mark::PublicationMark;
 use crate::table_position::TablePositions;
+use crate::{TableOid, Xid};
 
 /// The position of a PostgreSQL shard: everything before it is durable at the target.
 ///
@@ -45,7 +45,7 @@ pub struct PgPosition {
     pub tables: Option<Arc<TablePositions>>,
     /// The tables that have dead letters, for which `tables` has no warning yet.
     #[serde(skip)]
-    pub rejected_tables: BTreeSet<u32>,
+    pub rejected_tables: BTreeSet<TableOid>,
 }
 
 /// The durable part of a transaction that is not finished.

@@ -5,11 +5,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::Xid;
 use crate::drift::{Drift, DriftCause, Repair};
+use crate::{TableOid, Xid};
 
 /// The entries of a task's tables, by OID.
-pub type Catalog = BTreeMap<u32, Arc<CatalogEntry>>;
+pub type Catalog = BTreeMap<TableOid, Arc<CatalogEntry>>;
 
 /// One table, as of the position that holds the entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -25,7 +25,7 @@ pub struct CatalogEntry {
     /// The transaction of the first record, while there is no `definition`.
     pub first_xid: Option<Xid>,
     /// The partitions that may have rows.
-    pub occupied: BTreeSet<u32>,
+    pub occupied: BTreeSet<TableOid>,
     /// The names of dropped columns, which earlier records carry.
     pub dropped_columns: BTreeSet<String>,
     /// Only release 0.3.0 uses it.
@@ -36,7 +36,7 @@ pub struct CatalogEntry {
     /// The columns that are masked or excluded, sorted by number.
     pub hidden: Vec<HiddenColumn>,
     /// The latest partitions that the table has lost while it had hidden columns, oldest first.
-    pub former_partitions: Vec<u32>,
+    pub former_partitions: Vec<TableOid>,
     /// Why the topic may not match the table. Each cause occurs at most once.
     pub drift: Vec<Drift>,
     /// The running or the last repair.
@@ -88,13 +88,13 @@ pub struct TableDefinition {
     /// The qualified name.
     pub name: String,
     /// The table whose partition it is.
-    pub parent: Option<u32>,
+    pub parent: Option<TableOid>,
     /// The columns, without dropped ones.
     pub columns: Vec<ColumnDefinition>,
     /// `pg_class.relfilenode` of the table or of each of its partitions, by OID.
-    pub files: BTreeMap<u32, u32>,
+    pub files: BTreeMap<TableOid, u32>,
     /// The transaction that attached each partition.
-    pub attached_by: BTreeMap<u32, Xid>,
+    pub attached_by: BTreeMap<TableOid, Xid>,
     /// The decimal places of `money` in the database, if a delivered column has that type.
     pub money_scale: Option<u32>,
 }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
+use crate::TableOid;
 use crate::lsn::Lsn;
 use crate::table_catalog::Catalog;
 
@@ -13,16 +14,16 @@ use crate::table_catalog::Catalog;
 pub struct TablePositions {
     /// Every published table, with a hash of its name and topic. A table that is missing here, or
     /// has another hash, has just joined the task.
-    pub known: Arc<BTreeMap<u32, u32>>,
+    pub known: Arc<BTreeMap<TableOid, u32>>,
     /// Joined tables whose changes may still be incomplete. The LSN is zero while transactions from
     /// before the publication may be open, and then the LSN past which the stream must reconnect.
-    pub joining: BTreeMap<u32, Lsn>,
+    pub joining: BTreeMap<TableOid, Lsn>,
     /// Tables with rows that were never delivered.
-    pub incomplete: BTreeSet<u32>,
+    pub incomplete: BTreeSet<TableOid>,
     /// Tables whose snapshot is queued or running.
-    pub pending: BTreeSet<u32>,
+    pub pending: BTreeSet<TableOid>,
     /// The progress of those pending tables whose snapshot has begun.
-    pub scans: BTreeMap<u32, Scan>,
+    pub scans: BTreeMap<TableOid, Scan>,
     /// ID of the last snapshot or repair request that was applied, so that each runs once.
     pub last_request: u64,
     /// What the task remembers about each table.
@@ -36,15 +37,15 @@ pub struct TablePositions {
     /// Why changes may have been left out, for which the tables have no warning yet.
     pub gap: Option<Gap>,
     /// For each pending outbox table, digests of the keys of the events that were streamed meanwhile.
-    pub streamed_events: BTreeMap<u32, BTreeSet<u64>>,
+    pub streamed_events: BTreeMap<TableOid, BTreeSet<u64>>,
     /// The rows whose last record lacks a TOASTed value, and which are still to be read.
-    pub partial_rows: BTreeMap<u32, PartialRows>,
+    pub partial_rows: BTreeMap<TableOid, PartialRows>,
 }
 
 impl TablePositions {
     /// Whether a table has no records yet, and a snapshot is going to deliver all its rows.
     #[must_use]
-    pub fn is_unread(&self, table: u32) -> bool {
+    pub fn is_unread(&self, table: TableOid) -> bool {
         self.pending.contains(&table) && self.catalog.get(&table).is_none_or(|it| !it.has_records)
     }
 }
@@ -90,11 +91,11 @@ pub struct Scan {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct ScanRange {
     /// The table or, for a partitioned table without a key, one of its partitions.
-    pub relation: u32,
+    pub relation: TableOid,
     /// A hash of everything that determines the order: the key's definition, or the relation's file.
     pub order: u32,
     /// The table or its first partition, whose file reveals a rewrite. It is 0 if unknown.
-    pub file_of: u32,
+    pub file_of: TableOid,
     /// The `relfilenode` of that relation.
     pub file: u32,
     /// The key columns. Empty for a table without a key, which is read in `ctid` order.

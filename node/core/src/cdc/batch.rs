@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tidewire_shared::position::InTransaction;
-use tidewire_shared::{Lsn, TablePositions};
+use tidewire_shared::{Lsn, TableOid, TablePositions};
 
 use super::catalog::SchemaChange;
 use super::change::{Address, Change, Column, ColumnKind, OldRow, Operation, Transaction, Value};
@@ -28,7 +28,7 @@ pub struct ChangeBatch {
     /// Where the deletes of a repair go, by [`Change::old`].
     pub(crate) addresses: BTreeMap<u32, Address>,
     /// The tables that have just been given a warning for their earlier dead letters.
-    pub(crate) warned_tables: Vec<u32>,
+    pub(crate) warned_tables: Vec<TableOid>,
     /// The shard's position once the whole batch is durable.
     pub end: BatchEnd,
     /// The state of the tables at that position, if the batch changed it.

@@ -8,7 +8,7 @@ pub use pg_class::{RelationKind, ReplicaIdentity};
 pub use table::*;
 
 use tidewire_shared::spec::TableName;
-use tidewire_shared::{Fault, Lsn};
+use tidewire_shared::{Fault, Lsn, TableOid};
 
 use crate::facts::{ClusterFacts, PartitionHealth, Release, TopicFacts};
 
@@ -112,7 +112,7 @@ pub struct PublishedTable {
     /// Qualified table name.
     pub name: TableName,
     /// Object id of the table.
-    pub oid: u32,
+    pub oid: TableOid,
     /// 15+: a row filter, in the internal form of `pg_publication_rel`.
     pub row_filter: Option<String>,
     /// The column list (15+), or `None` if all columns are published.

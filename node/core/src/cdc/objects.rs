@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidewire_shared::spec::{MatchError, ObjectRule, Outbox, TableName, try_filter};
-use tidewire_shared::{Fault, FaultKind, topic_name};
+use tidewire_shared::{Fault, FaultKind, TableOid, topic_name};
 
 /// A catalog table that patterns can match.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -11,9 +11,9 @@ pub struct ListedTable {
     /// Qualified table name.
     pub name: TableName,
     /// Table OID.
-    pub oid: u32,
+    pub oid: TableOid,
     /// OIDs of all partitioned tables above this one.
-    pub ancestors: Vec<u32>,
+    pub ancestors: Vec<TableOid>,
     /// Whether it is a partitioned table.
     pub is_partitioned: bool,
 }
@@ -58,7 +58,7 @@ pub fn resolve(
     let mut names: BTreeSet<&TableName> = named.collect();
     let matched =
         try_filter(listed, |table| Ok(ObjectRule::index_of(rules, &table.name)?.is_some()))?;
-    let roots: BTreeSet<u32> = matched.iter().map(|table| table.oid).collect();
+    let roots: BTreeSet<TableOid> = matched.iter().map(|table| table.oid).collect();
     for table in matched {
         if table.ancestors.iter().any(|ancestor| roots.contains(ancestor)) {
             names.remove(&table.name);
@@ -153,8 +153,8 @@ mod tests {
     fn listed(tables: &[(&str, u32, &[u32])]) -> Vec<ListedTable> {
         let table = |(table, oid, ancestors): &(&str, u32, &[u32])| ListedTable {
             name: name("public", table),
-            oid: *oid,
-            ancestors: ancestors.to_vec(),
+            oid: TableOid(*oid),
+            ancestors: ancestors.iter().copied().map(TableOid).collect(),
             is_partitioned: false,
         };
         tables.iter().map(table).collect()

@@ -6,7 +6,7 @@
 //! Source: PostgreSQL documentation, "Logical Replication Message Formats".
 
 use tidewire_shared::spec::TableName;
-use tidewire_shared::{Lsn, Xid};
+use tidewire_shared::{Lsn, TableOid, Xid};
 
 use super::facts::ReplicaIdentity;
 
@@ -52,21 +52,21 @@ pub enum Message<'a> {
     /// A row was inserted.
     Insert {
         /// The table's OID.
-        relation: u32,
+        relation: TableOid,
         /// Its new tuple.
         rows: Rows<'a>,
     },
     /// A row was updated.
     Update {
         /// The table's OID.
-        relation: u32,
+        relation: TableOid,
         /// An optional old tuple, followed by the new tuple.
         rows: Rows<'a>,
     },
     /// A row was deleted.
     Delete {
         /// The table's OID.
-        relation: u32,
+        relation: TableOid,
         /// The old tuple.
         rows: Rows<'a>,
     },
@@ -100,7 +100,7 @@ pub struct LogicalMessage<'a> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RelationMessage<'a> {
     /// The table's OID.
-    pub oid: u32,
+    pub oid: TableOid,
     /// Schema; `pg_catalog` is spelled out.
     pub schema: &'a str,
     /// Name.
@@ -144,8 +144,8 @@ pub struct Truncate<'a> {
 
 impl<'a> Truncate<'a> {
     /// The OIDs of the tables.
-    pub fn relations(&self) -> impl Iterator<Item = u32> + use<'a> {
-        self.oids.as_chunks::<4>().0.iter().map(|oid| u32::from_be_bytes(*oid))
+    pub fn relations(&self) -> impl Iterator<Item = TableOid> + use<'a> {
+        self.oids.as_chunks::<4>().0.iter().map(|oid| TableOid(u32::from_be_bytes(*oid)))
     }
 }
 
@@ -253,9 +253,9 @@ impl<'a> Rows<'a> {
 pub fn parse(payload: &[u8]) -> Result<Message<'_>, Malformed> {
     let mut reader = Reader { bytes: payload, at: 0 };
     let message = match reader.u8()? {
-        b'I' => return Ok(Message::Insert { relation: reader.u32()?, rows: Rows { reader } }),
-        b'U' => return Ok(Message::Update { relation: reader.u32()?, rows: Rows { reader } }),
-        b'D' => return Ok(Message::Delete { relation: reader.u32()?, rows: Rows { reader } }),
+        b'I' => return Ok(Message::Insert { relation: reader.table()?, rows: Rows { reader } }),
+        b'U' => return Ok(Message::Update { relation: reader.table()?, rows: Rows { reader } }),
+        b'D' => return Ok(Message::Delete { relation: reader.table()?, rows: Rows { reader } }),
         b'B' => Message::Begin {
             final_lsn: reader.lsn()?,
             commit_time_us: reader.time()?,
@@ -290,7 +290,7 @@ fn commit<'a>(reader: &mut Reader<'a>) -> Result<Message<'a>, Malformed> {
 }
 
 fn relation<'a>(reader: &mut Reader<'a>) -> Result<RelationMessage<'a>, Malformed> {
-    let oid = reader.u32()?;
+    let oid = reader.table()?;
     let schema = match reader.name()? {
         "" => "pg_catalog",
         schema => schema,
@@ -352,6 +352,11 @@ impl<'a> Reader<'a> {
     #[inline]
     fn u32(&mut self) -> Result<u32, Malformed> {
         self.array().map(u32::from_be_bytes)
+    }
+
+    #[inline]
+    fn table(&mut self) -> Result<TableOid, Malformed> {
+        self.u32().map(TableOid)
     }
 
     fn lsn(&mut self) -> Result<Lsn, Malformed> {

@@ -11,7 +11,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidewire_shared::{
-    Epoch, Fault, FaultKind, InTransaction, Lsn, PgPosition, PublicationMark, TablePositions,
+    Epoch, Fault, FaultKind, InTransaction, Lsn, PgPosition, PublicationMark, TableOid,
+    TablePositions,
 };
 
 use super::reconnect::StreamParams;
@@ -80,7 +81,7 @@ pub struct Progress {
     tables: Option<Arc<TablePositions>>,
     /// The slot's `restart_lsn`, as saved to disk by the server.
     slot_restart: Lsn,
-    rejected_tables: BTreeSet<u32>,
+    rejected_tables: BTreeSet<TableOid>,
     accepted: AcceptedPosition,
     durable: DurablePosition,
     confirmed: ConfirmedLsn,
@@ -156,7 +157,7 @@ impl Progress {
 
     /// Updates [`PgPosition::rejected_tables`] for the next output, which has the warnings of the tables
     /// in `warned` and then dead letters of those in `rejected`.
-    pub fn note_rejections(&mut self, warned: &[u32], rejected: &BTreeSet<u32>) {
+    pub fn note_rejections(&mut self, warned: &[TableOid], rejected: &BTreeSet<TableOid>) {
         self.rejected_tables.retain(|table| !warned.contains(table));
         self.rejected_tables.extend(rejected);
     }

@@ -14,7 +14,7 @@ pub use repair::repair;
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidewire_shared::spec::{Operations, TableName};
-use tidewire_shared::{Fault, FaultKind, Lsn, WalRewindTarget, Xid};
+use tidewire_shared::{Fault, FaultKind, Lsn, TableOid, WalRewindTarget, Xid};
 
 use super::facts::{PublicationFacts, RelationKind, ReplicaIdentity, TableFacts};
 use super::filter::{Condition, FilterColumn};
@@ -29,7 +29,7 @@ pub struct PublishTable {
     /// Qualified table name.
     pub name: TableName,
     /// Table OID, or 0 if the table is not in the catalog.
-    pub oid: u32,
+    pub oid: TableOid,
     /// Whether the task names the table explicitly rather than by pattern.
     pub named: bool,
     /// Column list, or `None` for all columns.
@@ -104,7 +104,7 @@ impl PublicationPlans {
             plan.publish.truncate |= rule.operations.truncate;
             let mut table = PublishTable {
                 name: name.clone(),
-                oid: oids.get(name).copied().unwrap_or(0),
+                oid: oids.get(name).copied().unwrap_or(TableOid::INVALID),
                 named: tables.names_explicitly(name),
                 columns: None,
                 row_filter: None,
@@ -136,7 +136,7 @@ impl PublicationPlans {
             publish.truncate |= requested.truncate;
             plan.tables.push(PublishTable {
                 name: name.clone(),
-                oid: 0,
+                oid: TableOid::INVALID,
                 named: tables.names_explicitly(name),
                 columns: None,
                 row_filter: None,
@@ -394,7 +394,7 @@ pub fn filter_hash(table: &PublishTable) -> u32 {
 pub fn missing_table_oids(
     plan: &PublicationPlan,
     comment: Option<&PublicationComment>,
-) -> Vec<u32> {
+) -> Vec<TableOid> {
     let lines = parse_comment(comment.map(|it| it.text.as_str()));
     absent(plan, &lines).map(|(_, oid)| oid).collect()
 }
@@ -403,13 +403,15 @@ pub fn missing_table_oids(
 /// for them.
 fn absent<'a>(
     plan: &'a PublicationPlan,
-    lines: &'a [(u32, u32, &str)],
-) -> impl Iterator<Item = (&'a PublishTable, u32)> {
-    plan.tables.iter().filter(|table| table.named && table.oid == 0).flat_map(move |table| {
-        let name = table.name.to_string().escape_default().to_string();
-        let before = lines.iter().filter(move |(_, _, recorded)| *recorded == name);
-        before.map(move |(oid, ..)| (table, *oid))
-    })
+    lines: &'a [(TableOid, u32, &str)],
+) -> impl Iterator<Item = (&'a PublishTable, TableOid)> {
+    plan.tables.iter().filter(|table| table.named && table.oid == TableOid::INVALID).flat_map(
+        move |table| {
+            let name = table.name.to_string().escape_default().to_string();
+            let before = lines.iter().filter(move |(_, _, recorded)| *recorded == name);
+            before.map(move |(oid, ..)| (table, *oid))
+        },
+    )
 }
 
 /// Computes the changes that bring the `actual` publication in line with `plan`. Tables whose OIDs
@@ -423,7 +425,7 @@ pub fn align(
     plan: &PublicationPlan,
     actual: &PublicationFacts,
     comment: Option<&PublicationComment>,
-    dropped: &[u32],
+    dropped: &[TableOid],
     position: Option<Lsn>,
 ) -> Result<PublicationDiff, Fault> {
     let lost = |table| unpublished(&actual.name, table, position);
@@ -437,13 +439,14 @@ pub fn align(
     for table in &plan.tables {
         let published = actual.tables.iter().any(|published| published.name == table.name);
         let name = table.name.to_string().escape_default().to_string();
-        let line = lines
-            .iter()
-            .find(|(oid, _, recorded)| *oid == table.oid && (*oid != 0 || *recorded == name));
+        let line = lines.iter().find(|(oid, _, recorded)| {
+            *oid == table.oid && (*oid != TableOid::INVALID || *recorded == name)
+        });
         // The table previously published under this name, unless the task now selects it under
         // another name.
         let before = lines.iter().find(|(oid, _, recorded)| {
-            *recorded == name && !plan.tables.iter().any(|it| it.oid == *oid && it.oid != 0)
+            *recorded == name
+                && !plan.tables.iter().any(|it| it.oid == *oid && it.oid != TableOid::INVALID)
         });
         let before = if table.named { before } else { None };
         if let (false, Some((oid, ..))) = (published, before)
@@ -451,7 +454,10 @@ pub fn align(
         {
             return Err(renamed(&actual.name, &table.name, &now.name));
         }
-        if !published && table.oid == 0 && before.is_some_and(|(oid, ..)| dropped.contains(oid)) {
+        if !published
+            && table.oid == TableOid::INVALID
+            && before.is_some_and(|(oid, ..)| dropped.contains(oid))
+        {
             continue;
         }
         match (published, line) {
@@ -487,7 +493,7 @@ fn lists_renamed_column(table: &PublishTable, actual: &PublicationFacts) -> bool
 fn removed_tables(
     plan: &PublicationPlan,
     actual: &PublicationFacts,
-    lines: &[(u32, u32, &str)],
+    lines: &[(TableOid, u32, &str)],
 ) -> Vec<TableName> {
     let of_task = |name: &TableName| plan.tables.iter().any(|table| table.name == *name);
     let removed = actual.tables.iter().filter(|published| {
@@ -497,7 +503,7 @@ fn removed_tables(
 }
 
 /// Parses the table lines of a comment. Returns none if Tidewire did not write it.
-fn parse_comment(recorded: Option<&str>) -> Vec<(u32, u32, &str)> {
+fn parse_comment(recorded: Option<&str>) -> Vec<(TableOid, u32, &str)> {
     let recorded = recorded.filter(|text| text.starts_with(HEADING));
     recorded.unwrap_or_default().lines().skip(1).filter_map(parse_line).collect()
 }
@@ -525,10 +531,10 @@ const RENAMED_REMEDY: &str = "if a pattern matches the new name, nothing needs t
      table now has the old name, only its changes after the resume are delivered, unless it \
      gets a snapshot";
 
-fn parse_line(line: &str) -> Option<(u32, u32, &str)> {
+fn parse_line(line: &str) -> Option<(TableOid, u32, &str)> {
     let (oid, rest) = line.split_once(' ')?;
     let (hash, name) = rest.split_once(' ')?;
-    Some((oid.parse().ok()?, u32::from_str_radix(hash, 16).ok()?, name))
+    Some((TableOid(oid.parse().ok()?), u32::from_str_radix(hash, 16).ok()?, name))
 }
 
 #[cfg(test)]

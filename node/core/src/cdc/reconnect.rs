@@ -18,7 +18,7 @@ pub use slot::{FirstSlot, SlotOrigin, confirmed_lsn, first_position, is_lost, re
 use std::collections::BTreeMap;
 
 use tidewire_shared::spec::{Managed, PostgresSource, TableName};
-use tidewire_shared::{Fault, FaultKind, Lsn, PgPosition, Remedy, WalRewindTarget};
+use tidewire_shared::{Fault, FaultKind, Lsn, PgPosition, Remedy, TableOid, WalRewindTarget};
 
 use super::facts::{PublicationFacts, PublishedTable, ServerFacts, SlotFacts, TimelineEnd};
 use super::publish::{PublicationPlan, PublishTable};
@@ -219,7 +219,7 @@ impl ExpectedPublication<'_> {
         for table in &self.plan.tables {
             match by_name.get(&table.name) {
                 // The table does not exist. `publish::align` has already handled this case.
-                None if self.managed && table.oid == 0 => {}
+                None if self.managed && table.oid == TableOid::INVALID => {}
                 // A `FOR ALL TABLES` publication lists every publishable table.
                 None if actual.all_tables => {
                     let text = format!(

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use tidewire_shared::spec::{DebeziumOptions, HashAlgorithm, Outbox, TableName, TopicRewrite};
-use tidewire_shared::{Fault, FaultKind, Secret};
+use tidewire_shared::{Fault, FaultKind, Secret, TableOid};
 
 use super::data_type::{LogicalType, built_in};
 use super::facts::{ReplicaIdentity, UniqueKey};
@@ -14,7 +14,7 @@ use super::identifier::qualified;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Relation {
     /// The table's OID.
-    pub oid: u32,
+    pub oid: TableOid,
     /// The source schema and name, used for partitioning and in errors.
     pub name: TableName,
     /// The schema and name written to records.

@@ -8,7 +8,8 @@ use std::cmp::Ordering;
 use std::sync::Arc;
 
 use tidewire_shared::{
-    Epoch, Fault, FaultKind, Gap, Lsn, PgPosition, PublicationMark, Remedy, TablePositions,
+    Epoch, Fault, FaultKind, Gap, Lsn, PgPosition, PublicationMark, Remedy, TableOid,
+    TablePositions,
 };
 
 use super::facts::{ServerFacts, TimelineEnd};
@@ -67,7 +68,7 @@ pub struct Rewind<'a> {
     /// The state of the tables, if it was [carried over](super::recovery::carry_over) to another database.
     pub carried: Option<TablePositions>,
     /// The OIDs of the outbox tables.
-    pub outboxes: &'a [u32],
+    pub outboxes: &'a [TableOid],
     /// What the tables need if changes are left out.
     pub gap: Gap,
 }

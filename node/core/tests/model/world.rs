@@ -14,7 +14,7 @@ use tidewire_node_core::delivery::startup::Verdict;
 use tidewire_node_core::delivery::startup::{Fact, Ownership};
 use tidewire_node_core::delivery::transaction::{CallOutcome, EndKind, EndVerdict, TransactionEnd};
 use tidewire_shared::spec::{Operations, StartAt, TableName};
-use tidewire_shared::{ClusterId, Epoch, Lsn, PgPosition};
+use tidewire_shared::{ClusterId, Epoch, Lsn, PgPosition, TableOid};
 
 use super::broker::{Broker, DelayedEndTxn, ForeignTxn, RequestRejected};
 use super::explore::System;
@@ -117,7 +117,7 @@ impl World {
         let table = TableName { schema: "public".into(), table: "orders".into() };
         let published = PublishedTable {
             name: table.clone(),
-            oid: 2,
+            oid: TableOid(2),
             row_filter: None,
             columns: None,
             generated: Vec::new(),
@@ -134,8 +134,13 @@ impl World {
             tables: vec![published],
         };
         let cluster = "c".parse().expect("id");
-        let planned =
-            PublishTable { name: table, oid: 2, named: true, columns: None, row_filter: None };
+        let planned = PublishTable {
+            name: table,
+            oid: TableOid(2),
+            named: true,
+            columns: None,
+            row_filter: None,
+        };
         let plan = PublicationPlan { tables: vec![planned], publish: Operations::default() };
         Self { rules, budget, readers_only, cluster, publication, plan }
     }

@@ -11,8 +11,8 @@ use tidewire_node_core::cdc::decode::{Decoder, Options};
 use tidewire_node_core::cdc::encode::{EncodeConfig, EncodedBatch, Encoder, Record};
 use tidewire_node_core::cdc::facts::{ColumnFacts, RelationKind, TableFacts, TypeFacts, UniqueKey};
 use tidewire_node_core::cdc::table_rules::TaskTables;
-use tidewire_shared::Lsn;
 use tidewire_shared::spec::{Format, FormatKind, KeyChange, PartitionPolicy};
+use tidewire_shared::{Lsn, TableOid};
 
 const GOLDEN: &str = include_str!("../golden/debezium.json");
 
@@ -64,7 +64,7 @@ fn table(data: &Value) -> TableFacts {
     let identity = first_char(&data["identity"]);
     TableFacts {
         name: name(&text(&data["schema"]), &text(&data["name"])),
-        oid: number(&data["oid"]),
+        oid: TableOid(number(&data["oid"])),
         kind: RelationKind::Table,
         persistence: 'p',
         identity: identity.into(),

@@ -10,9 +10,9 @@ use tidewire_node_core::cdc::decode::{DecodeError, Decoder, Options};
 use tidewire_node_core::cdc::facts::{TableFacts, UniqueKey};
 use tidewire_node_core::cdc::table_rules::TaskTables;
 use tidewire_shared::position::InTransaction;
-use tidewire_shared::{Fault, FaultKind, Lsn, Xid};
+use tidewire_shared::{Fault, FaultKind, Lsn, TableOid, Xid};
 
-const OID: u32 = 16_385;
+const OID: TableOid = TableOid(16_385);
 const COMMIT_US: i64 = 1_786_342_560_123_456;
 
 fn columns() -> Vec<ColumnSpec> {
@@ -228,9 +228,9 @@ fn domains_resolve_to_base_type() {
 fn filtered_tables_and_operations_are_counted() {
     let mut stream = open_transaction();
     stream
-        .relation(99, ("public", "other"), 'd', &columns())
-        .insert(99, &[text("1"), Cell::Null, Cell::Null])
-        .truncate(&[OID, 99])
+        .relation(TableOid(99), ("public", "other"), 'd', &columns())
+        .insert(TableOid(99), &[text("1"), Cell::Null, Cell::Null])
+        .truncate(&[OID, TableOid(99)])
         .insert(OID, &[text("1"), Cell::Null, Cell::Null])
         .commit(100, 150);
     let batch = single_batch(&stream);
@@ -243,10 +243,13 @@ fn filtered_tables_and_operations_are_counted() {
 fn filtered_rows_do_not_start_partial_transaction() {
     let row = [text("1"), Cell::Null, Cell::Null];
     let mut stream = open_transaction();
-    stream.relation(99, ("public", "other"), 'd', &columns()).insert(99, &row).insert(99, &row);
+    stream
+        .relation(TableOid(99), ("public", "other"), 'd', &columns())
+        .insert(TableOid(99), &row)
+        .insert(TableOid(99), &row);
     let end = single_batch(&stream).end;
     assert_eq!((end.inside, end.filtered), (None, 2));
-    stream.insert(OID, &row).insert(99, &row);
+    stream.insert(OID, &row).insert(TableOid(99), &row);
     let inside = InTransaction { final_lsn: Lsn(100), xid: Xid(7), sequence: 4 };
     assert_eq!(
         single_batch(&stream).end.inside,
@@ -407,8 +410,8 @@ fn rejects_out_of_order_messages() {
     assert_malformed("Commit message does not match", |s| s.commit(100, 100));
     assert_malformed("Commit message without", |s| s.commit(100, 150).commit(100, 150));
     assert_malformed("row message outside", |s| s.commit(100, 150).insert(OID, &row));
-    assert_malformed("before the Relation message", |s| s.insert(1, &row));
-    assert_malformed("before the Relation message", |s| s.truncate(&[1]));
+    assert_malformed("before the Relation message", |s| s.insert(TableOid(1), &row));
+    assert_malformed("before the Relation message", |s| s.truncate(&[TableOid(1)]));
 }
 
 #[test]
@@ -440,22 +443,24 @@ fn rejects_malformed_messages_and_frames() {
 fn tables_ahead_lists_each_pending_lookup_once() {
     let mut stream = Stream::default();
     stream.begin(100, COMMIT_US, 7);
-    for (oid, table) in [(OID, "orders"), (1, "unwanted"), (OID, "orders"), (2, "lines")] {
+    for (oid, table) in
+        [(OID, "orders"), (TableOid(1), "unwanted"), (OID, "orders"), (TableOid(2), "lines")]
+    {
         stream.relation(oid, ("public", table), 'd', &columns());
     }
     let mut decoder = Decoder::new(options(&[("public", "orders", "t"), ("public", "lines", "t")]));
-    assert_eq!(decoder.tables_ahead(&stream.bytes), [OID, 2]);
+    assert_eq!(decoder.tables_ahead(&stream.bytes), [OID, TableOid(2)]);
     decoder.provide(OID, None);
-    assert_eq!(decoder.tables_ahead(&stream.bytes), [2], "provided tables are skipped");
-    assert_eq!(decoder.tables_ahead(&stream.bytes[..stream.bytes.len() - 1]), [] as [u32; 0]);
-    assert_eq!(decoder.tables_ahead(b"E"), [] as [u32; 0]);
+    assert_eq!(decoder.tables_ahead(&stream.bytes), [TableOid(2)], "provided tables are skipped");
+    assert_eq!(decoder.tables_ahead(&stream.bytes[..stream.bytes.len() - 1]), [] as [TableOid; 0]);
+    assert_eq!(decoder.tables_ahead(b"E"), [] as [TableOid; 0]);
 }
 
 #[test]
 fn error_has_table_and_lsn_but_no_values() {
     let mut stream = open_transaction();
     let mut payload = vec![b'I'];
-    payload.extend_from_slice(&OID.to_be_bytes());
+    payload.extend_from_slice(&OID.0.to_be_bytes());
     payload.extend_from_slice(b"N\0\x03b\0\0\0\x06secretnn");
     stream.payload(&payload);
     let fault = Fault::from(error(orders_only(), &stream));
@@ -476,7 +481,7 @@ fn partition_columns_must_be_published() {
 
 #[test]
 fn heartbeat_rows_are_not_delivered_or_counted() {
-    const HEARTBEAT_OID: u32 = 17_000;
+    const HEARTBEAT_OID: TableOid = TableOid(17_000);
     let heartbeat = || Some(name("tidewire", "dts_postgres_heartbeat"));
     let row = [text("slot")];
     let mut stream = Stream::default();

@@ -24,9 +24,9 @@ use tidewire_node_core::cdc::table_rules::TaskTables;
 use tidewire_shared::spec::{
     Format, FormatKind, KeyChange, PartitionPolicy, RecordKey, TimestampUnit,
 };
-use tidewire_shared::{Fault, FaultKind, Lsn};
+use tidewire_shared::{Fault, FaultKind, Lsn, TableOid};
 
-const OID: u32 = 16_385;
+const OID: TableOid = TableOid(16_385);
 const COMMIT_US: i64 = 1_786_342_560_123_456;
 const NOW_US: i64 = 1_786_342_561_000_000;
 const LSN: u64 = 0x16B_3748;

@@ -10,12 +10,12 @@ use crate::stream::{Cell, Stream, described, facts, name, primary_key, text, wit
 use tidewire_node_core::cdc::batch::ChangeBatch;
 use tidewire_node_core::cdc::decode::{Decoder, Options};
 use tidewire_node_core::cdc::encode::{DeadLetterTopic, EncodeConfig, EncodedBatch, Encoder};
-use tidewire_shared::Lsn;
 use tidewire_shared::spec::{
     DebeziumOptions, Format, FormatKind, KeyChange, PartitionPolicy, RecordKey, TimestampUnit,
 };
+use tidewire_shared::{Lsn, TableOid};
 
-const OID: u32 = 16_385;
+const OID: TableOid = TableOid(16_385);
 const LSN: u64 = 0x16B_3748;
 
 /// An insert, an update, an update of the key, a delete and a truncate of `shop.public.orders`.

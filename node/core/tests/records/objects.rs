@@ -14,9 +14,9 @@ use tidewire_shared::spec::{
     ColumnChoice, DebeziumOptions, Format, FormatKind, KeyChange, NamePattern, ObjectRule,
     Operations, PartitionPolicy, Rename, TablePattern,
 };
-use tidewire_shared::{FaultKind, Lsn};
+use tidewire_shared::{FaultKind, Lsn, TableOid};
 
-const OID: u32 = 16_385;
+const OID: TableOid = TableOid(16_385);
 
 fn columns(identity: char) -> Vec<ColumnSpec> {
     [("id", 20), ("amount", 1700), ("note", 25)]
@@ -471,7 +471,10 @@ fn partition_without_own_rows_needs_no_topic() {
     // Under publish_via_partition_root the server describes the root, then the partition itself.
     let leaf = ("public", "orders_1");
     let mut stream = open_transaction('d');
-    stream.relation(99, leaf, 'd', &columns('d')).insert(OID, &row("1", "5", "a")).commit(100, 150);
+    stream
+        .relation(TableOid(99), leaf, 'd', &columns('d'))
+        .insert(OID, &row("1", "5", "a"))
+        .commit(100, 150);
     let rule = ObjectRule {
         patterns: vec![glob("*")],
         topic: "{schema}.{table}".into(),
@@ -486,7 +489,7 @@ fn partition_without_own_rows_needs_no_topic() {
         },
         ListedTable {
             name: name("public", "orders_1"),
-            oid: 99,
+            oid: TableOid(99),
             ancestors: vec![OID],
             is_partitioned: false,
         },
@@ -504,15 +507,15 @@ fn partition_without_own_rows_needs_no_topic() {
     // A detached partition is a separate table, whose topic the task must resolve first.
     let detached_changes: [fn(&mut Stream); 2] = [
         |stream| {
-            stream.insert(99, &row("2", "5", "a"));
+            stream.insert(TableOid(99), &row("2", "5", "a"));
         },
         |stream| {
-            stream.truncate(&[OID, 99]);
+            stream.truncate(&[OID, TableOid(99)]);
         },
     ];
     for change in detached_changes {
         let mut stream = open_transaction('d');
-        stream.relation(99, leaf, 'd', &columns('d'));
+        stream.relation(TableOid(99), leaf, 'd', &columns('d'));
         change(&mut stream);
         let error = decoder().feed(&stream.bytes, &mut Default::default()).expect_err("new topic");
         assert_eq!(error.kind, FaultKind::SourceBusy);

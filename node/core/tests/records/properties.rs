@@ -10,11 +10,13 @@ use tidewire_node_core::cdc::batch::ChangeBatch;
 use tidewire_node_core::cdc::change::{OldRow, Operation};
 use tidewire_node_core::cdc::decode::{Decoder, Options};
 use tidewire_node_core::cdc::encode::{EncodeConfig, EncodedBatch, Encoder};
+use tidewire_shared::TableOid;
 use tidewire_shared::spec::{
     Format, FormatKind, KeyChange, PartitionPolicy, RecordKey, TimestampUnit,
 };
 
-const TABLES: [(u32, &str); 3] = [(16_385, "first"), (16_390, "second"), (16_400, "unwanted")];
+const TABLES: [(TableOid, &str); 3] =
+    [(TableOid(16_385), "first"), (TableOid(16_390), "second"), (TableOid(16_400), "unwanted")];
 
 /// A generated change to one of `TABLES`. Its rows have that table's column count.
 #[derive(Clone, Debug)]

@@ -11,9 +11,9 @@ use tidewire_node_core::cdc::facts::{ReplicaIdentity, TableFacts};
 use tidewire_node_core::cdc::snapshot::{Chunk, ChunkKind, ChunkRows, ReaderEvent, TableShape};
 use tidewire_node_core::cdc::table_rules::TaskTables;
 use tidewire_node_core::cdc::visibility::Visibility;
-use tidewire_shared::CatalogEntry;
 use tidewire_shared::spec::{FormatKind, SnapshotMarker};
 use tidewire_shared::table_catalog::HiddenColumn;
+use tidewire_shared::{CatalogEntry, TableOid};
 use tidewire_shared::{Lsn, RowKey, Scan, ScanRange, TablePositions};
 
 use crate::encode::config;
@@ -22,7 +22,7 @@ use crate::stream::{
     rules, text,
 };
 
-const TABLE: u32 = 7;
+const TABLE: TableOid = TableOid(7);
 
 fn columns() -> Vec<ColumnSpec> {
     vec![described(true, "id", 23), described(false, "n", 23), described(false, "doc", 25)]

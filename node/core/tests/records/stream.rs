@@ -9,8 +9,8 @@ use tidewire_node_core::cdc::facts::{
     ColumnFacts, RelationKind, ReplicaIdentity, TableFacts, TypeFacts, UniqueKey,
 };
 use tidewire_node_core::cdc::table_rules::TaskTables;
-use tidewire_shared::Lsn;
 use tidewire_shared::spec::{ObjectRule, TableName};
+use tidewire_shared::{Lsn, TableOid};
 
 /// 2000-01-01 in microseconds since 1970.
 pub const POSTGRES_EPOCH_US: i64 = 946_684_800_000_000;
@@ -122,13 +122,13 @@ impl Stream {
 
     pub fn relation(
         &mut self,
-        oid: u32,
+        oid: TableOid,
         (schema, name): (&str, &str),
         identity: char,
         columns: &[ColumnSpec],
     ) -> &mut Self {
         let mut p = vec![b'R'];
-        p.extend_from_slice(&oid.to_be_bytes());
+        p.extend_from_slice(&oid.0.to_be_bytes());
         push_name(&mut p, schema);
         push_name(&mut p, name);
         p.push(u8::try_from(identity).expect("ASCII"));
@@ -142,22 +142,22 @@ impl Stream {
         self.payload(&p)
     }
 
-    pub fn insert(&mut self, oid: u32, new: &[Cell]) -> &mut Self {
+    pub fn insert(&mut self, oid: TableOid, new: &[Cell]) -> &mut Self {
         self.row(b'I', oid, &[(b'N', new)])
     }
 
-    pub fn update(&mut self, oid: u32, old: Option<(u8, &[Cell])>, new: &[Cell]) -> &mut Self {
+    pub fn update(&mut self, oid: TableOid, old: Option<(u8, &[Cell])>, new: &[Cell]) -> &mut Self {
         let tuples: Vec<_> = old.into_iter().chain([(b'N', new)]).collect();
         self.row(b'U', oid, &tuples)
     }
 
-    pub fn delete(&mut self, oid: u32, kind: u8, old: &[Cell]) -> &mut Self {
+    pub fn delete(&mut self, oid: TableOid, kind: u8, old: &[Cell]) -> &mut Self {
         self.row(b'D', oid, &[(kind, old)])
     }
 
-    pub fn row(&mut self, tag: u8, oid: u32, tuples: &[(u8, &[Cell])]) -> &mut Self {
+    pub fn row(&mut self, tag: u8, oid: TableOid, tuples: &[(u8, &[Cell])]) -> &mut Self {
         let mut p = vec![tag];
-        p.extend_from_slice(&oid.to_be_bytes());
+        p.extend_from_slice(&oid.0.to_be_bytes());
         for (kind, cells) in tuples {
             p.push(*kind);
             push_tuple(&mut p, cells);
@@ -165,11 +165,11 @@ impl Stream {
         self.payload(&p)
     }
 
-    pub fn truncate(&mut self, oids: &[u32]) -> &mut Self {
+    pub fn truncate(&mut self, oids: &[TableOid]) -> &mut Self {
         let mut p = vec![b'T'];
         p.extend_from_slice(&u32::try_from(oids.len()).expect("count").to_be_bytes());
         p.push(0);
-        oids.iter().for_each(|oid| p.extend_from_slice(&oid.to_be_bytes()));
+        oids.iter().for_each(|oid| p.extend_from_slice(&oid.0.to_be_bytes()));
         self.payload(&p)
     }
 }
@@ -215,7 +215,7 @@ pub fn name(schema: &str, table: &str) -> TableName {
 
 /// Catalog facts of a table whose columns have built-in types.
 pub fn facts(
-    oid: u32,
+    oid: TableOid,
     table: TableName,
     columns: &[ColumnSpec],
     keys: Vec<UniqueKey>,

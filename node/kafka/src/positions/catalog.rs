@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use prost::Message;
 use tidewire_proto::position::v1::{CatalogRecord, OffsetRange, PositionRecord};
-use tidewire_shared::Fault;
+use tidewire_shared::{Fault, TableOid};
 
 use super::Positions;
 use super::read::{Log, client, history_error, watermarks};
@@ -23,7 +23,7 @@ const MIN_GAP: i64 = 200;
 
 /// Returns the key of a table's record, given the key of its shard's position.
 #[must_use]
-pub fn catalog_key(shard: &str, table: u32) -> String {
+pub fn catalog_key(shard: &str, table: TableOid) -> String {
     format!("{shard}{SEPARATOR}{table}")
 }
 

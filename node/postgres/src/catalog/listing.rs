@@ -1,7 +1,7 @@
 //! Lists the tables that a task can select.
 
 use tidewire_node_core::cdc::objects::ListedTable;
-use tidewire_shared::Fault;
+use tidewire_shared::{Fault, TableOid};
 use tokio_postgres::Row;
 
 use crate::row::Columns;
@@ -23,9 +23,9 @@ pub async fn list(sql: &Sql) -> Result<Vec<ListedTable>, Fault> {
     );
     let table = |row: &Row| {
         Ok(ListedTable {
-            oid: row.value(0)?,
+            oid: row.table_oid(0)?,
             name: row.table_name(1)?,
-            ancestors: row.value(3)?,
+            ancestors: row.value::<Vec<u32>>(3)?.into_iter().map(TableOid).collect(),
             is_partitioned: row.value(4)?,
         })
     };

@@ -3,10 +3,10 @@
 use std::collections::HashMap;
 
 use tidewire_node_core::cdc::facts::StorageFacts;
-use tidewire_shared::{Fault, Xid};
+use tidewire_shared::{Fault, TableOid, Xid};
 
 use crate::fault::query_error;
-use crate::row::Columns;
+use crate::row::{Columns, oid_array};
 use crate::{Sql, partitions};
 
 /// A condition: the partition `c` and its ancestors below the table `w` were created as partitions. The
@@ -29,7 +29,7 @@ const LATER_LABELS: &str = "pg_attribute a JOIN pg_type t ON t.oid = atttypid \
 ///
 /// # Errors
 /// `SourceUnreachable` if the connection fails.
-pub async fn versions(sql: &Sql, tables: &[u32]) -> Result<HashMap<u32, String>, Fault> {
+pub async fn versions(sql: &Sql, tables: &[TableOid]) -> Result<HashMap<TableOid, String>, Fault> {
     let statement = format!(
         "SELECT c.oid, concat_ws('/', c.xmin, c.relfilenode, c.relnamespace, \
          (SELECT sum(xmin::text::int8) FROM pg_enum), \
@@ -40,8 +40,8 @@ pub async fn versions(sql: &Sql, tables: &[u32]) -> Result<HashMap<u32, String>,
          FROM pg_class c WHERE c.oid = ANY ($1::oid[]) AND c.relpersistence = 'p'",
         partitions::leaves("c.oid")
     );
-    let rows = sql.all(&statement, &[&tables]).await?;
-    rows.iter().map(|row| Ok((row.value(0)?, row.value(1)?))).collect()
+    let rows = sql.all(&statement, &[&oid_array(tables)]).await?;
+    rows.iter().map(|row| Ok((row.table_oid(0)?, row.value(1)?))).collect()
 }
 
 /// Returns the storage of the `tables` that exist. A partition that is locked counts as occupied,
@@ -49,7 +49,10 @@ pub async fn versions(sql: &Sql, tables: &[u32]) -> Result<HashMap<u32, String>,
 ///
 /// # Errors
 /// `SourceUnreachable` if the connection fails.
-pub async fn storage(sql: &Sql, tables: &[u32]) -> Result<HashMap<u32, StorageFacts>, Fault> {
+pub async fn storage(
+    sql: &Sql,
+    tables: &[TableOid],
+) -> Result<HashMap<TableOid, StorageFacts>, Fault> {
     let statement = format!(
         "SELECT w.id, c.oid, CASE WHEN c.relkind = 'r' AND c.relpersistence = 'p' THEN c.relfilenode END, \
          CASE WHEN c.oid = w.id THEN false WHEN c.oid = ANY (ARRAY(SELECT relation FROM pg_locks \
@@ -68,10 +71,10 @@ pub async fn storage(sql: &Sql, tables: &[u32]) -> Result<HashMap<u32, StorageFa
          WHERE age(x) >= 0 ORDER BY age(x) LIMIT 1) AS d ON true ORDER BY age(d.xmin)",
         partitions::leaves("w.id")
     );
-    let mut storage = HashMap::<u32, StorageFacts>::new();
-    for row in sql.all(&statement, &[&tables]).await? {
-        let table = storage.entry(row.value(0)?).or_default();
-        let relation = row.value(1)?;
+    let mut storage = HashMap::<TableOid, StorageFacts>::new();
+    for row in sql.all(&statement, &[&oid_array(tables)]).await? {
+        let table = storage.entry(row.table_oid(0)?).or_default();
+        let relation = row.table_oid(1)?;
         if let Some(file) = row.value(2)? {
             table.files.insert(relation, file);
             table.attached_by.extend(row.value::<Option<u32>>(6)?.map(|xid| (relation, Xid(xid))));

@@ -24,10 +24,10 @@ pub async fn measure_toast(
     mut tables: Vec<TableFacts>,
     sql: &Sql,
 ) -> Result<Vec<TableFacts>, Fault> {
-    let oids: Vec<u32> = tables.iter().map(|table| table.oid).collect();
+    let oids: Vec<u32> = tables.iter().map(|table| table.oid.0).collect();
     let toasted: Vec<u32> = sql.one(TOASTED, &[&oids]).await?.value(0)?;
     for table in &mut tables {
-        table.has_toasted_values = Some(toasted.contains(&table.oid));
+        table.has_toasted_values = Some(toasted.contains(&table.oid.0));
     }
     Ok(tables)
 }

@@ -4,12 +4,12 @@ use std::collections::HashMap;
 
 use tidewire_node_core::cdc::decode::StreamType;
 use tidewire_node_core::cdc::facts::TypeFacts;
-use tidewire_shared::Fault;
+use tidewire_shared::{Fault, TableOid};
 use tokio_postgres::Row;
 
 use super::char_column;
 use crate::Sql;
-use crate::row::Columns;
+use crate::row::{Columns, oid_array};
 
 /// The given types and all that they are built on. A type is an array if its element type names it
 /// as its array, which excludes `int2vector`, `point` and the like.
@@ -34,10 +34,13 @@ const SURVIVORS: &str = "SELECT w.id, coalesce((SELECT t.oid FROM pg_type t WHER
 ///
 /// # Errors
 /// `SourceUnreachable` when the connection breaks.
-pub async fn column_types(sql: &Sql, tables: &[u32]) -> Result<HashMap<u32, TypeFacts>, Fault> {
+pub async fn column_types(
+    sql: &Sql,
+    tables: &[TableOid],
+) -> Result<HashMap<u32, TypeFacts>, Fault> {
     let declared = "SELECT ARRAY(SELECT DISTINCT atttypid FROM pg_attribute \
          WHERE attrelid = ANY ($1::oid[]) AND attnum > 0 AND NOT attisdropped)";
-    let oids: Vec<u32> = sql.one(declared, &[&tables]).await?.value(0)?;
+    let oids: Vec<u32> = sql.one(declared, &[&oid_array(tables)]).await?.value(0)?;
     resolve(&sql.all(TYPES, &[&oids]).await?)
 }
 

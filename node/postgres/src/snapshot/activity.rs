@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use tidewire_node_core::cdc::holder::Owner;
 use tidewire_node_core::cdc::visibility::Visibility;
 use tidewire_shared::spec::TableName;
-use tidewire_shared::{Fault, FaultKind, Lsn, Xid};
+use tidewire_shared::{Fault, FaultKind, Lsn, TableOid, Xid};
 
-use crate::row::Columns;
+use crate::row::{Columns, oid_array};
 use crate::{Sql, partitions, quote};
 
 /// WAL pages are this large, or a multiple of it.
@@ -49,7 +49,7 @@ pub struct Writer {
 ///
 /// # Errors
 /// `SourceUnreachable` if the connection fails.
-pub async fn open_writers(sql: &Sql, table: u32) -> Result<Vec<Writer>, Fault> {
+pub async fn open_writers(sql: &Sql, table: TableOid) -> Result<Vec<Writer>, Fault> {
     let statement = format!(
         "WITH locks AS (SELECT * FROM pg_locks) \
          SELECT DISTINCT x.transactionid::text::oid, {HOLDER} FROM {} \
@@ -58,7 +58,7 @@ pub async fn open_writers(sql: &Sql, table: u32) -> Result<Vec<Writer>, Fault> {
          WHERE l.mode IN ('RowExclusiveLock', 'AccessExclusiveLock') ORDER BY 1",
         locks()
     );
-    let rows = sql.all(&statement, &[&[table].as_slice()]).await?;
+    let rows = sql.all(&statement, &[&[table.0].as_slice()]).await?;
     rows.iter().map(|row| Ok(Writer { xid: Xid(row.value(0)?), holder: row.text(1)? })).collect()
 }
 
@@ -69,7 +69,7 @@ pub async fn open_writers(sql: &Sql, table: u32) -> Result<Vec<Writer>, Fault> {
 /// `SourceUnreachable` if the connection fails.
 pub async fn lock_faults(
     sql: &Sql,
-    tables: &[(u32, &TableName)],
+    tables: &[(TableOid, &TableName)],
 ) -> Result<Vec<(TableName, Fault)>, Fault> {
     locked(sql, tables, "NOT IN ('AccessShareLock', 'RowShareLock', 'RowExclusiveLock')").await
 }
@@ -80,7 +80,7 @@ pub async fn lock_faults(
 /// `SourceUnreachable` if the connection fails.
 pub async fn exclusive_lock_faults(
     sql: &Sql,
-    tables: &[(u32, &TableName)],
+    tables: &[(TableOid, &TableName)],
 ) -> Result<Vec<(TableName, Fault)>, Fault> {
     let any =
         "SELECT FROM pg_locks WHERE locktype = 'relation' AND mode = 'AccessExclusiveLock' LIMIT 1";
@@ -92,7 +92,7 @@ pub async fn exclusive_lock_faults(
 
 async fn locked(
     sql: &Sql,
-    tables: &[(u32, &TableName)],
+    tables: &[(TableOid, &TableName)],
     modes: &str,
 ) -> Result<Vec<(TableName, Fault)>, Fault> {
     if tables.is_empty() {
@@ -105,11 +105,11 @@ async fn locked(
            AND (l.pid IS NULL OR a.usename IS NOT NULL) ORDER BY w.id, l.mode",
         locks()
     );
-    let names: BTreeMap<u32, &TableName> = tables.iter().copied().collect();
-    let oids: Vec<u32> = names.keys().copied().collect();
+    let names: BTreeMap<TableOid, &TableName> = tables.iter().copied().collect();
+    let oids: Vec<u32> = names.keys().map(|oid| oid.0).collect();
     let mut faults = Vec::new();
     for row in sql.all(&statement, &[&oids]).await? {
-        let Some(&name) = names.get(&row.value(0)?) else { continue };
+        let Some(&name) = names.get(&row.table_oid(0)?) else { continue };
         let message = format!("is locked ({}) by {}", row.text(1)?, row.text(2)?);
         let fault = Fault::new(FaultKind::SourceBusy, format!("table {name}"), message)
             .remedy("wait for that transaction, or end it; the table then continues by itself");
@@ -155,7 +155,7 @@ pub(super) fn unreadable(host: &str, what: &str) -> Fault {
 ///
 /// # Errors
 /// `SourceDenied` if the role may not read all of them; `SourceBusy` if the table stays locked.
-pub async fn has_rows(sql: &Sql, oid: u32, name: &TableName) -> Result<bool, Fault> {
+pub async fn has_rows(sql: &Sql, oid: TableOid, name: &TableName) -> Result<bool, Fault> {
     Ok(count_rows(sql, oid, name, 1).await? > 0)
 }
 
@@ -163,9 +163,14 @@ pub async fn has_rows(sql: &Sql, oid: u32, name: &TableName) -> Result<bool, Fau
 ///
 /// # Errors
 /// As [`has_rows`].
-pub async fn count_rows(sql: &Sql, oid: u32, name: &TableName, limit: u64) -> Result<u64, Fault> {
+pub async fn count_rows(
+    sql: &Sql,
+    oid: TableOid,
+    name: &TableName,
+    limit: u64,
+) -> Result<u64, Fault> {
     let kind = "SELECT FROM pg_class WHERE oid = $1 AND relkind = 'p'";
-    let is_partitioned = !sql.all(kind, &[&oid]).await?.is_empty();
+    let is_partitioned = !sql.all(kind, &[&oid.0]).await?.is_empty();
     let table = if is_partitioned { quote::table(name)? } else { quote::only(name)? };
     let statement = format!("SELECT count(*) FROM (SELECT FROM {table} LIMIT {limit}) AS first");
     let rows = sql.query_for(&format!("table {name}"), &statement, &[]).await?;
@@ -178,7 +183,10 @@ pub async fn count_rows(sql: &Sql, oid: u32, name: &TableName, limit: u64) -> Re
 ///
 /// # Errors
 /// `SourceUnreachable` if the connection fails.
-pub async fn estimate_rows(sql: &Sql, tables: &[u32]) -> Result<BTreeMap<u32, u64>, Fault> {
+pub async fn estimate_rows(
+    sql: &Sql,
+    tables: &[TableOid],
+) -> Result<BTreeMap<TableOid, u64>, Fault> {
     let leaves = partitions::leaves("w.id");
     let statement = format!(
         "SELECT w.id, sum(greatest(c.reltuples::int8, pg_stat_get_live_tuples(c.oid)))::int8 \
@@ -186,9 +194,9 @@ pub async fn estimate_rows(sql: &Sql, tables: &[u32]) -> Result<BTreeMap<u32, u6
          JOIN pg_class c ON c.oid = t.id AND c.relkind = 'r' GROUP BY w.id"
     );
     let mut estimates = BTreeMap::new();
-    for row in sql.all(&statement, &[&tables]).await? {
+    for row in sql.all(&statement, &[&oid_array(tables)]).await? {
         if let Ok(rows @ 1..) = u64::try_from(row.value::<i64>(1)?) {
-            estimates.insert(row.value(0)?, rows);
+            estimates.insert(row.table_oid(0)?, rows);
         }
     }
     Ok(estimates)

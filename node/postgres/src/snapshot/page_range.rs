@@ -1,6 +1,6 @@
 //! Builds the queries that read a table without a key in `ctid` order, a few pages at a time.
 
-use tidewire_shared::RowKey;
+use tidewire_shared::{RowKey, TableOid};
 
 /// The most pages in one query. The server sorts their rows in memory.
 const MAX_PAGES: u64 = 512;
@@ -8,7 +8,7 @@ const MAX_PAGES: u64 = 512;
 const ROWS_PER_PAGE: u64 = 4;
 
 /// Selects the `ctid` at the start of the first page that the relation does not have.
-pub(super) fn upper(relation: u32) -> String {
+pub(super) fn upper(relation: TableOid) -> String {
     format!(
         "SELECT '(' || pg_relation_size({relation}::oid) / current_setting('block_size')::int8 || ',0)'"
     )

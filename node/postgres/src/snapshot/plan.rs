@@ -12,7 +12,7 @@ use tidewire_node_core::cdc::publication_mark::name_hash;
 use tidewire_node_core::cdc::snapshot::{TableShape, scan_key};
 use tidewire_node_core::cdc::table_rules::TableRule;
 use tidewire_shared::spec::TableName;
-use tidewire_shared::{Fault, FaultKind, RowKey, ScanRange};
+use tidewire_shared::{Fault, FaultKind, RowKey, ScanRange, TableOid};
 
 use super::key_range::KeyColumn;
 use crate::row::Columns;
@@ -65,10 +65,10 @@ pub enum ScanOrder {
 /// What to read of a table.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Scope {
-    pub(super) table: u32,
+    pub(super) table: TableOid,
     /// A partitioned table that is not read by key is read from its first partition whose OID is at
     /// least this.
-    pub(super) from_relation: u32,
+    pub(super) from_relation: TableOid,
     pub(super) order: ScanOrder,
     /// Without a rule, every published column is needed.
     pub(super) rule: Option<TableRule>,
@@ -85,9 +85,9 @@ impl Scope {
 pub(super) struct ScanPlan {
     pub(super) shape: Arc<TableShape>,
     /// The table or, if it is partitioned and has no key, one of its partitions.
-    pub(super) relation: u32,
+    pub(super) relation: TableOid,
     /// The partition to read after this one.
-    pub(super) next_relation: Option<u32>,
+    pub(super) next_relation: Option<TableOid>,
     /// The relation as `LOCK TABLE` names it.
     pub(super) target: String,
     /// The `FROM` clause, and a `WHERE` clause to which conditions can be appended.
@@ -104,7 +104,7 @@ pub(super) struct ScanPlan {
     /// A hash of everything that the meaning of a cursor depends on.
     pub(super) order: u32,
     /// See [`ScanRange::file_of`].
-    pub(super) file_of: u32,
+    pub(super) file_of: TableOid,
     pub(super) file: u32,
     /// The name of the key's index, if it must be checked against the heap.
     pub(super) checked_index: Option<String>,
@@ -129,10 +129,10 @@ struct PublishedPart {
 }
 
 impl PublishedPart {
-    async fn read(sql: &Sql, table: u32, publications: &[String]) -> Result<Self, Fault> {
+    async fn read(sql: &Sql, table: TableOid, publications: &[String]) -> Result<Self, Fault> {
         let mut part = Self::default();
         if sql.version_num() >= 150_000
-            && let Some(row) = sql.all(PUBLICATION_ENTRY, &[&table, &publications]).await?.first()
+            && let Some(row) = sql.all(PUBLICATION_ENTRY, &[&table.0, &publications]).await?.first()
         {
             part.row_filter = row.value(0)?;
             part.columns = row.value(1)?;
@@ -196,8 +196,12 @@ impl ScanPlan {
         let key_indexes: Vec<_> = key_names.iter().filter_map(|name| position(name)).collect();
         let (leaf, next_relation) = match facts.kind {
             RelationKind::Partitioned => {
-                next_partition(sql, table, if index.is_some() { 0 } else { scope.from_relation })
-                    .await?
+                next_partition(
+                    sql,
+                    table,
+                    if index.is_some() { TableOid::INVALID } else { scope.from_relation },
+                )
+                .await?
             }
             _ => (None, None),
         };
@@ -244,7 +248,7 @@ impl ScanPlan {
 
 impl Version {
     /// Any DDL on a table writes new versions of some of these catalog rows.
-    async fn read(sql: &Sql, oid: u32) -> Result<Option<Self>, Fault> {
+    async fn read(sql: &Sql, oid: TableOid) -> Result<Option<Self>, Fault> {
         let version = format!(
             "(SELECT concat_ws('/', c.xmin, c.relfilenode, n.xmin, \
                (SELECT string_agg(xmin::text, ',' ORDER BY attnum) FROM pg_attribute \
@@ -257,7 +261,7 @@ impl Version {
             "SELECT n.nspname::text, c.relname::text, coalesce(pg_relation_filenode(c.oid), 0), {version} \
              FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE c.oid = $1"
         );
-        let Some(row) = sql.all(&statement, &[&oid]).await?.pop() else { return Ok(None) };
+        let Some(row) = sql.all(&statement, &[&oid.0]).await?.pop() else { return Ok(None) };
         let is_current = format!("{version} = {}", quote::literal(row.value(3)?)?);
         Ok(Some(Self { name: row.table_name(0)?, file: row.value(2)?, is_current }))
     }
@@ -271,23 +275,23 @@ async fn may_read_heap(sql: &Sql, table: &TableFacts) -> Result<bool, Fault> {
     );
     Ok(table.may_read("ctid")
         && (table.kind != RelationKind::Partitioned
-            || sql.all(&denied, &[&table.oid]).await?.is_empty()))
+            || sql.all(&denied, &[&table.oid.0]).await?.is_empty()))
 }
 
 /// Returns the first published partition of `table` whose OID is at least `from`, and the OID of the
 /// one after it.
 async fn next_partition(
     sql: &Sql,
-    table: u32,
-    from: u32,
-) -> Result<(Option<(u32, Version)>, Option<u32>), Fault> {
+    table: TableOid,
+    from: TableOid,
+) -> Result<(Option<(TableOid, Version)>, Option<TableOid>), Fault> {
     let statement = format!(
         "SELECT c.oid FROM {} AS leaf JOIN pg_class c ON c.oid = leaf.relid \
          WHERE c.oid >= $2 AND c.relkind = 'r' AND c.relpersistence = 'p' ORDER BY 1",
         partitions::leaves("$1::oid")
     );
-    let rows = sql.all(&statement, &[&table, &from]).await?;
-    let mut oids = rows.iter().map(|row| row.value::<u32>(0));
+    let rows = sql.all(&statement, &[&table.0, &from.0]).await?;
+    let mut oids = rows.iter().map(|row| row.table_oid(0));
     while let Some(oid) = oids.next().transpose()? {
         if let Some(version) = Version::read(sql, oid).await? {
             return Ok((Some((oid, version)), oids.next().transpose()?));
@@ -306,7 +310,7 @@ async fn key_columns(
         let message = format!("index {} changed while its definition was being read", index.name);
         Fault::new(FaultKind::SourceBusy, format!("table {}", table.name), message)
     };
-    let rows = sql.all(INDEX_COLUMNS, &[&table.oid, &index.name]).await?;
+    let rows = sql.all(INDEX_COLUMNS, &[&table.oid.0, &index.name]).await?;
     if rows.len() != index.columns.len() {
         return Err(changed());
     }

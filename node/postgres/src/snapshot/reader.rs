@@ -9,7 +9,7 @@ use tidewire_node_core::cdc::identifier::identifier;
 use tidewire_node_core::cdc::precheck::{read_remedy, select_grant};
 use tidewire_node_core::cdc::snapshot::{Chunk, ChunkKind, ChunkLimits, ChunkRows};
 use tidewire_node_core::cdc::table_rules::TableRule;
-use tidewire_shared::{Fault, FaultKind, Remedy, RowKey, Scan};
+use tidewire_shared::{Fault, FaultKind, Remedy, RowKey, Scan, TableOid};
 use tokio::time::timeout;
 
 use super::activity::{lock_faults, unreadable};
@@ -72,7 +72,7 @@ pub struct TableReader {
     scope: Scope,
     plan: Option<ScanPlan>,
     /// The plans of [`Self::look_up_values`], which alternates between tables.
-    value_plans: HashMap<u32, ScanPlan>,
+    value_plans: HashMap<TableOid, ScanPlan>,
     /// The range and cursor after the chunks returned so far. Its `reread` is not used.
     scan: Option<Scan>,
     rows_per_chunk: usize,
@@ -123,11 +123,11 @@ impl TableReader {
     }
 
     /// Selects the table to read, from its beginning or from where `resume` ended.
-    pub fn start(&mut self, table: u32, resume: Option<&Scan>) {
+    pub fn start(&mut self, table: TableOid, resume: Option<&Scan>) {
         self.scope.table = table;
         self.plan = None;
         self.rows_per_chunk = FIRST_ROWS;
-        self.scope.from_relation = resume.map_or(0, |scan| scan.range.relation);
+        self.scope.from_relation = resume.map_or(TableOid::INVALID, |scan| scan.range.relation);
         self.scan = resume.cloned();
     }
 

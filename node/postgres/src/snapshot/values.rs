@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use tidewire_node_core::cdc::snapshot::{Chunk, ChunkKind};
-use tidewire_shared::{Fault, FaultKind, RowKey, ScanRange};
+use tidewire_shared::{Fault, FaultKind, RowKey, ScanRange, TableOid};
 
 use super::key_range::KeyRange;
 use super::plan::ScanPlan;
@@ -16,7 +16,7 @@ use crate::wire::Wire;
 #[derive(Clone, Copy, Debug)]
 pub struct ValueLookup<'a> {
     /// The table's OID.
-    pub table: u32,
+    pub table: TableOid,
     /// The columns of the replica identity, in any order.
     pub key: &'a [String],
     /// The values of those columns, as the server prints them.

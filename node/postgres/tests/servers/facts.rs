@@ -11,8 +11,8 @@ use tidewire_postgres::publication::Step;
 use tidewire_postgres::{
     Sql, catalog, heartbeat, precheck, publication, publication_mark, server as server_facts,
 };
-use tidewire_shared::FaultKind;
 use tidewire_shared::spec::TableName;
+use tidewire_shared::{FaultKind, TableOid};
 use tidewire_testbed::servers::postgres::StopMode;
 
 const SCHEMA: &str = "
@@ -104,7 +104,7 @@ async fn column_types_resolve_to_base_types() {
         assert_eq!(identities, "iddnf", "{version}");
         assert_eq!(tables[1].persistence, 'u');
 
-        let oids = [kinds.oid, 1];
+        let oids = [kinds.oid, TableOid(1)];
         let again = catalog::tables_by_oid(&mut connection, &oids).await.expect("tables");
         assert_eq!(again, std::slice::from_ref(kinds));
     }

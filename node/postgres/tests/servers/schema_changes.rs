@@ -13,7 +13,7 @@ use tidewire_node_core::cdc::encode::{EncodeConfig, EncodedBatch, Encoder};
 use tidewire_node_core::cdc::table_rules::TaskTables;
 use tidewire_postgres::{Source, Sql, catalog};
 use tidewire_shared::spec::{Format, FormatKind, KeyChange, ObjectRule, PartitionPolicy};
-use tidewire_shared::{Fault, Lsn, Xid};
+use tidewire_shared::{Fault, Lsn, TableOid, Xid};
 use tidewire_testbed::servers::postgres::Postgres;
 
 use crate::support::{VERSIONS, server, source, sql, table, text};
@@ -141,7 +141,7 @@ async fn a_lookup_waits_until_the_streamed_transaction_is_visible() {
         writer.batch_execute("BEGIN; ALTER TABLE t ADD PRIMARY KEY (id)").expect("key");
         let ids =
             writer.query_one("SELECT 't'::regclass::oid, txid_current()::oid", &[]).expect("IDs");
-        (writer, ids.get::<_, u32>(0), ids.get(1))
+        (writer, TableOid(ids.get(0)), ids.get(1))
     });
     let need = TableLookup {
         oid,

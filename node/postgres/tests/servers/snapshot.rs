@@ -10,7 +10,7 @@ use tidewire_node_core::cdc::table_rules::TaskTables;
 use tidewire_postgres::Source;
 use tidewire_postgres::snapshot::{TableReader, end_predecessor_reads, open_writers, visibility};
 use tidewire_shared::spec::{ObjectRule, PostgresSource};
-use tidewire_shared::{Fault, FaultKind, Lsn, RowKey, SecretRef};
+use tidewire_shared::{Fault, FaultKind, Lsn, RowKey, SecretRef, TableOid};
 use tidewire_testbed::servers::postgres::{Postgres, major};
 use tokio::task::block_in_place;
 
@@ -21,7 +21,7 @@ const SMALL: ChunkLimits = ChunkLimits { rows: 7, bytes: 1 << 20 };
 /// A reader of the table `t`.
 struct Scanner {
     reader: TableReader,
-    oid: u32,
+    oid: TableOid,
 }
 
 impl Scanner {
@@ -34,7 +34,11 @@ impl Scanner {
         let reset = "DROP PUBLICATION IF EXISTS p; DROP SCHEMA public CASCADE; \
              CREATE SCHEMA public; GRANT USAGE ON SCHEMA public TO public";
         sql(server, &format!("{reset}; {setup}")).await;
-        let oid = text(server, "SELECT 't'::regclass::oid::text").await.parse().expect("OID");
+        let oid = text(server, "SELECT 't'::regclass::oid::text")
+            .await
+            .parse()
+            .map(TableOid)
+            .expect("OID");
         let mut reader = TableReader::open(source, &["p"]).await.expect("connection");
         reader.start(oid, None);
         Self { reader, oid }
@@ -344,7 +348,7 @@ async fn keys_in_other_encodings_work_as_cursors() {
                  SELECT convert_from('\\x{byte}', '{encoding}') || g FROM generate_series(1, 40) g"
             );
             client.batch_execute(&fill).expect("rows");
-            client.query_one("SELECT 't'::regclass::oid", &[]).expect("OID").get(0)
+            TableOid(client.query_one("SELECT 't'::regclass::oid", &[]).expect("OID").get(0))
         });
         let source = Source::new(&PostgresSource { database, ..spec(&server) }, "test");
         let mut reader = TableReader::open(&source.expect("source"), &[]).await.expect("reader");

@@ -8,7 +8,7 @@ use tidewire_node_core::cdc::holder::Owner;
 use tidewire_node_core::cdc::publish::{PublicationPlan, PublishTable};
 use tidewire_postgres::{RawBatch, Source, Sql, StreamReader, publication};
 use tidewire_shared::spec::{Managed, Operations, PostgresSource, TableName, Tls, TlsMode};
-use tidewire_shared::{Epoch, Fault, Lsn, SecretRef, ShardId};
+use tidewire_shared::{Epoch, Fault, Lsn, SecretRef, ShardId, TableOid};
 use tidewire_testbed::servers::postgres::{Postgres, PostgresOptions};
 
 /// The oldest and the newest major, and one between.
@@ -106,7 +106,7 @@ pub(crate) async fn read_commits(reader: &mut StreamReader, commits: usize) -> (
 pub(crate) fn plan(tables: &[TableName], truncate: bool) -> PublicationPlan {
     let table = |name: &TableName| PublishTable {
         name: name.clone(),
-        oid: 0,
+        oid: TableOid::INVALID,
         named: true,
         columns: None,
         row_filter: None,

@@ -9,7 +9,7 @@ use tidewire_node_core::cdc::table_rules::TableMatch;
 use tidewire_postgres::snapshot::{exclusive_lock_faults, fence, visibility};
 use tidewire_postgres::{Sql, catalog};
 use tidewire_shared::spec::TableName;
-use tidewire_shared::{Fault, Lsn, RetryClass};
+use tidewire_shared::{Fault, Lsn, RetryClass, TableOid};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::SourceMonitor;
@@ -22,11 +22,11 @@ pub(super) struct CatalogMonitor<'a> {
     monitor: &'a SourceMonitor,
     link: MergerLink,
     /// The names under which the stream delivers the published tables.
-    names: HashMap<u32, TableName>,
+    names: HashMap<TableOid, TableName>,
     /// Each table with the version at which it was read.
-    descriptions: HashMap<u32, (String, Description)>,
+    descriptions: HashMap<TableOid, (String, Description)>,
     /// The exclusive locks at the previous poll.
-    locks: BTreeMap<u32, Fault>,
+    locks: BTreeMap<TableOid, Fault>,
     /// Passes the last observation to the decode stage, which may be busy for a long time.
     sending: Option<AbortOnDropHandle<()>>,
     fence: Lsn,
@@ -170,10 +170,10 @@ impl<'a> CatalogMonitor<'a> {
     async fn describe(
         &mut self,
         sql: &mut Sql,
-        versions: &HashMap<u32, String>,
+        versions: &HashMap<TableOid, String>,
     ) -> Result<(), Fault> {
         self.descriptions.retain(|oid, (version, _)| versions.get(oid) == Some(version));
-        let outdated: Vec<u32> =
+        let outdated: Vec<TableOid> =
             versions.keys().filter(|it| !self.descriptions.contains_key(it)).copied().collect();
         for oids in outdated.chunks(DESCRIBED_TABLES) {
             let money_scale = catalog::money_scale(sql).await?;

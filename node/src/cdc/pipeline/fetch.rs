@@ -13,7 +13,7 @@ use tidewire_node_core::cdc::decode::{Lookahead, Shortfall, ValueRequest};
 use tidewire_node_core::cdc::snapshot::{Chunk, ChunkLimits};
 use tidewire_postgres::snapshot::{TableReader, ValueLookup};
 use tidewire_postgres::{ChangeReader, Feedback, RawBatch, Source, catalog};
-use tidewire_shared::{Fault, FaultKind};
+use tidewire_shared::{Fault, FaultKind, TableOid};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -40,9 +40,9 @@ pub(crate) struct Fetcher {
     log: ShardLog,
     reader: Option<TableReader>,
     /// The definition of each table, with the version at which it was read.
-    definitions: HashMap<u32, (String, ObservedTable)>,
+    definitions: HashMap<TableOid, (String, ObservedTable)>,
     /// The tables whose last lookup failed, and when each is tried again.
-    retry_at: HashMap<u32, Instant>,
+    retry_at: HashMap<TableOid, Instant>,
     /// The responses that the lookahead may still hold.
     responses: Vec<Weak<Chunk>>,
     /// Since when no change has been settled because the oldest is not visible.

@@ -8,7 +8,7 @@ use std::collections::{BTreeSet, HashMap};
 use tidewire_node_core::cdc::objects::ListedTable;
 use tidewire_postgres::{Sql, catalog, publication};
 use tidewire_shared::spec::TableName;
-use tidewire_shared::{Fault, FaultKind};
+use tidewire_shared::{Fault, FaultKind, TableOid};
 
 use super::{Change, SourceObjects};
 
@@ -55,7 +55,8 @@ impl SourceObjects {
             .iter()
             .flat_map(Change::dropped)
             .filter_map(|name| Some((name, *published.get(name)?)));
-        let tables: Vec<_> = added.chain(dropped).filter(|(_, oid)| *oid != 0).collect();
+        let tables: Vec<_> =
+            added.chain(dropped).filter(|(_, oid)| *oid != TableOid::INVALID).collect();
         let steps: Vec<_> = changes.iter().map(Change::step).collect();
         let Err(fault) = publication::align(sql, &steps, &tables).await else { return Ok(()) };
         let now = by_oid(catalog::list(sql).await?);
@@ -69,6 +70,6 @@ impl SourceObjects {
     }
 }
 
-fn by_oid(tables: Vec<ListedTable>) -> HashMap<u32, ListedTable> {
+fn by_oid(tables: Vec<ListedTable>) -> HashMap<TableOid, ListedTable> {
     tables.into_iter().map(|table| (table.oid, table)).collect()
 }

@@ -5,7 +5,7 @@ use tidewire_node_core::cdc::publish::{
     self, InheritedTables, PublicationComment, PublicationDiff, PublicationPlan,
 };
 use tidewire_postgres::{Sql, inheritance, publication};
-use tidewire_shared::{Fault, Lsn};
+use tidewire_shared::{Fault, Lsn, TableOid};
 
 use super::missing_oids;
 
@@ -14,7 +14,7 @@ pub(super) struct CurrentPublication<'a> {
     facts: &'a PublicationFacts,
     comment: Option<PublicationComment>,
     /// OIDs of tables that it once held and that no longer exist.
-    dropped: Vec<u32>,
+    dropped: Vec<TableOid>,
     pub(super) inherited: InheritedTables,
 }
 

@@ -5,8 +5,8 @@ use tidewire_node_core::cdc::publish::PublishTable;
 use tidewire_node_core::cdc::snapshot::UnpublishedTable;
 use tidewire_node_core::cdc::table_rules::TaskTables;
 use tidewire_postgres::Sql;
-use tidewire_shared::Fault;
 use tidewire_shared::spec::TableName;
+use tidewire_shared::{Fault, TableOid};
 
 use super::SourceObjects;
 use super::safety::{find_blocked_tables, find_unsafe_tables};
@@ -67,7 +67,7 @@ fn unpublished((table, fault): &(PublishTable, Fault)) -> UnpublishedTable {
 impl DeferredTables {
     /// Returns whether a table or one of its partition ancestors is deferred.
     pub(super) fn contains(&self, listed: &ListedTable) -> bool {
-        let is_deferred = |oid: &u32| self.tables.iter().any(|(table, _)| table.oid == *oid);
+        let is_deferred = |oid: &TableOid| self.tables.iter().any(|(table, _)| table.oid == *oid);
         is_deferred(&listed.oid) || listed.ancestors.iter().any(is_deferred)
     }
 
@@ -108,7 +108,7 @@ impl SourceObjects {
     }
 
     /// Returns the pattern-matched tables that a startup would defer.
-    pub(crate) async fn would_defer(&self, sql: &mut Sql) -> Result<Vec<u32>, Fault> {
+    pub(crate) async fn would_defer(&self, sql: &mut Sql) -> Result<Vec<TableOid>, Fault> {
         let mut tables = self.unpublished_tables();
         tables.retain(|table| !table.named);
         let found = find_unpublishable(sql, &tables, &self.tables).await?;
@@ -139,7 +139,8 @@ impl SourceObjects {
     fn unpublished_tables(&self) -> Vec<PublishTable> {
         let published = self.published();
         let planned = self.publications.iter().flat_map(|publication| &publication.plan.tables);
-        let is_new = |it: &&PublishTable| it.oid != 0 && !published.contains_key(&it.oid);
+        let is_new =
+            |it: &&PublishTable| it.oid != TableOid::INVALID && !published.contains_key(&it.oid);
         planned.filter(|it| self.managed && is_new(it)).cloned().collect()
     }
 }

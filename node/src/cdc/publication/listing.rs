@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use tidewire_node_core::cdc::objects::{self, ListedTable};
 use tidewire_postgres::{Sql, catalog, publication};
 use tidewire_shared::spec::{ObjectRule, TableName};
-use tidewire_shared::{Fault, SecretRef};
+use tidewire_shared::{Fault, SecretRef, TableOid};
 
 use super::{Publication, SourceObjects};
 
@@ -36,7 +36,7 @@ impl SourceObjects {
     }
 
     /// Returns the OIDs of the tables that the task selects by a pattern right now.
-    pub(crate) async fn matching_oids(&self, sql: &mut Sql) -> Result<Vec<u32>, Fault> {
+    pub(crate) async fn matching_oids(&self, sql: &mut Sql) -> Result<Vec<TableOid>, Fault> {
         let listed = self.list(sql).await?;
         let selected = objects::resolve(&self.rules, &self.database, &listed)?;
         let mut names: BTreeSet<_> = selected.iter().map(|table| &table.name).collect();
@@ -50,7 +50,8 @@ impl SourceObjects {
     /// do now.
     pub(crate) async fn find_new_tables(&self, sql: &mut Sql) -> Result<Vec<String>, Fault> {
         let planned = self.publications.iter().flat_map(|publication| &publication.plan.tables);
-        let absent: Vec<_> = planned.filter(|it| self.managed && it.oid == 0).collect();
+        let absent: Vec<_> =
+            planned.filter(|it| self.managed && it.oid == TableOid::INVALID).collect();
         if absent.is_empty() && !objects::has_patterns(&self.rules) {
             return Ok(Vec::new());
         }

@@ -4,7 +4,7 @@
 use tidewire_node_core::cdc::facts::{PublicationFacts, PublishedTable};
 use tidewire_node_core::cdc::reconnect::ExpectedPublication;
 use tidewire_postgres::{Sql, publication};
-use tidewire_shared::{Fault, FaultKind, Remedy};
+use tidewire_shared::{Fault, FaultKind, Remedy, TableOid};
 
 use super::SourceObjects;
 
@@ -15,7 +15,7 @@ impl SourceObjects {
     pub(crate) async fn detect_external_filter(
         &self,
         sql: &Sql,
-        tables: &[u32],
+        tables: &[TableOid],
     ) -> Result<Option<Fault>, Fault> {
         if !self.managed {
             return Ok(None);

@@ -6,7 +6,7 @@ use tidewire_node_core::cdc::publication_mark::Comparison;
 use tidewire_node_core::cdc::publish::{PublicationPlan, PublishTable};
 use tidewire_postgres::{Sql, catalog, publication, publication_mark};
 use tidewire_shared::spec::TableName;
-use tidewire_shared::{Fault, Lsn};
+use tidewire_shared::{Fault, Lsn, TableOid};
 
 use super::{Publication, SourceObjects, missing_oids};
 
@@ -58,7 +58,7 @@ impl SourceObjects {
             };
             before.tables.retain(|entry| {
                 let has =
-                    snapshot.as_ref().is_some_and(|it| it.mark.tables.contains_key(&entry.oid));
+                    snapshot.as_ref().is_some_and(|it| it.mark.tables.contains_key(&entry.oid.0));
                 // Under FOR ALL TABLES, nothing else can hide a table that exists.
                 let is_covered = all_tables && !self.tables.names_explicitly(&entry.name);
                 let hidden = (has || is_covered) && !is_listed(entry.oid);
@@ -85,7 +85,7 @@ impl SourceObjects {
         before: &PublicationFacts,
         current: Option<&PublicationFacts>,
         plan: &PublicationPlan,
-    ) -> Result<Vec<u32>, Fault> {
+    ) -> Result<Vec<TableOid>, Fault> {
         let Some(current) = current else { return Ok(Vec::new()) };
         let planned = |entry: &TableName| plan.tables.iter().find(|table| table.name == *entry);
         // An unmanaged publication has no record of dropped tables, so a missing named table would
@@ -99,7 +99,7 @@ impl SourceObjects {
         if unpublished.is_empty() {
             return Ok(Vec::new());
         }
-        let oids: Vec<u32> = unpublished.iter().map(|entry| entry.oid).collect();
+        let oids: Vec<TableOid> = unpublished.iter().map(|entry| entry.oid).collect();
         let mut dropped_oids = missing_oids(sql, &oids).await?;
         let existing = catalog::list(sql).await?;
         // A matched table that has become unlogged leaves the task like a dropped one.

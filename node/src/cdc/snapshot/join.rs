@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use tidewire_node_core::cdc::snapshot::ReaderEvent;
 use tidewire_postgres::Sql;
 use tidewire_postgres::snapshot::{Writer, fence, has_rows, open_writers, visibility};
-use tidewire_shared::{Fault, Lsn};
+use tidewire_shared::{Fault, Lsn, TableOid};
 use tokio::time::{Instant, sleep};
 
 use super::{
@@ -49,7 +49,7 @@ async fn poll(
     snapshots: &Snapshots,
     link: &MergerLink,
     sql: &Sql,
-    tables: &mut BTreeMap<u32, Option<FirstCheck>>,
+    tables: &mut BTreeMap<TableOid, Option<FirstCheck>>,
     started: Instant,
 ) -> Result<(), Fault> {
     let status = &snapshots.status;

@@ -15,7 +15,7 @@ use tidewire_postgres::snapshot::{
     ScanOrder, TableReader, end_predecessor_reads, estimate_rows, open_writers, visibility,
 };
 use tidewire_shared::spec::{TableName, UnchangedValues};
-use tidewire_shared::{Fault, FaultKind, Lsn, RowKey, TablePositions};
+use tidewire_shared::{Fault, FaultKind, Lsn, RowKey, TableOid, TablePositions};
 use tokio::time::{Instant, sleep};
 
 use super::{
@@ -40,11 +40,11 @@ struct ReadLoop<'a> {
     link: MergerLink,
     attempt: u64,
     /// When each table that had an error is tried again, and how long it last waited.
-    retry_at: BTreeMap<u32, (Instant, Duration)>,
+    retry_at: BTreeMap<TableOid, (Instant, Duration)>,
     /// The number of attempts in a row that delivered nothing.
     futile_attempts: u32,
     /// Estimated rows, if the last row must be marked. An empty table has none to mark, so it goes first.
-    sizes: BTreeMap<u32, u64>,
+    sizes: BTreeMap<TableOid, u64>,
     throttle: Throttle,
     started: Instant,
     repairs: repair::Schedule,
@@ -83,7 +83,7 @@ pub(super) async fn run(snapshots: &Snapshots, link: MergerLink) {
 
 impl ReadLoop<'_> {
     /// Reports an error, and sets when the table is tried again.
-    fn postpone(&mut self, reader: &mut Option<TableReader>, table: u32, fault: Fault) {
+    fn postpone(&mut self, reader: &mut Option<TableReader>, table: TableOid, fault: Fault) {
         if fault.kind == FaultKind::SourceUnreachable {
             *reader = None;
         }
@@ -94,7 +94,7 @@ impl ReadLoop<'_> {
     }
 
     /// The tables that can be read now: those without an error first, then those that have begun.
-    fn ready_tables(&self) -> Vec<u32> {
+    fn ready_tables(&self) -> Vec<TableOid> {
         let tables = self.link.view().tables;
         let now = Instant::now();
         let pending = tables.pending.iter().filter(|it| !tables.joining.contains_key(it));
@@ -109,7 +109,11 @@ impl ReadLoop<'_> {
     }
 
     /// Runs one attempt. `cached` keeps the connections.
-    async fn read(&mut self, cached: &mut Option<TableReader>, table: u32) -> Result<(), Fault> {
+    async fn read(
+        &mut self,
+        cached: &mut Option<TableReader>,
+        table: TableOid,
+    ) -> Result<(), Fault> {
         let reader = self.reader(cached).await?;
         if !self.sizes.is_empty() && self.ready_tables().first() != Some(&table) {
             return Ok(());
@@ -132,7 +136,7 @@ impl ReadLoop<'_> {
         }
     }
 
-    async fn begin_attempt(&mut self, table: u32) {
+    async fn begin_attempt(&mut self, table: TableOid) {
         self.attempt += 1;
         let attempt = self.attempt;
         self.link.send(ReaderEvent::Begin { attempt, table }).await;
@@ -164,7 +168,7 @@ impl ReadLoop<'_> {
 
     /// Waits until a new transaction sees every change that was streamed before the attempt began.
     /// Fails if that takes long and another table could be read instead.
-    async fn wait_for_writers(&self, sql: &Sql, table: u32) -> Result<(), Fault> {
+    async fn wait_for_writers(&self, sql: &Sql, table: TableOid) -> Result<(), Fault> {
         let writers = open_writers(sql, table).await?;
         let since = Instant::now();
         loop {
@@ -176,7 +180,7 @@ impl ReadLoop<'_> {
             };
             if since.elapsed() >= WRITER_REPORT_TIMEOUT {
                 let fault = waits_for_writer(&known.name, writer);
-                let goes_first = |other: &u32| {
+                let goes_first = |other: &TableOid| {
                     *other != table
                         && (!self.retry_at.contains_key(other)
                             || since.elapsed() > WRITER_YIELD_TIMEOUT)
@@ -196,7 +200,11 @@ impl ReadLoop<'_> {
     }
 
     /// Sends chunks until the attempt ends.
-    async fn send_chunks(&mut self, reader: &mut TableReader, table: u32) -> Result<(), Fault> {
+    async fn send_chunks(
+        &mut self,
+        reader: &mut TableReader,
+        table: TableOid,
+    ) -> Result<(), Fault> {
         let mut sent = 0;
         let mut fence = Lsn::ZERO;
         // The value of `sent` after the last chunk of reread rows.

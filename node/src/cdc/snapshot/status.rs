@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tidewire_node_core::cdc::snapshot::{StatusBoard, TaskTable, UnpublishedTable};
-use tidewire_shared::{Fault, PgPosition, Repair, RepairFailure, TablePositions};
+use tidewire_shared::{Fault, PgPosition, Repair, RepairFailure, TableOid, TablePositions};
 
 use crate::clock::mono_ms;
 use crate::runtime::meter::Meter;
@@ -21,7 +21,7 @@ struct State {
     /// The last state that the task log reflects.
     logged: Arc<TablePositions>,
     /// The durable [`PgPosition::rejected_tables`].
-    rejected: BTreeSet<u32>,
+    rejected: BTreeSet<TableOid>,
 }
 
 impl TableStatus {
@@ -52,12 +52,12 @@ impl TableStatus {
     }
 
     /// Returns a published table.
-    pub(super) fn table(&self, oid: u32) -> Option<TaskTable> {
+    pub(super) fn table(&self, oid: TableOid) -> Option<TaskTable> {
         self.state().board.tables.iter().find(|table| table.oid == oid).cloned()
     }
 
     /// Sets or clears the reason why a published table waits. Logs a new reason.
-    pub(super) fn set_fault(&self, table: u32, fault: Option<Fault>) {
+    pub(super) fn set_fault(&self, table: TableOid, fault: Option<Fault>) {
         self.update(|board| match fault {
             None => board.faults.remove(&table).is_some(),
             Some(fault) if board.faults.get(&table) == Some(&fault) => false,
@@ -80,21 +80,21 @@ impl TableStatus {
     }
 
     /// Records that rows of `table` have just been read.
-    pub(super) fn set_reading(&self, table: u32) {
+    pub(super) fn set_reading(&self, table: TableOid) {
         self.update(|board| board.set_reading(table, mono_ms()));
     }
 
-    pub(super) fn set_estimates(&self, estimates: BTreeMap<u32, u64>) {
+    pub(super) fn set_estimates(&self, estimates: BTreeMap<TableOid, u64>) {
         self.update(|board| std::mem::replace(&mut board.estimates, estimates) != board.estimates);
     }
 
     /// Sets the tables that stay locked, each with the lock's holder.
-    pub(crate) fn set_locks(&self, locks: BTreeMap<u32, Fault>) {
+    pub(crate) fn set_locks(&self, locks: BTreeMap<TableOid, Fault>) {
         self.update(|board| std::mem::replace(&mut board.locks, locks) != board.locks);
     }
 
     /// Sets or clears what the repair of some tables is doing.
-    pub(super) fn set_repair_activity(&self, tables: &[u32], activity: Option<String>) {
+    pub(super) fn set_repair_activity(&self, tables: &[TableOid], activity: Option<String>) {
         self.update(|board| {
             let activities =
                 activity.iter().flat_map(|text| tables.iter().map(|table| (*table, text.clone())));
@@ -109,7 +109,7 @@ impl TableStatus {
     }
 
     /// Returns the tables whose committed dead letters have no warning yet.
-    pub(crate) fn rejected(&self) -> Vec<u32> {
+    pub(crate) fn rejected(&self) -> Vec<TableOid> {
         self.state().rejected.iter().copied().collect()
     }
 

@@ -24,7 +24,7 @@ use tidewire_shared::spec::{
     Managed, PostgresSource, PostgresTask, SlotFailover, SnapshotMode, StartAt, TableName,
 };
 use tidewire_shared::{
-    ClusterId, Fault, FaultKind, Lsn, PgPosition, Remedy, SnapshotRequest, TablePositions,
+    ClusterId, Fault, FaultKind, Lsn, PgPosition, Remedy, SnapshotRequest, TableOid, TablePositions,
 };
 
 use super::primary::Primary;
@@ -399,7 +399,7 @@ impl SourceSide {
     pub(super) async fn stream(self, start: &Start<PgPosition>) -> Result<OpenStream, Fault> {
         let mut client = self.client.ok_or_else(step_out_of_order)?;
         let sql = self.sql.ok_or_else(step_out_of_order)?;
-        let tables: Vec<u32> = self.objects.published().into_keys().collect();
+        let tables: Vec<TableOid> = self.objects.published().into_keys().collect();
         let types = catalog::column_types(&sql, &tables).await?;
         let charset = catalog::charset(&sql).await?;
         if let Some(charset) = &charset {

@@ -5,7 +5,7 @@ use tidewire_node_core::cdc::snapshot::{Chunk, ChunkLimits};
 use tidewire_node_core::cdc::table_rules::TableRule;
 use tidewire_postgres::Source;
 use tidewire_postgres::snapshot::{ScanOrder, TableReader};
-use tidewire_shared::Fault;
+use tidewire_shared::{Fault, TableOid};
 use tokio::sync::mpsc;
 
 use crate::runtime::verification::spawn_runtime;
@@ -14,7 +14,7 @@ use crate::runtime::verification::spawn_runtime;
 pub(super) struct Heap {
     pub(super) source: Source,
     pub(super) publications: Vec<String>,
-    pub(super) oid: u32,
+    pub(super) oid: TableOid,
     pub(super) rule: Option<TableRule>,
 }
 

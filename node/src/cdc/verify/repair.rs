@@ -15,7 +15,7 @@ use tidewire_postgres::snapshot::LookupKey;
 use tidewire_proto::node::v1::VerifyStart;
 use tidewire_proto::verify::v1::VerifyTaskRequest;
 use tidewire_shared::spec::{BadRecord, PostgresTask, TableName};
-use tidewire_shared::{Fault, FaultKind, Lsn, Remedy};
+use tidewire_shared::{Fault, FaultKind, Lsn, Remedy, TableOid};
 use tokio::sync::{Semaphore, oneshot};
 
 use super::spill::{self, IN_MEMORY_BYTES};
@@ -33,7 +33,7 @@ pub(super) const CHECK_ROWS_MAX: u64 = 1_000_000;
 static THREADS: Semaphore = Semaphore::const_new(1);
 
 /// The result for each table. A permanent error ends its repair.
-pub(crate) type RepairOutcomes = Vec<(u32, Result<Differences, Fault>)>;
+pub(crate) type RepairOutcomes = Vec<(TableOid, Result<Differences, Fault>)>;
 
 /// What a comparison needs from the running pipeline.
 pub(crate) struct RepairInput {
@@ -44,17 +44,17 @@ pub(crate) struct RepairInput {
     pub(crate) other_topics: Vec<String>,
     pub(crate) money_scale: Option<u32>,
     /// Tables that share a topic.
-    pub(crate) tables: Vec<u32>,
+    pub(crate) tables: Vec<TableOid>,
     /// Those of them whose repair only restores TOAST values.
-    pub(crate) only_values: Vec<u32>,
+    pub(crate) only_values: Vec<TableOid>,
     /// Further tables of that topic, whose records may not show which keys they have.
-    pub(crate) doubtful_tables: Vec<u32>,
+    pub(crate) doubtful_tables: Vec<TableOid>,
     pub(crate) mode: Mode,
 }
 
 /// A comparison on its own thread. Dropping it stops the thread.
 pub(crate) struct RepairComparison {
-    pub(crate) tables: Vec<u32>,
+    pub(crate) tables: Vec<TableOid>,
     pub(crate) mode: Mode,
     pub(crate) other_topics: Vec<String>,
     verification: Verification,
@@ -302,7 +302,7 @@ async fn compare(verification: &Verification, input: RepairInput) -> Result<Repa
         if mode == Mode::Check && window.offsets()? > CHECK_ROWS_MAX {
             return Err(too_large(&topic));
         }
-        let mut collected = BTreeMap::<u32, Collected>::new();
+        let mut collected = BTreeMap::<TableOid, Collected>::new();
         let mut accept = |table: &Table, difference: Difference| {
             // A topic without deletes is meant to keep the rows that its table has lost.
             let is_meant = difference.correction.is_for_extra_row()

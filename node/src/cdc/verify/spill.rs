@@ -100,6 +100,7 @@ mod tests {
     use tidewire_node_core::cdc::facts::ReplicaIdentity;
     use tidewire_node_core::cdc::relation::{ColumnDetail, Relation, RelationColumn};
     use tidewire_node_core::cdc::verify::{Collector, RowIdentity, TopicRecord};
+    use tidewire_shared::TableOid;
     use tidewire_shared::spec::{Format, FormatKind, TableName};
 
     use super::*;
@@ -116,7 +117,7 @@ mod tests {
             detail: ColumnDetail::default(),
         };
         Relation {
-            oid: 1,
+            oid: TableOid(1),
             name: name.clone(),
             out_name: name,
             out_database: None,

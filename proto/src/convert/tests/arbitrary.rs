@@ -15,7 +15,7 @@ use tidewire_shared::{
     ByteSize, CatalogRow, Channel, Clearing, Counters, Epoch, Fault, FaultKind, InTransaction,
     KafkaPosition, Lsn, PartitionPosition, PartitionProgress, PgPosition, PositionHint,
     PublicationMark, RetryWindow, SecretRef, ShardId, ShardPhase, ShardReport, SnapshotProgress,
-    TableReport, TableState, TopicPosition, TopicProblem, Xid,
+    TableOid, TableReport, TableState, TopicPosition, TopicProblem, Xid,
 };
 
 prop_compose! {
@@ -118,7 +118,7 @@ prop_compose! {
             fingerprint, next_ordinal,
             publications: Arc::new(publications),
             slot_restart: Lsn(slot_restart),
-            rejected_tables: [timeline.rotate_left(7)].into(),
+            rejected_tables: [TableOid(timeline.rotate_left(7))].into(),
             tables: None,
         }
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use tidewire_shared::table_catalog::{
     ColumnDefinition, HiddenColumn, LayoutColumn, TableDefinition,
 };
-use tidewire_shared::{CatalogEntry, Drift, DriftCause, Xid};
+use tidewire_shared::{CatalogEntry, Drift, DriftCause, TableOid, Xid};
 
 use super::ObservedTable;
 use crate::cdc::relation::Purpose;
@@ -32,7 +32,7 @@ impl ObservedTable {
         let rewrite = if self.rule.purpose == Purpose::Table { self.rewrite(entry) } else { None };
         let has_lost_partition =
             entry.occupied.iter().any(|it| !self.definition.files.contains_key(it));
-        let was_away = |(partition, by): (&u32, &Xid)| {
+        let was_away = |(partition, by): (&TableOid, &Xid)| {
             self.definition.attached_by.get(partition).is_some_and(|now| now != by)
                 && (entry.occupied.contains(partition) || self.storage.occupied.contains(partition))
         };
@@ -97,8 +97,9 @@ impl ObservedTable {
         }
         let before = &entry.definition.as_ref()?.files;
         // The first file of a relation has its OID.
-        let has_new_file =
-            |(relation, file): (&u32, &u32)| before.get(relation).unwrap_or(relation) != file;
+        let has_new_file = |(relation, file): (&TableOid, &u32)| {
+            before.get(relation).unwrap_or(&relation.0) != file
+        };
         self.definition.files.iter().any(has_new_file).then_some(match self.is_partitioned {
             true => "a partition was truncated or rewritten",
             false => "was truncated or rewritten",

@@ -5,7 +5,7 @@
 
 use tidewire_shared::spec::TableName;
 use tidewire_shared::table_catalog::{HiddenColumn, TableDefinition};
-use tidewire_shared::{Catalog, CatalogEntry};
+use tidewire_shared::{Catalog, CatalogEntry, TableOid};
 
 use crate::cdc::table_rules::TableRule;
 
@@ -27,8 +27,8 @@ pub(crate) struct HiddenColumns<'a> {
 impl<'a> HiddenColumns<'a> {
     pub(crate) fn new(
         catalog: &Catalog,
-        oid: u32,
-        parent: Option<u32>,
+        oid: TableOid,
+        parent: Option<TableOid>,
         rule: &'a TableRule,
         columns: &'a [NumberedColumn<'a>],
     ) -> Self {
@@ -98,7 +98,7 @@ pub(crate) fn merge(list: &mut Vec<HiddenColumn>, columns: impl IntoIterator<Ite
     }
 }
 
-fn had_partition(entry: &CatalogEntry, partition: u32) -> bool {
+fn had_partition(entry: &CatalogEntry, partition: TableOid) -> bool {
     entry.definition.as_ref().is_some_and(|it| it.files.contains_key(&partition))
         || entry.occupied.contains(&partition)
         || entry.former_partitions.contains(&partition)

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tidewire_shared::table_catalog::{ColumnDefinition, HiddenColumn, TableDefinition};
-use tidewire_shared::{Catalog, CatalogEntry, Lsn};
+use tidewire_shared::{Catalog, CatalogEntry, Lsn, TableOid};
 
 use super::hidden::{HiddenColumns, NumberedColumn, is_hidden};
 use crate::cdc::data_type::built_in;
@@ -21,13 +21,13 @@ pub struct Observation {
     /// Everything that was read committed before this LSN.
     pub fence: Lsn,
     /// The tables that differ, by OID.
-    pub changed: BTreeMap<u32, ObservedTable>,
+    pub changed: BTreeMap<TableOid, ObservedTable>,
     /// The tables that were dropped or have left the task.
-    pub gone: Vec<u32>,
+    pub gone: Vec<TableOid>,
     /// The tables whose topics have lost records.
-    pub lost_records: Vec<u32>,
+    pub lost_records: Vec<TableOid>,
     /// The tables that have dead letters.
-    pub rejected: Vec<u32>,
+    pub rejected: Vec<TableOid>,
 }
 
 impl Observation {
@@ -127,7 +127,7 @@ impl ObservedTable {
     }
 
     /// Returns the hidden columns of this table, which has this OID, without those that were dropped.
-    pub(crate) fn hidden_columns(&self, catalog: &Catalog, oid: u32) -> Vec<HiddenColumn> {
+    pub(crate) fn hidden_columns(&self, catalog: &Catalog, oid: TableOid) -> Vec<HiddenColumn> {
         let columns = &self.definition.columns;
         let mut hidden = HiddenColumns::new(
             catalog,

@@ -11,7 +11,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use tidewire_shared::position::InTransaction;
-use tidewire_shared::{Lsn, Xid};
+use tidewire_shared::{Lsn, TableOid, Xid};
 
 use super::frames::{self, Frame, Next};
 use super::relations::Relations;
@@ -47,7 +47,7 @@ pub struct FeedOutcome {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TableLookup {
     /// The table's OID.
-    pub oid: u32,
+    pub oid: TableOid,
     /// The table's schema at the time of the change.
     pub schema: String,
     /// The table's name at the time of the change.
@@ -76,7 +76,7 @@ pub struct Decoder {
     /// A Relation message that is waiting for catalog metadata.
     pending: Option<PendingRelation>,
     /// The relation of the last Relation message, until a change follows it.
-    described: Option<u32>,
+    described: Option<TableOid>,
     warnings: Vec<String>,
     open: Option<OpenTransaction>,
     /// Whether a transaction that began in an earlier batch has just ended.
@@ -225,7 +225,7 @@ impl Decoder {
     /// Supplies the catalog metadata requested by [`FeedOutcome::need`], or `None` if the table was
     /// dropped. Metadata may also be supplied in advance. The table's next Relation message
     /// consumes it.
-    pub fn provide(&mut self, oid: u32, facts: Option<TableFacts>) {
+    pub fn provide(&mut self, oid: TableOid, facts: Option<TableFacts>) {
         if let Some(pending) = &mut self.pending {
             pending.looked_up |= pending.need.oid == oid;
         }
@@ -240,7 +240,7 @@ impl Decoder {
     /// Scans the unconsumed input `bytes` and returns the OIDs of up to 500 tables whose metadata
     /// will be needed, so that the caller can fetch them in one lookup.
     #[must_use]
-    pub fn tables_ahead(&self, mut bytes: &[u8]) -> Vec<u32> {
+    pub fn tables_ahead(&self, mut bytes: &[u8]) -> Vec<TableOid> {
         let mut ahead = Vec::new();
         while let Next::Frame(frame, length) = frames::next(bytes) {
             bytes = bytes.get(length..).unwrap_or_default();

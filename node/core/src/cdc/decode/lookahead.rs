@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tidewire_shared::spec::TableName;
-use tidewire_shared::{Lsn, RowKey, Xid};
+use tidewire_shared::{Lsn, RowKey, TableOid, Xid};
 
 use self::partial::{Outcome, PartialChange};
 use self::table::{Layout, Table};
@@ -38,10 +38,10 @@ const MAX_REQUEST_CHANGES: usize = 1_000;
 #[derive(Debug)]
 pub struct Lookahead {
     rules: TaskTables,
-    names: HashMap<u32, TableName>,
+    names: HashMap<TableOid, TableName>,
     charset: Option<Charset>,
     /// The described tables whose values can be fetched.
-    tables: HashMap<u32, Table>,
+    tables: HashMap<TableOid, Table>,
     queue: VecDeque<Segment>,
     bytes: usize,
     /// Numbers the row messages.
@@ -62,7 +62,7 @@ enum Segment {
 #[derive(Debug)]
 pub struct ValueRequest {
     /// The table's OID.
-    pub table: u32,
+    pub table: TableOid,
     /// The keys.
     pub keys: Vec<RowKey>,
     /// The columns whose values are needed.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tidewire_shared::position::InTransaction;
 use tidewire_shared::spec::{MessageRecords, TableName};
-use tidewire_shared::{Lsn, TablePositions};
+use tidewire_shared::{Lsn, TableOid, TablePositions};
 
 use super::Charset;
 use crate::cdc::facts::{TypeFacts, UniqueKey};
@@ -20,10 +20,10 @@ pub struct Options {
     pub heartbeat: Option<TableName>,
     /// Table names at the start of the stream, by OID. A renamed table keeps this name until the
     /// task handles the rename.
-    pub names: HashMap<u32, TableName>,
+    pub names: HashMap<TableOid, TableName>,
     /// Unique keys at the start of the stream, by table OID, for tables that are dropped before
     /// their rows are decoded.
-    pub keys: HashMap<u32, Vec<UniqueKey>>,
+    pub keys: HashMap<TableOid, Vec<UniqueKey>>,
     /// Column types at the start of the stream, by OID, for types that are dropped later.
     pub types: HashMap<u32, TypeFacts>,
     /// The end of the server's WAL when `keys` was read.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tidewire_shared::spec::{Operations, TableName};
 use tidewire_shared::table_catalog::HiddenColumn;
-use tidewire_shared::{Catalog, Lsn, Xid};
+use tidewire_shared::{Catalog, Lsn, TableOid, Xid};
 
 use super::prepare::{self, Exposure, KeyEvidence, Keys, StreamType, Types};
 use super::rows::Images;
@@ -192,13 +192,13 @@ impl IncludedTable {
 #[derive(Debug, Default)]
 pub(super) struct Relations {
     tables: Vec<RelationEntry>,
-    index: HashMap<u32, usize>,
+    index: HashMap<TableOid, usize>,
     /// Caches the last lookup, because consecutive rows often belong to the same table.
-    last: Option<(u32, usize)>,
-    facts: HashMap<u32, Option<TableFacts>>,
+    last: Option<(TableOid, usize)>,
+    facts: HashMap<TableOid, Option<TableFacts>>,
     heartbeat: Option<TableName>,
     /// Each table's unique keys at the start and at later lookups, oldest first.
-    key_history: HashMap<u32, Vec<Vec<UniqueKey>>>,
+    key_history: HashMap<TableOid, Vec<Vec<UniqueKey>>>,
     /// The task's catalog at the start of the stream.
     stored: Arc<Catalog>,
     pub(super) types: Types,
@@ -231,7 +231,7 @@ impl Relations {
         message.columns.iter().filter_map(|column| self.types.unresolved(column.type_oid))
     }
 
-    pub(super) fn provide(&mut self, oid: u32, facts: Option<TableFacts>) {
+    pub(super) fn provide(&mut self, oid: TableOid, facts: Option<TableFacts>) {
         let columns = facts.iter().flat_map(|table| &table.columns);
         self.types.remember(columns.map(|column| (column.type_oid, column.base.clone())));
         self.facts.insert(oid, facts);
@@ -394,7 +394,7 @@ impl Relations {
 
     /// Stores a table's entry. An identical existing entry is kept, so that encoders can reuse its
     /// plan.
-    fn put(&mut self, oid: u32, entry: RelationEntry) {
+    fn put(&mut self, oid: TableOid, entry: RelationEntry) {
         let existing = self.get(oid);
         if let (Some(RelationEntry::IncludedTable(old)), RelationEntry::IncludedTable(new)) =
             (existing, &entry)
@@ -415,7 +415,7 @@ impl Relations {
 
     /// Returns the table with this OID, if the server has described it.
     #[inline]
-    pub(super) fn get(&mut self, oid: u32) -> Option<&mut RelationEntry> {
+    pub(super) fn get(&mut self, oid: TableOid) -> Option<&mut RelationEntry> {
         let at = match self.last {
             Some((last, at)) if last == oid => at,
             _ => *self.index.get(&oid)?,

@@ -4,8 +4,8 @@ use std::collections::HashMap;
 use std::fmt::Debug;
 use std::sync::Arc;
 
-use tidewire_shared::Lsn;
 use tidewire_shared::spec::{DebeziumOptions, KeyChange, RecordKey, SnapshotMarker, TableName};
+use tidewire_shared::{Lsn, TableOid};
 
 use super::columns::Columns;
 use super::dead_letter::DeadLetterWriter;
@@ -49,7 +49,7 @@ pub(super) struct BatchEncoder<F: RecordFormat> {
     delivered: DeliveredFilter,
     state: State,
     /// The latest plan of each table, by OID.
-    plans: HashMap<u32, Arc<TablePlan<F>>>,
+    plans: HashMap<TableOid, Arc<TablePlan<F>>>,
     /// The plans for the current batch, indexed like its relations.
     batch_plans: Vec<Arc<TablePlan<F>>>,
 }

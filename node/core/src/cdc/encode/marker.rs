@@ -1,6 +1,6 @@
 //! Decides when the records that describe no change are due: heartbeats, and the boundaries of transactions.
 
-use tidewire_shared::{Lsn, Xid};
+use tidewire_shared::{Lsn, TableOid, Xid};
 
 use crate::cdc::change::{Identity, Transaction};
 use crate::cdc::relation::{Purpose, Relation};
@@ -47,7 +47,7 @@ pub(crate) struct EventCounts {
 
 #[derive(Clone, Debug)]
 pub(crate) struct TableEvents {
-    oid: u32,
+    oid: TableOid,
     pub(crate) name: String,
     pub(crate) events: u64,
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
-use tidewire_shared::{Counters, TableActivity, TablePositions};
+use tidewire_shared::{Counters, TableActivity, TableOid, TablePositions};
 
 use super::EncodeError;
 use crate::cdc::batch::BatchEnd;
@@ -36,13 +36,13 @@ pub struct EncodedBatch {
     /// produces several records.
     pub counters: Counters,
     /// The changes of each run of rows of one table, with its OID.
-    pub activity: Vec<(u32, TableActivity)>,
+    pub activity: Vec<(TableOid, TableActivity)>,
     /// The error that caused the batch's first dead letter, if any.
     pub first_rejection: Option<Box<EncodeError>>,
     /// The tables that have a dead letter in this batch.
-    pub rejected_tables: BTreeSet<u32>,
+    pub rejected_tables: BTreeSet<TableOid>,
     /// The tables that `tables` warns about for their dead letters in earlier batches.
-    pub warned_tables: Vec<u32>,
+    pub warned_tables: Vec<TableOid>,
     /// Size of the largest record, key and value together, in bytes.
     pub max_record_bytes: usize,
     /// Whether records should carry [`Identity::headers`].
@@ -150,7 +150,7 @@ impl EncodedBatch {
 
     /// Counts a change of a table. `commit_time_ms` is 0 for the row of a snapshot.
     #[inline]
-    pub(super) fn count(&mut self, table: u32, operation: Operation, commit_time_ms: i64) {
+    pub(super) fn count(&mut self, table: TableOid, operation: Operation, commit_time_ms: i64) {
         let is = |other| u64::from(operation == other);
         let change = TableActivity {
             inserts: is(Operation::Insert),

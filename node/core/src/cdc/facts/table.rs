@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidewire_shared::Xid;
 use tidewire_shared::spec::TableName;
+use tidewire_shared::{TableOid, Xid};
 
 use super::{RelationKind, ReplicaIdentity};
 
@@ -15,11 +15,11 @@ pub struct TableFacts {
     /// Qualified table name.
     pub name: TableName,
     /// Object id.
-    pub oid: u32,
+    pub oid: TableOid,
     /// `pg_class.relkind`.
     pub kind: RelationKind,
     /// The table whose partition it is.
-    pub parent: Option<u32>,
+    pub parent: Option<TableOid>,
     /// `pg_class.relpersistence`: `p` permanent, `u` unlogged, `t` temporary.
     pub persistence: char,
     /// `pg_class.relreplident`.
@@ -68,7 +68,7 @@ impl Default for TableFacts {
     fn default() -> Self {
         Self {
             name: TableName { schema: String::new(), table: String::new() },
-            oid: 0,
+            oid: TableOid::INVALID,
             kind: RelationKind::Table,
             parent: None,
             persistence: 'p',
@@ -145,13 +145,13 @@ pub struct ColumnFacts {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StorageFacts {
     /// `pg_class.relfilenode` of the table or of each of its partitions, by OID.
-    pub files: BTreeMap<u32, u32>,
+    pub files: BTreeMap<TableOid, u32>,
     /// The transaction that attached each partition.
-    pub attached_by: BTreeMap<u32, Xid>,
+    pub attached_by: BTreeMap<TableOid, Xid>,
     /// The partitions that may have rows.
-    pub occupied: BTreeSet<u32>,
+    pub occupied: BTreeSet<TableOid>,
     /// The partitions that were created as partitions, and so never had rows outside the table.
-    pub native: BTreeSet<u32>,
+    pub native: BTreeSet<TableOid>,
     /// The columns that were added with a value for the existing rows.
     pub filled_columns: Vec<String>,
     /// The columns of an enum type that has had a label renamed or added since they were.

@@ -1,6 +1,6 @@
 use tidewire_shared::precheck::{CheckItem, CheckResult, item_rules};
 use tidewire_shared::spec::{Managed, ObjectRule, Operations, PostgresTask, TableName, TlsMode};
-use tidewire_shared::{Fault, FaultKind, Lsn};
+use tidewire_shared::{Fault, FaultKind, Lsn, TableOid};
 
 use super::*;
 use crate::cdc::facts::{
@@ -172,7 +172,7 @@ fn source() -> SourcePrecheck {
         slot_predates_publication: false,
         tables: vec![TableFacts {
             name: public("Orders"),
-            oid: 1,
+            oid: TableOid(1),
             kind: RelationKind::Table,
             persistence: 'p',
             identity: ReplicaIdentity::Default,
@@ -244,7 +244,7 @@ fn target() -> TargetPrecheck {
 fn published(tables: &[&str]) -> PublicationFacts {
     let table = |name: &&str| PublishedTable {
         name: public(name),
-        oid: 1,
+        oid: TableOid(1),
         row_filter: None,
         columns: None,
         generated: Vec::new(),

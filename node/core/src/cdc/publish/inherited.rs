@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use tidewire_shared::TableOid;
 use tidewire_shared::spec::TableName;
 
 use super::{PublicationComment, PublicationDiff, PublicationPlan, parse_comment};
@@ -20,7 +21,7 @@ impl InheritedTables {
     pub fn find(
         publication: &PublicationFacts,
         comment: Option<&PublicationComment>,
-        mut candidates: BTreeSet<u32>,
+        mut candidates: BTreeSet<TableOid>,
     ) -> Self {
         for (oid, ..) in parse_comment(comment.map(|it| it.text.as_str())) {
             candidates.remove(&oid);

@@ -1,7 +1,7 @@
 //! Restores a managed publication that another client changed, after the user has chosen to
 //! continue without the lost changes.
 
-use tidewire_shared::Fault;
+use tidewire_shared::{Fault, TableOid};
 
 use super::{
     PublicationComment, PublicationDiff, PublicationPlan, PublishTable, REPAIRED_SUFFIX, absent,
@@ -36,7 +36,7 @@ pub fn repair(
         }
     }
     // The task can continue without a named table that was dropped.
-    let existing = || plan.tables.iter().filter(|table| table.oid != 0);
+    let existing = || plan.tables.iter().filter(|table| table.oid != TableOid::INVALID);
     for table in existing() {
         match actual.tables.iter().find(|published| published.name == table.name) {
             // PostgreSQL normalizes row filters, so they cannot be compared with the plan. Filtered

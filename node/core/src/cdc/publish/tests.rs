@@ -34,7 +34,7 @@ fn column(name: &str, oid: u32) -> ColumnFacts {
 fn orders() -> TableFacts {
     TableFacts {
         name: name("orders"),
-        oid: 7,
+        oid: TableOid(7),
         kind: RelationKind::Table,
         persistence: 'p',
         identity: ReplicaIdentity::Default,
@@ -124,7 +124,7 @@ fn column_pushdown_requires_include_list_covering_identity() {
 }
 
 fn planned(table: &str, oid: u32, named: bool) -> PublishTable {
-    PublishTable { name: name(table), oid, named, columns: None, row_filter: None }
+    PublishTable { name: name(table), oid: TableOid(oid), named, columns: None, row_filter: None }
 }
 
 fn plan(tables: &[PublishTable]) -> PublicationPlan {
@@ -134,7 +134,7 @@ fn plan(tables: &[PublishTable]) -> PublicationPlan {
 fn publication(tables: &[(&str, u32)]) -> PublicationFacts {
     let table = |(table, oid): &(&str, u32)| PublishedTable {
         name: name(table),
-        oid: *oid,
+        oid: TableOid(*oid),
         row_filter: None,
         columns: None,
         generated: Vec::new(),
@@ -236,15 +236,20 @@ fn dropped_named_table_is_tolerated_until_recreated() {
     let comment = comment_for(&[planned("a", 1, true), planned("b", 2, true)]);
     let (actual, gone) =
         (publication(&[("b", 2)]), plan(&[planned("a", 0, true), planned("b", 2, true)]));
-    assert_eq!(missing_table_oids(&gone, Some(&comment)), [1]);
+    assert_eq!(missing_table_oids(&gone, Some(&comment)), [TableOid(1)]);
     assert!(
         align(&gone, &actual, Some(&comment), &[], None).is_err(),
         "renamed rather than dropped"
     );
-    let without = align(&gone, &actual, Some(&comment), &[1], None).expect("nothing is lost");
+    let without =
+        align(&gone, &actual, Some(&comment), &[TableOid(1)], None).expect("nothing is lost");
     assert!(without.is_empty());
     let later = PublicationComment { text: without.comment, transaction: Xid(71) };
-    assert_eq!(missing_table_oids(&gone, Some(&later)), [0], "still recorded in the comment");
+    assert_eq!(
+        missing_table_oids(&gone, Some(&later)),
+        [TableOid(0)],
+        "still recorded in the comment"
+    );
     let again = plan(&[planned("a", 9, true), planned("b", 2, true)]);
     for comment in [comment, later] {
         assert!(missing_table_oids(&again, Some(&comment)).is_empty());
@@ -281,7 +286,7 @@ fn patterns_do_not_name_tables() {
     let rule = ObjectRule { patterns: vec![any], topic: "t".into(), ..ObjectRule::default() };
     let listed = [crate::cdc::objects::ListedTable {
         name: name("a"),
-        oid: 4,
+        oid: TableOid(4),
         ancestors: Vec::new(),
         is_partitioned: false,
     }];

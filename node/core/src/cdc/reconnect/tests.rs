@@ -74,7 +74,7 @@ fn healthy() -> Fixture {
             via_root: false,
             tables: vec![PublishedTable {
                 name: table(),
-                oid: 2,
+                oid: TableOid(2),
                 row_filter: None,
                 columns: None,
                 generated: Vec::new(),
@@ -86,8 +86,13 @@ fn healthy() -> Fixture {
 
 impl Fixture {
     fn verdict(&self) -> Verdict<StreamParams> {
-        let planned =
-            PublishTable { name: table(), oid: 2, named: true, columns: None, row_filter: None };
+        let planned = PublishTable {
+            name: table(),
+            oid: TableOid(2),
+            named: true,
+            columns: None,
+            row_filter: None,
+        };
         let plan = PublicationPlan { tables: vec![planned], publish: Operations::default() };
         ResumeCheck {
             position: &self.position,
@@ -443,8 +448,13 @@ fn first_start_uses_slot_position_or_configured_lsn() {
 
 #[test]
 fn table_missing_from_unmanaged_publication_may_be_renamed() {
-    let planned =
-        PublishTable { name: table(), oid: 2, named: true, columns: None, row_filter: None };
+    let planned = PublishTable {
+        name: table(),
+        oid: TableOid(2),
+        named: true,
+        columns: None,
+        row_filter: None,
+    };
     let plan = PublicationPlan { tables: vec![planned], publish: Operations::default() };
     let mut fixture = healthy().publication.expect("publication");
     fixture.tables[0].name.table = "renamed".into();

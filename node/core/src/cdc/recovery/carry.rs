@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tidewire_shared::table_catalog::HiddenColumn;
-use tidewire_shared::{CatalogEntry, DriftCause, Scan, TablePositions};
+use tidewire_shared::{CatalogEntry, DriftCause, Scan, TableOid, TablePositions};
 
 use super::SourceTable;
 use crate::cdc::catalog::destination;
@@ -26,7 +26,7 @@ pub fn carry_over(before: &TablePositions, tables: &[SourceTable]) -> TablePosit
         let named = by_name.get(&name.to_string());
         by_destination.get(&destination(&table.topic, name)).or(named).copied()
     };
-    let new_oids: BTreeMap<u32, u32> =
+    let new_oids: BTreeMap<TableOid, TableOid> =
         tables.iter().filter_map(|table| Some((predecessor(table)?, table.facts.oid))).collect();
     let orphans = before.catalog.iter().filter(|(oid, _)| !new_oids.contains_key(oid));
     let orphans = Vec::from_iter(orphans.map(|(_, entry)| &**entry));
@@ -41,7 +41,7 @@ pub fn carry_over(before: &TablePositions, tables: &[SourceTable]) -> TablePosit
     let mut departed = before.departed.clone();
     departed.extend(missing.map(|(_, destination)| *destination));
     let translate =
-        |oids: &BTreeSet<u32>| oids.iter().flat_map(|it| new_oids.get(it)).copied().collect();
+        |oids: &BTreeSet<TableOid>| oids.iter().flat_map(|it| new_oids.get(it)).copied().collect();
     TablePositions {
         known: Arc::new(with_new_oids(&before.known, &new_oids)),
         joining: with_new_oids(&before.joining, &new_oids),
@@ -59,9 +59,9 @@ pub fn carry_over(before: &TablePositions, tables: &[SourceTable]) -> TablePosit
 }
 
 fn with_new_oids<T: Clone>(
-    map: &BTreeMap<u32, T>,
-    new_oids: &BTreeMap<u32, u32>,
-) -> BTreeMap<u32, T> {
+    map: &BTreeMap<TableOid, T>,
+    new_oids: &BTreeMap<TableOid, TableOid>,
+) -> BTreeMap<TableOid, T> {
     map.iter().filter_map(|(oid, value)| Some((*new_oids.get(oid)?, value.clone()))).collect()
 }
 

@@ -1,6 +1,6 @@
 use tidewire_shared::spec::ObjectRule;
 use tidewire_shared::table_catalog::{ColumnDefinition, TableDefinition};
-use tidewire_shared::{CatalogEntry, Lsn, TablePositions};
+use tidewire_shared::{CatalogEntry, Lsn, TableOid, TablePositions};
 
 use super::*;
 use crate::cdc::catalog::destination;
@@ -33,7 +33,8 @@ fn table(oid: u32, table: &str, columns: &[&str]) -> SourceTable {
     };
     let columns = columns.iter().map(column).collect();
     let rule = TaskTables::new(&rules).unwrap().rule(&name(table)).unwrap().clone();
-    let facts = TableFacts { oid, name: name(table), columns, ..TableFacts::default() };
+    let facts =
+        TableFacts { oid: TableOid(oid), name: name(table), columns, ..TableFacts::default() };
     SourceTable { facts, rule: Arc::new(rule), topic: "t".into() }
 }
 
@@ -49,8 +50,8 @@ fn position() -> PgPosition {
         Some(TableDefinition { name: "public.users".into(), columns, ..Default::default() });
     let entry = CatalogEntry { definition, has_records: true, ..CatalogEntry::default() };
     let tables = TablePositions {
-        known: Arc::new([(1, destination("t", &name("users")))].into()),
-        catalog: Arc::new([(1, Arc::new(entry))].into()),
+        known: Arc::new([(TableOid(1), destination("t", &name("users")))].into()),
+        catalog: Arc::new([(TableOid(1), Arc::new(entry))].into()),
         ..TablePositions::default()
     };
     PgPosition {
@@ -143,9 +144,10 @@ fn columns_that_may_have_been_hidden_stay_hidden_in_another_database() {
         ("members", &["id", "email", "city"], &[2]),
     ] {
         let carried = carry_over(&position().tables.unwrap(), &[table(7, name, columns)]);
-        let hidden = Vec::from_iter(carried.catalog[&7].hidden.iter().map(|column| column.number));
+        let hidden =
+            Vec::from_iter(carried.catalog[&TableOid(7)].hidden.iter().map(|column| column.number));
         assert_eq!(hidden, expected, "{name} {columns:?}");
-        assert_eq!(carried.known.contains_key(&7), name == "users");
+        assert_eq!(carried.known.contains_key(&TableOid(7)), name == "users");
     }
 }
 
@@ -154,7 +156,7 @@ fn upgrade_needs_an_old_server_with_slots_the_same_tables_and_later_wal() {
     let moved = |old_major, oid, confirmed| {
         let position = &PgPosition { fingerprint: fingerprint(old_major).into(), ..position() };
         let server = &ServerFacts { system_id: 99, ..server(position) };
-        let (untouched_slot, published) = (&slot(confirmed), [oid].into());
+        let (untouched_slot, published) = (&slot(confirmed), [TableOid(oid)].into());
         let upgrade =
             Upgrade { position, server, untouched_slot, published, marks: Arc::default() };
         upgrade.position(fingerprint).map(|position| (position.system_id, position.lsn))

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use tidewire_shared::{Lsn, PgPosition, PublicationMark, TablePositions};
+use tidewire_shared::{Lsn, PgPosition, PublicationMark, TableOid, TablePositions};
 
 use crate::cdc::facts::{ServerFacts, SlotFacts};
 use crate::cdc::reconnect::{Fingerprint, is_lost};
@@ -22,7 +22,7 @@ pub struct Upgrade<'a> {
     /// was created later would lack the changes before that.
     pub untouched_slot: &'a SlotFacts,
     /// The OIDs of the published tables, which an upgrade preserves and a dump does not.
-    pub published: BTreeSet<u32>,
+    pub published: BTreeSet<TableOid>,
     /// The publications.
     pub marks: Arc<Vec<PublicationMark>>,
 }

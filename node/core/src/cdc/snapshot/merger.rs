@@ -14,7 +14,7 @@ mod values;
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use tidewire_shared::{Lsn, RepairFailure, RowKey, Scan, TablePositions};
+use tidewire_shared::{Lsn, RepairFailure, RowKey, Scan, TableOid, TablePositions};
 
 pub use self::neighbours::NeighbourKeys;
 use super::tail::{Patches, StreamedChange, Tail, key_to_reread, layout_hash};
@@ -37,7 +37,7 @@ pub enum ReaderEvent {
         /// Identifies the attempt.
         attempt: u64,
         /// The table to read.
-        table: u32,
+        table: TableOid,
     },
     /// All chunks of this attempt will see at least what this snapshot sees.
     Visible(Visibility),
@@ -46,33 +46,33 @@ pub enum ReaderEvent {
     /// The transactions that were open when this table was published have ended.
     Joined {
         /// The table.
-        table: u32,
+        table: TableOid,
         /// Whether it may have rows that the stream does not deliver.
         has_rows: bool,
         /// The LSN past which the stream must reconnect first, if the server needs that.
         reconnect_lsn: Option<Lsn>,
     },
     /// This table no longer exists.
-    Dropped(u32),
+    Dropped(TableOid),
     /// A comparison of the catalog with the source.
     Observed(Box<Observation>),
     /// The comparison for a table's repair begins.
     RepairBegun {
         /// The table.
-        table: u32,
+        table: TableOid,
         /// Whether the repair only restores TOAST values, unless one is already queued.
         only_values: bool,
     },
     /// This table's partial rows cannot be read by their keys.
-    PartialRowsUnreadable(u32),
+    PartialRowsUnreadable(TableOid),
     /// Replaces the keys that decide which deletes a repair may write.
     Neighbours(Box<NeighbourKeys>),
     /// This table's repair has ended.
-    RepairEnded(u32, Result<(), RepairFailure>),
+    RepairEnded(TableOid, Result<(), RepairFailure>),
     /// A comparison begins that can only clear this table's warnings.
-    CheckBegun(u32),
+    CheckBegun(TableOid),
     /// It has ended, and found the topic equal to the table or not.
-    CheckEnded(u32, bool),
+    CheckEnded(TableOid, bool),
 }
 
 /// What the reader needs to know about the [`Merger`].
@@ -103,20 +103,20 @@ pub struct Merger {
     last_attempt: u64,
     attempt: Option<Attempt>,
     /// Tables whose snapshot started over, each with the reason.
-    restarts: Vec<(u32, &'static str)>,
+    restarts: Vec<(TableOid, &'static str)>,
     observations: catalog::Observations,
     repair_chunks: u64,
     withheld_deletes: u64,
     pub(crate) neighbour_keys: NeighbourKeys,
     /// The tables whose check has begun since their last drift.
-    checks: BTreeSet<u32>,
+    checks: BTreeSet<TableOid>,
     /// The tables whose repair has begun since a record last lacked a TOAST value.
-    without_placeholders: BTreeSet<u32>,
+    without_placeholders: BTreeSet<TableOid>,
 }
 
 #[derive(Debug, Default)]
 struct Attempt {
-    table: u32,
+    table: TableOid,
     tail: Tail,
     /// What every chunk that is still to be emitted sees.
     horizon: Option<Visibility>,
@@ -128,7 +128,7 @@ struct Attempt {
 
 /// The oldest chunk of an attempt, with the changes that apply to its rows.
 struct Emission<'a> {
-    table: u32,
+    table: TableOid,
     chunk: &'a Chunk,
     tail: &'a Tail,
     patches: &'a mut Patches,
@@ -221,7 +221,7 @@ impl Merger {
     }
 
     /// Takes the tables whose snapshot started over since the last call, each with the reason.
-    pub(crate) fn take_restarts(&mut self) -> Vec<(u32, &'static str)> {
+    pub(crate) fn take_restarts(&mut self) -> Vec<(TableOid, &'static str)> {
         std::mem::take(&mut self.restarts)
     }
 
@@ -379,7 +379,7 @@ impl Merger {
         }
     }
 
-    fn reread(&mut self, table: u32, keys: impl IntoIterator<Item = RowKey>) {
+    fn reread(&mut self, table: TableOid, keys: impl IntoIterator<Item = RowKey>) {
         let Some(scan) = Arc::make_mut(&mut self.tables).scans.get_mut(&table) else { return };
         scan.reread.extend(keys);
         if scan.reread.iter().map(RowKey::size).sum::<usize>() > MAX_REREAD_BYTES {
@@ -387,13 +387,13 @@ impl Merger {
         }
     }
 
-    fn start_over(&mut self, table: u32, reason: &'static str) {
+    fn start_over(&mut self, table: TableOid, reason: &'static str) {
         Arc::make_mut(&mut self.tables).scans.remove(&table);
         self.attempt.take_if(|attempt| attempt.table == table);
         self.restarts.push((table, reason));
     }
 
-    fn finish(&mut self, table: u32) {
+    fn finish(&mut self, table: TableOid) {
         let tables = Arc::make_mut(&mut self.tables);
         tables.pending.remove(&table);
         tables.scans.remove(&table);

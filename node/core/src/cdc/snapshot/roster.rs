@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use tidewire_shared::spec::{SnapshotMode, TableName};
 use tidewire_shared::{
-    CatalogEntry, DriftCause, Lsn, PgPosition, Repair, SnapshotRequest, TablePositions,
+    CatalogEntry, DriftCause, Lsn, PgPosition, Repair, SnapshotRequest, TableOid, TablePositions,
 };
 
 use crate::cdc::catalog::destination;
@@ -53,7 +53,7 @@ fn has_passed(reconnect_lsn: Lsn, start: Lsn) -> bool {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TaskTable {
     /// The table's OID.
-    pub oid: u32,
+    pub oid: TableOid,
     /// The table's name.
     pub name: TableName,
     /// Its target topic.
@@ -114,7 +114,7 @@ impl Roster<'_> {
         };
         let now = self.destinations(|_| true);
         let before = std::mem::replace(&mut state.known, Arc::new(now.clone()));
-        let stays = |oid: &u32| now.get(oid).is_some_and(|now| before.get(oid) == Some(now));
+        let stays = |oid: &TableOid| now.get(oid).is_some_and(|now| before.get(oid) == Some(now));
         state.joining.retain(|oid, lsn| stays(oid) && !has_passed(*lsn, position.lsn));
         state.incomplete.retain(stays);
         // A renamed table starts over under its new name.
@@ -141,7 +141,7 @@ impl Roster<'_> {
 
     /// Gives every table an entry, and warns about those that take the place of another. `before` has
     /// the destinations at the stored position.
-    fn update_catalog(&self, state: &mut TablePositions, before: &BTreeMap<u32, u32>) {
+    fn update_catalog(&self, state: &mut TablePositions, before: &BTreeMap<TableOid, u32>) {
         for (oid, destination) in before {
             if state.known.get(oid) != Some(destination)
                 && state.catalog.get(oid).is_none_or(|it| it.has_records)
@@ -149,7 +149,7 @@ impl Roster<'_> {
                 depart(state, *destination);
             }
         }
-        let mut writers = BTreeMap::<u32, BTreeSet<u32>>::new();
+        let mut writers = BTreeMap::<u32, BTreeSet<TableOid>>::new();
         for (oid, entry) in state.catalog.iter() {
             entry
                 .layout
@@ -187,7 +187,7 @@ impl Roster<'_> {
     /// covers whole schemas.
     fn for_earlier_release(&self, position: &PgPosition) -> TablePositions {
         let marks = position.publications.as_slice();
-        let is_listed = |oid: u32| marks.iter().any(|mark| mark.tables.contains_key(&oid));
+        let is_listed = |oid: TableOid| marks.iter().any(|mark| mark.tables.contains_key(&oid.0));
         let lists_all = marks.iter().all(|mark| mark.schemas.is_empty())
             && marks.iter().any(|mark| !mark.tables.is_empty());
         let known = self.destinations(|table| !lists_all || is_listed(table.oid));
@@ -196,7 +196,8 @@ impl Roster<'_> {
 
     fn apply(&self, request: &SnapshotRequest, state: &mut TablePositions) {
         state.last_request = state.last_request.max(request.id);
-        let is_requested = |oid: &u32| request.tables.is_empty() || request.tables.contains(oid);
+        let is_requested =
+            |oid: &TableOid| request.tables.is_empty() || request.tables.contains(&oid.0);
         for table in self.tables.iter().filter(|it| it.inserts && is_requested(&it.oid)) {
             state.scans.remove(&table.oid);
             if !request.cancel {
@@ -209,7 +210,8 @@ impl Roster<'_> {
 
     fn apply_repair(&self, request: &SnapshotRequest, state: &mut TablePositions) {
         state.last_request = state.last_request.max(request.id);
-        let is_requested = |oid: &u32| request.tables.is_empty() || request.tables.contains(oid);
+        let is_requested =
+            |oid: &TableOid| request.tables.is_empty() || request.tables.contains(&oid.0);
         for oid in self.tables.iter().map(|table| table.oid).filter(is_requested) {
             let Some(entry) = Arc::make_mut(&mut state.catalog).get_mut(&oid) else { continue };
             let entry = Arc::make_mut(entry);
@@ -228,7 +230,7 @@ impl Roster<'_> {
         }
     }
 
-    fn destinations(&self, keep: impl Fn(&TaskTable) -> bool) -> BTreeMap<u32, u32> {
+    fn destinations(&self, keep: impl Fn(&TaskTable) -> bool) -> BTreeMap<TableOid, u32> {
         self.tables.iter().filter(|it| keep(it)).map(|it| (it.oid, it.destination())).collect()
     }
 }

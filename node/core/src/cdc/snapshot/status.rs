@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tidewire_shared::spec::{SnapshotMode, TableName};
-use tidewire_shared::{Fault, SnapshotProgress, TablePositions, TableReport, TableState};
+use tidewire_shared::{Fault, SnapshotProgress, TableOid, TablePositions, TableReport, TableState};
 
 use super::{Roster, TaskTable};
 use crate::cdc::facts::record_key;
@@ -16,7 +16,7 @@ const MIN_RATE_MS: u64 = 1_000;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UnpublishedTable {
     /// The table's OID.
-    pub oid: u32,
+    pub oid: TableOid,
     /// The table's name.
     pub name: TableName,
     /// The cause and the fix.
@@ -34,17 +34,17 @@ pub struct StatusBoard {
     /// The state as of the last commit.
     pub durable: Arc<TablePositions>,
     /// Why tables cannot join or be read right now.
-    pub faults: BTreeMap<u32, Fault>,
+    pub faults: BTreeMap<TableOid, Fault>,
     /// The tables that another session has kept locked, each with the lock's holder.
-    pub locks: BTreeMap<u32, Fault>,
+    pub locks: BTreeMap<TableOid, Fault>,
     /// Whether the delivery mode allows repairs.
     pub can_repair: bool,
     /// What the running repair of each table is doing.
-    pub repair_activities: BTreeMap<u32, String>,
+    pub repair_activities: BTreeMap<TableOid, String>,
     /// The server's estimates of the number of rows.
-    pub estimates: BTreeMap<u32, u64>,
+    pub estimates: BTreeMap<TableOid, u64>,
     /// The table that is being read, with the time and its number of rows when reading began.
-    reading: Option<(u32, u64, u64)>,
+    reading: Option<(TableOid, u64, u64)>,
 }
 
 impl StatusBoard {
@@ -62,7 +62,7 @@ impl StatusBoard {
 
     /// Records that rows of `table` have just been read. Returns whether that changes its state.
     /// `now_ms` must be monotonic.
-    pub fn set_reading(&mut self, table: u32, now_ms: u64) -> bool {
+    pub fn set_reading(&mut self, table: TableOid, now_ms: u64) -> bool {
         let is_new = self.faults.remove(&table).is_some()
             || self.reading.is_none_or(|(before, ..)| before != table);
         if is_new {
@@ -80,7 +80,7 @@ impl StatusBoard {
             published: false,
             fault: Some(table.fault.clone()),
             snapshot: (self.mode != SnapshotMode::Never).then(SnapshotProgress::default),
-            ..TableReport::streaming(table.oid, table.name.to_string())
+            ..TableReport::streaming(table.oid.0, table.name.to_string())
         });
         let mut reports: Vec<_> = published.chain(unpublished).collect();
         reports.sort_by(|a, b| a.name.cmp(&b.name));
@@ -117,7 +117,7 @@ impl StatusBoard {
             remaining.saturating_mul(elapsed).checked_div(rows.checked_sub(before)?)
         });
         TableReport {
-            oid,
+            oid: oid.0,
             name: table.name.to_string(),
             state,
             published: true,
@@ -139,7 +139,7 @@ impl StatusBoard {
         }
     }
 
-    fn rows(&self, table: u32) -> u64 {
+    fn rows(&self, table: TableOid) -> u64 {
         self.durable.scans.get(&table).map_or(0, |scan| scan.rows)
     }
 }
@@ -152,7 +152,7 @@ mod tests {
 
     fn board() -> StatusBoard {
         let table = |oid: u32| TaskTable {
-            oid,
+            oid: TableOid(oid),
             name: TableName { schema: "s".into(), table: format!("t{oid}") },
             topic: String::new(),
             inserts: true,
@@ -160,9 +160,9 @@ mod tests {
             keys: Vec::new(),
         };
         let durable = TablePositions {
-            pending: [1, 2].into(),
-            joining: [(3, Lsn::ZERO)].into(),
-            incomplete: [2, 4].into(),
+            pending: [1, 2].map(TableOid).into(),
+            joining: [(TableOid(3), Lsn::ZERO)].into(),
+            incomplete: [2, 4].map(TableOid).into(),
             ..TablePositions::default()
         };
         let tables = (1..=4).map(table).collect();
@@ -173,26 +173,28 @@ mod tests {
     fn only_the_table_being_read_is_snapshotting() {
         use TableState::{Snapshotting, Streaming, Waiting};
         let mut board = board();
-        board.set_reading(1, 0);
+        board.set_reading(TableOid(1), 0);
         let states = |board: &StatusBoard| -> Vec<_> {
             board.reports(0).iter().map(|it| (it.state, it.incomplete)).collect()
         };
         let rest = [(Waiting, false), (Waiting, false), (Streaming, true)];
         assert_eq!(states(&board), [&[(Snapshotting, false)], &rest[..]].concat());
-        board.faults.insert(1, Fault::new(FaultKind::SourceBusy, "table", "is locked"));
+        board.faults.insert(TableOid(1), Fault::new(FaultKind::SourceBusy, "table", "is locked"));
         assert_eq!(states(&board), [&[(Waiting, false)], &rest[..]].concat());
     }
 
     #[test]
     fn remaining_time_follows_the_rate_since_reading_began() {
         let mut board = board();
-        board.estimates.insert(1, 1_000);
+        board.estimates.insert(TableOid(1), 1_000);
         let set_rows = |board: &mut StatusBoard, rows| {
-            Arc::make_mut(&mut board.durable).scans.insert(1, Scan { rows, ..Scan::default() });
+            Arc::make_mut(&mut board.durable)
+                .scans
+                .insert(TableOid(1), Scan { rows, ..Scan::default() });
         };
         let remaining = |board: &StatusBoard, at| board.reports(at)[0].snapshot?.remaining_ms;
         set_rows(&mut board, 400);
-        board.set_reading(1, 10_000);
+        board.set_reading(TableOid(1), 10_000);
         assert_eq!(remaining(&board, 12_000), None, "no rows yet");
         set_rows(&mut board, 600);
         assert_eq!(remaining(&board, 12_000), Some(4_000));

@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::fmt;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use tidewire_shared::{RowKey, Xid};
+use tidewire_shared::{RowKey, TableOid, Xid};
 
 use super::tuple::RowImages;
 use crate::cdc::change::Operation;
@@ -26,7 +26,7 @@ pub(crate) fn layout_hash(message: &RelationMessage<'_>) -> u64 {
 /// A change as the server sent it, before the task's filters.
 #[derive(Clone, Copy)]
 pub(crate) struct StreamedChange<'a> {
-    pub(crate) table: u32,
+    pub(crate) table: TableOid,
     pub(crate) xid: Xid,
     pub(crate) operation: Operation,
     /// The tuples of the row message; empty for a truncate.

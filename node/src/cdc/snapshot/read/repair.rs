@@ -13,7 +13,7 @@ use tidewire_shared::remedy::shell_word;
 use tidewire_shared::spec::{OnDrift, PostgresTask, UnchangedValues};
 use tidewire_shared::{
     CatalogEntry, DriftCause, Fault, FaultKind, Lsn, Remedy, Repair, RepairFailure, RetryClass,
-    TablePositions,
+    TableOid, TablePositions,
 };
 use tokio::time::{Instant, sleep};
 
@@ -32,11 +32,11 @@ const MAX_TABLES: usize = 64;
 #[derive(Default)]
 pub(super) struct Schedule {
     /// The number of rounds that each running repair has had.
-    rounds: BTreeMap<u32, u32>,
+    rounds: BTreeMap<TableOid, u32>,
     /// When a table may next be compared without a request.
-    automatic_at: BTreeMap<u32, Instant>,
+    automatic_at: BTreeMap<TableOid, Instant>,
     /// The tables for which a repair has ended.
-    ended: BTreeSet<u32>,
+    ended: BTreeSet<TableOid>,
 }
 
 /// What is known about the keys that a round has written.
@@ -49,11 +49,11 @@ struct Written {
     has_moved_rows: bool,
 }
 
-fn repair_of(tables: &TablePositions, table: u32) -> Option<&Repair> {
+fn repair_of(tables: &TablePositions, table: TableOid) -> Option<&Repair> {
     tables.catalog.get(&table)?.repair.as_ref()
 }
 
-fn is_running(view: &MergerView, table: u32) -> bool {
+fn is_running(view: &MergerView, table: TableOid) -> bool {
     repair_of(&view.tables, table).is_some_and(|repair| repair.running)
 }
 
@@ -88,7 +88,7 @@ impl ReadLoop<'_> {
     }
 
     /// A check that has a transient error is repeated.
-    async fn conclude_check(&self, table: u32, outcome: Result<Differences, Fault>) {
+    async fn conclude_check(&self, table: TableOid, outcome: Result<Differences, Fault>) {
         if outcome.as_ref().is_err_and(|fault| fault.retry_class() != RetryClass::Permanent) {
             return;
         }
@@ -101,7 +101,7 @@ impl ReadLoop<'_> {
     async fn conclude(
         &mut self,
         reader: &mut Option<TableReader>,
-        table: u32,
+        table: TableOid,
         result: Result<bool, Fault>,
     ) {
         let is_outdated = repair_of(&self.link.view().tables, table).is_some_and(|it| it.outdated);
@@ -143,18 +143,18 @@ impl ReadLoop<'_> {
     }
 
     /// Each pipeline tries once, because a new document may have removed the cause.
-    fn retries_failed_repair(&self, table: u32) -> bool {
+    fn retries_failed_repair(&self, table: TableOid) -> bool {
         self.snapshots.task.snapshot.on_drift == OnDrift::Repair
             && !self.repairs.ended.contains(&table)
     }
 
     /// Returns the tables of one topic that are due for a repair or a check.
-    fn due_tables(&self, mode: Mode) -> Vec<u32> {
+    fn due_tables(&self, mode: Mode) -> Vec<TableOid> {
         let view = self.link.view();
         let now = Instant::now();
         let tables = &view.tables;
         let status = &self.snapshots.status;
-        let is_due = |(oid, entry): &(&u32, &std::sync::Arc<CatalogEntry>)| {
+        let is_due = |(oid, entry): &(&TableOid, &std::sync::Arc<CatalogEntry>)| {
             let may_compare = self.repairs.automatic_at.get(oid).is_none_or(|at| *at <= now);
             let is_suspect = entry.drift.iter().any(|drift| drift.cause.is_cleared_by_check());
             let has_failed = entry.repair.as_ref().is_some_and(|repair| repair.failure.is_some());
@@ -243,22 +243,22 @@ impl ReadLoop<'_> {
     }
 
     /// Returns all tables that have the topic of `tables`.
-    fn tables_in_topic(&self, tables: &[u32]) -> BTreeSet<u32> {
+    fn tables_in_topic(&self, tables: &[TableOid]) -> BTreeSet<TableOid> {
         let all = self.snapshots.objects.task_tables();
         let topic = all.iter().find(|table| tables.contains(&table.oid)).map(|table| &table.topic);
         all.iter().filter(|table| Some(&table.topic) == topic).map(|table| table.oid).collect()
     }
 
     /// Lets this round delete the keys that no other table writes from now on.
-    async fn allow_deletes(&self, tables: &[u32]) {
+    async fn allow_deletes(&self, tables: &[TableOid]) {
         let keys = NeighbourKeys::of(self.tables_in_topic(tables));
         self.link.send(ReaderEvent::Neighbours(Box::new(keys))).await;
     }
 
     /// Returns the other tables in the topic of `tables` that may have rows which it lacks.
-    fn doubtful_neighbours(&self, tables: &[u32]) -> Vec<u32> {
+    fn doubtful_neighbours(&self, tables: &[TableOid]) -> Vec<TableOid> {
         let state = self.link.view().tables;
-        let is_doubtful = |oid: &u32| {
+        let is_doubtful = |oid: &TableOid| {
             state.incomplete.contains(oid)
                 || state.pending.contains(oid)
                 || state.joining.contains_key(oid)
@@ -268,7 +268,7 @@ impl ReadLoop<'_> {
         neighbours.filter(|oid| !tables.contains(oid) && is_doubtful(oid)).collect()
     }
 
-    async fn begin_comparison(&mut self, mode: Mode, tables: &[u32]) -> Result<(), Fault> {
+    async fn begin_comparison(&mut self, mode: Mode, tables: &[TableOid]) -> Result<(), Fault> {
         let snapshots = self.snapshots;
         // Otherwise only `unchangedValues: fetch` starts a repair, which must not add or delete rows.
         let only_values = snapshots.task.snapshot.on_drift != OnDrift::Repair;
@@ -289,7 +289,7 @@ impl ReadLoop<'_> {
             doubtful_tables.clear();
         }
         // The decode stage handles messages in order, so this waits for those above.
-        self.begin_attempt(0).await;
+        self.begin_attempt(TableOid::INVALID).await;
         let input = RepairInput {
             task: snapshots.task.clone(),
             source: snapshots.source.clone(),
@@ -311,12 +311,12 @@ impl ReadLoop<'_> {
         Ok(())
     }
 
-    fn restores_only_values(&self, table: u32) -> bool {
+    fn restores_only_values(&self, table: TableOid) -> bool {
         repair_of(&self.link.view().tables, table).is_some_and(|it| it.running && it.only_values)
     }
 
     /// Fails if the first repair on another database would delete most of a topic's keys.
-    fn check_plausible(&self, table: u32, differences: &Differences) -> Result<(), Fault> {
+    fn check_plausible(&self, table: TableOid, differences: &Differences) -> Result<(), Fault> {
         let tables = self.link.view().tables;
         let Differences { extra, shared, .. } = differences;
         let is_replaced =
@@ -342,7 +342,7 @@ impl ReadLoop<'_> {
     async fn write(
         &mut self,
         cached: &mut Option<TableReader>,
-        table: u32,
+        table: TableOid,
         mut differences: Differences,
     ) -> Result<bool, Fault> {
         self.check_plausible(table, &differences)?;
@@ -361,7 +361,7 @@ impl ReadLoop<'_> {
         if !written.has_moved_rows || differences.leftover.is_some() {
             self.write_keys(cached, table, &mut differences, false, &mut written).await?;
         }
-        self.begin_attempt(0).await;
+        self.begin_attempt(TableOid::INVALID).await;
         self.wait_until_durable(table).await;
         let has_dead_letters = written.keys > 0
             && snapshots.context.meter.report().counters.dead_letters > dead_letters;
@@ -372,7 +372,7 @@ impl ReadLoop<'_> {
         differences.leftover.map_or(Ok(!is_doubtful && differences.is_complete), Err)
     }
 
-    async fn wait_until_durable(&self, table: u32) {
+    async fn wait_until_durable(&self, table: TableOid) {
         let counts =
             |tables: &TablePositions| repair_of(tables, table).map(|it| (it.written, it.deleted));
         while counts(&self.snapshots.status.durable()) != counts(&self.link.view().tables) {
@@ -384,7 +384,7 @@ impl ReadLoop<'_> {
     async fn write_keys(
         &mut self,
         cached: &mut Option<TableReader>,
-        table: u32,
+        table: TableOid,
         differences: &mut Differences,
         extras: bool,
         written: &mut Written,
@@ -446,7 +446,7 @@ impl ReadLoop<'_> {
         Ok(())
     }
 
-    fn row_encoder(&self, table: u32, reader: &TableReader) -> Result<RowEncoder, Fault> {
+    fn row_encoder(&self, table: TableOid, reader: &TableReader) -> Result<RowEncoder, Fault> {
         let snapshots = self.snapshots;
         let topic = snapshots.status.table(table).ok_or_else(dropped)?.topic;
         let pin = snapshots.topics.iter().find(|pin| pin.name == topic).ok_or_else(dropped)?;

@@ -4,17 +4,17 @@ use std::collections::BTreeSet;
 
 use tidewire_node_core::cdc::snapshot::{ChunkKind, ReaderEvent};
 use tidewire_postgres::snapshot::{TableReader, ValueLookup};
-use tidewire_shared::{Fault, PartialRows, RetryClass};
+use tidewire_shared::{Fault, PartialRows, RetryClass, TableOid};
 use tokio::time::{Instant, sleep};
 
 use super::{POLL_INTERVAL, ReadLoop};
 
 impl ReadLoop<'_> {
     /// The tables whose partial rows can be read now.
-    pub(super) fn tables_with_partial_rows(&self) -> Vec<u32> {
+    pub(super) fn tables_with_partial_rows(&self) -> Vec<TableOid> {
         let tables = self.link.view().tables;
         let now = Instant::now();
-        let is_due = |table: &u32| {
+        let is_due = |table: &TableOid| {
             !tables.joining.contains_key(table)
                 && self.retry_at.get(table).is_none_or(|(at, _)| *at <= now)
         };
@@ -33,7 +33,7 @@ impl ReadLoop<'_> {
                 }
                 Err(fault) => self.postpone(reader, *table, fault),
             }
-            self.begin_attempt(0).await;
+            self.begin_attempt(TableOid::INVALID).await;
         }
         if !tables.is_empty() {
             // Under a steady load, this makes for fewer and larger lookups.
@@ -46,7 +46,7 @@ impl ReadLoop<'_> {
     async fn send_partial_rows(
         &mut self,
         cached: &mut Option<TableReader>,
-        table: u32,
+        table: TableOid,
     ) -> Result<(), Fault> {
         let snapshots = self.snapshots;
         let reader = self.reader(cached).await?;

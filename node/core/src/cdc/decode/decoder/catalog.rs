@@ -1,6 +1,6 @@
 //! Tells the task's catalog what the decoder delivers and skips.
 
-use tidewire_shared::{DriftCause, Lsn, Xid};
+use tidewire_shared::{DriftCause, Lsn, TableOid, Xid};
 
 use super::super::Options;
 use super::super::relations::{IncludedTable, RelationEntry};
@@ -133,7 +133,7 @@ impl Decoder {
     }
 
     #[cold]
-    pub(super) fn report_skipped(&mut self, oid: u32) {
+    pub(super) fn report_skipped(&mut self, oid: TableOid) {
         let Some(RelationEntry::Skipped(table)) = self.relations.get(oid) else { return };
         if table.has_topic {
             self.merger.raise(oid, DriftCause::ChangesSkipped, &table.message);

@@ -1,7 +1,7 @@
 //! Turns the row and truncate messages of a transaction into the changes of a batch.
 
 use tidewire_shared::spec::TableName;
-use tidewire_shared::{DriftCause, Lsn};
+use tidewire_shared::{DriftCause, Lsn, TableOid};
 
 use super::super::DecodeError;
 use super::super::relations::{IncludedTable, RelationEntry};
@@ -34,7 +34,7 @@ impl Decoder {
     pub(super) fn row(
         &mut self,
         operation: Operation,
-        oid: u32,
+        oid: TableOid,
         rows: Rows<'_>,
         length: u64,
         batch: &mut ChangeBatch,
@@ -114,7 +114,7 @@ impl Decoder {
     #[cold]
     fn skip_or_stop(
         &mut self,
-        oid: u32,
+        oid: TableOid,
         name: &TableName,
         error: RowError,
     ) -> Result<(), DecodeError> {
@@ -130,7 +130,13 @@ impl Decoder {
 
     /// Decodes a durable row again, without its effects on snapshots and the catalog.
     #[cold]
-    fn replay(&mut self, operation: Operation, oid: u32, rows: Rows<'_>, batch: &mut ChangeBatch) {
+    fn replay(
+        &mut self,
+        operation: Operation,
+        oid: TableOid,
+        rows: Rows<'_>,
+        batch: &mut ChangeBatch,
+    ) {
         if let (Some(RelationEntry::IncludedTable(included)), Some(open)) =
             (self.relations.get(oid), &mut self.open)
         {

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use tidewire_shared::TableOid;
 use tidewire_shared::spec::{MessageRecords, TableName};
 
 use super::super::DecodeError;
@@ -93,7 +94,7 @@ fn relation(topic: u16) -> Relation {
         detail: ColumnDetail::default(),
     };
     Relation {
-        oid: 0,
+        oid: TableOid::INVALID,
         name: TableName {
             schema: "pg_catalog".to_owned(),
             table: "pg_logical_emit_message".to_owned(),

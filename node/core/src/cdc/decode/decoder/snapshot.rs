@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tidewire_shared::{Catalog, Lsn, TablePositions, Xid};
+use tidewire_shared::{Catalog, Lsn, TableOid, TablePositions, Xid};
 
 use super::super::relations::{IncludedTable, Relations};
 use super::super::{DecodeError, rows};
@@ -195,7 +195,7 @@ impl Decoder {
 
 /// Marks the first and last rows of an initial snapshot, given the state around the batch of `table`.
 fn mark_places(
-    table: u32,
+    table: TableOid,
     before: &TablePositions,
     after: &TablePositions,
     batch: &mut ChangeBatch,
@@ -207,7 +207,7 @@ fn mark_places(
     if let Some(first) = batch.changes.first_mut()
         && before.scans.get(&table).is_none_or(|scan| scan.rows == 0)
     {
-        let has_read = |oid: &u32| {
+        let has_read = |oid: &TableOid| {
             !before.pending.contains(oid)
                 && before.catalog.get(oid).is_some_and(|it| it.has_records)
         };

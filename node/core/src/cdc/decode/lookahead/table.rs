@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tidewire_shared::{RowKey, Xid};
+use tidewire_shared::{RowKey, TableOid, Xid};
 
 use super::partial::{Outcome, PartialChange};
 use crate::cdc::change::Operation;
@@ -20,7 +20,7 @@ const FIRST_ROW_BYTES: usize = 64 << 10;
 /// A table as a Relation message describes it.
 #[derive(Debug)]
 pub(super) struct Layout {
-    pub(super) table: u32,
+    pub(super) table: TableOid,
     pub(super) rule: Arc<TableRule>,
     pub(super) hash: u64,
     pub(super) columns: Vec<String>,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tidewire_shared::spec::Operations;
 use tidewire_shared::table_catalog::{HiddenColumn, RecordLayout};
-use tidewire_shared::{Catalog, CatalogEntry, DriftCause, Lsn, Xid};
+use tidewire_shared::{Catalog, CatalogEntry, DriftCause, Lsn, TableOid, Xid};
 
 use super::Merger;
 use crate::cdc::catalog::{Observation, hidden};
@@ -20,16 +20,16 @@ pub(super) struct Observations {
     pub(super) waiting: Option<Observation>,
     pub(super) has_applied: bool,
     /// The tables whose dead letters have a warning that no batch carries yet.
-    warned_tables: Vec<u32>,
+    warned_tables: Vec<TableOid>,
     /// The transaction with which the stream last changed each entry. An observation that does not
     /// see it would undo that change.
-    changed_by: HashMap<u32, Xid>,
+    changed_by: HashMap<TableOid, Xid>,
     /// The drift that has not been logged yet.
-    pub(super) new_drift: Vec<(u32, String)>,
+    pub(super) new_drift: Vec<(TableOid, String)>,
 }
 
 impl Merger {
-    pub(crate) fn take_warned_tables(&mut self) -> Vec<u32> {
+    pub(crate) fn take_warned_tables(&mut self) -> Vec<TableOid> {
         std::mem::take(&mut self.observations.warned_tables)
     }
 
@@ -37,7 +37,7 @@ impl Merger {
         &self.tables.catalog
     }
 
-    pub(crate) fn take_new_drift(&mut self) -> Vec<(u32, String)> {
+    pub(crate) fn take_new_drift(&mut self) -> Vec<(TableOid, String)> {
         std::mem::take(&mut self.observations.new_drift)
     }
 
@@ -189,7 +189,7 @@ impl Merger {
     /// Records the columns that are masked or excluded in a row, and the [`CatalogEntry::sent_columns`].
     pub(crate) fn note_hidden(
         &mut self,
-        table: u32,
+        table: TableOid,
         columns: Vec<HiddenColumn>,
         sent: Vec<String>,
     ) {
@@ -202,7 +202,7 @@ impl Merger {
     }
 
     /// Records that transaction `xid` has a row in this partition.
-    pub(crate) fn note_partition(&mut self, table: u32, partition: u32, xid: Xid) {
+    pub(crate) fn note_partition(&mut self, table: TableOid, partition: TableOid, xid: Xid) {
         if self.tables.catalog.get(&table).is_some_and(|it| !it.occupied.contains(&partition)) {
             self.observations.changed_by.insert(table, xid);
             self.edit(table, |entry| entry.occupied.extend([partition]));
@@ -210,7 +210,7 @@ impl Merger {
     }
 
     /// Records a truncate in the stream. Even a delivered one can conceal a rewrite of the new file.
-    pub(crate) fn note_truncate(&mut self, table: u32, operations: Operations) {
+    pub(crate) fn note_truncate(&mut self, table: TableOid, operations: Operations) {
         if operations.delete && self.tables.catalog.get(&table).is_some_and(|it| it.has_records) {
             let message = match operations.truncate {
                 true => "was truncated",
@@ -221,7 +221,7 @@ impl Merger {
     }
 
     /// Gives a table a warning.
-    pub(crate) fn raise(&mut self, table: u32, cause: DriftCause, message: &str) {
+    pub(crate) fn raise(&mut self, table: TableOid, cause: DriftCause, message: &str) {
         if matches!(cause, DriftCause::ColumnChanged | DriftCause::PartitionAttached)
             && self.tables.pending.contains(&table)
         {
@@ -242,14 +242,14 @@ impl Merger {
     }
 
     /// Removes the drift that a snapshot which begins now will correct.
-    pub(super) fn clear_drift_for_snapshot(&mut self, table: u32) {
+    pub(super) fn clear_drift_for_snapshot(&mut self, table: TableOid) {
         if self.tables.catalog.contains_key(&table) {
             self.edit(table, |entry| entry.drift.retain(|it| !it.cause.is_fixed_by_snapshot()));
         }
     }
 
     /// Changes or creates a table's entry. One that stays the same is not written again.
-    pub(super) fn edit(&mut self, table: u32, change: impl FnOnce(&mut CatalogEntry)) {
+    pub(super) fn edit(&mut self, table: TableOid, change: impl FnOnce(&mut CatalogEntry)) {
         let before = self.tables.catalog.get(&table).map(|entry| &**entry);
         let mut entry = before.cloned().unwrap_or_default();
         change(&mut entry);

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use sha2::{Digest as _, Sha256};
-use tidewire_shared::{DriftCause, RowKey, TablePositions};
+use tidewire_shared::{DriftCause, RowKey, TableOid, TablePositions};
 
 use super::Merger;
 use crate::cdc::batch::ChangeBatch;
@@ -16,7 +16,7 @@ const MAX_EVENTS: usize = 8 << 10;
 const INTEGER_TYPES: [u32; 3] = [20, 21, 23];
 
 /// Returns the table and the key of the batch's last change, if that is an event with a key.
-fn last_event(batch: &ChangeBatch) -> Option<(u32, RowKey)> {
+fn last_event(batch: &ChangeBatch) -> Option<(TableOid, RowKey)> {
     let change = batch.changes.last()?;
     let relation = batch.relation(change).filter(|it| matches!(it.purpose, Purpose::Outbox(_)))?;
     let text = |at: &usize| match batch.new_image(change).value(*at) {

@@ -3,6 +3,8 @@
 use std::collections::{BTreeSet, HashMap};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
+use tidewire_shared::TableOid;
+
 use crate::cdc::batch::ChangeBatch;
 use crate::cdc::change::{Operation, Value};
 
@@ -12,15 +14,15 @@ const MAX_KEYS: usize = 1 << 20;
 /// The keys that the tables of one topic have written. By default, any key may be among them.
 #[derive(Debug, Default)]
 pub struct NeighbourKeys {
-    tables: BTreeSet<u32>,
+    tables: BTreeSet<TableOid>,
     /// The hash of each key, with its table unless several have written it. `None` if unknown.
-    keys: Option<HashMap<u64, Option<u32>>>,
+    keys: Option<HashMap<u64, Option<TableOid>>>,
 }
 
 impl NeighbourKeys {
     /// Begins to follow the tables of a topic.
     #[must_use]
-    pub fn of(mut tables: BTreeSet<u32>) -> Self {
+    pub fn of(mut tables: BTreeSet<TableOid>) -> Self {
         if tables.len() == 1 {
             tables.clear();
         }
@@ -29,7 +31,7 @@ impl NeighbourKeys {
 
     /// Takes note of the batch's last change, which is a streamed one of `table`.
     #[inline]
-    pub(crate) fn note(&mut self, table: u32, batch: &ChangeBatch) {
+    pub(crate) fn note(&mut self, table: TableOid, batch: &ChangeBatch) {
         if !self.tables.contains(&table) {
             return;
         }
@@ -52,7 +54,7 @@ impl NeighbourKeys {
 }
 
 /// Returns the table of the batch's last change, and a hash of the names and values of its key.
-fn last_key(batch: &ChangeBatch) -> Option<(u32, u64)> {
+fn last_key(batch: &ChangeBatch) -> Option<(TableOid, u64)> {
     let change = batch.changes.last()?;
     let relation = batch.relation(change)?;
     let mut hasher = DefaultHasher::new();

@@ -6,14 +6,14 @@
 
 use std::sync::Arc;
 
-use tidewire_shared::{DriftCause, Repair, RepairFailure};
+use tidewire_shared::{DriftCause, Repair, RepairFailure, TableOid};
 
 use super::{Attempt, Emission, Merger};
 use crate::cdc::change::Address;
 use crate::cdc::snapshot::{ChunkKind, RepairKey};
 
 impl Merger {
-    pub(super) fn is_repairing(&self, table: u32) -> bool {
+    pub(super) fn is_repairing(&self, table: TableOid) -> bool {
         self.tables
             .catalog
             .get(&table)
@@ -21,7 +21,7 @@ impl Merger {
             .is_some_and(|it| it.running)
     }
 
-    pub(super) fn begin_repair(&mut self, table: u32, only_values: bool) {
+    pub(super) fn begin_repair(&mut self, table: TableOid, only_values: bool) {
         if self.tables.catalog.contains_key(&table) {
             self.without_placeholders.insert(table);
             self.edit(table, |entry| {
@@ -32,7 +32,7 @@ impl Merger {
         }
     }
 
-    pub(super) fn end_repair(&mut self, table: u32, result: Result<(), RepairFailure>) {
+    pub(super) fn end_repair(&mut self, table: TableOid, result: Result<(), RepairFailure>) {
         self.attempt.take_if(|attempt| attempt.table == table);
         if !self.is_repairing(table) {
             return;
@@ -60,7 +60,7 @@ impl Merger {
     }
 
     /// Removes a table's warnings if a comparison that began after them has found no difference.
-    pub(super) fn end_check(&mut self, table: u32, is_equal: bool) {
+    pub(super) fn end_check(&mut self, table: TableOid, is_equal: bool) {
         if !self.checks.remove(&table) || !self.tables.catalog.contains_key(&table) {
             return;
         }

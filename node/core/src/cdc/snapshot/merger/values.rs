@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use tidewire_shared::{Drift, DriftCause, PartialRows, RowKey, Scan};
+use tidewire_shared::{Drift, DriftCause, PartialRows, RowKey, Scan, TableOid};
 
 use super::{Attempt, Emission, Merger};
 use crate::cdc::change::Operation;
@@ -19,7 +19,7 @@ const MAX_KEY_BYTES: usize = 64 << 10;
 impl Merger {
     /// Records that a change was delivered without a TOAST value. Such changes keep coming, so unlike
     /// other drift they leave running comparisons valid.
-    pub(crate) fn note_placeholder(&mut self, table: u32) {
+    pub(crate) fn note_placeholder(&mut self, table: TableOid) {
         self.without_placeholders.remove(&table);
 
         let cause = DriftCause::ValueOmitted;
@@ -34,7 +34,7 @@ impl Merger {
     }
 
     /// Records that an insert was delivered without an unchanged TOAST value.
-    pub(crate) fn note_missing_value(&mut self, table: u32) {
+    pub(crate) fn note_missing_value(&mut self, table: TableOid) {
         // A snapshot reads such a row again until its scan has ended.
         let can_reread = |scan: &Scan| !scan.scanned && !scan.range.key.is_empty();
         let is_pending = self.tables.pending.contains(&table);
@@ -86,7 +86,7 @@ impl Merger {
     /// Removes one key from a table's partial rows and adds another. Gives up if they get too large.
     fn replace_partial_row(
         &mut self,
-        table: u32,
+        table: TableOid,
         key_columns: &[&String],
         superseded: Option<RowKey>,
         added: Option<RowKey>,
@@ -113,7 +113,7 @@ impl Merger {
     }
 
     /// Leaves it to a repair to find a table's partial rows.
-    pub(super) fn give_up_partial_rows(&mut self, table: u32) {
+    pub(super) fn give_up_partial_rows(&mut self, table: TableOid) {
         Arc::make_mut(&mut self.tables).partial_rows.remove(&table);
         let message =
             "some rows were delivered without a TOASTed value, and have not been read again";

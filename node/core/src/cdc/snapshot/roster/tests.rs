@@ -6,7 +6,7 @@ use crate::delivery::startup::tests::position as position_at;
 fn table(oid: u32, name: &str) -> TaskTable {
     let topic = name.to_owned();
     TaskTable {
-        oid,
+        oid: TableOid(oid),
         name: TableName { schema: "s".into(), table: topic.clone() },
         topic,
         inserts: true,
@@ -19,8 +19,8 @@ fn stored(tables: TablePositions) -> PgPosition {
     PgPosition { tables: Some(Arc::new(tables)), ..position_at(100) }
 }
 
-fn oids<'a>(oids: impl IntoIterator<Item = &'a u32>) -> Vec<u32> {
-    oids.into_iter().copied().collect()
+fn oids<'a>(oids: impl IntoIterator<Item = &'a TableOid>) -> Vec<u32> {
+    oids.into_iter().map(|oid| oid.0).collect()
 }
 
 #[test]
@@ -42,7 +42,7 @@ fn mode_decides_which_tables_get_a_snapshot() {
 fn restart_keeps_the_cursor_but_a_rename_starts_over() {
     let mode = SnapshotMode::Initial;
     let mut first = Roster { tables: &[table(1, "a"), table(2, "b"), table(3, "c")], mode }.first();
-    first.scans = [1, 2, 3].map(|oid| (oid, Scan::default())).into();
+    first.scans = [1, 2, 3].map(|oid| (TableOid(oid), Scan::default())).into();
     let state =
         Roster { tables: &[table(1, "a"), table(2, "z")], mode }.resume(&stored(first), &[], &[]);
     assert_eq!((oids(&state.pending), oids(state.scans.keys())), (vec![1, 2], vec![1]));
@@ -65,7 +65,8 @@ fn each_request_runs_once_and_a_cancelled_table_is_incomplete() {
 fn joining_ends_with_a_stream_that_starts_past_the_reconnect_lsn() {
     let roster = Roster { tables: &[table(1, "a")], mode: SnapshotMode::Never };
     for (lsn, has_passed) in [(0, false), (100, true), (101, false)] {
-        let position = stored(TablePositions { joining: [(1, Lsn(lsn))].into(), ..roster.first() });
+        let position =
+            stored(TablePositions { joining: [(TableOid(1), Lsn(lsn))].into(), ..roster.first() });
         assert_eq!(awaits_reconnect(&position), has_passed, "{lsn}");
         assert_eq!(roster.resume(&position, &[], &[]).joining.is_empty(), has_passed, "{lsn}");
     }

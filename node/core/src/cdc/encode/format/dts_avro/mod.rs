@@ -231,6 +231,7 @@ fn pk_uk_info(relation: &Relation) -> Option<Vec<u8>> {
 
 #[cfg(test)]
 mod tests {
+    use tidewire_shared::TableOid;
     use tidewire_shared::spec::TableName;
 
     use super::*;
@@ -250,7 +251,7 @@ mod tests {
             detail: crate::cdc::relation::ColumnDetail::default(),
         };
         Relation {
-            oid: 16_385,
+            oid: TableOid(16_385),
             name: TableName { schema: "public".to_owned(), table: "orders".to_owned() },
             out_name: TableName { schema: "public".to_owned(), table: "orders".to_owned() },
             out_database: None,
