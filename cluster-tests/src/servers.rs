@@ -86,7 +86,10 @@ impl Broker {
     pub fn lease() -> Self {
         static POOL: Pool<Kafka> =
             Pool::new(usize::MAX, || Kafka::start(KafkaOptions::default()).unwrap());
-        let kafka = POOL.lease_if(|it| it.broker_pid(0).is_some() && !has_open_transaction(it));
+        let kafka = POOL.lease_if(|kafka| {
+            // A failed test may have left the broker unresponsive.
+            is_reusable(kafka).inspect_err(|_| kafka.kill_broker(0)).unwrap_or(false)
+        });
         for topic in kafka.topics().unwrap() {
             kafka.delete_topic(&topic).unwrap();
         }
@@ -125,9 +128,18 @@ impl Broker {
     }
 }
 
-fn has_open_transaction(kafka: &Kafka) -> bool {
-    let topics = kafka.topics().unwrap();
-    topics.iter().map(|it| kafka.end_offsets(it).unwrap()).any(|ends| ends.stable != ends.written)
+/// Returns whether a broker runs, and has no open transaction.
+fn is_reusable(kafka: &Kafka) -> Result<bool> {
+    if kafka.broker_pid(0).is_none() {
+        return Ok(false);
+    }
+    for topic in kafka.topics()? {
+        let ends = kafka.end_offsets(&topic)?;
+        if ends.stable != ends.written {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 impl From<Kafka> for Broker {

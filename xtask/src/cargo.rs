@@ -115,7 +115,11 @@ pub(crate) fn link_fault_binary() -> Result<PathBuf> {
 
 /// Keeps a binary with fault points from being mistaken for a normal build.
 pub(crate) fn remove_debug_binary() -> Result<()> {
-    fs::remove_file(debug_binary()).context("remove the binary with fault points")
+    // Another command may have removed it during a long test run.
+    if debug_binary().exists() {
+        fs::remove_file(debug_binary()).context("remove the binary with fault points")?;
+    }
+    Ok(())
 }
 
 /// Returns the directory that cargo builds in.

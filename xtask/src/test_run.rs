@@ -4,6 +4,7 @@ use std::{fs, thread};
 
 use anyhow::{Result, anyhow, ensure};
 use clap::Args;
+use rustix::process::{Resource, getrlimit, setrlimit};
 use tidewire_testbed::previous_release;
 
 use crate::build::{self, Build};
@@ -77,6 +78,7 @@ pub(crate) fn run(arguments: &TestArguments) -> Result<()> {
     let environment =
         Environment { binary: cargo::link_fault_binary()?, logs: logs::create("test")? };
     let deadline = runner::deadline(arguments.scope());
+    raise_file_limit()?;
     let results = runner::run(&plan.suites, &costs, &environment, deadline);
     cargo::remove_debug_binary()?;
     let results = results?;
@@ -91,6 +93,14 @@ pub(crate) fn run(arguments: &TestArguments) -> Result<()> {
     drop(fs::remove_dir_all(&environment.logs));
     ensure!(!arguments.strict || plan.not_run.is_empty(), "--strict: some tests were not run");
     Ok(())
+}
+
+/// Each waiting cluster test holds a socket, and the usual soft limit is 1,024.
+fn raise_file_limit() -> Result<()> {
+    const FILES: u64 = 16_384;
+    let mut limit = getrlimit(Resource::Nofile);
+    limit.current = Some(limit.maximum.unwrap_or(FILES).min(FILES));
+    Ok(setrlimit(Resource::Nofile, limit)?)
 }
 
 /// The downloads leave the cores mostly idle, so they run beside the build.

@@ -216,7 +216,12 @@ mod tests {
     #[test]
     fn kafka_client_does_not_use_the_encoders() {
         let mut search = Command::new("git");
-        search.current_dir(cargo::repo_root()).args(["grep", "cdc::encode", KAFKA_CLIENT]);
+        search.current_dir(cargo::repo_root()).args([
+            "grep",
+            "--no-index",
+            "cdc::encode",
+            KAFKA_CLIENT,
+        ]);
         assert_eq!(search.status().unwrap().code(), Some(1));
     }
 

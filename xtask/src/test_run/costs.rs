@@ -21,7 +21,7 @@ pub(super) struct Cost {
 }
 
 /// Assumed for a new test: that of a typical one with its own cluster.
-const UNRECORDED: Cost = Cost { seconds: 20, weight: 7 };
+const UNRECORDED: Cost = Cost { seconds: 20, weight: 9 };
 
 #[derive(Debug, Default)]
 pub(super) struct Costs(BTreeMap<String, Cost>);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail};
 
 use super::changes::Selection;
 use super::reason::{Reason, Scope};
@@ -53,6 +53,7 @@ impl Plan {
         selection: Option<&Selection>,
     ) -> Result<Self> {
         let mut plan = Self::default();
+        let mut unmatched = arguments.names.clone();
         for program in programs {
             let mut suite = Suite { program, tests: BTreeMap::new() };
             if suite.is_cluster() && arguments.quick {
@@ -70,6 +71,7 @@ impl Plan {
                 if selection.is_some_and(|it| !is_selected(it, &suite, &test.name)) {
                     *plan.left_out.entry(suite.group_of(&test.name)).or_default() += 1;
                 } else {
+                    unmatched.retain(|name| !test.name.contains(name));
                     plan.add(&mut suite, test.name, &reason);
                 }
             }
@@ -79,11 +81,9 @@ impl Plan {
             }
         }
 
-        ensure!(
-            !plan.suites.is_empty() || !plan.not_run.is_empty() || selection.is_some(),
-            "no test is named like {:?}; some tests also need --all",
-            arguments.names
-        );
+        if let Some(name) = unmatched.first() {
+            bail!("no selected test is named like `{name}`; some tests also need --all");
+        }
         Ok(plan)
     }
 

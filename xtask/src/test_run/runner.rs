@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use std::{fs, mem, thread};
 
 use anyhow::{Context, Result};
-use tidewire_testbed::{process, scratch};
+use tidewire_testbed::{process, scratch, wait};
 
 use super::costs::{Cost, Costs};
 use super::plan::Suite;
@@ -17,7 +17,7 @@ use super::schedule::{Job, Schedule};
 use crate::screen;
 
 /// The weight of a program whose tests are not admitted one by one.
-const PROGRAM_WEIGHT: u32 = 14;
+const PROGRAM_WEIGHT: u32 = 18;
 /// How often deadlines are checked.
 const TICK: Duration = Duration::from_millis(250);
 
@@ -50,6 +50,7 @@ pub(super) struct Results {
 struct Active {
     program: Program,
     started_at: Instant,
+    last_result_at: Instant,
     /// The tests without a result.
     unfinished: BTreeSet<String>,
     /// When each running test began.
@@ -133,6 +134,7 @@ impl Runner<'_> {
             Entry::Vacant(entry) => entry.insert(Active {
                 program: Program::start(suite, index, self.environment, self.events.clone())?,
                 started_at: Instant::now(),
+                last_result_at: Instant::now(),
                 unfinished: suite.tests.keys().cloned().collect(),
                 running: BTreeMap::new(),
                 overdue: BTreeSet::new(),
@@ -174,6 +176,7 @@ impl Runner<'_> {
             active.running.remove(&name).with_context(|| format!("{name} had not begun"))?;
         let elapsed = began.elapsed();
         active.unfinished.remove(&name);
+        active.last_result_at = Instant::now();
         self.schedule.end_test(index, &name);
 
         if let Err(message) = result {
@@ -212,7 +215,11 @@ impl Runner<'_> {
                 process::tail(&active.program.log, 2_000)
             );
             screen::note(&format!("✗ {name}\n{}", message.trim()));
-            let rerun = rerun_arguments(suite, active.running.keys());
+            let rerun = if active.running.is_empty() {
+                rerun_arguments(suite, &active.unfinished)
+            } else {
+                rerun_arguments(suite, active.running.keys())
+            };
             self.results.failures.push(Failure { name, message, rerun });
         } else if !active.has_failed && !suite.is_cluster() {
             let seconds = active.started_at.elapsed().as_secs();
@@ -228,7 +235,9 @@ impl Runner<'_> {
         let mut stuck = Vec::new();
         for (&index, active) in &mut self.active {
             let has_no_thread = !self.suites[index].is_cluster() && active.overdue.len() >= THREADS;
-            if has_no_thread || (active.unfinished.is_empty() && !active.overdue.is_empty()) {
+            let will_not_exit =
+                !active.overdue.is_empty() || active.last_result_at.elapsed() > wait::TIMEOUT;
+            if has_no_thread || (active.unfinished.is_empty() && will_not_exit) {
                 active.program.kill();
                 stuck.push(index);
             }
