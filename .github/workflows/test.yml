@@ -18,8 +18,7 @@ jobs:
       - uses: actions/checkout@v5
         with: {fetch-depth: 0}
       - run: rustup default 1.95 && rustup component add clippy rustfmt
-      # The image test runs bubblewrap without privileges, and PostgreSQL's user must reach the cache.
-      - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
+      # PostgreSQL's user must reach the cache.
       - run: sudo --preserve-env env "PATH=$PATH" TIDEWIRE_CACHE=/var/tmp/tidewire .ci/run
       - if: failure()
         run: sudo chmod -R a+rX target/logs

@@ -14,11 +14,11 @@ use std::{env, process, thread};
 pub const SOCKET_VARIABLE: &str = "TIDEWIRE_TEST_RUNNER";
 
 /// The total weight of the tests that keep one core busy.
-pub const CORE_WEIGHT: u32 = 20;
+pub const CORE_WEIGHT: u32 = 26;
 /// The weight of a test that has a [`Fixture::Heavy`]. All others weigh less.
-pub const HEAVY_WEIGHT: u32 = 12;
+pub const HEAVY_WEIGHT: u32 = 16;
 /// The weight of a test that uses only shared servers.
-const BASE_WEIGHT: u32 = 3;
+const BASE_WEIGHT: u32 = 5;
 
 thread_local! {
     static WEIGHT: Cell<u32> = const { Cell::new(BASE_WEIGHT) };

@@ -9,9 +9,11 @@ use anyhow::{Context, Result};
 /// The limit of [`until`]. Only a failing test waits this long.
 pub const TIMEOUT: Duration = Duration::from_secs(120);
 const FIRST_INTERVAL: Duration = Duration::from_millis(20);
-/// Many conditions start the CLI, which takes 10 to 20 ms of CPU time in a debug build. Polling more
-/// often would slow down other tests.
 const MAX_INTERVAL: Duration = Duration::from_millis(500);
+/// Many conditions start the debug CLI. So that they leave the cores to the servers, a pause is this many
+/// times as long as its poll, up to [`MAX_PAUSE`].
+const PAUSE_FACTOR: u32 = 5;
+const MAX_PAUSE: Duration = Duration::from_secs(1);
 
 /// The result of one poll. `false`, `None` and errors mean that the wait continues.
 pub trait Condition {
@@ -59,8 +61,11 @@ pub fn within<C: Condition>(
 ) -> Result<C::Value> {
     let (deadline, mut interval) = (Instant::now() + limit, FIRST_INTERVAL);
     loop {
+        let polled_at = Instant::now();
         match poll().into_result() {
-            Err(_) if Instant::now() < deadline => thread::sleep(interval),
+            Err(_) if Instant::now() < deadline => {
+                thread::sleep((polled_at.elapsed() * PAUSE_FACTOR).clamp(interval, MAX_PAUSE));
+            }
             result => return result.with_context(|| format!("waited {limit:?} until {what}")),
         }
         interval = (interval * 3 / 2).min(MAX_INTERVAL);

@@ -100,12 +100,12 @@ const NAMESPACES: &[Prerequisite] =
 pub(crate) const NEEDS: &[Need] = &[
     Need::by_default("a browser", &[&[program("chromedriver", "chromium-driver")]]),
     Need::by_default("a KDC", &[KERBEROS_BUILD, KDC]),
-    Need::by_default("image tools", &[IMAGE_TOOLS]),
     Need::by_default("IPv6", &[&[Prerequisite(Ipv6, None)]]),
     Need::by_default("Prometheus", &[PROMETHEUS]),
     Need::by_default("psql", &[&[program("psql", "postgresql-client")]]),
     Need::with_all("Compose", &[&[Prerequisite(Program("docker-compose"), None)]]),
     Need::with_all("Helm", &[&[Prerequisite(Program("helm"), None)]]),
+    Need::with_all("image tools", &[IMAGE_TOOLS]),
     Need::with_all("micromamba", &[&[Prerequisite(Program("micromamba"), None)]]),
     Need::with_all("root", &[NAMESPACES]),
     Need::with_all(PREVIOUS_RELEASE, &[]),

@@ -14,7 +14,7 @@ use crate::task::FaultTarget as _;
 impl CdcTask {
     /// Starts the workload at a rate that leaves CPU time for other tests, and waits for delivery.
     pub fn start_load(&self) -> Result<Workload> {
-        let options = WorkloadOptions { seed: seed(), rows_per_second: 150, connections: 3 };
+        let options = WorkloadOptions { seed: seed(), rows_per_second: 60, connections: 3 };
         let load = Workload::start(&self.address, &options)?;
         wait::until("the workload has written 100 rows", || load.written().rows > 100)?;
         self.wait_for_more_records()?;

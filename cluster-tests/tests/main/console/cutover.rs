@@ -6,7 +6,7 @@ use tidewire_cluster_tests::prelude::*;
 use super::{inspect, open};
 
 #[test]
-#[ignore = "variant of every_other_page_performs_its_actions; needs a browser"]
+#[ignore = "variant of linked_pages_open_and_forms_operate_the_cluster; needs a browser"]
 fn console_pauses_verifies_and_cuts_over_topics() -> Result<()> {
     let task = CopyTask::new(1);
     for topic in ["orders", "clicks"] {

@@ -1,9 +1,10 @@
-//! The web console, in a browser.
+//! The web console.
 
 mod access;
 mod cutover;
 mod import;
 mod operations;
+mod pages;
 mod records;
 mod wizard;
 

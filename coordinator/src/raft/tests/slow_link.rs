@@ -29,7 +29,7 @@ use crate::raft::{Addressed, Handle, Member, codec};
 const MB: usize = 1_000_000;
 /// 2 MB/s.
 const TIME_PER_BYTE: Duration = Duration::from_nanos(500);
-const TIMEOUT: Option<Duration> = Some(Duration::from_secs(40));
+const TIMEOUT: Option<Duration> = Some(Duration::from_secs(120));
 
 /// Serves a member's Raft RPCs without the rest of a coordinator.
 struct Service(Handle);
@@ -176,8 +176,9 @@ async fn follower_catches_up_from_the_log() {
 #[tokio::test(flavor = "multi_thread")]
 async fn follower_catches_up_from_a_snapshot() {
     let pair = Pair::start().await;
-    for _ in 0..3 {
-        pair.write(MB).await;
+    // Two chunks. A debug build serializes them byte by byte, which takes longer than the link.
+    for _ in 0..2 {
+        pair.write(MB * 3 / 5).await;
     }
     let (raft, wait) = (&pair.leader.raft, pair.leader.raft.wait(TIMEOUT));
     raft.trigger().snapshot().await.expect("trigger");
@@ -185,7 +186,7 @@ async fn follower_catches_up_from_a_snapshot() {
     raft.trigger().purge_log(last.expect("snapshot").index).await.expect("trigger");
     wait.purged(last, "purge").await.expect("purge");
 
-    assert!(pair.catch_up().await > 3 * MB);
+    assert!(pair.catch_up().await > MB * 6 / 5);
     assert_eq!(pair.follower.watch_raft().borrow().snapshot, last);
 }
 

@@ -1,0 +1,64 @@
+//! Opens the console's pages and submits its forms over HTTP, without a browser.
+
+use std::collections::BTreeSet;
+
+use anyhow::Context as _;
+use tidewire_cluster_tests::prelude::*;
+use tidewire_testbed::wait::TIMEOUT;
+
+use super::ODD_TEXT;
+
+/// Returns a client that uses no proxy, and fails unless the status is a success or a redirection.
+fn client() -> ureq::Agent {
+    let config = ureq::Agent::config_builder().proxy(None).max_redirects(0);
+    config.timeout_global(Some(TIMEOUT)).build().into()
+}
+
+/// Follows every link from the start page, and returns the paths. Queries are left out.
+fn open_linked_pages(console: &str) -> Result<BTreeSet<String>> {
+    let mut opened = BTreeSet::new();
+    let mut pending = vec!["/".to_owned()];
+    while let Some(path) = pending.pop() {
+        if !opened.insert(path.clone()) {
+            continue;
+        }
+        let response = client().get(format!("{console}{path}")).call();
+        let page = response.with_context(|| path.clone())?.body_mut().read_to_string()?;
+        assert!(!page.contains("<blink>"), "{path} has a user's text as markup");
+
+        let links =
+            page.split(" href=\"/").skip(1).filter_map(|it| it.split(['"', '?', '#']).next());
+        pending.extend(links.map(|link| format!("/{link}")));
+    }
+    Ok(opened)
+}
+
+#[test]
+fn linked_pages_open_and_forms_operate_the_cluster() -> Result<()> {
+    let task = CdcTask::named("pages").with(&format!("displayName: {}", json!(ODD_TEXT)));
+    let task = task.cluster(TestCluster::start(1, 1)).start();
+    let console = &task.cluster.console;
+    let submit = |path: &str, fields: &[(&str, &str)]| {
+        let request = client().post(format!("{console}{path}")).header("Origin", console);
+        request.send_form(fields.to_vec()).context(path.to_owned())
+    };
+
+    let opened = open_linked_pages(console)?;
+    for path in ["/alerts", "/audit", "/cluster", "/secrets", "/tasks/pages/records"] {
+        assert!(opened.contains(path), "{path} is not in {opened:?}");
+    }
+
+    submit("/tasks/pages/pause", &[])?;
+    task.wait("Paused");
+    submit("/tasks/pages/resume", &[])?;
+    task.wait("Synchronizing");
+
+    submit("/secrets", &[("name", "extra"), ("value", "x")])?;
+    assert_mentions(&task.cluster.run("secret list"), &["extra"]);
+
+    submit("/tasks/pages/delete", &[("confirm", "pages")])?;
+    until("the task is deleted", || task.output("get").code == 3);
+
+    submit("/nodes/node-1/drain", &[("confirm", "yes")])?;
+    task.cluster.poll("nodes list", |nodes| nodes[0]["state"] != "ready").map(drop)
+}
