@@ -23,7 +23,12 @@ fn open_linked_pages(console: &str) -> Result<BTreeSet<String>> {
             continue;
         }
         let response = client().get(format!("{console}{path}")).call();
-        let page = response.with_context(|| path.clone())?.body_mut().read_to_string()?;
+        let mut body = response.with_context(|| path.clone())?.into_body();
+        if body.mime_type() != Some("text/html") {
+            continue;
+        }
+
+        let page = body.read_to_string()?;
         assert!(!page.contains("<blink>"), "{path} has a user's text as markup");
 
         let links =

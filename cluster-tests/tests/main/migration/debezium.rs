@@ -88,7 +88,7 @@ impl Connector {
                 let mut client = self.address.connect().unwrap();
                 while !is_done.load(Ordering::Relaxed) {
                     client.batch_execute(TRANSACTION).unwrap();
-                    thread::sleep(Duration::from_millis(25));
+                    thread::sleep(Duration::from_millis(80));
                 }
             });
             let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(steps));
