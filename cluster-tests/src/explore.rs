@@ -89,6 +89,7 @@ impl Explorer {
     /// Starts the servers for runs of `binary`.
     #[must_use]
     pub fn start(binary: PathBuf) -> Self {
+        tidewire_testbed::admission::Fixture::Heavy.declare();
         Self { binary, kafka: Broker::lease() }
     }
 

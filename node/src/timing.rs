@@ -46,8 +46,9 @@ impl Timing {
         let is_short = fault_point::is_enabled("short_intervals");
         let polling =
             |seconds| if is_short { SHORT_INTERVAL } else { Duration::from_secs(seconds) };
-        let timer =
-            |name, seconds| fault_point::timer(name).unwrap_or_else(|| Duration::from_secs(seconds));
+        let timer = |name, seconds| {
+            fault_point::timer(name).unwrap_or_else(|| Duration::from_secs(seconds))
+        };
         Self {
             objects_poll: polling(10),
             automatic_repair: polling(60),

@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use postgres::Client;
 use serde_json::Value;
-use tidewire_testbed::admission::Fixture;
 use tidewire_testbed::cluster::{CliOutput, ClusterOptions};
 use tidewire_testbed::document::Document;
 use tidewire_testbed::fault_points::FaultPoints;
@@ -86,7 +85,6 @@ impl Task {
 
 impl<'e> Run<'e> {
     pub(super) fn start(explorer: &'e Explorer, script: &Script) -> Result<Self> {
-        Fixture::Heavy.declare();
         static NEXT: AtomicUsize = AtomicUsize::new(0);
         let name = format!("explore{:05}", NEXT.fetch_add(1, Ordering::Relaxed));
         let mut tasks = BTreeMap::new();

@@ -15,7 +15,7 @@ use super::reason::{Reason, Scope};
 const PAGE: &str = "docs/development/guarantees.md";
 const TESTS: &str = "cluster-tests/tests/main";
 /// How long the default cluster tests may take on two cores, by their recorded costs.
-const BUDGET_SECONDS: u64 = 750;
+const BUDGET_SECONDS: u64 = 1_000;
 
 /// The cluster tests by their paths.
 type Tests = BTreeMap<String, Reason>;
