@@ -37,20 +37,22 @@ impl Tool {
     /// Finds the program on `PATH`, or else in the cache, where it is installed on first use.
     fn command(&self) -> Result<Command> {
         let Self { name, version } = self;
-        tools::require(name, "").or_else(|_| {
-            let entry = Cache::open()?.entry(&format!("{name}-{version}"), |entry| {
-                screen::step(&format!("install {name}"), || self.install(&entry.join("prefix")))
-            })?;
-            Ok(Command::new(entry.join("prefix/bin").join(name)))
-        })
+        if let Some(program) = tools::find(name) {
+            return Ok(Command::new(program));
+        }
+
+        let entry = Cache::open()?.entry(&format!("{name}-{version}"), |entry| {
+            screen::step(&format!("install {name}"), || self.install(&entry.join("prefix")))
+        })?;
+        Ok(Command::new(entry.join("prefix/bin").join(name)))
     }
 
     /// Prefers conda-forge's binary, because compiling takes minutes.
     fn install(&self, prefix: &Path) -> Result<()> {
         let Self { name, version } = self;
         let mut installer;
-        if let Ok(micromamba) = tools::require("micromamba", "") {
-            installer = micromamba;
+        if let Some(micromamba) = tools::find("micromamba") {
+            installer = Command::new(micromamba);
             installer.args(["create", "--yes", "--override-channels", "--channel", "conda-forge"]);
             installer.arg("--prefix").arg(prefix).arg(format!("{name}={version}"));
         } else {
