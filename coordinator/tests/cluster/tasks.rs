@@ -184,7 +184,6 @@ async fn drop_slot_is_refused_for_an_existing_slot() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "variant of errors_name_object_and_remedy"]
 async fn size_limits_hold_under_concurrent_applies_and_a_full_cluster_can_be_listed() {
     let group = Group::ready(1).await;
     let apply = |number: usize, kib: usize| {

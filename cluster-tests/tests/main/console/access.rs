@@ -160,7 +160,6 @@ fn requests_from_other_sites_and_for_other_hosts_are_refused() -> Result<()> {
 }
 
 #[test]
-#[ignore = "variant of requests_from_other_sites_and_for_other_hosts_are_refused"]
 fn standalone_console_lends_no_token_and_exposes_no_plaintext() -> Result<()> {
     let cluster = start()?;
     cluster.exits("console --listen 0.0.0.0:0", 2, &["--allow-http"]);

@@ -116,7 +116,6 @@ fn deleted_or_recreated_topic_fails_task() -> Result<()> {
 }
 
 #[test]
-#[ignore = "variant of rows_and_dead_letters_arrive_once_across_failover"]
 fn oversized_record_fails_task_until_limit_is_raised() -> Result<()> {
     let mut task = CdcTask::start("wide");
     task.insert(1..=1);

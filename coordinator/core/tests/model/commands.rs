@@ -421,7 +421,6 @@ proptest! {
     }
 
     #[test]
-#[ignore = "variant of every_invariant_holds_after_every_command"]
     fn log_replay_reproduces_state(
         commands in vec(command(), 1..200),
         snapshot_at in 0..200_usize,

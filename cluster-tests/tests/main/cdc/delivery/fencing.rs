@@ -53,7 +53,6 @@ fn freeze_before_source_feedback_preserves_exactly_once() {
 /// The foreign producer fences the task's producer and is fenced in turn when the task restarts.
 /// Its uncommitted records never become visible.
 #[test]
-#[ignore = "variant of freeze_before_commit_preserves_exactly_once"]
 fn foreign_use_of_transactional_id_preserves_exactly_once() {
     let kafka = Broker::lease();
     let mut task = CdcTask::named("outsider").workload().kafka(&kafka).start();

@@ -115,7 +115,6 @@ fn resume_does_not_wait_for_a_table_that_is_being_rewritten() {
 }
 
 #[test]
-#[ignore = "variant of rows_keep_their_key_if_the_table_is_dropped_or_rekeyed_during_a_pause"]
 fn each_new_definition_is_announced_once() {
     kafka().create_topic("announced-schemas", 1, &[]).unwrap();
     let task = on_all_tables("announced", "");

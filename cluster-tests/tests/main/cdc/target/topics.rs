@@ -104,7 +104,6 @@ fn replacement_topic_receives_backlog() {
 }
 
 #[test]
-#[ignore = "variant of recreated_topic_receives_backlog_once_accepted"]
 fn deleted_positions_topic_fails_task_and_remedy_loses_nothing() {
     let mut task = CdcTask::named("unplaced").kafka(&Broker::lease()).start();
     deliver(&mut task, 1..=5);
@@ -149,7 +148,6 @@ fn at_least_once_task_rejects_target_cluster_change() {
 
 /// An exactly-once task stores its position on the target, so the target cluster cannot change.
 #[test]
-#[ignore = "variant of recreated_topic_receives_backlog_once_accepted"]
 fn exactly_once_task_rejects_target_cluster_change() {
     let message = "positions topic is missing or has a different topic ID";
     assert_rejects_other_cluster("settled", "", "target_transactions", message);

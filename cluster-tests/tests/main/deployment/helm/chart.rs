@@ -163,7 +163,6 @@ fn rules_of_a_release_see_only_its_series() {
 }
 
 #[test]
-#[ignore = "variant of pods_form_a_secure_cluster_and_replace_a_dead_node"]
 fn node_pod_waits_only_for_older_coordinators_that_answer() {
     let cluster = TestCluster::start(1, 1);
     let (coordinator, folder) = (&cluster.coordinators()[0], cluster.folder());
