@@ -5,7 +5,7 @@
 use std::fmt::Display;
 use std::ops::{Deref, DerefMut};
 use std::process::Stdio;
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 
 use anyhow::{Result, ensure};
 use serde_json::Value;
@@ -37,6 +37,7 @@ pub fn cluster() -> &'static TestCluster {
 #[derive(Clone, Debug)]
 pub struct TestCluster {
     cluster: Arc<Cluster>,
+    verification: Arc<Mutex<()>>,
     /// The fault points at which its nodes can be blocked.
     pub points: Arc<FaultPoints>,
 }
@@ -79,7 +80,11 @@ impl TestCluster {
     pub fn with_production_detection(mut options: ClusterOptions) -> Result<Self> {
         let points = FaultPoints::new()?;
         options.env.splice(..0, [points.variable(), FaultPoints::flags("short_intervals")]);
-        Ok(Self { cluster: Cluster::start(options)?.into(), points: points.into() })
+        Ok(Self {
+            cluster: Cluster::start(options)?.into(),
+            verification: Arc::default(),
+            points: points.into(),
+        })
     }
 
     /// Whether the cluster outlives this handle.
@@ -90,7 +95,12 @@ impl TestCluster {
     /// Runs a command, whatever its exit code.
     #[must_use]
     pub fn output(&self, line: &str) -> CliOutput {
-        self.cli(&Vec::from_iter(line.split_whitespace())).unwrap()
+        let arguments = Vec::from_iter(line.split_whitespace());
+        // Tests that share a node take turns, because it refuses a third verification.
+        let is_verification = matches!(arguments[..], ["task", "verify", ..]);
+        let _turn = is_verification
+            .then(|| self.verification.lock().unwrap_or_else(PoisonError::into_inner));
+        self.cli(&arguments).unwrap()
     }
 
     /// Runs a command, and asserts its exit code and that its stderr has all of `fragments`.

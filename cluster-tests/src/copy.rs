@@ -143,7 +143,12 @@ pub fn compare(
         .with_context(|| cluster.task(COPY).unwrap_or_default().to_string())?;
     let mut proof = CopyProof::default();
     for topic in topics {
-        let copies = Reader::all(target, &[&renamed(topic)])?;
+        let copy = renamed(topic);
+        // Kafka writes the markers after it has answered EndTxn.
+        wait::until("the last transaction has its markers", || {
+            target.end_offsets(&copy).map(|ends| ends.stable == ends.written)
+        })?;
+        let copies = Reader::all(target, &[&copy])?;
         proof.compare(topic, &Reader::all(source, &[topic])?, &copies);
     }
     Ok(proof)

@@ -8,6 +8,7 @@ use tidewire_testbed::oracle::expected::{Change, keys};
 use tidewire_testbed::oracle::{Datum, Operation, OracleSlot, Row, column};
 use tidewire_testbed::servers::{Postgres, PostgresOptions};
 use tidewire_testbed::variety::{self, Variety};
+use tidewire_testbed::wait;
 use tidewire_testbed::workload::{self, TABLES, Workload, WorkloadOptions};
 
 /// The orders that exist after `changes`, with their amounts.
@@ -38,11 +39,10 @@ fn oracle_slot_returns_exactly_the_committed_changes() {
     let mut slot = OracleSlot::create(&mut client, "truth", &TABLES).unwrap();
     let options = WorkloadOptions { rows_per_second: 3_000, ..WorkloadOptions::default() };
     let load = Workload::start(postgres.address(), &options).unwrap();
-    thread::sleep(Duration::from_secs(3));
+    wait::until("5,000 rows are written", || load.written().rows >= 5_000).unwrap();
     let written = load.stop().unwrap();
     workload::big_transaction(&mut client, 9_000_000_000, 5_000).unwrap();
     let changes = slot.take(&mut client).unwrap();
-    assert!(written.rows > 1_000, "{written:?}");
     assert_eq!(u64::try_from(changes.len()).unwrap(), written.rows + 5_000);
     assert!(changes.is_sorted_by_key(|change| (change.commit_end, change.number)));
     assert!(changes.iter().any(|change| change.operation == Operation::Delete));

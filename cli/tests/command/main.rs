@@ -194,7 +194,7 @@ fn start_warns_only_if_no_node_is_connected() {
 #[test]
 fn wait_times_out() {
     let endpoint = format!("http://{}", coordinator::serve());
-    let wait = ["task", "wait", "slow", "--for", "Paused", "--timeout", "1s", "--endpoint"];
+    let wait = ["task", "wait", "slow", "--for", "Paused", "--timeout", "6s", "--endpoint"];
     let output = tidewire(&[wait.as_slice(), &[&endpoint]].concat());
     assert_eq!(code(&output), 6);
     assert!(stderr(&output).contains("did not become Paused in time"), "{}", stderr(&output));

@@ -44,7 +44,7 @@ fn terminate_asks_on_a_terminal() {
         keyboard.write_all(answer.as_bytes()).unwrap();
         let mock = Coordinator::default();
         let mut terminate = command();
-        terminate.args(["task", "terminate", "orders", "--timeout", "2s"]).args(flag);
+        terminate.args(["task", "terminate", "orders", "--timeout", "6s"]).args(flag);
         terminate.args(["--endpoint", &mock.clone().serve().to_string()]);
         terminate.stdin(terminal.try_clone().unwrap()).stderr(terminal).output().unwrap();
         assert_eq!(

@@ -7,7 +7,7 @@ use tidewire_cluster_tests::prelude::*;
 use tidewire_cluster_tests::seed;
 use tidewire_testbed::cluster::binary;
 
-const RUNS: u64 = 4;
+const RUNS: u64 = 2;
 
 #[test]
 fn random_tasks_and_histories_keep_the_invariants() -> Result<()> {

@@ -5,7 +5,6 @@
 
 use std::path::PathBuf;
 use std::process::Command;
-use std::time::Duration;
 use std::{env, fs};
 
 use anyhow::{Context, Result, ensure};
@@ -22,7 +21,6 @@ use tidewire_testbed::servers::free_port;
 use tidewire_testbed::{tools, wait};
 use tokio::runtime::Runtime;
 
-const TIMEOUT: Duration = Duration::from_secs(60);
 /// Defines `control` and `defects` for the scripts below.
 const PRELUDE: &str = include_str!("prelude.js");
 /// The key under which WebDriver returns an element.
@@ -54,7 +52,9 @@ impl Browser {
         command.arg(format!("--port={port}")).env("TMPDIR", folder.path());
         let mut driver =
             Process::spawn("chromedriver", &mut command, &folder.path().join("chromedriver.log"))?;
-        driver.wait_ready(TIMEOUT, || std::net::TcpStream::connect(("127.0.0.1", port)).is_ok())?;
+        driver.wait_ready(wait::TIMEOUT, || {
+            std::net::TcpStream::connect(("127.0.0.1", port)).is_ok()
+        })?;
         let mut arguments = vec![
             "--headless",
             "--window-size=1440,1000",
@@ -149,7 +149,7 @@ impl Browser {
 
     /// Waits until `condition` holds. Its errors count as false, because the page may be changing.
     pub fn until(&self, awaited: &str, condition: impl Fn() -> Result<bool>) -> Result<()> {
-        wait::within(TIMEOUT, &format!("the page has {awaited}"), condition)
+        wait::until(&format!("the page has {awaited}"), condition)
             .with_context(|| self.text("body").unwrap_or_default())
     }
 

@@ -203,6 +203,7 @@ fn quick_java() -> String {
     let huge_pages = if has_huge_pages { "-XX:+UseTransparentHugePages" } else { "" };
     format!(
         "-XX:TieredStopAtLevel=1 -XX:MetaspaceSize=128m -Xmn32m -XX:+UnlockDiagnosticVMOptions \
+         -XX:CompileThresholdScaling=4 -XX:ArchiveRelocationMode=0 \
          -XX:-PrintWarnings -XX:-UsePerfData -XX:-BytecodeVerificationRemote {huge_pages}"
     )
 }

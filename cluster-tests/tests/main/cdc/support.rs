@@ -132,3 +132,11 @@ pub(super) fn assert_apply_fails(
 pub(super) fn json_text(topic: &str) -> String {
     kafka().records(topic).iter().filter(|it| it.value.is_some()).map(Record::text).collect()
 }
+
+/// Limits a writer of [`while_writing`] to ten rounds a second, so that a rate-limited task keeps up.
+pub(super) fn slowly(mut write: impl FnMut(i32) + Send) -> impl FnMut(i32) + Send {
+    move |round| {
+        thread::sleep(Duration::from_millis(80));
+        write(round);
+    }
+}

@@ -36,6 +36,7 @@ fn cli_and_nodes_report_endpoints_of_different_clusters() {
     let _other = spawn(&cluster, "other", &bootstrap);
     let (first, second) = (&cluster.endpoints[0], &cluster.endpoints[1]);
     let other = &format!("http://{listen}");
+    cluster.run_when_accepted(&format!("cluster status --endpoint {other}"));
     let status_at = |endpoint| cluster.query(&format!("cluster status --endpoint {endpoint}"));
     let [ours, theirs] = [first, other].map(|endpoint| {
         format!("{endpoint} is in cluster {}", status_at(endpoint)["clusterId"].as_str().unwrap())
@@ -70,7 +71,6 @@ fn cli_and_nodes_report_endpoints_of_different_clusters() {
 }
 
 #[test]
-#[ignore = "variant of leader_moves_to_a_new_address_with_its_data"]
 fn duplicate_node_name_or_listen_port_is_rejected() -> Result<()> {
     let cluster = TestCluster::start(1, 1);
     let address = cluster.flag("c1", "--listen")?;

@@ -111,7 +111,10 @@ fn open_transaction(writer: &mut Writer, kafka: &Broker, topic: &str) -> Result<
 
 #[test]
 fn each_fault_passes_and_reports_its_interruption() -> Result<()> {
-    let mut task = CdcTask::for_faults("drills", TestCluster::for_freezes(3, 2));
+    // A drill freezes its victim for longer than this, and a busy machine does not.
+    let timing = vec!["goneAfterSilence: 10s", "leaderGrace: 10s"];
+    let options = ClusterOptions { timing, ..ClusterOptions::of(3, 2) };
+    let mut task = CdcTask::for_faults("drills", TestCluster::with_production_detection(options)?);
     let faults = ["drain-node", "kill-node", "freeze-node", "kill-leader"];
     task.prove_under_load(|task| {
         let reports = faults.iter().map(|it| measure(task, it)).collect::<Result<Vec<_>>>()?;
@@ -155,7 +158,7 @@ fn idle_task_is_drilled_without_a_client_and_unsafe_drills_are_refused() -> Resu
     let mut task = disruptable("drill-idle", 1, 2).start();
     let assert_refused = |task: &CdcTask, fault: &str, reason: &str| {
         let line = format!("drill run --yes --task drill-idle --fault {fault}");
-        task.cluster.exits(&line, 4, &[reason]);
+        super::support::wait_for_failure(&task.cluster, &line, 4, &[reason]);
     };
     let owner = task.settled_owner()?;
     assert_refused(&task, "kill-leader", "would lose its quorum");

@@ -30,7 +30,7 @@ fn release_slot(task: &mut CdcTask) {
 }
 
 #[test]
-#[ignore = "variant of task_recovers_from_broker_and_database_outages"]
+#[ignore = "variant of broker_outage_preserves_exactly_once"]
 fn task_retries_while_slot_is_in_use() -> Result<()> {
     let mut task = CdcTask::start("taken");
     release_slot(&mut task);
@@ -134,6 +134,7 @@ fn oversized_record_fails_task_until_limit_is_raised() -> Result<()> {
 }
 
 #[test]
+#[ignore = "variant of broker_outage_preserves_exactly_once"]
 fn task_recovers_from_broker_and_database_outages() -> Result<()> {
     let mut source = dedicated_postgres(POSTGRES_VERSION, &[]);
     let mut task = disruptable("outages", 1, 1).server(&source).start();

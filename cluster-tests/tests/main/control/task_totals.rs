@@ -2,8 +2,6 @@
 
 use tidewire_cluster_tests::prelude::*;
 
-use super::support::disruptable;
-
 #[track_caller]
 fn assert_totals(status: &Value, rows: i32, failovers: u32) {
     let totals =
@@ -36,7 +34,11 @@ fn totals_are_exact_across_a_pause_and_a_new_revision() {
 
 #[test]
 fn totals_and_logs_of_a_dead_node_survive_the_leader() -> Result<()> {
-    let mut task = disruptable("totals-failover", 3, 2).start();
+    // The surviving node must not cause another failover while it looks for the new leader.
+    let timing = vec!["leaderGrace: 1m", "goneAfterClose: 8s"];
+    let cluster = TestCluster::with(ClusterOptions { timing, ..ClusterOptions::of(3, 2) })?;
+    let task = CdcTask::named("totals-failover").kafka(&Broker::lease());
+    let mut task = task.cluster(cluster).start();
     task.insert(1..=100);
     task.catch_up();
     let first = task.settled_owner()?.name;

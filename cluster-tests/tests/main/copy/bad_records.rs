@@ -75,6 +75,7 @@ fn bad_record_is_named_then_dead_lettered_or_skipped() {
     let copied = || task.target.records("orders").len();
     let blocked = task.wait_for_problem("the record at offset 2 has 90000 bytes");
     assert!(blocked["topic"] == "orders" && blocked["partition"] == 0, "{blocked}");
+    until("the earlier records are visible", || copied() >= 2);
     assert_eq!(copied(), 2);
 
     let continue_with = |policy: &str| {

@@ -114,6 +114,7 @@ fn missing_acls_block_and_other_settings_are_listed() {
 }
 
 #[test]
+#[ignore = "variant of clients_read_each_record_once_across_a_cutover_and_a_return"]
 fn streams_and_share_groups_move_and_an_unrelated_share_group_blocks_nothing() -> Result<()> {
     let settings = ["unstable.api.versions.enable", "unstable.feature.versions.enable"];
     let settings = settings.map(|key| (key.to_owned(), "true".to_owned())).into();

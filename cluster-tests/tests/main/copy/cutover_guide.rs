@@ -90,7 +90,12 @@ fn groups_read_each_record_once_across_a_cutover_that_loses_a_node() {
     let (mut written, behind) = with_live_clients(source, || {
         run(cluster, "1. Copy");
         run(cluster, "2. Verify");
+        // The live producer can stall between two transactions, and would then look stopped.
+        let mut writer = Writer::start(source, "none", Some("shop-open")).unwrap();
+        writer.begin().unwrap();
+        writer.send("payments-eu", &[ProducerRecord::value("aborted")]).unwrap();
         task.exits("cutover", 4, &["stop its producers"]);
+        writer.abort().unwrap();
     });
     let drained = consume(source, "shop-drained", "payments-eu", written.len());
     assert_mentions(&run(cluster, "3. Stop the clients"), &["Nothing prevents the cutover"]);

@@ -154,6 +154,7 @@ fn records_before_an_unreadable_batch_are_committed() {
         task.cluster.apply(task.document(&lines), "--start");
         for (topic, _) in &topics {
             task.wait_for_problem(&format!("--to {topic}/0=OFFSET"));
+            until("the earlier records are visible", || task.target.values(topic).len() >= 5);
             assert_eq!(task.target.values(topic).len(), 5, "{topic}");
         }
         task.pause();

@@ -64,8 +64,8 @@ fn consumer_group_resumes_on_target_at_translated_offsets() {
         Reader::as_group(&task.source, (group, is_new), "orders", count).unwrap()
     };
     let (mut half, all) = (read("app-half", true, 11), read("app-all", true, written));
-    read("app-out", true, 3);
-    read("other", true, 3);
+    task.source.commit("app-out", "orders", 3, "");
+    task.source.commit("other", "orders", 3, "");
     // Group synchronization can be enabled on a running task.
     task.start(TOPICS);
     task.update(&format!("{SYNC}\n{TOPICS}"));

@@ -56,7 +56,6 @@ fn invalid_credentials_and_enrollments_are_refused() -> Result<()> {
 }
 
 #[test]
-#[ignore = "variant of invalid_credentials_and_enrollments_are_refused"]
 fn members_enroll_once_and_restart_without_the_token() -> Result<()> {
     let mut cluster = TestCluster::secure(1, 1);
     cluster.add_coordinator("c2", &[])?;

@@ -53,7 +53,7 @@ fn members_renew_their_certificates_and_restart_after_the_first_ones_expired() -
     for name in ["c2", "node-1"] {
         fs::set_permissions(file(name), Permissions::from_mode(0o400))?;
     }
-    let first_expiries = names.map(|name| shorten(&cluster, name, "30s"));
+    let first_expiries = names.map(|name| shorten(&cluster, name, "60s"));
     let contents = || names.map(|name| fs::read(file(name)).unwrap());
     let before = contents();
     until("the first certificates expire", || Timestamp::now() > first_expiries[2]);

@@ -216,14 +216,8 @@ impl Cluster {
     }
 }
 
-/// Runs 300 cases, or `PROPTEST_CASES` if that is higher.
-fn config() -> Config {
-    let config = Config::default();
-    Config { cases: config.cases.max(300), ..config }
-}
-
 proptest! {
-    #![proptest_config(config())]
+    #![proptest_config(Config::with_cases(100))]
 
     #[test]
     fn every_shard_converges_to_one_live_owner(

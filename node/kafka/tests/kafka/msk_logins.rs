@@ -102,7 +102,7 @@ fn refusals(reason: &'static str) -> [(Fault, f64); 2] {
     ];
     producers.map(|producer| {
         let ((settings, logins), started) = (refusing_broker(reason), Instant::now());
-        let fault = producer(&settings).init(Duration::from_secs(4)).expect_err("refused");
+        let fault = producer(&settings).init(Duration::from_secs(10)).expect_err("refused");
         let logins = f64::from(logins.load(Ordering::Relaxed));
         (fault, logins / started.elapsed().as_secs_f64())
     })

@@ -214,9 +214,12 @@ fn skips_aborted_records_and_markers() {
     // An open transaction holds back the last stable offset.
     writer.begin().expect("begin");
     writer.send(&topic, &numbered(0, 12..14)).expect("sent");
-    let quiet = consumer.next(Duration::from_millis(400)).expect("next");
-    assert!(quiet.is_none(), "{quiet:?}");
-    assert_eq!(consumer.watermarks(0), Some((0, 18)));
+    wait_until("a fetch during the open transaction", || {
+        let has_fetched = consumer.watermarks(0) == Some((0, 18));
+        let quiet = consumer.next(Duration::from_millis(400)).expect("next");
+        assert!(quiet.is_none(), "{quiet:?}");
+        has_fetched
+    });
     writer.commit().expect("commit");
     let (records, ends) = read_to_ends(&mut consumer, 0..1);
     assert_eq!(values_of(&records, 0), ["v12", "v13"]);

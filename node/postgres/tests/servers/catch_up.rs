@@ -325,7 +325,7 @@ fn server_ends_the_session_of_a_frozen_reader() {
     let server = observer.block_on(async { server(POSTGRES_VERSION, &[]) });
     observer.block_on(prepare(&server));
     let frozen = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let limits = Limits { step_timeout: Duration::from_secs(3), ..Limits::SMALL };
+    let limits = Limits { step_timeout: Duration::from_secs(10), ..Limits::SMALL };
     let _reader = frozen.block_on(stalled(&server, limits));
     assert!(observer.block_on(until(TIMEOUT, async || copies(&server).await == "0")));
 }

@@ -1,6 +1,6 @@
 //! Tests for reading server, table and publication facts across PostgreSQL versions.
 
-use crate::support::{VERSIONS, create_publication, plan, server, source, sql, table, text};
+use crate::support::{VERSIONS, create_publication, plan, server, source, sql, table};
 use tidewire_node_core::cdc::facts::{
     ColumnFacts, MismatchedPartition, RelationKind, ReplicaIdentity, TableFacts,
 };
@@ -301,21 +301,15 @@ async fn reads_row_filters_and_column_lists() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn concurrent_drop_column_is_not_a_column_list() {
-    let server = server(VERSIONS[2], &[]);
+    let server = server(VERSIONS[2], &[("max_prepared_transactions", "1")]);
     sql(
         &server,
         "CREATE TABLE t (id int PRIMARY KEY, a int, b int); CREATE PUBLICATION p FOR TABLE t",
     )
     .await;
     let connection = source(&server, 1).connect().await.expect("connection");
-    let dropping = sql(&server, "BEGIN; ALTER TABLE t DROP COLUMN b; SELECT pg_sleep(2); COMMIT");
-    let reading = async {
-        let locks = "SELECT count(*)::text FROM pg_locks WHERE relation = 't'::regclass \
-                     AND mode = 'AccessExclusiveLock'";
-        while text(&server, locks).await != "1" {}
-        publication::fetch(&connection, "p").await
-    };
-    let ((), observed) = tokio::join!(dropping, reading);
+    sql(&server, "BEGIN; ALTER TABLE t DROP COLUMN b; PREPARE TRANSACTION 'dropping'").await;
+    let observed = publication::fetch(&connection, "p").await;
     let observed = observed.expect("fetch").expect("exists");
     assert_eq!(observed.tables[0].columns, None);
 }

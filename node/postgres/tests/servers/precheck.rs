@@ -207,8 +207,10 @@ async fn environment_problems_are_reported() {
     let run = move || address.connect().expect("connect").batch_execute(prepare).expect("prepared");
     tokio::task::spawn_blocking(run).await.expect("prepared");
     let item = only(&spec, "long_transactions").await;
-    let found = format!("prepared transaction 'half' in {database}, 0 s");
-    assert_eq!((item.result, &item.found), (CheckResult::Warn, &found));
+    let (transaction, age) = item.found.split_once(", ").expect("a transaction and its age");
+    assert_eq!(item.result, CheckResult::Warn);
+    assert_eq!(transaction, format!("prepared transaction 'half' in {database}"));
+    assert!(age.strip_suffix(" s").is_some_and(|it| it.parse::<u32>().is_ok()), "{age}");
     assert_eq!(item.message, "slot creation will wait for these transactions to finish");
     assert_eq!(commands(&item), ["COMMIT PREPARED 'half';"]);
     repair(&server, &item).await;

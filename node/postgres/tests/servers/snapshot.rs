@@ -221,10 +221,11 @@ async fn rewrite_does_not_hide_rows(server: &Postgres) {
     scanner.begin().await;
     let mut rewrite = session(server, "BEGIN; ALTER TABLE t ALTER n TYPE bigint");
     let read = tokio::spawn(async move { scanner.rest().await });
-    while text(server, "SELECT count(*)::text FROM pg_locks WHERE NOT granted").await == "0" {
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-    rewrite.run("COMMIT");
+    // The server does the waiting, because the reader gives up on the lock after 2 s.
+    rewrite.run(
+        "DO $$ BEGIN WHILE NOT EXISTS (SELECT FROM pg_locks WHERE NOT granted) LOOP \
+         PERFORM pg_sleep(0.01); END LOOP; END $$; COMMIT",
+    );
     assert_eq!(read.await.expect("rows").len(), 40);
 }
 

@@ -129,7 +129,7 @@ async fn inserts_arrive_as_whole_frames_and_feedback_moves_the_slot() {
         assert_eq!(reader.highest_lsn().max(end), reader.highest_lsn());
         assert!(confirmed(&server).await < end);
         feedback.report(end);
-        let moved = until(Duration::from_secs(5), async || confirmed(&server).await == end).await;
+        let moved = until(Duration::from_secs(60), async || confirmed(&server).await == end).await;
         assert!(moved, "{version}: {} is not {end}", confirmed(&server).await);
         drop(reader);
         let connection = source(&server, 1).connect().await.expect("connection");
@@ -137,7 +137,7 @@ async fn inserts_arrive_as_whole_frames_and_feedback_moves_the_slot() {
             let slot = slot::fetch(&connection, SLOT).await.expect("fetch").expect("slot");
             slot.active_pid.is_none()
         };
-        assert!(until(Duration::from_secs(5), freed).await, "{version}");
+        assert!(until(Duration::from_secs(60), freed).await, "{version}");
     }
 }
 
@@ -149,7 +149,7 @@ async fn feedback_is_capped_at_received_lsn() {
     feedback.report(Lsn(u64::MAX));
     sql(&server, "INSERT INTO t VALUES (1, 'v')").await;
     let (_, end) = read_commits(&mut reader, 1).await;
-    let moved = until(Duration::from_secs(5), async || confirmed(&server).await >= end).await;
+    let moved = until(Duration::from_secs(60), async || confirmed(&server).await >= end).await;
     assert!(moved);
     let wal: Lsn = text(&server, "SELECT pg_current_wal_lsn()::text").await.parse().expect("lsn");
     assert!(confirmed(&server).await <= wal);
@@ -157,7 +157,7 @@ async fn feedback_is_capped_at_received_lsn() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn feedback_continues_under_backpressure() {
-    let server = server(VERSIONS[1], &[("wal_sender_timeout", "3s")]);
+    let server = server(VERSIONS[1], &[("wal_sender_timeout", "8s")]);
     let start = prepared(&server).await;
     let (mut reader, feedback) = stream(&server, 1, start).await;
     sql(&server, "INSERT INTO t VALUES (1, 'v')").await;
@@ -166,7 +166,7 @@ async fn feedback_continues_under_backpressure() {
     // Overflow the socket buffers and stall for longer than `wal_sender_timeout`.
     let rows = "INSERT INTO t SELECT i, repeat('x', 1000) FROM generate_series(2, 40000) i";
     sql(&server, rows).await;
-    tokio::time::sleep(Duration::from_secs(8)).await;
+    tokio::time::sleep(Duration::from_secs(17)).await;
     assert_eq!(confirmed(&server).await, end);
     let (messages, _) = read_commits(&mut reader, 1).await;
     assert_eq!(messages.iter().filter(|m| m[0] == b'I').count(), 39_999);
@@ -204,10 +204,10 @@ async fn next_is_cancel_safe() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn reply_requests_are_answered_immediately() {
-    let server = server(VERSIONS[2], &[("wal_sender_timeout", "2s")]);
+    let server = server(VERSIONS[2], &[("wal_sender_timeout", "8s")]);
     let start = prepared(&server).await;
     let (mut reader, _feedback) = stream(&server, 1, start).await;
-    let alive = tokio::time::timeout(Duration::from_secs(7), async {
+    let alive = tokio::time::timeout(Duration::from_secs(17), async {
         loop {
             reader.next().await.expect("the server keeps the stream");
         }
@@ -257,13 +257,15 @@ impl OpenTransaction {
         sql(server, "CREATE TABLE t (id int)").await;
         let (address, (stop, stopped)) =
             (server.address().clone(), std::sync::mpsc::sync_channel(1));
+        let (inserted, is_open) = tokio::sync::oneshot::channel();
         let holder = tokio::task::spawn_blocking(move || {
             let mut client = address.connect().expect("connect");
             let mut transaction = client.transaction().expect("begin");
             transaction.execute("INSERT INTO t VALUES (1)", &[]).expect("insert");
+            inserted.send(()).expect("the test waits");
             assert!(stopped.recv().is_ok());
         });
-        tokio::time::sleep(Duration::from_millis(500)).await;
+        is_open.await.expect("an open transaction");
         Self { stop, holder }
     }
 
@@ -285,7 +287,7 @@ async fn transaction_blocking_slot_creation_is_reported() {
     assert!(fault.message.contains("pid "), "{fault}");
     open.end().await;
     let free = async || slot::create(&source, SLOT, false, CREATE_TIMEOUT, |_| false).await.is_ok();
-    assert!(until(Duration::from_secs(5), free).await);
+    assert!(until(Duration::from_secs(60), free).await);
     let connection = source.connect().await.expect("connection");
     slot::drop(&connection, SLOT).await.expect("drop");
     slot::drop(&connection, SLOT).await.expect("drop again");
@@ -297,7 +299,7 @@ async fn transaction_blocking_slot_creation_is_reported() {
 #[tokio::test(flavor = "multi_thread")]
 async fn slot_creation_survives_overlapping_transactions() {
     let server = server(VERSIONS[1], &[]);
-    sql(&server, "CREATE TABLE t (id int)").await;
+    let mut stop = Some(OpenTransaction::of(&server).await.stop);
     let busy = Arc::new(AtomicBool::new(true));
     let writers = [0, 1].map(|writer| {
         let (busy, address) = (Arc::clone(&busy), server.address().clone());
@@ -315,6 +317,11 @@ async fn slot_creation_survives_overlapping_transactions() {
     let mut reports = 0;
     let waits = |fault: &Fault| {
         reports += usize::from(fault.message.contains("open transactions pid "));
+        if reports > 1
+            && let Some(stop) = stop.take()
+        {
+            stop.send(()).expect("stop");
+        }
         true
     };
     slot::create(&source, SLOT, false, wait, waits).await.expect("created");

@@ -193,7 +193,7 @@ fn frozen_owner_sends_only_already_queued_records() {
 
 /// A crash can move a slot back, but by an unpredictable distance, so the test puts back a copy.
 #[test]
-#[ignore = "variant of rewind_recovers_from_advanced_slot"]
+#[ignore = "variant of rewind_recovers_from_dropped_or_recreated_slot"]
 fn rewinds_within_wal_retained_by_slot() {
     let mut task = CdcTask::named("back").with(AT_LEAST_ONCE).start();
     let slot = task.slot.clone();

@@ -100,7 +100,6 @@ impl Gate {
 }
 
 #[test]
-#[ignore = "variant of isolated_owner_is_replaced_and_the_log_says_why"]
 fn shard_stays_and_keeps_its_retry_window_if_no_node_can_connect() {
     let (gate, port) = Gate::in_front_of(postgres().address().port);
     let task = CdcTask::named("no-route").cluster(TestCluster::start(1, 2));

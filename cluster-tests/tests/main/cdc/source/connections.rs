@@ -73,7 +73,7 @@ fn restore_from_backup_is_detected_after_wal_advances() {
 }
 
 #[test]
-#[ignore = "variant of task_recovers_from_broker_and_database_outages"]
+#[ignore = "variant of broker_outage_preserves_exactly_once"]
 fn reports_and_recovers_from_changed_password_and_revoked_privilege() {
     let mut task = with_own_role("rotated", TABLE).start();
     // Delivery implies that all sessions are open, and they survive a password change.
@@ -98,7 +98,7 @@ fn reports_and_recovers_from_changed_password_and_revoked_privilege() {
 
 /// An exceeded connection limit falls under `retry.other`, not `retry.connection`.
 #[test]
-#[ignore = "variant of task_recovers_from_broker_and_database_outages"]
+#[ignore = "variant of broker_outage_preserves_exactly_once"]
 fn task_fails_when_its_retry_window_expires_and_can_be_resumed() {
     let mut task =
         with_own_role("crowded", TABLE).with("retry: {connection: 10m, other: 1m}").start();
@@ -126,7 +126,9 @@ fn wait_for_caught_up_does_not_rely_on_the_report_while_the_source_refuses_conne
     deliver(&mut task, 1..=3);
     task.wait_for(|status| status["caughtUp"] == true);
     task.sql("ALTER ROLE unconnectable CONNECTION LIMIT 0");
-    task.exits("wait --for caught-up --timeout 8s", 6, &["53300"]);
+    until("the wait names the refusal", || {
+        task.exits("wait --for caught-up --timeout 8s", 6, &[]).stderr.contains("53300")
+    });
     task.sql("ALTER ROLE unconnectable CONNECTION LIMIT -1");
     task.catch_up();
 }

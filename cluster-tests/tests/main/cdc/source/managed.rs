@@ -47,7 +47,6 @@ fn rds_role_without_the_replication_attribute_is_accepted() {
 }
 
 #[test]
-#[ignore = "variant of polardb_is_detected_and_replicated"]
 fn pooler_that_ignores_the_replication_parameter_is_named_as_the_cause() {
     let mut task = CdcTask::named("pooler").create();
     simulate(&mut task, replacing(&[("replication\0database\0", "")]));

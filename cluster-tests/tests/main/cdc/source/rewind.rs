@@ -57,6 +57,7 @@ fn check_advanced_slot(name: &str, lines: &str) {
 }
 
 #[test]
+#[ignore = "variant of rewind_recovers_from_dropped_or_recreated_slot"]
 fn rewind_recovers_from_advanced_slot() {
     check_advanced_slot("ahead", "");
 }
@@ -107,6 +108,7 @@ fn check_invalidated_slot(name: &str, version: &str, lines: &str, reason: &str) 
 }
 
 #[test]
+#[ignore = "variant of rewind_recovers_from_dropped_or_recreated_slot"]
 fn rewind_recovers_from_invalidated_slot() {
     check_invalidated_slot("invalidated", V18, "", "wal_removed");
 }
@@ -157,7 +159,7 @@ fn rewind_recovers_on_other_postgresql_versions() {
 }
 
 #[test]
-#[ignore = "variant of rewind_recovers_from_advanced_slot"]
+#[ignore = "variant of rewind_recovers_from_dropped_or_recreated_slot"]
 fn rewind_recovers_at_least_once_task() {
     check_advanced_slot("ahead-alo", AT_LEAST_ONCE);
     check_dropped_slot("regained-alo", AT_LEAST_ONCE);
@@ -180,7 +182,7 @@ fn narrowed_publication_loses_only_unpublished_changes() {
 }
 
 #[test]
-#[ignore = "variant of rewind_recovers_from_advanced_slot"]
+#[ignore = "variant of rewind_recovers_from_dropped_or_recreated_slot"]
 fn rewind_to_the_durable_position_repeats_nothing() {
     let mut task = start("unmoved", postgres(), "");
     task.pause();

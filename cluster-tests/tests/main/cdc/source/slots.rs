@@ -131,7 +131,7 @@ fn paused_task_reports_dropped_slot_and_rejects_a_physical_one() {
 }
 
 #[test]
-#[ignore = "variant of rewind_recovers_from_invalidated_slot"]
+#[ignore = "variant of rewind_recovers_from_dropped_or_recreated_slot"]
 fn slot_that_was_idle_for_too_long_stops_task_with_reason() {
     let server = dedicated_postgres(V18, &[]);
     let mut task = CdcTask::named("idled").server(&server).start();

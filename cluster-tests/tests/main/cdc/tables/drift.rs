@@ -105,9 +105,16 @@ fn unstreamed_changes_leave_a_warning_until_they_are_repaired() {
     assert!(!task.run("logs").contains("public.extended may not match"));
     let warnings = CASES.iter().filter(|(.., cause)| cause.is_some()).count();
     task.wait_for(|status| status["tableWarnings"] == warnings);
-    // The leader stores the number within a second.
-    std::thread::sleep(Duration::from_secs(2));
-    task.pause();
+    // Only a paused task shows the stored number.
+    until("the leader has stored the number", || {
+        task.pause();
+        let is_stored = task.status()["tableWarnings"] == warnings;
+        if !is_stored {
+            task.resume();
+            task.wait_for(|status| status["tableWarnings"] == warnings);
+        }
+        is_stored
+    });
     assert_mentions(&cluster().run("task list"), &[&format!("{warnings} tables may differ")]);
     task.resume();
     let status = task.status();

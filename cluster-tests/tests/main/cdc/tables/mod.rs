@@ -17,7 +17,6 @@ mod values;
 mod verify;
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 
 use postgres::SimpleQueryMessage;
 use tidewire_cluster_tests::prelude::*;
@@ -52,11 +51,8 @@ fn assert_folds_to(task: &mut CdcTask, format: Format, topic: &str, query: &str)
     fold
 }
 
-/// Runs one `task verify` at a time, because the tests share a node that refuses a third.
 #[track_caller]
 fn verify(task: &CdcTask, flags: &str, code: i32, fragments: &[&str]) -> CliOutput {
-    static TURN: Mutex<()> = Mutex::new(());
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
     task.exits(&format!("verify {flags}"), code, fragments)
 }
 

@@ -8,7 +8,7 @@ use tidewire_cluster_tests::prelude::*;
 
 use super::{assert_topic_equals, first_difference, table_status, wait_for_drift, wait_for_table};
 use crate::cdc::support::{
-    DEBEZIUM, V17, has_slot, json_text, open_transaction, switch_wal, tolerant_writer,
+    DEBEZIUM, V17, has_slot, json_text, open_transaction, slowly, switch_wal, tolerant_writer,
     while_writing,
 };
 
@@ -99,25 +99,34 @@ fn dropped_slot_is_recovered_under_writes_and_node_kills() -> Result<()> {
     let task = shop("recovered").cluster(TestCluster::start(1, 2)).kafka(&Broker::lease());
     let mut task = task.start();
     task.catch_up();
-    while_writing(competing_writer(&task), || {
+    while_writing(slowly(competing_writer(&task)), || {
         task.drop_slot(MISSED);
         task.wait_for_error("Failed", &["does not exist any more", "task recover recovered"]);
         task.exits("recover", 2, &["--yes", "outbox events are not sent again"]);
         assert!(!has_slot(&mut task, "true"), "an unconfirmed recovery has created the slot");
-        task.update("limits.rowsPerSecond: 100");
+        task.update("limits.rowsPerSecond: 20");
 
         // The node dies when it has created the slot, but not yet recorded the gap.
         task.cluster.points.arm("before_rewind_commit").unwrap();
-        let mut command = task.cluster.command();
-        command.args(["task", "recover", "recovered", "--yes", "--timeout", "3s"]);
-        let mut command = command.stderr(Stdio::null()).spawn().unwrap();
+        let spawn_recover = |task: &CdcTask| {
+            let mut command = task.cluster.command();
+            command.args(["task", "recover", "recovered", "--yes"]);
+            command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap()
+        };
+        let mut command = spawn_recover(&task);
         let node = faults::wait_blocked_at(&task, "before_rewind_commit").unwrap();
         task.cluster.kill(&node.name).unwrap();
         task.cluster.points.release("before_rewind_commit").unwrap();
+        command.kill().unwrap();
         command.wait().unwrap();
         task.cluster.restart(&node.name).unwrap();
         until("the recovery is accepted", || {
-            drop(task.output("recover --yes --timeout 2s"));
+            let mut command = spawn_recover(&task);
+            until("the command ends or resumes the task", || {
+                command.try_wait().unwrap().is_some() || task.status()["phase"] != "Failed"
+            });
+            command.kill().unwrap();
+            command.wait().unwrap();
             task.status()["phase"] != "Failed"
         });
 

@@ -4,7 +4,7 @@ use tidewire_cluster_tests::prelude::*;
 
 use super::{assert_topic_equals, lose, wait_for_table};
 use crate::cdc::support::{
-    AT_LEAST_ONCE, DEBEZIUM, json_text, json_values, tolerant_writer, while_writing,
+    AT_LEAST_ONCE, DEBEZIUM, json_text, json_values, slowly, tolerant_writer, while_writing,
 };
 
 #[test]
@@ -23,15 +23,15 @@ fn lost_slot_is_repaired_under_writes_and_a_node_kill() {
             }
         });
     };
-    while_writing(write, || {
+    while_writing(slowly(write), || {
         lose(
             &mut task,
             "UPDATE t SET note = 'lost' WHERE id % 3 = 1; DELETE FROM t WHERE id % 3 = 2;
              INSERT INTO t SELECT g, 'lost' FROM generate_series(2001, 2300) g",
         );
-        task.update("limits.rowsPerSecond: 100");
+        task.update("limits.rowsPerSecond: 20");
         task.wait("Synchronizing");
-        task.exits("verify --repair --yes --timeout 1s", 6, &["the repair continues"]);
+        task.exits("verify --repair --yes --timeout 8s", 6, &["the repair continues"]);
         wait_for_table(&task, "t", |table| table["repair"]["written"].as_u64() > Some(0));
         faults::kill_owner(&mut task).unwrap();
         wait_for_table(&task, "t", |table| table["repair"].is_object());

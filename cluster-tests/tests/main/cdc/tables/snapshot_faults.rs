@@ -67,6 +67,8 @@ fn inject_faults(task: &mut CdcTask, server: &mut Postgres) {
     wait_past(task, 700);
     server.restart(StopMode::Immediate).unwrap();
     task.reconnect(server.address());
+    task.wait_for_more_records().unwrap();
+    task.update("snapshot: {mode: initial, rowsPerSecond: 200}");
     task.catch_up();
 }
 
@@ -74,7 +76,7 @@ fn run(name: &str, version: &str, format: Format, partition: &str) {
     let mut server = dedicated_postgres(version, &[]);
     let task = CdcTask::named(name).server(&server).schema(SCHEMA).format(format).partitions(3);
     let task = task.kafka(&Broker::lease()).cluster(TestCluster::for_freezes(1, 2));
-    let lines = format!("snapshot: {{mode: initial, rowsPerSecond: 100}}\npartition: {partition}");
+    let lines = format!("snapshot: {{mode: initial, rowsPerSecond: 30}}\npartition: {partition}");
     let mut task = task.with(&lines).start();
     // Duplicate keys, deadlocks and server restarts are expected.
     let [first, second] = [0, 1].map(|number| {

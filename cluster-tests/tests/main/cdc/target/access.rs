@@ -6,7 +6,7 @@ use tidewire_testbed::servers::KafkaOptions;
 use crate::cdc::support::{deliver, restarts};
 
 #[test]
-#[ignore = "variant of task_recovers_from_broker_and_database_outages"]
+#[ignore = "variant of broker_outage_preserves_exactly_once"]
 fn revoked_acl_fails_task_until_restored() {
     /// The topic operations that a task and its consumers need, except for `Write`.
     const READ_ONLY: &[&str] = &["Describe", "DescribeConfigs", "Read"];

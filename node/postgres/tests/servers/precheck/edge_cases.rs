@@ -222,10 +222,13 @@ async fn clock_skew_is_measured() {
              LANGUAGE sql AS 'SELECT pg_catalog.true_clock_timestamp() + interval ''{off}'''"
         );
         sql(&server, &clock).await;
+        let started = std::time::Instant::now();
         let item = only(&spec, "clock_skew").await;
+        // The measurement is exact to half a round trip.
+        let error_ms = i64::try_from(started.elapsed().as_millis() / 2).expect("a short time");
         assert_eq!((item.result, item.overridable), (CheckResult::Warn, false));
         let reported: i64 = between(&item.found, before, after).parse().expect("a number");
-        assert!((reported - seconds * 1_000).abs() < 500, "{item:?}");
+        assert!((reported - seconds * 1_000).abs() <= error_ms + 5, "{item:?}");
         assert!(item.remedy.text().contains("chrony"), "{item:?}");
     }
     sql(
@@ -275,7 +278,7 @@ async fn unusable_slot_reports_reason() {
     let item = only(&spec, "slot_state").await;
     assert_eq!(item.message, "the slot is temporary and is dropped when its session ends");
     repair(&server, &item).await;
-    tokio::time::sleep(std::time::Duration::from_millis(300)).await;
+    until_true(&server, "SELECT count(*) = 0 FROM pg_replication_slots").await;
     assert_eq!(problems(&spec).await, [], "after {}", item.remedy);
     drop(held);
 
