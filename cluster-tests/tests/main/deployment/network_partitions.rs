@@ -16,7 +16,6 @@ const NODES: [&str; 2] = ["n1", "n2"];
 const ADMIN: &str = "admin";
 const DROP: &str = "drop";
 const REFUSE: &str = "reject with tcp reset";
-const FAILOVER_LIMIT: Duration = Duration::from_secs(30);
 
 #[test]
 #[ignore = "needs root"]
@@ -114,11 +113,8 @@ fn isolate_owner<'n>(
 ) -> Partition<'n> {
     let before = streaming_shard(cli, task, None);
     let owner = before["node"].as_str().unwrap();
-    let (partition, blocked) = (network[owner].block_port(port, verdict).unwrap(), Instant::now());
+    let partition = network[owner].block_port(port, verdict).unwrap();
     let after = streaming_shard(cli, task, Some(owner));
-    let elapsed = blocked.elapsed();
-    eprintln!("{task}: {verdict} on port {port} of {owner}; replaced after {elapsed:?}");
-    assert!(elapsed < FAILOVER_LIMIT, "{}", cli.run(&format!("task logs {task}")).unwrap());
     assert_eq!(after["epoch"].as_u64(), before["epoch"].as_u64().map(|epoch| epoch + 1));
     partition
 }

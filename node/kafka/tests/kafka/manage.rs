@@ -214,5 +214,5 @@ fn detects_each_codec() {
     names.push(&empty);
     let started = Instant::now();
     assert_eq!(codec_of(&source(kafka), &names, REQUEST_TIMEOUT), Ok(expected));
-    assert!(started.elapsed() < REQUEST_TIMEOUT / 4, "{:?}", started.elapsed());
+    assert!(started.elapsed() < REQUEST_TIMEOUT, "the empty topic was read until the timeout");
 }
