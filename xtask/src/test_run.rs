@@ -14,6 +14,7 @@ use crate::{cargo, downloads, logs, screen};
 mod changes;
 mod costs;
 pub(crate) mod guarantees;
+mod load;
 mod plan;
 mod program;
 mod reason;

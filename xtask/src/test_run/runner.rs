@@ -4,12 +4,13 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::{Duration, Instant};
-use std::{fs, mem, thread};
+use std::{fs, thread};
 
 use anyhow::{Context, Result};
 use tidewire_testbed::{process, scratch, wait};
 
 use super::costs::{Cost, Costs};
+use super::load::Load;
 use super::plan::Suite;
 use super::program::{Environment, Event, Program, THREADS};
 use super::reason::Scope;
@@ -18,8 +19,8 @@ use crate::screen;
 
 /// The weight of a program whose tests are not admitted one by one.
 const PROGRAM_WEIGHT: u32 = 18;
-/// How often deadlines are checked.
-const TICK: Duration = Duration::from_millis(250);
+/// How often the load and the deadlines are checked.
+const TICK: Duration = Duration::from_millis(100);
 
 /// Returns how long a test may take: several times what the slowest one takes on a busy machine.
 pub(super) fn deadline(scope: Scope) -> Duration {
@@ -69,7 +70,7 @@ struct Runner<'a> {
     active: BTreeMap<usize, Active>,
     events: SyncSender<(usize, Event)>,
     results: Results,
-    cpu_time: Option<Duration>,
+    load: Load,
 }
 
 /// Runs all tests to their end, so that one run reports every failure.
@@ -91,11 +92,12 @@ pub(super) fn run(
         active: BTreeMap::new(),
         events,
         results: Results::default(),
-        cpu_time: machine_cpu_time(),
+        load: Load::new(),
     };
 
     loop {
-        while let Some(job) = runner.schedule.admit() {
+        while let Some(job) = runner.schedule.admit(runner.load.is_saturated()) {
+            runner.load.add_job();
             runner.start(job)?;
         }
         if runner.active.is_empty() {
@@ -103,7 +105,9 @@ pub(super) fn run(
         }
 
         let event = received.recv_timeout(TICK);
-        runner.attribute_cpu_time();
+        if let Some(used) = runner.load.update() {
+            runner.attribute_cpu_time(used);
+        }
         match event {
             Ok((suite, event)) => runner.on_event(suite, event)?,
             Err(_) => runner.enforce_deadlines()?,
@@ -255,13 +259,10 @@ impl Runner<'_> {
         stuck.into_iter().try_for_each(|index| self.end_suite(index))
     }
 
-    fn attribute_cpu_time(&mut self) {
-        let before = mem::replace(&mut self.cpu_time, machine_cpu_time());
-        let (Some(before), Some(now)) = (before, self.cpu_time) else { return };
+    fn attribute_cpu_time(&mut self, used: Duration) {
         for job in self.schedule.running() {
             let group = self.suites[job.suite].group_of(job.test.as_deref().unwrap_or_default());
-            let share =
-                now.saturating_sub(before) * job.cost.weight / self.schedule.weight().max(1);
+            let share = used * job.cost.weight / self.schedule.weight().max(1);
             *self.results.cpu.entry(group).or_default() += share;
         }
     }
@@ -273,13 +274,6 @@ fn rerun_arguments<'a>(suite: &Suite, tests: impl IntoIterator<Item = &'a String
         arguments.insert(0, "--all");
     }
     arguments.join(" ")
-}
-
-/// Returns the user and system time of all cores since the boot, if Linux reports it.
-fn machine_cpu_time() -> Option<Duration> {
-    let statistics = fs::read_to_string("/proc/stat").ok()?;
-    let ticks = statistics.split_whitespace().skip(1).take(3).map(|it| it.parse::<u64>().ok());
-    Some(Duration::from_millis(10 * ticks.sum::<Option<u64>>()?))
 }
 
 #[cfg(test)]

@@ -40,13 +40,20 @@ impl Schedule {
     }
 
     /// Returns a job that may start now. Lighter jobs do not overtake one that waits for its weight to fit.
-    pub(super) fn admit(&mut self) -> Option<Job> {
+    ///
+    /// A saturated machine still gets a quarter of the usual weight, because other programs may never leave.
+    pub(super) fn admit(&mut self, is_saturated: bool) -> Option<Job> {
+        let budget = self.cores * CORE_WEIGHT;
+        if is_saturated && self.weight() >= budget / 4 {
+            return None;
+        }
+
         let heavy = self.running.iter().filter(|job| job.is_heavy()).count();
         let admits_heavy = heavy < self.cores.div_ceil(2) as usize;
         let next = self.waiting.iter().position(|job| admits_heavy || !job.is_heavy())?;
 
         let weight = self.weight() + self.waiting[next].cost.weight;
-        if weight > self.cores * CORE_WEIGHT && !self.running.is_empty() {
+        if weight > budget && !self.running.is_empty() {
             return None;
         }
 
@@ -91,7 +98,7 @@ mod tests {
     }
 
     fn admitted(schedule: &mut Schedule) -> Vec<String> {
-        iter::from_fn(|| schedule.admit()?.test).collect()
+        iter::from_fn(|| schedule.admit(false)?.test).collect()
     }
 
     #[test]
@@ -113,6 +120,14 @@ mod tests {
         assert_eq!(admitted(&mut two_cores), ["browser", "light"]);
         two_cores.end_test(0, "browser");
         assert_eq!(admitted(&mut two_cores), ["connect"]);
+    }
+
+    #[test]
+    fn saturated_machine_runs_fewer_tests_at_once() {
+        let mut schedule = schedule(2, &[("a", 9, CORE_WEIGHT / 2), ("b", 8, 1)]);
+        assert!(schedule.admit(true).is_some());
+        assert_eq!(schedule.admit(true), None);
+        assert_eq!(admitted(&mut schedule), ["b"]);
     }
 
     #[test]
