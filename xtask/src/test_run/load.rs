@@ -5,8 +5,9 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
-/// With more runnable threads for each core, a further test would only slow the others down.
-const SATURATION: f64 = 2.5;
+/// With more runnable threads for each core, a further test would only slow the others down. Their
+/// work comes in bursts, so half this number leaves the cores idle for an eighth of the time.
+const SATURATION: f64 = 5.0;
 /// The time constant of the moving average.
 const SMOOTHING: Duration = Duration::from_millis(1_500);
 /// The threads that a new job is assumed to add, until the average shows its real number.
@@ -88,9 +89,9 @@ mod tests {
         assert_eq!(sample(9), Sample { cores: 2, runnable: 8, cpu_time: Duration::from_secs(1) });
 
         let mut load = Load::new();
-        load.record(sample(20), SMOOTHING / 10);
+        load.record(sample(40), SMOOTHING / 10);
         assert!(!load.is_saturated());
-        load.record(sample(20), SMOOTHING);
+        load.record(sample(40), SMOOTHING);
         assert!(load.is_saturated());
         load.record(sample(2), 3 * SMOOTHING);
         assert!(!load.is_saturated());

@@ -73,6 +73,7 @@ fn group_that_would_miss_records_blocks_until_it_is_repaired_or_accepted() {
 }
 
 #[test]
+#[ignore = "variant of group_that_would_miss_records_blocks_until_it_is_repaired_or_accepted"]
 fn missing_acls_block_and_other_settings_are_listed() {
     let [source, target] =
         [(); 2].map(|()| Broker::start(KafkaOptions::with_anonymous_superuser()));

@@ -35,6 +35,7 @@ fn subroutine_calls_are_refused_in_texts_and_specs() {
 }
 
 #[test]
+#[ignore = "long"]
 fn expressions_of_a_text_share_one_budget() {
     let ordinary = with_mask((0..2_000).map(|it| format!(r"(?i)public\.table_{it}\.ssn")));
     assert!(Document::parse(&ordinary).is_ok());

@@ -23,6 +23,7 @@ fn move_to(task: &mut CdcTask, server: &Postgres, schema: &str) {
 }
 
 #[test]
+#[ignore = "variant of dropped_slot_is_recovered_under_writes_and_node_kills"]
 fn logical_copy_at_a_new_address_is_recovered_under_writes_and_a_node_kill() -> Result<()> {
     let (old, new) = (dedicated_postgres(V18, &[]), dedicated_postgres(V18, &[]));
     let task = shop("moved").server(&old).cluster(TestCluster::start(1, 2)).kafka(&Broker::lease());
