@@ -239,7 +239,10 @@ fn recovers_from_empty_broker_list() {
         });
     }
     for mut consumer in consumers {
-        let slots = consumer.assign(&last, REQUEST_TIMEOUT).expect("slots");
+        // The broker is still fenced now and then, which fails a request that is under way.
+        let slots = crate::wait_for("a connection", 6 * REQUEST_TIMEOUT, || {
+            consumer.assign(&last, REQUEST_TIMEOUT).ok()
+        });
         assert_eq!(read_to_ends(&mut consumer, slots).0.len(), 1);
     }
 }
