@@ -123,7 +123,8 @@ impl CopyProof {
 
 impl fmt::Display for CopyProof {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(out, "topics, partitions      {:>6} {:>3}", self.topics, self.partitions)?;
+        writeln!(out, "topics                  {:>10}", self.topics)?;
+        writeln!(out, "partitions              {:>10}", self.partitions)?;
         writeln!(out, "records at the source   {:>10}", self.originals)?;
         writeln!(out, "copies read back        {:>10}", self.copies)?;
         writeln!(out, "missing                 {:>10}", self.missing)?;

@@ -166,12 +166,14 @@ fn kill_and_verify<D: Demo>(
     let delay = demo.live().median_delay();
     let victim = wait_for(demo, "the task has an owner", || demo.victim().map(Some))?;
     let Victim { node: killed, partitions } = victim;
-    screen::note(&format!("\n  kill -9 {} (pid {}), the owner", killed.name, killed.pid));
+    screen::note(&format!("\n  kill -9 {} (pid {}), which runs the task", killed.name, killed.pid));
     process::signal(killed.pid, Signal::KILL)?;
     let kill = live::now_micros();
     show_progress(demo, half)?;
 
-    wait_for(demo, "another node takes over", || has_failed_over(demo, &killed.name))?;
+    wait_for(demo, "another node takes over", || {
+        owners(demo).map(|it| !it.contains(&killed.name))
+    })?;
     wait_for(demo, "delivery resumes", || demo.live().has_record_after(kill, &partitions))?;
     let takeover =
         demo.live().takeover(kill, &partitions).context("no record followed the kill")?;
@@ -220,13 +222,13 @@ fn show_progress(demo: &impl Demo, time: Duration) -> Result<()> {
     let end = Instant::now() + time;
     while Instant::now() < end {
         thread::sleep(Duration::from_secs(1).min(end.saturating_duration_since(Instant::now())));
-        let owner = demo.cluster().owner(demo.task());
-        let owner = owner.map_or_else(|_| "-".to_owned(), |owner| owner.name);
+        let nodes =
+            owners(demo).map_or_else(|_| "-".to_owned(), |it| Vec::from_iter(it).join(", "));
         let (what, written) = demo.written();
         let live = demo.live();
         live.check()?;
         screen::note(&format!(
-            "  {what} written {written:>8}   records received {:>8}   delay {:>6}   owner {owner}",
+            "  {what} written {written:>8}   records received {:>8}   delay {:>6}   on {nodes}",
             live.received(),
             live.delay_now()
                 .map_or_else(|| "-".to_owned(), |delay| format!("{} ms", delay.as_millis())),
@@ -235,11 +237,13 @@ fn show_progress(demo: &impl Demo, time: Duration) -> Result<()> {
     Ok(())
 }
 
-/// Returns whether every shard has an owner other than `node`.
-fn has_failed_over(demo: &impl Demo, node: &str) -> Result<bool> {
+/// Returns the nodes that run the task. Fails unless every shard has an owner.
+fn owners(demo: &impl Demo) -> Result<BTreeSet<String>> {
     let task = demo.cluster().task(demo.task())?;
-    let shards = task["shards"].as_array().context("the task has no shards")?;
-    let is_elsewhere =
-        |shard: &Value| shard["node"].as_str().is_some_and(|it| !["", node].contains(&it));
-    Ok(!shards.is_empty() && shards.iter().all(is_elsewhere))
+    let shards = task["shards"].as_array().filter(|it| !it.is_empty());
+    let owner = |shard: &Value| {
+        let node = shard["node"].as_str().filter(|it| !it.is_empty());
+        node.map(str::to_owned).context("a shard has no owner")
+    };
+    shards.context("the task has no shards")?.iter().map(owner).collect()
 }
