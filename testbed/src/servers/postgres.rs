@@ -500,6 +500,8 @@ fn launch(programs: &Path, folder: &Path, options: &PostgresOptions, port: u16) 
         ("max_wal_size", "4GB"),
         // Tests only kill processes, and the page cache survives that.
         ("fsync", "off"),
+        // A killed server would leave its segments in `/dev/shm`, which is small in a container.
+        ("dynamic_shared_memory_type", "mmap"),
     ];
     let overrides = options.settings.iter().map(|(name, value)| (name.as_str(), value.as_str()));
     for (name, value) in defaults.into_iter().chain(overrides) {
