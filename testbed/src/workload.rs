@@ -191,26 +191,43 @@ impl Writer {
         self.next =
             self.live.iter().copied().max().map_or(self.next, |last| self.next.max(last + 1));
         let mut due = Instant::now();
+        // At a low rate, single rows interrupt the pause after a large transaction, so that the source
+        // never looks idle.
+        let max_pause = Duration::from_millis(500).max(4 * row_time);
+        let mut remaining_pause = Duration::ZERO;
         while !shared.stop.load(Ordering::Relaxed) {
-            let rows = self.transaction(&mut client, &statements)?;
+            let wanted = if remaining_pause.is_zero() { self.draw_size() } else { 1 };
+            let rows = self.transaction(&mut client, &statements, wanted)?;
             if rows > 0 {
                 shared.transactions.fetch_add(1, Ordering::Relaxed);
                 shared.rows.fetch_add(rows.into(), Ordering::Relaxed);
             }
+
+            remaining_pause += row_time * rows.max(1);
+            let pause = remaining_pause.min(max_pause);
+            remaining_pause -= pause;
             // Sleep until a deadline so that execution time counts towards the rate.
-            due = (due + row_time * rows.max(1)).max(Instant::now() - Duration::from_secs(1));
+            due = (due + pause).max(Instant::now() - Duration::from_secs(1));
             thread::sleep(due.saturating_duration_since(Instant::now()));
         }
         Ok(())
     }
 
-    /// Runs one transaction and returns the number of committed row changes.
-    fn transaction(&mut self, client: &mut Client, statements: &Statements) -> Result<u32> {
-        let wanted = match self.random.random_range(0..10) {
+    fn draw_size(&mut self) -> u32 {
+        match self.random.random_range(0..10) {
             0..6 => 1,
             6..9 => self.random.random_range(2..=20),
             _ => self.random.random_range(20..=200),
-        };
+        }
+    }
+
+    /// Runs a transaction of about `wanted` row changes, and returns the number that it committed.
+    fn transaction(
+        &mut self,
+        client: &mut Client,
+        statements: &Statements,
+        wanted: u32,
+    ) -> Result<u32> {
         let rollback_choice = self.random.random_range(0..20);
         let (live, next) = (self.live.clone(), self.next);
         let mut transaction = client.transaction()?;
