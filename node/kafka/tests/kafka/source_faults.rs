@@ -239,10 +239,7 @@ fn recovers_from_empty_broker_list() {
         });
     }
     for mut consumer in consumers {
-        // The broker is still fenced now and then, which fails a request that is under way.
-        let slots = crate::wait_for("a connection", 6 * REQUEST_TIMEOUT, || {
-            consumer.assign(&last, REQUEST_TIMEOUT).ok()
-        });
+        let slots = consumer.assign(&last, REQUEST_TIMEOUT).expect("slots");
         assert_eq!(read_to_ends(&mut consumer, slots).0.len(), 1);
     }
 }
