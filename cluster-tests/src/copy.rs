@@ -18,7 +18,7 @@ use tidewire_testbed::writer::WriterPlan;
 
 use crate::cluster::TestCluster;
 use crate::seed;
-use crate::servers::Broker;
+use crate::servers::{Broker, wait_for_markers};
 use crate::task::{FaultTarget, Task};
 
 pub use gaps::{QUICK_CLEANER, topic_with_gaps};
@@ -144,10 +144,7 @@ pub fn compare(
     let mut proof = CopyProof::default();
     for topic in topics {
         let copy = renamed(topic);
-        // Kafka writes the markers after it has answered EndTxn.
-        wait::until("the last transaction has its markers", || {
-            target.end_offsets(&copy).map(|ends| ends.stable == ends.written)
-        })?;
+        wait_for_markers(target, &copy)?;
         let copies = Reader::all(target, &[&copy])?;
         proof.compare(topic, &Reader::all(source, &[topic])?, &copies);
     }

@@ -14,6 +14,7 @@ use tidewire_testbed::reader::{Reader, Record};
 use tidewire_testbed::servers::pool::{Lease, Pool};
 use tidewire_testbed::servers::postgres::POSTGRES_VERSION;
 use tidewire_testbed::servers::{Kafka, KafkaOptions, Postgres, PostgresOptions};
+use tidewire_testbed::wait;
 use tidewire_testbed::writer::{ProducerRecord, Writer};
 
 /// The server of the tests that do not disrupt it. Each test uses its own database.
@@ -126,6 +127,13 @@ impl Broker {
     pub fn stable_offsets(&self, topic: &str) -> Result<u64> {
         Ok(self.end_offsets(topic)?.stable.values().sum())
     }
+}
+
+/// Brokers write the markers of a transaction after they have confirmed its commit.
+pub fn wait_for_markers(kafka: &Kafka, topic: &str) -> Result<()> {
+    wait::until("no transaction is open", || {
+        kafka.end_offsets(topic).map(|ends| ends.stable == ends.written)
+    })
 }
 
 /// Returns whether a broker runs, and has no open transaction.

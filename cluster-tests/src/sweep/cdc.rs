@@ -11,10 +11,9 @@ use tidewire_testbed::wait;
 use tidewire_testbed::writer::ProducerRecord;
 
 use super::Scenario;
-use super::copy::wait_for_markers;
 use super::run::{NoAnswer, Run, StepKind, expect};
 use crate::cdc::TABLE;
-use crate::servers::Broker;
+use crate::servers::{Broker, wait_for_markers};
 
 pub(super) const SCENARIOS: &[Scenario] = &[
     Scenario::new("cdc-start-now", start_now),

@@ -14,7 +14,7 @@ use tidewire_testbed::writer::ProducerRecord;
 
 use super::Scenario;
 use super::run::{COMMAND_TIMEOUT, NoAnswer, Run, StepKind, expect};
-use crate::servers::Broker;
+use crate::servers::{Broker, wait_for_markers};
 
 pub(super) const GROUPS: Scenario = Scenario::new("copy-groups", groups);
 pub(super) const SCENARIOS: &[Scenario] = &[
@@ -124,13 +124,6 @@ impl<'a> Fixture<'a> {
         let next = self.copies()?.iter().find(|it| it.offset >= offset).map(Record::text);
         expect("the next record", &next, &Some(number.to_string()))
     }
-}
-
-/// Brokers write the markers of a transaction after they have confirmed its commit.
-pub(super) fn wait_for_markers(broker: &Broker, topic: &str) -> Result<()> {
-    wait::until("no transaction is open", || {
-        broker.end_offsets(topic).map(|ends| ends.stable == ends.written)
-    })
 }
 
 fn time_of(number: i64) -> Timestamp {

@@ -5,6 +5,7 @@ use std::ops::RangeInclusive;
 use std::os::unix::fs::FileExt as _;
 
 use tidewire_cluster_tests::prelude::*;
+use tidewire_cluster_tests::servers::wait_for_markers;
 use tidewire_testbed::servers::KafkaOptions;
 
 use super::{blocking_findings, fill, record_in, unread};
@@ -20,9 +21,7 @@ struct LogEnd {
 
 impl LogEnd {
     fn of(kafka: &Broker, topic: &'static str) -> Self {
-        until("the transaction has its marker", || {
-            kafka.end_offsets(topic).map(|ends| ends.stable == ends.written)
-        });
+        wait_for_markers(kafka, topic).unwrap();
         Self { topic, bytes: fs::metadata(kafka.log_file(topic, 0)).unwrap().len() }
     }
 }

@@ -128,7 +128,7 @@ impl Connector {
         let has_all =
             || self.records() >= count && kafka().records(&self.topic).len() as u64 >= count;
         // After a timeout, the comparison names the missing row.
-        drop(wait::within(wait::TIMEOUT, "all records arrive", || anyhow::Ok(has_all())));
+        drop(wait::until("all records arrive", has_all));
         let mut delivered = BTreeMap::<i64, (Vec<String>, BTreeSet<_>)>::new();
         for record in kafka().records(&self.topic) {
             let key: Value = serde_json::from_slice(record.key.as_ref().unwrap())?;
