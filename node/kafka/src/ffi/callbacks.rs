@@ -12,7 +12,7 @@ use rdkafka_sys::rd_kafka_resp_err_t as Resp;
 use tidewire_shared::FaultKind;
 use tidewire_shared::spec::Compression;
 
-use super::brokers::{self, BrokerThreads};
+use super::connections::Connections;
 use super::request_tracker::{self, RequestTracker};
 use super::transaction::FailedDelivery;
 use super::{Login, lock, sys, text_of};
@@ -28,7 +28,7 @@ pub(super) struct CallbackState {
     pub(super) bootstrap: String,
     pub(super) login: Login,
     pub(super) requests: RequestTracker,
-    pub(super) brokers: BrokerThreads,
+    pub(super) connections: Mutex<Connections>,
     /// Offset of the last delivered marked record, or -1 if there is none.
     pub(super) marked_offset: AtomicI64,
     /// The offsets of delivered records that have a tag, in the order of their reports.
@@ -53,7 +53,7 @@ impl CallbackState {
             bootstrap: bootstrap.to_owned(),
             login,
             requests: RequestTracker::default(),
-            brokers: BrokerThreads::default(),
+            connections: Mutex::default(),
             marked_offset: AtomicI64::new(-1),
             acknowledged: Mutex::default(),
             queued_bytes: AtomicU64::new(0),
@@ -119,8 +119,22 @@ pub(super) unsafe extern "C" fn on_new(
     if code != Resp::RD_KAFKA_RESP_ERR_NO_ERROR {
         return code;
     }
-    // SAFETY: as above.
-    unsafe { brokers::install_interceptors(rk, opaque) }
+    let name = c"tidewire".as_ptr();
+    // SAFETY: as above; the name is a literal.
+    unsafe {
+        sys::rd_kafka_interceptor_add_on_thread_start(rk, name, Some(on_thread_start), opaque)
+    }
+}
+
+unsafe extern "C" fn on_thread_start(
+    _rk: *mut sys::rd_kafka_t,
+    _kind: sys::rd_kafka_thread_type_t,
+    _name: *const c_char,
+    opaque: *mut c_void,
+) -> Resp {
+    // SAFETY: `opaque` is the address given at installation.
+    unsafe { callback_state(opaque) }.login.enter_thread();
+    Resp::RD_KAFKA_RESP_ERR_NO_ERROR
 }
 
 pub(super) unsafe extern "C" fn on_error(

@@ -60,10 +60,8 @@ impl Client {
 
     /// Serves delivery reports and errors, waiting at most `timeout` for the first.
     pub(crate) fn poll(&self, timeout: Duration) -> u32 {
-        if self.state.brokers.take_none_left() {
-            tracing::warn!(
-                "cluster metadata lists no brokers; reconnecting to the bootstrap brokers"
-            );
+        if lock(&self.state.connections).take_lost() {
+            tracing::info!("no broker is connected; trying the bootstrap brokers again");
             // SAFETY: the handle and the list are live.
             unsafe { sys::rd_kafka_brokers_add(self.ptr(), self.bootstrap_brokers.as_ptr()) };
         }

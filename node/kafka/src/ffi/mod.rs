@@ -5,12 +5,12 @@
 #![allow(unsafe_code)]
 
 mod acls;
-mod brokers;
 mod callbacks;
 mod certificate;
 mod client;
 mod conf;
 mod configs;
+mod connections;
 mod consumer;
 mod describe;
 mod groups;

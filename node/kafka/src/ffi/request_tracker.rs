@@ -16,7 +16,7 @@ use rdkafka_sys::rd_kafka_resp_err_t as Resp;
 use tidewire_node_core::drill::Isolation;
 
 use super::callbacks::callback_state;
-use super::{lock, socket, sys};
+use super::{lock, socket, sys, text_of};
 
 /// Kafka protocol API keys.
 pub(super) const METADATA: i16 = 3;
@@ -181,7 +181,7 @@ pub(super) unsafe fn install_interceptors(rk: *mut sys::rd_kafka_t, opaque: *mut
 unsafe extern "C" fn on_request_sent(
     _rk: *mut sys::rd_kafka_t,
     socket: c_int,
-    _broker: *const c_char,
+    broker: *const c_char,
     _broker_id: i32,
     api_key: i16,
     _api_version: i16,
@@ -192,6 +192,10 @@ unsafe extern "C" fn on_request_sent(
     // SAFETY: `opaque` is the address given at installation.
     let state = unsafe { callback_state(opaque) };
     state.requests.sent(api_key, Some(socket));
+    // SAFETY: librdkafka's name is a string that outlives the callback.
+    let broker = unsafe { text_of(broker) };
+    lock(&state.connections).used(socket, &broker);
+
     // A new connection gets no further than its ApiVersions request.
     if socket >= 0 && Isolation::cuts(&state.bootstrap) {
         // SAFETY: only the calling thread closes the socket, and this handle is never dropped.
