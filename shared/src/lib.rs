@@ -20,7 +20,7 @@ pub use acknowledgement::Acknowledgement;
 pub use alert::AlertRule;
 pub use channel::Channel;
 pub use connection::Connection;
-pub use drift::{Drift, DriftCause, Repair, RepairFailure};
+pub use drift::{Automation, Drift, DriftCause, Repair, RepairFailure, Resolution};
 pub use epoch::Epoch;
 pub use fault::{Fault, FaultKind, RetryClass};
 pub use health::Health;
@@ -46,7 +46,9 @@ pub use secret::{Secret, SecretRef};
 pub use spec::TaskSpec;
 pub use table_catalog::{Catalog, CatalogEntry};
 pub use table_oid::TableOid;
-pub use table_position::{Gap, PartialRows, RowKey, Scan, ScanRange, TablePositions};
+pub use table_position::{
+    Gap, PartialRows, RepairPhase, RowKey, Scan, ScanRange, SnapshotPhase, TablePositions,
+};
 pub use table_report::{SnapshotProgress, SnapshotRequest, TableActivity, TableReport, TableState};
 pub use topic_hold::TopicHold;
 pub use unit::{ByteSize, Period};

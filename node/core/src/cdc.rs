@@ -12,6 +12,7 @@
 //! 2. Tables
 //!    * [`relation`]: a table's columns, key and topic, as the encoders see them.
 //!    * [`objects`], [`filter`], [`table_rules`]: table selection, row filters and each table's settings.
+//!    * [`table_state`]: the state machine for a table's snapshot, warnings and repair.
 //! 3. Slots, publications and positions
 //!    * [`holder`]: ownership of replication slots.
 //!    * [`catch_up`]: when and in which ranges a backlog is read by SQL.
@@ -58,6 +59,7 @@ pub mod remedy;
 pub mod rewind;
 pub mod snapshot;
 pub mod table_rules;
+pub mod table_state;
 pub mod transform;
 pub mod verify;
 pub mod visibility;

@@ -13,6 +13,8 @@ mod explore;
 mod node;
 #[path = "model/source.rs"]
 mod source;
+#[path = "model/table.rs"]
+mod table;
 #[path = "model/window.rs"]
 mod window;
 #[path = "model/world.rs"]

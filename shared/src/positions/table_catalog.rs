@@ -57,17 +57,6 @@ impl CatalogEntry {
     pub fn has_drift(&self, cause: DriftCause) -> bool {
         self.drift.iter().any(|drift| drift.cause == cause)
     }
-
-    /// Adds a reason to doubt the topic.
-    pub fn add_drift(&mut self, cause: DriftCause, message: &str) {
-        // A topic that differed before still does.
-        self.is_checked &= self.drift.iter().any(|it| it.cause.is_cleared_by_check());
-        if !self.has_drift(cause) {
-            self.drift.push(Drift { cause, message: message.to_owned() });
-        }
-        self.repair.take_if(|repair| repair.failure.is_some());
-        self.repair.iter_mut().for_each(|repair| repair.outdated = repair.running);
-    }
 }
 
 /// A masked or excluded column. Whatever it is called later, it stays hidden while the document hides the

@@ -6,10 +6,13 @@ use std::fmt;
 use std::sync::Arc;
 
 use crate::TableOid;
+use crate::drift::{DriftCause, Repair};
 use crate::lsn::Lsn;
 use crate::table_catalog::Catalog;
 
 /// The state of a shard's tables. It is committed together with the records that it covers.
+///
+/// This is the stored form. A node changes it through `TableStates` of its core.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct TablePositions {
     /// Every published table, with a hash of its name and topic. A table that is missing here, or
@@ -48,6 +51,65 @@ impl TablePositions {
     pub fn is_unread(&self, table: TableOid) -> bool {
         self.pending.contains(&table) && self.catalog.get(&table).is_none_or(|it| !it.has_records)
     }
+
+    /// Returns how far the delivery of a table's existing rows has come.
+    #[must_use]
+    pub fn snapshot_phase(&self, table: TableOid) -> SnapshotPhase {
+        if self.joining.contains_key(&table) {
+            SnapshotPhase::Joining
+        } else if self.pending.contains(&table) {
+            SnapshotPhase::Pending
+        } else if self.incomplete.contains(&table) {
+            SnapshotPhase::Incomplete
+        } else {
+            SnapshotPhase::Complete
+        }
+    }
+
+    /// Returns the running or the last repair of a table.
+    #[must_use]
+    pub fn repair(&self, table: TableOid) -> Option<&Repair> {
+        self.catalog.get(&table)?.repair.as_ref()
+    }
+
+    /// Returns the phase of that repair.
+    #[must_use]
+    pub fn repair_phase(&self, table: TableOid) -> RepairPhase {
+        match self.repair(table) {
+            Some(Repair { running: true, .. }) => RepairPhase::Running,
+            Some(Repair { failure: Some(_), .. }) => RepairPhase::Failed,
+            _ => RepairPhase::Idle,
+        }
+    }
+
+    /// Returns the causes of a table's warnings.
+    pub fn drift(&self, table: TableOid) -> impl Iterator<Item = DriftCause> {
+        self.catalog.get(&table).into_iter().flat_map(|entry| &entry.drift).map(|it| it.cause)
+    }
+}
+
+/// How far the delivery of a table's existing rows has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SnapshotPhase {
+    /// The stream may still lack changes of the table, so it cannot be read yet.
+    Joining,
+    /// Its snapshot is queued or running.
+    Pending,
+    /// It has rows that were never delivered.
+    Incomplete,
+    /// Nothing is left to read.
+    Complete,
+}
+
+/// The phase of a table's repair.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RepairPhase {
+    /// There was none, or the last one succeeded.
+    Idle,
+    /// It is queued or running.
+    Running,
+    /// The last one failed, and the table has had no new warning since.
+    Failed,
 }
 
 /// Why a stream does not continue where it stopped. A later variant includes the earlier ones.

@@ -27,6 +27,7 @@ pub struct Drift {
     Deserialize,
     strum::EnumString,
     strum::IntoStaticStr,
+    strum::VariantArray,
 )]
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
@@ -72,49 +73,87 @@ pub enum DriftCause {
     SourceReplaced,
 }
 
+/// What follows from a [`DriftCause`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DriftPolicy {
+    /// The least that removes the warning.
+    pub resolution: Resolution,
+    /// The most that the task does without a request.
+    pub automation: Automation,
+    /// Whether the task is degraded, because changes are known to be missing.
+    pub degrades_task: bool,
+}
+
+/// The ways to remove a warning. Each also removes the warnings of those before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Resolution {
+    /// Restoring TOAST values. The topic has the right rows.
+    Values,
+    /// Delivering all rows again. The topic has no extra ones.
+    Snapshot,
+    /// A repair, which also deletes extra rows.
+    Repair,
+    /// The user's dismissal.
+    Dismissal,
+}
+
+/// What a task does about a warning by itself. Each includes those before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Automation {
+    /// Nothing.
+    Manual,
+    /// It removes the warning if a comparison finds no difference.
+    Check,
+    /// With `onDrift: repair`, it repairs the table.
+    Full,
+}
+
 impl DriftCause {
+    /// All causes.
+    pub const ALL: &[Self] = <Self as strum::VariantArray>::VARIANTS;
+
     /// Returns the name used in JSON output and metric labels.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         self.into()
     }
 
-    /// Whether a repair addresses it.
+    /// Returns how a warning with this cause is handled.
     #[must_use]
-    pub fn is_repairable(self) -> bool {
-        !matches!(self, Self::MoneyScale | Self::EventsRepeated)
+    pub fn policy(self) -> DriftPolicy {
+        let warns =
+            |resolution, automation| DriftPolicy { resolution, automation, degrades_task: false };
+        let repairable = warns(Resolution::Repair, Automation::Full);
+        match self {
+            Self::ValueMissing => warns(Resolution::Values, Automation::Full),
+            // A check keeps the earlier value of an omitted column, and repairs would never end.
+            Self::ValueOmitted => warns(Resolution::Values, Automation::Manual),
+            Self::ColumnChanged | Self::PartitionAttached => {
+                warns(Resolution::Snapshot, Automation::Full)
+            }
+            Self::Rewritten
+            | Self::PartitionRemoved
+            | Self::Replaced
+            | Self::KeyChanged
+            | Self::EarlierKeys
+            | Self::RecordsLost
+            | Self::ChangesMissed
+            | Self::ChangesRejected => repairable,
+            Self::ChangesSkipped | Self::Recovery | Self::SourceReplaced => {
+                DriftPolicy { degrades_task: true, ..repairable }
+            }
+            // Moving most rows to other partitions is the user's decision.
+            Self::KeysMoved => warns(Resolution::Repair, Automation::Check),
+            Self::MoneyScale | Self::EventsRepeated => {
+                warns(Resolution::Dismissal, Automation::Manual)
+            }
+        }
     }
 
-    /// Whether a comparison that finds no difference clears it. That keeps the earlier value of an
-    /// omitted column.
+    /// Whether `resolution` removes a warning with this cause.
     #[must_use]
-    pub fn is_cleared_by_check(self) -> bool {
-        self.is_repairable() && self != Self::ValueOmitted
-    }
-
-    /// Whether `onDrift: repair` applies. Moving most rows to other partitions is the user's decision,
-    /// and placeholders would make it repair without end.
-    #[must_use]
-    pub fn is_repaired_automatically(self) -> bool {
-        self.is_cleared_by_check() && self != Self::KeysMoved
-    }
-
-    /// Whether delivering all rows again is enough, because the topic has no extra ones.
-    #[must_use]
-    pub fn is_fixed_by_snapshot(self) -> bool {
-        self.concerns_only_values() || matches!(self, Self::ColumnChanged | Self::PartitionAttached)
-    }
-
-    /// Whether the topic has the right rows, some of which lack a TOAST value.
-    #[must_use]
-    pub fn concerns_only_values(self) -> bool {
-        matches!(self, Self::ValueMissing | Self::ValueOmitted)
-    }
-
-    /// Whether it makes the task degraded, because changes are known to be missing.
-    #[must_use]
-    pub fn degrades_task(self) -> bool {
-        matches!(self, Self::ChangesSkipped | Self::Recovery | Self::SourceReplaced)
+    pub fn is_resolved_by(self, resolution: Resolution) -> bool {
+        self.policy().resolution <= resolution
     }
 }
 

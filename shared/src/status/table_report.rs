@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::drift::{Drift, DriftCause, Repair};
+use crate::drift::{Drift, DriftCause, Repair, Resolution};
 use crate::fault::{Fault, FaultKind};
 use crate::remedy::{Remedy, shell_word};
 
@@ -119,7 +119,8 @@ impl TableReport {
         let table = shell_word(&self.name);
         let dismiss = format!("tidewire task dismiss {task} --table {table}");
         let accept = Remedy::run("accept the difference", &dismiss);
-        let can_repair = self.drift.iter().any(|drift| drift.cause.is_repairable());
+        let can_repair =
+            self.drift.iter().any(|drift| drift.cause.is_resolved_by(Resolution::Repair));
         let ended = self.repair.as_ref().filter(|repair| can_repair && !repair.running);
         let failure = ended.and_then(|repair| repair.failure.as_ref());
         let remedy = match failure {

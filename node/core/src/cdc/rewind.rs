@@ -15,6 +15,7 @@ use tidewire_shared::{
 use super::facts::{ServerFacts, TimelineEnd};
 use super::publication_mark::{Comparison, PublicationSnapshot};
 use super::reconnect::{Fingerprint, Lineage, last_read_lsn};
+use super::table_state::{TableEvent, TableStates};
 use crate::delivery::startup::PositionEntry;
 
 const LSNS_GO_BACKWARDS: &str = "LSNs go backwards: a consumer that compares the LSNs of records \
@@ -155,12 +156,16 @@ impl Rewind<'_> {
     /// was delivered. Those of outbox tables continue, so that no event is repeated.
     fn tables(&self) -> Option<TablePositions> {
         let before = self.carried.as_ref().or(self.newest.position.tables.as_deref())?;
-        let joining = before.joining.keys().map(|table| (*table, Lsn::ZERO)).collect();
         let has_gap = self.gap > Gap::Rewind || !self.only_repeats_changes();
         let gap = before.gap.max(has_gap.then_some(self.gap));
-        let mut scans = before.scans.clone();
-        scans.retain(|table, _| self.outboxes.contains(table));
-        Some(TablePositions { joining, scans, gap, ..before.clone() })
+        let mut state = TableStates::new(TablePositions { gap, ..before.clone() });
+        for table in before.joining.keys() {
+            state.apply(*table, TableEvent::Rewound);
+        }
+        for table in before.scans.keys().filter(|it| !self.outboxes.contains(it)) {
+            state.apply(*table, TableEvent::ScanDiscarded);
+        }
+        Some(state.into())
     }
 
     fn only_repeats_changes(&self) -> bool {

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use tidewire_node_core::cdc::snapshot::ReaderEvent;
+use tidewire_node_core::cdc::table_state::TableEvent;
 use tidewire_postgres::Sql;
 use tidewire_postgres::snapshot::{Writer, fence, has_rows, open_writers, visibility};
 use tidewire_shared::{Fault, Lsn, TableOid};
@@ -83,7 +84,7 @@ async fn poll(
             false => None,
         };
         status.set_fault(table, None);
-        link.send(ReaderEvent::Joined { table, has_rows, reconnect_lsn }).await;
+        link.send(ReaderEvent::Table(table, TableEvent::Joined { has_rows, reconnect_lsn })).await;
         reconnect_lsn.into_iter().for_each(|lsn| snapshots.flush_wal(lsn));
         tables.remove(&table);
     }

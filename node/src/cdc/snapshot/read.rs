@@ -2,6 +2,7 @@
 //! run when no snapshot can, and partial rows are read in between.
 
 mod repair;
+mod schedule;
 mod values;
 
 use std::collections::BTreeMap;
@@ -9,6 +10,7 @@ use std::time::Duration;
 
 use tidewire_node_core::cdc::decode::Decoder;
 use tidewire_node_core::cdc::snapshot::{Chunk, ChunkLimits, MergerView, ReaderEvent};
+use tidewire_node_core::cdc::table_state::TableEvent;
 use tidewire_node_core::delivery::throttle::Throttle;
 use tidewire_postgres::Sql;
 use tidewire_postgres::snapshot::{
@@ -47,7 +49,7 @@ struct ReadLoop<'a> {
     sizes: BTreeMap<TableOid, u64>,
     throttle: Throttle,
     started: Instant,
-    repairs: repair::Schedule,
+    repairs: schedule::Schedule,
 }
 
 /// Never returns.
@@ -61,7 +63,7 @@ pub(super) async fn run(snapshots: &Snapshots, link: MergerLink) {
         sizes: BTreeMap::new(),
         throttle: Throttle::new(&snapshots.limits, 1),
         started: Instant::now(),
-        repairs: repair::Schedule::default(),
+        repairs: schedule::Schedule::default(),
     };
     let mut reader = None;
     let fetches_values = snapshots.task.source.unchanged_values == UnchangedValues::Fetch;
@@ -224,7 +226,7 @@ impl ReadLoop<'_> {
             self.wait_for_throttle().await;
             let Some(chunk) = reader.read(&keys, self.chunk_limits()).await? else {
                 self.snapshots.status.remove(|known| known.oid == table);
-                self.link.send(ReaderEvent::Dropped(table)).await;
+                self.link.send(ReaderEvent::Table(table, TableEvent::Dropped)).await;
                 return Ok(());
             };
             self.accept(&chunk)?;

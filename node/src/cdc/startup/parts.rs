@@ -12,6 +12,7 @@ use tidewire_node_core::cdc::encode::{
 use tidewire_node_core::cdc::progress::Progress;
 use tidewire_node_core::cdc::snapshot::{Gaps, Roster, StatusBoard};
 use tidewire_node_core::cdc::table_rules::TaskTables;
+use tidewire_node_core::cdc::table_state::TableStates;
 use tidewire_node_core::delivery::startup::Start;
 use tidewire_node_core::delivery::throttle::Throttle;
 use tidewire_postgres::ChangeReader;
@@ -140,8 +141,11 @@ impl PipelineBuilder<'_> {
         let claim = &self.start.claim.position;
         let roster =
             Roster { tables: &stream.objects.task_tables(), mode: self.task.snapshot.mode };
-        let mut positions =
-            roster.resume(claim, &stream.snapshot_requests, &stream.repair_requests);
+        let mut positions = TableStates::new(roster.resume(
+            claim,
+            &stream.snapshot_requests,
+            &stream.repair_requests,
+        ));
         let gaps = Gaps {
             topics: &self.start.claim.topics,
             spreads_records: self.task.partition != PartitionPolicy::AllToPartition0,
@@ -149,7 +153,7 @@ impl PipelineBuilder<'_> {
             can_repair: self.task.delivery == Delivery::ExactlyOnce,
         };
         gaps.warn(roster.tables, &mut positions);
-        let positions = Arc::new(positions);
+        let positions = Arc::clone(positions.stored());
         let waiting = [stream.objects.deferred(), stream.objects.without_topic()].concat();
         let mut board = StatusBoard::new(roster, waiting, Arc::clone(&positions));
         board.can_repair = gaps.can_repair;

@@ -5,12 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tidewire_shared::table_catalog::HiddenColumn;
-use tidewire_shared::{CatalogEntry, DriftCause, Scan, TableOid, TablePositions};
+use tidewire_shared::{CatalogEntry, DriftCause, TableOid, TablePositions};
 
 use super::SourceTable;
 use crate::cdc::catalog::destination;
 use crate::cdc::catalog::hidden::{merge, still_hidden};
 use crate::cdc::relation::Purpose;
+use crate::cdc::table_state::{TableEvent, TableStates};
 
 /// Returns the state `before` in terms of the new database's `tables`.
 #[must_use]
@@ -32,7 +33,7 @@ pub fn carry_over(before: &TablePositions, tables: &[SourceTable]) -> TablePosit
     let orphans = Vec::from_iter(orphans.map(|(_, entry)| &**entry));
     let entries = tables.iter().filter_map(|table| {
         let entry = match predecessor(table) {
-            Some(oid) => carried_entry(before.catalog.get(&oid)?, before.scans.get(&oid), table),
+            Some(oid) => carried_entry(before.catalog.get(&oid)?, table),
             None => entry_of_new_table(&orphans, table)?,
         };
         Some((table.facts.oid, Arc::new(entry)))
@@ -42,7 +43,7 @@ pub fn carry_over(before: &TablePositions, tables: &[SourceTable]) -> TablePosit
     departed.extend(missing.map(|(_, destination)| *destination));
     let translate =
         |oids: &BTreeSet<TableOid>| oids.iter().flat_map(|it| new_oids.get(it)).copied().collect();
-    TablePositions {
+    let mut state = TableStates::new(TablePositions {
         known: Arc::new(with_new_oids(&before.known, &new_oids)),
         joining: with_new_oids(&before.joining, &new_oids),
         incomplete: translate(&before.incomplete),
@@ -55,7 +56,16 @@ pub fn carry_over(before: &TablePositions, tables: &[SourceTable]) -> TablePosit
         last_request: before.last_request,
         money_scale: before.money_scale,
         gap: before.gap,
+    });
+
+    for outbox in tables.iter().filter(|it| it.rule.purpose != Purpose::Table) {
+        let scan = predecessor(outbox).and_then(|oid| before.scans.get(&oid));
+        if scan.is_some_and(|scan| scan.rows > 0) {
+            let message = "its snapshot started over on another database";
+            state.apply(outbox.facts.oid, TableEvent::Drifted(DriftCause::EventsRepeated, message));
+        }
     }
+    state.into()
 }
 
 fn with_new_oids<T: Clone>(
@@ -66,8 +76,8 @@ fn with_new_oids<T: Clone>(
 }
 
 /// The next observation supplies the definition.
-fn carried_entry(before: &CatalogEntry, scan: Option<&Scan>, table: &SourceTable) -> CatalogEntry {
-    let mut entry = CatalogEntry {
+fn carried_entry(before: &CatalogEntry, table: &SourceTable) -> CatalogEntry {
+    CatalogEntry {
         hidden: renumber_hidden(before, table),
         definition: None,
         first_xid: None,
@@ -76,12 +86,7 @@ fn carried_entry(before: &CatalogEntry, scan: Option<&Scan>, table: &SourceTable
         // The copy may have its columns in another order.
         sent_columns: Vec::new(),
         ..before.clone()
-    };
-    if table.rule.purpose != Purpose::Table && scan.is_some_and(|scan| scan.rows > 0) {
-        entry
-            .add_drift(DriftCause::EventsRepeated, "its snapshot started over on another database");
     }
-    entry
 }
 
 /// A table without a predecessor may be one of the `orphans` under a new name, so it hides what they hid.

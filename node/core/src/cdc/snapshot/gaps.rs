@@ -2,13 +2,13 @@
 //! queues the repairs of a recovery.
 
 use std::collections::HashMap;
-use std::sync::Arc;
 
-use tidewire_shared::{CatalogEntry, DriftCause, Gap, Repair, TablePositions};
+use tidewire_shared::{DriftCause, Gap, TableOid};
 
 use super::TaskTable;
 use crate::cdc::facts::record_key;
 use crate::cdc::publication_mark::name_hash;
+use crate::cdc::table_state::{TableEvent, TableStates};
 use crate::delivery::startup::TopicPin;
 
 /// What a startup has accepted.
@@ -26,25 +26,20 @@ pub struct Gaps<'a> {
 
 impl Gaps<'_> {
     /// Adds the warnings for `tables` to their state at the start of a stream.
-    pub fn warn(&self, tables: &[TaskTable], state: &mut TablePositions) {
-        let gap = state.gap.take();
+    pub fn warn(&self, tables: &[TaskTable], state: &mut TableStates) {
+        let gap = state.take_gap();
         let topics: HashMap<_, _> = self.topics.iter().map(|pin| (&pin.name, pin)).collect();
         for table in tables.iter().filter(|table| table.inserts) {
-            let Some(before) = state.catalog.get(&table.oid) else { continue };
-            let mut entry = CatalogEntry::clone(before);
             if !state.is_unread(table.oid) {
-                self.note_gap(gap, table, &mut entry);
+                self.note_gap(gap, table, state);
             }
             if let Some(topic) = topics.get(&table.topic) {
-                self.compare_topic(&mut entry, topic);
-            }
-            if entry != **before {
-                Arc::make_mut(&mut state.catalog).insert(table.oid, Arc::new(entry));
+                self.compare_topic(table.oid, topic, state);
             }
         }
     }
 
-    fn note_gap(&self, gap: Option<Gap>, table: &TaskTable, entry: &mut CatalogEntry) {
+    fn note_gap(&self, gap: Option<Gap>, table: &TaskTable, state: &mut TableStates) {
         let (cause, message) = match gap {
             None if !self.has_publication_gap => return,
             None => {
@@ -64,28 +59,33 @@ impl Gaps<'_> {
                 "has not been repaired since the task moved to another database",
             ),
         };
-        entry.add_drift(cause, message);
+        state.apply(table.oid, TableEvent::Drifted(cause, message));
         if cause != DriftCause::ChangesMissed {
-            entry.repair = Some(Repair::queued());
+            state.apply(table.oid, TableEvent::RepairQueued { is_confirmed: false });
         }
     }
 
-    fn compare_topic(&self, entry: &mut CatalogEntry, topic: &TopicPin) {
+    fn compare_topic(&self, table: TableOid, topic: &TopicPin, state: &mut TableStates) {
+        let Some(before) = state.catalog.get(&table).cloned() else { return };
         let id = match topic.id {
-            (0, 0) => entry.topic_id,
+            (0, 0) => before.topic_id,
             (high, low) => name_hash(&format!("{high} {low}")),
         };
-        let before = (entry.topic_id, entry.topic_partitions);
-        entry.topic_id = id;
-        entry.topic_partitions = topic.partitions;
-        if !entry.has_records || before.1 == 0 {
+        state.describe(table, |entry| {
+            entry.topic_id = id;
+            entry.topic_partitions = topic.partitions;
+        });
+        if !before.has_records || before.topic_partitions == 0 {
             return;
         }
-        if (before.0 != 0 && before.0 != id) || topic.partitions < before.1 {
-            entry.add_drift(DriftCause::RecordsLost, "its topic was deleted and recreated");
-        } else if topic.partitions > before.1 && self.spreads_records {
+
+        let has_other_id = before.topic_id != 0 && before.topic_id != id;
+        if has_other_id || topic.partitions < before.topic_partitions {
+            let message = "its topic was deleted and recreated";
+            state.apply(table, TableEvent::Drifted(DriftCause::RecordsLost, message));
+        } else if topic.partitions > before.topic_partitions && self.spreads_records {
             let message = "its topic has more partitions, so its keys have moved";
-            entry.add_drift(DriftCause::KeysMoved, message);
+            state.apply(table, TableEvent::Drifted(DriftCause::KeysMoved, message));
         }
     }
 }

@@ -11,10 +11,10 @@ mod neighbours;
 mod repair;
 mod values;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
-use tidewire_shared::{Lsn, RepairFailure, RowKey, Scan, TableOid, TablePositions};
+use tidewire_shared::{Lsn, RepairPhase, RowKey, TableOid, TablePositions};
 
 pub use self::neighbours::NeighbourKeys;
 use super::tail::{Patches, StreamedChange, Tail, key_to_reread, layout_hash};
@@ -23,6 +23,7 @@ use super::{Chunk, ChunkKind};
 use crate::cdc::catalog::Observation;
 use crate::cdc::change::Operation;
 use crate::cdc::facts::ReplicaIdentity;
+use crate::cdc::table_state::{TableEvent, TableStates};
 use crate::cdc::visibility::Visibility;
 
 /// The size of a table's keys to reread at which its snapshot starts over. They are part of every
@@ -43,36 +44,14 @@ pub enum ReaderEvent {
     Visible(Visibility),
     /// The attempt's next chunk.
     Chunk(Box<Chunk>),
-    /// The transactions that were open when this table was published have ended.
-    Joined {
-        /// The table.
-        table: TableOid,
-        /// Whether it may have rows that the stream does not deliver.
-        has_rows: bool,
-        /// The LSN past which the stream must reconnect first, if the server needs that.
-        reconnect_lsn: Option<Lsn>,
-    },
-    /// This table no longer exists.
-    Dropped(TableOid),
+    /// A reader has found out something about this table, or begins or ends a comparison of it.
+    Table(TableOid, TableEvent<'static>),
     /// A comparison of the catalog with the source.
     Observed(Box<Observation>),
-    /// The comparison for a table's repair begins.
-    RepairBegun {
-        /// The table.
-        table: TableOid,
-        /// Whether the repair only restores TOAST values, unless one is already queued.
-        only_values: bool,
-    },
     /// This table's partial rows cannot be read by their keys.
     PartialRowsUnreadable(TableOid),
     /// Replaces the keys that decide which deletes a repair may write.
     Neighbours(Box<NeighbourKeys>),
-    /// This table's repair has ended.
-    RepairEnded(TableOid, Result<(), RepairFailure>),
-    /// A comparison begins that can only clear this table's warnings.
-    CheckBegun(TableOid),
-    /// It has ended, and found the topic equal to the table or not.
-    CheckEnded(TableOid, bool),
 }
 
 /// What the reader needs to know about the [`Merger`].
@@ -97,7 +76,7 @@ pub struct MergerView {
 /// The snapshot state of one replication connection.
 #[derive(Debug, Default)]
 pub struct Merger {
-    tables: Arc<TablePositions>,
+    tables: TableStates,
     /// The state that the last batch carried.
     reported: Arc<TablePositions>,
     last_attempt: u64,
@@ -108,10 +87,6 @@ pub struct Merger {
     repair_chunks: u64,
     withheld_deletes: u64,
     pub(crate) neighbour_keys: NeighbourKeys,
-    /// The tables whose check has begun since their last drift.
-    checks: BTreeSet<TableOid>,
-    /// The tables whose repair has begun since a record last lacked a TOAST value.
-    without_placeholders: BTreeSet<TableOid>,
 }
 
 #[derive(Debug, Default)]
@@ -151,7 +126,7 @@ impl Merger {
     /// Starts from the state at the beginning of the stream.
     #[must_use]
     pub fn new(tables: Arc<TablePositions>) -> Self {
-        Self { reported: Arc::clone(&tables), tables, ..Self::default() }
+        Self { reported: Arc::clone(&tables), tables: TableStates::new(tables), ..Self::default() }
     }
 
     /// Returns the state for the reader.
@@ -159,7 +134,7 @@ impl Merger {
     pub fn view(&self) -> MergerView {
         let emitted = self.attempt.as_ref().map(|attempt| attempt.emitted);
         MergerView {
-            tables: Arc::clone(&self.tables),
+            tables: Arc::clone(self.tables.stored()),
             attempt: self.last_attempt,
             emitted,
             repair_chunks: self.repair_chunks,
@@ -176,7 +151,7 @@ impl Merger {
                 self.last_attempt = attempt;
                 let is_pending = self.tables.pending.contains(&table)
                     || self.tables.partial_rows.contains_key(&table)
-                    || self.is_repairing(table);
+                    || self.tables.repair_phase(table) == RepairPhase::Running;
                 self.attempt = is_pending.then(|| Attempt { table, ..Attempt::default() });
             }
             (ReaderEvent::Visible(visibility), Some(attempt)) if attempt.chunks.is_empty() => {
@@ -189,35 +164,27 @@ impl Merger {
                 attempt.chunks.push_back(*chunk);
             }
             (ReaderEvent::Visible(_) | ReaderEvent::Chunk(_), _) => {}
-            (ReaderEvent::Joined { table, has_rows, reconnect_lsn }, _) => {
-                let tables = Arc::make_mut(&mut self.tables);
-                tables.joining.remove(&table);
-                tables.joining.extend(reconnect_lsn.map(|lsn| (table, lsn)));
-                if has_rows && !tables.pending.contains(&table) {
-                    tables.incomplete.insert(table);
-                }
-            }
-            (ReaderEvent::Dropped(table), _) => {
-                Arc::make_mut(&mut self.tables).partial_rows.remove(&table);
-                self.finish(table);
-            }
+            (ReaderEvent::Table(table, event), _) => self.apply(table, event),
             (ReaderEvent::Observed(observation), _) => self.observe_catalog(*observation),
-            (ReaderEvent::RepairBegun { table, only_values }, _) => {
-                self.begin_repair(table, only_values)
-            }
             (ReaderEvent::PartialRowsUnreadable(table), _) => self.give_up_partial_rows(table),
-            (ReaderEvent::RepairEnded(table, result), _) => self.end_repair(table, result),
             (ReaderEvent::Neighbours(keys), _) => self.neighbour_keys = *keys,
-            (ReaderEvent::CheckBegun(table), _) => drop(self.checks.insert(table)),
-            (ReaderEvent::CheckEnded(table, is_equal), _) => self.end_check(table, is_equal),
         }
+    }
+
+    /// Makes a transition, and ends the table's attempt if its chunks are no longer wanted.
+    pub(crate) fn apply(&mut self, table: TableOid, event: TableEvent<'_>) {
+        use TableEvent::{Dropped, RepairEnded, ScanDiscarded, SnapshotFinished};
+        if matches!(event, Dropped | RepairEnded(_) | ScanDiscarded | SnapshotFinished) {
+            self.attempt.take_if(|attempt| attempt.table == table);
+        }
+        self.tables.apply(table, event);
     }
 
     /// Returns the state if it has changed since the last call.
     pub(crate) fn take_changed(&mut self) -> Option<Arc<TablePositions>> {
-        let changed = self.reported != self.tables;
-        self.reported = Arc::clone(&self.tables);
-        changed.then(|| Arc::clone(&self.tables))
+        let changed = self.reported != *self.tables.stored();
+        self.reported = Arc::clone(self.tables.stored());
+        changed.then(|| Arc::clone(self.tables.stored()))
     }
 
     /// Takes the tables whose snapshot started over since the last call, each with the reason.
@@ -277,7 +244,7 @@ impl Merger {
         else {
             return Ok(());
         };
-        let scan = Arc::make_mut(&mut self.tables).scans.get_mut(table);
+        let scan = self.tables.scan_mut(*table);
         let Some((chunk, scan)) = chunks.front().zip(scan) else { return Ok(()) };
         let is_reread = matches!(chunk.kind, ChunkKind::Reread(_));
         let cursor_key =
@@ -317,7 +284,7 @@ impl Merger {
         let table = *table;
         let is_done = scan.scanned && scan.reread.is_empty();
         if is_done {
-            self.finish(table)
+            self.apply(table, TableEvent::SnapshotFinished)
         } else {
             self.next_chunk()
         }
@@ -352,20 +319,11 @@ impl Merger {
         if chunk.kind != ChunkKind::Bounds {
             return;
         }
-        let scans = &mut Arc::make_mut(&mut self.tables).scans;
-        let mut scan = Scan { range: chunk.range.clone(), ..Scan::default() };
-        match scans.get(&table) {
-            Some(before) if before.range.relation == scan.range.relation => {
-                let reason = "its key was redefined or it was rewritten";
-                self.restarts.extend((before.rows > 0).then_some((table, reason)));
-            }
-            before => scan.rows = before.map_or(0, |before| before.rows),
+        let before = self.tables.scans.get(&table);
+        if before.is_some_and(|it| it.range.relation == chunk.range.relation && it.rows > 0) {
+            self.restarts.push((table, "its key was redefined or it was rewritten"));
         }
-        let is_first = scan.rows == 0;
-        scans.insert(table, scan);
-        if is_first {
-            self.clear_drift_for_snapshot(table);
-        }
+        self.tables.apply(table, TableEvent::ScanBegun(chunk.range.clone()));
         self.reread(table, unseen_keys);
     }
 
@@ -380,7 +338,7 @@ impl Merger {
     }
 
     fn reread(&mut self, table: TableOid, keys: impl IntoIterator<Item = RowKey>) {
-        let Some(scan) = Arc::make_mut(&mut self.tables).scans.get_mut(&table) else { return };
+        let Some(scan) = self.tables.scan_mut(table) else { return };
         scan.reread.extend(keys);
         if scan.reread.iter().map(RowKey::size).sum::<usize>() > MAX_REREAD_BYTES {
             self.start_over(table, "too many rows with TOASTed values changed their key");
@@ -388,17 +346,7 @@ impl Merger {
     }
 
     fn start_over(&mut self, table: TableOid, reason: &'static str) {
-        Arc::make_mut(&mut self.tables).scans.remove(&table);
-        self.attempt.take_if(|attempt| attempt.table == table);
+        self.apply(table, TableEvent::ScanDiscarded);
         self.restarts.push((table, reason));
-    }
-
-    fn finish(&mut self, table: TableOid) {
-        let tables = Arc::make_mut(&mut self.tables);
-        tables.pending.remove(&table);
-        tables.scans.remove(&table);
-        tables.incomplete.remove(&table);
-        tables.streamed_events.remove(&table);
-        self.attempt.take_if(|attempt| attempt.table == table);
     }
 }

@@ -8,11 +8,12 @@ use std::sync::Arc;
 
 use tidewire_shared::spec::{SnapshotMode, TableName};
 use tidewire_shared::{
-    CatalogEntry, DriftCause, Lsn, PgPosition, Repair, SnapshotRequest, TableOid, TablePositions,
+    CatalogEntry, DriftCause, Lsn, PgPosition, SnapshotRequest, TableOid, TablePositions,
 };
 
 use crate::cdc::catalog::destination;
 use crate::cdc::facts::{ServerFacts, UniqueKey};
+use crate::cdc::table_state::{TableEvent, TableStates};
 
 /// The first minor releases whose walsenders notice a table that is published while a transaction
 /// is writing to it. Earlier ones can omit the table's changes until they reconnect.
@@ -21,16 +22,6 @@ const OPEN_WRITER_FIX_RELEASES: &[(u32, u32)] = &[(13, 21), (14, 18), (15, 13), 
 /// The message for [`DriftCause::Replaced`].
 pub(super) const REPLACED: &str =
     "was recreated, renamed or left out for a time, and its topic has earlier rows under that name";
-
-/// The number of departed tables whose names are remembered. They are part of every position record.
-const MAX_DEPARTED: usize = 256;
-
-/// Remembers that `destination` has records of a table that no longer goes there.
-pub(super) fn depart(state: &mut TablePositions, destination: u32) {
-    state.departed.retain(|it| *it != destination);
-    state.departed.push(destination);
-    state.departed.drain(..state.departed.len().saturating_sub(MAX_DEPARTED));
-}
 
 /// Whether the stream must reconnect after the open writers of a newly published table have ended.
 #[must_use]
@@ -71,8 +62,8 @@ impl TaskTable {
         destination(&self.topic, &self.name)
     }
 
-    fn entry(&self, has_records: bool) -> Arc<CatalogEntry> {
-        Arc::new(CatalogEntry { keys: self.keys.clone(), has_records, ..CatalogEntry::default() })
+    fn entry(&self, has_records: bool) -> CatalogEntry {
+        CatalogEntry { keys: self.keys.clone(), has_records, ..CatalogEntry::default() }
     }
 }
 
@@ -94,7 +85,9 @@ impl Roster<'_> {
         TablePositions {
             known: Arc::new(self.destinations(|_| true)),
             pending: initial.map(|table| table.oid).collect(),
-            catalog: Arc::new(self.tables.iter().map(|it| (it.oid, it.entry(false))).collect()),
+            catalog: Arc::new(
+                self.tables.iter().map(|it| (it.oid, Arc::new(it.entry(false)))).collect(),
+            ),
             ..TablePositions::default()
         }
     }
@@ -108,77 +101,77 @@ impl Roster<'_> {
         requests: &[SnapshotRequest],
         repairs: &[SnapshotRequest],
     ) -> TablePositions {
-        let mut state = match &position.tables {
-            Some(stored) => TablePositions::clone(stored),
-            None => self.for_earlier_release(position),
+        let before = match &position.tables {
+            Some(stored) => Arc::clone(stored),
+            None => Arc::new(self.for_earlier_release(position)),
         };
-        let now = self.destinations(|_| true);
-        let before = std::mem::replace(&mut state.known, Arc::new(now.clone()));
-        let stays = |oid: &TableOid| now.get(oid).is_some_and(|now| before.get(oid) == Some(now));
-        state.joining.retain(|oid, lsn| stays(oid) && !has_passed(*lsn, position.lsn));
-        state.incomplete.retain(stays);
-        // A renamed table starts over under its new name.
-        state.pending.retain(|oid| now.contains_key(oid));
-        state.scans.retain(|oid, _| stays(oid));
-        state.partial_rows.retain(|oid, _| stays(oid));
-        for table in self.tables.iter().filter(|table| !stays(&table.oid)) {
-            state.joining.insert(table.oid, Lsn::ZERO);
-            if table.inserts && self.mode != SnapshotMode::Never {
-                state.pending.insert(table.oid);
+        let mut state = TableStates::new(Arc::clone(&before));
+        for (oid, _) in before.joining.iter().filter(|(_, lsn)| has_passed(**lsn, position.lsn)) {
+            state.apply(*oid, TableEvent::Joined { has_rows: false, reconnect_lsn: None });
+        }
+        self.remove_unpublished(&before, &mut state);
+        self.add_published(&before, &mut state);
+        state.prune_streamed_events();
+
+        for request in requests.iter().filter(|it| it.id > before.last_request) {
+            state.note_request(request.id);
+            for table in self.requested(request).filter(|it| it.inserts) {
+                let event = match request.cancel {
+                    true => TableEvent::SnapshotCancelled,
+                    false => TableEvent::SnapshotRequested,
+                };
+                state.apply(table.oid, event);
             }
         }
-        state.streamed_events.retain(|oid, _| state.pending.contains(oid));
-        self.update_catalog(&mut state, &before);
-        let applied = state.last_request;
-        for request in requests.iter().filter(|request| request.id > applied) {
-            self.apply(request, &mut state);
+        for request in repairs.iter().filter(|it| it.id > before.last_request) {
+            state.note_request(request.id);
+            for table in self.requested(request) {
+                let event = match request.cancel {
+                    true => TableEvent::Dismissed,
+                    false => TableEvent::RepairQueued { is_confirmed: true },
+                };
+                state.apply(table.oid, event);
+            }
         }
-        for request in repairs.iter().filter(|request| request.id > applied) {
-            self.apply_repair(request, &mut state);
-        }
-        state
+        state.into()
     }
 
-    /// Gives every table an entry, and warns about those that take the place of another. `before` has
-    /// the destinations at the stored position.
-    fn update_catalog(&self, state: &mut TablePositions, before: &BTreeMap<TableOid, u32>) {
-        for (oid, destination) in before {
-            if state.known.get(oid) != Some(destination)
-                && state.catalog.get(oid).is_none_or(|it| it.has_records)
-            {
-                depart(state, *destination);
+    fn remove_unpublished(&self, before: &TablePositions, state: &mut TableStates) {
+        let published = BTreeSet::from_iter(self.tables.iter().map(|table| table.oid));
+        let earlier = before.known.keys().chain(before.joining.keys()).chain(&before.pending);
+        let earlier = earlier.chain(&before.incomplete).chain(before.partial_rows.keys());
+        for oid in earlier.filter(|oid| !published.contains(oid)) {
+            state.apply(*oid, TableEvent::Unpublished);
+        }
+    }
+
+    /// Gives every table an entry, and warns about those that take the place of another.
+    fn add_published(&self, before: &TablePositions, state: &mut TableStates) {
+        let stays = |table: &TaskTable| before.known.get(&table.oid) == Some(&table.destination());
+        let new = Vec::from_iter(self.tables.iter().filter(|table| !stays(table)));
+        for table in &new {
+            state.apply(table.oid, TableEvent::Published(table.destination()));
+            if table.inserts && self.mode != SnapshotMode::Never {
+                state.apply(table.oid, TableEvent::SnapshotRequested);
             }
         }
+        // A table that stays has no entry if an earlier release delivered it.
+        for table in self.tables.iter().filter(|it| !before.catalog.contains_key(&it.oid)) {
+            state.describe(table.oid, |entry| *entry = table.entry(stays(table)));
+        }
+
         let mut writers = BTreeMap::<u32, BTreeSet<TableOid>>::new();
-        for (oid, entry) in state.catalog.iter() {
-            entry
-                .layout
-                .iter()
-                .for_each(|it| writers.entry(it.destination).or_default().extend([*oid]));
+        for (oid, entry) in before.catalog.iter() {
+            if let Some(layout) = &entry.layout {
+                writers.entry(layout.destination).or_default().insert(*oid);
+            }
         }
-        for table in self.tables {
-            let earlier = before.get(&table.oid);
+        for table in new {
             let destination = table.destination();
-            let stays = earlier == Some(&destination);
-            if stays && state.catalog.contains_key(&table.oid) {
-                continue;
-            }
-            // A table that stays has no entry if an earlier release delivered it.
-            let entry = Arc::make_mut(&mut state.catalog)
-                .entry(table.oid)
-                .or_insert_with(|| table.entry(stays));
-            let entry = Arc::make_mut(entry);
-            if earlier.is_some() && !stays {
-                (entry.has_records, entry.drift, entry.repair) = Default::default();
-                entry.topic_id = 0;
-                entry.topic_partitions = 0;
-            }
             // Under FOR ALL TABLES, the stream delivers a new table's own rows before it joins.
             let mut writers = writers.get(&destination).into_iter().flatten();
-            let has_predecessor =
-                state.departed.contains(&destination) || writers.any(|oid| *oid != table.oid);
-            if !stays && has_predecessor {
-                entry.add_drift(DriftCause::Replaced, REPLACED);
+            if state.departed.contains(&destination) || writers.any(|oid| *oid != table.oid) {
+                state.apply(table.oid, TableEvent::Drifted(DriftCause::Replaced, REPLACED));
             }
         }
     }
@@ -194,40 +187,10 @@ impl Roster<'_> {
         TablePositions { known: Arc::new(known), ..TablePositions::default() }
     }
 
-    fn apply(&self, request: &SnapshotRequest, state: &mut TablePositions) {
-        state.last_request = state.last_request.max(request.id);
-        let is_requested =
-            |oid: &TableOid| request.tables.is_empty() || request.tables.contains(&oid.0);
-        for table in self.tables.iter().filter(|it| it.inserts && is_requested(&it.oid)) {
-            state.scans.remove(&table.oid);
-            if !request.cancel {
-                state.pending.insert(table.oid);
-            } else if state.pending.remove(&table.oid) {
-                state.incomplete.insert(table.oid);
-            }
-        }
-    }
-
-    fn apply_repair(&self, request: &SnapshotRequest, state: &mut TablePositions) {
-        state.last_request = state.last_request.max(request.id);
-        let is_requested =
-            |oid: &TableOid| request.tables.is_empty() || request.tables.contains(&oid.0);
-        for oid in self.tables.iter().map(|table| table.oid).filter(is_requested) {
-            let Some(entry) = Arc::make_mut(&mut state.catalog).get_mut(&oid) else { continue };
-            let entry = Arc::make_mut(entry);
-            entry.repair = (!request.cancel).then(Repair::queued);
-            // The user has now confirmed whatever the repair deletes.
-            let unconfirmed =
-                entry.drift.extract_if(.., |it| it.cause == DriftCause::SourceReplaced);
-            if let Some(drift) = unconfirmed.last() {
-                entry.add_drift(DriftCause::Recovery, &drift.message);
-            }
-            if request.cancel {
-                entry.accepts_placeholders |= entry.has_drift(DriftCause::ValueOmitted);
-                entry.drift.clear();
-                state.incomplete.remove(&oid);
-            }
-        }
+    fn requested(&self, request: &SnapshotRequest) -> impl Iterator<Item = &TaskTable> {
+        self.tables
+            .iter()
+            .filter(|it| request.tables.is_empty() || request.tables.contains(&it.oid.0))
     }
 
     fn destinations(&self, keep: impl Fn(&TaskTable) -> bool) -> BTreeMap<TableOid, u32> {

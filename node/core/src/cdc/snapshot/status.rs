@@ -4,7 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tidewire_shared::spec::{SnapshotMode, TableName};
-use tidewire_shared::{Fault, SnapshotProgress, TableOid, TablePositions, TableReport, TableState};
+use tidewire_shared::{
+    Fault, RepairPhase, SnapshotPhase, SnapshotProgress, TableOid, TablePositions, TableReport,
+    TableState,
+};
 
 use super::{Roster, TaskTable};
 use crate::cdc::facts::record_key;
@@ -90,20 +93,24 @@ impl StatusBoard {
     fn report(&self, table: &TaskTable, now_ms: u64) -> TableReport {
         let oid = table.oid;
         let pending = self.durable.pending.contains(&oid);
-        let joining = self.durable.joining.contains_key(&oid);
+        let phase = self.durable.snapshot_phase(oid);
         let entry = self.durable.catalog.get(&oid).cloned().unwrap_or_default();
-        let is_repairing = entry.repair.as_ref().is_some_and(|repair| repair.running);
-        let is_awaited =
-            pending || joining || is_repairing || self.durable.partial_rows.contains_key(&oid);
+        let is_repairing = self.durable.repair_phase(oid) == RepairPhase::Running;
+        let is_awaited = pending
+            || phase == SnapshotPhase::Joining
+            || is_repairing
+            || self.durable.partial_rows.contains_key(&oid);
         let lock = self.locks.get(&oid);
         let fault = match self.faults.get(&oid) {
             Some(fault) if is_awaited => Some(fault.clone()),
             _ => lock.cloned(),
         };
         let is_read = self.reading.is_some_and(|(table, ..)| table == oid) && fault.is_none();
-        let state = match (joining, pending, is_read) {
-            (false, false, _) if lock.is_none() => TableState::Streaming,
-            (false, true, true) => TableState::Snapshotting,
+        let state = match phase {
+            SnapshotPhase::Complete | SnapshotPhase::Incomplete if lock.is_none() => {
+                TableState::Streaming
+            }
+            SnapshotPhase::Pending if is_read => TableState::Snapshotting,
             _ => TableState::Waiting,
         };
         let rows = self.rows(oid);

@@ -4,16 +4,16 @@
 //! A *check* is such a comparison of a small table that has a warning. It writes nothing, and clears the
 //! warning if nothing differs.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use tidewire_node_core::cdc::facts::record_key;
 use tidewire_node_core::cdc::snapshot::{MergerView, NeighbourKeys, ReaderEvent};
+use tidewire_node_core::cdc::table_state::TableEvent;
 use tidewire_postgres::snapshot::{Lookup, LookupKey, ScanOrder, TableReader};
 use tidewire_shared::remedy::shell_word;
-use tidewire_shared::spec::{OnDrift, PostgresTask, UnchangedValues};
+use tidewire_shared::spec::OnDrift;
 use tidewire_shared::{
-    CatalogEntry, DriftCause, Fault, FaultKind, Lsn, Remedy, Repair, RepairFailure, RetryClass,
-    TableOid, TablePositions,
+    DriftCause, Fault, FaultKind, Lsn, Remedy, RepairFailure, RepairPhase, RetryClass,
+    SnapshotPhase, TableOid, TablePositions,
 };
 use tokio::time::{Instant, sleep};
 
@@ -25,20 +25,6 @@ use crate::timing::TIMING;
 
 /// The rounds after which a table whose repairs do not show any effect is given up.
 const MAX_ROUNDS: u32 = 4;
-/// The tables of one comparison, each of which can keep a temporary file open.
-const MAX_TABLES: usize = 64;
-
-/// The repairs of one pipeline.
-#[derive(Default)]
-pub(super) struct Schedule {
-    /// The number of rounds that each running repair has had.
-    rounds: BTreeMap<TableOid, u32>,
-    /// When a table may next be compared without a request.
-    automatic_at: BTreeMap<TableOid, Instant>,
-    /// The tables for which a repair has ended.
-    ended: BTreeSet<TableOid>,
-}
-
 /// What is known about the keys that a round has written.
 #[derive(Default)]
 struct Written {
@@ -49,12 +35,8 @@ struct Written {
     has_moved_rows: bool,
 }
 
-fn repair_of(tables: &TablePositions, table: TableOid) -> Option<&Repair> {
-    tables.catalog.get(&table)?.repair.as_ref()
-}
-
 fn is_running(view: &MergerView, table: TableOid) -> bool {
-    repair_of(&view.tables, table).is_some_and(|repair| repair.running)
+    view.tables.repair_phase(table) == RepairPhase::Running
 }
 
 impl ReadLoop<'_> {
@@ -93,7 +75,7 @@ impl ReadLoop<'_> {
             return;
         }
         let is_equal = outcome.is_ok_and(|differences| differences.is_empty());
-        self.link.send(ReaderEvent::CheckEnded(table, is_equal)).await;
+        self.link.send(ReaderEvent::Table(table, TableEvent::Checked { is_equal })).await;
     }
 
     /// Ends a table's repair unless it needs another round. `result` is whether the round is known
@@ -104,7 +86,7 @@ impl ReadLoop<'_> {
         table: TableOid,
         result: Result<bool, Fault>,
     ) {
-        let is_outdated = repair_of(&self.link.view().tables, table).is_some_and(|it| it.outdated);
+        let is_outdated = self.link.view().tables.repair(table).is_some_and(|it| it.outdated);
         let is_automatic = self.snapshots.task.snapshot.on_drift == OnDrift::Repair;
         let rounds = self.repairs.rounds.entry(table).or_default();
         *rounds += u32::from(result.is_ok());
@@ -132,56 +114,8 @@ impl ReadLoop<'_> {
         self.repairs.rounds.remove(&table);
         self.retry_at.remove(&table);
         self.snapshots.status.set_fault(table, None);
-        self.link.send(ReaderEvent::RepairEnded(table, result)).await;
+        self.link.send(ReaderEvent::Table(table, TableEvent::RepairEnded(result))).await;
         self.link.until(|view| !is_running(view, table)).await;
-    }
-
-    fn repairs_by_itself(&self, cause: DriftCause) -> bool {
-        let PostgresTask { snapshot, source, .. } = &self.snapshots.task;
-        (snapshot.on_drift == OnDrift::Repair && cause.is_repaired_automatically())
-            || (source.unchanged_values == UnchangedValues::Fetch && cause.concerns_only_values())
-    }
-
-    /// Each pipeline tries once, because a new document may have removed the cause.
-    fn retries_failed_repair(&self, table: TableOid) -> bool {
-        self.snapshots.task.snapshot.on_drift == OnDrift::Repair
-            && !self.repairs.ended.contains(&table)
-    }
-
-    /// Returns the tables of one topic that are due for a repair or a check.
-    fn due_tables(&self, mode: Mode) -> Vec<TableOid> {
-        let view = self.link.view();
-        let now = Instant::now();
-        let tables = &view.tables;
-        let status = &self.snapshots.status;
-        let is_due = |(oid, entry): &(&TableOid, &std::sync::Arc<CatalogEntry>)| {
-            let may_compare = self.repairs.automatic_at.get(oid).is_none_or(|at| *at <= now);
-            let is_suspect = entry.drift.iter().any(|drift| drift.cause.is_cleared_by_check());
-            let has_failed = entry.repair.as_ref().is_some_and(|repair| repair.failure.is_some());
-            let is_automatic = || {
-                entry.drift.iter().any(|drift| self.repairs_by_itself(drift.cause))
-                    && (!has_failed || self.retries_failed_repair(**oid))
-                    && record_key(&entry.keys).is_some()
-            };
-            let is_wanted = match mode {
-                Mode::Check => {
-                    may_compare && is_suspect && !entry.is_checked && !is_running(&view, **oid)
-                }
-                _ => is_running(&view, **oid) || (may_compare && is_automatic()),
-            };
-            is_wanted
-                && !tables.pending.contains(oid)
-                && !tables.joining.contains_key(oid)
-                && self.retry_at.get(oid).is_none_or(|(at, _)| *at <= now)
-        };
-        // Drift that is found during a round outdates it, so the first observation comes first.
-        if !view.is_observed {
-            return Vec::new();
-        }
-        let due = tables.catalog.iter().filter(is_due);
-        let mut due = due.filter_map(|(oid, _)| status.table(*oid)).peekable();
-        let topic = due.peek().map(|table| table.topic.clone()).unwrap_or_default();
-        due.take(MAX_TABLES).filter(|table| table.topic == topic).map(|table| table.oid).collect()
     }
 
     /// Finishes the comparison that an earlier pipeline began, or else runs a new one.
@@ -259,10 +193,8 @@ impl ReadLoop<'_> {
     fn doubtful_neighbours(&self, tables: &[TableOid]) -> Vec<TableOid> {
         let state = self.link.view().tables;
         let is_doubtful = |oid: &TableOid| {
-            state.incomplete.contains(oid)
-                || state.pending.contains(oid)
-                || state.joining.contains_key(oid)
-                || state.catalog.get(oid).is_some_and(|entry| !entry.drift.is_empty())
+            state.snapshot_phase(*oid) != SnapshotPhase::Complete
+                || state.drift(*oid).next().is_some()
         };
         let neighbours = self.tables_in_topic(tables).into_iter();
         neighbours.filter(|oid| !tables.contains(oid) && is_doubtful(oid)).collect()
@@ -274,10 +206,10 @@ impl ReadLoop<'_> {
         let only_values = snapshots.task.snapshot.on_drift != OnDrift::Repair;
         for table in tables.iter().copied() {
             let begun = match mode {
-                Mode::Check => ReaderEvent::CheckBegun(table),
-                _ => ReaderEvent::RepairBegun { table, only_values },
+                Mode::Check => TableEvent::CheckBegun,
+                _ => TableEvent::RepairBegun { only_values },
             };
-            self.link.send(begun).await;
+            self.link.send(ReaderEvent::Table(table, begun)).await;
         }
         let mut doubtful_tables = self.doubtful_neighbours(tables);
         // Those are read only in a further round, which withheld deletes bring about.
@@ -312,7 +244,7 @@ impl ReadLoop<'_> {
     }
 
     fn restores_only_values(&self, table: TableOid) -> bool {
-        repair_of(&self.link.view().tables, table).is_some_and(|it| it.running && it.only_values)
+        self.link.view().tables.repair(table).is_some_and(|it| it.running && it.only_values)
     }
 
     /// Fails if the first repair on another database would delete most of a topic's keys.
@@ -374,7 +306,7 @@ impl ReadLoop<'_> {
 
     async fn wait_until_durable(&self, table: TableOid) {
         let counts =
-            |tables: &TablePositions| repair_of(tables, table).map(|it| (it.written, it.deleted));
+            |tables: &TablePositions| tables.repair(table).map(|it| (it.written, it.deleted));
         while counts(&self.snapshots.status.durable()) != counts(&self.link.view().tables) {
             sleep(POLL_INTERVAL / 5).await;
         }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use tidewire_node_core::cdc::snapshot::{ChunkKind, ReaderEvent};
+use tidewire_node_core::cdc::table_state::TableEvent;
 use tidewire_postgres::snapshot::{TableReader, ValueLookup};
 use tidewire_shared::{Fault, PartialRows, RetryClass, TableOid};
 use tokio::time::{Instant, sleep};
@@ -65,7 +66,7 @@ impl ReadLoop<'_> {
             let Some(chunk) =
                 reader.look_up_values(lookup, snapshots.rule(table), limits.bytes).await?
             else {
-                self.link.send(ReaderEvent::Dropped(table)).await;
+                self.link.send(ReaderEvent::Table(table, TableEvent::Dropped)).await;
                 return Ok(());
             };
             self.accept(&chunk)?;

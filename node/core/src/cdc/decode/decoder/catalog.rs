@@ -10,6 +10,7 @@ use crate::cdc::catalog::{SchemaChange, layout_of};
 use crate::cdc::change::{OldRow, Operation, Value};
 use crate::cdc::relation::Purpose;
 use crate::cdc::snapshot::{Merger, StreamedChange};
+use crate::cdc::table_state::TableEvent;
 
 /// The circumstances of a batch's last change.
 #[derive(Clone, Copy)]
@@ -86,7 +87,7 @@ fn note_values(
         if is_insert(batch, options.splits_key_changes) {
             merger.note_missing_value(streamed.table);
         }
-        merger.note_placeholder(streamed.table);
+        merger.apply(streamed.table, TableEvent::PlaceholderDelivered);
     }
 }
 

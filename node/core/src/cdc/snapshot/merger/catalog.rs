@@ -5,14 +5,15 @@ use std::sync::Arc;
 
 use tidewire_shared::spec::Operations;
 use tidewire_shared::table_catalog::{HiddenColumn, RecordLayout};
-use tidewire_shared::{Catalog, CatalogEntry, DriftCause, Lsn, TableOid, Xid};
+use tidewire_shared::{Catalog, CatalogEntry, DriftCause, Lsn, Resolution, TableOid, Xid};
 
 use super::Merger;
 use crate::cdc::catalog::{Observation, hidden};
 use crate::cdc::data_type::money;
 use crate::cdc::facts::{UniqueKey, record_key};
 use crate::cdc::relation::Relation;
-use crate::cdc::snapshot::roster::{REPLACED, depart};
+use crate::cdc::snapshot::roster::REPLACED;
+use crate::cdc::table_state::TableEvent;
 
 /// The comparisons of the catalog with the source on one connection.
 #[derive(Debug, Default)]
@@ -24,8 +25,6 @@ pub(super) struct Observations {
     /// The transaction with which the stream last changed each entry. An observation that does not
     /// see it would undo that change.
     changed_by: HashMap<TableOid, Xid>,
-    /// The drift that has not been logged yet.
-    pub(super) new_drift: Vec<(TableOid, String)>,
 }
 
 impl Merger {
@@ -38,12 +37,12 @@ impl Merger {
     }
 
     pub(crate) fn take_new_drift(&mut self) -> Vec<(TableOid, String)> {
-        std::mem::take(&mut self.observations.new_drift)
+        self.tables.take_new_warnings()
     }
 
     pub(super) fn observe_catalog(&mut self, observation: Observation) {
         match &self.observations.waiting {
-            None if observation.is_empty() => self.apply(observation),
+            None if observation.is_empty() => self.apply_observation(observation),
             None => self.observations.waiting = Some(observation),
             Some(_) => {}
         }
@@ -53,12 +52,12 @@ impl Merger {
     #[inline]
     pub(crate) fn apply_due_observation(&mut self, lsn: Lsn) {
         if let Some(observation) = self.observations.waiting.take_if(|it| it.fence <= lsn) {
-            self.apply(observation);
+            self.apply_observation(observation);
         }
     }
 
     #[cold]
-    fn apply(&mut self, observation: Observation) {
+    fn apply_observation(&mut self, observation: Observation) {
         let Observation { visibility, changed, gone, lost_records, rejected, .. } = observation;
         self.observations.changed_by.retain(|_, xid| !visibility.sees(*xid));
         let money_scale = self.tables.money_scale.unwrap_or(money::C_SCALE);
@@ -70,7 +69,7 @@ impl Merger {
                 let is_unread = self.tables.is_unread(table);
                 drift.retain(|it| !(is_unread && it.cause == DriftCause::Rewritten));
                 let hidden = observed.hidden_columns(&self.tables.catalog, table);
-                self.edit(table, |entry| observed.update(entry, hidden));
+                self.tables.describe(table, |entry| observed.update(entry, hidden));
                 drift.iter().for_each(|it| self.raise(table, it.cause, &it.message));
             }
         }
@@ -89,21 +88,7 @@ impl Merger {
             self.observations.warned_tables.push(table);
         }
         for table in gone {
-            // A table that returns, as after SET UNLOGGED and SET LOGGED, joins like a new one.
-            let tables = Arc::make_mut(&mut self.tables);
-            let known = Arc::make_mut(&mut tables.known).remove(&table);
-            tables.partial_rows.remove(&table);
-            if let Some(entry) = Arc::make_mut(&mut tables.catalog).remove(&table) {
-                let delivered = entry.layout.as_ref().map(|layout| layout.destination);
-                if entry.has_records
-                    && let Some(destination) = known
-                {
-                    depart(tables, destination);
-                }
-                if let Some(destination) = delivered {
-                    depart(tables, destination);
-                }
-            }
+            self.apply(table, TableEvent::Forgotten);
         }
         self.observations.has_applied = true;
     }
@@ -124,7 +109,7 @@ impl Merger {
         if has_new_key {
             self.observations.changed_by.insert(table, xid);
         }
-        self.edit(table, |entry| {
+        self.tables.describe(table, |entry| {
             if has_new_key {
                 let key = UniqueKey {
                     primary: true,
@@ -168,7 +153,7 @@ impl Merger {
         }
         match before {
             Some(before) if before.destination != layout.destination => {
-                self.depart(before.destination)
+                self.tables.depart(before.destination)
             }
             Some(before) if before.key != layout.key => {
                 let message =
@@ -194,7 +179,7 @@ impl Merger {
         sent: Vec<String>,
     ) {
         if !sent.is_empty() || self.tables.catalog.contains_key(&table) {
-            self.edit(table, |entry| {
+            self.tables.describe(table, |entry| {
                 hidden::merge(&mut entry.hidden, columns);
                 entry.sent_columns = sent;
             });
@@ -205,7 +190,7 @@ impl Merger {
     pub(crate) fn note_partition(&mut self, table: TableOid, partition: TableOid, xid: Xid) {
         if self.tables.catalog.get(&table).is_some_and(|it| !it.occupied.contains(&partition)) {
             self.observations.changed_by.insert(table, xid);
-            self.edit(table, |entry| entry.occupied.extend([partition]));
+            self.tables.describe(table, |entry| entry.occupied.extend([partition]));
         }
     }
 
@@ -222,45 +207,14 @@ impl Merger {
 
     /// Gives a table a warning.
     pub(crate) fn raise(&mut self, table: TableOid, cause: DriftCause, message: &str) {
-        if matches!(cause, DriftCause::ColumnChanged | DriftCause::PartitionAttached)
-            && self.tables.pending.contains(&table)
+        if cause.policy().resolution == Resolution::Snapshot && self.tables.pending.contains(&table)
         {
             self.attempt.take_if(|attempt| attempt.table == table);
             if self.tables.scans.contains_key(&table) {
                 self.start_over(table, "DDL changed or added rows");
             }
         }
-        self.checks.remove(&table);
-        let entry = self.tables.catalog.get(&table);
-        let is_new = entry.is_none_or(|entry| !entry.has_drift(cause));
-        let repair = entry.and_then(|entry| entry.repair.as_ref());
-        if !is_new && !repair.is_some_and(|repair| repair.running && !repair.outdated) {
-            return;
-        }
-        self.observations.new_drift.extend(is_new.then(|| (table, message.to_owned())));
-        self.edit(table, |entry| entry.add_drift(cause, message));
-    }
-
-    /// Removes the drift that a snapshot which begins now will correct.
-    pub(super) fn clear_drift_for_snapshot(&mut self, table: TableOid) {
-        if self.tables.catalog.contains_key(&table) {
-            self.edit(table, |entry| entry.drift.retain(|it| !it.cause.is_fixed_by_snapshot()));
-        }
-    }
-
-    /// Changes or creates a table's entry. One that stays the same is not written again.
-    pub(super) fn edit(&mut self, table: TableOid, change: impl FnOnce(&mut CatalogEntry)) {
-        let before = self.tables.catalog.get(&table).map(|entry| &**entry);
-        let mut entry = before.cloned().unwrap_or_default();
-        change(&mut entry);
-        if before != Some(&entry) {
-            Arc::make_mut(&mut Arc::make_mut(&mut self.tables).catalog)
-                .insert(table, Arc::new(entry));
-        }
-    }
-
-    fn depart(&mut self, destination: u32) {
-        depart(Arc::make_mut(&mut self.tables), destination);
+        self.apply(table, TableEvent::Drifted(cause, message));
     }
 }
 

@@ -1,7 +1,5 @@
 //! Keeps the snapshot of an outbox table from repeating the events that the stream has delivered.
 
-use std::sync::Arc;
-
 use sha2::{Digest as _, Sha256};
 use tidewire_shared::{DriftCause, RowKey, TableOid, TablePositions};
 
@@ -66,8 +64,7 @@ impl Merger {
             let message = "received so many events during its snapshot that some may be repeated";
             return self.raise(table, DriftCause::EventsRepeated, message);
         }
-        let events = Arc::make_mut(&mut self.tables).streamed_events.entry(table).or_default();
-        events.insert(digest(&key));
+        self.tables.add_streamed_event(table, digest(&key));
     }
 
     /// Whether the batch's last change, which a snapshot has read, is an event that was streamed.

@@ -3,9 +3,7 @@
 //! With `unchangedValues: fetch`, the key of such a row stays in the position until a later record has all
 //! its values. The reader looks those rows up, and they are merged into the stream like a repair's.
 
-use std::sync::Arc;
-
-use tidewire_shared::{Drift, DriftCause, PartialRows, RowKey, Scan, TableOid};
+use tidewire_shared::{DriftCause, PartialRows, RowKey, Scan, TableOid};
 
 use super::{Attempt, Emission, Merger};
 use crate::cdc::change::Operation;
@@ -17,22 +15,6 @@ use crate::cdc::snapshot::{ChunkKind, StreamedChange};
 const MAX_KEY_BYTES: usize = 64 << 10;
 
 impl Merger {
-    /// Records that a change was delivered without a TOAST value. Such changes keep coming, so unlike
-    /// other drift they leave running comparisons valid.
-    pub(crate) fn note_placeholder(&mut self, table: TableOid) {
-        self.without_placeholders.remove(&table);
-
-        let cause = DriftCause::ValueOmitted;
-        let Some(entry) = self.tables.catalog.get(&table) else { return };
-        if entry.accepts_placeholders || entry.has_drift(cause) {
-            return;
-        }
-
-        let message = "a change was delivered without a TOASTed value that it left unchanged";
-        self.observations.new_drift.push((table, message.to_owned()));
-        self.edit(table, |entry| entry.drift.push(Drift { cause, message: message.to_owned() }));
-    }
-
     /// Records that an insert was delivered without an unchanged TOAST value.
     pub(crate) fn note_missing_value(&mut self, table: TableOid) {
         // A snapshot reads such a row again until its scan has ended.
@@ -91,7 +73,7 @@ impl Merger {
         superseded: Option<RowKey>,
         added: Option<RowKey>,
     ) {
-        let by_table = &mut Arc::make_mut(&mut self.tables).partial_rows;
+        let by_table = self.tables.partial_rows_mut();
         let count: usize = by_table.values().map(|rows| rows.keys.len()).sum();
         let is_full = added.as_ref().is_some_and(|key| count * key.size() > MAX_KEY_BYTES);
 
@@ -114,7 +96,7 @@ impl Merger {
 
     /// Leaves it to a repair to find a table's partial rows.
     pub(super) fn give_up_partial_rows(&mut self, table: TableOid) {
-        Arc::make_mut(&mut self.tables).partial_rows.remove(&table);
+        self.tables.partial_rows_mut().remove(&table);
         let message =
             "some rows were delivered without a TOASTed value, and have not been read again";
         self.raise(table, DriftCause::ValueMissing, message);
@@ -131,7 +113,7 @@ impl Merger {
         let ChunkKind::Lookup(keys) = &chunk.kind else { return Ok(()) };
 
         let rows = chunk.rows.by_key(patches.key());
-        let by_table = &mut Arc::make_mut(&mut self.tables).partial_rows;
+        let by_table = self.tables.partial_rows_mut();
         if let Some(listed) = by_table.get_mut(&table)
             && listed.columns == chunk.range.key
         {

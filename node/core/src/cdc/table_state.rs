@@ -1,0 +1,322 @@
+//! The state machine of a table: its membership in the task, its snapshot, its warnings and its repair.
+//!
+//! [`TableStates`] owns the stored state, and every transition is a [`TableEvent`]. Other modules read the
+//! state, and advance only the cursors and descriptions within it.
+
+mod warnings;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Deref;
+use std::sync::Arc;
+
+use tidewire_shared::{
+    CatalogEntry, DriftCause, Gap, Lsn, PartialRows, RepairFailure, Resolution, Scan, ScanRange,
+    TableOid, TablePositions,
+};
+
+/// The number of departed tables whose names are remembered. They are part of every position record.
+const MAX_DEPARTED: usize = 256;
+
+/// Something that changes the state of one table.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum TableEvent<'a> {
+    /// It is published with this hash of its name and topic, which is new to it.
+    Published(u32),
+    /// It is no longer published. The stream may still have changes of it.
+    Unpublished,
+    /// The transactions that were open when it was published have ended.
+    Joined {
+        /// Whether it may have rows that the stream does not deliver.
+        has_rows: bool,
+        /// The LSN past which the stream must reconnect first, if the server needs that.
+        reconnect_lsn: Option<Lsn>,
+    },
+    /// A reader has found that it no longer exists.
+    Dropped,
+    /// The stream has passed the point at which it was dropped or left the task.
+    Forgotten,
+    /// The stream continues at another position.
+    Rewound,
+
+    /// It needs a snapshot from the beginning.
+    SnapshotRequested,
+    /// The user has cancelled its snapshot.
+    SnapshotCancelled,
+    /// Its snapshot begins to read this range.
+    ScanBegun(ScanRange),
+    /// Its snapshot has to start over.
+    ScanDiscarded,
+    /// Its snapshot has delivered all rows.
+    SnapshotFinished,
+
+    /// Its topic may no longer match it. The text is that of the warning.
+    Drifted(DriftCause, &'a str),
+    /// A change was delivered without a TOAST value.
+    PlaceholderDelivered,
+    /// The user has dismissed its warnings.
+    Dismissed,
+    /// A comparison begins that can only remove its warnings.
+    CheckBegun,
+    /// That comparison has ended.
+    Checked {
+        /// Whether it found no difference.
+        is_equal: bool,
+    },
+    /// It needs a repair.
+    RepairQueued {
+        /// Whether the user has asked for it, and so accepts whatever it deletes.
+        is_confirmed: bool,
+    },
+    /// A comparison for its repair begins.
+    RepairBegun {
+        /// Whether the repair only restores TOAST values, unless one is already queued.
+        only_values: bool,
+    },
+    /// Its repair has written further records.
+    RepairAdvanced {
+        /// The number of rows.
+        written: u64,
+        /// The number of deletes.
+        deleted: u64,
+    },
+    /// Its repair has ended.
+    RepairEnded(Result<(), RepairFailure>),
+}
+
+/// The state of a task's tables on one replication connection.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct TableStates {
+    stored: Arc<TablePositions>,
+    /// The tables whose check has begun since their last drift.
+    checks: BTreeSet<TableOid>,
+    /// The tables whose repair has begun since a record last lacked a TOAST value.
+    without_placeholders: BTreeSet<TableOid>,
+    /// The warnings that have not been logged yet.
+    new_warnings: Vec<(TableOid, String)>,
+}
+
+impl Deref for TableStates {
+    type Target = TablePositions;
+
+    fn deref(&self) -> &TablePositions {
+        &self.stored
+    }
+}
+
+impl From<TableStates> for TablePositions {
+    fn from(states: TableStates) -> Self {
+        Arc::unwrap_or_clone(states.stored)
+    }
+}
+
+impl TableStates {
+    /// Continues from a stored state.
+    #[must_use]
+    pub fn new(stored: impl Into<Arc<TablePositions>>) -> Self {
+        Self { stored: stored.into(), ..Self::default() }
+    }
+
+    /// Returns the state to store with the position.
+    #[must_use]
+    pub fn stored(&self) -> &Arc<TablePositions> {
+        &self.stored
+    }
+
+    /// Takes the warnings that tables have got since the last call.
+    pub fn take_new_warnings(&mut self) -> Vec<(TableOid, String)> {
+        std::mem::take(&mut self.new_warnings)
+    }
+
+    /// Makes a transition.
+    pub fn apply(&mut self, table: TableOid, event: TableEvent<'_>) {
+        match event {
+            TableEvent::Published(destination) => self.publish(table, destination),
+            TableEvent::Unpublished => {
+                self.leave_destination(table);
+                self.end_snapshot(table);
+            }
+            TableEvent::Joined { has_rows, reconnect_lsn } => {
+                let stored = self.stored_mut();
+                stored.joining.remove(&table);
+                stored.joining.extend(reconnect_lsn.map(|lsn| (table, lsn)));
+                if has_rows && !stored.pending.contains(&table) {
+                    stored.incomplete.insert(table);
+                }
+            }
+            TableEvent::Dropped => {
+                self.stored_mut().partial_rows.remove(&table);
+                self.end_snapshot(table);
+            }
+            TableEvent::Forgotten => self.forget(table),
+            TableEvent::Rewound => {
+                self.stored_mut().joining.entry(table).and_modify(|lsn| *lsn = Lsn::ZERO);
+            }
+            TableEvent::SnapshotRequested => {
+                let stored = self.stored_mut();
+                stored.scans.remove(&table);
+                stored.pending.insert(table);
+            }
+            TableEvent::SnapshotCancelled => {
+                let stored = self.stored_mut();
+                stored.scans.remove(&table);
+                if stored.pending.remove(&table) {
+                    stored.incomplete.insert(table);
+                }
+            }
+            TableEvent::ScanBegun(range) => self.begin_scan(table, range),
+            TableEvent::ScanDiscarded => drop(self.stored_mut().scans.remove(&table)),
+            TableEvent::SnapshotFinished => self.end_snapshot(table),
+            TableEvent::Drifted(cause, message) => self.raise(table, cause, message),
+            TableEvent::PlaceholderDelivered => self.note_placeholder(table),
+            TableEvent::Dismissed => self.dismiss(table),
+            TableEvent::CheckBegun => drop(self.checks.insert(table)),
+            TableEvent::Checked { is_equal } => self.end_check(table, is_equal),
+            TableEvent::RepairQueued { is_confirmed } => self.queue_repair(table, is_confirmed),
+            TableEvent::RepairBegun { only_values } => self.begin_repair(table, only_values),
+            TableEvent::RepairAdvanced { written, deleted } => self.edit_existing(table, |entry| {
+                if let Some(repair) = &mut entry.repair {
+                    repair.written += written;
+                    repair.deleted += deleted;
+                }
+            }),
+            TableEvent::RepairEnded(result) => self.end_repair(table, result),
+        }
+    }
+
+    /// Changes or creates the description in a table's entry. Its warnings and its repair must stay.
+    pub(crate) fn describe(&mut self, table: TableOid, change: impl FnOnce(&mut CatalogEntry)) {
+        let state = |it: &CatalogEntry| (it.drift.clone(), it.repair.clone(), it.is_checked);
+        self.edit(table, |entry| {
+            let before = state(entry);
+            change(entry);
+            debug_assert_eq!(state(entry), before, "only an event changes these");
+        });
+    }
+
+    /// Returns the cursor of a table's running snapshot.
+    pub(crate) fn scan_mut(&mut self, table: TableOid) -> Option<&mut Scan> {
+        self.stored_mut().scans.get_mut(&table)
+    }
+
+    pub(crate) fn partial_rows_mut(&mut self) -> &mut BTreeMap<TableOid, PartialRows> {
+        &mut self.stored_mut().partial_rows
+    }
+
+    /// Remembers an outbox event that a snapshot must not repeat.
+    pub(crate) fn add_streamed_event(&mut self, table: TableOid, digest: u64) {
+        self.stored_mut().streamed_events.entry(table).or_default().insert(digest);
+    }
+
+    /// Forgets the events of the tables that get no snapshot.
+    pub(crate) fn prune_streamed_events(&mut self) {
+        let stored = self.stored_mut();
+        stored.streamed_events.retain(|table, _| stored.pending.contains(table));
+    }
+
+    /// Records that a request of the user has been applied.
+    pub(crate) fn note_request(&mut self, id: u64) {
+        let stored = self.stored_mut();
+        stored.last_request = stored.last_request.max(id);
+    }
+
+    pub(crate) fn take_gap(&mut self) -> Option<Gap> {
+        self.stored_mut().gap.take()
+    }
+
+    /// Remembers that `destination` has records of a table that no longer goes there.
+    pub(crate) fn depart(&mut self, destination: u32) {
+        let departed = &mut self.stored_mut().departed;
+        departed.retain(|it| *it != destination);
+        departed.push(destination);
+        departed.drain(..departed.len().saturating_sub(MAX_DEPARTED));
+    }
+
+    /// A renamed table starts over under its new name, and keeps only its need for a snapshot.
+    fn publish(&mut self, table: TableOid, destination: u32) {
+        let is_renamed = self.known.contains_key(&table);
+        self.leave_destination(table);
+        if is_renamed {
+            self.edit_existing(table, |entry| {
+                entry.has_records = false;
+                entry.drift.clear();
+                entry.repair = None;
+                entry.topic_id = 0;
+                entry.topic_partitions = 0;
+            });
+        }
+
+        let stored = self.stored_mut();
+        Arc::make_mut(&mut stored.known).insert(table, destination);
+        stored.joining.insert(table, Lsn::ZERO);
+    }
+
+    fn leave_destination(&mut self, table: TableOid) {
+        let stored = self.stored_mut();
+        stored.joining.remove(&table);
+        stored.incomplete.remove(&table);
+        stored.scans.remove(&table);
+        stored.partial_rows.remove(&table);
+
+        // A table has no entry if an earlier release delivered it.
+        if let Some(destination) = Arc::make_mut(&mut stored.known).remove(&table)
+            && stored.catalog.get(&table).is_none_or(|it| it.has_records)
+        {
+            self.depart(destination);
+        }
+    }
+
+    /// A table that returns, as after SET UNLOGGED and SET LOGGED, joins like a new one.
+    fn forget(&mut self, table: TableOid) {
+        let stored = self.stored_mut();
+        let known = Arc::make_mut(&mut stored.known).remove(&table);
+        stored.partial_rows.remove(&table);
+        let Some(entry) = Arc::make_mut(&mut stored.catalog).remove(&table) else { return };
+
+        if entry.has_records
+            && let Some(destination) = known
+        {
+            self.depart(destination);
+        }
+        if let Some(layout) = &entry.layout {
+            self.depart(layout.destination);
+        }
+    }
+
+    /// The range of another partition continues the snapshot. Any other range begins it.
+    fn begin_scan(&mut self, table: TableOid, range: ScanRange) {
+        let continued = self.scans.get(&table).filter(|it| it.range.relation != range.relation);
+        let rows = continued.map_or(0, |scan| scan.rows);
+        self.stored_mut().scans.insert(table, Scan { range, rows, ..Scan::default() });
+        if rows == 0 {
+            self.remove_warnings(table, |cause| cause.is_resolved_by(Resolution::Snapshot));
+        }
+    }
+
+    fn end_snapshot(&mut self, table: TableOid) {
+        let stored = self.stored_mut();
+        stored.pending.remove(&table);
+        stored.scans.remove(&table);
+        stored.incomplete.remove(&table);
+        stored.streamed_events.remove(&table);
+    }
+
+    /// Changes or creates a table's entry. One that stays the same is not written again.
+    fn edit(&mut self, table: TableOid, change: impl FnOnce(&mut CatalogEntry)) {
+        let before = self.catalog.get(&table).map(|entry| &**entry);
+        let mut entry = before.cloned().unwrap_or_default();
+        change(&mut entry);
+        if before != Some(&entry) {
+            Arc::make_mut(&mut self.stored_mut().catalog).insert(table, Arc::new(entry));
+        }
+    }
+
+    fn edit_existing(&mut self, table: TableOid, change: impl FnOnce(&mut CatalogEntry)) {
+        if self.catalog.contains_key(&table) {
+            self.edit(table, change);
+        }
+    }
+
+    fn stored_mut(&mut self) -> &mut TablePositions {
+        Arc::make_mut(&mut self.stored)
+    }
+}

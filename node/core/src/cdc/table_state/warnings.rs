@@ -1,0 +1,120 @@
+//! The transitions that raise and remove warnings. Only a comparison that began after the cause of a
+//! warning can remove it.
+
+use tidewire_shared::{
+    Automation, Drift, DriftCause, Repair, RepairFailure, RepairPhase, Resolution, TableOid,
+};
+
+use super::TableStates;
+
+fn is_checkable(cause: DriftCause) -> bool {
+    cause.policy().automation >= Automation::Check
+}
+
+impl TableStates {
+    /// Adds a warning, and outdates the comparisons that are running.
+    pub(super) fn raise(&mut self, table: TableOid, cause: DriftCause, message: &str) {
+        self.checks.remove(&table);
+        let is_new = !self.drift(table).any(|it| it == cause);
+        if !is_new && !self.repair(table).is_some_and(|it| it.running && !it.outdated) {
+            return;
+        }
+
+        self.edit(table, |entry| {
+            // A topic that differed before still does.
+            entry.is_checked &= entry.drift.iter().any(|it| is_checkable(it.cause));
+            entry.repair.take_if(|repair| repair.failure.is_some());
+            if let Some(repair) = &mut entry.repair {
+                repair.outdated = repair.running;
+            }
+        });
+        self.add_warning(table, cause, message);
+    }
+
+    /// Placeholders keep coming, so unlike other drift they leave running comparisons valid.
+    pub(super) fn note_placeholder(&mut self, table: TableOid) {
+        self.without_placeholders.remove(&table);
+        if self.catalog.get(&table).is_some_and(|it| !it.accepts_placeholders) {
+            let message = "a change was delivered without a TOASTed value that it left unchanged";
+            self.add_warning(table, DriftCause::ValueOmitted, message);
+        }
+    }
+
+    pub(super) fn dismiss(&mut self, table: TableOid) {
+        self.stored_mut().incomplete.remove(&table);
+        self.edit_existing(table, |entry| {
+            entry.accepts_placeholders |= entry.has_drift(DriftCause::ValueOmitted);
+            entry.drift.clear();
+            entry.repair = None;
+        });
+    }
+
+    /// The table stays incomplete, because a cancelled snapshot may have left placeholders.
+    pub(super) fn end_check(&mut self, table: TableOid, is_equal: bool) {
+        if !self.checks.remove(&table) {
+            return;
+        }
+        self.edit_existing(table, |entry| entry.is_checked = true);
+        if is_equal {
+            self.remove_warnings(table, is_checkable);
+        }
+    }
+
+    pub(super) fn queue_repair(&mut self, table: TableOid, is_confirmed: bool) {
+        self.edit_existing(table, |entry| entry.repair = Some(Repair::queued()));
+
+        let mut warnings = self.catalog.get(&table).into_iter().flat_map(|entry| &entry.drift);
+        let unconfirmed = warnings.find(|it| it.cause == DriftCause::SourceReplaced).cloned();
+        if is_confirmed && let Some(Drift { cause, message }) = unconfirmed {
+            self.remove_warnings(table, |it| it == cause);
+            self.raise(table, DriftCause::Recovery, &message);
+        }
+    }
+
+    pub(super) fn begin_repair(&mut self, table: TableOid, only_values: bool) {
+        self.without_placeholders.insert(table);
+        self.edit_existing(table, |entry| {
+            let running = entry.repair.take().filter(|repair| repair.running);
+            let repair = running.unwrap_or_else(|| Repair { only_values, ..Repair::queued() });
+            entry.repair = Some(Repair { outdated: false, ..repair });
+        });
+    }
+
+    pub(super) fn end_repair(&mut self, table: TableOid, result: Result<(), RepairFailure>) {
+        if self.repair_phase(table) != RepairPhase::Running {
+            return;
+        }
+        let repair = self.repair(table).cloned().unwrap_or_default();
+        let has_placeholders = !self.without_placeholders.remove(&table);
+
+        if result.is_ok() {
+            let done = if repair.only_values { Resolution::Values } else { Resolution::Repair };
+            if done == Resolution::Repair {
+                self.stored_mut().incomplete.remove(&table);
+            }
+            self.remove_warnings(table, |cause| match cause {
+                DriftCause::ValueOmitted => !has_placeholders,
+                _ => !repair.outdated && cause.is_resolved_by(done),
+            });
+        }
+
+        let ended = Repair { running: false, outdated: false, failure: result.err(), ..repair };
+        self.edit(table, |entry| entry.repair = Some(ended));
+    }
+
+    fn add_warning(&mut self, table: TableOid, cause: DriftCause, message: &str) {
+        if self.drift(table).any(|it| it == cause) {
+            return;
+        }
+        self.new_warnings.push((table, message.to_owned()));
+        self.edit(table, |entry| entry.drift.push(Drift { cause, message: message.to_owned() }));
+    }
+
+    pub(super) fn remove_warnings(
+        &mut self,
+        table: TableOid,
+        is_resolved: impl Fn(DriftCause) -> bool,
+    ) {
+        self.edit_existing(table, |entry| entry.drift.retain(|it| !is_resolved(it.cause)));
+    }
+}

@@ -1,0 +1,76 @@
+//! Decides which tables are due for a repair or a check.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tidewire_node_core::cdc::facts::record_key;
+use tidewire_shared::spec::{OnDrift, UnchangedValues};
+use tidewire_shared::{
+    Automation, RepairPhase, Resolution, SnapshotPhase, TableOid, TablePositions,
+};
+use tokio::time::Instant;
+
+use super::ReadLoop;
+use crate::cdc::verify::Mode;
+
+/// The tables of one comparison, each of which can keep a temporary file open.
+const MAX_TABLES: usize = 64;
+
+/// The repairs of one pipeline.
+#[derive(Default)]
+pub(super) struct Schedule {
+    /// The number of rounds that each running repair has had.
+    pub(super) rounds: BTreeMap<TableOid, u32>,
+    /// When a table may next be compared without a request.
+    pub(super) automatic_at: BTreeMap<TableOid, Instant>,
+    /// The tables for which a repair has ended.
+    pub(super) ended: BTreeSet<TableOid>,
+}
+
+impl ReadLoop<'_> {
+    /// Returns the tables of one topic that are due for a repair or a check.
+    pub(super) fn due_tables(&self, mode: Mode) -> Vec<TableOid> {
+        let view = self.link.view();
+        // Drift that is found during a round outdates it, so the first observation comes first.
+        if !view.is_observed {
+            return Vec::new();
+        }
+
+        let due = view.tables.catalog.keys().filter(|oid| self.is_due(mode, &view.tables, **oid));
+        let mut due = due.filter_map(|oid| self.snapshots.status.table(*oid)).peekable();
+        let topic = due.peek().map(|table| table.topic.clone()).unwrap_or_default();
+        due.take(MAX_TABLES).filter(|table| table.topic == topic).map(|table| table.oid).collect()
+    }
+
+    fn is_due(&self, mode: Mode, tables: &TablePositions, table: TableOid) -> bool {
+        let is_wanted = match (mode, tables.repair_phase(table)) {
+            (_, RepairPhase::Running) => mode != Mode::Check,
+            _ if self.repairs.automatic_at.get(&table).is_some_and(|at| *at > Instant::now()) => {
+                false
+            }
+            (Mode::Check, _) => {
+                tables.drift(table).any(|it| it.policy().automation >= Automation::Check)
+                    && !tables.catalog[&table].is_checked
+            }
+            _ => self.repairs_by_itself(tables, table),
+        };
+        is_wanted && self.can_read(tables, table)
+    }
+
+    fn can_read(&self, tables: &TablePositions, table: TableOid) -> bool {
+        !matches!(tables.snapshot_phase(table), SnapshotPhase::Joining | SnapshotPhase::Pending)
+            && self.retry_at.get(&table).is_none_or(|(at, _)| *at <= Instant::now())
+    }
+
+    fn repairs_by_itself(&self, tables: &TablePositions, table: TableOid) -> bool {
+        let repairs_drift = self.snapshots.task.snapshot.on_drift == OnDrift::Repair;
+        let fetches = self.snapshots.task.source.unchanged_values == UnchangedValues::Fetch;
+        let has_cause = tables.drift(table).any(|cause| {
+            (repairs_drift && cause.policy().automation == Automation::Full)
+                || (fetches && cause.is_resolved_by(Resolution::Values))
+        });
+        // Each pipeline repeats a failed repair once, because a new document may have removed the cause.
+        let may_try = tables.repair_phase(table) != RepairPhase::Failed
+            || (repairs_drift && !self.repairs.ended.contains(&table));
+        has_cause && may_try && record_key(&tables.catalog[&table].keys).is_some()
+    }
+}
