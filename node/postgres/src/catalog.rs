@@ -1,6 +1,7 @@
 //! Reads tables, columns, types and keys from one snapshot of the catalog.
 
 mod charset;
+mod composites;
 mod listing;
 mod storage;
 mod toast;

@@ -23,7 +23,7 @@ map_message!(TableDefinition => pb::TableDefinition {
     name, parent, columns, files, attached_by, money_scale,
 });
 map_message!(ColumnDefinition => pb::ColumnDefinition {
-    number, name, type_oid, type_modifier, base, is_delivered,
+    number, name, type_oid, type_modifier, base, fields_hash, is_delivered,
 });
 map_message!(TypeFacts => pb::BaseType {
     oid, name, schema, kind, element, element_kind, element_name, inner_arrays, domain_modifier, labels,

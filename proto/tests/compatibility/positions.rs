@@ -179,6 +179,7 @@ fn catalog_record_is_read_whole() {
         type_oid: 16_392,
         type_modifier: None,
         base,
+        fields_hash: None,
         is_delivered: true,
     };
     let failure = Some(RepairFailure { message: "has no key".into(), remedy: "add one".into() });
@@ -344,4 +345,12 @@ fn position_with_a_recovery_and_partial_rows_is_read() {
     let repair = Some(Repair { only_values: true, ..Repair::queued() });
     let entry = CatalogEntry { accepts_placeholders: true, repair, ..Default::default() };
     assert_catalog_entry("0.4.0/position-catalog-values.binpb", &entry);
+}
+
+#[test]
+fn fields_of_a_composite_column_are_read() {
+    let columns = vec![ColumnDefinition { fields_hash: Some(7), ..Default::default() }];
+    let definition = Some(TableDefinition { columns, ..Default::default() });
+    let entry = CatalogEntry { definition, ..Default::default() };
+    assert_catalog_entry("0.5.0/position-catalog-fields.binpb", &entry);
 }

@@ -101,6 +101,8 @@ pub struct ColumnDefinition {
     pub type_modifier: Option<i32>,
     /// The description of that type, unless it is built in.
     pub base: Option<TypeFacts>,
+    /// A hash of the fields of its composite type, if it has one. Release 0.4.0 did not store it.
+    pub fields_hash: Option<u32>,
     /// Whether records carry the column.
     pub is_delivered: bool,
 }

@@ -71,6 +71,8 @@ pub enum DriftCause {
     Recovery,
     /// The same on another database, so that the repair may not delete most rows.
     SourceReplaced,
+    /// The topic may have missed deletes of rows whose records have expired.
+    DeletesUnknown,
 }
 
 /// What follows from a [`DriftCause`].
@@ -144,7 +146,7 @@ impl DriftCause {
             }
             // Moving most rows to other partitions is the user's decision.
             Self::KeysMoved => warns(Resolution::Repair, Automation::Check),
-            Self::MoneyScale | Self::EventsRepeated => {
+            Self::MoneyScale | Self::EventsRepeated | Self::DeletesUnknown => {
                 warns(Resolution::Dismissal, Automation::Manual)
             }
         }

@@ -187,6 +187,7 @@ pub fn describe_repairs(task: &PostgresTask) -> Vec<String> {
     let lines = [
         Some("a repair then writes the current row or a delete for each key that differs"),
         Some("the intermediate states of rows that changed in the meantime are not restored"),
+        Some("if a topic's records have expired, deletes cannot be known, and a warning stays"),
         task.format.debezium.messages.as_ref().map(|_| "skipped logical messages are not restored"),
         (task.snapshot.mode != SnapshotMode::Initial)
             .then_some("rows that predate the task and were never delivered are written too"),

@@ -62,6 +62,8 @@ pub enum TableEvent<'a> {
         /// Whether it found no difference.
         is_equal: bool,
     },
+    /// A comparison has found that retention has removed records from its topic.
+    RecordsExpired,
     /// It needs a repair.
     RepairQueued {
         /// Whether the user has asked for it, and so accepts whatever it deletes.
@@ -168,6 +170,7 @@ impl TableStates {
             TableEvent::SnapshotFinished => self.end_snapshot(table),
             TableEvent::Drifted(cause, message) => self.raise(table, cause, message),
             TableEvent::PlaceholderDelivered => self.note_placeholder(table),
+            TableEvent::RecordsExpired => self.note_expired_records(table),
             TableEvent::Dismissed => self.dismiss(table),
             TableEvent::CheckBegun => drop(self.checks.insert(table)),
             TableEvent::Checked { is_equal } => self.end_check(table, is_equal),

@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use tidewire_node_core::cdc::facts::StorageFacts;
 use tidewire_shared::{Fault, TableOid, Xid};
 
+use super::composites::{COMPOSITES_VERSION, add_composite_columns};
 use crate::fault::query_error;
 use crate::row::{Columns, oid_array};
 use crate::{Sql, partitions};
@@ -25,14 +26,14 @@ const LATER_LABELS: &str = "pg_attribute a JOIN pg_type t ON t.oid = atttypid \
     WHERE attrelid = c.oid AND c.oid = w.id AND atttypid >= 16384 AND NOT e.xmin = enum.xmin";
 
 /// Returns a text for each of the `tables` that exists and is logged. It changes with the table's
-/// definition, its partitions and their files, and with any enum label.
+/// definition, its partitions and their files, and with any enum label or composite type.
 ///
 /// # Errors
 /// `SourceUnreachable` if the connection fails.
 pub async fn versions(sql: &Sql, tables: &[TableOid]) -> Result<HashMap<TableOid, String>, Fault> {
     let statement = format!(
         "SELECT c.oid, concat_ws('/', c.xmin, c.relfilenode, c.relnamespace, \
-         (SELECT sum(xmin::text::int8) FROM pg_enum), \
+         (SELECT sum(xmin::text::int8) FROM pg_enum), ({COMPOSITES_VERSION}), \
          (SELECT sum(xmin::text::int8) FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0), \
          (SELECT sum(xmin::text::int8) FROM pg_index WHERE indrelid = c.oid AND indisunique), \
          CASE WHEN c.relkind = 'p' THEN (SELECT sum(l.relfilenode::int8 + i.xmin::text::int8) FROM {} AS p \
@@ -87,6 +88,7 @@ pub async fn storage(
         table.filled_columns.dedup();
         table.altered_by = table.altered_by.or(row.value::<Option<u32>>(5)?.map(Xid));
     }
+    add_composite_columns(sql, &mut storage).await?;
     Ok(storage)
 }
 

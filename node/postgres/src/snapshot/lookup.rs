@@ -71,27 +71,29 @@ pub(super) async fn look_up(
     let mut present = Vec::new();
     let mut doubtful = 0;
     for ((key, given), printed) in keys.iter().zip(given).zip(printed) {
-        let Some(row_key) =
-            printed.iter().take(plan.key.len()).cloned().collect::<Option<_>>().map(RowKey)
-        else {
-            doubtful += 1;
-            continue;
+        let row_key = printed.iter().take(plan.key.len()).cloned().collect::<Option<_>>();
+        doubtful += usize::from(row_key.is_none());
+        // A record from before the key gained a column has the empty key, which matches no row.
+        let row_key = match row_key {
+            None if key.extra.is_none() => continue,
+            values => RowKey(values.unwrap_or_default()),
         };
         let repair =
             wanted.entry(row_key.clone()).or_insert_with(|| RepairKey::new(row_key.clone()));
         if let Some(address) = &key.extra {
             let mut values = vec![None; plan.shape.columns.len()];
-            positions
-                .iter()
-                .zip(&printed)
-                .for_each(|(at, value)| values[*at] = Some(value.as_deref()));
+            for (at, value) in positions.iter().zip(&printed) {
+                if value.is_some() || !row_key.0.is_empty() {
+                    values[*at] = Some(value.as_deref());
+                }
+            }
             doubtful += usize::from(given != printed);
             repair.add_delete(&values, address.clone());
         } else {
             present.push(row_key);
         }
     }
-    let row_keys: Vec<_> = wanted.keys().cloned().collect();
+    let row_keys: Vec<_> = wanted.keys().filter(|key| !key.0.is_empty()).cloned().collect();
     let by_key = KeyRange { key: &plan.key, source: &plan.source, raw_text: wire.raw_text };
     let query = match row_keys.as_slice() {
         [] => "SELECT WHERE false".to_owned(),

@@ -117,6 +117,8 @@ pub(crate) struct Differences {
     pub(crate) only_values: bool,
     /// Whether these are all differences, because no truncate interfered.
     pub(crate) is_complete: bool,
+    /// Whether retention may have removed the records of extra rows.
+    pub(crate) has_expired_records: bool,
     /// Why further differences cannot be repaired.
     pub(crate) leftover: Option<Fault>,
     file: BufReader<SpooledTempFile>,
@@ -254,6 +256,7 @@ impl Collected {
             extra: self.extra,
             shared: tally.rows.saturating_sub(self.missing),
             only_values: false,
+            has_expired_records: table.caveats.contains(&Caveat::Retention),
             // Only the rows of a table without a key are counted instead of listed.
             is_complete: !tally.caveats.contains(&Caveat::Truncated)
                 && tally.missing + tally.extra == 0,

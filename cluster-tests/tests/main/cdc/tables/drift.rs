@@ -242,3 +242,18 @@ fn renamed_excluded_column_is_withheld_and_stops_no_other_table() {
     wait_for_drift(&task, "u", "changes_skipped");
     assert_eq!(task.ids(), [1, 4]);
 }
+
+#[test]
+#[ignore = "variant of unstreamed_changes_leave_a_warning_until_they_are_repaired"]
+fn dropped_field_of_a_nested_composite_type_gives_a_warning() {
+    let schema = "CREATE TYPE pair AS (a int, b int); CREATE TYPE wrapper AS (pair pair);
+        CREATE TABLE t (id int PRIMARY KEY, items wrapper[])";
+    let mut task = CdcTask::named("composite").schema(schema).with(DEBEZIUM).start();
+    task.sql("INSERT INTO t VALUES (1, ARRAY[ROW((1, 2))::wrapper])");
+    // A repair waits until the task has read the table's definition.
+    task.run("verify --repair --yes");
+
+    task.sql("ALTER TYPE pair DROP ATTRIBUTE a");
+    assert_mentions(&wait_for_drift(&task, "t", "column_changed").to_string(), &["composite"]);
+    assert_eq!(task.query("verify --repair --yes")["tables"][0]["written"], 1);
+}

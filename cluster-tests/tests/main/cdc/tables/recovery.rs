@@ -216,3 +216,30 @@ fn table_without_a_key_keeps_its_warning() {
     wait_for_drift(&task, "log", "changes_missed");
     assert!(json_text(&task.name).contains("found"));
 }
+
+#[test]
+#[ignore = "variant of dropped_slot_is_recovered_under_writes_and_node_kills"]
+fn table_that_was_restored_from_a_dump_is_repaired() {
+    let mut task = shop("recovered-restore").start();
+    task.catch_up();
+    task.run("pause --release-slot");
+    task.sql(&format!("DROP TABLE t; {TABLE}; INSERT INTO t VALUES (1, 'restored')"));
+    task.run("recover --yes");
+    assert_topic_equals(&mut task, "t");
+}
+
+#[test]
+#[ignore = "variant of dropped_slot_is_recovered_under_writes_and_node_kills"]
+fn deletes_of_expired_records_are_reported_as_unknown() -> Result<()> {
+    let mut task = CdcTask::named("recovered-expired").with(DEBEZIUM).start();
+    task.insert(1..=30);
+    task.run("pause --release-slot");
+    task.kafka.delete_records(&task.name, 0, 25)?;
+    task.sql("DELETE FROM t WHERE id <= 20");
+
+    let output = task.exits("recover --yes", 0, &["deletes cannot be known"]);
+    assert_mentions(&output.stdout, &["warning: table public.t", "cannot be known"]);
+    task.run("verify --repair --yes");
+    assert_eq!(table_status(&task.status(), "t")["drift"][0]["cause"], "deletes_unknown");
+    Ok(())
+}

@@ -126,3 +126,20 @@ fn key_that_another_table_writes_during_the_repair_is_not_deleted() {
     });
     assert_eq!(live_keys(&task).len(), 160);
 }
+
+#[test]
+#[ignore = "variant of keys_with_another_encoding_are_replaced"]
+fn keys_that_lack_a_new_key_column_are_replaced() {
+    let mut task = CdcTask::named("rekeyed-wider").with(DEBEZIUM).partitions(3).start();
+    task.insert(1..=2);
+    task.catch_up();
+    task.sql(
+        "ALTER TABLE t ADD zone int DEFAULT 7, DROP CONSTRAINT t_pkey, ADD PRIMARY KEY (zone, id)",
+    );
+    wait_for_table(&task, "t", |table| table["warning"].is_string());
+    task.run("verify --repair --yes");
+
+    let keys = live_keys(&task).into_iter().map(|key| key.parse::<Value>().unwrap());
+    assert_eq!(Value::from_iter(keys), json!([{"zone": 7, "id": 1}, {"zone": 7, "id": 2}]));
+    assert_matches(&task, "");
+}

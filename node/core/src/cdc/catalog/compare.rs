@@ -125,6 +125,9 @@ impl ObservedTable {
                 Some(old) if old.name != *name => format!("was renamed from {}", old.name),
                 Some(old) if has_other_type(old, column) => "has another type".to_owned(),
                 Some(old) if !keeps_labels(old, column) => "has a renamed enum label".to_owned(),
+                Some(old) if old.fields_hash.is_some_and(|it| column.fields_hash != Some(it)) => {
+                    "has a composite type whose fields have changed".to_owned()
+                }
                 Some(_) => return None,
                 None if self.storage.filled_columns.contains(name)
                     || (has_new_file && self.defaulted_columns.contains(name)) =>

@@ -10,6 +10,7 @@ use super::hidden::{HiddenColumns, NumberedColumn, is_hidden};
 use crate::cdc::data_type::built_in;
 use crate::cdc::data_type::money::is_money;
 use crate::cdc::facts::{ColumnFacts, RelationKind, StorageFacts, TableFacts, UniqueKey};
+use crate::cdc::publication_mark::name_hash;
 use crate::cdc::table_rules::TableRule;
 use crate::cdc::visibility::Visibility;
 
@@ -74,6 +75,7 @@ impl ObservedTable {
             type_oid: column.type_oid,
             type_modifier: Some(column.type_modifier),
             base: built_in::name_of(column.type_oid).is_none().then(|| column.base.clone()),
+            fields_hash: storage.composite_columns.get(&column.name).map(|it| name_hash(it)),
             is_delivered: is_delivered(column),
         });
         let has_money = table.columns.iter().any(|it| is_delivered(it) && is_money(&it.base));

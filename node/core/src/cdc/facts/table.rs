@@ -156,6 +156,8 @@ pub struct StorageFacts {
     pub filled_columns: Vec<String>,
     /// The columns of an enum type that has had a label renamed or added since they were.
     pub relabeled_columns: Vec<String>,
+    /// For each column of a composite type, a text that changes with the fields of that type.
+    pub composite_columns: BTreeMap<String, String>,
     /// The newest transaction that altered a column or its enum, or replaced a file.
     pub altered_by: Option<Xid>,
 }

@@ -30,7 +30,9 @@ impl Gaps<'_> {
         let gap = state.take_gap();
         let topics: HashMap<_, _> = self.topics.iter().map(|pin| (&pin.name, pin)).collect();
         for table in tables.iter().filter(|table| table.inserts) {
-            if !state.is_unread(table.oid) {
+            // A first snapshot makes up for a gap, but deletes no row of a predecessor.
+            let is_successor = state.drift(table.oid).any(|it| it == DriftCause::Replaced);
+            if !state.is_unread(table.oid) || is_successor {
                 self.note_gap(gap, table, state);
             }
             if let Some(topic) = topics.get(&table.topic) {

@@ -40,6 +40,15 @@ impl TableStates {
         }
     }
 
+    /// Consumers may hold an extra row that the topic no longer shows.
+    pub(super) fn note_expired_records(&mut self, table: TableOid) {
+        if self.drift(table).any(|it| it.policy().resolution == Resolution::Repair) {
+            let message = "retention has removed records from its topic, so the deletes that \
+                           it has missed cannot be known";
+            self.add_warning(table, DriftCause::DeletesUnknown, message);
+        }
+    }
+
     pub(super) fn dismiss(&mut self, table: TableOid) {
         self.stored_mut().incomplete.remove(&table);
         self.edit_existing(table, |entry| {

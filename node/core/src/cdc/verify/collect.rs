@@ -454,7 +454,12 @@ impl Collector {
                 }
             };
             entry.cells = table.columns.iter().enumerate().map(cell).collect();
-            if event.is_some() && key.is_some() && !table.locating_columns.is_empty() {
+            // A record from before its key gained a column is still identified by its address.
+            let has_address = self.exclusive && self.deletes_by_address() && record_key.is_some();
+            if event.is_some()
+                && (key.is_some() || has_address)
+                && !table.locating_columns.is_empty()
+            {
                 let text = |name: &String| value(rows, name).flatten().map(str::to_owned);
                 entry.locator = table.locating_columns.iter().map(text).collect();
                 entry.record_key = record_key.map(<[u8]>::to_vec);

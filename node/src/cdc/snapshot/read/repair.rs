@@ -46,6 +46,9 @@ impl ReadLoop<'_> {
         let Some((mode, outcomes)) = self.compare().await else { return false };
         let next = || Instant::now() + TIMING.automatic_repair.max(started.elapsed());
         for (table, outcome) in outcomes {
+            if outcome.as_ref().is_ok_and(|it| self.may_lack_deletes(table, mode, it)) {
+                self.link.send(ReaderEvent::Table(table, TableEvent::RecordsExpired)).await;
+            }
             if mode == Mode::Check {
                 self.repairs.automatic_at.insert(table, next());
                 self.conclude_check(table, outcome).await;
@@ -67,6 +70,17 @@ impl ReadLoop<'_> {
         }
         self.link.send(ReaderEvent::Neighbours(Box::default())).await;
         true
+    }
+
+    /// Whether a comparison is about to remove warnings without having seen all keys that consumers have.
+    fn may_lack_deletes(&self, table: TableOid, mode: Mode, differences: &Differences) -> bool {
+        let removes_warnings = match mode {
+            Mode::Check => differences.is_empty(),
+            _ => !differences.only_values,
+        };
+        removes_warnings
+            && differences.has_expired_records
+            && self.snapshots.rule(table).is_some_and(|it| it.operations.delete)
     }
 
     /// A check that has a transient error is repeated.

@@ -47,6 +47,9 @@ impl NeighbourKeys {
 
     /// Whether no other table has touched the key of the batch's last change.
     pub(crate) fn is_own(&self, batch: &ChangeBatch) -> bool {
+        if self.tables.is_empty() {
+            return self.keys.is_some();
+        }
         self.keys.as_ref().zip(last_key(batch)).is_some_and(|(keys, (table, key))| {
             keys.get(&key).is_none_or(|writer| *writer == Some(table))
         })
