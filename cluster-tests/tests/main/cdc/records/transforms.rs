@@ -110,11 +110,12 @@ fn expanded_payload_without_a_schema_stays_json() {
         partition: by_record_key
         objects.0.outbox: {expandPayload: true}";
     let mut task = CdcTask::named("expanded").schema(schema).with(settings).start();
-    for payload in [r#"{"prices": [10, 9.99]}"#, "{not JSON"] {
+    let exact = r#"{"tags": [], "amount": 1.123456789012345678}"#;
+    for payload in [exact, r#"{"prices": [10, 9.99]}"#, "{not JSON"] {
         task.sql(&format!("INSERT INTO t VALUES (DEFAULT, 'order', '1', '{payload}')"));
     }
     task.catch_up();
-    assert_eq!(kafka().values("expanded"), [r#"{"prices": [10, 9.99]}"#, r#""{not JSON""#]);
+    assert_eq!(kafka().values("expanded"), [exact, r#"{"prices": [10, 9.99]}"#, r#""{not JSON""#]);
 }
 
 #[test]

@@ -26,7 +26,7 @@ pub(super) struct OutboxPlan {
     table: String,
     encoding: Encoding,
     expands: bool,
-    /// Whether a payload that has no schema is written as it is. Debezium makes it a string.
+    /// Whether a JSON object is written as it is. Expansion omits empty arrays and rounds numbers.
     passes_json: bool,
     tombstone_if_empty: bool,
     /// Whether the value consists of the bytes of the payload.
@@ -98,7 +98,9 @@ impl OutboxPlan {
         }
         let payload = image.value(self.payload.index);
         let expanded = match payload {
-            Value::Text(text) if self.expands => expand::write(out, &self.payload.field, text),
+            Value::Text(text) if self.expands && !self.passes_json => {
+                expand::write(out, &self.payload.field, text)
+            }
             _ => None,
         };
         match payload {
