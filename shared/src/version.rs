@@ -107,6 +107,9 @@ impl Feature {
     pub const SCHEMAS: Self = Self { version: 4, name: "`schemas`" };
     /// The work order that translates given offsets.
     pub const TRANSLATE: Self = Self { version: 4, name: "`tidewire task translate`" };
+    /// The keys of these names, which `tidewire init` writes.
+    pub const INIT_KEYS: Self =
+        Self { version: 5, name: "`unpublishableTables`, `maxRepairRows` or `extensionTypes`" };
 }
 
 impl fmt::Display for Feature {
@@ -135,6 +138,7 @@ impl TaskSpec {
                     .max(of_postgres(task.source.password_token.is_some(), &task.source.tls))
                     .max(uses_migration_keys(task).then_some(Feature::MIGRATION))
                     .max(uses_switch_keys(task).then_some(Feature::SWITCH_KEYS))
+                    .max(uses_init_keys(task).then_some(Feature::INIT_KEYS))
             }
             Self::KafkaToKafka(task) => {
                 let patterns =
@@ -200,6 +204,12 @@ fn uses_switch_keys(task: &PostgresTask) -> bool {
     task.already_delivered.iter().any(|it| it.from_offset.is_some())
         || !task.format.debezium.key_columns.is_empty()
         || task.objects.iter().any(in_rule)
+}
+
+fn uses_init_keys(task: &PostgresTask) -> bool {
+    !task.unpublishable_tables.is_default()
+        || task.snapshot.max_repair_rows.is_some()
+        || task.format.debezium.extension_types
 }
 
 fn of_kafka(security: &KafkaSecurity) -> Option<Feature> {

@@ -105,12 +105,14 @@ const CHOICES: &[Choice] = &[
     (10, &["target.compression: zstd", "target.compression: none"]),
     (15, &["dataPath: librdkafka"]),
     (30, &["source.catchUp: stream"]),
+    (40, &["unpublishableTables: leave_out"]),
 ];
 
 const EXACTLY_ONCE: &[Choice] = &[
     (10, &["atomic: true"]),
     (40, &["source.unchangedValues: fetch"]),
     (30, &["source.onSlotLoss: repair"]),
+    (20, &["snapshot.maxRepairRows: 5", "snapshot.maxRepairRows: 1000000"]),
 ];
 
 const FORMATS: &[&str] = &[
@@ -194,7 +196,7 @@ const UNDRAWN: &[(&str, &str)] = &[
     ("displayName alerts retry source.walBudget", "they do not affect what is delivered"),
     ("source.slot start alreadyDelivered", "they skip changes on purpose, or only name the slot"),
     ("format.schemaRegistry", "the reader has no registry; Avro has its own tests"),
-    ("format.hstore", "no table has an extension's type; `cargo x parity` covers it"),
+    ("format.hstore format.extensionTypes", "no table has an extension's type"),
 ];
 
 /// Appends the `set` steps.

@@ -2,6 +2,7 @@
 
 mod environment;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tidewire_node_core::cdc::facts::{
@@ -10,7 +11,7 @@ use tidewire_node_core::cdc::facts::{
 use tidewire_node_core::cdc::flavor::{FlavorFacts, detect_flavor};
 use tidewire_node_core::cdc::precheck::is_too_old;
 use tidewire_shared::spec::TableName;
-use tidewire_shared::{Fault, FaultKind};
+use tidewire_shared::{Fault, FaultKind, TableOid};
 use tokio::time::timeout;
 use tokio_postgres::Row;
 
@@ -153,7 +154,7 @@ async fn leaves(
 
 /// Returns the tables and leaf partitions without a usable replica identity. While they are
 /// published, the server rejects UPDATE and DELETE on them. On 18+, this includes FULL identities
-/// with generated columns that a `managed` publication omits.
+/// with generated columns that a `managed` publication omits. Each comes with the OID of its table.
 ///
 /// # Errors
 /// `SourceUnreachable` if the connection fails.
@@ -161,7 +162,7 @@ pub async fn without_replica_identity(
     sql: &Sql,
     tables: &[TableName],
     managed: bool,
-) -> Result<Vec<TableName>, Fault> {
+) -> Result<BTreeMap<TableName, TableOid>, Fault> {
     let unpublished_generated = if managed && sql.version_num() >= 180_000 {
         "c.relreplident = 'f' AND EXISTS (SELECT FROM pg_attribute a WHERE a.attrelid = c.oid \
          AND a.attgenerated IN ('s', 'v') AND NOT a.attisdropped)"
@@ -171,7 +172,7 @@ pub async fn without_replica_identity(
     // Each leaf partition has its own replica identity.
     let leaves = partitions::leaves("r.oid");
     let query = format!(
-        "SELECT n.nspname::text, c.relname::text \
+        "SELECT n.nspname::text, c.relname::text, r.oid \
          FROM unnest($1::text[], $2::text[]) AS w(schema, name) \
          JOIN pg_namespace o ON o.nspname = w.schema \
          JOIN pg_class r ON r.relnamespace = o.oid AND r.relname = w.name AND r.relkind IN ('r', 'p') \
@@ -183,7 +184,8 @@ pub async fn without_replica_identity(
              AND CASE c.relreplident WHEN 'd' THEN i.indisprimary WHEN 'i' THEN i.indisreplident END) \
            OR {unpublished_generated} ORDER BY 1, 2"
     );
-    sql.for_tables(&query, tables).await?.iter().map(|row| row.table_name(0)).collect()
+    let rows = sql.for_tables(&query, tables).await?;
+    rows.iter().map(|row| Ok((row.table_name(0)?, row.table_oid(2)?))).collect()
 }
 
 /// Returns the leaf partitions of `tables` whose replica identity differs from their root's. Even

@@ -260,7 +260,10 @@ impl SourceMonitor {
         }
         let departed = self.objects.compare(sql, tracker.published, end).await?;
         tracker.published = end;
-        let mut appeared = self.objects.find_new_tables(sql).await?;
+        let listing = self.objects.list_again(sql).await?;
+        let leaving = self.objects.leaving_tables(&listing);
+        let mut appeared = self.objects.new_tables(&listing)?;
+        self.tables.set_left_out(listing.left_out);
         let returned = forgotten.iter().filter(|table| !departed.dropped.contains(table));
         appeared.extend(returned.map(ToString::to_string));
         // Startup knows a table only by its new name, so deliver its pending changes first.
@@ -273,10 +276,12 @@ impl SourceMonitor {
         self.tables.remove(|table| departed.dropped.contains(&table.name));
         self.log_table_warnings(sql, tracker, departed.dropped).await?;
         self.log_warnings(sql, tracker).await?;
+        self.report_lost_identities(sql, tracker).await?;
         for (tables, reason) in [
             (departed.attached, "tables were attached as partitions of another table"),
             (self.created_topics().await, "the topics of waiting tables exist"),
             (appeared, "new tables match the task"),
+            (leaving, "tables have to leave the publication"),
             (publishable, "waiting tables can be published"),
             (renamed, "replicated tables were renamed"),
             (reshaped, "the publication entries of some tables need updating"),
@@ -346,6 +351,24 @@ impl SourceMonitor {
         Ok(())
     }
 
+    async fn report_lost_identities(
+        &self,
+        sql: &mut Sql,
+        tracker: &mut ObjectTracker,
+    ) -> Result<(), Fault> {
+        let faults = self.objects.tables_without_identity(sql).await?;
+        for (table, Fault { object, message, remedy, .. }) in &faults {
+            if !tracker.keyless.contains(table) {
+                self.context.meter.log().notice(format!("{object} {message}; {remedy}"));
+            }
+        }
+        tracker.keyless = faults.keys().copied().collect();
+        if !self.objects.expects_keyless_tables() {
+            self.tables.set_failing(faults);
+        }
+        Ok(())
+    }
+
     /// Warns once about each table that is not fully replicated or whose publication makes
     /// application writes fail.
     async fn log_table_warnings(
@@ -370,14 +393,6 @@ impl SourceMonitor {
                     "partition {name} has a different replica identity than {root}, so its old \
                      rows differ from those of other partitions, and UPDATE and DELETE fail if \
                      the identity is unusable; to fix it: {repair}"
-                ));
-            }
-        }
-        for (table, repair) in self.objects.tables_without_identity(sql).await? {
-            if tracker.identity_warned.insert(table.clone()) {
-                self.context.meter.log().notice(format!(
-                    "table {table} no longer has a usable replica identity, so the application's \
-                     UPDATE and DELETE fail while it is published; to fix it: {repair}"
                 ));
             }
         }
@@ -519,8 +534,10 @@ struct ObjectTracker {
     renamed: BTreeMap<String, Lsn>,
     /// Whether the pipeline has run long enough to be rebuilt.
     may_rebuild: bool,
-    /// Tables for which a replica identity warning has been logged.
+    /// Partitions for which a replica identity warning has been logged.
     identity_warned: BTreeSet<TableName>,
+    /// The published tables without a replica identity at the last check.
+    keyless: BTreeSet<TableOid>,
     /// Dropped tables that have been logged.
     dropped: BTreeSet<TableName>,
     /// Partitions for which a column position warning has been logged.

@@ -5,6 +5,7 @@ mod change;
 mod concurrent;
 mod current;
 mod deferred;
+mod left_out;
 mod listing;
 mod partial;
 mod removed;
@@ -22,10 +23,10 @@ use tidewire_node_core::cdc::publish::{
 };
 use tidewire_node_core::cdc::reconnect::{DecodingOptions, ExpectedPublication, Fingerprint};
 use tidewire_node_core::cdc::relation::Purpose;
-use tidewire_node_core::cdc::snapshot::TaskTable;
+use tidewire_node_core::cdc::snapshot::{TaskTable, UnpublishedTable};
 use tidewire_node_core::cdc::table_rules::TaskTables;
 use tidewire_postgres::{Sql, catalog, publication, publication_mark, server};
-use tidewire_shared::spec::{Managed, ObjectRule, PostgresTask, TableName};
+use tidewire_shared::spec::{Managed, ObjectRule, PostgresTask, TableName, UnpublishableTables};
 use tidewire_shared::{
     Acknowledgement, Fault, FaultKind, Lsn, PgPosition, PublicationMark, ShardId, TableOid,
 };
@@ -33,6 +34,7 @@ use tidewire_shared::{
 use change::Change;
 use current::CurrentPublication;
 use deferred::{DeferredTables, deferrable};
+use listing::Listing;
 use safety::find_unsafe_tables;
 
 /// The tables and publications that a shard replicates.
@@ -43,13 +45,18 @@ pub(crate) struct SourceObjects {
     managed: bool,
     /// Whether patterns select leaf partitions instead of partitioned tables.
     selects_leaves: bool,
-    /// Debezium counts `spatial_ref_sys` of PostGIS among the system tables.
-    skips_postgis: bool,
+    /// Debezium counts `spatial_ref_sys` of PostGIS among the system tables, and excludes a partition only
+    /// by its own name.
+    follows_debezium: bool,
+    /// Whether the task has `unpublishableTables: leave_out`.
+    leaves_out: bool,
     /// The heartbeat table, which is excluded from pattern matching.
     heartbeat: Option<TableName>,
     tables: TaskTables,
     /// Tables that are excluded from `tables` until they can be published.
     deferred: DeferredTables,
+    /// The tables that were left out when `tables` was resolved.
+    pub(crate) left_out: Vec<UnpublishedTable>,
     /// The tables that patterns matched when `tables` was resolved.
     matched: BTreeMap<TableName, ListedTable>,
     /// The topics whose tables wait, each with the reason.
@@ -100,9 +107,11 @@ impl SourceObjects {
             managed: source.publication == Managed::Managed,
             heartbeat: source.heartbeat.target_table(),
             selects_leaves: spec.selects_leaves(),
-            skips_postgis: spec.format.debezium.debezium_version.is_some(),
+            leaves_out: spec.unpublishable_tables == UnpublishableTables::LeaveOut,
+            follows_debezium: spec.format.debezium.debezium_version.is_some(),
             tables,
             deferred: DeferredTables::default(),
+            left_out: Vec::new(),
             matched: BTreeMap::new(),
             missing_topics: BTreeMap::new(),
             has_accepted_gap: false,
@@ -144,8 +153,10 @@ impl SourceObjects {
     /// Resolves the task's current tables and plans their publications. Checks for gaps before
     /// anything is altered, so that Tidewire's own changes cannot hide external ones.
     pub(crate) async fn resolve(&mut self, sql: &mut Sql) -> Result<(), Fault> {
-        let listed = self.list(sql).await?;
-        self.tables = TaskTables::resolve(&self.rules_with_salts()?, &self.database, &listed)?;
+        let Listing { tables: listed, excluded_partitions, left_out } = self.survey(sql).await?;
+        self.left_out = left_out;
+        self.tables = TaskTables::resolve(&self.rules_with_salts()?, &self.database, &listed)?
+            .excluding(excluded_partitions);
         self.tables.remove(|name| self.deferred.has_name(name));
         let is_matched = |it: &&ListedTable| {
             self.tables.rule(&it.name).is_some() && !self.tables.names_explicitly(&it.name)

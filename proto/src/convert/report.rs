@@ -27,7 +27,7 @@ map_message!(TableReport => pb::TableReport {
     repair_activity, topic, activity,
 });
 map_message!(TableActivity => pb::TableActivity { inserts, updates, deletes, last_change_ms });
-map_enum!(required TableState => pb::TableState, [Waiting, Snapshotting, Streaming]);
+map_enum!(required TableState => pb::TableState, [Waiting, Snapshotting, Streaming, LeftOut]);
 map_message!(SnapshotProgress => pb::SnapshotProgress { rows, estimated_rows, remaining_ms });
 map_message!(SnapshotRequest => pb::SnapshotRequest { id, tables, cancel });
 

@@ -21,7 +21,7 @@ use tidewire_shared::spec::{
     SaslMechanism, SchemaChanges, SchemaRegistry, Schemas, SecurityProtocol, Shards, SlotFailover,
     Snapshot, SnapshotMarker, SnapshotMode, StartAt, StartOffset, SyncConfigs, SyncGroups,
     TableName, TablePattern, TimeMode, TimestampUnit, Tls, TlsMode, TokenSource, TopicChange,
-    TopicRewrite, TopicRule, TransactionRecords, UnchangedValues, WalBudget,
+    TopicRewrite, TopicRule, TransactionRecords, UnchangedValues, UnpublishableTables, WalBudget,
 };
 use tidewire_shared::{
     AlertName, AlertRule, ByteSize, Channel, ChannelName, Connection, ConnectionName, Health, Lsn,
@@ -181,12 +181,14 @@ map_message!(PostgresTask => pb::PostgresTask {
     start as start_lsn = StartAt::Now,
     on_bad_record as dead_letter_topic = BadRecord::Stop,
     snapshot, schema_changes, retry, limits, alerts, already_delivered, partitioned_tables,
+    unpublishable_tables,
 });
 map_message!(Delivered => pb::Delivered {
     topic, partition, before, xid, lsn, count, from_offset, to_offset,
 });
 map_enum!(PartitionedTables => pb::PartitionedTables, [Auto, Root, Leaves]);
-map_message!(Snapshot => pb::Snapshot { mode, rows_per_second, marker, on_drift });
+map_message!(Snapshot => pb::Snapshot { mode, rows_per_second, marker, on_drift, max_repair_rows });
+map_enum!(UnpublishableTables => pb::UnpublishableTables, [Wait, LeaveOut]);
 map_enum!(OnDrift => pb::OnDrift, [Warn, Repair]);
 map_message!(SchemaChanges => pb::SchemaChanges { topic });
 map_enum!(SnapshotMode => pb::SnapshotMode, [Initial, NewTables, Never]);
@@ -283,7 +285,7 @@ map_enum!(TimestampUnit => pb::TimestampUnit, [Milliseconds, Seconds]);
 map_message!(DebeziumOptions => pb::DebeziumOptions {
     decimal, time, interval, binary, hstore, unknown_types, tombstones, schemas, topic_prefix,
     debezium_version, key_encoding, value_encoding, schema_registry, null_as_default, schema_names,
-    field_names, flatten, heartbeats, transactions, messages, key_columns,
+    field_names, flatten, heartbeats, transactions, messages, key_columns, extension_types,
 } prepare reject_ambiguous_flags);
 map_value!(DebeziumVersion => String, |it| it.into(), |text, decoder| decoder.check(text.parse()));
 map_enum!(Encoding => pb::Encoding, [Json, JsonWithSchema, Avro, String]);

@@ -125,7 +125,7 @@ catalog! {
         TASK_WAL_RETAINED: GAUGE "tidewire_task_wal_retained_bytes" [task];
         /// The `warn` and `limit` thresholds of the WAL budget of a task that may retain WAL.
         TASK_WAL_BUDGET: GAUGE "tidewire_task_wal_budget_bytes" [task, threshold];
-        /// Number of tables that are `waiting`, `snapshotting` or `streaming`. Only for PostgreSQL
+        /// Number of tables that are `waiting`, `snapshotting`, `streaming` or `left_out`. Only for PostgreSQL
         /// sources, while live nodes report them.
         TASK_TABLES: GAUGE "tidewire_task_tables" [task, state];
         /// 1 for each cause of a warning that the table's topic may not match it, until the table is

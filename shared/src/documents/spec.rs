@@ -49,7 +49,7 @@ pub use objects::{
 };
 pub use postgres_task::{
     BadRecord, Delivered, KeyChange, PartitionPolicy, PartitionedTables, PostgresTask,
-    SchemaChanges, StartAt,
+    SchemaChanges, StartAt, UnpublishableTables,
 };
 pub use snapshot::{OnDrift, Snapshot, SnapshotMarker, SnapshotMode};
 pub use source::{

@@ -73,6 +73,8 @@ pub enum DriftCause {
     SourceReplaced,
     /// The topic may have missed deletes of rows whose records have expired.
     DeletesUnknown,
+    /// A column was delivered because an earlier pattern takes the table from the rule that hides it.
+    ColumnExposed,
 }
 
 /// What follows from a [`DriftCause`].
@@ -146,9 +148,10 @@ impl DriftCause {
             }
             // Moving most rows to other partitions is the user's decision.
             Self::KeysMoved => warns(Resolution::Repair, Automation::Check),
-            Self::MoneyScale | Self::EventsRepeated | Self::DeletesUnknown => {
-                warns(Resolution::Dismissal, Automation::Manual)
-            }
+            Self::MoneyScale
+            | Self::EventsRepeated
+            | Self::DeletesUnknown
+            | Self::ColumnExposed => warns(Resolution::Dismissal, Automation::Manual),
         }
     }
 

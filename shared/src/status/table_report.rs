@@ -16,11 +16,13 @@ pub enum TableState {
     Snapshotting,
     /// Changes are being delivered.
     Streaming,
+    /// The table cannot be published, and the document accepts that.
+    LeftOut,
 }
 
 impl TableState {
     /// All states.
-    pub const ALL: [Self; 3] = [Self::Waiting, Self::Snapshotting, Self::Streaming];
+    pub const ALL: [Self; 4] = [Self::Waiting, Self::Snapshotting, Self::Streaming, Self::LeftOut];
 
     /// Returns the name used in JSON output and metric labels.
     #[must_use]
@@ -145,6 +147,10 @@ impl TableReport {
             .then(remedy)
             .or(Remedy::run("accept placeholders from now on", &dismiss)),
             _ => remedy,
+        };
+        let remedy = match self.drift.iter().any(|it| it.cause == DriftCause::ColumnExposed) {
+            true => Remedy::from("move that entry of objects before the pattern").then(remedy),
+            false => remedy,
         };
         let mut messages: Vec<_> = self.drift.iter().map(|drift| drift.message.clone()).collect();
         messages.extend(failure.map(|it| format!("the last repair failed: {}", it.message)));

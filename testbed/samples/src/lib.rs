@@ -38,6 +38,7 @@ pub fn postgres_task() -> PostgresTask {
         start: Default::default(),
         already_delivered: Vec::new(),
         partitioned_tables: Default::default(),
+        unpublishable_tables: Default::default(),
         snapshot: Default::default(),
         schema_changes: None,
         on_bad_record: Default::default(),

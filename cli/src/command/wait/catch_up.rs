@@ -10,7 +10,7 @@ use tidewire_client::task::{caught_up, reports};
 use tidewire_client::{Admin, Client};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::position::v1::SourceEnd;
-use tidewire_proto::task::v1::ShardReport;
+use tidewire_proto::task::v1::{ShardReport, TableState};
 use tidewire_shared::{Phase, TopicHold};
 use tonic::{Code, Response};
 
@@ -151,7 +151,9 @@ fn is_past(task: &pb::Task, end: &SourceEnd) -> bool {
 }
 
 fn has_undiscovered_table(task: &pb::Task, end: &SourceEnd) -> bool {
-    let known: HashSet<_> = reports(task).flat_map(|it| &it.tables).map(|it| it.oid).collect();
+    let tables = reports(task).flat_map(|it| &it.tables);
+    let known: HashSet<_> =
+        tables.filter(|it| it.state() != TableState::LeftOut).map(|it| it.oid).collect();
     end.tables.iter().any(|oid| !known.contains(oid))
 }
 

@@ -107,10 +107,15 @@ impl TableView {
         }
     }
 
+    fn is_left_out(&self) -> bool {
+        self.state == TableState::LeftOut.as_str()
+    }
+
     /// Returns the sort key in text output, or `None` for a table that is simply streaming.
     fn rank(&self) -> Option<u8> {
         match self {
             _ if self.state == TableState::Snapshotting.as_str() => Some(0),
+            _ if self.is_left_out() => Some(4),
             Self { error: Some(_), .. } => Some(1),
             Self { warning: Some(_), .. } | Self { repair: Some(_), .. } => Some(2),
             _ if self.state == TableState::Waiting.as_str() || self.snapshot.is_some() => Some(3),
@@ -212,7 +217,7 @@ fn summary(tables: &[TableView]) -> String {
     };
     let states = TableState::ALL.map(|it| count(it.as_str(), &|table| table.state == it.as_str()));
     let problems = [
-        count("with an error", &|table| table.error.is_some()),
+        count("with an error", &|table| table.error.is_some() && !table.is_left_out()),
         count("incomplete", &|table| table.warning.is_some() && table.drift.is_empty()),
         count("with a warning", &|table| !table.drift.is_empty()),
     ];

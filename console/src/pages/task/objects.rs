@@ -23,6 +23,7 @@ struct Tables<'a> {
 /// Returns a table's position in a list, or `None` if it is simply streaming.
 pub(super) fn rank(table: &TableReport) -> Option<u8> {
     match table.state {
+        TableState::LeftOut => Some(4),
         _ if table.fault.is_some() => Some(0),
         TableState::Snapshotting => Some(1),
         TableState::Waiting => Some(2),

@@ -56,6 +56,7 @@ fn cdc(is_new: bool) -> (Vec<Group>, Group) {
         field("start", "Start position", Select),
         field("snapshot.rowsPerSecond", "Snapshot rows per second", Number),
         field("snapshot.onDrift", "When a table changes outside the WAL", Select),
+        field("snapshot.maxRepairRows", "Most rows for an automatic repair", Number),
     ];
     let existing = [
         field("source.slot.name", "Existing replication slot", Text)
@@ -73,6 +74,7 @@ fn cdc(is_new: bool) -> (Vec<Group>, Group) {
         field("source.slot.failover", "Failover slot", Select),
         field("source.heartbeat.mode", "Heartbeat", Select),
         field("partitionedTables", "Partitioned tables", Select),
+        field("unpublishableTables", "Tables that cannot be published", Select),
         field("target.onTopicChange", "When a topic is recreated or resized", Select),
         field("onBadRecord", "Records that cannot be written", Select),
         field("atomic", "Atomic transactions", Checkbox),
@@ -88,6 +90,7 @@ fn record_details() -> Group {
         field("format.key", "Record key", Select),
         field("keyChange", "Updates that change the key", Select),
         field("format.headers", "Headers", Select),
+        field("format.extensionTypes", "Encode PostGIS and pgvector types", Checkbox),
         field("format.keyColumns", "Key columns", List),
         field("format.keyEncoding", "Encoding of keys", Text).help(ENCODINGS),
         field("format.valueEncoding", "Encoding of values", Text).help(ENCODINGS),

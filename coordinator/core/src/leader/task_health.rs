@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use tidewire_shared::{Fault, FaultKind, Health, Phase, TableReport, TopicProblem};
+use tidewire_shared::{Fault, FaultKind, Health, Phase, TableReport, TableState, TopicProblem};
 
 use super::observed::Observed;
 use super::phase::{phase_of, reported_phase};
@@ -107,7 +107,7 @@ impl Observed {
     }
 
     fn table_fault(&self, task: &Task, now_ms: u64) -> Option<ObjectFault> {
-        let tables = self.tables(task, now_ms).iter();
+        let tables = self.tables(task, now_ms).iter().filter(|it| it.state != TableState::LeftOut);
         let faults = tables.filter_map(|table| {
             let lacks_changes = table.drift.iter().any(|it| it.cause.policy().degrades_task);
             let warning = || if lacks_changes { table.warning(task.name().as_str()) } else { None };

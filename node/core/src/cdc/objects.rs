@@ -1,5 +1,11 @@
 //! Resolves a task's table rules against the database catalog and maps each table to a topic.
 
+mod partitions;
+mod shadowed;
+
+pub use partitions::ExcludedPartitions;
+pub use shadowed::ShadowedPatterns;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidewire_shared::spec::{MatchError, ObjectRule, Outbox, TableName, try_filter};

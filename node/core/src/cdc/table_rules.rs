@@ -6,10 +6,10 @@ use std::sync::Arc;
 use tidewire_shared::spec::{
     ColumnChoice, Mask, MatchError, ObjectRule, Operations, Rename, TableName, try_find,
 };
-use tidewire_shared::{Fault, FaultKind};
+use tidewire_shared::{Fault, FaultKind, TableOid};
 
 use super::filter::Condition;
-use super::objects::{self, ListedTable, ResolvedTable};
+use super::objects::{self, ExcludedPartitions, ListedTable, ResolvedTable, ShadowedPatterns};
 use super::relation::{OutboxRoute, Purpose};
 
 /// The replication settings of one table.
@@ -149,6 +149,8 @@ pub struct TaskTables {
     topics: Vec<String>,
     /// Topics that tables map to, but that do not exist.
     missing_topics: BTreeSet<String>,
+    excluded_partitions: ExcludedPartitions,
+    shadowed: ShadowedPatterns,
 }
 
 /// The result of matching a table in the stream against a task's rules.
@@ -196,7 +198,9 @@ impl TaskTables {
         }
         let mut result =
             Self { rules: rules.into(), database: database.to_owned(), ..Self::default() };
-        for table in objects::resolve(rules, database, listed)? {
+        let resolved = objects::resolve(rules, database, listed)?;
+        result.shadowed = ShadowedPatterns::find(rules, &resolved)?;
+        for table in resolved {
             objects::validate_topic(&table)?;
             let Some(rule) = rules.get(table.rule) else { continue };
             let topic = match table.has_topic() {
@@ -207,6 +211,28 @@ impl TaskTables {
             result.tables.insert(table.name, Arc::new(rule));
         }
         Ok(result)
+    }
+
+    /// Keeps these partitions out of the stream, which has them if the publication is not managed.
+    #[must_use]
+    pub fn excluding(self, excluded_partitions: ExcludedPartitions) -> Self {
+        Self { excluded_partitions, ..self }
+    }
+
+    /// Whether `table` was created after the rules were resolved, below a table that they exclude.
+    pub(crate) fn excludes_new_partition(
+        &self,
+        table: &TableName,
+        parent: TableOid,
+    ) -> Result<bool, Fault> {
+        Ok(!self.tables.contains_key(table)
+            && self.excluded_partitions.contains_new(&self.rules, table, parent)?)
+    }
+
+    /// Describes a column that may be delivered only because of the order of the rules.
+    pub(crate) fn exposure(&self, table: &TableName, columns: &[&str]) -> Option<String> {
+        let exposure = self.shadowed.exposure(&self.rules, table, columns);
+        exposure.unwrap_or_else(|error| Some(error.to_string()))
     }
 
     fn topic_index(&mut self, topic: &str) -> Result<u16, Fault> {
@@ -316,6 +342,9 @@ impl TaskTables {
     pub fn match_table(&self, table: &TableName) -> Result<TableMatch, Fault> {
         if let Some(rule) = self.tables.get(table) {
             return Ok(TableMatch::Included(Arc::clone(rule)));
+        }
+        if self.excluded_partitions.contains(table) {
+            return Ok(TableMatch::Excluded);
         }
         let Some(rule) = ObjectRule::find(&self.rules, table)? else {
             return Ok(TableMatch::Excluded);

@@ -1,10 +1,12 @@
-//! Finds the tables of a running task that need a warning in its log.
+//! Finds the tables of a running task that need a warning.
+
+use std::collections::BTreeMap;
 
 use tidewire_node_core::cdc::facts::{ChildTable, MismatchedPartition, TableFacts};
 use tidewire_node_core::cdc::precheck::replica_identity_remedy;
 use tidewire_postgres::{Sql, catalog, inheritance, precheck};
-use tidewire_shared::Fault;
 use tidewire_shared::spec::{ObjectRule, TableName};
+use tidewire_shared::{Fault, FaultKind, Remedy, TableOid};
 
 use super::SourceObjects;
 
@@ -27,23 +29,34 @@ impl SourceObjects {
         tables.map(|(name, _)| name.clone()).collect()
     }
 
-    /// Returns published tables that no longer have a usable replica identity, each with the SQL to
-    /// repair it.
+    /// Returns an error for each published table that no longer has a usable replica identity.
     pub(crate) async fn tables_without_identity(
         &self,
         sql: &mut Sql,
-    ) -> Result<Vec<(TableName, String)>, Fault> {
-        let names =
+    ) -> Result<BTreeMap<TableOid, Fault>, Fault> {
+        let keyless =
             precheck::without_replica_identity(sql, &self.tables_needing_identity(), self.managed)
                 .await?;
-        if names.is_empty() {
-            return Ok(Vec::new());
+        if keyless.is_empty() {
+            return Ok(BTreeMap::new());
         }
-        let tables = catalog::tables(sql, &names).await?;
-        let version_num = sql.version_num();
-        let repaired =
-            |table: &TableFacts| (table.name.clone(), replica_identity_remedy(table, version_num));
-        Ok(tables.iter().map(repaired).collect())
+
+        let tables = catalog::tables(sql, &Vec::from_iter(keyless.keys().cloned())).await?;
+        let with_fault = |table: &TableFacts| {
+            let message = "no longer has a usable replica identity, so the application's UPDATE \
+                           and DELETE fail while it is published";
+            let statement = replica_identity_remedy(table, sql.version_num());
+            let remedy = Remedy::run("set a replica identity", statement).or("add a primary key");
+            let fault =
+                Fault::new(FaultKind::SourceState, format!("table {}", table.name), message);
+            Some((*keyless.get(&table.name)?, fault.remedy(remedy)))
+        };
+        Ok(tables.iter().filter_map(with_fault).collect())
+    }
+
+    /// Whether the task reads Debezium's publication, which usually has insert-only tables without a key.
+    pub(crate) fn expects_keyless_tables(&self) -> bool {
+        self.follows_debezium && !self.managed
     }
 
     /// Returns partitions whose column positions differ from their root's, so that the server may

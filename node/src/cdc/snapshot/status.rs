@@ -118,6 +118,14 @@ impl TableStatus {
         self.update(|board| std::mem::replace(&mut board.unpublished, tables) != board.unpublished);
     }
 
+    pub(crate) fn set_left_out(&self, tables: Vec<UnpublishedTable>) {
+        self.update(|board| std::mem::replace(&mut board.left_out, tables) != board.left_out);
+    }
+
+    pub(crate) fn set_failing(&self, faults: BTreeMap<TableOid, Fault>) {
+        self.update(|board| std::mem::replace(&mut board.failing, faults) != board.failing);
+    }
+
     /// Stops reporting the tables that were dropped.
     pub(crate) fn remove(&self, is_dropped: impl Fn(&TaskTable) -> bool) {
         self.update(|board| board.tables.extract_if(.., |table| is_dropped(table)).count() > 0);

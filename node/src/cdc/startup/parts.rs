@@ -156,6 +156,7 @@ impl PipelineBuilder<'_> {
         let positions = Arc::clone(positions.stored());
         let waiting = [stream.objects.deferred(), stream.objects.without_topic()].concat();
         let mut board = StatusBoard::new(roster, waiting, Arc::clone(&positions));
+        board.left_out.clone_from(&stream.objects.left_out);
         board.can_repair = gaps.can_repair;
         (positions, TableStatus::new(board, claim, self.context.meter.clone()))
     }

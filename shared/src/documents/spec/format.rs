@@ -128,6 +128,10 @@ pub struct DebeziumOptions {
     /// in this order.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub key_columns: Vec<NameRegex>,
+    /// Whether PostGIS and pgvector types have Debezium's encodings. With `debeziumVersion`, they always do.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    #[schemars(!skip_serializing_if)]
+    pub extension_types: bool,
 }
 
 impl DebeziumOptions {
@@ -198,6 +202,7 @@ impl Default for DebeziumOptions {
             transactions: None,
             messages: None,
             key_columns: Vec::new(),
+            extension_types: false,
         }
     }
 }

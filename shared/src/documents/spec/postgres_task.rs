@@ -59,6 +59,11 @@ pub struct PostgresTask {
     #[serde(default, skip_serializing_if = "PartitionedTables::is_auto")]
     #[schemars(!skip_serializing_if)]
     pub partitioned_tables: PartitionedTables,
+    /// What happens to a table that a pattern matches, but that has no usable replica identity or is
+    /// missing from an existing publication.
+    #[serde(default, skip_serializing_if = "UnpublishableTables::is_default")]
+    #[schemars(!skip_serializing_if)]
+    pub unpublishable_tables: UnpublishableTables,
     /// Delivery of the rows that tables already have.
     #[serde(default, skip_serializing_if = "Snapshot::is_default")]
     #[schemars(!skip_serializing_if)]
@@ -168,6 +173,25 @@ pub struct Delivered {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(transform = needs("fromOffset"))]
     pub to_offset: Option<i64>,
+}
+
+/// What happens to a table that a pattern matches, but that cannot be published.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum UnpublishableTables {
+    /// Without a replica identity, it fails the precheck or makes the task degraded.
+    #[default]
+    Wait,
+    /// It is shown as left out, and joins the task once it can.
+    LeaveOut,
+}
+
+impl UnpublishableTables {
+    /// Whether this is the default value.
+    #[must_use]
+    pub fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 /// Where a task announces schema changes (docs/guides/schema-changes.md).

@@ -18,6 +18,10 @@ pub struct Snapshot {
     #[serde(skip_serializing_if = "OnDrift::is_default")]
     #[schemars(!skip_serializing_if)]
     pub on_drift: OnDrift,
+    /// With `onDrift: repair`, a table that has more rows only gets a warning. By default, there is no limit.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1, max = 1_000_000_000))]
+    pub max_repair_rows: Option<u64>,
 }
 
 impl Snapshot {

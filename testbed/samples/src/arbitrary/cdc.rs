@@ -11,7 +11,7 @@ use tidewire_shared::spec::{
     FlattenedDelete, Format, FormatKind, HstoreMode, IntervalMode, KeyChange, Managed, NamePattern,
     ObjectRule, OnDrift, Operations, PartitionPolicy, PartitionedTables, PostgresTask, RecordKey,
     Rename, SchemaChanges, Snapshot, SnapshotMarker, SnapshotMode, StartAt, TableName,
-    TablePattern, TimeMode, TimestampUnit,
+    TablePattern, TimeMode, TimestampUnit, UnpublishableTables,
 };
 
 use super::endpoint::{maybe_named_source, maybe_named_target};
@@ -106,7 +106,7 @@ prop_compose! {
         interval in keyword(IntervalMode::WORDS),
         binary in keyword(BinaryMode::WORDS),
         hstore in keyword(HstoreMode::WORDS),
-        (unknown_types, tombstones, schemas) in any::<(bool, bool, bool)>(),
+        (unknown_types, tombstones, schemas, extension_types) in any::<(bool, bool, bool, bool)>(),
         topic_prefix in option::of(text()),
         version in option::of(one_of(&["1.9.8", "2.7", "3.7.0.Final"])),
         key_encoding in option::of(one_of(&[Encoding::Json, Encoding::String])),
@@ -115,7 +115,7 @@ prop_compose! {
     ) -> DebeziumOptions {
         DebeziumOptions {
             decimal, time, interval, binary, hstore, unknown_types, tombstones, schemas,
-            topic_prefix, key_encoding, null_as_default,
+            topic_prefix, key_encoding, null_as_default, extension_types,
             debezium_version: version.map(|it| it.parse().expect("a version")),
             flatten: deletes.map(|deletes| Box::new(Flatten { deletes, ..Flatten::default() })),
             ..DebeziumOptions::default()
@@ -149,8 +149,9 @@ prop_compose! {
         rows_per_second in option::of(1..1_000_000_u64),
         marker in one_of(&[SnapshotMarker::Auto, SnapshotMarker::Insert, SnapshotMarker::Init]),
         on_drift in one_of(&[OnDrift::Warn, OnDrift::Repair]),
+        max_repair_rows in option::of(1..1_000_000_u64),
     ) -> Snapshot {
-        Snapshot { mode, rows_per_second, marker, on_drift }
+        Snapshot { mode, rows_per_second, marker, on_drift, max_repair_rows }
     }
 }
 
@@ -164,7 +165,10 @@ prop_compose! {
             PartitionPolicy::ByPrimaryKey, PartitionPolicy::ByRecordKey,
         ]).prop_flat_map(|policy| (Just(policy), objects(policy))),
         format in format().boxed(),
-        key_change in one_of(&[KeyChange::Split, KeyChange::Keep]),
+        (key_change, unpublishable_tables) in (
+            one_of(&[KeyChange::Split, KeyChange::Keep]),
+            one_of(&[UnpublishableTables::Wait, UnpublishableTables::LeaveOut]),
+        ),
         ((delivery, data_path), atomic) in (delivery(), any::<bool>()),
         (lsn, mut snapshot) in (option::of(1..=u64::MAX), snapshot()),
         // The prefix makes the topic differ from all table topics.
@@ -187,7 +191,7 @@ prop_compose! {
         };
         PostgresTask {
             name, display_name, source, target, objects, format, partition, key_change, delivery,
-            data_path,
+            data_path, unpublishable_tables,
             start, snapshot, retry, limits, alerts,
             already_delivered: Vec::new(),
             partitioned_tables: PartitionedTables::Auto,

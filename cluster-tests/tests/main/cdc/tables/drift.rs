@@ -257,3 +257,19 @@ fn dropped_field_of_a_nested_composite_type_gives_a_warning() {
     assert_mentions(&wait_for_drift(&task, "t", "column_changed").to_string(), &["composite"]);
     assert_eq!(task.query("verify --repair --yes")["tables"][0]["written"], 1);
 }
+
+#[test]
+#[ignore = "variant of unstreamed_changes_leave_a_warning_until_they_are_repaired"]
+fn only_a_table_within_the_limit_is_repaired_automatically() {
+    let schema = format!("{TABLE}; CREATE TABLE large (LIKE t INCLUDING ALL)");
+    let task = CdcTask::named("repair-limit").schema(&schema).with(DEBEZIUM);
+    let lines = "objects.0.tables: ['public.*']\nsnapshot: {onDrift: repair, maxRepairRows: 2}";
+    let mut task = task.with(lines).start();
+    task.sql("INSERT INTO t VALUES (1), (2); INSERT INTO large VALUES (3), (4), (5)");
+    task.catch_up();
+
+    task.sql("ALTER TABLE t ADD n int DEFAULT 7; ALTER TABLE large ADD n int DEFAULT 7");
+    task.wait_for_log(&["public.t is repaired: 2 written", "public.large has more rows"]);
+    assert!(table_status(&task.status(), "large")["warning"].is_string());
+    assert_eq!(task.query("verify --repair --table large --yes")["tables"][0]["written"], 3);
+}

@@ -11,6 +11,7 @@ mod replaced_server;
 mod replica_identity;
 mod scans;
 mod schema_changes;
+mod selection;
 mod snapshot_faults;
 mod snapshots;
 mod values;

@@ -260,11 +260,8 @@ impl Relations {
             return Ok(true);
         }
         let configuration = |reason: String| DecodeError::configuration(lsn, &name, reason);
-        let rule = match options
-            .tables
-            .match_table(&name)
-            .map_err(|fault| DecodeError::from_fault(lsn, fault).with_table(&name))?
-        {
+        let failed = |fault| DecodeError::from_fault(lsn, fault).with_table(&name);
+        let rule = match options.tables.match_table(&name).map_err(failed)? {
             TableMatch::Included(rule) => rule,
             TableMatch::Excluded => {
                 self.put(message.oid, RelationEntry::ExcludedTable);
@@ -288,6 +285,12 @@ impl Relations {
         }
         let Some(facts) = self.facts.remove(&message.oid) else { return Ok(false) };
         let table = facts.as_ref();
+        if let Some(parent) = table.and_then(|it| it.parent)
+            && options.tables.excludes_new_partition(&name, parent).map_err(failed)?
+        {
+            self.put(message.oid, RelationEntry::ExcludedTable);
+            return Ok(true);
+        }
         let hidden = match (Exposure { message, rule: &rule, facts: table, catalog }).check(lsn) {
             Err(error) if !options.tables.names_explicitly(&name) => {
                 self.skip(message, format!("changes were not replicated: {}", error.message), true);

@@ -30,6 +30,9 @@ pub(super) fn types(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding 
             "correct the task's objects, or alter the tables",
         );
     }
+    if let Some(finding) = exposed(input, facts) {
+        return finding;
+    }
     let unknown = selection::unknown_columns(input, facts);
     if !unknown.is_empty() {
         return Finding::fail(
@@ -73,6 +76,22 @@ pub(super) fn types(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding 
         );
     }
     generated(input, facts).unwrap_or_else(|| Finding::pass(encoding))
+}
+
+/// Refuses new rules whose order exposes a column. A task that already has them gets a table warning.
+fn exposed(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Option<Finding> {
+    if input.started_before && input.before.is_none_or(|it| it.objects == input.spec.objects) {
+        return None;
+    }
+    match selection::exposed_columns(input, facts) {
+        Err(error) => Some(Finding::from_fault(&error.into())),
+        Ok(exposed) if exposed.is_empty() => None,
+        Ok(exposed) => Some(Finding::fail(
+            lines(&exposed),
+            "only the first matching pattern applies, so these columns would be delivered",
+            "move that entry of objects before the pattern, or exclude these tables from it",
+        )),
+    }
 }
 
 /// Warns about generated columns that the server does not send.

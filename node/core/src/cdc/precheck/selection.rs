@@ -10,6 +10,7 @@ use crate::cdc::data_type::LogicalType;
 use crate::cdc::facts::{ColumnFacts, ReplicaIdentity, SourcePrecheck, TableFacts};
 use crate::cdc::filter::Condition;
 use crate::cdc::identifier::{identifier, qualified};
+use crate::cdc::objects::ShadowedPatterns;
 use crate::cdc::publish::{filter_columns, identity_columns};
 use crate::cdc::transform::mask_refusal;
 
@@ -38,6 +39,23 @@ pub(super) fn errors(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Vec<Str
         }
     }
     problems
+}
+
+/// Reports the columns that would be delivered only because of the order of the rules.
+pub(super) fn exposed_columns(
+    input: &SourceInput<'_>,
+    facts: &SourcePrecheck,
+) -> Result<Vec<String>, MatchError> {
+    let rules = &input.spec.objects;
+    let shadowed = ShadowedPatterns::find(rules, input.tables)?;
+    let mut exposed = Vec::new();
+    for (table, _) in tables::present(input, facts) {
+        let columns = Vec::from_iter(table.columns.iter().map(|it| it.name.as_str()));
+        if let Some(what) = shadowed.exposure(rules, &table.name, &columns)? {
+            exposed.push(format!("{}: {what}", qualified(&table.name)));
+        }
+    }
+    Ok(exposed)
 }
 
 /// Reports unknown column names. They may be intended if changes from before a rename are still

@@ -34,6 +34,10 @@ pub struct StatusBoard {
     pub tables: Vec<TaskTable>,
     /// The tables that wait to be published.
     pub unpublished: Vec<UnpublishedTable>,
+    /// The tables that the document accepts as unpublished.
+    pub left_out: Vec<UnpublishedTable>,
+    /// The published tables whose updates and deletes the server refuses.
+    pub failing: BTreeMap<TableOid, Fault>,
     /// The state as of the last commit.
     pub durable: Arc<TablePositions>,
     /// Why tables cannot join or be read right now.
@@ -85,9 +89,22 @@ impl StatusBoard {
             snapshot: (self.mode != SnapshotMode::Never).then(SnapshotProgress::default),
             ..TableReport::streaming(table.oid.0, table.name.to_string())
         });
-        let mut reports: Vec<_> = published.chain(unpublished).collect();
+        let left_out = self.left_out.iter().filter(|it| !self.durable.known.contains_key(&it.oid));
+        let left_out = left_out.map(|table| self.report_left_out(table));
+        let mut reports: Vec<_> = published.chain(unpublished).chain(left_out).collect();
         reports.sort_by(|a, b| a.name.cmp(&b.name));
         reports
+    }
+
+    /// A table that has had records makes the task degraded, because its consumers now miss changes.
+    fn report_left_out(&self, table: &UnpublishedTable) -> TableReport {
+        let has_records = self.durable.catalog.get(&table.oid).is_some_and(|it| it.has_records);
+        TableReport {
+            state: if has_records { TableState::Waiting } else { TableState::LeftOut },
+            published: false,
+            fault: Some(table.fault.clone()),
+            ..TableReport::streaming(table.oid.0, table.name.to_string())
+        }
     }
 
     fn report(&self, table: &TaskTable, now_ms: u64) -> TableReport {
@@ -130,7 +147,7 @@ impl StatusBoard {
             published: true,
             topic: table.topic.clone(),
             activity: None,
-            fault,
+            fault: fault.or_else(|| self.failing.get(&oid).cloned()),
             incomplete: self.durable.incomplete.contains(&oid) && !pending,
             snapshot: pending.then_some(SnapshotProgress { rows, estimated_rows, remaining_ms }),
             drift: entry.drift.clone(),

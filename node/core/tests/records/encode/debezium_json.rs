@@ -254,3 +254,26 @@ fn schemas_option_wraps_key_and_value() {
         json!({"type": "string", "optional": true, "field": "note"})
     );
 }
+
+#[test]
+fn extension_types_have_debeziums_encodings_on_request() {
+    let value = |extension_types, type_name: &str, text: &str| {
+        let mut columns = columns();
+        columns[1] = described(false, "note", 20_000);
+        let mut table = facts(OID, name("public", "orders"), &columns, vec![primary_key(&["id"])]);
+        table.columns[1].base.name = type_name.to_owned();
+        let mut stream = Stream::default();
+        stream.begin(LSN, COMMIT_US, 741).relation(OID, ("public", "orders"), 'd', &columns);
+        stream.insert(OID, &row("1", text, "1")).commit(LSN, LSN + 48);
+        let mut decoder = Decoder::new(options(&[("public", "orders", "orders")]));
+        decoder.provide(OID, Some(table));
+
+        let config = debezium(DebeziumOptions { extension_types, ..DebeziumOptions::default() });
+        let out = encode(config, &decode_all(&mut decoder, &stream.bytes)[0]);
+        records(&out).remove(0).1.unwrap()["after"]["note"].take()
+    };
+    assert_eq!(value(false, "vector", "[0.5]"), "WzAuNV0=");
+    assert_eq!(value(true, "vector", "[0.5]")[0], 0.5);
+    let point = "0101000020E6100000000000000000F03F0000000000000040";
+    assert_eq!(value(true, "geometry", point)["srid"], 4326);
+}

@@ -10,7 +10,6 @@ use tidewire_node_core::cdc::snapshot::{MergerView, NeighbourKeys, ReaderEvent};
 use tidewire_node_core::cdc::table_state::TableEvent;
 use tidewire_postgres::snapshot::{Lookup, LookupKey, ScanOrder, TableReader};
 use tidewire_shared::remedy::shell_word;
-use tidewire_shared::spec::OnDrift;
 use tidewire_shared::{
     DriftCause, Fault, FaultKind, Lsn, Remedy, RepairFailure, RepairPhase, RetryClass,
     SnapshotPhase, TableOid, TablePositions,
@@ -42,6 +41,7 @@ fn is_running(view: &MergerView, table: TableOid) -> bool {
 impl ReadLoop<'_> {
     /// Runs one round. Returns `false` if no table needs one.
     pub(super) async fn repair(&mut self, reader: &mut Option<TableReader>) -> bool {
+        Box::pin(self.measure_tables(reader)).await;
         let started = Instant::now();
         let Some((mode, outcomes)) = self.compare().await else { return false };
         let next = || Instant::now() + TIMING.automatic_repair.max(started.elapsed());
@@ -101,7 +101,7 @@ impl ReadLoop<'_> {
         result: Result<bool, Fault>,
     ) {
         let is_outdated = self.link.view().tables.repair(table).is_some_and(|it| it.outdated);
-        let is_automatic = self.snapshots.task.snapshot.on_drift == OnDrift::Repair;
+        let is_automatic = self.repairs_drift(table);
         let rounds = self.repairs.rounds.entry(table).or_default();
         *rounds += u32::from(result.is_ok());
         let result = match result {
@@ -216,9 +216,9 @@ impl ReadLoop<'_> {
 
     async fn begin_comparison(&mut self, mode: Mode, tables: &[TableOid]) -> Result<(), Fault> {
         let snapshots = self.snapshots;
-        // Otherwise only `unchangedValues: fetch` starts a repair, which must not add or delete rows.
-        let only_values = snapshots.task.snapshot.on_drift != OnDrift::Repair;
         for table in tables.iter().copied() {
+            // Otherwise only `unchangedValues: fetch` starts a repair, which must not add or delete rows.
+            let only_values = !self.repairs_drift(table);
             let begun = match mode {
                 Mode::Check => TableEvent::CheckBegun,
                 _ => TableEvent::RepairBegun { only_values },

@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidewire_node_core::cdc::facts::record_key;
-use tidewire_shared::spec::{OnDrift, UnchangedValues};
+use tidewire_postgres::snapshot::{TableReader, count_rows};
+use tidewire_shared::spec::{OnDrift, Snapshot, UnchangedValues};
 use tidewire_shared::{
     Automation, RepairPhase, Resolution, SnapshotPhase, TableOid, TablePositions,
 };
@@ -24,9 +25,63 @@ pub(super) struct Schedule {
     pub(super) automatic_at: BTreeMap<TableOid, Instant>,
     /// The tables for which a repair has ended.
     pub(super) ended: BTreeSet<TableOid>,
+    /// Whether each table with drift is within `snapshot.maxRepairRows`.
+    is_within_limit: BTreeMap<TableOid, bool>,
 }
 
 impl ReadLoop<'_> {
+    /// Counts the rows of the tables with new drift, up to `snapshot.maxRepairRows`.
+    pub(super) async fn measure_tables(&mut self, reader: &mut Option<TableReader>) {
+        let snapshots = self.snapshots;
+        let Snapshot { on_drift: OnDrift::Repair, max_repair_rows: Some(limit), .. } =
+            snapshots.task.snapshot
+        else {
+            return;
+        };
+        let tables = self.link.view().tables;
+        let has_drift = |oid: &TableOid| {
+            tables.drift(*oid).any(|it| it.policy().automation == Automation::Full)
+        };
+        self.repairs.is_within_limit.retain(|oid, _| has_drift(oid));
+
+        for oid in tables.catalog.keys().copied().filter(has_drift) {
+            if self.repairs.is_within_limit.contains_key(&oid)
+                || tables.repair_phase(oid) == RepairPhase::Running
+                || !self.can_read(&tables, oid)
+            {
+                continue;
+            }
+            let Some(table) = snapshots.status.table(oid) else { continue };
+            let count = async {
+                count_rows(self.reader(reader).await?.sql(), oid, &table.name, limit + 1).await
+            };
+            let rows = match count.await {
+                Ok(rows) => rows,
+                Err(fault) => {
+                    self.postpone(reader, oid, fault);
+                    continue;
+                }
+            };
+
+            snapshots.status.set_fault(oid, None);
+            self.repairs.is_within_limit.insert(oid, rows <= limit);
+            if rows > limit {
+                snapshots.context.meter.log().notice(format!(
+                    "table {} has more rows than snapshot.maxRepairRows, so its repair needs a request",
+                    table.name
+                ));
+            }
+        }
+    }
+
+    /// Whether `onDrift: repair` applies to a table.
+    pub(super) fn repairs_drift(&self, table: TableOid) -> bool {
+        let Snapshot { on_drift, max_repair_rows, .. } = self.snapshots.task.snapshot;
+        on_drift == OnDrift::Repair
+            && (max_repair_rows.is_none()
+                || self.repairs.is_within_limit.get(&table) == Some(&true))
+    }
+
     /// Returns the tables of one topic that are due for a repair or a check.
     pub(super) fn due_tables(&self, mode: Mode) -> Vec<TableOid> {
         let view = self.link.view();
@@ -62,7 +117,7 @@ impl ReadLoop<'_> {
     }
 
     fn repairs_by_itself(&self, tables: &TablePositions, table: TableOid) -> bool {
-        let repairs_drift = self.snapshots.task.snapshot.on_drift == OnDrift::Repair;
+        let repairs_drift = self.repairs_drift(table);
         let fetches = self.snapshots.task.source.unchanged_values == UnchangedValues::Fetch;
         let has_cause = tables.drift(table).any(|cause| {
             (repairs_drift && cause.policy().automation == Automation::Full)

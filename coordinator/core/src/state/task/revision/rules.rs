@@ -75,6 +75,7 @@ const RULES: &[(&str, Mutability)] = &[
     ("format.heartbeats", Mutable),
     ("partitionedTables", Immutable("the rows of partitioned tables would move to other topics")),
     ("partition", Immutable(TWO_PARTITIONS)),
+    ("unpublishableTables", Mutable),
     ("keyChange", Mutable),
     (
         "delivery",

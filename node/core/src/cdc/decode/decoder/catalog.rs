@@ -57,6 +57,10 @@ pub(super) fn note(
         let layout = layout_of(&table.relation, topic);
         let before = merger.note_layout(&table.relation, &layout, record.xid);
         table.note_hidden(merger);
+        let columns = Vec::from_iter(table.relation.columns.iter().map(|it| it.name.as_str()));
+        if let Some(message) = options.tables.exposure(&table.relation.name, &columns) {
+            merger.raise(table.relation.oid, DriftCause::ColumnExposed, &message);
+        }
         if options.announces_schemas && before.as_ref() != Some(&layout) {
             batch.schema_changes.push(SchemaChange::new(
                 topic,

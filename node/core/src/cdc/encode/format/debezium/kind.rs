@@ -105,8 +105,30 @@ impl Kind {
         }
         if profile.is_exact() {
             kind = kind.in_release(column, logical_type, profile);
+        } else if options.extension_types && logical_type == LogicalType::Other && levels <= 1 {
+            // A composite type may have such a name too, and Debezium's sparse vectors end at 32,767
+            // dimensions.
+            let is_base_type = column.type_kind != 'c' && column.detail.element_kind != 'c';
+            let known = Self::of_extension(column, profile);
+            kind = known.filter(|it| is_base_type && *it != Self::SparseVector).unwrap_or(kind);
         }
         (kind != Self::Omitted && (options.unknown_types || !kind.is_unknown())).then_some(kind)
+    }
+
+    /// Returns the encoding of a column whose type has the name of one of PostGIS or pgvector.
+    fn of_extension(column: &RelationColumn, profile: &Profile) -> Option<Self> {
+        let is_array = column.element_type().is_some();
+        let name = if is_array { &column.detail.element_name } else { &column.type_name };
+        let kind = match name.as_str() {
+            "geometry" => Self::Geometry { has_extensions: profile.has(Since::GeometryExtensions) },
+            "geography" => Self::Geography,
+            _ if is_array || !profile.has(Since::PgVector) => return None,
+            "vector" => Self::DenseVector(Type::Double),
+            "halfvec" => Self::DenseVector(Type::Float),
+            "sparsevec" => Self::SparseVector,
+            _ => return None,
+        };
+        Some(if is_array { Self::Array(Box::new(kind)) } else { kind })
     }
 
     /// Adapts an encoding to the types that a release of Debezium knows. `base` is the type of the column or
@@ -120,25 +142,13 @@ impl Kind {
             if profile.keeps_values { like } else { Self::Lost { like: Box::new(like), json } }
         };
         let name = if is_array { &column.detail.element_name } else { &column.type_name };
-        let extension = match name.as_str() {
-            "geometry" => {
-                Some(Self::Geometry { has_extensions: profile.has(Since::GeometryExtensions) })
-            }
-            "geography" => Some(Self::Geography),
-            _ if is_array || !profile.has(Since::PgVector) => None,
-            "vector" => Some(Self::DenseVector(Type::Double)),
-            "halfvec" => Some(Self::DenseVector(Type::Float)),
-            "sparsevec" => Some(Self::SparseVector),
-            _ => None,
-        };
         // The catalog reports the base type of the elements.
         let declared = column.type_name.trim_start_matches('_').trim_end_matches("[]");
         let has_domain_elements = is_array
             && column.type_oid >= FIRST_USER_OID
             && !name.trim_start_matches('_').starts_with(declared);
-        match (base, extension) {
+        match (base, Self::of_extension(column, profile)) {
             _ if has_domain_elements => Self::Array(Box::new(unknown)),
-            (Base::Other, Some(kind)) if is_array => Self::Array(Box::new(kind)),
             (Base::Other, Some(kind)) => kind,
             (
                 Base::Money

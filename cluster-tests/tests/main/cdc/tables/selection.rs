@@ -1,0 +1,94 @@
+//! Which tables and columns the patterns of a task select.
+
+use tidewire_cluster_tests::prelude::*;
+
+use super::{PUBLISHED, assert_matches, assert_topic_equals, wait_for_drift, wait_for_table};
+use crate::cdc::support::DEBEZIUM;
+
+const EVENTS: &str = "CREATE TABLE events (id int PRIMARY KEY) PARTITION BY RANGE (id);
+    CREATE TABLE events_1 PARTITION OF events FOR VALUES FROM (0) TO (10) PARTITION BY RANGE (id);
+    CREATE TABLE events_1_rest PARTITION OF events_1 DEFAULT";
+
+fn assert_events_are_excluded(name: &str, statement: &str, lines: &str) -> CdcTask {
+    let task = CdcTask::named(name).schema(&format!("{TABLE}; {EVENTS}; {statement}"));
+    let task = task.with("objects.0.tables: ['public.*']\nobjects.0.exclude: [public.events]");
+    let mut task = task.with(lines).start();
+    task.sql(
+        "CREATE TABLE events_2 PARTITION OF events DEFAULT; INSERT INTO events VALUES (2), (12)",
+    );
+    task.insert(1..=1);
+    assert_eq!(task.delivered(), ["INSERT t 1"]);
+    task
+}
+
+#[test]
+fn excluding_a_table_excludes_its_partitions() {
+    let mut task = assert_events_are_excluded("excluded-root", "", "");
+    assert_eq!(task.texts(PUBLISHED), ["t"]);
+}
+
+#[test]
+#[ignore = "variant of excluding_a_table_excludes_its_partitions"]
+fn partitions_in_an_existing_publication_are_excluded_with_their_table() {
+    let lines = "source.publication: {mode: existing, name: theirs}\npartitionedTables: leaves";
+    assert_events_are_excluded(
+        "excluded-leaves",
+        "CREATE PUBLICATION theirs FOR ALL TABLES",
+        lines,
+    );
+}
+
+#[test]
+fn shadowed_mask_gives_a_warning_and_fails_the_precheck() {
+    let task = CdcTask::named("shadowed").with(
+        "objects.0.tables: ['public.*']
+         objects.1: {tables: ['public.t*'], masks: [{columns: [card], replace: '*'}]}",
+    );
+    let mut task = task.start();
+    task.sql("ALTER TABLE t ADD card text; INSERT INTO t VALUES (1)");
+    let finding = ["objects[1] does not hide column card"];
+    assert_mentions(&wait_for_drift(&task, "t", "column_exposed").to_string(), &finding);
+
+    let new = task.document.clone().with("name: shadowed-new");
+    cluster().assert_precheck(&new, "column_types", "fail", &finding);
+}
+
+fn leaving_out(name: &str, schema: &str) -> CdcTask {
+    let task = CdcTask::named(name).schema(schema).with(DEBEZIUM).with(
+        "objects.0: {tables: ['public.*']}
+         unpublishableTables: leave_out
+         snapshot: {mode: initial, onDrift: repair}
+         target.createTopics: {enabled: true, partitions: 1, replicationFactor: 1}",
+    );
+    task.start()
+}
+
+#[test]
+fn table_without_a_key_is_left_out_until_it_has_one() {
+    let mut task = leaving_out("left-out", &format!("{TABLE}; CREATE TABLE log (id int)"));
+    task.sql("CREATE TABLE archive AS SELECT 1 AS id");
+    let table = wait_for_table(&task, "archive", |table| table["state"] == "left_out");
+    task.wait_for(|status| status["health"] == "healthy" && status["caughtUp"] == true);
+    assert_eq!(items(&assert_matches(&task, "")).count(), 1);
+    assert_eq!(task.texts(PUBLISHED), ["t"]);
+
+    task.sql(commands(&table["error"])[0]);
+    assert_topic_equals(&mut task, "archive");
+}
+
+#[test]
+#[ignore = "variant of table_without_a_key_is_left_out_until_it_has_one"]
+fn table_that_loses_its_key_leaves_the_publication_and_is_repaired_on_its_return() {
+    let mut task = leaving_out("unpublished-key", TABLE);
+    task.insert(1..=3);
+    task.catch_up();
+    task.sql("ALTER TABLE t DROP CONSTRAINT t_pkey");
+    wait_for_table(&task, "t", |table| table["topic"].is_null() && table["state"] == "waiting");
+    assert_eq!(task.wait_for_error("Synchronizing", &["replica identity"])["health"], "degraded");
+
+    task.sql("UPDATE t SET note = 'y'; DELETE FROM t WHERE id = 2");
+    task.sql("ALTER TABLE t ADD PRIMARY KEY (id)");
+    wait_for_table(&task, "t", |table| table["state"] == "streaming" && table["warning"].is_null());
+    assert_topic_equals(&mut task, "t");
+    task.wait_healthy();
+}

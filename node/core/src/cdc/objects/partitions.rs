@@ -1,0 +1,74 @@
+//! Extends the exclusion of a partitioned table to its partitions.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tidewire_shared::TableOid;
+use tidewire_shared::spec::{MatchError, ObjectRule, TableName, TablePattern, try_any};
+
+use super::ListedTable;
+
+/// The partitions whose names a pattern matches, but which belong to an excluded table.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ExcludedPartitions {
+    names: BTreeSet<TableName>,
+    /// The name of each partitioned table, and those of the tables above it.
+    parents: BTreeMap<TableOid, Vec<TableName>>,
+}
+
+impl ExcludedPartitions {
+    /// Finds them among all tables of a database.
+    ///
+    /// # Errors
+    /// If an expression cannot be evaluated.
+    pub fn find(rules: &[ObjectRule], listed: &[ListedTable]) -> Result<Self, MatchError> {
+        let mut found = Self::default();
+        if rules.iter().all(|rule| rule.exclude.is_empty()) {
+            return Ok(found);
+        }
+
+        let names = BTreeMap::from_iter(listed.iter().map(|table| (table.oid, &table.name)));
+        for table in listed {
+            let ancestors = table.ancestors.iter().filter_map(|oid| names.get(oid).copied());
+            let hierarchy = Vec::from_iter(ancestors.chain([&table.name]).cloned());
+            if !table.ancestors.is_empty()
+                && ObjectRule::index_of(rules, &table.name)?.is_some()
+                && !selects_any(rules, &hierarchy)?
+            {
+                found.names.insert(table.name.clone());
+            }
+            if table.is_partitioned {
+                found.parents.insert(table.oid, hierarchy);
+            }
+        }
+        Ok(found)
+    }
+
+    /// Whether a listed table is one of them.
+    #[must_use]
+    pub fn contains(&self, table: &TableName) -> bool {
+        self.names.contains(table)
+    }
+
+    /// The same for a partition of `parent` that was created later.
+    pub(crate) fn contains_new(
+        &self,
+        rules: &[ObjectRule],
+        table: &TableName,
+        parent: TableOid,
+    ) -> Result<bool, MatchError> {
+        let Some(ancestors) = self.parents.get(&parent) else { return Ok(false) };
+        let hierarchy = Vec::from_iter(ancestors.iter().chain([table]).cloned());
+        Ok(!selects_any(rules, &hierarchy)?)
+    }
+}
+
+/// Whether a rule names one of these tables, or matches one and excludes none.
+fn selects_any(rules: &[ObjectRule], hierarchy: &[TableName]) -> Result<bool, MatchError> {
+    let matches = |patterns: &[TablePattern]| {
+        try_any(patterns, |pattern| try_any(hierarchy, |name| pattern.matches(name)))
+    };
+    try_any(rules, |rule| {
+        let is_named = hierarchy.iter().any(|name| rule.tables.contains(name));
+        Ok(is_named || (matches(&rule.patterns)? && !matches(&rule.exclude)?))
+    })
+}

@@ -1,0 +1,60 @@
+//! Finds the columns that a rule would hide, if earlier patterns did not take all its tables.
+
+use tidewire_shared::spec::{
+    ColumnChoice, MatchError, ObjectRule, TableName, TablePattern, try_any,
+};
+
+use super::ResolvedTable;
+
+/// The patterns that give their rule no table although it hides columns, each with the rule's index.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ShadowedPatterns(Vec<(usize, TablePattern)>);
+
+impl ShadowedPatterns {
+    pub(crate) fn find(rules: &[ObjectRule], tables: &[ResolvedTable]) -> Result<Self, MatchError> {
+        let mut shadowed = Vec::new();
+        for (index, rule) in rules.iter().enumerate().skip(1) {
+            if rule.masks.is_empty() && rule.columns == ColumnChoice::default() {
+                continue;
+            }
+            for pattern in &rule.patterns {
+                if !try_any(tables, |it| Ok(it.rule == index && pattern.matches(&it.name)?))? {
+                    shadowed.push((index, pattern.clone()));
+                }
+            }
+        }
+        Ok(Self(shadowed))
+    }
+
+    /// Describes the first of a table's `columns` that is delivered although a shadowed rule hides it.
+    /// A rule that names the table overrides patterns on purpose.
+    pub(crate) fn exposure(
+        &self,
+        rules: &[ObjectRule],
+        table: &TableName,
+        columns: &[&str],
+    ) -> Result<Option<String>, MatchError> {
+        for (index, pattern) in &self.0 {
+            let shadowed = &rules[*index];
+            if !pattern.matches(table)? || try_any(&shadowed.exclude, |it| it.matches(table))? {
+                continue;
+            }
+            let own = ObjectRule::find(rules, table)?.filter(|it| !it.tables.contains(table));
+            let Some(own) = own else { return Ok(None) };
+            for column in columns {
+                if hides(shadowed, table, column)? && !hides(own, table, column)? {
+                    return Ok(Some(format!(
+                        "objects[{index}] does not hide column {column}, because an earlier pattern \
+                         takes the table"
+                    )));
+                }
+            }
+        }
+        Ok(None)
+    }
+}
+
+fn hides(rule: &ObjectRule, table: &TableName, column: &str) -> Result<bool, MatchError> {
+    Ok(!rule.columns.selects(table, column)?
+        || try_any(&rule.masks, |mask| mask.selects(table, column))?)
+}
