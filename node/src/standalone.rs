@@ -5,11 +5,11 @@ use std::time::{Duration, Instant};
 use prost::Message;
 use tidewire_kafka::positions::ScannedPosition;
 use tidewire_kafka::{Isolation, Positions, Settings};
+use tidewire_node_core::cdc::setup::Inventory;
 use tidewire_node_core::delivery::succession::{self, ShardRecord};
 use tidewire_postgres::Source;
 use tidewire_proto::node::v1 as pb;
 use tidewire_proto::position::v1::PositionRecord;
-use tidewire_shared::connection::Discovery;
 use tidewire_shared::precheck::PrecheckReport;
 use tidewire_shared::spec::{Delivery, PostgresSource};
 use tidewire_shared::{Fault, NodeName, Predecessor, TaskSpec};
@@ -35,13 +35,15 @@ pub async fn precheck(spec: TaskSpec) -> Result<PrecheckReport, Fault> {
     Box::pin(work_order::precheck(&cluster, order)).await?.try_into().map_err(invalid)
 }
 
-/// Lists the tables of a database.
+/// Describes a database and one of its publications.
 ///
 /// # Errors
 /// If the server cannot be reached, or refuses the login.
-pub async fn discover(source: &PostgresSource) -> Result<Discovery, Fault> {
+pub async fn inventory(source: &PostgresSource, publication: &str) -> Result<Inventory, Fault> {
     let source = Source::new(source, APPLICATION_NAME)?;
-    tidewire_postgres::discover::discover(&source).await.map_err(addresses::add_to_fault)
+    Box::pin(tidewire_postgres::inventory::read(&source, publication))
+        .await
+        .map_err(addresses::add_to_fault)
 }
 
 /// Finds the task of the same name that last delivered this source to these topics, if it was not

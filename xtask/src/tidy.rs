@@ -21,10 +21,10 @@ const LAYERS: &[(&str, &str)] = &[
     (
         "node/core/src/cdc",
         "identifier hash remedy visibility facts flavor data_type pgoutput change envelope \
-         relation objects filter table_rules \
+         relation objects filter table_rules table_state \
          holder catch_up publication_mark publish reconnect rewind progress \
          catalog recovery batch transform snapshot decode encode \
-         verify precheck",
+         verify precheck setup",
     ),
 ];
 /// Other limits: a folder or file, and the modules of its crate that it must not import.

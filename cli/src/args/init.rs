@@ -16,6 +16,15 @@ pub(crate) struct InitArgs {
     /// Name of the task; that of the database, or `copy`, by default.
     #[arg(long)]
     pub(crate) name: Option<TaskName>,
+    /// Tables or patterns to replicate, such as `public.*`; all but those of extensions by default.
+    #[arg(long, value_name = "TABLE,…", value_delimiter = ',')]
+    pub(crate) tables: Vec<String>,
+    /// Tables or patterns to leave out.
+    #[arg(long, value_name = "TABLE,…", value_delimiter = ',')]
+    pub(crate) exclude: Vec<String>,
+    /// A publication that an administrator maintains, so that the role only needs to read.
+    #[arg(long, value_name = "NAME")]
+    pub(crate) publication: Option<String>,
     /// Properties file of a Java client, with the TLS and SASL settings of a Kafka source.
     #[arg(long, value_name = "FILE")]
     pub(crate) source_config: Option<PathBuf>,

@@ -1,5 +1,6 @@
 //! Implements `tidewire init`, which needs no cluster.
 
+mod selection;
 mod template;
 
 use std::path::Path;
@@ -8,10 +9,11 @@ use serde_json::{Value, json};
 use tidewire_client::Failure;
 use tidewire_document::Document;
 use tidewire_node::standalone;
-use tidewire_shared::precheck::{CheckItem, CheckResult};
-use tidewire_shared::{SecretRef, TaskSpec};
+use tidewire_shared::precheck::{CheckItem, CheckResult, PrecheckReport};
+use tidewire_shared::{Fault, Remedy, SecretRef, TaskSpec};
 
-use self::template::{Cluster, Selection, Template};
+use self::selection::Selection;
+use self::template::{Cluster, Objects, Template};
 use super::run::node_name;
 use super::{import, wait};
 use crate::args::init::InitArgs;
@@ -20,18 +22,51 @@ use crate::output::precheck::PrecheckView;
 use crate::output::{Format, print_json, progress, warn, write};
 use crate::target::variable;
 
+/// What an administrator has to run before the task can start.
+#[derive(Default)]
+struct Script {
+    statements: Vec<String>,
+    /// The text of the other way to prepare the database.
+    alternative: &'static str,
+}
+
+impl Script {
+    /// The precheck items whose remedies, which are abridged, the script replaces.
+    const ITEMS: [&str; 3] = ["source_account", "tables_exist", "publication"];
+
+    fn add_to(self, report: &mut PrecheckReport) {
+        if self.statements.is_empty() {
+            return;
+        }
+        let [account, others @ ..] = Self::ITEMS;
+        report.items.retain(|item| !others.contains(&item.name.as_str()));
+        let Some(item) = report.items.iter_mut().find(|item| item.name == account) else { return };
+        item.result = CheckResult::Fail;
+        item.found = "missing privileges or publication entries".into();
+        item.message = "the role cannot replicate every selected table".into();
+        item.remedy = Remedy::from("run this script in the database as an administrator")
+            .commands(self.statements)
+            .or(self.alternative);
+    }
+}
+
 pub(super) async fn run(args: InitArgs, format: Format) -> Result<(), Failure> {
     let target = cluster(&args.brokers, args.target_config.as_deref())?;
     let name = args.name.as_ref().map(ToString::to_string);
     let template = Template { name: name.clone().unwrap_or_else(|| "copy".to_owned()), target };
-    let text = if args.source.starts_with("postgres") && args.source.contains("://") {
+    let (text, script) = if args.source.starts_with("postgres") && args.source.contains("://") {
         if args.source_config.is_some() {
             return Err(Failure::invalid("--source-config", "applies only to a Kafka source")
                 .remedy("put sslmode and the certificates into the URL"));
         }
-        postgres(&args.source, name, template, format).await?
+        postgres(&args, name, template, format).await?
     } else {
-        template.copy(&cluster(&args.source, args.source_config.as_deref())?)
+        if !args.tables.is_empty() || !args.exclude.is_empty() || args.publication.is_some() {
+            let flags = "--tables, --exclude and --publication";
+            return Err(Failure::invalid(flags, "apply only to a PostgreSQL source")
+                .remedy("edit `topics` in the document instead"));
+        }
+        (template.copy(&cluster(&args.source, args.source_config.as_deref())?), Script::default())
     };
     let spec = parse(&text)?;
     let object = format!("task {}", spec.name());
@@ -57,10 +92,12 @@ pub(super) async fn run(args: InitArgs, format: Format) -> Result<(), Failure> {
     }
     match format {
         Format::Json => {
-            print_json(&json!({"document": text, "precheck": PrecheckView::from(report.clone())}))?;
+            let precheck = PrecheckView::from(report.clone());
+            print_json(&json!({"document": text, "precheck": precheck, "sql": script.statements}))?;
         }
         _ => write(&text)?,
     }
+    script.add_to(&mut report);
     if !report.passed() {
         return Err(wait::precheck_failed(&object, &report));
     }
@@ -81,16 +118,21 @@ fn cluster(brokers: &str, properties: Option<&Path>) -> Result<Cluster, Failure>
     Ok(Cluster { brokers, security })
 }
 
-/// Returns the document for the tables of a database.
+/// Returns the document for the tables of a database, and the script that it needs.
 async fn postgres(
-    url: &str,
+    args: &InitArgs,
     name: Option<String>,
     mut template: Template,
     format: Format,
-) -> Result<String, Failure> {
-    let TaskSpec::PostgresToKafka(task) =
-        parse(&template.postgres(url, None, &Selection::default()))?
-    else {
+) -> Result<(String, Script), Failure> {
+    let url = &args.source;
+    let requested = Objects {
+        tables: args.tables.iter().map(|it| it.trim().to_owned()).collect(),
+        exclude: args.exclude.iter().map(|it| (it.trim().to_owned(), "--exclude".into())).collect(),
+        publication: args.publication.clone(),
+        ..Objects::default()
+    };
+    let TaskSpec::PostgresToKafka(task) = parse(&template.postgres(url, None, &requested))? else {
         unreachable!("the template names its kind");
     };
     let mut source = task.source;
@@ -98,21 +140,55 @@ async fn postgres(
         Some("PGPASSWORD").filter(|it| source.password.is_none() && variable(it).is_some());
     source.password = source.password.or_else(|| password.map(|it| SecretRef::Env(it.to_owned())));
     progress(format, &format!("listing the tables of database {}", source.database));
-    let found = standalone::discover(&source).await?;
-    if found.truncated {
-        warn(format, "the database has too many tables to list; only the first were inspected");
-    }
-    let selection = Selection::of(&found.tables);
-    progress(format, &selection.summary());
     template.name = name.unwrap_or_else(|| template::task_name(&source.database));
-    Ok(template.postgres(url, password, &selection))
+    // A name has at most 63 bytes.
+    let proposed = format!("{:.50}_for_tidewire", template.name.replace('-', "_"));
+    let inventory = standalone::inventory(&source, &source.publication.name(&proposed)).await?;
+
+    let mut selection =
+        Selection::new(&inventory, requested, &task.objects).map_err(Fault::from)?;
+    describe(&selection, format);
+    let mut publication = None;
+    if args.publication.is_some() || selection.needs_administrator() {
+        publication = Some(source.publication.name(&proposed));
+        selection.objects.publication.get_or_insert(proposed);
+    }
+    let script = Script {
+        statements: inventory.script(&selection.included, publication.as_deref()),
+        alternative: match publication {
+            None => "to let the role only read, run init with --publication NAME",
+            Some(_) => "select fewer tables with --tables or --exclude",
+        },
+    };
+    Ok((template.postgres(url, password, &selection.objects), script))
+}
+
+fn describe(selection: &Selection<'_>, format: Format) {
+    let included = selection.included.len();
+    let total = included + selection.left_out.len();
+    progress(format, &format!("selected {included} of {total} tables"));
+    for reason in &selection.left_out {
+        warn(format, &format!("left out: {reason}"));
+    }
+
+    let columns = selection.secret_columns().join(", ");
+    if !columns.is_empty() {
+        let advice = "hide them with `masks` or `columns.exclude`";
+        warn(format, &format!("these columns may hold passwords or tokens: {columns}; {advice}"));
+    }
 }
 
 /// Parses a generated document. Only the flags can make it invalid.
 fn parse(text: &str) -> Result<TaskSpec, Failure> {
     Document::parse(text).map(|it| it.spec).map_err(|problems| {
         let problem = problems.first();
-        let flag = if problem.path.starts_with("target") { "--brokers" } else { "--source" };
+        let flag = match problem.path.as_str() {
+            path if path.starts_with("target") => "--brokers",
+            path if path.starts_with("source.publication") => "--publication",
+            path if path.contains(".exclude") => "--exclude",
+            path if path.starts_with("objects") => "--tables",
+            _ => "--source",
+        };
         Failure::invalid(format!("{flag} ({})", problem.path), &problem.problem)
             .remedy(&problem.remedy)
     })

@@ -31,6 +31,7 @@
 //! 5. Checks
 //!    * [`verify`]: comparison of tables with their delivered records.
 //!    * [`precheck`]: checks that run before a task starts.
+//!    * [`setup`]: the statements that prepare a database for a task.
 
 pub mod batch;
 pub mod catalog;
@@ -57,6 +58,7 @@ pub mod recovery;
 pub mod relation;
 pub mod remedy;
 pub mod rewind;
+pub mod setup;
 pub mod snapshot;
 pub mod table_rules;
 pub mod table_state;

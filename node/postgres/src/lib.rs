@@ -19,6 +19,7 @@ pub mod discover;
 mod fault;
 pub mod heartbeat;
 pub mod inheritance;
+pub mod inventory;
 mod partitions;
 mod password;
 pub mod precheck;

@@ -145,11 +145,9 @@ fn each_change_arrives_once_across_kills_a_lost_data_directory_and_growth() -> R
     let mut machine = Machine::new();
     machine.variables.push(("PGPASSWORD", database.password.clone()));
     let init = format!("init --source {} --brokers {}", url(&database), kafka.bootstrap());
-    let [document, _] = machine.exits(&init, 0);
-    assert_mentions(
-        &document,
-        &["{env: PGPASSWORD}", "ALTER TABLE public.log REPLICA IDENTITY FULL"],
-    );
+    let [document, notes] = machine.exits(&init, 0);
+    assert_mentions(&document, &["{env: PGPASSWORD}", "{database}.public._u8ba2_u5355"]);
+    assert_mentions(&notes, &[r#"ALTER TABLE "public"."log" REPLICA IDENTITY FULL"#]);
     machine.write("tasks.yaml", &document);
 
     let mut run = machine.run("");
@@ -267,22 +265,66 @@ fn data_directory_of_release_0_4_keeps_its_cluster_and_its_secret() -> Result<()
     Ok(())
 }
 
+/// Runs `init` as a new role, the script that it prints, and then the task. Returns the script.
+fn start_as_new_role(name: &str, owner: &str, flags: &str) -> Result<String> {
+    let database = postgres().create_database(name)?;
+    let mut client = database.connect()?;
+    client.batch_execute(&format!(
+        "CREATE ROLE {name} LOGIN PASSWORD 'secret'; CREATE ROLE {name}_owner;
+         CREATE SCHEMA app AUTHORIZATION {owner}; CREATE TABLE app.log (line text);
+         CREATE TABLE app.tmp (id int PRIMARY KEY);
+         CREATE TABLE app.internal (id int PRIMARY KEY); ALTER EXTENSION plpgsql ADD TABLE app.internal"
+    ))?;
+    // The precheck would list only five.
+    let topics = Vec::from_iter((0..7).map(|number| format!("{name}.app.t{number}")));
+    for table in &topics {
+        client.batch_execute(&format!(
+            "CREATE TABLE {table} (id int PRIMARY KEY, api_key text); INSERT INTO {table} VALUES (1);
+             ALTER TABLE {table} OWNER TO {owner}"
+        ))?;
+    }
+    let source = url(&PostgresAddress { user: format!("{name}:secret"), ..database });
+    let brokers = kafka().bootstrap();
+    let init = format!("init --source {source} --brokers {brokers} --exclude app.tmp {flags}");
+
+    let machine = Machine::new();
+    let [document, error] = machine.exits(&init, 5);
+    let is_statement = |line: &&str| line.starts_with(' ') && line.ends_with(';');
+    let script = String::from_iter(error.lines().filter(is_statement));
+    client.batch_execute(&script)?;
+    let [again, notes] = machine.exits(&init, 0);
+    assert_eq!(again, document);
+    assert_mentions(&notes, &["contains a password", "selected 7 of 8 tables", "app.t6.api_key"]);
+
+    machine.write("tasks.yaml", &document);
+    let _run = machine.run("");
+    machine.catch_up(name);
+    let mut created = kafka().topics()?;
+    created.retain(|topic| topic.starts_with(&format!("{name}.")));
+    created.sort();
+    assert_eq!(created, topics);
+    until("each table has its row", || topics.iter().all(|it| kafka().records(it).len() == 1));
+    assert_eq!(machine.query(&format!("task get {name}"))?["tables"][0]["state"], "left_out");
+    client.batch_execute("UPDATE app.log SET line = 'the application still works'")?;
+    machine.exits(&format!("task delete {name} --yes"), 0);
+    Ok(script)
+}
+
 #[test]
 fn init_lists_the_statements_that_a_new_role_needs() -> Result<()> {
-    let database = postgres().create_database("unprepared")?;
-    let mut client = database.connect()?;
-    client.batch_execute(&format!("{TABLE}; CREATE ROLE newcomer LOGIN PASSWORD 'secret'"))?;
-    let source = url(&PostgresAddress { user: "newcomer:secret".into(), ..database });
-    let init = format!("init --source {source} --brokers {}", kafka().bootstrap());
-    let machine = Machine::new();
-    let [_, error] = machine.exits(&init, 5);
-    let lines = error.lines().map(str::trim);
-    let statements =
-        Vec::from_iter(lines.filter(|it| it.starts_with("ALTER ") || it.starts_with("GRANT ")));
-    client.batch_execute(&statements.concat())?;
-    let [document, notes] = machine.exits(&init, 0);
-    assert_mentions(&document, &["newcomer:secret@"]);
-    assert_mentions(&notes, &["contains a password", "selected 1 of 1 tables"]);
+    let script = start_as_new_role("unprepared", "CURRENT_USER", "")?;
+    assert!(!script.contains("OWNER TO") && !script.contains(r#"GRANT ""#), "{script}");
+    Ok(())
+}
+
+#[test]
+#[ignore = "variant of init_lists_the_statements_that_a_new_role_needs"]
+fn init_makes_the_role_a_member_of_the_owner_unless_it_may_only_read() -> Result<()> {
+    let script = start_as_new_role("joiner", "joiner_owner", "")?;
+    assert_mentions(&script, &[r#"GRANT "joiner_owner""#]);
+    let script =
+        start_as_new_role("onlooker", "onlooker_owner", "--publication cdc --tables app.*")?;
+    assert!(!script.contains("onlooker_owner") && !script.contains("GRANT CREATE"), "{script}");
     Ok(())
 }
 

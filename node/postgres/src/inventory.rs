@@ -1,0 +1,63 @@
+//! Describes a whole database for `tidewire init`.
+
+use tidewire_node_core::cdc::setup::Inventory;
+use tidewire_shared::Fault;
+
+use crate::privilege::probe_replication;
+use crate::row::Columns;
+use crate::{Source, catalog, precheck, publication};
+
+/// The number of tables that one statement describes.
+const DESCRIBED_TABLES: usize = 500;
+
+const ACCOUNT: &str = "SELECT current_database()::text, current_user::text, \
+    has_database_privilege(current_database(), 'CREATE')";
+
+/// Each table, and the extension that it belongs to.
+const TABLES: &str = "SELECT c.oid, e.extname::text \
+    FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
+    LEFT JOIN pg_depend d ON d.classid = 'pg_class'::regclass AND d.objid = c.oid AND d.deptype = 'e' \
+    LEFT JOIN pg_extension e ON e.oid = d.refobjid \
+    WHERE c.relkind IN ('r', 'p') AND NOT c.relispartition AND c.oid >= 16384 \
+      AND n.nspname !~ '^pg_' AND n.nspname <> 'information_schema' \
+      AND c.relname <> 'dts_postgres_heartbeat'";
+
+/// Reads the tables, the role's privileges and one publication. Lists no tables before PostgreSQL 11,
+/// which the precheck refuses.
+///
+/// # Errors
+/// Any error from connecting, or `SourceUnreachable` if the connection fails later.
+pub async fn read(source: &Source, publication: &str) -> Result<Inventory, Fault> {
+    let mut sql = source.connect().await?;
+    let account = sql.one(ACCOUNT, &[]).await?;
+    let probe = probe_replication(source, &sql).await?;
+    let mut inventory = Inventory {
+        database: account.value(0)?,
+        role: account.value(1)?,
+        may_create: account.value(2)?,
+        version_num: sql.version_num(),
+        lacks_replication: probe.granted == Some(false),
+        is_rds: probe.rds,
+        ..Inventory::default()
+    };
+    if inventory.version_num < 110_000 {
+        return Ok(inventory);
+    }
+
+    let mut oids = Vec::new();
+    for row in sql.all(TABLES, &[]).await? {
+        let oid = row.table_oid(0)?;
+        oids.push(oid);
+        inventory.extensions.extend(row.value::<Option<String>>(1)?.map(|name| (oid, name)));
+    }
+    for oids in oids.chunks(DESCRIBED_TABLES) {
+        let tables = catalog::tables_by_oid(&mut sql, oids).await?;
+        let names = Vec::from_iter(tables.iter().map(|table| table.name.clone()));
+        let keyless = precheck::without_replica_identity(&sql, &names, true).await?;
+        inventory.without_identity.extend(keyless.into_values());
+        inventory.tables.extend(tables);
+    }
+    inventory.tables.sort_by(|a, b| a.name.cmp(&b.name));
+    inventory.publication = publication::fetch(&sql, publication).await?;
+    Ok(inventory)
+}
