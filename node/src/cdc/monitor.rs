@@ -356,16 +356,15 @@ impl SourceMonitor {
         sql: &mut Sql,
         tracker: &mut ObjectTracker,
     ) -> Result<(), Fault> {
-        let faults = self.objects.tables_without_identity(sql).await?;
+        let mut faults = self.objects.tables_without_identity(sql).await?;
         for (table, Fault { object, message, remedy, .. }) in &faults {
             if !tracker.keyless.contains(table) {
                 self.context.meter.log().notice(format!("{object} {message}; {remedy}"));
             }
         }
         tracker.keyless = faults.keys().copied().collect();
-        if !self.objects.expects_keyless_tables() {
-            self.tables.set_failing(faults);
-        }
+        faults.retain(|table, _| self.objects.had_identity(*table));
+        self.tables.set_failing(faults);
         Ok(())
     }
 

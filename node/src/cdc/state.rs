@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tidewire_node_core::cdc::catch_up::StreamReason;
 use tidewire_proto::node::v1::ConfirmOwnershipRequest;
 use tidewire_shared::Fault;
+use tidewire_shared::spec::TableName;
 use tokio::time::Instant;
 
 use super::verify::RepairComparison;
@@ -34,6 +35,8 @@ pub(super) struct State {
     /// The topics of tables that the stream has changes for, although the catalog may no longer
     /// have those tables.
     pub(super) streamed_topics: BTreeSet<String>,
+    /// The table for which the stream last had the pipeline rebuilt.
+    last_unresolved: Option<TableName>,
     /// The topics that outbox rows have needed. A pinned one is needed too, so that its loss is reported.
     pub(super) routed_topics: BTreeSet<String>,
     /// It outlives a rebuild, which can be more frequent than a large table can be compared.
@@ -43,6 +46,15 @@ pub(super) struct State {
     /// The last reason that was logged for not doing so.
     pub(super) declined: Option<StreamReason>,
     log_ends: SharedLogEnds,
+}
+
+impl State {
+    /// Records that a table in the stream needs a startup. Returns `false` if the last one did not help.
+    pub(super) fn note_unresolved(&mut self, table: &TableName, topic: &str) -> bool {
+        let is_new_topic = self.streamed_topics.insert(topic.to_owned());
+        let last = self.last_unresolved.replace(table.clone());
+        is_new_topic || last.as_ref() != Some(table)
+    }
 }
 
 impl CdcState {

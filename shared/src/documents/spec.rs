@@ -64,6 +64,7 @@ pub use transform::{HashAlgorithm, Mask, MaskHash, Outbox, OutboxColumn, TopicRe
 /// The specification of a CDC or copy task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[expect(clippy::large_enum_variant, reason = "both variants have about a kilobyte")]
 pub enum TaskSpec {
     /// Replicates PostgreSQL changes into Kafka.
     PostgresToKafka(PostgresTask),

@@ -83,6 +83,7 @@ impl Progress {
     fn print_new_errors(&mut self, tables: &[TableReport]) {
         for table in tables {
             if let Some(fault) = &table.fault
+                && table.state != TableState::LeftOut
                 && self.warned.len() < WARNINGS_MAX
                 && self.warned.insert((table.oid, fault.kind))
             {

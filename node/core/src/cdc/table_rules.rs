@@ -220,13 +220,18 @@ impl TaskTables {
     }
 
     /// Whether `table` was created after the rules were resolved, below a table that they exclude.
+    /// Returns `None` if only resolving them again can tell.
     pub(crate) fn excludes_new_partition(
         &self,
         table: &TableName,
-        parent: TableOid,
-    ) -> Result<bool, Fault> {
-        Ok(!self.tables.contains_key(table)
-            && self.excluded_partitions.contains_new(&self.rules, table, parent)?)
+        parent: Option<TableOid>,
+    ) -> Result<Option<bool>, Fault> {
+        match parent {
+            Some(parent) if !self.tables.contains_key(table) => {
+                Ok(self.excluded_partitions.contains_new(&self.rules, table, parent)?)
+            }
+            _ => Ok(Some(false)),
+        }
     }
 
     /// Describes a column that may be delivered only because of the order of the rules.

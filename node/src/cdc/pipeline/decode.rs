@@ -113,8 +113,8 @@ impl Stage for DecodeStage {
         self.decoder.limit_batches(self.context.meter.size_limit().reduced());
         loop {
             let fed = match self.decoder.feed(&bytes, &mut self.batch) {
-                Err(DecodeError { new_topic: Some(topic), .. })
-                    if self.context.state.lock().streamed_topics.insert(topic.clone()) =>
+                Err(DecodeError { new_topic: Some(topic), relation: Some(table), .. })
+                    if self.context.state.lock().note_unresolved(&table, &topic) =>
                 {
                     // Only startup resolves topics. The kill switch cancels this stage.
                     self.context.kill.rebuild();

@@ -8,7 +8,7 @@ use tidewire_node_core::cdc::objects::{self, ListedTable};
 use tidewire_node_core::cdc::publish::PublishTable;
 use tidewire_node_core::cdc::snapshot::UnpublishedTable;
 use tidewire_node_core::cdc::table_rules::TaskTables;
-use tidewire_postgres::{Sql, precheck, publication, snapshot};
+use tidewire_postgres::{Sql, precheck, publication, server, snapshot};
 use tidewire_shared::spec::{Operations, TableName};
 use tidewire_shared::{Fault, FaultKind, Remedy};
 
@@ -45,13 +45,14 @@ impl SourceObjects {
         }
         let mut faults = identity_faults(sql, &suspects).await?;
 
+        let role = server::role(sql).await?;
         let mut left_out = Vec::new();
         for (ListedTable { oid, name, .. }, _) in matched {
             let mut fault = faults.remove(name);
             if let Some(publication) = existing
                 && !published.contains(oid)
             {
-                fault = Some(not_published(&publication.name, name, fault));
+                fault = Some(not_published(&publication.name, &role, name, fault));
             }
             left_out.extend(fault.map(|fault| UnpublishedTable {
                 oid: *oid,
@@ -119,13 +120,17 @@ async fn identity_faults(
 }
 
 /// Describes a table that an existing publication lacks. `obstacle` must be removed before it is added.
-fn not_published(publication: &str, table: &TableName, obstacle: Option<Fault>) -> Fault {
-    let statement = format!(
-        "ALTER PUBLICATION {} ADD TABLE ONLY {};",
-        identifier(publication),
-        qualified(table)
-    );
-    let add = Remedy::run("let the role read the table, and publish it", statement);
+fn not_published(
+    publication: &str,
+    role: &str,
+    table: &TableName,
+    obstacle: Option<Fault>,
+) -> Fault {
+    let name = qualified(table);
+    let add = Remedy::from("let the role read the table, and publish it").commands([
+        format!("GRANT SELECT ON {name} TO {};", identifier(role)),
+        format!("ALTER PUBLICATION {} ADD TABLE ONLY {name};", identifier(publication)),
+    ]);
     match obstacle {
         Some(fault) => Fault { remedy: fault.remedy.then(add), ..fault },
         None => {

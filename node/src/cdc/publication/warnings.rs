@@ -54,9 +54,11 @@ impl SourceObjects {
         Ok(tables.iter().filter_map(with_fault).collect())
     }
 
-    /// Whether the task reads Debezium's publication, which usually has insert-only tables without a key.
-    pub(crate) fn expects_keyless_tables(&self) -> bool {
-        self.follows_debezium && !self.managed
+    /// Whether a table is known to have had a replica identity. An existing publication often has
+    /// insert-only tables that never had one.
+    pub(crate) fn had_identity(&self, table: TableOid) -> bool {
+        let mut keys = self.keys.get(&table).into_iter().flatten();
+        self.managed || keys.any(|key| key.primary || key.replica_identity)
     }
 
     /// Returns partitions whose column positions differ from their root's, so that the server may

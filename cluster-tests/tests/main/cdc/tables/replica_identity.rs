@@ -100,7 +100,8 @@ fn lost_replica_identity_is_logged_with_remedy() {
         "table public.t no longer has a usable replica identity",
         r#"ALTER TABLE "public"."t" REPLICA IDENTITY FULL;"#,
     ]);
-    assert_eq!(task.wait_for_error("Synchronizing", &["replica identity"])["health"], "degraded");
+    let status = task.wait_for(|status| status["health"] == "degraded");
+    assert_mentions(&status["tables"][0]["error"].to_string(), &["REPLICA IDENTITY FULL"]);
     task.sql("ALTER TABLE t ADD PRIMARY KEY (id)");
     task.wait_healthy();
 }

@@ -14,7 +14,10 @@ fn assert_events_are_excluded(name: &str, statement: &str, lines: &str) -> CdcTa
     let task = task.with("objects.0.tables: ['public.*']\nobjects.0.exclude: [public.events]");
     let mut task = task.with(lines).start();
     task.sql(
-        "CREATE TABLE events_2 PARTITION OF events DEFAULT; INSERT INTO events VALUES (2), (12)",
+        "CREATE TABLE events_2 PARTITION OF events FOR VALUES FROM (10) TO (20);
+         CREATE TABLE events_3 PARTITION OF events DEFAULT PARTITION BY RANGE (id);
+         CREATE TABLE events_3_rest PARTITION OF events_3 DEFAULT;
+         INSERT INTO events VALUES (2), (12), (22)",
     );
     task.insert(1..=1);
     assert_eq!(task.delivered(), ["INSERT t 1"]);
@@ -31,11 +34,11 @@ fn excluding_a_table_excludes_its_partitions() {
 #[ignore = "variant of excluding_a_table_excludes_its_partitions"]
 fn partitions_in_an_existing_publication_are_excluded_with_their_table() {
     let lines = "source.publication: {mode: existing, name: theirs}\npartitionedTables: leaves";
-    assert_events_are_excluded(
-        "excluded-leaves",
-        "CREATE PUBLICATION theirs FOR ALL TABLES",
-        lines,
-    );
+    let publish = "CREATE PUBLICATION theirs FOR ALL TABLES";
+    let mut task = assert_events_are_excluded("excluded-leaves", publish, lines);
+    task.sql("CREATE TABLE events_4 PARTITION OF events FOR VALUES FROM (30) TO (40) PARTITION BY RANGE (id);
+         CREATE TABLE events_4_rest PARTITION OF events_4 DEFAULT; INSERT INTO events VALUES (32)");
+    assert_eq!(task.delivered(), ["INSERT t 1"]);
 }
 
 #[test]
@@ -84,7 +87,8 @@ fn table_that_loses_its_key_leaves_the_publication_and_is_repaired_on_its_return
     task.catch_up();
     task.sql("ALTER TABLE t DROP CONSTRAINT t_pkey");
     wait_for_table(&task, "t", |table| table["topic"].is_null() && table["state"] == "waiting");
-    assert_eq!(task.wait_for_error("Synchronizing", &["replica identity"])["health"], "degraded");
+    let status = task.wait_for(|status| status["health"] == "degraded");
+    assert_mentions(&status["tables"][0]["error"].to_string(), &["REPLICA IDENTITY FULL"]);
 
     task.sql("UPDATE t SET note = 'y'; DELETE FROM t WHERE id = 2");
     task.sql("ALTER TABLE t ADD PRIMARY KEY (id)");

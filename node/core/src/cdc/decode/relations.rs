@@ -285,11 +285,19 @@ impl Relations {
         }
         let Some(facts) = self.facts.remove(&message.oid) else { return Ok(false) };
         let table = facts.as_ref();
-        if let Some(parent) = table.and_then(|it| it.parent)
-            && options.tables.excludes_new_partition(&name, parent).map_err(failed)?
-        {
-            self.put(message.oid, RelationEntry::ExcludedTable);
-            return Ok(true);
+        let parent = table.and_then(|it| it.parent);
+        match options.tables.excludes_new_partition(&name, parent).map_err(failed)? {
+            Some(false) => {}
+            Some(true) => {
+                self.put(message.oid, RelationEntry::ExcludedTable);
+                return Ok(true);
+            }
+            None => {
+                // Its first change restarts the pipeline, which then knows the parent.
+                let topic = options.tables.topic_of(&rule).to_owned();
+                self.put(message.oid, RelationEntry::NewTopic(name, topic));
+                return Ok(true);
+            }
         }
         let hidden = match (Exposure { message, rule: &rule, facts: table, catalog }).check(lsn) {
             Err(error) if !options.tables.names_explicitly(&name) => {

@@ -13,6 +13,7 @@ pub struct ExcludedPartitions {
     names: BTreeSet<TableName>,
     /// The name of each partitioned table, and those of the tables above it.
     parents: BTreeMap<TableOid, Vec<TableName>>,
+    has_exclusions: bool,
 }
 
 impl ExcludedPartitions {
@@ -21,8 +22,9 @@ impl ExcludedPartitions {
     /// # Errors
     /// If an expression cannot be evaluated.
     pub fn find(rules: &[ObjectRule], listed: &[ListedTable]) -> Result<Self, MatchError> {
-        let mut found = Self::default();
-        if rules.iter().all(|rule| rule.exclude.is_empty()) {
+        let has_exclusions = rules.iter().any(|rule| !rule.exclude.is_empty());
+        let mut found = Self { has_exclusions, ..Self::default() };
+        if !has_exclusions {
             return Ok(found);
         }
 
@@ -35,6 +37,10 @@ impl ExcludedPartitions {
                 && !selects_any(rules, &hierarchy)?
             {
                 found.names.insert(table.name.clone());
+            }
+            // An unlogged parent is not listed.
+            for oid in &table.ancestors {
+                found.parents.entry(*oid).or_default();
             }
             if table.is_partitioned {
                 found.parents.insert(table.oid, hierarchy);
@@ -49,16 +55,19 @@ impl ExcludedPartitions {
         self.names.contains(table)
     }
 
-    /// The same for a partition of `parent` that was created later.
+    /// The same for a partition of `parent` that was created later. Returns `None` if `parent` is new too.
     pub(crate) fn contains_new(
         &self,
         rules: &[ObjectRule],
         table: &TableName,
         parent: TableOid,
-    ) -> Result<bool, MatchError> {
-        let Some(ancestors) = self.parents.get(&parent) else { return Ok(false) };
+    ) -> Result<Option<bool>, MatchError> {
+        if !self.has_exclusions {
+            return Ok(Some(false));
+        }
+        let Some(ancestors) = self.parents.get(&parent) else { return Ok(None) };
         let hierarchy = Vec::from_iter(ancestors.iter().chain([table]).cloned());
-        Ok(!selects_any(rules, &hierarchy)?)
+        Ok(Some(!selects_any(rules, &hierarchy)?))
     }
 }
 

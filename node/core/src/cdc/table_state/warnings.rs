@@ -12,8 +12,11 @@ fn is_checkable(cause: DriftCause) -> bool {
 }
 
 impl TableStates {
-    /// Adds a warning, and outdates the comparisons that are running.
+    /// Adds a warning, and outdates the running comparisons that could remove it.
     pub(super) fn raise(&mut self, table: TableOid, cause: DriftCause, message: &str) {
+        if !cause.is_resolved_by(Resolution::Repair) {
+            return self.add_warning(table, cause, message);
+        }
         self.checks.remove(&table);
         let is_new = !self.drift(table).any(|it| it == cause);
         if !is_new && !self.repair(table).is_some_and(|it| it.running && !it.outdated) {
