@@ -177,7 +177,7 @@ fn each_change_arrives_once_across_kills_a_lost_data_directory_and_growth() -> R
     let is_idle =
         "SELECT FROM pg_replication_slots WHERE database = current_database() AND NOT active";
     until("the slot is free", || anyhow::Ok(database.connect()?.query(is_idle, &[])?.len() == 1));
-    second.write("tasks.yaml", &document.replace("debezium_json, decimal: string", "canal_json"));
+    second.write("tasks.yaml", &document.replace("decimal: string", "decimal: double"));
     let [_, error] = second.exits(&format!("run -f tasks.yaml --listen {}", second.address), 2);
     assert_mentions(&error, &["cannot change"]);
     run = machine.run("");
