@@ -29,9 +29,12 @@ fn table_heartbeats_are_not_delivered_or_counted() {
 
 #[test]
 fn heartbeat_mode_decides_what_is_written() {
+    // A message is written only while nothing else writes WAL, which includes table heartbeats.
+    let server = dedicated_postgres(V17, &[]);
     let start = |name: &str, mode: &str| {
         let heartbeat = format!("source.heartbeat: {{interval: 1s, mode: {mode}}}");
-        let mut task = CdcTask::named(&format!("beats-{name}")).with(&heartbeat).start();
+        let task = CdcTask::named(&format!("beats-{name}")).server(&server);
+        let mut task = task.with(&heartbeat).start();
         let slot = format!("'beats_{name}'");
         task.sql(&format!(
             "SELECT pg_create_logical_replication_slot({slot}, 'test_decoding', true)"
@@ -44,9 +47,9 @@ fn heartbeat_mode_decides_what_is_written() {
         has_row(&mut task.client, &format!("SELECT FROM {} {messages}", changes.replace('-', "_")))
     };
     let mut off = start("off", "off");
-    let mut table = start("table", "table, table: public.beats");
     let mut message = start("message", "message");
     until("a heartbeat message is written", || has_message(&mut message));
+    let mut table = start("table", "table, table: public.beats");
     until("a heartbeat row is written", || {
         table.texts("SELECT count(*)::text FROM beats WHERE dts_service_time > 0") == ["1"]
     });
