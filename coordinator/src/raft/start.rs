@@ -124,6 +124,10 @@ impl Stores {
         let raft = Raft::new(id, Arc::new(settings(timing)?), network, log, machine)
             .await
             .map_err(stopped)?;
+        // Until its task has run, openraft reports no log and no members, which looks like a group of one.
+        let wait = raft.wait(None);
+        let loaded = wait.metrics(|it| pristine || it.last_log_index.is_some(), "the stored state");
+        loaded.await.map_err(stopped)?;
         if pristine && id == FIRST_ID {
             let members = std::collections::BTreeMap::from([(id, me)]);
             raft.initialize(members).await.map_err(stopped)?;
