@@ -23,6 +23,20 @@ pub use builder::CdcBuilder;
 /// The default schema.
 pub const TABLE: &str = "CREATE TABLE public.t (id int PRIMARY KEY, note text)";
 
+/// Makes [`TABLE`] look like a hypertable of TimescaleDB, which `cargo x apps` really runs. `chunk(n)` adds
+/// a chunk with the row `n`.
+pub const HYPERTABLE: &str = "
+    CREATE SCHEMA _timescaledb_catalog; CREATE SCHEMA _timescaledb_internal;
+    CREATE SCHEMA timescaledb_information;
+    CREATE TABLE _timescaledb_catalog.hypertable
+      (schema_name, table_name, associated_schema_name, associated_table_prefix)
+      AS VALUES ('public'::name, 't'::name, '_timescaledb_internal'::name, '_hyper_1'::name);
+    CREATE TABLE timescaledb_information.chunks (chunk_schema name, chunk_name name, is_compressed bool);
+    CREATE OR REPLACE PROCEDURE chunk(n int) LANGUAGE plpgsql AS $$ BEGIN
+      EXECUTE format('CREATE TABLE %1$s (PRIMARY KEY (id)) INHERITS (t); INSERT INTO %1$s VALUES (%2$s)',
+        '_timescaledb_internal._hyper_1_' || n || '_chunk', n);
+    END $$";
+
 /// A task and its servers. On a shared cluster, dropping it deletes the task.
 #[expect(missing_debug_implementations, reason = "Client does not implement Debug")]
 pub struct CdcTask {

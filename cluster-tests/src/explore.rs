@@ -6,6 +6,7 @@ mod documents;
 mod history;
 mod run;
 mod script;
+mod selection;
 mod settings;
 mod shrink;
 mod source;
@@ -42,6 +43,9 @@ pub enum Invariant {
     /// The task keeps delivering a table that the history leaves alone.
     #[strum(to_string = "6: no table stops another")]
     Independent,
+    /// No topic has a row that has only been in unselected tables.
+    #[strum(to_string = "7: no row of an unselected table is delivered")]
+    Unselected,
 }
 
 /// A broken invariant.

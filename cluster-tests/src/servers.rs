@@ -48,6 +48,17 @@ pub fn acl_broker() -> &'static Broker {
     &SHARED
 }
 
+/// A broker whose policy restricts topic settings.
+#[must_use]
+pub fn like_confluent_cloud() -> &'static Broker {
+    static SHARED: LazyLock<Broker> = LazyLock::new(|| {
+        let policies = ["create.topic.policy.class.name", "alter.config.policy.class.name"];
+        let settings = policies.map(|key| (key.to_owned(), "ManagedTopicPolicy".to_owned())).into();
+        Broker::start(KafkaOptions { settings, ..KafkaOptions::default() })
+    });
+    &SHARED
+}
+
 /// A handle to a Kafka cluster.
 #[derive(Clone, Debug)]
 pub struct Broker(Arc<Handle>);

@@ -107,9 +107,8 @@ impl Feature {
     pub const SCHEMAS: Self = Self { version: 4, name: "`schemas`" };
     /// The work order that translates given offsets.
     pub const TRANSLATE: Self = Self { version: 4, name: "`tidewire task translate`" };
-    /// The keys of these names, which `tidewire init` writes.
-    pub const INIT_KEYS: Self =
-        Self { version: 5, name: "`unpublishableTables`, `maxRepairRows` or `extensionTypes`" };
+    /// They are listed in docs/guides/upgrades.md.
+    pub const INIT_KEYS: Self = Self { version: 5, name: "the keys that `tidewire init` writes" };
 }
 
 impl fmt::Display for Feature {
@@ -207,7 +206,10 @@ fn uses_switch_keys(task: &PostgresTask) -> bool {
 }
 
 fn uses_init_keys(task: &PostgresTask) -> bool {
+    let in_creation = |it: &CreateTopics| it.compact_after.is_some() || it.raise_size_limit;
     !task.unpublishable_tables.is_default()
+        || task.source.hypertables
+        || task.target.create_topics.as_ref().is_some_and(in_creation)
         || task.snapshot.max_repair_rows.is_some()
         || task.format.debezium.extension_types
 }

@@ -24,7 +24,7 @@ const LAYERS: &[(&str, &str)] = &[
          relation objects filter table_rules table_state \
          holder catch_up publication_mark publish reconnect rewind progress \
          catalog recovery batch transform snapshot decode encode \
-         verify precheck setup",
+         verify topic_settings precheck setup",
     ),
 ];
 /// Other limits: a folder or file, and the modules of its crate that it must not import.

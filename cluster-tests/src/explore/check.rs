@@ -8,6 +8,7 @@ use tidewire_testbed::reader::{Reader, Record};
 
 use super::Invariant;
 use super::run::Run;
+use super::selection::Selection;
 use super::source::{self, Expected, Table};
 use super::topic::{self, Fields, Folded, Row};
 use crate::items;
@@ -22,6 +23,11 @@ pub(super) struct Past {
     ids: BTreeMap<String, BTreeSet<String>>,
     /// Since when each ID has been in a table of each topic, in Unix milliseconds.
     alive_since: BTreeMap<(String, String), i64>,
+    /// The topics that tables have had, or would have had if they were selected.
+    pub(super) topics: BTreeSet<String>,
+    pub(super) selection: Selection,
+    /// The records that a consumer had read before they expired.
+    pub(super) expired: Records,
 }
 
 /// A row in which a topic differs from its tables.
@@ -40,18 +46,25 @@ impl Run<'_> {
     pub(super) fn read_tables(&mut self) -> Result<BTreeMap<String, Vec<Table>>> {
         let (mut by_topic, mut alive) = (BTreeMap::<_, Vec<_>>::new(), BTreeMap::new());
         let now = jiff::Timestamp::now().as_millisecond();
+        let mut tables = Vec::new();
         for task in self.tasks.values_mut().filter(|task| task.is_started) {
             for table in source::tables(&mut task.client, &self.settings)? {
-                let topic = self.settings.topic(&task.name, &table.name);
-                let ids = table.rows.iter().flat_map(BTreeMap::keys).cloned();
-                self.past.ids.entry(table.name.clone()).or_default().extend(ids.clone());
-                if table.is_selected {
-                    for key in ids.map(|id| (topic.clone(), id)) {
-                        let since = self.past.alive_since.get(&key).copied();
-                        alive.insert(key, since.unwrap_or(now));
-                    }
-                    by_topic.entry(topic).or_default().push(table);
+                tables.push((self.settings.topic(&task.name, &table.name), table));
+            }
+        }
+        let all = Vec::from_iter(tables.iter().map(|(_, table)| table));
+        self.past.selection.observe(&all, &self.settings);
+
+        for (topic, table) in tables {
+            self.past.topics.insert(topic.clone());
+            let ids = table.rows.iter().flat_map(BTreeMap::keys).cloned();
+            self.past.ids.entry(table.name.clone()).or_default().extend(ids.clone());
+            if table.is_selected {
+                for key in ids.map(|id| (topic.clone(), id)) {
+                    let since = self.past.alive_since.get(&key).copied();
+                    alive.insert(key, since.unwrap_or(now));
                 }
+                by_topic.entry(topic).or_default().push(table);
             }
         }
         self.past.alive_since = alive;
@@ -67,6 +80,15 @@ impl Run<'_> {
             }
         }
         Ok(records)
+    }
+
+    /// Returns the records of a consumer that has always kept up.
+    pub(super) fn consumed_records(&self) -> Result<Records> {
+        let mut consumed = self.past.expired.clone();
+        for (topic, records) in self.read_topics()? {
+            consumed.entry(topic).or_default().extend(records);
+        }
+        Ok(consumed)
     }
 
     /// Compares each topic with its tables. Fails if a repair has deleted a live key.
@@ -156,9 +178,9 @@ impl Run<'_> {
             table.is_some_and(|table| {
                 // The fold already keeps the earlier value of an omitted column.
                 let lacks_rows = table["warning"].to_string().contains("rows were not delivered");
-                let omits_values = !lacks_rows
-                    && items(&table["drift"]).map(|it| &it["cause"]).eq([&"value_omitted"]);
-                (!table["warning"].is_null() && !omits_values) || !table["error"].is_null()
+                let may_differ = items(&table["drift"])
+                    .any(|it| it["cause"] != "value_omitted" && it["cause"] != "column_exposed");
+                lacks_rows || may_differ || !table["error"].is_null()
             })
         };
         let differences = self.differences(records)?;

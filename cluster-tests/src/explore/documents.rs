@@ -65,7 +65,14 @@ const CHOICES: &[Choice] = &[
         ],
     ),
     (15, &["objects.0.where: 'id NOT BETWEEN 3 AND 30'"]),
-    (10, &["objects.0.exclude: [public.u_3]"]),
+    (
+        25,
+        &[
+            "objects.0.exclude: [public.u_3]",
+            "objects.0.exclude: [public.u_1]",
+            "objects.0.exclude: [public.p_1, public.p_2]",
+        ],
+    ),
     (10, &["objects.0.rename: {columns: {n: number}}"]),
     (10, &["objects.1.rename: {database: d, schema: s, table: t}"]),
     (
@@ -89,9 +96,12 @@ const CHOICES: &[Choice] = &[
         ],
     ),
     (
-        25,
+        40,
         &[
             "onBadRecord: {deadLetterTopic: $run-dead}",
+            "onBadRecord: {deadLetterTopic: $run-dead} & limits.recordBytes: 2MB &
+             target.createTopics.raiseSizeLimit: true & target.createTopics.compactAfter: 7d",
+            "onBadRecord: {deadLetterTopic: $run-dead} & target.createTopics.compactAfter: 7d",
             "onBadRecord: {deadLetterTopic: $run-dead} & limits.recordBytes: 8KiB",
             "onBadRecord: {deadLetterTopic: $run-dead} & partition: by_primary_key &
              objects.0.partitionBy: [grp]",
@@ -185,6 +195,10 @@ const OUTBOXES: &[Choice] = &[
     ),
 ];
 
+/// The first entry takes its tables. They get the column only later, so that the precheck passes.
+const SHADOWED_RULE: &str =
+    "{tables: ['public.t_*'], topic: $run-shadowed, masks: [{columns: [pin], replace: '*'}]}";
+
 /// The keys that are not drawn, with everything below them, and why.
 const UNDRAWN: &[(&str, &str)] = &[
     ("apiVersion kind name source.database", "each run sets its own"),
@@ -197,6 +211,7 @@ const UNDRAWN: &[(&str, &str)] = &[
     ("source.slot start alreadyDelivered", "they skip changes on purpose, or only name the slot"),
     ("format.schemaRegistry", "the reader has no registry; Avro has its own tests"),
     ("format.hstore format.extensionTypes", "no table has an extension's type"),
+    ("source.hypertables", "the server lacks TimescaleDB, which `cargo x apps` runs"),
 ];
 
 /// Appends the `set` steps.
@@ -212,6 +227,10 @@ pub(super) fn draw(random: &mut StdRng, script: &mut Script) -> Result<()> {
     }
     if settings.is_exactly_once() {
         draw_from(EXACTLY_ONCE, random, script);
+    }
+    if random.random_ratio(1, 5) {
+        let index = 2 + usize::from(Settings::of(script, "")?.has_outbox());
+        set(script, Some(&format!("objects.{index}: {SHADOWED_RULE}")));
     }
     Ok(())
 }

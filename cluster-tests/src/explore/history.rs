@@ -49,6 +49,10 @@ const MARK: &str = "ALTER TABLE $t ALTER card SET DEFAULT 'card-' || 'of-$t',
 const DDL: &[&str] = &[
     "$create & $insert",
     "$create & $insert",
+    "CREATE TABLE $t ($columns) & $insert",
+    "ALTER TABLE $t DROP CONSTRAINT $t_pkey & $insert",
+    "ALTER TABLE $t ADD PRIMARY KEY (id)",
+    "ALTER TABLE $t ADD pin text & $insert",
     "DROP TABLE $t",
     "DROP TABLE $t; $create; $insert",
     "ALTER TABLE $t RENAME TO $u",
@@ -107,6 +111,7 @@ const COLUMNS: &[&str] = &["card", "secret", "note", "doc"];
 /// What can happen next, and its weight.
 const ACTIONS: &[(Action, u32)] = &[
     (Action::Write, 30),
+    (Action::LargeRow, 2),
     (Action::Ddl, 30),
     (Action::Step(Verb::Begin), 3),
     (Action::Step(Verb::Commit), 4),
@@ -119,6 +124,7 @@ const ACTIONS: &[(Action, u32)] = &[
     (Action::Step(Verb::Snapshot), 1),
     (Action::Step(Verb::GrowTopic), 1),
     (Action::Step(Verb::DeleteTopic), 1),
+    (Action::Step(Verb::Expire), 2),
     (Action::Step(Verb::Kill), 1),
     (Action::Step(Verb::Wait), 6),
     (Action::Step(Verb::Check), 4),
@@ -127,6 +133,7 @@ const ACTIONS: &[(Action, u32)] = &[
 #[derive(Clone, Copy)]
 enum Action {
     Write,
+    LargeRow,
     Ddl,
     Step(Verb),
 }
@@ -216,6 +223,12 @@ impl History {
                     self.events(EVENTS);
                 }
             }
+            // Without dead letters, such a row stops the task.
+            Action::LargeRow if !self.settings.takes_large_rows() => {}
+            Action::LargeRow => {
+                let bytes = self.choose(&[1_200_000, 2_200_000]);
+                self.sql(&format!("INSERT INTO $t (doc) VALUES (repeat('l', {bytes}))"), &table);
+            }
             Action::Ddl => {
                 let ddl = self.choose(DDL);
                 self.sql(ddl, &table);
@@ -225,7 +238,9 @@ impl History {
                 let statements = self.fill(write, &table);
                 self.script.push(Verb::Begin, Some(self.side), &statements);
             }
-            Action::Step(verb @ (Verb::Snapshot | Verb::GrowTopic | Verb::DeleteTopic)) => {
+            Action::Step(
+                verb @ (Verb::Snapshot | Verb::GrowTopic | Verb::DeleteTopic | Verb::Expire),
+            ) => {
                 self.script.push(verb, Some(self.side), &table);
             }
             Action::Step(verb) => self.step(verb),

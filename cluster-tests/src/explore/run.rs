@@ -11,6 +11,7 @@ use serde_json::Value;
 use tidewire_testbed::cluster::{CliOutput, ClusterOptions};
 use tidewire_testbed::document::Document;
 use tidewire_testbed::fault_points::FaultPoints;
+use tidewire_testbed::reader::Reader;
 use tidewire_testbed::servers::postgres::PostgresAddress;
 use tidewire_testbed::wait;
 
@@ -152,7 +153,9 @@ impl<'e> Run<'e> {
             Verb::Snapshot => {
                 self.command(&name, &format!("snapshot --table public.{argument}"))?;
             }
-            Verb::GrowTopic | Verb::DeleteTopic => self.change_topic(&name, verb, argument)?,
+            Verb::GrowTopic | Verb::DeleteTopic | Verb::Expire => {
+                self.change_topic(&name, verb, argument)?
+            }
             Verb::Kill => {
                 let node =
                     self.cluster.owner(&name).unwrap_or_else(|_| self.cluster.nodes()[0].clone());
@@ -195,6 +198,17 @@ impl<'e> Run<'e> {
             && self.read_tables()?.values().flatten().all(|table| table.has_key);
         if verb == Verb::DeleteTopic && (can_continue || self.settings.accepts_new_topics()) {
             self.kafka.delete_topic(&topic)?;
+            self.past.expired.remove(&topic);
+        }
+        if verb == Verb::Expire
+            && !self.kafka.config_overrides(&topic)?.contains_key("cleanup.policy")
+        {
+            let records = Reader::all(self.kafka, &[&topic])?;
+            let last = BTreeMap::from_iter(records.iter().map(|it| (it.partition, it.offset)));
+            for (partition, offset) in last {
+                self.kafka.delete_records(&topic, partition, offset + 1)?;
+            }
+            self.past.expired.entry(topic).or_default().extend(records);
         }
         Ok(())
     }
@@ -217,9 +231,10 @@ impl<'e> Run<'e> {
         self.eventually(|run| {
             // A warning may be cleared while the topics are read, after a repair.
             let mut statuses = run.statuses()?;
-            let records = run.read_topics()?;
+            let records = run.consumed_records()?;
             statuses.extend(run.statuses()?);
             run.check_hidden(&records)?;
+            run.check_selection(&records)?;
             run.check_events(&records)?;
             run.check_equal(&records, &statuses)
         })
@@ -231,7 +246,10 @@ impl<'e> Run<'e> {
         loop {
             let Err(error) = check(self) else { return Ok(()) };
             let is_final = error.downcast_ref::<Violation>().is_some_and(|it| {
-                matches!(it.invariant, Invariant::Hidden | Invariant::NoLiveKeyDeleted)
+                matches!(
+                    it.invariant,
+                    Invariant::Hidden | Invariant::Unselected | Invariant::NoLiveKeyDeleted
+                )
             });
             if is_final || Instant::now() > deadline {
                 return Err(error);
@@ -290,7 +308,7 @@ impl<'e> Run<'e> {
     }
 
     fn last_steady_row(&self, topic: &str) -> Result<Option<i32>> {
-        let records = tidewire_testbed::reader::Reader::all(self.kafka, &[topic])?;
+        let records = Reader::all(self.kafka, &[topic])?;
         let rows = super::topic::fold(records, &self.settings)?.rows;
         Ok(rows.iter().filter_map(|row| row.id()?.parse().ok()).max())
     }

@@ -49,6 +49,8 @@ pub(super) enum Verb {
     /// Adds a partition to a table's topic.
     GrowTopic,
     DeleteTopic,
+    /// Removes the records of a table's topic, as retention does.
+    Expire,
     /// Kills a node that owns a task.
     Kill,
     /// Leaves the tasks time to notice DDL.

@@ -87,7 +87,12 @@ impl Settings {
     }
 
     pub(super) fn has_outbox(&self) -> bool {
-        self.document["objects"][2].is_object()
+        self.document["objects"][2]["outbox"].is_object()
+    }
+
+    /// Whether a row of any size is delivered or becomes a dead letter, in a reasonable time.
+    pub(super) fn takes_large_rows(&self) -> bool {
+        self.document["onBadRecord"].is_object() && self.document["limits"]["recordBytes"] != "8KiB"
     }
 
     pub(super) fn has_existing_publication(&self) -> bool {
@@ -113,8 +118,12 @@ impl Settings {
         }
     }
 
-    pub(super) fn selects(&self, table: &str) -> bool {
-        !items(&self.rule()["exclude"]).any(|name| *name == format!("public.{table}"))
+    /// `root` is the table whose partition it is.
+    pub(super) fn excludes(&self, table: &str, root: Option<&str>) -> bool {
+        let is_listed =
+            |table| items(&self.rule()["exclude"]).any(|name| *name == format!("public.{table}"));
+        let follows_root = self.document["format"]["debeziumVersion"].is_null();
+        is_listed(table) || (follows_root && root.is_some_and(is_listed))
     }
 
     pub(super) fn filter(&self) -> &str {

@@ -53,9 +53,12 @@ pub(super) enum Expected {
 /// A table or partition in the schema `public`.
 #[derive(Debug)]
 pub(super) struct Table {
+    pub(super) oid: u32,
     pub(super) name: String,
     /// Whether the task delivers rows under this name.
     pub(super) is_selected: bool,
+    pub(super) is_excluded: bool,
+    pub(super) is_partition: bool,
     pub(super) has_key: bool,
     /// The delivered fields of each row, by `id`. `None` if the task's filter does not fit.
     pub(super) rows: Option<BTreeMap<String, BTreeMap<String, Expected>>>,
@@ -68,7 +71,8 @@ pub(super) fn tables(client: &mut Client, settings: &Settings) -> Result<Vec<Tab
            ARRAY(SELECT attname::text FROM pg_attribute JOIN pg_type t ON t.oid = atttypid
                  WHERE attrelid = c.oid AND (typname IN ('int4', 'int8', 'text') OR typtype = 'e')),
            ARRAY(SELECT attname::text FROM pg_attribute JOIN pg_type t ON t.oid = atttypid
-                 WHERE attrelid = c.oid AND (typtype = 'c' OR typelem <> 0))
+                 WHERE attrelid = c.oid AND (typtype = 'c' OR typelem <> 0)),
+           CASE WHEN relispartition THEN pg_partition_root(oid)::text END, oid
          FROM pg_class c WHERE relnamespace = 'public'::regnamespace AND relkind IN ('r', 'p')";
     let mut tables = Vec::new();
     for table in client.query(query, &[&settings.selects_leaves()])? {
@@ -92,8 +96,12 @@ pub(super) fn tables(client: &mut Client, settings: &Settings) -> Result<Vec<Tab
         };
         let rows =
             client.simple_query(&format!("SELECT * FROM {name} WHERE {}", settings.filter()));
+        let is_excluded = settings.excludes(&name, table.get(5));
         tables.push(Table {
-            is_selected: table.get::<_, bool>(1) && settings.selects(&name),
+            is_selected: table.get::<_, bool>(1) && !is_excluded,
+            oid: table.get(6),
+            is_excluded,
+            is_partition: table.get::<_, Option<&str>>(5).is_some(),
             has_key: table.get(2),
             rows: rows.ok().map(|rows| rows.into_iter().filter_map(row).collect()),
             name,

@@ -103,6 +103,17 @@ pub(super) fn fold(mut records: Vec<Record>, settings: &Settings) -> Result<Fold
     })
 }
 
+/// Returns the new row of each record.
+pub(super) fn new_rows(records: &[Record], settings: &Settings) -> Result<Vec<Row>> {
+    let changes = records.iter().zip(changes(records, settings)?);
+    let row = |(record, change): (&Record, Change)| Row {
+        table: change.table,
+        fields: change.after,
+        partition: record.partition,
+    };
+    Ok(changes.map(row).collect())
+}
+
 /// The commit LSN and the number of the record's change.
 fn position(record: &Record) -> Option<(u64, u64, u64)> {
     let lsn = record.header("tw.lsn")?;

@@ -1,6 +1,7 @@
 //! The scenarios of PostgreSQL to Kafka.
 
 mod documents;
+mod tables;
 
 use anyhow::{Result, ensure};
 use postgres::Client;
@@ -28,6 +29,8 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     Scenario::new("cdc-release-slot", release_slot),
     Scenario::new("cdc-recover", recover).on_own_cluster(),
     Scenario::new("cdc-fetch", fetch),
+    Scenario::new("cdc-new-table", tables::join_with_a_large_row),
+    Scenario::new("cdc-new-chunk", tables::new_chunk).on_own_cluster(),
     Scenario::new("cdc-takeover", takeover),
     Scenario::new("cdc-takeover-start", start_after_takeover),
     Scenario::new("cdc-compare", compare).on_own_cluster(),
@@ -53,7 +56,9 @@ impl<'a> Fixture<'a> {
         client.batch_execute(&format!(
             "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots
              WHERE database = current_database() AND NOT active;
-             DROP PUBLICATION IF EXISTS theirs; DROP TABLE IF EXISTS t; {TABLE}"
+             DROP PUBLICATION IF EXISTS theirs; DROP TABLE IF EXISTS t, u CASCADE;
+             DROP SCHEMA IF EXISTS _timescaledb_catalog, _timescaledb_internal, timescaledb_information
+             CASCADE; {TABLE}"
         ))?;
         let topic = format!("{}.public.t", run.name);
         let target = &run.lane.servers.target;

@@ -30,6 +30,7 @@
 //!    * [`encode`]: record formats with their readers, keys and partitioning.
 //! 5. Checks
 //!    * [`verify`]: comparison of tables with their delivered records.
+//!    * [`topic_settings`]: the settings of new topics, and the records that a topic accepts.
 //!    * [`precheck`]: checks that run before a task starts.
 //!    * [`setup`]: the statements that prepare a database for a task.
 
@@ -62,6 +63,7 @@ pub mod setup;
 pub mod snapshot;
 pub mod table_rules;
 pub mod table_state;
+pub mod topic_settings;
 pub mod transform;
 pub mod verify;
 pub mod visibility;

@@ -60,6 +60,12 @@ impl TopicFacts {
         max_batch_bytes(self.max_message_bytes, self.segment_bytes)
     }
 
+    /// Whether the topic is compacted, and so rejects records without a key.
+    #[must_use]
+    pub fn is_compacted(&self) -> bool {
+        self.cleanup_policy.split(',').any(|policy| policy.trim() == "compact")
+    }
+
     /// Whether the brokers predate 0.11, which added DescribeConfigs, idempotent producers and
     /// headers.
     #[must_use]

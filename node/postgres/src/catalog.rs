@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use tidewire_node_core::cdc::decode::TableLookup;
 use tidewire_node_core::cdc::facts::{
-    ColumnFacts, POLARDB_ROWID, TableFacts, TypeFacts, UniqueKey,
+    ColumnFacts, POLARDB_ROWID, RelationKind, TableFacts, TypeFacts, UniqueKey,
 };
 use tidewire_node_core::cdc::snapshot::scan_key;
 use tidewire_shared::spec::TableName;
@@ -73,8 +73,9 @@ const KEYS: &str = "SELECT i.indrelid, x.relname::text, i.indisprimary, i.indisr
      GROUP BY i.indrelid, i.indexrelid, x.relname, x.relam, i.indisprimary, i.indisreplident, i.indimmediate \
      HAVING bool_and(a.attname::text <> $2) ORDER BY 1, 2";
 
-fn tables_query(version_num: u32, condition: &str) -> String {
-    let has_column_list = match version_num {
+fn tables_query(sql: &Sql, condition: &str) -> String {
+    let is_hypertable = sql.timescale.is_hypertable("c.oid");
+    let has_column_list = match sql.version_num() {
         150_000.. => "c.oid IN (SELECT prrelid FROM pg_publication_rel WHERE prattrs IS NOT NULL)",
         _ => "false",
     };
@@ -88,7 +89,7 @@ fn tables_query(version_num: u32, condition: &str) -> String {
            {has_column_list}, c.relrowsecurity AND row_security_active(c.oid), \
          ARRAY(SELECT attname::text FROM pg_attribute WHERE attrelid = c.oid AND NOT attisdropped \
          AND attacl IS NOT NULL AND has_column_privilege(c.oid, attnum, 'SELECT')), \
-         (SELECT inhparent FROM pg_inherits WHERE inhrelid = c.oid AND c.relispartition) \
+         (SELECT inhparent FROM pg_inherits WHERE inhrelid = c.oid AND c.relispartition), {is_hypertable} \
          FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE {condition}"
     )
 }
@@ -172,10 +173,11 @@ async fn gather(
     let host = sql.host().to_owned();
     let session = sql.session().to_owned();
     let version_num = sql.version_num();
+    let statement = tables_query(sql, condition);
     let failed = |error| query_error(&error, &host, &session);
     let lookup = async {
         let snapshot = sql.snapshot().await?;
-        let tables = read(&snapshot, version_num, condition, parameters, failed).await;
+        let tables = read(&snapshot, version_num, &statement, parameters, failed).await;
         let rolled_back = snapshot.rollback().await.map_err(failed);
         tables.and_then(|tables| rolled_back.map(|()| tables))
     };
@@ -185,13 +187,12 @@ async fn gather(
 async fn read(
     snapshot: &Transaction<'_>,
     version_num: u32,
-    condition: &str,
+    statement: &str,
     parameters: &[&(dyn ToSql + Sync)],
     failed: impl Fn(tokio_postgres::Error) -> Fault + Copy,
 ) -> Result<Vec<TableFacts>, Fault> {
-    let statement = tables_query(version_num, condition);
     let mut tables = BTreeMap::new();
-    for row in snapshot.query(&statement, parameters).await.map_err(failed)? {
+    for row in snapshot.query(statement, parameters).await.map_err(failed)? {
         tables.insert(row.table_oid(0)?, table(&row)?);
     }
     let oids: Vec<u32> = tables.keys().map(|oid| oid.0).collect();
@@ -237,7 +238,7 @@ fn table(row: &Row) -> Result<TableFacts, Fault> {
     Ok(TableFacts {
         oid: row.table_oid(0)?,
         name: row.table_name(1)?,
-        kind: char_column(row, 3)?.into(),
+        kind: if row.value(16)? { RelationKind::Hypertable } else { char_column(row, 3)?.into() },
         persistence: char_column(row, 4)?,
         identity: char_column(row, 5)?.into(),
         // The privilege functions return NULL for an object that was dropped after the snapshot.

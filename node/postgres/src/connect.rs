@@ -18,6 +18,7 @@ use tokio_postgres::types::ToSql;
 use tokio_postgres::{Client, Config, NoTls, Row, Transaction};
 
 use crate::fault::{connection_error, query_error};
+use crate::hypertables::Timescale;
 use crate::row::Columns;
 use crate::session::{Host, Login, PIN_FORMATS, Session, SessionName};
 use crate::transport::Transport;
@@ -34,6 +35,7 @@ pub struct Sql {
     session: SessionName,
     version_num: u32,
     in_recovery: bool,
+    pub(crate) timescale: Timescale,
 }
 
 impl Session for Sql {
@@ -62,13 +64,23 @@ impl Sql {
                 tracing::debug!(%error, "SQL connection ended");
             }
         });
-        let mut sql = Self { client, host: object, session, version_num: 0, in_recovery: false };
+        let mut sql = Self {
+            client,
+            host: object,
+            session,
+            version_num: 0,
+            in_recovery: false,
+            timescale: Timescale::default(),
+        };
         let row = sql
             .one("SELECT current_setting('server_version_num')::int4, pg_is_in_recovery()", &[])
             .await?;
         sql.version_num = u32::try_from(row.value::<i32>(0)?).unwrap_or_default();
         sql.in_recovery = row.value(1)?;
         sql.run(&sql.host, PIN_FORMATS).await?;
+        if login.hypertables {
+            sql.timescale = Timescale::detect(&sql).await?;
+        }
         Ok(sql)
     }
 

@@ -176,8 +176,8 @@ async fn databases(sql: &Sql) -> Result<Vec<DatabaseRow>, Fault> {
 }
 
 /// Builds the table query. Partitions are omitted, and their sizes are added to their root's.
-fn tables_statement() -> String {
-    let leaves = partitions::leaves("c.oid");
+fn tables_statement(sql: &Sql) -> String {
+    let leaves = partitions::leaves(sql.timescale, "c.oid");
     format!(
         "\
     SELECT n.nspname::text, c.relname::text, \
@@ -215,7 +215,7 @@ async fn tables(sql: &Sql) -> Result<Vec<TableRow>, Fault> {
     // Compiling the statement takes longer than running it. PostgreSQL 10 has no such setting.
     sql.all("SELECT set_config(name, 'off', false) FROM pg_settings WHERE name = 'jit'", &[])
         .await?;
-    sql.all(&tables_statement(), &[&limit()]).await?.iter().map(table).collect()
+    sql.all(&tables_statement(sql), &[&limit()]).await?.iter().map(table).collect()
 }
 
 fn table(row: &tokio_postgres::Row) -> Result<TableRow, Fault> {

@@ -22,7 +22,9 @@ pub async fn uncaptured_children(
     sql: &Sql,
     tables: &[TableName],
 ) -> Result<Vec<ChildTable>, Fault> {
-    const DESCENDANTS: &str = "WITH RECURSIVE tree (schema, name, relid) AS (\
+    let is_chunk = sql.timescale.is_chunk("c.oid");
+    let descendants = format!(
+        "WITH RECURSIVE tree (schema, name, relid) AS (\
            SELECT w.schema, w.name, i.inhrelid FROM unnest($1::text[], $2::text[]) AS w(schema, name) \
            JOIN pg_namespace n ON n.nspname = w.schema::name \
            JOIN pg_class r ON r.relnamespace = n.oid AND r.relname = w.name::name \
@@ -32,8 +34,9 @@ pub async fn uncaptured_children(
            c.relkind = 'r' AND c.relpersistence = 'p' \
          FROM tree t JOIN pg_class c ON c.oid = t.relid JOIN pg_namespace n ON n.oid = c.relnamespace \
          WHERE c.relkind IN ('r', 'f') AND c.relpersistence <> 't' \
-           AND NOT (c.relispartition AND c.relkind = 'r' AND c.relpersistence = 'p') \
-         ORDER BY 1, 2, 3, 4";
+           AND NOT ((c.relispartition OR {is_chunk}) AND c.relkind = 'r' AND c.relpersistence = 'p') \
+         ORDER BY 1, 2, 3, 4"
+    );
     let child = |row: &Row| {
         Ok(ChildTable {
             name: row.table_name(0)?,
@@ -41,7 +44,7 @@ pub async fn uncaptured_children(
             logged: row.value(4)?,
         })
     };
-    let rows = sql.for_tables(DESCENDANTS, tables).await?;
+    let rows = sql.for_tables(&descendants, tables).await?;
     let mut children = rows.iter().map(child).collect::<Result<Vec<_>, Fault>>()?;
     let selected: BTreeSet<_> = tables.iter().collect();
     children.retain(|child| !selected.contains(&child.name));

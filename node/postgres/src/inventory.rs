@@ -3,6 +3,7 @@
 use tidewire_node_core::cdc::setup::Inventory;
 use tidewire_shared::Fault;
 
+use crate::hypertables::Timescale;
 use crate::privilege::probe_replication;
 use crate::row::Columns;
 use crate::{Source, catalog, precheck, publication};
@@ -13,11 +14,11 @@ const DESCRIBED_TABLES: usize = 500;
 const ACCOUNT: &str = "SELECT current_database()::text, current_user::text, \
     has_database_privilege(current_database(), 'CREATE')";
 
-/// Each table, and the extension that it belongs to.
-const TABLES: &str = "SELECT c.oid, e.extname::text \
+/// Each table, and the extension that it or its schema belongs to.
+const TABLES: &str = "SELECT c.oid, (SELECT min(e.extname::text) FROM pg_depend d \
+      JOIN pg_extension e ON e.oid = d.refobjid WHERE d.deptype = 'e' AND (d.classid, d.objid) IN \
+        (('pg_class'::regclass, c.oid), ('pg_namespace'::regclass, n.oid))) \
     FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
-    LEFT JOIN pg_depend d ON d.classid = 'pg_class'::regclass AND d.objid = c.oid AND d.deptype = 'e' \
-    LEFT JOIN pg_extension e ON e.oid = d.refobjid \
     WHERE c.relkind IN ('r', 'p') AND NOT c.relispartition AND c.oid >= 16384 \
       AND n.nspname !~ '^pg_' AND n.nspname <> 'information_schema' \
       AND c.relname <> 'dts_postgres_heartbeat'";
@@ -44,8 +45,11 @@ pub async fn read(source: &Source, publication: &str) -> Result<Inventory, Fault
         return Ok(inventory);
     }
 
+    sql.timescale = Timescale::detect(&sql).await?;
+    inventory.has_hypertables = sql.timescale.is_used;
+    let tables = format!("{TABLES} AND NOT {}", sql.timescale.is_chunk("c.oid"));
     let mut oids = Vec::new();
-    for row in sql.all(TABLES, &[]).await? {
+    for row in sql.all(&tables, &[]).await? {
         let oid = row.table_oid(0)?;
         oids.push(oid);
         inventory.extensions.extend(row.value::<Option<String>>(1)?.map(|name| (oid, name)));

@@ -8,6 +8,7 @@
 //! * [`publication_mark`]: catalog rows used to detect external changes to a publication.
 //! * [`server`], [`catalog`], [`inheritance`], [`precheck`]: collect facts for
 //!   `tidewire-node-core`.
+//! * [`hypertables`]: the chunks of TimescaleDB.
 //! * [`discover`]: connection tests, and listing of databases and tables.
 //! * [`heartbeat`]: keeps the stream advancing on an idle database.
 //!
@@ -18,6 +19,7 @@ pub mod connect;
 pub mod discover;
 mod fault;
 pub mod heartbeat;
+pub mod hypertables;
 pub mod inheritance;
 pub mod inventory;
 mod partitions;

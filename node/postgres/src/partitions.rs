@@ -3,14 +3,17 @@
 //! PostgreSQL 11 has no `pg_partition_ancestors`, so `pg_inherits` is
 //! traversed instead.
 
-/// A subquery with the column `relid`: the leaf partitions of the partitioned table whose OID is
+use crate::hypertables::Timescale;
+
+/// A subquery with the column `relid`: the leaf partitions or chunks of the table whose OID is
 /// the SQL expression `root`. Unlike `pg_partition_tree`, it does not wait for their locks.
-pub(crate) fn leaves(root: &str) -> String {
+pub(crate) fn leaves(timescale: Timescale, root: &str) -> String {
+    let is_chunk = timescale.is_chunk("leaf.oid");
     format!(
         "(WITH RECURSIVE tree (relid) AS (SELECT {root} \
            UNION ALL SELECT inhrelid FROM pg_inherits JOIN tree ON inhparent = relid) \
          SELECT relid FROM tree JOIN pg_class leaf ON leaf.oid = relid \
-         WHERE leaf.relispartition AND leaf.relkind <> 'p')"
+         WHERE (leaf.relispartition OR {is_chunk}) AND leaf.relkind <> 'p')"
     )
 }
 

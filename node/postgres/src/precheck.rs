@@ -139,7 +139,7 @@ async fn leaves(
     tables: &[TableName],
     (columns, condition): (&str, &str),
 ) -> Result<Vec<Row>, Fault> {
-    let leaves = partitions::leaves("r.oid");
+    let leaves = partitions::leaves(sql.timescale, "r.oid");
     let query = format!(
         "SELECT ln.nspname::text, l.relname::text{columns} \
          FROM unnest($1::text[], $2::text[]) AS w(schema, name) \
@@ -170,7 +170,7 @@ pub async fn without_replica_identity(
         "false"
     };
     // Each leaf partition has its own replica identity.
-    let leaves = partitions::leaves("r.oid");
+    let leaves = partitions::leaves(sql.timescale, "r.oid");
     let query = format!(
         "SELECT n.nspname::text, c.relname::text, r.oid \
          FROM unnest($1::text[], $2::text[]) AS w(schema, name) \

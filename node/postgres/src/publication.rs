@@ -9,7 +9,7 @@ use tidewire_shared::{Fault, FaultKind, Remedy, TableOid, Xid};
 use tokio_postgres::Row;
 
 use crate::row::{Columns, oid_array};
-use crate::{Sql, quote};
+use crate::{Sql, hypertables, quote};
 
 /// Returns the publication, or `None` if it does not exist.
 ///
@@ -19,7 +19,7 @@ use crate::{Sql, quote};
 /// # Errors
 /// `SourceUnreachable` if the connection fails.
 pub async fn fetch(sql: &Sql, name: &str) -> Result<Option<PublicationFacts>, Fault> {
-    let rows = sql.query_for(&object(name), &fetch_statement(sql.version_num()), &[&name]).await?;
+    let rows = sql.query_for(&object(name), &fetch_statement(sql), &[&name]).await?;
     let Some(first) = rows.first() else { return Ok(None) };
     Ok(Some(PublicationFacts {
         oid: first.value(0)?,
@@ -82,7 +82,9 @@ pub async fn filtered_tables(
 
 /// Uses a single statement for a consistent result if the publication is recreated concurrently. It
 /// computes what `pg_publication_tables` lists, without waiting for a lock on each table.
-fn fetch_statement(version_num: u32) -> String {
+fn fetch_statement(sql: &Sql) -> String {
+    let version_num = sql.version_num();
+    let is_chunk = sql.timescale.is_chunk("c.oid");
     let via_root = if version_num >= 130_000 { "p.pubviaroot" } else { "false" };
     let (in_schema, row_filter, columns) = if version_num >= 150_000 {
         let schemas = "c.relnamespace IN (SELECT pnnspid FROM pg_publication_namespace WHERE pnpubid = p.oid)";
@@ -112,7 +114,7 @@ fn fetch_statement(version_num: u32) -> String {
          p.pubtruncate, {via_root}, n.nspname::text, c.relname::text, c.oid, \
          CASE WHEN NOT {in_schema} THEN {row_filter} END, {columns}, {generated} FROM pg_publication p \
          LEFT JOIN (tree JOIN pg_class c ON c.oid = tree.id JOIN pg_namespace n ON n.oid = c.relnamespace) \
-         ON CASE WHEN {via_root} THEN NOT tree.is_below ELSE c.relkind <> 'p' END \
+         ON CASE WHEN {via_root} THEN NOT tree.is_below ELSE c.relkind <> 'p' END AND NOT {is_chunk} \
          LEFT JOIN pg_publication_rel r ON r.prpubid = p.oid AND r.prrelid = c.oid \
          WHERE p.pubname = $1::text::name ORDER BY 9, 10"
     )
@@ -179,11 +181,14 @@ pub async fn align(
     let object = object(first.name);
     let statements = statements(sql.version_num(), steps)?;
     let names = tables.iter().map(|(name, _)| quote::table(name)).collect::<Result<Vec<_>, _>>()?;
-    let oids: Vec<u32> = tables.iter().map(|(_, oid)| oid.0).collect();
+    let oids = Vec::from_iter(tables.iter().map(|(_, oid)| *oid));
     // The statements lock their tables, so the check holds until the commit.
     let altered = async {
         sql.run(&object, &format!("BEGIN; {statements}")).await?;
-        if sql.all(REPLACED, &[&names, &oids]).await?.is_empty() {
+        if sql.all(REPLACED, &[&names, &oid_array(&oids)]).await?.is_empty() {
+            for step in steps {
+                hypertables::align_chunks(sql, step.name, &oids).await?;
+            }
             return sql.run(&object, "COMMIT").await;
         }
         Err(Fault::new(

@@ -66,6 +66,7 @@ pub(crate) struct Login {
     pub(crate) password: Password,
     pub(crate) tls: TlsPolicy,
     pub(crate) flavor: Flavor,
+    pub(crate) hypertables: bool,
     pub(crate) application_name: String,
 }
 

@@ -64,6 +64,7 @@ impl Source {
             password: Password::new(spec)?,
             tls: TlsPolicy::new(&spec.tls)?,
             flavor: spec.flavor,
+            hypertables: spec.hypertables,
             application_name: application_name.to_owned(),
         };
         Ok(Self { login: Arc::new(login), hosts: hosts.into() })

@@ -2,19 +2,16 @@
 //! invalidates what startup verified.
 
 mod catalog;
+mod problems;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tidewire_kafka::Settings;
 use tidewire_kafka::topics::Topics;
-use tidewire_node_core::cdc::facts::{MismatchedPartition, SlotFacts};
+use tidewire_node_core::cdc::facts::SlotFacts;
 use tidewire_node_core::cdc::holder::Owner;
-use tidewire_node_core::cdc::precheck::{
-    SHIFTED_COLUMNS_WARNING, child_table_warning, match_root_identity_sql,
-    synchronous_standby_warning,
-};
 use tidewire_node_core::cdc::reconnect::restart_on_disk;
 use tidewire_node_core::cdc::snapshot::UnpublishedTable;
 use tidewire_node_core::delivery::obstacles::Side;
@@ -25,6 +22,7 @@ use tidewire_shared::{Fault, FaultKind, Lsn, Remedy, RetryClass, TableOid};
 use tokio::sync::{Notify, watch};
 
 use self::catalog::CatalogMonitor;
+use self::problems::Reported;
 use super::publication::SourceObjects;
 use super::snapshot::{MergerLink, TableStatus};
 use super::state::ShardContext;
@@ -164,8 +162,7 @@ impl SourceMonitor {
         let mut catalog = CatalogMonitor::new(self, link);
         let started = Instant::now();
         loop {
-            catalog.poll(&mut sql).await;
-            let result = self.poll_objects(&mut sql, &mut tracker, catalog.forgotten()).await;
+            let result = self.poll_objects(&mut sql, &mut tracker, &mut catalog).await;
             if self.trip_if_permanent(result, &mut sql) {
                 return;
             }
@@ -249,9 +246,14 @@ impl SourceMonitor {
         &self,
         open: &mut Option<Sql>,
         tracker: &mut ObjectTracker,
-        forgotten: Vec<TableName>,
+        catalog: &mut CatalogMonitor<'_>,
     ) -> Result<(), Fault> {
         let sql = self.source.reconnect(open).await?;
+        // In this order, one repair covers the first rows of a new chunk.
+        let chunk_faults = self.objects.publish_chunks(sql, &self.tables.durable().catalog).await?;
+        catalog.poll(sql).await;
+        let forgotten = catalog.forgotten();
+
         let end = server::facts(sql).await?.flush_lsn;
         let published: Vec<TableOid> = self.objects.published().into_keys().collect();
         if let Some(fault) = self.objects.detect_external_filter(sql, &published).await? {
@@ -274,9 +276,7 @@ impl SourceMonitor {
         let reshaped = self.objects.tables_with_stale_filters(sql).await?;
         let publishable = self.recheck_deferred(sql, tracker, &departed.dropped).await?;
         self.tables.remove(|table| departed.dropped.contains(&table.name));
-        self.log_table_warnings(sql, tracker, departed.dropped).await?;
-        self.log_warnings(sql, tracker).await?;
-        self.report_lost_identities(sql, tracker).await?;
+        self.report_problems(sql, &mut tracker.reported, departed.dropped, chunk_faults).await?;
         for (tables, reason) in [
             (departed.attached, "tables were attached as partitions of another table"),
             (self.created_topics().await, "the topics of waiting tables exist"),
@@ -336,74 +336,6 @@ impl SourceMonitor {
         self.tables.set_unpublished([waiting.as_slice(), &publishable].concat());
         tracker.waiting = waiting;
         Ok(publishable.iter().map(|table| table.name.to_string()).collect())
-    }
-
-    /// Repeats the prechecks that can start to fail while the task runs, and logs new warnings.
-    async fn log_warnings(&self, sql: &Sql, tracker: &mut ObjectTracker) -> Result<(), Fault> {
-        let children = self.objects.uncaptured_children(sql).await?;
-        let standbys = server::synchronous_standby_names(sql).await?;
-        let warnings = [child_table_warning(&children), synchronous_standby_warning(&standbys)];
-        let warnings: BTreeSet<_> = warnings.into_iter().flatten().collect();
-        for warning in warnings.difference(&tracker.warnings) {
-            self.context.meter.log().notice(warning.clone());
-        }
-        tracker.warnings = warnings;
-        Ok(())
-    }
-
-    async fn report_lost_identities(
-        &self,
-        sql: &mut Sql,
-        tracker: &mut ObjectTracker,
-    ) -> Result<(), Fault> {
-        let mut faults = self.objects.tables_without_identity(sql).await?;
-        for (table, Fault { object, message, remedy, .. }) in &faults {
-            if !tracker.keyless.contains(table) {
-                self.context.meter.log().notice(format!("{object} {message}; {remedy}"));
-            }
-        }
-        tracker.keyless = faults.keys().copied().collect();
-        faults.retain(|table, _| self.objects.had_identity(*table));
-        self.tables.set_failing(faults);
-        Ok(())
-    }
-
-    /// Warns once about each table that is not fully replicated or whose publication makes
-    /// application writes fail.
-    async fn log_table_warnings(
-        &self,
-        sql: &mut Sql,
-        tracker: &mut ObjectTracker,
-        dropped: Vec<TableName>,
-    ) -> Result<(), Fault> {
-        for table in dropped {
-            if tracker.dropped.insert(table.clone()) {
-                self.context.meter.log().notice(format!(
-                    "table {table} was dropped; the task delivers the changes made while it was \
-                     published and continues without it"
-                ));
-            }
-        }
-        for partition in self.objects.mismatched_partitions(sql).await? {
-            if tracker.identity_warned.insert(partition.name.clone()) {
-                let MismatchedPartition { name, root, .. } = &partition;
-                let repair = match_root_identity_sql(&partition);
-                self.context.meter.log().notice(format!(
-                    "partition {name} has a different replica identity than {root}, so its old \
-                     rows differ from those of other partitions, and UPDATE and DELETE fail if \
-                     the identity is unusable; to fix it: {repair}"
-                ));
-            }
-        }
-        for partition in self.objects.shifted_partitions(sql).await? {
-            if tracker.shifted.insert(partition.clone()) {
-                self.context.meter.log().notice(format!(
-                    "partition {partition} has different column positions than its root table: \
-                     {SHIFTED_COLUMNS_WARNING}"
-                ));
-            }
-        }
-        Ok(())
     }
 
     /// Reports the WAL that the slot retains. Returns an error if the WAL limit requires dropping
@@ -523,8 +455,6 @@ struct WalTracker {
 /// State kept between checks of the publication and its tables.
 #[derive(Default)]
 struct ObjectTracker {
-    /// Warnings that were logged and still apply.
-    warnings: BTreeSet<String>,
     /// The WAL end when the publication was last verified to be complete.
     published: Lsn,
     /// The tables that could not be published at the last check.
@@ -533,12 +463,5 @@ struct ObjectTracker {
     renamed: BTreeMap<String, Lsn>,
     /// Whether the pipeline has run long enough to be rebuilt.
     may_rebuild: bool,
-    /// Partitions for which a replica identity warning has been logged.
-    identity_warned: BTreeSet<TableName>,
-    /// The published tables without a replica identity at the last check.
-    keyless: BTreeSet<TableOid>,
-    /// Dropped tables that have been logged.
-    dropped: BTreeSet<TableName>,
-    /// Partitions for which a column position warning has been logged.
-    shifted: BTreeSet<TableName>,
+    reported: Reported,
 }

@@ -2,6 +2,7 @@
 //! publication gaps: periods in which a table was missing from a publication.
 
 mod change;
+mod chunks;
 mod concurrent;
 mod current;
 mod deferred;

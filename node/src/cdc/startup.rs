@@ -5,12 +5,16 @@ mod parts;
 mod primary;
 mod recover;
 mod rewind;
+mod size_limits;
 mod source;
 mod topics;
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use tidewire_kafka::Idempotence;
-use tidewire_node_core::cdc::encode::DeadLetterTopic;
+use tidewire_node_core::cdc::encode::{DeadLetterTopic, TopicLimits};
 use tidewire_node_core::cdc::table_rules::TaskTables;
+use tidewire_node_core::cdc::topic_settings::{compactable_topics, compacts_topics, limits_of};
 use tidewire_node_core::delivery::startup::{Fact, PinPolicy, Start, accepted_changes};
 use tidewire_node_core::facts::TopicFacts;
 use tidewire_shared::spec::{BadRecord, PostgresTask};
@@ -39,6 +43,7 @@ pub(crate) struct PostgresStartup<'a> {
     target: TargetSide,
     /// The task's current tables and every topic that it may write to.
     tables: TaskTables,
+    topic_limits: BTreeMap<String, TopicLimits>,
     /// Task log lines about changes to the target.
     log_lines: Vec<String>,
     state: CdcState,
@@ -59,6 +64,7 @@ impl<'a> PostgresStartup<'a> {
             source: SourceSide::new(task, assignment, cluster)?,
             target: target(task, assignment, cluster, node, state.log_ends())?,
             tables: TaskTables::default(),
+            topic_limits: BTreeMap::new(),
             log_lines: Vec::new(),
             state,
             neighbours,
@@ -122,11 +128,16 @@ impl RouteStartup for PostgresStartup<'_> {
         let (mut tables, upgraded) = self.source.resolve().await?;
         let streamed = self.state.lock().streamed_topics.clone();
         let routed = self.state.lock().routed_topics.clone();
-        let TargetTopics { described, missing } = topics::resolve(
+        let compactable = match compacts_topics(self.task) {
+            true => compactable_topics(self.task, &tables, &self.source.keys().await?),
+            false => BTreeSet::new(),
+        };
+        let TargetTopics { mut described, missing } = topics::resolve(
             self.task,
             &self.target,
             &mut tables,
             Demand { streamed, routed },
+            compactable,
             known.as_ref(),
         )
         .await?;
@@ -137,11 +148,16 @@ impl RouteStartup for PostgresStartup<'_> {
         if described.iter().flat_map(|(_, facts)| facts).any(TopicFacts::is_on_legacy_brokers) {
             self.target.idempotence = Idempotence::Off;
         }
+        let refusal = size_limits::raise(self.task, &self.target.settings, &mut described).await?;
+        let existing = described.iter().flat_map(|(_, facts)| facts);
+        self.topic_limits =
+            existing.map(|it| (it.name.clone(), limits_of(self.task, it))).collect();
         let limits = described.iter().flat_map(|(_, facts)| facts).map(TopicFacts::max_batch_bytes);
         if self.target.fit_batches(limits) {
             return Ok(Fact::ProducerLost);
         }
         self.tables = tables;
+        self.log_lines.extend(refusal);
         self.log_lines.extend(accepted_changes(&self.target.pins, &described, policy(self.task)));
         Ok(match upgraded {
             Some(position) => Fact::PositionAmended(described, position),
@@ -177,13 +193,14 @@ impl RouteStartup for PostgresStartup<'_> {
         meter: &Meter,
         lease: Lease,
     ) -> Result<Self::Parts, Fault> {
-        let Self { task, source, target, tables, state, neighbours, log_lines: _ } = self;
+        let Self { task, source, target, tables, topic_limits, state, neighbours, log_lines: _ } =
+            self;
         let found = found::read(task, &target.settings, &start.claim.position).await?;
         let stream = source.stream(&start).await?;
         let from = start.params.from;
         let incarnation = start.claim.position.incarnation;
         let context = ShardContext { meter: meter.clone(), kill: KillSwitch::new(), state };
-        let parts = PipelineBuilder { task, tables, start, context, neighbours }
+        let parts = PipelineBuilder { task, tables, topic_limits, start, context, neighbours }
             .build(target, stream, found, lease)
             .await?;
         let suffix = match incarnation {

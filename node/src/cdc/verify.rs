@@ -28,6 +28,7 @@ use tidewire_node_core::cdc::verify::{
     Caveat, Collector, Difference, Entry, Fold, Mismatch, RowIdentity, Tally, TopicRecord, Verdict,
     format_obstacle,
 };
+use tidewire_postgres::hypertables::has_compressed_chunks;
 use tidewire_postgres::inheritance::uncaptured_children;
 use tidewire_postgres::server::flushed_end;
 use tidewire_postgres::snapshot::open_writers;
@@ -286,6 +287,11 @@ impl Run<'_> {
         };
         let mut spill = Spill::new();
         for table in tables.iter_mut().filter(|table| table.obstacle.is_none()) {
+            if has_compressed_chunks(self.source.reconnect(&mut self.sql).await?, table.oid).await?
+            {
+                table.obstacle = Some(compressed(&table.name));
+                continue;
+            }
             if !self.wait_for_writers(table).await? {
                 table.caveats.push(Caveat::OpenWriter);
             }
@@ -394,6 +400,12 @@ impl Run<'_> {
             ..result
         }
     }
+}
+
+fn compressed(table: &TableName) -> Fault {
+    let message = "has compressed chunks, whose rows cannot be compared";
+    Fault::new(FaultKind::SourceState, format!("table {table}"), message)
+        .remedy("decompress them, or deliver all rows again with `tidewire task snapshot`")
 }
 
 /// Returns the number of threads that parse rows and records.

@@ -110,6 +110,8 @@ map_value!(CreateTopics => pb::CreateTopics,
     default_partitions: topics.partitions < 0,
     default_replication_factor: topics.replication_factor < 0,
     configs: topics.configs.encode(),
+    compact_after_ms: topics.compact_after.map(|age| age.0),
+    raise_size_limit: topics.raise_size_limit,
 },
 |wire, decoder| {
     let count = |count: u32, is_left_to_brokers, default| match count {
@@ -122,6 +124,8 @@ map_value!(CreateTopics => pb::CreateTopics,
         partitions: count(wire.partitions, wire.default_partitions, partitions),
         replication_factor: count(wire.replication_factor, wire.default_replication_factor, replicas),
         configs: decoder.field("configs", wire.configs)?,
+        compact_after: wire.compact_after_ms.map(tidewire_shared::Period),
+        raise_size_limit: wire.raise_size_limit,
     })
 });
 map_message!(KafkaSecurity => pb::KafkaSecurity {
@@ -210,7 +214,7 @@ map_message!(PostgresSource => pb::PostgresSource {
     connection, hosts, database, user, password, password_token, tls, flavor,
     slot as existing_slot = Managed::Managed,
     publication as existing_publication = Managed::Managed,
-    slot_failover, heartbeat, wal_budget, on_slot_loss, unchanged_values, catch_up,
+    slot_failover, heartbeat, wal_budget, on_slot_loss, unchanged_values, catch_up, hypertables,
 } prepare one_source_password);
 map_value!(Managed => String, |object| object.name(""), |name, _| Some(Self::Existing(name)));
 map_enum!(Flavor => pb::Flavor, [Auto, Postgresql, Polardb]);

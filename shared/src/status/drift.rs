@@ -75,6 +75,8 @@ pub enum DriftCause {
     DeletesUnknown,
     /// A column was delivered because an earlier pattern takes the table from the rule that hides it.
     ColumnExposed,
+    /// A hypertable has a newly compressed chunk, whose changes the stream does not carry.
+    ChunkCompressed,
 }
 
 /// What follows from a [`DriftCause`].
@@ -151,6 +153,7 @@ impl DriftCause {
             Self::MoneyScale
             | Self::EventsRepeated
             | Self::DeletesUnknown
+            | Self::ChunkCompressed
             | Self::ColumnExposed => warns(Resolution::Dismissal, Automation::Manual),
         }
     }

@@ -137,6 +137,10 @@ impl TableReport {
                  task can be repaired",
             )
             .then(Remedy::run("dismiss the warning", &dismiss)),
+            _ if self.drift.iter().all(|it| it.cause == DriftCause::ChunkCompressed) => {
+                Remedy::from("compress only chunks whose rows no longer change")
+                    .then(Remedy::run("dismiss the warning", &dismiss))
+            }
             _ => Remedy::from("load the table into a new topic with a new task").or(accept),
         };
         let remedy = match self.drift.iter().any(|it| it.cause == DriftCause::ValueOmitted) {

@@ -28,6 +28,8 @@ pub(super) struct Objects {
     pub(super) own_topics: Vec<(String, String)>,
     /// The publication, unless the task manages its own.
     pub(super) publication: Option<String>,
+    /// Whether the database has TimescaleDB.
+    pub(super) has_hypertables: bool,
 }
 
 impl Objects {
@@ -66,9 +68,14 @@ impl Template {
 name: {name}
 source:
   url: {url}
-{password}{publication}  unchangedValues: fetch  # Complete rows, also if an update leaves a large value unchanged.
+{password}{publication}{hypertables}  unchangedValues: fetch  # Complete rows, also if an update leaves a large value unchanged.
 target:
-{target}  createTopics: true
+{target}  createTopics:
+    enabled: true
+    compactAfter: 7d  # Then only the last record of each row stays.
+    raiseSizeLimit: true
+limits: {{recordBytes: 8MB}}
+onBadRecord: {{deadLetterTopic: {dead_letters}}}  # Gets larger rows, with a warning.
 format: {{type: debezium_json, decimal: string, extensionTypes: true}}  # Numerics and vectors without base64.
 snapshot:
   mode: initial  # The existing rows first, then every change.
@@ -79,6 +86,8 @@ objects:
 {rules}",
             name = scalar(&self.name),
             url = scalar(url),
+            hypertables = if tables.has_hypertables { "  hypertables: true\n" } else { "" },
+            dead_letters = scalar(&format!("{}.dead-letters", self.name)),
             publication = publication.unwrap_or_default(),
             password = password.unwrap_or_default(),
             target = self.target.keys(),

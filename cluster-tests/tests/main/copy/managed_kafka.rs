@@ -3,6 +3,7 @@
 use std::sync::LazyLock;
 
 use tidewire_cluster_tests::prelude::*;
+use tidewire_cluster_tests::servers::like_confluent_cloud;
 use tidewire_testbed::proxy::KafkaProxy;
 use tidewire_testbed::servers::KafkaOptions;
 
@@ -20,16 +21,6 @@ fn like_redpanda() -> &'static Broker {
         (proxy, broker)
     });
     &SHARED.1
-}
-
-/// A broker whose policy restricts topic settings.
-fn like_confluent_cloud() -> &'static Broker {
-    static SHARED: LazyLock<Broker> = LazyLock::new(|| {
-        let policies = ["create.topic.policy.class.name", "alter.config.policy.class.name"];
-        let settings = policies.map(|key| (key.to_owned(), "ManagedTopicPolicy".to_owned())).into();
-        Broker::start(KafkaOptions { settings, ..KafkaOptions::default() })
-    });
-    &SHARED
 }
 
 /// Copies a record of a topic with `configs`, and returns the running task.

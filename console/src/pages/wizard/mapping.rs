@@ -60,6 +60,8 @@ fn creation_fields(draft: &Draft) -> Vec<Group> {
     let fields = [
         field("target.createTopics.partitions", "Partitions", Control::Number),
         field("target.createTopics.replicationFactor", "Replication factor", Control::Number),
+        field("target.createTopics.compactAfter", "Compact after", Control::Text),
+        field("target.createTopics.raiseSizeLimit", "Raise the size limit", Control::Checkbox),
     ];
     let enabled = field("target.createTopics.enabled", "Create missing topics", Control::Checkbox)
         .help("Otherwise every target topic must exist before the task starts.");

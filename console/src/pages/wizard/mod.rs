@@ -6,6 +6,7 @@
 mod columns;
 mod connections;
 mod coverage;
+mod defaults;
 mod draft;
 mod mapping;
 mod objects;
@@ -16,8 +17,9 @@ mod selection;
 use std::sync::Arc;
 
 use askama::Template;
-use tidewire_client::Failure;
+use tidewire_client::{Admin, Failure};
 use tidewire_document::Problem;
+use tidewire_proto::admin::v1 as pb;
 use tokio::sync::Mutex;
 
 pub(crate) use self::draft::Draft;
@@ -64,14 +66,9 @@ pub(crate) async fn create(cx: Arc<Context>) -> Page {
     if !cx.is_post || !KINDS.contains(&kind) {
         return cx.render("New task", &Start);
     }
-    let mut document = Document::new(kind);
-    if kind == CDC {
-        document.set("snapshot.mode", "initial");
-        document.set("target.createTopics.enabled", true);
-    } else {
-        document.extend("syncGroups.match", ["*"]);
-        document.set("syncAcls", true);
-    }
+    let request = pb::ClusterStatusRequest {};
+    let status = cx.reader().call("cluster", request, Admin::cluster_status).await?;
+    let document = defaults::document(kind, status.cluster_version);
     open(&cx, Draft::new(document, None), Step::Connections)
 }
 
@@ -138,6 +135,7 @@ pub(crate) async fn step(cx: Arc<Context>) -> Page {
             Step::Precheck => precheck::show(&cx, draft),
         };
     }
+    let name = draft.document.text("name").to_owned();
     let elsewhere = match step {
         Step::Connections => connections::submit(&cx, draft).await?,
         Step::Objects => objects::submit(&cx, draft).await,
@@ -145,6 +143,7 @@ pub(crate) async fn step(cx: Arc<Context>) -> Page {
         Step::Options => options::submit(&cx, draft),
         Step::Precheck => precheck::submit(&cx, draft).await?,
     };
+    defaults::follow_name(&mut draft.document, &name);
     redirect(&elsewhere.unwrap_or_else(|| destination(&cx, draft, step)))
 }
 

@@ -74,6 +74,7 @@ fn cdc(is_new: bool) -> (Vec<Group>, Group) {
         field("source.slot.failover", "Failover slot", Select),
         field("source.heartbeat.mode", "Heartbeat", Select),
         field("partitionedTables", "Partitioned tables", Select),
+        field("source.hypertables", "TimescaleDB hypertables", Checkbox),
         field("unpublishableTables", "Tables that cannot be published", Select),
         field("target.onTopicChange", "When a topic is recreated or resized", Select),
         field("onBadRecord", "Records that cannot be written", Select),

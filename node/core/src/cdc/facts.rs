@@ -202,6 +202,14 @@ pub struct ChildTable {
     pub logged: bool,
 }
 
+impl ChildTable {
+    /// Whether it is a chunk of a hypertable that `source.hypertables` would deliver.
+    #[must_use]
+    pub fn is_chunk(&self) -> bool {
+        self.logged && self.name.schema == "_timescaledb_internal"
+    }
+}
+
 /// A running or prepared transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OpenTransaction {

@@ -109,8 +109,10 @@ impl PublicationPlans {
                 columns: None,
                 row_filter: None,
             };
+            // The entry of a hypertable does not apply to its chunks.
             if version_num >= 150_000
                 && let Some(known) = facts.get(name)
+                && known.kind != RelationKind::Hypertable
             {
                 let needs_identity = plan.publish.update;
                 let pushdown = Pushdown { rule, table: known, needs_identity, version_num };

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tidewire_shared::TableOid;
 
-use super::facts::{PublicationFacts, TableFacts};
+use super::facts::{PublicationFacts, RelationKind, TableFacts};
 use super::identifier::{identifier, qualified};
 use super::precheck::grant_replication;
 use super::publish::{has_replica_identity, unpublished_identity_column};
@@ -25,6 +25,8 @@ pub struct Inventory {
     pub is_rds: bool,
     /// Whether the role may create a publication.
     pub may_create: bool,
+    /// Whether the database has TimescaleDB.
+    pub has_hypertables: bool,
     /// The tables by name, without partitions.
     pub tables: Vec<TableFacts>,
     /// The extension of each table that belongs to one.
@@ -94,7 +96,8 @@ impl Inventory {
         }
         for table in tables.iter().filter(|table| !self.is_published(table)) {
             let name = qualified(&table.name);
-            statements.push(format!("ALTER PUBLICATION {publication} ADD TABLE ONLY {name};"));
+            let only = if table.kind == RelationKind::Hypertable { "" } else { "ONLY " };
+            statements.push(format!("ALTER PUBLICATION {publication} ADD TABLE {only}{name};"));
         }
         statements
     }

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tidewire_shared::spec::{
-    ColumnChoice, Mask, MatchError, ObjectRule, Operations, Rename, TableName, try_find,
+    ColumnChoice, Mask, MatchError, NamePattern, ObjectRule, Operations, Rename, TableName,
+    try_find,
 };
 use tidewire_shared::{Fault, FaultKind, TableOid};
 
@@ -319,6 +320,17 @@ impl TaskTables {
     #[must_use]
     pub fn names_explicitly(&self, table: &TableName) -> bool {
         self.rules.iter().any(|rule| rule.tables.contains(table))
+    }
+
+    /// Whether the entry that selects `table` could give its topic to a later table.
+    pub(crate) fn may_share_topic(&self, table: &TableName) -> bool {
+        let Ok(Some(rule)) = ObjectRule::find(&self.rules, table) else { return true };
+        let [first, others @ ..] = &rule.patterns[..] else { return false };
+        let has_one_schema = matches!(first.schema, NamePattern::Exact(_))
+            && others.iter().all(|it| it.schema == first.schema);
+        let names_table =
+            rule.topic.contains("{table}") && (has_one_schema || rule.topic.contains("{schema}"));
+        !names_table || !rule.topic_rewrites.is_empty()
     }
 
     /// Returns the topics that several tables share unintentionally; see [`objects::collisions`].

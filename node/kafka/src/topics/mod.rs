@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 
 use rdkafka::types::RDKafkaErrorCode as Code;
 use tidewire_node_core::facts::{ClusterFacts, DistantLink, PartitionHealth, Release, TopicFacts};
-use tidewire_shared::spec::{CreateTopics, Limits};
+use tidewire_shared::spec::CreateTopics;
 use tidewire_shared::{Fault, FaultKind};
 
 use crate::config::{FAR_ROUND_TRIP, Settings};
@@ -261,8 +261,8 @@ impl Topics {
         Ok(fetched.map(|(name, result)| (name, result.and_then(facts))).collect())
     }
 
-    /// Like [`Self::describe`], but first creates the missing topics in `wanted`. If the record
-    /// size in `limits` is above the default, their `max.message.bytes` is set to match.
+    /// Like [`Self::describe`], but first creates the missing topics in `wanted`, with the
+    /// settings that `configs` returns for their names.
     ///
     /// # Errors
     ///
@@ -272,7 +272,7 @@ impl Topics {
         names: &[&str],
         wanted: &[&str],
         options: &CreateTopics,
-        limits: &Limits,
+        configs: &dyn Fn(&str) -> Config,
         timeout: Duration,
     ) -> Result<TopicResults<TopicFacts>, Fault> {
         let fetched = self.describe(names, timeout)?;
@@ -292,15 +292,13 @@ impl Topics {
             }
             count => count.try_into().ok(),
         };
-        let raised = limits.record_bytes > Limits::default().record_bytes;
-        let largest = || ("max.message.bytes".to_owned(), limits.message_bytes().to_string());
         let plans: Vec<NewTopic> = missing
             .iter()
             .map(|name| NewTopic {
                 name: (*name).to_owned(),
                 partitions: options.partitions.try_into().unwrap_or(0),
                 replicas,
-                configs: raised.then(largest).into_iter().chain(options.configs.clone()).collect(),
+                configs: configs(name),
             })
             .collect();
         self.create_all(&plans, timeout)?;

@@ -6,6 +6,7 @@ use std::time::Duration;
 use tidewire_kafka::{Settings, Transactional as _, TransactionalProducer, precheck};
 use tidewire_node_core::cdc::objects::resolve;
 use tidewire_node_core::cdc::precheck::{TargetInput, check_target};
+use tidewire_node_core::cdc::topic_settings::new_topic_configs;
 use tidewire_shared::FaultKind;
 use tidewire_shared::precheck::{CheckItem, CheckResult};
 use tidewire_shared::spec::{
@@ -83,8 +84,15 @@ fn created_topic_accepts_maximum_record_size() {
     let settings = Settings::new(&spec.target, spec.limits.record_bytes).expect("settings");
     let topics = tidewire_kafka::topics::Topics::new(&settings).expect("client");
     let options = CreateTopics { partitions: 1, replication_factor: 1, ..Default::default() };
+    spec.target.create_topics = Some(options.clone());
     topics
-        .describe_or_create(&[&topic], &[&topic], &options, &spec.limits, REQUEST_TIMEOUT)
+        .describe_or_create(
+            &[&topic],
+            &[&topic],
+            &options,
+            &|_| new_topic_configs(&spec, &spec.limits, false),
+            REQUEST_TIMEOUT,
+        )
         .expect("created");
     assert_eq!(non_passing(&spec), []);
 }

@@ -7,19 +7,20 @@ use tokio_postgres::Row;
 use crate::row::Columns;
 use crate::{Sql, partitions};
 
-/// Every table that a publication can hold, except system and heartbeat tables, in no order.
+/// Every table that a publication can hold, except system tables, heartbeat tables and chunks, in no order.
 ///
 /// # Errors
 /// `SourceUnreachable` when the connection breaks.
 pub async fn list(sql: &Sql) -> Result<Vec<ListedTable>, Fault> {
     let ancestors = partitions::ancestors(sql.version_num(), "c.oid");
+    let is_chunk = sql.timescale.is_chunk("c.oid");
     let statement = format!(
         "SELECT c.oid, n.nspname::text, c.relname::text, \
            CASE WHEN c.relispartition THEN ARRAY{ancestors} ELSE '{{}}' END, c.relkind = 'p' \
          FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
          WHERE c.relkind IN ('r', 'p') AND c.relpersistence = 'p' AND c.oid >= 16384 \
            AND n.nspname !~ '^pg_' AND n.nspname <> 'information_schema' \
-           AND c.relname <> 'dts_postgres_heartbeat'"
+           AND c.relname <> 'dts_postgres_heartbeat' AND NOT {is_chunk}"
     );
     let table = |row: &Row| {
         Ok(ListedTable {

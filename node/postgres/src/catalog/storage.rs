@@ -8,7 +8,7 @@ use tidewire_shared::{Fault, TableOid, Xid};
 use super::composites::{COMPOSITES_VERSION, add_composite_columns};
 use crate::fault::query_error;
 use crate::row::{Columns, oid_array};
-use crate::{Sql, partitions};
+use crate::{Sql, hypertables, partitions};
 
 /// A condition: the partition `c` and its ancestors below the table `w` were created as partitions. The
 /// user columns of such a table are written by the same command as its system columns, whereas ATTACH
@@ -30,39 +30,53 @@ const LATER_LABELS: &str = "pg_attribute a JOIN pg_type t ON t.oid = atttypid \
 ///
 /// # Errors
 /// `SourceUnreachable` if the connection fails.
-pub async fn versions(sql: &Sql, tables: &[TableOid]) -> Result<HashMap<TableOid, String>, Fault> {
+pub async fn versions(
+    sql: &Sql,
+    tables: &[TableOid],
+    publications: &[&str],
+) -> Result<HashMap<TableOid, String>, Fault> {
+    let is_hypertable = sql.timescale.is_hypertable("c.oid");
+    let published_by = hypertables::published_by(sql, publications)?;
     let statement = format!(
         "SELECT c.oid, concat_ws('/', c.xmin, c.relfilenode, c.relnamespace, \
          (SELECT sum(xmin::text::int8) FROM pg_enum), ({COMPOSITES_VERSION}), \
          (SELECT sum(xmin::text::int8) FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0), \
          (SELECT sum(xmin::text::int8) FROM pg_index WHERE indrelid = c.oid AND indisunique), \
-         CASE WHEN c.relkind = 'p' THEN (SELECT sum(l.relfilenode::int8 + i.xmin::text::int8) FROM {} AS p \
+         CASE WHEN c.relkind = 'p' OR {is_hypertable} THEN \
+         (SELECT sum(l.relfilenode::int8 + coalesce({published_by}, i.xmin)::text::int8) FROM {} AS p \
          JOIN pg_class l ON l.oid = p.relid JOIN pg_inherits i ON i.inhrelid = l.oid) END) \
          FROM pg_class c WHERE c.oid = ANY ($1::oid[]) AND c.relpersistence = 'p'",
-        partitions::leaves("c.oid")
+        partitions::leaves(sql.timescale, "c.oid")
     );
     let rows = sql.all(&statement, &[&oid_array(tables)]).await?;
     rows.iter().map(|row| Ok((row.table_oid(0)?, row.value(1)?))).collect()
 }
 
 /// Returns the storage of the `tables` that exist. A partition that is locked counts as occupied,
-/// because measuring it would wait.
+/// because measuring it would wait. A chunk is native if `publications` have had it since its creation.
 ///
 /// # Errors
 /// `SourceUnreachable` if the connection fails.
 pub async fn storage(
     sql: &Sql,
     tables: &[TableOid],
+    publications: &[&str],
 ) -> Result<HashMap<TableOid, StorageFacts>, Fault> {
+    let is_chunk = sql.timescale.is_chunk("c.oid");
+    let is_compressed = sql.timescale.is_compressed("c.oid");
+    let published_by = hypertables::published_by(sql, publications)?;
     let statement = format!(
         "SELECT w.id, c.oid, CASE WHEN c.relkind = 'r' AND c.relpersistence = 'p' THEN c.relfilenode END, \
          CASE WHEN c.oid = w.id THEN false WHEN c.oid = ANY (ARRAY(SELECT relation FROM pg_locks \
          WHERE mode = 'AccessExclusiveLock')) THEN true ELSE (pg_relation_size(c.oid) > 0) IS TRUE END, \
          ARRAY(SELECT attname::text FROM pg_attribute WHERE attrelid = c.oid AND atthasmissing), \
          d.xmin::text::oid, \
-           (SELECT xmin::text::oid FROM pg_inherits WHERE inhrelid = c.oid AND c.oid <> w.id), \
-         c.oid <> w.id AND {IS_NATIVE}, \
-         ARRAY(SELECT attname::text FROM {LATER_LABELS} AND age(e.xmin) BETWEEN 0 AND age(a.xmin)) \
+           (SELECT coalesce({published_by}, i.xmin)::text::oid FROM pg_inherits i \
+            WHERE inhrelid = c.oid AND c.oid <> w.id), \
+         c.oid <> w.id AND {IS_NATIVE} AND (NOT {is_chunk} OR EXISTS (SELECT FROM pg_inherits i \
+           WHERE inhrelid = c.oid AND age({published_by}) >= age(i.xmin))), \
+         ARRAY(SELECT attname::text FROM {LATER_LABELS} AND age(e.xmin) BETWEEN 0 AND age(a.xmin)), \
+         {is_compressed} \
          FROM unnest($1::oid[]) AS w(id) \
          CROSS JOIN LATERAL (SELECT w.id UNION {}) AS t(id) JOIN pg_class c ON c.oid = t.id \
          LEFT JOIN LATERAL (SELECT x AS xmin FROM (SELECT a.xmin AS x FROM pg_attribute a \
@@ -70,7 +84,7 @@ pub async fn storage(
          UNION ALL SELECT e.xmin FROM {LATER_LABELS} \
          UNION ALL SELECT c.xmin WHERE c.relfilenode NOT IN (0, c.oid)) AS ddl \
          WHERE age(x) >= 0 ORDER BY age(x) LIMIT 1) AS d ON true ORDER BY age(d.xmin)",
-        partitions::leaves("w.id")
+        partitions::leaves(sql.timescale, "w.id")
     );
     let mut storage = HashMap::<TableOid, StorageFacts>::new();
     for row in sql.all(&statement, &[&oid_array(tables)]).await? {
@@ -81,6 +95,7 @@ pub async fn storage(
             table.attached_by.extend(row.value::<Option<u32>>(6)?.map(|xid| (relation, Xid(xid))));
             table.native.extend(row.value::<bool>(7)?.then_some(relation));
             table.occupied.extend(row.value::<bool>(3)?.then_some(relation));
+            table.compressed.extend(row.value::<bool>(9)?.then_some(relation));
         }
         table.relabeled_columns.extend(row.value::<Vec<String>>(8)?);
         table.filled_columns.extend(row.value::<Vec<String>>(4)?);

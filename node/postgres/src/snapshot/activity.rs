@@ -23,8 +23,8 @@ const HOLDER: &str = "CASE WHEN l.pid IS NULL THEN 'a prepared transaction' \
           ELSE ' (no application name)' END END";
 
 /// The granted locks `l` on the tables `w.id` of `$1` and their partitions.
-fn locks() -> String {
-    let leaves = partitions::leaves("w.id");
+fn locks(sql: &Sql) -> String {
+    let leaves = partitions::leaves(sql.timescale, "w.id");
     format!(
         "unnest($1::oid[]) AS w(id) CROSS JOIN LATERAL (SELECT w.id UNION {leaves}) AS t(id) \
          JOIN locks l ON l.relation = t.id AND l.granted \
@@ -56,7 +56,7 @@ pub async fn open_writers(sql: &Sql, table: TableOid) -> Result<Vec<Writer>, Fau
          JOIN locks x ON x.virtualtransaction = l.virtualtransaction \
            AND x.locktype = 'transactionid' AND x.mode = 'ExclusiveLock' AND x.granted \
          WHERE l.mode IN ('RowExclusiveLock', 'AccessExclusiveLock') ORDER BY 1",
-        locks()
+        locks(sql)
     );
     let rows = sql.all(&statement, &[&[table.0].as_slice()]).await?;
     rows.iter().map(|row| Ok(Writer { xid: Xid(row.value(0)?), holder: row.text(1)? })).collect()
@@ -103,7 +103,7 @@ async fn locked(
          SELECT DISTINCT ON (w.id) w.id, l.mode, {HOLDER} FROM {} \
          WHERE l.mode {modes} \
            AND (l.pid IS NULL OR a.usename IS NOT NULL) ORDER BY w.id, l.mode",
-        locks()
+        locks(sql)
     );
     let names: BTreeMap<TableOid, &TableName> = tables.iter().copied().collect();
     let oids: Vec<u32> = names.keys().map(|oid| oid.0).collect();
@@ -169,8 +169,10 @@ pub async fn count_rows(
     name: &TableName,
     limit: u64,
 ) -> Result<u64, Fault> {
-    let kind = "SELECT FROM pg_class WHERE oid = $1 AND relkind = 'p'";
-    let is_partitioned = !sql.all(kind, &[&oid.0]).await?.is_empty();
+    let is_hypertable = sql.timescale.is_hypertable("oid");
+    let kind =
+        format!("SELECT FROM pg_class WHERE oid = $1 AND (relkind = 'p' OR {is_hypertable})");
+    let is_partitioned = !sql.all(&kind, &[&oid.0]).await?.is_empty();
     let table = if is_partitioned { quote::table(name)? } else { quote::only(name)? };
     let statement = format!("SELECT count(*) FROM (SELECT FROM {table} LIMIT {limit}) AS first");
     let rows = sql.query_for(&format!("table {name}"), &statement, &[]).await?;
@@ -187,7 +189,7 @@ pub async fn estimate_rows(
     sql: &Sql,
     tables: &[TableOid],
 ) -> Result<BTreeMap<TableOid, u64>, Fault> {
-    let leaves = partitions::leaves("w.id");
+    let leaves = partitions::leaves(sql.timescale, "w.id");
     let statement = format!(
         "SELECT w.id, sum(greatest(c.reltuples::int8, pg_stat_get_live_tuples(c.oid)))::int8 \
          FROM unnest($1::oid[]) AS w(id) CROSS JOIN LATERAL (SELECT w.id UNION {leaves}) AS t(id) \

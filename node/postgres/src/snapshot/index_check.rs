@@ -12,8 +12,8 @@ use super::key_range::KeyRange;
 use super::page_range::PageRange;
 use super::plan::ScanPlan;
 use super::transaction::{Failure, Query, run};
-use crate::partitions;
 use crate::wire::Wire;
+use crate::{Sql, partitions};
 
 /// The number of checked pages once the check is complete.
 pub(super) const CHECKED: u64 = u64::MAX;
@@ -24,7 +24,7 @@ pub(super) async fn check_pages(
     plan: &ScanPlan,
     index: &str,
     start: u64,
-    version_num: u32,
+    sql: &Sql,
 ) -> Result<u64, Failure> {
     let facts = &plan.shape.facts;
     let target = &plan.target;
@@ -34,10 +34,10 @@ pub(super) async fn check_pages(
         let is_last = format!(
             "(SELECT max(pg_relation_size(id)) FROM (SELECT {table} UNION {}) AS r(id)) \
              <= {} * current_setting('block_size')::int8",
-            partitions::leaves(&table),
+            partitions::leaves(sql.timescale, &table),
             pages.end_page()
         );
-        (format!("WHERE {}", pages.condition(version_num)), is_last)
+        (format!("WHERE {}", pages.condition(sql.version_num())), is_last)
     } else {
         // Sampling keeps the planner from reading the index instead of the heap.
         ("TABLESAMPLE SYSTEM (100) WHERE true".to_owned(), "true".to_owned())

@@ -5,9 +5,7 @@
 
 use std::sync::Arc;
 
-use tidewire_node_core::cdc::facts::{
-    ColumnFacts, RelationKind, TableFacts, UniqueKey, record_key,
-};
+use tidewire_node_core::cdc::facts::{ColumnFacts, TableFacts, UniqueKey, record_key};
 use tidewire_node_core::cdc::publication_mark::name_hash;
 use tidewire_node_core::cdc::snapshot::{TableShape, scan_key};
 use tidewire_node_core::cdc::table_rules::TableRule;
@@ -16,7 +14,7 @@ use tidewire_shared::{Fault, FaultKind, RowKey, ScanRange, TableOid};
 
 use super::key_range::KeyColumn;
 use crate::row::Columns;
-use crate::{Sql, catalog, partitions, quote};
+use crate::{Sql, catalog, hypertables, partitions, quote};
 
 /// For each column of index `$2` on table `$1`: its name, whether it is descending, whether NULLs
 /// come first, the collation if it is not the column's, and the operators `<`, `<=`, `=`, `>=`, `>`.
@@ -195,7 +193,7 @@ impl ScanPlan {
         let key_names = index.map(|index| index.columns.clone()).unwrap_or_default();
         let key_indexes: Vec<_> = key_names.iter().filter_map(|name| position(name)).collect();
         let (leaf, next_relation) = match facts.kind {
-            RelationKind::Partitioned => {
+            kind if kind.has_partitions() => {
                 next_partition(
                     sql,
                     table,
@@ -213,10 +211,11 @@ impl ScanPlan {
             Some(index) => key_columns(sql, &facts, index).await?,
             None => (Vec::new(), format!("file {file}")),
         };
-        let is_checked =
-            scope.order == ScanOrder::Heap || key.iter().any(|column| column.is_collated);
+        let is_checked = (scope.order == ScanOrder::Heap || key.iter().any(|column| column.is_collated))
+            // Compressed rows have no `ctid`.
+            && !hypertables::has_compressed_chunks(sql, table).await?;
         let target = match facts.kind {
-            RelationKind::Partitioned if index.is_some() => quote::table(&version.name)?,
+            kind if kind.has_partitions() && index.is_some() => quote::table(&version.name)?,
             _ => quote::only(&version.name)?,
         };
         let list = columns.iter().map(|it| match is_read(&it.name) {
@@ -271,11 +270,10 @@ impl Version {
 async fn may_read_heap(sql: &Sql, table: &TableFacts) -> Result<bool, Fault> {
     let denied = format!(
         "SELECT FROM {} AS leaf WHERE NOT has_table_privilege(relid, 'SELECT')",
-        partitions::leaves("$1::oid")
+        partitions::leaves(sql.timescale, "$1::oid")
     );
     Ok(table.may_read("ctid")
-        && (table.kind != RelationKind::Partitioned
-            || sql.all(&denied, &[&table.oid.0]).await?.is_empty()))
+        && (!table.kind.has_partitions() || sql.all(&denied, &[&table.oid.0]).await?.is_empty()))
 }
 
 /// Returns the first published partition of `table` whose OID is at least `from`, and the OID of the
@@ -288,7 +286,7 @@ async fn next_partition(
     let statement = format!(
         "SELECT c.oid FROM {} AS leaf JOIN pg_class c ON c.oid = leaf.relid \
          WHERE c.oid >= $2 AND c.relkind = 'r' AND c.relpersistence = 'p' ORDER BY 1",
-        partitions::leaves("$1::oid")
+        partitions::leaves(sql.timescale, "$1::oid")
     );
     let rows = sql.all(&statement, &[&table.0, &from.0]).await?;
     let mut oids = rows.iter().map(|row| row.table_oid(0));

@@ -308,8 +308,7 @@ impl TableReader {
             checked_pages != CHECKED && resumed.as_ref().is_none_or(|scan| scan.cursor.is_none());
         let unchecked = if needs_check { plan.checked_index.as_ref() } else { None };
         if let Some(index) = unchecked {
-            checked_pages =
-                check_pages(wire, plan, index, checked_pages, self.sql.version_num()).await?;
+            checked_pages = check_pages(wire, plan, index, checked_pages, &self.sql).await?;
             resumed = None;
         }
         let limit = self.rows_per_chunk.min(limits.rows).max(1);

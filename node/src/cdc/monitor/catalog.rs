@@ -64,9 +64,9 @@ impl<'a> CatalogMonitor<'a> {
     }
 
     /// An error is logged, and never stops the pipeline.
-    pub(super) async fn poll(&mut self, open: &mut Option<Sql>) {
-        let result = async { self.compare(self.monitor.source.reconnect(open).await?).await };
-        let error = result.await.err().filter(|it| it.retry_class() != RetryClass::Connection);
+    pub(super) async fn poll(&mut self, sql: &mut Sql) {
+        let error =
+            self.compare(sql).await.err().filter(|it| it.retry_class() != RetryClass::Connection);
         if error != self.last_error
             && let Some(fault) = error.as_ref()
         {
@@ -152,7 +152,8 @@ impl<'a> CatalogMonitor<'a> {
             ..Observation::default()
         };
         let entries = &view.tables.catalog;
-        let versions = catalog::versions(sql, &Vec::from_iter(entries.keys().copied())).await?;
+        let oids = Vec::from_iter(entries.keys().copied());
+        let versions = catalog::versions(sql, &oids, &self.monitor.objects.names()).await?;
         self.describe(sql, &versions).await?;
         for (oid, entry) in entries.iter() {
             match self.descriptions.get(oid).map(|(_, description)| description) {
@@ -178,7 +179,7 @@ impl<'a> CatalogMonitor<'a> {
         for oids in outdated.chunks(DESCRIBED_TABLES) {
             let money_scale = catalog::money_scale(sql).await?;
             let tables = catalog::tables_by_oid(sql, oids).await?;
-            let mut storage = catalog::storage(sql, oids).await?;
+            let mut storage = catalog::storage(sql, oids, &self.monitor.objects.names()).await?;
             for table in tables {
                 let oid = table.oid;
                 let name = self.names.get(&table.oid).unwrap_or(&table.name);

@@ -137,12 +137,10 @@ impl Fetcher {
         request: &ValueRequest,
         bytes: usize,
     ) -> Result<Option<Chunk>, Fault> {
+        let publications = Vec::from_iter(self.publications.iter().map(String::as_str));
         let reader = match self.reader.take().filter(|reader| !reader.sql().is_closed()) {
             Some(reader) => self.reader.insert(reader),
-            None => {
-                let publications = Vec::from_iter(self.publications.iter().map(String::as_str));
-                self.reader.insert(TableReader::open(&self.source, &publications).await?)
-            }
+            None => self.reader.insert(TableReader::open(&self.source, &publications).await?),
         };
         let table = request.table;
         let key = request.key_columns();
@@ -150,12 +148,13 @@ impl Fetcher {
             ValueLookup { table, key: &key, keys: &request.keys, columns: Some(&request.columns) };
         let chunk = reader.look_up_values(lookup, Some(request.rule()), bytes).await?;
         let sql = reader.sql_mut();
-        let Some(version) = catalog::versions(sql, &[table]).await?.remove(&table) else {
+        let Some(version) = catalog::versions(sql, &[table], &publications).await?.remove(&table)
+        else {
             return Ok(None);
         };
         if self.definitions.get(&table).is_none_or(|(known, _)| *known != version) {
             let facts = catalog::tables_by_oid(sql, &[table]).await?.pop();
-            let storage = catalog::storage(sql, &[table]).await?.remove(&table);
+            let storage = catalog::storage(sql, &[table], &publications).await?.remove(&table);
             let Some((facts, storage)) = facts.zip(storage) else { return Ok(None) };
             let definition = ObservedTable::new(facts, storage, Arc::clone(request.rule()), 0);
             self.definitions.insert(table, (version, definition));

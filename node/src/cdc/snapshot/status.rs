@@ -104,7 +104,7 @@ impl TableStatus {
     }
 
     /// Returns the state as of the last commit.
-    pub(super) fn durable(&self) -> Arc<TablePositions> {
+    pub(crate) fn durable(&self) -> Arc<TablePositions> {
         Arc::clone(&self.state().logged)
     }
 

@@ -1,5 +1,6 @@
 //! Builds the pipeline components of a PostgreSQL shard from the results of its startup sequence.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::mpsc::Receiver;
 use std::time::Duration;
@@ -7,7 +8,7 @@ use std::time::Duration;
 use tidewire_kafka::Idempotence;
 use tidewire_node_core::cdc::decode::{Decoder, Lookahead, Options};
 use tidewire_node_core::cdc::encode::{
-    DeadLetterTopic, EncodeConfig, EncodeContext, Encoder, FoundRecords, Output,
+    DeadLetterTopic, EncodeConfig, EncodeContext, Encoder, FoundRecords, Output, TopicLimits,
 };
 use tidewire_node_core::cdc::progress::Progress;
 use tidewire_node_core::cdc::snapshot::{Gaps, Roster, StatusBoard};
@@ -44,6 +45,7 @@ use crate::runtime::target::{SinkTopic, TargetSide, step_out_of_order};
 pub(super) struct PipelineBuilder<'a> {
     pub(super) task: &'a PostgresTask,
     pub(super) tables: TaskTables,
+    pub(super) topic_limits: BTreeMap<String, TopicLimits>,
     pub(super) start: Start<PgPosition>,
     pub(super) context: ShardContext,
     pub(super) neighbours: Neighbours,
@@ -246,6 +248,7 @@ impl PipelineBuilder<'_> {
         options.table_positions = tables;
         options.heartbeat.clone_from(&stream.heartbeat);
         options.names = stream.objects.published();
+        options.hypertables.clone_from(&stream.hypertables);
         options.keys.clone_from(stream.objects.keys());
         options.types.clone_from(&stream.types);
         options.charset.clone_from(&stream.charset);
@@ -297,6 +300,7 @@ impl PipelineBuilder<'_> {
             let pin = self.start.claim.topics.iter().find(|pin| pin.name == *name);
             pin.map(|pin| pin.partitions).ok_or_else(step_out_of_order)
         };
+        let limits = |name| self.topic_limits.get(name).copied().ok_or_else(step_out_of_order);
         let mut format = task.format.clone();
         format.debezium.topic_prefix.get_or_insert_with(|| task.name.to_string());
         Encoder::new(EncodeConfig {
@@ -312,6 +316,7 @@ impl PipelineBuilder<'_> {
             dead_letters: self.dead_letters(),
             context: EncodeContext {
                 tables: self.tables.clone(),
+                topic_limits: self.tables.topics().iter().map(limits).collect::<Result<_, _>>()?,
                 // After a rewind, the user expects changes again, and LSNs may repeat.
                 already_delivered: if self.start.claim.position.incarnation == 0 {
                     task.already_delivered.clone()

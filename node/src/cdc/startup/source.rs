@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidewire_node_core::cdc::decode::Charset;
-use tidewire_node_core::cdc::facts::{ServerFacts, TypeFacts};
+use tidewire_node_core::cdc::facts::{Hypertable, ServerFacts, TypeFacts, UniqueKey};
 use tidewire_node_core::cdc::holder::Owner;
 use tidewire_node_core::cdc::identifier::{identifier, qualified};
 use tidewire_node_core::cdc::reconnect::{
@@ -18,7 +18,7 @@ use tidewire_node_core::cdc::table_rules::TaskTables;
 use tidewire_node_core::delivery::startup::{Fact, Start};
 use tidewire_postgres::{
     Feedback, ReplicationClient, Source, Sql, StreamReader, Writable, catalog, heartbeat,
-    publication, server, slot,
+    hypertables, publication, server, slot,
 };
 use tidewire_shared::spec::{
     Managed, PostgresSource, PostgresTask, SlotFailover, SnapshotMode, StartAt, TableName,
@@ -81,6 +81,7 @@ pub(super) struct OpenStream {
     pub(super) server_version: String,
     /// The column types of the published tables, by OID.
     pub(super) types: HashMap<u32, TypeFacts>,
+    pub(super) hypertables: Vec<Hypertable>,
     /// The end of the WAL when the keys were read.
     pub(super) catalog_lsn: Lsn,
 
@@ -221,6 +222,15 @@ impl SourceSide {
         ));
         self.set_position(&upgraded);
         Ok(upgraded)
+    }
+
+    /// Reads the unique keys of the task's tables, which need not be published yet.
+    pub(super) async fn keys(&mut self) -> Result<BTreeMap<TableName, Vec<UniqueKey>>, Fault> {
+        let mut tables = catalog::list(self.sql().await?).await?;
+        tables.retain(|table| self.objects.tables().rule(&table.name).is_some());
+        let oids = Vec::from_iter(tables.iter().map(|table| table.oid));
+        let mut keys = catalog::keys(self.sql().await?, &oids).await?;
+        Ok(tables.into_iter().filter_map(|it| Some((it.name, keys.remove(&it.oid)?))).collect())
     }
 
     /// Sets the topics whose tables wait, each with the reason.
@@ -401,6 +411,7 @@ impl SourceSide {
         let sql = self.sql.ok_or_else(step_out_of_order)?;
         let tables: Vec<TableOid> = self.objects.published().into_keys().collect();
         let types = catalog::column_types(&sql, &tables).await?;
+        let hypertables = hypertables::list(&sql).await?;
         let charset = catalog::charset(&sql).await?;
         if let Some(charset) = &charset {
             client.disable_conversion(charset.clone());
@@ -425,6 +436,7 @@ impl SourceSide {
             heartbeat: self.heartbeat,
             server_version: version(server.version_num),
             types,
+            hypertables,
             catalog_lsn: server.flush_lsn,
             repair_requests: self.repair_requests,
             charset,

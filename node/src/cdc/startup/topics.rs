@@ -7,11 +7,12 @@ use tidewire_kafka::Settings;
 use tidewire_kafka::topics::Topics;
 use tidewire_node_core::cdc::facts::record_key;
 use tidewire_node_core::cdc::table_rules::{TableRule, TaskTables};
+use tidewire_node_core::cdc::topic_settings::new_topic_configs;
 use tidewire_node_core::cdc::verify::format_obstacle;
 use tidewire_node_core::delivery::startup::{TopicDifference, TopicPin};
 use tidewire_node_core::facts::TopicFacts;
 use tidewire_shared::remedy::shell_word;
-use tidewire_shared::spec::{Delivery, Operations, PostgresTask, TopicChange};
+use tidewire_shared::spec::{Delivery, Limits, Operations, PostgresTask, TopicChange};
 use tidewire_shared::{Catalog, Fault, FaultKind, PgPosition, Remedy, RetryClass, topic_name};
 
 use super::policy;
@@ -44,6 +45,7 @@ pub(super) async fn resolve(
     target: &TargetSide,
     tables: &mut TaskTables,
     demand: Demand,
+    compactable: BTreeSet<String>,
     stored: Option<&PgPosition>,
 ) -> Result<TargetTopics, Fault> {
     let mut missing = BTreeMap::new();
@@ -67,6 +69,7 @@ pub(super) async fn resolve(
         task: task.clone(),
         needed: tables.topics().to_vec(),
         optional: tables.topics().iter().filter(|name| is_optional(name)).cloned().collect(),
+        compactable,
         pins: target.pins.clone(),
     };
     let needed = BTreeSet::from_iter(request.needed.clone());
@@ -167,6 +170,7 @@ struct TopicRequest {
     task: PostgresTask,
     needed: Vec<String>,
     optional: BTreeSet<String>,
+    compactable: BTreeSet<String>,
     pins: Vec<TopicPin>,
 }
 
@@ -199,7 +203,19 @@ impl TopicRequest {
             return topics.describe(names, REQUEST_TIMEOUT);
         };
         let create = |names: &[&str], wanted: &[&str]| {
-            topics.describe_or_create(names, wanted, form, &self.task.limits, REQUEST_TIMEOUT)
+            let create_for = |limits: &Limits| {
+                let configs = |name: &str| {
+                    new_topic_configs(&self.task, limits, self.compactable.contains(name))
+                };
+                topics.describe_or_create(names, wanted, form, &configs, REQUEST_TIMEOUT)
+            };
+            match create_for(&self.task.limits) {
+                // The brokers may have refused the size limit.
+                Err(fault) if form.raise_size_limit && is_permanent(&fault) => {
+                    create_for(&Limits::default())
+                }
+                result => result,
+            }
         };
         match create(names, creatable) {
             Err(fault) if is_permanent(&fault) && !self.optional.is_empty() => {}

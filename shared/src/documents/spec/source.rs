@@ -75,6 +75,11 @@ pub struct PostgresSource {
     #[serde(default, skip_serializing_if = "CatchUpMode::is_default")]
     #[schemars(!skip_serializing_if)]
     pub catch_up: CatchUpMode,
+    /// Whether the rows of a TimescaleDB hypertable are delivered under its name. Otherwise, its chunks are
+    /// tables of their own.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[schemars(!skip_serializing_if)]
+    pub hypertables: bool,
 }
 
 /// How a large backlog is read.

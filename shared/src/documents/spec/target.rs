@@ -6,9 +6,11 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{Sasl, SaslKeys};
+use crate::Period;
 use crate::id::ConnectionName;
 use crate::schema::{
-    Brokers, Pem, Property, Replicas, TopicCreation, allowed, inline_only, needs, only_with,
+    Brokers, Pem, Property, Replicas, TopicCreation, allowed, between, inline_only, needs,
+    only_with,
 };
 use crate::secret::SecretRef;
 
@@ -224,6 +226,16 @@ pub struct CreateTopics {
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(with = "BTreeMap<String, Property>")]
     pub configs: BTreeMap<String, String>,
+    /// The age at which the records in the new topic of a keyed table are compacted. Such a topic keeps
+    /// each row's last record. By default, topics have the brokers' cleanup policy.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(transform = between((Period::from_secs(1), Period::from_mins(525_600))))]
+    pub compact_after: Option<Period>,
+    /// Whether the task raises `max.message.bytes` of its topics to fit `limits.recordBytes`. Where the
+    /// brokers refuse that, `onBadRecord` applies at the topic's own limit.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    #[schemars(!skip_serializing_if)]
+    pub raise_size_limit: bool,
 }
 
 impl CreateTopics {
@@ -237,7 +249,13 @@ impl CreateTopics {
 
 impl Default for CreateTopics {
     fn default() -> Self {
-        Self { partitions: 4, replication_factor: Self::AUTO_REPLICAS, configs: BTreeMap::new() }
+        Self {
+            partitions: 4,
+            replication_factor: Self::AUTO_REPLICAS,
+            configs: BTreeMap::new(),
+            compact_after: None,
+            raise_size_limit: false,
+        }
     }
 }
 

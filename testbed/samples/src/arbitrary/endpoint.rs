@@ -52,7 +52,7 @@ prop_compose! {
         flavor in one_of(&[Flavor::Auto, Flavor::Postgresql, Flavor::Polardb]),
         (slot, publication) in (option::of("[a-z0-9_]{1,20}"), option::of(text())),
         slot_failover in one_of(&[SlotFailover::Auto, SlotFailover::On, SlotFailover::Off]),
-        (heartbeat, recovers) in (heartbeat(), any::<bool>()),
+        (heartbeat, recovers, hypertables) in (heartbeat(), any::<bool>(), any::<bool>()),
         (unchanged_values, catch_up) in (
             one_of(&[UnchangedValues::Placeholder, UnchangedValues::Fetch]),
             one_of(&[CatchUpMode::Auto, CatchUpMode::Stream]),
@@ -65,6 +65,7 @@ prop_compose! {
             connection: None,
             password: password.filter(|_| token.is_none()), password_token: token.map(Box::new),
             hosts, database, user, tls, flavor, slot_failover, heartbeat, unchanged_values, catch_up,
+            hypertables,
             on_slot_loss: if recovers && slot.is_none() { OnSlotLoss::Repair } else { OnSlotLoss::Stop },
             slot: slot.map_or(Managed::Managed, Managed::Existing),
             publication: publication.map_or(Managed::Managed, Managed::Existing),
@@ -183,11 +184,14 @@ prop_compose! {
         ]),
         properties in btree_map("linger\\.ms|client\\.id|batch\\.size", text(), 0..3),
         create_topics in option::of((1..=10_000, 1..=100)),
+        compact_after in option::of((1..100_000_u64).prop_map(Period::from_secs)),
+        raise_size_limit in any::<bool>(),
         on_topic_change in
             one_of(&[TopicChange::Stop, TopicChange::AcceptGrowth, TopicChange::Accept]),
     ) -> KafkaTarget {
         let create_topics = create_topics.map(|(partitions, replication_factor)| CreateTopics {
-            partitions, replication_factor, ..CreateTopics::default()
+            partitions, replication_factor, compact_after, raise_size_limit,
+            ..CreateTopics::default()
         });
         KafkaTarget {
             connection: None,

@@ -3,6 +3,7 @@
 mod catalog;
 mod children;
 mod drift;
+mod hypertables;
 mod objects;
 mod recovery;
 mod repair;
@@ -14,6 +15,7 @@ mod schema_changes;
 mod selection;
 mod snapshot_faults;
 mod snapshots;
+mod topic_settings;
 mod values;
 mod verify;
 

@@ -8,6 +8,7 @@ use tidewire_shared::table_catalog::{
 use tidewire_shared::{CatalogEntry, Drift, DriftCause, TableOid, Xid};
 
 use super::ObservedTable;
+use crate::cdc::facts::RelationKind;
 use crate::cdc::relation::Purpose;
 
 /// How many former partitions are remembered. A detached one joins the task long before this many follow.
@@ -37,20 +38,30 @@ impl ObservedTable {
                 && (entry.occupied.contains(partition) || self.storage.occupied.contains(partition))
         };
         let has_returned = entry.definition.iter().flat_map(|it| &it.attached_by).any(was_away);
+        let (attached, removed) = match self.kind {
+            RelationKind::Hypertable => (
+                "a new chunk got rows before it was published",
+                "a chunk with rows was dropped, or was not published for a time",
+            ),
+            _ => (
+                "a partition with rows was attached",
+                "a partition with rows was detached or dropped",
+            ),
+        };
         let messages = [
             (DriftCause::ColumnChanged, if rewrite.is_none() { column.clone() } else { None }),
             (DriftCause::Rewritten, rewrite.map(|it| column.unwrap_or_else(|| it.to_owned()))),
             (
                 DriftCause::PartitionAttached,
-                self.has_attached_rows(entry)
-                    .then(|| "a partition with rows was attached".to_owned()),
+                self.has_attached_rows(entry).then(|| attached.to_owned()),
             ),
             (
                 DriftCause::PartitionRemoved,
                 (has_returned || (has_lost_partition && entry.has_records && loses_rows))
-                    .then(|| "a partition with rows was detached or dropped".to_owned()),
+                    .then(|| removed.to_owned()),
             ),
             (DriftCause::MoneyScale, self.money_mismatch(entry, money_scale)),
+            (DriftCause::ChunkCompressed, self.compression(entry)),
         ];
         messages
             .into_iter()
@@ -99,11 +110,22 @@ impl ObservedTable {
         // The first file of a relation has its OID.
         let has_new_file = |(relation, file): (&TableOid, &u32)| {
             before.get(relation).unwrap_or(&relation.0) != file
+                && !self.storage.compressed.contains(relation)
         };
-        self.definition.files.iter().any(has_new_file).then_some(match self.is_partitioned {
+        self.definition.files.iter().any(has_new_file).then_some(match self.kind.has_partitions() {
             true => "a partition was truncated or rewritten",
             false => "was truncated or rewritten",
         })
+    }
+
+    /// Compression truncates a chunk, which gives it a new file.
+    fn compression(&self, entry: &CatalogEntry) -> Option<String> {
+        let is_new = |chunk: &TableOid| {
+            let before = entry.definition.as_ref().and_then(|it| it.files.get(chunk));
+            before != self.definition.files.get(chunk)
+        };
+        let message = "has a compressed chunk, whose changes the stream does not carry reliably";
+        self.storage.compressed.iter().any(is_new).then(|| message.to_owned())
     }
 
     fn has_attached_rows(&self, entry: &CatalogEntry) -> bool {

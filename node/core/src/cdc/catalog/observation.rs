@@ -48,7 +48,7 @@ pub struct ObservedTable {
     pub(super) definition: TableDefinition,
     pub(super) keys: Vec<UniqueKey>,
     pub(super) storage: StorageFacts,
-    pub(super) is_partitioned: bool,
+    pub(super) kind: RelationKind,
     pub(super) rule: Arc<TableRule>,
     /// The columns that the rule hides under their present names.
     hidden: Vec<HiddenColumn>,
@@ -100,7 +100,7 @@ impl ObservedTable {
                 .map(|key| UniqueKey { created_by: None, ..key })
                 .collect(),
             storage,
-            is_partitioned: table.kind == RelationKind::Partitioned,
+            kind: table.kind,
             rule,
             hidden,
         }

@@ -14,6 +14,7 @@ use tidewire_shared::position::InTransaction;
 use tidewire_shared::{Lsn, TableOid, Xid};
 
 use super::frames::{self, Frame, Next};
+use super::hypertables::DescribedChunks;
 use super::relations::Relations;
 use crate::cdc::pgoutput::{self, Message, RelationMessage};
 
@@ -73,6 +74,7 @@ pub struct Decoder {
     /// The size at which a batch is full. At most that of the options.
     batch_bytes: usize,
     relations: Relations,
+    chunks: DescribedChunks,
     /// A Relation message that is waiting for catalog metadata.
     pending: Option<PendingRelation>,
     /// The relation of the last Relation message, until a change follows it.
@@ -166,6 +168,7 @@ impl Decoder {
         Self {
             relations: Relations::new(&mut options),
             batch_bytes: options.batch_bytes,
+            chunks: DescribedChunks::default(),
             described: None,
             warnings: Vec::new(),
             pending: None,
@@ -481,6 +484,8 @@ impl Decoder {
         looked_up: bool,
     ) -> Result<(), DecodeError> {
         let at = self.current_lsn();
+        let hypertable = self.chunks.describe(message, &self.options.hypertables);
+        let message = hypertable.as_ref().unwrap_or(message);
         let renamed = self.options.names.get(&message.oid).map(|name| RelationMessage {
             schema: &name.schema,
             name: &name.table,

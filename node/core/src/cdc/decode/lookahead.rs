@@ -19,8 +19,10 @@ use tidewire_shared::{Lsn, RowKey, TableOid, Xid};
 use self::partial::{Outcome, PartialChange};
 use self::table::{Layout, Table};
 use super::frames::{self, Frame, Next};
+use super::hypertables::DescribedChunks;
 use super::{Charset, Options};
 use crate::cdc::change::Operation;
+use crate::cdc::facts::Hypertable;
 use crate::cdc::pgoutput::{self, Message, RelationMessage};
 use crate::cdc::snapshot::{Chunk, ChunkKind, layout_hash};
 use crate::cdc::table_rules::{TableMatch, TableRule, TaskTables};
@@ -39,6 +41,8 @@ const MAX_REQUEST_CHANGES: usize = 1_000;
 pub struct Lookahead {
     rules: TaskTables,
     names: HashMap<TableOid, TableName>,
+    hypertables: Vec<Hypertable>,
+    chunks: DescribedChunks,
     charset: Option<Charset>,
     /// The described tables whose values can be fetched.
     tables: HashMap<TableOid, Table>,
@@ -106,6 +110,8 @@ impl Lookahead {
         Self {
             rules: options.tables.clone(),
             names: options.names.clone(),
+            hypertables: options.hypertables.clone(),
+            chunks: DescribedChunks::default(),
             charset: options.charset.clone(),
             tables: HashMap::new(),
             queue: VecDeque::new(),
@@ -164,6 +170,7 @@ impl Lookahead {
         };
 
         self.serial += 1;
+        let table = self.chunks.table_of(table);
         self.tables.get_mut(&table)?.observe(operation, rows, self.open?, self.serial)
     }
 
@@ -177,7 +184,7 @@ impl Lookahead {
             Message::Relation(relation) => self.describe(relation),
             Message::Truncate(truncate) => {
                 for oid in truncate.relations() {
-                    if let Some(table) = self.tables.get_mut(&oid) {
+                    if let Some(table) = self.tables.get_mut(&self.chunks.table_of(oid)) {
                         table.forget_rows();
                     }
                 }
@@ -187,6 +194,8 @@ impl Lookahead {
     }
 
     fn describe(&mut self, message: &RelationMessage<'_>) {
+        let hypertable = self.chunks.describe(message, &self.hypertables);
+        let message = hypertable.as_ref().unwrap_or(message);
         let name = self.names.get(&message.oid).cloned().unwrap_or_else(|| message.table_name());
         let layout = match self.rules.match_table(&name) {
             Ok(TableMatch::Included(rule)) => Layout::new(message, rule),

@@ -8,6 +8,7 @@ mod charset;
 mod decoder;
 mod error;
 pub mod frames;
+mod hypertables;
 mod lookahead;
 mod options;
 mod prepare;

@@ -8,7 +8,7 @@ use tidewire_shared::spec::{MessageRecords, TableName};
 use tidewire_shared::{Lsn, TableOid, TablePositions};
 
 use super::Charset;
-use crate::cdc::facts::{TypeFacts, UniqueKey};
+use crate::cdc::facts::{Hypertable, TypeFacts, UniqueKey};
 use crate::cdc::table_rules::TaskTables;
 
 /// The configuration of a [`Decoder`](super::Decoder).
@@ -21,6 +21,8 @@ pub struct Options {
     /// Table names at the start of the stream, by OID. A renamed table keeps this name until the
     /// task handles the rename.
     pub names: HashMap<TableOid, TableName>,
+    /// The tables whose chunks are delivered under their names.
+    pub hypertables: Vec<Hypertable>,
     /// Unique keys at the start of the stream, by table OID, for tables that are dropped before
     /// their rows are decoded.
     pub keys: HashMap<TableOid, Vec<UniqueKey>>,
@@ -66,6 +68,7 @@ impl Options {
             tables,
             heartbeat: None,
             names: HashMap::new(),
+            hypertables: Vec::new(),
             keys: HashMap::new(),
             types: HashMap::new(),
             catalog_lsn: start,

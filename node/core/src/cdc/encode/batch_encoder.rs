@@ -122,6 +122,8 @@ impl<F: RecordFormat> BatchEncoder<F> {
         let record_bytes = usize::try_from(config.record_bytes).unwrap_or(usize::MAX);
         let dead_letters = config.dead_letters.map(|destination| {
             let partitions = partitions.get(usize::from(destination.topic)).copied().unwrap_or(1);
+            let limits = config.context.topic_limits.get(usize::from(destination.topic));
+            let record_bytes = limits.and_then(|it| it.record_bytes).unwrap_or(record_bytes);
             DeadLetterWriter { destination, partitions, partitioner, record_bytes }
         });
         Self {
@@ -132,6 +134,7 @@ impl<F: RecordFormat> BatchEncoder<F> {
                 router: Router::new(&config.context.tables),
                 key_change: config.key_change,
                 record_bytes,
+                topic_limits: config.context.topic_limits,
                 writes_values: config.context.output != Output::Addresses,
                 dead_letters,
                 counts: transaction_topic.map(|_| EventCounts::default()),

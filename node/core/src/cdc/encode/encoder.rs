@@ -46,6 +46,8 @@ pub struct EncodeConfig {
 pub struct EncodeContext {
     /// The task's topics, for records that are not bound to their table's.
     pub tables: TaskTables,
+    /// What each topic accepts, by its index. May be empty.
+    pub topic_limits: Vec<TopicLimits>,
     /// What another tool has delivered.
     pub already_delivered: Vec<Delivered>,
     /// The records at the offsets that `already_delivered` names.
@@ -54,6 +56,15 @@ pub struct EncodeContext {
     pub run_id: String,
     /// What the records are for.
     pub output: Output,
+}
+
+/// The records that a topic would reject.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct TopicLimits {
+    /// Its size limit, if that is below the task's.
+    pub record_bytes: Option<usize>,
+    /// Whether it is compacted.
+    pub needs_key: bool,
 }
 
 /// What an [`Encoder`] writes.

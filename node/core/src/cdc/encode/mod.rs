@@ -23,7 +23,7 @@ mod text;
 mod writer;
 
 pub use dead_letter::DeadLetterTopic;
-pub use encoder::{EncodeConfig, EncodeContext, Encoder, Output};
+pub use encoder::{EncodeConfig, EncodeContext, Encoder, Output, TopicLimits};
 pub use error::{EncodeError, Need};
 pub use format::{AvroReader, SchemaRequest, Subject, reader, reader_for, source_text};
 pub(crate) use format::{column_name, flattened_reader};

@@ -17,7 +17,12 @@ pub(crate) enum Rejection {
     FilterUndecidable(Option<usize>),
     NoOldRow,
     Invalid(InvalidValue),
-    TooLarge(usize),
+    TooLarge {
+        size: usize,
+        limit: usize,
+    },
+    /// The topic is compacted.
+    NoKey,
     /// A NOT NULL column has the described value, which its schema cannot hold.
     Unrepresentable(usize, &'static str),
     /// A value does not fit the schema that its encoding needs.
@@ -60,11 +65,7 @@ const DEAD_LETTERS: &str = "set onBadRecord: {deadLetterTopic: …} to send such
 
 impl Rejection {
     /// Returns the message and the remedy. Neither contains row values.
-    pub(super) fn explain(
-        &self,
-        relation: &Relation,
-        record_bytes: usize,
-    ) -> (String, &'static str) {
+    pub(super) fn explain(&self, relation: &Relation) -> (String, &'static str) {
         let message = match self {
             Self::OutsideSchema => {
                 "a value does not fit the schema, such as an array with several \
@@ -84,12 +85,12 @@ impl Rejection {
                     "create it, or set target.createTopics",
                 );
             }
-            _ => return self.explain_row(relation, record_bytes),
+            _ => return self.explain_row(relation),
         };
         (message, DEAD_LETTERS)
     }
 
-    fn explain_row(&self, relation: &Relation, record_bytes: usize) -> (String, &'static str) {
+    fn explain_row(&self, relation: &Relation) -> (String, &'static str) {
         let column = |index: usize| relation.columns.get(index).map_or("", |c| c.name.as_str());
         match self {
             Self::NotSent(index) => (
@@ -129,10 +130,12 @@ impl Rejection {
                 "check that DateStyle and bytea_output are not overridden in the replication \
                  session",
             ),
-            Self::TooLarge(size) => (
-                format!(
-                    "record of {size} bytes is over the limit of {record_bytes}, framing included"
-                ),
+            Self::NoKey => (
+                "the table has no key, which its compacted topic requires".to_owned(),
+                "give the table a key, or set cleanup.policy=delete on the topic",
+            ),
+            Self::TooLarge { size, limit } => (
+                format!("record of {size} bytes is over the limit of {limit}, framing included"),
                 "raise limits.recordBytes, and the topic's max.message.bytes if it is lower",
             ),
             _ => (

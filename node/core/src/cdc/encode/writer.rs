@@ -13,7 +13,7 @@ use super::marker::{EventCounts, Marker};
 use super::partitioner::{Partitioner, key_hash};
 use super::rejection::Rejection;
 use super::row::Row;
-use super::{EncodeError, EncodedBatch, Record, Subject};
+use super::{EncodeError, EncodedBatch, Record, Subject, TopicLimits};
 use crate::cdc::change::{Address, Operation, RowDefect, TransactionKind};
 use crate::cdc::hash;
 use crate::cdc::relation::{Purpose, Relation};
@@ -45,6 +45,7 @@ pub(super) struct RecordWriter<F> {
     pub(super) router: Router,
     pub(super) key_change: KeyChange,
     pub(super) record_bytes: usize,
+    pub(super) topic_limits: Vec<TopicLimits>,
     pub(super) writes_values: bool,
     pub(super) dead_letters: Option<DeadLetterWriter>,
     /// The records of the open transaction, if the task writes transaction boundaries.
@@ -257,6 +258,11 @@ impl<F: RecordFormat> RecordWriter<F> {
         disposition: Option<Disposition>,
         out: &mut EncodedBatch,
     ) -> Result<(), Rejection> {
+        let limits = self.topic_limits.get(usize::from(row.topic)).copied().unwrap_or_default();
+        if limits.needs_key && key.is_none() && row.operation != Operation::Truncate {
+            return Err(Rejection::NoKey);
+        }
+
         let value = out.buf.len();
         let headers = out.headers.len();
         let header_bytes = out.headers.bytes();
@@ -267,8 +273,9 @@ impl<F: RecordFormat> RecordWriter<F> {
         self.format.write_headers(&mut out.headers, &plan.format, row, disposition.is_none())?;
         let size = key.as_ref().map_or(0, Range::len) + out.buf.len() - value;
         let framed_size = size + (out.headers.bytes() - header_bytes) + FRAMING_BYTES;
-        if framed_size > self.record_bytes {
-            return Err(Rejection::TooLarge(framed_size));
+        let limit = limits.record_bytes.unwrap_or(self.record_bytes);
+        if framed_size > limit {
+            return Err(Rejection::TooLarge { size: framed_size, limit });
         }
         out.max_record_bytes = out.max_record_bytes.max(size);
         out.next_ordinal += 1;
@@ -293,7 +300,7 @@ impl<F: RecordFormat> RecordWriter<F> {
         row: &Row<'_>,
         out: &mut EncodedBatch,
     ) -> Result<(), EncodeError> {
-        let (message, remedy) = rejection.explain(row.relation, self.record_bytes);
+        let (message, remedy) = rejection.explain(row.relation);
         let error = EncodeError {
             table: row.relation.name.clone(),
             lsn: row.transaction.final_lsn,

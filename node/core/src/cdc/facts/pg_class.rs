@@ -7,10 +7,20 @@ pub enum RelationKind {
     Table,
     /// A table whose rows are in its partitions.
     Partitioned,
+    /// An ordinary table whose rows TimescaleDB stores in chunks. Only with `source.hypertables`.
+    Hypertable,
     /// A foreign table.
     Foreign,
     /// Anything else, such as a view or a sequence, with its code.
     Other(char),
+}
+
+impl RelationKind {
+    /// Whether its rows are stored in other tables.
+    #[must_use]
+    pub fn has_partitions(self) -> bool {
+        matches!(self, Self::Partitioned | Self::Hypertable)
+    }
 }
 
 impl From<char> for RelationKind {

@@ -146,12 +146,14 @@ pub struct ColumnFacts {
 pub struct StorageFacts {
     /// `pg_class.relfilenode` of the table or of each of its partitions, by OID.
     pub files: BTreeMap<TableOid, u32>,
-    /// The transaction that attached each partition.
+    /// The transaction that attached each partition, or published each chunk.
     pub attached_by: BTreeMap<TableOid, Xid>,
     /// The partitions that may have rows.
     pub occupied: BTreeSet<TableOid>,
     /// The partitions that were created as partitions, and so never had rows outside the table.
     pub native: BTreeSet<TableOid>,
+    /// The chunks that TimescaleDB has compressed.
+    pub compressed: BTreeSet<TableOid>,
     /// The columns that were added with a value for the existing rows.
     pub filled_columns: Vec<String>,
     /// The columns of an enum type that has had a label renamed or added since they were.
@@ -160,4 +162,17 @@ pub struct StorageFacts {
     pub composite_columns: BTreeMap<String, String>,
     /// The newest transaction that altered a column or its enum, or replaced a file.
     pub altered_by: Option<Xid>,
+}
+
+/// A TimescaleDB hypertable.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Hypertable {
+    /// Its OID.
+    pub oid: TableOid,
+    /// Its name.
+    pub name: TableName,
+    /// Its present chunks, which may have been renamed.
+    pub chunks: BTreeSet<TableOid>,
+    /// The schema of its new chunks, and the `PREFIX` of their names, `PREFIX_NUMBER_chunk`.
+    pub chunk_prefix: TableName,
 }

@@ -19,7 +19,9 @@ pub(super) fn check(children: &[ChildTable]) -> Finding {
     let describe = |child: &ChildTable| {
         let name = qualified(&child.name);
         let parent = qualified(&child.parent);
-        if child.logged {
+        if child.is_chunk() {
+            (format!("{name} is a chunk of {parent}"), "set source.hypertables: true".into())
+        } else if child.logged {
             (
                 format!("{name} inherits from {parent} and is not selected"),
                 format!(

@@ -74,7 +74,10 @@ pub(super) fn exist(input: &SourceInput<'_>, observed: &SourcePrecheck) -> Findi
             Some(table)
                 if !matches!(
                     table.kind,
-                    RelationKind::Table | RelationKind::Partitioned | RelationKind::Foreign
+                    RelationKind::Table
+                        | RelationKind::Partitioned
+                        | RelationKind::Hypertable
+                        | RelationKind::Foreign
                 ) =>
             {
                 ("is not a table".to_owned(), vec![format!("remove {quoted} from objects").into()])
@@ -230,8 +233,10 @@ pub(super) fn keyed(input: &SourceInput<'_>, observed: &SourcePrecheck) -> Findi
     for (table, rule) in present(input, observed) {
         // Foreign tables and views have no replica identity. `tables_logged` and `tables_exist`
         // report them.
-        if !matches!(table.kind, RelationKind::Table | RelationKind::Partitioned)
-            || is_system_table(table)
+        if !matches!(
+            table.kind,
+            RelationKind::Table | RelationKind::Partitioned | RelationKind::Hypertable
+        ) || is_system_table(table)
             || rule.is_some_and(inserts_only)
             || is_published_without_identity(input, observed, table)
         {

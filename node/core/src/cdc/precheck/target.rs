@@ -11,6 +11,7 @@ use super::topics;
 use crate::cdc::facts::{SourcePrecheck, TableFacts, TargetPrecheck};
 use crate::cdc::identifier::qualified;
 use crate::cdc::objects::ResolvedTable;
+use crate::cdc::topic_settings::{compacts_topics, raises_size_limits};
 use crate::facts::{OtherTask, Release, TopicFacts};
 use crate::precheck::auth::{connection, principal};
 use crate::precheck::exactly_once::{ExactlyOnceFacts, NO_TRANSACTIONS, TopicId};
@@ -285,7 +286,7 @@ fn topic_problems(input: &TargetInput<'_>, topic: &TopicFacts, brokers: u32) -> 
     let name = &topic.name;
     let set = |setting: &str| alter_config(&spec.target.brokers, name, setting);
     let mut problems = Vec::new();
-    if topic.cleanup_policy.split(',').any(|policy| policy.trim() == "compact") {
+    if topic.is_compacted() {
         problems.extend(compaction_problem(input, topic, set("cleanup.policy=delete")));
     }
     let largest = spec.limits.record_bytes.0;
@@ -301,7 +302,7 @@ fn topic_problems(input: &TargetInput<'_>, topic: &TopicFacts, brokers: u32) -> 
             ),
         ));
     }
-    if topic.max_message_bytes < largest {
+    if topic.max_message_bytes < largest && !raises_size_limits(spec) {
         // Debezium would have failed on the same record.
         let problem = if spec.replaces_debezium() { Problem::warn } else { Problem::overridable };
         problems.push(problem(
@@ -352,11 +353,15 @@ fn compaction_problem(
     let Some(Keyless { reason, is_certain, remedy }) = keyless(input, &topic.name) else {
         // Records are changes, so the latest one for a key may not be enough to reconstruct the row.
         let what = format!("{what}, so earlier changes of a key are removed");
-        return (!is_takeover).then(|| Problem::warn(what, end_compaction));
+        let is_intended = is_takeover || compacts_topics(input.spec);
+        return (!is_intended).then(|| Problem::warn(what, end_compaction));
     };
     let what = format!("{what} and refuses records without a key: {reason}");
     Some(match is_certain {
         _ if is_takeover => Problem::warn(what, remedy),
+        true if compacts_topics(input.spec) && input.spec.on_bad_record != BadRecord::Stop => {
+            Problem::warn(what, Remedy::from(remedy).or(end_compaction))
+        }
         true => Problem::fail(what, Remedy::from(remedy).or(end_compaction)),
         false => Problem::overridable(what, Remedy::from(remedy).or(end_compaction)),
     })

@@ -36,7 +36,7 @@ pub struct StatusBoard {
     pub unpublished: Vec<UnpublishedTable>,
     /// The tables that the document accepts as unpublished.
     pub left_out: Vec<UnpublishedTable>,
-    /// The published tables whose updates and deletes the server refuses.
+    /// The published tables whose changes the server refuses, or does not send.
     pub failing: BTreeMap<TableOid, Fault>,
     /// The state as of the last commit.
     pub durable: Arc<TablePositions>,

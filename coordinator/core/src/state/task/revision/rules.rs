@@ -52,6 +52,7 @@ const RULES: &[(&str, Mutability)] = &[
     ("source.onSlotLoss", Mutable),
     ("source.unchangedValues", Mutable),
     ("source.catchUp", Mutable),
+    ("source.hypertables", Mutable),
     ("target.connection", Mutable),
     ("target.brokers", Mutable),
     ("target.security", Mutable),

@@ -39,6 +39,7 @@ impl Decoder {
         length: u64,
         batch: &mut ChangeBatch,
     ) -> Result<(), DecodeError> {
+        let oid = self.chunks.table_of(oid);
         // The server describes a partition before its first change.
         let partition = self.described.take().filter(|described| *described != oid);
         let Some(open) = self.count(length)? else { return Ok(()) };
@@ -160,7 +161,8 @@ impl Decoder {
             return Ok(());
         }
         let at = self.current_lsn();
-        for oid in truncate.relations() {
+        // As with a partition, only its new file shows that a chunk was truncated.
+        for oid in truncate.relations().filter(|oid| self.chunks.table_of(*oid) == *oid) {
             let (Some(entry), Some(open)) = (self.relations.get(oid), &mut self.open) else {
                 return Err(unknown_relation(at));
             };

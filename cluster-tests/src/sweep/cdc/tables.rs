@@ -1,0 +1,68 @@
+//! The scenarios in which a task follows its tables without a command.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use tidewire_testbed::wait;
+
+use super::Fixture;
+use crate::cdc::HYPERTABLE;
+use crate::sweep::run::{NoAnswer, Run};
+
+/// A step that takes longer is repeated without its failure.
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(15);
+
+impl Fixture<'_> {
+    fn wait_for_changes(&self) -> Result<()> {
+        let has_all = || anyhow::Ok(self.changes()?.len() >= self.expected.len());
+        wait::within(DELIVERY_TIMEOUT, "the rows have arrived", has_all)
+            .map_err(|error| anyhow::Error::from(NoAnswer(error.to_string())))?;
+        self.check()
+    }
+}
+
+/// A table that was left out gets a key. Its topic exists, but is too small for its rows.
+pub(super) fn join_with_a_large_row(run: &Run<'_>) -> Result<()> {
+    let mut fixture = Fixture::new(run)?;
+    fixture.client.batch_execute(
+        "CREATE TABLE u (id int PRIMARY KEY);
+         ALTER TABLE t DROP CONSTRAINT t_pkey, ALTER note SET DEFAULT repeat('x', 30000)",
+    )?;
+    fixture.insert(Some('r'))?;
+    fixture.target.create_topic(&fixture.topic, 1, &[("max.message.bytes", "20000")])?;
+    let lines = format!(
+        "objects.0: {{tables: ['public.?'], topic: '{}.public.{{table}}'}}
+         snapshot.mode: initial
+         unpublishableTables: leave_out
+         target.createTopics.compactAfter: 7d
+         target.createTopics.raiseSizeLimit: true",
+        run.name
+    );
+    run.repeat(|| run.start(fixture.document(&lines)?))?;
+    run.repeat(|| run.catch_up())?;
+
+    let mut statement = "ALTER TABLE t ADD PRIMARY KEY (id)";
+    run.step(|| {
+        fixture.client.batch_execute(std::mem::take(&mut statement))?;
+        fixture.wait_for_changes()
+    })?;
+    fixture.finish()
+}
+
+pub(super) fn new_chunk(run: &Run<'_>) -> Result<()> {
+    let mut fixture = Fixture::new(run)?;
+    fixture.client.batch_execute(HYPERTABLE)?;
+    let lines = "source.hypertables: true\nsnapshot: {mode: initial, onDrift: repair}";
+    run.repeat(|| run.start(fixture.document(lines)?))?;
+    run.repeat(|| run.catch_up())?;
+    run.rounds(|| {
+        fixture.last_id += 1;
+        fixture.expected.push(format!("r{}", fixture.last_id));
+        let mut statement = format!("CALL chunk({})", fixture.last_id);
+        run.step(|| {
+            fixture.client.batch_execute(&std::mem::take(&mut statement))?;
+            fixture.wait_for_changes()
+        })?;
+        run.wait_healthy()
+    })
+}

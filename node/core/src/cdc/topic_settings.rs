@@ -1,0 +1,134 @@
+//! Decides the settings of the topics that a task creates, and which records it may write to a topic.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tidewire_shared::spec::{FormatKind, Limits, PostgresTask, TableName};
+
+use super::encode::TopicLimits;
+use super::facts::{UniqueKey, record_key};
+use super::relation::Purpose;
+use super::table_rules::{TableRule, TaskTables};
+use super::verify::RowIdentity;
+use crate::facts::TopicFacts;
+
+/// The setting that limits the size of a record batch.
+pub const SIZE_LIMIT: &str = "max.message.bytes";
+
+/// Returns the topics in which the last record of each key is all that a consumer needs.
+#[must_use]
+pub fn compactable_topics(
+    task: &PostgresTask,
+    tables: &TaskTables,
+    keys: &BTreeMap<TableName, Vec<UniqueKey>>,
+) -> BTreeSet<String> {
+    let mut by_topic = BTreeMap::<&str, Vec<&TableRule>>::new();
+    for (_, rule) in tables.iter() {
+        by_topic.entry(tables.topic_of(rule)).or_default().push(rule);
+    }
+
+    // Two tables can have equal keys.
+    by_topic.retain(|_, rules| {
+        let [rule] = rules[..] else { return false };
+        let key = keys.get(&rule.table).and_then(|keys| record_key(keys));
+        !tables.may_share_topic(&rule.table) && key.is_some_and(|it| can_compact(task, rule, it))
+    });
+    by_topic.into_keys().map(str::to_owned).collect()
+}
+
+fn can_compact(task: &PostgresTask, rule: &TableRule, key: &UniqueKey) -> bool {
+    let PostgresTask { format, partition, key_change, .. } = task;
+    let identity = RowIdentity::of(format, *partition, *key_change, !rule.partition_by.is_empty());
+    let has_unique_keys = identity == RowIdentity::Address
+        && format.debezium.key_columns.is_empty()
+        && !key.columns.iter().any(|column| rule.hides(column));
+    let has_whole_rows = rule.purpose == Purpose::Table && format.kind != FormatKind::ShareplexJson;
+    has_unique_keys && has_whole_rows && rule.operations.delete && !rule.operations.truncate
+}
+
+/// Returns the settings of a new topic for records within `limits`.
+#[must_use]
+pub fn new_topic_configs(
+    task: &PostgresTask,
+    limits: &Limits,
+    is_compactable: bool,
+) -> BTreeMap<String, String> {
+    let mut configs = BTreeMap::new();
+    let Some(options) = &task.target.create_topics else { return configs };
+    if limits.record_bytes > Limits::default().record_bytes {
+        configs.insert(SIZE_LIMIT.to_owned(), limits.message_bytes().to_string());
+    }
+    if is_compactable && let Some(age) = options.compact_after {
+        configs.insert("cleanup.policy".to_owned(), "compact".to_owned());
+        configs.insert("min.compaction.lag.ms".to_owned(), age.0.to_string());
+    }
+    configs.extend(options.configs.clone());
+    configs
+}
+
+/// Whether the task has `createTopics.compactAfter`.
+#[must_use]
+pub fn compacts_topics(task: &PostgresTask) -> bool {
+    task.target.create_topics.as_ref().is_some_and(|it| it.compact_after.is_some())
+}
+
+/// Whether the task has `createTopics.raiseSizeLimit`.
+#[must_use]
+pub fn raises_size_limits(task: &PostgresTask) -> bool {
+    task.target.create_topics.as_ref().is_some_and(|it| it.raise_size_limit)
+}
+
+/// Whether the task should raise the size limit of `topic`. A limit in `createTopics.configs` stays.
+#[must_use]
+pub fn needs_higher_limit(task: &PostgresTask, topic: &TopicFacts) -> bool {
+    raises_size_limits(task)
+        && task.target.create_topics.iter().all(|it| !it.configs.contains_key(SIZE_LIMIT))
+        && topic.max_message_bytes < task.limits.record_bytes.0
+}
+
+/// Returns what the encoder enforces for `topic`. Without the corresponding keys, the brokers decide.
+#[must_use]
+pub fn limits_of(task: &PostgresTask, topic: &TopicFacts) -> TopicLimits {
+    let is_lower = topic.max_batch_bytes() < task.limits.record_bytes.0;
+    // Compression adds a little to a record that it cannot shrink.
+    let record_bytes = topic.max_batch_bytes() - topic.max_batch_bytes() / 500;
+    TopicLimits {
+        record_bytes: (raises_size_limits(task) && is_lower)
+            .then(|| usize::try_from(record_bytes).unwrap_or(usize::MAX)),
+        needs_key: compacts_topics(task) && topic.is_compacted(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tidewire_shared::spec::{KeyChange, ObjectRule, RecordKey};
+
+    use super::*;
+
+    fn is_compactable(change: fn(&mut PostgresTask)) -> bool {
+        let table = TableName { schema: "s".into(), table: "t".into() };
+        let mut task = tidewire_samples::postgres_task();
+        let rule = ObjectRule { topic: "t".into(), ..ObjectRule::default() };
+        task.objects = vec![ObjectRule { tables: vec![table.clone()], ..rule }];
+        change(&mut task);
+
+        let columns = vec!["id".to_owned()];
+        let key = UniqueKey { primary: true, not_null: true, columns, ..UniqueKey::default() };
+        let tables = TaskTables::new(&task.objects).unwrap();
+        compactable_topics(&task, &tables, &[(table, vec![key])].into()).contains("t")
+    }
+
+    #[test]
+    fn topic_is_compacted_only_if_that_loses_no_row() {
+        assert!(is_compactable(|_| {}));
+        let obstacles: [fn(&mut PostgresTask); 7] = [
+            |task| task.objects[0].tables[0].table = "keyless".into(),
+            |task| task.objects[0].tables.push(TableName { schema: "s".into(), table: "u".into() }),
+            |task| task.objects[0].operations.truncate = true,
+            |task| task.objects[0].operations.delete = false,
+            |task| task.format.key = RecordKey::None,
+            |task| task.format.kind = FormatKind::ShareplexJson,
+            |task| task.key_change = KeyChange::Keep,
+        ];
+        assert_eq!(obstacles.map(is_compactable), [false; 7]);
+    }
+}

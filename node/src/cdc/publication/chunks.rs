@@ -1,0 +1,69 @@
+//! Publishes the new chunks of hypertables while the stream runs, and reports those that it lacks.
+
+use std::collections::BTreeMap;
+
+use tidewire_node_core::cdc::facts::{ChildTable, PublicationFacts};
+use tidewire_node_core::cdc::snapshot::loses_changes_of_open_writers;
+use tidewire_postgres::{Sql, hypertables, server};
+use tidewire_shared::spec::TableName;
+use tidewire_shared::{Catalog, Fault, FaultKind, Remedy, TableOid};
+
+use super::SourceObjects;
+
+impl SourceObjects {
+    /// Adds the new chunks to the managed publications. Returns an error for each hypertable with a chunk that
+    /// remains unpublished.
+    ///
+    /// A chunk waits until the `durable` catalog describes its hypertable, because only a later
+    /// comparison with that description shows that its first rows were missed.
+    pub(crate) async fn publish_chunks(
+        &self,
+        sql: &Sql,
+        durable: &Catalog,
+    ) -> Result<BTreeMap<TableOid, Fault>, Fault> {
+        let mut faults = BTreeMap::new();
+        for PublicationFacts { name, tables, .. } in self.observed() {
+            let selected = tables.iter().filter(|table| self.tables.rule(&table.name).is_some());
+            let selected = Vec::from_iter(selected.map(|table| table.oid));
+            let mut by_table = BTreeMap::<_, Vec<_>>::new();
+            for (table, chunk) in hypertables::unpublished_chunks(sql, name, &selected).await? {
+                by_table.entry(table).or_default().push(chunk);
+            }
+
+            for (table, chunks) in by_table {
+                if !self.managed {
+                    faults.insert(table, not_published(name, &chunks)?);
+                } else if durable.get(&table).is_some_and(|entry| entry.definition.is_some()) {
+                    let waits = loses_changes_of_open_writers(&server::facts(sql).await?);
+                    for chunk in &chunks {
+                        let published = hypertables::publish_chunk(sql, name, chunk, waits).await;
+                        faults.extend(published.err().map(|fault| (table, fault)));
+                    }
+                }
+            }
+        }
+        Ok(faults)
+    }
+
+    /// Returns an error for each hypertable whose chunks are among the uncaptured `children`.
+    pub(crate) fn hypertables_without_rows(
+        &self,
+        children: &[ChildTable],
+    ) -> impl Iterator<Item = (TableOid, Fault)> {
+        let mut tables = self.published();
+        tables.retain(|_, name| children.iter().any(|it| it.is_chunk() && it.parent == *name));
+        tables.into_iter().map(|(oid, name)| {
+            let message = "is a hypertable, and the rows of its chunks are not delivered";
+            let remedy = Remedy::apply("set source.hypertables: true").or("exclude the table");
+            let fault = Fault::new(FaultKind::SourceState, format!("table {name}"), message);
+            (oid, fault.remedy(remedy))
+        })
+    }
+}
+
+fn not_published(publication: &str, chunks: &[TableName]) -> Result<Fault, Fault> {
+    let message = "lacks chunks of this hypertable, so their changes are not delivered";
+    let add = hypertables::alter_statement(publication, "ADD", chunks)?;
+    let fault = Fault::new(FaultKind::SourceState, format!("publication {publication}"), message);
+    Ok(fault.remedy(Remedy::run("publish the chunks", add)))
+}
