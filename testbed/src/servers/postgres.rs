@@ -1,5 +1,6 @@
 //! A local PostgreSQL server with logical decoding enabled.
 
+mod debian;
 mod template;
 mod upgrade;
 
@@ -402,6 +403,9 @@ fn programs(version: &str, folder: &Path) -> Result<PathBuf> {
         ensure!(programs.is_dir(), "Debian's PostgreSQL 15 is missing: install postgresql-15");
         return Ok(programs);
     }
+    if version == debian::VERSION {
+        return debian::programs(&folder.join("server"));
+    }
     if version == WITH_EXTENSIONS || version.ends_with(CONDA) {
         // A conda environment cannot be moved. Micromamba has its own cache.
         let mut micromamba = crate::tools::require("micromamba", "https://mamba.readthedocs.io")?;
@@ -416,11 +420,16 @@ fn programs(version: &str, folder: &Path) -> Result<PathBuf> {
         return Ok(cached.join("bin"));
     }
     let server = folder.join("server");
-    // Prefer hard links, and fall back to copying across file systems.
-    if process::run(Command::new("cp").arg("-al").arg(&cached).arg(&server)).is_err() {
-        process::run(Command::new("cp").arg("-aT").arg(&cached).arg(&server))?;
-    }
+    link_or_copy(&cached, &server)?;
     Ok(server.join("bin"))
+}
+
+/// Prefers hard links, and falls back to copying across file systems.
+fn link_or_copy(cached: &Path, server: &Path) -> Result<()> {
+    if process::run(Command::new("cp").arg("-al").arg(cached).arg(server)).is_err() {
+        process::run(Command::new("cp").arg("-aT").arg(cached).arg(server))?;
+    }
+    Ok(())
 }
 
 /// Takes a base backup, like `pg_basebackup`, and creates a physical slot for the standby.
