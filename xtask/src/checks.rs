@@ -9,7 +9,7 @@ use tidewire_testbed::{process, tools};
 use crate::prerequisites::{self, BUILD, CHECKS, KERBEROS_BUILD};
 use crate::test_run::guarantees;
 use crate::tool::Tool;
-use crate::{build, cargo, dependencies, explore, screen, site, tidy};
+use crate::{build, cargo, dependencies, explore, python, screen, site, tidy};
 
 /// Runs the static checks, cheapest first. They need no server and modify no files.
 pub(crate) fn verify() -> Result<()> {
@@ -29,6 +29,7 @@ fn check_files() -> Result<()> {
     cargo::run("format", &["fmt", "--all", "--check"], &[])?;
     check_tidy()?;
     check_shell_scripts()?;
+    python::check()?;
     check_workflows()?;
     dependencies::check()?;
     build_site()?;

@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use anyhow::Result;
 use clap::{Parser, Subcommand};
 
+mod apps;
 mod build;
 mod cargo;
 mod chaos;
@@ -17,6 +18,7 @@ mod explore;
 mod logs;
 mod parity;
 mod prerequisites;
+mod python;
 mod screen;
 mod servers;
 mod site;
@@ -53,6 +55,8 @@ enum Command {
     Sweep(sweep::SweepArguments),
     /// Run random PostgreSQL tasks through random histories, and check invariants
     Explore(explore::ExploreArguments),
+    /// Upgrade real applications under the task that `tidewire init` writes
+    Apps(apps::AppsArguments),
     /// Build a tarball, a Debian package and an OCI image
     Dist(dist::DistArguments),
     /// Render the manual as a site with search, and check its links (part of verify)
@@ -99,6 +103,7 @@ fn run(command: Command) -> Result<ExitCode> {
         Command::Chaos(arguments) => return chaos::run(&arguments),
         Command::Sweep(arguments) => return sweep::run(&arguments),
         Command::Explore(arguments) => return explore::run(&arguments),
+        Command::Apps(arguments) => return apps::run(&arguments),
         Command::Dist(arguments) => dist::run(arguments)?,
         Command::Site => screen::result(checks::build_site()?.join("index.html").display())?,
         Command::Verify => checks::verify()?,

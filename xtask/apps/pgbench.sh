@@ -1,0 +1,16 @@
+#!/usr/bin/env bash
+# pgbench: tables are recreated, get their keys after their rows, and are truncated.
+
+transact() { pgbench --client 2 --transactions 100; }
+
+prepare() {
+  pgbench --initialize --quiet
+  transact
+}
+
+upgrade() {
+  pgbench --initialize --quiet
+  transact
+  pgbench --initialize --quiet --init-steps g
+  transact
+}

@@ -1,0 +1,122 @@
+//! Starts a task as docs/getting-started.md does: `init`, at most one SQL script, and `run`.
+
+use std::path::{Path, PathBuf};
+use std::{fmt, fs};
+
+use anyhow::{Context as _, Result};
+use serde::Deserialize;
+use serde_json::Value;
+use tidewire_testbed::cluster::isolated_command;
+use tidewire_testbed::process::{self, Process};
+use tidewire_testbed::servers::postgres::PostgresAddress;
+use tidewire_testbed::servers::{Kafka, free_port};
+use tidewire_testbed::wait;
+
+/// The task's role, which at first may only log in.
+const ROLE: &str = "tidewire";
+
+/// The JSON output of `init`.
+#[derive(Deserialize)]
+struct Proposal {
+    document: String,
+    sql: Vec<String>,
+}
+
+/// The JSON output of `task get`.
+#[derive(Deserialize)]
+pub(super) struct Status(Value);
+
+impl Status {
+    pub(super) fn is_settled(&self) -> bool {
+        self.0["health"] == "healthy" && self.0["caughtUp"] == true
+    }
+
+    pub(super) fn has_failed(&self) -> bool {
+        self.0["health"] == "failed"
+    }
+}
+
+impl fmt::Display for Status {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let keys = ["health", "caughtUp", "tableWarnings", "error"];
+        let fields = keys.map(|key| format!("{key}={}", self.0[key]));
+        write!(formatter, "the task has {}", fields.join(", "))
+    }
+}
+
+/// A task in its own `tidewire run`, which is killed on drop.
+pub(super) struct Task {
+    _process: Process,
+    binary: PathBuf,
+    endpoint: String,
+    name: String,
+    directory: PathBuf,
+}
+
+impl Task {
+    pub(super) fn start(
+        binary: &Path,
+        database: &PostgresAddress,
+        kafka: &Kafka,
+        directory: &Path,
+    ) -> Result<Self> {
+        let document = directory.join("tasks.yaml");
+        fs::write(&document, init(binary, database, kafka, directory)?)?;
+
+        let endpoint = format!("127.0.0.1:{}", free_port()?);
+        let console = format!("127.0.0.1:{}", free_port()?);
+        let mut run = isolated_command(binary);
+        run.args(["run", "--listen", &endpoint, "--console-listen", &console]);
+        run.arg("--file").arg(document).arg("--data-dir").arg(directory.join("tidewire"));
+        run.env("PGPASSWORD", &database.password);
+        let mut process = Process::spawn("tidewire run", &mut run, &directory.join("run.log"))?;
+
+        let name = database.database.clone();
+        process.wait_ready(wait::TIMEOUT, || get(binary, &endpoint, &name).is_ok())?;
+        Ok(Self {
+            _process: process,
+            binary: binary.into(),
+            endpoint,
+            name,
+            directory: directory.into(),
+        })
+    }
+
+    /// Returns the task's status, and saves all of it beside the logs.
+    pub(super) fn status(&self) -> Result<Status> {
+        let json = get(&self.binary, &self.endpoint, &self.name)?;
+        fs::write(self.directory.join("status.json"), &json)?;
+        serde_json::from_str(&json).context("parse the output of task get")
+    }
+}
+
+fn get(binary: &Path, endpoint: &str, name: &str) -> Result<String> {
+    let arguments = ["task", "get", name, "--endpoint", endpoint, "--output", "json"];
+    process::run(isolated_command(binary).args(arguments))
+}
+
+/// Returns the document of `init`, after running the script that it asks for.
+fn init(
+    binary: &Path,
+    address: &PostgresAddress,
+    kafka: &Kafka,
+    directory: &Path,
+) -> Result<String> {
+    let PostgresAddress { host, port, password, database, .. } = address;
+    let mut administrator = address.connect()?;
+    administrator.batch_execute(&format!("CREATE ROLE {ROLE} LOGIN PASSWORD '{password}'"))?;
+
+    let mut init = isolated_command(binary);
+    init.args(["init", "--source", &format!("postgres://{ROLE}@{host}:{port}/{database}")]);
+    init.args(["--brokers", &kafka.bootstrap(), "--output", "json"]);
+    init.env("PGPASSWORD", password);
+    let first = init.output().context("start tidewire init")?;
+    let Proposal { sql, .. } = serde_json::from_slice(&first.stdout)
+        .with_context(|| format!("init failed: {}", String::from_utf8_lossy(&first.stderr)))?;
+    let script = sql.join("\n");
+    fs::write(directory.join("init.sql"), &script)?;
+    administrator.batch_execute(&script).context("run the script of init")?;
+
+    let second = process::run(&mut init).context("run init after its script")?;
+    Ok(serde_json::from_str::<Proposal>(&second)?.document)
+}

@@ -1,0 +1,39 @@
+//! Checks the repository's Python files with Ruff and mypy.
+
+use std::process::Command;
+
+use anyhow::Result;
+use tidewire_testbed::process;
+use tidewire_testbed::servers::cache::Cache;
+
+use crate::{cargo, screen};
+
+const RUFF: &str = "0.17.5";
+const MYPY: &str = "2.4.1";
+
+pub(crate) fn check() -> Result<()> {
+    let root = cargo::repo_root();
+    let list = ["ls-files", "--cached", "--others", "--exclude-standard", "*.py"];
+    let files = process::run(Command::new("git").current_dir(root).args(list))?;
+
+    // mypy is compiled for one version of Python.
+    let python = process::run(Command::new("python3").arg("--version"))?.trim().replace(' ', "-");
+    let tools = Cache::open()?.entry(&format!("ruff-{RUFF}-mypy-{MYPY}-{python}"), |entry| {
+        let mut pip = Command::new("python3");
+        pip.args(["-m", "pip", "install", "--no-compile", "--target"]).arg(entry);
+        pip.args([format!("ruff=={RUFF}"), format!("mypy=={MYPY}")]);
+        screen::step("install Ruff and mypy", || process::run(&mut pip).map(drop))
+    })?;
+
+    let run = |program: &str, arguments: &[&str]| {
+        let mut command = Command::new(tools.join("bin").join(program));
+        command.env("PYTHONPATH", &tools).env("MYPY_CACHE_DIR", tools.join("mypy-cache"));
+        process::run(command.current_dir(root).args(arguments).args(files.lines())).map(drop)
+    };
+    screen::step("Ruff and mypy", || {
+        run("ruff", &["format", "--no-cache", "--diff"])?;
+        run("ruff", &["check", "--no-cache"])?;
+        // Only `cargo x apps` installs the applications that the files import.
+        run("mypy", &["--strict", "--ignore-missing-imports"])
+    })
+}
