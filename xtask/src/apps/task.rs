@@ -27,8 +27,9 @@ struct Proposal {
 pub(super) struct Status(Value);
 
 impl Status {
+    /// A table with a warning awaits a repair or an operator, even if the task is healthy.
     pub(super) fn is_settled(&self) -> bool {
-        self.0["health"] == "healthy" && self.0["caughtUp"] == true
+        self.0["health"] == "healthy" && self.0["caughtUp"] == true && self.0["tableWarnings"] == 0
     }
 
     pub(super) fn has_failed(&self) -> bool {
