@@ -15,7 +15,6 @@ INSERT INTO notes VALUES (1000, 'after the dump');
 UPDATE notes SET body = 'after the dump' WHERE id <= 10;
 DELETE FROM notes WHERE id BETWEEN 11 AND 20;
 SQL
-  # The application's role may not drop the task's publications.
-  pg_restore --username postgres --clean --if-exists --dbname "$PGDATABASE" dump
+  pg_restore --clean --if-exists --no-publications --dbname "$PGDATABASE" dump
   sql -c "INSERT INTO notes (body) VALUES ('after the restore')"
 }

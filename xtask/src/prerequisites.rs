@@ -66,12 +66,8 @@ pub(crate) const TESTS: &[Prerequisite] = &[
     program("prlimit", "util-linux"),
 ];
 /// For the static checks.
-pub(crate) const CHECKS: &[Prerequisite] = &[
-    program("git", "git"),
-    program("npm", "npm"),
-    program("pip3", "python3-pip"),
-    program("shellcheck", "shellcheck"),
-];
+pub(crate) const CHECKS: &[Prerequisite] =
+    &[program("git", "git"), program("npm", "npm"), program("shellcheck", "shellcheck")];
 
 /// What a test names in `#[ignore = "needs …"]`.
 #[derive(Debug)]

@@ -3,8 +3,8 @@
 use std::process::Command;
 
 use anyhow::Result;
-use tidewire_testbed::process;
 use tidewire_testbed::servers::cache::Cache;
+use tidewire_testbed::{process, tools};
 
 use crate::{cargo, screen};
 
@@ -12,6 +12,11 @@ const RUFF: &str = "0.17.5";
 const MYPY: &str = "2.4.1";
 
 pub(crate) fn check() -> Result<()> {
+    if tools::find("pip3").is_none() {
+        screen::note("the Python files are not checked: install python3-pip");
+        return Ok(());
+    }
+
     let root = cargo::repo_root();
     let list = ["ls-files", "--cached", "--others", "--exclude-standard", "*.py"];
     let files = process::run(Command::new("git").current_dir(root).args(list))?;

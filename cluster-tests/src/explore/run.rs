@@ -315,7 +315,8 @@ impl<'e> Run<'e> {
 
     fn commit(&mut self) -> Result<()> {
         let mut sessions = self.tasks.values_mut().map(|task| &mut task.second_session);
-        Ok(sessions.try_for_each(|session| session.batch_execute("COMMIT"))?)
+        sessions.try_for_each(|session| session.batch_execute("COMMIT"))?;
+        self.read_tables().map(drop)
     }
 
     fn started(&self) -> Vec<String> {

@@ -145,10 +145,11 @@ fn classify(code: &str) -> (FaultKind, Remedy) {
             "if it persists, fix the reported problem, and check that source.hosts names the primary",
         ),
         "42704" | "42P01" | "42710" => {
-            let skip =
-                "skip the affected changes, if the WAL cannot be decoded without a dropped object";
-            let skip = rewind_remedy(skip, WalRewindTarget::Now);
-            return (FaultKind::SourceState, Remedy::from("fix the reported problem").or(skip));
+            let recover = Remedy::recover(
+                "skip the affected changes and repair the tables, if the WAL cannot be decoded \
+                 without a dropped object, as after pg_restore --clean",
+            );
+            return (FaultKind::SourceState, Remedy::from("fix the reported problem").or(recover));
         }
         "55006" | "55P03" | "57014" | "58030" => (FaultKind::SourceBusy, ""),
         _ => match code.get(..2) {

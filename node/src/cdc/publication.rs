@@ -103,7 +103,7 @@ impl SourceObjects {
         let name = source.publication.name(&shard.slot_name());
         let inserts = shard.inserts_publication_name();
         Self {
-            rules: spec.objects.clone(),
+            rules: chunks::rules_without_chunks(spec),
             database: source.database.clone(),
             managed: source.publication == Managed::Managed,
             heartbeat: source.heartbeat.target_table(),

@@ -46,9 +46,13 @@ async fn postgres_end(
     for Writable { mut sql, .. } in source(cluster, task, shard)?.writable().await? {
         if slot::fetch(&sql, &name).await?.is_some_and(|slot| slot.active_pid.is_some()) {
             let lsn = server::flushed_end(&sql).await?.0;
+            let objects = SourceObjects::new(task, shard);
+            if task.source.hypertables {
+                objects.check_chunks(&sql).await?;
+            }
             let tables = match task.snapshot.mode {
                 SnapshotMode::Never => Vec::new(),
-                _ => SourceObjects::new(task, shard).matching_oids(&mut sql).await?,
+                _ => objects.matching_oids(&mut sql).await?,
             };
             let tables = tables.into_iter().map(|oid| oid.0).collect();
             ends.push(SourceEnd { lsn, tables, ..SourceEnd::default() });

@@ -45,6 +45,7 @@ impl<'a> Selection<'a> {
         }
 
         let objects = &mut selection.objects;
+        objects.database.clone_from(&inventory.database);
         objects.has_hypertables = inventory.has_hypertables;
         if objects.tables.is_empty() {
             if schemas.is_empty() {

@@ -1,6 +1,7 @@
 //! The documents that `tidewire init` prints.
 
 use serde_json::{Value, json};
+use tidewire_shared::topic_name;
 
 const NAME_CHARS_MAX: usize = 64;
 
@@ -20,6 +21,7 @@ pub(super) struct Template {
 /// What a document says about the tables of a database.
 #[derive(Default)]
 pub(super) struct Objects {
+    pub(super) database: String,
     /// Names and patterns. Empty selects every schema.
     pub(super) tables: Vec<String>,
     /// Names and patterns, each with the reason.
@@ -87,12 +89,21 @@ objects:
             name = scalar(&self.name),
             url = scalar(url),
             hypertables = if tables.has_hypertables { "  hypertables: true\n" } else { "" },
-            dead_letters = scalar(&format!("{}.dead-letters", self.name)),
+            dead_letters = scalar(&self.dead_letter_topic(&tables.database)),
             publication = publication.unwrap_or_default(),
             password = password.unwrap_or_default(),
             target = self.target.keys(),
             rules = tables.rules(),
         )
+    }
+
+    /// It has the prefix of the tables' topics, so that one ACL covers all.
+    fn dead_letter_topic(&self, database: &str) -> String {
+        let prefix = topic_name::sanitize(database);
+        match self.name == task_name(database) {
+            true => format!("{prefix}.dead-letters"),
+            false => format!("{prefix}.{}-dead-letters", self.name),
+        }
     }
 
     pub(super) fn copy(&self, source: &Cluster) -> String {

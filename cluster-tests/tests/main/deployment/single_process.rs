@@ -301,6 +301,7 @@ fn start_as_new_role(name: &str, owner: &str, flags: &str) -> Result<String> {
     machine.catch_up(name);
     let mut created = kafka().topics()?;
     created.retain(|topic| topic.starts_with(&format!("{name}.")));
+    created.retain(|topic| *topic != format!("{name}.dead-letters"));
     created.sort();
     assert_eq!(created, topics);
     until("each table has its row", || topics.iter().all(|it| kafka().records(it).len() == 1));

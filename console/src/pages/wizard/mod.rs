@@ -135,7 +135,7 @@ pub(crate) async fn step(cx: Arc<Context>) -> Page {
             Step::Precheck => precheck::show(&cx, draft),
         };
     }
-    let name = draft.document.text("name").to_owned();
+    let before = draft.document.clone();
     let elsewhere = match step {
         Step::Connections => connections::submit(&cx, draft).await?,
         Step::Objects => objects::submit(&cx, draft).await,
@@ -143,7 +143,9 @@ pub(crate) async fn step(cx: Arc<Context>) -> Page {
         Step::Options => options::submit(&cx, draft),
         Step::Precheck => precheck::submit(&cx, draft).await?,
     };
-    defaults::follow_name(&mut draft.document, &name);
+    if draft.base.is_none() {
+        defaults::follow_edit(&mut draft.document, &before);
+    }
     redirect(&elsewhere.unwrap_or_else(|| destination(&cx, draft, step)))
 }
 

@@ -206,7 +206,7 @@ impl ChildTable {
     /// Whether it is a chunk of a hypertable that `source.hypertables` would deliver.
     #[must_use]
     pub fn is_chunk(&self) -> bool {
-        self.logged && self.name.schema == "_timescaledb_internal"
+        self.logged && self.name.schema == CHUNK_SCHEMA
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidewire_shared::spec::{FormatKind, Limits, PostgresTask, TableName};
+use tidewire_shared::spec::{FormatKind, Limits, PostgresTask, TableName, UnchangedValues};
 
 use super::encode::TopicLimits;
 use super::facts::{UniqueKey, record_key};
@@ -41,7 +41,9 @@ fn can_compact(task: &PostgresTask, rule: &TableRule, key: &UniqueKey) -> bool {
     let has_unique_keys = identity == RowIdentity::Address
         && format.debezium.key_columns.is_empty()
         && !key.columns.iter().any(|column| rule.hides(column));
-    let has_whole_rows = rule.purpose == Purpose::Table && format.kind != FormatKind::ShareplexJson;
+    let has_whole_rows = rule.purpose == Purpose::Table
+        && format.kind != FormatKind::ShareplexJson
+        && task.source.unchanged_values == UnchangedValues::Fetch;
     has_unique_keys && has_whole_rows && rule.operations.delete && !rule.operations.truncate
 }
 
@@ -109,6 +111,7 @@ mod tests {
         let mut task = tidewire_samples::postgres_task();
         let rule = ObjectRule { topic: "t".into(), ..ObjectRule::default() };
         task.objects = vec![ObjectRule { tables: vec![table.clone()], ..rule }];
+        task.source.unchanged_values = UnchangedValues::Fetch;
         change(&mut task);
 
         let columns = vec!["id".to_owned()];
@@ -120,15 +123,16 @@ mod tests {
     #[test]
     fn topic_is_compacted_only_if_that_loses_no_row() {
         assert!(is_compactable(|_| {}));
-        let obstacles: [fn(&mut PostgresTask); 7] = [
+        let obstacles: [fn(&mut PostgresTask); 8] = [
             |task| task.objects[0].tables[0].table = "keyless".into(),
             |task| task.objects[0].tables.push(TableName { schema: "s".into(), table: "u".into() }),
             |task| task.objects[0].operations.truncate = true,
             |task| task.objects[0].operations.delete = false,
             |task| task.format.key = RecordKey::None,
             |task| task.format.kind = FormatKind::ShareplexJson,
+            |task| task.source.unchanged_values = UnchangedValues::Placeholder,
             |task| task.key_change = KeyChange::Keep,
         ];
-        assert_eq!(obstacles.map(is_compactable), [false; 7]);
+        assert_eq!(obstacles.map(is_compactable), [false; 8]);
     }
 }

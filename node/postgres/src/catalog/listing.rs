@@ -12,13 +12,25 @@ use crate::{Sql, partitions};
 /// # Errors
 /// `SourceUnreachable` when the connection breaks.
 pub async fn list(sql: &Sql) -> Result<Vec<ListedTable>, Fault> {
+    with_persistence(sql, 'p').await
+}
+
+/// The tables that [`list`] would have if they were logged.
+///
+/// # Errors
+/// `SourceUnreachable` when the connection breaks.
+pub async fn list_unlogged(sql: &Sql) -> Result<Vec<ListedTable>, Fault> {
+    with_persistence(sql, 'u').await
+}
+
+async fn with_persistence(sql: &Sql, persistence: char) -> Result<Vec<ListedTable>, Fault> {
     let ancestors = partitions::ancestors(sql.version_num(), "c.oid");
     let is_chunk = sql.timescale.is_chunk("c.oid");
     let statement = format!(
         "SELECT c.oid, n.nspname::text, c.relname::text, \
            CASE WHEN c.relispartition THEN ARRAY{ancestors} ELSE '{{}}' END, c.relkind = 'p' \
          FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
-         WHERE c.relkind IN ('r', 'p') AND c.relpersistence = 'p' AND c.oid >= 16384 \
+         WHERE c.relkind IN ('r', 'p') AND c.relpersistence = '{persistence}' AND c.oid >= 16384 \
            AND n.nspname !~ '^pg_' AND n.nspname <> 'information_schema' \
            AND c.relname <> 'dts_postgres_heartbeat' AND NOT {is_chunk}"
     );

@@ -8,9 +8,9 @@ use tidewire_node_core::cdc::objects::{self, ListedTable};
 use tidewire_node_core::cdc::publish::PublishTable;
 use tidewire_node_core::cdc::snapshot::UnpublishedTable;
 use tidewire_node_core::cdc::table_rules::TaskTables;
-use tidewire_postgres::{Sql, precheck, publication, server, snapshot};
+use tidewire_postgres::{Sql, catalog, hypertables, precheck, publication, server, snapshot};
 use tidewire_shared::spec::{Operations, TableName};
-use tidewire_shared::{Fault, FaultKind, Remedy};
+use tidewire_shared::{Fault, FaultKind, Remedy, TableOid};
 
 use super::SourceObjects;
 use super::safety::find_unsafe_tables;
@@ -46,13 +46,16 @@ impl SourceObjects {
         let mut faults = identity_faults(sql, &suspects).await?;
 
         let role = server::role(sql).await?;
-        let mut left_out = Vec::new();
+        let hypertables = hypertables::list(sql).await?;
+        let selected = matched.iter().map(|(table, _)| table.oid).collect();
+        let mut left_out = self.unlogged_tables(sql, &selected).await?;
         for (ListedTable { oid, name, .. }, _) in matched {
             let mut fault = faults.remove(name);
             if let Some(publication) = existing
                 && !published.contains(oid)
             {
-                fault = Some(not_published(&publication.name, &role, name, fault));
+                let has_chunks = hypertables.iter().any(|it| it.oid == *oid);
+                fault = Some(not_published(&publication.name, &role, name, has_chunks, fault));
             }
             left_out.extend(fault.map(|fault| UnpublishedTable {
                 oid: *oid,
@@ -69,6 +72,28 @@ impl SourceObjects {
             !oids.contains(&table.oid) && !follows_root
         });
         Ok(left_out)
+    }
+
+    /// Returns the unlogged tables that patterns match, and the unlogged partitions of `selected` ones.
+    async fn unlogged_tables(
+        &self,
+        sql: &Sql,
+        selected: &BTreeSet<TableOid>,
+    ) -> Result<Vec<UnpublishedTable>, Fault> {
+        let mut unlogged = catalog::list_unlogged(sql).await?;
+        unlogged.retain(|table| !table.is_partitioned);
+        let (tables, mut partitions): (Vec<_>, Vec<_>) =
+            unlogged.into_iter().partition(|table| table.ancestors.is_empty());
+        partitions.retain(|it| it.ancestors.iter().any(|oid| selected.contains(oid)));
+
+        let left_out = |ListedTable { oid, name, .. }: &ListedTable| {
+            let statement = format!("ALTER TABLE {} SET LOGGED;", qualified(name));
+            let fault = Fault::new(FaultKind::SourceState, format!("table {name}"), "is unlogged")
+                .remedy(Remedy::run("write its changes to the WAL", statement));
+            UnpublishedTable { oid: *oid, name: name.clone(), fault }
+        };
+        let matched = self.matched_by_patterns(&tables)?.into_iter().map(|(table, _)| table);
+        Ok(matched.chain(&partitions).map(left_out).collect())
     }
 
     /// Returns the tables that only patterns select, each with its operations.
@@ -124,12 +149,14 @@ fn not_published(
     publication: &str,
     role: &str,
     table: &TableName,
+    has_chunks: bool,
     obstacle: Option<Fault>,
 ) -> Fault {
     let name = qualified(table);
+    let only = if has_chunks { "" } else { "ONLY " };
     let add = Remedy::from("let the role read the table, and publish it").commands([
         format!("GRANT SELECT ON {name} TO {};", identifier(role)),
-        format!("ALTER PUBLICATION {} ADD TABLE ONLY {name};", identifier(publication)),
+        format!("ALTER PUBLICATION {} ADD TABLE {only}{name};", identifier(publication)),
     ]);
     match obstacle {
         Some(fault) => Fault { remedy: fault.remedy.then(add), ..fault },

@@ -63,6 +63,7 @@ fn chunk_that_an_existing_publication_lacks_is_reported_and_then_repaired() {
     let table = wait_for_table(&task, "t", |table| table["error"].is_object());
     until("a repair has read the chunk", || first_difference(&mut task, "t").is_none());
     task.sql("DELETE FROM t WHERE id = 2");
+    assert_ne!(task.output("wait --for caught-up --timeout 3s").code, 0);
     task.sql(commands(&table["error"])[0]);
     wait_until_equal(&mut task);
 }

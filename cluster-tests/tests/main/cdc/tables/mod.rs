@@ -105,8 +105,8 @@ fn first_difference(task: &mut CdcTask, table: &str) -> Option<String> {
         row.as_object_mut().unwrap().retain(|_, value| !value.is_null());
         (row["id"].to_string(), row)
     };
-    let topic = table_status(&task.status(), table)["topic"].as_str().unwrap().to_owned();
-    let mut records = task.kafka.records(&topic);
+    let status = task.wait_for(|status| table_status(status, table)["topic"].is_string());
+    let mut records = task.kafka.records(table_status(&status, table)["topic"].as_str().unwrap());
     records.retain(|record| record.value.is_some());
     records.sort_by_key(|record| (record.partition, record.offset));
     let mut folded = BTreeMap::new();

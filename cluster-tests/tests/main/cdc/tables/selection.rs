@@ -69,7 +69,9 @@ fn leaving_out(name: &str, schema: &str) -> CdcTask {
 #[test]
 fn table_without_a_key_is_left_out_until_it_has_one() {
     let mut task = leaving_out("left-out", &format!("{TABLE}; CREATE TABLE log (id int)"));
+    task.sql("CREATE UNLOGGED TABLE cache (id int PRIMARY KEY)");
     task.sql("CREATE TABLE archive AS SELECT 1 AS id");
+    wait_for_table(&task, "cache", |table| table["state"] == "left_out");
     let table = wait_for_table(&task, "archive", |table| table["state"] == "left_out");
     task.wait_for(|status| status["health"] == "healthy" && status["caughtUp"] == true);
     assert_eq!(items(&assert_matches(&task, "")).count(), 1);

@@ -17,6 +17,7 @@ fn start(name: &str, kafka: &Broker, lines: &str) -> CdcTask {
     let keys = format!(
         "objects.0: {{tables: ['public.*']}}
          snapshot: {{mode: initial, onDrift: repair}}
+         source.unchangedValues: fetch
          onBadRecord: {{deadLetterTopic: {name}}}
          target.createTopics: {{enabled: true, partitions: 1, compactAfter: 7d, raiseSizeLimit: true}}"
     );
@@ -58,6 +59,9 @@ fn topic_of_a_keyed_table_is_compacted_and_outlasts_its_key() {
         json!({"cleanup.policy": "compact", "min.compaction.lag.ms": "604800000"})
     );
     assert_eq!(configs("log"), json!({}));
+    cluster().assert_precheck(&task.document, "topic_policy", "pass", &[]);
+    let partial_rows = task.document.clone().without("source.unchangedValues");
+    cluster().assert_precheck(&partial_rows, "topic_policy", "warn", &["is compacted"]);
 
     task.sql("ALTER TABLE t DROP CONSTRAINT t_pkey; INSERT INTO t VALUES (1)");
     wait_for_drift(&task, "t", "changes_rejected");

@@ -132,7 +132,7 @@ impl Rejection {
             ),
             Self::NoKey => (
                 "the table has no key, which its compacted topic requires".to_owned(),
-                "give the table a key, or set cleanup.policy=delete on the topic",
+                "give the table a key, or route it to another topic",
             ),
             Self::TooLarge { size, limit } => (
                 format!("record of {size} bytes is over the limit of {limit}, framing included"),

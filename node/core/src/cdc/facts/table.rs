@@ -164,6 +164,9 @@ pub struct StorageFacts {
     pub altered_by: Option<Xid>,
 }
 
+/// The schema in which TimescaleDB creates chunks by default.
+pub const CHUNK_SCHEMA: &str = "_timescaledb_internal";
+
 /// A TimescaleDB hypertable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hypertable {

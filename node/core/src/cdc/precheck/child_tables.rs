@@ -2,17 +2,33 @@
 
 use tidewire_shared::Remedy;
 
-use crate::cdc::facts::ChildTable;
+use crate::cdc::facts::{ChildTable, RelationKind, SourcePrecheck};
 use crate::cdc::identifier::qualified;
 use crate::precheck::{Finding, combined, lines};
 
 /// The task log warning for child tables whose changes are not captured, if there are any.
 #[must_use]
 pub fn child_table_warning(children: &[ChildTable]) -> Option<String> {
-    (!children.is_empty()).then(|| check(children).log_line())
+    (!children.is_empty()).then(|| uncaptured(children).log_line())
 }
 
-pub(super) fn check(children: &[ChildTable]) -> Finding {
+pub(super) fn check(facts: &SourcePrecheck) -> Finding {
+    let children = &facts.environment.uncaptured_children;
+    let hypertables = facts.tables.iter().filter(|it| it.kind == RelationKind::Hypertable);
+    let found = Vec::from_iter(hypertables.map(|it| format!("hypertable {}", qualified(&it.name))));
+    let has_all_chunks = facts.publication.as_ref().is_some_and(|it| it.all_tables);
+    if !children.is_empty() || found.is_empty() || has_all_chunks {
+        return uncaptured(children);
+    }
+    Finding::warn(
+        lines(&found),
+        "the rows that a new chunk gets before it is published arrive only with a repair, which \
+         needs a key and is automatic only up to snapshot.maxRepairRows",
+        "create the chunks of a large or keyless hypertable ahead of their rows",
+    )
+}
+
+fn uncaptured(children: &[ChildTable]) -> Finding {
     if children.is_empty() {
         return Finding::pass("no child table is left out");
     }

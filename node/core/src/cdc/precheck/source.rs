@@ -87,7 +87,7 @@ pub fn check_source(input: &SourceInput<'_>) -> Vec<CheckItem> {
         tables::keyed(input, facts).item("tables_keyed"),
         tables::logged(input, facts).item("tables_logged"),
         publication::partition_roots(input, facts).item("partition_roots"),
-        child_tables::check(&facts.environment.uncaptured_children).item("child_tables"),
+        child_tables::check(facts).item("child_tables"),
         columns::types(input, facts).item("column_types"),
         columns::large_objects(input, facts).item("large_objects"),
         snapshot::check(input, facts).item("snapshot"),

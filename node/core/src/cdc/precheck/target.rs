@@ -10,8 +10,9 @@ use super::tables::{debezium_key, key};
 use super::topics;
 use crate::cdc::facts::{SourcePrecheck, TableFacts, TargetPrecheck};
 use crate::cdc::identifier::qualified;
-use crate::cdc::objects::ResolvedTable;
-use crate::cdc::topic_settings::{compacts_topics, raises_size_limits};
+use crate::cdc::objects::{ListedTable, ResolvedTable};
+use crate::cdc::table_rules::TaskTables;
+use crate::cdc::topic_settings::{compactable_topics, compacts_topics, raises_size_limits};
 use crate::facts::{OtherTask, Release, TopicFacts};
 use crate::precheck::auth::{connection, principal};
 use crate::precheck::exactly_once::{ExactlyOnceFacts, NO_TRANSACTIONS, TopicId};
@@ -227,7 +228,9 @@ fn policy(input: &TargetInput<'_>, brokers: u32) -> Finding {
     let topics = input.observed.existing_topics();
     let unreported: BTreeSet<_> =
         topics.clone().flat_map(TopicFacts::unreported_settings).collect();
-    let problems: Vec<_> = topics.flat_map(|topic| topic_problems(input, topic, brokers)).collect();
+    let compactable = meant_to_be_compacted(input);
+    let problems: Vec<_> =
+        topics.flat_map(|topic| topic_problems(input, topic, brokers, &compactable)).collect();
     if problems.is_empty() && !unreported.is_empty() {
         let names = Vec::from_iter(unreported).join(", ");
         return Finding::pass(format!("no conflict found; the brokers do not report {names}"));
@@ -237,6 +240,26 @@ fn policy(input: &TargetInput<'_>, brokers: u32) -> Finding {
     }
     let warning = "acknowledged records may be lost in a broker failure or removed by compaction";
     Problem::finding(problems, "records would be refused or removed", warning)
+}
+
+/// Returns the topics that the task would create as compacted ones.
+fn meant_to_be_compacted(input: &TargetInput<'_>) -> BTreeSet<String> {
+    let spec = input.spec;
+    let (true, Some(source)) = (compacts_topics(spec), input.source) else {
+        return BTreeSet::new();
+    };
+    let listed = source.tables.iter().map(|table| ListedTable {
+        name: table.name.clone(),
+        oid: table.oid,
+        ancestors: Vec::new(),
+        is_partitioned: false,
+    });
+    let keys = source.tables.iter().map(|it| (it.name.clone(), it.unique_keys.clone())).collect();
+    match TaskTables::resolve(&spec.objects, &spec.source.database, &Vec::from_iter(listed)) {
+        Ok(tables) => compactable_topics(spec, &tables, &keys),
+        // Another item reports this.
+        Err(_) => BTreeSet::new(),
+    }
 }
 
 /// Why a topic may receive records without a key, which a compacted topic rejects.
@@ -281,12 +304,17 @@ fn keyless(input: &TargetInput<'_>, topic: &str) -> Option<Keyless> {
 /// The default message size limit before Kafka 0.11, whose brokers do not report it.
 const OLD_MESSAGE_BYTES: u64 = 1_000_012;
 
-fn topic_problems(input: &TargetInput<'_>, topic: &TopicFacts, brokers: u32) -> Vec<Problem> {
+fn topic_problems(
+    input: &TargetInput<'_>,
+    topic: &TopicFacts,
+    brokers: u32,
+    compactable: &BTreeSet<String>,
+) -> Vec<Problem> {
     let spec = input.spec;
     let name = &topic.name;
     let set = |setting: &str| alter_config(&spec.target.brokers, name, setting);
     let mut problems = Vec::new();
-    if topic.is_compacted() {
+    if topic.is_compacted() && !compactable.contains(name) {
         problems.extend(compaction_problem(input, topic, set("cleanup.policy=delete")));
     }
     let largest = spec.limits.record_bytes.0;
@@ -353,8 +381,7 @@ fn compaction_problem(
     let Some(Keyless { reason, is_certain, remedy }) = keyless(input, &topic.name) else {
         // Records are changes, so the latest one for a key may not be enough to reconstruct the row.
         let what = format!("{what}, so earlier changes of a key are removed");
-        let is_intended = is_takeover || compacts_topics(input.spec);
-        return (!is_intended).then(|| Problem::warn(what, end_compaction));
+        return (!is_takeover).then(|| Problem::warn(what, end_compaction));
     };
     let what = format!("{what} and refuses records without a key: {reason}");
     Some(match is_certain {
