@@ -34,8 +34,8 @@ pub(super) fn join_with_a_large_row(run: &Run<'_>) -> Result<()> {
         "objects.0: {{tables: ['public.?'], topic: '{}.public.{{table}}'}}
          snapshot.mode: initial
          unpublishableTables: leave_out
-         target.createTopics.compactAfter: 7d
-         target.createTopics.raiseSizeLimit: true",
+         source.unchangedValues: fetch
+         target.createTopics: {{enabled: true, partitions: 1, compactAfter: 7d, raiseSizeLimit: true}}",
         run.name
     );
     run.repeat(|| run.start(fixture.document(&lines)?))?;
