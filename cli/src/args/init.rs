@@ -25,7 +25,7 @@ pub(crate) struct InitArgs {
     /// A publication that an administrator maintains, so that the role only needs to read.
     #[arg(long, value_name = "NAME")]
     pub(crate) publication: Option<String>,
-    /// Properties file of a Java client, with the TLS and SASL settings of a Kafka source.
+    /// Properties file of a Java or librdkafka client, with the TLS and SASL settings of a Kafka source.
     #[arg(long, value_name = "FILE")]
     pub(crate) source_config: Option<PathBuf>,
     /// The same for the target.

@@ -51,7 +51,7 @@ impl Script {
 }
 
 pub(super) async fn run(args: InitArgs, format: Format) -> Result<(), Failure> {
-    let target = cluster(&args.brokers, args.target_config.as_deref())?;
+    let target = cluster(&args.brokers, args.target_config.as_deref(), format)?;
     let name = args.name.as_ref().map(ToString::to_string);
     let template = Template { name: name.clone().unwrap_or_else(|| "copy".to_owned()), target };
     let (text, script) = if args.source.starts_with("postgres") && args.source.contains("://") {
@@ -66,7 +66,10 @@ pub(super) async fn run(args: InitArgs, format: Format) -> Result<(), Failure> {
             return Err(Failure::invalid(flags, "apply only to a PostgreSQL source")
                 .remedy("edit `topics` in the document instead"));
         }
-        (template.copy(&cluster(&args.source, args.source_config.as_deref())?), Script::default())
+        (
+            template.copy(&cluster(&args.source, args.source_config.as_deref(), format)?),
+            Script::default(),
+        )
     };
     let spec = parse(&text)?;
     let object = format!("task {}", spec.name());
@@ -105,12 +108,18 @@ pub(super) async fn run(args: InitArgs, format: Format) -> Result<(), Failure> {
     Ok(())
 }
 
-fn cluster(brokers: &str, properties: Option<&Path>) -> Result<Cluster, Failure> {
+fn cluster(brokers: &str, properties: Option<&Path>, format: Format) -> Result<Cluster, Failure> {
     let security = match properties {
         None => Value::Null,
         Some(file) => {
-            tidewire_import::client_security(&read_text(file)?, brokers, &import::resolve)
-                .map_err(|problems| import::failure(&file.display().to_string(), &problems))?
+            let name = file.display().to_string();
+            let client =
+                tidewire_import::client_security(&read_text(file)?, brokers, &import::resolve)
+                    .map_err(|problems| import::failure(&name, &problems))?;
+            for warning in client.warnings {
+                warn(format, &format!("{name}: {warning}"));
+            }
+            client.security
         }
     };
     let brokers =

@@ -1,10 +1,12 @@
 //! The properties of Kafka's Java clients.
 
+mod librdkafka;
+
 use serde_json::{Value, json};
 use tidewire_document::Problem;
 
 use crate::file::{self, Configuration};
-use crate::translation::Translation;
+use crate::translation::{Properties, Translation};
 use crate::{Import, Request, Resolver, document, login, problem};
 
 pub(crate) const TUNING: &str = "they tune Kafka's Java client";
@@ -20,8 +22,17 @@ pub(crate) fn brokers(list: &str) -> Vec<String> {
     entries.map(|it| it.split_once("://").map_or(it, |(_, address)| address).to_owned()).collect()
 }
 
-/// Translates a client's properties file, such as Kafka's tools take with `--command-config`, into the
-/// `security` of a document that connects to `brokers`. Passwords are inline. Returns null for plaintext.
+/// The result of [`client_security`].
+#[derive(Debug)]
+pub struct ClientSecurity {
+    /// The key `security`, with inline passwords. Null for plaintext.
+    pub security: Value,
+    /// What the user has to know, such as the security settings that have no effect.
+    pub warnings: Vec<String>,
+}
+
+/// Translates a client's properties file, such as Kafka's tools take with `--command-config` and kcat with `-F`,
+/// for a document that connects to `brokers`.
 ///
 /// # Errors
 /// Each property that a task cannot reproduce.
@@ -29,22 +40,40 @@ pub fn client_security(
     text: &str,
     brokers: &str,
     resolver: Resolver<'_>,
-) -> Result<Value, Vec<Problem>> {
-    let Some(Configuration::Worker(mut properties)) =
-        file::read(text).map_err(|it| vec![it])?.pop()
-    else {
-        let remedy = "use a file with security.protocol and the sasl. and ssl. properties";
-        return Err(vec![problem("", "is not the properties of a Kafka client", remedy)]);
+) -> Result<ClientSecurity, Vec<Problem>> {
+    let of_librdkafka = librdkafka::read(text);
+    let is_librdkafka = of_librdkafka.is_some();
+    let mut properties = match of_librdkafka {
+        Some(properties) => properties,
+        None => java_properties(text).map_err(|problem| vec![problem])?,
     };
-    properties.retain(|name, _| is_connection_setting(name));
+    properties.retain(|name, _| is_connection_setting(name.trim_start_matches("enable.")));
     properties.insert("bootstrap.servers".to_owned(), brokers.to_owned());
+
     let mut import = Import::default();
     let request = Request { resolver: Some(resolver), ..Request::default() };
     let mut translation = Translation::new(properties, request, &mut import);
+    if is_librdkafka {
+        librdkafka::translate(&mut translation, "source.security");
+    }
     translate(&mut translation, "", "source");
     let mut security = translation.document.get("source.security").clone();
+    if !import.problems.is_empty() {
+        return Err(import.problems);
+    }
+
     document::fill(&mut security, &import.secrets);
-    if import.problems.is_empty() { Ok(security) } else { Err(import.problems) }
+    let unused = import.unused.remove(TUNING).into_iter().flatten();
+    let unused = unused.map(|name| format!("{name} has no effect on the task"));
+    Ok(ClientSecurity { security, warnings: import.warnings.into_iter().chain(unused).collect() })
+}
+
+fn java_properties(text: &str) -> Result<Properties, Problem> {
+    let Some(Configuration::Worker(properties)) = file::read(text)?.pop() else {
+        let remedy = "use a file with security.protocol and the sasl. and ssl. properties";
+        return Err(problem("", "is not the properties of a Kafka client", remedy));
+    };
+    Ok(properties)
 }
 
 /// Translates the client whose properties start with `prefix` into the section `side`.

@@ -29,7 +29,7 @@ use tidewire_document::Problem;
 use tidewire_shared::Secret;
 use tidewire_shared::spec::RegexBudget;
 
-pub use client::client_security;
+pub use client::{ClientSecurity, client_security};
 pub use document::TaskDocument;
 use file::Configuration;
 pub use reference::{Reference, Resolver};

@@ -1,4 +1,5 @@
-//! The SASL properties of Kafka's Java clients, with the options of their JAAS login module.
+//! The SASL properties of Kafka's Java clients, with the options of their JAAS login module, and those of
+//! librdkafka that take the place of these options.
 
 use std::collections::BTreeMap;
 
@@ -52,7 +53,9 @@ pub(crate) fn translate(it: &mut Translation<'_>, prefix: &str, side: &str, brok
 
 impl Module<'_, '_> {
     fn password(&mut self) {
-        if !(self.copy(&["username"], "user") & self.secret(&["password"], "password")) {
+        if !(self.copy(&["username", "sasl.username"], "user")
+            & self.secret(&["password", "sasl.password"], "password"))
+        {
             self.it.refuse(
                 &self.key,
                 "has no username and password",
@@ -93,6 +96,10 @@ impl Module<'_, '_> {
             &["ssl.truststore.password", "oauth.ssl.truststore.password"],
             "oauth.caPassword",
         );
+        let extensions = self.take(&["sasl.oauthbearer.extensions"]).unwrap_or_default();
+        for (name, value) in extensions.split(',').filter_map(|it| it.split_once('=')) {
+            self.options.insert(format!("extension_{}", name.trim()), value.trim().to_owned());
+        }
         for name in Vec::from_iter(self.options.keys().cloned()) {
             if let Some(extension) = name
                 .strip_prefix("extension_")
@@ -152,8 +159,8 @@ impl Module<'_, '_> {
     }
 
     fn kerberos(&mut self) {
-        if !(self.copy(&["principal"], "kerberos.principal")
-            & self.copy(&["keyTab"], "kerberos.keytab"))
+        if !(self.copy(&["principal", "sasl.kerberos.principal"], "kerberos.principal")
+            & self.copy(&["keyTab", "sasl.kerberos.keytab"], "kerberos.keytab"))
         {
             self.it.refuse(
                 &self.key,

@@ -44,6 +44,14 @@ impl<'a> Reference<'a> {
     }
 }
 
+/// Whether `text` has something like `$NAME`, which a shell or `envsubst` was meant to replace. That leaves
+/// out `Outer$Inner`, an escaped `\$`, and the user `$ConnectionString` of Event Hubs.
+pub(crate) fn has_bare_variable(text: &str) -> bool {
+    let syntax = r"(?<![A-Za-z0-9\\])\$([A-Z_][A-Z0-9_]*|[a-z_][a-z0-9_]*)\b";
+    // The search is slow, and few values need it.
+    text.contains('$') && crate::script::regex(syntax).is_match(text).unwrap_or(true)
+}
+
 /// Replaces all references. Returns `None` if one has no value.
 pub(crate) fn resolve(mut text: &str, resolver: Option<Resolver<'_>>) -> Option<String> {
     let mut resolved = String::new();

@@ -1,5 +1,7 @@
 //! Extracts a configuration from the text around it, as the program that receives it would see it.
 
+use std::collections::BTreeSet;
+
 use fancy_regex::Regex;
 use tidewire_document::Problem;
 
@@ -23,10 +25,14 @@ pub(crate) fn unwrap(text: &str) -> Result<String, Problem> {
     if let Some((_, rest)) = text.strip_prefix("```").and_then(|it| it.split_once('\n')) {
         text = rest.trim_end().trim_end_matches("```");
     }
-    let unwrapped = match here_document(text)? {
-        Some(body) => body,
-        None => curl_argument(text)?.unwrap_or_else(|| text.to_owned()),
+    let body = match here_document(text)? {
+        Some(body) => Some(body),
+        None => curl_argument(text)?,
     };
+    if let Some(body) = &body {
+        check_variables(text, body)?;
+    }
+    let unwrapped = body.unwrap_or_else(|| text.to_owned());
     for (what, expression) in UNREADABLE {
         let expression = regex(expression);
         let is_found = |line: &str| !is_comment(line) && expression.is_match(line).unwrap_or(true);
@@ -41,11 +47,40 @@ pub(crate) fn unwrap(text: &str) -> Result<String, Problem> {
     Ok(unwrapped)
 }
 
+/// Refuses a script that may give a variable of its `body` another value than the importing shell has.
+fn check_variables(script: &str, body: &str) -> Result<(), Problem> {
+    let references = body.split("${").skip(1).filter_map(|rest| Some(rest.split_once('}')?.0));
+    let used =
+        BTreeSet::from_iter(references.filter(|it| !it.contains(':') && *it != "routedByValue"));
+    for (number, line) in (1..).zip(script.lines()).filter(|(_, line)| !is_comment(line)) {
+        if let Some(name) = line.split([';', '&', '|']).find_map(|it| assigned(it, &used)) {
+            let what = format!("is a script that may set ${{{name}}} itself");
+            let remedy = format!("remove this line and export the variable, or {FROM_WORKER}");
+            return Err(Problem { line: number, column: 1, ..problem("", what, remedy) });
+        }
+    }
+    Ok(())
+}
+
+/// Returns one of `variables` that a simple command may set.
+fn assigned<'v>(command: &str, variables: &BTreeSet<&'v str>) -> Option<&'v str> {
+    let words = Vec::from_iter(command.split_whitespace());
+    if matches!(words[..], ["source" | ".", _] | ["eval", _, ..]) {
+        return variables.first().copied();
+    }
+    let takes_names = words.iter().any(|word| ["for", "read"].contains(word));
+    let mut names = words.iter().filter_map(|word| match word.split_once('=') {
+        Some((name, _)) => Some(name.trim_end_matches('+')),
+        None => takes_names.then_some(*word),
+    });
+    names.find_map(|name| variables.get(name).copied())
+}
+
 pub(crate) fn is_comment(line: &str) -> bool {
     ["//", "#"].iter().any(|it| line.trim_start().starts_with(it))
 }
 
-fn regex(expression: &str) -> Regex {
+pub(crate) fn regex(expression: &str) -> Regex {
     Regex::new(expression).expect("a valid expression")
 }
 

@@ -4,6 +4,7 @@ use tidewire_shared::spec::{ObjectRule, TableName};
 
 use super::*;
 
+mod clients;
 mod files;
 mod switch;
 

@@ -110,6 +110,11 @@ impl<'a> Translation<'a> {
 
     /// Replaces the references in a part of a property that is not a secret.
     pub(crate) fn resolve(&mut self, key: &str, raw: &str) -> Option<String> {
+        if reference::has_bare_variable(raw) {
+            let remedy = "write the variable as ${NAME}; if the `$` is meant, put the text into such a variable";
+            self.refuse(key, "has a variable without braces, which would be taken as text", remedy);
+            return None;
+        }
         let resolved = reference::resolve(raw, self.request.resolver);
         if resolved.is_none() {
             let remedy = "replace the reference with its value; only the command line reads variables and files, on its own machine";

@@ -58,6 +58,35 @@ fn text_that_another_tool_must_evaluate_is_refused_by_name() {
 }
 
 #[test]
+fn variable_without_braces_is_refused() {
+    for list in ["$HIDDEN", "public.t.a,$hidden", "public.$TABLE.ssn"] {
+        assert!(
+            refused(&format!("{CONNECTOR}column.exclude.list={list}")).contains("without braces")
+        );
+    }
+    run(&format!(r"{CONNECTOR}column.exclude.list=public.t.\\$A,public.t.b$"), "3.7").unwrap();
+}
+
+#[test]
+fn variable_that_the_script_sets_is_not_taken_from_the_importing_shell() {
+    let json = connector_json().replace('\\', r"\\").replace("cdc", "${USER}");
+    let user_after = |line: &str| {
+        let imported = import(Request {
+            configuration: &format!("{line}\ncurl -d @- <<EOF\n{json}\nEOF"),
+            worker: Some(WORKER),
+            version: Some("3.7"),
+            resolver: Some(&|_| Some("importer".to_owned())),
+            ..Request::default()
+        });
+        imported.map(|it| it.tasks[0].document.get("source.user").clone())
+    };
+    for line in ["USER=cdc", "set -e; export USER='cdc'", "read -r USER", ". ./settings"] {
+        assert!(user_after(line).unwrap_err()[0].problem.contains("may set ${USER}"), "{line}");
+    }
+    assert_eq!(user_after("# USER=old\nDB_USER=other").unwrap(), "importer");
+}
+
+#[test]
 fn braces_in_a_password_are_no_template() {
     let mut connector: Value = serde_json::from_str(&connector_json()).unwrap();
     connector["config"]["database.password"] = json!("a{{b");
