@@ -243,3 +243,23 @@ fn deletes_of_expired_records_are_reported_as_unknown() -> Result<()> {
     assert_eq!(table_status(&task.status(), "t")["drift"][0]["cause"], "deletes_unknown");
     Ok(())
 }
+
+#[test]
+#[ignore = "variant of dropped_slot_is_recovered_under_writes_and_node_kills"]
+fn restore_that_replaces_the_publication_is_recovered() {
+    let task = CdcTask::named("restored-publication").with(DEBEZIUM);
+    let mut task = task.with("objects.0.tables: ['public.*']\nsnapshot.mode: initial").start();
+    task.insert(1..=3);
+    task.catch_up();
+    let publication = task.slot.clone();
+    task.sql(&format!(
+        "DROP PUBLICATION {publication}; DROP TABLE t; {TABLE}; INSERT INTO t VALUES (1, 'dumped');
+         CREATE PUBLICATION {publication} FOR TABLE t WITH (publish_via_partition_root)"
+    ));
+    task.wait_for_error("Failed", &["task recover"]);
+
+    // The dump lacks most of the topic's keys.
+    assert_mentions(&task.exits("recover --yes", 4, &[]).stdout, &["confirm the deletes"]);
+    task.run("verify --repair --yes");
+    assert_topic_equals(&mut task, "t");
+}
