@@ -122,9 +122,7 @@ pub async fn unpublished_chunks(
     tables: &[TableOid],
 ) -> Result<Vec<(TableOid, TableName)>, Fault> {
     let condition = format!("{} IS NULL", published_by(sql, &[publication])?);
-    let mut chunks = chunks(sql, &condition).await?;
-    chunks.retain(|(hypertable, _)| tables.contains(hypertable));
-    Ok(chunks)
+    chunks(sql, tables, &condition).await
 }
 
 /// Adds a new chunk to a publication. With `waits_for_writers`, no transaction writes to it both before and
@@ -161,8 +159,7 @@ pub(crate) async fn align_chunks(
         ("ADD", format!("inhparent IN {members} AND inhrelid NOT IN {members}")),
         ("DROP", format!("inhparent NOT IN {members} AND inhrelid IN {members}")),
     ] {
-        let mut chunks = chunks(sql, &condition).await?;
-        chunks.retain(|(hypertable, _)| tables.contains(hypertable));
+        let chunks = chunks(sql, tables, &condition).await?;
         if !chunks.is_empty() {
             let statement = alter_statement(publication, action, chunks.iter().map(|it| &it.1))?;
             sql.run(&format!("publication {publication}"), &statement).await?;
@@ -184,16 +181,27 @@ pub fn alter_statement<'a>(
     Ok(format!("ALTER PUBLICATION {} {action} TABLE {chunks};", quote::identifier(publication)?))
 }
 
-/// Returns the logged chunks whose `pg_inherits` row `i` meets `condition`, each after its hypertable.
-async fn chunks(sql: &Sql, condition: &str) -> Result<Vec<(TableOid, TableName)>, Fault> {
+/// Returns the logged chunks of `tables` whose `pg_inherits` row `i` meets `condition`, each after its
+/// hypertable.
+async fn chunks(
+    sql: &Sql,
+    tables: &[TableOid],
+    condition: &str,
+) -> Result<Vec<(TableOid, TableName)>, Fault> {
     let statement = format!(
         "SELECT inhparent, n.nspname::text, c.relname::text FROM pg_inherits i \
          JOIN pg_class c ON c.oid = inhrelid JOIN pg_namespace n ON n.oid = c.relnamespace \
          WHERE {} AND c.relkind = 'r' AND c.relpersistence = 'p' AND {condition} ORDER BY 1, c.oid",
         sql.timescale.is_hypertable("inhparent")
     );
-    let rows = query(sql, &statement).await?;
-    rows.iter().map(|row| Ok((row.table_oid(0)?, row.table_name(1)?))).collect()
+    let mut chunks = Vec::new();
+    for row in query(sql, &statement).await? {
+        let hypertable = row.table_oid(0)?;
+        if tables.contains(&hypertable) {
+            chunks.push((hypertable, row.table_name(1)?));
+        }
+    }
+    Ok(chunks)
 }
 
 /// Runs a query that has no rows without hypertables.

@@ -47,9 +47,7 @@ async fn postgres_end(
         if slot::fetch(&sql, &name).await?.is_some_and(|slot| slot.active_pid.is_some()) {
             let lsn = server::flushed_end(&sql).await?.0;
             let objects = SourceObjects::new(task, shard);
-            if task.source.hypertables {
-                objects.check_chunks(&sql).await?;
-            }
+            objects.check_chunks(&sql).await?;
             let tables = match task.snapshot.mode {
                 SnapshotMode::Never => Vec::new(),
                 _ => objects.matching_oids(&mut sql).await?,

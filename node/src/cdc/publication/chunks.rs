@@ -1,6 +1,6 @@
 //! Publishes the new chunks of hypertables while the stream runs, and reports those that it lacks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tidewire_node_core::cdc::facts::{CHUNK_SCHEMA, ChildTable, PublicationFacts};
 use tidewire_node_core::cdc::snapshot::loses_changes_of_open_writers;
@@ -63,6 +63,10 @@ impl SourceObjects {
 
     /// Fails while a selected hypertable has a chunk whose changes the stream lacks.
     pub(crate) async fn check_chunks(&self, sql: &Sql) -> Result<(), Fault> {
+        if hypertables::list(sql).await?.is_empty() {
+            return Ok(());
+        }
+
         for name in self.names() {
             let Some(PublicationFacts { tables, .. }) = publication::fetch(sql, name).await? else {
                 continue;
@@ -86,8 +90,10 @@ impl SourceObjects {
         &self,
         children: &[ChildTable],
     ) -> impl Iterator<Item = (TableOid, Fault)> {
+        let chunks = children.iter().filter(|child| child.is_chunk());
+        let parents = BTreeSet::from_iter(chunks.map(|chunk| &chunk.parent));
         let mut tables = self.published();
-        tables.retain(|_, name| children.iter().any(|it| it.is_chunk() && it.parent == *name));
+        tables.retain(|_, name| parents.contains(&*name));
         tables.into_iter().map(|(oid, name)| {
             let message = "is a hypertable, and the rows of its chunks are not delivered";
             let remedy = Remedy::apply("set source.hypertables: true").or("exclude the table");

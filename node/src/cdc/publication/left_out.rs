@@ -45,19 +45,22 @@ impl SourceObjects {
         }
         let mut faults = identity_faults(sql, &suspects).await?;
 
-        let role = server::role(sql).await?;
-        let hypertables = hypertables::list(sql).await?;
+        if let Some(publication) = existing {
+            let role = server::role(sql).await?;
+            let hypertables = hypertables::list(sql).await?;
+            let unpublished = matched.iter().filter(|(table, _)| !published.contains(&table.oid));
+            for (ListedTable { oid, name, .. }, _) in unpublished {
+                let has_chunks = hypertables.iter().any(|it| it.oid == *oid);
+                let obstacle = faults.remove(name);
+                let fault = not_published(&publication.name, &role, name, has_chunks, obstacle);
+                faults.insert(name.clone(), fault);
+            }
+        }
+
         let selected = matched.iter().map(|(table, _)| table.oid).collect();
         let mut left_out = self.unlogged_tables(sql, &selected).await?;
         for (ListedTable { oid, name, .. }, _) in matched {
-            let mut fault = faults.remove(name);
-            if let Some(publication) = existing
-                && !published.contains(oid)
-            {
-                let has_chunks = hypertables.iter().any(|it| it.oid == *oid);
-                fault = Some(not_published(&publication.name, &role, name, has_chunks, fault));
-            }
-            left_out.extend(fault.map(|fault| UnpublishedTable {
+            left_out.extend(faults.remove(name).map(|fault| UnpublishedTable {
                 oid: *oid,
                 name: name.clone(),
                 fault,

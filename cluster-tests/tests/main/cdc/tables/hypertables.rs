@@ -69,7 +69,6 @@ fn chunk_that_an_existing_publication_lacks_is_reported_and_then_repaired() {
 }
 
 #[test]
-#[ignore = "variant of chunks_are_delivered_under_the_name_of_their_hypertable"]
 fn hypertable_without_the_key_is_degraded_and_its_chunks_leave_with_it() {
     let other = "CREATE TABLE u (id int PRIMARY KEY)";
     let mut task = start("hypertable-off", other, "source.hypertables: false");
@@ -83,7 +82,6 @@ fn hypertable_without_the_key_is_degraded_and_its_chunks_leave_with_it() {
 }
 
 #[test]
-#[ignore = "variant of chunks_are_delivered_under_the_name_of_their_hypertable"]
 fn compressed_chunk_gives_a_warning_and_its_rows_are_not_deleted() {
     let mut task = start("hypertable-compressed", "", "");
     task.catch_up();
