@@ -91,7 +91,8 @@ pub(crate) enum Command {
     Init(init::InitArgs),
     /// Run the tasks of some documents in one process, which is a coordinator, a node and the console.
     ///
-    /// SIGHUP reads the documents again, and SIGTERM stops the process.
+    /// SIGHUP reads the documents again, and SIGTERM stops the process. With several tasks, --ignore and
+    /// --override take TASK:ITEM.
     #[command(after_help = "Examples:
   tidewire run -f tasks.yaml
   tidewire run -f /etc/tidewire/tasks --data-dir /var/lib/tidewire-run")]
@@ -189,6 +190,7 @@ pub(crate) enum Command {
     #[command(after_help = "Examples:
   tidewire health
   tidewire health c1.example:7480
+  tidewire health 127.0.0.1:7480 --tasks
   tidewire health http://127.0.0.1:7490/healthz")]
     Health(health::HealthArgs),
     /// Show the release of this program, and of every coordinator and node.

@@ -20,6 +20,7 @@ mod parent_watchdog;
 mod private_file;
 mod process;
 mod profile;
+mod systemd;
 mod target;
 
 use std::process::ExitCode;

@@ -1,13 +1,23 @@
 //! Sets up logging to stderr.
 
 use std::io::IsTerminal;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::{LevelFilter, Targets};
+use tracing_subscriber::fmt::writer::BoxMakeWriter;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
 use crate::args::LogFormat;
+use crate::systemd::{Journal, logs_to_journal};
+
+static IS_STRUCTURED: AtomicBool = AtomicBool::new(false);
+
+/// Whether a program reads this server's stderr, so that notes and errors have to be log events too.
+pub(crate) fn is_structured() -> bool {
+    IS_STRUCTURED.load(Ordering::Relaxed)
+}
 
 /// Starts logging at the level in `TIDEWIRE_LOG`, by default `info` for servers and `warn` for
 /// other commands.
@@ -28,9 +38,14 @@ pub(crate) fn start(format: LogFormat, server: bool) {
         .with_default(LevelFilter::DEBUG)
         .with_target("tidewire", LevelFilter::TRACE)
         .with_target("aws", LevelFilter::OFF);
+    let is_journal = server && logs_to_journal();
+    let is_json = server && matches!(format, LogFormat::Json);
+    IS_STRUCTURED.store(is_journal || is_json, Ordering::Relaxed);
+    let writer =
+        if is_journal { BoxMakeWriter::new(Journal) } else { BoxMakeWriter::new(std::io::stderr) };
     let log = tracing_subscriber::fmt()
         .with_env_filter(filter)
-        .with_writer(std::io::stderr)
+        .with_writer(writer)
         .with_ansi(std::io::stderr().is_terminal());
     match format {
         LogFormat::Text => log.finish().with(libraries).init(),

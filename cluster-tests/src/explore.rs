@@ -3,6 +3,7 @@
 
 mod check;
 mod documents;
+mod files;
 mod history;
 mod run;
 mod script;
@@ -14,13 +15,17 @@ mod topic;
 
 use std::fmt;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use anyhow::Result;
+use tidewire_testbed::wait;
 
 pub use self::documents::unexplored_keys;
+use self::files::Installation;
 use self::run::Run;
 pub use self::script::Script;
-use crate::servers::Broker;
+use self::script::Verb;
+use crate::servers::{Broker, postgres};
 
 /// What must hold in every run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, strum::Display)]
@@ -46,6 +51,12 @@ pub enum Invariant {
     /// No topic has a row that has only been in unselected tables.
     #[strum(to_string = "7: no row of an unselected table is delivered")]
     Unselected,
+    /// `tidewire run` delivers no value that its files hid when it last read them.
+    #[strum(to_string = "8: no value appears that the files hide")]
+    HiddenByFiles,
+    /// Once the servers are up, the tasks deliver what the files say, and each change once.
+    #[strum(to_string = "9: the tasks come to equal the files")]
+    EqualToFiles,
 }
 
 /// A broken invariant.
@@ -109,12 +120,32 @@ impl Explorer {
     }
 
     fn try_run(&self, script: &Script, done: &mut Script) -> Result<()> {
-        let mut run = Run::start(self, script)?;
-        let result = script.steps.iter().try_for_each(|step| {
-            done.steps.push(step.clone());
-            run.step(step)
-        });
-        let removed = run.remove();
+        static NEXT: AtomicUsize = AtomicUsize::new(0);
+        let name = format!("explore{:05}", NEXT.fetch_add(1, Ordering::Relaxed));
+        let mut steps = script.steps.iter().inspect(|&step| done.steps.push(step.clone()));
+        let result = if script.steps.iter().any(|step| step.verb == Verb::Install) {
+            let mut installation = Installation::create(self, &name)?;
+            steps.try_for_each(|step| installation.step(step))
+        } else {
+            let mut run = Run::start(self, name.clone(), script)?;
+            steps.try_for_each(|step| run.step(step))
+        };
+        let removed = self.remove(&name);
         result.and(removed)
+    }
+
+    /// Removes the topics, slots and databases of a run whose processes have stopped.
+    fn remove(&self, run: &str) -> Result<()> {
+        for topic in self.kafka.topics()?.iter().filter(|topic| topic.starts_with(run)) {
+            self.kafka.delete_topic(topic)?;
+        }
+        let mut server = postgres().connect()?;
+        for side in script::SIDES {
+            let statement = format!("DROP DATABASE IF EXISTS {run}{side} WITH (FORCE)");
+            wait::until("the database is dropped", || {
+                anyhow::Ok(server.batch_execute(&statement).map(|()| true)?)
+            })?;
+        }
+        Ok(())
     }
 }

@@ -12,6 +12,7 @@ pub mod copy;
 pub mod deployment;
 pub mod explore;
 pub mod faults;
+pub mod machine;
 pub mod recovery;
 pub mod servers;
 pub mod sweep;
@@ -38,6 +39,7 @@ pub mod prelude {
     pub use crate::cdc::{CdcTask, TABLE};
     pub use crate::cluster::{TestCluster, cluster};
     pub use crate::copy::CopyTask;
+    pub use crate::machine::Machine;
     pub use crate::servers::{Broker, acl_broker, dedicated_postgres, kafka, postgres};
     pub use crate::task::{FaultTarget, Task};
     pub use crate::{assert_mentions, commands, faults, items, until};

@@ -9,6 +9,7 @@ use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 
 use anyhow::Result;
 use tidewire_testbed::admission::shared;
+use tidewire_testbed::document::quoted;
 use tidewire_testbed::proxy::KafkaProxy;
 use tidewire_testbed::reader::{Reader, Record};
 use tidewire_testbed::servers::pool::{Lease, Pool};
@@ -25,6 +26,21 @@ pub fn postgres() -> &'static Postgres {
     static SHARED: LazyLock<Postgres> =
         LazyLock::new(|| shared(|| dedicated_postgres(POSTGRES_VERSION, &LIMITS)));
     &SHARED
+}
+
+/// Lets a database of the shared server accept or refuse connections. Refusing also ends Tidewire's sessions.
+pub fn allow_connections(database: &str, is_allowed: bool) -> Result<()> {
+    let mut server = postgres().connect()?;
+    server.batch_execute(&format!(
+        "ALTER DATABASE {} ALLOW_CONNECTIONS {is_allowed}",
+        quoted(database)
+    ))?;
+    if !is_allowed {
+        let terminate = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity
+                         WHERE datname = $1::text AND application_name <> ''";
+        server.execute(terminate, &[&database])?;
+    }
+    Ok(())
 }
 
 /// Starts a server for a test that stops it, changes its settings, or measures its WAL.

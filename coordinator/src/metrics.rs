@@ -15,7 +15,7 @@ use crate::clock;
 use crate::config::Config;
 use crate::leader::Term;
 use crate::raft::Handle;
-use crate::readiness::readiness;
+use crate::readiness::{readiness, task_health};
 use crate::startup::StartupState;
 
 /// Starts the HTTP listener if one is configured.
@@ -37,6 +37,11 @@ impl Source for CoordinatorStatus {
     fn readiness(&self) -> Result<String, String> {
         let state = self.0.borrow().clone();
         readiness(&state)
+    }
+
+    fn task_health(&self) -> Result<String, String> {
+        let state = self.0.borrow().clone();
+        task_health(&state)
     }
 
     fn collect(&self, scrape: &mut Scrape) {
@@ -96,6 +101,7 @@ fn collect_counts(scrape: &mut Scrape, state: &ClusterState, term: &Term, now: N
             nodes.iter().filter(|it| **it == wanted).count(),
         );
     }
+    scrape.add(leader::FILE_PROBLEMS, [], term.observed.files().problems(state).count());
     let phases: Vec<_> = state.tasks().map(|task| phase_of(task, &term.observed)).collect();
     for wanted in Phase::ALL {
         scrape.add(

@@ -1,14 +1,17 @@
-//! Decides whether a coordinator is ready, for both `/readyz` and the gRPC health service.
+//! Answers health checks: `/readyz`, the gRPC health service and `/healthz/tasks`.
 
 use std::time::Duration;
 
+use tidewire_coordinator_core::phase_of;
 use tidewire_proto::admin::v1::admin_service_server::SERVICE_NAME as ADMIN_SERVICE;
 use tidewire_proto::node::v1::node_service_server::SERVICE_NAME as NODE_SERVICE;
 use tidewire_proto::raft::v1::raft_service_server::SERVICE_NAME as RAFT_SERVICE;
+use tidewire_shared::{Desired, Health};
 use tokio::sync::watch;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
+use crate::clock;
 use crate::raft::handle::MemberRole;
 use crate::startup::StartupState;
 
@@ -45,6 +48,42 @@ pub(crate) fn readiness(state: &StartupState) -> Result<String, String> {
         }
         _ => Err("not a voting member of the cluster".to_owned()),
     }
+}
+
+/// Returns a summary if every task that should run is healthy, and otherwise a line for each problem.
+/// The endpoint has no login, so the lines name only tasks and their states.
+pub(crate) fn task_health(state: &StartupState) -> Result<String, String> {
+    let unknown = || "unknown: this coordinator is not the leader".to_owned();
+    let leader = match state {
+        StartupState::Member(member) if member.is_leader() => member,
+        _ => return Err(unknown()),
+    };
+    let state = leader.handle().state();
+    let term = leader.lock();
+    let observed = &term.as_ref().ok_or_else(unknown)?.observed;
+
+    let mut healthy = 0;
+    let mut problems = Vec::new();
+    for task in state.tasks() {
+        match observed.task_health(task, clock::mono_ms()) {
+            Health::Healthy => healthy += 1,
+            Health::Unknown if task.desired() != Desired::Running => {}
+            health => {
+                problems.push(format!(
+                    "{health}: task {} is {}",
+                    task.name(),
+                    phase_of(task, observed)
+                ));
+            }
+        }
+    }
+    if observed.files().problems(&state).next().is_some() {
+        problems.push("degraded: the files of `tidewire run` need attention".to_owned());
+    }
+    if !problems.is_empty() {
+        return Err(problems.join("\n"));
+    }
+    Ok(format!("ok: {healthy} healthy, {} not meant to run", state.tasks().count() - healthy))
 }
 
 /// Keeps the gRPC health service up to date until dropped. `NodeService` is serving only on the

@@ -37,29 +37,37 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Fails if the configuration is invalid, the address is in use, storage is corrupt or fails, or
 /// the cluster rejects this coordinator.
 pub async fn run(config: Config, shutdown: impl Future<Output = ()> + Send) -> Result<(), Fault> {
-    run_with_predecessors(config, Box::pin(async { Ok(Vec::new()) }), Box::pin(shutdown)).await
+    run_with(config, Hooks::default(), Box::pin(shutdown)).await
 }
 
-/// Finds the tasks that a new cluster continues. It is awaited only before a cluster is created.
-pub type Predecessors<'a> = BoxFuture<'a, Result<Vec<(TaskSpec, Predecessor)>, Fault>>;
+/// What the process around a coordinator adds to its startup.
+#[expect(missing_debug_implementations, reason = "a future does not implement Debug")]
+pub struct Hooks<'a> {
+    /// Finds the tasks that a new cluster continues, in place of the cluster that ran them. It is awaited
+    /// only before a cluster is created.
+    pub predecessors: BoxFuture<'a, Result<Vec<(TaskSpec, Predecessor)>, Fault>>,
+    /// Is called once the coordinator listens and has read its data directory.
+    pub on_started: fn(),
+}
 
-/// Like [`run`]. If this coordinator creates a cluster, that takes the place of the one that ran the
-/// `predecessors`.
+impl Default for Hooks<'_> {
+    fn default() -> Self {
+        Self { predecessors: Box::pin(async { Ok(Vec::new()) }), on_started: || {} }
+    }
+}
+
+/// Like [`run`], with hooks.
 // The boxes let the coordinator be compiled here and not in each calling crate.
 #[inline(never)]
-pub fn run_with_predecessors<'a>(
+pub fn run_with<'a>(
     config: Config,
-    predecessors: Predecessors<'a>,
+    hooks: Hooks<'a>,
     shutdown: BoxFuture<'a, ()>,
 ) -> BoxFuture<'a, Result<(), Fault>> {
-    Box::pin(serve(config, predecessors, shutdown))
+    Box::pin(serve(config, hooks, shutdown))
 }
 
-async fn serve(
-    config: Config,
-    predecessors: Predecessors<'_>,
-    shutdown: BoxFuture<'_, ()>,
-) -> Result<(), Fault> {
+async fn serve(config: Config, hooks: Hooks<'_>, shutdown: BoxFuture<'_, ()>) -> Result<(), Fault> {
     config.validate()?;
     let dialer = Dialer::for_member_in(
         Some(&config.data_dir),
@@ -80,7 +88,7 @@ async fn serve(
         AbortOnDropHandle::new(tokio::spawn(report_health(startup_state.subscribe(), health)));
     let outcome = tokio::select! {
         () = hand_over_after(shutdown, &startup_state) => Ok(()),
-        result = run_member(&config, &dialer, &address, vault, predecessors, &startup_state) => result,
+        result = run_member(&config, &dialer, &address, vault, hooks, &startup_state) => result,
         result = &mut server => Err(server_stopped(result)),
     };
     let last = startup_state.borrow().clone();
@@ -151,10 +159,11 @@ async fn become_member(
     config: &Config,
     dialer: &Dialer,
     address: &str,
-    predecessors: Predecessors<'_>,
+    hooks: Hooks<'_>,
     startup_state: &watch::Sender<StartupState>,
 ) -> Result<(Stores, Identity, u32), Fault> {
     let mut stores = open_stores(config).await?;
+    (hooks.on_started)();
     if let Some(identity) = stores.identity().cloned() {
         return Ok((stores, identity, version::OLDEST));
     }
@@ -162,7 +171,7 @@ async fn become_member(
     startup_state.send_replace(StartupState::Unjoined(Arc::clone(&contacted_by)));
     let (identity, version) =
         formation::join_or_create(config, address, &contacted_by, dialer).await?;
-    let tasks = if identity.id == FIRST_ID { predecessors.await? } else { Vec::new() };
+    let tasks = if identity.id == FIRST_ID { hooks.predecessors.await? } else { Vec::new() };
     if !tasks.is_empty() {
         restore::succeed(&config.data_dir, &config.name, &tasks).await?;
         stores = open_stores(config).await?;
@@ -182,11 +191,11 @@ async fn run_member(
     dialer: &Dialer,
     address: &str,
     vault: Vault,
-    predecessors: Predecessors<'_>,
+    hooks: Hooks<'_>,
     startup_state: &watch::Sender<StartupState>,
 ) -> Result<(), Fault> {
     let (stores, identity, initial_version) =
-        become_member(config, dialer, address, predecessors, startup_state).await?;
+        become_member(config, dialer, address, hooks, startup_state).await?;
     if identity.name != config.name {
         let message = format!("it belongs to coordinator {}", identity.name);
         let object = format!("directory {}", config.data_dir.display());

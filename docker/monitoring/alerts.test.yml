@@ -245,3 +245,14 @@ tests:
           - {labels: '{alertname="TidewireFrequentFailovers",task="g"}', value: 1}
           - {labels: '{alertname="TidewireTaskDegraded",task="h"}', value: 1}
           - {labels: '{alertname="TidewireTableDrift",task="i",table="public.t"}', value: 1}
+
+  - name: a document that cannot be applied raises an alert without having a task
+    interval: 1m
+    input_series:
+      - {series: tidewire_raft_is_leader, values: 1x5}
+      - {series: tidewire_file_problems, values: 1x5}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 5m
+        exp_samples:
+          - {labels: '{alertname="TidewireFileProblem"}', value: 1}

@@ -152,6 +152,14 @@ groups:
           summary: Task {{ $labels.task }} has been degraded for 2 minutes
           description: Run `tidewire task get {{ $labels.task }}` for the cause and the fix.
 
+      - alert: TidewireFileProblem
+        expr: max by (cluster) (tidewire_file_problems) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: The files of `tidewire run` have needed attention for 2 minutes
+          description: Run `tidewire task list` for the cause and the fix.
+
       - alert: TidewireTableDrift
         expr: max by (cluster, task, table) (tidewire_task_table_drift)
         for: 5m

@@ -55,7 +55,8 @@ impl Node {
     }
 
     /// Runs until the leader dismisses the node, `shutdown` resolves, or a signal stops it. The first
-    /// SIGTERM or SIGINT hands the shards over before exiting; a second one stops immediately.
+    /// SIGTERM or SIGINT hands the shards over before exiting; a second one stops immediately. `shutdown` is
+    /// first polled once the node has started.
     ///
     /// # Errors
     /// If the node cannot start, or its certificate is revoked.

@@ -20,3 +20,4 @@ pub(crate) mod startup;
 pub(crate) mod target;
 pub(crate) mod verification;
 pub(crate) mod work_order;
+pub(crate) mod writers;

@@ -66,6 +66,9 @@ pub(crate) async fn run(
         Some(Work::RewindLog(order)) => Box::pin(executor.rewind(order)).await.map(Outcome::Rewind),
         Some(Work::Recover(order)) => Box::pin(executor.recover(order)).await.map(Outcome::Rewind),
         Some(Work::ReleaseSlot(order)) => release_slot(cluster, order).await.map(Outcome::CleanUp),
+        Some(Work::CountBacklog(order)) => {
+            Box::pin(cdc::work_order::backlog::count(cluster, order)).await.map(Outcome::Backlog)
+        }
         Some(Work::RewindCopy(order)) => {
             Box::pin(copy::work_order::rewind(node, cluster, log, order)).await.map(Outcome::Rewind)
         }
@@ -108,6 +111,7 @@ fn task_of(work: &Work) -> Option<TaskName> {
         Work::RewindLog(order) => &order.spec,
         Work::Recover(order) => &order.spec,
         Work::ReleaseSlot(order) => &order.spec,
+        Work::CountBacklog(order) => &order.spec,
         Work::RewindCopy(order) => &order.spec,
         Work::ReadSourceEnd(order) => &order.spec,
         Work::ProbeRoute(order) => &order.spec,
@@ -160,7 +164,11 @@ pub(crate) async fn precheck(
     let origin = TaskOrigin { cluster, restored_at_ms: order.restored_at_ms, task: &shard.task };
     let cut_over =
         order.neighbours.iter().map(|it| known_rules(it.cut_over_rules.clone())).collect();
-    let other_tasks: Vec<_> = order.neighbours.into_iter().map(other_task).collect();
+    let mut other_tasks: Vec<_> = order.neighbours.into_iter().map(other_task).collect();
+    if order.is_continued {
+        // Its overrides are lost, and only its position record shows which topics it already shares.
+        other_tasks.iter_mut().for_each(|other| other.topics.clear());
+    }
     let owners: Vec<_> = order.slot_owners.into_iter().map(slot_owner).collect();
     let known = order.position.map(|hint| (hint.topic_id_high, hint.topic_id_low));
     let positions_in = order.started_before.then(|| known.unwrap_or_default());
@@ -174,6 +182,7 @@ pub(crate) async fn precheck(
                 other_tasks: &other_tasks,
                 slot_owners: &owners,
                 is_stopped: order.is_stopped,
+                is_continued: order.is_continued,
             };
             cdc::work_order::precheck(
                 origin,

@@ -109,6 +109,12 @@ impl Feature {
     pub const TRANSLATE: Self = Self { version: 4, name: "`tidewire task translate`" };
     /// They are listed in docs/guides/upgrades.md.
     pub const INIT_KEYS: Self = Self { version: 5, name: "the keys that `tidewire init` writes" };
+    /// The command that renames a task.
+    pub const RENAME: Self = Self { version: 5, name: "`tidewire task rename`" };
+    /// The work order that counts the changes in a slot.
+    pub const BACKLOG: Self = Self { version: 5, name: "counting a backlog" };
+    /// The key of that name in a CDC task.
+    pub const FOREIGN_ROWS: Self = Self { version: 5, name: "`snapshot.deleteForeignRows`" };
 }
 
 impl fmt::Display for Feature {
@@ -138,6 +144,7 @@ impl TaskSpec {
                     .max(uses_migration_keys(task).then_some(Feature::MIGRATION))
                     .max(uses_switch_keys(task).then_some(Feature::SWITCH_KEYS))
                     .max(uses_init_keys(task).then_some(Feature::INIT_KEYS))
+                    .max(task.snapshot.delete_foreign_rows.then_some(Feature::FOREIGN_ROWS))
             }
             Self::KafkaToKafka(task) => {
                 let patterns =

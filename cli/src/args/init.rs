@@ -16,6 +16,9 @@ pub(crate) struct InitArgs {
     /// Name of the task; that of the database, or `copy`, by default.
     #[arg(long)]
     pub(crate) name: Option<TaskName>,
+    /// Put before the name of each topic, to keep it apart from those of another installation.
+    #[arg(long, value_name = "PREFIX")]
+    pub(crate) topic_prefix: Option<String>,
     /// Tables or patterns to replicate, such as `public.*`; all but those of extensions by default.
     #[arg(long, value_name = "TABLE,…", value_delimiter = ',')]
     pub(crate) tables: Vec<String>,

@@ -2,8 +2,11 @@
 
 use std::path::PathBuf;
 
+use tidewire_shared::NodeName;
+
 use super::apply::WaiveArgs;
 use super::secret::AllowListArgs;
+use super::server::ShardArgs;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct RunArgs {
@@ -33,6 +36,15 @@ pub(crate) struct RunArgs {
     /// Configuration file of the node.
     #[arg(long, value_name = "FILE", env = "TIDEWIRE_RUN_NODE_CONFIG")]
     pub(crate) node_config: Option<PathBuf>,
+    /// Name of the node; `local` by default. An empty data directory continues only the tasks that this
+    /// node ran.
+    #[arg(long, value_name = "NAME", env = "TIDEWIRE_NODE_NAME")]
+    pub(crate) node_name: Option<NodeName>,
+    #[command(flatten)]
+    pub(crate) shards: ShardArgs,
+    /// Allow `tidewire drill` to kill or freeze this process.
+    #[arg(long)]
+    pub(crate) allow_drills: bool,
     #[command(flatten)]
     pub(crate) allow: AllowListArgs,
     /// Allow documents to log in with this machine's own AWS identity.
@@ -40,6 +52,15 @@ pub(crate) struct RunArgs {
     pub(crate) allow_cloud_identity: bool,
     #[command(flatten)]
     pub(crate) waive: WaiveArgs,
+    /// If another `tidewire run` has the same tasks, address or data directory, wait until it has stopped.
+    #[arg(long, env = "TIDEWIRE_RUN_WAIT_FOR_STOP")]
+    pub(crate) wait_for_stop: bool,
+    /// With an empty data directory, continue a task although its database looks like a restored copy.
+    #[arg(long)]
+    pub(crate) source_moved: bool,
+    /// Only check that the documents are valid, and exit.
+    #[arg(long)]
+    pub(crate) check: bool,
     /// Exit when stdin closes, which happens when the parent process dies.
     #[arg(long, hide = true)]
     pub(crate) exit_with_parent: bool,

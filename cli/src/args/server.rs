@@ -105,15 +105,9 @@ pub(crate) struct NodeArgs {
     /// Address on which to serve /metrics, /healthz and /readyz over plain HTTP; off by default.
     #[arg(long, value_name = "HOST:PORT", env = "TIDEWIRE_NODE_HTTP_LISTEN")]
     pub(crate) http_listen: Option<String>,
-    /// Maximum number of shards to run.
-    #[arg(long, env = "TIDEWIRE_NODE_CAPACITY")]
-    pub(crate) capacity: Option<u32>,
-    /// Rack or availability zone, in which copy tasks prefer to read their source.
-    #[arg(long, env = "TIDEWIRE_NODE_RACK")]
-    pub(crate) rack: Option<String>,
-    /// Maximum time to wait at shutdown for shards to move to other nodes.
-    #[arg(long, value_name = "DURATION", env = "TIDEWIRE_NODE_DRAIN")]
-    pub(crate) drain: Option<Period>,
+    #[command(flatten)]
+    #[serde(flatten)]
+    pub(crate) shards: ShardArgs,
     #[command(flatten)]
     #[serde(flatten)]
     pub(crate) enroll: super::setup::EnrollArgs,
@@ -134,6 +128,20 @@ pub(crate) struct NodeArgs {
     #[command(flatten)]
     #[serde(skip)]
     pub(crate) process: ProcessArgs,
+}
+
+// The settings of a node that `tidewire run` has under the same names.
+#[derive(Debug, ClapArgs, Serialize)]
+pub(crate) struct ShardArgs {
+    /// Maximum number of shards to run.
+    #[arg(long, env = "TIDEWIRE_NODE_CAPACITY")]
+    pub(crate) capacity: Option<u32>,
+    /// Rack or availability zone, in which copy tasks prefer to read their source.
+    #[arg(long, env = "TIDEWIRE_NODE_RACK")]
+    pub(crate) rack: Option<String>,
+    /// Maximum time to wait at shutdown for shards to move to other nodes.
+    #[arg(long, value_name = "DURATION", env = "TIDEWIRE_NODE_DRAIN")]
+    pub(crate) drain: Option<Period>,
 }
 
 #[derive(Debug, ClapArgs)]

@@ -46,6 +46,9 @@ pub(crate) enum TaskCommand {
         /// continues with `task recover`.
         #[arg(long, conflicts_with = "topics")]
         release_slot: bool,
+        /// Release the slot of a stopped task even if that discards changes.
+        #[arg(short, long, requires = "release_slot")]
+        yes: bool,
     },
     /// Resume a paused or failed task, or topics that are paused or cut over.
     #[command(after_help = "Examples:
@@ -101,6 +104,15 @@ pub(crate) enum TaskCommand {
   tidewire task dismiss orders --table staging
   tidewire task dismiss orders")]
     Dismiss(DismissArgs),
+    /// Give a task another name. It keeps its slot and its position.
+    #[command(after_help = "Example:
+  tidewire task rename orders shop-orders")]
+    Rename {
+        /// Task name.
+        name: TaskName,
+        /// New name. A task that has it is replaced if it has never run.
+        new_name: TaskName,
+    },
     /// Move a task, or one of its shards, to another node.
     #[command(after_help = "Examples: move a single-shard task; move shard 3 of a task
   tidewire task move orders --to node-2

@@ -10,7 +10,8 @@ mod prune;
 use tidewire_client::{Client, Exit, Failure};
 use tidewire_document::Resource;
 
-pub(super) use self::documents::{Entry, check_references, check_waivers, load};
+use self::documents::check_waivers;
+pub(super) use self::documents::{Entry, check_references, load};
 use super::task::change;
 use super::{alert, confirm, connection, for_each, task};
 use crate::args::apply::{ApplyArgs, DeleteArgs, TaskOptions, WaiveArgs};

@@ -13,8 +13,8 @@ use crate::args::health::HealthArgs;
 use crate::output;
 use crate::target::variable;
 
-const LISTEN_VARIABLES: [&str; 2] =
-    ["TIDEWIRE_COORDINATOR_HTTP_LISTEN", "TIDEWIRE_NODE_HTTP_LISTEN"];
+const COORDINATOR_VARIABLE: &str = "TIDEWIRE_COORDINATOR_HTTP_LISTEN";
+const LISTEN_VARIABLES: [&str; 2] = [COORDINATOR_VARIABLE, "TIDEWIRE_NODE_HTTP_LISTEN"];
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Serialize)]
@@ -27,6 +27,7 @@ struct Response {
 pub(super) fn run(args: &HealthArgs, common: &Common) -> Result<(), Failure> {
     let addresses = match &args.url {
         Some(url) => vec![url.clone()],
+        None if args.tasks => Vec::from_iter(variable(COORDINATOR_VARIABLE)),
         None => Vec::from_iter(LISTEN_VARIABLES.into_iter().filter_map(variable)),
     };
     if addresses.is_empty() {
@@ -39,7 +40,7 @@ pub(super) fn run(args: &HealthArgs, common: &Common) -> Result<(), Failure> {
 
     let mut responses = Vec::new();
     for address in &addresses {
-        let url = url_of(address).ok_or_else(|| {
+        let url = url_of(address, args.tasks).ok_or_else(|| {
             Failure::invalid(address, "is not an address with a port")
                 .remedy("use the server's --http-listen, such as 127.0.0.1:7480")
         })?;
@@ -59,14 +60,15 @@ pub(super) fn run(args: &HealthArgs, common: &Common) -> Result<(), Failure> {
     match responses.iter().find(|response| response.status != 200) {
         None => Ok(()),
         Some(Response { url, status, .. }) => {
+            let details = if args.tasks { "`tidewire task list`" } else { "the server's log" };
             Err(Failure::failed(url, format_args!("answers with HTTP status {status}"))
-                .remedy("see the response, and the server's log"))
+                .remedy(format!("see the response, and {details}")))
         }
     }
 }
 
 /// Completes an address to a URL. A server that listens on all interfaces is reached on loopback.
-fn url_of(address: &str) -> Option<String> {
+fn url_of(address: &str, asks_for_tasks: bool) -> Option<String> {
     let (scheme, rest) = address.split_once("://").unwrap_or(("http", address));
     let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
     let HostPort { host, port } = match authority.parse() {
@@ -78,7 +80,11 @@ fn url_of(address: &str) -> Option<String> {
         "[::]" => "[::1]",
         host => host,
     };
-    let path = if path.is_empty() { "readyz" } else { path };
+    let path = match path {
+        _ if asks_for_tasks => "healthz/tasks",
+        "" => "readyz",
+        path => path,
+    };
     Some(format!("{scheme}://{host}:{port}/{path}"))
 }
 
@@ -108,10 +114,10 @@ mod tests {
             ("http://c1.example:7480/", "http://c1.example:7480/readyz"),
             ("c1.example:7490/healthz", "http://c1.example:7490/healthz"),
         ] {
-            assert_eq!(url_of(address).unwrap(), url);
+            assert_eq!(url_of(address, false).unwrap(), url);
         }
         for address in ["c1.example", "127.0.0.1:74800", "http://c1.example/readyz"] {
-            assert_eq!(url_of(address), None);
+            assert_eq!(url_of(address, false), None);
         }
     }
 }

@@ -26,7 +26,8 @@ pub(super) async fn run(args: ImportArgs, common: &Common) -> Result<(), Failure
         check_unused(&import, common).await?;
     }
     if args.take_over {
-        let options = Options { api: api.as_ref(), is_dry_run: args.dry_run };
+        let is_version_known = api.is_some() && args.from_version.is_none();
+        let options = Options { api: api.as_ref(), is_dry_run: args.dry_run, is_version_known };
         let mut report = Messages { format, warnings: &mut import.warnings };
         for task in &mut import.tasks {
             take_over(task, &import.secrets, options, &mut report).await.map_err(refusal)?;

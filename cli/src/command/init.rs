@@ -9,8 +9,9 @@ use serde_json::{Value, json};
 use tidewire_client::Failure;
 use tidewire_document::Document;
 use tidewire_node::standalone;
+use tidewire_node_core::service_topics::{MIRROR_MAKER, service_of};
 use tidewire_shared::precheck::{CheckItem, CheckResult, PrecheckReport};
-use tidewire_shared::{Fault, Remedy, SecretRef, TaskSpec};
+use tidewire_shared::{Fault, Remedy, SecretRef, TaskSpec, topic_name};
 
 use self::selection::Selection;
 use self::template::{Cluster, Objects, Template};
@@ -53,7 +54,11 @@ impl Script {
 pub(super) async fn run(args: InitArgs, format: Format) -> Result<(), Failure> {
     let target = cluster(&args.brokers, args.target_config.as_deref(), format)?;
     let name = args.name.as_ref().map(ToString::to_string);
-    let template = Template { name: name.clone().unwrap_or_else(|| "copy".to_owned()), target };
+    let template = Template {
+        name: name.clone().unwrap_or_else(|| "copy".to_owned()),
+        target,
+        topic_prefix: topic_prefix(args.topic_prefix.as_deref())?,
+    };
     let (text, script) = if args.source.starts_with("postgres") && args.source.contains("://") {
         if args.source_config.is_some() {
             return Err(Failure::invalid("--source-config", "applies only to a Kafka source")
@@ -66,10 +71,8 @@ pub(super) async fn run(args: InitArgs, format: Format) -> Result<(), Failure> {
             return Err(Failure::invalid(flags, "apply only to a PostgreSQL source")
                 .remedy("edit `topics` in the document instead"));
         }
-        (
-            template.copy(&cluster(&args.source, args.source_config.as_deref(), format)?),
-            Script::default(),
-        )
+        let source = cluster(&args.source, args.source_config.as_deref(), format)?;
+        (copy(&template, &source, format).await?, Script::default())
     };
     let spec = parse(&text)?;
     let object = format!("task {}", spec.name());
@@ -86,7 +89,10 @@ pub(super) async fn run(args: InitArgs, format: Format) -> Result<(), Failure> {
         && let Ok(Some(_)) = standalone::predecessor(&spec, &node_name()).await
     {
         item.result = CheckResult::Warn;
-        item.message = "`tidewire run` continues that task, unless its output has changed".into();
+        item.found = format!("{object} already has a position in the target");
+        item.message =
+            "`tidewire run` continues that task, unless it still runs or its output has changed"
+                .into();
     }
     for CheckItem { name, found, message, .. } in
         report.items.iter().filter(|it| it.result == CheckResult::Warn)
@@ -106,6 +112,38 @@ pub(super) async fn run(args: InitArgs, format: Format) -> Result<(), Failure> {
     }
     progress(format, "precheck passed; start the task with `tidewire run -f FILE`");
     Ok(())
+}
+
+/// Adds a separator, unless the prefix ends with one.
+fn topic_prefix(given: Option<&str>) -> Result<String, Failure> {
+    let Some(prefix) = given else { return Ok(String::new()) };
+    topic_name::check(prefix).map_err(|error| {
+        Failure::invalid("--topic-prefix", format_args!("is {error}"))
+            .remedy("use a word such as staging")
+    })?;
+    let separator = if prefix.ends_with(['.', '_', '-']) { "" } else { "." };
+    Ok(format!("{prefix}{separator}"))
+}
+
+/// Returns the document for the topics of a cluster.
+async fn copy(template: &Template, source: &Cluster, format: Format) -> Result<String, Failure> {
+    let text = template.copy(source, &[]);
+    let TaskSpec::KafkaToKafka(task) = parse(&text)? else {
+        unreachable!("the template names its kind");
+    };
+    // The precheck explains why a source cannot be read.
+    let Ok(topics) = standalone::source_topics(&task).await else { return Ok(text) };
+
+    let has_mirror = topics.iter().any(|topic| service_of(topic) == Some(MIRROR_MAKER));
+    let is_heartbeat = |topic: &&str| has_mirror && topic.rsplit('.').next() == Some("heartbeats");
+    for topic in topics.iter().map(String::as_str) {
+        let service = if is_heartbeat(&topic) { Some(MIRROR_MAKER) } else { service_of(topic) };
+        if let Some(service) = service {
+            warn(format, &format!("left out: {topic} belongs to {service}"));
+        }
+    }
+    Ok(template
+        .copy(source, &Vec::from_iter(topics.iter().map(String::as_str).filter(is_heartbeat))))
 }
 
 fn cluster(brokers: &str, properties: Option<&Path>, format: Format) -> Result<Cluster, Failure> {

@@ -1,29 +1,43 @@
 //! Implements `tidewire run`: a coordinator, a node and the console in one process.
 
+mod declaration;
+mod document;
+mod heartbeats;
 mod members;
 mod predecessors;
-mod tasks;
+mod reconciler;
+mod remedies;
+mod slots;
+mod waivers;
 
 use std::path::Path;
 use std::pin::pin;
+use std::time::Duration;
 
-use tidewire_client::{Client, Failure};
-use tidewire_console::Console;
+use tidewire_client::{Client, Exit, Failure};
+use tidewire_coordinator::Hooks;
 use tidewire_node::Node;
+use tidewire_proto::admin::v1 as pb;
 use tokio::runtime::Builder;
-use tokio::signal::unix::{Signal, SignalKind};
+use tokio::signal::unix::SignalKind;
 use tokio::sync::oneshot;
 
 use self::members::Members;
 pub(super) use self::members::node_name;
+use self::predecessors::Search;
+use self::reconciler::Reconciler;
 use super::apply::{self, Entry};
+use super::cluster::status;
 use super::console;
 use crate::args::Common;
 use crate::args::run::RunArgs;
-use crate::output::{self, Format};
+use crate::output::{Format, progress};
 use crate::process::{Signals, disable_core_dumps, listen, runtime};
 use crate::{connect, parent_watchdog};
 
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long the exit waits for a search of the target, which cannot be cancelled.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The coordinator and the console have little to do beside one node.
 const WORKERS: usize = 2;
 
@@ -36,16 +50,28 @@ pub(super) fn run(args: &RunArgs, common: &Common) -> Result<(), Failure> {
         return Err(Failure::invalid("-f -", "stdin cannot be read again after SIGHUP")
             .remedy("save the documents in a file"));
     }
-    let entries = load(args, common.output)?;
-    let members = Members::configure(args, common)?;
+    let mut entries = load(args, common.output)?;
+    if args.check {
+        progress(common.output, "the documents are valid");
+        return Ok(());
+    }
+    let members = Members::configure(args, common).map_err(remedies::with_own_flags)?;
+    if args.wait_for_stop && members.wait_until_free() {
+        entries = load(args, common.output)?;
+    }
+    members.check_free()?;
+
     let mut builder = Builder::new_multi_thread();
     builder.worker_threads(WORKERS);
-    runtime(builder)?.block_on(Box::pin(serve(members, entries, args, common.output)))
+    let runtime = runtime(builder)?;
+    let result = runtime.block_on(Box::pin(serve(members, entries, args, common.output)));
+    runtime.shutdown_timeout(EXIT_TIMEOUT);
+    result
 }
 
 fn load(args: &RunArgs, format: Format) -> Result<Vec<Entry>, Failure> {
     let entries = apply::load(&args.files, format)?;
-    apply::check_waivers(&entries, &args.waive)?;
+    waivers::check(&args.waive, &entries)?;
     Ok(entries)
 }
 
@@ -65,36 +91,45 @@ async fn serve(
 
     let data_files = coordinator.data_files();
     let is_new = coordinator.bootstrap && !data_files.iter().any(|file| file.exists());
-    let predecessors =
-        Box::pin(predecessors::find(predecessors::specs(&entries), node.name.clone()));
+    let name = node.name.clone();
+    let search = Search::new(&entries, name.clone(), args);
+    let hooks = Hooks { predecessors: Box::pin(search.run()), ..Hooks::default() };
     let node = Node::new(node, private_files)?;
     let (stop_coordinator, stopped) = oneshot::channel::<()>();
     let shutdown = Box::pin(async { drop(stopped.await) });
-    let mut coordinator = tokio::spawn(tidewire_coordinator::run_with_predecessors(
-        coordinator,
-        predecessors,
-        shutdown,
-    ));
+    let mut coordinator =
+        tokio::spawn(tidewire_coordinator::run_with(coordinator, hooks, shutdown));
     let mut ended = pin!(async {
         let crashed =
             |error| Failure::failed("coordinator", error).remedy("see the log, and restart");
-        Ok((&mut coordinator).await.map_err(crashed)??)
+        (&mut coordinator).await.map_err(crashed)?.map_err(|it| remedies::with_own_flags(it.into()))
     });
-    // A new cluster first looks for predecessors, which can take a while.
-    tokio::select! {
+    // The leader must know the files before the node can run an earlier revision of a task.
+    let prepare = async {
+        // A new cluster first looks for predecessors, which can take a while.
+        let cluster = wait_for_leader(&client).await?;
+        Reconciler::prepare(&client, &cluster, name, entries, args, format).await
+    };
+    let mut reconciler = tokio::select! {
         result = &mut ended => return result,
         () = signals.recv() => return Ok(()),
-        result = tasks::wait_for_leader(&client) => result?,
-    }
+        result = Box::pin(prepare) => result?,
+    };
 
     let (stop_node, stopped) = oneshot::channel::<()>();
     let shutdown = Box::pin(async { drop(stopped.await) });
     let node = tokio::task::spawn_blocking(move || node.run_blocking(shutdown));
     let mut node = pin!(async {
         let crashed = |error| Failure::failed("node", error).remedy("see the log, and restart");
-        Ok(node.await.map_err(crashed)??)
+        node.await.map_err(crashed)?.map_err(remedies::of_node)
     });
-    let work = Box::pin(keep_applied(&client, console, entries, hangups, args, format));
+    let url = console.url();
+    let work = Box::pin(async {
+        tokio::select! {
+            failure = reconciler.run(hangups, &url) => failure,
+            never = console.serve() => never,
+        }
+    });
     let mut is_idle = false;
     let result = tokio::select! {
         result = &mut ended => {
@@ -112,6 +147,7 @@ async fn serve(
             node.await.and(Err(failure))
         }
     };
+    reconciler.stop().await;
     drop(stop_coordinator);
     let result = result.and(ended.await);
     // With corrected documents, the next start must look for their positions again.
@@ -124,34 +160,14 @@ async fn serve(
     result
 }
 
-/// Serves the console, and applies the documents now and after each SIGHUP. Ends only if no task can
-/// run at all.
-async fn keep_applied(
-    client: &Client,
-    console: Console,
-    entries: Vec<Entry>,
-    mut hangups: Signal,
-    args: &RunArgs,
-    format: Format,
-) -> Failure {
-    let url = console.url();
-    let apply = async {
-        if let Err(failure) = tasks::start(client, entries, &args.waive, format).await {
-            return failure;
+/// Waits until the coordinator belongs to a cluster with a leader.
+async fn wait_for_leader(client: &Client) -> Result<pb::ClusterStatusResponse, Failure> {
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        match status(client).await {
+            Ok(status) if !status.leader.is_empty() => return Ok(status),
+            Err(failure) if failure.exit != Exit::Unreachable => return Err(failure),
+            _ => {}
         }
-        tracing::info!("the console is at {url}");
-        loop {
-            hangups.recv().await;
-            tracing::info!("reading the documents again");
-            let failures = match load(args, format) {
-                Ok(entries) => tasks::apply(client, entries, &args.waive, format).await,
-                Err(failure) => vec![failure],
-            };
-            failures.iter().for_each(|failure| output::error(format, failure));
-        }
-    };
-    tokio::select! {
-        failure = apply => failure,
-        never = console.serve() => never,
     }
 }

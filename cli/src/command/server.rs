@@ -4,6 +4,7 @@ mod config;
 pub(super) mod enroll;
 
 use tidewire_client::{Exit, Failure};
+use tidewire_coordinator::Hooks;
 use tidewire_node::{Node, NodeConfig};
 use tidewire_shared::{Fault, FaultKind};
 use tidewire_tls::TlsMode;
@@ -12,8 +13,8 @@ use tokio::runtime::Builder;
 use self::config::missing;
 pub(super) use self::config::{settings, settings_with_defaults};
 use crate::args::server::{CoordinatorArgs, NodeArgs, ProcessArgs};
-use crate::parent_watchdog;
 use crate::process::{Signals, disable_core_dumps, runtime};
+use crate::{parent_watchdog, systemd};
 
 pub(super) fn coordinator(args: &CoordinatorArgs) -> Result<(), Failure> {
     prepare_process(&args.process)?;
@@ -27,7 +28,9 @@ pub(super) fn coordinator(args: &CoordinatorArgs) -> Result<(), Failure> {
             signals.recv().await;
             tracing::info!("shutdown requested");
         };
-        let result = Box::pin(tidewire_coordinator::run(config, shutdown)).await;
+        // Not at quorum, because starting the first unit of a cluster would then never end.
+        let hooks = Hooks { on_started: systemd::notify_ready, ..Hooks::default() };
+        let result = tidewire_coordinator::run_with(config, hooks, Box::pin(shutdown)).await;
         result.map_err(|fault| exit_failure(fault, &args.process))
     })
 }
@@ -43,7 +46,11 @@ pub(super) fn node(args: &NodeArgs) -> Result<(), Failure> {
     for endpoint in config.coordinators.iter_mut().filter(|it| !it.contains("://")) {
         endpoint.insert_str(0, if dials_tls { "https://" } else { "http://" });
     }
-    let result = Node::new(config, Vec::new())?.run_blocking(Box::pin(std::future::pending()));
+    let shutdown = async {
+        systemd::notify_ready();
+        std::future::pending().await
+    };
+    let result = Node::new(config, Vec::new())?.run_blocking(Box::pin(shutdown));
     result.map_err(|fault| exit_failure(fault, &args.process))
 }
 

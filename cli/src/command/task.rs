@@ -19,9 +19,9 @@ use tidewire_client::{Admin, Client, Failure, request_id};
 use tidewire_document::Explained;
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::admin::v1::precheck_task_request::Subject;
-use tidewire_proto::convert::required;
+use tidewire_proto::convert::{each, required};
 use tidewire_shared::precheck::PrecheckReport;
-use tidewire_shared::{Phase, TaskName, TaskSpec};
+use tidewire_shared::{Fault, Phase, TaskName, TaskSpec};
 
 use self::action::Action;
 use super::{confirm, for_each, tail, wait};
@@ -35,7 +35,7 @@ use crate::output::indicators::{IndicatorsView, indicators_table};
 use crate::output::leftovers::{LeftoversView, leftovers_table};
 use crate::output::precheck::{PrecheckView, precheck_table};
 use crate::output::task::{TaskView, state_table, tables, task_list, task_table};
-use crate::output::{Format, print, print_json, progress, write};
+use crate::output::{Format, print, print_json, progress, warn, write};
 
 /// Timeout for prechecks and deletions, which contact servers that may be slow or unreachable.
 pub(super) const WORK_TIMEOUT: Duration = Duration::from_secs(120);
@@ -55,10 +55,10 @@ pub(super) async fn run(
         TaskCommand::Start(StartArgs { change, waive }) => {
             action::run(client, change, Action::Start(waive), format).await
         }
-        TaskCommand::Pause { args, release_slot: true } => {
-            action::run(client, args.change, Action::ReleaseSlot, format).await
+        TaskCommand::Pause { args, release_slot: true, yes } => {
+            action::run(client, args.change, Action::ReleaseSlot { yes }, format).await
         }
-        TaskCommand::Pause { args: PauseArgs { change, topics }, release_slot: false } => {
+        TaskCommand::Pause { args: PauseArgs { change, topics }, release_slot: false, .. } => {
             action::run(client, change, Action::Pause { topics }, format).await
         }
         TaskCommand::Resume(PauseArgs { change, topics }) => {
@@ -78,6 +78,9 @@ pub(super) async fn run(
         }
         TaskCommand::Dismiss(args) => {
             show_state(repair::dismiss(client, args, format).await?, format)
+        }
+        TaskCommand::Rename { name, new_name } => {
+            show_without_error(rename(client, &name, &new_name).await?, format)
         }
         TaskCommand::Move(args) => show(relocate(client, args).await?, format),
         TaskCommand::Indicators { name } => indicators(client, &name, format).await,
@@ -157,6 +160,19 @@ async fn precheck(client: &Client, args: PrecheckArgs, format: Format) -> Result
         Format::Json => failure,
         _ => failure.remedy("apply the fixes above, then run the precheck again"),
     })
+}
+
+async fn rename(
+    client: &Client,
+    name: &TaskName,
+    new_name: &TaskName,
+) -> Result<pb::Task, Failure> {
+    let request = pb::RenameTaskRequest {
+        request_id: request_id(),
+        name: name.to_string(),
+        new_name: new_name.to_string(),
+    };
+    Ok(client.call(&object_name(name), request, Admin::rename_task).await?.task.unwrap_or_default())
 }
 
 async fn relocate(client: &Client, args: RelocateArgs) -> Result<pb::Task, Failure> {
@@ -257,6 +273,10 @@ async fn list(client: &Client, leftovers: bool, format: Format) -> Result<(), Fa
     if leftovers {
         let left: Vec<_> = response.leftovers.into_iter().map(LeftoversView::from).collect();
         return print(format, &left, |_| leftovers_table(&left));
+    }
+    let problems: Vec<Fault> = each("file_problems", response.file_problems)?;
+    for problem in problems {
+        warn(format, &format!("{problem}; fix: {}", problem.remedy));
     }
     let tasks = response.tasks.into_iter().map(TaskView::listed).collect::<Result<Vec<_>, _>>()?;
     print(format, &tasks, |wide| task_list(&tasks, wide))

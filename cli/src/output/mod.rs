@@ -38,6 +38,7 @@ use tidewire_client::Failure;
 use tidewire_shared::Remedy;
 
 use self::table::Table;
+use crate::logs;
 
 /// Output format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -99,6 +100,13 @@ pub(crate) fn try_write(text: &str) -> Result<bool, Failure> {
 
 /// Prints a note to stderr.
 pub(crate) fn note(text: &str) {
+    if logs::is_structured() {
+        return tracing::info!("{text}");
+    }
+    write_stderr(text);
+}
+
+fn write_stderr(text: &str) {
     // A failure to write to stderr cannot be reported.
     drop(writeln!(std::io::stderr().lock(), "{text}"));
 }
@@ -106,8 +114,9 @@ pub(crate) fn note(text: &str) {
 /// Prints a warning to stderr, as a single-line object if the format is JSON.
 pub(crate) fn warn(format: Format, text: &str) {
     match format {
-        Format::Json => note(&serde_json::json!({"warning": text}).to_string()),
-        _ => note(&format!("warning: {text}")),
+        Format::Json => write_stderr(&serde_json::json!({"warning": text}).to_string()),
+        _ if logs::is_structured() => tracing::warn!("{text}"),
+        _ => write_stderr(&format!("warning: {text}")),
     }
 }
 
@@ -120,7 +129,13 @@ pub(crate) fn progress(format: Format, text: &str) {
 
 /// Prints an error to stderr.
 pub(crate) fn error(format: Format, failure: &Failure) {
-    note(&if format == Format::Json { failure.json().to_string() } else { failure.lines() });
+    match format {
+        Format::Json => write_stderr(&failure.json().to_string()),
+        _ if logs::is_structured() && tracing::enabled!(tracing::Level::ERROR) => {
+            tracing::error!("{}", failure.lines());
+        }
+        _ => write_stderr(&failure.lines()),
+    }
 }
 
 /// Formats a size as one word, so that table rows can be split at spaces.

@@ -56,6 +56,9 @@ pub(crate) struct TaskView {
     precheck: Option<PrecheckView>,
     /// Null unless a new revision is being prechecked or was rejected.
     modification: Option<ModificationView>,
+    /// Absent unless a file of `tidewire run` manages the task.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    file: Option<FileView>,
     alerts: Vec<AlertView>,
     /// Absent in a list of tasks.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -66,6 +69,14 @@ pub(crate) struct TaskView {
     /// The state of each topic that is paused or cut over. Absent like `topic_problems`.
     #[serde(skip_serializing_if = "Option::is_none")]
     held_topics: Option<BTreeMap<String, String>>,
+}
+
+/// How a task compares with its file.
+#[derive(Clone, Debug, Serialize)]
+struct FileView {
+    location: String,
+    differs: bool,
+    held: bool,
 }
 
 /// A pending or rejected revision.
@@ -245,6 +256,11 @@ impl TryFrom<pb::Task> for TaskView {
             desired: task.desired,
             revision: task.revision,
             modification,
+            file: task.file.map(|it| FileView {
+                location: it.location,
+                differs: it.differs,
+                held: it.is_held,
+            }),
             alerts: alerts.collect::<Result<_, _>>()?,
             tables: Some(tables),
             topic_problems,
@@ -329,6 +345,9 @@ pub(crate) fn task_list(tasks: &[TaskView], wide: bool) -> String {
 /// Renders a task's state, any pending or rejected revision, and its precheck.
 pub(crate) fn task_table(task: &TaskView, wide: bool) -> String {
     let mut text = state_table(task, wide);
+    if let Some(file) = &task.file {
+        text.push_str(&format!("\n\nfile: {}", file.location));
+    }
     let paths = BTreeSet::from_iter(task.shards.iter().filter_map(|shard| shard.data_path));
     if !paths.is_empty() {
         text.push_str(&format!("\n\ndata path: {}", joined(paths)));

@@ -6,12 +6,14 @@ mod shape;
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
+use tidewire_import::TaskDocument;
 use tidewire_kafka::Settings;
 use tidewire_kafka::source::PartitionRange;
 use tidewire_kafka::topics::Topics;
 use tidewire_node_core::cdc::envelope::{EnvelopeReader, Provenance, payload};
 use tidewire_node_core::cdc::facts::{PublicationFacts, SlotFacts};
 use tidewire_node_core::cdc::precheck::{MANAGED_SLOT_PREFIX, unusable_slot};
+use tidewire_node_core::cdc::publish::operation_names;
 use tidewire_postgres::{Source, Sql, publication, quote, server, slot};
 use tidewire_registry::AvroDecoder;
 use tidewire_shared::spec::{Delivered, Encoding, ObjectRule, PostgresTask, SnapshotMode};
@@ -32,7 +34,7 @@ pub(crate) async fn take_over(
     publication: &str,
     takeover: Takeover<'_>,
 ) -> Result<(), Fault> {
-    let Takeover { offsets, is_dry_run, document, report } = takeover;
+    let Takeover { offsets, is_dry_run, is_version_known, document, report } = takeover;
     let sql = Source::new(&task.source, "tidewire import")?.connect().await?;
     let (slot, publication) = replication(&sql, slot, publication, is_dry_run).await?;
     if let Some(reason) = unusable_slot(&slot, &task.source.database) {
@@ -63,6 +65,9 @@ pub(crate) async fn take_over(
     let shapes = table_ends.clone().filter_map(|(log, tail)| Some((&log.topic, tail.last_shape?)));
     if let Some((topic, shape)) = shapes.max_by_key(|(_, shape)| shape.timestamp) {
         shape.check(topic, options)?;
+        if !is_version_known {
+            shape.check_version(topic, options)?;
+        }
     }
     if !is_dry_run {
         check_quiet(&topics, &logs)?;
@@ -85,6 +90,7 @@ pub(crate) async fn take_over(
     document.set("alreadyDelivered", Some(bounds).filter(|it| !it.is_empty()));
     document.set("source.slot", json!({"mode": "existing", "name": slot.name}));
     document.set("source.publication", json!({"mode": "existing", "name": publication.name}));
+    limit_operations(task, &publication, document, report);
     document.set("partitionedTables", publication.via_root.then_some("root"));
 
     let mut table_ends = table_ends.peekable();
@@ -92,6 +98,35 @@ pub(crate) async fn take_over(
         table_ends.peek().is_some() && table_ends.all(|(_, tail)| tail.ends_in_stream);
     document.set("snapshot.mode", snapshot_mode(task, &offset, has_streamed, report));
     Ok(())
+}
+
+/// Removes the operations that the publication omits, which Debezium has never received either.
+fn limit_operations(
+    task: &PostgresTask,
+    publication: &PublicationFacts,
+    document: &mut TaskDocument,
+    report: &mut dyn Report,
+) {
+    let published = operation_names(&[publication.operations()]);
+    let mut objects = document.get("objects").clone();
+    let mut omitted = BTreeSet::new();
+    for (index, rule) in task.objects.iter().enumerate() {
+        let (kept, left_out): (Vec<_>, Vec<_>) =
+            operation_names(&[rule.operations]).into_iter().partition(|it| published.contains(it));
+        // The precheck reports a publication that has none of them.
+        if !kept.is_empty() && !left_out.is_empty() {
+            objects[index]["operations"] = json!(kept);
+            omitted.extend(left_out);
+        }
+    }
+    if !omitted.is_empty() {
+        document.set("objects", objects);
+        report.warn(format!(
+            "publication {} does not publish {}, so `operations` omits that too",
+            publication.name,
+            Vec::from_iter(omitted).join(" or ")
+        ));
+    }
 }
 
 /// Another connector would deliver the task's heartbeats as messages, and block if it has no topic for them.

@@ -26,6 +26,8 @@ pub struct Options<'a> {
     pub api: Option<&'a ConnectApi>,
     /// Whether the old tool may still run. The position is then outdated at once.
     pub is_dry_run: bool,
+    /// Whether the worker itself has named the connector's release, and not the user.
+    pub is_version_known: bool,
 }
 
 /// Receives what a takeover reports.
@@ -41,6 +43,8 @@ struct Takeover<'a> {
     /// The connector's source partitions, each with its stored offset.
     offsets: Vec<(Value, Value)>,
     is_dry_run: bool,
+    /// Whether the worker itself has named the connector's release.
+    is_version_known: bool,
     document: &'a mut TaskDocument,
     report: &'a mut dyn Report,
 }
@@ -73,7 +77,8 @@ pub async fn take_over(
     let ImportedTask { document, connector, worker } = task;
     let (Connector::Debezium { name, .. } | Connector::Mirror { name, .. }) = &*connector;
     let offsets = worker::stored_offsets(name.as_deref(), worker, spec.target(), options, report)?;
-    let takeover = Takeover { offsets, is_dry_run: options.is_dry_run, document, report };
+    let Options { is_dry_run, is_version_known, .. } = options;
+    let takeover = Takeover { offsets, is_dry_run, is_version_known, document, report };
     match (&spec, &*connector) {
         (TaskSpec::PostgresToKafka(spec), Connector::Debezium { slot, publication, .. }) => {
             debezium::take_over(spec, slot, publication, takeover).await

@@ -137,7 +137,7 @@ pub(crate) fn take_over(
     alias: &str,
     takeover: Takeover<'_>,
 ) -> Result<(), Fault> {
-    let Takeover { offsets, is_dry_run, document, report } = takeover;
+    let Takeover { offsets, is_dry_run, document, report, .. } = takeover;
     let from = &task.source;
     let to = &task.target;
     let source = Topics::new(&Settings::source(

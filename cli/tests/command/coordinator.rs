@@ -381,7 +381,7 @@ impl Coordinator {
 
     fn list_tasks(&self, _: pb::ListTasksRequest) -> RpcResult<pb::ListTasksResponse> {
         let tasks = vec![task("broken", "Failed"), task("orders", "PrecheckFailed")];
-        Ok(pb::ListTasksResponse { tasks, leftovers: Vec::new() })
+        Ok(pb::ListTasksResponse { tasks, ..Default::default() })
     }
 
     fn list_nodes(&self, _: pb::ListNodesRequest) -> RpcResult<pb::ListNodesResponse> {

@@ -122,6 +122,7 @@ const EXACTLY_ONCE: &[Choice] = &[
     (10, &["atomic: true"]),
     (40, &["source.unchangedValues: fetch"]),
     (30, &["source.onSlotLoss: repair"]),
+    (20, &["snapshot.deleteForeignRows: true"]),
     (20, &["snapshot.maxRepairRows: 5", "snapshot.maxRepairRows: 1000000"]),
 ];
 

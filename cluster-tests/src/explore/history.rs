@@ -5,7 +5,7 @@ use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};
 
 use super::documents;
-use super::script::{Script, Side, Verb};
+use super::script::{SIDES, Script, Side, Verb};
 use super::settings::Settings;
 use super::source::first_id;
 
@@ -153,9 +153,11 @@ impl Script {
     #[must_use]
     pub fn draw(seed: u64) -> Self {
         let (mut random, mut script) = (StdRng::seed_from_u64(seed), Self::default());
+        if seed.is_multiple_of(4) {
+            return super::files::draw(&mut random);
+        }
         documents::draw(&mut random, &mut script).unwrap();
-        let sides = [Side::A, Side::B];
-        let sides = &sides[..random.random_range(1..=2)];
+        let sides = &SIDES[..random.random_range(1..=2)];
         let settings = Settings::of(&script, "").unwrap();
         let mut history = History { random, script, settings, side: Side::A };
         sides.iter().for_each(|side| history.begin(*side));

@@ -1,11 +1,10 @@
 //! Performs the steps of a script on its own cluster.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use postgres::Client;
 use serde_json::Value;
 use tidewire_testbed::cluster::{CliOutput, ClusterOptions};
@@ -16,7 +15,7 @@ use tidewire_testbed::servers::postgres::PostgresAddress;
 use tidewire_testbed::wait;
 
 use super::check::Past;
-use super::script::{Script, Side, Step, Verb};
+use super::script::{SIDES, Script, Side, Step, Verb};
 use super::settings::Settings;
 use super::{Explorer, Invariant, Violation, source};
 use crate::cluster::TestCluster;
@@ -85,11 +84,9 @@ impl Task {
 }
 
 impl<'e> Run<'e> {
-    pub(super) fn start(explorer: &'e Explorer, script: &Script) -> Result<Self> {
-        static NEXT: AtomicUsize = AtomicUsize::new(0);
-        let name = format!("explore{:05}", NEXT.fetch_add(1, Ordering::Relaxed));
+    pub(super) fn start(explorer: &'e Explorer, name: String, script: &Script) -> Result<Self> {
         let mut tasks = BTreeMap::new();
-        for side in [Side::A, Side::B] {
+        for side in SIDES {
             if script.steps.iter().any(|step| step.side == Some(side)) {
                 tasks.insert(side, Task::create(format!("{name}{side}"), side)?);
             }
@@ -162,7 +159,7 @@ impl<'e> Run<'e> {
                 self.cluster.kill(&node.name)?;
                 self.cluster.restart(&node.name)?;
             }
-            Verb::Set | Verb::Wait | Verb::Check => {}
+            _ => bail!("{verb} needs a script that begins with `install`"),
         }
         Ok(())
     }
@@ -345,20 +342,5 @@ impl<'e> Run<'e> {
         let mut topics = self.kafka.topics()?;
         topics.retain(|topic| topic.starts_with(&self.name));
         Ok(topics)
-    }
-
-    /// Stops the cluster, and removes the run's topics, slots and databases.
-    pub(super) fn remove(self) -> Result<()> {
-        let (topics, Self { cluster, kafka, tasks, .. }) = (self.topics()?, self);
-        drop(cluster);
-        topics.iter().try_for_each(|topic| kafka.delete_topic(topic))?;
-        let mut server = postgres().connect()?;
-        for Task { name, .. } in tasks.into_values() {
-            let statement = format!("DROP DATABASE {name} WITH (FORCE)");
-            wait::until("the database is dropped", || {
-                anyhow::Ok(server.batch_execute(&statement).map(|()| true)?)
-            })?;
-        }
-        Ok(())
     }
 }

@@ -5,6 +5,8 @@ use std::str::FromStr;
 
 use anyhow::{Context as _, Result};
 
+pub(super) const SIDES: [Side; 2] = [Side::A, Side::B];
+
 /// A document and a history, one step per line.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Script {
@@ -51,12 +53,26 @@ pub(super) enum Verb {
     DeleteTopic,
     /// Removes the records of a table's topic, as retention does.
     Expire,
-    /// Kills a node that owns a task.
+    /// Kills a node that owns a task, or `tidewire run`.
     Kill,
     /// Leaves the tasks time to notice DDL.
     Wait,
     /// Resumes the tasks and checks the invariants.
     Check,
+    /// Starts `tidewire run` for the first time. Only such a script has the following steps.
+    Install,
+    /// Changes a document in the file: `mask`, `exclude`, `show`, `add`, `remove`, `mistype` or `correct`.
+    Edit,
+    /// Inserts a row into each table.
+    Insert,
+    Stop,
+    /// Stops the process, and removes its data directory.
+    LoseDirectory,
+    /// Starts the process, or sends it SIGHUP if it runs.
+    Load,
+    /// Lets a database refuse connections, or Kafka if the step has no side.
+    Down,
+    Up,
 }
 
 impl Script {

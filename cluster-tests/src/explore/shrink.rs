@@ -25,7 +25,8 @@ impl Explorer {
             let ranges = Vec::from_iter(starts.map(|start| start..end.min(start + size)));
             let without = |ranges: &[std::ops::Range<usize>]| {
                 let steps = failure.1.steps.iter().enumerate().filter(|(at, step)| {
-                    step.verb == Verb::Start || !ranges.iter().any(|range| range.contains(at))
+                    matches!(step.verb, Verb::Start | Verb::Install)
+                        || !ranges.iter().any(|range| range.contains(at))
                 });
                 match self.run(&Script { steps: steps.map(|(_, it)| it.clone()).collect() }) {
                     Outcome::Broken(violation, script)

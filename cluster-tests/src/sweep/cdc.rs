@@ -1,6 +1,7 @@
 //! The scenarios of PostgreSQL to Kafka.
 
 mod documents;
+mod owners;
 mod tables;
 
 use anyhow::{Result, ensure};
@@ -27,6 +28,7 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     Scenario::new("cdc-verify", verify).on_own_cluster(),
     Scenario::new("cdc-repair", repair).on_own_cluster(),
     Scenario::new("cdc-release-slot", release_slot),
+    Scenario::new("cdc-backlog", keep_backlog),
     Scenario::new("cdc-recover", recover).on_own_cluster(),
     Scenario::new("cdc-fetch", fetch),
     Scenario::new("cdc-new-table", tables::join_with_a_large_row),
@@ -35,6 +37,9 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     Scenario::new("cdc-takeover-start", start_after_takeover),
     Scenario::new("cdc-compare", compare).on_own_cluster(),
     Scenario::new("cdc-run", documents::run_without_data_directory),
+    Scenario::new("cdc-reload", documents::reload_with_a_mask),
+    Scenario::new("cdc-owned-topic", owners::precheck),
+    Scenario::new("cdc-foreign-rows", owners::repair).on_own_cluster(),
     Scenario::new("cdc-prune", documents::prune).on_own_cluster(),
 ];
 
@@ -288,6 +293,23 @@ fn release_slot(run: &Run<'_>) -> Result<()> {
             fixture.check()
         })?;
         run.repeat(|| run.recover())?;
+        fixture.finish()
+    })
+}
+
+/// A count that fails must not pass for an empty backlog.
+fn keep_backlog(run: &Run<'_>) -> Result<()> {
+    let mut fixture = Fixture::running(run)?;
+    run.rounds(|| {
+        run.task("pause --wait")?;
+        fixture.insert(Some('c'))?;
+        run.step(|| {
+            let output = run.output(&format!("task pause --release-slot {}", run.name));
+            ensure!(output.code != 0, "the slot is released without a confirmation");
+            ensure!(output.stderr.contains("discards 2 undelivered"), NoAnswer(output.stderr));
+            Ok(())
+        })?;
+        run.repeat(|| run.resume())?;
         fixture.finish()
     })
 }

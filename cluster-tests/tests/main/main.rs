@@ -14,5 +14,6 @@ mod copy;
 mod deployment;
 mod explore;
 mod migration;
+mod one_process;
 mod security;
 mod sweep;

@@ -6,6 +6,7 @@ use askama::Template;
 use tidewire_client::node::is_absent;
 use tidewire_client::{Admin, Failure};
 use tidewire_proto::admin::v1 as pb;
+use tidewire_proto::task::v1::Fault;
 use tidewire_shared::{Health, Phase};
 
 use super::task::Status;
@@ -13,6 +14,7 @@ use super::wizard::{self, KINDS};
 use crate::context::{Context, Page};
 use crate::format::{Moment, Quantity, Text};
 use crate::paging::{Paged, Search};
+use crate::remedy::Fix;
 
 #[derive(Template)]
 #[template(path = "tasks.html")]
@@ -27,6 +29,7 @@ struct List<'a> {
     /// The name of each filter, with its values.
     filters: [(&'static str, Vec<&'static str>); 3],
     leftovers: Vec<pb::Leftovers>,
+    file_problems: Vec<Fault>,
     /// The names of the nodes that send no heartbeats.
     dead_nodes: Vec<String>,
     /// ID and title.
@@ -38,7 +41,7 @@ pub(super) async fn fetch(cx: &Context) -> Result<pb::ListTasksResponse, Failure
 }
 
 pub(crate) async fn list(cx: Arc<Context>) -> Page {
-    let pb::ListTasksResponse { tasks, leftovers } = fetch(&cx).await?;
+    let pb::ListTasksResponse { tasks, leftovers, file_problems } = fetch(&cx).await?;
     let tasks: Vec<_> = tasks.into_iter().map(Status).collect();
     let total = tasks.len();
     let synchronizing = tasks.iter().filter(|task| task.is(Phase::Synchronizing)).count();
@@ -70,6 +73,7 @@ pub(crate) async fn list(cx: Arc<Context>) -> Page {
             ("kind", KINDS.into()),
         ],
         leftovers,
+        file_problems,
         dead_nodes: dead_nodes.map(|it| it.name).collect(),
         drafts: wizard::unfinished(&cx),
     };

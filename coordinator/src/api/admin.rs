@@ -8,7 +8,7 @@ use tidewire_proto::compare::v1::{CompareTaskRequest, CompareTaskResponse};
 use tidewire_proto::cutover::v1::{
     CutOverTaskRequest, CutOverTaskResponse, TranslateOffsetsRequest, TranslateOffsetsResponse,
 };
-use tidewire_proto::position::v1::SourceEnd;
+use tidewire_proto::position::v1::{Backlog, SourceEnd};
 use tidewire_proto::tail::v1::{TailTaskRequest, TailTaskResponse};
 use tidewire_proto::verify::v1::{VerifyTaskRequest, VerifyTaskResponse};
 use tidewire_shared::TopicHold;
@@ -18,8 +18,8 @@ use super::cluster::status;
 use super::relay::leader_service;
 use super::resource::{alert, connection, document, secret};
 use super::task::{
-    control, cutover, inspect, lifecycle, recover, rewind, snapshot, tail, topics, translate,
-    verify,
+    control, cutover, files, inspect, lifecycle, recover, rewind, snapshot, tail, topics,
+    translate, verify,
 };
 use crate::startup::ApiContext;
 
@@ -55,6 +55,9 @@ leader_service! {
         Write rewind_task(pb::RewindTaskRequest) -> pb::RewindTaskResponse = rewind::rewind;
         Write recover_task(pb::RecoverTaskRequest) -> pb::RecoverTaskResponse = recover::recover;
         Write release_slot(pb::GetTaskRequest) -> pb::TaskResponse = recover::release_slot;
+        Read count_backlog(pb::GetTaskRequest) -> Backlog = recover::count_backlog;
+        Write rename_task(pb::RenameTaskRequest) -> pb::TaskResponse = control::rename;
+        Write declare_files(pb::DeclareFilesRequest) -> pb::DeclareFilesResponse = files::declare;
         Write snapshot_task(pb::SnapshotTaskRequest) -> pb::TaskResponse = snapshot::request;
         Write repair_task(pb::RepairTaskRequest) -> pb::RepairTaskResponse = snapshot::repair;
         Write move_task(pb::MoveTaskRequest) -> pb::TaskResponse = lifecycle::move_task;

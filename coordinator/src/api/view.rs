@@ -10,6 +10,7 @@ use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::alert::v1::Alert;
 use tidewire_proto::position::v1::SourceEnd;
 use tidewire_proto::task::v1::{ShardPhase, ShardReport};
+use tidewire_shared::version::Feature;
 use tidewire_shared::{AlertRule, Desired, Phase, ShardId, TableReport, TaskId, TopicHold};
 
 use super::task::{recover, rewindable};
@@ -150,6 +151,11 @@ pub(crate) fn task(state: &ClusterState, task: &Task, term: &Term) -> pb::Task {
             .as_ref()
             .or_else(|| state.table_summary(task.id()))
             .map(|summary| summary.warnings),
+        file: term.observed.files().status(task).map(|status| pb::TaskFile {
+            location: status.declared.location.clone(),
+            differs: status.differs,
+            is_held: status.is_held,
+        }),
         held_topics: HashMap::new(),
         immutable_keys: Vec::new(),
         shards,
@@ -194,6 +200,7 @@ fn actions(state: &ClusterState, task: &Task, term: &Term, phase: Phase) -> Vec<
         ("recover", !is_copy && rewindable::is_possible(task)),
         ("release", recover::has_managed_slot(task) && rewindable::is_possible(task)),
         ("cutover", task.has_run() && task.check_topic_holds().is_ok()),
+        ("rename", state.allows(Feature::RENAME) && settled != Phase::Terminated),
     ];
     let others = others.into_iter().filter_map(|(action, allowed)| allowed.then_some(action));
     lifecycle.chain(others).map(str::to_owned).collect()

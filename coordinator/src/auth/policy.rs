@@ -34,7 +34,7 @@ const POLICY: &[(Requirement, &str, &[&str])] = &[
 
     (OPERATOR, ADMIN_SERVICE, &[
         "ApplyDocuments", "ApplyTask", "StartTask", "PauseTask", "ResumeTask", "TerminateTask",
-        "RecoverTask", "ReleaseSlot",
+        "RecoverTask", "ReleaseSlot", "CountBacklog", "RenameTask", "DeclareFiles",
         "DeleteTask", "RewindTask", "SnapshotTask", "RepairTask", "MoveTask", "ForgetLeftovers",
         "ApplyConnection", "DeleteConnection", "SetSecret", "DeleteSecret", "ApplyChannel",
         "DeleteChannel", "DrainNode", "ResumeNode", "PauseTopics", "ResumeTopics", "CutOverTask",

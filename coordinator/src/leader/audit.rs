@@ -75,6 +75,7 @@ impl Access {
             Work::WeighWal(order) => ("measure WAL", &order.spec),
             Work::RewindLog(order) => ("access positions", &order.spec),
             Work::Recover(order) => ("access positions", &order.spec),
+            Work::CountBacklog(order) => ("count backlog", &order.spec),
             Work::ReleaseSlot(order) => ("release slot", &order.spec),
             Work::RewindCopy(order) => ("access positions", &order.spec),
             Work::ReadSourceEnd(order) => (READ_SOURCE_END, &order.spec),

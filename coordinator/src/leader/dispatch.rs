@@ -9,6 +9,7 @@ use tidewire_proto::node::v1::to_node::Message;
 use tidewire_proto::node::v1::work_order::Work;
 use tidewire_proto::node::v1::{Assign, Dismissed, Prepare, ProbeRoute, Revoke, ToNode};
 use tidewire_proto::position::v1::Lineage;
+use tidewire_shared::precheck::CheckItem;
 use tidewire_shared::version::Feature;
 use tidewire_shared::{Acknowledgement, Fault, FaultKind, NodeName, SnapshotRequest, TaskId};
 
@@ -126,6 +127,9 @@ fn message((state, vault): SpecContext<'_>, directive: &Directive) -> Result<Mes
                 acknowledgements: acknowledgements.iter().map(Acknowledgement::to_json).collect(),
                 stores_acknowledgements: state.allows(Feature::ACKNOWLEDGEMENTS),
                 may_read_by_sql: state.allows(Feature::CATCH_UP),
+                needs_own_topics: state
+                    .task(&shard.task)
+                    .is_some_and(|task| !task.waivers().overrides(CheckItem::TOPIC_COLLISION)),
                 lineage: state.task(&shard.task).map(|task| Lineage {
                     restored_at_ms: state.restored().unwrap_or_default().at_ms,
                     task_created_at_ms: task.created_at_ms(),

@@ -18,6 +18,7 @@ mod cluster_id_check;
 mod dispatch;
 mod drill;
 mod failback;
+mod files;
 mod idle_wal;
 mod indicators;
 mod limits;
@@ -58,6 +59,7 @@ pub(crate) struct Leader {
     timing: Timing,
     vault: Vault,
     term: Arc<Mutex<Option<Term>>>,
+    files: Arc<files::LatestFiles>,
     /// Triggers a reconcile round before the next tick.
     wakeup: Arc<Notify>,
     /// Serializes the requests that count against the size limits.
@@ -81,6 +83,7 @@ impl Leader {
             timing,
             vault,
             term: Arc::default(),
+            files: Arc::default(),
             wakeup: Arc::default(),
             used_space: Arc::default(),
             certificates: Arc::default(),

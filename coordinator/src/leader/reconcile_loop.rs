@@ -72,9 +72,10 @@ impl Leader {
         };
         if guard.as_ref().is_none_or(|term| term.number != number) {
             tracing::info!(term = number, "this coordinator is now the leader");
-            *guard = Some(Term::new(number, &state, self.timing, now.mono_ms));
+            self.inherit_files(guard.insert(Term::new(number, &state, self.timing, now.mono_ms)));
         }
         let Some(term) = guard.as_mut() else { return Vec::new() };
+        self.expire_files(term, now.mono_ms);
         term.close_unknown(&state, now.mono_ms);
         term.observed.tick(&state, now.mono_ms);
         term.reports.retain(|node, _| state.node(node).is_some());

@@ -23,6 +23,8 @@ pub(super) fn collect(
     let facts = facts(task, (&term.observed, &term.idle_wal), now);
     scrape.add(leader::TASK_PHASE, [name, facts.phase.as_str()], true);
     scrape.add(leader::TASK_HEALTH, [name, facts.health.as_str()], true);
+    let file = term.observed.files().status(task);
+    scrape.add(leader::TASK_FILE_DIFFERS, [name], file.map(|it| it.differs));
     let lost_slot = if task.desired() == Desired::Paused { term.lost.get(task.id()) } else { None };
     let object_fault = facts.object_fault.as_ref().map(|it| &it.fault);
     if let Some(fault) = facts.fault.as_ref().or(object_fault).or(lost_slot) {

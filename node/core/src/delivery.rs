@@ -2,6 +2,7 @@
 //!
 //! * [`startup`], [`leased`]: the startup sequences for exactly-once and at-least-once delivery.
 //! * [`lineage`]: whether a shard may continue after its cluster was restored.
+//! * [`writers`]: which other tasks write to a topic, or have done so.
 //! * [`transaction`], [`pacing`]: the outcome and timing of Kafka commits.
 //! * [`send_queue`]: the order of batches in flight.
 //! * [`obstacles`]: what keeps a streaming shard from delivering.
@@ -20,3 +21,4 @@ pub mod startup;
 pub mod succession;
 pub mod throttle;
 pub mod transaction;
+pub mod writers;

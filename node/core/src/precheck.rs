@@ -5,6 +5,7 @@ pub(crate) mod auth;
 pub mod earlier_position;
 pub(crate) mod exactly_once;
 pub(crate) mod network;
+pub mod owners;
 #[cfg(test)]
 pub(crate) mod testing;
 pub(crate) mod topics;

@@ -6,6 +6,7 @@
 //! While a backlog is read by SQL, the slot is inactive and the session that has its temporary copy counts
 //! as its holder.
 
+use std::ops::Range;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -54,6 +55,27 @@ pub async fn fetch(sql: &Sql, name: &str) -> Result<Option<SlotFacts>, Fault> {
 pub async fn logical_names(sql: &Sql) -> Result<Vec<String>, Fault> {
     let query = "SELECT slot_name::text FROM pg_replication_slots WHERE database = current_database() AND NOT temporary ORDER BY 1";
     sql.all(query, &[]).await?.iter().map(|row| row.text(0)).collect()
+}
+
+/// Counts the changes of `publications` that wait in an inactive slot, in the transactions that ended within
+/// `lsns`. The slot does not move.
+///
+/// # Errors
+/// If the slot is in use, or its WAL cannot be decoded.
+pub async fn count_changes(
+    sql: &Sql,
+    name: &str,
+    publications: &[&str],
+    lsns: Range<Lsn>,
+) -> Result<u64, Fault> {
+    const COUNT: &str = "WITH m AS (SELECT lsn, xid::text AS xid, chr(get_byte(data, 0)) AS kind \
+           FROM pg_logical_slot_peek_binary_changes($1::text::name, $3::text::pg_lsn, NULL, \
+             'proto_version', '1', 'publication_names', $4::text)) \
+         SELECT count(*) FROM m WHERE kind IN ('I', 'U', 'D', 'T') \
+           AND xid IN (SELECT xid FROM m WHERE kind = 'C' AND lsn > $2::text::pg_lsn)";
+    let [start, end] = [lsns.start, lsns.end].map(|lsn| lsn.to_string());
+    let row = sql.one(COUNT, &[&name, &start, &end, &quote::identifiers(publications)?]).await?;
+    Ok(row.value::<i64>(0)?.unsigned_abs())
 }
 
 /// Returns the slot if it is as the server found it at its start (17+). A slot that was created or used

@@ -296,7 +296,7 @@ impl SourceMonitor {
 
     /// Returns the topics that were missing at startup and exist now.
     async fn created_topics(&self) -> Vec<String> {
-        let missing = self.objects.missing_topics.iter().filter(|(_, it)| !it.is_recreated);
+        let missing = self.objects.missing_topics.iter().filter(|(_, it)| !it.exists);
         let missing: Vec<_> = missing.map(|(name, _)| name.clone()).collect();
         if missing.is_empty() {
             return missing;

@@ -80,8 +80,8 @@ pub(crate) struct SourceObjects {
 #[derive(Clone, Debug)]
 pub(crate) struct MissingTopic {
     pub(crate) fault: Fault,
-    /// Whether a new topic has its name, which the task does not accept.
-    pub(crate) is_recreated: bool,
+    /// Whether it exists, but was recreated or belongs to another task.
+    pub(crate) exists: bool,
 }
 
 /// A publication of a shard.

@@ -1,8 +1,9 @@
 //! The startup steps of a PostgreSQL task.
 
+mod existing;
 mod found;
 mod parts;
-mod primary;
+pub(super) mod primary;
 mod recover;
 mod rewind;
 mod size_limits;
@@ -13,12 +14,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tidewire_kafka::Idempotence;
 use tidewire_node_core::cdc::encode::{DeadLetterTopic, TopicLimits};
+use tidewire_node_core::cdc::objects::topic_patterns;
 use tidewire_node_core::cdc::table_rules::TaskTables;
 use tidewire_node_core::cdc::topic_settings::{compactable_topics, compacts_topics, limits_of};
 use tidewire_node_core::delivery::startup::{Fact, PinPolicy, Start, accepted_changes};
 use tidewire_node_core::facts::TopicFacts;
+use tidewire_proto::position::v1::SourceDatabase;
 use tidewire_shared::spec::{BadRecord, PostgresTask};
-use tidewire_shared::{ByteSize, ClusterId, Fault, NodeName, PgPosition};
+use tidewire_shared::{ByteSize, ClusterId, Fault, NodeName, PgPosition, TaskId};
 
 use super::pipeline::PostgresParts;
 use super::state::{CdcState, Neighbours, ShardContext};
@@ -48,6 +51,8 @@ pub(crate) struct PostgresStartup<'a> {
     log_lines: Vec<String>,
     state: CdcState,
     neighbours: Neighbours,
+    /// The IDs of the task, unless it may share topics with the tasks of other clusters.
+    sole_writer: Option<(ClusterId, TaskId)>,
 }
 
 impl<'a> PostgresStartup<'a> {
@@ -68,6 +73,9 @@ impl<'a> PostgresStartup<'a> {
             log_lines: Vec::new(),
             state,
             neighbours,
+            sole_writer: assignment
+                .needs_own_topics
+                .then(|| (cluster.clone(), assignment.shard.task.clone())),
         })
     }
 }
@@ -89,6 +97,11 @@ fn target(
     };
     let mut target = TargetSide::new(assignment, cluster, node, max_record_bytes)?;
     target.log_ends = Some(log_ends);
+    target.provenance.source = Some(SourceDatabase {
+        name: task.source.database.clone(),
+        hosts: task.source.hosts.clone(),
+        topic_patterns: topic_patterns(&task.objects, &task.source.database),
+    });
     Ok(target)
 }
 
@@ -134,11 +147,12 @@ impl RouteStartup for PostgresStartup<'_> {
         };
         let TargetTopics { mut described, missing } = topics::resolve(
             self.task,
-            &self.target,
+            &mut self.target,
             &mut tables,
             Demand { streamed, routed },
             compactable,
             known.as_ref(),
+            self.sole_writer.clone(),
         )
         .await?;
         // A pinned topic is used if it exists, and may be deleted once no table needs it.
@@ -193,8 +207,7 @@ impl RouteStartup for PostgresStartup<'_> {
         meter: &Meter,
         lease: Lease,
     ) -> Result<Self::Parts, Fault> {
-        let Self { task, source, target, tables, topic_limits, state, neighbours, log_lines: _ } =
-            self;
+        let Self { task, source, target, tables, topic_limits, state, neighbours, .. } = self;
         let found = found::read(task, &target.settings, &start.claim.position).await?;
         let stream = source.stream(&start).await?;
         let from = start.params.from;

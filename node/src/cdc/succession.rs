@@ -1,24 +1,28 @@
 //! Recognizes the position records that a PostgreSQL task left under a cluster that has lost its data.
 
 use tidewire_node_core::cdc::objects;
+use tidewire_node_core::cdc::reconnect::Candidate;
+use tidewire_node_core::precheck::owners::prefix_remedy;
 use tidewire_postgres::{Source, server, slot};
 use tidewire_proto::position::v1::PositionRecord;
 use tidewire_shared::spec::PostgresTask;
-use tidewire_shared::{Fault, FaultKind, Predecessor, ShardId};
+use tidewire_shared::{Fault, FaultKind, PgPosition, Predecessor, ShardId};
 
 use super::publication::SourceObjects;
-use super::work_order::{SourceNames, topics};
-use crate::runtime::work_order::first_shard;
+use super::startup::primary::{Primary, fetch_server_history};
+use super::work_order::{SourceNames, identity, topics};
+use crate::runtime::work_order::{first_shard, invalid};
+use crate::runtime::writers::source_of;
 
-const APPLICATION_NAME: &str = "tidewire-run";
+pub(crate) const APPLICATION_NAME: &str = "tidewire-run";
 
-/// Returns whether each record is about the task's server and one of its topics.
+/// Returns whether each record is about the task's database and one of its topics.
 pub(crate) async fn are_related(
     task: &PostgresTask,
     records: &[PositionRecord],
 ) -> Result<Vec<bool>, Fault> {
     let mut sql = Source::new(&task.source, APPLICATION_NAME)?.connect().await?;
-    let system_id = server::facts(&sql).await?.system_id;
+    let source = identity(task, server::facts(&sql).await?.system_id);
     let listed = SourceObjects::new(task, &first_shard("")?).list(&mut sql).await?;
     let tables = objects::resolve(&task.objects, &task.source.database, &listed)?;
     let mut topics = topics(task, &tables);
@@ -27,21 +31,54 @@ pub(crate) async fn are_related(
         topics.retain(|topic| tables.iter().any(|table| table.topic == *topic));
     }
     let is_related = |record: &PositionRecord| {
-        record.postgres.as_ref().is_some_and(|position| position.system_id == system_id)
+        source_of(record).is_some_and(|it| !it.differs_from(&source))
             && record.topics.iter().any(|pin| topics.contains(&pin.name))
     };
     Ok(records.iter().map(is_related).collect())
 }
 
-/// Fails while a process streams from the predecessor's slot.
-pub(crate) async fn check_stopped(task: &PostgresTask, earlier: &Predecessor) -> Result<(), Fault> {
-    let name = SourceNames::new(task, &ShardId { task: earlier.task.clone(), index: 0 }).slot;
-    let sql = Source::new(&task.source, APPLICATION_NAME)?.connect().await?;
-    let Some(pid) = slot::fetch(&sql, &name).await?.and_then(|slot| slot.active_pid) else {
-        return Ok(());
+fn slot_of(task: &PostgresTask, earlier: &Predecessor) -> String {
+    SourceNames::new(task, &ShardId { task: earlier.task.clone(), index: 0 }).slot
+}
+
+/// Fails if the task's server appears to be a copy of the one on which `earlier` wrote `record`.
+pub(crate) async fn check_same_server(
+    task: &PostgresTask,
+    earlier: &Predecessor,
+    record: &PositionRecord,
+) -> Result<(), Fault> {
+    let (position, recorded) =
+        record.postgres.clone().zip(source_of(record)).ok_or_else(|| invalid("has no position"))?;
+    let position = PgPosition::try_from(position).map_err(invalid)?;
+    let hosts = Source::new(&task.source, APPLICATION_NAME)?.writable().await?;
+    let Primary { source, sql, .. } = Primary::select(hosts, Some(&position)).await?;
+    let (server, history) = fetch_server_history(&source).await?;
+    let slot = slot::fetch(&sql, &slot_of(task, earlier)).await?;
+
+    let current = identity(task, server.system_id);
+    let candidate = Candidate {
+        server: &server,
+        history: &history,
+        slot: slot.as_ref().filter(|slot| slot.database == task.source.database),
+        has_same_host: current.shares_host_with(&recorded),
     };
-    let message = format!("still runs elsewhere: process {pid} streams from its slot {name}");
-    Err(Fault::new(FaultKind::SourceBusy, format!("task {}", task.name), message).remedy(
-        "stop the other `tidewire run`; if its machine is gone, try again after wal_sender_timeout",
-    ))
+    let Some(sign) = candidate.sign_of_copy(&position) else { return Ok(()) };
+    let message = format!(
+        "its topics belong to the task of that name that reads from {recorded}; {current} {sign}, so it \
+         may be a restored copy"
+    );
+    let remedy = prefix_remedy(&current)
+        .or("if this server has replaced that one for good, start once with --source-moved");
+    Err(Fault::new(FaultKind::Configuration, format!("task {}", task.name), message).remedy(remedy))
+}
+
+/// Describes the process that streams from the predecessor's slot, if there is one.
+pub(crate) async fn slot_holder(
+    task: &PostgresTask,
+    earlier: &Predecessor,
+) -> Result<Option<String>, Fault> {
+    let name = slot_of(task, earlier);
+    let sql = Source::new(&task.source, APPLICATION_NAME)?.connect().await?;
+    let pid = slot::fetch(&sql, &name).await?.and_then(|slot| slot.active_pid);
+    Ok(pid.map(|pid| format!("process {pid} streams from its slot {name}")))
 }

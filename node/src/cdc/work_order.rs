@@ -1,5 +1,6 @@
 //! Precheck and cleanup work orders for PostgreSQL tasks.
 
+pub(crate) mod backlog;
 pub(crate) mod reposition;
 pub(crate) mod wal;
 
@@ -16,9 +17,10 @@ use tidewire_node_core::cdc::precheck::{
     unresolved_tables,
 };
 use tidewire_node_core::cdc::publish::has_replica_identity;
-use tidewire_node_core::facts::OtherTask;
+use tidewire_node_core::delivery::writers::SourceIdentity;
+use tidewire_node_core::facts::{OtherTask, Release};
 use tidewire_node_core::precheck::TopicId;
-use tidewire_node_core::precheck::earlier_position::unreadable;
+use tidewire_node_core::precheck::owners::Output;
 use tidewire_postgres::precheck::TaskObjects;
 use tidewire_postgres::{Source, Sql, heartbeat, publication};
 use tidewire_registry::Registry;
@@ -28,7 +30,7 @@ use tidewire_shared::{ClusterId, Epoch, Fault, FaultKind, Remedy, RetryClass, Sh
 
 use super::publication::SourceObjects;
 use crate::cdc::wal::drop_now;
-use crate::runtime::earlier_position::{TaskOrigin, search};
+use crate::runtime::earlier_position::{Search, TaskOrigin};
 use crate::runtime::target::blocking;
 use crate::runtime::work_order::parse;
 
@@ -64,6 +66,8 @@ pub(crate) struct ClusterContext<'a> {
     pub(crate) slot_owners: &'a [SlotOwner],
     /// Whether the task itself is paused or has failed.
     pub(crate) is_stopped: bool,
+    /// Whether it was rebuilt from its position records.
+    pub(crate) is_continued: bool,
 }
 
 /// Inspects the source and the target and evaluates the precheck items.
@@ -126,6 +130,7 @@ pub(crate) async fn precheck(
         started_before: positions_in.is_some(),
         before: previous,
         is_stopped: context.is_stopped,
+        is_continued: context.is_continued,
         slot_owners: context.slot_owners,
         facts: source_facts.as_ref(),
     });
@@ -139,7 +144,11 @@ pub(crate) async fn precheck(
     };
     items.extend(check_target(&target));
     items.extend(check_registry(spec).await);
-    items.extend(check_earlier_position(origin, &target).await);
+    let has_new_rules =
+        context.is_continued || previous.is_some_and(|it| it.objects != spec.objects);
+    if let Some(search) = search(origin, &target, &names.slot, has_new_rules) {
+        search.add_to(&mut items).await;
+    }
     Ok((items, ClusterIds { source: None, target: target_facts.cluster.id }))
 }
 
@@ -333,19 +342,41 @@ pub(crate) fn parse_postgres(
     }
 }
 
-/// Compares the task's start with its predecessors' positions. Returns no item if it has started
-/// before or uses no positions topic yet.
-async fn check_earlier_position(
-    origin: TaskOrigin<'_>,
-    input: &TargetInput<'_>,
-) -> Option<CheckItem> {
-    let (None, Ok(Some(_))) = (input.positions_in, &input.observed.positions_topic) else {
-        return None;
+/// Returns the search of the positions topic, unless there can be nothing to find. `may_have_new_topics`
+/// applies to a task that has started.
+fn search<'a>(
+    origin: TaskOrigin<'a>,
+    input: &TargetInput<'a>,
+    slot: &str,
+    may_have_new_topics: bool,
+) -> Option<Search<'a, CdcSuccessor<'a>>> {
+    let TargetInput { spec, observed, .. } = *input;
+    let is_new = input.positions_in.is_none();
+    let has_positions = matches!(observed.positions_topic, Ok(Some(_)));
+    let is_needed = match spec.delivery {
+        Delivery::ExactlyOnce => has_positions && (is_new || may_have_new_topics),
+        Delivery::AtLeastOnce => is_new && observed.release == Some(Release::V2_8),
     };
-    let spec = input.spec;
-    let task = CdcSuccessor { spec, source: input.source?, target: input.observed };
-    let item = search(origin, &task, &spec.target, spec.limits.record_bytes).await;
-    Some(item.unwrap_or_else(|fault| unreadable(&fault)))
+    if !is_needed {
+        return None;
+    }
+    let source = input.source?;
+    let of_tables = BTreeSet::from_iter(input.tables.iter().map(|table| &table.topic));
+    let existing = observed.existing_topics().filter(|topic| of_tables.contains(&topic.name));
+    let output = Output {
+        source: identity(spec, source.server.system_id),
+        slot: Some(slot.to_owned()),
+        topics: existing.map(|topic| (topic.name.clone(), topic.id)).collect(),
+        topic_patterns: objects::topic_patterns(&spec.objects, &spec.source.database),
+    };
+    let successor =
+        (is_new && has_positions).then_some(CdcSuccessor { spec, source, target: observed });
+    Some(Search { origin, target: &spec.target, delivery: spec.delivery, output, successor })
+}
+
+pub(super) fn identity(spec: &PostgresTask, system_id: u64) -> SourceIdentity {
+    let database = spec.source.database.clone();
+    SourceIdentity::Postgres { system_id, database, hosts: spec.source.hosts.clone() }
 }
 
 /// Returns no item if the task has no schema registry.

@@ -3,14 +3,16 @@
 use tidewire_kafka::Settings;
 use tidewire_kafka::precheck::{CONNECT_TIMEOUT, inspect_copy};
 use tidewire_node_core::copy::precheck::{CopyInput, CopySuccessor, PreviousTargets, check_copy};
-use tidewire_node_core::copy::selected_topics;
-use tidewire_node_core::facts::OtherTask;
+use tidewire_node_core::copy::{CopiedTopic, selected_topics};
+use tidewire_node_core::delivery::writers::SourceIdentity;
+use tidewire_node_core::facts::{OtherTask, Release};
 use tidewire_node_core::precheck::TopicId;
 use tidewire_node_core::precheck::earlier_position::unreadable;
+use tidewire_node_core::precheck::owners::Output;
 use tidewire_proto::convert::ConvertError;
 use tidewire_proto::node::v1 as pb;
 use tidewire_shared::precheck::{CheckItem, ClusterIds};
-use tidewire_shared::spec::{ExistingData, KafkaStart, KafkaTask, TopicRule};
+use tidewire_shared::spec::{Delivery, ExistingData, KafkaStart, KafkaTask, MatchError, TopicRule};
 use tidewire_shared::{ClusterId, CopyRewindTarget, Fault, FaultKind, NodeName, ShardId, TaskSpec};
 
 use super::clients::{ClusterClient, source_settings, unless_refused};
@@ -19,7 +21,7 @@ use super::maps::{identify, returned_maps};
 use super::positions::latest_positions;
 use super::startup;
 use crate::runtime::assignment::{Assignment, generations};
-use crate::runtime::earlier_position::{TaskOrigin, search};
+use crate::runtime::earlier_position::{Search, TaskOrigin};
 use crate::runtime::target::blocking;
 use crate::runtime::work_order::{first_shard, invalid, log_rewind, parse, stopped_assignment};
 use crate::task_log::TaskLog;
@@ -106,7 +108,11 @@ pub(crate) async fn precheck(
     let clusters = ClusterIds { source, target };
     let input = CopyInput { task, positions_in, previous_targets: previous, other_tasks, facts };
     let mut items = check_copy(&input);
-    items.extend(check_earlier_position(origin, &input).await);
+    match search(origin, &input) {
+        Ok(Some(search)) => search.add_to(&mut items).await,
+        Ok(None) => {}
+        Err(error) => items.push(unreadable(&error.into())),
+    }
     Ok((items, clusters))
 }
 
@@ -140,21 +146,34 @@ pub(crate) async fn rewind(
     Ok(done)
 }
 
-/// Compares the task's start with its predecessors' positions. Returns no item if it has started
-/// before or uses no positions topic yet.
-async fn check_earlier_position(
-    origin: TaskOrigin<'_>,
-    input: &CopyInput<'_>,
-) -> Option<CheckItem> {
-    let (None, Ok(Some(_)), Ok(_)) =
-        (input.positions_in, &input.facts.positions_topic, &input.facts.listed)
-    else {
-        return None;
+/// Returns the search of the positions topic, unless there can be nothing to find.
+fn search<'a>(
+    origin: TaskOrigin<'a>,
+    input: &CopyInput<'a>,
+) -> Result<Option<Search<'a, CopySuccessor<'a>>>, MatchError> {
+    let CopyInput { task, facts, .. } = *input;
+    let Ok(listed) = &facts.listed else { return Ok(None) };
+    let mut copies = selected_topics(&task.topics, listed)?;
+    if let Ok(Some(previous)) = input.previous_targets {
+        copies.retain(|it| previous.get(&it.source.name) != Some(&Some(it.target.clone())));
+    }
+    let existing = |it: &CopiedTopic| Some((it.target.clone(), facts.target.topic(&it.target)?.id));
+    let topics = Vec::from_iter(copies.iter().filter_map(existing));
+
+    let is_new = input.positions_in.is_none();
+    let has_positions = matches!(facts.positions_topic, Ok(Some(_)));
+    let is_needed = match task.delivery {
+        Delivery::ExactlyOnce => has_positions && (is_new || !topics.is_empty()),
+        Delivery::AtLeastOnce => {
+            is_new && !topics.is_empty() && facts.target.release == Some(Release::V2_8)
+        }
     };
-    let task = match CopySuccessor::new(input.task, input.facts) {
-        Ok(task) => task,
-        Err(error) => return Some(unreadable(&error.into())),
-    };
-    let item = search(origin, &task, &input.task.target, input.task.limits.record_bytes).await;
-    Some(item.unwrap_or_else(|fault| unreadable(&fault)))
+    if !is_needed {
+        return Ok(None);
+    }
+    let source = SourceIdentity::Kafka(facts.source.cluster_id().cloned().unwrap_or_default());
+    let output = Output { source, slot: None, topics, topic_patterns: Vec::new() };
+    let successor =
+        (is_new && has_positions).then(|| CopySuccessor::new(task, facts)).transpose()?;
+    Ok(Some(Search { origin, target: &task.target, delivery: task.delivery, output, successor }))
 }

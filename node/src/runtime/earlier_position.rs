@@ -1,19 +1,22 @@
-//! Searches the target's positions topic for the predecessors of a task that has not started yet.
+//! Searches the target's positions topic for a task's predecessors, and for other writers of its topics.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use prost::Message;
 use tidewire_kafka::positions::ScannedPosition;
-use tidewire_kafka::{Isolation, Positions, Settings};
-use tidewire_node_core::precheck::earlier_position::{EarlierPosition, Successor};
+use tidewire_kafka::{Isolation, Settings};
+use tidewire_node_core::delivery::writers::Writers;
+use tidewire_node_core::precheck::earlier_position::{EarlierPosition, Successor, unreadable};
+use tidewire_node_core::precheck::owners::{self, Output};
 use tidewire_proto::position::v1::PositionRecord;
 use tidewire_shared::precheck::CheckItem;
-use tidewire_shared::spec::KafkaTarget;
-use tidewire_shared::{ByteSize, ClusterId, Fault, TaskId};
+use tidewire_shared::spec::{Delivery, KafkaTarget, Limits};
+use tidewire_shared::{ClusterId, Fault, RetryClass, TaskId};
 
 use super::positions::{StoredPosition, entry, parse_key};
 use super::target::blocking;
+use super::writers::Scan;
 
 /// Outlasts a transaction that a dead node left open, and ends before the leader gives up on the precheck.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(60);
@@ -27,39 +30,74 @@ pub(crate) struct TaskOrigin<'a> {
     pub(crate) task: &'a TaskId,
 }
 
-/// Scans uncommitted records first, so that open transactions of unrelated tasks cannot delay a precheck.
-/// Only partitions that hold an orphaned predecessor are read again for the committed position.
-pub(crate) async fn search<P: StoredPosition>(
-    origin: TaskOrigin<'_>,
-    task: &impl Successor<Position = P>,
-    target: &KafkaTarget,
-    record_bytes: ByteSize,
-) -> Result<CheckItem, Fault> {
-    let deadline = Instant::now() + SEARCH_TIMEOUT;
-    let target = target.clone();
-    let positions = blocking(move || {
-        Positions::existing(&Settings::new(&target, record_bytes)?, SEARCH_TIMEOUT)
-    });
-    let Some(positions) = positions.await? else { return Ok(task.check(&[])) };
-    let scan = |partitions: Vec<u32>, isolation| {
-        let positions = positions.clone();
-        blocking(move || positions.scan(&partitions, isolation, deadline))
-    };
-    let predecessor =
-        |record: &ScannedPosition| decode(origin, record).filter(|earlier| task.follows(earlier));
+/// The part of a precheck that needs the position records of other tasks.
+pub(crate) struct Search<'a, S> {
+    pub(crate) origin: TaskOrigin<'a>,
+    pub(crate) target: &'a KafkaTarget,
+    pub(crate) delivery: Delivery,
+    pub(crate) output: Output,
+    /// Present for an exactly-once task that has not started yet.
+    pub(crate) successor: Option<S>,
+}
 
-    let mut records =
-        scan((0..positions.facts().partitions).collect(), Isolation::Uncommitted).await?;
-    let with_orphans: BTreeSet<u32> = records
-        .iter()
-        .filter(|record| predecessor(record).is_some_and(|earlier| earlier.orphaned))
-        .map(|record| record.partition)
-        .collect();
-    if !with_orphans.is_empty() {
-        records.retain(|record| !with_orphans.contains(&record.partition));
-        records.extend(scan(Vec::from_iter(with_orphans), Isolation::Committed).await?);
+impl<P: StoredPosition, S: Successor<Position = P>> Search<'_, S> {
+    /// Adds the item `earlier_position` for a successor, and completes `topic_collision`.
+    pub(crate) async fn add_to(self, items: &mut Vec<CheckItem>) {
+        match self.check(items).await {
+            Ok(()) => {}
+            Err(fault) if self.successor.is_some() => items.push(unreadable(&fault)),
+            // Such a task needs no access to the positions topic.
+            Err(fault)
+                if self.delivery == Delivery::AtLeastOnce
+                    && fault.retry_class() == RetryClass::Permanent => {}
+            Err(fault) => owners::merge(items, owners::unreadable(&fault)),
+        }
     }
-    Ok(task.check(&records.iter().filter_map(predecessor).collect::<Vec<_>>()))
+
+    async fn check(&self, items: &mut Vec<CheckItem>) -> Result<(), Fault> {
+        let deadline = Instant::now() + SEARCH_TIMEOUT;
+        let target = self.target.clone();
+        let scan = blocking(move || {
+            Scan::read(&Settings::new(&target, Limits::default().record_bytes)?, SEARCH_TIMEOUT)
+        });
+        let Some(scan) = scan.await? else { return Ok(()) };
+
+        let writers = Writers::new(scan.writers(), self.origin.cluster, self.origin.task);
+        let predecessors = scan.records.iter().filter_map(|record| self.predecessor(record));
+        let predecessors = Vec::from_iter(predecessors.map(|earlier| earlier.shard));
+        owners::merge(items, self.output.check(&writers, &predecessors));
+        if let Some(task) = &self.successor {
+            items.push(task.check(&self.committed_predecessors(scan, deadline).await?));
+        }
+        Ok(())
+    }
+
+    fn predecessor(&self, record: &ScannedPosition) -> Option<EarlierPosition<P>> {
+        let task = self.successor.as_ref()?;
+        decode(self.origin, record).filter(|earlier| task.follows(earlier))
+    }
+
+    /// Reads only the partitions that hold an orphaned predecessor again, so that open transactions of
+    /// unrelated tasks cannot delay a precheck.
+    async fn committed_predecessors(
+        &self,
+        Scan { positions, mut records }: Scan,
+        deadline: Instant,
+    ) -> Result<Vec<EarlierPosition<P>>, Fault> {
+        let with_orphans: BTreeSet<u32> = records
+            .iter()
+            .filter(|record| self.predecessor(record).is_some_and(|earlier| earlier.orphaned))
+            .map(|record| record.partition)
+            .collect();
+        if !with_orphans.is_empty() {
+            records.retain(|record| !with_orphans.contains(&record.partition));
+            let partitions = Vec::from_iter(with_orphans);
+            let scan =
+                blocking(move || positions.scan(&partitions, Isolation::Committed, deadline));
+            records.extend(scan.await?);
+        }
+        Ok(records.iter().filter_map(|record| self.predecessor(record)).collect())
+    }
 }
 
 /// Returns `None` for anything but a position of this task kind.

@@ -1,11 +1,14 @@
 //! Encodes, decodes and writes position records, and reports their location to the coordinators.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use prost::Message;
 use tidewire_kafka::positions::catalog_key;
 use tidewire_kafka::{Record, Sent, TopicHandle, Transactional};
 use tidewire_node_core::delivery::startup::{PositionEntry, SourcePosition, TopicPin};
+use tidewire_node_core::delivery::writers::WrittenTopic;
+use tidewire_node_core::facts::topic_ids_differ;
 use tidewire_proto::convert::ConvertError;
 use tidewire_proto::position::v1 as pb;
 use tidewire_shared::report::PositionHint;
@@ -88,6 +91,27 @@ pub(crate) struct PositionWriter {
     pub(crate) lineage: Option<pb::Lineage>,
     pub(crate) catalog: CatalogLog,
     pub(crate) log_ends: Option<SharedLogEnds>,
+    pub(crate) provenance: Provenance,
+}
+
+/// What the records of a PostgreSQL shard tell other tasks and its own repairs.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Provenance {
+    pub(crate) source: Option<pb::SourceDatabase>,
+    pub(crate) topics: BTreeMap<String, WrittenTopic>,
+}
+
+impl Provenance {
+    fn store(&self, record: &mut pb::PositionRecord) {
+        record.source.clone_from(&self.source);
+        for pin in &mut record.topics {
+            if let Some(topic) = self.topics.get(&pin.name)
+                && !topic_ids_differ(topic.id, (pin.id_high, pin.id_low))
+            {
+                pin.first_offsets = topic.first_offsets.clone().into_iter().collect();
+            }
+        }
+    }
 }
 
 impl PositionWriter {
@@ -120,6 +144,7 @@ impl PositionWriter {
             producer.send_waiting(&self.topic, &record, ENQUEUE_TIMEOUT)?;
         }
         let mut record = record(entry, (&self.task, &self.node), as_of);
+        self.provenance.store(&mut record);
         if let Some(log_ends) = &self.log_ends {
             log_ends.store(&mut record.topics);
         }
@@ -195,6 +220,7 @@ fn record<P: StoredPosition>(
         table: None,
         map: None,
         commits: None,
+        source: None,
     };
     entry.position.put(&mut record);
     record

@@ -30,9 +30,11 @@ use super::kill::KillSwitch;
 use super::meter::Meter;
 use super::monitor::{SharedLogEnds, TargetMonitor};
 use super::positions::{
-    PositionWriter, StoredPosition, entry, report as report_position, standalone_record, tables_of,
+    PositionWriter, Provenance, StoredPosition, entry, report as report_position,
+    standalone_record, tables_of,
 };
 use super::sink::{FencedSink, LeasedSink, Sink};
+use super::writers::written_topic;
 use crate::lease::Lease;
 
 /// Timeout of one broker request, after which the supervisor retries.
@@ -65,6 +67,7 @@ pub(crate) struct TargetSide {
     catalog: CatalogLog,
     /// Absent for a copy, which checks its offset maps instead.
     pub(crate) log_ends: Option<SharedLogEnds>,
+    pub(crate) provenance: Provenance,
 }
 
 /// A topic to write to.
@@ -99,6 +102,7 @@ impl TargetSide {
             read: None,
             catalog: CatalogLog::default(),
             log_ends: None,
+            provenance: Provenance::default(),
         })
     }
 
@@ -166,6 +170,9 @@ impl TargetSide {
         if let Some((log_ends, record)) = self.log_ends.as_ref().zip(read.record.as_ref()) {
             log_ends.restore(&record.topics);
         }
+        let pins = read.record.iter().flat_map(|record| &record.topics);
+        self.provenance.topics =
+            pins.filter(|it| !it.first_offsets.is_empty()).map(written_topic).collect();
         self.as_of = read.record.as_ref().and_then(as_of);
         let latest = read.record.clone().map(|record| entry::<P>(record, &self.key)).transpose()?;
         let catalog =
@@ -328,6 +335,7 @@ impl TargetSide {
             // A rewind keeps the lineage, so that the next start still checks it.
             lineage: self.lineage.or_else(|| self.latest_record()?.lineage),
             catalog: self.catalog.clone(),
+            provenance: self.provenance.clone(),
             log_ends: self.log_ends.clone(),
         })
     }

@@ -56,6 +56,7 @@ impl Command {
             acknowledged,
             stores_acknowledgements: assign.stores_acknowledgements,
             may_read_by_sql: assign.may_read_by_sql,
+            needs_own_topics: assign.needs_own_topics,
             paused_topics: assign.paused_topics,
             cut_over_topics: assign.cut_over_topics,
             snapshot_requests: each("snapshot_requests", assign.snapshot_requests)

@@ -152,18 +152,19 @@ impl Supervisor {
         repeats: &mut RepeatLimiter,
     ) -> bool {
         let shard = &self.assignment.shard;
+        let task = self.assignment.spec.name();
         let mut fault = self.with_names(fault);
         if !self.assignment.stores_acknowledgements {
             fault = fault.in_legacy_wording();
         }
         let clock = i64::try_from(mono_ms()).unwrap_or(i64::MAX);
         let Some((wait, window)) = backoff.next_delay(&fault, clock) else {
-            tracing::error!(%shard, kind = ?fault.kind, %fault, "the shard has failed");
+            tracing::error!(%task, %shard, kind = ?fault.kind, %fault, remedy = %fault.remedy, "the shard has failed");
             self.meter.log().error(&fault, "failed");
             self.meter.set_failed(fault);
             return false;
         };
-        tracing::warn!(%shard, kind = ?fault.kind, %fault, ?wait, "retrying the shard");
+        tracing::warn!(%task, %shard, kind = ?fault.kind, %fault, remedy = %fault.remedy, ?wait, "retrying the shard");
         if let Some(times) = repeats.count(&fault) {
             let in_a_row =
                 if times > 1 { format!(", {times} times in a row") } else { String::new() };

@@ -191,7 +191,9 @@ map_message!(Delivered => pb::Delivered {
     topic, partition, before, xid, lsn, count, from_offset, to_offset,
 });
 map_enum!(PartitionedTables => pb::PartitionedTables, [Auto, Root, Leaves]);
-map_message!(Snapshot => pb::Snapshot { mode, rows_per_second, marker, on_drift, max_repair_rows });
+map_message!(Snapshot => pb::Snapshot {
+    mode, rows_per_second, marker, on_drift, max_repair_rows, delete_foreign_rows,
+});
 map_enum!(UnpublishableTables => pb::UnpublishableTables, [Wait, LeaveOut]);
 map_enum!(OnDrift => pb::OnDrift, [Warn, Repair]);
 map_message!(SchemaChanges => pb::SchemaChanges { topic });

@@ -354,3 +354,15 @@ fn fields_of_a_composite_column_are_read() {
     let entry = CatalogEntry { definition, ..Default::default() };
     assert_catalog_entry("0.5.0/position-catalog-fields.binpb", &entry);
 }
+
+#[test]
+fn source_and_first_offsets_of_a_writer_are_read() {
+    let source = Some(v1::SourceDatabase {
+        name: "shop".into(),
+        hosts: vec!["db1:5432".into()],
+        topic_patterns: vec!["shop.public.*".into()],
+    });
+    let pin = v1::TopicPin { first_offsets: [(2, 40)].into(), ..Default::default() };
+    let record = PositionRecord { source, topics: vec![pin], ..PositionRecord::default() };
+    read("0.5.0/position-writer.binpb", &record);
+}

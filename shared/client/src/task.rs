@@ -2,9 +2,12 @@
 
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::{ConvertError, each};
+use tidewire_proto::position::v1::Backlog;
 use tidewire_proto::task::v1 as wire;
 use tidewire_shared::spec::WalState;
-use tidewire_shared::{Counters, Phase, TableReport, TaskSpec, TopicProblem};
+use tidewire_shared::{ByteSize, Counters, Phase, TableReport, TaskSpec, TopicProblem};
+
+use crate::{Admin, Client};
 
 /// Returns the reports of the shards that have one.
 pub fn reports(task: &pb::Task) -> impl Iterator<Item = &wire::ShardReport> {
@@ -39,7 +42,8 @@ pub fn wal_retained_bytes(task: &pb::Task) -> u64 {
     }
 }
 
-/// Describes what needs attention although it is no error: tables with a warning, and WAL above its budget.
+/// Describes what needs attention although it is no error: tables with a warning, WAL above its budget,
+/// and a revision that differs from its file.
 #[must_use]
 pub fn warnings(task: &pb::Task) -> Vec<String> {
     let tables = match task.table_warnings {
@@ -50,7 +54,26 @@ pub fn warnings(task: &pb::Task) -> Vec<String> {
     let spec = task.spec.clone().and_then(|spec| TaskSpec::try_from(spec).ok());
     let budget = spec.as_ref().and_then(TaskSpec::as_postgres).map(|it| it.source.wal_budget);
     let is_over = budget.is_some_and(|it| it.state(wal_retained_bytes(task)) != WalState::Ok);
-    tables.into_iter().chain(is_over.then(|| "WAL above budget".to_owned())).collect()
+    let differs = task.file.as_ref().is_some_and(|file| file.differs);
+    let others = [(is_over, "WAL above budget"), (differs, "differs from its file")];
+    let others = others.into_iter().filter(|(applies, _)| *applies);
+    tables.into_iter().chain(others.map(|(_, text)| text.to_owned())).collect()
+}
+
+/// Describes what dropping the slot of a stopped task loses, or returns `None` if that is known to be nothing.
+pub async fn undelivered_changes(client: &Client, name: &str) -> Option<String> {
+    let request = pb::GetTaskRequest { name: name.to_owned() };
+    let object = format!("task {name}");
+    let changes = match client.call(&object, request, Admin::count_backlog).await {
+        Ok(Backlog { changes: Some(0), .. }) => return None,
+        Ok(Backlog { changes: Some(1), .. }) => "1 undelivered change".to_owned(),
+        Ok(Backlog { changes: Some(count), .. }) => format!("{count} undelivered changes"),
+        Ok(Backlog { wal_bytes, .. }) => {
+            format!("the undelivered changes in {} of WAL", ByteSize(wal_bytes).rounded())
+        }
+        Err(failure) => format!("an unknown number of changes ({})", failure.message),
+    };
+    Some(format!("releasing the slot discards {changes}"))
 }
 
 /// Returns a task's totals. A leader of release 0.1.0 has only the counters of the current owners.

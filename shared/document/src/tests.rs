@@ -10,6 +10,7 @@ use tidewire_shared::{ByteSize, Period, SecretRef, TaskSpec};
 use super::{Document, Explained};
 
 mod channels;
+mod comparisons;
 mod connections;
 mod expressions;
 mod input;

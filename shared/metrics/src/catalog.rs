@@ -109,6 +109,10 @@ catalog! {
         /// 1 for the current health of the task: `healthy`, `degraded`, `failed` or `unknown`. The other
         /// values have no series.
         TASK_HEALTH: GAUGE "tidewire_task_health" [task, health];
+        /// 1 if the task's revision differs from its file, otherwise 0. Only for the tasks of `tidewire run`.
+        TASK_FILE_DIFFERS: GAUGE "tidewire_task_file_differs" [task];
+        /// Number of errors in the files of `tidewire run` that concern no existing task.
+        FILE_PROBLEMS: GAUGE "tidewire_file_problems" [];
         /// 1 while the task has an error of this kind, otherwise absent.
         TASK_ERROR: GAUGE "tidewire_task_error" [task, kind];
         /// Age of the oldest undelivered change, or 0 when caught up. Keeps growing while the task is

@@ -24,6 +24,14 @@ pub trait Source: Send + Sync + 'static {
     /// The reason why it is not.
     fn readiness(&self) -> Result<String, String>;
 
+    /// Says that no task needs attention.
+    ///
+    /// # Errors
+    /// A line for each one that does, or why the server cannot tell.
+    fn task_health(&self) -> Result<String, String> {
+        Err("unknown: only the leading coordinator knows the health of tasks".to_owned())
+    }
+
     /// Adds the metrics that are specific to this kind of server.
     fn collect(&self, scrape: &mut Scrape);
 }
@@ -56,6 +64,7 @@ pub fn routes(
     Router::new()
         .route("/metrics", get(metrics))
         .route("/healthz", get("ok\n"))
+        .route("/healthz/tasks", get(task_health))
         .route("/readyz", get(readiness))
         .fallback((StatusCode::NOT_FOUND, "not found: try /metrics, /healthz or /readyz\n"))
         .with_state(Arc::new(server))
@@ -65,6 +74,13 @@ async fn readiness(State(server): State<Arc<Server>>) -> (StatusCode, String) {
     match server.source.readiness() {
         Ok(reason) => (StatusCode::OK, format!("ready: {reason}\n")),
         Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {reason}\n")),
+    }
+}
+
+async fn task_health(State(server): State<Arc<Server>>) -> (StatusCode, String) {
+    match server.source.task_health() {
+        Ok(summary) => (StatusCode::OK, format!("{summary}\n")),
+        Err(problems) => (StatusCode::SERVICE_UNAVAILABLE, format!("{problems}\n")),
     }
 }
 

@@ -4,6 +4,7 @@
 //! [`crate::schema`]). These types are stored as JSON in the Raft log, so new fields need a default
 //! and fields must never be renamed.
 
+mod compare;
 mod debezium;
 mod format;
 mod kafka_task;
@@ -89,6 +90,16 @@ impl TaskSpec {
             Self::PostgresToKafka(task) => &task.name,
             Self::KafkaToKafka(task) => &task.name,
         }
+    }
+
+    /// Returns the spec under another name.
+    #[must_use]
+    pub fn renamed(mut self, name: TaskName) -> Self {
+        match &mut self {
+            Self::PostgresToKafka(task) => task.name = name,
+            Self::KafkaToKafka(task) => task.name = name,
+        }
+        self
     }
 
     /// Returns the free-text display name.

@@ -60,6 +60,14 @@ impl Remedy {
         Self::run(format!("{change}, and apply the document"), "tidewire task apply -f FILE")
     }
 
+    /// Creates the step for a task whose document now has another name.
+    #[must_use]
+    pub fn rename(old: impl fmt::Display, new: impl fmt::Display) -> Self {
+        let command = format!("tidewire task rename {old} {new}");
+        Self::run("rename the task, which keeps its position", command)
+            .or("restore the name in the document")
+    }
+
     /// Adds commands to the last choice of the last step.
     #[must_use]
     pub fn commands(self, commands: impl IntoIterator<Item = impl Into<String>>) -> Self {

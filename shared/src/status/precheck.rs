@@ -59,6 +59,8 @@ pub struct Setting {
 impl CheckItem {
     /// The name of the only item of a precheck that could not run.
     pub const NOT_RUN: &str = "precheck";
+    /// The name of the item that a user overrides to share topics with other writers.
+    pub const TOPIC_COLLISION: &str = "topic_collision";
 
     /// Whether the item prevents the task from starting.
     #[must_use]
@@ -100,6 +102,12 @@ impl Waivers {
         if self.0.get(item).is_none_or(|present| present.kind <= waiver.kind) {
             self.0.insert(item.to_owned(), waiver);
         }
+    }
+
+    /// Whether a failure of the item is overridden.
+    #[must_use]
+    pub fn overrides(&self, item: &str) -> bool {
+        self.0.get(item).is_some_and(|waiver| waiver.kind == WaiverKind::Overridden)
     }
 
     /// Returns the item's waiver if it acknowledges a warning or overrides an overridable failure.

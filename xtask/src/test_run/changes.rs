@@ -28,10 +28,19 @@ const RECORDS: &[&str] = &[
     "migration::debezium",
     "migration::jdbc_sink",
 ];
-const CDC: &[&str] =
-    &["cdc", "console", "control", "deployment", "explore", "migration", "security", "sweep"];
+const CDC: &[&str] = &[
+    "cdc",
+    "console",
+    "control",
+    "deployment",
+    "explore",
+    "migration",
+    "one_process",
+    "security",
+    "sweep",
+];
 const COPY: &[&str] =
-    &["copy", "console", "control", "deployment", "migration", "security", "sweep"];
+    &["copy", "console", "control", "deployment", "migration", "one_process", "security", "sweep"];
 const IMPORT: &[&str] = &["console::import", "migration"];
 /// The tests that run the commands of a page, or read a deployment file.
 const FILES: &[&str] = &[
@@ -45,7 +54,7 @@ const FILES: &[&str] = &[
 
 /// The groups of cluster tests for the files that start with a prefix. The first match decides.
 const SUBJECTS: &[(&str, &[&str])] = &[
-    ("console/", &["console", "deployment"]),
+    ("console/", &["console", "deployment", "one_process"]),
     (ENCODERS, RECORDS),
     ("node/registry/", RECORDS),
     ("node/core/src/cdc", CDC),

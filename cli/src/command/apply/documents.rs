@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use tidewire_client::{Admin, Client, Failure};
 use tidewire_document::{Resource, parse_all};
 use tidewire_proto::admin::v1 as pb;
-use tidewire_shared::Remedy;
+use tidewire_shared::{Remedy, TaskSpec};
 
 use crate::args::apply::WaiveArgs;
 use crate::input;
@@ -19,6 +19,13 @@ pub(crate) struct Entry {
     pub(crate) view: AppliedView,
     /// The latest state of an applied task. `None` after an error, when it would be outdated.
     pub(crate) task: Option<pb::Task>,
+}
+
+impl Entry {
+    /// Returns `None` for a connection or a channel.
+    pub(crate) fn spec(&self) -> Option<&TaskSpec> {
+        if let Resource::Task(spec) = &self.resource { Some(spec) } else { None }
+    }
 }
 
 /// Returns the documents in dependency order, or the problems of all files.
@@ -55,7 +62,7 @@ pub(crate) fn load(paths: &[PathBuf], format: Format) -> Result<Vec<Entry>, Fail
 
 /// A waiver is stored with the task, so one flag must not disable a check for a whole directory.
 pub(crate) fn check_waivers(entries: &[Entry], waive: &WaiveArgs) -> Result<(), Failure> {
-    let tasks = entries.iter().filter(|it| matches!(it.resource, Resource::Task(_))).count();
+    let tasks = entries.iter().filter_map(Entry::spec).count();
     if tasks == 1 || (waive.ignore.is_empty() && waive.overrides.is_empty()) {
         return Ok(());
     }

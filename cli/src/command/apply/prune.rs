@@ -5,6 +5,8 @@ use std::path::{Path, PathBuf};
 
 use tidewire_client::{Admin, Client, Exit, Failure, request_id};
 use tidewire_proto::admin::v1 as pb;
+use tidewire_proto::convert::required;
+use tidewire_shared::{Remedy, TaskSpec};
 
 use super::documents::{Entry, existing_objects, references};
 use crate::command::confirm;
@@ -29,11 +31,40 @@ pub(super) async fn undeclared(
     let used = entries.iter().flat_map(|it| references(&it.resource));
     let kept = BTreeSet::from_iter(declared.chain(used));
     let tasks = task::all(client).await?.tasks;
+    for task in tasks.iter().filter(|task| !kept.contains(&(Kind::Task, task.name.as_str()))) {
+        check_not_renamed(task, &tasks, entries)?;
+    }
     let others =
         existing_objects(client).await?.into_iter().filter(|(kind, _)| *kind != Kind::Secret);
     let existing = tasks.into_iter().map(|task| (Kind::Task, task.name)).chain(others);
     let undeclared = existing.filter(|(kind, name)| !kept.contains(&(*kind, name.as_str())));
     Ok(undeclared.map(|(kind, name)| AppliedView::skipped(kind, name)).collect())
+}
+
+/// Refuses to prune the predecessor of a new task, which would skip or repeat its pending changes.
+fn check_not_renamed(
+    task: &pb::Task,
+    tasks: &[pb::Task],
+    entries: &[Entry],
+) -> Result<(), Failure> {
+    let has_run = |task: &pb::Task| task.shards.iter().any(|shard| shard.epoch > 0);
+    if !has_run(task) {
+        return Ok(());
+    }
+    let stored: TaskSpec = required("spec", task.spec.clone())?;
+    let successor = entries.iter().find(|entry| {
+        entry.spec().is_some_and(|spec| spec.overlaps(&stored))
+            && !tasks.iter().any(|it| it.name == entry.view.name && has_run(it))
+    });
+    let Some(AppliedView { name, location, .. }) = successor.map(|entry| &entry.view) else {
+        return Ok(());
+    };
+    let reason = format!(
+        "appears to have the name {name} in {location} now, and pruning it would lose its position"
+    );
+    let delete = Remedy::run("start over", format!("tidewire task delete {}", task.name));
+    Err(Failure::refused(format!("task {}", task.name), reason)
+        .remedy(Remedy::rename(&task.name, name).or(delete)))
 }
 
 /// Subdirectories are not read, so whatever they declare would be deleted.

@@ -1,6 +1,8 @@
 //! The documents that `tidewire init` prints.
 
 use serde_json::{Value, json};
+use tidewire_node_core::service_topics::{MIRROR_MAKER, SERVICES};
+use tidewire_shared::spec::ObjectRule;
 use tidewire_shared::topic_name;
 
 const NAME_CHARS_MAX: usize = 64;
@@ -16,6 +18,8 @@ pub(super) struct Cluster {
 pub(super) struct Template {
     pub(super) name: String,
     pub(super) target: Cluster,
+    /// What precedes each topic name, including its separator.
+    pub(super) topic_prefix: String,
 }
 
 /// What a document says about the tables of a database.
@@ -36,9 +40,10 @@ pub(super) struct Objects {
 
 impl Objects {
     /// Returns the entries of `objects`.
-    fn rules(&self) -> String {
+    fn rules(&self, prefix: &str) -> String {
         let mut text = String::new();
         for (table, topic) in &self.own_topics {
+            let topic = &format!("{prefix}{topic}");
             text += &format!("  - {{tables: [{}], topic: {}}}\n", scalar(table), scalar(topic));
         }
 
@@ -46,8 +51,13 @@ impl Objects {
             [] => scalar("*.*"),
             tables => Vec::from_iter(tables.iter().map(|it| scalar(it))).join(", "),
         };
-        text += "  # Patterns also match later tables. Each has the topic DATABASE.SCHEMA.TABLE.\n";
+        text += &format!(
+            "  # Patterns also match later tables. Each has the topic {prefix}DATABASE.SCHEMA.TABLE.\n"
+        );
         text += &format!("  - tables: [{tables}]\n");
+        if !prefix.is_empty() {
+            text += &format!("    topic: '{prefix}{}'\n", ObjectRule::DEFAULT_TOPIC);
+        }
         if !self.exclude.is_empty() {
             text += "    exclude:\n";
         }
@@ -93,30 +103,42 @@ objects:
             publication = publication.unwrap_or_default(),
             password = password.unwrap_or_default(),
             target = self.target.keys(),
-            rules = tables.rules(),
+            rules = tables.rules(&self.topic_prefix),
         )
     }
 
     /// It has the prefix of the tables' topics, so that one ACL covers all.
     fn dead_letter_topic(&self, database: &str) -> String {
-        let prefix = topic_name::sanitize(database);
+        let prefix = format!("{}{}", self.topic_prefix, topic_name::sanitize(database));
         match self.name == task_name(database) {
             true => format!("{prefix}.dead-letters"),
             false => format!("{prefix}.{}-dead-letters", self.name),
         }
     }
 
-    pub(super) fn copy(&self, source: &Cluster) -> String {
+    /// `heartbeats` are the heartbeat topics of MirrorMaker.
+    pub(super) fn copy(&self, source: &Cluster, heartbeats: &[&str]) -> String {
+        let mut keys = match self.topic_prefix.as_str() {
+            "" => String::new(),
+            prefix => format!("    rename: '{prefix}{{topic}}'\n"),
+        };
+        keys += "    exclude: [  # Each cluster has its own topics of these services.\n";
+        for &(service, globs) in SERVICES {
+            let names = if service == MIRROR_MAKER { heartbeats } else { &[] };
+            let list = Vec::from_iter(globs.iter().chain(names).map(|it| scalar(it))).join(", ");
+            keys += &format!("      {list},  # {service}\n");
+        }
+        keys += "      ]\n";
         format!(
             "{HEADER}kind: kafka_to_kafka
 name: {name}
 source:
 {source}target:
 {target}topics:
-  # All but internal topics, also those that are created later, under the same names.
-  # To copy some, replace this with `- match: [orders, \"clicks-*\"]`.
+  # All but internal topics, also those that are created later.
+  # To copy some, replace `all: true` with `match: [orders, \"clicks-*\"]`.
   - all: true
-# To let consumers continue on the target, synchronize the offsets of their groups:
+{keys}# To let consumers continue on the target, synchronize the offsets of their groups:
 # syncGroups: {{match: [\"*\"]}}
 ",
             name = scalar(&self.name),
@@ -187,7 +209,7 @@ mod tests {
         });
         let objects = Objects { exclude: exclude.into(), ..Objects::default() };
         let target = Cluster { brokers: vec!["k1:9092".to_owned()], security: Value::Null };
-        let template = Template { name: task_name("My Shop"), target };
+        let template = Template { name: task_name("My Shop"), target, topic_prefix: String::new() };
         let text = template.postgres("postgres://u@db1/shop", Some("PGPASSWORD"), &objects);
 
         let TaskSpec::PostgresToKafka(task) = Document::parse(&text).unwrap().spec else {

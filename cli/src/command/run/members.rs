@@ -1,15 +1,19 @@
 //! The configuration of the coordinator and the node of `tidewire run`.
 
+use std::fs::{File, TryLockError};
+use std::io::ErrorKind;
 use std::net::{TcpListener, ToSocketAddrs};
 use std::path::PathBuf;
+use std::thread;
 
 use serde_json::{Value, json};
 use tidewire_client::Failure;
 use tidewire_coordinator::{Config, create_key_file};
 use tidewire_node::NodeConfig;
-use tidewire_shared::{NodeName, Period};
+use tidewire_shared::{NodeName, Period, Remedy};
 use tidewire_tls::TlsMode;
 
+use super::POLL_INTERVAL;
 use crate::args::Common;
 use crate::args::run::RunArgs;
 use crate::cert_dir::SECRET_KEY;
@@ -38,13 +42,13 @@ impl Members {
     pub(super) fn configure(args: &RunArgs, common: &Common) -> Result<Self, Failure> {
         let coordinator = coordinator(args)?;
         let target = target(&coordinator, common)?;
-        let flags = flags(
-            args,
-            json!({
-                "httpListen": args.node_http_listen,
-                "allowCloudIdentity": args.allow_cloud_identity.then_some(true),
-            }),
-        );
+        if let Some(listen) = &args.console_listen {
+            check_console(listen)?;
+        }
+        let mut flags = flags(args, json!(args.shards));
+        flags["name"] = json!(args.node_name);
+        flags["httpListen"] = json!(args.node_http_listen);
+        flags["allowCloudIdentity"] = json!(args.allow_cloud_identity.then_some(true));
         let defaults = [("name", json!(node_name())), ("coordinators", json!([]))];
         let mut node: NodeConfig =
             settings_with_defaults("node", args.node_config.as_deref(), &flags, &defaults)?;
@@ -61,6 +65,42 @@ impl Members {
         private_files.extend(target.token_file.clone());
         Ok(Self { coordinator, node, target, private_files })
     }
+
+    /// The documents must not reach another cluster, in the moment before the coordinator finds its port in use.
+    pub(super) fn check_free(&self) -> Result<(), Failure> {
+        let listen = &self.coordinator.listen;
+        let Err(error) = TcpListener::bind(listen) else { return Ok(()) };
+        let remedy = Remedy::from(
+            "if `tidewire run` is already running, add the documents to its files and send it SIGHUP",
+        )
+        .or("add --wait-for-stop to replace that process")
+        .or("choose another --listen and --data-dir");
+        Err(Failure::invalid(format!("address {listen}"), format_args!("cannot listen: {error}"))
+            .remedy(remedy))
+    }
+
+    /// Blocks while another process has the address or the data directory. Returns whether one had.
+    pub(super) fn wait_until_free(&self) -> bool {
+        if !self.is_in_use() {
+            return false;
+        }
+        tracing::info!("waiting for the process that has this address or data directory to stop");
+        while self.is_in_use() {
+            thread::sleep(POLL_INTERVAL);
+        }
+        true
+    }
+
+    fn is_in_use(&self) -> bool {
+        let Config { listen, http_listen, .. } = &self.coordinator;
+        let is_bound = |address: &String| {
+            TcpListener::bind(address).is_err_and(|error| error.kind() == ErrorKind::AddrInUse)
+        };
+        let is_locked =
+            |file: File| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock));
+        http_listen.iter().chain([listen]).any(is_bound)
+            || self.coordinator.data_files().iter().flat_map(File::open).any(is_locked)
+    }
 }
 
 /// Adds the flags that apply to both members to `own`.
@@ -68,6 +108,7 @@ fn flags(args: &RunArgs, mut own: Value) -> Value {
     for (key, value) in json!(args.allow).as_object().into_iter().flatten() {
         own[key] = value.clone();
     }
+    own["allowDrills"] = json!(args.allow_drills.then_some(true));
     own
 }
 
@@ -92,7 +133,6 @@ fn coordinator(args: &RunArgs) -> Result<Config, Failure> {
         // No other machine can have a member at this address.
         config.bootstrap_wait.get_or_insert(Period(0));
     }
-    check_free(&config.listen)?;
     if config.secret_key_file.is_none() {
         private_file::create_dir(&config.data_dir)?;
         create_key_file(config.secret_key_file.insert(config.data_dir.join(SECRET_KEY)))?;
@@ -125,14 +165,14 @@ fn check_loopback(listen: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The documents must not reach another cluster, in the moment before the coordinator finds its port in use.
-fn check_free(listen: &str) -> Result<(), Failure> {
-    TcpListener::bind(listen).map(drop).map_err(|error| {
-        Failure::invalid(format!("address {listen}"), format_args!("cannot listen: {error}")).remedy(
-            "if `tidewire run` is already running, add the documents to its files and send it SIGHUP; \
-             otherwise choose another --listen and --data-dir",
-        )
-    })
+/// The console reports any other problem of the address.
+fn check_console(listen: &str) -> Result<(), Failure> {
+    if listen.to_socket_addrs().into_iter().flatten().all(|address| address.ip().is_loopback()) {
+        return Ok(());
+    }
+    Err(Failure::invalid(format!("--console-listen {listen}"), "is not a loopback address").remedy(
+        "forward the port with `ssh -L`, or run `tidewire console` as a process of its own",
+    ))
 }
 
 fn target(coordinator: &Config, common: &Common) -> Result<Target, Failure> {

@@ -1,12 +1,18 @@
 //! Finds the tasks that `tidewire run` continues when its data directory is empty.
 
+use std::collections::BTreeSet;
+use std::time::Duration;
+
 use tidewire_document::Resource;
-use tidewire_node::standalone;
+use tidewire_node::standalone::{self, FoundTask};
 use tidewire_shared::connection::Endpoint;
 use tidewire_shared::spec::Delivery;
-use tidewire_shared::{ConnectionName, Fault, NodeName, Predecessor, TaskSpec};
+use tidewire_shared::{ConnectionName, Fault, FaultKind, NodeName, Predecessor, Remedy, TaskSpec};
 
+use crate::args::run::RunArgs;
 use crate::command::apply::Entry;
+
+const WAIT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns the tasks in a form that depends on no other document. Applying the documents afterwards
 /// restores their references. Omits a task that needs a stored secret, which a new cluster does not have.
@@ -18,7 +24,7 @@ pub(super) fn specs(entries: &[Entry]) -> Vec<TaskSpec> {
         })
     };
     let standalone = |entry: &Entry| {
-        let Resource::Task(spec) = &entry.resource else { return None };
+        let spec = entry.spec()?;
         let mut filled = spec.clone();
         match (&mut filled, endpoint(spec.source_connection())) {
             (TaskSpec::PostgresToKafka(task), Some(Endpoint::Postgres(from))) => {
@@ -44,25 +50,85 @@ pub(super) fn specs(entries: &[Entry]) -> Vec<TaskSpec> {
     entries.iter().filter_map(standalone).collect()
 }
 
-/// Looks for each task's position records.
-pub(super) async fn find(
+/// The search for the position records of each task.
+pub(super) struct Search {
     specs: Vec<TaskSpec>,
     node: NodeName,
-) -> Result<Vec<(TaskSpec, Predecessor)>, Fault> {
-    let mut found = Vec::new();
-    for spec in specs {
-        let name = spec.name().clone();
-        if spec.delivery() == Delivery::AtLeastOnce {
-            tracing::warn!(
-                "task {name} starts as a new task: with at_least_once, only the data directory holds a position"
-            );
-            continue;
-        }
-        tracing::info!("looking for a position of task {name} in its target");
-        if let Some(earlier) = standalone::predecessor(&spec, &node).await? {
-            tracing::info!("task {name} continues from its position in the target");
-            found.push((spec, earlier));
-        }
+    waits_for_stop: bool,
+    is_source_moved: bool,
+}
+
+impl Search {
+    pub(super) fn new(entries: &[Entry], node: NodeName, args: &RunArgs) -> Self {
+        let specs = specs(entries);
+        Self { specs, node, waits_for_stop: args.wait_for_stop, is_source_moved: args.source_moved }
     }
-    Ok(found)
+
+    /// Returns the tasks to continue. It only reads, so that a refusal disturbs no other process.
+    pub(super) async fn run(self) -> Result<Vec<(TaskSpec, Predecessor)>, Fault> {
+        let mut found = self.find().await?;
+        if let Some(running) = self.running_task(&found).await? {
+            if !self.waits_for_stop {
+                return Err(running);
+            }
+            tracing::info!("{running}; waiting for it to stop");
+            while self.running_task(&found).await?.is_some() {
+                tokio::time::sleep(WAIT_INTERVAL).await;
+            }
+            found = self.find().await?;
+        }
+        for task in &found {
+            tracing::info!("task {} continues from its position in the target", task.spec.name());
+        }
+        Ok(found.into_iter().map(|task| (task.spec, task.earlier)).collect())
+    }
+
+    async fn find(&self) -> Result<Vec<FoundTask>, Fault> {
+        let mut found = Vec::new();
+        for spec in &self.specs {
+            let name = spec.name();
+            if spec.delivery() == Delivery::AtLeastOnce {
+                tracing::warn!(
+                    "task {name} starts as a new task: with at_least_once, only the data directory holds a position"
+                );
+                continue;
+            }
+            tracing::info!("looking for a position of task {name} in its target");
+            let Some(task) = standalone::predecessor(spec, &self.node).await? else { continue };
+            if !self.is_source_moved {
+                task.check_same_server().await?;
+            }
+            found.push(task);
+        }
+        Ok(found)
+    }
+
+    /// Returns the error for a task that another process still runs.
+    async fn running_task(&self, found: &[FoundTask]) -> Result<Option<Fault>, Fault> {
+        let mut observed = BTreeSet::new();
+        for task in found {
+            if let Some(holder) = task.slot_holder().await? {
+                return Ok(Some(still_running(task, &holder)));
+            }
+            let target = task.spec.target();
+            let cluster = &task.earlier.cluster;
+            if observed.insert((cluster, &target.brokers))
+                && standalone::has_heartbeat(target, cluster, &self.node).await?
+            {
+                return Ok(Some(still_running(
+                    task,
+                    "its process writes heartbeats to the target",
+                )));
+            }
+        }
+        Ok(None)
+    }
+}
+
+fn still_running(task: &FoundTask, evidence: &str) -> Fault {
+    let remedy = Remedy::from("stop the other `tidewire run`")
+        .or("add --wait-for-stop, to continue the task once that process is gone")
+        .or("for a second installation, give the task other topics");
+    let message = format!("still runs elsewhere: {evidence}");
+    Fault::new(FaultKind::SourceBusy, format!("task {}", task.spec.name()), message).remedy(remedy)
 }

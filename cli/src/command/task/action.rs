@@ -17,7 +17,7 @@ use crate::output::{Format, progress};
 pub(super) enum Action {
     Start(WaiveArgs),
     Pause { topics: Vec<String> },
-    ReleaseSlot,
+    ReleaseSlot { yes: bool },
     Resume { topics: Vec<String> },
     Terminate { yes: bool },
 }
@@ -54,7 +54,9 @@ async fn request(
         Action::Pause { topics } if topics.is_empty() => {
             (task(change::request(client, name, Admin::pause_task).await?), Phase::Paused)
         }
-        Action::ReleaseSlot => (recover::release_slot(client, name, format).await?, Phase::Paused),
+        Action::ReleaseSlot { yes } => {
+            (recover::release_slot(client, name, *yes, format).await?, Phase::Paused)
+        }
         Action::Resume { topics } if topics.is_empty() => {
             (task(change::request(client, name, Admin::resume_task).await?), Phase::Synchronizing)
         }

@@ -1,10 +1,11 @@
 //! Implements `tidewire task recover` and `tidewire task pause --release-slot`.
 
-use tidewire_client::{Admin, Client, Failure, request_id};
+use tidewire_client::task::undelivered_changes;
+use tidewire_client::{Admin, CALL_TIMEOUT, Client, Failure, request_id};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::required;
 use tidewire_shared::spec::Managed;
-use tidewire_shared::{Phase, TaskName, TaskSpec};
+use tidewire_shared::{Phase, Remedy, TaskName, TaskSpec};
 
 use super::{change, object_name, repair};
 use crate::args::goal::Goal;
@@ -58,6 +59,7 @@ pub(super) async fn run(client: &Client, args: RecoverArgs, format: Format) -> R
 pub(super) async fn release_slot(
     client: &Client,
     name: &TaskName,
+    yes: bool,
     format: Format,
 ) -> Result<pb::Task, Failure> {
     let object = object_name(name);
@@ -71,6 +73,12 @@ pub(super) async fn release_slot(
     }
     if is_stopped {
         progress(format, &format!("task {name} is not running, so it cannot catch up first"));
+        let counting = client.with_default_timeout(CALL_TIMEOUT);
+        if !yes && let Some(loss) = undelivered_changes(&counting, name.as_str()).await {
+            let resume = Remedy::run("deliver them first", format!("tidewire task resume {name}"));
+            confirm::required(&object, &loss, "Release")
+                .map_err(|failure| failure.remedy(resume.or("add --yes to confirm")))?;
+        }
     } else {
         progress(format, &format!("waiting for task {name} to catch up"));
         wait::until(client, name, Goal::CaughtUp, format).await?;

@@ -4,7 +4,7 @@ use serde_json::Value;
 use tidewire_kafka::SourceRecord;
 use tidewire_node_core::cdc::envelope::has_schema;
 use tidewire_shared::spec::{DebeziumOptions, Encoding};
-use tidewire_shared::{Fault, FaultKind};
+use tidewire_shared::{Fault, FaultKind, Remedy};
 
 /// What a table's record shows about the converters and transforms.
 #[derive(Clone, Copy, Debug)]
@@ -14,6 +14,8 @@ pub(crate) struct Shape {
     encodings: [Option<Encoding>; 2],
     /// `None` if the value cannot be read.
     is_flattened: Option<bool>,
+    /// The major and minor release in the envelope.
+    version: Option<(u16, u16)>,
 }
 
 impl Shape {
@@ -22,10 +24,25 @@ impl Shape {
         Self {
             timestamp: record.timestamp.millis(),
             encodings: [record.key, record.value].map(|bytes| encoding(bytes?)),
+            version: payload["source"]["version"].as_str().and_then(release),
             is_flattened: payload
                 .is_object()
                 .then(|| payload["source"]["connector"] != "postgresql"),
         }
+    }
+
+    /// Keys and schemas differ between minor releases.
+    pub(super) fn check_version(self, topic: &str, options: &DebeziumOptions) -> Result<(), Fault> {
+        let given = options.debezium_version.map(|it| (it.major, it.minor));
+        let Some((major, minor)) = self.version.filter(|found| Some(*found) != given) else {
+            return Ok(());
+        };
+        let message = format!(
+            "contradicts the last record of topic {topic}, which Debezium {major}.{minor} wrote"
+        );
+        let remedy = Remedy::from(format!("import with --from-version {major}.{minor}"))
+            .or("if the connector has been upgraded since, let it deliver a change first");
+        Err(Fault::new(FaultKind::SourceState, "--from-version", message).remedy(remedy))
     }
 
     pub(super) fn check(self, topic: &str, options: &DebeziumOptions) -> Result<(), Fault> {
@@ -54,6 +71,12 @@ impl Shape {
             _ => Ok(()),
         }
     }
+}
+
+/// Vendors append to the version, as in `2.7.3.Final-redhat-00001`.
+fn release(version: &str) -> Option<(u16, u16)> {
+    let mut numbers = version.split('.').map(|number| number.parse().ok());
+    Some((numbers.next()??, numbers.next()??))
 }
 
 fn encoding(bytes: &[u8]) -> Option<Encoding> {

@@ -20,6 +20,7 @@ const CHANGES: [(&str, &str); 17] = [
     ("/tasks/mirror/compare", ""),
     ("/tasks/mirror/translate", "offsets=orders:0:0"),
     ("/tasks/mirror/precheck", ""),
+    ("/tasks/mirror/rename", "to=other"),
     ("/tasks/mirror/terminate", "confirm=mirror"),
     ("/tasks/mirror/delete", "confirm=mirror"),
     ("/nodes/node-1/drain", "confirm=yes"),

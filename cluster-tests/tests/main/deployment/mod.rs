@@ -6,7 +6,6 @@ mod helm;
 mod ipv6;
 mod network_partitions;
 mod prometheus;
-mod single_process;
 
 use std::process::Command;
 

@@ -324,3 +324,37 @@ fn takeover_delivers_each_change_once_however_debezium_stopped() -> Result<()> {
         assert_mentions(&killed.take_over(), &["partition: 5"]);
     })
 }
+
+#[test]
+#[ignore = "variant of guide_rehearses_compares_takes_over_and_undoes"]
+fn imported_task_is_checked_against_the_connector_and_its_publication() -> Result<()> {
+    let connect = start_worker("checked")?;
+    let connector = Connector::start("checked", &connect, &[])?;
+    let mut client = connector.address.connect()?;
+    let publication: String =
+        client.query_one("SELECT pubname::text FROM pg_publication", &[])?.get(0);
+    client.batch_execute(&format!(
+        "ALTER PUBLICATION {publication} SET (publish = 'insert, update')"
+    ))?;
+    let insert_and_delete = "INSERT INTO orders DEFAULT VALUES; DELETE FROM orders WHERE id > 20";
+    client.batch_execute(insert_and_delete)?;
+    connector.wait_for_records(21);
+
+    let beside = cluster().run(&connector.import("--store-secrets"));
+    cluster().assert_precheck_fails(&beside, "topic_collision", &["twice"]);
+    cluster()
+        .run(&format!("task precheck -f {} --override topic_collision", cluster().file(beside)));
+
+    let dry_run = connector.import("--take-over --store-secrets --dry-run");
+    let older = dry_run.replace("--from-version 3.7", "--from-version 2.7");
+    cluster().exits(&older, 4, &["contradicts", "--from-version 3.7"]);
+
+    connector.stop(&connect);
+    let notes = follow_when_stopped("Without a running worker", connector.folder.path(), "");
+    assert_mentions(&notes, &["does not publish delete"]);
+    client.batch_execute(insert_and_delete)?;
+    (cluster(), "checked").catch_up();
+    assert_eq!(kafka().records(&connector.topic).len(), 22);
+    (cluster(), "checked").run("delete --yes");
+    Ok(())
+}

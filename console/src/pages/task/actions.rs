@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use askama::Template;
+use tidewire_client::task::undelivered_changes;
 use tidewire_client::{Admin, Failure, request_id};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::task::v1::{RecoveredTable, Recovery};
@@ -215,9 +216,28 @@ pub(crate) async fn release(cx: Arc<Context>) -> Page {
         cx.worker().call(&page.object(), page.request(), Admin::release_slot).await?;
         return recorded(&page.url);
     }
+    let loss = undelivered_changes(&cx.worker(), &cx.name()).await;
     confirmation.ask([
         "The task's replication slot and managed publication are dropped.",
-        "Changes that the task has not delivered are lost. Let it catch up before you pause it.",
+        loss.as_deref().unwrap_or("The slot holds no undelivered changes."),
         "The task continues only with a recovery, which repairs its tables.",
     ])
+}
+
+#[derive(Template)]
+#[template(path = "task/rename.html")]
+struct Rename<'a> {
+    page: &'a Header<'a>,
+}
+
+pub(crate) async fn rename(cx: Arc<Context>) -> Page {
+    cx.require("RenameTask")?;
+    let page = &Header::fetch(&cx).await?;
+    if !cx.is_post {
+        return page.render(&Rename { page });
+    }
+    let new_name = cx.params.get("to").trim().to_owned();
+    let request = pb::RenameTaskRequest { request_id: request_id(), name: cx.name(), new_name };
+    let response = cx.worker().call(&page.object(), request, Admin::rename_task).await?;
+    recorded(&format!("/tasks/{}", response.task.unwrap_or_default().name))
 }

@@ -40,7 +40,7 @@ use crate::format::{Moment, Text};
 use crate::remedy::Fix;
 
 /// The RPC behind each action of a task.
-const ACTIONS: [(&str, &str); 12] = [
+const ACTIONS: [(&str, &str); 13] = [
     ("start", "StartTask"),
     ("resume", "ResumeTask"),
     ("pause", "PauseTask"),
@@ -51,6 +51,7 @@ const ACTIONS: [(&str, &str); 12] = [
     ("recover", "RecoverTask"),
     ("release", "ReleaseSlot"),
     ("cutover", "CutOverTask"),
+    ("rename", "RenameTask"),
     ("terminate", "TerminateTask"),
     ("delete", "DeleteTask"),
 ];

@@ -57,6 +57,11 @@ fn cdc(is_new: bool) -> (Vec<Group>, Group) {
         field("snapshot.rowsPerSecond", "Snapshot rows per second", Number),
         field("snapshot.onDrift", "When a table changes outside the WAL", Select),
         field("snapshot.maxRepairRows", "Most rows for an automatic repair", Number),
+        field(
+            "snapshot.deleteForeignRows",
+            "Let repairs delete the rows of other writers",
+            Checkbox,
+        ),
     ];
     let existing = [
         field("source.slot.name", "Existing replication slot", Text)

@@ -150,6 +150,7 @@ fn describe(state: &ClusterState, kind: &CommandKind) -> Option<(String, String)
         CommandKind::Waive { task: id, ignore, overrides } => {
             (task(id), format!("{} in prechecks", describe_waivers(ignore, overrides)))
         }
+        CommandKind::RenameTask { task: id, name } => (task(id), format!("rename to {name}")),
         CommandKind::ModifyTask { task: id, .. } => (task(id), "modify".into()),
         CommandKind::RecordRevision { task: id, revision, report } => {
             let verdict = if report.passed() { "take" } else { "refuse" };

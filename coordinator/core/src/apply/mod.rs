@@ -21,8 +21,8 @@ mod succession;
 pub(crate) mod task;
 
 use self::task::{
-    assignment, checkpoint, indicators, leftovers, lifecycle, modify, reshard, snapshot_request,
-    topic_holds,
+    assignment, checkpoint, indicators, leftovers, lifecycle, modify, rename, reshard,
+    snapshot_request, topic_holds,
 };
 use crate::state::cluster::ClusterState;
 use crate::state::command::{Command, CommandKind};
@@ -111,6 +111,9 @@ fn dispatch(state: &mut ClusterState, command: &Command) -> ApplyResult {
         CommandKind::ModifyTask { task, spec } => {
             let request = modify::RequestOrigin { by: &command.by, at_ms };
             modify::modify(state, task, spec, request)
+        }
+        CommandKind::RenameTask { task, name } => {
+            rename::apply(state, task, name, modify::RequestOrigin { by: &command.by, at_ms })
         }
         CommandKind::RecordRevision { task, revision, report } => {
             modify::record_revision(state, task, *revision, report, at_ms)

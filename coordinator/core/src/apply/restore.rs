@@ -109,7 +109,7 @@ fn restore_task(
     let fault = fault.remedy(remedy).of_task(task.name());
     if matches!(task.desired, Desired::Running | Desired::Paused) {
         let shard = task.shards().next()?.0;
-        let node = "restore".parse().ok()?;
+        let node = Failure::RESTORE_NODE.parse().ok()?;
         let mut fault = fault.clone();
         // One resume acknowledges both errors, so the operator has to see both.
         match task.fault() {

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use tidewire_shared::{Desired, Lsn, Predecessor, TaskSpec, version};
+use tidewire_shared::{Lsn, Predecessor, TaskSpec, version};
 
 use super::restore::RestoreOptions;
 use super::task::lifecycle::create;
@@ -16,13 +16,13 @@ use super::task::reshard::new_shard;
 use crate::state::cluster::ClusterState;
 use crate::state::collections::Ring;
 use crate::state::outcome::{Rejection, RejectionCode};
+use crate::state::task::Task;
 use crate::state::task::revision::{Revision, push_revision};
 use crate::state::task::shard::{Checkpoint, PositionHint};
-use crate::state::task::{PrecheckState, Task};
 
 impl ClusterState {
-    /// Returns a state in which each task has the IDs and shards of its predecessor, and runs. The specs
-    /// must refer to no connection, channel or stored secret.
+    /// Returns a state in which each task has the IDs and shards of its predecessor. The tasks are
+    /// stopped, so that a start checks their specs, which must refer to no connection, channel or stored secret.
     ///
     /// # Errors
     /// If the predecessors belong to different clusters, or a spec cannot be stored.
@@ -83,8 +83,6 @@ fn succeed(task: &mut Task, earlier: &Predecessor, ordinals: &mut BTreeSet<u64>,
     task.revisions = Ring::default();
     let first = first_revision(RequestOrigin { by: "", at_ms: now_ms });
     push_revision(&mut task.revisions, Revision { number: earlier.revision, ..first });
-    task.desired = Desired::Running;
-    task.clearance = PrecheckState::Granted;
 }
 
 #[cfg(test)]

@@ -176,6 +176,7 @@ impl fmt::Display for CommandSummary<'_> {
                 write!(f, "precheck of {task} with revision {revision}")
             }
             CommandKind::MoveShard { shard, node } => write!(f, "move {shard} to {node}"),
+            CommandKind::ClearFault { task } => write!(f, "retry {task}"),
             CommandKind::Reshard { task } => write!(f, "reshard {task}"),
             // Other commands can hold secrets, so their fields are not printed.
             other => write!(f, "{:?}", std::mem::discriminant(other)),

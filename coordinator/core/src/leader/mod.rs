@@ -7,6 +7,7 @@ pub mod action;
 pub mod alert;
 pub mod delay;
 pub mod drill;
+pub mod files;
 pub mod liveness;
 pub mod node_state;
 pub mod observed;

@@ -17,6 +17,7 @@ pub fn phase_of(task: &Task, observed: &Observed) -> Phase {
     let settled = settled_phase(task);
     let assigned = task.shards().any(|(_, shard)| shard.assignment().is_some());
     match settled {
+        Phase::Initializing if observed.files().holds(task) => Phase::Modifying,
         Phase::Initializing if is_rolling_out(task) => match running_phase(task, observed) {
             Phase::Initializing | Phase::Synchronizing => Phase::Modifying,
             unhealthy => unhealthy,

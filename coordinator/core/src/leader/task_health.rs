@@ -62,8 +62,8 @@ impl Observed {
         }
     }
 
-    /// Returns the most serious obstacle of any shard: it has no node, it retries, or its owner names
-    /// what holds it back.
+    /// Returns the most serious obstacle of any shard: it has no node, it retries, its owner names
+    /// what holds it back, or the task's file could not be applied.
     #[must_use]
     pub fn shard_fault(&self, task: &Task, now_ms: u64) -> Option<Fault> {
         let reported = || {
@@ -76,7 +76,8 @@ impl Observed {
             let (_, fault) = faults.min_by_key(|(phase, _)| *phase == ShardPhase::Synchronizing)?;
             Some(fault.clone())
         };
-        task.shards().find_map(|(id, shard)| self.outage(&id, shard, now_ms)).or_else(reported)
+        let outage = task.shards().find_map(|(id, shard)| self.outage(&id, shard, now_ms));
+        outage.or_else(reported).or_else(|| self.files().fault(task))
     }
 
     /// Returns the most serious error of any table or topic.

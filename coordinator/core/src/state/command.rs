@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use tidewire_shared::precheck::{ClusterIds, PrecheckReport};
 use tidewire_shared::{
     Acknowledgement, Channel, ChannelName, ClusterId, Connection, ConnectionName, Epoch, Fault,
-    Lsn, NodeName, SecretName, ShardId, TaskId, TaskSpec, TopicHold,
+    Lsn, NodeName, SecretName, ShardId, TaskId, TaskName, TaskSpec, TopicHold,
 };
 
 use super::activity::ActivityUpdate;
@@ -402,6 +402,13 @@ pub enum CommandKind {
         task: TaskId,
         /// Its tables.
         summary: Arc<TableSummary>,
+    },
+    /// Gives a task another name in a new revision. Removes a task of that name that has never run.
+    RenameTask {
+        /// The task.
+        task: TaskId,
+        /// Its new name.
+        name: TaskName,
     },
 }
 

@@ -84,6 +84,10 @@ fn task_kinds() -> impl Strategy<Value = CommandKind> {
         task: sample::task(task),
         spec: sample::spec_of(&format!("name-{task}"), tables),
     });
+    let rename = (0..TASKS, 0..TASKS).prop_map(|(task, name)| CommandKind::RenameTask {
+        task: sample::task(task),
+        name: format!("name-{name}").parse().expect("a name"),
+    });
     let revision = (0..TASKS, 1..6_u64, any::<bool>()).prop_map(|(task, revision, passes)| {
         let report = precheck_report("tables_exist", passes);
         CommandKind::RecordRevision { task: sample::task(task), revision, report }
@@ -107,6 +111,7 @@ fn task_kinds() -> impl Strategy<Value = CommandKind> {
         1 => waive,
         1 => clusters,
         3 => modify,
+        1 => rename,
         16 => copy_kinds(),
         3 => revision,
         1 => leftovers,

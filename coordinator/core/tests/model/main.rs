@@ -8,6 +8,7 @@ mod commands;
 mod connections;
 mod convergence;
 mod drills;
+mod files;
 mod isolation;
 mod leases;
 mod lifecycle;

@@ -1,9 +1,10 @@
-//! Admin API handlers that apply, read, start, stop and delete tasks.
+//! Admin API handlers that apply, read, start, stop, rename and delete tasks.
 
 use std::sync::Arc;
 
 use tidewire_coordinator_core::{ClusterState, CommandKind, Outcome, TaskAction};
 use tidewire_proto::admin::v1 as pb;
+use tidewire_proto::convert::parsed;
 use tidewire_shared::spec::CreateTopics;
 use tidewire_shared::version::Feature;
 use tidewire_shared::{TaskId, TaskSpec};
@@ -58,7 +59,7 @@ pub(crate) fn apply_command(
 
 /// Replaces `auto` with 3 for older members, and for a task that has stored 3, so that a document without a
 /// replication factor is still unchanged after an upgrade.
-fn keep_earlier_replication_default(state: &ClusterState, spec: &mut TaskSpec) {
+pub(super) fn keep_earlier_replication_default(state: &ClusterState, spec: &mut TaskSpec) {
     let usual = i32::from(CreateTopics::USUAL_REPLICAS);
     let task = state.task_named(spec.name()).filter(|task| task.has_run());
     let stored = task.and_then(|task| task.spec().target().create_topics.as_ref());
@@ -102,6 +103,20 @@ pub(crate) async fn request_action(
     }
     waivers.store(&leader, &request_id, &id, &object).await?;
     let kind = CommandKind::SetDesired { task: id.clone(), action };
+    propose(&leader, request_id, kind, &object).await?;
+    Ok(pb::TaskResponse { task: Some(view_task(&leader, &id, &object)?) })
+}
+
+pub(crate) async fn rename(
+    leader: Leader,
+    request: pb::RenameTaskRequest,
+) -> Result<pb::TaskResponse, Status> {
+    let request_id = request_id(request.request_id)?;
+    let name = parsed("new_name", &request.new_name)?;
+    // A retry no longer finds the old name.
+    let is_done = matches!(leader.handle().state().outcome_of(&request_id), Some(Ok(_)));
+    let (id, object) = resolve(&leader, if is_done { &request.new_name } else { &request.name })?;
+    let kind = CommandKind::RenameTask { task: id.clone(), name };
     propose(&leader, request_id, kind, &object).await?;
     Ok(pb::TaskResponse { task: Some(view_task(&leader, &id, &object)?) })
 }
@@ -153,5 +168,8 @@ pub(crate) async fn list(
     })?;
     tasks.sort_by(|a, b| a.name.cmp(&b.name));
     let leftovers = state.leftovers().map(|(id, left)| view::leftovers(id, left)).collect();
-    Ok(pb::ListTasksResponse { tasks, leftovers })
+    let file_problems = with_term(&leader, |term| {
+        term.observed.files().problems(&state).cloned().map(Into::into).collect()
+    })?;
+    Ok(pb::ListTasksResponse { tasks, leftovers, file_problems })
 }

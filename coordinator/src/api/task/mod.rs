@@ -3,6 +3,7 @@
 pub(super) mod control;
 pub(super) mod cutover;
 pub(crate) mod drill;
+pub(super) mod files;
 pub(super) mod inspect;
 pub(super) mod lifecycle;
 mod loop_check;

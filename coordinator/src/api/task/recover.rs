@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use tidewire_coordinator_core::{ClusterState, CommandKind, Task, TaskAction, settled_phase};
 use tidewire_proto::admin::v1 as pb;
-use tidewire_proto::node::v1::{Recover, ReleaseSlot};
+use tidewire_proto::node::v1::{CountBacklog, Recover, ReleaseSlot};
+use tidewire_proto::position::v1::Backlog;
 use tidewire_proto::task::v1::Recovery;
 use tidewire_shared::spec::{Managed, OnSlotLoss};
 use tidewire_shared::version::Feature;
@@ -154,6 +155,23 @@ async fn recover_by_itself(leader: &Leader, task: &Task) -> Result<(), Status> {
 /// Whether the task creates its own slot.
 pub(crate) fn has_managed_slot(task: &Task) -> bool {
     task.spec().as_postgres().is_some_and(|spec| spec.source.slot == Managed::Managed)
+}
+
+pub(crate) async fn count_backlog(
+    leader: Leader,
+    request: pb::GetTaskRequest,
+) -> Result<Backlog, Status> {
+    let (id, object) = resolve(&leader, &request.name)?;
+    let state = wait_until_stopped(&leader, &id).await;
+    let task = postgres_task(&state, &id, &object)?;
+    let stopped = StoppedTask::new(&leader, task, &object, "count")?;
+    // A rewind does not update the checkpoint, so the slot's own position applies after one.
+    let durable_lsn = match task.shards().find_map(|(_, shard)| shard.checkpoint()) {
+        Some(checkpoint) if !task.is_rewound() => checkpoint.lsn.0,
+        _ => 0,
+    };
+    let order = CountBacklog { spec: Some(stopped.spec), task_id: id.to_string(), durable_lsn };
+    leader.run_order(order).await.map_err(|it| work_failed(&object, it))
 }
 
 pub(crate) async fn release_slot(

@@ -7,7 +7,7 @@ use tidewire_proto::node::v1 as pb;
 use tidewire_proto::node::v1::drill_order::Step;
 use tidewire_proto::node::v1::work_done::Outcome;
 use tidewire_proto::node::v1::work_order::Work;
-use tidewire_proto::position::v1::SourceEnd;
+use tidewire_proto::position::v1::{Backlog, SourceEnd};
 use tidewire_proto::tail::v1::TailTaskResponse;
 use tidewire_proto::task::v1 as wire;
 use tidewire_proto::verify::v1::VerifyTaskResponse;
@@ -69,6 +69,8 @@ orders! {
         needs |it| of_spec(&it.spec).max(Some(Feature::RECOVERY));
     pb::ReleaseSlot: Work::ReleaseSlot => CleanUp(pb::CleanUpDone),
         needs |it| of_spec(&it.spec).max(Some(Feature::RECOVERY));
+    pb::CountBacklog: Work::CountBacklog => Backlog(Backlog),
+        needs |it| of_spec(&it.spec).max(Some(Feature::BACKLOG));
     pb::ReadSourceEnd: Work::ReadSourceEnd => SourceEnd(SourceEnd),
         needs |it| of_spec(&it.spec).max(Some(Feature::READ_SOURCE_END));
     pb::Tail: Work::Tail => Tail(TailTaskResponse),

@@ -40,6 +40,7 @@ pub(super) fn precheck_order(
         position: newest.map(|checkpoint| wire_hint(checkpoint.hint)),
         restored_at_ms: state.restored().unwrap_or_default().at_ms,
         is_stopped: task.is_some_and(|task| !task.may_run()),
+        is_continued: task.is_some_and(|task| state.is_continued(task)),
     }
 }
 

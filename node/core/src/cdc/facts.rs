@@ -173,6 +173,8 @@ pub struct SourceEnvironment {
     pub large_objects: bool,
     /// The other logical slots in the same database, sorted by name.
     pub other_slots: Vec<String>,
+    /// Those of them from which a client streams.
+    pub active_slots: Vec<String>,
     /// Physical slots, in name order, and whether a standby streams from them.
     pub physical_slots: Vec<(String, bool)>,
     /// `synchronized_standby_slots` (17+).
@@ -282,7 +284,7 @@ pub struct TargetPrecheck {
 
 impl TargetPrecheck {
     /// The topics that exist and could be described.
-    pub(crate) fn existing_topics(&self) -> impl Iterator<Item = &TopicFacts> + Clone {
+    pub fn existing_topics(&self) -> impl Iterator<Item = &TopicFacts> + Clone {
         self.topics.iter().filter_map(|(_, topic)| topic.as_ref().ok()?.as_ref())
     }
 }

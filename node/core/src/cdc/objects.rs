@@ -8,7 +8,7 @@ pub use shadowed::ShadowedPatterns;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidewire_shared::spec::{MatchError, ObjectRule, Outbox, TableName, try_filter};
+use tidewire_shared::spec::{MatchError, ObjectRule, Outbox, TableName, fill, try_filter};
 use tidewire_shared::{Fault, FaultKind, TableOid, topic_name};
 
 /// A catalog table that patterns can match.
@@ -127,6 +127,27 @@ pub(crate) fn validate_topic(table: &ResolvedTable) -> Result<(), Fault> {
         Fault::new(FaultKind::Configuration, format!("table {}", table.name), message)
             .remedy("add a separate rule for this table with a different topic")
     })
+}
+
+/// Returns globs for the topics of the tables that patterns may select in the future. Omits those without
+/// a fixed beginning, which unrelated databases can have in common.
+#[must_use]
+pub fn topic_patterns(rules: &[ObjectRule], database: &str) -> Vec<String> {
+    let mut globs = BTreeSet::new();
+    for rule in rules.iter().filter(|rule| rule.topic_rewrites.is_empty()) {
+        let template = rule.topic.replace("{database}", &topic_name::sanitize(database));
+        if template.starts_with('{') || !template.contains("{table}") {
+            continue;
+        }
+        for pattern in rule.patterns.iter().filter(|pattern| !pattern.table.is_regex()) {
+            globs.insert(fill(&template, |variable| match variable {
+                "schema" => pattern.schema.to_string(),
+                "table" => pattern.table.to_string(),
+                _ => "*".to_owned(),
+            }));
+        }
+    }
+    Vec::from_iter(globs)
 }
 
 #[cfg(test)]

@@ -5,10 +5,12 @@
 //! continues the history that the task replicated, the task therefore stops with an error that
 //! identifies the gap.
 
+mod copies;
 mod fingerprint;
 mod lineage;
 mod slot;
 
+pub use copies::Candidate;
 pub use fingerprint::{DecodingOptions, Fingerprint};
 pub(crate) use lineage::last_read_lsn;
 pub use lineage::{Lineage, select_primary};

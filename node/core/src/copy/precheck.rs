@@ -15,9 +15,9 @@ mod start;
 
 use std::collections::BTreeMap;
 
-use tidewire_shared::Fault;
 use tidewire_shared::precheck::CheckItem;
 use tidewire_shared::spec::KafkaTask;
+use tidewire_shared::{Fault, Remedy};
 
 use super::facts::{CopyPrecheck, CopyTopicFacts};
 use super::{CopiedTopic, selected_topics};
@@ -139,7 +139,7 @@ impl CopyContext<'_> {
         let problems = topics::writers(self.other_tasks, names, copies);
         topics::collision_finding(
             &problems,
-            "rename the target topics, or delete the task that is not needed",
+            Remedy::from(topics::RENAME_REMEDY).or("rename the target topics"),
         )
     }
 

@@ -11,6 +11,7 @@ use tidewire_shared::{
 use super::layout::{CopiedPartition, CopiedTopic, Layout};
 use super::predecessors::PredecessorPositions;
 use super::resume::PartitionFacts;
+use crate::service_topics;
 
 /// One partition of a target topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -169,11 +170,12 @@ impl TargetPartition {
                 String::new()
             }
         );
-        Fault::new(FaultKind::TargetState, object, message).remedy(
+        let remedy = service_topics::exclusion(&self.topic).unwrap_or_else(|| {
             Remedy::from("set existingData: append to keep these records")
                 .or("set existingData: rewrite to delete them once")
                 .or("rename the target topic, or exclude its source topic")
-                .then(Remedy::run("apply the document", "tidewire task apply -f FILE")),
-        )
+                .then(Remedy::run("apply the document", "tidewire task apply -f FILE"))
+        });
+        Fault::new(FaultKind::TargetState, object, message).remedy(remedy)
     }
 }

@@ -9,6 +9,10 @@ use tidewire_shared::spec::NamePattern;
 use super::{Finding, combined, lines, listed};
 use crate::facts::{OtherTask, PartitionHealth};
 
+/// Deleting the other task would lose the changes that it has not delivered.
+pub(crate) const RENAME_REMEDY: &str = "if this is that task under a new name, keep its position with \
+    `tidewire task rename OLD_NAME <task>`";
+
 /// Returns an overridable failure if there are any collisions.
 pub(crate) fn collision_finding(problems: &[String], remedy: impl Into<Remedy>) -> Finding {
     if problems.is_empty() {

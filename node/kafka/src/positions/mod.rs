@@ -22,7 +22,9 @@ pub(crate) use topic::probe;
 
 use std::time::{Duration, Instant};
 
+use prost::Message;
 use tidewire_node_core::facts::TopicFacts;
+use tidewire_proto::position::v1::{PgPosition, PositionRecord};
 use tidewire_shared::{Fault, PositionHint};
 
 use crate::Transactional as _;
@@ -34,6 +36,8 @@ use crate::topics::Topics;
 /// Default partition count of the positions topic.
 pub const PARTITIONS: u32 = 64;
 
+/// Precedes the position key of a deleted shard, in the key of the record that names its topics.
+pub const FORMER_PREFIX: &str = "former/";
 /// Longest useful timeout for [`Positions::read`]. Another shard's transaction ends within the
 /// transaction timeout, and brokers check for expired transactions every 10 seconds.
 pub const READ_TIMEOUT: Duration = Duration::from_millis(TRANSACTION_TIMEOUT_MS as u64 + 15_000);
@@ -106,7 +110,8 @@ impl Positions {
         read::read(&self.settings, &self.facts, key, partition, hint, timeout)
     }
 
-    /// Fences the producer of a deleted shard and writes tombstones for its position and its catalog.
+    /// Fences the producer of a deleted shard and writes tombstones for its position and its catalog. The
+    /// source and the topics of a PostgreSQL shard stay under [`FORMER_PREFIX`].
     ///
     /// # Errors
     ///
@@ -125,10 +130,24 @@ impl Positions {
             stored.iter().map(|it| it.key.as_str()).filter(|it| catalog::shard_of(it) == Some(key));
         let topic = producer.topic(TOPIC);
         producer.begin()?;
+        if let Some(value) = stored.iter().find(|it| it.key == key).and_then(former_writer) {
+            let key = format!("{FORMER_PREFIX}{key}");
+            let key = Some(key.as_bytes());
+            let record = Record { partition, key, value: Some(&value), ..Record::default() };
+            producer.send_waiting(&topic, &record, timeout)?;
+        }
         for key in keys.chain([key]) {
             let tombstone = Record { partition, key: Some(key.as_bytes()), ..Record::default() };
             producer.send_waiting(&topic, &tombstone, timeout)?;
         }
         producer.commit(timeout).outcome
     }
+}
+
+/// Removes the position from a record, because it can hold the keys of rows.
+fn former_writer(last: &ScannedPosition) -> Option<Vec<u8>> {
+    let mut record = PositionRecord::decode(last.value.as_slice()).ok()?;
+    let system_id = record.postgres.as_ref()?.system_id;
+    record.postgres = Some(PgPosition { system_id, ..PgPosition::default() });
+    Some(record.encode_to_vec())
 }

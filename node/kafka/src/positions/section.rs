@@ -48,6 +48,12 @@ impl Positions {
         Section { read_limits: SMALL_RECORD_LIMITS, ..self.section(PARTITIONS - 2) }
     }
 
+    /// Returns the section in which each `tidewire run` shows that it is alive.
+    #[must_use]
+    pub fn heartbeats(&self) -> Section {
+        self.section(PARTITIONS - 3)
+    }
+
     fn section(&self, ordinal: u32) -> Section {
         let settings = self.settings.clone();
         let partition = self.partition_of(ordinal.into());

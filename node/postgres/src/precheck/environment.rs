@@ -37,7 +37,9 @@ const ENVIRONMENT: &str = "SELECT EXISTS (SELECT 1 FROM pg_largeobject_metadata)
        WHERE nspname = $2::text::name), false), \
      EXISTS (SELECT 1 FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
        WHERE n.nspname = $2::text::name AND c.relname = $3::text::name \
-       AND pg_has_role(c.relowner, 'USAGE'))";
+       AND pg_has_role(c.relowner, 'USAGE')), \
+     ARRAY(SELECT slot_name::text FROM pg_replication_slots WHERE active \
+       AND database = current_database() AND NOT temporary AND slot_name <> $1::text::name ORDER BY 1)";
 
 /// The oldest transactions with an XID in any database. Slot creation waits for all of them.
 const TRANSACTIONS: &str = "SELECT format('pid %s (%s in %s, %s)', pid, usename, datname, \
@@ -68,6 +70,7 @@ pub(super) async fn fetch(
         synchronous_standby_names: server::synchronous_standby_names(sql).await?,
         large_objects: row.value(0)?,
         other_slots: row.value(1)?,
+        active_slots: row.value(13)?,
         physical_slots: physical.0.into_iter().zip(physical.1).collect(),
         synchronized_standby_slots: names(&standbys),
         wal_keep_bytes: u64::try_from(row.value::<i64>(5)?).ok(),

@@ -48,6 +48,7 @@ async fn run_checks(spec: &PostgresTask) -> Vec<CheckItem> {
         publication: &publication,
         started_before: false,
         is_stopped: false,
+        is_continued: false,
         before: None,
         slot_owners: &[],
         facts: facts.as_ref(),

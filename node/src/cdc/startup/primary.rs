@@ -7,18 +7,18 @@ use tidewire_postgres::{Source, Sql, Writable};
 use tidewire_shared::{Fault, FaultKind, PgPosition};
 
 /// The primary of a source.
-pub(super) struct Primary {
+pub(crate) struct Primary {
     /// The source settings, restricted to this server.
-    pub(super) source: Source,
-    pub(super) sql: Sql,
+    pub(crate) source: Source,
+    pub(crate) sql: Sql,
     /// Task log lines that explain why other hosts were skipped.
-    pub(super) log_lines: Vec<String>,
+    pub(crate) log_lines: Vec<String>,
 }
 
 impl Primary {
     /// Selects the primary, comparing timelines if several servers accept writes. That happens when
     /// a former primary restarts after its standby was promoted.
-    pub(super) async fn select(
+    pub(crate) async fn select(
         mut writable: Vec<Writable>,
         position: Option<&PgPosition>,
     ) -> Result<Self, Fault> {
@@ -74,7 +74,7 @@ impl Primary {
     }
 }
 
-pub(super) async fn fetch_server_history(
+pub(crate) async fn fetch_server_history(
     source: &Source,
 ) -> Result<(ServerFacts, Vec<TimelineEnd>), Fault> {
     let mut client = source.replicate().await?;

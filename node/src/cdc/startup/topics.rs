@@ -10,12 +10,15 @@ use tidewire_node_core::cdc::table_rules::{TableRule, TaskTables};
 use tidewire_node_core::cdc::topic_settings::new_topic_configs;
 use tidewire_node_core::cdc::verify::format_obstacle;
 use tidewire_node_core::delivery::startup::{TopicDifference, TopicPin};
+use tidewire_node_core::delivery::writers::WrittenTopic;
 use tidewire_node_core::facts::TopicFacts;
 use tidewire_shared::remedy::shell_word;
 use tidewire_shared::spec::{Delivery, Limits, Operations, PostgresTask, TopicChange};
-use tidewire_shared::{Catalog, Fault, FaultKind, PgPosition, Remedy, RetryClass, topic_name};
+use tidewire_shared::{
+    Catalog, ClusterId, Fault, FaultKind, PgPosition, Remedy, RetryClass, TaskId, topic_name,
+};
 
-use super::policy;
+use super::{existing, policy};
 use crate::cdc::publication::MissingTopic;
 use crate::runtime::target::{REQUEST_TIMEOUT, TargetSide, blocking};
 
@@ -42,14 +45,15 @@ pub(super) struct Demand {
 /// deleted one whose tables a repair can deliver again.
 pub(super) async fn resolve(
     task: &PostgresTask,
-    target: &TargetSide,
+    target: &mut TargetSide,
     tables: &mut TaskTables,
     demand: Demand,
     compactable: BTreeSet<String>,
     stored: Option<&PgPosition>,
+    sole_writer: Option<(ClusterId, TaskId)>,
 ) -> Result<TargetTopics, Fault> {
     let mut missing = BTreeMap::new();
-    let absent = |fault| MissingTopic { fault, is_recreated: false };
+    let absent = |fault| MissingTopic { fault, exists: false };
     for topic in task.auxiliary_topics() {
         tables.add_topic(topic)?;
     }
@@ -71,11 +75,17 @@ pub(super) async fn resolve(
         optional: tables.topics().iter().filter(|name| is_optional(name)).cloned().collect(),
         compactable,
         pins: target.pins.clone(),
+        sole_writer,
     };
     let needed = BTreeSet::from_iter(request.needed.clone());
     let optional = request.optional.clone();
     let settings = target.settings.clone();
-    let responses = blocking(move || request.run(&settings)).await?;
+    let TopicReport { responses, adopted, foreign } =
+        blocking(move || request.run(&settings)).await?;
+    target.provenance.topics.extend(adopted);
+    for (name, fault) in foreign {
+        missing.insert(name, MissingTopic { fault, exists: true });
+    }
     let catalog = stored
         .and_then(|it| it.tables.as_ref())
         .map(|it| Arc::clone(&it.catalog))
@@ -163,7 +173,7 @@ fn deleted(task: &PostgresTask, pin: &TopicPin, is_recreated: bool) -> MissingTo
     let remedy = create.into_iter().chain(accept).rfold(repair, |rest, step| step.then(rest));
     let message = if is_recreated { "was deleted and recreated" } else { "was deleted" };
     let fault = Fault::new(FaultKind::TargetState, format!("topic {}", pin.name), message);
-    MissingTopic { fault: fault.remedy(remedy).of_task(&task.name), is_recreated }
+    MissingTopic { fault: fault.remedy(remedy).of_task(&task.name), exists: is_recreated }
 }
 
 struct TopicRequest {
@@ -172,11 +182,20 @@ struct TopicRequest {
     optional: BTreeSet<String>,
     compactable: BTreeSet<String>,
     pins: Vec<TopicPin>,
+    sole_writer: Option<(ClusterId, TaskId)>,
+}
+
+struct TopicReport {
+    responses: Vec<TopicResponse>,
+    /// The topics that existed before the task needed them.
+    adopted: BTreeMap<String, WrittenTopic>,
+    /// The optional ones among them that belong to another cluster.
+    foreign: BTreeMap<String, Fault>,
 }
 
 impl TopicRequest {
     /// Describes the needed and the pinned topics. Blocks.
-    fn run(&self, settings: &Settings) -> Result<Vec<TopicResponse>, Fault> {
+    fn run(&self, settings: &Settings) -> Result<TopicReport, Fault> {
         let needed = self.needed.iter().map(String::as_str);
         let pinned: BTreeSet<_> = self.pins.iter().map(|pin| pin.name.as_str()).collect();
         let names =
@@ -186,11 +205,25 @@ impl TopicRequest {
         let recreate = self.task.target.on_topic_change == TopicChange::Accept;
         let creatable: Vec<_> = needed.filter(|name| recreate || !pinned.contains(name)).collect();
         let topics = Topics::new(settings)?;
+
+        let new = Vec::from_iter(names.iter().copied().filter(|name| !pinned.contains(name)));
+        let adopted = match self.task.delivery {
+            Delivery::ExactlyOnce => existing::end_offsets(&topics, &new)?,
+            Delivery::AtLeastOnce => BTreeMap::new(),
+        };
+        // A precheck has seen the other topics.
+        let unchecked = Vec::from_iter(adopted.iter().filter(|it| self.optional.contains(it.0)));
+        let foreign = match &self.sole_writer {
+            Some(ids) => existing::owned_by_others(&self.task, ids, settings, &unchecked)?,
+            None => BTreeMap::new(),
+        };
+
         // A broker that has just started may have stale topic metadata.
-        topics.retry_if_stale(
+        let responses = topics.retry_if_stale(
             || self.describe(&topics, &names, &creatable),
             |responses| may_be_stale(responses, &self.needed, &self.pins),
-        )
+        )?;
+        Ok(TopicReport { responses, adopted, foreign })
     }
 
     fn describe(

@@ -9,7 +9,9 @@ use tidewire_kafka::Settings;
 use tidewire_kafka::topics::Topics;
 use tidewire_node_core::cdc::change::Address;
 use tidewire_node_core::cdc::encode::source_text;
+use tidewire_node_core::cdc::holder::Owner;
 use tidewire_node_core::cdc::verify::{Caveat, Correction, Difference, Tally};
+use tidewire_node_core::delivery::writers::ForeignRecords;
 use tidewire_postgres::Source;
 use tidewire_postgres::snapshot::LookupKey;
 use tidewire_proto::node::v1::VerifyStart;
@@ -22,6 +24,7 @@ use super::spill::{self, IN_MEMORY_BYTES};
 use super::{Mode, Run, Table, Window};
 use crate::cdc::publication::SourceObjects;
 use crate::runtime::verification::{self, Verification};
+use crate::runtime::writers;
 
 /// The number of keys that are read ahead from a file.
 const BUFFERED_KEYS: usize = 1_000;
@@ -38,6 +41,7 @@ pub(crate) type RepairOutcomes = Vec<(TableOid, Result<Differences, Fault>)>;
 /// What a comparison needs from the running pipeline.
 pub(crate) struct RepairInput {
     pub(crate) task: PostgresTask,
+    pub(crate) owner: Owner,
     pub(crate) source: Source,
     pub(crate) target: Settings,
     pub(crate) objects: SourceObjects,
@@ -184,10 +188,10 @@ impl Collected {
         self.missing += u64::from(matches!(correction, Correction::Write));
         let extra = match correction {
             Correction::Write | Correction::Overwrite => None,
-            Correction::Delete(address) if !table.caveats.contains(&Caveat::SharedTopic) => {
+            Correction::Delete { address, .. } if !table.caveats.contains(&Caveat::SharedTopic) => {
                 Some(address)
             }
-            Correction::Delete(_) => return self.keep_extra(Caveat::SharedTopic),
+            Correction::Delete { .. } => return self.keep_extra(Caveat::SharedTopic),
             Correction::Keep(caveat) => return self.keep_extra(caveat),
         };
         if extra.is_some() {
@@ -267,6 +271,35 @@ impl Collected {
     }
 }
 
+/// Keeps a repair from deleting the rows of other writers.
+struct DeleteCheck<'a> {
+    task: &'a PostgresTask,
+    owner: &'a Owner,
+    target: &'a Settings,
+    topic: &'a str,
+    /// Read at the first delete. The topic has been read by then, so none of its writers is missed.
+    foreign: Option<ForeignRecords>,
+}
+
+impl DeleteCheck<'_> {
+    fn is_foreign(&mut self, correction: &Correction) -> Result<bool, Fault> {
+        let Correction::Delete { address, offset } = correction else { return Ok(false) };
+        if self.task.snapshot.delete_foreign_rows {
+            return Ok(false);
+        }
+        let foreign = match &self.foreign {
+            Some(foreign) => foreign,
+            None => {
+                let writers =
+                    writers::read(self.target, &self.owner.cluster, &self.owner.shard.task)?;
+                self.foreign
+                    .insert(writers.foreign_records(self.topic, self.task.replaces_debezium()))
+            }
+        };
+        Ok(foreign.contains(address.partition, *offset))
+    }
+}
+
 pub(super) fn no_key(table: &TableName) -> Fault {
     Fault::new(FaultKind::SourceState, format!("table {table}"), "has no key, which a repair needs")
         .remedy("add a primary key or a unique index on NOT NULL columns")
@@ -306,7 +339,14 @@ async fn compare(verification: &Verification, input: RepairInput) -> Result<Repa
             return Err(too_large(&topic));
         }
         let mut collected = BTreeMap::<TableOid, Collected>::new();
-        let mut accept = |table: &Table, difference: Difference| {
+        let mut deletes = DeleteCheck {
+            task,
+            owner: &input.owner,
+            target: &target,
+            topic: &topic,
+            foreign: None,
+        };
+        let mut accept = |table: &Table, mut difference: Difference| {
             // A topic without deletes is meant to keep the rows that its table has lost.
             let is_meant = difference.correction.is_for_extra_row()
                 && rules.rule(&table.name).is_some_and(|it| !it.operations.delete);
@@ -314,6 +354,10 @@ async fn compare(verification: &Verification, input: RepairInput) -> Result<Repa
                 && input.only_values.contains(&table.oid);
             if is_meant || is_ignored || !requested.contains(&table.oid) {
                 return Ok(());
+            }
+            let may_delete = mode == Mode::Repair && !table.caveats.contains(&Caveat::SharedTopic);
+            if may_delete && deletes.is_foreign(&difference.correction)? {
+                difference.correction = Correction::Keep(Caveat::ForeignRow);
             }
             collected.entry(table.oid).or_default().add(task, table, difference)
         };

@@ -21,12 +21,14 @@ pub(crate) struct Executor<'a> {
 impl Executor<'_> {
     pub(crate) async fn rewind(self, order: pb::RewindLog) -> Result<pb::RewindDone, Fault> {
         let goal = Goal::Rewind(required("at", order.at).map_err(invalid)?);
-        self.reposition(order.spec, &order.task_id, order.shard, goal, order.look_only).await
+        Box::pin(self.reposition(order.spec, &order.task_id, order.shard, goal, order.look_only))
+            .await
     }
 
     pub(crate) async fn recover(self, order: pb::Recover) -> Result<pb::RewindDone, Fault> {
         let goal = Goal::Recover { is_automatic: order.is_automatic };
-        self.reposition(order.spec, &order.task_id, order.shard, goal, order.dry_run).await
+        Box::pin(self.reposition(order.spec, &order.task_id, order.shard, goal, order.dry_run))
+            .await
     }
 
     async fn reposition(

@@ -22,6 +22,10 @@ pub struct Snapshot {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 1_000_000_000))]
     pub max_repair_rows: Option<u64>,
+    /// Whether a repair also deletes extra rows that another writer may have left in the topic.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    #[schemars(!skip_serializing_if)]
+    pub delete_foreign_rows: bool,
 }
 
 impl Snapshot {

@@ -5,6 +5,7 @@ use std::process::Stdio;
 use tidewire_cluster_tests::cdc::CdcBuilder;
 use tidewire_cluster_tests::deployment::guide_block;
 use tidewire_cluster_tests::prelude::*;
+use tidewire_testbed::servers::postgres::POSTGRES_VERSION;
 
 use super::{assert_topic_equals, first_difference, table_status, wait_for_drift, wait_for_table};
 use crate::cdc::support::{
@@ -262,4 +263,20 @@ fn restore_that_replaces_the_publication_is_recovered() {
     assert_mentions(&task.exits("recover --yes", 4, &[]).stdout, &["confirm the deletes"]);
     task.run("verify --repair --yes");
     assert_topic_equals(&mut task, "t");
+}
+
+#[test]
+#[ignore = "variant of dropped_slot_is_recovered_under_writes_and_node_kills"]
+fn slot_with_a_backlog_is_released_only_after_a_confirmation() {
+    // The WAL of other tests could exceed the limit for counting.
+    let server = dedicated_postgres(POSTGRES_VERSION, &[]);
+    let mut task = CdcTask::named("released-backlog").server(&server).start();
+    task.insert(1..=2);
+    task.catch_up();
+    task.pause();
+    task.insert(3..=5);
+    task.exits("pause --release-slot", 2, &["discards 3 undelivered changes", "--yes"]);
+    assert!(has_slot(&mut task, "true"));
+    task.run("pause --release-slot --yes");
+    assert!(!has_slot(&mut task, "true"));
 }

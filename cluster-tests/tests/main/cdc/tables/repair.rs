@@ -158,3 +158,29 @@ fn rewrite_that_could_produce_any_topic_does_not_hinder_the_repair_of_another_ta
     other.pause();
     assert_eq!(task.query("verify --repair --yes")["tables"][0]["deleted"], 1);
 }
+
+#[test]
+#[ignore = "variant of repair_deletes_nothing_in_a_topic_that_a_rewrite_shares_with_another_task"]
+fn rows_of_an_earlier_task_are_deleted_only_on_request() {
+    for end in ["terminate --yes --wait", "delete --yes"] {
+        let topic = format!("foreign-{}", &end[..4]);
+        let lines =
+            format!("{DEBEZIUM}\nobjects.0.topic: {topic}\nobjects.0.rename: {{database: shop}}");
+        let mut earlier = CdcTask::named(&topic).with(&lines).start();
+        earlier.insert(101..=120);
+        earlier.catch_up();
+        earlier.run(end);
+
+        let mut task = CdcTask::named(&format!("{topic}-later")).with(&lines).start();
+        task.insert(1..=1);
+        let output = task.output("verify --repair --yes");
+        let deletes = || json_text(&topic).matches(r#""op":"d""#).count();
+        assert_eq!(deletes(), 0);
+        assert_mentions(&output.stdout, &["deleteForeignRows"]);
+
+        task.update("snapshot.deleteForeignRows: true");
+        task.catch_up();
+        task.run("verify --repair --yes");
+        assert_eq!(deletes(), 20);
+    }
+}

@@ -6,6 +6,7 @@ pub(crate) mod indicators;
 pub(crate) mod leftovers;
 pub(crate) mod lifecycle;
 pub(crate) mod modify;
+pub(crate) mod rename;
 pub(crate) mod reshard;
 pub(crate) mod snapshot_request;
 pub(crate) mod topic_holds;

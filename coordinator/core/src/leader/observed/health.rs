@@ -20,9 +20,10 @@ impl Observed {
         let shards = state.shards().filter(|(_, task, _)| should_replicate(task));
         let updated = shards.map(|(id, task, shard)| {
             let mut health = self.health_of(&id, shard, now_ms);
-            let unowned = task.may_run() && !self.has_live_owner(shard, now_ms);
+            let should_run = self.should_run(task);
+            let unowned = should_run && !self.has_live_owner(shard, now_ms);
             health.unowned_since_ms = unowned.then(|| health.unowned_since_ms.unwrap_or(now_ms));
-            let unreported = task.may_run() && !unowned && self.owner_report(&id, shard).is_none();
+            let unreported = should_run && !unowned && self.owner_report(&id, shard).is_none();
             health.unreported_since_ms =
                 unreported.then(|| health.unreported_since_ms.unwrap_or(now_ms));
             (id, health)
@@ -136,7 +137,7 @@ impl Observed {
         let ms = health.delay_at(now.mono_ms);
         if health.delay_ms.is_some() {
             Delay { ms, basis: DelayBasis::Estimated }
-        } else if self.is_stranded(id) || task.failure().is_some() {
+        } else if self.is_stranded(id) || task.failure().is_some() || self.files.holds(task) {
             let stored_ms = now.wall_ms.saturating_sub(replicated_until_ms(task, shard));
             let ms = ms.max(u64::try_from(stored_ms).unwrap_or(0));
             Delay { ms, basis: DelayBasis::Estimated }

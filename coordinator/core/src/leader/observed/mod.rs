@@ -13,6 +13,7 @@ use tidewire_shared::{Epoch, Fault, NodeName, ShardId, TaskId};
 
 use super::action::{Action, Directive, WorkKind};
 use super::delay::ShardHealth;
+use super::files::Files;
 use super::liveness::{NodeLiveness, lease_expired, node_liveness};
 use super::routes::{ProbeResult, RoundId, Routes};
 use super::session::{Location, Session, ShardObservation, ShardPhase};
@@ -68,6 +69,7 @@ pub struct Observed {
     /// process.
     pub(crate) missing_resource: BTreeMap<(TaskId, NodeName), u64>,
     pub(crate) routes: Routes,
+    files: Files,
     /// Execution times of recent actions, keyed by destination node (if any) and description.
     pub(crate) recent_actions: BTreeMap<(Option<NodeName>, String), u64>,
 }
@@ -88,6 +90,7 @@ impl Observed {
             work: BTreeMap::new(),
             missing_resource: BTreeMap::new(),
             routes: Routes::default(),
+            files: Files::default(),
             recent_actions: BTreeMap::new(),
         }
     }
@@ -98,6 +101,22 @@ impl Observed {
         &self.timing
     }
 
+    /// Replaces what the files of `tidewire run` declare.
+    pub fn declare(&mut self, files: Files) {
+        self.files = files;
+    }
+
+    /// Returns what the files of `tidewire run` declare.
+    #[must_use]
+    pub fn files(&self) -> &Files {
+        &self.files
+    }
+
+    /// Whether the task's shards should be assigned to nodes now.
+    pub(crate) fn should_run(&self, task: &Task) -> bool {
+        task.may_run() && !self.files.holds(task)
+    }
+
     /// Must be called before each reconciliation round. Restarts the grace period if the leader was
     /// stalled, and drops entries that the replicated state has made obsolete.
     pub fn tick(&mut self, state: &ClusterState, now_ms: u64) {
@@ -105,6 +124,7 @@ impl Observed {
             self.grace_from_ms = now_ms;
         }
         self.ticked_ms = now_ms;
+        self.files.compare(state);
         self.update_health(state, now_ms);
         let longest_ms = self.timing.revoke_repeat_ms.max(self.timing.repeat_ms);
         self.recent_actions.retain(|_, at_ms| now_ms.saturating_sub(*at_ms) < longest_ms);

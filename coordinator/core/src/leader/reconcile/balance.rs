@@ -89,7 +89,7 @@ fn is_stable(plan: &Plan<'_>) -> bool {
                 && !plan.observed.prepared.contains_key(&id)
                 && !plan.is_lost(task, owner)
         }
-        None => !task.may_run(),
+        None => !plan.observed.should_run(task),
     })
 }
 

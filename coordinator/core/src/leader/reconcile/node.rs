@@ -47,7 +47,7 @@ fn revoke_if_stray(
         .is_some_and(|owner| owner.node == *node && owner.instance == session.instance);
     // An owner that runs an older epoch is sent the new assignment instead, unless the task must
     // not run.
-    if !owns || (report.epoch < shard.epoch() && !task.may_run()) {
+    if !owns || (report.epoch < shard.epoch() && !plan.observed.should_run(task)) {
         revoke(plan, node, session, id, report);
     }
 }

@@ -9,7 +9,7 @@
 //! | owner is draining | prepare the next owner, then revoke |
 //! | moving off an isolated owner | the same, but assign at once if Kafka fences the owner |
 //! | spec or held topics changed, or snapshot requested | reassign to the same owner under the next epoch |
-//! | task must not run, or uses a feature that the owner does not support | revoke |
+//! | task must not run, is held by its file, or uses a feature that the owner does not support | revoke |
 //! | shard count changed | revoke; reshard once all shards are released |
 //! | revoked and stopped | assign or release |
 
@@ -31,10 +31,14 @@ use crate::state::task::shard::{Assignment, Shard, SpecRevisions};
 pub(super) fn reconcile(plan: &mut Plan<'_>) {
     for task in plan.tasks() {
         reshard(plan, task);
+        // Unlike a resume, this accepts no gap in the user's name.
+        if plan.observed.files().retries(task, plan.now.wall_ms) {
+            plan.propose(CommandKind::ClearFault { task: task.id().clone() });
+        }
         for (id, shard) in task.shards() {
             match shard.assignment() {
                 Some(owner) => OwnedShard { id, task, shard, owner }.reconcile(plan),
-                None if task.may_run() => {
+                None if plan.observed.should_run(task) => {
                     plan.assign(&id, shard);
                 }
                 None => {}
@@ -61,7 +65,7 @@ struct OwnedShard<'s> {
 
 impl OwnedShard<'_> {
     fn reconcile(&self, plan: &mut Plan<'_>) {
-        let wanted = self.task.may_run();
+        let wanted = plan.observed.should_run(self.task);
         if plan.is_lost(self.task, self.owner) {
             // If no node is eligible, keep the assignment so that a returning owner can continue.
             if wanted {
@@ -90,7 +94,7 @@ impl OwnedShard<'_> {
 
     /// Reassigns a shard that its owner has stopped, or releases it if that is not possible.
     fn relocate(&self, plan: &mut Plan<'_>) {
-        if !(self.task.may_run() && plan.assign(&self.id, self.shard)) {
+        if !(plan.observed.should_run(self.task) && plan.assign(&self.id, self.shard)) {
             self.release(plan);
         }
     }

@@ -1,9 +1,18 @@
 //! Tells which tasks have not run since the cluster was restored from a backup.
 
 use crate::state::cluster::ClusterState;
-use crate::state::task::Task;
+use crate::state::task::{PrecheckState, Task};
 
 impl ClusterState {
+    /// Whether a task was rebuilt from its position records, and has passed no precheck since.
+    #[must_use]
+    pub fn is_continued(&self, task: &Task) -> bool {
+        self.restored.is_some()
+            && task.started_before()
+            && task.precheck_state() != PrecheckState::Granted
+            && self.clusters_of(task.id()).is_none()
+    }
+
     /// Returns the tasks that come from the restored backup and have never had a position.
     pub fn unstarted_in_backup(&self) -> impl Iterator<Item = &Task> {
         self.tasks().filter(|task| self.is_idle_since_restore(task) && !task.started_before())

@@ -28,6 +28,7 @@ impl CommandKind {
             Self::HoldTopics { .. } => Some(Feature::CUTOVER),
             Self::RevokeMember { .. } => Some(Feature::REVOKE_MEMBERS),
             Self::RecordBackup { .. } => Some(Feature::RECORD_BACKUP),
+            Self::RenameTask { .. } => Some(Feature::RENAME),
             Self::RecordTables { .. } => Some(Feature::TABLE_SUMMARIES),
             Self::TaskAwaitsAcknowledgement { .. } => Some(Feature::ACKNOWLEDGEMENTS),
             Self::Bootstrap { .. }

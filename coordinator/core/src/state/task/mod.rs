@@ -233,6 +233,16 @@ pub struct Failure {
     pub at_ms: i64,
 }
 
+impl Failure {
+    /// Stands in for the node of a failure that a restore has set.
+    pub(crate) const RESTORE_NODE: &str = "restore";
+
+    /// Whether a restore has stopped the task for a reason that no node would find again.
+    pub(crate) fn is_restore_hold(&self) -> bool {
+        self.node.as_str() == Self::RESTORE_NODE
+    }
+}
+
 /// Resharding.
 impl Task {
     /// Returns whether the spec's shard count differs from the actual one. The task does not run

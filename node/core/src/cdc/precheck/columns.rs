@@ -80,7 +80,8 @@ pub(super) fn types(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding 
 
 /// Refuses new rules whose order exposes a column. A task that already has them gets a table warning.
 fn exposed(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Option<Finding> {
-    if input.started_before && input.before.is_none_or(|it| it.objects == input.spec.objects) {
+    let is_unchanged = input.before.is_none_or(|it| it.objects == input.spec.objects);
+    if input.started_before && is_unchanged && !input.is_continued {
         return None;
     }
     match selection::exposed_columns(input, facts) {

@@ -9,6 +9,7 @@ use tidewire_shared::{ByteSize, Period, Remedy};
 use super::{RELOAD, SourceInput};
 use crate::cdc::facts::{PublicationFacts, SourcePrecheck};
 use crate::cdc::identifier::{identifier, qualified};
+use crate::cdc::objects::ResolvedTable;
 use crate::precheck::{Finding, MAX_LISTED, listed};
 
 /// Transaction age at which to warn that slot creation will be delayed.
@@ -19,6 +20,8 @@ const EXISTING_SLOT_MAX_AGE_MS: u64 = 600_000;
 const MAX_SKEW_MS: u64 = 1_000;
 /// Name prefix of the slots that Tidewire creates.
 pub const MANAGED_SLOT_PREFIX: &str = "tidewire_";
+pub(super) const IMPORT_REMEDY: &str =
+    "import the connector with --rehearse to run beside it, or with --take-over to replace it";
 
 /// Warns about long transactions, which block slot creation and force existing slots to retain WAL.
 pub(super) fn long_transactions(facts: &SourcePrecheck) -> Finding {
@@ -305,23 +308,23 @@ fn unpublished(
     Some(Finding::fail(found, "heartbeats would be written but never replicated", remedy))
 }
 
+/// Whether a task writes the records and topics of a Debezium connector from a slot of its own.
+pub(super) fn repeats_connector(spec: &PostgresTask, tables: &[ResolvedTable]) -> bool {
+    spec.format.debezium.debezium_version.is_some()
+        && spec.source.slot == Managed::Managed
+        && !tables.iter().all(|table| table.topic.starts_with(REHEARSAL_PREFIX))
+}
+
 /// Warns about other tasks on the database, because each slot decodes all of its WAL.
 pub(super) fn slots_on_database(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding {
-    let spec = input.spec;
     let slots = &facts.environment.other_slots;
     let (tasks, others): (Vec<_>, Vec<_>) =
         slots.iter().cloned().partition(|name| name.starts_with(MANAGED_SLOT_PREFIX));
-    let is_rehearsal = input.tables.iter().all(|table| table.topic.starts_with(REHEARSAL_PREFIX));
-    let creates_slot = !input.started_before && spec.source.slot == Managed::Managed;
-    if spec.format.debezium.debezium_version.is_some()
-        && creates_slot
-        && !is_rehearsal
-        && !others.is_empty()
-    {
+    if !input.started_before && repeats_connector(input.spec, input.tables) && !others.is_empty() {
         return Finding::warn(
             format!("other logical slots: {}", listed(&others, ", ")),
             "if Debezium reads one of them and writes to the same topics, every row arrives twice",
-            "import the connector with --rehearse to run beside it, or with --take-over to replace it",
+            IMPORT_REMEDY,
         );
     }
     if tasks.is_empty() {

@@ -33,6 +33,9 @@ pub struct SourceInput<'a> {
     pub before: Option<&'a PostgresTask>,
     /// Whether the task is paused or has failed.
     pub is_stopped: bool,
+    /// Whether the task was rebuilt from its position records, so that `spec` may be an update of
+    /// an unknown one.
+    pub is_continued: bool,
     /// The slots of the other tasks of the cluster.
     pub slot_owners: &'a [SlotOwner],
     /// The collected facts, or the error that prevented collection.
@@ -43,7 +46,7 @@ impl SourceInput<'_> {
     /// Returns the finding for something that a recovery creates. A stopped task accepts an update in
     /// spite of it, because the recovery may need that update.
     pub(super) fn until_recovery(&self, found: String, message: &str, remedy: Remedy) -> Finding {
-        match self.is_stopped && self.before.is_some() {
+        match self.is_continued || (self.is_stopped && self.before.is_some()) {
             true => Finding::warn(found, message, remedy),
             false => Finding::fail(found, message, remedy),
         }

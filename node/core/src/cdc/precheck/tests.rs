@@ -62,6 +62,7 @@ impl Precheck for Setup {
             publication: SLOT,
             started_before: self.started_before,
             is_stopped: false,
+            is_continued: false,
             before: self.before.as_ref(),
             slot_owners: &self.slot_owners,
             facts,

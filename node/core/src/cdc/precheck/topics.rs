@@ -4,10 +4,13 @@ use tidewire_shared::Remedy;
 use tidewire_shared::spec::PostgresTask;
 
 use super::TargetInput;
+use super::environment::{IMPORT_REMEDY, MANAGED_SLOT_PREFIX, repeats_connector};
 use crate::cdc::facts::TargetPrecheck;
 use crate::cdc::identifier::qualified;
 use crate::cdc::objects;
-use crate::precheck::topics::{blocked_reason, collision_finding, unwritable, writers};
+use crate::precheck::topics::{
+    RENAME_REMEDY, blocked_reason, collision_finding, unwritable, writers,
+};
 use crate::precheck::{Finding, lines, listed};
 
 /// Checks that no other task writes to the topics and that no template maps two tables to the same
@@ -18,7 +21,11 @@ pub(super) fn collision(input: &TargetInput<'_>) -> Finding {
     let mut problems =
         writers(input.other_tasks, brokers, input.tables.iter().map(|table| table.topic.as_str()));
     if !problems.is_empty() {
-        remedy = remedy.then("choose other topics, or delete the task that is not needed");
+        remedy = remedy.then(RENAME_REMEDY).or("choose other topics");
+    }
+    if let Some(problem) = running_connector(input) {
+        remedy = remedy.then(IMPORT_REMEDY);
+        problems.push(problem);
     }
     let colliding = template_collisions(input);
     if !colliding.is_empty() {
@@ -26,6 +33,21 @@ pub(super) fn collision(input: &TargetInput<'_>) -> Finding {
         problems.extend(colliding);
     }
     collision_finding(&problems, remedy)
+}
+
+/// Describes a connector that appears to write the topics of the task that was imported from it.
+fn running_connector(input: &TargetInput<'_>) -> Option<String> {
+    if input.positions_in.is_some() || !repeats_connector(input.spec, input.tables) {
+        return None;
+    }
+    let mut slots = input.source?.environment.active_slots.iter();
+    let slot = slots.find(|name| !name.starts_with(MANAGED_SLOT_PREFIX))?;
+    let mut topics = input.observed.existing_topics();
+    let topic = topics.find(|topic| input.tables.iter().any(|table| table.topic == topic.name))?;
+    Some(format!(
+        "{} exists and a client streams from slot {slot}; if that is Debezium, every row would arrive twice",
+        topic.name
+    ))
 }
 
 /// Describes tables that a topic template unintentionally maps to the same topic.

@@ -471,3 +471,19 @@ fn table_missing_from_unmanaged_publication_may_be_renamed() {
     );
     assert!(of(true).message.contains("are lost"));
 }
+
+#[test]
+fn restored_copy_is_told_from_the_server_of_the_task() {
+    let is_copy = |has_same_host, change: fn(&mut Fixture)| {
+        let mut fixture = healthy();
+        change(&mut fixture);
+        let Fixture { position, server, history, slot, .. } = &fixture;
+        let candidate = Candidate { server, history, slot: slot.as_ref(), has_same_host };
+        candidate.sign_of_copy(position).is_some()
+    };
+    assert!(!is_copy(Some(false), |_| {}), "a new address");
+    assert!(!is_copy(Some(true), |it| it.slot = None), "a dropped slot");
+    assert!(is_copy(None, |it| it.slot = None), "a base backup");
+    assert!(is_copy(Some(true), |it| it.server.flush_lsn = Lsn(0x90)), "an older state");
+    assert!(is_copy(Some(false), |it| it.position.delivered = Lsn(0x180)), "a disk snapshot");
+}

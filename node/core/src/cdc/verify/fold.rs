@@ -57,8 +57,13 @@ pub enum Correction {
     Write,
     /// The table's row must be written over that of the topic.
     Overwrite,
-    /// Only the topic has a row, at this address.
-    Delete(Address),
+    /// Only the topic has a row.
+    Delete {
+        /// Where its records are.
+        address: Address,
+        /// The offset of its last record.
+        offset: i64,
+    },
     /// Only the topic has a row, which must stay for this reason.
     Keep(Caveat),
 }
@@ -67,7 +72,7 @@ impl Correction {
     /// Whether only the topic has a row.
     #[must_use]
     pub fn is_for_extra_row(&self) -> bool {
-        matches!(self, Self::Delete(_) | Self::Keep(_))
+        matches!(self, Self::Delete { .. } | Self::Keep(_))
     }
 }
 
@@ -266,10 +271,10 @@ impl Fold {
                 }
                 Some(it) if it.has_foreign_key => Correction::Keep(Caveat::SharedKey),
                 Some(_) if state.locator.is_empty() => Correction::Keep(Caveat::KeyNotCarried),
-                Some(it) => Correction::Delete(Address {
-                    partition: it.partition,
-                    key: it.record_key.clone(),
-                }),
+                Some(it) => Correction::Delete {
+                    address: Address { partition: it.partition, key: it.record_key.clone() },
+                    offset: it.offset,
+                },
             };
             let locator = state.locator.clone();
             return self.differences.push(Difference { table: state.table, correction, locator });

@@ -52,6 +52,8 @@ pub enum Caveat {
     SharedTopic,
     /// Another table of the topic has used the record key of a row.
     SharedKey,
+    /// A row's last record predates the task, or another task has written to the topic.
+    ForeignRow,
     /// A transaction that wrote to the table stayed open, so the scan may be older than the window.
     OpenWriter,
     /// Records of a table without a key lack some of its columns.
@@ -96,6 +98,13 @@ impl Caveat {
                 "another table uses the same record keys in the topic, so a delete for one can \
                  remove a row of the other",
                 "give the table its own topic".into(),
+            ),
+            Self::ForeignRow => (
+                "they predate this task, or another task has written to the topic",
+                Remedy::apply(
+                    "if no consumer needs the rows of other writers, set snapshot.deleteForeignRows: true",
+                )
+                .then(Remedy::run("repair again", "tidewire task verify <task> --repair")),
             ),
             Self::OpenWriter => (
                 "a transaction that wrote to the table was still open when the scan began",

@@ -9,7 +9,8 @@ use super::{CopyContext, Finding, listed, loops};
 use crate::copy::CopiedTopic;
 use crate::copy::facts::CopyTopicFacts;
 use crate::facts::Release;
-use crate::precheck::{MAX_LISTED, counted};
+use crate::precheck::{MAX_LISTED, combined, counted};
+use crate::service_topics::exclusion;
 
 /// A target topic that contains records.
 pub(super) struct NonEmptyTopic<'a> {
@@ -61,7 +62,12 @@ pub(super) fn existing(context: &CopyContext<'_>) -> Finding {
     }
     let found: Vec<String> = non_empty.iter().map(NonEmptyTopic::describe).collect();
     let found = listed(&found, ", ");
-    let finding = policy(context, &non_empty, found);
+    let mut finding = policy(context, &non_empty, found);
+    let exclusions = Vec::from_iter(non_empty.iter().filter_map(|it| exclusion(&it.topic)));
+    if !exclusions.is_empty() {
+        finding.remedy = combined(&exclusions);
+        finding.setting = None;
+    }
     // In a loop, the target may be the source topic, so never suggest deleting or appending to it.
     match loops::check(context).result {
         CheckResult::Fail => Finding {

@@ -10,6 +10,7 @@ use tidewire_shared::spec::TopicChange;
 use tidewire_shared::{Fault, FaultKind, Remedy};
 
 use crate::facts::{TopicFacts, topic_ids_differ};
+use crate::service_topics;
 
 /// The identity of a target topic, recorded when the shard first wrote to it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -150,6 +151,9 @@ const USE_ANOTHER_TOPIC: &str = "map the tables to another topic in `objects`";
 
 /// Returns the remedy for a changed or deleted target topic of a copy.
 fn copy_again(reason: &str, topic: &str, brokers: &str) -> Remedy {
+    if let Some(remedy) = service_topics::exclusion(topic) {
+        return remedy;
+    }
     Remedy::from(format!(
         "{reason}. To copy the topic again, delete the target topic (it may contain a partial \
          copy), and rewind its source topic TOPIC"

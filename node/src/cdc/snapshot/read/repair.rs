@@ -238,6 +238,7 @@ impl ReadLoop<'_> {
         self.begin_attempt(TableOid::INVALID).await;
         let input = RepairInput {
             task: snapshots.task.clone(),
+            owner: snapshots.owner.clone(),
             source: snapshots.source.clone(),
             target: snapshots.target.clone(),
             objects: snapshots.objects.clone(),

@@ -11,6 +11,7 @@ use crate::precheck::earlier_position::{EarlierPosition, Successor};
 cases![
     each_target_problem_has_its_own_item,
     shared_topic_is_overridable_failure,
+    imported_task_beside_its_running_connector_fails,
     topic_template_collisions_fail,
     unwritable_partitions_fail,
     compacted_topic_fails_with_keyless_records,
@@ -65,6 +66,15 @@ fn shared_topic_is_overridable_failure(check: &Check) {
     other_task("10.0.0.1:9092", &["orders"], Overridable);
     other_task("other:9092", &["orders"], Pass);
     other_task("k:9092", &["clicks", "x*"], Pass);
+}
+
+fn imported_task_beside_its_running_connector_fails(check: &Check) {
+    for (active, outcome) in [("debezium", Overridable), ("tidewire_other", Pass)] {
+        check.item("topic_collision", outcome, |it| {
+            it.spec.format.debezium.debezium_version = "3.7".parse().ok();
+            it.environment().active_slots = vec![active.into()];
+        });
+    }
 }
 
 fn topic_template_collisions_fail(check: &Check) {

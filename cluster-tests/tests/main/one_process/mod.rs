@@ -1,101 +1,40 @@
 //! `tidewire init` and `tidewire run`.
 
+mod files;
+mod installations;
+mod supervisor;
+
 use std::fs;
-use std::process::{Command, Output};
+use std::process::Command;
 
 use tidewire_cluster_tests::deployment::repository_path;
 use tidewire_cluster_tests::prelude::*;
-use tidewire_testbed::admission::Fixture;
-use tidewire_testbed::cluster::{binary, isolated_command};
+use tidewire_testbed::cluster::binary;
 use tidewire_testbed::copy_load::CopyLoad;
 use tidewire_testbed::oracle::CopyProof;
+use tidewire_testbed::previous_release;
 use tidewire_testbed::process::Process;
-use tidewire_testbed::scratch::Scratch;
 use tidewire_testbed::servers::free_port;
 use tidewire_testbed::servers::postgres::PostgresAddress;
 use tidewire_testbed::wait::TIMEOUT;
 
-/// A user's machine, with a home directory and a port for `tidewire run`.
-struct Machine {
-    home: Scratch,
-    address: String,
-    variables: Vec<(&'static str, String)>,
-}
-
-impl Machine {
-    fn new() -> Self {
-        Fixture::Servers(2).declare();
-        let address = format!("127.0.0.1:{}", free_port().unwrap());
-        Self { home: Scratch::new("tidewire-home-").unwrap(), address, variables: Vec::new() }
-    }
-
-    fn command(&self, line: &str) -> Command {
-        let mut command = isolated_command(&binary().unwrap().canonicalize().unwrap());
-        command.current_dir(self.home.path()).args(line.split_whitespace());
-        command.env("HOME", self.home.path()).env_remove("XDG_STATE_HOME");
-        command.env("TIDEWIRE_ENDPOINT", &self.address).envs(self.variables.clone());
-        command
-    }
-
-    /// Returns stdout and stderr.
-    #[track_caller]
-    fn exits(&self, line: &str, code: i32) -> [String; 2] {
-        let tidewire = self.command(line);
-        // A `run` that should have refused to start would never end.
-        let mut limited = Command::new("timeout");
-        limited.arg(TIMEOUT.as_secs().to_string()).arg(tidewire.get_program());
-        limited.args(tidewire.get_args()).current_dir(self.home.path());
-        for (name, value) in tidewire.get_envs() {
-            match value {
-                Some(value) => limited.env(name, value),
-                None => limited.env_remove(name),
-            };
-        }
-        let Output { status, stdout, stderr } = limited.output().unwrap();
-        let texts = [stdout, stderr].map(|it| String::from_utf8(it).unwrap());
-        assert_eq!(status.code(), Some(code), "{line}\n{}\n{}", texts.concat(), self.log());
-        texts
-    }
-
-    fn query(&self, line: &str) -> Result<Value> {
-        Ok(serde_json::from_str(&process::run(&mut self.command(&format!("{line} -o json")))?)?)
-    }
-
-    fn write(&self, file: &str, text: &str) {
-        fs::write(self.home.path().join(file), text).unwrap();
-    }
-
-    fn spawn(&self, line: &str) -> Process {
-        let mut command = self.command(&format!("{line} --exit-with-parent"));
-        Process::spawn(line, &mut command, &self.home.path().join("run.log")).unwrap()
-    }
-
-    /// Starts `tidewire run`, and waits until it has applied the documents.
-    fn run(&self, flags: &str) -> Process {
-        let ready = || self.log().matches("the console is at").count();
-        let before = ready();
-        let listen = format!("--listen {} --console-listen 127.0.0.1:0", self.address);
-        let mut process = self.spawn(&format!("run -f tasks.yaml {listen} {flags}"));
-        process.wait_ready(TIMEOUT, || ready() > before).unwrap();
-        process
-    }
-
-    fn log(&self) -> String {
-        fs::read_to_string(self.home.path().join("run.log")).unwrap_or_default()
-    }
-
-    fn lose_data_directory(&self) {
-        fs::remove_dir_all(self.home.path().join(".local/state/tidewire")).unwrap();
-    }
-
-    #[track_caller]
-    fn catch_up(&self, task: &str) {
-        self.exits(&format!("task wait {task} --for caught-up"), 0);
-    }
-}
-
 fn url(PostgresAddress { host, port, user, database, .. }: &PostgresAddress) -> String {
     format!("postgres://{user}@{host}:{port}/{database}")
+}
+
+/// Starts `tidewire run` with the documents of `tasks`, and waits until they have caught up.
+fn install(tasks: &[&CdcTask]) -> (Machine, Process) {
+    let machine = Machine::default();
+    machine.declare(tasks.iter().map(|task| &task.document));
+    let run = machine.run("");
+    for task in tasks {
+        machine.catch_up(&task.name);
+    }
+    (machine, run)
+}
+
+fn stop(mut run: Process) {
+    run.stop(Signal::TERM, TIMEOUT);
 }
 
 fn wait_for_more(kafka: &Broker, topic: &str) {
@@ -142,7 +81,7 @@ fn each_change_arrives_once_across_kills_a_lost_data_directory_and_growth() -> R
         "CREATE TABLE t (id serial PRIMARY KEY); INSERT INTO t SELECT FROM generate_series(1, 50);
          CREATE TABLE log (line text); CREATE TABLE 订单 (id int PRIMARY KEY); CREATE TABLE 客户 (LIKE 订单 INCLUDING ALL)",
     )?;
-    let mut machine = Machine::new();
+    let mut machine = Machine::default();
     machine.variables.push(("PGPASSWORD", database.password.clone()));
     let init = format!("init --source {} --brokers {}", url(&database), kafka.bootstrap());
     let [document, notes] = machine.exits(&init, 0);
@@ -164,10 +103,10 @@ fn each_change_arrives_once_across_kills_a_lost_data_directory_and_growth() -> R
     wait_for_more(&kafka, topic);
     let id = machine.query("task get one-process")?["id"].clone();
 
-    let second = Machine { variables: machine.variables.clone(), ..Machine::new() };
+    let mut second = Machine::default();
+    second.variables = machine.variables.clone();
     second.write("tasks.yaml", &document);
-    let [_, error] = second.exits(&format!("run -f tasks.yaml --listen {}", second.address), 1);
-    assert_mentions(&error, &["still runs elsewhere"]);
+    second.assert_refused(1, &["still runs elsewhere"]);
 
     run.stop(Signal::KILL, TIMEOUT);
     run = machine.run("");
@@ -177,9 +116,8 @@ fn each_change_arrives_once_across_kills_a_lost_data_directory_and_growth() -> R
     let is_idle =
         "SELECT FROM pg_replication_slots WHERE database = current_database() AND NOT active";
     until("the slot is free", || anyhow::Ok(database.connect()?.query(is_idle, &[])?.len() == 1));
-    second.write("tasks.yaml", &document.replace("decimal: string", "decimal: double"));
-    let [_, error] = second.exits(&format!("run -f tasks.yaml --listen {}", second.address), 2);
-    assert_mentions(&error, &["cannot change"]);
+    second.write("tasks.yaml", document.replace("decimal: string", "decimal: double"));
+    second.assert_refused(2, &["cannot change"]);
     run = machine.run("");
     wait_for_more(&kafka, topic);
     assert_eq!(machine.query("task get one-process")?["id"], id);
@@ -207,7 +145,7 @@ fn each_change_arrives_once_across_kills_a_lost_data_directory_and_growth() -> R
 #[test]
 #[ignore = "variant of each_change_arrives_once_across_kills_a_lost_data_directory_and_growth"]
 fn copy_is_reloaded_stays_paused_and_continues_without_its_data_directory() -> Result<()> {
-    let (kafka, machine) = (Broker::lease(), Machine::new());
+    let (kafka, machine) = (Broker::lease(), Machine::default());
     kafka.create_topic("orders", 3, &[])?;
     let load = CopyLoad::start(&kafka, "orders", 3, 60)?;
     // A cluster cannot be copied into itself under the same names.
@@ -218,13 +156,13 @@ fn copy_is_reloaded_stays_paused_and_continues_without_its_data_directory() -> R
     machine.exits(&format!("run -f tasks.yaml --listen {}", machine.address), 5);
     machine.exits("run -f tasks.yaml --listen 0.0.0.0:7400", 2);
 
-    let document = document.replace("- all: true", "- {match: [orders], rename: copied}");
-    machine.write("tasks.yaml", &format!("{document}shards: 1"));
+    let document = document.replace("- all: true", "- match: [orders]\n    rename: copied");
+    machine.write("tasks.yaml", format!("{document}shards: 1"));
     let mut run = machine.run("");
     wait_for_more(&kafka, "copied");
     machine.exits("task pause copy", 0);
     for (text, logged) in [("shards: [", "tasks.yaml:"), ("shards: 2", "task copy stays Paused")] {
-        machine.write("tasks.yaml", &format!("{document}{text}"));
+        machine.write("tasks.yaml", format!("{document}{text}"));
         process::signal(run.pid(), Signal::HUP)?;
         until(logged, || machine.log().contains(logged));
     }
@@ -234,7 +172,7 @@ fn copy_is_reloaded_stays_paused_and_continues_without_its_data_directory() -> R
     run.stop(Signal::KILL, TIMEOUT);
     machine.lose_data_directory();
     // A start that fails must not keep the next one from finding the position.
-    machine.write("other.yaml", &document.replace("name: copy", "name: mistyped"));
+    machine.write("other.yaml", document.replace("name: copy", "name: mistyped"));
     machine.exits(&format!("run -f other.yaml --listen {}", machine.address), 5);
     let _run = machine.run("");
     wait_for_more(&kafka, "copied");
@@ -248,12 +186,12 @@ fn copy_is_reloaded_stays_paused_and_continues_without_its_data_directory() -> R
 
 #[test]
 fn data_directory_of_release_0_4_keeps_its_cluster_and_its_secret() -> Result<()> {
-    let machine = Machine::new();
+    let machine = Machine::default();
     let archive = repository_path("cli/fixtures/0.4.0/run-home.tar.gz");
-    process::run(Command::new("tar").arg("-xzf").arg(archive).current_dir(machine.home.path()))?;
+    process::run(Command::new("tar").arg("-xzf").arg(archive).current_dir(machine.path("")))?;
     let name = "released-directory";
     let mut task = CdcTask::named(name).with("source.password: {secret: shop-password}").create();
-    machine.write("tasks.yaml", &task.document.to_string());
+    machine.write("tasks.yaml", &task.document);
 
     let _run = machine.run("");
     assert_eq!(machine.query("cluster status")?["clusterId"], "hszj7c");
@@ -262,6 +200,33 @@ fn data_directory_of_release_0_4_keeps_its_cluster_and_its_secret() -> Result<()
     machine.catch_up(name);
     assert_eq!(task.ids_in(name), [1, 2]);
     machine.exits(&format!("task delete {name} --yes"), 0);
+    Ok(())
+}
+
+#[test]
+#[ignore = "needs the previous release"]
+fn task_of_the_previous_release_continues_with_or_without_its_directory() -> Result<()> {
+    for (name, keeps_directory) in [("released-state", true), ("released-position", false)] {
+        let mut task = CdcTask::named(name).create();
+        let mut machine = Machine::with_binary(previous_release::binary()?);
+        machine.declare([&task.document]);
+        let run = machine.run("");
+        machine.catch_up(name);
+        task.insert(1..=2);
+        machine.catch_up(name);
+        stop(run);
+
+        task.insert(3..=4);
+        if !keeps_directory {
+            machine.lose_data_directory();
+        }
+        machine.binary = binary()?;
+        let _run = machine.run("");
+        task.insert(5..=6);
+        machine.catch_up(name);
+        assert_eq!(task.ids_in(name), [1, 2, 3, 4, 5, 6]);
+        assert_eq!(machine.query(&format!("task get {name}"))?["revision"], 1);
+    }
     Ok(())
 }
 
@@ -287,7 +252,7 @@ fn start_as_new_role(name: &str, owner: &str, flags: &str) -> Result<String> {
     let brokers = kafka().bootstrap();
     let init = format!("init --source {source} --brokers {brokers} --exclude app.tmp {flags}");
 
-    let machine = Machine::new();
+    let machine = Machine::default();
     let [document, error] = machine.exits(&init, 5);
     let is_statement = |line: &&str| line.starts_with(' ') && line.ends_with(';');
     let script = String::from_iter(error.lines().filter(is_statement));
@@ -332,7 +297,7 @@ fn init_makes_the_role_a_member_of_the_owner_unless_it_may_only_read() -> Result
 #[test]
 #[ignore = "variant of init_lists_the_statements_that_a_new_role_needs"]
 fn init_reads_client_properties_and_names_a_listener_without_sasl() {
-    let machine = Machine::new();
+    let machine = Machine::default();
     machine.write(
         "client.properties",
         "security.protocol=SASL_PLAINTEXT\nsasl.mechanism=PLAIN\nlinger.ms=5\nsasl.jaas.config=\

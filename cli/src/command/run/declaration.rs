@@ -1,0 +1,63 @@
+//! Tells the leader what the files declare, and repeats that, because a new leader does not know it.
+
+use std::time::Duration;
+
+use tidewire_client::{Admin, Client, Exit, Failure};
+use tidewire_proto::admin::v1::DeclareFilesRequest;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+const REPEAT_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The leader's answer to the request with this `read_at_ms`.
+type Answer = Option<(i64, Result<(), Failure>)>;
+
+/// One background task sends all requests, so that an older one never overtakes a newer one.
+pub(super) struct Declaration {
+    request: watch::Sender<Option<DeclareFilesRequest>>,
+    answer: watch::Receiver<Answer>,
+}
+
+impl Declaration {
+    pub(super) fn new(client: Client) -> Self {
+        let (request, requests) = watch::channel(None);
+        let (answers, answer) = watch::channel(None);
+        tokio::spawn(repeat(client, requests, answers));
+        Self { request, answer }
+    }
+
+    pub(super) fn set(&self, request: DeclareFilesRequest) {
+        self.request.send_replace(Some(request));
+    }
+
+    /// Waits until the leader has accepted or refused the files that were read at `read_at_ms`.
+    pub(super) async fn answer(&mut self, read_at_ms: i64) -> Result<(), Failure> {
+        loop {
+            if let Some((at_ms, result)) = self.answer.borrow_and_update().clone()
+                && at_ms == read_at_ms
+            {
+                return result;
+            }
+            let changed = self.answer.changed().await;
+            changed.map_err(|error| {
+                Failure::failed("files", error).remedy("see the log, and restart")
+            })?;
+        }
+    }
+}
+
+/// Runs until the declaration is dropped.
+async fn repeat(
+    client: Client,
+    mut requests: watch::Receiver<Option<DeclareFilesRequest>>,
+    answers: watch::Sender<Answer>,
+) {
+    while !matches!(timeout(REPEAT_INTERVAL, requests.changed()).await, Ok(Err(_))) {
+        let Some(request) = requests.borrow_and_update().clone() else { continue };
+        let read_at_ms = request.read_at_ms;
+        match client.call("files", request, Admin::declare_files).await {
+            Err(failure) if failure.exit == Exit::Unreachable => {}
+            result => drop(answers.send_replace(Some((read_at_ms, result.map(drop))))),
+        }
+    }
+}

@@ -1,0 +1,191 @@
+//! One document of `tidewire run`, and the attempts to apply it.
+
+use std::time::{Duration, Instant};
+
+use tidewire_client::{Admin, Client, Exit, Failure};
+use tidewire_proto::admin::v1 as pb;
+use tidewire_proto::admin::v1::precheck_task_request::Subject;
+use tidewire_proto::convert::required;
+use tidewire_shared::precheck::PrecheckReport;
+use tidewire_shared::{Desired, Fault, FaultKind, Phase, Remedy, TaskSpec};
+
+use crate::args::apply::WaiveArgs;
+use crate::command::apply::{self, Entry};
+use crate::command::task::WORK_TIMEOUT;
+use crate::command::task::change::{self, is_unstarted};
+use crate::command::wait;
+use crate::output::Format;
+
+const FIRST_PAUSE: Duration = Duration::from_secs(1);
+const LONGEST_PAUSE: Duration = Duration::from_secs(30);
+
+pub(super) struct Document {
+    pub(super) entry: Entry,
+    state: State,
+    /// The ID and the revision of its task, after the last attempt or change.
+    seen: Option<(String, u64)>,
+}
+
+enum State {
+    Due,
+    Applied,
+    Failed {
+        failure: Failure,
+        pause: Duration,
+        retry_at: Instant,
+    },
+    /// A user has changed the task, which lasts until the files are read again.
+    Changed,
+    /// The same for a deleted task.
+    Deleted,
+}
+
+impl Document {
+    pub(super) fn new(entry: Entry) -> Self {
+        Self { entry, state: State::Due, seen: None }
+    }
+
+    /// Returns the task of this document, unless it is being deleted.
+    pub(super) fn task<'t>(&self, tasks: &'t [pb::Task]) -> Option<&'t pb::Task> {
+        let name = self.entry.spec()?.name().as_str();
+        tasks.iter().find(|task| task.name == name && task.desired != Desired::Deleted.as_str())
+    }
+
+    pub(super) fn failure(&self) -> Option<&Failure> {
+        if let State::Failed { failure, .. } = &self.state { Some(failure) } else { None }
+    }
+
+    /// Returns why the cluster differs from the document.
+    pub(super) fn error(&self) -> Option<Fault> {
+        let view = &self.entry.view;
+        let changed = |verb: &str| {
+            let message =
+                format!("differs from task {}, which was {verb} through the API", view.name);
+            Fault::new(FaultKind::Configuration, &view.location, message).remedy(
+                "make the same change in the file, unless it is to be undone; then send SIGHUP",
+            )
+        };
+        match &self.state {
+            State::Due | State::Applied => None,
+            State::Failed { failure, .. } => Some(unapplied(&view.location, failure)),
+            State::Changed => Some(changed("changed")),
+            State::Deleted => Some(changed("deleted or renamed")),
+        }
+    }
+
+    /// Reacts to what a user has done with the task. Returns whether its revision has changed.
+    pub(super) fn observe(&mut self, task: Option<&pb::Task>) -> bool {
+        if matches!(self.state, State::Due) || self.seen == task.map(identity) {
+            return false;
+        }
+        self.seen = task.map(identity);
+        // A task that is held would deliver nothing until the next reload.
+        let may_stay =
+            |task: &pb::Task| task.file.as_ref().is_none_or(|it| it.differs && !it.is_held);
+        self.state = match task {
+            None => State::Deleted,
+            Some(task) if may_stay(task) && self.failure().is_none() => State::Changed,
+            Some(_) => State::Due,
+        };
+        true
+    }
+
+    pub(super) fn is_due(&self, task: Option<&pb::Task>) -> bool {
+        let is_due = match &self.state {
+            State::Due => true,
+            // The precheck of its start may have ended after the wait for it.
+            State::Applied => task.is_some_and(is_unstarted),
+            State::Failed { retry_at, .. } => *retry_at <= Instant::now(),
+            State::Changed | State::Deleted => false,
+        };
+        is_due && !task.is_some_and(is_prechecking)
+    }
+
+    /// Applies the document, and starts a new task. Returns the error, unless the last attempt had the same.
+    pub(super) async fn attempt(
+        &mut self,
+        client: &Client,
+        task: Option<&pb::Task>,
+        waive: &WaiveArgs,
+        format: Format,
+    ) -> Option<Failure> {
+        let result = Box::pin(self.apply(client, task, waive, format)).await;
+        self.seen = self.entry.task.take().as_ref().or(task).map(identity);
+        let Err(failure) = result else {
+            self.state = State::Applied;
+            return None;
+        };
+        let (pause, is_new) = match &self.state {
+            State::Failed { failure: last, pause, .. } => {
+                (LONGEST_PAUSE.min(*pause * 2), last.message != failure.message)
+            }
+            _ => (FIRST_PAUSE, true),
+        };
+        self.state =
+            State::Failed { failure: failure.clone(), pause, retry_at: Instant::now() + pause };
+        is_new.then_some(failure)
+    }
+
+    async fn apply(
+        &mut self,
+        client: &Client,
+        task: Option<&pb::Task>,
+        waive: &WaiveArgs,
+        format: Format,
+    ) -> Result<(), Failure> {
+        apply::check_references(client, std::slice::from_ref(&self.entry)).await?;
+        let was_refused = self.failure().is_some_and(|failure| failure.exit != Exit::Unreachable);
+        if was_refused
+            && let Some((spec, task)) = self.entry.spec().zip(task)
+            && (is_unstarted(task) || task.file.as_ref().is_none_or(|file| file.differs))
+        {
+            precheck(client, spec, waive).await?;
+        }
+
+        let entry = &mut self.entry;
+        apply::apply(client, entry, waive, format).await?;
+        tracing::info!("{} {} {}", entry.view.kind, entry.view.name, entry.view.outcome);
+        // The leader tries a failed task again, and a paused one was paused on purpose.
+        if let Some((spec, task)) = entry.spec().zip(entry.task.as_ref())
+            && is_unstarted(task)
+        {
+            change::start(client, spec.name(), WaiveArgs::default(), format).await?;
+            tracing::info!("task {} started", spec.name());
+        }
+        Ok(())
+    }
+}
+
+fn identity(task: &pb::Task) -> (String, u64) {
+    (task.id.clone(), task.revision)
+}
+
+/// Such a task accepts no other document.
+fn is_prechecking(task: &pb::Task) -> bool {
+    task.phase == Phase::Prechecking.as_str()
+        || task.modification.as_ref().is_some_and(|it| it.refused.is_none())
+}
+
+/// Unlike applying the spec, this adds no revision to the task's history if it fails.
+async fn precheck(client: &Client, spec: &TaskSpec, waive: &WaiveArgs) -> Result<(), Failure> {
+    let object = format!("task {}", spec.name());
+    let subject = Some(Subject::Spec(spec.clone().into()));
+    let request = pb::PrecheckTaskRequest { subject, waive: Some(waive.clone().into()) };
+    let client = client.with_default_timeout(WORK_TIMEOUT);
+    let report = client.call(&object, request, Admin::precheck_task).await?.report;
+    let report: PrecheckReport = required("report", report)?;
+    if report.passed() { Ok(()) } else { Err(wait::precheck_failed(&object, &report)) }
+}
+
+/// Describes a document that is not in force.
+pub(super) fn unapplied(location: &str, failure: &Failure) -> Fault {
+    let (message, remedy) = match failure.details.causes.as_slice() {
+        [] => (failure.message.clone(), failure.remedy.clone()),
+        causes => (
+            Vec::from_iter(causes.iter().map(|it| it.message.replace('\n', ", "))).join("; "),
+            causes.iter().map(|it| &it.remedy).fold(Remedy::default(), Remedy::then),
+        ),
+    };
+    Fault::new(FaultKind::Configuration, location, format!("is not applied: {message}"))
+        .remedy(remedy)
+}

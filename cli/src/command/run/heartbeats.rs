@@ -1,0 +1,29 @@
+//! Keeps one heartbeat in each Kafka cluster that holds a position of this process.
+
+use tidewire_node::standalone::Heartbeat;
+use tidewire_shared::spec::{Delivery, KafkaTarget};
+use tidewire_shared::{ClusterId, NodeName, TaskSpec};
+
+#[derive(Default)]
+pub(super) struct Heartbeats(Vec<(KafkaTarget, Heartbeat)>);
+
+impl Heartbeats {
+    /// Keeps the heartbeats of other targets, because a task keeps running without its document.
+    pub(super) fn add(&mut self, specs: &[TaskSpec], cluster: &ClusterId, node: &NodeName) {
+        for spec in specs.iter().filter(|spec| spec.delivery() == Delivery::ExactlyOnce) {
+            let target = spec.target();
+            let has_brokers =
+                |(known, _): &(KafkaTarget, Heartbeat)| known.brokers == target.brokers;
+            self.0.retain(|it| !has_brokers(it) || specs.iter().any(|spec| *spec.target() == it.0));
+            if !self.0.iter().any(has_brokers) {
+                self.0.push((target.clone(), Heartbeat::start(target.clone(), cluster, node)));
+            }
+        }
+    }
+
+    pub(super) async fn stop(self) {
+        for (_, heartbeat) in self.0 {
+            heartbeat.stop().await;
+        }
+    }
+}

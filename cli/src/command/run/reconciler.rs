@@ -1,0 +1,291 @@
+//! Keeps the cluster of `tidewire run` equal to its files. A document that fails does not stop the others.
+
+use std::time::{Duration, Instant};
+
+use tidewire_client::node::is_absent;
+use tidewire_client::{Admin, Client, Exit, Failure};
+use tidewire_proto::admin::v1 as pb;
+use tidewire_proto::convert::parsed;
+use tidewire_shared::{ClusterId, Desired, Fault, NodeName, Remedy};
+use tokio::signal::unix::Signal;
+use tokio::time::sleep;
+
+use super::declaration::Declaration;
+use super::document::{Document, unapplied};
+use super::heartbeats::Heartbeats;
+use super::slots::SlotSearch;
+use super::{POLL_INTERVAL, load, predecessors, waivers};
+use crate::args::run::RunArgs;
+use crate::command::apply::Entry;
+use crate::command::task;
+use crate::command::task::change::is_unstarted;
+use crate::output::{self, Format};
+use crate::systemd;
+
+const ROUND_INTERVAL: Duration = Duration::from_secs(1);
+/// How long new documents wait for the node to connect, and for the tasks that they hold to stop.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
+
+pub(super) struct Reconciler<'a> {
+    client: &'a Client,
+    args: &'a RunArgs,
+    format: Format,
+    cluster: ClusterId,
+    node: NodeName,
+    documents: Vec<Document>,
+    read_at_ms: i64,
+    /// Why the last reload has changed nothing.
+    invalid_file: Option<Fault>,
+    declaration: Declaration,
+    heartbeats: Heartbeats,
+    slots: SlotSearch,
+    /// Whether every document has had its first attempt since the process started.
+    is_ready: bool,
+}
+
+impl<'a> Reconciler<'a> {
+    /// Does what has to precede the start of the node: declares the tasks, and applies the other documents.
+    pub(super) async fn prepare(
+        client: &'a Client,
+        cluster: &pb::ClusterStatusResponse,
+        node: NodeName,
+        entries: Vec<Entry>,
+        args: &'a RunArgs,
+        format: Format,
+    ) -> Result<Self, Failure> {
+        let mut this = Self {
+            client,
+            args,
+            format,
+            cluster: parsed("cluster_id", &cluster.cluster_id)?,
+            node,
+            documents: Vec::new(),
+            read_at_ms: 0,
+            invalid_file: None,
+            declaration: Declaration::new(client.clone()),
+            heartbeats: Heartbeats::default(),
+            slots: SlotSearch::default(),
+            is_ready: false,
+        };
+        this.adopt(entries);
+        let answer = this.declaration.answer(this.read_at_ms).await;
+        // During an upgrade, the leader may be of a release without that call.
+        if cluster.members.len() == 1 {
+            answer?;
+        }
+        for document in this.documents.iter_mut().filter(|it| it.entry.spec().is_none()) {
+            document.attempt(client, None, &args.waive, format).await;
+        }
+        Ok(this)
+    }
+
+    /// Reads the files again after each SIGHUP. Ends only at the start, if no task can run at all.
+    pub(super) async fn run(&mut self, mut hangups: Signal, console_url: &str) -> Failure {
+        loop {
+            tokio::select! {
+                biased;
+                _ = hangups.recv() => self.reload(),
+                failure = Box::pin(self.reconcile(console_url)) => return failure,
+            }
+        }
+    }
+
+    /// Lets another process continue the tasks. The node must have stopped.
+    pub(super) async fn stop(self) {
+        self.heartbeats.stop().await;
+    }
+
+    fn reload(&mut self) {
+        tracing::info!("reading the documents again");
+        if self.is_ready {
+            systemd::notify_reloading();
+        }
+        match load(self.args, self.format) {
+            Ok(entries) => self.adopt(entries),
+            Err(failure) => {
+                output::error(self.format, &failure);
+                self.invalid_file = Some(unapplied(&failure.object, &failure));
+                self.declare();
+            }
+        }
+    }
+
+    fn adopt(&mut self, entries: Vec<Entry>) {
+        let specs = predecessors::specs(&entries);
+        self.heartbeats.add(&specs, &self.cluster, &self.node);
+        self.slots.restart(specs);
+        self.documents = entries.into_iter().map(Document::new).collect();
+        self.read_at_ms = jiff::Timestamp::now().as_millisecond().max(self.read_at_ms + 1);
+        self.invalid_file = None;
+        self.declare();
+    }
+
+    fn declare(&self) {
+        let mut tasks = Vec::new();
+        let mut problems =
+            Vec::from_iter(self.invalid_file.iter().chain(&self.slots.problems).cloned());
+        for document in &self.documents {
+            match document.entry.spec() {
+                Some(spec) => tasks.push(pb::DeclaredTask {
+                    spec: Some(spec.clone().into()),
+                    location: document.entry.view.location.clone(),
+                    error: document.error().map(Into::into),
+                }),
+                None => problems.extend(document.error()),
+            }
+        }
+        let problems = problems.into_iter().map(Into::into).collect();
+        self.declaration.set(pb::DeclareFilesRequest {
+            tasks,
+            problems,
+            read_at_ms: self.read_at_ms,
+        });
+    }
+
+    async fn reconcile(&mut self, console_url: &str) -> Failure {
+        self.settle().await;
+        if self.is_ready {
+            systemd::notify_ready();
+        }
+        self.round().await;
+        let tasks = self.list().await.tasks;
+        tasks.iter().for_each(|task| self.warn_about(task));
+        if !self.is_ready {
+            if let Some(failure) = self.report_first_round(&tasks) {
+                self.search_slots().await;
+                return failure;
+            }
+            self.is_ready = true;
+            tracing::info!("the console is at {console_url}");
+            systemd::notify_ready();
+        }
+        loop {
+            if self.slots.is_due() {
+                self.search_slots().await;
+            }
+            sleep(ROUND_INTERVAL).await;
+            self.round().await;
+        }
+    }
+
+    /// Waits until the node can run prechecks, and no task delivers what the documents hide.
+    async fn settle(&mut self) {
+        if let Err(failure) = self.declaration.answer(self.read_at_ms).await {
+            return output::error(self.format, &failure);
+        }
+        let is_stopping = |task: &pb::Task| {
+            task.file.as_ref().is_some_and(|file| file.is_held)
+                && task.shards.iter().any(|shard| !shard.node.is_empty())
+        };
+        let deadline = Instant::now() + SETTLE_TIMEOUT;
+        while !self.has_node().await || self.list().await.tasks.iter().any(is_stopping) {
+            if Instant::now() > deadline {
+                return tracing::warn!(
+                    "the node has not connected, or a changed task has not stopped yet"
+                );
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        if self.invalid_file.is_none() {
+            tracing::info!("applying the documents");
+        }
+    }
+
+    async fn has_node(&self) -> bool {
+        let is_connected = |node: &pb::Node| {
+            node.name == self.node.as_str() && node.last_heartbeat_ms.is_some() && !is_absent(node)
+        };
+        let listed = self.client.call("nodes", pb::ListNodesRequest {}, Admin::list_nodes).await;
+        listed.is_ok_and(|listed| listed.nodes.iter().any(is_connected))
+    }
+
+    /// Waits until the cluster answers.
+    async fn list(&self) -> pb::ListTasksResponse {
+        let mut is_reported = false;
+        loop {
+            match task::all(self.client).await {
+                Ok(listed) => return listed,
+                Err(failure) if !is_reported => output::error(self.format, &failure),
+                Err(_) => {}
+            }
+            is_reported = true;
+            sleep(ROUND_INTERVAL).await;
+        }
+    }
+
+    /// Attempts each document that is due.
+    async fn round(&mut self) {
+        let mut tasks = self.list().await.tasks;
+        for index in 0..self.documents.len() {
+            let task = self.documents[index].task(&tasks);
+            if self.documents[index].observe(task) {
+                if let Some(entry) = task.and_then(|task| self.saved_document(task)) {
+                    self.documents[index] = Document::new(entry);
+                }
+                self.declare();
+            }
+
+            let document = &mut self.documents[index];
+            if !document.is_due(task) {
+                continue;
+            }
+            let waive = waivers::of_task(&self.args.waive, &document.entry.view.name);
+            let failure = document.attempt(self.client, task, &waive, self.format).await;
+            if self.is_ready
+                && let Some(failure) = failure
+            {
+                output::error(self.format, &failure);
+            }
+            self.declare();
+            tasks = self.list().await.tasks;
+        }
+    }
+
+    /// Returns the document of a task if a user has edited its file and applied that without a reload.
+    fn saved_document(&self, task: &pb::Task) -> Option<Entry> {
+        let is_current =
+            |entry: &Entry| entry.spec().map(|it| it.clone().redacted().into()) == task.spec;
+        // The next reload reports an invalid file.
+        load(self.args, self.format).ok()?.into_iter().find(is_current)
+    }
+
+    /// Prints the errors. Returns the last one instead if the process has nothing to do, because no task
+    /// has passed its precheck.
+    fn report_first_round(&self, tasks: &[pb::Task]) -> Option<Failure> {
+        let mut failures = Vec::from_iter(self.documents.iter().filter_map(Document::failure));
+        // A missing secret can only be stored while the process runs.
+        let awaits_secret = failures.iter().any(|failure| failure.exit == Exit::NotFound);
+        let is_idle = tasks.iter().all(is_unstarted) && !awaits_secret;
+        let last = if is_idle { failures.pop() } else { None };
+        failures.iter().for_each(|failure| output::error(self.format, failure));
+        last.cloned()
+    }
+
+    async fn search_slots(&mut self) {
+        let listed = self.list().await;
+        self.slots.run(&self.cluster, listed).await;
+        self.declare();
+    }
+
+    /// Points out a task whose state the documents do not explain.
+    fn warn_about(&self, task: &pb::Task) {
+        let pb::Task { name, phase, .. } = task;
+        let mut specs = self.documents.iter().filter_map(|document| document.entry.spec());
+        if specs.any(|spec| spec.name().as_str() == name) {
+            if [Desired::Paused, Desired::Terminated].iter().any(|it| it.as_str() == task.desired) {
+                tracing::warn!("task {name} stays {phase}; see `tidewire task get {name}`");
+            }
+            return;
+        }
+        let mut views = self.documents.iter().map(|document| &document.entry.view);
+        let location = task.file.as_ref().map(|file| &file.location);
+        let remedy = match views.find(|view| Some(&view.location) == location) {
+            Some(renamed) => Remedy::rename(name, &renamed.name),
+            None => Remedy::run(
+                "if it is no longer needed, delete it",
+                format!("tidewire task delete {name}"),
+            ),
+        };
+        tracing::warn!("task {name} is {phase}, although no document declares it; {remedy}");
+    }
+}

@@ -1,0 +1,66 @@
+//! Reports a server's state to systemd, and gives its log lines a priority in the journal.
+
+use std::io::{self, Write};
+
+use sd_notify::NotifyState;
+use tracing::{Level, Metadata};
+use tracing_subscriber::fmt::MakeWriter;
+
+use crate::target::variable;
+
+/// Ends the start or the reload of a unit with `Type=notify`.
+pub(crate) fn notify_ready() {
+    notify(NotifyState::Ready);
+}
+
+pub(crate) fn notify_reloading() {
+    notify(NotifyState::Reloading);
+}
+
+fn notify(state: NotifyState<'_>) {
+    if let Err(error) = sd_notify::notify(&[state]) {
+        tracing::warn!(%error, "cannot notify systemd");
+    }
+}
+
+/// Whether stderr is the journal. A child process inherits the variable even if its stderr is another file.
+pub(crate) fn logs_to_journal() -> bool {
+    let Ok(stderr) = rustix::fs::fstat(io::stderr()) else { return false };
+    variable("JOURNAL_STREAM") == Some(format!("{}:{}", stderr.st_dev, stderr.st_ino))
+}
+
+/// Writes to stderr, with the syslog priority that the journal reads from the start of each line.
+pub(crate) struct Journal;
+
+/// Gets each log event in one call.
+pub(crate) struct WithPriority(u8);
+
+impl MakeWriter<'_> for Journal {
+    type Writer = WithPriority;
+
+    fn make_writer(&self) -> WithPriority {
+        WithPriority(6)
+    }
+
+    fn make_writer_for(&self, event: &Metadata<'_>) -> WithPriority {
+        WithPriority(match *event.level() {
+            Level::ERROR => 3,
+            Level::WARN => 4,
+            Level::INFO => 6,
+            _ => 7,
+        })
+    }
+}
+
+impl Write for WithPriority {
+    fn write(&mut self, event: &[u8]) -> io::Result<usize> {
+        let text = String::from_utf8_lossy(event);
+        let lines = String::from_iter(text.lines().map(|line| format!("<{}>{line}\n", self.0)));
+        io::stderr().write_all(lines.as_bytes())?;
+        Ok(event.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

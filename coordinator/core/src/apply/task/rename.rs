@@ -1,0 +1,89 @@
+//! Renames a task. Its slot, its transactional IDs and its position keys derive from its ID, and stay.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use tidewire_shared::spec::Encoding;
+use tidewire_shared::{Desired, Phase, TaskId, TaskName};
+
+use super::modify::RequestOrigin;
+use super::{lifecycle, refused};
+use crate::state::cluster::ClusterState;
+use crate::state::outcome::{ApplyResult, Outcome, Rejection, RejectionCode};
+use crate::state::task::Task;
+use crate::state::task::action::TaskAction;
+use crate::state::task::lifecycle::settled_phase;
+use crate::state::task::revision::{Revision, RevisionVerdict, difference, push_revision};
+
+pub(crate) fn apply(
+    state: &mut ClusterState,
+    id: &TaskId,
+    name: &TaskName,
+    origin: RequestOrigin<'_>,
+) -> ApplyResult {
+    let task = state.task(id).ok_or_else(|| Rejection::no_task(id))?;
+    let old = task.name().clone();
+    if old == *name {
+        return Ok(Outcome::Unchanged);
+    }
+    check(task)?;
+    remove_namesake(state, name, origin.at_ms)?;
+
+    move_entry(&mut state.snapshot_requests, &old, name);
+    move_entry(&mut state.repair_requests, &old, name);
+    move_entry(&mut state.topic_holds, &old, name);
+
+    let task = state.tasks.get_mut(id).ok_or_else(|| Rejection::no_task(id))?;
+    let spec = Arc::new(task.spec.as_ref().clone().renamed(name.clone()));
+    task.newest_revision = task.newest_revision.saturating_add(1);
+    task.revision = task.newest_revision;
+    let revision = Revision {
+        number: task.revision,
+        at_ms: origin.at_ms,
+        by: origin.by.to_owned(),
+        changes: difference(&task.spec, &spec),
+        verdict: RevisionVerdict::Taken,
+    };
+    push_revision(&mut task.revisions, revision);
+    task.spec = spec;
+    task.draft = None;
+    task.updated_at_ms = origin.at_ms;
+    Ok(Outcome::Modified { task: id.clone(), revision: task.revision })
+}
+
+fn check(task: &Task) -> Result<(), Rejection> {
+    let phase = settled_phase(task);
+    if matches!(phase, Phase::Modifying | Phase::Prechecking) || task.desired == Desired::Deleted {
+        return Err(refused(task, format_args!("cannot rename: the task is {phase}"), &[])
+            .with_remedy("wait until that has ended"));
+    }
+    let has_name_in_schemas = task.spec.as_postgres().is_some_and(|spec| {
+        let options = &spec.format.debezium;
+        let has_schema = |it: &Encoding| matches!(it, Encoding::JsonWithSchema | Encoding::Avro);
+        options.topic_prefix.is_none() && options.encodings().iter().any(has_schema)
+    });
+    if has_name_in_schemas && task.has_run() {
+        let message = "cannot rename: the schemas of its keys and values are named after the task";
+        return Err(refused(task, message, &[]).with_remedy("keep the name, and set displayName"));
+    }
+    Ok(())
+}
+
+/// Applying the edited document has usually created a task of the new name.
+fn remove_namesake(state: &mut ClusterState, name: &TaskName, at_ms: i64) -> ApplyResult {
+    let Some(other) = state.task_named(name) else { return Ok(Outcome::Unchanged) };
+    if other.has_run() {
+        let object = format!("task {name}");
+        return Err(Rejection::new(RejectionCode::AlreadyExists, object, "exists, and has run")
+            .with_remedy("choose another name"));
+    }
+    let id = other.id.clone();
+    lifecycle::set_desired(state, &id, TaskAction::Delete, at_ms)?;
+    lifecycle::remove(state, &id, &[], at_ms)
+}
+
+fn move_entry<T>(map: &mut BTreeMap<TaskName, T>, old: &TaskName, new: &TaskName) {
+    if let Some(value) = map.remove(old) {
+        map.insert(new.clone(), value);
+    }
+}

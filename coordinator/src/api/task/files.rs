@@ -1,0 +1,36 @@
+//! `DeclareFiles`, with which `tidewire run` tells the leader what its files say.
+
+use std::sync::Arc;
+
+use tidewire_coordinator_core::ClusterState;
+use tidewire_coordinator_core::leader::files::{DeclaredTask, Files};
+use tidewire_proto::admin::v1 as pb;
+use tidewire_proto::convert::{ConvertError, each, optional, required};
+use tonic::Status;
+
+use super::control::keep_earlier_replication_default;
+use crate::leader::Leader;
+
+pub(crate) async fn declare(
+    leader: Leader,
+    request: pb::DeclareFilesRequest,
+) -> Result<pb::DeclareFilesResponse, Status> {
+    let state = leader.handle().state();
+    let tasks = request.tasks.into_iter().map(|task| declared(&state, task));
+    let tasks = tasks.collect::<Result<_, _>>()?;
+    leader.declare(Files::new(tasks, each("problems", request.problems)?, request.read_at_ms));
+    Ok(pb::DeclareFilesResponse {})
+}
+
+/// The spec is only compared, so it needs no validation.
+fn declared(state: &ClusterState, task: pb::DeclaredTask) -> Result<DeclaredTask, ConvertError> {
+    let mut spec = required("spec", task.spec)?;
+    keep_earlier_replication_default(state, &mut spec);
+    let spec = Arc::new(spec);
+    Ok(DeclaredTask {
+        // Applying the document reports a secret that cannot be restored.
+        spec: state.with_restored_secrets(&spec).unwrap_or(spec),
+        location: task.location,
+        error: optional("error", task.error)?,
+    })
+}

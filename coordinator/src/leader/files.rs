@@ -1,0 +1,51 @@
+//! Keeps what the files of `tidewire run` declare from one term to the next.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use tidewire_coordinator_core::leader::files::Files;
+
+use super::{Leader, Term};
+use crate::clock;
+
+/// `tidewire run` repeats its declaration every few seconds.
+const EXPIRY_MS: u64 = 120_000;
+
+/// The latest declaration, with its arrival time on the monotonic clock.
+#[derive(Debug, Default)]
+pub(super) struct LatestFiles(Mutex<Option<(Files, u64)>>);
+
+impl LatestFiles {
+    fn lock(&self) -> MutexGuard<'_, Option<(Files, u64)>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Leader {
+    /// Replaces the declaration. No later round assigns a task that it holds.
+    pub(crate) fn declare(&self, mut files: Files) {
+        // Comparing large documents must not hold up heartbeats.
+        files.compare(&self.handle.state());
+        let mut term = self.lock();
+        *self.files.lock() = Some((files.clone(), clock::mono_ms()));
+        if let Some(term) = term.as_mut() {
+            term.observed.declare(files);
+        }
+        self.wake();
+    }
+
+    pub(super) fn inherit_files(&self, term: &mut Term) {
+        if let Some((files, _)) = self.files.lock().as_ref() {
+            term.observed.declare(files.clone());
+        }
+    }
+
+    /// Forgets the files of a process that has stopped. A sole coordinator is part of that process.
+    pub(super) fn expire_files(&self, term: &mut Term, now_ms: u64) {
+        let mut latest = self.files.lock();
+        let is_old = latest.as_ref().is_some_and(|(_, at_ms)| now_ms > at_ms + EXPIRY_MS);
+        if is_old && self.handle.status().members.len() > 1 {
+            *latest = None;
+            term.observed.declare(Files::default());
+        }
+    }
+}

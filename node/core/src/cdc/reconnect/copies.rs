@@ -1,0 +1,40 @@
+//! Tells the database of a task from a restored copy of it, which has the same system identifier.
+
+use tidewire_shared::PgPosition;
+
+use super::{Lineage, regressed_restart_lsn};
+use crate::cdc::facts::{ServerFacts, SlotFacts, TimelineEnd};
+
+/// A server on which a task without coordinator data is about to continue.
+#[derive(Clone, Copy, Debug)]
+pub struct Candidate<'a> {
+    /// The server.
+    pub server: &'a ServerFacts,
+    /// Its timeline history.
+    pub history: &'a [TimelineEnd],
+    /// The task's slot in the document's database.
+    pub slot: Option<&'a SlotFacts>,
+    /// Whether the task has read from the same address, if that is known.
+    pub has_same_host: Option<bool>,
+}
+
+impl Candidate<'_> {
+    /// Returns why the server may be a copy of the one that led to `position`.
+    #[must_use]
+    pub fn sign_of_copy(&self, position: &PgPosition) -> Option<&'static str> {
+        let lineage = Lineage::of(position, self.server, self.history);
+        if !matches!(lineage, Lineage::Continuous { .. })
+            || regressed_restart_lsn(position, self.server, self.slot).is_some()
+        {
+            return Some("lacks WAL that the task has read");
+        }
+        match (self.slot, self.has_same_host) {
+            (_, Some(true)) => None,
+            (None, _) => Some("lacks the task's slot"),
+            (Some(slot), Some(false)) if slot.confirmed_flush < Some(position.delivered) => {
+                Some("has another address, and an older state of the task's slot")
+            }
+            (Some(_), _) => None,
+        }
+    }
+}

@@ -1,0 +1,255 @@
+//! Tells from position records which other tasks write to a topic, in any cluster
+//! (docs/adr/0050-find-the-writers-of-a-topic-in-position-records.md).
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use tidewire_shared::{ClusterId, ShardId, TaskId};
+
+use crate::facts::topic_ids_differ;
+
+/// A Kafka topic ID as two halves.
+type TopicId = (i64, i64);
+
+/// Where a task reads from. Empty values are unknown, as in the records of release 0.4.0.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum SourceIdentity {
+    /// A database. Its physical copies have the same system identifier.
+    Postgres {
+        /// The system identifier of its server.
+        system_id: u64,
+        /// Its name.
+        database: String,
+        /// The addresses of its server.
+        hosts: Vec<String>,
+    },
+    /// A Kafka cluster, by its ID.
+    Kafka(String),
+}
+
+impl SourceIdentity {
+    /// Whether the two are known to be different sources. Addresses can change, and prove nothing.
+    #[must_use]
+    pub fn differs_from(&self, other: &Self) -> bool {
+        let differ = |a: &str, b: &str| !a.is_empty() && !b.is_empty() && a != b;
+        match (self, other) {
+            (
+                Self::Postgres { system_id, database, .. },
+                Self::Postgres { system_id: other_id, database: other_database, .. },
+            ) => system_id != other_id || differ(database, other_database),
+            (Self::Kafka(own), Self::Kafka(other)) => differ(own, other),
+            _ => true,
+        }
+    }
+
+    /// Whether two databases have an address in common, if that is known.
+    #[must_use]
+    pub fn shares_host_with(&self, other: &Self) -> Option<bool> {
+        let (Self::Postgres { hosts, .. }, Self::Postgres { hosts: others, .. }) = (self, other)
+        else {
+            return None;
+        };
+        (!hosts.is_empty() && !others.is_empty())
+            .then(|| hosts.iter().any(|it| others.contains(it)))
+    }
+}
+
+impl fmt::Display for SourceIdentity {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Postgres { system_id, database, .. } if database.is_empty() => {
+                write!(out, "PostgreSQL system {system_id}")
+            }
+            Self::Postgres { database, hosts, .. } => {
+                write!(out, "database {database} on {}", hosts.join(", "))
+            }
+            Self::Kafka(cluster) => write!(out, "Kafka cluster {cluster}"),
+        }
+    }
+}
+
+/// A topic that a shard has pinned.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct WrittenTopic {
+    /// Its ID at that time.
+    pub id: TopicId,
+    /// The end offsets of the partitions that had records at that time. Release 0.4.0 recorded none.
+    pub first_offsets: BTreeMap<u32, i64>,
+}
+
+/// A shard, as its last position record describes it.
+#[derive(Clone, Debug)]
+pub struct Writer {
+    /// Its cluster.
+    pub cluster: ClusterId,
+    /// The shard.
+    pub shard: ShardId,
+    /// The name of its task.
+    pub task_name: String,
+    /// Where it reads from.
+    pub source: SourceIdentity,
+    /// Its topics, by name.
+    pub topics: BTreeMap<String, WrittenTopic>,
+    /// Globs for the topics of its future tables.
+    pub topic_patterns: Vec<String>,
+    /// When its task was created, in Unix milliseconds.
+    pub created_at_ms: i64,
+    /// When the record was written, in Unix milliseconds.
+    pub written_at_ms: i64,
+    /// Whether its task was deleted.
+    pub is_deleted: bool,
+}
+
+impl Writer {
+    /// Whether the shard has pinned this topic, and not an earlier one of the same name.
+    #[must_use]
+    pub fn has_topic(&self, name: &str, id: TopicId) -> bool {
+        self.topics.get(name).is_some_and(|topic| !topic_ids_differ(topic.id, id))
+    }
+}
+
+impl fmt::Display for Writer {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "task {} of cluster {} (from {})", self.task_name, self.cluster, self.source)
+    }
+}
+
+/// The shards that have written to a target cluster, as one task sees them.
+#[derive(Clone, Debug)]
+pub struct Writers {
+    pub(crate) cluster: ClusterId,
+    pub(crate) own: Vec<Writer>,
+    pub(crate) others: Vec<Writer>,
+}
+
+/// The records of a topic that another writer may have written.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ForeignRecords {
+    /// Those before these offsets, by partition.
+    Before(BTreeMap<u32, i64>),
+    /// Any of them.
+    Anywhere,
+}
+
+impl ForeignRecords {
+    /// Whether the record at this offset is among them.
+    #[must_use]
+    pub fn contains(&self, partition: u32, offset: i64) -> bool {
+        match self {
+            Self::Before(first) => first.get(&partition).is_some_and(|first| offset < *first),
+            Self::Anywhere => true,
+        }
+    }
+}
+
+impl Writers {
+    /// Divides `all` into the shards of `task` and the others.
+    #[must_use]
+    pub fn new(all: Vec<Writer>, cluster: &ClusterId, task: &TaskId) -> Self {
+        let is_own = |it: &Writer| it.cluster == *cluster && it.shard.task == *task;
+        let (own, others) = all.into_iter().partition(is_own);
+        Self { cluster: cluster.clone(), own, others }
+    }
+
+    /// Whether a shard may still write. The coordinators know that about their own tasks.
+    pub(crate) fn is_owner(&self, writer: &Writer) -> bool {
+        writer.cluster != self.cluster && !writer.is_deleted
+    }
+
+    /// Returns the task of another cluster that keeps a running task from using a new topic. One with which
+    /// the task already shares a topic, other than an `auxiliary` one, does not.
+    #[must_use]
+    pub fn owner_of(&self, topic: &str, id: TopicId, auxiliary: &[&str]) -> Option<&Writer> {
+        let is_partner = |other: &Writer| {
+            let mut own = self.own.iter().flat_map(|it| &it.topics);
+            own.any(|(name, it)| {
+                !auxiliary.contains(&name.as_str()) && other.has_topic(name, it.id)
+            })
+        };
+        self.others
+            .iter()
+            .find(|it| self.is_owner(it) && it.has_topic(topic, id) && !is_partner(it))
+    }
+
+    /// Returns the records of a PostgreSQL task's topic that may not be its own. With `adopts_earlier`, the
+    /// task continues the stream of another tool, whose records count as its own.
+    #[must_use]
+    pub fn foreign_records(&self, topic: &str, adopts_earlier: bool) -> ForeignRecords {
+        let Some((own, pinned)) = self.own.iter().find_map(|it| Some((it, it.topics.get(topic)?)))
+        else {
+            return ForeignRecords::Anywhere;
+        };
+        let first = if adopts_earlier { BTreeMap::new() } else { pinned.first_offsets.clone() };
+        let is_mixed_in = |other: &Writer| {
+            other.written_at_ms > own.created_at_ms
+                || (first.is_empty() && other.source.differs_from(&own.source))
+        };
+        match self.others.iter().any(|it| it.has_topic(topic, pinned.id) && is_mixed_in(it)) {
+            true => ForeignRecords::Anywhere,
+            false => ForeignRecords::Before(first),
+        }
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+
+    pub(crate) const ID: TopicId = (1, 2);
+
+    pub(crate) fn database(system_id: u64, host: &str) -> SourceIdentity {
+        SourceIdentity::Postgres { system_id, database: "shop".into(), hosts: vec![host.into()] }
+    }
+
+    /// The task `own` of cluster `here` is the one that asks.
+    pub(crate) fn writers(all: &[Writer]) -> Writers {
+        Writers::new(all.to_vec(), &"here".parse().unwrap(), &"own".parse().unwrap())
+    }
+
+    pub(crate) fn writer(cluster: &str, task: &str, system_id: u64, topics: &[&str]) -> Writer {
+        let topic = |name: &&str| ((*name).to_owned(), WrittenTopic { id: ID, ..<_>::default() });
+        Writer {
+            cluster: cluster.parse().unwrap(),
+            shard: ShardId { task: task.parse().unwrap(), index: 0 },
+            task_name: task.into(),
+            source: database(system_id, "db1:5432"),
+            topics: topics.iter().map(topic).collect(),
+            topic_patterns: Vec::new(),
+            created_at_ms: 100,
+            written_at_ms: 50,
+            is_deleted: false,
+        }
+    }
+
+    #[test]
+    fn new_topic_belongs_to_another_cluster_unless_the_tasks_already_share_one() {
+        let is_owned = |other: Writer, id| {
+            let own = writer("here", "own", 1, &["orders", "dead"]);
+            writers(&[own, other]).owner_of("new", id, &["dead"]).is_some()
+        };
+        let other = writer("there", "other", 2, &["new", "dead"]);
+        assert!(is_owned(other.clone(), ID));
+        assert!(!is_owned(other.clone(), (3, 4)));
+        assert!(!is_owned(Writer { is_deleted: true, ..other }, ID));
+        assert!(!is_owned(writer("there", "other", 2, &["new", "orders"]), ID));
+    }
+
+    #[test]
+    fn records_are_own_only_after_the_first_offsets_and_without_a_later_writer() {
+        let unbounded = writer("here", "own", 1, &["t"]);
+        let mut own = unbounded.clone();
+        own.topics.insert("t".into(), WrittenTopic { id: ID, first_offsets: [(0, 20)].into() });
+        let earlier = Writer { is_deleted: true, ..writer("here", "other", 2, &["t"]) };
+        let later = Writer { written_at_ms: 200, ..earlier.clone() };
+        let foreign = |all: &[Writer], adopts| {
+            let records = writers(all).foreign_records("t", adopts);
+            [(0, 19), (0, 20), (1, 0)]
+                .map(|(partition, offset)| records.contains(partition, offset))
+        };
+        assert_eq!(foreign(&[own.clone(), earlier.clone()], false), [true, false, false]);
+        assert_eq!(foreign(&[own.clone(), later], false), [true; 3]);
+        assert_eq!(foreign(&[unbounded, earlier], false), [true; 3]);
+        assert_eq!(foreign(&[own], true), [false; 3]);
+        assert_eq!(foreign(&[], false), [true; 3]);
+    }
+}

@@ -1,0 +1,154 @@
+//! Adds the writers that only position records show to the item `topic_collision`.
+
+use tidewire_shared::precheck::{CheckItem, CheckResult};
+use tidewire_shared::{Fault, Remedy, ShardId};
+
+use super::topics::collision_finding;
+use super::{Finding, TopicId, lines, listed};
+use crate::delivery::writers::{SourceIdentity, Writer, Writers};
+
+/// What a task is about to write.
+#[derive(Clone, Debug)]
+pub struct Output {
+    /// Where it reads from.
+    pub source: SourceIdentity,
+    /// Its slot, if it has one.
+    pub slot: Option<String>,
+    /// The existing topics of its tables or copies.
+    pub topics: Vec<(String, TopicId)>,
+    /// Globs for the topics of its future tables.
+    pub topic_patterns: Vec<String>,
+}
+
+impl Output {
+    /// Checks the topics that the task has not written to yet. The item `earlier_position` judges its
+    /// `predecessors`, unless they read from another copy of the database.
+    #[must_use]
+    pub fn check(&self, writers: &Writers, predecessors: &[ShardId]) -> CheckItem {
+        let mut owners = Vec::new();
+        let mut former = Vec::new();
+        for other in &writers.others {
+            let is_same_source = !self.source.differs_from(&other.source)
+                && (self.source.shares_host_with(&other.source) != Some(false)
+                    || self.slot == Some(other.shard.slot_name()));
+            let mut shared = self.new_topics_of(other, writers);
+            if !writers.is_owner(other) {
+                if !is_same_source && !shared.is_empty() {
+                    former.push(format!("{other} has written to {}", listed(&shared, ", ")));
+                }
+                continue;
+            }
+            if shared.is_empty() && !is_same_source {
+                shared = self.new_patterns_of(other, writers);
+            }
+            let is_continued = is_same_source && predecessors.contains(&other.shard);
+            if !shared.is_empty() && !is_continued {
+                owners.push(format!("{other} writes to {}", listed(&shared, ", ")));
+            }
+        }
+        // The shards of a copy have the same topics.
+        owners.sort();
+        owners.dedup();
+        former.sort();
+        former.dedup();
+
+        let finding = match owners.is_empty() && !former.is_empty() {
+            true => Finding::warn(
+                lines(&former),
+                "consumers will find that task's records in these topics too",
+                prefix_remedy(&self.source),
+            ),
+            false => collision_finding(&owners, prefix_remedy(&self.source)),
+        };
+        finding.item(CheckItem::TOPIC_COLLISION)
+    }
+
+    fn new_topics_of(&self, other: &Writer, writers: &Writers) -> Vec<String> {
+        let shared = self.topics.iter().filter(|(name, id)| {
+            other.has_topic(name, *id) && !writers.own.iter().any(|own| own.has_topic(name, *id))
+        });
+        shared.map(|(name, _)| name.clone()).collect()
+    }
+
+    /// Two databases of one name get the same tables sooner or later. This stops only a new task.
+    fn new_patterns_of(&self, other: &Writer, writers: &Writers) -> Vec<String> {
+        if !writers.own.is_empty() {
+            return Vec::new();
+        }
+        self.topic_patterns.iter().filter(|it| other.topic_patterns.contains(it)).cloned().collect()
+    }
+}
+
+/// Tells how to give a task from this kind of source topics of its own.
+#[must_use]
+pub fn prefix_remedy(source: &SourceIdentity) -> Remedy {
+    let setting = match source {
+        SourceIdentity::Postgres { .. } => {
+            "`topic: 'staging.{database}.{schema}.{table}'` in each entry of `objects`"
+        }
+        SourceIdentity::Kafka(_) => "`rename: 'staging.{topic}'` in each entry of `topics`",
+    };
+    Remedy::from(format!("give this task's topics a prefix, such as with {setting}"))
+        .or("write the document with `tidewire init --topic-prefix staging`")
+}
+
+/// Returns the item for a positions topic that could not be searched.
+#[must_use]
+pub fn unreadable(fault: &Fault) -> CheckItem {
+    let message = "cannot determine whether another cluster writes to these topics";
+    let remedy = "run the precheck again when the positions topic is readable";
+    Finding::fail(fault.to_string(), message, remedy).overridable().item(CheckItem::TOPIC_COLLISION)
+}
+
+/// Combines `item` with the one of its name in `items`. An override accepts both failures, so it lists both.
+pub fn merge(items: &mut [CheckItem], item: CheckItem) {
+    let Some(known) = items.iter_mut().find(|it| it.name == item.name) else { return };
+    if item.result > known.result {
+        *known = item;
+    } else if item.result == CheckResult::Fail {
+        known.found = format!("{}\n{}", known.found, item.found);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use CheckResult::{Fail, Pass, Warn};
+
+    use super::*;
+    use crate::delivery::writers::tests::{ID, database, writer, writers};
+
+    #[test]
+    fn only_a_new_topic_or_pattern_of_another_cluster_is_refused() {
+        let output = Output {
+            source: database(1, "db1:5432"),
+            slot: None,
+            topics: vec![("t".into(), ID)],
+            topic_patterns: vec!["shop.public.*".into()],
+        };
+        let other = writer("there", "other", 2, &["t"]);
+        let lost = writer("there", "lost", 1, &["t"]);
+        let predecessors = [lost.shard.clone()];
+        let without_tables = Writer {
+            topic_patterns: output.topic_patterns.clone(),
+            ..writer("there", "other", 2, &[])
+        };
+        let cases = [
+            ("another server", vec![other.clone()], Fail),
+            ("the same pattern", vec![without_tables], Fail),
+            (
+                "a physical copy",
+                vec![Writer { source: database(1, "db2:5432"), ..lost.clone() }],
+                Fail,
+            ),
+            ("the same database", vec![writer("there", "other", 1, &["t"])], Fail),
+            ("a predecessor", vec![lost], Pass),
+            ("other topics", vec![writer("there", "other", 2, &["u"])], Pass),
+            ("already shared", vec![other.clone(), writer("here", "own", 1, &["t"])], Pass),
+            ("deleted", vec![Writer { is_deleted: true, ..other }], Warn),
+            ("terminated", vec![writer("here", "other", 2, &["t"])], Warn),
+        ];
+        for (case, all, expected) in cases {
+            assert_eq!(output.check(&writers(&all), &predecessors).result, expected, "{case}");
+        }
+    }
+}

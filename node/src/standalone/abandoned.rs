@@ -1,0 +1,103 @@
+//! Finds the slots of tasks that were in a lost data directory, and whose documents were removed.
+
+use std::collections::BTreeSet;
+
+use tidewire_kafka::Settings;
+use tidewire_node_core::cdc::facts::ServerFacts;
+use tidewire_node_core::delivery::writers::{SourceIdentity, Writer};
+use tidewire_postgres::{Source, Sql, server, slot};
+use tidewire_shared::spec::{Delivery, Managed};
+use tidewire_shared::{ClusterId, Fault, FaultKind, Remedy, TaskSpec};
+
+use crate::cdc::succession::APPLICATION_NAME;
+use crate::runtime::target::blocking;
+use crate::runtime::writers::{SCAN_TIMEOUT, Scan};
+
+/// A slot that no task of this cluster reads or would drop.
+#[derive(Debug)]
+pub struct AbandonedSlot {
+    /// The slot, its task and the remedy.
+    pub fault: Fault,
+    /// Whether the slot was seen, and its task belonged to this cluster.
+    pub is_certain: bool,
+}
+
+/// Searches the targets and the servers of `specs`. `task_ids` are those of the cluster's tasks.
+///
+/// # Errors
+/// If one of those cannot be read.
+pub async fn abandoned_slots(
+    specs: &[TaskSpec],
+    cluster: &ClusterId,
+    task_ids: &BTreeSet<String>,
+) -> Result<Vec<AbandonedSlot>, Fault> {
+    let sources = Vec::from_iter(specs.iter().filter_map(|it| Some(&it.as_postgres()?.source)));
+    let mut writers = writers(specs).await?;
+    writers.retain(|writer| {
+        let slot = Managed::Existing(writer.shard.slot_name());
+        !writer.is_deleted
+            && !task_ids.contains(writer.shard.task.as_str())
+            && sources.iter().all(|source| source.slot != slot)
+    });
+    if writers.is_empty() {
+        return Ok(Vec::new());
+    }
+
+    let mut hosts = BTreeSet::new();
+    let mut servers: Vec<(ServerFacts, Sql)> = Vec::new();
+    for source in sources.iter().filter(|source| hosts.insert(&source.hosts)) {
+        let sql = Box::pin(Source::new(source, APPLICATION_NAME)?.connect()).await?;
+        servers.push((server::facts(&sql).await?, sql));
+    }
+
+    let mut found = Vec::new();
+    for writer in &writers {
+        let SourceIdentity::Postgres { system_id, .. } = writer.source else { continue };
+        let is_own = writer.cluster == *cluster;
+        match servers.iter().find(|(server, _)| server.system_id == system_id) {
+            Some((_, sql)) => {
+                let slot = slot::fetch(sql, &writer.shard.slot_name()).await?;
+                if slot.is_some_and(|slot| slot.active_pid.is_none()) {
+                    let fault = fault(writer, "has no reader, and retains WAL");
+                    found.push(AbandonedSlot { fault, is_certain: is_own });
+                }
+            }
+            None if is_own => {
+                let fault = fault(writer, "retains WAL if it still exists");
+                found.push(AbandonedSlot { fault, is_certain: false });
+            }
+            None => {}
+        }
+    }
+    Ok(found)
+}
+
+async fn writers(specs: &[TaskSpec]) -> Result<Vec<Writer>, Fault> {
+    let mut writers = Vec::new();
+    let mut brokers = BTreeSet::new();
+    for spec in specs.iter().filter(|spec| spec.delivery() == Delivery::ExactlyOnce) {
+        if brokers.insert(&spec.target().brokers) {
+            let settings = Settings::new(spec.target(), spec.limits().record_bytes)?;
+            let scan = blocking(move || Scan::read(&settings, SCAN_TIMEOUT)).await?;
+            writers.extend(scan.iter().flat_map(Scan::writers));
+        }
+    }
+    Ok(writers)
+}
+
+fn fault(writer: &Writer, state: &str) -> Fault {
+    let slot = writer.shard.slot_name();
+    let message = format!("{state}; it belongs to {writer}, which these files do not declare");
+    let drop = Remedy::from("if that task runs nowhere else and is not needed, drop its objects")
+        .commands([
+            format!("SELECT pg_drop_replication_slot('{slot}');"),
+            format!(
+                "DROP PUBLICATION IF EXISTS {slot}, {};",
+                writer.shard.inserts_publication_name()
+            ),
+        ]);
+    Fault::new(FaultKind::SourceState, format!("slot {slot}"), message).remedy(drop.or(format!(
+        "to continue it, start with its document, the name {} and an empty data directory",
+        writer.task_name
+    )))
+}

@@ -1,0 +1,141 @@
+//! The record by which a `tidewire run` shows in a target that it is alive, also while its tasks are idle
+//! or paused. A second process therefore does not take those tasks over.
+
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
+use std::time::Duration;
+use std::{iter, thread};
+
+use tidewire_kafka::positions::Section;
+use tidewire_kafka::{Positions, Settings};
+use tidewire_proto::position::v1::PositionRecord;
+use tidewire_shared::spec::{KafkaTarget, Limits};
+use tidewire_shared::{ClusterId, Fault, NodeName};
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::clock::now_ms;
+use crate::runtime::target::blocking;
+
+const INTERVAL: Duration = Duration::from_secs(3);
+/// A process whose record does not change for this long is dead.
+const SILENCE: Duration = Duration::from_secs(10);
+/// An older record needs no observation, whatever the difference between the two clocks.
+const MAX_AGE_MS: i64 = 15 * 60_000;
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Has four parts, because release 0.4.0 lists shorter keys as positions.
+fn key(cluster: &ClusterId, node: &NodeName) -> String {
+    format!("run/{cluster}/node/{node}")
+}
+
+/// Returns `None` until a task has created the positions topic.
+fn open(target: &KafkaTarget) -> Result<Option<Section>, Fault> {
+    let settings = Settings::new(target, Limits::default().record_bytes)?;
+    Ok(Positions::existing(&settings, REQUEST_TIMEOUT)?.map(|positions| positions.heartbeats()))
+}
+
+/// Writes the record to one target, until it is stopped or dropped.
+#[derive(Debug)]
+pub struct Heartbeat {
+    stop: SyncSender<()>,
+    ended: oneshot::Receiver<()>,
+}
+
+impl Heartbeat {
+    /// Starts a thread, because a runtime would wait at its shutdown for brokers that are down.
+    #[must_use]
+    pub fn start(target: KafkaTarget, cluster: &ClusterId, node: &NodeName) -> Self {
+        let key = key(cluster, node);
+        let (stop, stopped) = sync_channel(1);
+        let (end, ended) = oneshot::channel::<()>();
+        thread::spawn(move || {
+            write_until_stopped(&target, &key, &stopped);
+            drop(end);
+        });
+        Self { stop, ended }
+    }
+
+    /// Removes the record, so that a successor need not wait. Dropping the heartbeat leaves it.
+    pub async fn stop(self) {
+        if self.stop.try_send(()).is_ok() {
+            drop(timeout(INTERVAL, self.ended).await);
+        }
+    }
+}
+
+fn write_until_stopped(target: &KafkaTarget, key: &str, stopped: &Receiver<()>) {
+    let mut section = None;
+    let mut write = |value: Option<PositionRecord>| {
+        // After an error, the credentials are read again.
+        let Some(mut opened) = section.take().map_or_else(|| open(target), |it| Ok(Some(it)))?
+        else {
+            return Ok(false);
+        };
+        opened.write(iter::once((key.to_owned(), value)))?;
+        section = Some(opened);
+        Ok::<_, Fault>(true)
+    };
+    loop {
+        let pause = match write(Some(PositionRecord { written_at_ms: now_ms(), ..<_>::default() }))
+        {
+            Ok(true) => INTERVAL,
+            Ok(false) => POLL_INTERVAL,
+            // The tasks report the problems of their target.
+            Err(fault) => {
+                tracing::debug!(%fault, "could not write the heartbeat");
+                INTERVAL
+            }
+        };
+        match stopped.recv_timeout(pause) {
+            Err(RecvTimeoutError::Timeout) => {}
+            Err(RecvTimeoutError::Disconnected) => return,
+            Ok(()) => return drop(write(None)),
+        }
+    }
+}
+
+/// Whether the process of this cluster and node is alive. If it was killed, the answer takes some seconds.
+///
+/// # Errors
+/// If the positions topic cannot be read.
+pub async fn has_heartbeat(
+    target: &KafkaTarget,
+    cluster: &ClusterId,
+    node: &NodeName,
+) -> Result<bool, Fault> {
+    let target = target.clone();
+    let Some(section) = blocking(move || open(&target)).await? else { return Ok(false) };
+    let mut watch = Watch { section, key: key(cluster, node), written_at_ms: None }.read().await?;
+    let first = watch.written_at_ms;
+    if first.is_none_or(|at_ms| now_ms() - at_ms > MAX_AGE_MS) {
+        return Ok(false);
+    }
+    let deadline = Instant::now() + SILENCE;
+    while watch.written_at_ms == first && Instant::now() < deadline {
+        sleep(POLL_INTERVAL).await;
+        watch = watch.read().await?;
+    }
+    Ok(watch.written_at_ms.is_some() && watch.written_at_ms != first)
+}
+
+struct Watch {
+    section: Section,
+    key: String,
+    /// The time in the last record, unless that is a tombstone.
+    written_at_ms: Option<i64>,
+}
+
+impl Watch {
+    async fn read(mut self) -> Result<Self, Fault> {
+        blocking(move || {
+            let Self { section, key, written_at_ms } = &mut self;
+            section.read(
+                |it| it == key,
+                |_, record| *written_at_ms = record.map(|it| it.written_at_ms),
+            )?;
+            Ok(self)
+        })
+        .await
+    }
+}

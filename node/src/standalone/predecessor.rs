@@ -1,0 +1,109 @@
+//! Finds the task that a document continues, after its cluster has lost its data.
+
+use prost::Message;
+use tidewire_kafka::Settings;
+use tidewire_kafka::positions::ScannedPosition;
+use tidewire_node_core::delivery::succession::{self, ShardRecord};
+use tidewire_proto::position::v1::PositionRecord;
+use tidewire_shared::spec::Delivery;
+use tidewire_shared::{Fault, NodeName, Predecessor, TaskSpec};
+
+use crate::runtime::lineage;
+use crate::runtime::positions::parse_key;
+use crate::runtime::target::blocking;
+use crate::runtime::writers::{SCAN_TIMEOUT, Scan};
+use crate::{addresses, cdc, copy};
+
+/// A document, and the task that it would continue. That task may still be running.
+#[derive(Debug)]
+pub struct FoundTask {
+    /// The document.
+    pub spec: TaskSpec,
+    /// The task.
+    pub earlier: Predecessor,
+    /// The last record of one of its shards.
+    record: PositionRecord,
+}
+
+impl FoundTask {
+    /// Checks that the document's source is not a restored copy of the task's.
+    ///
+    /// # Errors
+    /// If it may be, or cannot be inspected.
+    pub async fn check_same_server(&self) -> Result<(), Fault> {
+        let Some(task) = self.spec.as_postgres() else { return Ok(()) };
+        Box::pin(cdc::succession::check_same_server(task, &self.earlier, &self.record)).await
+    }
+
+    /// Describes the process that streams from the task's slot, if there is one.
+    ///
+    /// # Errors
+    /// If the source cannot be reached.
+    pub async fn slot_holder(&self) -> Result<Option<String>, Fault> {
+        let Some(task) = self.spec.as_postgres() else { return Ok(None) };
+        Box::pin(cdc::succession::slot_holder(task, &self.earlier)).await
+    }
+}
+
+/// Finds the task of the same name that last delivered this source to these topics, if it was not
+/// deleted and ran on a node called `node`.
+///
+/// # Errors
+/// If the source or the target cannot be read.
+pub async fn predecessor(spec: &TaskSpec, node: &NodeName) -> Result<Option<FoundTask>, Fault> {
+    let found = Box::pin(search(spec, node)).await;
+    found.map_err(|fault| addresses::add_to_fault(fault).of_task(spec.name()))
+}
+
+async fn search(spec: &TaskSpec, node: &NodeName) -> Result<Option<FoundTask>, Fault> {
+    if spec.delivery() != Delivery::ExactlyOnce {
+        return Ok(None);
+    }
+    let settings = Settings::new(spec.target(), spec.limits().record_bytes)?;
+    let Some(scan) = blocking(move || Scan::read(&settings, SCAN_TIMEOUT)).await? else {
+        return Ok(None);
+    };
+    let (mut shards, records): (Vec<_>, Vec<_>) =
+        scan.records.iter().filter_map(|it| decode(it, spec)).unzip();
+    if !shards.iter().any(|it| it.has_same_name) {
+        return Ok(None);
+    }
+
+    let is_related = match spec {
+        TaskSpec::PostgresToKafka(task) => cdc::succession::are_related(task, &records).await?,
+        TaskSpec::KafkaToKafka(task) => copy::succession::are_related(task, &records).await?,
+    };
+    shards.iter_mut().zip(is_related).for_each(|(shard, is_related)| shard.is_related = is_related);
+    let topic = scan.positions.facts();
+    let Some(earlier) = succession::predecessor(&shards, topic.id, topic.partitions, node) else {
+        return Ok(None);
+    };
+    // Only the coordinators knew which topics must no longer be copied.
+    if copy::succession::has_cut_over(&earlier, &scan.records) {
+        return Ok(None);
+    }
+
+    let is_its = |it: &ShardRecord| it.cluster == earlier.cluster && it.shard.task == earlier.task;
+    let last = shards.iter().zip(records).find(|(shard, _)| is_its(shard));
+    Ok(last.map(|(_, record)| FoundTask { spec: spec.clone(), earlier, record }))
+}
+
+/// Returns `None` for anything but a position record.
+fn decode(scanned: &ScannedPosition, spec: &TaskSpec) -> Option<(ShardRecord, PositionRecord)> {
+    let (cluster, shard) = parse_key(&scanned.key)?;
+    let record = PositionRecord::decode(scanned.value.as_slice()).ok()?;
+    let described = ShardRecord {
+        cluster,
+        shard,
+        lineage: lineage::from_wire(record.lineage),
+        output_digest: record.lineage.map_or(0, |it| it.output_digest),
+        has_same_name: record.task_name == spec.name().as_str(),
+        partition: scanned.partition,
+        serial: record.serial,
+        written_at_ms: record.written_at_ms,
+        node: record.node.clone(),
+        is_deleted: scanned.deleted,
+        is_related: false,
+    };
+    Some((described, record))
+}

@@ -1,0 +1,143 @@
+//! Compares what two documents deliver, without knowing the tables or topics of their source.
+
+use super::{ObjectRule, PostgresTask, TableName, TaskSpec, TopicRule};
+use crate::ConnectionName;
+
+impl TaskSpec {
+    /// Whether this spec may deliver a value that `other` leaves out or masks. It is `false` only if
+    /// `other` certainly treats all of these tables or topics in the same way.
+    #[must_use]
+    pub fn may_reveal_more_than(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::PostgresToKafka(own), Self::PostgresToKafka(other)) => !is_covered(own, other),
+            (Self::KafkaToKafka(own), Self::KafkaToKafka(other)) => {
+                !own.topics.iter().all(|rule| other.topics.iter().any(|it| covers_topics(it, rule)))
+            }
+            _ => true,
+        }
+    }
+
+    /// Whether both specs appear to deliver the same table or topic to the same place, as a document does
+    /// before and after its name is edited.
+    #[must_use]
+    pub fn overlaps(&self, other: &Self) -> bool {
+        let sources = [self, other].map(Self::source_connection);
+        let targets = [self, other].map(|it| it.target().connection.as_ref());
+        if !may_be_same(targets, &self.target().brokers, &other.target().brokers) {
+            return false;
+        }
+        match (self, other) {
+            (Self::PostgresToKafka(own), Self::PostgresToKafka(other)) => {
+                let databases = [&own.source.database, &other.source.database];
+                may_be_same(sources, &own.source.hosts, &other.source.hosts)
+                    && (databases[0] == databases[1] || databases.iter().any(|it| it.is_empty()))
+                    && any_pair(&own.objects, &other.objects, shares_table)
+            }
+            (Self::KafkaToKafka(own), Self::KafkaToKafka(other)) => {
+                may_be_same(sources, &own.source.brokers, &other.source.brokers)
+                    && any_pair(&own.topics, &other.topics, shares_topic)
+            }
+            _ => false,
+        }
+    }
+}
+
+fn is_covered(own: &PostgresTask, other: &PostgresTask) -> bool {
+    let mut named = own.objects.iter().chain(&other.objects).flat_map(|rule| &rule.tables);
+    own.format.debezium.messages == other.format.debezium.messages
+        && own.source.hypertables <= other.source.hypertables
+        && named.all(|table| covers_table(&other.objects, &own.objects, table))
+        && covers_patterns(&other.objects, &own.objects)
+}
+
+fn covers_table(wider: &[ObjectRule], rules: &[ObjectRule], table: &TableName) -> bool {
+    match (ObjectRule::find(rules, table), ObjectRule::find(wider, table)) {
+        (Ok(Some(rule)), Ok(Some(other))) => has_same_output(rule, other),
+        // A pattern may select the partitions of the added table.
+        (Ok(None), Ok(Some(other))) => with_patterns(rules).all(|it| has_same_output(it, other)),
+        _ => false,
+    }
+}
+
+/// The first matching pattern decides, so only the last rule with patterns can safely grow.
+fn covers_patterns(wider: &[ObjectRule], rules: &[ObjectRule]) -> bool {
+    let mut others = with_patterns(wider);
+    let mut rules = with_patterns(rules).peekable();
+    while let Some(rule) = rules.next() {
+        let Some(other) = others.next() else { return false };
+        let is_last = rules.peek().is_none();
+        let is_kept = selects_all_of(other, rule) && (is_last || selects_all_of(rule, other));
+        if !is_kept || !has_same_output(rule, other) {
+            return false;
+        }
+    }
+    true
+}
+
+fn with_patterns(rules: &[ObjectRule]) -> impl Iterator<Item = &ObjectRule> {
+    rules.iter().filter(|rule| !rule.patterns.is_empty())
+}
+
+fn selects_all_of(wider: &ObjectRule, rule: &ObjectRule) -> bool {
+    is_subset(&rule.patterns, &wider.patterns) && is_subset(&wider.exclude, &rule.exclude)
+}
+
+fn has_same_output(rule: &ObjectRule, other: &ObjectRule) -> bool {
+    // A new key has to be listed here.
+    let ObjectRule {
+        columns,
+        filter,
+        operations,
+        masks,
+        outbox,
+        tables: _,
+        patterns: _,
+        exclude: _,
+        topic: _,
+        topic_rewrites: _,
+        rename: _,
+        partition_by: _,
+    } = rule;
+    (columns, filter, operations, masks, outbox)
+        == (&other.columns, &other.filter, &other.operations, &other.masks, &other.outbox)
+}
+
+/// A rule without patterns selects all topics but the internal ones, which must be named.
+fn covers_topics(wider: &TopicRule, rule: &TopicRule) -> bool {
+    wider.topics.is_empty() == rule.topics.is_empty()
+        && is_subset(&rule.topics, &wider.topics)
+        && is_subset(&wider.exclude, &rule.exclude)
+}
+
+fn is_subset<T: PartialEq>(part: &[T], whole: &[T]) -> bool {
+    part.iter().all(|it| whole.contains(it))
+}
+
+/// The addresses behind a connection are unknown here.
+fn may_be_same(
+    connections: [Option<&ConnectionName>; 2],
+    own: &[String],
+    other: &[String],
+) -> bool {
+    match connections {
+        [Some(own), Some(other)] => own == other,
+        [None, None] => own.iter().any(|address| other.contains(address)),
+        _ => true,
+    }
+}
+
+/// Tries `test` on each pair of items, in both orders.
+fn any_pair<T>(left: &[T], right: &[T], test: fn(&T, &T) -> bool) -> bool {
+    left.iter().any(|a| right.iter().any(|b| test(a, b) || test(b, a)))
+}
+
+fn shares_table(rule: &ObjectRule, other: &ObjectRule) -> bool {
+    let is_selected = |table| ObjectRule::index_of(std::slice::from_ref(other), table) != Ok(None);
+    (&rule.topic, &rule.topic_rewrites) == (&other.topic, &other.topic_rewrites)
+        && (rule.tables.iter().any(is_selected)
+            || rule.patterns.iter().any(|it| other.patterns.contains(it)))
+}
+
+fn shares_topic(rule: &TopicRule, other: &TopicRule) -> bool {
+    rule.rename == other.rename && rule.examples().iter().any(|topic| other.may_select(topic))
+}
