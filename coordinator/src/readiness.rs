@@ -78,7 +78,7 @@ pub(crate) fn task_health(state: &StartupState) -> Result<String, String> {
         }
     }
     if observed.files().problems(&state).next().is_some() {
-        problems.push("degraded: the files of `tidewire run` need attention".to_owned());
+        problems.push("degraded: a file or an abandoned slot needs attention".to_owned());
     }
     if !problems.is_empty() {
         return Err(problems.join("\n"));

@@ -19,7 +19,7 @@ use tidewire_coordinator::Hooks;
 use tidewire_node::Node;
 use tidewire_proto::admin::v1 as pb;
 use tokio::runtime::Builder;
-use tokio::signal::unix::SignalKind;
+use tokio::signal::unix::{Signal, SignalKind};
 use tokio::sync::oneshot;
 
 use self::members::Members;
@@ -50,21 +50,17 @@ pub(super) fn run(args: &RunArgs, common: &Common) -> Result<(), Failure> {
         return Err(Failure::invalid("-f -", "stdin cannot be read again after SIGHUP")
             .remedy("save the documents in a file"));
     }
-    let mut entries = load(args, common.output)?;
+    let entries = load(args, common.output)?;
     if args.check {
         progress(common.output, "the documents are valid");
         return Ok(());
     }
     let members = Members::configure(args, common).map_err(remedies::with_own_flags)?;
-    if args.wait_for_stop && members.wait_until_free() {
-        entries = load(args, common.output)?;
-    }
-    members.check_free()?;
 
     let mut builder = Builder::new_multi_thread();
     builder.worker_threads(WORKERS);
     let runtime = runtime(builder)?;
-    let result = runtime.block_on(Box::pin(serve(members, entries, args, common.output)));
+    let result = runtime.block_on(start(members, entries, args, common.output));
     runtime.shutdown_timeout(EXIT_TIMEOUT);
     result
 }
@@ -75,15 +71,37 @@ fn load(args: &RunArgs, format: Format) -> Result<Vec<Entry>, Failure> {
     Ok(entries)
 }
 
-/// Runs until a signal arrives or a member ends. The node stops first, so that it can commit.
-async fn serve(
+/// With `--wait-for-stop`, waits for the address and the data directory first.
+async fn start(
     members: Members,
-    entries: Vec<Entry>,
+    mut entries: Vec<Entry>,
     args: &RunArgs,
     format: Format,
 ) -> Result<(), Failure> {
     let mut signals = Signals::listen()?;
     let hangups = listen(SignalKind::hangup())?;
+    if args.wait_for_stop {
+        let has_waited = tokio::select! {
+            () = signals.recv() => return Ok(()),
+            has_waited = members.wait_until_free() => has_waited,
+        };
+        if has_waited {
+            entries = load(args, format)?;
+        }
+    }
+    members.check_free()?;
+    Box::pin(serve(members, entries, signals, hangups, args, format)).await
+}
+
+/// Runs until a signal arrives or a member ends. The node stops first, so that it can commit.
+async fn serve(
+    members: Members,
+    entries: Vec<Entry>,
+    mut signals: Signals,
+    hangups: Signal,
+    args: &RunArgs,
+    format: Format,
+) -> Result<(), Failure> {
     let Members { coordinator, node, target, private_files } = members;
     let client = connect::to_target(&target, None)?;
     let console = console::bind_local(args.console_listen.clone(), &target, || Ok(None)).await?;

@@ -274,7 +274,11 @@ async fn list(client: &Client, leftovers: bool, format: Format) -> Result<(), Fa
         let left: Vec<_> = response.leftovers.into_iter().map(LeftoversView::from).collect();
         return print(format, &left, |_| leftovers_table(&left));
     }
-    let problems: Vec<Fault> = each("file_problems", response.file_problems)?;
+    let differing =
+        response.tasks.iter().filter(|task| task.file.as_ref().is_some_and(|it| it.differs));
+    let reasons = differing.filter_map(|task| task.error.clone());
+    let problems: Vec<Fault> =
+        each("file_problems", reasons.chain(response.file_problems).collect())?;
     for problem in problems {
         warn(format, &format!("{problem}; fix: {}", problem.remedy));
     }

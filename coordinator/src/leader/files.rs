@@ -41,11 +41,13 @@ impl Leader {
 
     /// Forgets the files of a process that has stopped. A sole coordinator is part of that process.
     pub(super) fn expire_files(&self, term: &mut Term, now_ms: u64) {
-        let mut latest = self.files.lock();
-        let is_old = latest.as_ref().is_some_and(|(_, at_ms)| now_ms > at_ms + EXPIRY_MS);
-        if is_old && self.handle.status().members.len() > 1 {
-            *latest = None;
-            term.observed.declare(Files::default());
+        if let Some((files, at_ms)) = self.files.lock().as_mut()
+            && now_ms > *at_ms + EXPIRY_MS
+            && self.handle.status().members.len() > 1
+        {
+            files.expire();
+            *at_ms = now_ms;
+            term.observed.declare(files.clone());
         }
     }
 }

@@ -21,7 +21,7 @@ use tidewire_node_core::delivery::startup::{Fact, PinPolicy, Start, accepted_cha
 use tidewire_node_core::facts::TopicFacts;
 use tidewire_proto::position::v1::SourceDatabase;
 use tidewire_shared::spec::{BadRecord, PostgresTask};
-use tidewire_shared::{ByteSize, ClusterId, Fault, NodeName, PgPosition, TaskId};
+use tidewire_shared::{ByteSize, ClusterId, Fault, NodeName, PgPosition};
 
 use super::pipeline::PostgresParts;
 use super::state::{CdcState, Neighbours, ShardContext};
@@ -32,6 +32,7 @@ use crate::runtime::meter::Meter;
 use crate::runtime::monitor::SharedLogEnds;
 use crate::runtime::startup::RouteStartup;
 use crate::runtime::target::TargetSide;
+use crate::runtime::writers::OwnerCheck;
 use parts::PipelineBuilder;
 use source::SourceSide;
 use tidewire_postgres::Source;
@@ -52,7 +53,7 @@ pub(crate) struct PostgresStartup<'a> {
     state: CdcState,
     neighbours: Neighbours,
     /// The IDs of the task, unless it may share topics with the tasks of other clusters.
-    sole_writer: Option<(ClusterId, TaskId)>,
+    owner_check: Option<OwnerCheck>,
 }
 
 impl<'a> PostgresStartup<'a> {
@@ -73,9 +74,7 @@ impl<'a> PostgresStartup<'a> {
             log_lines: Vec::new(),
             state,
             neighbours,
-            sole_writer: assignment
-                .needs_own_topics
-                .then(|| (cluster.clone(), assignment.shard.task.clone())),
+            owner_check: OwnerCheck::new(assignment, cluster),
         })
     }
 }
@@ -152,7 +151,7 @@ impl RouteStartup for PostgresStartup<'_> {
             Demand { streamed, routed },
             compactable,
             known.as_ref(),
-            self.sole_writer.clone(),
+            self.owner_check.clone(),
         )
         .await?;
         // A pinned topic is used if it exists, and may be deleted once no table needs it.

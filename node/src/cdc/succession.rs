@@ -5,7 +5,7 @@ use tidewire_node_core::cdc::reconnect::Candidate;
 use tidewire_node_core::precheck::owners::prefix_remedy;
 use tidewire_postgres::{Source, server, slot};
 use tidewire_proto::position::v1::PositionRecord;
-use tidewire_shared::spec::PostgresTask;
+use tidewire_shared::spec::{OnSlotLoss, PostgresTask};
 use tidewire_shared::{Fault, FaultKind, PgPosition, Predecessor, ShardId};
 
 use super::publication::SourceObjects;
@@ -61,6 +61,7 @@ pub(crate) async fn check_same_server(
         history: &history,
         slot: slot.as_ref().filter(|slot| slot.database == task.source.database),
         has_same_host: current.shares_host_with(&recorded),
+        expects_slot_loss: task.source.on_slot_loss == OnSlotLoss::Repair,
     };
     let Some(sign) = candidate.sign_of_copy(&position) else { return Ok(()) };
     let message = format!(
@@ -68,7 +69,7 @@ pub(crate) async fn check_same_server(
          may be a restored copy"
     );
     let remedy = prefix_remedy(&current)
-        .or("if this server has replaced that one for good, start once with --source-moved");
+        .or("if this is that server, or has replaced it for good, start once with --source-moved");
     Err(Fault::new(FaultKind::Configuration, format!("task {}", task.name), message).remedy(remedy))
 }
 

@@ -144,8 +144,10 @@ pub(crate) async fn precheck(
     };
     items.extend(check_target(&target));
     items.extend(check_registry(spec).await);
-    let has_new_rules =
-        context.is_continued || previous.is_some_and(|it| it.objects != spec.objects);
+    // A stopped task can take a revision without a precheck.
+    let has_new_rules = context.is_continued
+        || context.is_stopped
+        || previous.is_some_and(|it| it.objects != spec.objects);
     if let Some(search) = search(origin, &target, &names.slot, has_new_rules) {
         search.add_to(&mut items).await;
     }

@@ -32,6 +32,7 @@ use crate::runtime::assignment::{Assignment, RetiredShard};
 use crate::runtime::meter::Meter;
 use crate::runtime::startup::RouteStartup;
 use crate::runtime::target::{REQUEST_TIMEOUT, TargetSide, blocking};
+use crate::runtime::writers::OwnerCheck;
 use target_topics::TargetTopics;
 
 /// The source and target state of a copy shard during startup.
@@ -44,6 +45,7 @@ pub(crate) struct KafkaStartup<'a> {
     inherited: Option<Arc<PredecessorPositions>>,
     cluster: ClusterId,
     task_id: TaskId,
+    owner_check: Option<OwnerCheck>,
     source: Settings,
     target: TargetSide,
     clients: Option<Clients>,
@@ -71,6 +73,7 @@ impl<'a> KafkaStartup<'a> {
             inherited: None,
             cluster: cluster.clone(),
             task_id: assignment.shard.task.clone(),
+            owner_check: OwnerCheck::new(assignment, cluster),
             source: source_settings(task)?,
             target: TargetSide::new(assignment, cluster, node, producer_capacity(task, &state))?,
             clients: None,
@@ -340,6 +343,8 @@ impl RouteStartup for KafkaStartup<'_> {
             None => Some(self.predecessor_positions().await?),
         };
         let pins = self.target.pins.clone();
+        // The precheck has seen the topics of the first start.
+        let owner_check = if known.is_some() { self.owner_check.clone() } else { None };
         let position = known.clone();
         let (layout, described, log_lines) = blocking(move || {
             let mut layout = layout(&task.topics, &clients.source, shard, position.is_none())?;
@@ -352,8 +357,14 @@ impl RouteStartup for KafkaStartup<'_> {
             let pins = inherited.map_or(pins, |inherited| inherited.pins(&layout));
             let source = &clients.source;
             let target = &clients.target;
-            let target_topics =
-                TargetTopics { source, target, task: &task, pins: &pins, layout: &layout };
+            let target_topics = TargetTopics {
+                source,
+                target,
+                task: &task,
+                pins: &pins,
+                layout: &layout,
+                owner_check,
+            };
             let (described, log_lines) = target_topics.ensure()?;
             match described.iter().find(|(_, facts)| inherits && facts.is_none()) {
                 Some((deleted, _)) => Err(PinPolicy::Mirrored.deleted_error(

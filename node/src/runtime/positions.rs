@@ -109,6 +109,7 @@ impl Provenance {
                 && !topic_ids_differ(topic.id, (pin.id_high, pin.id_low))
             {
                 pin.first_offsets = topic.first_offsets.clone().into_iter().collect();
+                pin.first_offsets_at_ms = topic.first_offsets_at_ms;
             }
         }
     }

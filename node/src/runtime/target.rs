@@ -172,7 +172,7 @@ impl TargetSide {
         }
         let pins = read.record.iter().flat_map(|record| &record.topics);
         self.provenance.topics =
-            pins.filter(|it| !it.first_offsets.is_empty()).map(written_topic).collect();
+            pins.filter(|it| it.first_offsets_at_ms > 0).map(written_topic).collect();
         self.as_of = read.record.as_ref().and_then(as_of);
         let latest = read.record.clone().map(|record| entry::<P>(record, &self.key)).transpose()?;
         let catalog =

@@ -1,14 +1,18 @@
 //! Reads the last position record of every shard in a target, to find the writers of its topics.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use prost::Message;
 use tidewire_kafka::positions::{FORMER_PREFIX, ScannedPosition};
 use tidewire_kafka::{Isolation, Positions, Settings};
 use tidewire_node_core::delivery::writers::{SourceIdentity, Writer, Writers, WrittenTopic};
+use tidewire_node_core::precheck::TopicId;
 use tidewire_proto::position::v1::{PositionRecord, TopicPin};
-use tidewire_shared::{ClusterId, Fault, TaskId};
+use tidewire_shared::spec::Delivery;
+use tidewire_shared::{ClusterId, Fault, FaultKind, Remedy, TaskId, TaskName};
 
+use super::assignment::Assignment;
 use super::positions::parse_key;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -50,6 +54,55 @@ pub(crate) fn read(
     Ok(Writers::new(all.unwrap_or_default(), cluster, task))
 }
 
+/// Keeps a running task from starting to write to the topic of another cluster.
+#[derive(Clone)]
+pub(crate) struct OwnerCheck {
+    cluster: ClusterId,
+    task: TaskId,
+    task_name: TaskName,
+}
+
+impl OwnerCheck {
+    /// Returns `None` if the task may share topics, or does not use the positions topic.
+    pub(crate) fn new(assignment: &Assignment, cluster: &ClusterId) -> Option<Self> {
+        let applies =
+            assignment.needs_own_topics && assignment.spec.delivery() == Delivery::ExactlyOnce;
+        applies.then(|| Self {
+            cluster: cluster.clone(),
+            task: assignment.shard.task.clone(),
+            task_name: assignment.spec.name().clone(),
+        })
+    }
+
+    /// Returns an error for each of `topics` that has an owner, as [`Writers::owner_of`] defines it. Blocks.
+    pub(crate) fn refusals(
+        &self,
+        settings: &Settings,
+        topics: &[(&str, TopicId)],
+        auxiliary: &[&str],
+    ) -> Result<BTreeMap<String, Fault>, Fault> {
+        if topics.is_empty() {
+            return Ok(BTreeMap::new());
+        }
+        let writers = read(settings, &self.cluster, &self.task)?;
+        let owned = topics.iter().filter_map(|&(name, id)| {
+            let owner = writers.owner_of(name, id, auxiliary)?;
+            Some((name.to_owned(), refusal(name, owner).of_task(&self.task_name)))
+        });
+        Ok(owned.collect())
+    }
+}
+
+fn refusal(topic: &str, owner: &Writer) -> Fault {
+    let share = Remedy::from("share the topics").commands([
+        "tidewire task precheck <task> --override topic_collision",
+        "tidewire task pause <task> --wait",
+        "tidewire task resume <task>",
+    ]);
+    Fault::new(FaultKind::TargetState, format!("topic {topic}"), format!("belongs to {owner}"))
+        .remedy(Remedy::apply("choose another topic, or exclude its source").or(share))
+}
+
 /// Returns `None` for the other records of the topic.
 fn writer(scanned: &ScannedPosition) -> Option<Writer> {
     let former = scanned.key.strip_prefix(FORMER_PREFIX).and_then(parse_key);
@@ -70,8 +123,12 @@ fn writer(scanned: &ScannedPosition) -> Option<Writer> {
 }
 
 pub(super) fn written_topic(pin: &TopicPin) -> (String, WrittenTopic) {
-    let first_offsets = pin.first_offsets.clone().into_iter().collect();
-    (pin.name.clone(), WrittenTopic { id: (pin.id_high, pin.id_low), first_offsets })
+    let topic = WrittenTopic {
+        id: (pin.id_high, pin.id_low),
+        first_offsets: pin.first_offsets.clone().into_iter().collect(),
+        first_offsets_at_ms: pin.first_offsets_at_ms,
+    };
+    (pin.name.clone(), topic)
 }
 
 pub(crate) fn source_of(record: &PositionRecord) -> Option<SourceIdentity> {

@@ -9,7 +9,7 @@ use tidewire_kafka::positions::Section;
 use tidewire_kafka::{Positions, Settings};
 use tidewire_proto::position::v1::PositionRecord;
 use tidewire_shared::spec::{KafkaTarget, Limits};
-use tidewire_shared::{ClusterId, Fault, NodeName};
+use tidewire_shared::{ClusterId, Fault, FaultKind, NodeName};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -19,6 +19,10 @@ use crate::runtime::target::blocking;
 const INTERVAL: Duration = Duration::from_secs(3);
 /// A process whose record does not change for this long is dead.
 const SILENCE: Duration = Duration::from_secs(10);
+/// The same for a process that was just seen alive. It is longer than one write can take.
+const LONG_SILENCE: Duration = Duration::from_secs(45);
+/// The pause while the target refuses the record, or still has no positions topic.
+const LONG_PAUSE: Duration = Duration::from_secs(60);
 /// An older record needs no observation, whatever the difference between the two clocks.
 const MAX_AGE_MS: i64 = 15 * 60_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -76,15 +80,17 @@ fn write_until_stopped(target: &KafkaTarget, key: &str, stopped: &Receiver<()>) 
         section = Some(opened);
         Ok::<_, Fault>(true)
     };
+    let started = Instant::now();
     loop {
         let pause = match write(Some(PositionRecord { written_at_ms: now_ms(), ..<_>::default() }))
         {
             Ok(true) => INTERVAL,
-            Ok(false) => POLL_INTERVAL,
+            Ok(false) if started.elapsed() < LONG_PAUSE => POLL_INTERVAL,
+            Ok(false) => LONG_PAUSE,
             // The tasks report the problems of their target.
             Err(fault) => {
                 tracing::debug!(%fault, "could not write the heartbeat");
-                INTERVAL
+                if fault.kind == FaultKind::TargetDenied { LONG_PAUSE } else { INTERVAL }
             }
         };
         match stopped.recv_timeout(pause) {
@@ -103,6 +109,7 @@ pub async fn has_heartbeat(
     target: &KafkaTarget,
     cluster: &ClusterId,
     node: &NodeName,
+    was_alive: bool,
 ) -> Result<bool, Fault> {
     let target = target.clone();
     let Some(section) = blocking(move || open(&target)).await? else { return Ok(false) };
@@ -111,7 +118,7 @@ pub async fn has_heartbeat(
     if first.is_none_or(|at_ms| now_ms() - at_ms > MAX_AGE_MS) {
         return Ok(false);
     }
-    let deadline = Instant::now() + SILENCE;
+    let deadline = Instant::now() + if was_alive { LONG_SILENCE } else { SILENCE };
     while watch.written_at_ms == first && Instant::now() < deadline {
         sleep(POLL_INTERVAL).await;
         watch = watch.read().await?;

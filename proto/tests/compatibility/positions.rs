@@ -362,7 +362,11 @@ fn source_and_first_offsets_of_a_writer_are_read() {
         hosts: vec!["db1:5432".into()],
         topic_patterns: vec!["shop.public.*".into()],
     });
-    let pin = v1::TopicPin { first_offsets: [(2, 40)].into(), ..Default::default() };
+    let pin = v1::TopicPin {
+        first_offsets: [(2, 40)].into(),
+        first_offsets_at_ms: 1_000,
+        ..Default::default()
+    };
     let record = PositionRecord { source, topics: vec![pin], ..PositionRecord::default() };
     read("0.5.0/position-writer.binpb", &record);
 }

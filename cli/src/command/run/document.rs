@@ -16,6 +16,7 @@ use crate::command::task::change::{self, is_unstarted};
 use crate::command::wait;
 use crate::output::Format;
 
+const COLUMNS_ITEM: &str = "column_types";
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
 const LONGEST_PAUSE: Duration = Duration::from_secs(30);
 
@@ -135,7 +136,8 @@ impl Document {
     ) -> Result<(), Failure> {
         apply::check_references(client, std::slice::from_ref(&self.entry)).await?;
         let was_refused = self.failure().is_some_and(|failure| failure.exit != Exit::Unreachable);
-        if was_refused
+        let is_held = task.and_then(|task| task.file.as_ref()).is_some_and(|file| file.is_held);
+        if (was_refused || is_held)
             && let Some((spec, task)) = self.entry.spec().zip(task)
             && (is_unstarted(task) || task.file.as_ref().is_none_or(|file| file.differs))
         {
@@ -173,7 +175,13 @@ async fn precheck(client: &Client, spec: &TaskSpec, waive: &WaiveArgs) -> Result
     let request = pb::PrecheckTaskRequest { subject, waive: Some(waive.clone().into()) };
     let client = client.with_default_timeout(WORK_TIMEOUT);
     let report = client.call(&object, request, Admin::precheck_task).await?.report;
-    let report: PrecheckReport = required("report", report)?;
+    let mut report: PrecheckReport = required("report", report)?;
+    // The stored override of an earlier start would also accept a newly mistyped mask.
+    for item in &mut report.items {
+        if item.name == COLUMNS_ITEM && !waive.overrides.contains(&item.name) {
+            item.waiver = None;
+        }
+    }
     if report.passed() { Ok(()) } else { Err(wait::precheck_failed(&object, &report)) }
 }
 

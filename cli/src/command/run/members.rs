@@ -4,7 +4,6 @@ use std::fs::{File, TryLockError};
 use std::io::ErrorKind;
 use std::net::{TcpListener, ToSocketAddrs};
 use std::path::PathBuf;
-use std::thread;
 
 use serde_json::{Value, json};
 use tidewire_client::Failure;
@@ -79,14 +78,14 @@ impl Members {
             .remedy(remedy))
     }
 
-    /// Blocks while another process has the address or the data directory. Returns whether one had.
-    pub(super) fn wait_until_free(&self) -> bool {
+    /// Waits while another process has the address or the data directory. Returns whether one had.
+    pub(super) async fn wait_until_free(&self) -> bool {
         if !self.is_in_use() {
             return false;
         }
         tracing::info!("waiting for the process that has this address or data directory to stop");
         while self.is_in_use() {
-            thread::sleep(POLL_INTERVAL);
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         true
     }

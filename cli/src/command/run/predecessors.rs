@@ -7,7 +7,9 @@ use tidewire_document::Resource;
 use tidewire_node::standalone::{self, FoundTask};
 use tidewire_shared::connection::Endpoint;
 use tidewire_shared::spec::Delivery;
-use tidewire_shared::{ConnectionName, Fault, FaultKind, NodeName, Predecessor, Remedy, TaskSpec};
+use tidewire_shared::{
+    ConnectionName, Fault, FaultKind, NodeName, Predecessor, Remedy, RetryClass, TaskSpec,
+};
 
 use crate::args::run::RunArgs;
 use crate::command::apply::Entry;
@@ -67,20 +69,32 @@ impl Search {
     /// Returns the tasks to continue. It only reads, so that a refusal disturbs no other process.
     pub(super) async fn run(self) -> Result<Vec<(TaskSpec, Predecessor)>, Fault> {
         let mut found = self.find().await?;
-        if let Some(running) = self.running_task(&found).await? {
+        if let Some(running) = self.running_task(&found, false).await? {
             if !self.waits_for_stop {
                 return Err(running);
             }
             tracing::info!("{running}; waiting for it to stop");
-            while self.running_task(&found).await?.is_some() {
-                tokio::time::sleep(WAIT_INTERVAL).await;
-            }
+            self.wait_for_stop(&found).await?;
             found = self.find().await?;
         }
         for task in &found {
             tracing::info!("task {} continues from its position in the target", task.spec.name());
         }
         Ok(found.into_iter().map(|task| (task.spec, task.earlier)).collect())
+    }
+
+    async fn wait_for_stop(&self, found: &[FoundTask]) -> Result<(), Fault> {
+        loop {
+            match self.running_task(found, true).await {
+                Ok(None) => return Ok(()),
+                Ok(Some(_)) => {}
+                Err(fault) if fault.retry_class() == RetryClass::Permanent => return Err(fault),
+                Err(fault) => {
+                    tracing::warn!(%fault, "cannot tell whether the other process still runs")
+                }
+            }
+            tokio::time::sleep(WAIT_INTERVAL).await;
+        }
     }
 
     async fn find(&self) -> Result<Vec<FoundTask>, Fault> {
@@ -104,7 +118,11 @@ impl Search {
     }
 
     /// Returns the error for a task that another process still runs.
-    async fn running_task(&self, found: &[FoundTask]) -> Result<Option<Fault>, Fault> {
+    async fn running_task(
+        &self,
+        found: &[FoundTask],
+        was_alive: bool,
+    ) -> Result<Option<Fault>, Fault> {
         let mut observed = BTreeSet::new();
         for task in found {
             if let Some(holder) = task.slot_holder().await? {
@@ -113,7 +131,7 @@ impl Search {
             let target = task.spec.target();
             let cluster = &task.earlier.cluster;
             if observed.insert((cluster, &target.brokers))
-                && standalone::has_heartbeat(target, cluster, &self.node).await?
+                && standalone::has_heartbeat(target, cluster, &self.node, was_alive).await?
             {
                 return Ok(Some(still_running(
                     task,

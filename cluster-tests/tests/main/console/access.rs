@@ -13,7 +13,7 @@ use tidewire_testbed::wait::TIMEOUT;
 use super::{ODD_TEXT, inspect, open};
 
 /// One request for each way to change something, or to make a node contact a server.
-const CHANGES: [(&str, &str); 17] = [
+const CHANGES: [(&str, &str); 18] = [
     ("/new", "kind=kafka_to_kafka"),
     ("/tasks/mirror/start", ""),
     ("/tasks/mirror/modify", ""),

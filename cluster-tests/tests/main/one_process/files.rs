@@ -17,7 +17,7 @@ fn task(name: &str) -> CdcTask {
 #[track_caller]
 fn assert_card_is_masked(task: &CdcTask) {
     let record = until("the row arrives", || task.kafka.records(&task.name).into_iter().next());
-    assert_eq!(record.json()["after"]["card"], "*");
+    assert_eq!(record.json()["payload"]["after"]["card"], "*");
 }
 
 fn wait_until_applied(machine: &Machine, task: &str) {
@@ -37,7 +37,7 @@ fn value_that_the_file_hides_is_not_delivered_by_the_stored_revision() -> Result
     let address = format!("127.0.0.1:{}", free_port()?);
     let _run = machine.run(&format!("--http-listen {address}"));
     let status = machine.wait_for(&task.name, |it| it["error"].is_object());
-    let [list, _] = machine.exits("task list", 0);
+    let list = machine.exits("task list", 0).concat();
     let metrics = http("GET", &format!("http://{address}/metrics"), "")?;
 
     allow_connections(&task.name, true)?;
@@ -130,7 +130,7 @@ fn failed_task_is_reported_and_resumes_with_a_corrected_document() -> Result<()>
 #[test]
 #[ignore = "variant of value_that_the_file_hides_is_not_delivered_by_the_stored_revision"]
 fn task_whose_name_is_edited_is_renamed_and_never_pruned() -> Result<()> {
-    let mut task = task("file-name");
+    let mut task = CdcTask::named("file-name").create();
     let (machine, run) = install(&[&task]);
     machine.exits("task pause file-name --wait", 0);
     task.insert(1..=2);
@@ -189,5 +189,21 @@ fn console_names_the_file_and_a_change_through_the_api_lasts_until_a_reload() ->
     assert_mentions(&http("GET", &url, "")?, &["differs from its current revision"]);
     machine.reload(&run);
     machine.wait_for(&task.name, |it| it["revision"] == 3 && it["health"] == "healthy");
+    Ok(())
+}
+
+#[test]
+#[ignore = "variant of value_that_the_file_hides_is_not_delivered_by_the_stored_revision"]
+fn override_of_an_earlier_start_does_not_accept_a_mistyped_mask() -> Result<()> {
+    let task = task("file-override");
+    let machine = Machine::default();
+    machine.declare([task.document.clone().with(MASK)]);
+    let run = machine.run("--override column_types");
+    machine.catch_up(&task.name);
+    stop(run);
+
+    machine.declare([task.document.clone().with(&MASK.replace("card", "crad"))]);
+    let _run = machine.run("");
+    assert_eq!(machine.query("task get file-override")?["file"]["held"], true);
     Ok(())
 }

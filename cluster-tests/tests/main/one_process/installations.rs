@@ -53,7 +53,7 @@ fn second_server_with_the_same_database_name_needs_a_prefix() -> Result<()> {
 #[test]
 #[ignore = "variant of second_server_with_the_same_database_name_needs_a_prefix"]
 fn second_installation_runs_only_with_other_topics() {
-    let lines = "snapshot.mode: initial\ntarget.createTopics: {enabled: true, partitions: 1}";
+    let lines = "snapshot.mode: initial\ntarget.createTopics: {enabled: true, partitions: 1}\nonBadRecord.deadLetterTopic: pair-dead";
     let mut first = CdcTask::named("pair-first").with(lines).create();
     let (production, _run) = install(&[&first]);
     let mut other = CdcTask::named("pair-other").with(lines).create();
@@ -83,7 +83,10 @@ fn restored_copy_of_the_database_is_refused_before_any_fencing() -> Result<()> {
     let copy = server.standby(free_port()?)?;
     copy.promote()?;
     let database = PostgresAddress { database: task.name.clone(), ..copy.address().clone() };
-    database.connect()?.batch_execute("INSERT INTO t VALUES (100)")?;
+    // Unlike a restored backup, a standby may have synchronized the slot.
+    database.connect()?.batch_execute(
+        "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots; INSERT INTO t VALUES (100)",
+    )?;
 
     let staging = Machine::default();
     let document = task.document.clone().with(&format!("source.hosts: [{}]", database.hosts()));
@@ -161,5 +164,20 @@ fn copy_leaves_the_topics_of_other_services_alone() -> Result<()> {
     for topic in services {
         assert_eq!(target.values(topic), ["target 0"]);
     }
+    Ok(())
+}
+
+#[test]
+#[ignore = "variant of second_server_with_the_same_database_name_needs_a_prefix"]
+fn new_topic_of_a_copy_does_not_replace_that_of_another_cluster() -> Result<()> {
+    let mut first = CdcTask::named("claimed-orders").create();
+    let (production, _run) = install(&[&first]);
+    let copy = CopyTask::between(Broker::lease(), kafka().clone(), TestCluster::start(1, 1));
+    copy.source.create_topic("claimed-other", 1, &[])?;
+    copy.start("existingData: rewrite");
+    copy.source.create_topic("claimed-orders", 1, &[])?;
+    copy.source.write("claimed-orders", "foreign", 0..1);
+    copy.wait_for_problem("belongs to task claimed-orders");
+    assert_undisturbed(&production, &mut first);
     Ok(())
 }

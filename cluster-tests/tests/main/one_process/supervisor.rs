@@ -18,7 +18,7 @@ fn reload_invalid_file(machine: &Machine, run: &Process) -> Result<String> {
     machine.declare(["kind: ["]);
     process::signal(run.pid(), Signal::HUP)?;
     Ok(until("the error is logged", || {
-        machine.log().lines().find(|line| line.contains("tasks.yaml:")).map(str::to_owned)
+        machine.log().lines().find(|line| line.contains("(invalid)")).map(str::to_owned)
     }))
 }
 
@@ -62,7 +62,7 @@ fn every_line_of_a_json_log_is_json() -> Result<()> {
     reload_invalid_file(&machine, &run)?;
     stop(run);
     let log = machine.log() + &machine.exits(&machine.run_line("--log-format json"), 2).concat();
-    assert_mentions(&log, &["public.missing"]);
+    assert_mentions(&log, &["tables_exist"]);
     for line in log.lines() {
         assert!(
             serde_json::from_str::<Value>(line).is_ok_and(|it| it["level"].is_string()),

@@ -78,6 +78,13 @@ impl Files {
         }
     }
 
+    /// Forgets the documents. A held task stays held until it gets another revision.
+    pub fn expire(&mut self) {
+        self.tasks.clear();
+        self.problems.clear();
+        self.compared.retain(|_, (_, status)| status.as_ref().is_some_and(|it| it.is_held));
+    }
+
     /// Returns the document of a new task that would repeat the work of `task`.
     fn renamed(&self, state: &ClusterState, task: &Task) -> Option<&Arc<DeclaredTask>> {
         if !task.has_run() || matches!(task.desired(), Desired::Terminated | Desired::Deleted) {
@@ -146,6 +153,8 @@ impl Files {
         match failure.fault.kind {
             // Another cluster may have taken over, which every attempt would fence.
             FaultKind::TargetHistory | FaultKind::Fenced => false,
+            // A restored server looks continuous once its WAL has passed the position.
+            FaultKind::SourceHistory => false,
             _ if is_outage && now_ms - failure.at_ms >= OUTAGE_RETRY_MS => true,
             _ => is_modified || is_reloaded,
         }

@@ -39,6 +39,12 @@ fn task_is_held_only_while_it_delivers_more_than_its_file() {
 
     read_file(&mut cluster, sample::spec("orders"));
     assert_eq!((phase(&cluster, 0), owner(&cluster, 0)), (Phase::Modifying, None));
+
+    let mut files = cluster.observed.files().clone();
+    files.expire();
+    cluster.observed.declare(files);
+    cluster.steps(50);
+    assert_eq!(owner(&cluster, 0), None);
     cluster
         .propose(CommandKind::ModifyTask { task: cluster.task(0), spec: sample::spec("orders") });
     wait_until_running(&mut cluster);
@@ -49,6 +55,7 @@ fn failed_task_is_tried_again_if_its_cause_may_be_gone() {
     for (kind, after_a_while, after_a_reload) in [
         (FaultKind::SourceUnreachable, true, true),
         (FaultKind::SourceState, false, true),
+        (FaultKind::SourceHistory, false, false),
         (FaultKind::TargetHistory, false, false),
     ] {
         let mut cluster = running();

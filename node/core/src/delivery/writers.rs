@@ -75,6 +75,8 @@ pub struct WrittenTopic {
     pub id: TopicId,
     /// The end offsets of the partitions that had records at that time. Release 0.4.0 recorded none.
     pub first_offsets: BTreeMap<u32, i64>,
+    /// When those were read, in Unix milliseconds, or 0.
+    pub first_offsets_at_ms: i64,
 }
 
 /// A shard, as its last position record describes it.
@@ -180,9 +182,10 @@ impl Writers {
             return ForeignRecords::Anywhere;
         };
         let first = if adopts_earlier { BTreeMap::new() } else { pinned.first_offsets.clone() };
+        let is_bounded = !adopts_earlier && pinned.first_offsets_at_ms > 0;
         let is_mixed_in = |other: &Writer| {
-            other.written_at_ms > own.created_at_ms
-                || (first.is_empty() && other.source.differs_from(&own.source))
+            other.written_at_ms > own.created_at_ms.max(pinned.first_offsets_at_ms)
+                || (!is_bounded && other.source != own.source)
         };
         match self.others.iter().any(|it| it.has_topic(topic, pinned.id) && is_mixed_in(it)) {
             true => ForeignRecords::Anywhere,
@@ -238,17 +241,22 @@ pub(crate) mod tests {
     fn records_are_own_only_after_the_first_offsets_and_without_a_later_writer() {
         let unbounded = writer("here", "own", 1, &["t"]);
         let mut own = unbounded.clone();
-        own.topics.insert("t".into(), WrittenTopic { id: ID, first_offsets: [(0, 20)].into() });
-        let earlier = Writer { is_deleted: true, ..writer("here", "other", 2, &["t"]) };
+        let topic =
+            WrittenTopic { id: ID, first_offsets: [(0, 20)].into(), first_offsets_at_ms: 150 };
+        own.topics.insert("t".into(), topic);
+        let earlier = Writer { written_at_ms: 120, ..writer("here", "other", 2, &["t"]) };
+        let source =
+            SourceIdentity::Postgres { system_id: 1, database: String::new(), hosts: Vec::new() };
+        let of_release_0_4 = Writer { source, written_at_ms: 50, ..earlier.clone() };
         let later = Writer { written_at_ms: 200, ..earlier.clone() };
         let foreign = |all: &[Writer], adopts| {
             let records = writers(all).foreign_records("t", adopts);
             [(0, 19), (0, 20), (1, 0)]
                 .map(|(partition, offset)| records.contains(partition, offset))
         };
-        assert_eq!(foreign(&[own.clone(), earlier.clone()], false), [true, false, false]);
+        assert_eq!(foreign(&[own.clone(), earlier], false), [true, false, false]);
         assert_eq!(foreign(&[own.clone(), later], false), [true; 3]);
-        assert_eq!(foreign(&[unbounded, earlier], false), [true; 3]);
+        assert_eq!(foreign(&[unbounded, of_release_0_4], false), [true; 3]);
         assert_eq!(foreign(&[own], true), [false; 3]);
         assert_eq!(foreign(&[], false), [true; 3]);
     }

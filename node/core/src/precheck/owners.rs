@@ -84,7 +84,7 @@ impl Output {
 pub fn prefix_remedy(source: &SourceIdentity) -> Remedy {
     let setting = match source {
         SourceIdentity::Postgres { .. } => {
-            "`topic: 'staging.{database}.{schema}.{table}'` in each entry of `objects`"
+            "`topic: 'staging.{database}.{schema}.{table}'` in each entry of `objects`, and its own `deadLetterTopic`"
         }
         SourceIdentity::Kafka(_) => "`rename: 'staging.{topic}'` in each entry of `topics`",
     };

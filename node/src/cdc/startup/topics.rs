@@ -14,13 +14,12 @@ use tidewire_node_core::delivery::writers::WrittenTopic;
 use tidewire_node_core::facts::TopicFacts;
 use tidewire_shared::remedy::shell_word;
 use tidewire_shared::spec::{Delivery, Limits, Operations, PostgresTask, TopicChange};
-use tidewire_shared::{
-    Catalog, ClusterId, Fault, FaultKind, PgPosition, Remedy, RetryClass, TaskId, topic_name,
-};
+use tidewire_shared::{Catalog, Fault, FaultKind, PgPosition, Remedy, RetryClass, topic_name};
 
 use super::{existing, policy};
 use crate::cdc::publication::MissingTopic;
 use crate::runtime::target::{REQUEST_TIMEOUT, TargetSide, blocking};
+use crate::runtime::writers::OwnerCheck;
 
 /// The topics of a task at startup.
 pub(super) struct TargetTopics {
@@ -50,7 +49,7 @@ pub(super) async fn resolve(
     demand: Demand,
     compactable: BTreeSet<String>,
     stored: Option<&PgPosition>,
-    sole_writer: Option<(ClusterId, TaskId)>,
+    owner_check: Option<OwnerCheck>,
 ) -> Result<TargetTopics, Fault> {
     let mut missing = BTreeMap::new();
     let absent = |fault| MissingTopic { fault, exists: false };
@@ -75,7 +74,7 @@ pub(super) async fn resolve(
         optional: tables.topics().iter().filter(|name| is_optional(name)).cloned().collect(),
         compactable,
         pins: target.pins.clone(),
-        sole_writer,
+        owner_check,
     };
     let needed = BTreeSet::from_iter(request.needed.clone());
     let optional = request.optional.clone();
@@ -182,7 +181,7 @@ struct TopicRequest {
     optional: BTreeSet<String>,
     compactable: BTreeSet<String>,
     pins: Vec<TopicPin>,
-    sole_writer: Option<(ClusterId, TaskId)>,
+    owner_check: Option<OwnerCheck>,
 }
 
 struct TopicReport {
@@ -212,9 +211,11 @@ impl TopicRequest {
             Delivery::AtLeastOnce => BTreeMap::new(),
         };
         // A precheck has seen the other topics.
-        let unchecked = Vec::from_iter(adopted.iter().filter(|it| self.optional.contains(it.0)));
-        let foreign = match &self.sole_writer {
-            Some(ids) => existing::owned_by_others(&self.task, ids, settings, &unchecked)?,
+        let unchecked = adopted.iter().filter(|(name, _)| self.optional.contains(*name));
+        let unchecked = Vec::from_iter(unchecked.map(|(name, topic)| (name.as_str(), topic.id)));
+        let auxiliary = Vec::from_iter(self.task.auxiliary_topics());
+        let foreign = match &self.owner_check {
+            Some(check) => check.refusals(settings, &unchecked, &auxiliary)?,
             None => BTreeMap::new(),
         };
 

@@ -1,7 +1,7 @@
 //! Creates missing target topics with the configuration of their source topics, and adds partitions
 //! to those that have too few.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use tidewire_kafka::topics::{NewTopic, Topics};
@@ -13,6 +13,7 @@ use tidewire_shared::{Fault, FaultKind};
 
 use crate::copy::clients::unless_refused;
 use crate::runtime::target::REQUEST_TIMEOUT;
+use crate::runtime::writers::OwnerCheck;
 
 /// How often to poll for a newly created topic or partition.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -27,6 +28,7 @@ pub(super) struct TargetTopics<'a> {
     pub(super) pins: &'a [TopicPin],
     /// The topics and partitions that the shard copies.
     pub(super) layout: &'a Layout,
+    pub(super) owner_check: Option<OwnerCheck>,
 }
 
 type TopicDescriptions = Vec<(String, Option<TopicFacts>)>;
@@ -44,6 +46,7 @@ impl TargetTopics<'_> {
             |described| described.iter().any(|it| self.was_deleted(it) || self.has_shrunk(it)),
         )?;
         self.reject_loop(&described)?;
+        self.reject_owned(&described)?;
         self.ensure_dead_letter_topic()?;
         let mut changed = self.create_missing(topics, &described, &mut log_lines)?;
         changed |= self.add_partitions(topics, &described, &mut log_lines)?;
@@ -88,6 +91,17 @@ impl TargetTopics<'_> {
             others.extend(topic.map(|topic| (name.as_str(), topic.id)));
         }
         self.layout.check_no_loop(own_topics.into_iter().chain(others))
+    }
+
+    /// Returns an error if a topic that is new to the shard belongs to another cluster.
+    fn reject_owned(&self, described: &TopicDescriptions) -> Result<(), Fault> {
+        let Some(check) = &self.owner_check else { return Ok(()) };
+        let pinned = BTreeSet::from_iter(self.pins.iter().map(|pin| &pin.name));
+        let new =
+            described.iter().flat_map(|(_, facts)| facts).filter(|it| !pinned.contains(&it.name));
+        let new = Vec::from_iter(new.map(|topic| (topic.name.as_str(), topic.id)));
+        let refusals = check.refusals(self.target.settings(), &new, &[])?;
+        refusals.into_values().next().map_or(Ok(()), Err)
     }
 
     fn describe(&self, topics: &[&CopiedTopic]) -> Result<TopicDescriptions, Fault> {

@@ -50,3 +50,9 @@ fn documents_overlap_if_they_deliver_one_table_to_one_topic() {
         );
     }
 }
+
+#[test]
+fn another_publication_may_hide_columns_or_rows() {
+    let file = PLAIN.replace("  user:", "  publication: {name: narrow}\n  user:");
+    assert!(parse_task(PLAIN).may_reveal_more_than(&parse_task(&file)));
+}

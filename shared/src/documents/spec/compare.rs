@@ -45,6 +45,8 @@ impl TaskSpec {
 fn is_covered(own: &PostgresTask, other: &PostgresTask) -> bool {
     let mut named = own.objects.iter().chain(&other.objects).flat_map(|rule| &rule.tables);
     own.format.debezium.messages == other.format.debezium.messages
+        && own.format.debezium.unknown_types <= other.format.debezium.unknown_types
+        && own.source.publication == other.source.publication
         && own.source.hypertables <= other.source.hypertables
         && named.all(|table| covers_table(&other.objects, &own.objects, table))
         && covers_patterns(&other.objects, &own.objects)

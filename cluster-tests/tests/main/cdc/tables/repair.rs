@@ -162,8 +162,8 @@ fn rewrite_that_could_produce_any_topic_does_not_hinder_the_repair_of_another_ta
 #[test]
 #[ignore = "variant of repair_deletes_nothing_in_a_topic_that_a_rewrite_shares_with_another_task"]
 fn rows_of_an_earlier_task_are_deleted_only_on_request() {
-    for end in ["terminate --yes --wait", "delete --yes"] {
-        let topic = format!("foreign-{}", &end[..4]);
+    for (name, end) in [("terminated", "terminate --yes --wait"), ("deleted", "delete --yes")] {
+        let topic = format!("foreign-{name}");
         let lines =
             format!("{DEBEZIUM}\nobjects.0.topic: {topic}\nobjects.0.rename: {{database: shop}}");
         let mut earlier = CdcTask::named(&topic).with(&lines).start();

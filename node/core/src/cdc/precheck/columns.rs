@@ -37,7 +37,8 @@ pub(super) fn types(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding 
     if !unknown.is_empty() {
         return Finding::fail(
             lines(&unknown),
-            "the columns, masks, rename or where options refer to columns that do not exist",
+            "the columns, masks, rename or where options refer to columns that do not exist, and a \
+             mistyped name hides nothing",
             "correct the column names; if a column was renamed and earlier changes are still \
              pending, keep the old name and override this check",
         )

@@ -26,9 +26,10 @@ pub struct CdcSuccessor<'a> {
 impl Successor for CdcSuccessor<'_> {
     type Position = PgPosition;
 
-    /// Records do not name their database, so a renamed task is recognised by its predecessor's slot.
+    /// A renamed task is recognised by its predecessor's slot. Unrelated tasks may share auxiliary topics.
     fn follows(&self, earlier: &Earlier) -> bool {
-        let mut topics = self.target.existing_topics();
+        let is_auxiliary = |name: &str| self.spec.auxiliary_topics().any(|it| it == name);
+        let mut topics = self.target.existing_topics().filter(|it| !is_auxiliary(&it.name));
         earlier.position.system_id == self.source.server.system_id
             && (earlier.task_name == self.spec.name.as_str() || self.has_slot_of(&earlier.shard))
             && topics.any(|topic| earlier.wrote_to(&topic.name, topic.id))

@@ -16,6 +16,8 @@ pub struct Candidate<'a> {
     pub slot: Option<&'a SlotFacts>,
     /// Whether the task has read from the same address, if that is known.
     pub has_same_host: Option<bool>,
+    /// Whether the task recovers by itself from the loss of its slot.
+    pub expects_slot_loss: bool,
 }
 
 impl Candidate<'_> {
@@ -29,7 +31,8 @@ impl Candidate<'_> {
             return Some("lacks WAL that the task has read");
         }
         match (self.slot, self.has_same_host) {
-            (_, Some(true)) => None,
+            (None, Some(true)) if self.expects_slot_loss => None,
+            // A name such as localhost can be the same for two servers.
             (None, _) => Some("lacks the task's slot"),
             (Some(slot), Some(false)) if slot.confirmed_flush < Some(position.delivered) => {
                 Some("has another address, and an older state of the task's slot")

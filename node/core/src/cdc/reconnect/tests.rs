@@ -478,11 +478,17 @@ fn restored_copy_is_told_from_the_server_of_the_task() {
         let mut fixture = healthy();
         change(&mut fixture);
         let Fixture { position, server, history, slot, .. } = &fixture;
-        let candidate = Candidate { server, history, slot: slot.as_ref(), has_same_host };
+        let candidate = Candidate {
+            server,
+            history,
+            slot: slot.as_ref(),
+            has_same_host,
+            expects_slot_loss: false,
+        };
         candidate.sign_of_copy(position).is_some()
     };
     assert!(!is_copy(Some(false), |_| {}), "a new address");
-    assert!(!is_copy(Some(true), |it| it.slot = None), "a dropped slot");
+    assert!(is_copy(Some(true), |it| it.slot = None), "another localhost");
     assert!(is_copy(None, |it| it.slot = None), "a base backup");
     assert!(is_copy(Some(true), |it| it.server.flush_lsn = Lsn(0x90)), "an older state");
     assert!(is_copy(Some(false), |it| it.position.delivered = Lsn(0x180)), "a disk snapshot");
