@@ -83,6 +83,8 @@ fn dashboard_queries() -> Vec<String> {
 fn assert_metrics_are_complete_and_valid(cluster: &TestCluster) {
     let mut missing: Vec<_> =
         REFERENCE.split('`').filter(|it| it.starts_with("tidewire_")).collect();
+    // Only `tidewire run` exports this one, and its tests check that.
+    missing.retain(|name| *name != "tidewire_task_file_differs");
     assert!(!missing.is_empty());
     until("every metric is exported", || {
         for server in cluster.coordinators().iter().chain(cluster.nodes()) {
