@@ -19,8 +19,7 @@ use tokio_postgres::{Client, Config, NoTls, Row, Transaction};
 
 use crate::fault::{connection_error, query_error};
 use crate::hypertables::Timescale;
-use crate::row::Columns;
-use crate::session::{Host, Login, PIN_FORMATS, Session, SessionName};
+use crate::session::{Host, Login, Session, SessionName};
 use crate::transport::Transport;
 use crate::wire::{Purpose, Wire};
 
@@ -50,7 +49,7 @@ impl Sql {
         host: &Host,
         transport: Transport,
     ) -> Result<Self, Fault> {
-        let Wire { transport, inbox, host: object, session, .. } =
+        let Wire { transport, inbox, host: object, session, server, .. } =
             Wire::log_in(login, host, transport, Purpose::Sql).await?;
         let greeting = [LOGIN_ACCEPTED, &inbox[..]].concat().into();
         let (client, connection) = Config::new()
@@ -68,16 +67,10 @@ impl Sql {
             client,
             host: object,
             session,
-            version_num: 0,
-            in_recovery: false,
+            version_num: server.version_num,
+            in_recovery: server.in_recovery,
             timescale: Timescale::default(),
         };
-        let row = sql
-            .one("SELECT current_setting('server_version_num')::int4, pg_is_in_recovery()", &[])
-            .await?;
-        sql.version_num = u32::try_from(row.value::<i32>(0)?).unwrap_or_default();
-        sql.in_recovery = row.value(1)?;
-        sql.run(&sql.host, PIN_FORMATS).await?;
         if login.hypertables {
             sql.timescale = Timescale::detect(&sql).await?;
         }

@@ -155,7 +155,7 @@ fn classify(code: &str) -> (FaultKind, Remedy) {
         _ => match code.get(..2) {
             Some("28") => (
                 FaultKind::SourceLogin,
-                "check user, password, tls.cert and pg_hba.conf, for database and replication connections",
+                "check user, password and tls.cert, and that pg_hba.conf has a line for this database and role",
             ),
             Some("08") => (FaultKind::SourceUnreachable, ""),
             Some("40" | "53" | "57" | "XX") => (FaultKind::SourceBusy, ""),

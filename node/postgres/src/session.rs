@@ -12,23 +12,30 @@ use crate::tls::TlsPolicy;
 /// into an error.
 ///
 /// `client_encoding` is not here because it travels as a startup parameter of its own.
-pub const PINNED: &str = "-c DateStyle=ISO -c IntervalStyle=postgres -c TimeZone=UTC \
-    -c extra_float_digits=3 -c bytea_output=hex -c search_path=pg_catalog \
-    -c row_security=off";
+pub(crate) const PINNED: [(&str, &str); 7] = [
+    ("DateStyle", "ISO"),
+    ("IntervalStyle", "postgres"),
+    ("TimeZone", "UTC"),
+    ("extra_float_digits", "3"),
+    ("bytea_output", "hex"),
+    ("search_path", "pg_catalog"),
+    ("row_security", "off"),
+];
 
 /// Pins the notation of `money`, and the date and time formats of Oracle-compatible PolarDB, which
-/// override `DateStyle`.
+/// override `DateStyle`. Turns off `transaction_timeout`, which would end a walsender in each attempt to
+/// send a large transaction.
 ///
-/// This is a statement because other servers reject PolarDB's settings as startup options, and an
+/// This is a statement because servers reject unknown settings as startup options, and an
 /// option would hide the database's own `lc_monetary`.
-pub(crate) const PIN_FORMATS: &str = "SELECT set_config(s.name, f.pattern, false) \
-    FROM pg_settings s JOIN (VALUES ('lc_monetary', 'C'), \
+pub(crate) const PIN_SETTINGS: &str = "SELECT set_config(s.name, f.value, false) \
+    FROM pg_settings s JOIN (VALUES ('lc_monetary', 'C'), ('transaction_timeout', '0'), \
     ('nls_date_format', 'YYYY-MM-DD HH24:MI:SS'), \
       ('nls_timestamp_format', 'YYYY-MM-DD HH24:MI:SS.FF'), \
-      ('nls_timestamp_tz_format', 'YYYY-MM-DD HH24:MI:SS.FFOF')) AS f (name, pattern) \
+      ('nls_timestamp_tz_format', 'YYYY-MM-DD HH24:MI:SS.FFOF')) AS f (name, value) \
     ON f.name = lower(s.name)";
 
-/// Statement and lock timeouts for SQL sessions, applied in addition to [`PINNED`].
+/// Statement and lock timeouts for SQL sessions, applied in addition to the pinned settings.
 ///
 /// Replication sessions omit them because slot creation may have to wait for old transactions.
 pub const TIMEOUT_OPTIONS: &str = "-c statement_timeout=30s -c lock_timeout=10s";

@@ -2,6 +2,7 @@
 //! rows as unconverted text.
 
 mod login;
+mod settings;
 
 use std::str;
 use std::time::Duration;
@@ -14,8 +15,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 use tokio_postgres::fallible_iterator::FallibleIterator;
 
+use self::settings::ServerState;
 use crate::fault::{ServerError, connection_error, io_error, protocol_error};
-use crate::session::{Host, Login, PIN_FORMATS, Session, SessionName};
+use crate::session::{Host, Login, Session, SessionName};
 use crate::transport::Transport;
 
 /// Maximum size of a message other than a row.
@@ -60,17 +62,17 @@ pub(crate) struct Wire {
     pub(crate) raw_text: bool,
     /// The backend's process ID.
     pub(crate) pid: i32,
-    in_recovery: bool,
+    pub(crate) server: ServerState,
 }
 
 impl Session for Wire {
     fn in_recovery(&self) -> bool {
-        self.in_recovery
+        self.server.in_recovery
     }
 }
 
 impl Wire {
-    /// Logs in, and sends nothing more.
+    /// Logs in, and pins the settings of the session.
     pub(crate) async fn log_in(
         login: &Login,
         host: &Host,
@@ -79,6 +81,7 @@ impl Wire {
     ) -> Result<Self, Fault> {
         let mut wire = Self::new(login, host, transport);
         wire.pid = login::log_in(&mut wire, login, host, purpose).await?;
+        wire.server = settings::pin(&mut wire).await?;
         Ok(wire)
     }
 
@@ -107,11 +110,11 @@ impl Wire {
             charset: None,
             raw_text: false,
             pid: 0,
-            in_recovery: false,
+            server: ServerState::default(),
         }
     }
 
-    /// Logs in, as a walsender if `replication` is set, and pins the text form of values.
+    /// Logs in to read rows, as a walsender if `replication` is set.
     pub(crate) async fn open(
         login: &Login,
         host: &Host,
@@ -120,13 +123,7 @@ impl Wire {
     ) -> Result<Self, Fault> {
         let purpose = if replication { Purpose::Replication } else { Purpose::Rows };
         let mut wire = Self::log_in(login, host, transport, purpose).await?;
-        let host = host.to_string();
-        wire.query(&host, PIN_FORMATS).await?;
-        let state = "SELECT pg_is_in_recovery(), current_setting('server_encoding')";
-        let row = wire.query(&host, state).await?.pop().unwrap_or_default();
-        let column = |index: usize| row.get(index).and_then(Option::as_deref);
-        wire.in_recovery = column(0) == Some("t");
-        if column(1) == Some("SQL_ASCII") {
+        if wire.server.is_sql_ascii {
             // SQL_ASCII text can contain any bytes. With a UTF-8 client encoding, the server would
             // fail at the first invalid value, so request raw bytes and validate them on the node.
             wire.disable_conversion(None).await?;

@@ -22,9 +22,10 @@ pub(super) async fn send_startup(
     purpose: Purpose,
 ) -> Result<(), Fault> {
     let mut message = BytesMut::new();
+    let pinned = PINNED.map(|(name, value)| format!("-c {name}={value}")).join(" ");
     let options = match purpose {
-        Purpose::Sql => format!("{PINNED} {TIMEOUT_OPTIONS}"),
-        Purpose::Rows | Purpose::Replication => PINNED.to_owned(),
+        Purpose::Sql => format!("{pinned} {TIMEOUT_OPTIONS}"),
+        Purpose::Rows | Purpose::Replication => pinned,
     };
     let parameters = [
         ("user", login.user.as_str()),

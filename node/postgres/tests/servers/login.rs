@@ -10,6 +10,8 @@ use tidewire_postgres::Source;
 use tidewire_shared::spec::{PostgresSource, TlsMode};
 use tidewire_shared::{Fault, FaultKind, SecretRef};
 use tidewire_testbed::authority::{Authority, Identity};
+use tidewire_testbed::postgres_proxy::Simulation;
+use tidewire_testbed::request_faults::Injector;
 use tidewire_testbed::servers::postgres::Postgres;
 
 async fn log_in(spec: &PostgresSource) -> Result<(), Fault> {
@@ -226,4 +228,36 @@ async fn x509_v1_works_without_chain_verification() {
     let client = client.expect("version 1");
     (spec.password, spec.tls.cert, spec.tls.key) = (None, pem(client.cert), pem(client.key));
     log_in(&spec).await.expect("by certificate");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn line_for_the_database_also_admits_logical_replication() {
+    let server = server(VERSIONS[0], &[]);
+    admit(&server, &[&format!("host {} all 127.0.0.1/32 trust", spec(&server).database)]);
+    log_in(&spec(&server)).await.expect("admitted");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pooler_that_ignores_startup_options_is_refused_before_anything_is_set() {
+    let server = server(VERSIONS[2], &[]);
+    let statements = Injector::default();
+    let pooler = Simulation {
+        replacements: &[("\0options\0", "\0pooler.ignored\0")],
+        ..Simulation::default()
+    };
+    let pooler = pooler.with_injector(server.address(), statements.clone()).expect("proxy");
+    let spec =
+        PostgresSource { hosts: vec![format!("127.0.0.1:{}", pooler.port)], ..spec(&server) };
+    let source = Source::new(&spec, "t").expect("source");
+
+    statements.begin(None);
+    for result in [source.connect().await.map(drop), source.replicate().await.map(drop)] {
+        let fault = result.expect_err("refused");
+        assert!(
+            fault.message.contains("pooler") && fault.message.contains("row_security"),
+            "{fault}"
+        );
+    }
+    let sent = format!("{:?}", statements.end().requests);
+    assert!(sent.contains("current_setting") && !sent.contains("set_config"), "{sent}");
 }

@@ -140,3 +140,18 @@ fn oracle_compatible_polardb_1_on_postgresql_11() {
 fn oracle_compatible_polardb_2_on_postgresql_14() {
     replicates_from_oracle_compatible_polardb("polardb2", "14.19.0");
 }
+
+#[test]
+#[ignore = "variant of polardb_is_detected_and_replicated"]
+fn transaction_timeout_of_the_database_does_not_end_the_stream() {
+    let mut task = CdcTask::named("impatient").with("source.catchUp: stream").create();
+    // The test's own session is already open.
+    task.sql("ALTER DATABASE impatient SET transaction_timeout = '2s'");
+    task.launch("");
+    task.update("limits.rowsPerSecond: 500");
+    task.catch_up();
+    let walsender = task.walsender();
+    task.sql("INSERT INTO t SELECT g, repeat('x', 20000) FROM generate_series(1, 5000) g");
+    task.catch_up();
+    assert_eq!(task.walsender(), walsender);
+}
