@@ -40,7 +40,9 @@ pub mod prelude {
     pub use crate::cluster::{TestCluster, cluster};
     pub use crate::copy::CopyTask;
     pub use crate::machine::Machine;
-    pub use crate::servers::{Broker, acl_broker, dedicated_postgres, kafka, postgres};
+    pub use crate::servers::{
+        Broker, PostgresPair, acl_broker, dedicated_postgres, kafka, postgres,
+    };
     pub use crate::task::{FaultTarget, Task};
     pub use crate::{assert_mentions, commands, faults, items, until};
 }

@@ -12,8 +12,10 @@ use tidewire_testbed::admission::shared;
 use tidewire_testbed::document::quoted;
 use tidewire_testbed::proxy::KafkaProxy;
 use tidewire_testbed::reader::{Reader, Record};
+use tidewire_testbed::servers::free_port;
 use tidewire_testbed::servers::pool::{Lease, Pool};
 use tidewire_testbed::servers::postgres::POSTGRES_VERSION;
+use tidewire_testbed::servers::postgres::PostgresAddress;
 use tidewire_testbed::servers::{Kafka, KafkaOptions, Postgres, PostgresOptions};
 use tidewire_testbed::wait;
 use tidewire_testbed::writer::{ProducerRecord, Writer};
@@ -48,6 +50,37 @@ pub fn allow_connections(database: &str, is_allowed: bool) -> Result<()> {
 pub fn dedicated_postgres(version: &str, settings: &[(&str, &str)]) -> Postgres {
     let settings = settings.iter().map(|&(name, value)| (name.into(), value.into())).collect();
     Postgres::start(PostgresOptions { version: version.to_owned(), settings }).unwrap()
+}
+
+/// A dedicated primary and its standby.
+#[derive(Debug)]
+pub struct PostgresPair {
+    /// The standby.
+    pub standby: Postgres,
+    /// The primary.
+    pub primary: Postgres,
+}
+
+impl PostgresPair {
+    /// Starts both servers.
+    pub fn start(version: &str) -> Result<Self> {
+        let primary = dedicated_postgres(version, &[]);
+        Ok(Self { standby: primary.standby(free_port()?)?, primary })
+    }
+
+    /// Returns an address with both hosts.
+    #[must_use]
+    pub fn address(&self) -> PostgresAddress {
+        PostgresAddress {
+            standby: Some(self.standby.address().port),
+            ..self.primary.address().clone()
+        }
+    }
+
+    /// Waits until the standby has replayed all WAL so far.
+    pub fn wait_replayed(&self) -> Result<()> {
+        self.standby.wait_replayed(&mut self.primary.connect()?)
+    }
 }
 
 /// The broker of the tests that do not disrupt it. Each test uses its own topics.

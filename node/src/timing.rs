@@ -37,6 +37,11 @@ pub(crate) struct Timing {
     pub(crate) end_offsets_poll: Duration,
     /// A limit on the growing interval after which a blocked partition is tried again.
     pub(crate) max_block_retry: Duration,
+    /// How long the copy of a slot may stand still before it counts as stale. Patroni advances its copies
+    /// every 10 s by default, and `pg_failover_slots` every minute.
+    pub(crate) stale_slot_copy: Duration,
+    /// How long the standby with the slot may be unreachable before `onSlotLoss: repair` replaces it.
+    pub(crate) lost_standby: Duration,
     /// Shorter than the 30 s after which the broker aborts the transaction.
     pub(crate) commit_timeout: Duration,
 }
@@ -59,6 +64,8 @@ impl Timing {
             metadata_sync: polling(58),
             end_offsets_poll: polling(8),
             max_block_retry: polling(u64::MAX),
+            stale_slot_copy: timer("stale_slot_copy", 300),
+            lost_standby: timer("lost_standby", 300),
             commit_timeout: timer("commit_timeout", 25),
         }
     }

@@ -23,6 +23,7 @@ use tidewire_shared::spec::{Delivery, TopicRule};
 use tidewire_shared::{ClusterId, Fault, FaultKind, NodeName, ShardId, TaskName, TaskSpec};
 use tokio::sync::Semaphore;
 
+use crate::cdc::work_order::clean_up::{Occasion, clean_source};
 use crate::cdc::work_order::parse_postgres;
 use crate::cdc::work_order::reposition::{Executor, release_slot};
 use crate::clock::now_ms;
@@ -245,7 +246,7 @@ async fn clean_up(cluster: &ClusterId, order: pb::CleanUp) -> Result<Vec<String>
     let first = first_shard(&order.task_id)?;
     let mut leftovers = Vec::new();
     if let TaskSpec::PostgresToKafka(task) = &spec {
-        cdc::work_order::clean_source(cluster, task, &first, &order.in_use, &mut leftovers).await;
+        leftovers = clean_source(cluster, task, &first, &order.in_use, Occasion::Deletion).await;
     }
 
     let shards = order.shards.into_iter().map(|entry| {

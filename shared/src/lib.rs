@@ -39,7 +39,8 @@ pub use predecessor::Predecessor;
 pub use publication_mark::{CatalogRow, PublicationMark};
 pub use remedy::Remedy;
 pub use report::{
-    Counters, PartitionProgress, PositionHint, RetryWindow, ShardPhase, ShardReport, TopicProblem,
+    Counters, PartitionProgress, PositionHint, RetryWindow, ShardPhase, ShardReport,
+    SourceFailover, Survival, TopicProblem,
 };
 pub use rewind::{CopyRewindTarget, RewindOffset, RewindTarget, WalRewindTarget};
 pub use secret::{Secret, SecretRef};

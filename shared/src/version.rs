@@ -115,6 +115,8 @@ impl Feature {
     pub const BACKLOG: Self = Self { version: 5, name: "counting a backlog" };
     /// The key of that name in a CDC task.
     pub const FOREIGN_ROWS: Self = Self { version: 5, name: "`snapshot.deleteForeignRows`" };
+    /// The value `standby` of that key.
+    pub const READ_FROM: Self = Self { version: 5, name: "`source.readFrom`" };
 }
 
 impl fmt::Display for Feature {
@@ -145,6 +147,7 @@ impl TaskSpec {
                     .max(uses_switch_keys(task).then_some(Feature::SWITCH_KEYS))
                     .max(uses_init_keys(task).then_some(Feature::INIT_KEYS))
                     .max(task.snapshot.delete_foreign_rows.then_some(Feature::FOREIGN_ROWS))
+                    .max((!task.source.read_from.is_default()).then_some(Feature::READ_FROM))
             }
             Self::KafkaToKafka(task) => {
                 let patterns =

@@ -1,13 +1,15 @@
 //! JSON and table output for tasks.
 
 use serde::Serialize;
-use tidewire_client::task::{caught_up, delay_ms, reports, totals, wal_retained_bytes};
+use tidewire_client::task::{
+    caught_up, delay_ms, reports, source_failover, totals, wal_retained_bytes,
+};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::{ConvertError, optional};
 use tidewire_proto::task::v1 as wire;
 use tidewire_shared::precheck::PrecheckReport;
 use tidewire_shared::spec::{WalBudget, WalState};
-use tidewire_shared::{Counters, Fault, Health, Phase, TaskSpec, TopicProblem};
+use tidewire_shared::{Counters, Fault, Health, Phase, SourceFailover, TaskSpec, TopicProblem};
 
 mod position;
 pub(crate) mod tables;
@@ -52,6 +54,9 @@ pub(crate) struct TaskView {
     #[serde(skip)]
     warnings: Vec<String>,
     predicted_failover_ms: u64,
+    /// Absent for a copy.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    source_failover: Option<SourceFailover>,
     error: Option<Fault>,
     precheck: Option<PrecheckView>,
     /// Null unless a new revision is being prechecked or was rejected.
@@ -232,6 +237,7 @@ impl TryFrom<pb::Task> for TaskView {
                 .map(|report| report.predicted_failover_ms)
                 .max()
                 .unwrap_or_default(),
+            source_failover: (!is_copy).then(|| source_failover(&task).unwrap_or_default()),
             records: totals.records,
             bytes: totals.bytes,
             failovers: task.failovers,
@@ -355,6 +361,11 @@ pub(crate) fn task_table(task: &TaskView, wide: bool) -> String {
     if task.shards.iter().any(|shard| shard.reads_by_sql) {
         text.push_str("\ncatch-up: reading the backlog by SQL from a temporary copy of the slot");
     }
+    if let Some(failover) = &task.source_failover
+        && task.phase == Phase::Synchronizing.as_str()
+    {
+        text.push_str(&format!("\n\n{}", failover_lines(failover)));
+    }
     if let Some(ModificationView { revision, refused }) = &task.modification {
         text.push_str(&match refused {
             None => format!("\n\nrevision {revision} is being prechecked"),
@@ -404,6 +415,14 @@ pub(crate) fn state_table(task: &TaskView, wide: bool) -> String {
     }
     if let Some(line) = task.wal.line() {
         text.push_str(&format!("\n\n{line}"));
+    }
+    text
+}
+
+fn failover_lines(failover: &SourceFailover) -> String {
+    let mut text = format!("survives a failover of the source: {}", failover.survives);
+    for Fault { object, message, remedy, .. } in &failover.problems {
+        text.push_str(&format!("\n{}", super::why_and_do(&format!("{object} {message}"), remedy)));
     }
     text
 }

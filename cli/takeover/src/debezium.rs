@@ -12,7 +12,7 @@ use tidewire_kafka::source::PartitionRange;
 use tidewire_kafka::topics::Topics;
 use tidewire_node_core::cdc::envelope::{EnvelopeReader, Provenance, payload};
 use tidewire_node_core::cdc::facts::{PublicationFacts, SlotFacts};
-use tidewire_node_core::cdc::precheck::{MANAGED_SLOT_PREFIX, unusable_slot};
+use tidewire_node_core::cdc::precheck::unusable_slot;
 use tidewire_node_core::cdc::publish::operation_names;
 use tidewire_postgres::{Source, Sql, publication, quote, server, slot};
 use tidewire_registry::AvroDecoder;
@@ -75,9 +75,6 @@ pub(crate) async fn take_over(
     }
 
     warn_about_repeats(&ends, task, report);
-    if has_other_readers(&sql, &slot, report).await? {
-        document.set("source.heartbeat.mode", "off");
-    }
     let has_delivered = offset.delivered != Delivered::default();
     let stored = has_delivered.then(|| stored_bound(&offset.delivered));
     let found = ends.iter().filter_map(|(log, tail)| {
@@ -127,24 +124,6 @@ fn limit_operations(
             Vec::from_iter(omitted).join(" or ")
         ));
     }
-}
-
-/// Another connector would deliver the task's heartbeats as messages, and block if it has no topic for them.
-async fn has_other_readers(
-    sql: &Sql,
-    own: &SlotFacts,
-    report: &mut dyn Report,
-) -> Result<bool, Fault> {
-    let mut others = slot::logical_names(sql).await?;
-    others.retain(|name| *name != own.name && !name.starts_with(MANAGED_SLOT_PREFIX));
-    if !others.is_empty() {
-        report.warn(format!(
-            "the task writes no heartbeats to the database, because the readers of other slots would receive them ({}); set \
-             source.heartbeat.mode: auto once no Debezium connector reads this database",
-            others.join(", ")
-        ));
-    }
-    Ok(!others.is_empty())
 }
 
 /// `has_streamed` is whether each partition of the tables ends with a change.

@@ -17,7 +17,7 @@ use crate::servers::{Broker, kafka, postgres};
 #[must_use]
 pub struct CdcBuilder<'a> {
     name: String,
-    server: Option<&'a Postgres>,
+    server: Option<&'a PostgresAddress>,
     kafka: Option<Broker>,
     cluster: Option<TestCluster>,
     encoding: &'static str,
@@ -50,6 +50,11 @@ impl CdcBuilder<'_> {
 
     /// Creates the database on this server.
     pub fn server(self, server: &Postgres) -> CdcBuilder<'_> {
+        self.server_at(server.address())
+    }
+
+    /// Creates the database on the server with this address.
+    pub fn server_at(self, server: &PostgresAddress) -> CdcBuilder<'_> {
         CdcBuilder { server: Some(server), ..self }
     }
 
@@ -107,11 +112,11 @@ impl CdcBuilder<'_> {
     /// Creates the database, the topic and the document, but applies nothing.
     pub fn try_create(self) -> Result<CdcTask> {
         let Self { name, encoding, tables, format, partitions, .. } = self;
-        let server = self.server.unwrap_or_else(|| postgres());
+        let server = self.server.unwrap_or_else(|| postgres().address());
         let create =
             format!("CREATE DATABASE {} ENCODING {encoding} TEMPLATE template0", quoted(&name));
         server.connect()?.batch_execute(&create)?;
-        let address = PostgresAddress { database: name.clone(), ..server.address().clone() };
+        let address = PostgresAddress { database: name.clone(), ..server.clone() };
         let mut client = address.connect()?;
         client.batch_execute(&self.schema)?;
         (self.create)(&mut client)?;

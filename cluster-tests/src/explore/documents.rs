@@ -116,6 +116,7 @@ const CHOICES: &[Choice] = &[
     (15, &["dataPath: librdkafka"]),
     (30, &["source.catchUp: stream"]),
     (40, &["unpublishableTables: leave_out"]),
+    (25, &["source.readFrom: standby"]),
 ];
 
 const EXACTLY_ONCE: &[Choice] = &[

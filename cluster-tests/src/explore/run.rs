@@ -11,7 +11,7 @@ use tidewire_testbed::cluster::{CliOutput, ClusterOptions};
 use tidewire_testbed::document::Document;
 use tidewire_testbed::fault_points::FaultPoints;
 use tidewire_testbed::reader::Reader;
-use tidewire_testbed::servers::postgres::PostgresAddress;
+use tidewire_testbed::servers::postgres::{POSTGRES_VERSION, PostgresAddress};
 use tidewire_testbed::wait;
 
 use super::check::Past;
@@ -20,7 +20,7 @@ use super::settings::Settings;
 use super::{Explorer, Invariant, Violation, source};
 use crate::cluster::TestCluster;
 use crate::items;
-use crate::servers::{Broker, postgres};
+use crate::servers::{Broker, PostgresPair, postgres};
 
 /// Longer than the interval at which a task of a test cluster looks for DDL.
 const NOTICE_TIME: Duration = Duration::from_millis(1_500);
@@ -41,6 +41,8 @@ pub(super) struct Run<'e> {
     pub(super) past: Past,
     /// Everything that commands have printed.
     pub(super) replies: String,
+    /// The servers of a run that reads from a standby.
+    _pair: Option<PostgresPair>,
 }
 
 pub(super) struct Task {
@@ -49,14 +51,24 @@ pub(super) struct Task {
     address: PostgresAddress,
     pub(super) client: Client,
     second_session: Client,
+    /// A session on the server with the slot.
+    slot_server: Client,
     pub(super) is_started: bool,
     pub(super) is_rewound: bool,
     lacks_slot: bool,
 }
 
 impl Task {
-    fn create(name: String, side: Side) -> Result<Self> {
-        let address = postgres().create_database(&name)?;
+    fn create(name: String, side: Side, pair: Option<&PostgresPair>) -> Result<Self> {
+        let server = if let Some(pair) = pair { &pair.primary } else { postgres() };
+        let mut address = server.create_database(&name)?;
+        let mut slot_address = address.clone();
+        if let Some(pair) = pair {
+            pair.wait_replayed()?;
+            slot_address.port = pair.standby.address().port;
+            address.standby = Some(slot_address.port);
+        }
+
         let (mut client, mut second_session) = (address.connect()?, address.connect()?);
         source::prepare(&mut client, side)?;
         for session in [&mut client, &mut second_session] {
@@ -67,6 +79,7 @@ impl Task {
             address,
             client,
             second_session,
+            slot_server: slot_address.connect()?,
             is_started: false,
             is_rewound: false,
             lacks_slot: false,
@@ -79,16 +92,23 @@ impl Task {
             "SELECT pg_terminate_backend(active_pid, 1000) FROM {SLOTS};
              SELECT pg_drop_replication_slot(slot_name) FROM {SLOTS}"
         );
-        wait::until("the slot is dropped", || anyhow::Ok(Some(self.client.batch_execute(&drop)?)))
+        wait::until("the slot is dropped", || {
+            anyhow::Ok(Some(self.slot_server.batch_execute(&drop)?))
+        })
     }
 }
 
 impl<'e> Run<'e> {
     pub(super) fn start(explorer: &'e Explorer, name: String, script: &Script) -> Result<Self> {
+        let settings = Settings::of(script, &name)?;
+        let pair = settings
+            .reads_from_standby()
+            .then(|| PostgresPair::start(POSTGRES_VERSION))
+            .transpose()?;
         let mut tasks = BTreeMap::new();
         for side in SIDES {
             if script.steps.iter().any(|step| step.side == Some(side)) {
-                tasks.insert(side, Task::create(format!("{name}{side}"), side)?);
+                tasks.insert(side, Task::create(format!("{name}{side}"), side, pair.as_ref())?);
             }
         }
         let nodes = 1 + usize::from(script.steps.iter().any(|step| step.verb == Verb::Kill));
@@ -101,7 +121,8 @@ impl<'e> Run<'e> {
                 ..ClusterOptions::of(1, nodes)
             })?,
             kafka: &explorer.kafka,
-            settings: Settings::of(script, &name)?,
+            settings,
+            _pair: pair,
             name,
             tasks,
             past: Past::default(),
@@ -294,7 +315,7 @@ impl<'e> Run<'e> {
         }
         let timeout = if self.settings.recovers_by_itself() { RECOVERY_TIME } else { NOTICE_TIME };
         let streams = wait::within(timeout, "the task has a slot", || {
-            let slots = task.client.query(&format!("SELECT FROM {SLOTS} AND active"), &[])?;
+            let slots = task.slot_server.query(&format!("SELECT FROM {SLOTS} AND active"), &[])?;
             anyhow::Ok(!slots.is_empty() && self.cluster.task(name)?["phase"] == "Synchronizing")
         });
         if streams.is_err() {

@@ -70,6 +70,10 @@ impl Settings {
             && self.delivers("insert")
     }
 
+    pub(super) fn reads_from_standby(&self) -> bool {
+        self.document["source"]["readFrom"] == "standby"
+    }
+
     pub(super) fn recovers_by_itself(&self) -> bool {
         self.document["source"]["onSlotLoss"] == "repair"
     }

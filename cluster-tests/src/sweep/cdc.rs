@@ -2,6 +2,7 @@
 
 mod documents;
 mod owners;
+mod standby;
 mod tables;
 
 use anyhow::{Result, ensure};
@@ -41,6 +42,9 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     Scenario::new("cdc-owned-topic", owners::precheck),
     Scenario::new("cdc-foreign-rows", owners::repair).on_own_cluster(),
     Scenario::new("cdc-prune", documents::prune).on_own_cluster(),
+    Scenario::new("cdc-standby-resume", standby::resume).on_own_cluster(),
+    Scenario::new("cdc-standby-recover", standby::recover).on_own_cluster(),
+    Scenario::new("cdc-failover-verdict", standby::verdict).on_own_cluster(),
 ];
 
 /// A table, and the changes that its topic must have.
@@ -57,7 +61,10 @@ struct Fixture<'a> {
 impl<'a> Fixture<'a> {
     /// Removes what the lane's previous run left, and creates an empty table.
     fn new(run: &'a Run<'a>) -> Result<Self> {
-        let mut client = run.lane.database.connect()?;
+        Self::on(run, run.lane.database.connect()?)
+    }
+
+    fn on(run: &'a Run<'a>, mut client: Client) -> Result<Self> {
         client.batch_execute(&format!(
             "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots
              WHERE database = current_database() AND NOT active;

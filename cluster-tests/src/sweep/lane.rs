@@ -92,6 +92,11 @@ impl Lane {
         })
     }
 
+    /// Returns a proxy for a further server, whose statements fail with those of the lane's database.
+    pub(super) fn proxy_for(&self, server: &PostgresAddress) -> Result<PostgresAddress> {
+        Simulation::default().with_injector(server, self.statements.clone())
+    }
+
     pub(super) fn injectors(&self) -> [(Server, &Injector); 5] {
         [
             (Server::Source, self.source_proxy.injector()),

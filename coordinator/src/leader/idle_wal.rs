@@ -2,11 +2,12 @@
 //! waiting for their target.
 //!
 //! A streaming shard measures its own slot. For other tasks, the leader asks a node to measure each
-//! slot in turn every few seconds. At the WAL limit the node applies the task's `atLimit` policy;
+//! slot every few seconds. At the WAL limit the node applies the task's `atLimit` policy;
 //! dropping the slot fails the task.
 
 use std::time::Duration;
 
+use futures::{StreamExt as _, stream};
 use tidewire_coordinator_core::{ClusterState, Command, CommandKind, Task};
 use tidewire_proto::node::v1::WeighWal;
 use tidewire_shared::{Fault, TaskId};
@@ -19,6 +20,8 @@ use crate::clock;
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Timeout for one measurement. An unresponsive source is retried in the next round.
 const POLL_TIMEOUT: Duration = Duration::from_secs(20);
+/// One unresponsive host must not make the measurements of other tasks stale.
+const CONCURRENT_POLLS: usize = 4;
 /// A measurement is stale after about three missed rounds.
 const MEASUREMENT_TIMEOUT_MS: u64 = 15_000;
 
@@ -49,33 +52,34 @@ impl Leader {
             let needs_poll = |task: &&Task| retains_wal(&state, task) && !self.is_streaming(task);
             let idle: Vec<&Task> = state.tasks().filter(needs_poll).collect();
             self.prune_idle_wal(&idle);
-            for task in idle {
-                let Ok(spec) = self.resolve_spec(&state.idle_slot_spec(task)) else { continue };
-                let durable = task.shards().filter_map(|(_, shard)| shard.checkpoint());
-                let order = WeighWal {
-                    spec: Some(spec),
-                    task_id: task.id().to_string(),
-                    durable_lsn: durable.map(|checkpoint| checkpoint.lsn.0).min().unwrap_or(0),
-                };
-                match timeout(POLL_TIMEOUT, self.run_order(order)).await {
-                    Ok(Ok(measurement)) => {
-                        self.record_idle_wal(task.id(), measurement.retained_bytes);
-                        self.record_lost_slot(
-                            task.id(),
-                            measurement.lost.and_then(|fault| fault.try_into().ok()),
-                        );
-                        if let Some(fault) =
-                            measurement.dropped.and_then(|fault| fault.try_into().ok())
-                        {
-                            self.record_dropped_slot(task, &measurement.node, fault).await;
-                        }
-                    }
-                    Ok(Err(error)) => {
-                        tracing::debug!(task = %task.id(), %error, "WAL measurement failed")
-                    }
-                    Err(_) => tracing::debug!(task = %task.id(), "WAL measurement timed out"),
+            let measure = |task| self.measure_idle_wal(&state, task);
+            stream::iter(idle).for_each_concurrent(CONCURRENT_POLLS, measure).await;
+        }
+    }
+
+    async fn measure_idle_wal(&self, state: &ClusterState, task: &Task) {
+        let Ok(spec) = self.resolve_spec(&state.idle_slot_spec(task)) else { return };
+        let durable = task.shards().filter_map(|(_, shard)| shard.checkpoint());
+        let order = WeighWal {
+            spec: Some(spec),
+            task_id: task.id().to_string(),
+            durable_lsn: durable.map(|checkpoint| checkpoint.lsn.0).min().unwrap_or(0),
+        };
+        match timeout(POLL_TIMEOUT, self.run_order(order)).await {
+            Ok(Ok(measurement)) => {
+                self.record_idle_wal(task.id(), measurement.retained_bytes);
+                self.record_lost_slot(
+                    task.id(),
+                    measurement.lost.and_then(|fault| fault.try_into().ok()),
+                );
+                if let Some(fault) = measurement.dropped.and_then(|fault| fault.try_into().ok()) {
+                    self.record_dropped_slot(task, &measurement.node, fault).await;
                 }
             }
+            Ok(Err(error)) => {
+                tracing::debug!(task = %task.id(), %error, "WAL measurement failed")
+            }
+            Err(_) => tracing::debug!(task = %task.id(), "WAL measurement timed out"),
         }
     }
 

@@ -9,7 +9,7 @@ use tidewire_coordinator_core::{ClusterState, NodeLiveness, Observed, Task, Timi
 use tidewire_proto::node::v1::work_done::Outcome;
 use tidewire_proto::node::v1::{ToNode, WorkOrder};
 use tidewire_proto::task::v1::ShardReport;
-use tidewire_shared::{Fault, NodeName, ShardId, TaskId};
+use tidewire_shared::{Fault, NodeName, ShardId, SourceFailover, Survival, TaskId};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::observation::lag;
@@ -126,12 +126,23 @@ impl Term {
 
     /// Returns a task's lag in WAL bytes or source offsets, if live owners report it for every shard.
     pub(crate) fn lag(&self, task: &Task, now_ms: u64) -> Option<u64> {
-        task.shards().try_fold(0_u64, |sum, (id, shard)| {
+        self.live_reports(task, now_ms)
+            .try_fold(0_u64, |sum, report| Some(sum.saturating_add(lag(report?)?)))
+    }
+
+    /// Returns whether a PostgreSQL task would survive a failover of its source.
+    pub(crate) fn survival(&self, task: &Task, now_ms: u64) -> Survival {
+        let reported = self.live_reports(task, now_ms).find_map(|it| it?.source_failover.clone());
+        let failover = reported.and_then(|it| SourceFailover::try_from(it).ok());
+        failover.map_or(Survival::Unknown, |it| it.survives)
+    }
+
+    /// Returns the report of each shard, if its current owner is live and has sent one.
+    fn live_reports(&self, task: &Task, now_ms: u64) -> impl Iterator<Item = Option<&ShardReport>> {
+        task.shards().map(move |(id, shard)| {
             let node = &shard.assignment()?.node;
             let is_live = self.observed.liveness(node, now_ms) == NodeLiveness::Live;
-            let report =
-                self.report(node, &id).filter(|it| is_live && it.epoch == shard.epoch().0)?;
-            Some(sum.saturating_add(lag(report)?))
+            self.report(node, &id).filter(|it| is_live && it.epoch == shard.epoch().0)
         })
     }
 }

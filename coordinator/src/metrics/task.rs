@@ -44,6 +44,8 @@ pub(super) fn collect(
         }
         scrape.add(leader::TASK_WAL_BUDGET, [name, "warn"], source.wal_budget.warn.0);
         scrape.add(leader::TASK_WAL_BUDGET, [name, "limit"], source.wal_budget.limit.0);
+        let survives = term.survival(task, now.mono_ms).to_string();
+        scrape.add(leader::TASK_SOURCE_FAILOVER, [name, &survives], true);
     }
     let is_streaming = task.may_run() && term.observed.is_streaming(task, now.mono_ms);
     if is_streaming || object_fault.is_some() {

@@ -19,6 +19,7 @@
 //!    * [`publication_mark`]: detection of temporary gaps in a publication.
 //!    * [`publish`]: contents of managed publications.
 //!    * [`reconnect`], [`rewind`]: validation of resume and rewind positions.
+//!    * [`topology`]: the hosts of a source, their copies of a slot, and the effect of a failover.
 //!    * [`progress`]: durable and confirmed positions.
 //! 4. The stream
 //!    * [`catalog`]: what the task remembers about its tables, and how that differs from the source.
@@ -64,6 +65,7 @@ pub mod snapshot;
 pub mod table_rules;
 pub mod table_state;
 pub mod topic_settings;
+pub mod topology;
 pub mod transform;
 pub mod verify;
 pub mod visibility;

@@ -221,12 +221,8 @@ pub(crate) fn connection_error(host: &str, message: impl std::fmt::Display) -> F
 /// The error for a host in recovery. It is retried like a connection error because the host may be
 /// promoted.
 pub(crate) fn standby(host: &str) -> Fault {
-    Fault::new(
-        FaultKind::SourceUnreachable,
-        host,
-        "is a standby; tasks stream only from the primary",
-    )
-    .remedy("add the primary (the writer endpoint) to source.hosts, or promote this standby")
+    Fault::new(FaultKind::SourceUnreachable, host, "is a standby, and a task needs the primary")
+        .remedy("add the primary (the writer endpoint) to source.hosts, or promote this standby")
 }
 
 /// Returns the error for data that violates the PostgreSQL protocol.

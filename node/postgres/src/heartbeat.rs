@@ -16,7 +16,11 @@
 //! An open transaction flushes whole pages, ending at a position that no stream can reach, so the
 //! task would otherwise appear to lag until the next commit.
 //!
-//! A logical message is the cheapest heartbeat and needs no database objects. The Alibaba Cloud DTS
+//! A logical message is flushed at once and needs no database objects, but every reader of the database
+//! receives it, and Debezium stalls if it has no topic for it. No output plugin is told of an empty
+//! transaction, whose commit is flushed within three times `wal_writer_delay`.
+//!
+//! The Alibaba Cloud DTS
 //! table (`dts_postgres_heartbeat`, one row per slot) is for monitoring delay from the source and
 //! for roles that cannot emit messages. Its changes are published and acknowledged but never
 //! delivered to Kafka.
@@ -24,6 +28,7 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use tidewire_node_core::cdc::precheck::MANAGED_SLOT_PREFIX;
 use tidewire_shared::spec::TableName;
 use tidewire_shared::{Fault, FaultKind, Lsn};
 use tokio::sync::{Notify, watch};
@@ -38,6 +43,11 @@ use crate::{Source, Sql, quote};
 pub enum HeartbeatMethod {
     /// Calls `pg_logical_emit_message` while the stream is idle.
     Message,
+    /// Like `Message`, but commits an empty transaction while another tool may read the database.
+    Auto {
+        /// The name of the task's slot.
+        slot: String,
+    },
     /// Updates the slot's row in a heartbeat table at every interval.
     Table {
         /// The table.
@@ -64,8 +74,22 @@ pub struct Schedule {
 pub async fn emit_message(sql: &Sql) -> Result<Lsn, Fault> {
     let row =
         sql.one("SELECT pg_logical_emit_message(true, 'tidewire', 'heartbeat')::text", &[]).await?;
-    let lsn: String = row.value(0)?;
-    lsn.parse().map_err(|error| Fault::new(FaultKind::Decode, sql.host(), error))
+    row.lsn(0)
+}
+
+/// Commits a transaction that has an ID but no changes.
+pub(crate) async fn commit_nothing(sql: &Sql) -> Result<(), Fault> {
+    sql.run(sql.host(), "SELECT txid_current()").await
+}
+
+/// Whether the database has a slot of another tool, or may have one on a standby. A standby with logical
+/// slots reports a `catalog_xmin` to its physical slot.
+async fn has_other_readers(sql: &Sql, own_slot: &str) -> Result<bool, Fault> {
+    let query = "SELECT EXISTS (SELECT FROM pg_replication_slots WHERE CASE slot_type \
+         WHEN 'physical' THEN catalog_xmin IS NOT NULL \
+         ELSE database = current_database() AND slot_name <> $1::text::name \
+           AND NOT starts_with(slot_name::text, $2) END)";
+    sql.one(query, &[&own_slot, &MANAGED_SLOT_PREFIX]).await?.value(0)
 }
 
 /// Creates the heartbeat table and its schema if they do not exist.
@@ -138,7 +162,9 @@ pub async fn run(
 ) {
     let mut reporter = FailureReporter { on_error, failing: false };
     match heartbeat {
-        HeartbeatMethod::Message => run_messages(source, schedule, stream_lsn, &mut reporter).await,
+        HeartbeatMethod::Message | HeartbeatMethod::Auto { .. } => {
+            run_while_idle(source, schedule, &heartbeat, stream_lsn, &mut reporter).await
+        }
         HeartbeatMethod::Table { table, slot } => {
             let rows =
                 RowWriter { table, slot, feedback, received: (Lsn::ZERO, SystemTime::now()) };
@@ -168,9 +194,10 @@ impl<T: Fn(&Fault)> FailureReporter<T> {
     }
 }
 
-async fn run_messages(
+async fn run_while_idle(
     source: Source,
     schedule: Schedule,
+    method: &HeartbeatMethod,
     mut stream_lsn: watch::Receiver<Lsn>,
     reporter: &mut FailureReporter<impl Fn(&Fault)>,
 ) {
@@ -181,8 +208,16 @@ async fn run_messages(
             () = sleep(schedule.interval) => {}
             () = schedule.requested.notified(), if !reporter.failing => {}
         }
-        let emitted = async { emit_message(source.reconnect(&mut sql).await?).await }.await;
-        if !reporter.record(emitted.map(drop)) {
+        let write = async {
+            let sql = source.reconnect(&mut sql).await?;
+            match method {
+                HeartbeatMethod::Auto { slot } if has_other_readers(sql, slot).await? => {
+                    commit_nothing(sql).await
+                }
+                _ => emit_message(sql).await.map(drop),
+            }
+        };
+        if !reporter.record(write.await) {
             sql = None;
         }
     }

@@ -2,6 +2,7 @@
 //!
 //! * [`source`]: hosts and credentials. Every connection is opened from a [`Source`].
 //! * [`connect`]: SQL connections ([`Sql`]) to the first writable host.
+//! * [`hosts`], [`SlotServer`]: the standbys, and the server that has the slot.
 //! * [`replication`]: the streaming replication protocol.
 //! * [`snapshot`]: reading existing rows in chunks.
 //! * [`slot`], [`publication`]: create, monitor and drop the task's objects.
@@ -19,6 +20,7 @@ pub mod connect;
 pub mod discover;
 mod fault;
 pub mod heartbeat;
+pub mod hosts;
 pub mod hypertables;
 pub mod inheritance;
 pub mod inventory;
@@ -34,6 +36,7 @@ mod row;
 pub mod server;
 pub mod session;
 pub mod slot;
+mod slot_server;
 pub mod snapshot;
 pub mod source;
 pub mod tls;
@@ -42,4 +45,5 @@ mod wire;
 
 pub use connect::Sql;
 pub use replication::{ChangeReader, Feedback, RawBatch, ReplicationClient, StreamReader};
+pub use slot_server::SlotServer;
 pub use source::{Source, Writable};

@@ -10,17 +10,17 @@ use tidewire_node_core::cdc::facts::{
 };
 use tidewire_node_core::cdc::flavor::{FlavorFacts, detect_flavor};
 use tidewire_node_core::cdc::precheck::is_too_old;
-use tidewire_shared::spec::TableName;
+use tidewire_shared::spec::{ReadFrom, TableName};
 use tidewire_shared::{Fault, FaultKind, TableOid};
-use tokio::time::timeout;
 use tokio_postgres::Row;
 
-use crate::fault::connection_error;
+use crate::hosts::Hosts;
 use crate::privilege::probe_replication;
 use crate::row::Columns;
+use crate::wire::within;
 use crate::{Source, Sql, catalog, partitions, publication, server, slot};
 
-/// Timeout for collecting all facts.
+/// Timeout for collecting the facts of the primary.
 const PRECHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The source objects that a task uses or will create.
@@ -43,28 +43,57 @@ pub struct TaskObjects<'a> {
 /// # Errors
 /// Fails if no writable host accepts the connection, or if collection takes more than 10 s.
 pub async fn precheck(source: &Source, objects: TaskObjects<'_>) -> Result<SourcePrecheck, Fault> {
-    let result = timeout(PRECHECK_TIMEOUT, collect_facts(source, objects)).await;
-    result.unwrap_or_else(|_| {
-        Err(connection_error(
-            "the source",
-            format!("precheck took longer than {PRECHECK_TIMEOUT:?}"),
-        ))
-    })
+    let of_primary = Box::pin(async {
+        let mut sql = source.connect().await?;
+        Ok((collect_facts(source, &mut sql, objects).await?, sql))
+    });
+    let (mut facts, sql) =
+        within(PRECHECK_TIMEOUT, "the source", "precheck took longer than", of_primary).await?;
+    if !is_too_old(&facts) {
+        Box::pin(add_other_hosts(source, &sql, objects.slot, &mut facts)).await?;
+    }
+    Ok(facts)
 }
 
-async fn collect_facts(source: &Source, objects: TaskObjects<'_>) -> Result<SourcePrecheck, Fault> {
+/// Adds the topology. If the task reads from a standby, that one's slot and limits replace the primary's.
+async fn add_other_hosts(
+    source: &Source,
+    primary: &Sql,
+    slot: &str,
+    facts: &mut SourcePrecheck,
+) -> Result<(), Fault> {
+    let mut hosts = Hosts::new(source, slot);
+    let topology = hosts.inspect(primary).await?;
+    if source.login.read_from == ReadFrom::Standby
+        && let Some(host) =
+            topology.slot_host(ReadFrom::Standby).or_else(|| topology.standby_for_new_slot().ok())
+    {
+        let (_, sql) = hosts.take(host).await?;
+        let account = account(&sql).await?;
+        facts.slot.clone_from(&host.slot);
+        facts.slots = account.slots;
+        facts.wal_senders = account.wal_senders;
+    }
+    facts.environment.topology = topology;
+    Ok(())
+}
+
+async fn collect_facts(
+    source: &Source,
+    sql: &mut Sql,
+    objects: TaskObjects<'_>,
+) -> Result<SourcePrecheck, Fault> {
     let TaskObjects { slot, publication, tables, .. } = objects;
-    let mut sql = source.connect().await?;
-    let account = account(&sql).await?;
+    let account = account(sql).await?;
     let kind = detect_flavor(source.login.flavor, &account.flavor_facts);
-    let probe = probe_replication(source, &sql).await?;
+    let probe = probe_replication(source, sql).await?;
     if let Some(fault) = probe.error
         && !(fault.kind == FaultKind::SourceBusy && account.wal_senders.1 >= account.wal_senders.0)
     {
         return Err(fault);
     }
     let server = SourcePrecheck {
-        server: server::facts(&sql).await?,
+        server: server::facts(sql).await?,
         version: kind.describe(&account.flavor_facts),
         may_replicate: probe.granted,
         rds: probe.rds,
@@ -85,20 +114,20 @@ async fn collect_facts(source: &Source, objects: TaskObjects<'_>) -> Result<Sour
     if is_too_old(&server) {
         return Ok(server);
     }
-    let existing = catalog::tables(&mut sql, tables).await?;
+    let existing = catalog::tables(sql, tables).await?;
     Ok(SourcePrecheck {
-        slot: slot::fetch(&sql, slot).await?,
-        publication: publication::fetch(&sql, publication).await?,
-        slot_predates_publication: slot_predates_publication(&sql, (publication, slot)).await?,
-        mismatched_partitions: mismatched_partitions(&sql, tables).await?,
-        shifted_partitions: shifted_partitions(&sql, tables).await?,
-        environment: environment::fetch(&sql, &objects).await?,
+        slot: slot::fetch(sql, slot).await?,
+        publication: publication::fetch(sql, publication).await?,
+        slot_predates_publication: slot_predates_publication(sql, (publication, slot)).await?,
+        mismatched_partitions: mismatched_partitions(sql, tables).await?,
+        shifted_partitions: shifted_partitions(sql, tables).await?,
+        environment: environment::fetch(sql, &objects).await?,
         all_tables: if existing.len() < tables.len() {
-            table_names(&sql).await?
+            table_names(sql).await?
         } else {
             Vec::new()
         },
-        tables: catalog::measure_toast(existing, &sql).await?,
+        tables: catalog::measure_toast(existing, sql).await?,
         ..server
     })
 }

@@ -4,7 +4,7 @@
 //! Oracle-compatible PolarDB treats the empty string as NULL, so no statement may rely on one.
 
 use tidewire_shared::spec::TableName;
-use tidewire_shared::{Fault, FaultKind, TableOid};
+use tidewire_shared::{Fault, FaultKind, Lsn, TableOid};
 use tokio_postgres::Row;
 use tokio_postgres::types::FromSql;
 
@@ -16,6 +16,13 @@ pub(crate) trait Columns {
     /// The text column at `index`, with NULL read as the empty string.
     fn text(&self, index: usize) -> Result<String, Fault> {
         Ok(self.value::<Option<String>>(index)?.unwrap_or_default())
+    }
+
+    /// The LSN in the text column at `index`.
+    fn lsn(&self, index: usize) -> Result<Lsn, Fault> {
+        self.text(index)?
+            .parse()
+            .map_err(|error| Fault::new(FaultKind::Decode, "WAL position", error))
     }
 
     /// The `oid` column at `index`, which identifies a table.

@@ -9,6 +9,8 @@ use tidewire_shared::{Fault, FaultKind, Lsn};
 use crate::row::Columns;
 use crate::{Source, Sql};
 
+pub(crate) const DECODABLE_END: &str = "CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_flush_lsn() END";
+
 /// Reads the server's state without requiring the REPLICATION privilege.
 ///
 /// The timeline comes from the current WAL file name, because after a promotion the control file
@@ -31,7 +33,6 @@ pub async fn facts(sql: &Sql) -> Result<ServerFacts, Fault> {
     };
     let system_id: String = row.value(0)?;
     let segment: String = row.value(1)?;
-    let flush: String = row.value(2)?;
     let timeline = segment.get(..8).and_then(|hex| u32::from_str_radix(hex, 16).ok());
     Ok(ServerFacts {
         // The view shows the unsigned number as a signed one.
@@ -40,11 +41,19 @@ pub async fn facts(sql: &Sql) -> Result<ServerFacts, Fault> {
             .map(i64::cast_unsigned)
             .map_err(|_| parse_error("system identifier"))?,
         timeline: timeline.ok_or_else(|| parse_error("timeline"))?,
-        flush_lsn: flush.parse().map_err(|_| parse_error("WAL position"))?,
+        flush_lsn: row.lsn(2)?,
         version_num: sql.version_num(),
         in_recovery: row.value(3)?,
         wal_level: row.value(4)?,
     })
+}
+
+/// Returns the end of the WAL that the server can decode. On a standby, that is what it has replayed.
+///
+/// # Errors
+/// `SourceUnreachable` when the connection breaks.
+pub async fn decodable_end(sql: &Sql) -> Result<Lsn, Fault> {
+    sql.one(&format!("SELECT {DECODABLE_END}::text"), &[]).await?.lsn(0)
 }
 
 /// The name of the session's role.
@@ -118,7 +127,5 @@ async fn insert_position(sql: &Sql) -> Result<(Lsn, Duration), Fault> {
     let query = "SELECT pg_current_wal_insert_lsn()::text, setting::int8 FROM pg_settings \
                  WHERE name = 'wal_writer_delay'";
     let row = sql.one(query, &[]).await?;
-    let lsn =
-        row.text(0)?.parse().map_err(|error| Fault::new(FaultKind::Decode, sql.host(), error))?;
-    Ok((lsn, Duration::from_millis(row.value::<i64>(1)?.unsigned_abs()) * 3))
+    Ok((row.lsn(0)?, Duration::from_millis(row.value::<i64>(1)?.unsigned_abs()) * 3))
 }

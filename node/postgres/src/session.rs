@@ -3,7 +3,7 @@
 use std::fmt;
 
 use tidewire_shared::HostPort;
-use tidewire_shared::spec::Flavor;
+use tidewire_shared::spec::{Flavor, ReadFrom};
 
 use crate::password::Password;
 use crate::tls::TlsPolicy;
@@ -74,6 +74,7 @@ pub(crate) struct Login {
     pub(crate) tls: TlsPolicy,
     pub(crate) flavor: Flavor,
     pub(crate) hypertables: bool,
+    pub(crate) read_from: ReadFrom,
     pub(crate) application_name: String,
 }
 

@@ -11,15 +11,16 @@ use std::pin::pin;
 use std::time::Duration;
 
 use sha2::{Digest, Sha256};
-use tidewire_node_core::cdc::facts::SlotFacts;
+use tidewire_node_core::cdc::facts::{HostFacts, SlotFacts};
 use tidewire_node_core::cdc::holder::{Holder, Owner};
-use tidewire_node_core::cdc::remedy::{recover_remedy, terminate_remedy};
+use tidewire_node_core::cdc::remedy::terminate_remedy;
 use tidewire_shared::{Fault, FaultKind, Lsn, Remedy};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_postgres::Row;
 
 use crate::replication::client::NewSlot;
 use crate::row::Columns;
+use crate::session::Session as _;
 use crate::{ReplicationClient, Source, Sql, quote};
 
 /// How long to wait for the previous walsender to exit.
@@ -46,15 +47,6 @@ pub async fn fetch(sql: &Sql, name: &str) -> Result<Option<SlotFacts>, Fault> {
     let statement = fetch_statement(sql.version_num());
     let rows = sql.query_for(&object(name), &statement, &[&name, &copy_name(name)]).await?;
     rows.first().map(facts).transpose()
-}
-
-/// Returns the names of the persistent logical slots of the connection's database.
-///
-/// # Errors
-/// As [`fetch`].
-pub async fn logical_names(sql: &Sql) -> Result<Vec<String>, Fault> {
-    let query = "SELECT slot_name::text FROM pg_replication_slots WHERE database = current_database() AND NOT temporary ORDER BY 1";
-    sql.all(query, &[]).await?.iter().map(|row| row.text(0)).collect()
 }
 
 /// Counts the changes of `publications` that wait in an inactive slot, in the transactions that ended within
@@ -263,6 +255,11 @@ async fn holders(source: &Source, pid: i32) -> Result<(Sql, String), Fault> {
 
 /// Describes up to five transactions that may be blocking slot creation.
 async fn open_transactions(sql: &Sql, walsender: i32) -> Result<String, Fault> {
+    if sql.in_recovery() {
+        return Ok(
+            "on the primary, or for the next list of them, which is logged every 15 s".to_owned()
+        );
+    }
     let rows = sql
         .all(
             "SELECT coalesce(string_agg(line, ', '), '(none seen)') FROM (\
@@ -274,16 +271,6 @@ async fn open_transactions(sql: &Sql, walsender: i32) -> Result<String, Fault> {
         )
         .await?;
     rows.first().map_or_else(|| Ok(String::new()), |row| row.text(0))
-}
-
-/// Frees the slot as [`free`] does and returns its current state.
-///
-/// # Errors
-/// As [`free`]; `SourceState` if the slot does not exist.
-pub async fn acquire(sql: &Sql, name: &str, owner: &Owner) -> Result<SlotFacts, Fault> {
-    free(sql, name, owner).await?.ok_or_else(|| {
-        Fault::new(FaultKind::SourceState, object(name), "does not exist").remedy(recover_remedy())
-    })
 }
 
 /// Terminates the slot's walsender if it belongs to this shard at the same or a lower epoch, and
@@ -376,4 +363,19 @@ pub async fn drop(sql: &Sql, name: &str) -> Result<(), Fault> {
     let statement = "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots \
          WHERE slot_name = $1::text::name";
     sql.query_for(&object(name), statement, &[&name]).await.map(|_| ())
+}
+
+/// Drops the slot of `host`, unless it has moved or the server's role has changed since it was inspected.
+/// Returns whether it was dropped.
+///
+/// # Errors
+/// `SourceBusy` if the slot is active.
+pub async fn drop_unchanged(sql: &Sql, host: &HostFacts) -> Result<bool, Fault> {
+    let Some(SlotFacts { name, confirmed_flush, .. }) = &host.slot else { return Ok(false) };
+    let statement = "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots \
+         WHERE slot_name = $1::text::name AND confirmed_flush_lsn = $2::text::pg_lsn AND pg_is_in_recovery() = $3";
+    let confirmed = confirmed_flush.map(|lsn| lsn.to_string());
+    let rows =
+        sql.query_for(&object(name), statement, &[name, &confirmed, &host.in_recovery]).await?;
+    Ok(!rows.is_empty())
 }

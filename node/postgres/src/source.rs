@@ -1,10 +1,11 @@
-//! Holds a source's hosts and credentials, and opens connections to its primary.
+//! Holds a source's hosts and credentials, and opens connections to them.
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidewire_node_core::cdc::facts::{ServerFacts, TimelineEnd};
 use tidewire_shared::spec::{PostgresSource, TlsMode};
 use tidewire_shared::{Fault, FaultKind};
 use tokio::task::JoinSet;
@@ -27,7 +28,11 @@ const REMAINING_HOSTS_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Clone)]
 pub struct Source {
     pub(crate) login: Arc<Login>,
+    /// The hosts that a connection tries.
     pub(crate) hosts: Arc<[Host]>,
+    /// All hosts of the document.
+    listed: Arc<[Host]>,
+    accepts_standby: bool,
 }
 
 /// A host of a source that accepts writes.
@@ -52,7 +57,7 @@ impl Source {
                     .remedy("use the form db1:5432 or [::1]:5432")
             })
         });
-        let hosts = hosts.collect::<Result<Vec<_>, _>>()?;
+        let hosts = hosts.collect::<Result<Arc<[Host]>, _>>()?;
         if hosts.is_empty() {
             let message = "has no hosts";
             return Err(Fault::new(FaultKind::Configuration, "the source", message)
@@ -65,15 +70,30 @@ impl Source {
             tls: TlsPolicy::new(&spec.tls)?,
             flavor: spec.flavor,
             hypertables: spec.hypertables,
+            read_from: spec.read_from,
             application_name: application_name.to_owned(),
         };
-        Ok(Self { login: Arc::new(login), hosts: hosts.into() })
+        Ok(Self {
+            login: Arc::new(login),
+            listed: Arc::clone(&hosts),
+            hosts,
+            accepts_standby: false,
+        })
     }
 
     /// The same source, restricted to the host with this `host:port`.
     pub(crate) fn only_at(&self, address: &str) -> Self {
         let host = self.hosts.iter().find(|host| host.to_string() == address);
-        Self { login: Arc::clone(&self.login), hosts: host.into_iter().cloned().collect() }
+        Self { hosts: host.into_iter().cloned().collect(), ..self.clone() }
+    }
+
+    /// Returns each host of the document, with a source that connects to it even if it is a standby.
+    pub(crate) fn each_host(&self) -> impl Iterator<Item = (String, Self)> {
+        self.listed.iter().map(|host| {
+            let source =
+                Self { hosts: Arc::new([host.clone()]), accepts_standby: true, ..self.clone() };
+            (host.to_string(), source)
+        })
     }
 
     /// Connects to all writable hosts and returns them in configured order. After the first
@@ -123,7 +143,7 @@ impl Source {
     /// `SourceUnreachable`, `SourceBusy`, `SourceDenied` or `Configuration`. If hosts fail
     /// differently, a retryable error is preferred and the others are appended to its message.
     pub async fn connect(&self) -> Result<Sql, Fault> {
-        self.first_writable(|host, transport| Sql::open(&self.login, host, transport)).await
+        self.first_usable(|host, transport| Sql::open(&self.login, host, transport)).await
     }
 
     /// Returns the connection in `cached`, opening a new one if there is none or it has closed.
@@ -143,8 +163,19 @@ impl Source {
     /// # Errors
     /// As [`Source::connect`].
     pub async fn replicate(&self) -> Result<ReplicationClient, Fault> {
-        self.first_writable(|host, transport| ReplicationClient::open(&self.login, host, transport))
+        self.first_usable(|host, transport| ReplicationClient::open(&self.login, host, transport))
             .await
+    }
+
+    /// Returns the server's state and its timeline history, from a new replication connection.
+    ///
+    /// # Errors
+    /// As [`Source::connect`].
+    pub async fn history(&self) -> Result<(ServerFacts, Vec<TimelineEnd>), Fault> {
+        let mut client = Box::pin(self.replicate()).await?;
+        let server = client.server().await?;
+        let history = client.timeline_history(server.timeline).await?;
+        Ok((server, history))
     }
 
     /// Returns an error if the first host says that it is shutting down. Any other failure is none.
@@ -165,10 +196,10 @@ impl Source {
 
     /// Opens an ordinary session on the first host that accepts writes.
     pub(crate) async fn open_wire(&self) -> Result<Wire, Fault> {
-        self.first_writable(|host, transport| Wire::open(&self.login, host, transport, false)).await
+        self.first_usable(|host, transport| Wire::open(&self.login, host, transport, false)).await
     }
 
-    async fn first_writable<'a, S, F>(
+    async fn first_usable<'a, S, F>(
         &'a self,
         open: impl Fn(&'a Host, Transport) -> F,
     ) -> Result<S, Fault>
@@ -182,7 +213,7 @@ impl Source {
             self.login.password.get(host, &self.login.user).await?;
             let attempt = async {
                 let session = self.session(host, &open).await?;
-                if session.in_recovery() {
+                if session.in_recovery() && !self.accepts_standby {
                     return Err(standby(&host.to_string()));
                 }
                 Ok(session)

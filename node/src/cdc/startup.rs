@@ -3,7 +3,7 @@
 mod existing;
 mod found;
 mod parts;
-pub(super) mod primary;
+pub(crate) mod primary;
 mod recover;
 mod rewind;
 mod size_limits;
@@ -67,7 +67,7 @@ impl<'a> PostgresStartup<'a> {
     ) -> Result<Self, Fault> {
         Ok(Self {
             task,
-            source: SourceSide::new(task, assignment, cluster)?,
+            source: SourceSide::new(task, assignment, cluster, state.clone())?,
             target: target(task, assignment, cluster, node, state.log_ends())?,
             tables: TaskTables::default(),
             topic_limits: BTreeMap::new(),

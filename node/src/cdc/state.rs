@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tidewire_node_core::cdc::catch_up::StreamReason;
+use tidewire_node_core::cdc::topology::CopyTracker;
 use tidewire_proto::node::v1::ConfirmOwnershipRequest;
 use tidewire_shared::Fault;
 use tidewire_shared::spec::TableName;
@@ -45,6 +46,9 @@ pub(super) struct State {
     pub(super) streams_until: Option<Instant>,
     /// The last reason that was logged for not doing so.
     pub(super) declined: Option<StreamReason>,
+    /// Since when the standby with the slot has been unreachable, while the primary was not.
+    pub(super) standby_missing_since: Option<Instant>,
+    pub(super) slot_copies: CopyTracker,
     log_ends: SharedLogEnds,
 }
 

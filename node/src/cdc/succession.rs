@@ -3,13 +3,13 @@
 use tidewire_node_core::cdc::objects;
 use tidewire_node_core::cdc::reconnect::Candidate;
 use tidewire_node_core::precheck::owners::prefix_remedy;
-use tidewire_postgres::{Source, server, slot};
+use tidewire_postgres::{SlotServer, Source, server};
 use tidewire_proto::position::v1::PositionRecord;
 use tidewire_shared::spec::{OnSlotLoss, PostgresTask};
 use tidewire_shared::{Fault, FaultKind, PgPosition, Predecessor, ShardId};
 
 use super::publication::SourceObjects;
-use super::startup::primary::{Primary, fetch_server_history};
+use super::startup::primary::Primary;
 use super::work_order::{SourceNames, identity, topics};
 use crate::runtime::work_order::{first_shard, invalid};
 use crate::runtime::writers::source_of;
@@ -52,8 +52,8 @@ pub(crate) async fn check_same_server(
     let position = PgPosition::try_from(position).map_err(invalid)?;
     let hosts = Source::new(&task.source, APPLICATION_NAME)?.writable().await?;
     let Primary { source, sql, .. } = Primary::select(hosts, Some(&position)).await?;
-    let (server, history) = fetch_server_history(&source).await?;
-    let slot = slot::fetch(&sql, &slot_of(task, earlier)).await?;
+    let (server, history) = source.history().await?;
+    let slot = SlotServer::fetch_slot(&source, &sql, &slot_of(task, earlier)).await?;
 
     let current = identity(task, server.system_id);
     let candidate = Candidate {
@@ -79,7 +79,8 @@ pub(crate) async fn slot_holder(
     earlier: &Predecessor,
 ) -> Result<Option<String>, Fault> {
     let name = slot_of(task, earlier);
-    let sql = Source::new(&task.source, APPLICATION_NAME)?.connect().await?;
-    let pid = slot::fetch(&sql, &name).await?.and_then(|slot| slot.active_pid);
+    let source = Source::new(&task.source, APPLICATION_NAME)?;
+    let sql = source.connect().await?;
+    let pid = SlotServer::fetch_slot(&source, &sql, &name).await?.and_then(|slot| slot.active_pid);
     Ok(pid.map(|pid| format!("process {pid} streams from its slot {name}")))
 }

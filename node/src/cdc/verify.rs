@@ -32,14 +32,15 @@ use tidewire_postgres::hypertables::has_compressed_chunks;
 use tidewire_postgres::inheritance::uncaptured_children;
 use tidewire_postgres::server::flushed_end;
 use tidewire_postgres::snapshot::open_writers;
-use tidewire_postgres::{Source, Sql, Writable, catalog, slot};
+use tidewire_postgres::{Source, Sql, catalog};
 use tidewire_proto::node::v1::VerifyStart;
 use tidewire_proto::verify::v1 as pb;
 use tidewire_registry::AvroDecoder;
 use tidewire_shared::spec::{NamePattern, PostgresTask, TableName};
-use tidewire_shared::{ClusterId, Fault, FaultKind, Remedy, ShardId, TableOid};
+use tidewire_shared::{ClusterId, Fault, FaultKind, Remedy, TableOid};
 
 use super::publication::SourceObjects;
+use super::startup::primary::Primary;
 use super::work_order::{SourceNames, parse_postgres, source};
 use crate::runtime::verification::{self, Verification};
 use crate::runtime::work_order::first_shard;
@@ -68,7 +69,8 @@ pub(crate) fn start(
     let settings = Settings::new(&task.target, task.limits.record_bytes)?;
     verification::start(id, async move |verification: &Verification| {
         verification.progress("connecting".to_owned())?;
-        let Writable { source, mut sql } = primary(&source, &task, &shard).await?;
+        let slot = SourceNames::new(&task, &shard).slot;
+        let Primary { source, mut sql, .. } = Primary::of_stream(&source, &slot).await?;
         let mut objects = SourceObjects::new(&task, &shard);
         objects.resolve(&mut sql).await?;
         let request = order.request.take().unwrap_or_default();
@@ -93,18 +95,6 @@ pub(crate) fn start(
             _ => fault.of_task(&task.name),
         })
     })
-}
-
-/// Returns the server that the task streams from. A former primary may accept writes too.
-async fn primary(source: &Source, task: &PostgresTask, shard: &ShardId) -> Result<Writable, Fault> {
-    let name = SourceNames::new(task, shard).slot;
-    for host in source.writable().await? {
-        if slot::fetch(&host.sql, &name).await?.is_some_and(|slot| slot.active_pid.is_some()) {
-            return Ok(host);
-        }
-    }
-    Err(Fault::new(FaultKind::SourceBusy, format!("slot {name}"), "is not active on any primary")
-        .remedy("try again when the task is Synchronizing"))
 }
 
 /// A running verification.

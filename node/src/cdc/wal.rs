@@ -3,11 +3,13 @@
 
 use std::time::Duration;
 
-use tidewire_node_core::cdc::facts::SlotFacts;
+use tidewire_node_core::cdc::facts::{SlotFacts, Topology};
 use tidewire_node_core::cdc::holder::Owner;
 use tidewire_node_core::cdc::remedy::recover_remedy;
+use tidewire_node_core::cdc::topology::CopyTracker;
+use tidewire_postgres::hosts::Hosts;
 use tidewire_postgres::{Source, Sql, slot};
-use tidewire_shared::spec::{AtLimit, WalBudget, WalState};
+use tidewire_shared::spec::{AtLimit, Managed, PostgresSource, WalBudget, WalState};
 use tidewire_shared::{ByteSize, Fault, FaultKind, Lsn, ShardId};
 
 use crate::task_log::ShardLog;
@@ -88,12 +90,47 @@ pub(crate) fn invalidation_warning(slot: &SlotFacts, retained: u64) -> Option<St
 /// may have crashed with an open connection or still be streaming behind a network partition.
 ///
 /// # Errors
-/// `Internal` for any slot but the shard's managed one; every path that drops a slot ends here.
+/// `Internal` for any slot but the shard's managed one.
 /// `SourceBusy` if another client is streaming from it. Also returns connection errors.
 pub(crate) async fn drop_now(sql: &Sql, name: &str, owner: &Owner) -> Result<(), Fault> {
     check_ownership(name, &owner.shard)?;
     slot::free(sql, name, owner).await?;
     slot::drop(sql, name).await
+}
+
+/// Drops the stale copies of a managed slot, and removes them from `topology`. Returns a line about each.
+pub(crate) async fn drop_stale_copies(
+    hosts: &mut Hosts,
+    topology: &mut Topology,
+    copies: &CopyTracker,
+    spec: &PostgresSource,
+) -> Vec<String> {
+    if spec.slot != Managed::Managed {
+        return Vec::new();
+    }
+    let mut lines = Vec::new();
+    for host in Vec::from_iter(copies.stale(topology, spec.read_from).into_iter().cloned()) {
+        let dropped = async { slot::drop_unchanged(&hosts.take(&host).await?.1, &host).await };
+        match dropped.await {
+            Ok(true) => {
+                let size = ByteSize(host.retained_bytes()).rounded();
+                let line = format!(
+                    "dropped a stale copy of the slot on {}, which retained {size} of WAL",
+                    host.address
+                );
+                tracing::info!("{line}");
+                lines.push(line);
+                if let Some(inspected) =
+                    topology.others.iter_mut().find(|it| it.address == host.address)
+                {
+                    inspected.slot = None;
+                }
+            }
+            Ok(false) => {}
+            Err(fault) => tracing::warn!(host.address, %fault, "could not drop a stale slot"),
+        }
+    }
+    lines
 }
 
 /// A shard owns only the slot that is named after its task ID.

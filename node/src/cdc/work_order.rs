@@ -1,16 +1,15 @@
-//! Precheck and cleanup work orders for PostgreSQL tasks.
+//! The precheck of a PostgreSQL task, and what its work orders share.
 
 pub(crate) mod backlog;
+pub(crate) mod clean_up;
 pub(crate) mod reposition;
 pub(crate) mod wal;
 
 use std::collections::{BTreeSet, HashMap};
-use std::fmt;
 
 use tidewire_kafka::Settings;
 use tidewire_node_core::cdc::facts::{SlotOwner, SourcePrecheck, TableFacts, TargetPrecheck};
 use tidewire_node_core::cdc::holder::Owner;
-use tidewire_node_core::cdc::identifier::identifier;
 use tidewire_node_core::cdc::objects::{self, ListedTable, ResolvedTable};
 use tidewire_node_core::cdc::precheck::{
     CdcSuccessor, SourceInput, TargetInput, check_schema_registry, check_source, check_target,
@@ -21,15 +20,14 @@ use tidewire_node_core::delivery::writers::SourceIdentity;
 use tidewire_node_core::facts::{OtherTask, Release};
 use tidewire_node_core::precheck::TopicId;
 use tidewire_node_core::precheck::owners::Output;
+use tidewire_postgres::Source;
 use tidewire_postgres::precheck::TaskObjects;
-use tidewire_postgres::{Source, Sql, heartbeat, publication};
 use tidewire_registry::Registry;
 use tidewire_shared::precheck::{CheckItem, ClusterIds};
 use tidewire_shared::spec::{Delivery, Managed, PostgresTask, TableName};
 use tidewire_shared::{ClusterId, Epoch, Fault, FaultKind, Remedy, RetryClass, ShardId, TaskSpec};
 
 use super::publication::SourceObjects;
-use crate::cdc::wal::drop_now;
 use crate::runtime::earlier_position::{Search, TaskOrigin};
 use crate::runtime::target::blocking;
 use crate::runtime::work_order::parse;
@@ -227,106 +225,6 @@ pub(crate) fn max_epoch_owner(cluster: &ClusterId, shard: &ShardId) -> Owner {
     Owner { cluster: cluster.clone(), shard: shard.clone(), epoch: Epoch(u64::MAX) }
 }
 
-/// Drops the source objects that the task created. Appends those that remain to `leftovers`, with
-/// SQL for manual removal. An object that another task uses is kept until that task is deleted.
-pub(crate) async fn clean_source(
-    cluster: &ClusterId,
-    spec: &PostgresTask,
-    shard: &ShardId,
-    in_use: &HashMap<String, String>,
-    leftovers: &mut Vec<String>,
-) {
-    let names = SourceNames::new(spec, shard);
-    let database = &spec.source.database;
-    let mut created = Vec::new();
-    if spec.source.slot == Managed::Managed {
-        created.push(ManagedObject::Slot(names.slot.clone()));
-    }
-    if let Some(table) = spec.source.heartbeat.target_table() {
-        created.push(ManagedObject::HeartbeatRow { table, slot: names.slot });
-    }
-    if spec.source.publication == Managed::Managed {
-        created.push(ManagedObject::Publication(names.publication));
-        created.push(ManagedObject::Publication(shard.inserts_publication_name()));
-    }
-    let connected = async { source(cluster, spec, shard)?.connect().await }.await;
-    for object in created {
-        if let Some(task) = object.shareable_name().and_then(|name| in_use.get(name)) {
-            leftovers.push(object.in_use_message(task, database));
-            continue;
-        }
-        let dropped = match &connected {
-            Ok(sql) => object.drop(sql, cluster, shard).await,
-            // Without a connection, do not report the heartbeat row or a publication that may never
-            // have existed.
-            Err(_) if !object.is_known_to_exist(shard) => continue,
-            Err(fault) => Err(fault.clone()),
-        };
-        if let Err(fault) = dropped {
-            let drop_statement = object.drop_statement();
-            leftovers.push(format!("{object} in database {database}: {fault}; {drop_statement}"));
-        }
-    }
-}
-
-/// An object that a task created in the source database.
-enum ManagedObject {
-    Slot(String),
-    HeartbeatRow { table: TableName, slot: String },
-    Publication(String),
-}
-
-impl ManagedObject {
-    /// Returns the object's name if another task can be configured to use it.
-    fn shareable_name(&self) -> Option<&String> {
-        match self {
-            Self::Slot(name) | Self::Publication(name) => Some(name),
-            Self::HeartbeatRow { .. } => None,
-        }
-    }
-
-    fn is_known_to_exist(&self, shard: &ShardId) -> bool {
-        self.shareable_name().is_some_and(|name| *name != shard.inserts_publication_name())
-    }
-
-    /// Explains why the object is kept. Omits the SQL to drop it, because the other task would lose
-    /// changes.
-    fn in_use_message(&self, task: &str, database: &str) -> String {
-        format!(
-            "{self} in database {database}: task {task} uses it; it will be dropped when {task} \
-             is deleted"
-        )
-    }
-
-    fn drop_statement(&self) -> String {
-        match self {
-            Self::Slot(name) => format!("SELECT pg_drop_replication_slot('{name}');"),
-            Self::HeartbeatRow { table, slot } => {
-                format!("DELETE FROM {table} WHERE slot_name = '{slot}';")
-            }
-            Self::Publication(name) => format!("DROP PUBLICATION {};", identifier(name)),
-        }
-    }
-
-    async fn drop(&self, sql: &Sql, cluster: &ClusterId, shard: &ShardId) -> Result<(), Fault> {
-        match self {
-            Self::Slot(name) => drop_now(sql, name, &max_epoch_owner(cluster, shard)).await,
-            Self::HeartbeatRow { table, slot } => heartbeat::delete_row(sql, table, slot).await,
-            Self::Publication(name) => publication::drop(sql, name).await,
-        }
-    }
-}
-
-impl fmt::Display for ManagedObject {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Slot(name) => write!(f, "slot {name}"),
-            Self::HeartbeatRow { table, .. } => write!(f, "row of heartbeat table {table}"),
-            Self::Publication(name) => write!(f, "publication {name}"),
-        }
-    }
-}
-
 /// Parses a spec and requires a PostgreSQL task, because only those have slots and LSNs.
 pub(crate) fn parse_postgres(
     spec: Option<tidewire_proto::task::v1::TaskSpec>,
@@ -385,19 +283,4 @@ pub(super) fn identity(spec: &PostgresTask, system_id: u64) -> SourceIdentity {
 async fn check_registry(spec: &PostgresTask) -> Option<CheckItem> {
     let settings = spec.format.debezium.schema_registry.clone()?;
     Some(check_schema_registry(&blocking(move || Registry::new(&settings)?.check()).await))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn in_use_message_omits_drop_statement() {
-        let slot = ManagedObject::Slot("tidewire_k3v9".to_owned());
-        assert_eq!(
-            slot.in_use_message("orders", "shop"),
-            "slot tidewire_k3v9 in database shop: task orders uses it; it will be dropped when \
-             orders is deleted"
-        );
-    }
 }

@@ -62,7 +62,7 @@ impl<P: StoredPosition, S: Successor<Position = P>> Search<'_, S> {
         });
         let Some(scan) = scan.await? else { return Ok(()) };
 
-        let writers = Writers::new(scan.writers(), self.origin.cluster, self.origin.task);
+        let writers = Writers::new(scan.writers()?, self.origin.cluster, self.origin.task);
         let predecessors = scan.records.iter().filter_map(|record| self.predecessor(record));
         let predecessors = Vec::from_iter(predecessors.map(|earlier| earlier.shard));
         owners::merge(items, self.output.check(&writers, &predecessors));

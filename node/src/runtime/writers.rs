@@ -39,8 +39,8 @@ impl Scan {
         Ok(Some(Self { positions, records }))
     }
 
-    pub(crate) fn writers(&self) -> Vec<Writer> {
-        self.records.iter().filter_map(writer).collect()
+    pub(crate) fn writers(&self) -> Result<Vec<Writer>, Fault> {
+        self.records.iter().filter_map(|record| writer(record).transpose()).collect()
     }
 }
 
@@ -50,7 +50,7 @@ pub(crate) fn read(
     cluster: &ClusterId,
     task: &TaskId,
 ) -> Result<Writers, Fault> {
-    let all = Scan::read(settings, SCAN_TIMEOUT)?.map(|scan| scan.writers());
+    let all = Scan::read(settings, SCAN_TIMEOUT)?.map(|scan| scan.writers()).transpose()?;
     Ok(Writers::new(all.unwrap_or_default(), cluster, task))
 }
 
@@ -104,22 +104,37 @@ fn refusal(topic: &str, owner: &Writer) -> Fault {
 }
 
 /// Returns `None` for the other records of the topic.
-fn writer(scanned: &ScannedPosition) -> Option<Writer> {
+fn writer(scanned: &ScannedPosition) -> Result<Option<Writer>, Fault> {
     let former = scanned.key.strip_prefix(FORMER_PREFIX).and_then(parse_key);
     let is_deleted = scanned.deleted || former.is_some();
-    let (cluster, shard) = former.or_else(|| parse_key(&scanned.key))?;
-    let record = PositionRecord::decode(scanned.value.as_slice()).ok()?;
-    Some(Writer {
+    let Some((cluster, shard)) = former.or_else(|| parse_key(&scanned.key)) else {
+        return Ok(None);
+    };
+    let record = match PositionRecord::decode(scanned.value.as_slice()) {
+        Ok(record) => record,
+        Err(_) if scanned.deleted => return Ok(None),
+        Err(error) => {
+            let message =
+                format!("cannot be read, so the topics that it owns are unknown: {error}");
+            return Err(Fault::new(
+                FaultKind::TargetState,
+                format!("position record {}", scanned.key),
+                message,
+            )
+            .remedy("if no task runs under this key, write a tombstone for it"));
+        }
+    };
+    Ok(source_of(&record).map(|source| Writer {
         cluster,
         shard,
-        source: source_of(&record)?,
+        source,
         task_name: record.task_name,
         topics: record.topics.iter().map(written_topic).collect(),
         topic_patterns: record.source.unwrap_or_default().topic_patterns,
         created_at_ms: record.lineage.unwrap_or_default().task_created_at_ms,
         written_at_ms: record.written_at_ms,
         is_deleted,
-    })
+    }))
 }
 
 pub(super) fn written_topic(pin: &TopicPin) -> (String, WrittenTopic) {
@@ -138,4 +153,21 @@ pub(crate) fn source_of(record: &PositionRecord) -> Option<SourceIdentity> {
     let system_id = record.postgres.as_ref()?.system_id;
     let source = record.source.clone().unwrap_or_default();
     Some(SourceIdentity::Postgres { system_id, database: source.name, hosts: source.hosts })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unreadable_position_fails_the_search_until_it_is_deleted() {
+        let read = |key: &str, deleted| {
+            let scanned =
+                ScannedPosition { key: key.to_owned(), partition: 0, value: vec![0xff], deleted };
+            writer(&scanned).map(|found| found.is_some()).map_err(|fault| fault.kind)
+        };
+        assert_eq!(read("c1/k3v9/0", false), Err(FaultKind::TargetState));
+        assert_eq!(read("c1/k3v9/0", true), Ok(false));
+        assert_eq!(read("another kind of record", false), Ok(false));
+    }
 }

@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 
 use tidewire_kafka::Settings;
-use tidewire_node_core::cdc::facts::ServerFacts;
+use tidewire_node_core::cdc::facts::{HostFacts, ServerFacts};
 use tidewire_node_core::delivery::writers::{SourceIdentity, Writer};
-use tidewire_postgres::{Source, Sql, server, slot};
-use tidewire_shared::spec::{Delivery, Managed};
+use tidewire_postgres::hosts::Hosts;
+use tidewire_postgres::{Source, Sql, server};
+use tidewire_shared::spec::{Delivery, Managed, ReadFrom};
 use tidewire_shared::{ClusterId, Fault, FaultKind, Remedy, TaskSpec};
 
 use crate::cdc::succession::APPLICATION_NAME;
@@ -44,21 +45,26 @@ pub async fn abandoned_slots(
     }
 
     let mut hosts = BTreeSet::new();
-    let mut servers: Vec<(ServerFacts, Sql)> = Vec::new();
+    let mut servers: Vec<(ServerFacts, Source, Sql)> = Vec::new();
     for source in sources.iter().filter(|source| hosts.insert(&source.hosts)) {
-        let sql = Box::pin(Source::new(source, APPLICATION_NAME)?.connect()).await?;
-        servers.push((server::facts(&sql).await?, sql));
+        let source = Source::new(source, APPLICATION_NAME)?;
+        let sql = Box::pin(source.connect()).await?;
+        servers.push((server::facts(&sql).await?, source, sql));
     }
 
     let mut found = Vec::new();
     for writer in &writers {
         let SourceIdentity::Postgres { system_id, .. } = writer.source else { continue };
         let is_own = writer.cluster == *cluster;
-        match servers.iter().find(|(server, _)| server.system_id == system_id) {
-            Some((_, sql)) => {
-                let slot = slot::fetch(sql, &writer.shard.slot_name()).await?;
-                if slot.is_some_and(|slot| slot.active_pid.is_none()) {
-                    let fault = fault(writer, "has no reader, and retains WAL");
+        match servers.iter().find(|(server, ..)| server.system_id == system_id) {
+            Some((_, source, sql)) => {
+                let topology = Hosts::new(source, &writer.shard.slot_name()).inspect(sql).await?;
+                if let Some(HostFacts { address, slot: Some(slot), .. }) =
+                    topology.slot_host(ReadFrom::Standby)
+                    && slot.active_pid.is_none()
+                {
+                    let fault =
+                        fault(writer, &format!("has no reader, and retains WAL on {address}"));
                     found.push(AbandonedSlot { fault, is_certain: is_own });
                 }
             }
@@ -79,7 +85,7 @@ async fn writers(specs: &[TaskSpec]) -> Result<Vec<Writer>, Fault> {
         if brokers.insert(&spec.target().brokers) {
             let settings = Settings::new(spec.target(), spec.limits().record_bytes)?;
             let scan = blocking(move || Scan::read(&settings, SCAN_TIMEOUT)).await?;
-            writers.extend(scan.iter().flat_map(Scan::writers));
+            writers.extend(scan.as_ref().map(Scan::writers).transpose()?.into_iter().flatten());
         }
     }
     Ok(writers)

@@ -8,13 +8,14 @@ use std::time::Duration;
 use tidewire_kafka::Isolation;
 use tidewire_kafka::topics::{OffsetSpec, Topics};
 use tidewire_node_core::copy::Layout;
-use tidewire_postgres::{Writable, server, slot};
+use tidewire_postgres::server;
 use tidewire_proto::node::v1::ReadSourceEnd;
 use tidewire_proto::position::v1::{PartitionEnd, SourceEnd};
 use tidewire_shared::spec::{KafkaTask, PostgresTask, SnapshotMode};
-use tidewire_shared::{ClusterId, Fault, FaultKind, ShardId, TaskSpec};
+use tidewire_shared::{ClusterId, Fault, ShardId, TaskSpec};
 
 use crate::cdc::publication::SourceObjects;
+use crate::cdc::startup::primary::Primary;
 use crate::cdc::work_order::{SourceNames, source};
 use crate::copy::clients::source_settings;
 use crate::runtime::target::blocking;
@@ -34,32 +35,22 @@ pub(super) async fn read(cluster: &ClusterId, order: ReadSourceEnd) -> Result<So
     }
 }
 
-/// Asks the server on which the slot is active. A former primary may accept writes too, and its
-/// positions are not comparable with those of the task.
 async fn postgres_end(
     cluster: &ClusterId,
     task: &PostgresTask,
     shard: &ShardId,
 ) -> Result<SourceEnd, Fault> {
-    let name = SourceNames::new(task, shard).slot;
-    let mut ends = Vec::new();
-    for Writable { mut sql, .. } in source(cluster, task, shard)?.writable().await? {
-        if slot::fetch(&sql, &name).await?.is_some_and(|slot| slot.active_pid.is_some()) {
-            let lsn = server::flushed_end(&sql).await?.0;
-            let objects = SourceObjects::new(task, shard);
-            objects.check_chunks(&sql).await?;
-            let tables = match task.snapshot.mode {
-                SnapshotMode::Never => Vec::new(),
-                _ => objects.matching_oids(&mut sql).await?,
-            };
-            let tables = tables.into_iter().map(|oid| oid.0).collect();
-            ends.push(SourceEnd { lsn, tables, ..SourceEnd::default() });
-        }
-    }
-    ends.into_iter().max_by_key(|end| end.lsn).ok_or_else(|| {
-        Fault::new(FaultKind::SourceBusy, format!("slot {name}"), "is not active on any primary")
-            .remedy("try again when the task is Synchronizing")
-    })
+    let slot = SourceNames::new(task, shard).slot;
+    let Primary { mut sql, .. } = Primary::of_stream(&source(cluster, task, shard)?, &slot).await?;
+    let lsn = server::flushed_end(&sql).await?.0;
+    let objects = SourceObjects::new(task, shard);
+    objects.check_chunks(&sql).await?;
+    let tables = match task.snapshot.mode {
+        SnapshotMode::Never => Vec::new(),
+        _ => objects.matching_oids(&mut sql).await?,
+    };
+    let tables = tables.into_iter().map(|oid| oid.0).collect();
+    Ok(SourceEnd { lsn, tables, ..SourceEnd::default() })
 }
 
 fn partition_ends(task: &KafkaTask) -> Result<Vec<PartitionEnd>, Fault> {

@@ -2,8 +2,8 @@
 
 use tidewire_shared::{
     Counters, Epoch, Lsn, PartitionProgress, PositionHint, RetryWindow, ShardId, ShardPhase,
-    ShardReport, SnapshotProgress, SnapshotRequest, TableActivity, TableReport, TableState,
-    TopicProblem,
+    ShardReport, SnapshotProgress, SnapshotRequest, SourceFailover, Survival, TableActivity,
+    TableReport, TableState, TopicProblem,
 };
 
 use super::mapping::{decode_strictly, map_enum, map_message, non_empty, present};
@@ -30,6 +30,8 @@ map_message!(TableActivity => pb::TableActivity { inserts, updates, deletes, las
 map_enum!(required TableState => pb::TableState, [Waiting, Snapshotting, Streaming, LeftOut]);
 map_message!(SnapshotProgress => pb::SnapshotProgress { rows, estimated_rows, remaining_ms });
 map_message!(SnapshotRequest => pb::SnapshotRequest { id, tables, cancel });
+map_message!(SourceFailover => pb::SourceFailover { survives, problems });
+map_enum!(Survival => pb::Survival, [Yes, No, Unknown]);
 
 impl From<ShardReport> for pb::ShardReport {
     fn from(report: ShardReport) -> Self {
@@ -58,6 +60,7 @@ impl From<ShardReport> for pb::ShardReport {
             restarts: report.restarts,
             data_path: pb::DataPath::from(report.data_path).into(),
             reads_by_sql: report.reads_by_sql,
+            source_failover: report.source_failover.map(Into::into),
             position_partition: position.partition,
             position_offset: position.offset,
             position_topic_id_high: position.topic_id_high,
@@ -97,6 +100,7 @@ impl TryFrom<pb::ShardReport> for ShardReport {
             restarts: report.restarts,
             data_path: decode_strictly(report.data_path).unwrap_or_default(),
             reads_by_sql: report.reads_by_sql,
+            source_failover: optional("source_failover", report.source_failover)?,
             partitions: each("partitions", report.partitions)?,
             tables: each("tables", report.tables)?,
             snapshot_request: report.snapshot_request,

@@ -17,11 +17,12 @@ use tidewire_shared::spec::{
     KafkaSecurity, KafkaSource, KafkaStart, KafkaTarget, KafkaTask, Kerberos, KeyChange, Limits,
     Managed, Mask, MaskHash, MessageRecords, NameAdjustment, NamePattern, NameRegex, NewTopics,
     OAuth, ObjectRule, OnDrift, OnSlotLoss, Operations, Outbox, OutboxColumn, PartitionPolicy,
-    PartitionedTables, PostgresSource, PostgresTask, RecordKey, Rename, Retry, Sasl, SaslKeys,
-    SaslMechanism, SchemaChanges, SchemaRegistry, Schemas, SecurityProtocol, Shards, SlotFailover,
-    Snapshot, SnapshotMarker, SnapshotMode, StartAt, StartOffset, SyncConfigs, SyncGroups,
-    TableName, TablePattern, TimeMode, TimestampUnit, Tls, TlsMode, TokenSource, TopicChange,
-    TopicRewrite, TopicRule, TransactionRecords, UnchangedValues, UnpublishableTables, WalBudget,
+    PartitionedTables, PostgresSource, PostgresTask, ReadFrom, RecordKey, Rename, Retry, Sasl,
+    SaslKeys, SaslMechanism, SchemaChanges, SchemaRegistry, Schemas, SecurityProtocol, Shards,
+    SlotFailover, Snapshot, SnapshotMarker, SnapshotMode, StartAt, StartOffset, SyncConfigs,
+    SyncGroups, TableName, TablePattern, TimeMode, TimestampUnit, Tls, TlsMode, TokenSource,
+    TopicChange, TopicRewrite, TopicRule, TransactionRecords, UnchangedValues, UnpublishableTables,
+    WalBudget,
 };
 use tidewire_shared::{
     AlertName, AlertRule, ByteSize, Channel, ChannelName, Connection, ConnectionName, Health, Lsn,
@@ -217,10 +218,12 @@ map_message!(PostgresSource => pb::PostgresSource {
     slot as existing_slot = Managed::Managed,
     publication as existing_publication = Managed::Managed,
     slot_failover, heartbeat, wal_budget, on_slot_loss, unchanged_values, catch_up, hypertables,
+    read_from,
 } prepare one_source_password);
 map_value!(Managed => String, |object| object.name(""), |name, _| Some(Self::Existing(name)));
 map_enum!(Flavor => pb::Flavor, [Auto, Postgresql, Polardb]);
 map_enum!(CatchUpMode => pb::CatchUpMode, [Auto, Stream]);
+map_enum!(ReadFrom => pb::ReadFrom, [Primary, Standby]);
 map_enum!(OnSlotLoss => pb::OnSlotLoss, [Stop, Repair]);
 map_enum!(UnchangedValues => pb::UnchangedValues, [Placeholder, Fetch]);
 map_enum!(SlotFailover => pb::SlotFailover, [Auto, On, Off]);

@@ -5,7 +5,9 @@ use tidewire_proto::convert::{ConvertError, each};
 use tidewire_proto::position::v1::Backlog;
 use tidewire_proto::task::v1 as wire;
 use tidewire_shared::spec::WalState;
-use tidewire_shared::{ByteSize, Counters, Phase, TableReport, TaskSpec, TopicProblem};
+use tidewire_shared::{
+    ByteSize, Counters, Phase, SourceFailover, TableReport, TaskSpec, TopicProblem,
+};
 
 use crate::{Admin, Client};
 
@@ -26,6 +28,15 @@ pub fn data_path(shard: &pb::Shard) -> Option<&'static str> {
 /// Returns whether a shard is reading a backlog by SQL instead of streaming.
 pub fn reads_by_sql(shard: &pb::Shard) -> bool {
     shard.report.as_ref().is_some_and(|report| report.reads_by_sql)
+}
+
+/// Returns whether a PostgreSQL task would survive a failover of its source, if its owner reports that.
+#[must_use]
+pub fn source_failover(task: &pb::Task) -> Option<SourceFailover> {
+    if task.phase != Phase::Synchronizing.as_str() || task.wal_stale {
+        return None;
+    }
+    reports(task).find_map(|report| report.source_failover.clone())?.try_into().ok()
 }
 
 /// Returns a task's delay, or `None` if it is unknown.

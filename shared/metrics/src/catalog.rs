@@ -129,6 +129,9 @@ catalog! {
         TASK_WAL_RETAINED: GAUGE "tidewire_task_wal_retained_bytes" [task];
         /// The `warn` and `limit` thresholds of the WAL budget of a task that may retain WAL.
         TASK_WAL_BUDGET: GAUGE "tidewire_task_wal_budget_bytes" [task, threshold];
+        /// 1 for the answer to whether the task would survive a failover of its PostgreSQL source: `yes`,
+        /// `no` or `unknown`.
+        TASK_SOURCE_FAILOVER: GAUGE "tidewire_task_source_failover" [task, survives];
         /// Number of tables that are `waiting`, `snapshotting`, `streaming` or `left_out`. Only for PostgreSQL
         /// sources, while live nodes report them.
         TASK_TABLES: GAUGE "tidewire_task_tables" [task, state];

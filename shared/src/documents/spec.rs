@@ -55,7 +55,7 @@ pub use postgres_task::{
 pub use snapshot::{OnDrift, Snapshot, SnapshotMarker, SnapshotMode};
 pub use source::{
     AtLimit, CatchUpMode, Flavor, Heartbeat, HeartbeatMode, Managed, OnSlotLoss, PostgresSource,
-    SlotFailover, Tls, TlsMode, UnchangedValues, WalBudget, WalState,
+    ReadFrom, SlotFailover, Tls, TlsMode, UnchangedValues, WalBudget, WalState,
 };
 pub use target::{
     Compression, CreateTopics, KafkaSecurity, KafkaTarget, SecurityProtocol, TopicChange,

@@ -59,6 +59,8 @@ pub struct ShardReport {
     pub data_path: DataPath,
     /// Whether a CDC shard is reading a backlog by SQL instead of streaming.
     pub reads_by_sql: bool,
+    /// Set once a streaming CDC shard has inspected the hosts of its source.
+    pub source_failover: Option<SourceFailover>,
 }
 
 impl ShardReport {
@@ -89,8 +91,32 @@ impl ShardReport {
             topic_problems: Vec::new(),
             data_path: DataPath::Auto,
             reads_by_sql: false,
+            source_failover: None,
         }
     }
+}
+
+/// Whether a CDC task would continue without a gap if a standby of its source were promoted now.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SourceFailover {
+    /// The answer.
+    pub survives: Survival,
+    /// The reasons for `no` or `unknown`, each with its fix.
+    pub problems: Vec<Fault>,
+}
+
+/// The answer of a [`SourceFailover`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, strum::Display)]
+#[serde(rename_all = "lowercase")]
+#[strum(serialize_all = "lowercase")]
+pub enum Survival {
+    /// It would, whichever standby is promoted.
+    Yes,
+    /// It would not with at least one standby.
+    No,
+    /// No standby is known, or not all could be inspected.
+    #[default]
+    Unknown,
 }
 
 /// Copy progress of one partition.

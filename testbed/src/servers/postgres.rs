@@ -1,6 +1,8 @@
 //! A local PostgreSQL server with logical decoding enabled.
 
 mod debian;
+pub mod patroni;
+mod standby;
 mod template;
 mod upgrade;
 
@@ -22,7 +24,6 @@ use crate::admission::Fixture;
 use crate::network::Host;
 use crate::process::{self, Process, Signal};
 use crate::scratch::Scratch;
-use crate::wait;
 
 /// The default server version.
 pub const POSTGRES_VERSION: &str = "17.6.0";
@@ -89,6 +90,18 @@ pub struct PostgresAddress {
 }
 
 impl PostgresAddress {
+    /// Returns the address of a new server, on a free port.
+    fn local() -> Result<Self> {
+        Ok(Self {
+            host: "127.0.0.1".to_owned(),
+            port: free_port()?,
+            standby: None,
+            user: "postgres".to_owned(),
+            password: PASSWORD.to_owned(),
+            database: "shop".to_owned(),
+        })
+    }
+
     /// Connects to the configured database.
     pub fn connect(&self) -> Result<Client> {
         self.connect_to(&self.database)
@@ -146,14 +159,7 @@ impl Postgres {
 
     /// Starts a server on a new data directory.
     fn start_in(folder: Scratch, programs: PathBuf, options: PostgresOptions) -> Result<Self> {
-        let address = PostgresAddress {
-            host: "127.0.0.1".to_owned(),
-            port: free_port()?,
-            standby: None,
-            user: "postgres".to_owned(),
-            password: PASSWORD.to_owned(),
-            database: "shop".to_owned(),
-        };
+        let address = PostgresAddress::local()?;
         let server = launch(&programs, folder.path(), &options, address.port)?;
         let mut started = Self { folder, programs, options, address, server };
         started.wait_ready()?;
@@ -285,80 +291,6 @@ impl Postgres {
         }
     }
 
-    /// Starts a streaming standby on `port` from a base backup of this server. On PostgreSQL 17 and
-    /// later, it synchronizes failover slots.
-    pub fn standby(&self, port: u16) -> Result<Self> {
-        let folder = Scratch::new("tidewire-standby-")?;
-        let programs = programs(&self.options.version, folder.path())?;
-        fs::set_permissions(folder.path(), fs::Permissions::from_mode(0o755))?;
-        let home = folder.path().join("home");
-        fs::create_dir(&home)?;
-        base_backup(&mut self.address.connect_to("postgres")?, self.folder.path(), &home)?;
-        let data = home.join("data");
-        let PostgresAddress { host, port: at, user, password, .. } = &self.address;
-        let primary = format!(
-            "primary_conninfo = 'host={host} port={at} user={user} password={password} \
-             dbname=postgres'\nprimary_slot_name = 'standby'\n"
-        );
-        let mut settings =
-            "hot_standby_feedback = on\nwal_receiver_status_interval = 1\n".to_owned();
-        if self.major() >= 12 {
-            fs::write(data.join("standby.signal"), "")?;
-            settings += &primary;
-        } else {
-            fs::write(data.join("recovery.conf"), primary + "standby_mode = on\n")?;
-        }
-        if self.major() >= 17 {
-            settings += "sync_replication_slots = on\n";
-        }
-        fs::write(data.join("postgresql.auto.conf"), settings)?;
-        chown_to_server_user(&home)?;
-        let address = PostgresAddress { port, ..self.address.clone() };
-        let options = self.options.clone();
-        let server = launch(&programs, folder.path(), &options, address.port)?;
-        let mut started = Self { folder, programs, options, address, server };
-        started.wait_ready()?;
-        Ok(started)
-    }
-
-    /// Sets `synchronized_standby_slots` (PostgreSQL 17 and later), so that failover slots only
-    /// send changes that the standby has received and that therefore survive a promotion.
-    pub fn wait_for_standby(&self) -> Result<()> {
-        let mut client = self.address.connect_to("postgres")?;
-        client.batch_execute("ALTER SYSTEM SET synchronized_standby_slots = 'standby'")?;
-        client.batch_execute("SELECT pg_reload_conf()")?;
-        Ok(())
-    }
-
-    /// Waits until the standby has a valid, persistent copy of the slot.
-    pub fn wait_synced(&self, slot: &str) -> Result<()> {
-        let mut client = self.address.connect_to("postgres")?;
-        let synced = "SELECT 1 FROM pg_replication_slots WHERE slot_name = $1::text::name AND synced \
-                      AND NOT temporary AND invalidation_reason IS NULL";
-        wait::until(&format!("slot {slot} is ready on the standby"), || {
-            anyhow::Ok(!client.query(synced, &[&slot])?.is_empty())
-        })
-    }
-
-    /// Waits until the standby has replayed the WAL that `primary` has flushed.
-    pub fn wait_replayed(&self, primary: &mut Client) -> Result<()> {
-        let lsn: String = primary.query_one("SELECT pg_current_wal_flush_lsn()::text", &[])?.get(0);
-        let mut client = self.address.connect_to("postgres")?;
-        let replayed = "SELECT pg_last_wal_replay_lsn() >= $1::text::pg_lsn";
-        wait::until(&format!("the standby has replayed {lsn}"), || {
-            anyhow::Ok(client.query_one(replayed, &[&lsn])?.get::<_, bool>(0))
-        })
-    }
-
-    /// Promotes a standby, which starts a new timeline.
-    pub fn promote(&self) -> Result<()> {
-        let mut promote = as_server_user(&self.programs.join("pg_ctl"))?;
-        promote
-            .current_dir(self.folder.path().join("home"))
-            .args(["promote", "--wait", "-D", "data"]);
-        process::run(&mut promote).map(drop)
-    }
-
     /// Restarts the server with new setting overrides.
     pub fn restart_with(&mut self, settings: &[(&str, &str)]) -> Result<()> {
         let owned = |(name, value): &(&str, &str)| ((*name).to_owned(), (*value).to_owned());
@@ -428,31 +360,6 @@ fn programs(version: &str, folder: &Path) -> Result<PathBuf> {
 fn link_or_copy(cached: &Path, server: &Path) -> Result<()> {
     if process::run(Command::new("cp").arg("-al").arg(cached).arg(server)).is_err() {
         process::run(Command::new("cp").arg("-aT").arg(cached).arg(server))?;
-    }
-    Ok(())
-}
-
-/// Takes a base backup, like `pg_basebackup`, and creates a physical slot for the standby.
-fn base_backup(client: &mut Client, from: &Path, to: &Path) -> Result<()> {
-    let version: i32 =
-        client.query_one("SELECT current_setting('server_version_num')::int", &[])?.get(0);
-    let (start, stop) = match version {
-        150_000.. => ("pg_backup_start('standby', true)", "pg_backup_stop(false)"),
-        _ => ("pg_start_backup('standby', true, false)", "pg_stop_backup(false, false)"),
-    };
-    client.query(
-        "SELECT pg_create_physical_replication_slot('standby', true) WHERE NOT EXISTS \
-         (SELECT 1 FROM pg_replication_slots WHERE slot_name = 'standby')",
-        &[],
-    )?;
-    client.query(&format!("SELECT {start}"), &[])?;
-    process::run(Command::new("cp").arg("-a").arg(from.join("home/data")).arg(to.join("data")))?;
-    let label: String = client.query_one(&format!("SELECT labelfile FROM {stop}"), &[])?.get(0);
-    let data = to.join("data");
-    fs::write(data.join("backup_label"), label)?;
-    drop(fs::remove_file(data.join("postmaster.pid")));
-    for slots in fs::read_dir(data.join("pg_replslot"))? {
-        fs::remove_dir_all(slots?.path())?;
     }
     Ok(())
 }

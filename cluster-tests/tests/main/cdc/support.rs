@@ -7,8 +7,10 @@ use std::thread;
 use postgres::Client;
 use tidewire_cluster_tests::cdc::CdcBuilder;
 use tidewire_cluster_tests::prelude::*;
+use tidewire_testbed::servers::postgres::PostgresAddress;
 
 pub(super) const V15: &str = "15.14.0";
+pub(super) const V16: &str = "16.10.0";
 pub(super) const V17: &str = "17.6.0";
 pub(super) const V18: &str = "18.0.0";
 
@@ -49,6 +51,23 @@ pub(super) fn has_row(client: &mut Client, query: &str) -> bool {
 pub(super) fn has_slot(task: &mut CdcTask, condition: &str) -> bool {
     let slot = format!("SELECT FROM pg_replication_slots WHERE slot_name = '{}'", task.slot);
     has_row(&mut task.client, &format!("{slot} AND {condition}"))
+}
+
+/// The number of a server's logical slots that satisfy an SQL condition on `pg_replication_slots`.
+pub(super) fn logical_slots(server: &PostgresAddress, condition: &str) -> usize {
+    let query =
+        format!("SELECT FROM pg_replication_slots WHERE slot_type = 'logical' AND {condition}");
+    until("the server answers", || anyhow::Ok(Some(server.connect()?.query(&query, &[])?.len())))
+}
+
+/// Waits until the failover verdict is `survives` and mentions `reason`, and returns it.
+#[track_caller]
+pub(super) fn wait_for_verdict(task: &CdcTask, survives: &str, reason: &str) -> Value {
+    let mut status = task.wait_for(|status| {
+        let verdict = &status["sourceFailover"];
+        verdict["survives"] == survives && verdict.to_string().contains(reason)
+    });
+    status["sourceFailover"].take()
 }
 
 /// Moves the end of the WAL ahead by this many segments of 16 MiB. It needs a dedicated server.

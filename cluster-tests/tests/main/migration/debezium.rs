@@ -7,8 +7,8 @@ use std::{fs, thread};
 use tempfile::TempDir;
 use tidewire_cluster_tests::prelude::*;
 use tidewire_testbed::servers::connect::WorkerOptions;
-use tidewire_testbed::servers::postgres::PostgresAddress;
-use tidewire_testbed::servers::{Connect, http};
+use tidewire_testbed::servers::postgres::{POSTGRES_VERSION, PostgresAddress};
+use tidewire_testbed::servers::{Connect, Postgres, http};
 use tidewire_testbed::wait;
 
 use super::{block, follow, follow_when_stopped};
@@ -32,7 +32,16 @@ struct Connector {
 
 impl Connector {
     fn start(name: &'static str, connect: &Connect, properties: &[(&str, &str)]) -> Result<Self> {
-        let address = postgres().create_database(&format!("takeover_{name}"))?;
+        Self::start_on(postgres(), name, connect, properties)
+    }
+
+    fn start_on(
+        server: &Postgres,
+        name: &'static str,
+        connect: &Connect,
+        properties: &[(&str, &str)],
+    ) -> Result<Self> {
+        let address = server.create_database(&format!("takeover_{name}"))?;
         address.connect()?.batch_execute(TABLES)?;
         let (topic, folder) = (format!("takeover-{name}.public.orders"), tempfile::tempdir()?);
         kafka().create_topic(&topic, 6, &[])?;
@@ -356,5 +365,39 @@ fn imported_task_is_checked_against_the_connector_and_its_publication() -> Resul
     (cluster(), "checked").catch_up();
     assert_eq!(kafka().records(&connector.topic).len(), 22);
     (cluster(), "checked").run("delete --yes");
+    Ok(())
+}
+
+/// The broker creates no topics, so one logical message would stall the connector.
+#[test]
+#[ignore = "variant of guide_rehearses_compares_takes_over_and_undoes"]
+fn debezium_is_undisturbed_by_init_and_run_on_its_database() -> Result<()> {
+    let server = dedicated_postgres(POSTGRES_VERSION, &[("autovacuum", "off")]);
+    let connect = start_worker("beside")?;
+    let connector = Connector::start_on(&server, "beside", &connect, &[])?;
+    let PostgresAddress { host, port, user, password, database, .. } = &connector.address;
+    let mut machine = Machine::default();
+    machine.variables.push(("PGPASSWORD", password.clone()));
+    let init = format!(
+        "init --source postgres://{user}@{host}:{port}/{database} --brokers {}",
+        kafka().bootstrap()
+    );
+    machine.write("tasks.yaml", &machine.exits(&init, 0)[0]);
+    let _run = machine.run("");
+    machine.catch_up("takeover-beside");
+
+    let mut client = connector.address.connect()?;
+    let mut next_xid = || -> i64 {
+        client.query_one("SELECT txid_snapshot_xmax(txid_current_snapshot())", &[]).unwrap().get(0)
+    };
+    // Six heartbeats take more than a minute.
+    for _ in 0..6 {
+        let before = next_xid();
+        until("a heartbeat is written", || next_xid() > before);
+    }
+    client.batch_execute(TRANSACTION)?;
+    connector.assert_each_change_once()?;
+    machine.catch_up("takeover-beside");
+    assert_eq!(kafka().records("takeover_beside.public.orders").len() as u64, connector.records());
     Ok(())
 }

@@ -59,9 +59,7 @@ fn take_over(connector: &str, connect: &Connect) {
         0,
         &[],
     );
-    // The other connector's slot is the only reason for a warning.
-    assert_eq!(imported.stderr.matches("warning").count(), 1, "{}", imported.stderr);
-    assert_mentions(&imported.stderr, &["writes no heartbeats"]);
+    assert!(!imported.stderr.contains("warning"), "{}", imported.stderr);
     cluster().apply(imported.stdout, "--start --wait");
 }
 

@@ -76,6 +76,7 @@ fn cdc(is_new: bool) -> (Vec<Group>, Group) {
         field("source.onSlotLoss", "When the slot is lost", Select),
         field("source.unchangedValues", "Large values that an update omits", Select),
         field("source.catchUp", "Reading a large backlog", Select),
+        field("source.readFrom", "Server that decodes the WAL", Select),
         field("source.slot.failover", "Failover slot", Select),
         field("source.heartbeat.mode", "Heartbeat", Select),
         field("partitionedTables", "Partitioned tables", Select),

@@ -62,7 +62,7 @@ fn variants_of_stored_enums_are_only_appended() {
         spec::{
             AtLimit, BadCopyRecord, BadRecord, BinaryMode, CatchUpMode, Compression, DecimalMode, Delivery, ExistingData,
             Flavor, FormatKind, HeartbeatMode, HstoreMode, IntervalMode, KafkaStart, KeyChange,
-            Managed, NamePattern, OnSlotLoss, PartitionPolicy, RecordKey, SaslMechanism, SecurityProtocol,
+            Managed, NamePattern, OnSlotLoss, PartitionPolicy, ReadFrom, RecordKey, SaslMechanism, SecurityProtocol,
             Shards, SlotFailover, SnapshotMarker, SnapshotMode, StartAt, TimeMode, TimestampUnit,
             TlsMode, TopicChange, UnchangedValues
         }

@@ -82,6 +82,11 @@ pub struct SourceState {
     pub end: Lsn,
     /// The number of slots that others can still create beside the copy.
     pub free_slots: i64,
+    /// Whether the session has a `temp_file_limit`. Nothing else bounds a result, because compressed
+    /// values expand and a transaction is never split.
+    pub has_temp_file_limit: bool,
+    /// Whether Patroni may drop the real slot while it is inactive.
+    pub may_lose_inactive_slot: bool,
 }
 
 /// The arguments of one call. It returns the transactions that commit from `from` on, and stops after
@@ -118,6 +123,14 @@ pub enum StreamReason {
     /// A copy would take the last free slot.
     #[strum(to_string = "max_replication_slots leaves no slot free beside a temporary copy")]
     NoSpareSlot,
+    /// A result could fill the server's disk.
+    #[strum(
+        to_string = "the role has no temp_file_limit; for a faster catch-up, run ALTER ROLE … SET temp_file_limit = '2GB'"
+    )]
+    NoTempFileLimit,
+    /// The real slot has to stay active.
+    #[strum(to_string = "Patroni may drop a slot that is inactive")]
+    Patroni,
     /// The overlap leaves no room for a range.
     #[strum(to_string = "each call would reread too much WAL, usually for a long transaction")]
     LongOverlap,
@@ -169,6 +182,12 @@ impl Planner {
         if backlog < minimum {
             return Err(StreamReason::Near);
         }
+        if source.may_lose_inactive_slot {
+            return Err(StreamReason::Patroni);
+        }
+        if !source.has_temp_file_limit {
+            return Err(StreamReason::NoTempFileLimit);
+        }
         if source.free_slots < 1 {
             return Err(StreamReason::NoSpareSlot);
         }
@@ -206,7 +225,13 @@ mod tests {
     }
 
     fn source(restart: u64, end: u64) -> SourceState {
-        SourceState { restart: mib(restart), end: mib(end), free_slots: 1 }
+        SourceState {
+            restart: mib(restart),
+            end: mib(end),
+            free_slots: 1,
+            has_temp_file_limit: true,
+            may_lose_inactive_slot: false,
+        }
     }
 
     fn outcome(end: Lsn) -> RangeOutcome {

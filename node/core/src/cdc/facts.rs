@@ -1,9 +1,11 @@
 //! Observed state of a CDC task's source and target. The I/O crates collect it and this crate
 //! evaluates it.
 
+mod hosts;
 mod pg_class;
 mod table;
 
+pub use hosts::{HostFacts, Topology};
 pub use pg_class::{RelationKind, ReplicaIdentity};
 pub use table::*;
 
@@ -53,7 +55,7 @@ pub struct TimelineEnd {
 }
 
 /// A replication slot, from `pg_replication_slots`.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SlotFacts {
     /// Name.
     pub name: String,
@@ -175,10 +177,8 @@ pub struct SourceEnvironment {
     pub other_slots: Vec<String>,
     /// Those of them from which a client streams.
     pub active_slots: Vec<String>,
-    /// Physical slots, in name order, and whether a standby streams from them.
-    pub physical_slots: Vec<(String, bool)>,
-    /// `synchronized_standby_slots` (17+).
-    pub synchronized_standby_slots: Vec<String>,
+    /// The primary and the other hosts.
+    pub topology: Topology,
     /// `max_slot_wal_keep_size` (13+) in bytes; `None` if unlimited.
     pub wal_keep_bytes: Option<u64>,
     /// `idle_replication_slot_timeout` (18+) in milliseconds; 0 if disabled.

@@ -4,6 +4,7 @@ mod child_tables;
 mod columns;
 mod earlier_position;
 mod environment;
+mod hosts;
 mod publication;
 mod records;
 mod selection;
@@ -29,8 +30,7 @@ pub use tables::{
 };
 pub use target::{TargetInput, check_schema_registry, check_target};
 
-/// Makes the server apply changed settings.
-const RELOAD: &str = "SELECT pg_reload_conf();";
+use super::remedy::RELOAD;
 
 #[cfg(test)]
 mod tests;

@@ -2,6 +2,9 @@
 
 use tidewire_shared::{Remedy, WalRewindTarget};
 
+/// Makes the server apply changed settings.
+pub(crate) const RELOAD: &str = "SELECT pg_reload_conf();";
+
 /// Returns the step that rewinds a task to `target`, which achieves `purpose`.
 #[must_use]
 pub fn rewind_remedy(purpose: impl Into<Remedy>, target: WalRewindTarget) -> Remedy {

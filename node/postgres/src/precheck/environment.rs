@@ -3,7 +3,9 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use tidewire_node_core::cdc::facts::{HeartbeatPrivileges, OpenTransaction, SourceEnvironment};
+use tidewire_node_core::cdc::facts::{
+    HeartbeatPrivileges, OpenTransaction, SourceEnvironment, Topology,
+};
 use tidewire_shared::Fault;
 
 use super::TaskObjects;
@@ -14,11 +16,6 @@ use crate::{Sql, inheritance, server};
 const ENVIRONMENT: &str = "SELECT EXISTS (SELECT 1 FROM pg_largeobject_metadata), \
      ARRAY(SELECT slot_name::text FROM pg_replication_slots WHERE slot_type = 'logical' \
        AND database = current_database() AND NOT temporary AND slot_name <> $1::text::name ORDER BY 1), \
-     ARRAY(SELECT slot_name::text FROM pg_replication_slots WHERE slot_type = 'physical' \
-       ORDER BY 1), \
-     ARRAY(SELECT active FROM pg_replication_slots WHERE slot_type = 'physical' \
-       ORDER BY slot_name::text), \
-     current_setting('synchronized_standby_slots', true), \
      coalesce(pg_size_bytes(current_setting('max_slot_wal_keep_size', true)), -1), \
      coalesce((1000 * extract(epoch FROM \
        current_setting('idle_replication_slot_timeout', true)::interval))::int8, 0), \
@@ -60,9 +57,7 @@ pub(super) async fn fetch(
     let before = now();
     let row = sql.one(ENVIRONMENT, &[&objects.slot, &schema, &table]).await?;
     let after = now();
-    let physical: (Vec<String>, Vec<bool>) = (row.value(2)?, row.value(3)?);
-    let standbys = row.text(4)?;
-    let server_time: i64 = row.value(10)?;
+    let server_time: i64 = row.value(7)?;
     let node_time = before.saturating_add(after) / 2;
     Ok(SourceEnvironment {
         open_transactions: open_transactions(sql).await?,
@@ -70,17 +65,16 @@ pub(super) async fn fetch(
         synchronous_standby_names: server::synchronous_standby_names(sql).await?,
         large_objects: row.value(0)?,
         other_slots: row.value(1)?,
-        active_slots: row.value(13)?,
-        physical_slots: physical.0.into_iter().zip(physical.1).collect(),
-        synchronized_standby_slots: names(&standbys),
-        wal_keep_bytes: u64::try_from(row.value::<i64>(5)?).ok(),
-        idle_slot_timeout_ms: u64::try_from(row.value::<i64>(6)?).unwrap_or_default(),
-        denied_emit_functions: row.value(7)?,
+        active_slots: row.value(10)?,
+        topology: Topology::default(),
+        wal_keep_bytes: u64::try_from(row.value::<i64>(2)?).ok(),
+        idle_slot_timeout_ms: u64::try_from(row.value::<i64>(3)?).unwrap_or_default(),
+        denied_emit_functions: row.value(4)?,
         heartbeat: HeartbeatPrivileges {
-            schema: row.value(8)?,
-            usage: row.value(11)?,
-            table: row.value(9)?,
-            owned: row.value(12)?,
+            schema: row.value(5)?,
+            usage: row.value(8)?,
+            table: row.value(6)?,
+            owned: row.value(9)?,
         },
         clock_ahead_ms: server_time.saturating_sub(node_time),
         clock_error_ms: after.saturating_sub(before),
@@ -98,12 +92,6 @@ async fn open_transactions(sql: &Sql) -> Result<Vec<OpenTransaction>, Fault> {
         })
     });
     open.collect()
-}
-
-/// Parses a comma-separated setting whose entries may be quoted.
-fn names(setting: &str) -> Vec<String> {
-    let names = setting.split(',').map(|name| name.trim().trim_matches('"'));
-    names.filter(|name| !name.is_empty()).map(str::to_owned).collect()
 }
 
 fn now() -> i64 {

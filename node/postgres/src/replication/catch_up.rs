@@ -120,8 +120,7 @@ impl CatchUp {
             SlotCopy::connect(&self.source, subscription, self.limits.step_timeout).await?;
         let slots = copy.slots().await?;
         check_same_slot(subscription, &slots, walsender, position)?;
-        let free_slots = slots.free - 1;
-        let source = SourceState { restart: slots.real.restart, end: slots.end, free_slots };
+        let source = SourceState { free_slots: slots.source.free_slots - 1, ..slots.source };
         if let Err(reason) = Planner::new(self.limits).first(position, source) {
             return Ok(Err(reason));
         }
@@ -149,8 +148,7 @@ impl Backlog {
             let copy = copy.ok_or_else(|| {
                 changed(&self.subscription, "its copy is not at the position of the reader")
             })?;
-            let source =
-                SourceState { restart: copy.restart, end: slots.end, free_slots: slots.free };
+            let source = SourceState { restart: copy.restart, ..slots.source };
             let range = match planner.next(self.position, source) {
                 Ok(range) => range,
                 Err(reason) => return Ok(reason),

@@ -9,7 +9,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::catch_up::{CatchUp, Receiver, Resumed, queue};
 use super::feedback::Progress;
 use super::frames::Until;
-use super::{RawBatch, StreamReader};
+use super::{RawBatch, StreamReader, TimelineGuard};
 
 /// Returns the same frames whichever way it reads them, except that Relation and Type messages and
 /// keepalives can repeat. Dropping it ends its connections.
@@ -20,6 +20,10 @@ pub struct ChangeReader {
     attempt: Option<Attempt>,
     catch_up: Option<CatchUp>,
     progress: Arc<Progress>,
+    /// Set for a standby, except while `held` has it.
+    guard: Option<TimelineGuard>,
+    /// A task that returns the next batch once its timeline is verified.
+    held: Option<AbortOnDropHandle<Result<(TimelineGuard, RawBatch), Fault>>>,
 }
 
 /// A task that reads the backlog, or finds that it should not.
@@ -34,7 +38,13 @@ impl ChangeReader {
     #[must_use]
     pub fn new(stream: StreamReader, catch_up: Option<CatchUp>) -> Self {
         let progress = Arc::clone(&stream.subscription.progress);
-        Self { stream: Some(stream), attempt: None, catch_up, progress }
+        Self { stream: Some(stream), attempt: None, catch_up, progress, guard: None, held: None }
+    }
+
+    /// Makes the reader fail instead of returning a batch of another timeline.
+    #[must_use]
+    pub fn guarded_by(self, guard: Option<TimelineGuard>) -> Self {
+        Self { guard, ..self }
     }
 
     /// Waits for the next batch of frames. Cancel safe.
@@ -42,6 +52,27 @@ impl ChangeReader {
     /// # Errors
     /// Those of [`StreamReader::next`], and any error after the reader has left the stream.
     pub async fn next(&mut self) -> Result<RawBatch, Fault> {
+        loop {
+            if let Some(held) = &mut self.held {
+                let ended = held.await;
+                self.held = None;
+                let (guard, batch) =
+                    ended.map_err(internal).flatten().inspect_err(|_| self.stream = None)?;
+                self.guard = Some(guard);
+                return Ok(batch);
+            }
+
+            let batch = self.read().await?;
+            let received = self.progress.highest_lsn();
+            let Some(mut guard) = self.guard.take_if(|guard| guard.verified < received) else {
+                return Ok(batch);
+            };
+            let verify = async move { guard.verify(received).await.map(|()| (guard, batch)) };
+            self.held = Some(AbortOnDropHandle::new(tokio::spawn(verify)));
+        }
+    }
+
+    async fn read(&mut self) -> Result<RawBatch, Fault> {
         loop {
             if let Some(attempt) = &mut self.attempt {
                 self.progress.mark_waiting();
@@ -75,5 +106,5 @@ impl ChangeReader {
 }
 
 fn internal(error: impl std::fmt::Display) -> Fault {
-    Fault::new(FaultKind::Internal, "reader of the backlog", error)
+    Fault::new(FaultKind::Internal, "reader of the slot", error)
 }

@@ -43,7 +43,6 @@ pub(super) struct Subscription {
 #[derive(Debug)]
 pub struct ReplicationClient {
     wire: Wire,
-    version_num: u32,
     wal_level: String,
     /// `wal_sender_timeout` in milliseconds; 0 if disabled.
     sender_timeout_ms: u64,
@@ -65,17 +64,15 @@ impl ReplicationClient {
     ) -> Result<Self, Fault> {
         let mut wire = Wire::open(login, host, transport, true).await?;
         let host = wire.host.clone();
-        let settings = "SELECT current_setting('server_version_num'), current_setting('wal_level'), \
+        let settings = "SELECT current_setting('wal_level'), \
             (SELECT setting FROM pg_settings WHERE name = 'wal_sender_timeout')";
         let row = first(wire.query(&host, settings).await?, &host)?;
         let mut columns = row.into_iter();
         let mut next = || columns.next().flatten().unwrap_or_default();
-        let version = next();
         let wal_level = next();
         let timeout = next();
         Ok(Self {
             wire,
-            version_num: number(&version, &host)?,
             wal_level,
             sender_timeout_ms: number(&timeout, &host)?,
             wants_messages: false,
@@ -104,7 +101,7 @@ impl ReplicationClient {
     /// `server_version_num`, like 150018.
     #[must_use]
     pub fn version_num(&self) -> u32 {
-        self.version_num
+        self.wire.server.version_num
     }
 
     /// Runs `IDENTIFY_SYSTEM` and combines the result with the settings read at login.
@@ -119,10 +116,18 @@ impl ReplicationClient {
             system_id: number(&column(0), &host)?,
             timeline: number(&column(1), &host)?,
             flush_lsn: number(&column(2), &host)?,
-            version_num: self.version_num,
+            version_num: self.version_num(),
             in_recovery: self.in_recovery(),
             wal_level: self.wal_level.clone(),
         })
+    }
+
+    /// Returns the end of the WAL that a standby has replayed, or had when it was promoted.
+    pub(super) async fn replayed(&mut self) -> Result<Lsn, Fault> {
+        let host = self.wire.host.clone();
+        let query = "SELECT coalesce(pg_last_wal_replay_lsn(), '0/0')";
+        let mut row = first(self.wire.command(&host, query).await?, &host)?;
+        number(&row.pop().flatten().unwrap_or_default(), &host)
     }
 
     /// The history of `timeline`: the end of each timeline before it, oldest first; none for 1.
@@ -148,7 +153,7 @@ impl ReplicationClient {
     /// `SourceState` when a slot of that name exists; `SourceBusy` when none is free.
     pub async fn create_slot(&mut self, name: &str, kind: NewSlot) -> Result<Lsn, Fault> {
         let quoted = quote::slot(name)?;
-        let options = match (self.version_num, kind) {
+        let options = match (self.version_num(), kind) {
             (170_000.., NewSlot::Persistent { failover: true }) => "(SNAPSHOT 'nothing', FAILOVER)",
             (150_000.., _) => "(SNAPSHOT 'nothing')",
             _ => "NOEXPORT_SNAPSHOT",

@@ -19,8 +19,10 @@ mod frames;
 mod pace;
 mod read_half;
 pub mod reader;
+mod timeline;
 
 pub use changes::ChangeReader;
 pub use client::ReplicationClient;
 pub use feedback::Feedback;
 pub use reader::{RawBatch, StreamReader};
+pub use timeline::TimelineGuard;

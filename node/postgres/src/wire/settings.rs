@@ -41,7 +41,9 @@ fn check_options(host: &str, values: &[Option<String>]) -> Result<(), Fault> {
     let mut ignored = Vec::new();
     for ((name, expected), value) in PINNED.into_iter().zip(values) {
         // The server completes `DateStyle` with a field order.
-        if !value.as_ref().is_some_and(|value| value.starts_with(expected)) {
+        if !value.as_ref().is_some_and(|value| {
+            value == expected || (name == "DateStyle" && value.starts_with(expected))
+        }) {
             ignored.push(name);
         }
     }

@@ -12,7 +12,7 @@ use tidewire_testbed::servers::postgres::{POSTGRES_VERSION, Postgres};
 use tokio::time::{Instant, timeout};
 
 use crate::streaming::until;
-use crate::support::{contents, owner, server, source, sql, text};
+use crate::support::{contents, owner, server, source, spec, sql, text};
 
 const SLOT: &str = "tidewire_k3v9";
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -276,6 +276,18 @@ async fn last_free_slot_is_left_to_others() {
     );
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn slot_stays_active_under_patroni() {
+    let server = server("15.14.0", &[]);
+    let start = prepare(&server).await;
+    sql(&server, BACKLOG).await;
+    let patroni = Source::new(&spec(&server), "Patroni heartbeat").expect("source");
+    let _session = patroni.connect().await.expect("connection");
+    let mut reader = Reader::behind(&server, start, Limits::SMALL).await;
+    assert_equals_stream(&server, start, &mut reader).await;
+    assert_eq!(reader.events.lock().expect("events")[0], Event::Declined(StreamReason::Patroni));
+}
+
 /// Returns a reader that has queued its backlog, and waits for it to be taken.
 async fn stalled(server: &Postgres, limits: Limits) -> Reader {
     sql(server, BACKLOG).await;
@@ -295,9 +307,9 @@ async fn session_of_the_copy_holds_the_slot_until_a_later_owner_or_a_shutdown_en
     let connection = source(&server, 3).connect().await.expect("connection");
     let held = slot::fetch(&connection, SLOT).await.expect("query").expect("the slot");
     assert_eq!(held.active_application, Some(owner(2).application_name()));
-    let earlier = slot::acquire(&connection, SLOT, &owner(1)).await.expect_err("fenced");
+    let earlier = slot::free(&connection, SLOT, &owner(1)).await.expect_err("fenced");
     assert_eq!(earlier.kind, FaultKind::Fenced);
-    slot::acquire(&connection, SLOT, &owner(3)).await.expect("acquired");
+    slot::free(&connection, SLOT, &owner(3)).await.expect("acquired");
     assert_eq!(copies(&server).await, "0");
     reader.read_backlog().await.expect_err("it must not stream again by itself");
     assert!(reader.has(|event| matches!(event, Event::Failed(_))));

@@ -224,9 +224,9 @@ async fn only_newer_epoch_acquires_slot() {
     let held = slot::fetch(&connection, SLOT).await.expect("fetch").expect("slot");
     assert_eq!(held.active_application.as_deref(), Some(owner(3).application_name().as_str()));
 
-    let fault = slot::acquire(&connection, SLOT, &owner(2)).await.expect_err("fenced");
+    let fault = slot::free(&connection, SLOT, &owner(2)).await.expect_err("fenced");
     assert_eq!(fault.kind, FaultKind::Fenced, "{fault}");
-    let taken = slot::acquire(&connection, SLOT, &owner(4)).await.expect("taken");
+    let taken = slot::free(&connection, SLOT, &owner(4)).await.expect("taken").expect("the slot");
     assert_eq!(taken.active_pid, None);
     let ended = loop {
         match old.next().await {
@@ -239,7 +239,7 @@ async fn only_newer_epoch_acquires_slot() {
     let foreign = Source::new(&spec(&server), "someone else").expect("source");
     let client = foreign.replicate().await.expect("replication");
     let _held = client.start(SLOT, start, &[SLOT]).await.expect("stream");
-    let fault = slot::acquire(&connection, SLOT, &owner(4)).await.expect_err("foreign");
+    let fault = slot::free(&connection, SLOT, &owner(4)).await.expect_err("foreign");
     assert_eq!(fault.kind, FaultKind::SourceBusy, "{fault}");
     let who = "(application someone else, role ";
     assert!(fault.message.starts_with("is held by another client, backend "), "{fault}");

@@ -21,6 +21,7 @@ const MAX_BACKLOG_BYTES: u64 = 32 << 20;
 
 /// What a pipeline needs to finish.
 pub(crate) struct Finish {
+    /// The server with the slot.
     pub(crate) source: Source,
     pub(crate) slot: String,
     pub(crate) feedback: Feedback,
@@ -60,7 +61,7 @@ impl Finish {
         let sql = self.source.connect().await?;
         // The second round covers a heartbeat that was committing during the first.
         for _ in 0..2 {
-            self.wait_until_confirmed(&sql, server::facts(&sql).await?.flush_lsn).await?;
+            self.wait_until_confirmed(&sql, server::decodable_end(&sql).await?).await?;
         }
         Ok(())
     }

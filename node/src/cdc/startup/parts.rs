@@ -18,6 +18,7 @@ use tidewire_node_core::delivery::startup::Start;
 use tidewire_node_core::delivery::throttle::Throttle;
 use tidewire_postgres::ChangeReader;
 use tidewire_postgres::heartbeat::{self, HeartbeatMethod, Schedule};
+use tidewire_postgres::replication::TimelineGuard;
 use tidewire_registry::Registry;
 use tidewire_shared::spec::{
     BadRecord, Delivery, HeartbeatMode, Limits, PartitionPolicy, PostgresTask, UnchangedValues,
@@ -97,20 +98,22 @@ impl PipelineBuilder<'_> {
         });
         let throttle = Throttle::new(&task.limits, 1);
         let catch_up = stream.may_catch_up.then(|| catch_up::permit(&stream.source, context));
+        let guard = stream.standby.clone().map(|it| TimelineGuard::new(it, start.params.timeline));
         Ok(PostgresParts {
             context: context.clone(),
             fetcher: self.fetcher(&stream, &options, heartbeat_request.clone()),
             decoder: Decoder::new(options),
             finish: self.finish(&stream, heartbeat),
             snapshots: self.snapshots(&stream, &target, heartbeat_request.clone(), tables.clone()),
-            reader: ChangeReader::new(stream.reader, catch_up),
+            reader: ChangeReader::new(stream.reader, catch_up).guarded_by(guard),
             encoding: self.encoding(encoder)?,
             tick: task.format.debezium.heartbeats.as_ref().map(|it| it.interval.duration()),
             source_monitor: SourceMonitor {
                 source: stream.source.clone(),
                 slot: stream.slot,
                 owner: stream.owner,
-                budget: task.source.effective_wal_budget(),
+                standby: stream.standby,
+                spec: task.source.clone(),
                 feedback: stream.feedback,
                 target: target.settings.clone(),
                 objects: stream.objects,
@@ -209,7 +212,7 @@ impl PipelineBuilder<'_> {
 
     fn finish(&self, stream: &OpenStream, heartbeat: Option<AbortOnDropHandle<()>>) -> Finish {
         Finish {
-            source: stream.source.clone(),
+            source: stream.standby.as_ref().unwrap_or(&stream.source).clone(),
             slot: stream.slot.clone(),
             feedback: stream.feedback.clone(),
             meter: self.context.meter.clone(),
@@ -349,6 +352,7 @@ impl PipelineBuilder<'_> {
             (_, Some(table)) => {
                 HeartbeatMethod::Table { table: table.clone(), slot: stream.slot.clone() }
             }
+            (HeartbeatMode::Auto, None) => HeartbeatMethod::Auto { slot: stream.slot.clone() },
             (_, None) => HeartbeatMethod::Message,
         };
         let requested = Arc::new(Notify::new());

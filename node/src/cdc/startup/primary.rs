@@ -1,9 +1,8 @@
 //! Selects the primary among a source's hosts. The shard then uses that server for all source
-//! operations.
+//! operations, except those on a slot that a standby has.
 
-use tidewire_node_core::cdc::facts::{ServerFacts, TimelineEnd};
 use tidewire_node_core::cdc::reconnect::select_primary;
-use tidewire_postgres::{Source, Sql, Writable};
+use tidewire_postgres::{SlotServer, Source, Sql, Writable};
 use tidewire_shared::{Fault, FaultKind, PgPosition};
 
 /// The primary of a source.
@@ -16,6 +15,27 @@ pub(crate) struct Primary {
 }
 
 impl Primary {
+    /// Returns the primary whose WAL a running task reads. A former primary may accept writes too, and
+    /// its positions are not comparable with those of the task.
+    pub(crate) async fn of_stream(source: &Source, slot: &str) -> Result<Self, Fault> {
+        let mut streaming = Vec::new();
+        for host in source.writable().await? {
+            let slot = SlotServer::fetch_slot(&host.source, &host.sql, slot).await?;
+            if slot.is_some_and(|slot| slot.active_pid.is_some()) {
+                streaming.push(host);
+            }
+        }
+        if streaming.is_empty() {
+            return Err(Fault::new(
+                FaultKind::SourceBusy,
+                format!("slot {slot}"),
+                "is not active on any host",
+            )
+            .remedy("try again when the task is Synchronizing"));
+        }
+        Self::select(streaming, None).await
+    }
+
     /// Selects the primary, comparing timelines if several servers accept writes. That happens when
     /// a former primary restarts after its standby was promoted.
     pub(crate) async fn select(
@@ -32,7 +52,7 @@ impl Primary {
         let mut log_lines = Vec::new();
         let mut last_error = None;
         for candidate in writable {
-            match fetch_server_history(&candidate.source).await {
+            match candidate.source.history().await {
                 Ok(server) => {
                     servers.push(server);
                     candidates.push(candidate);
@@ -72,13 +92,4 @@ impl Primary {
         }
         Ok(Self { source, sql, log_lines })
     }
-}
-
-pub(crate) async fn fetch_server_history(
-    source: &Source,
-) -> Result<(ServerFacts, Vec<TimelineEnd>), Fault> {
-    let mut client = source.replicate().await?;
-    let server = client.server().await?;
-    let history = client.timeline_history(server.timeline).await?;
-    Ok((server, history))
 }

@@ -32,8 +32,8 @@ impl SourceRewind<'_> {
         position: &PgPosition,
         objects: &SourceObjects,
     ) -> Result<Course, Fault> {
-        let (server, history) = self.server().await?;
-        let slot = slot::fetch(&self.sql, &self.slot).await?;
+        let (server, history) = self.source.history().await?;
+        let slot = slot::fetch(self.slot_server.sql(&self.sql), &self.slot).await?;
         let tables = self.tables(objects).await?;
         let situation = Situation {
             position,

@@ -7,19 +7,18 @@
 
 use std::time::Duration;
 
-use tidewire_node_core::cdc::facts::{ServerFacts, TimelineEnd};
 use tidewire_node_core::cdc::holder::Owner;
 use tidewire_node_core::cdc::publication_mark::PublicationSnapshot;
 use tidewire_node_core::cdc::reconnect::{ExpectedSlot, confirmed_lsn, is_lost};
 use tidewire_node_core::cdc::rewind::{Rewind, RewindPlan, check_rewindable, intact};
 use tidewire_node_core::delivery::startup::PositionEntry;
-use tidewire_postgres::{Source, Sql, publication_mark, slot};
+use tidewire_postgres::{SlotServer, Source, Sql, publication_mark, slot};
 use tidewire_proto::node::v1 as pb;
 use tidewire_proto::task::v1 as wire;
 use tidewire_shared::spec::{Delivery, PostgresTask};
-use tidewire_shared::{ClusterId, Fault, Lsn, NodeName, PgPosition, WalRewindTarget};
+use tidewire_shared::{ClusterId, Fault, FaultKind, Lsn, NodeName, PgPosition, WalRewindTarget};
 
-use super::primary::{Primary, fetch_server_history};
+use super::primary::Primary;
 use super::recover::Course;
 use super::target;
 use crate::cdc::publication::SourceObjects;
@@ -73,8 +72,17 @@ impl StoppedShard<'_> {
         let Primary { source, sql, .. } =
             Primary::select(all.writable().await?, Some(&latest.position)).await?;
         let slot = spec.source.slot.name(&owner.shard.slot_name());
-        let mut rewind =
-            SourceRewind { spec, owner, source, sql, slot, dry_run, log_lines: Vec::new() };
+        let slot_server = SlotServer::find(&source, &sql, &slot).await?;
+        let mut rewind = SourceRewind {
+            spec,
+            owner,
+            source,
+            sql,
+            slot,
+            slot_server,
+            dry_run,
+            log_lines: Vec::new(),
+        };
         let mut objects = SourceObjects::new(spec, &assignment.shard);
         objects.resolve(&mut rewind.sql).await?;
         let mut course = rewind.choose_course(goal, &latest.position, &objects).await?;
@@ -101,17 +109,13 @@ pub(super) struct SourceRewind<'a> {
     pub(super) source: Source,
     pub(super) sql: Sql,
     pub(super) slot: String,
+    pub(super) slot_server: SlotServer,
     dry_run: bool,
     /// Lines for the user that describe the source, and the changes to it.
     pub(super) log_lines: Vec<String>,
 }
 
 impl SourceRewind<'_> {
-    /// Returns the server's state and its timeline history.
-    pub(super) async fn server(&self) -> Result<(ServerFacts, Vec<TimelineEnd>), Fault> {
-        fetch_server_history(&self.source).await
-    }
-
     async fn prepare(
         &mut self,
         latest: &PositionEntry<PgPosition>,
@@ -122,7 +126,7 @@ impl SourceRewind<'_> {
         // Read the server state after resolving the target, so that its WAL end is not before the
         // target.
         let (confirmed, to) = self.resolve(course.destination, latest.position.lsn).await?;
-        let (server, history) = self.server().await?;
+        let (server, history) = self.source.history().await?;
         let to = to.unwrap_or(server.flush_lsn);
         let outboxes = objects.task_tables().into_iter().filter(|table| table.is_outbox);
         Rewind {
@@ -173,11 +177,11 @@ impl SourceRewind<'_> {
     ) -> Result<(Option<Lsn>, Option<Lsn>), Fault> {
         let name = &self.slot;
         let expected = ExpectedSlot::new(name, &self.spec.source);
-        let observed = slot::fetch(&self.sql, name).await?;
+        let observed = slot::fetch(self.slot_server.sql(&self.sql), name).await?;
         if destination == WalRewindTarget::Now && expected.managed && is_lost(observed.as_ref()) {
-            self.log_lines.push(format!("slot {name} is recreated"));
-            return Ok((None, self.recreate_slot(name).await?));
+            return Ok((None, self.recreate_slot().await?));
         }
+        self.slot_server.searched.check_slot_is_known(self.spec.source.read_from)?;
         let confirmed = confirmed_lsn(expected, observed.as_ref(), Some(reached))?;
         let to = match destination {
             WalRewindTarget::Lsn(lsn) => Some(lsn),
@@ -190,13 +194,28 @@ impl SourceRewind<'_> {
         Ok((Some(confirmed), to))
     }
 
-    async fn recreate_slot(&self, name: &str) -> Result<Option<Lsn>, Fault> {
+    async fn recreate_slot(&mut self) -> Result<Option<Lsn>, Fault> {
+        let Self { source, sql, slot: name, .. } = self;
+        let server = SlotServer::for_new_slot(source, sql, name).await?;
+        if let Some(host) = server.searched.slot_host(self.spec.source.read_from)
+            && !is_lost(host.slot.as_ref())
+        {
+            let message = format!("is not lost, because {} answers again", host.address);
+            return Err(Fault::new(FaultKind::SourceBusy, format!("slot {name}"), message)
+                .remedy("resume the task"));
+        }
+        for Fault { object, .. } in &server.searched.unreachable {
+            self.log_lines
+                .push(format!("{object} does not answer, and any slot there is given up"));
+        }
+        self.log_lines.push(format!("slot {name} is recreated on {}", server.sql(sql).host()));
         if self.dry_run {
             return Ok(None);
         }
-        wal::drop_now(&self.sql, name, &self.owner).await?;
-        let failover = self.spec.source.slot_failover.enabled_for(self.sql.version_num())?;
-        slot::create(&self.source, name, failover, SLOT_CREATION_TIMEOUT, |_| false).await.map(Some)
+
+        wal::drop_now(server.sql(sql), name, &self.owner).await?;
+        let failover = self.spec.source.slot_failover;
+        server.create_slot(sql, name, failover, SLOT_CREATION_TIMEOUT, |_| false).await.map(Some)
     }
 }
 

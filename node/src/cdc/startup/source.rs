@@ -1,41 +1,36 @@
 //! The startup steps on a PostgreSQL source: selecting the primary, preparing the publication and
 //! slot, and opening the stream.
 
+mod slot_steps;
+
 use std::collections::{BTreeMap, HashMap};
-use std::sync::Arc;
-use std::time::Duration;
 
 use tidewire_node_core::cdc::decode::Charset;
 use tidewire_node_core::cdc::facts::{Hypertable, ServerFacts, TypeFacts, UniqueKey};
 use tidewire_node_core::cdc::holder::Owner;
 use tidewire_node_core::cdc::identifier::{identifier, qualified};
-use tidewire_node_core::cdc::reconnect::{
-    ExpectedSlot, FirstSlot, ResumeCheck, SlotOrigin, first_position, is_lost, other_server,
-};
+use tidewire_node_core::cdc::reconnect::{ExpectedSlot, ResumeCheck, other_server};
 use tidewire_node_core::cdc::recovery::Upgrade;
-use tidewire_node_core::cdc::snapshot::{Roster, loses_changes_of_open_writers};
+use tidewire_node_core::cdc::snapshot::loses_changes_of_open_writers;
 use tidewire_node_core::cdc::table_rules::TaskTables;
 use tidewire_node_core::delivery::startup::{Fact, Start};
 use tidewire_postgres::{
-    Feedback, ReplicationClient, Source, Sql, StreamReader, Writable, catalog, heartbeat,
-    hypertables, publication, server, slot,
+    Feedback, ReplicationClient, SlotServer, Source, Sql, StreamReader, Writable, catalog,
+    heartbeat, hypertables, publication, server, slot,
 };
 use tidewire_shared::spec::{
-    Managed, PostgresSource, PostgresTask, SlotFailover, SnapshotMode, StartAt, TableName,
+    Managed, PostgresSource, PostgresTask, SnapshotMode, StartAt, TableName,
 };
 use tidewire_shared::{
-    ClusterId, Fault, FaultKind, Lsn, PgPosition, Remedy, SnapshotRequest, TableOid, TablePositions,
+    ClusterId, Fault, FaultKind, Lsn, PgPosition, Remedy, SnapshotRequest, TableOid,
 };
 
 use super::primary::Primary;
 use crate::cdc::catch_up;
 use crate::cdc::publication::{MissingTopic, SourceObjects};
+use crate::cdc::state::CdcState;
 use crate::runtime::assignment::Assignment;
-use crate::runtime::meter::Meter;
 use crate::runtime::target::step_out_of_order;
-
-/// How often the open transactions that block slot creation are reported.
-const SLOT_WAIT_REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The source state of one shard during startup.
 pub(super) struct SourceSide {
@@ -62,12 +57,18 @@ pub(super) struct SourceSide {
     /// The slot's confirmed_flush_lsn when this owner acquired it.
     confirmed: Lsn,
     client: Option<ReplicationClient>,
+    /// The state of the primary.
     server: Option<ServerFacts>,
+    slot_server: Option<SlotServer>,
+    state: CdcState,
 }
 
 /// An open replication stream and the source metadata that the pipeline needs.
 pub(super) struct OpenStream {
+    /// The primary.
     pub(super) source: Source,
+    /// The server with the slot, unless that is the primary.
+    pub(super) standby: Option<Source>,
     pub(super) reader: StreamReader,
     pub(super) feedback: Feedback,
     pub(super) confirmed: Lsn,
@@ -102,6 +103,7 @@ impl SourceSide {
         task: &PostgresTask,
         assignment: &Assignment,
         cluster: &ClusterId,
+        state: CdcState,
     ) -> Result<Self, Fault> {
         let spec = task.source.clone();
         let owner = Owner {
@@ -133,6 +135,8 @@ impl SourceSide {
             confirmed: Lsn::ZERO,
             client: None,
             server: None,
+            slot_server: None,
+            state,
         })
     }
 
@@ -253,97 +257,6 @@ impl SourceSide {
         Ok(Fact::SourcePrepared)
     }
 
-    /// Finds the slot, or creates it if it is managed. Called only at the first start. Reports
-    /// blocking transactions through `meter`.
-    pub(super) async fn ensure_slot(&mut self, meter: &Meter) -> Result<Fact<PgPosition>, Fault> {
-        let name = self.slot.clone();
-        let source = self.source.clone();
-        let managed = self.spec.slot == Managed::Managed;
-        let failover = self.spec.slot_failover;
-        let own = self.owner.clone();
-        let sql = self.sql().await?;
-        let facts = server::facts(sql).await?;
-        let failover = failover.enabled_for(facts.version_num)?;
-        let found = match slot::fetch(sql, &name).await? {
-            // An earlier attempt was interrupted during slot creation, and its session is still
-            // waiting for open transactions.
-            Some(slot) if slot.confirmed_flush.is_none() => slot::free(sql, &name, &own).await?,
-            found => found,
-        };
-        let origin = match found {
-            Some(found) => SlotOrigin::Found(found),
-            None if managed => {
-                let on_blocked = |fault: &Fault| {
-                    meter.set_startup_blocked_by(fault);
-                    true
-                };
-                let created_at =
-                    slot::create(&source, &name, failover, SLOT_WAIT_REPORT_INTERVAL, on_blocked)
-                        .await?;
-                SlotOrigin::Created { consistent_point: created_at }
-            }
-            None => {
-                let object = format!("slot {name}");
-                return Err(Fault::new(FaultKind::SourceState, object, "does not exist")
-                    .remedy("create the slot, or set source.slot.mode: managed"));
-            }
-        };
-        let mut position = first_position(&FirstSlot {
-            server: &facts,
-            expected: ExpectedSlot::new(&self.slot, &self.spec),
-            origin,
-            start: self.start,
-            fingerprint: self.objects.fingerprint(&facts),
-            publications: self.objects.marks(),
-        })?;
-        let sql = self.sql.as_mut().ok_or_else(step_out_of_order)?;
-        let money_scale = Some(catalog::money_scale(sql).await?);
-        self.objects.load_keys(sql).await?;
-        let roster = Roster { tables: &self.objects.task_tables(), mode: self.snapshot_mode };
-        position.tables = Some(Arc::new(TablePositions { money_scale, ..roster.first() }));
-        self.objects.set_position(&position);
-        Ok(Fact::StartFound(position))
-    }
-
-    pub(super) async fn take_slot(&mut self) -> Result<Fact<PgPosition>, Fault> {
-        let name = self.slot.clone();
-        let own = self.owner.clone();
-        let sql = self.sql().await?;
-        if slot::fetch(sql, &name).await?.is_some_and(|slot| slot.active_pid.is_some()) {
-            slot::acquire(sql, &name, &own).await?;
-        }
-        self.sync_failover().await?;
-        Ok(Fact::SourceTaken)
-    }
-
-    /// Updates a managed slot's failover option to match the task's current setting.
-    async fn sync_failover(&mut self) -> Result<(), Fault> {
-        let name = self.slot.clone();
-        let setting = self.spec.slot_failover;
-        let sql = self.sql().await?;
-        let desired = setting.enabled_for(sql.version_num())?;
-        let existing = slot::fetch(sql, &name).await?;
-        // `verify` reports a slot that is invalidated or of the wrong kind.
-        if existing.is_none_or(|slot| slot.failover == desired || is_lost(Some(&slot))) {
-            return Ok(());
-        }
-        if self.spec.slot == Managed::Managed {
-            tracing::info!(slot = name, failover = desired, "changing the slot's failover option");
-            return self.source.replicate().await?.set_failover(&name, desired).await;
-        }
-        match setting {
-            SlotFailover::On => {
-                let message = "is not a failover slot, which slot.failover: on requires";
-                let alter = format!("ALTER_REPLICATION_SLOT {} (FAILOVER);", identifier(&name));
-                let remedy = Remedy::run("enable failover over a replication connection", alter)
-                    .or("set slot.failover to auto");
-                Err(Fault::new(FaultKind::SourceState, format!("slot {name}"), message)
-                    .remedy(remedy))
-            }
-            SlotFailover::Auto | SlotFailover::Off => Ok(()),
-        }
-    }
-
     /// Creates and publishes the heartbeat table, so that its changes advance the confirmed LSN.
     async fn ensure_heartbeat(&mut self) -> Result<(), Fault> {
         let Some(table) = self.heartbeat.clone() else { return Ok(()) };
@@ -375,18 +288,21 @@ impl SourceSide {
         &mut self,
         position: &PgPosition,
     ) -> Result<Fact<PgPosition>, Fault> {
+        self.ensure_heartbeat().await?;
         self.sql().await?;
-        let mut client = self.source.replicate().await?;
-        let facts = client.server().await?;
+        let sql = self.sql.as_mut().ok_or_else(step_out_of_order)?;
+        let slot_server = self.slot_server.as_ref().ok_or_else(step_out_of_order)?;
+        let mut client = slot_server.source.replicate().await?;
+        let decoder = client.server().await?;
+        // The minor release of the server that decodes decides which bugs apply.
+        let facts = ServerFacts { version_num: decoder.version_num, ..server::facts(sql).await? };
+        check_same_history(&facts, &decoder, client.host())?;
         let history = match facts.timeline {
             same if same == position.timeline => Vec::new(),
             other => client.timeline_history(other).await?,
         };
-        self.ensure_heartbeat().await?;
-        self.sql().await?;
-        let sql = self.sql.as_mut().ok_or_else(step_out_of_order)?;
-        check_same_server(&server::facts(sql).await?, &facts, sql.host())?;
-        let slot = slot::fetch(sql, &self.slot).await?;
+
+        let slot = slot::fetch(slot_server.sql(sql), &self.slot).await?;
         self.objects.refresh_and_check(sql).await?;
         self.objects.load_keys(sql).await?;
         let verdict = ResumeCheck {
@@ -420,13 +336,16 @@ impl SourceSide {
         if self.wants_messages {
             client.request_messages();
         }
+        let standby = self.slot_server.filter(SlotServer::is_standby).map(|it| it.source);
         let may_catch_up = self.wants_catch_up
+            && standby.is_none()
             && catch_up::is_suitable(&self.source, &sql, &server, &client).await?;
         let (reader, feedback) =
             client.start(&self.slot, start.params.from, &self.objects.names()).await?;
         feedback.set_source_end(server.flush_lsn);
         Ok(OpenStream {
             source: self.source,
+            standby,
             reader,
             feedback,
             confirmed: self.confirmed,
@@ -447,11 +366,19 @@ impl SourceSide {
     }
 }
 
-/// Checks that the SQL and replication connections reached the same server and timeline. One
+/// Checks that the SQL and replication connections reached the same system and timeline. One
 /// address may resolve to several servers, or a promotion may occur between the connections.
-fn check_same_server(sql: &ServerFacts, stream: &ServerFacts, host: &str) -> Result<(), Fault> {
+fn check_same_history(sql: &ServerFacts, stream: &ServerFacts, host: &str) -> Result<(), Fault> {
     if (sql.system_id, sql.timeline) == (stream.system_id, stream.timeline) {
         return Ok(());
+    }
+    if stream.in_recovery {
+        let message = format!(
+            "is on timeline {}, but the primary is on timeline {}",
+            stream.timeline, sql.timeline
+        );
+        return Err(Fault::new(FaultKind::SourceBusy, format!("standby {host}"), message)
+            .remedy("if this persists, make it follow the current primary"));
     }
     let message = format!(
         "two connections reached different servers: timeline {} of system {} and timeline {} of \

@@ -1,7 +1,7 @@
 //! Counts the changes that wait in the slot of a stopped task.
 
 use tidewire_node_core::cdc::reconnect::is_lost;
-use tidewire_postgres::{server, slot};
+use tidewire_postgres::{SlotServer, server, slot};
 use tidewire_proto::node::v1::CountBacklog;
 use tidewire_proto::position::v1::Backlog;
 use tidewire_shared::{ClusterId, Fault, Lsn};
@@ -17,19 +17,24 @@ pub(crate) async fn count(cluster: &ClusterId, order: CountBacklog) -> Result<Ba
     let spec = parse_postgres(order.spec)?;
     let shard = first_shard(&order.task_id)?;
     let name = SourceNames::new(&spec, &shard).slot;
-    let mut sql = source(cluster, &spec, &shard)?.connect().await?;
-    let Some(facts) = slot::fetch(&sql, &name).await?.filter(|it| !is_lost(Some(it))) else {
+    let source = source(cluster, &spec, &shard)?;
+    let mut sql = source.connect().await?;
+    let slot_server = SlotServer::find(&source, &sql, &name).await?;
+    slot_server.searched.check_slot_is_known(spec.source.read_from)?;
+    let Some(facts) =
+        slot::fetch(slot_server.sql(&sql), &name).await?.filter(|it| !is_lost(Some(it)))
+    else {
         return Ok(Backlog { changes: Some(0), wal_bytes: 0 });
     };
     let end = server::flushed_end(&sql).await?;
     let wal_bytes = end.0.saturating_sub(facts.confirmed_flush.unwrap_or_default().0);
-    if wal_bytes > WAL_BYTES_MAX {
+    if wal_bytes > WAL_BYTES_MAX || server::decodable_end(slot_server.sql(&sql)).await? < end {
         return Ok(Backlog { changes: None, wal_bytes });
     }
 
     let mut objects = SourceObjects::new(&spec, &shard);
     objects.resolve(&mut sql).await?;
     let lsns = Lsn(order.durable_lsn)..end;
-    let changes = slot::count_changes(&sql, &name, &objects.names(), lsns).await?;
+    let changes = slot::count_changes(slot_server.sql(&sql), &name, &objects.names(), lsns).await?;
     Ok(Backlog { changes: Some(changes), wal_bytes })
 }

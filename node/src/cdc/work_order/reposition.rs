@@ -5,7 +5,8 @@ use tidewire_proto::node::v1 as pb;
 use tidewire_proto::task::v1::TaskSpec;
 use tidewire_shared::{ClusterId, Fault, NodeName};
 
-use super::{clean_source, parse_postgres};
+use super::clean_up::{Occasion, clean_source};
+use super::parse_postgres;
 use crate::cdc::startup::{Goal, StoppedShard};
 use crate::runtime::work_order::{first_shard, invalid, log_rewind, stopped_assignment};
 use crate::task_log::TaskLog;
@@ -21,14 +22,12 @@ pub(crate) struct Executor<'a> {
 impl Executor<'_> {
     pub(crate) async fn rewind(self, order: pb::RewindLog) -> Result<pb::RewindDone, Fault> {
         let goal = Goal::Rewind(required("at", order.at).map_err(invalid)?);
-        Box::pin(self.reposition(order.spec, &order.task_id, order.shard, goal, order.look_only))
-            .await
+        self.reposition(order.spec, &order.task_id, order.shard, goal, order.look_only).await
     }
 
     pub(crate) async fn recover(self, order: pb::Recover) -> Result<pb::RewindDone, Fault> {
         let goal = Goal::Recover { is_automatic: order.is_automatic };
-        Box::pin(self.reposition(order.spec, &order.task_id, order.shard, goal, order.dry_run))
-            .await
+        self.reposition(order.spec, &order.task_id, order.shard, goal, order.dry_run).await
     }
 
     async fn reposition(
@@ -46,7 +45,7 @@ impl Executor<'_> {
             stopped_assignment(&spec.clone().into(), &first, shard).map_err(invalid)?;
         let Self { node, cluster, log } = self;
         let shard = StoppedShard { spec: &spec, assignment: &assignment, cluster, node };
-        let done = shard.reposition(goal, dry_run).await?;
+        let done = Box::pin(shard.reposition(goal, dry_run)).await?;
         if !dry_run {
             log_rewind(log, &assignment, &done.moved);
         }
@@ -61,7 +60,6 @@ pub(crate) async fn release_slot(
 ) -> Result<pb::CleanUpDone, Fault> {
     let spec = parse_postgres(order.spec)?;
     let shard = first_shard(&order.task_id)?;
-    let mut left = Vec::new();
-    clean_source(cluster, &spec, &shard, &order.in_use, &mut left).await;
+    let left = clean_source(cluster, &spec, &shard, &order.in_use, Occasion::Release).await;
     Ok(pb::CleanUpDone { left })
 }

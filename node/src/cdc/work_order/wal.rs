@@ -1,9 +1,10 @@
 //! Measures the WAL retained by the slot of a task that is not streaming, and applies its `atLimit`
 //! policy.
 
-use tidewire_node_core::cdc::facts::SlotFacts;
+use tidewire_node_core::cdc::facts::{HostFacts, SlotFacts};
 use tidewire_node_core::cdc::reconnect::{ExpectedSlot, confirmed_lsn};
-use tidewire_postgres::{server, slot};
+use tidewire_node_core::cdc::topology::CopyTracker;
+use tidewire_postgres::hosts::Hosts;
 use tidewire_proto::node::v1 as pb;
 use tidewire_shared::{ClusterId, Fault, Lsn, NodeName};
 
@@ -19,10 +20,19 @@ pub(crate) async fn measure(
     let spec = parse_postgres(order.spec)?;
     let shard = first_shard(&order.task_id)?;
     let name = SourceNames::new(&spec, &shard).slot;
-    let sql = source(cluster, &spec, &shard)?.connect().await?;
-    let end = server::facts(&sql).await?.flush_lsn;
-    let mut measurement = pb::WalWeighed { node: node.to_string(), ..pb::WalWeighed::default() };
-    let facts = slot::fetch(&sql, &name).await?;
+    let source = source(cluster, &spec, &shard)?;
+    let mut hosts = Hosts::new(&source, &name);
+    let mut topology = hosts.inspect(&source.connect().await?).await?;
+    topology.check_slot_is_known(spec.source.read_from)?;
+    wal::drop_stale_copies(&mut hosts, &mut topology, &CopyTracker::default(), &spec.source).await;
+
+    let mut measurement = pb::WalWeighed {
+        node: node.to_string(),
+        retained_bytes: topology.hosts().map(HostFacts::retained_bytes).max().unwrap_or(0),
+        ..pb::WalWeighed::default()
+    };
+    let host = topology.slot_host(spec.source.read_from).unwrap_or(&topology.primary);
+    let facts = &host.slot;
     let is_invalidated =
         |slot: &SlotFacts| slot.wal_status == "lost" || slot.invalidation.is_some();
     if order.durable_lsn > 0 && facts.as_ref().is_none_or(is_invalidated) {
@@ -32,14 +42,13 @@ pub(crate) async fn measure(
         return Ok(measurement);
     }
     let Some(facts) = facts else { return Ok(measurement) };
-    measurement.retained_bytes = wal::retained(&facts, end);
     let durable = Lsn(order.durable_lsn).max(facts.confirmed_flush.unwrap_or_default());
     let budget = &spec.source.effective_wal_budget();
-    if let Some(fault) = wal::slot_drop_reason(&facts, budget, measurement.retained_bytes, durable)
-    {
+    if let Some(fault) = wal::slot_drop_reason(facts, budget, host.retained_bytes(), durable) {
         // The task is not streaming, so any remaining session belongs to a dead owner. An owner
         // that starts concurrently finds the slot missing.
         let owner = max_epoch_owner(cluster, &shard);
+        let (_, sql) = hosts.take(host).await?;
         wal::drop_now(&sql, &name, &owner).await?;
         tracing::error!(%fault, "dropped the slot of an inactive task at its WAL limit");
         measurement.retained_bytes = 0;

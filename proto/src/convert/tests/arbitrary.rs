@@ -271,6 +271,10 @@ prop_compose! {
         ShardReport {
             shard: ShardId { task: task.parse().expect("a task id"), index },
             epoch: Epoch(epoch),
+            source_failover: fault.clone().map(|fault| tidewire_shared::SourceFailover {
+                survives: tidewire_shared::Survival::No,
+                problems: vec![fault],
+            }),
             phase, fault, retry,
             source_lsn: Lsn(source),
             durable_lsn: Lsn(durable),

@@ -65,6 +65,12 @@ fn source(at: &Cursor<'_>, source: &mut PostgresSource) {
     if source.connection.is_none() && source.database.is_empty() {
         at.missing("database");
     }
+    if !source.read_from.is_default() && source.slot_failover == SlotFailover::On {
+        at.key("readFrom").error(
+            "a slot on a standby cannot be a failover slot",
+            "set source.slot.failover: auto, or set readFrom: primary",
+        );
+    }
     if !source.on_slot_loss.is_default() && source.slot != Managed::Managed {
         at.key("onSlotLoss").error(
             "`repair` requires a managed slot, which the task can create again",

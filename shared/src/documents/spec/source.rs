@@ -19,7 +19,7 @@ pub struct PostgresSource {
     /// A registered connection that supplies hosts, user, password, TLS and flavor.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connection: Option<ConnectionName>,
-    /// `host:port`, tried in order; the first that accepts writes is used.
+    /// `host:port` of the primary and of its standbys, in any order.
     #[serde(default)]
     #[schemars(!default, with = "Hosts", transform = inline_only())]
     pub hosts: Vec<String>,
@@ -80,6 +80,29 @@ pub struct PostgresSource {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[schemars(!skip_serializing_if)]
     pub hypertables: bool,
+    /// The server that has the slot and decodes the WAL.
+    #[serde(default, skip_serializing_if = "ReadFrom::is_default")]
+    #[schemars(!skip_serializing_if)]
+    pub read_from: ReadFrom,
+}
+
+/// The server that has the slot and decodes the WAL.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum ReadFrom {
+    /// The primary.
+    #[default]
+    Primary,
+    /// The first standby in `hosts`, or the host that already has the slot. Requires PostgreSQL 16.
+    Standby,
+}
+
+impl ReadFrom {
+    /// Whether this is the default value.
+    #[must_use]
+    pub fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 /// How a large backlog is read.
@@ -225,7 +248,7 @@ impl Heartbeat {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum HeartbeatMode {
-    /// Same as `message`.
+    /// Like `message`, but commits an empty transaction while another tool may read the database.
     #[default]
     Auto,
     /// `pg_logical_emit_message`.

@@ -59,6 +59,7 @@ const RULES: &[ItemRule] = &[
     overridable("large_objects"),
     overridable("snapshot"),
     overridable("long_transactions"),
+    mandatory("standby", LOSES_DATA),
     mandatory("slot_failover", LOSES_DATA),
     overridable("synchronous_standby"),
     overridable("wal_retention"),

@@ -5,8 +5,8 @@ use proptest::option;
 use proptest::prelude::*;
 use tidewire_shared::spec::{
     AtLimit, AwsIam, CatchUpMode, Compression, CreateTopics, Flavor, Heartbeat, HeartbeatMode,
-    KafkaSecurity, KafkaTarget, Kerberos, Managed, OAuth, OnSlotLoss, PostgresSource, Sasl,
-    SaslMechanism, SaslPassword, SecurityProtocol, SlotFailover, TableName, Tls, TlsMode,
+    KafkaSecurity, KafkaTarget, Kerberos, Managed, OAuth, OnSlotLoss, PostgresSource, ReadFrom,
+    Sasl, SaslMechanism, SaslPassword, SecurityProtocol, SlotFailover, TableName, Tls, TlsMode,
     TokenSource, TopicChange, UnchangedValues, WalBudget,
 };
 use tidewire_shared::{ByteSize, Period};
@@ -53,9 +53,10 @@ prop_compose! {
         (slot, publication) in (option::of("[a-z0-9_]{1,20}"), option::of(text())),
         slot_failover in one_of(&[SlotFailover::Auto, SlotFailover::On, SlotFailover::Off]),
         (heartbeat, recovers, hypertables) in (heartbeat(), any::<bool>(), any::<bool>()),
-        (unchanged_values, catch_up) in (
+        (unchanged_values, catch_up, read_from) in (
             one_of(&[UnchangedValues::Placeholder, UnchangedValues::Fetch]),
             one_of(&[CatchUpMode::Auto, CatchUpMode::Stream]),
+            one_of(&[ReadFrom::Primary, ReadFrom::Standby]),
         ),
         (warn, margin, drop_slot) in (0..1_u64 << 50, 1..1_u64 << 50, any::<bool>()),
     ) -> PostgresSource {
@@ -66,6 +67,7 @@ prop_compose! {
             password: password.filter(|_| token.is_none()), password_token: token.map(Box::new),
             hosts, database, user, tls, flavor, slot_failover, heartbeat, unchanged_values, catch_up,
             hypertables,
+            read_from: if slot_failover == SlotFailover::On { ReadFrom::Primary } else { read_from },
             on_slot_loss: if recovers && slot.is_none() { OnSlotLoss::Repair } else { OnSlotLoss::Stop },
             slot: slot.map_or(Managed::Managed, Managed::Existing),
             publication: publication.map_or(Managed::Managed, Managed::Existing),

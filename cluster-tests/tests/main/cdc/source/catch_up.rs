@@ -3,6 +3,8 @@
 use tidewire_cluster_tests::prelude::*;
 use tidewire_testbed::fault_points::FaultPoints;
 
+use crate::cdc::support::with_own_role;
+
 const BEGAN: &str = "of WAL by SQL";
 
 fn eager_cluster(nodes: usize) -> TestCluster {
@@ -67,6 +69,7 @@ fn task_streams_its_backlog_if_told_to_or_if_the_server_refuses_a_call() {
     task.sql(&format!(
         "CREATE SEQUENCE ids; CREATE ROLE sql_refused LOGIN REPLICATION PASSWORD '{password}';
          GRANT CREATE ON DATABASE \"sql-refused\" TO sql_refused; ALTER TABLE t OWNER TO sql_refused;
+         ALTER ROLE sql_refused SET temp_file_limit = '2GB';
          REVOKE EXECUTE ON FUNCTION pg_logical_slot_get_binary_changes FROM PUBLIC"
     ));
     task.set("source.user: sql_refused\nsource.catchUp: stream");
@@ -83,4 +86,26 @@ fn task_streams_its_backlog_if_told_to_or_if_the_server_refuses_a_call() {
     assert_eq!(task.verify_inserts(), 200);
     assert_mentions(&task.run("logs"), &[BEGAN]);
     task.wait_healthy();
+}
+
+#[test]
+#[ignore = "variant of backlog_that_is_read_by_sql_survives_a_frozen_owner"]
+fn compressible_backlog_stays_within_the_temp_file_limit_or_is_streamed() {
+    let mut task = with_own_role("compressible", TABLE).cluster(eager_cluster(1)).start();
+    let deliver_backlog = |task: &mut CdcTask, first: u32| {
+        task.pause();
+        task.sql(&format!(
+            "INSERT INTO t SELECT {first} + g, repeat('x', 50000) FROM generate_series(1, 1000) g"
+        ));
+        task.resume();
+        task.catch_up();
+    };
+    deliver_backlog(&mut task, 0);
+    task.wait_for_log(&["streamed, because the role has no temp_file_limit"]);
+    assert!(!task.run("logs").contains(BEGAN));
+
+    task.sql("ALTER ROLE compressible SET temp_file_limit = '10MB'");
+    deliver_backlog(&mut task, 1_000);
+    task.wait_for_log(&["could not read the backlog by SQL", "temp_file_limit"]);
+    assert_eq!(task.verify_inserts(), 2_000);
 }

@@ -103,3 +103,21 @@ fn open_transaction_causes_no_delay_with_heartbeats() {
         task.catch_up();
     }
 }
+
+#[test]
+#[ignore = "variant of heartbeat_mode_decides_what_is_written"]
+fn another_reader_sees_no_automatic_heartbeat() {
+    let server = dedicated_postgres(V17, &[("autovacuum", "off")]);
+    let mut task =
+        CdcTask::named("beside").server(&server).with("source.heartbeat.interval: 1s").start();
+    task.sql("SELECT pg_create_logical_replication_slot('theirs', 'test_decoding')");
+    let next_xid = "txid_snapshot_xmax(txid_current_snapshot())";
+    let first = task.texts(&format!("SELECT {next_xid}::text")).concat();
+    until("three heartbeats are written", || {
+        has_row(&mut task.client, &format!("SELECT WHERE {next_xid} >= {first} + 3"))
+    });
+    assert_eq!(
+        task.texts("SELECT data FROM pg_logical_slot_get_changes('theirs', NULL, NULL)"),
+        [""; 0]
+    );
+}

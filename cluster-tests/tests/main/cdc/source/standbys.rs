@@ -3,7 +3,9 @@
 use tidewire_cluster_tests::prelude::*;
 use tidewire_testbed::servers::{Postgres, free_port};
 
-use crate::cdc::support::{V15, V17, V18, deliver, has_row, has_slot};
+use crate::cdc::support::{
+    V15, V17, V18, deliver, has_row, has_slot, logical_slots, switch_wal, wait_for_verdict,
+};
 
 /// Starts a task whose hosts are `primary` and `N` further ports, which it returns for standbys.
 fn start<const N: usize>(name: &str, primary: &Postgres, lines: &str) -> (CdcTask, [u16; N]) {
@@ -11,6 +13,12 @@ fn start<const N: usize>(name: &str, primary: &Postgres, lines: &str) -> (CdcTas
     let standbys = ports.map(|port| format!(", '127.0.0.1:{port}'")).concat();
     let hosts = format!("source.hosts: [{}{standbys}]", primary.address().hosts());
     (CdcTask::named(name).server(primary).with(&hosts).with(lines).start(), ports)
+}
+
+/// A host that is down may still have the slot.
+fn delete_with_dead_hosts(task: &CdcTask) {
+    assert_mentions(&task.run("delete --yes"), &["left behind", &task.slot]);
+    task.run("delete --forget");
 }
 
 /// Starts a standby that has a copy of the task's slot.
@@ -75,6 +83,7 @@ fn fails_over_to_promoted_standby_on_postgres_18() {
     let forks_earlier = format!("SELECT WHERE pg_last_wal_replay_lsn() < '{idle}'");
     assert!(has_row(&mut task.client, &forks_earlier));
     deliver(&mut task, 201..=210);
+    delete_with_dead_hosts(&task);
 }
 
 #[test]
@@ -96,7 +105,7 @@ fn fails_over_twice_and_recovers_after_timeline_divergence() {
     let inserts = (411..=420).map(|id| format!("INSERT t {id}"));
     assert_eq!(delivered, Vec::from_iter(deletes.chain(inserts)));
     assert_mentions(&task.run("history"), &[LOSS]);
-    task.run("delete --yes");
+    delete_with_dead_hosts(&task);
 }
 
 #[test]
@@ -106,6 +115,7 @@ fn promoted_standby_without_slot_fails_task() {
     let (mut task, [port]) = start("unslotted", &first, "");
     let second = first.standby(port).unwrap();
     deliver(&mut task, 1..=3);
+    wait_for_verdict(&task, "no", "task recover");
     second.wait_replayed(&mut task.client).unwrap();
     first.kill();
     second.promote().unwrap();
@@ -116,7 +126,7 @@ fn promoted_standby_without_slot_fails_task() {
     task.run("recover --yes");
     task.insert(5..=6);
     assert_eq!(task.ids(), [1, 2, 3, 4, 5, 6]);
-    task.run("delete --yes");
+    delete_with_dead_hosts(&task);
 }
 
 #[test]
@@ -148,6 +158,7 @@ fn task_ignores_restarted_old_primary() {
     let changes = task.changes(&task.name);
     assert!(changes.is_sorted_by(|a, b| a.id < b.id), "record IDs must increase");
     task.run("delete --yes");
+    assert_eq!([&old, &new].map(|it| logical_slots(it.address(), "true")), [0, 0]);
 }
 
 #[test]
@@ -195,4 +206,56 @@ fn synchronous_standby_wildcard_fails_the_precheck_and_warns_when_overridden() {
     task.wait_for_log(&["can become a synchronous standby"]);
     let state = "SELECT sync_state FROM pg_stat_replication";
     until("the task is chosen as the synchronous standby", || task.texts(state) == ["sync"]);
+}
+
+#[test]
+fn verdict_holds_through_a_switchover_that_leaves_no_stale_slot() -> Result<()> {
+    let mut first = dedicated_postgres(V17, &[]);
+    let (mut task, [port]) = start("switchover", &first, "");
+    let second = first.standby(port)?;
+    wait_for_synchronized_slot(&mut task);
+    assert_mentions(&task.run("get"), &["survives a failover of the source: yes"]);
+
+    first.switch_over_to(&second)?;
+    task.reconnect(second.address());
+    deliver(&mut task, 1..=3);
+    until("the stale slot is dropped", || logical_slots(first.address(), "NOT synced") == 0);
+    task.run("delete --yes");
+    Ok(())
+}
+
+/// A first copy is usable once the slot has passed a later list of running transactions.
+fn wait_for_synchronized_slot(task: &mut CdcTask) {
+    until("the standby has the slot", || {
+        task.sql("SELECT pg_log_standby_snapshot()");
+        task.status()["sourceFailover"]["survives"] == "yes"
+    });
+}
+
+#[test]
+#[ignore = "variant of verdict_holds_through_a_switchover_that_leaves_no_stale_slot"]
+fn stale_copy_of_an_existing_slot_is_reported_and_counts_against_the_budget() -> Result<()> {
+    let mut pair = PostgresPair::start(V17)?;
+    let lines =
+        "source.slot.name: theirs\nsource.publication.name: theirs\nsource.walBudget.warn: 40MiB";
+    let mut task = CdcTask::named("stale-copy").server_at(&pair.address()).with(lines).create();
+    task.sql("CREATE PUBLICATION theirs FOR TABLE t");
+    task.sql("SELECT pg_create_logical_replication_slot('theirs', 'pgoutput', failover => true)");
+    task.launch("");
+    wait_for_synchronized_slot(&mut task);
+
+    pair.primary.switch_over_to(&pair.standby)?;
+    task.reconnect(&pair.address());
+    wait_for_verdict(&task, "unknown", "pg_drop_replication_slot('theirs')");
+    switch_wal(&mut task, 4);
+    until("the task's own slot retains little", || {
+        task.sql("SELECT pg_log_standby_snapshot()");
+        logical_slots(pair.standby.address(), "pg_current_wal_lsn() - restart_lsn < 1000000") == 1
+    });
+    deliver(&mut task, 1..=3);
+    task.wait_for(|status| status["wal"]["state"] == "warn");
+    task.pause();
+    task.wait_for(|status| status["wal"]["state"] == "warn");
+    assert_eq!(logical_slots(pair.primary.address(), "NOT synced"), 1);
+    Ok(())
 }

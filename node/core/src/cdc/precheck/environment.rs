@@ -1,8 +1,7 @@
-//! Checks the source's environment: open transactions, failover, WAL retention, heartbeat
+//! Checks the source's environment: open transactions, WAL retention, heartbeat
 //! privileges and clock skew.
 
-use tidewire_shared::remedy::shell_word;
-use tidewire_shared::spec::{HeartbeatMode, Managed, PostgresTask, SlotFailover, TableName};
+use tidewire_shared::spec::{HeartbeatMode, Managed, PostgresTask, TableName};
 use tidewire_shared::topic_name::REHEARSAL_PREFIX;
 use tidewire_shared::{ByteSize, Period, Remedy};
 
@@ -60,107 +59,6 @@ pub(super) fn long_transactions(facts: &SourcePrecheck) -> Finding {
     )
 }
 
-/// Checks that the task can resume after a standby is promoted.
-pub(super) fn slot_failover(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding {
-    let environment = &facts.environment;
-    let standbys: Vec<_> = environment
-        .physical_slots
-        .iter()
-        .filter(|(_, active)| *active)
-        .map(|(name, _)| name.clone())
-        .collect();
-    let attached = format!("standbys stream from {}", listed(&standbys, ", "));
-    let configured = input.spec.source.slot_failover;
-    let supported = facts.server.version_num >= 170_000;
-    if configured == SlotFailover::On && !supported {
-        return Finding::fail(
-            format!("PostgreSQL {}", facts.version),
-            "failover slots require PostgreSQL 17 or later",
-            "set source.slot.failover: auto, or upgrade the server",
-        )
-        .fixed_by("source.slot.failover", "auto");
-    }
-    if configured == SlotFailover::Off || !supported {
-        if standbys.is_empty() {
-            return Finding::pass("no standby");
-        }
-        let remedy = if supported {
-            "set source.slot.failover: auto"
-        } else {
-            "plan to create a new task after a failover; failover slots require PostgreSQL 17 or \
-             later"
-        };
-        return Finding::warn(
-            attached,
-            "a promoted standby would not have the slot, and the task could not resume",
-            remedy,
-        );
-    }
-    check_failover_setup(input, facts, &standbys, attached)
-}
-
-/// Checks the slot and `synchronized_standby_slots` when failover is enabled and supported.
-fn check_failover_setup(
-    input: &SourceInput<'_>,
-    facts: &SourcePrecheck,
-    standbys: &[String],
-    attached: String,
-) -> Finding {
-    let awaited = &facts.environment.synchronized_standby_slots;
-    let exists =
-        |name: &&String| facts.environment.physical_slots.iter().any(|(slot, _)| slot == *name);
-    let (known, unknown): (Vec<&String>, Vec<&String>) = awaited.iter().partition(exists);
-    let set = |names: &[&str]| {
-        let names = names.join(", ").replace('\'', "''");
-        let statement = format!("ALTER SYSTEM SET synchronized_standby_slots = '{names}';");
-        Remedy::run("list the slots of the standbys in the setting", statement).commands([RELOAD])
-    };
-    if let Some(first) = unknown.first() {
-        let known: Vec<&str> = known.iter().map(|name| name.as_str()).collect();
-        return Finding::fail(
-            format!("synchronized_standby_slots names {first}, which does not exist"),
-            "the server would wait for that slot indefinitely and send no changes",
-            set(&known),
-        );
-    }
-    // Startup enables failover on a managed slot.
-    let uses_existing_slot = input.spec.source.slot != Managed::Managed;
-    if let Some(slot) = facts.slot.as_ref().filter(|slot| uses_existing_slot && !slot.failover)
-        && (input.spec.source.slot_failover == SlotFailover::On || !standbys.is_empty())
-    {
-        let found = format!("slot {} does not have failover enabled", slot.name);
-        let message = "a promoted standby would not have the slot, and the task could not resume";
-        let remedy = Remedy::run(
-            "enable failover on the slot, with the task paused",
-            enable_failover_command(input.spec, &slot.name),
-        );
-        return match input.spec.source.slot_failover {
-            SlotFailover::On => Finding::fail(found, message, remedy),
-            _ => Finding::warn(found, message, remedy),
-        };
-    }
-    if !standbys.is_empty() && awaited.is_empty() {
-        let standbys: Vec<&str> = standbys.iter().map(String::as_str).collect();
-        return Finding::warn(
-            format!("{attached}, and synchronized_standby_slots is empty"),
-            "the task can get ahead of a standby, and stops if that standby is promoted",
-            set(&standbys),
-        );
-    }
-    Finding::pass(if standbys.is_empty() { "no standby".to_owned() } else { attached })
-}
-
-/// `ALTER_REPLICATION_SLOT` is not SQL, and needs a replication connection to the primary.
-fn enable_failover_command(spec: &PostgresTask, slot: &str) -> String {
-    let source = &spec.source;
-    let hosts = source.hosts.join(",");
-    let uri = format!("postgresql://{hosts}?replication=database&target_session_attrs=read-write");
-    let statement = format!("ALTER_REPLICATION_SLOT {} (FAILOVER true)", identifier(slot));
-    let [database, user, uri, statement] =
-        [&source.database, &source.user, &uri, &statement].map(|it| shell_word(it));
-    format!("PGDATABASE={database} psql -U {user} -d {uri} -c {statement}")
-}
-
 /// Warns about settings that let the server remove WAL that the slot needs.
 pub(super) fn wal_retention(spec: &PostgresTask, facts: &SourcePrecheck) -> Finding {
     let environment = &facts.environment;
@@ -201,7 +99,7 @@ pub(super) fn heartbeat_privileges(spec: &PostgresTask, facts: &SourcePrecheck) 
         HeartbeatMode::Off => Finding::warn(
             "source.heartbeat.mode off",
             "without heartbeats, an idle database cannot be distinguished from a stalled stream",
-            "set source.heartbeat.mode: auto, unless a Debezium connector reads this database",
+            "set source.heartbeat.mode: auto",
         )
         .fixed_by("source.heartbeat.mode", "auto"),
         HeartbeatMode::Auto | HeartbeatMode::Message => {

@@ -1,11 +1,13 @@
 //! Prechecks for a PostgreSQL source: version, privileges, WAL settings and replication slot.
 
 use tidewire_shared::precheck::{CheckItem, CheckResult};
-use tidewire_shared::spec::{Managed, PostgresTask, StartAt, WalBudget};
+use tidewire_shared::spec::{Managed, PostgresTask, ReadFrom, StartAt, WalBudget};
 use tidewire_shared::{ByteSize, Fault, Lsn, Remedy};
 
 use super::environment::{self, MANAGED_SLOT_PREFIX};
-use super::{RELOAD, child_tables, columns, publication, snapshot, synchronous_standby, tables};
+use super::{
+    RELOAD, child_tables, columns, hosts, publication, snapshot, synchronous_standby, tables,
+};
 use crate::cdc::facts::{SlotFacts, SlotOwner, SourcePrecheck};
 use crate::cdc::identifier::identifier;
 use crate::cdc::objects::{ListedTable, ResolvedTable};
@@ -76,7 +78,7 @@ pub fn check_source(input: &SourceInput<'_>) -> Vec<CheckItem> {
         return vec![connect, version];
     }
     let streaming = facts.slot.as_ref().is_some_and(|slot| slot.active_pid.is_some());
-    vec![
+    let mut items = vec![
         connect,
         version,
         account(input, facts).item("source_account"),
@@ -95,14 +97,18 @@ pub fn check_source(input: &SourceInput<'_>) -> Vec<CheckItem> {
         columns::large_objects(input, facts).item("large_objects"),
         snapshot::check(input, facts).item("snapshot"),
         environment::long_transactions(facts).item("long_transactions"),
-        environment::slot_failover(input, facts).item("slot_failover"),
+        hosts::slot_failover(input, facts).item("slot_failover"),
         synchronous_standby::check(&facts.environment.synchronous_standby_names)
             .item("synchronous_standby"),
         environment::wal_retention(input.spec, facts).item("wal_retention"),
         environment::heartbeat_privileges(input.spec, facts).item("heartbeat_rights"),
         environment::slots_on_database(input, facts).item("slots_on_database"),
         environment::clock_skew(facts).item("clock_skew"),
-    ]
+    ];
+    if input.spec.source.read_from == ReadFrom::Standby {
+        items.push(hosts::standby(input, &facts.environment.topology).item("standby"));
+    }
+    items
 }
 
 fn connect(facts: &SourcePrecheck) -> Finding {
@@ -309,6 +315,9 @@ fn keep_more_wal(spec: &PostgresTask) -> Remedy {
 /// spec now points to another database.
 fn missing(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding {
     let source = &input.spec.source;
+    if let Err(fault) = facts.environment.topology.check_slot_is_known(source.read_from) {
+        return input.until_recovery(fault.object, &fault.message, fault.remedy);
+    }
     let found = format!("slot {} does not exist", input.slot);
     let before = input
         .before

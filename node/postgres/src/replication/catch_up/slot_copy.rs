@@ -11,12 +11,13 @@ use futures::FutureExt as _;
 use postgres_protocol::IsNull;
 use postgres_protocol::message::backend::{DataRowBody, Message};
 use postgres_protocol::message::frontend;
-use tidewire_node_core::cdc::catch_up::{Range, RangeOutcome};
+use tidewire_node_core::cdc::catch_up::{Range, RangeOutcome, SourceState};
 use tidewire_shared::{Fault, FaultKind, Lsn};
 use tokio::time::Instant;
 
 use super::queue::Sender;
 use crate::fault::{ServerError, protocol_error};
+use crate::hosts::HAS_PATRONI;
 use crate::replication::client::Subscription;
 use crate::replication::feedback::Progress;
 use crate::replication::frames::{put_keepalive, put_message};
@@ -49,10 +50,8 @@ pub(super) struct Slots {
     /// The backend that uses the real slot.
     pub(super) active_pid: Option<i32>,
     pub(super) copy: Option<SlotPosition>,
-    /// The end of the WAL that a walsender would send.
-    pub(super) end: Lsn,
-    /// The number of slots that can still be created.
-    pub(super) free: i64,
+    /// What the planner needs, for the real slot.
+    pub(super) source: SourceState,
 }
 
 #[derive(Debug)]
@@ -110,26 +109,25 @@ impl SlotCopy {
             "SELECT s.restart_lsn, s.confirmed_flush_lsn, s.active_pid, \
              c.restart_lsn, c.confirmed_flush_lsn, \
              least(pg_current_wal_flush_lsn(), {standbys_end}, {EXTENSIONS_END}), \
-             current_setting('max_replication_slots')::int8 - (SELECT count(*) FROM pg_replication_slots) \
+             current_setting('max_replication_slots')::int8 - (SELECT count(*) FROM pg_replication_slots), \
+             (current_setting('temp_file_limit') <> '-1')::text, \
+             ({HAS_PATRONI} AND (to_jsonb(s) ->> 'failover')::bool IS NOT TRUE)::text \
              FROM pg_replication_slots s LEFT JOIN pg_replication_slots c \
              ON c.slot_name = {copy} AND c.active_pid = pg_backend_pid() WHERE s.slot_name = {real}"
         );
         let row = wire.command(object, &query).await?.pop().unwrap_or_default();
-        let position = |at| {
-            Some(SlotPosition { restart: column(&row, at)?, confirmed: column(&row, at + 1)? })
-        };
-        let slots = || {
-            Some(Slots {
-                real: position(0)?,
-                active_pid: column(&row, 2),
-                copy: position(3),
-                end: column(&row, 5)?,
-                free: column(&row, 6)?,
-            })
-        };
-        slots().ok_or_else(|| {
+        let dropped = || {
             Fault::new(FaultKind::SourceState, format!("slot {real}"), "was dropped or invalidated")
-        })
+        };
+        let real = position(&row, 0)?.ok_or_else(dropped)?;
+        let source = SourceState {
+            restart: real.restart,
+            end: required(&row, 5)?,
+            free_slots: required(&row, 6)?,
+            has_temp_file_limit: required(&row, 7)?,
+            may_lose_inactive_slot: required(&row, 8)?,
+        };
+        Ok(Slots { real, active_pid: column(&row, 2)?, copy: position(&row, 3)?, source })
     }
 
     /// Whether the session's server has a walsender of the same owner with this PID.
@@ -169,7 +167,7 @@ impl SlotCopy {
         // The server stores the whole result before it returns a row, so the copy is already at its end.
         let slots = self.slots().await?;
         let copy = slots.copy.ok_or_else(|| protocol_error(&self.object, "has disappeared"))?;
-        let outcome = match copy.confirmed <= slots.end {
+        let outcome = match copy.confirmed <= slots.source.end {
             true => Some(deadline.limit(self.fetch(first, copy.confirmed, queue, progress)).await?),
             false => None,
         };
@@ -301,8 +299,19 @@ fn limits_statement(step_timeout: Duration) -> String {
     )
 }
 
-fn column<T: FromStr>(row: &[Option<String>], index: usize) -> Option<T> {
-    row.get(index)?.as_ref()?.parse().ok()
+fn position(row: &[Option<String>], index: usize) -> Result<Option<SlotPosition>, Fault> {
+    let lsns = column(row, index)?.zip(column(row, index + 1)?);
+    Ok(lsns.map(|(restart, confirmed)| SlotPosition { restart, confirmed }))
+}
+
+fn column<T: FromStr>(row: &[Option<String>], index: usize) -> Result<Option<T>, Fault> {
+    row.get(index).is_some_and(Option::is_some).then(|| required(row, index)).transpose()
+}
+
+fn required<T: FromStr>(row: &[Option<String>], index: usize) -> Result<T, Fault> {
+    let text = row.get(index).and_then(Option::as_deref).unwrap_or_default();
+    text.parse()
+        .map_err(|_| protocol_error("pg_replication_slots", format!("cannot parse column {index}")))
 }
 
 /// Splits the two binary columns of a row, each of which follows its length.

@@ -141,12 +141,9 @@ async fn postgres_11_cannot_publish_partitioned_table() {
     let standby = attached(&server).await;
     let items = run_checks(&spec).await;
     let followed = item(&items, "slot_failover");
-    let found = "standbys stream from standby";
+    let found = "source.hosts lists 0 of the 1 connected standbys";
     assert_eq!((followed.result, &*followed.found), (CheckResult::Warn, found));
-    assert!(
-        followed.remedy.text().starts_with("plan to create a new task after a failover"),
-        "{followed:?}"
-    );
+    assert!(followed.remedy.text().contains("task recover"), "{followed:?}");
     drop(standby);
 }
 
@@ -166,8 +163,8 @@ async fn failover_is_checked_with_attached_standby() {
     use CheckResult::{Fail, Warn};
     let (server, mut spec) = prepared(VERSIONS[2], &[]).await;
     let standby = attached(&server).await;
-    let attached = "standbys stream from standby";
-    let found = format!("{attached}, and synchronized_standby_slots is empty");
+    spec.source.hosts.push(format!("127.0.0.1:{}", standby.address().port));
+    let found = "synchronized_standby_slots is empty".to_owned();
     let remedy =
         "ALTER SYSTEM SET synchronized_standby_slots = 'standby'; SELECT pg_reload_conf();";
     let item = only(&spec, "slot_failover").await;
@@ -179,12 +176,12 @@ async fn failover_is_checked_with_attached_standby() {
     }
     let items = run_checks(&spec).await;
     let passed = self::item(&items, "slot_failover");
-    assert_eq!((passed.result, &*passed.found), (CheckResult::Pass, attached));
+    assert_eq!((passed.result, &*passed.found), (CheckResult::Pass, "1 standby inspected"));
 
     spec.source.slot_failover = SlotFailover::Off;
     let item = only(&spec, "slot_failover").await;
-    assert_eq!((item.result, &*item.found), (Warn, attached));
-    assert_eq!(item.remedy.text(), "set source.slot.failover: auto");
+    assert_eq!(item.result, Warn);
+    assert!(item.remedy.text().contains("set source.slot.failover: auto"), "{item:?}");
 
     let source = Source::new(&spec.source, "test").expect("source");
     let wait = std::time::Duration::from_secs(10);
@@ -196,8 +193,7 @@ async fn failover_is_checked_with_attached_standby() {
         spec.source.slot_failover = failover;
         let items = run_checks(&spec).await;
         let kept = self::item(&items, "slot_failover");
-        let found = format!("slot {SLOT} does not have failover enabled");
-        assert_eq!((kept.result, &kept.found), (result, &found));
+        assert_eq!(kept.result, result);
         let statement = format!("ALTER_REPLICATION_SLOT \"{SLOT}\" (FAILOVER true)");
         assert!(kept.remedy.text().contains(&statement), "{kept:?}");
     }

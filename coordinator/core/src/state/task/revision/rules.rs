@@ -53,6 +53,8 @@ const RULES: &[(&str, Mutability)] = &[
     ("source.unchangedValues", Mutable),
     ("source.catchUp", Mutable),
     ("source.hypertables", Mutable),
+    // The slot stays on its server until a recovery replaces it.
+    ("source.readFrom", Mutable),
     ("target.connection", Mutable),
     ("target.brokers", Mutable),
     ("target.security", Mutable),

@@ -4,7 +4,7 @@ use tidewire_shared::ByteSize;
 use tidewire_shared::spec::{HeartbeatMode, SlotFailover};
 
 use super::*;
-use crate::cdc::facts::{HeartbeatPrivileges, OpenTransaction};
+use crate::cdc::facts::{HeartbeatPrivileges, HostFacts, OpenTransaction, Topology};
 
 cases![
     long_transactions_warn,
@@ -45,12 +45,28 @@ fn slot_failover_setup_is_checked(check: &Check) {
         check.item("slot_failover", outcome, |it| {
             it.source.server.version_num = version_num;
             it.spec.source.slot_failover = failover;
-            it.environment().physical_slots = vec![("b".into(), true), ("idle".into(), false)];
-            it.environment().synchronized_standby_slots =
-                awaited.iter().map(ToString::to_string).collect();
+            let primary = HostFacts {
+                version_num,
+                physical_slots: vec!["b".into(), "idle".into()],
+                connected_standbys: vec![Some("b".into())],
+                awaited_slots: awaited.iter().map(ToString::to_string).collect(),
+                ..HostFacts::default()
+            };
+            let standby = HostFacts {
+                in_recovery: true,
+                is_logical: true,
+                sends_feedback: true,
+                syncs_slots: true,
+                ..HostFacts::default()
+            };
+            it.environment().topology =
+                Topology { primary, others: vec![standby], unreachable: Vec::new() };
         })
     };
     with_standby(150_018, Auto, &[], Warn);
+    let under_patroni = check
+        .item("slot_failover", Warn, |it| it.environment().topology.primary.has_patroni = true);
+    under_patroni.runs("ignore_slots=[{type: logical");
     with_standby(180_000, Off, &[], Warn);
     with_standby(180_000, Auto, &[], Warn).runs("= 'b';");
     with_standby(180_000, Auto, &["b", "gone"], Fail).finds("gone").runs("= 'b';");

@@ -1,0 +1,133 @@
+//! Checks the standby from which a task reads, and what a failover would do to its slot.
+
+use tidewire_shared::Lsn;
+use tidewire_shared::spec::{Managed, ReadFrom, SlotFailover};
+
+use super::SourceInput;
+use crate::cdc::facts::{SourcePrecheck, Topology};
+use crate::cdc::topology::{FailoverCheck, decoding_obstacle, remedies};
+use crate::precheck::{Finding, combined, counted, lines};
+
+/// Checks the standby of a task with `readFrom: standby`.
+pub(super) fn standby(input: &SourceInput<'_>, topology: &Topology) -> Finding {
+    let host = match topology.slot_host(ReadFrom::Standby) {
+        Some(host) if !host.in_recovery => {
+            return Finding::warn(
+                format!("the slot is on the primary {}", host.address),
+                "a slot cannot move, so the task decodes there",
+                "to decode on a standby, release the slot and recover the task",
+            );
+        }
+        Some(host) => decoding_obstacle(host).map_or(Ok(host), Err),
+        None => topology.standby_for_new_slot(),
+    };
+    match host {
+        Ok(host) => {
+            Finding::pass(format!("{}, with physical slot {}", host.address, host.upstream_slot))
+        }
+        Err(fault) => input.until_recovery(fault.object, &fault.message, fault.remedy),
+    }
+}
+
+/// Checks that the task can resume after a standby is promoted.
+pub(super) fn slot_failover(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding {
+    let source = &input.spec.source;
+    let topology = &facts.environment.topology;
+    let check = FailoverCheck { source, slot: input.slot, topology, copies: None };
+    if let Some(failure) = required_failover(input, facts).or_else(|| missing_awaited_slot(&check))
+    {
+        return failure;
+    }
+
+    let problems = check.verdict().problems.into_iter().map(|problem| {
+        let found = format!("{} {}", problem.object, problem.message);
+        Finding::warn(
+            found,
+            "the task may not be able to continue after a failover",
+            problem.remedy,
+        )
+    });
+    let warnings = Vec::from_iter(
+        dropped_by_patroni(&check).into_iter().chain(problems).chain(unawaited_standbys(&check)),
+    );
+    if warnings.is_empty() {
+        return Finding::pass(match topology.standbys().count() {
+            0 => "no standby".to_owned(),
+            count => format!("{} inspected", counted(count, "standby")),
+        });
+    }
+    let found = Vec::from_iter(warnings.iter().map(|it| it.found.clone()));
+    let mut messages = Vec::from_iter(warnings.iter().map(|it| it.message.as_str()));
+    messages.dedup();
+    let remedies = Vec::from_iter(warnings.iter().map(|it| it.remedy.clone()));
+    Finding::warn(lines(&found), messages.join("; "), combined(&remedies))
+}
+
+/// Fails if `slot.failover: on` cannot be met. Startup enables failover on a managed slot.
+fn required_failover(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Option<Finding> {
+    let source = &input.spec.source;
+    if source.slot_failover != SlotFailover::On {
+        return None;
+    }
+    if facts.server.version_num < 170_000 {
+        let failure = Finding::fail(
+            format!("PostgreSQL {}", facts.version),
+            "failover slots require PostgreSQL 17 or later",
+            "set source.slot.failover: auto, or upgrade the server",
+        );
+        return Some(failure.fixed_by("source.slot.failover", "auto"));
+    }
+    let slot =
+        facts.slot.as_ref().filter(|slot| source.slot != Managed::Managed && !slot.failover)?;
+    let remedy = match facts.environment.topology.has_permanent_slot(Lsn::ZERO) {
+        true => "set source.slot.failover: auto, because Patroni copies this slot".into(),
+        false => remedies::set_failover(source, &slot.name, true),
+    };
+    let found = format!("slot {} does not have failover enabled", slot.name);
+    Some(Finding::fail(found, "source.slot.failover: on requires a failover slot", remedy))
+}
+
+fn missing_awaited_slot(check: &FailoverCheck<'_>) -> Option<Finding> {
+    if !check.is_failover_slot() {
+        return None;
+    }
+    let primary = &check.topology.primary;
+    let awaited = primary.awaited_slots.iter().map(String::as_str);
+    let (known, unknown): (Vec<_>, Vec<_>) =
+        awaited.partition(|name| primary.physical_slots.iter().any(|slot| slot == name));
+    Some(Finding::fail(
+        format!("synchronized_standby_slots names {}, which does not exist", unknown.first()?),
+        "the server would wait for that slot indefinitely and send no changes",
+        remedies::await_standbys(primary.has_patroni, &known),
+    ))
+}
+
+fn unawaited_standbys(check: &FailoverCheck<'_>) -> Option<Finding> {
+    let primary = &check.topology.primary;
+    let slots = Vec::from_iter(primary.connected_standbys.iter().flatten().map(String::as_str));
+    if !check.is_failover_slot() || slots.is_empty() || !primary.awaited_slots.is_empty() {
+        return None;
+    }
+    Some(Finding::warn(
+        "synchronized_standby_slots is empty",
+        "the task can get ahead of a standby, and stops if that standby is promoted",
+        remedies::await_standbys(primary.has_patroni, &slots),
+    ))
+}
+
+/// Patroni's configuration cannot be read by SQL, so only a copy of the slot shows that it is protected.
+fn dropped_by_patroni(check: &FailoverCheck<'_>) -> Option<Finding> {
+    let FailoverCheck { source, topology, .. } = check;
+    if !topology.has_patroni() || check.is_failover_slot() || topology.has_permanent_slot(Lsn::ZERO)
+    {
+        return None;
+    }
+    let is_to_be_copied =
+        source.read_from == ReadFrom::Primary && topology.standbys().next().is_some();
+    Some(Finding::warn(
+        "Patroni manages the server",
+        "Patroni drops the slot while the task is paused or retrying, unless `slots` or `ignore_slots` has it",
+        // The verdict has the entry for `slots`.
+        if is_to_be_copied { Default::default() } else { remedies::ignore_slots(&source.database) },
+    ))
+}

@@ -1,0 +1,97 @@
+//! Tells the copies of a slot that something maintains from those that only retain WAL.
+//!
+//! PostgreSQL marks its own copies as `synced`. A copy of Patroni or `pg_failover_slots` looks like the
+//! slot that a former primary has kept, except that it advances.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tidewire_shared::Lsn;
+use tidewire_shared::spec::ReadFrom;
+
+use crate::cdc::facts::{HostFacts, SlotFacts, Topology};
+
+/// What is known about the progress of a copy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Motion {
+    /// It has been neither seen to advance nor watched for long enough.
+    Unknown,
+    /// It follows the task's slot.
+    Following,
+    /// It has followed the task's slot, but no longer does.
+    Stopped,
+    /// It has never moved.
+    Abandoned,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Observation {
+    confirmed: Option<Lsn>,
+    /// How long it has stayed there although it could have advanced.
+    behind_for: Duration,
+    motion: Motion,
+}
+
+/// Follows the copies of a slot from one inspection to the next.
+#[derive(Clone, Debug, Default)]
+pub struct CopyTracker {
+    by_host: BTreeMap<String, Observation>,
+}
+
+impl CopyTracker {
+    /// Records an inspection that came `interval` after the last. A copy may lag for `patience`.
+    pub fn observe(&mut self, topology: &Topology, interval: Duration, patience: Duration) {
+        let original = topology.primary.slot.as_ref().and_then(|slot| slot.confirmed_flush);
+        for host in topology.standbys() {
+            let before = self.by_host.remove(&host.address);
+            let Some(copy) = &host.slot else { continue };
+            let confirmed = copy.confirmed_flush;
+            let first =
+                Observation { confirmed, behind_for: Duration::ZERO, motion: Motion::Unknown };
+
+            let mut now = before.unwrap_or(first);
+            if confirmed > now.confirmed {
+                now = Observation { motion: Motion::Following, ..first };
+            } else if confirmed < original.min(Some(host.replayed)) {
+                now.behind_for += interval;
+            }
+            if now.behind_for > patience {
+                now.motion = match now.motion {
+                    Motion::Unknown | Motion::Abandoned => Motion::Abandoned,
+                    Motion::Following | Motion::Stopped => Motion::Stopped,
+                };
+            }
+            self.by_host.insert(host.address.clone(), now);
+        }
+    }
+
+    pub(super) fn motion(&self, host: &HostFacts) -> Motion {
+        self.by_host.get(&host.address).map_or(Motion::Unknown, |it| it.motion)
+    }
+
+    /// Returns the hosts whose slot is superseded by the task's, and is maintained by nothing.
+    #[must_use]
+    pub fn stale<'a>(&self, topology: &'a Topology, read_from: ReadFrom) -> Vec<&'a HostFacts> {
+        let (Some(home), Some(own)) =
+            (topology.slot_host(read_from), topology.usable_slot(read_from))
+        else {
+            return Vec::new();
+        };
+        let is_stale = |host: &HostFacts, copy: &SlotFacts| {
+            let is_older = copy.confirmed_flush < own.confirmed_flush;
+            if copy.active_pid.is_some() || (copy.synced && host.in_recovery) {
+                false
+            } else if home.in_recovery {
+                is_older
+            } else if copy.failover {
+                // A primary that restarts in recovery has such a slot too, but follows no other server.
+                is_older || home.connected_standbys.contains(&Some(host.upstream_slot.clone()))
+            } else {
+                is_older && self.motion(host) == Motion::Abandoned
+            }
+        };
+        let others =
+            topology.standbys().chain([&topology.primary]).filter(|it| it.address != home.address);
+        others.filter(|host| host.slot.as_ref().is_some_and(|copy| is_stale(host, copy))).collect()
+    }
+}

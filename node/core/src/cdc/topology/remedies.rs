@@ -1,0 +1,85 @@
+//! The settings that protect a slot. Patroni owns the configuration of its servers, so they get other
+//! commands.
+
+use tidewire_shared::Remedy;
+use tidewire_shared::remedy::shell_word;
+use tidewire_shared::spec::PostgresSource;
+
+use crate::cdc::identifier::identifier;
+use crate::cdc::remedy::RELOAD;
+
+const EDIT_CONFIG: &str = "patronictl edit-config";
+
+/// Turns on `settings` for the standbys.
+pub(super) fn enable(has_patroni: bool, settings: &[&str]) -> Remedy {
+    if has_patroni {
+        let options = String::from_iter(settings.iter().map(|name| format!(" --pg {name}=on")));
+        return Remedy::run(
+            "change the settings of all members",
+            format!("{EDIT_CONFIG}{options}"),
+        );
+    }
+    let statements = settings.iter().map(|name| format!("ALTER SYSTEM SET {name} = on;"));
+    Remedy::from("change the settings on each standby").commands(statements).commands([RELOAD])
+}
+
+pub(super) fn use_physical_slot(has_patroni: bool) -> Remedy {
+    if has_patroni {
+        let command = format!("{EDIT_CONFIG} --set postgresql.use_slots=true");
+        return Remedy::run("let Patroni create physical slots", command);
+    }
+    Remedy::run("create one on the primary", "SELECT pg_create_physical_replication_slot('NAME');")
+        .then("name it in the standby's primary_slot_name")
+}
+
+/// Sets `synchronized_standby_slots`.
+pub(crate) fn await_standbys(has_patroni: bool, slots: &[&str]) -> Remedy {
+    let slots = slots.join(", ").replace('\'', "''");
+    if has_patroni {
+        // `pg_rewind` would copy the result of ALTER SYSTEM to a member that it names.
+        return Remedy::from(format!(
+            "in each member's own Patroni file, list the slots of the other members in \
+             postgresql.parameters.synchronized_standby_slots; for the primary, that is '{slots}'"
+        ));
+    }
+    let statement = format!("ALTER SYSTEM SET synchronized_standby_slots = '{slots}';");
+    Remedy::run("list the slots of the standbys in the setting", statement).commands([RELOAD])
+}
+
+/// Makes Patroni keep a slot and copy it to its replicas.
+pub(super) fn add_permanent_slot(slot: &str, database: &str) -> Remedy {
+    let setting = shell_word(&format!("slots.{slot}={}", patroni_slot(database)));
+    Remedy::run(
+        "have Patroni keep the slot and copy it, for which it restarts each replica",
+        format!("{EDIT_CONFIG} --set {setting}"),
+    )
+}
+
+/// Keeps Patroni from dropping the logical slots of a database.
+pub(crate) fn ignore_slots(database: &str) -> Remedy {
+    let setting = shell_word(&format!("ignore_slots=[{}]", patroni_slot(database)));
+    Remedy::run(
+        "have Patroni ignore the slot, and keep any entries that ignore_slots already has",
+        format!("{EDIT_CONFIG} --set {setting}"),
+    )
+}
+
+fn patroni_slot(database: &str) -> String {
+    // A JSON string is a YAML string.
+    let database = serde_json::Value::from(database);
+    format!("{{type: logical, database: {database}, plugin: pgoutput}}")
+}
+
+/// `ALTER_REPLICATION_SLOT` is not SQL, and needs a replication connection to the primary.
+pub(crate) fn set_failover(source: &PostgresSource, slot: &str, failover: bool) -> Remedy {
+    let hosts = source.hosts.join(",");
+    let uri = format!("postgresql://{hosts}?replication=database&target_session_attrs=read-write");
+    let statement = format!("ALTER_REPLICATION_SLOT {} (FAILOVER {failover})", identifier(slot));
+    let [database, user, uri, statement] =
+        [&source.database, &source.user, &uri, &statement].map(|it| shell_word(it));
+    let verb = if failover { "enable" } else { "disable" };
+    Remedy::run(
+        format!("{verb} failover on the slot, with the task paused"),
+        format!("PGDATABASE={database} psql -U {user} -d {uri} -c {statement}"),
+    )
+}

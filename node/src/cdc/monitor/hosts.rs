@@ -1,0 +1,129 @@
+//! Inspects the other hosts of the source, drops stale copies of the slot, and reports whether the task
+//! would survive a failover.
+//!
+//! The WAL poll reads the primary and passes that on, so the primary needs no further connection, and a host
+//! that does not answer delays nothing else.
+
+use tidewire_node_core::cdc::facts::{HostFacts, Topology};
+use tidewire_node_core::cdc::topology::{CopyTracker, FailoverCheck};
+use tidewire_postgres::Sql;
+use tidewire_postgres::hosts::{self, Hosts};
+use tidewire_shared::{Fault, Survival};
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout};
+
+use super::SourceMonitor;
+use crate::cdc::wal;
+use crate::timing::TIMING;
+
+/// The number of missed inspections after which the verdict is withdrawn.
+const MAX_MISSED: u32 = 3;
+
+/// The WAL poll's side of a [`HostMonitor`].
+pub(super) struct HostsLink {
+    primary: watch::Sender<HostFacts>,
+    retained: watch::Receiver<u64>,
+    due: Instant,
+}
+
+impl HostsLink {
+    /// Starts an inspection if one is due. An error only leaves the verdict unknown.
+    pub(super) async fn inspect_primary(&mut self, primary: &Sql, slot: &str) {
+        if self.due <= Instant::now() {
+            match hosts::facts(primary, slot).await {
+                Ok(facts) => drop(self.primary.send_replace(facts)),
+                Err(fault) => tracing::warn!(%fault, "could not inspect the primary"),
+            }
+            self.due = Instant::now() + TIMING.objects_poll;
+        }
+    }
+
+    /// Returns the most WAL that a copy of the slot retains.
+    pub(super) fn retained_by_copies(&self) -> u64 {
+        *self.retained.borrow()
+    }
+}
+
+pub(super) struct HostMonitor<'a> {
+    monitor: &'a SourceMonitor,
+    hosts: Hosts,
+    primary: watch::Receiver<HostFacts>,
+    retained: watch::Sender<u64>,
+    /// The problems that were logged and still apply.
+    logged: Vec<Fault>,
+}
+
+impl<'a> HostMonitor<'a> {
+    pub(super) fn new(monitor: &'a SourceMonitor) -> (Self, HostsLink) {
+        let (primary_sender, primary) = watch::channel(HostFacts::default());
+        let (retained, retained_receiver) = watch::channel(0);
+        let link =
+            HostsLink { primary: primary_sender, retained: retained_receiver, due: Instant::now() };
+        let hosts = Hosts::new(&monitor.source, &monitor.slot);
+        (Self { monitor, hosts, primary, retained, logged: Vec::new() }, link)
+    }
+
+    /// Runs until its link is dropped.
+    pub(super) async fn run(mut self) {
+        loop {
+            match timeout(TIMING.objects_poll * MAX_MISSED, self.primary.changed()).await {
+                Ok(Ok(())) => self.inspect().await,
+                Ok(Err(_)) => return,
+                Err(_) => self.withdraw_verdict(),
+            }
+        }
+    }
+
+    async fn inspect(&mut self) {
+        let SourceMonitor { spec, context, .. } = self.monitor;
+        let primary = self.primary.borrow_and_update().clone();
+        let mut topology = self.hosts.inspect_others(primary).await;
+        context.state.lock().slot_copies.observe(
+            &topology,
+            TIMING.objects_poll,
+            TIMING.stale_slot_copy,
+        );
+        let copies = context.state.lock().slot_copies.clone();
+
+        for line in wal::drop_stale_copies(&mut self.hosts, &mut topology, &copies, spec).await {
+            context.meter.log().info(line);
+        }
+        let home = topology.slot_host(spec.read_from);
+        let others = topology.hosts().filter(|host| Some(*host) != home);
+        self.retained.send_replace(others.map(HostFacts::retained_bytes).max().unwrap_or(0));
+        self.report_verdict(&topology, &copies);
+    }
+
+    fn report_verdict(&mut self, topology: &Topology, copies: &CopyTracker) {
+        let SourceMonitor { spec, slot, context, .. } = self.monitor;
+        let meter = &context.meter;
+        let mut verdict =
+            FailoverCheck { source: spec, slot, topology, copies: Some(copies) }.verdict();
+        verdict.problems =
+            verdict.problems.into_iter().map(|it| it.of_task(meter.task())).collect();
+
+        for problem in verdict.problems.iter().filter(|it| !self.logged.contains(it)) {
+            let Fault { object, message, .. } = problem;
+            let line = format!(
+                "survives a failover of the source: {}; {object} {message}",
+                verdict.survives
+            );
+            match verdict.survives {
+                Survival::No => meter.log().notice(line),
+                Survival::Yes | Survival::Unknown => meter.log().info(line),
+            }
+        }
+        self.logged.clone_from(&verdict.problems);
+        meter.update(|report| report.source_failover = Some(verdict));
+    }
+
+    fn withdraw_verdict(&self) {
+        self.monitor.context.meter.update(|report| report.source_failover = None);
+    }
+}
+
+impl Drop for HostMonitor<'_> {
+    fn drop(&mut self) {
+        self.withdraw_verdict();
+    }
+}

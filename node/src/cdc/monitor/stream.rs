@@ -1,0 +1,299 @@
+//! Polls the end of the WAL and the slot, and explains a stream that does not advance.
+
+use std::time::{Duration, Instant};
+
+use tidewire_node_core::cdc::facts::SlotFacts;
+use tidewire_node_core::cdc::reconnect::restart_on_disk;
+use tidewire_node_core::delivery::obstacles::Side;
+use tidewire_postgres::slot::Walsender;
+use tidewire_postgres::{SlotServer, Sql, server, slot};
+use tidewire_shared::spec::WalState;
+use tidewire_shared::{Fault, FaultKind, Lsn, Remedy};
+
+use super::SourceMonitor;
+use super::hosts::HostsLink;
+use crate::cdc::wal;
+use crate::clock::now_ms;
+
+/// How often the source's WAL end is polled. This bounds the staleness of the caught-up status.
+const WAL_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How long the stream may stay at one LSN while the WAL advances. It is long because the server
+/// sends nothing while it decodes a transaction without published changes.
+const STALL_TIMEOUT: Duration = Duration::from_secs(900);
+/// How long the stream may make no progress before the monitor looks for the cause.
+const IDLE_THRESHOLD: Duration = Duration::from_secs(5);
+/// How long polls may fail or hang before that is an obstacle. Without them, the shard cannot know
+/// whether it is caught up.
+const POLL_FAILURE_THRESHOLD: Duration = Duration::from_secs(10);
+/// The WAL page size is this value or a multiple of it.
+const WAL_PAGE_BYTES: u64 = 8 << 10;
+/// A stream that can advance towards the WAL end does so within this time.
+const ADVANCE_TIMEOUT: Duration = Duration::from_millis(100);
+/// The assumed rate of decoding from restart_lsn.
+const DECODE_BYTES_PER_MS: u64 = 100_000;
+/// The estimated time for failure detection and startup, before decoding begins.
+const TAKEOVER_MS: u64 = 2_000;
+
+#[derive(Default)]
+struct Connections {
+    primary: Option<Sql>,
+    standby: Option<Sql>,
+}
+
+/// State kept between polls of the WAL and the slot.
+pub(super) struct WalTracker {
+    hosts: HostsLink,
+    /// Whether the slot has reached a limit whose policy is `drop_slot`.
+    pub(super) must_drop_slot: bool,
+    wal: WalState,
+    /// Whether the server may remove WAL that the slot needs.
+    wal_at_risk: bool,
+    /// The LSN at which the stream has been waiting for the server since `since`.
+    reached: Lsn,
+    since: Instant,
+    /// The slot at the previous poll.
+    slot: Option<SlotFacts>,
+    /// Whether restart_lsn can move backwards after a promotion that keeps the timeline, as on
+    /// PolarDB. `None` until checked.
+    restart_may_regress: Option<bool>,
+}
+
+impl WalTracker {
+    pub(super) fn new(hosts: HostsLink) -> Self {
+        Self {
+            hosts,
+            must_drop_slot: false,
+            wal: WalState::Ok,
+            wal_at_risk: false,
+            reached: Lsn::ZERO,
+            since: Instant::now(),
+            slot: None,
+            restart_may_regress: None,
+        }
+    }
+}
+
+impl SourceMonitor {
+    pub(super) async fn monitor_wal(&self, tracker: &mut WalTracker) {
+        let mut connections = Connections::default();
+        let mut polled_at = Instant::now();
+        self.context.meter.set_obstacle(Side::Source, None);
+        loop {
+            let result = self.report_if_slow(self.poll_wal(&mut connections, tracker)).await;
+            match &result {
+                Ok(obstacle) => {
+                    polled_at = Instant::now();
+                    self.context.meter.set_obstacle(Side::Source, obstacle.clone());
+                }
+                Err(fault) if polled_at.elapsed() >= POLL_FAILURE_THRESHOLD => {
+                    // The stream of a standby outlives its primary, and only startup finds the next one.
+                    if self.standby.is_some() {
+                        return self.context.kill.trip(fault.clone());
+                    }
+                    self.report_poll_failure(fault.clone());
+                }
+                Err(_) => {}
+            }
+            // A server that shuts down ends the other sessions, and then waits until the stream has
+            // been read and confirmed, which a rate limit or the target can delay indefinitely.
+            if result.is_err()
+                && let Err(fault) = self.slot_source().check_not_stopping().await
+            {
+                return self.context.kill.trip(fault);
+            }
+            if self.trip_if_permanent(result.map(drop), &mut connections) {
+                return;
+            }
+            tokio::time::sleep(WAL_POLL_INTERVAL).await;
+        }
+    }
+
+    /// Awaits a poll, and reports it while it hangs. Dropped packets cause an error only after the TCP
+    /// timeout, which is too late for a failover.
+    async fn report_if_slow<T>(&self, poll: impl Future<Output = T>) -> T {
+        tokio::pin!(poll);
+        if let Ok(result) = tokio::time::timeout(POLL_FAILURE_THRESHOLD, &mut poll).await {
+            return result;
+        }
+        let message = format!("no response within {POLL_FAILURE_THRESHOLD:?}");
+        let fault = Fault::new(FaultKind::SourceUnreachable, "source.hosts", message);
+        self.report_poll_failure(fault.remedy("check the network and the load of the server"));
+        poll.await
+    }
+
+    fn report_poll_failure(&self, fault: Fault) {
+        let message = format!("cannot read the end of the WAL: {}", fault.message);
+        self.context.meter.set_obstacle(Side::Source, Some(Fault { message, ..fault }));
+    }
+
+    /// Returns the obstacle that holds back the stream, if one is visible.
+    async fn poll_wal(
+        &self,
+        connections: &mut Connections,
+        tracker: &mut WalTracker,
+    ) -> Result<Option<Fault>, Fault> {
+        let primary = &*self.source.reconnect(&mut connections.primary).await?;
+        let at_ms = now_ms();
+        let end = server::facts(primary).await?.flush_lsn;
+        self.end.send_modify(|it| {
+            it.lsn = end;
+            it.at_ms = at_ms;
+        });
+        self.feedback.set_source_end(end);
+        tracker.hosts.inspect_primary(primary, &self.slot).await;
+
+        let (sql, decodable) = match &self.standby {
+            Some(standby) => {
+                let sql = &*standby.reconnect(&mut connections.standby).await?;
+                (sql, server::decodable_end(sql).await?)
+            }
+            None => (primary, end),
+        };
+        if let Some(slot) = slot::fetch(sql, &self.slot).await? {
+            self.check_retention(&slot, decodable, tracker)?;
+            let before = tracker.slot.replace(slot.clone());
+            if let Some(restart) = before.and_then(|before| restart_on_disk(&before, &slot)) {
+                let restart_may_regress = match tracker.restart_may_regress {
+                    Some(known) => known,
+                    None => *tracker
+                        .restart_may_regress
+                        .insert(server::is_polardb(&self.source, sql).await?),
+                };
+                if !restart_may_regress {
+                    self.end.send_modify(|it| it.slot_restart = restart);
+                }
+            }
+        }
+        self.check_stall(decodable, tracker);
+        self.flush_partial_record(end).await;
+        if self.context.meter.quiet_time() < IDLE_THRESHOLD {
+            return Ok(None);
+        }
+        if decodable < end && self.feedback.waits_at() >= Some(decodable) {
+            return Ok(Some(SlotServer::replay_fault(sql)));
+        }
+        self.explain_silence(sql, tracker).await
+    }
+
+    /// Requests a heartbeat to flush a WAL record that appears to be partly written: the WAL ends
+    /// on a page boundary and the stream waits before it. The task cannot be assumed to be caught
+    /// up, because a commit may also end there.
+    async fn flush_partial_record(&self, end: Lsn) {
+        let Some(heartbeat_request) = &self.heartbeat_request else { return };
+        let waiting_at = self.feedback.waits_at();
+        if end.0.is_multiple_of(WAL_PAGE_BYTES) && waiting_at.is_some_and(|at| at < end) {
+            tokio::time::sleep(ADVANCE_TIMEOUT).await;
+            if self.feedback.waits_at() == waiting_at {
+                heartbeat_request.notify_one();
+            }
+        }
+    }
+
+    /// Reports the WAL that the slot retains. Returns an error if the WAL limit requires dropping
+    /// the slot.
+    fn check_retention(
+        &self,
+        slot: &SlotFacts,
+        end: Lsn,
+        tracker: &mut WalTracker,
+    ) -> Result<(), Fault> {
+        let budget = self.spec.effective_wal_budget();
+        let retained = wal::retained(slot, end);
+        let on_any_host = retained.max(tracker.hosts.retained_by_copies());
+        self.context.meter.update(|report| {
+            report.wal_retained_bytes = on_any_host;
+            report.predicted_failover_ms = TAKEOVER_MS + retained / DECODE_BYTES_PER_MS;
+        });
+        let state = budget.state(on_any_host);
+        wal::log_state_change(
+            &slot.name,
+            tracker.wal,
+            state,
+            on_any_host,
+            self.context.meter.log(),
+        );
+        tracker.wal = state;
+        if !tracker.wal_at_risk
+            && let Some(line) = wal::invalidation_warning(slot, retained)
+        {
+            self.context.meter.log().notice(line);
+        }
+        tracker.wal_at_risk = wal::invalidation_warning(slot, retained).is_some();
+        let durable = self.context.meter.report().durable_lsn;
+        let durable = durable.max(slot.confirmed_flush.unwrap_or_default());
+        let reason = wal::slot_drop_reason(slot, &budget, retained, durable);
+        tracker.must_drop_slot = reason.is_some();
+        reason.map_or(Ok(()), Err)
+    }
+
+    /// Finds out why a stream that is not caught up makes no progress. Decoding counts as progress,
+    /// because the server may send nothing while it works through a large transaction.
+    async fn explain_silence(
+        &self,
+        sql: &Sql,
+        tracker: &WalTracker,
+    ) -> Result<Option<Fault>, Fault> {
+        let obstacle = |message: String, remedy: Remedy| {
+            let object = format!("slot {}", self.slot);
+            Some(Fault::new(FaultKind::SourceBusy, object, message).remedy(remedy))
+        };
+        match slot::walsender(sql, &self.slot).await? {
+            Walsender::Decoding if self.feedback.waits_at().is_some() => {
+                self.feedback.mark_server_busy();
+                self.context.meter.mark_progress();
+                return Ok(None);
+            }
+            Walsender::Locked(pid) => {
+                self.feedback.mark_server_busy();
+                return Ok(obstacle(
+                    "its walsender waits for a lock".to_owned(),
+                    Remedy::run(
+                        "find the session that holds it",
+                        format!("SELECT pg_blocking_pids({pid});"),
+                    )
+                    .then("end that session"),
+                ));
+            }
+            Walsender::Decoding | Walsender::Idle => {}
+        }
+        // The server (17+) waits for standbys only on failover slots, and reports no error meanwhile.
+        if !tracker.slot.as_ref().is_some_and(|slot| slot.failover) {
+            return Ok(None);
+        }
+        let absent = slot::absent_standbys(sql).await?;
+        if absent.is_empty() {
+            return Ok(None);
+        }
+        Ok(obstacle(
+            format!(
+                "the server sends changes only after its standbys have received them, and {} is not \
+                 connected",
+                absent.join(", ")
+            ),
+            "reconnect the standby, or remove its slot from synchronized_standby_slots".into(),
+        ))
+    }
+
+    /// Fails a responsive stream that stays at one LSN while the WAL advances. Some PostgreSQL
+    /// releases wait forever on a WAL record that a crash left incomplete.
+    fn check_stall(&self, end: Lsn, tracker: &mut WalTracker) {
+        let waits_at = self.feedback.waits_at().filter(|at| *at < end);
+        if waits_at != Some(tracker.reached) {
+            tracker.reached = waits_at.unwrap_or_default();
+            tracker.since = Instant::now();
+        }
+        if waits_at.is_some() && tracker.since.elapsed() >= STALL_TIMEOUT {
+            let message = format!(
+                "has been stalled at {} for {STALL_TIMEOUT:?} while the WAL advanced to {end}",
+                tracker.reached
+            );
+            self.context.kill.trip(
+                Fault::new(FaultKind::SourceBusy, format!("stream of slot {}", self.slot), message)
+                    .remedy(
+                        "check pg_stat_activity and the server log for long-running decoding; \
+                         PostgreSQL minor releases before August 2025 can hang here after a crash",
+                    ),
+            );
+        }
+    }
+}

@@ -1,0 +1,152 @@
+//! The startup steps that find, create and take the slot.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidewire_node_core::cdc::facts::Topology;
+use tidewire_node_core::cdc::identifier::identifier;
+use tidewire_node_core::cdc::reconnect::{
+    ExpectedSlot, FirstSlot, SlotOrigin, first_position, is_lost,
+};
+use tidewire_node_core::cdc::snapshot::Roster;
+use tidewire_node_core::delivery::startup::Fact;
+use tidewire_postgres::{SlotServer, catalog, server, slot};
+use tidewire_shared::spec::{Managed, OnSlotLoss, ReadFrom, SlotFailover};
+use tidewire_shared::{Fault, FaultKind, PgPosition, Remedy, TablePositions};
+use tokio::time::Instant;
+
+use super::SourceSide;
+use crate::runtime::meter::Meter;
+use crate::runtime::target::step_out_of_order;
+use crate::timing::TIMING;
+
+/// How often the open transactions that block slot creation are reported.
+const SLOT_WAIT_REPORT_INTERVAL: Duration = Duration::from_secs(10);
+
+impl SourceSide {
+    /// Finds the slot, or creates it if it is managed. Called only at the first start. Reports
+    /// blocking transactions through `meter`.
+    pub(crate) async fn ensure_slot(&mut self, meter: &Meter) -> Result<Fact<PgPosition>, Fault> {
+        let facts = server::facts(self.sql().await?).await?;
+        let origin = self.find_or_create_slot(meter).await?;
+        let mut position = first_position(&FirstSlot {
+            server: &facts,
+            expected: ExpectedSlot::new(&self.slot, &self.spec),
+            origin,
+            start: self.start,
+            fingerprint: self.objects.fingerprint(&facts),
+            publications: self.objects.marks(),
+        })?;
+        let sql = self.sql.as_mut().ok_or_else(step_out_of_order)?;
+        let money_scale = Some(catalog::money_scale(sql).await?);
+        self.objects.load_keys(sql).await?;
+        let roster = Roster { tables: &self.objects.task_tables(), mode: self.snapshot_mode };
+        position.tables = Some(Arc::new(TablePositions { money_scale, ..roster.first() }));
+        self.objects.set_position(&position);
+        Ok(Fact::StartFound(position))
+    }
+
+    async fn find_or_create_slot(&self, meter: &Meter) -> Result<SlotOrigin, Fault> {
+        let name = &self.slot;
+        let primary = self.sql.as_ref().ok_or_else(step_out_of_order)?;
+        let server = SlotServer::find(&self.source, primary, name).await?;
+        let found = match slot::fetch(server.sql(primary), name).await? {
+            // An earlier attempt was interrupted during slot creation, and its session is still
+            // waiting for open transactions.
+            Some(slot) if slot.confirmed_flush.is_none() => {
+                slot::free(server.sql(primary), name, &self.owner).await?
+            }
+            found => found,
+        };
+        if let Some(found) = found {
+            return Ok(SlotOrigin::Found(found));
+        }
+        if self.spec.slot != Managed::Managed {
+            server.searched.check_slot_is_known(self.spec.read_from)?;
+            return Err(Fault::new(
+                FaultKind::SourceState,
+                format!("slot {name}"),
+                "does not exist",
+            )
+            .remedy("create the slot, or set source.slot.mode: managed"));
+        }
+
+        let on_blocked = |fault: &Fault| {
+            meter.set_startup_blocked_by(fault);
+            true
+        };
+        let server = SlotServer::for_new_slot(&self.source, primary, name).await?;
+        let created = server.create_slot(
+            primary,
+            name,
+            self.spec.slot_failover,
+            SLOT_WAIT_REPORT_INTERVAL,
+            on_blocked,
+        );
+        Ok(SlotOrigin::Created { consistent_point: created.await? })
+    }
+
+    /// Finds the server with the slot, and ends the stream of an earlier owner.
+    pub(crate) async fn take_slot(&mut self) -> Result<Fact<PgPosition>, Fault> {
+        self.sql().await?;
+        let primary = self.sql.as_ref().ok_or_else(step_out_of_order)?;
+        let server = SlotServer::find(&self.source, primary, &self.slot).await?;
+        self.wait_for_missing_standby(&server.searched)?;
+        let sql = server.sql(primary);
+        let is_found = slot::free(sql, &self.slot, &self.owner).await?.is_some();
+
+        match self.spec.read_from {
+            ReadFrom::Primary => self.sync_failover().await?,
+            ReadFrom::Standby if is_found => {
+                let role = if server.is_standby() { "standby" } else { "primary" };
+                self.log_lines.push(format!("the slot is on the {role} {}", sql.host()));
+            }
+            ReadFrom::Standby => {}
+        }
+        self.slot_server = Some(server);
+        Ok(Fact::SourceTaken)
+    }
+
+    /// Fails, so that the shard retries, while the slot may be on a standby that does not answer. Gives the
+    /// slot up after a while if the task can recover by itself on another standby.
+    fn wait_for_missing_standby(&self, hosts: &Topology) -> Result<(), Fault> {
+        let mut state = self.state.lock();
+        let Err(fault) = hosts.check_slot_is_known(self.spec.read_from) else {
+            state.standby_missing_since = None;
+            return Ok(());
+        };
+        let since = state.standby_missing_since.get_or_insert_with(Instant::now);
+        let is_replaced = self.spec.on_slot_loss == OnSlotLoss::Repair
+            && since.elapsed() >= TIMING.lost_standby
+            && hosts.standby_for_new_slot().is_ok();
+        if is_replaced { Ok(()) } else { Err(fault) }
+    }
+
+    /// Updates a managed slot's failover option to match the task's current setting.
+    async fn sync_failover(&mut self) -> Result<(), Fault> {
+        let name = self.slot.clone();
+        let setting = self.spec.slot_failover;
+        let sql = self.sql().await?;
+        let desired = setting.enabled_for(sql.version_num())?;
+        let existing = slot::fetch(sql, &name).await?;
+        // `verify` reports a slot that is invalidated or of the wrong kind.
+        if existing.is_none_or(|slot| slot.failover == desired || is_lost(Some(&slot))) {
+            return Ok(());
+        }
+        if self.spec.slot == Managed::Managed {
+            tracing::info!(slot = name, failover = desired, "changing the slot's failover option");
+            return self.source.replicate().await?.set_failover(&name, desired).await;
+        }
+        match setting {
+            SlotFailover::On => {
+                let message = "is not a failover slot, which slot.failover: on requires";
+                let alter = format!("ALTER_REPLICATION_SLOT {} (FAILOVER);", identifier(&name));
+                let remedy = Remedy::run("enable failover over a replication connection", alter)
+                    .or("set slot.failover to auto");
+                Err(Fault::new(FaultKind::SourceState, format!("slot {name}"), message)
+                    .remedy(remedy))
+            }
+            SlotFailover::Auto | SlotFailover::Off => Ok(()),
+        }
+    }
+}
