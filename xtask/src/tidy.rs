@@ -22,7 +22,7 @@ const LAYERS: &[(&str, &str)] = &[
         "node/core/src/cdc",
         "identifier hash remedy visibility facts flavor data_type pgoutput change envelope \
          relation objects filter table_rules table_state \
-         holder catch_up publication_mark publish reconnect rewind progress \
+         holder catch_up publication_mark publish reconnect rewind topology progress \
          catalog recovery batch transform snapshot decode encode \
          verify topic_settings precheck setup",
     ),

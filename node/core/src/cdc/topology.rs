@@ -84,11 +84,14 @@ impl Topology {
         if let Some(standby) = suitable.min_by_key(|host| !self.is_attached(host)) {
             return Ok(standby);
         }
-        let obstacle = self.standbys().find_map(decoding_obstacle);
-        Err(obstacle.or_else(|| self.unreachable.first().cloned()).unwrap_or_else(|| {
+        Err(self.standbys().find_map(decoding_obstacle).unwrap_or_else(|| {
+            let message = match self.unreachable.first() {
+                Some(fault) => format!("lists no standby that answers ({fault})"),
+                None => "lists no standby".to_owned(),
+            };
             let remedy =
                 Remedy::from("add a standby to source.hosts").or("set source.readFrom: primary");
-            Fault::new(FaultKind::SourceBusy, "source.hosts", "lists no standby").remedy(remedy)
+            Fault::new(FaultKind::SourceBusy, "source.hosts", message).remedy(remedy)
         }))
     }
 
@@ -107,11 +110,8 @@ impl Topology {
             return Ok(());
         }
         let message = format!("{message}; no other host has the task's slot");
-        let replace = Remedy::run(
-            "if it is gone for good, pause the task",
-            "tidewire task pause <task> --wait",
-        )
-        .then(Remedy::recover("create a slot on another standby, and repair the tables"));
+        let replace = Remedy::from("if it is gone for good, list another or set source.readFrom: primary, and repair the tables")
+            .commands(["tidewire task pause <task> --wait", "tidewire task recover <task>"]);
         let remedy = Remedy::from("make the standby reachable").or(replace);
         Err(Fault::new(FaultKind::SourceUnreachable, object.clone(), message).remedy(remedy))
     }

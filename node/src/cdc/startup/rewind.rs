@@ -196,7 +196,9 @@ impl SourceRewind<'_> {
 
     async fn recreate_slot(&mut self) -> Result<Option<Lsn>, Fault> {
         let Self { source, sql, slot: name, .. } = self;
-        let server = SlotServer::for_new_slot(source, sql, name).await?;
+        let server = SlotServer::for_new_slot(source, sql, name).await;
+        // A client would retry a transient error in silence.
+        let server = server.map_err(|fault| Fault { kind: FaultKind::SourceState, ..fault })?;
         if let Some(host) = server.searched.slot_host(self.spec.source.read_from)
             && !is_lost(host.slot.as_ref())
         {

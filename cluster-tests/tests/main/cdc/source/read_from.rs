@@ -8,8 +8,8 @@ use tidewire_testbed::servers::postgres::PostgresAddress;
 use tidewire_testbed::servers::{Postgres, free_port};
 
 use crate::cdc::support::{
-    DEBEZIUM, V15, V16, V17, V18, deliver, has_row, json_values, logical_slots, slowly,
-    tolerant_writer, wait_for_verdict, while_writing, with_own_role,
+    DEBEZIUM, V15, V16, V17, V18, assert_apply_fails, deliver, has_row, json_values, logical_slots,
+    slowly, tolerant_writer, wait_for_verdict, while_writing, with_own_role,
 };
 
 const STANDBY: &str = "source.readFrom: standby";
@@ -248,4 +248,37 @@ fn task_names_the_lost_commits_if_its_standby_is_ahead_of_the_new_primary() -> R
     other.promote()?;
     task.wait_for_error("Failed", &["no longer exist at the source"]);
     pair.primary.resume()
+}
+
+#[test]
+#[ignore = "variant of task_decodes_on_a_standby_and_continues_after_its_promotion"]
+fn slot_moves_only_by_a_recovery() -> Result<()> {
+    let mut pair = PostgresPair::start(V17)?;
+    let mut task = create("moved-slot", &pair, "source.readFrom: primary");
+    task.launch("");
+    let assert_refused = |task: &CdcTask, line| {
+        assert_apply_fails(
+            task,
+            &task.document.clone().with(line),
+            "",
+            &["cannot move", "--release-slot"],
+        );
+    };
+    assert_refused(&task, STANDBY);
+    task.run("pause --release-slot");
+    until("the standby has no copy", || logical_slots(pair.standby.address(), "true") == 0);
+    task.update(STANDBY);
+    task.run("recover --yes");
+    deliver(&mut task, 1..=3);
+    assert_refused(&task, "source.readFrom: primary");
+
+    pair.standby.shut_down()?;
+    task.pause();
+    task.exits("recover --yes", 4, &["no standby that answers", "readFrom: primary"]);
+    task.update("source.readFrom: primary");
+    task.run("recover --yes");
+    deliver(&mut task, 4..=6);
+    pair.standby.resume()?;
+    task.wait_for_log(&["dropped a stale copy"]);
+    Ok(())
 }

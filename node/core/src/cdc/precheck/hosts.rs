@@ -15,7 +15,7 @@ pub(super) fn standby(input: &SourceInput<'_>, topology: &Topology) -> Finding {
             return Finding::warn(
                 format!("the slot is on the primary {}", host.address),
                 "a slot cannot move, so the task decodes there",
-                "to decode on a standby, release the slot and recover the task",
+                remedies::move_slot(),
             );
         }
         Some(host) => decoding_obstacle(host).map_or(Ok(host), Err),
@@ -27,6 +27,22 @@ pub(super) fn standby(input: &SourceInput<'_>, topology: &Topology) -> Finding {
         }
         Err(fault) => input.until_recovery(fault.object, &fault.message, fault.remedy),
     }
+}
+
+/// Refuses to change `readFrom` under a running task whose slot would stay on the other kind of server.
+pub(super) fn unmoved_slot(input: &SourceInput<'_>, topology: &Topology) -> Option<Finding> {
+    let wanted = input.spec.source.read_from;
+    let before = input.before?.source.read_from;
+    let host = topology.slot_host(before)?;
+    if before == wanted || host.in_recovery == (wanted == ReadFrom::Standby) {
+        return None;
+    }
+    let found = format!("slot {} is on {}", input.slot, host.address);
+    Some(input.until_recovery(
+        found,
+        "source.readFrom has changed, but a slot cannot move",
+        remedies::move_slot(),
+    ))
 }
 
 /// Checks that the task can resume after a standby is promoted.

@@ -242,6 +242,9 @@ fn capacity((limit, used): (u32, u32), ours: bool, setting: &str) -> Finding {
 }
 
 fn slot(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding {
+    if let Some(finding) = hosts::unmoved_slot(input, &facts.environment.topology) {
+        return finding;
+    }
     let name = input.slot;
     let Some(slot) = &facts.slot else {
         match &input.spec.source.slot {

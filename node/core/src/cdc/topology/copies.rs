@@ -87,7 +87,8 @@ impl CopyTracker {
                 // A primary that restarts in recovery has such a slot too, but follows no other server.
                 is_older || home.connected_standbys.contains(&Some(host.upstream_slot.clone()))
             } else {
-                is_older && self.motion(host) == Motion::Abandoned
+                let blocks_synchronization = own.failover && host.syncs_slots;
+                is_older && (blocks_synchronization || self.motion(host) == Motion::Abandoned)
             }
         };
         let others =

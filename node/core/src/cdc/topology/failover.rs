@@ -128,12 +128,7 @@ impl FailoverCheck<'_> {
     fn copy_remedy(&self) -> Remedy {
         let Self { source, slot, topology, .. } = *self;
         if source.read_from == ReadFrom::Standby {
-            return Remedy::from("move the slot to a standby, and repair the tables")
-                .commands([
-                    "tidewire task pause <task> --release-slot",
-                    "tidewire task recover <task>",
-                ])
-                .or(Remedy::apply("set source.readFrom: primary"));
+            return Remedy::apply("set source.readFrom: primary").or(remedies::move_slot());
         }
         let has_failover_slots = topology.primary.version_num >= 170_000;
         let remedy = if self.is_failover_slot() {
@@ -203,15 +198,14 @@ impl FailoverCheck<'_> {
             let remedy = format!("prefer {} for a promotion", own.address);
             return (own.address != host.address).then(|| host.problem(message, remedy));
         }
-        let copy = host.slot.as_ref()?;
+        let (original, copy) = self.topology.primary.slot.as_ref().zip(host.slot.as_ref())?;
         if let Some(remedy) = self.stale_copy_remedy(host, copy) {
             return Some(host.problem(
                 "has a copy of the slot that nothing advances, and which retains WAL",
                 remedy,
             ));
         }
-        let is_current =
-            copy.confirmed_flush == self.topology.primary.slot.as_ref()?.confirmed_flush;
+        let is_current = copy.confirmed_flush == original.confirmed_flush;
         if copy.synced || is_current || self.copies?.motion(host) != Motion::Unknown {
             return None;
         }

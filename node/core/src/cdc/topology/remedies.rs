@@ -43,7 +43,20 @@ pub(crate) fn await_standbys(has_patroni: bool, slots: &[&str]) -> Remedy {
         ));
     }
     let statement = format!("ALTER SYSTEM SET synchronized_standby_slots = '{slots}';");
-    Remedy::run("list the slots of the standbys in the setting", statement).commands([RELOAD])
+    Remedy::run(
+        "on the primary, list the slots of the standbys that the task is to wait for",
+        statement,
+    )
+    .commands([RELOAD])
+}
+
+/// Replaces the slot with one on the server that `source.readFrom` names.
+pub(crate) fn move_slot() -> Remedy {
+    Remedy::run(
+        "release the slot, and then apply any change",
+        "tidewire task pause <task> --release-slot",
+    )
+    .then(Remedy::recover("create it on the other server, and repair the tables"))
 }
 
 /// Makes Patroni keep a slot and copy it to its replicas.

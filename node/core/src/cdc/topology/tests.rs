@@ -148,6 +148,7 @@ fn failover_slot_of_a_standby_is_stale_only_beside_its_successor() {
     topology.primary.connected_standbys.clear();
     assert_eq!(stale(&topology), "", "it may be the real primary, restarting in recovery");
     assert_eq!(stale(&pair(17, None, kept)), "");
+    assert_eq!(stale(&pair(17, Some(failover_slot(500, false)), Some(slot(1)))), "b");
     assert_eq!(stale(&pair(17, Some(failover_slot(500, false)), Some(failover_slot(1, true)))), "");
 }
 
