@@ -53,6 +53,7 @@ fn slot_failover_setup_is_checked(check: &Check) {
                 ..HostFacts::default()
             };
             let standby = HostFacts {
+                address: "db2:5432".into(),
                 in_recovery: true,
                 is_logical: true,
                 sends_feedback: true,
