@@ -267,6 +267,7 @@ impl Topics {
     /// # Errors
     ///
     /// See [`Self::identify`]. `TargetDenied` or `Configuration` if a topic cannot be created.
+    /// `TargetBusy` if a created one does not appear in time.
     pub fn describe_or_create(
         &self,
         names: &[&str],
@@ -303,27 +304,7 @@ impl Topics {
             .collect();
         self.create_all(&plans, timeout)?;
         tracing::info!(topics = ?missing, replicas, "created topics");
-        self.describe_until(names, &missing, Instant::now() + timeout)
-    }
-
-    /// Describes topics repeatedly until the newly created ones appear or `deadline` passes.
-    fn describe_until(
-        &self,
-        names: &[&str],
-        created: &[&str],
-        deadline: Instant,
-    ) -> Result<TopicResults<TopicFacts>, Fault> {
-        loop {
-            let fetched =
-                self.describe(names, deadline.saturating_duration_since(Instant::now()))?;
-            let awaited = |(name, result): &(String, Result<Option<TopicFacts>, Fault>)| {
-                matches!(result, Ok(None)) && created.contains(&name.as_str())
-            };
-            if !fetched.iter().any(awaited) || Instant::now() >= deadline {
-                return Ok(fetched);
-            }
-            std::thread::sleep(PROPAGATION_POLL_INTERVAL);
-        }
+        describe_created(&missing, timeout, |remaining| self.describe(names, remaining))
     }
 
     /// Returns each topic's facts, configuration and authorized operations.
@@ -444,4 +425,39 @@ fn number<T: std::str::FromStr>(config: &Config, key: &str) -> Option<T> {
 
 pub(crate) fn count(number: usize) -> u32 {
     u32::try_from(number).unwrap_or(u32::MAX)
+}
+
+/// Describes topics until the `created` ones appear. A busy broker can take longer than `timeout`, which
+/// must not pass for a topic that does not exist.
+fn describe_created(
+    created: &[&str],
+    timeout: Duration,
+    describe: impl Fn(Duration) -> Result<TopicResults<TopicFacts>, Fault>,
+) -> Result<TopicResults<TopicFacts>, Fault> {
+    let deadline = Instant::now() + timeout;
+    loop {
+        let fetched = describe(deadline.saturating_duration_since(Instant::now()))?;
+        let awaited = fetched
+            .iter()
+            .find(|(name, result)| matches!(result, Ok(None)) && created.contains(&name.as_str()));
+        let Some((name, _)) = awaited else { return Ok(fetched) };
+        if Instant::now() >= deadline {
+            let message = "was created, but the brokers do not describe it yet";
+            return Err(Fault::new(FaultKind::TargetBusy, format!("topic {name}"), message));
+        }
+        std::thread::sleep(PROPAGATION_POLL_INTERVAL);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn created_topic_that_appears_late_is_not_reported_as_missing() {
+        let unknown = |_| Ok(vec![("t".to_owned(), Ok(None))]);
+        let late = describe_created(&["t"], Duration::ZERO, unknown).expect_err("a retry");
+        assert_eq!(late.kind, FaultKind::TargetBusy);
+        assert!(describe_created(&["u"], Duration::ZERO, unknown).is_ok());
+    }
 }
