@@ -113,7 +113,7 @@ fn shows_dead_letters_and_restamped_records() {
     let counters = task.shards[0].report.as_mut().and_then(|report| report.counters.as_mut());
     let counters = counters.expect("counters");
     (counters.dead_letters, counters.restamped) = (3, 15);
-    let text = task_table(&TaskView::try_from(task).expect("a task"), false);
+    let text = state_table(&TaskView::try_from(task).expect("a task"), false);
     assert!(text.contains("\n3 changes went to the dead-letter topic\n"), "{text}");
     assert!(
         text.ends_with("\n15 records had timestamp 0, which was replaced with the time of copying"),
@@ -261,7 +261,7 @@ fn another_warning_does_not_hide_that_rows_were_not_delivered() {
 
 #[test]
 fn text_shows_only_tables_that_are_not_simply_streaming() {
-    let text = task_table(&TaskView::try_from(degraded()).expect("a task"), false);
+    let text = state_table(&TaskView::try_from(degraded()).expect("a task"), false);
     expect_test::expect![[r#"
          NAME    PHASE          NODE    DELAY  RECORDS  RECORDS/S  HEALTH
          orders  Synchronizing  node-2  12ms   9        5012       degraded
@@ -279,7 +279,7 @@ fn text_shows_only_tables_that_are_not_simply_streaming() {
         warning: table public.Late Rows: some existing rows were not delivered; run `tidewire task snapshot orders --table 'public.Late Rows'`"#]].assert_eq(&text);
     let streaming = with_tables(vec![table("public.orders", wire::TableState::Streaming)]);
     assert_eq!(
-        task_table(&TaskView::try_from(streaming).expect("a task"), false).lines().count(),
+        state_table(&TaskView::try_from(streaming).expect("a task"), false).lines().count(),
         2
     );
 }
@@ -288,7 +288,7 @@ fn text_shows_only_tables_that_are_not_simply_streaming() {
 fn text_is_bounded_and_json_lists_all_tables() {
     let tables = (0..500).map(|n| table(&format!("public.t{n}"), wire::TableState::Waiting));
     let view = TaskView::try_from(with_tables(tables.collect())).expect("a task");
-    let text = task_table(&view, false);
+    let text = state_table(&view, false);
     assert!(text.lines().count() < 20 && text.contains("tables: 500 waiting\n"), "{text}");
     assert!(text.ends_with("and 490 more; see `tidewire task get orders -o json`"), "{text}");
     let json = serde_json::to_value(&view).expect("json");
@@ -309,4 +309,23 @@ fn table_json_is_stable_and_absent_from_lists() {
     assert!(json["tables"][0]["warning"].is_string());
     let listed = serde_json::to_value(TaskView::listed(degraded()).expect("a task")).expect("json");
     assert_eq!((listed["health"].as_str(), listed.get("tables")), (Some("degraded"), None));
+}
+
+#[test]
+fn failover_verdict_has_its_fix_and_is_unknown_without_a_live_owner() {
+    let problem =
+        Fault::new(tidewire_shared::FaultKind::SourceBusy, "standby db2:5432", "has no slot")
+            .remedy("copy it");
+    let mut task = synchronizing();
+    task.shards[0].report.as_mut().expect("a report").source_failover =
+        Some(wire::SourceFailover {
+            survives: wire::Survival::No.into(),
+            problems: vec![problem.into()],
+        });
+    let text = |task| task_table(&TaskView::try_from(task).expect("a task"), false);
+    assert!(
+        text(task.clone())
+            .ends_with("source: no\n  why: standby db2:5432 has no slot\n  do:  copy it")
+    );
+    assert!(text(pb::Task { wal_stale: true, ..task }).ends_with("source: unknown"));
 }

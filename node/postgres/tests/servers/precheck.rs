@@ -255,10 +255,7 @@ async fn environment_problems_are_reported() {
     old.source.slot_failover = SlotFailover::Off;
     old.source.heartbeat.mode = HeartbeatMode::Off;
     let item = only(&old, "heartbeat_rights").await;
-    assert_eq!(
-        item.remedy.text(),
-        "set source.heartbeat.mode: auto, unless a Debezium connector reads this database"
-    );
+    assert_eq!(item.remedy.text(), "set source.heartbeat.mode: auto");
 }
 
 #[tokio::test(flavor = "multi_thread")]
