@@ -53,6 +53,12 @@ struct Mode {
     mode: String,
 }
 
+#[derive(Deserialize)]
+struct Config {
+    #[serde(rename = "compatibilityLevel")]
+    level: Option<String>,
+}
+
 impl Schema {
     pub(crate) fn references(&self) -> impl Iterator<Item = &Version> {
         self.references.iter().flatten().map(|reference| &reference.target)
@@ -138,6 +144,24 @@ impl Registry {
         let path = format!("/mode/{}?force=true", escaped(subject));
         let response = self.http.request("PUT", &path, Some(&json!({"mode": mode}).to_string()))?;
         self.accepted(&response, &format!("put subject {subject} into the mode {mode}"))
+    }
+
+    /// Returns the compatibility level that applies to a subject: its own, or else the registry's.
+    pub(crate) fn level(&self, subject: &str) -> Result<String, Fault> {
+        let path = format!("/config/{}?defaultToGlobal=true", escaped(subject));
+        if let Some(Config { level: Some(level) }) = self.get(&path)? {
+            return Ok(level);
+        }
+        // Some registries ignore `defaultToGlobal`.
+        let response = self.http.send("/config", None)?;
+        response.json().and_then(|Config { level }| level).ok_or_else(|| self.unexpected(&response))
+    }
+
+    pub(crate) fn set_level(&self, subject: &str, level: &str) -> Result<(), Fault> {
+        let path = format!("/config/{}", escaped(subject));
+        let body = json!({"compatibility": level}).to_string();
+        let response = self.http.request("PUT", &path, Some(&body))?;
+        self.accepted(&response, "set the level")
     }
 
     /// Returns the ID in the response.

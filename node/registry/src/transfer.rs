@@ -5,6 +5,7 @@
 //! soft-deleted them.
 
 mod collect;
+mod levels;
 #[cfg(test)]
 mod tests;
 
@@ -26,6 +27,9 @@ const OTHER_REGISTRY: &str = "use a target registry with an import mode, such as
 
 /// Receives a description of the current work. An error ends it.
 pub type Progress<'a> = &'a dyn Fn(String) -> Result<(), Fault>;
+
+/// Chooses the schemas of one examination.
+type Selection<'a> = &'a dyn Fn(&mut Collector<'_>) -> Result<(), Fault>;
 
 /// What to do about a schema that the target's registry lacks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,7 +76,7 @@ struct Found {
     version_id: Option<u32>,
 }
 
-/// The state of one topic's examination.
+/// The state of one examination.
 struct Examination {
     report: SchemaReport,
     referenced: BTreeSet<Version>,
@@ -114,17 +118,33 @@ impl Registries {
         let mut reports = Vec::new();
         for topic in topics {
             let progress = || progress(format!("comparing the schemas of {}", topic.source));
-            let mut report = self.examine_topic(topic, &subjects, action, &progress);
-            // Another node that copies the same subject may have changed its mode.
-            if action == Action::Copy && report.as_ref().is_ok_and(|it| it.refusal.is_some()) {
-                report = self.examine_topic(topic, &subjects, action, &progress);
-            }
-            match report {
+            let select: Selection<'_> =
+                &|it| it.add_topic(topic, &subjects, action != Action::Compare);
+            match self.examine_selection(select, action, &progress) {
                 Err(fault) if fault.retry_class() != RetryClass::Permanent => return Err(fault),
                 report => reports.push(report),
             }
         }
         Ok(reports)
+    }
+
+    /// Returns the report of the subjects that the records of any topic can use, such as those named after
+    /// a record type. `topics` are all topics of the source.
+    ///
+    /// # Errors
+    /// If a registry cannot be read, or `progress` fails.
+    pub fn examine_shared(
+        &mut self,
+        topics: &BTreeSet<String>,
+        action: Action,
+        progress: Progress<'_>,
+    ) -> Result<SchemaReport, Fault> {
+        let mut subjects = self.source.subjects()?;
+        subjects.retain(|subject| is_shared(subject, topics));
+        let select: Selection<'_> =
+            &|collector| subjects.iter().try_for_each(|it| collector.add_subject(it, it));
+        let progress = || progress("comparing the schemas of shared subjects".to_owned());
+        self.examine_selection(select, action, &progress)
     }
 
     /// Ends the mode `IMPORT` for the subjects of these target topics and of the schemas that were examined,
@@ -147,16 +167,29 @@ impl Registries {
         Ok(())
     }
 
-    fn examine_topic(
+    fn examine_selection(
         &mut self,
-        topic: &SampledTopic,
-        subjects: &BTreeSet<String>,
+        select: Selection<'_>,
+        action: Action,
+        progress: &dyn Fn() -> Result<(), Fault>,
+    ) -> Result<SchemaReport, Fault> {
+        let report = self.examine_once(select, action, progress)?;
+        // Another node that copies the same subject may have changed its mode.
+        if action == Action::Copy && report.refusal.is_some() {
+            return self.examine_once(select, action, progress);
+        }
+        Ok(report)
+    }
+
+    fn examine_once(
+        &mut self,
+        select: Selection<'_>,
         action: Action,
         progress: &dyn Fn() -> Result<(), Fault>,
     ) -> Result<SchemaReport, Fault> {
         let mut collector = Collector::new(&self.source, &self.confirmed, progress);
-        collector.add_topic(topic, subjects, action != Action::Compare)?;
-        let Collector { entries, referenced, report, .. } = collector;
+        select(&mut collector)?;
+        let Collector { entries, referenced, subjects, report, .. } = collector;
         let (unusable, refused) = Default::default();
         let mut state = Examination { report, referenced, unusable, refused };
         let examined = entries.iter().try_for_each(|entry| {
@@ -165,6 +198,12 @@ impl Registries {
         });
         let finished = self.finish_imports();
         examined.and(finished)?;
+
+        for (copy, subject) in &subjects {
+            progress()?;
+            state.report.levels.extend(self.examine_level(subject, copy, action)?);
+        }
+
         // A schema that records name by its GUID is copied under its ID.
         let mut report = state.report;
         for entry in entries.iter().filter(|entry| entry.id().is_none()) {
@@ -325,6 +364,14 @@ impl Registries {
 
 fn is_transient(result: &Result<(), Fault>) -> bool {
     result.as_ref().is_err_and(|fault| fault.retry_class() != RetryClass::Permanent)
+}
+
+/// Whether a subject is in the default context, and is not named after a topic.
+fn is_shared(subject: &str, topics: &BTreeSet<String>) -> bool {
+    let is_of_topic = subject.ends_with("-key")
+        || subject.ends_with("-value")
+        || topics.contains(topic_of(subject));
+    !is_of_topic && !subject.starts_with(":.")
 }
 
 /// Returns the topic after which a subject is named. The rest is `key`, `value` or the name of a record,

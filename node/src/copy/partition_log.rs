@@ -1,5 +1,6 @@
 //! Reads partitions for comparisons and translations, one at a time, with one consumer per cluster.
 
+use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::time::{Duration, Instant};
@@ -7,6 +8,7 @@ use std::time::{Duration, Instant};
 use tidewire_kafka::{
     Fetched, PartitionReader, Settings, SourcePartition, SourceRecord, Timestamp,
 };
+use tidewire_node_core::copy::schemas::Sample;
 use tidewire_node_core::copy::verify::Log;
 use tidewire_node_core::copy::{LogRecord, RecordFingerprint};
 use tidewire_shared::{Fault, FaultKind};
@@ -41,6 +43,8 @@ pub(super) struct PartitionLog<'r, 'a> {
     pub(super) ignores_timestamps: bool,
     /// The sorted ranges of offsets that hold other producers' records.
     pub(super) foreign: Vec<Range<i64>>,
+    /// Collects the schemas that the records at these offsets name, except for foreign ones.
+    pub(super) schemas: Option<(&'r RefCell<Sample>, Range<i64>)>,
     fetched: VecDeque<LogRecord>,
 }
 
@@ -63,6 +67,7 @@ impl<'a> ClusterReader<'a> {
             unread: offsets,
             ignores_timestamps: false,
             foreign: Vec::new(),
+            schemas: None,
             fetched,
         };
         log.seek(start)?;
@@ -105,6 +110,12 @@ impl PartitionLog<'_, '_> {
         summary.is_restamped = matches!(timestamp, Timestamp::LogAppend(_));
         let next_foreign = self.foreign.get(self.foreign.partition_point(|it| it.end <= offset));
         summary.is_foreign = next_foreign.is_some_and(|it| it.contains(&offset));
+        if let Some((sample, offsets)) = &self.schemas
+            && offsets.contains(&offset)
+            && !summary.is_foreign
+        {
+            sample.borrow_mut().add([key, value], record.headers.iter());
+        }
         if self.ignores_timestamps {
             summary.fingerprint = fingerprint.without_timestamp();
         }

@@ -1,4 +1,7 @@
-//! Samples the records of copied topics, and has their schemas compared or copied.
+//! Has the schemas of copied topics compared or copied.
+//!
+//! A verification reads every record. A cutover and a running task have no time for that, so they examine
+//! the shared subjects too, and sample records only to find schemas of other topics' subjects.
 
 use std::collections::BTreeMap;
 use std::sync::mpsc::{SyncSender, sync_channel};
@@ -25,7 +28,7 @@ const SYNC_FAILURE: &str =
 
 /// Which records of a topic are sampled.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Depth {
+pub(super) enum Depth {
     /// The last ones of one partition.
     Latest,
     /// The first and the last ones of several partitions.
@@ -41,18 +44,16 @@ pub(super) struct SchemaCheck {
 impl SchemaCheck {
     pub(super) fn run(
         registries: &mut Registries,
-        source: &Topics,
-        topics: &[CopiedTopic],
+        topics: Vec<SampledTopic>,
         action: Action,
         progress: Progress<'_>,
     ) -> Result<Self, Fault> {
-        progress("sampling records for their schemas".to_owned())?;
-        let topics = sample(source, topics, Depth::BothEnds)?;
         let reports = registries.examine(&topics, action, progress)?;
         let mut check = Self { topics: Vec::new(), warnings: Vec::new() };
         for (topic, result) in topics.into_iter().zip(reports) {
             let result = result.and_then(|report| {
                 check.warnings.extend(topic.sample.check_unknown(&topic.source, &report.unknown)?);
+                check.warnings.extend(report.level_warning());
                 Ok(report)
             });
             check.topics.push((topic, result));
@@ -72,7 +73,19 @@ pub(super) fn unchecked_warning(source: &Topics, topics: &[CopiedTopic]) -> Opti
     }
 }
 
-fn sample(
+/// Examines the subjects that are not named after a topic.
+pub(super) fn examine_shared(
+    registries: &mut Registries,
+    source: &Topics,
+    action: Action,
+    progress: Progress<'_>,
+) -> Result<SchemaReport, Fault> {
+    // A topic that is missing here only makes more subjects count as shared.
+    let topics = source.list_basic(READ_TIMEOUT)?.described();
+    registries.examine_shared(&topics.into_iter().map(|it| it.name).collect(), action, progress)
+}
+
+pub(super) fn sample(
     source: &Topics,
     topics: &[CopiedTopic],
     depth: Depth,
@@ -173,16 +186,20 @@ impl MetadataSync for SchemaCopier {
         progress(String::new())?;
         let topics = sample(&self.source, &self.topics, Depth::Latest)?;
         let registries = self.registries.take().map_or_else(|| Registries::new(&self.settings), Ok);
-        let reports = registries
-            .and_then(|it| self.registries.insert(it).examine(&topics, Action::Copy, &progress));
+        let reports = registries.and_then(|registries| {
+            let registries = self.registries.insert(registries);
+            let shared = examine_shared(registries, &self.source, Action::Copy, &progress);
+            Ok((registries.examine(&topics, Action::Copy, &progress)?, shared?))
+        });
         // Nothing else shows that a registry is unreachable, so that is logged like a permanent error.
-        let reports = reports.map_err(|fault| match fault.kind {
+        let (reports, shared) = reports.map_err(|fault| match fault.kind {
             FaultKind::Coordination => fault,
             _ => Fault { kind: FaultKind::TargetState, ..fault },
         })?;
         let mut results = topics.iter().zip(reports);
         results.try_for_each(|(topic, report)| {
             report?.problem(&topic.source, true).map_or(Ok(()), Err)
-        })
+        })?;
+        shared.shared_problem(true).map_or(Ok(()), Err)
     }
 }

@@ -3,16 +3,20 @@
 mod schemas;
 mod verdict;
 
+use std::cell::RefCell;
+use std::ops::Range;
+
 use tidewire_kafka::Isolation;
 use tidewire_kafka::topics::{Config, OffsetSpec};
 use tidewire_node_core::copy::offset_map::foreign_ranges;
+use tidewire_node_core::copy::schemas::Sample;
 use tidewire_node_core::copy::verify::{Allowances, compare};
 use tidewire_node_core::copy::{CopiedTopic, compacts, rule_of};
 use tidewire_node_core::facts::topic_ids_differ;
 use tidewire_proto::node::v1::{CopyTask, VerifyStart};
 use tidewire_proto::verify::v1 as pb;
 use tidewire_shared::spec::{ExistingData, KafkaStart};
-use tidewire_shared::{ClusterId, Fault, FaultKind, Remedy, RetryClass};
+use tidewire_shared::{ClusterId, Fault, FaultKind, OffsetMap, Remedy, RetryClass};
 
 use super::clients::ClusterClient;
 use super::groups::REQUEST_TIMEOUT;
@@ -21,6 +25,7 @@ use super::maps::TaskMaps;
 use super::partition_log::ClusterReader;
 use crate::clock::now_ms;
 use crate::runtime::verification::{self, Verification};
+use schemas::ReadTopics;
 use verdict::{Evidence, inconclusive};
 
 /// Starts a verification. Fails at once if this node lacks the task's secrets, so that the leader can
@@ -42,6 +47,8 @@ pub(crate) fn start(
             maps: task.maps(&copied, |_| true)?,
             copied,
             task: &task,
+            sample: RefCell::default(),
+            read: ReadTopics::default(),
             cut_over_topics,
             verification,
         };
@@ -58,6 +65,9 @@ struct Run<'a> {
     source: ClusterReader<'a>,
     target: ClusterReader<'a>,
     verification: &'a Verification,
+    /// The schemas that the current topic's records name. Both of its logs add to it.
+    sample: RefCell<Sample>,
+    read: ReadTopics,
 }
 
 impl Run<'_> {
@@ -83,14 +93,22 @@ impl Run<'_> {
                     .map(|it| subject(topic, rule.renamed(topic), *it))
             })
             .collect();
-        let schemas = schemas::compare(self.task, layout.topics(), self.verification)?;
-        self.verification.set_total(layout.partitions().count() + deleted.len() + schemas.len());
-        schemas.into_iter().for_each(|comparison| self.verification.report(comparison));
+        let partitions = layout.partitions().count() + deleted.len();
+        self.verification.set_total(partitions);
         for subject in deleted {
             let remedy = "exclude the topic from the task";
             self.verification.report(inconclusive(subject, "the source topic was deleted", remedy));
         }
-        layout.topics().iter().try_for_each(|topic| self.compare_topic(topic))
+        layout.topics().iter().try_for_each(|topic| self.compare_topic(topic))?;
+
+        let schemas = std::mem::take(&mut self.read).compare(
+            self.task,
+            layout.topics(),
+            self.verification,
+        )?;
+        self.verification.set_total(partitions + schemas.len());
+        schemas.into_iter().for_each(|comparison| self.verification.report(comparison));
+        Ok(())
     }
 
     fn compare_topic(&mut self, topic: &CopiedTopic) -> Result<(), Fault> {
@@ -108,10 +126,12 @@ impl Run<'_> {
                 Err(fault) if fault.retry_class() == RetryClass::Connection => return Err(fault),
                 Err(fault) => {
                     let fault = fault.of_task(&self.task.spec.name);
+                    self.read.mark_incomplete(topic, &fault);
                     inconclusive(subject, &fault.to_string(), &fault.remedy)
                 }
             });
         }
+        self.read.add(topic, self.sample.take());
         Ok(())
     }
 
@@ -171,11 +191,21 @@ impl Run<'_> {
             Some(map) if expects_producers => foreign_ranges(map),
             _ => Vec::new(),
         };
+        if spec.schemas.is_some() {
+            source.schemas = Some((&self.sample, source_low..source_end));
+            // The target may have copies that the source has deleted.
+            target.schemas = map.and_then(copied_range).map(|offsets| (&self.sample, offsets));
+        }
         let outcome = compare(source, target, allowed)?;
         let size_limit = retention(target_config, "retention.bytes");
         let is_full = size_limit.is_some_and(|limit| self.target.bytes >= limit.unsigned_abs());
         Ok(Evidence { outcome, is_held_back, is_full, has_backlog: copied < source_end })
     }
+}
+
+/// Returns the target offsets from a map's first copy to its last.
+fn copied_range(map: &OffsetMap) -> Option<Range<i64>> {
+    Some(map.points.first()?.target..map.points.last()?.target)
 }
 
 /// Returns a retention setting, if it is limited and the topic's `cleanup.policy` applies it.

@@ -11,7 +11,7 @@ use super::mock_http::{self, HttpRequest};
 use crate::request_faults::{Failure, Injector, Request};
 
 /// The parts of a path that name no subject, version or ID.
-const RESOURCES: [&str; 5] = ["ids", "mode", "schemas", "subjects", "versions"];
+const RESOURCES: [&str; 6] = ["config", "ids", "mode", "schemas", "subjects", "versions"];
 
 /// A result, or an error code whose first three digits are the status.
 type Answer = Result<Value, u32>;
@@ -37,6 +37,10 @@ pub struct State {
     pub deleted: BTreeSet<(String, i32)>,
     /// The subjects that have their own mode.
     pub modes: BTreeMap<String, String>,
+    /// The subjects that have their own compatibility level.
+    pub levels: BTreeMap<String, String>,
+    /// The level of the others, if it is not `BACKWARD`.
+    pub global_level: Option<String>,
     /// Whether it numbers an import by itself, as Apicurio 3.2 does.
     pub ignores_ids: bool,
     /// The number of requests that could change something.
@@ -125,6 +129,7 @@ impl State {
             ("GET", ["schemas", "ids", id, "versions"]) => {
                 Ok(self.uses(number(id)?.cast_unsigned()))
             }
+            (_, ["config", subject @ ..]) => self.config(method, subject, body),
             ("GET", ["mode", subject]) => Ok(json!({"mode": self.mode(subject)})),
             ("PUT", ["mode", subject]) => {
                 self.set_mode(subject, body, query.contains("force=true"))
@@ -153,6 +158,22 @@ impl State {
             Some(json!({"subject": subject, "version": version}))
         };
         self.subjects.iter().filter_map(of_subject).collect()
+    }
+
+    /// Ignores `defaultToGlobal`, as older registries do.
+    fn config(&mut self, method: &str, subject: &[&str], body: Value) -> Answer {
+        let level = match (method, subject) {
+            ("GET", []) => self.global_level.as_deref().unwrap_or("BACKWARD"),
+            ("GET", [subject]) => self.levels.get(*subject).ok_or(40_408_u32)?,
+            ("PUT", [subject]) if self.mode(subject) == "READONLY" => return Err(42_205),
+            ("PUT", [subject]) => {
+                let level = body["compatibility"].as_str().ok_or(42_203_u32)?;
+                self.levels.insert((*subject).to_owned(), level.to_owned());
+                return Ok(body);
+            }
+            _ => return Err(40_400),
+        };
+        Ok(json!({"compatibilityLevel": level}))
     }
 
     fn mode(&self, subject: &str) -> &str {

@@ -10,21 +10,33 @@ use crate::sweep::run::{Run, expect};
 pub(super) fn schemas(run: &Run<'_>) -> Result<()> {
     let (source, target) = (&run.lane.source_registry, &run.lane.target_registry);
     let urls = format!("source: {{url: '{}'}}, target: {{url: '{}'}}", source.url, target.url);
+    // The shared subjects of earlier cases would add requests to each later one.
+    for registry in [source, target] {
+        registry.state().subjects.clear();
+    }
     let fixture = Fixture::running(run, &format!("schemas: {{{urls}, sync: true}}"))?;
     let (subject, referenced) = (format!("{}-value", run.name), format!("{}.Type", run.name));
+    let rare = format!("{}.Rare", run.name);
     let first = source.state().schemas.keys().last().map_or(1, |last| last + 1);
     let reference = json!({"name": "type", "subject": referenced, "version": 1});
-    let schemas =
-        [json!({"schema": referenced}), json!({"schema": subject, "references": [reference]})];
+    let schemas = [
+        json!({"schema": referenced}),
+        json!({"schema": subject, "references": [reference]}),
+        json!({"schema": rare}),
+    ];
     run.step(|| {
         source.put(&referenced, 1, first, schemas[0].clone());
         source.put(&subject, 1, first + 1, schemas[1].clone());
+        source.put(&rare, 1, first + 2, schemas[2].clone());
+        source.state().levels.insert(rare.clone(), "FULL".to_owned());
         run.task("cutover")?;
         let state = target.state();
-        let copies = [first, first + 1].map(|id| state.schemas.get(&id).cloned());
+        let copies = [first, first + 1, first + 2].map(|id| state.schemas.get(&id).cloned());
         expect("the schemas", &copies, &schemas.clone().map(Some))?;
-        let modes = [&subject, &referenced].map(|it| state.modes.get(it).map(String::as_str));
-        expect("the modes", &modes, &[Some("READWRITE"); 2])
+        expect("the level", &state.levels.get(&rare).map(String::as_str), &Some("FULL"))?;
+        let modes =
+            [&subject, &referenced, &rare].map(|it| state.modes.get(it).map(String::as_str));
+        expect("the modes", &modes, &[Some("READWRITE"); 3])
     })?;
     fixture.check()
 }

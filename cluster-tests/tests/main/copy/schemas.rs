@@ -101,3 +101,43 @@ fn avro_consumer_moves_to_another_registry_unless_an_id_conflicts() -> Result<()
     task.exits("cutover --dry-run", 4, &["schema ID 77", "has no import mode"]);
     Ok(())
 }
+
+#[test]
+#[ignore = "variant of avro_consumer_moves_to_another_registry_unless_an_id_conflicts"]
+fn rare_record_type_and_compatibility_levels_reach_the_target() -> Result<()> {
+    let (old, new, task) = (MockRegistry::start()?, MockRegistry::start()?, CopyTask::new(1));
+    let subjects = ["shop.Order", "shop.Refund", "shop.Unused", "other-value"];
+    for (subject, id) in subjects.into_iter().zip(1..) {
+        old.put(subject, 1, id, json!({"schema": schema(&[&format!("field{id}")]).to_string()}));
+    }
+    new.put("shop.Order", 1, 1, old.state().schemas[&1].clone());
+    old.state().levels.insert("shop.Order".to_owned(), "NONE".to_owned());
+    old.state().global_level = Some("FULL".to_owned());
+
+    let ids = (0..560).map(|offset| if (300..305).contains(&offset) { 2 } else { 1 });
+    let records = Vec::from_iter(ids.map(|id| ProducerRecord::value([0, 0, 0, 0, id, 0])));
+    task.source.create_topic("events", 1, &[])?;
+    task.source.send("events", &records);
+    task.start(&with_schemas("events", &old.url, &new.url, false));
+    task.catch_up();
+
+    assert_eq!(schema_verdict(&task, 1)?, json!(["differs", 2, 1, 0]));
+    let (findings, report) = blocking_findings(&task, "");
+    assert_eq!(findings, json!({"shared:schemas": null}));
+    assert_mentions(&report["warnings"].to_string(), &["shop.Order has BACKWARD instead of NONE"]);
+    assert_eq!(new.state().writes, 0);
+
+    // The copies need their schema even if the source has deleted the originals.
+    task.source.delete_records("events", 0, 400)?;
+    assert_eq!(schema_verdict(&task, 1)?, json!(["differs", 2, 1, 0]));
+
+    task.update(&with_schemas("events", &old.url, &new.url, true));
+    until("the running task copies the schema", || new.state().schemas.contains_key(&2));
+    assert_eq!(task.query("cutover")["warnings"], json!([]));
+    assert_eq!(schema_verdict(&task, 0)?, json!(["match", 2, 0, 0]));
+    let rare = task.target.records("events").swap_remove(300);
+    assert_eq!(decode_with(&new.url, &rare.value.unwrap())?, json!({"field2": 0}));
+    let levels = json!({"shop.Order": "NONE", "shop.Refund": "FULL", "shop.Unused": "FULL"});
+    assert_eq!(json!(new.state().levels), levels);
+    Ok(())
+}

@@ -10,8 +10,9 @@ use crate::precheck::listed;
 
 /// The headers in which newer serializers name the schemas of the key and of the value.
 const HEADERS: [&[u8]; 2] = [b"__key_schema_id", b"__value_schema_id"];
-/// Bounds the lookups for a topic whose binary keys or values only look framed.
-const NAMES_MAX: usize = 200;
+/// Bounds the lookups for a topic whose binary keys or values only look framed. The lowest names are kept,
+/// because registries count upwards, and other bytes mostly make large numbers.
+const NAMES_MAX: usize = 1_000;
 
 /// What a record names its schema by.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -44,7 +45,7 @@ impl fmt::Display for SchemaName {
     }
 }
 
-/// What some records of a topic name.
+/// What some or all records of a topic name.
 #[derive(Clone, Debug, Default)]
 pub struct Sample {
     keys: Names,
@@ -59,6 +60,7 @@ struct Names {
     balance: i64,
     /// Whether one that names a schema cannot be a 64-bit number, which often begins like an ID.
     has_non_number: bool,
+    is_truncated: bool,
 }
 
 impl Names {
@@ -70,9 +72,18 @@ impl Names {
         self.balance += 1;
         self.has_non_number |=
             in_header.is_some() || bytes.is_some_and(|it| it.len() != size_of::<i64>());
-        if self.all.len() < NAMES_MAX {
-            self.all.insert(name);
+        self.all.insert(name);
+        if self.all.len() > NAMES_MAX {
+            self.all.pop_last();
+            self.is_truncated = true;
         }
+    }
+
+    /// Whether names were dropped that may be real, because the highest remaining one is.
+    fn is_incomplete(&self, unknown: &BTreeSet<SchemaName>) -> bool {
+        self.is_truncated
+            && self.has_non_number
+            && self.all.last().is_some_and(|it| !unknown.contains(it))
     }
 
     fn looks_framed(&self) -> bool {
@@ -112,12 +123,19 @@ impl Sample {
     /// Returns a warning about the names that the source's registry does not have, if they matter.
     ///
     /// # Errors
-    /// If it has none of those in the values, so that it may be the wrong registry.
+    /// If it has none of those in the values, so that it may be the wrong registry, or if the records
+    /// name too many schemas.
     pub fn check_unknown(
         &self,
         topic: &str,
         unknown: &BTreeSet<SchemaName>,
     ) -> Result<Option<String>, Fault> {
+        if self.keys.is_incomplete(unknown) || self.values.is_incomplete(unknown) {
+            let message = format!("uses more than {NAMES_MAX} schemas, so not all were compared");
+            return Err(Fault::new(FaultKind::SourceState, format!("topic {topic}"), message)
+                .remedy("check yourself that the target's registry has them under the same IDs"));
+        }
+
         let framed = [&self.keys, &self.values].into_iter().filter(|side| side.looks_framed());
         let names: BTreeSet<_> =
             framed.flat_map(|side| side.all.intersection(unknown)).copied().collect();
@@ -132,7 +150,7 @@ impl Sample {
     }
 }
 
-/// How the target's registry resolves the schemas of one topic.
+/// How the target's registry resolves the schemas of one topic, or those of the shared subjects.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SchemaReport {
     /// The schemas of the source's registry that the topic's subjects and sampled records use.
@@ -147,25 +165,58 @@ pub struct SchemaReport {
     pub unknown: BTreeSet<SchemaName>,
     /// Why missing schemas cannot be copied.
     pub refusal: Option<Fault>,
+    /// Describes each subject whose compatibility level differs, or could not be compared.
+    pub levels: Vec<String>,
 }
 
 impl SchemaReport {
     /// Returns why consumers cannot decode the copy of a topic, if so. `syncs` is `schemas.sync`.
     #[must_use]
     pub fn problem(&self, topic: &str, syncs: bool) -> Option<Fault> {
+        self.problem_of(format!("topic {topic}"), "uses", syncs)
+    }
+
+    /// Like [`Self::problem`], for the subjects that are not named after a topic.
+    #[must_use]
+    pub fn shared_problem(&self, syncs: bool) -> Option<Fault> {
+        self.problem_of("any copied topic".to_owned(), "may use", syncs)
+    }
+
+    /// Removes what another report already says.
+    pub fn omit(&mut self, other: &Self) {
+        self.missing.retain(|name| !other.missing.contains(name));
+        self.different.retain(|name| !other.different.contains(name));
+        self.pending.retain(|name| !other.pending.contains(name));
+        self.levels.retain(|level| !other.levels.contains(level));
+    }
+
+    /// Returns the warning about [`Self::levels`]. They decide which schemas producers can register.
+    #[must_use]
+    pub fn level_warning(&self) -> Option<String> {
+        (!self.levels.is_empty()).then(|| {
+            format!(
+                "the target's registry may accept other new schemas than the source's: {}; set these \
+                 compatibility levels on the target, unless schemas.sync copies them",
+                listed(&self.levels, "; ")
+            )
+        })
+    }
+
+    fn problem_of(&self, object: String, verb: &str, syncs: bool) -> Option<Fault> {
         let conflict = "use a target registry in which these IDs and versions are free, or keep the clients on \
                         the source's registry and name it as schemas.target";
         let (message, remedy): (_, Remedy) = if !self.different.is_empty() {
             let ids = ids(&self.different);
             let message = format!(
-                "uses {ids}, for which the target's registry has other content or references, so consumers \
+                "{verb} {ids}, for which the target's registry has other content or references, so consumers \
                  would decode its records wrongly"
             );
             (message, conflict.into())
         } else if self.missing.is_empty() {
             return None;
         } else {
-            let message = format!("uses {}, which the target's registry lacks", ids(&self.missing));
+            let message =
+                format!("{verb} {}, which the target's registry lacks", ids(&self.missing));
             match &self.refusal {
                 Some(cause) => (format!("{message}: {cause}"), cause.remedy.clone()),
                 None if syncs => (
@@ -178,7 +229,7 @@ impl SchemaReport {
                 }
             }
         };
-        Some(Fault::new(FaultKind::TargetState, format!("topic {topic}"), message).remedy(remedy))
+        Some(Fault::new(FaultKind::TargetState, object, message).remedy(remedy))
     }
 }
 
@@ -187,6 +238,14 @@ impl Finding {
     #[must_use]
     pub fn schemas(topic: &str, fault: Fault) -> Self {
         Self { name: format!("schemas:{topic}"), fault, records: None }
+    }
+
+    /// Returns the finding for a [`SchemaReport::shared_problem`].
+    #[must_use]
+    pub fn shared_schemas(fault: Fault) -> Self {
+        let verify = Remedy::run("check that no record uses them", "tidewire task verify <task>");
+        let remedy = fault.remedy.clone().or(verify);
+        Self { name: "shared:schemas".to_owned(), fault: fault.remedy(remedy), records: None }
     }
 
     /// Returns the finding for schemas that cannot be compared.
@@ -246,6 +305,17 @@ mod tests {
         };
         assert_eq!(check(&[]), Ok(None));
         assert!(check(&[7]).unwrap().is_some() && check(&[7, 8]).is_err());
+    }
+
+    #[test]
+    fn too_many_names_are_inconclusive_unless_the_highest_are_no_schemas() {
+        let mut sample = Sample::default();
+        for id in (1..=2_000_u64).rev() {
+            sample.add([None, Some(&id.to_be_bytes()[3..])], []);
+        }
+        assert_eq!(sample.names().next(), Some(SchemaName::Id(1)));
+        assert!(sample.check_unknown("t", &BTreeSet::new()).is_err());
+        assert!(sample.check_unknown("t", &sample.names().skip(1).collect()).is_ok());
     }
 
     #[test]

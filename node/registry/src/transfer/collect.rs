@@ -34,6 +34,8 @@ pub(super) struct Collector<'a> {
     /// The schemas that are not confirmed yet, each after those to which it refers.
     pub(super) entries: Vec<Entry>,
     pub(super) referenced: BTreeSet<Version>,
+    /// The source's name for each subject of the target.
+    pub(super) subjects: BTreeMap<String, String>,
     /// Has the schemas that are used, and the unknown ones.
     pub(super) report: SchemaReport,
 }
@@ -52,6 +54,7 @@ impl<'a> Collector<'a> {
             live: BTreeMap::new(),
             entries: Vec::new(),
             referenced: BTreeSet::new(),
+            subjects: BTreeMap::new(),
             report: SchemaReport::default(),
         }
     }
@@ -88,7 +91,7 @@ impl<'a> Collector<'a> {
         Ok(())
     }
 
-    fn add_subject(&mut self, subject: &str, target_subject: &str) -> Result<(), Fault> {
+    pub(super) fn add_subject(&mut self, subject: &str, target_subject: &str) -> Result<(), Fault> {
         for version in self.source.versions(subject, true)? {
             self.add_version(&Version { subject: subject.to_owned(), version }, target_subject)?;
         }
@@ -96,6 +99,7 @@ impl<'a> Collector<'a> {
     }
 
     fn add_version(&mut self, version: &Version, target_subject: &str) -> Result<(), Fault> {
+        self.subjects.insert(target_subject.to_owned(), version.subject.clone());
         let on_target = Version { subject: target_subject.to_owned(), version: version.version };
         if let Some(id) = self.confirmed.get(&on_target) {
             self.report.used.insert(SchemaName::Id(*id));

@@ -131,3 +131,31 @@ fn subject_that_an_interrupted_import_has_locked_is_made_writable() {
     pair.registries.make_writable(&["dr.orders"]).unwrap();
     assert!(pair.target.state().modes.values().all(|mode| mode == READWRITE));
 }
+
+#[test]
+fn subjects_that_are_not_named_after_a_topic_are_shared() {
+    let mut pair = Pair::new();
+    for (subject, id) in [("clicks-shop.Click", 40), ("my-types.proto", 41), (":.eu:shop.Tax", 42)]
+    {
+        pair.source.put(subject, 1, id, json!({"schema": subject}));
+    }
+    let topics = ["clicks".to_owned()].into();
+    let report = pair.registries.examine_shared(&topics, Action::Compare, &|_| Ok(())).unwrap();
+    assert_eq!(report.missing, ids([5, 30, 41]));
+}
+
+#[test]
+fn level_is_copied_unless_the_subject_has_its_own_versions_or_refuses() {
+    let mut pair = Pair::new();
+    pair.examine(Action::Copy).unwrap();
+    pair.source.state().global_level = Some("FULL".to_owned());
+    assert_eq!(pair.examine(Action::Plan).unwrap().levels.len(), 2);
+    assert!(pair.target.state().levels.is_empty());
+
+    pair.target.put("shop.Refund", 2, 50, json!({"schema": "of the target"}));
+    pair.target.state().modes.insert("address".to_owned(), "READONLY".to_owned());
+    // A confirmed version hides its references.
+    pair.registries.confirmed.clear();
+    assert_eq!(pair.examine(Action::Copy).unwrap().levels.len(), 2);
+    assert_eq!(json!(pair.target.state().levels), json!({"dr.orders-value": "FULL"}));
+}

@@ -4,12 +4,13 @@ use std::time::{Duration, Instant};
 
 use tidewire_node_core::copy::CopiedTopic;
 use tidewire_node_core::copy::cutover::Finding;
+use tidewire_node_core::copy::schemas::SchemaReport;
 use tidewire_registry::{Action, Registries};
 use tidewire_shared::spec::Schemas;
 use tidewire_shared::{Fault, FaultKind};
 
 use crate::copy::inspection::InspectedTask;
-use crate::copy::schemas::{SchemaCheck, unchecked_warning};
+use crate::copy::schemas::{Depth, SchemaCheck, examine_shared, sample, unchecked_warning};
 
 /// The age of a step from which no further schema is read. It must end before the leader gives up on it.
 const STEP_TIMEOUT: Duration = Duration::from_secs(540);
@@ -70,17 +71,32 @@ impl SchemaInspection<'_> {
             }
         };
         let source = &self.task.source.topics;
-        let check = SchemaCheck::run(registries, source, self.topics, action, &progress)?;
+        let topics = sample(source, self.topics, Depth::BothEnds)?;
+        // These come first, because records that name a GUID do not lead to its subject.
+        let mut shared = examine_shared(registries, source, action, &progress);
+        let check = SchemaCheck::run(registries, topics, action, &progress)?;
         warnings.extend(check.warnings);
         for (topic, result) in check.topics {
             let name = &topic.source;
-            let pending = result.as_ref().map_or(0, |report| report.pending.len());
-            warnings.extend((pending > 0).then(|| {
-                format!("the target's registry lacks {pending} of the schemas of {name}; the cutover copies them")
-            }));
+            if let (Ok(report), Ok(shared)) = (&result, &mut shared) {
+                shared.omit(report);
+            }
+            warnings.extend(result.iter().filter_map(|report| pending_warning(report, name)));
             let problem = result.map_or_else(Some, |report| report.problem(name, settings.sync));
             findings.extend(problem.map(|fault| Finding::schemas(name, fault)));
         }
+
+        let shared = shared?;
+        warnings.extend(pending_warning(&shared, "shared subjects"));
+        warnings.extend(shared.level_warning());
+        findings.extend(shared.shared_problem(settings.sync).map(Finding::shared_schemas));
         Ok(())
     }
+}
+
+fn pending_warning(report: &SchemaReport, owner: &str) -> Option<String> {
+    let pending = report.pending.len();
+    (pending > 0).then(|| {
+        format!("the target's registry lacks {pending} of the schemas of {owner}; the cutover copies them")
+    })
 }

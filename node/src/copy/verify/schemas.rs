@@ -1,9 +1,11 @@
 //! Compares the schemas of the verified topics in the two registries.
 
+use std::collections::BTreeMap;
+
 use tidewire_node_core::copy::CopiedTopic;
-use tidewire_node_core::copy::schemas::SchemaReport;
+use tidewire_node_core::copy::schemas::{Sample, SchemaReport};
 use tidewire_proto::verify::v1 as pb;
-use tidewire_registry::{Action, Registries};
+use tidewire_registry::{Action, Registries, SampledTopic};
 use tidewire_shared::Fault;
 
 use super::verdict::inconclusive;
@@ -11,40 +13,65 @@ use crate::copy::inspection::InspectedTask;
 use crate::copy::schemas::{SchemaCheck, unchecked_warning};
 use crate::runtime::verification::Verification;
 
-/// Returns a comparison for each topic that has schemas, or may have some. Fails if it is cancelled.
-pub(super) fn compare(
-    task: &InspectedTask,
-    topics: &[CopiedTopic],
-    verification: &Verification,
-) -> Result<Vec<pb::Comparison>, Fault> {
-    let source = &task.source.topics;
-    let Some(settings) = &task.spec.schemas else {
-        verification.warn(unchecked_warning(source, topics));
-        return Ok(Vec::new());
-    };
-    let progress = |activity| verification.progress(activity);
-    // A plan shows why missing schemas are not being copied.
-    let action = if settings.sync { Action::Plan } else { Action::Compare };
-    let check = Registries::new(settings)
-        .and_then(|mut it| SchemaCheck::run(&mut it, source, topics, action, &progress));
-    verification.check()?;
-    let check = match check {
-        Ok(check) => check,
-        Err(fault) => {
-            let failed = |it: &CopiedTopic| unknown(subject(&it.source.name, &it.target), &fault);
-            return Ok(topics.iter().map(failed).collect());
-        }
-    };
-    verification.warn(check.warnings);
-    let comparisons = check.topics.into_iter().filter_map(|(topic, result)| {
-        let subject = subject(&topic.source, &topic.target);
-        match result {
-            Ok(report) if report.used.is_empty() => None,
-            Ok(report) => Some(counted(subject, report, settings.sync)),
-            Err(fault) => Some(unknown(subject, &fault)),
-        }
-    });
-    Ok(comparisons.collect())
+/// The schemas that the records of the verified topics name.
+#[derive(Default)]
+pub(super) struct ReadTopics {
+    topics: Vec<SampledTopic>,
+    /// Why some records of a topic were not read.
+    incomplete: BTreeMap<String, Fault>,
+}
+
+impl ReadTopics {
+    pub(super) fn add(&mut self, topic: &CopiedTopic, sample: Sample) {
+        let source = topic.source.name.clone();
+        self.topics.push(SampledTopic { source, target: topic.target.clone(), sample });
+    }
+
+    pub(super) fn mark_incomplete(&mut self, topic: &CopiedTopic, cause: &Fault) {
+        self.incomplete.insert(topic.source.name.clone(), cause.clone());
+    }
+
+    /// Returns a comparison for each topic that has schemas, or may have some. Fails if it is cancelled.
+    pub(super) fn compare(
+        self,
+        task: &InspectedTask,
+        topics: &[CopiedTopic],
+        verification: &Verification,
+    ) -> Result<Vec<pb::Comparison>, Fault> {
+        let Some(settings) = &task.spec.schemas else {
+            verification.warn(unchecked_warning(&task.source.topics, topics));
+            return Ok(Vec::new());
+        };
+        let progress = |activity| verification.progress(activity);
+        // A plan shows why missing schemas are not being copied.
+        let action = if settings.sync { Action::Plan } else { Action::Compare };
+        let check = Registries::new(settings)
+            .and_then(|mut it| SchemaCheck::run(&mut it, self.topics, action, &progress));
+        verification.check()?;
+        let check = match check {
+            Ok(check) => check,
+            Err(fault) => {
+                let failed =
+                    |it: &CopiedTopic| unknown(subject(&it.source.name, &it.target), &fault);
+                return Ok(topics.iter().map(failed).collect());
+            }
+        };
+        verification.warn(check.warnings);
+        let comparisons = check.topics.into_iter().filter_map(|(topic, result)| {
+            let subject = subject(&topic.source, &topic.target);
+            let comparison = match result {
+                Ok(report) => counted(subject.clone(), report, settings.sync),
+                Err(fault) => return Some(unknown(subject, &fault)),
+            };
+            match self.incomplete.get(&topic.source) {
+                Some(fault) if comparison.verdict() == pb::Verdict::Match => {
+                    Some(unknown(subject, fault))
+                }
+                _ => (comparison.rows > 0).then_some(comparison),
+            }
+        });
+        Ok(comparisons.collect())
+    }
 }
 
 fn subject(source: &str, target: &str) -> pb::Comparison {

@@ -1,0 +1,57 @@
+//! Compares and copies the compatibility levels of subjects. A registry's global level is never changed.
+
+use tidewire_shared::{Fault, RetryClass};
+
+use super::{Action, Registries};
+use crate::subjects::Version;
+
+impl Registries {
+    /// Describes what remains wrong with the level of `copy`, which is the target's name for `subject`.
+    pub(super) fn examine_level(
+        &self,
+        subject: &str,
+        copy: &str,
+        action: Action,
+    ) -> Result<Option<String>, Fault> {
+        // A subject without a copied version is reported for its schemas.
+        let versions = version_of(copy, i32::MIN)..=version_of(copy, i32::MAX);
+        if self.confirmed.range(versions).next().is_none() {
+            return Ok(None);
+        }
+
+        let problem = match self.align_level(subject, copy, action) {
+            Err(fault) if fault.retry_class() == RetryClass::Permanent => {
+                Some(format!("may have another level ({fault})"))
+            }
+            difference => difference?,
+        };
+        Ok(problem.map(|problem| format!("subject {} {problem}", copy.escape_debug())))
+    }
+
+    fn align_level(
+        &self,
+        subject: &str,
+        copy: &str,
+        action: Action,
+    ) -> Result<Option<String>, Fault> {
+        let wanted = self.source.level(subject)?;
+        let present = self.target.level(copy)?;
+        if wanted == present {
+            return Ok(None);
+        }
+        if action == Action::Copy && self.has_only_copies(copy)? {
+            return self.target.set_level(copy, &wanted).map(|()| None);
+        }
+        Ok(Some(format!("has {} instead of {}", present.escape_debug(), wanted.escape_debug())))
+    }
+
+    /// A subject with versions of its own belongs to the target's clients.
+    fn has_only_copies(&self, subject: &str) -> Result<bool, Fault> {
+        let versions = self.target.versions(subject, false)?;
+        Ok(versions.into_iter().all(|it| self.confirmed.contains_key(&version_of(subject, it))))
+    }
+}
+
+fn version_of(subject: &str, version: i32) -> Version {
+    Version { subject: subject.to_owned(), version }
+}
