@@ -4,6 +4,7 @@ mod admission;
 mod bad_records;
 pub(crate) mod clean_up;
 pub(crate) mod clients;
+mod codecs;
 pub(crate) mod cutover;
 mod delivery;
 pub(crate) mod end_offsets;

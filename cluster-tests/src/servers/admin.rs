@@ -27,8 +27,7 @@ impl Broker {
         let topic = producer.topic(topic, None);
         for value in values {
             let (value, headers) = (Some(value.as_slice()), Headers::None);
-            let record =
-                Record { partition, key: None, value, headers, timestamp: None, tag: None };
+            let record = Record { partition, value, headers, ..Record::default() };
             producer.send_record(topic, &record).unwrap();
         }
         producer.flush(wait::TIMEOUT, || Ok(())).unwrap();

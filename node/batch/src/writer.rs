@@ -98,8 +98,8 @@ impl BatchProducer {
     }
 
     fn close(&mut self, batches: impl IntoIterator<Item = OpenBatch>) -> Result<(), Fault> {
-        for OpenBatch { to, builder, label, largest_record } in batches {
-            let batch = builder.finish(self.topics[to.topic].1);
+        for OpenBatch { to, builder, label, largest_record, codec } in batches {
+            let batch = builder.finish(codec.unwrap_or(self.topics[to.topic].1));
             let batch = batch.map_err(|error| {
                 self.lifecycle.misuse(format_args!("built a batch that {error}"))
             })?;

@@ -76,7 +76,7 @@ impl Settings {
         validate_properties(&target.properties, KafkaTarget::ALLOWED_PROPERTIES, side)?;
         Ok(Self {
             compression: match target.compression {
-                // Fallback for topics whose codec could not be detected.
+                // Only for the task's positions. Each copied record names its own codec.
                 Compression::Keep => Compression::Lz4,
                 named => named,
             },

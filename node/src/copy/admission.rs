@@ -11,7 +11,7 @@ use tidewire_node_core::copy::batch_read::BatchPart;
 use tidewire_node_core::copy::pass_through::{PassRules, PassedBatch};
 use tidewire_node_core::copy::{CopiedTopic, RecordShape, TargetLimits, Violation, may_relax};
 use tidewire_node_core::record_batch::{BatchError, Codec};
-use tidewire_shared::spec::{KafkaTask, Limits, SyncConfigs};
+use tidewire_shared::spec::{Compression, KafkaTask, Limits, SyncConfigs};
 use tidewire_shared::{ByteSize, Fault, FaultKind, RetryClass};
 
 use super::slot::PartitionSlot;
@@ -47,7 +47,6 @@ pub(super) enum Decision {
 pub(super) struct TargetTopic {
     pub(super) copied: CopiedTopic,
     pub(super) limits: TargetLimits,
-    pub(super) is_compressed: bool,
     pub(super) is_replicated: bool,
     /// Settings that could not be relaxed in this pipeline.
     pub(super) fixed: BTreeSet<&'static str>,
@@ -109,6 +108,7 @@ impl Admission {
         &mut self,
         slot: &PartitionSlot,
         record: &SourceRecord<'_>,
+        codec: Option<Compression>,
         now_ms: i64,
     ) -> Result<Decision, Fault> {
         let length = |bytes: Option<&[u8]>| bytes.map_or(0, <[u8]>::len) as u64;
@@ -154,13 +154,16 @@ impl Admission {
             if self.refresh_limits(slot.target, now_ms)? || self.relax(slot.target, violation)? {
                 continue;
             }
-            let TargetTopic { copied, limits, is_compressed, .. } = &self.topics[slot.target];
+            let TargetTopic { copied, limits, .. } = &self.topics[slot.target];
             let id = (slot.topic.clone(), slot.partition, record.offset);
             if matches!(violation, Violation::TooLarge(_))
-                && *is_compressed
+                && codec != Some(Compression::None)
                 && self.state.lock().oversized.get(&id) != Some(&limits.max_bytes())
             {
-                return Ok(Decision::Probe);
+                return Ok(match codec {
+                    Some(_) => Decision::Probe,
+                    None => Decision::Block(unknown_codec(slot, record.offset)),
+                });
             }
             let settings: Vec<_> = limits
                 .relaxed(violation)
@@ -268,6 +271,11 @@ impl Admission {
             "does not show its changed configuration yet",
         ))
     }
+}
+
+fn unknown_codec(slot: &PartitionSlot, offset: i64) -> Fault {
+    bad_record(slot, offset, "is too large without compression, and its codec is unknown")
+        .remedy("name a codec in target.compression")
 }
 
 fn bad_record(slot: &PartitionSlot, offset: i64, reason: &str) -> Fault {

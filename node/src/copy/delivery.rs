@@ -13,6 +13,7 @@ use tidewire_shared::{Fault, FaultKind, KafkaPosition, MapPoint};
 
 use super::admission::Admission;
 use super::bad_records::BadRecords;
+use super::codecs::TopicCodecs;
 use super::end_offsets::merge_end_offsets;
 use super::map_keeper::RecentMaps;
 use super::monitor::SourceIdentity;
@@ -33,6 +34,7 @@ pub(super) struct Checks {
     pub(super) source: SourceIdentity,
     pub(super) admission: Admission,
     pub(super) bad_records: BadRecords,
+    pub(super) codecs: TopicCodecs,
     pub(super) tombstones: TombstoneWatch,
     pub(super) maps: RecentMaps,
 }

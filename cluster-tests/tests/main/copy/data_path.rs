@@ -1,5 +1,6 @@
 //! What the batch path does with whole batches, and how a task changes its path.
 
+use std::collections::BTreeSet;
 use std::fs;
 
 use tidewire_cluster_tests::prelude::*;
@@ -7,14 +8,14 @@ use tidewire_cluster_tests::prelude::*;
 use super::bad_records::noise;
 use super::{assert_identical, shared_document, start_shared};
 
-/// Returns the stored bodies of a partition's batches, without transaction markers.
-fn bodies(kafka: &Broker, topic: &str) -> Vec<Vec<u8>> {
+/// Returns the codec number and the stored body of a partition's batches, without transaction markers.
+fn bodies(kafka: &Broker, topic: &str) -> Vec<(u8, Vec<u8>)> {
     let log = fs::read(kafka.log_file(topic, 0)).unwrap();
     let (mut rest, mut bodies) = (&log[..], Vec::new());
     while let Some(length) = rest.get(8..12) {
         let batch =
             rest.split_off(..12 + u32::from_be_bytes(length.try_into().unwrap()) as usize).unwrap();
-        bodies.extend((batch[22] & 0x20 == 0).then(|| batch[61..].to_vec()));
+        bodies.extend((batch[22] & 0x20 == 0).then(|| (batch[22] & 7, batch[61..].to_vec())));
     }
     bodies
 }
@@ -73,6 +74,41 @@ fn batches_fit_the_segments_of_the_target_on_both_data_paths() {
         assert_eq!(target.records(name).len(), 400);
         task.run("delete");
     }
+}
+
+#[test]
+#[ignore = "variant of copies_every_codec_unchanged_and_skips_aborted_records"]
+fn topics_that_are_empty_at_the_start_keep_their_codec_on_both_data_paths() -> Result<()> {
+    let task = CopyTask::new(1);
+    let codecs = ["none", "gzip", "snappy", "lz4", "zstd"];
+    for codec in codecs {
+        // The batch path passes on no batch of such a topic.
+        task.source.create_topic(codec, 1, &[("message.timestamp.type", "LogAppendTime")])?;
+    }
+    let copies = [
+        ("batch", "dataPath: batch"),
+        ("librdkafka", "dataPath: librdkafka"),
+        ("plain", "delivery: at_least_once"),
+    ];
+    for (name, line) in copies {
+        let topics = format!("[{{all: true, rename: '{name}.{{topic}}'}}]");
+        task.start(&format!("name: {name}\nshards: 1\ntopics: {topics}\n{line}"));
+        (&task.cluster, name).catch_up();
+    }
+
+    let records = ["a", "b"].map(|letter| ProducerRecord::value(letter.repeat(1_000)));
+    for codec in codecs {
+        Writer::start(&task.source, codec, None)?.send(codec, &records)?;
+    }
+    let stored = copies.map(|(name, _)| {
+        codecs.map(|codec| {
+            let topic = format!("{name}.{codec}");
+            until("the records are copied", || task.target.records(&topic).len() == 2);
+            BTreeSet::from_iter(bodies(&task.target, &topic).into_iter().map(|(codec, _)| codec))
+        })
+    });
+    assert_eq!(stored, copies.map(|_| [0, 1, 2, 3, 4].map(|codec| BTreeSet::from([codec]))));
+    Ok(())
 }
 
 #[test]

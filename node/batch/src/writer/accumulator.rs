@@ -5,7 +5,7 @@ use std::time::UNIX_EPOCH;
 
 use tidewire_kafka::{Headers, Record, Settings};
 use tidewire_node_core::delivery::send_queue::Destination;
-use tidewire_node_core::record_batch::BatchBuilder;
+use tidewire_node_core::record_batch::{BatchBuilder, Codec};
 
 /// What the caller wants to know about the offsets of a batch.
 #[derive(Clone, Copy, Debug)]
@@ -22,6 +22,8 @@ pub(super) struct OpenBatch {
     pub(super) builder: BatchBuilder,
     pub(super) label: Label,
     pub(super) largest_record: usize,
+    /// The codec that its records ask for, if any.
+    pub(super) codec: Option<Codec>,
 }
 
 #[derive(Debug)]
@@ -59,6 +61,7 @@ impl Accumulator {
                 builder,
                 label: Label { tag: record.tag, marked: None },
                 largest_record: 0,
+                codec: None,
             }
         });
         let index = batch.builder.count();
@@ -71,6 +74,9 @@ impl Accumulator {
         }
         batch.label.marked = is_marked.then_some(index).or(batch.label.marked);
         batch.largest_record = batch.largest_record.max(record.size());
+        // Producers leave tiny batches uncompressed, so a new batch at each change would prevent merging.
+        let codec = record.compression.and_then(Codec::named);
+        batch.codec = codec.filter(|it| *it != Codec::None).or(batch.codec).or(codec);
         self.memory += batch.builder.memory() - memory;
         self.records += 1;
         None

@@ -34,6 +34,18 @@ pub enum Codec {
     Zstd = 4,
 }
 
+impl From<Codec> for Compression {
+    fn from(codec: Codec) -> Self {
+        match codec {
+            Codec::None => Self::None,
+            Codec::Gzip => Self::Gzip,
+            Codec::Snappy => Self::Snappy,
+            Codec::Lz4 => Self::Lz4,
+            Codec::Zstd => Self::Zstd,
+        }
+    }
+}
+
 impl Codec {
     /// Returns the codec that a task's setting names, if it names one.
     #[must_use]

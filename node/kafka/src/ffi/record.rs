@@ -1,5 +1,7 @@
 //! Record, header and timestamp types shared by the producers and the consumer.
 
+use tidewire_shared::spec::Compression;
+
 use super::HeaderList;
 
 /// A record to produce. The producer copies all of its data.
@@ -18,6 +20,9 @@ pub struct Record<'a> {
     pub timestamp: Option<i64>,
     /// A number under which [`crate::QueueStatus::take_acknowledged`] reports the record's offset.
     pub tag: Option<usize>,
+    /// A codec instead of the topic's. librdkafka keeps that of a topic's first record. The batch path
+    /// gives each batch that of its last compressed record.
+    pub compression: Option<Compression>,
 }
 
 impl Record<'_> {

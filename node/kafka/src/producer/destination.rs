@@ -22,17 +22,21 @@ impl Destination {
         Self { name: name.to_owned(), compression, topic: None }
     }
 
-    /// Returns the topic handle, creating it on first use.
+    /// Returns the topic handle, creating it on first use. `compression` then overrides the topic's codec.
     ///
     /// # Errors
     ///
     /// `TargetState` if the topic name is invalid.
-    pub(super) fn topic(&mut self, client: &Arc<Client>) -> Result<&Topic, Fault> {
+    pub(super) fn topic(
+        &mut self,
+        client: &Arc<Client>,
+        compression: Option<Compression>,
+    ) -> Result<&Topic, Fault> {
         match &mut self.topic {
             Some(topic) => Ok(topic),
             none => {
-                let options =
-                    TopicOptions { compression: self.compression, ..TopicOptions::default() };
+                let compression = compression.or(self.compression);
+                let options = TopicOptions { compression, ..TopicOptions::default() };
                 let topic = Topic::with(client, &self.name, options)
                     .map_err(|error| error.fault(format!("topic {}", self.name)))?;
                 Ok(none.insert(topic))

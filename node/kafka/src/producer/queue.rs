@@ -92,7 +92,9 @@ impl Queue {
         if self.drain.is_full(self.client.queued_bytes()) {
             return Ok(Sent::Full);
         }
-        match destination.topic(&self.client).map_err(SendError::Invalid)?.produce(record, marked) {
+        let handle =
+            destination.topic(&self.client, record.compression).map_err(SendError::Invalid)?;
+        match handle.produce(record, marked) {
             Ok(()) => {
                 self.drain.track(topic, record, self.client.queued_bytes());
                 Ok(Sent::Queued)

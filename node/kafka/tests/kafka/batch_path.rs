@@ -75,8 +75,7 @@ fn reused_offsets_fail_the_transaction_and_are_reported() {
     let answer = |offset: i64| [&[0; 2][..], &offset.to_be_bytes(), &[0xff; 8]].concat();
     proxy.rewrite_responses(PRODUCE, &answer(4), &answer(1));
     let (handle, headers) = (producer.topic(&topic), Headers::None);
-    let record =
-        Record { partition: 0, key: None, value: None, headers, timestamp: None, tag: Some(7) };
+    let record = Record { headers, tag: Some(7), ..Record::default() };
     producer.begin().unwrap();
     producer.send_record(&handle, &record).unwrap();
     assert!(producer.commit(REQUEST_TIMEOUT).outcome.is_err());

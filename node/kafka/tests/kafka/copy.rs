@@ -42,7 +42,7 @@ fn copied<'a>(item: &Item<'a>) -> Option<Record<'a>> {
         value: record.value,
         headers: Headers::Of(record.headers),
         timestamp: Some(record.timestamp.millis()),
-        tag: None,
+        ..Record::default()
     })
 }
 

@@ -9,6 +9,7 @@ use tidewire_kafka::{
 use tidewire_node_core::copy::batch_read::{BatchPart, Step, Steps};
 use tidewire_node_core::copy::pass_through::PassedBatch;
 use tidewire_node_core::record_batch::{BatchError, BatchRecord};
+use tidewire_shared::spec::Compression;
 use tidewire_shared::{Fault, FaultKind, PartitionPosition};
 
 use super::{CopyWriter, unknown_slot};
@@ -30,10 +31,14 @@ impl CopyWriter {
         writer: &mut Writer,
         outcome: &mut BatchOutcome,
     ) -> Result<(), Fault> {
+        self.checks.codecs.sample_pending(fetched, &self.slots, &self.meter);
         for item in fetched {
             match item {
                 _ if self.stopped_by.is_some() => break,
-                Item::Record(record) => self.copy(&record, writer, outcome)?,
+                Item::Record(record) => {
+                    let topic = self.slots.get(record.slot).ok_or_else(unknown_slot)?.target;
+                    self.copy(&record, self.checks.codecs.get(topic), writer, outcome)?;
+                }
                 Item::EndOfPartition { slot, offset } => self.on_partition_end(slot, offset)?,
             }
         }
@@ -83,6 +88,7 @@ impl CopyWriter {
             writer.send_batch(self.slots[slot].target, batch, bytes)?;
             self.on_sent(slot, part.offsets.clone(), bytes, part.batch.max_timestamp());
         } else {
+            let codec = self.checks.admission.codec.unwrap_or_else(|| part.batch.codec());
             for record in part.batch.records().map_err(|it| self.unreadable(slot, part, it))?.iter()
             {
                 let BatchRecord { offset, timestamp, key, value, headers } =
@@ -100,6 +106,7 @@ impl CopyWriter {
                             value,
                             headers,
                         },
+                        Some(codec.into()),
                         writer,
                         outcome,
                     )?;
@@ -131,9 +138,11 @@ impl CopyWriter {
         Ok(())
     }
 
+    /// A record whose `codec` is unknown is not compressed, because every client can read that.
     fn copy(
         &mut self,
         record: &SourceRecord<'_>,
+        codec: Option<Compression>,
         writer: &mut Writer,
         outcome: &mut BatchOutcome,
     ) -> Result<(), Fault> {
@@ -141,7 +150,7 @@ impl CopyWriter {
         self.admit(record.slot, offsets.clone())?;
         outcome.rows += 1;
         let slot = &mut self.slots[record.slot];
-        let decision = self.checks.admission.check(slot, record, self.batch_ms)?;
+        let decision = self.checks.admission.check(slot, record, codec, self.batch_ms)?;
         if let Decision::Block(fault) = decision {
             self.checks.admission.stop_at(slot, &fault);
             self.stopped_by = Some(fault);
@@ -173,6 +182,7 @@ impl CopyWriter {
                 headers: Headers::Of(record.headers),
                 timestamp: Some(stamp),
                 tag: Some(record.slot),
+                compression: codec.or(Some(Compression::None)),
             },
         };
         writer.send(&outgoing)?;

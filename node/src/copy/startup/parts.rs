@@ -21,6 +21,7 @@ use crate::clock::now_ms;
 use crate::copy::admission::{Admission, TargetTopic};
 use crate::copy::bad_records::BadRecords;
 use crate::copy::clients::{Clients, ClusterClient, unless_refused};
+use crate::copy::codecs::TopicCodecs;
 use crate::copy::delivery::{Checks, CopyWriter};
 use crate::copy::groups::sync::GroupSync;
 use crate::copy::map_keeper::{MapKeeper, RecentMaps};
@@ -61,15 +62,17 @@ impl PipelineBuilder<'_> {
         lease: Lease,
     ) -> Result<CopyParts, Fault> {
         let kill = KillSwitch::new();
-        let codecs = self.codecs().await?;
-        let mut topics = self.sink_topics(&codecs);
+        let mut topics = self.sink_topics();
         let has_diverged =
             self.state.lock().record_truncations(&mut self.start.claim.position, &self.layout);
         let (maps, has_new_maps) = self.maps().await?;
         let recent = RecentMaps::new(maps.values().map(|it| it.map.clone()).collect());
         let checks = self.checks(&topics, &target, &kill, recent.clone()).await?;
         if let BadCopyRecord::DeadLetterTopic(name) = &self.task.on_bad_record {
-            topics.push(SinkTopic { name: name.clone(), compression: None });
+            // Dead letters have no codec to keep.
+            let compression =
+                (self.task.target.compression == Compression::Keep).then_some(Compression::None);
+            topics.push(SinkTopic { name: name.clone(), compression });
         }
         let serial = self.start.claim.serial;
         let sink =
@@ -142,10 +145,8 @@ impl PipelineBuilder<'_> {
             Ok((of_source, configs(&clients.target, &listed, |it| &it.target)?))
         })
         .await?;
-        let topics = copied.into_iter().zip(sink_topics).map(|(copied, topic)| TargetTopic {
+        let topics = copied.into_iter().map(|copied| TargetTopic {
             limits: TargetLimits::new(of_target.get(&copied.target).unwrap_or(&Config::new())),
-            is_compressed: topic.compression.unwrap_or(self.task.target.compression)
-                != Compression::None,
             is_replicated: self.replicated.contains(&copied.target),
             fixed: BTreeSet::new(),
             read_at_ms: 0,
@@ -176,7 +177,8 @@ impl PipelineBuilder<'_> {
         let Start { claim, params } = &self.start;
         let tombstones =
             TombstoneWatch::new(&claim.position, &self.layout, params, &of_source, now_ms());
-        Ok(Checks { source: self.identity(), admission, bad_records, tombstones, maps })
+        let codecs = self.codecs(&target.path).await?;
+        Ok(Checks { source: self.identity(), admission, bad_records, codecs, tombstones, maps })
     }
 
     /// Returns the earliest time at which a blocked topic was recorded as complete.
@@ -216,37 +218,29 @@ impl PipelineBuilder<'_> {
         unread
     }
 
-    /// Detects each source topic's compression codec if the task is configured to keep it.
-    async fn codecs(&self) -> Result<BTreeMap<String, Compression>, Fault> {
-        if self.task.target.compression != Compression::Keep {
-            return Ok(BTreeMap::new());
-        }
-        let settings = self.source.clone();
-        let names: Vec<String> =
-            self.layout.topics_of_shard().map(|it| it.source.name.clone()).collect();
-        let sampled = blocking(move || {
-            let names: Vec<&str> = names.iter().map(String::as_str).collect();
-            codec::codec_of(&settings, &names, REQUEST_TIMEOUT)
-        });
-        let mut codecs = BTreeMap::new();
-        for (name, codec) in sampled.await? {
-            match codec {
-                Ok(codec) => drop(codecs.insert(name, codec)),
-                // The codec is no reason to hold back records.
-                Err(fault) => {
-                    self.meter.log().warn(&fault, "its codec is unknown and may not be kept")
-                }
+    /// Samples the codecs that librdkafka has to keep. The batch path reads them from each batch.
+    async fn codecs(&self, path: &PathChoice) -> Result<TopicCodecs, Fault> {
+        let setting = self.task.target.compression;
+        let needs_samples = setting == Compression::Keep && matches!(path, PathChoice::Librdkafka);
+        let source = self.source.clone();
+        let names = Vec::from_iter(self.layout.topics_of_shard().map(|it| it.source.name.clone()));
+        blocking(move || {
+            let mut sampled = codec::Codecs::new();
+            if needs_samples {
+                let names = Vec::from_iter(names.iter().map(String::as_str));
+                sampled = codec::codec_of(&source, &names, REQUEST_TIMEOUT)?;
             }
-        }
-        Ok(codecs)
+            Ok(TopicCodecs::new(source, setting, names, &sampled))
+        })
+        .await
     }
 
     /// Returns the target topics that the shard writes to.
-    fn sink_topics(&self, codecs: &BTreeMap<String, Compression>) -> Vec<SinkTopic> {
-        let topics = self.layout.topics_of_shard().map(|copied| SinkTopic {
-            name: copied.target.clone(),
-            compression: codecs.get(&copied.source.name).copied(),
-        });
+    fn sink_topics(&self) -> Vec<SinkTopic> {
+        let topics = self
+            .layout
+            .topics_of_shard()
+            .map(|copied| SinkTopic { name: copied.target.clone(), compression: None });
         topics.collect()
     }
 

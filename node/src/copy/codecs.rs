@@ -1,0 +1,90 @@
+//! Chooses the codec of the records that librdkafka has fetched, because they do not show their own.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tidewire_kafka::codec::{Codecs, codec_of};
+use tidewire_kafka::{Fetched, Settings};
+use tidewire_shared::spec::Compression;
+use tidewire_shared::{Fault, FaultKind};
+
+use super::slot::PartitionSlot;
+use crate::runtime::meter::Meter;
+
+/// Short, because a transaction may be open.
+const SAMPLE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The codecs of a shard's topics, in the order of the sink's topics.
+pub(super) struct TopicCodecs {
+    source: Settings,
+    codecs: Vec<Option<Compression>>,
+    /// The names of the topics that are sampled when their first records arrive.
+    pending: BTreeMap<usize, String>,
+}
+
+impl TopicCodecs {
+    /// `sampled` lacks the topics that were empty at the start.
+    pub(super) fn new(
+        source: Settings,
+        setting: Compression,
+        names: Vec<String>,
+        sampled: &Codecs,
+    ) -> Self {
+        let codec = |name: &String| match (setting, sampled.get(name)) {
+            (Compression::Keep, Some(Ok(codec))) => Some(*codec),
+            (Compression::Keep, _) => None,
+            (named, _) => Some(named),
+        };
+        let codecs = Vec::from_iter(names.iter().map(codec));
+        let pending = names.into_iter().enumerate().filter(|(index, _)| codecs[*index].is_none());
+        Self { source, pending: pending.collect(), codecs }
+    }
+
+    /// Returns the codec of a topic, unless it is unknown.
+    pub(super) fn get(&self, topic: usize) -> Option<Compression> {
+        self.codecs[topic]
+    }
+
+    /// Samples the pending topics that have records in `fetched`. A failure does not hold those back.
+    pub(super) fn sample_pending(
+        &mut self,
+        fetched: &Fetched,
+        slots: &[PartitionSlot],
+        meter: &Meter,
+    ) {
+        if self.pending.is_empty() {
+            return;
+        }
+        let topics = fetched.records().filter_map(|record| Some(slots.get(record.slot)?.target));
+        let due = Vec::from_iter(topics.filter_map(|topic| self.pending.remove_entry(&topic)));
+        if due.is_empty() {
+            return;
+        }
+
+        let names = Vec::from_iter(due.iter().map(|(_, name)| name.as_str()));
+        let sampled = codec_of(&self.source, &names, SAMPLE_TIMEOUT);
+        for (index, name) in due {
+            let codec = match &sampled {
+                Ok(codecs) => codecs.get(&name).cloned().unwrap_or_else(|| Err(no_batch(&name))),
+                Err(fault) => Err(fault.clone()),
+            };
+            match codec {
+                Ok(codec) => self.codecs[index] = Some(codec),
+                Err(fault) => {
+                    let effect =
+                        format!("the codec of {name} is unknown, so its copy is not compressed");
+                    meter.log().warn(&fault, &effect);
+                }
+            }
+        }
+    }
+}
+
+fn no_batch(topic: &str) -> Fault {
+    Fault::new(
+        FaultKind::SourceState,
+        format!("topic {topic}"),
+        "has no record at the sampled offsets",
+    )
+    .remedy("name a codec in target.compression")
+}
