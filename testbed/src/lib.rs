@@ -12,6 +12,8 @@
 //! * [`corpus`]: sample values of every PostgreSQL type.
 //! * [`workload`], [`variety`]: seeded, reproducible PostgreSQL workloads.
 //! * [`reader`], [`dts_reader`], [`format_reader`]: independent Kafka consumers and decoders.
+//! * [`client_library`]: consumers that use kafkajs, kafka-python and kafka-go.
+//! * [`sql_engines`]: Flink, Spark and ClickHouse.
 //! * [`writer`], [`copy_load`]: an independent Kafka producer.
 //! * [`shards`]: shard placement and delivery gaps of copy tasks.
 //! * [`oracle`]: compares committed PostgreSQL changes with the records in Kafka.
@@ -26,6 +28,7 @@
 pub mod admission;
 pub mod application;
 pub mod authority;
+pub mod client_library;
 pub mod cluster;
 pub mod copy_load;
 pub mod corpus;
@@ -45,6 +48,7 @@ pub mod request_faults;
 pub mod scratch;
 pub mod servers;
 pub mod shards;
+pub mod sql_engines;
 pub mod variety;
 pub mod wait;
 pub mod workload;

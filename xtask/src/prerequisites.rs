@@ -104,9 +104,12 @@ pub(crate) const NEEDS: &[Need] = &[
     Need::by_default("Prometheus", &[PROMETHEUS]),
     Need::by_default("psql", &[&[program("psql", "postgresql-client")]]),
     Need::with_all("Compose", &[&[Prerequisite(Program("docker-compose"), None)]]),
+    Need::with_all("Go", &[&[program("go", "golang-go")]]),
     Need::with_all("Helm", &[&[Prerequisite(Program("helm"), None)]]),
     Need::with_all("image tools", &[IMAGE_TOOLS]),
     Need::with_all("micromamba", &[&[Prerequisite(Program("micromamba"), None)]]),
+    Need::with_all("npm and pip", &[&[program("npm", "npm"), program("pip3", "python3-pip")]]),
+    Need::with_all("pip", &[&[program("pip3", "python3-pip")]]),
     Need::with_all("root", &[NAMESPACES]),
     Need::with_all(PREVIOUS_RELEASE, &[]),
 ];

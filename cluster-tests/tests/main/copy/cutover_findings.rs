@@ -2,10 +2,11 @@
 
 use tidewire_cluster_tests::prelude::*;
 use tidewire_testbed::application::Application;
+use tidewire_testbed::client_library::Library;
 use tidewire_testbed::servers::KafkaOptions;
 use tidewire_testbed::wait::TIMEOUT;
 
-use super::{blocking_findings, fill, unread};
+use super::{blocking_findings, consume, fill, unread};
 
 #[test]
 fn group_that_would_miss_records_blocks_until_it_is_repaired_or_accepted() {
@@ -166,5 +167,30 @@ fn streams_and_share_groups_move_and_an_unrelated_share_group_blocks_nothing() -
     // Another cutover must not reset what the group has acknowledged on the target.
     task.run("resume --topic jobs");
     assert_eq!(blocking_findings(&task, "--dry-run").0, json!({"moved:queue": null}));
+    Ok(())
+}
+
+#[test]
+#[ignore = "needs Go"]
+fn group_with_a_kafka_go_member_is_a_finding() -> Result<()> {
+    let task = CopyTask::new(1);
+    fill(&task.source, "orders", 1, 5);
+    for group in ["java", "kafka-go"] {
+        consume(&task.source, group, "orders", 5);
+    }
+    task.start("shards: 1\nsyncGroups.match: ['*']");
+    task.catch_up();
+    assert_eq!(task.query("cutover --dry-run")["findings"], json!([]));
+
+    let mut member = Library::KafkaGo.consume(&task.source.bootstrap(), "orders")?;
+    let mut writer = Writer::start(&task.source, "none", Some("shop"))?;
+    writer.begin()?;
+    writer.send("orders", &[ProducerRecord::value("last")])?;
+    writer.commit()?;
+    assert_eq!(member.values(1)?, ["last"]);
+    task.catch_up();
+
+    assert_eq!(blocking_findings(&task, "").0, json!({"unsupported_client:kafka-go": null}));
+    assert_eq!(task.query("cutover --accept unsupported_client:kafka-go")["result"], "done");
     Ok(())
 }

@@ -9,7 +9,7 @@ use tidewire_shared::{Fault, FaultKind};
 use super::offset_map::Count;
 
 pub use clients::{AclResource, ClusterAcls, acl_findings, setting_differences};
-pub use groups::{GroupChecks, share_warning};
+pub use groups::{GroupChecks, share_warning, unsupported_client};
 
 /// One such reason.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -17,8 +17,15 @@ use crate::fault::KafkaError;
 /// client after an error.
 const COORDINATOR_TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// The name of a group, and its state or the reason why it cannot be described.
-type GroupState = (String, Result<String, KafkaError>);
+/// The name of a group, and its description or the reason why it has none.
+type GroupState = (String, Result<ClassicGroup, KafkaError>);
+
+/// A group as the classic protocol describes it.
+pub(crate) struct ClassicGroup {
+    pub(crate) state: String,
+    /// The `client.id` of each member.
+    pub(crate) client_ids: Vec<String>,
+}
 
 impl Client {
     /// Lists consumer groups. Groups of other protocol types are omitted.
@@ -93,11 +100,20 @@ impl Client {
             let name = unsafe { (*group).group };
             // SAFETY: the strings live as long as the list.
             let [state, name] = [state, name].map(|text| unsafe { text_of(text) });
+            // SAFETY: the index is within the list.
+            let members = unsafe { (*group).members };
+            // SAFETY: as above.
+            let member_count = unsafe { (*group).member_cnt };
+            let mut client_ids = Vec::new();
+            for member in array(members, usize::try_from(member_count).unwrap_or(0)) {
+                // SAFETY: the string is null, or lives as long as the list.
+                client_ids.push(unsafe { text_of(member.client_id) });
+            }
             let error =
                 group.wrapping_byte_add(std::mem::offset_of!(sys::rd_kafka_group_info, err));
             // SAFETY: the field is within the entry, and a `RawCode` has its layout.
             match unsafe { error.cast::<sys::RawCode>().read() } {
-                sys::RawCode::NO_ERROR => (name, Ok(state)),
+                sys::RawCode::NO_ERROR => (name, Ok(ClassicGroup { state, client_ids })),
                 code => (name, Err(code_error(code))),
             }
         };

@@ -61,9 +61,9 @@ impl Topics {
     ) -> Result<BTreeMap<String, Membership>, Fault> {
         let states = self.client.group_states(timeout).map_err(|error| self.fault(&error))?;
         // The classic protocol cannot describe groups of newer protocols, or those on which the user has no Describe.
-        let others = states
-            .into_iter()
-            .filter(|(_, state)| matches!(state.as_deref(), Ok("Dead" | "") | Err(_)));
+        let others = states.into_iter().filter(|(_, group)| {
+            matches!(group.as_ref().map(|it| it.state.as_str()), Ok("Dead" | "") | Err(_))
+        });
         let others = others.map(|(name, _)| (name, Membership::Unknown));
         Ok(others.chain(self.group_membership(timeout)?).collect())
     }
@@ -75,11 +75,31 @@ impl Topics {
     /// Fails if any broker is unreachable, or the group cannot be described.
     pub fn has_members(&self, group: &str, timeout: Duration) -> Result<bool, Fault> {
         let states = self.client.group_states(timeout).map_err(|error| self.fault(&error))?;
-        let Some((_, state)) = states.into_iter().find(|(name, _)| name == group) else {
+        let Some((_, described)) = states.into_iter().find(|(name, _)| name == group) else {
             return Ok(false);
         };
-        let state = state.map_err(|error| self.group_fault(group, "Describe", &error))?;
-        Ok(!matches!(state.as_str(), "Empty" | "Dead"))
+        let described = described.map_err(|error| self.group_fault(group, "Describe", &error))?;
+        Ok(!matches!(described.state.as_str(), "Empty" | "Dead"))
+    }
+
+    /// Returns the `client.id` of each member of those classic groups that `is_wanted` selects.
+    ///
+    /// # Errors
+    ///
+    /// Fails if any broker is unreachable, or a selected group cannot be described.
+    pub fn client_ids(
+        &self,
+        is_wanted: impl Fn(&str) -> bool,
+        timeout: Duration,
+    ) -> Result<BTreeMap<String, Vec<String>>, Fault> {
+        let groups = self.client.group_states(timeout).map_err(|error| self.fault(&error))?;
+        let mut client_ids = BTreeMap::new();
+        for (name, described) in groups.into_iter().filter(|(name, _)| is_wanted(name)) {
+            let described =
+                described.map_err(|error| self.group_fault(&name, "Describe", &error))?;
+            client_ids.insert(name, described.client_ids);
+        }
+        Ok(client_ids)
     }
 
     /// Returns all committed offsets of a group.

@@ -4,10 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use tidewire_node_core::copy::cutover::{Finding, GroupChecks, share_warning};
+use tidewire_node_core::copy::cutover::{Finding, GroupChecks, share_warning, unsupported_client};
 use tidewire_node_core::copy::{Group, Membership, OffsetState, PartitionKey, PartitionOffsets};
 use tidewire_proto::cutover::v1::{self as pb, GroupState};
 use tidewire_proto::node::v1::CutoverFacts;
+use tidewire_shared::spec::Delivery;
 use tidewire_shared::{Fault, RetryClass};
 
 use super::clients::ClientChecks;
@@ -134,7 +135,41 @@ impl GroupInspection<'_> {
             groups: &groups,
             has_unread: &has_unread,
         };
-        Ok((checks.findings(), fault.or(unread_fault)))
+        let mut findings = checks.findings();
+        match self.unsupported_clients(&groups) {
+            Err(fault) if fault.retry_class() == RetryClass::Permanent => {
+                facts.warnings.push(format!("whether a group uses kafka-go is unknown: {fault}"));
+            }
+            unsupported => findings.extend(unsupported?),
+        }
+        Ok((findings, fault.or(unread_fault)))
+    }
+
+    /// Checks the client IDs of the moving groups' members in both clusters.
+    fn unsupported_clients(&self, groups: &[Group]) -> Result<Vec<Finding>, Fault> {
+        let InspectedTask { spec, source, target, .. } = self.task;
+        let is_moving = |group: &&Group| {
+            !group.is_share && group.partitions.keys().any(|at| !self.cut_over.contains(&at.0))
+        };
+        let moving = BTreeMap::from_iter(groups.iter().filter(is_moving).map(|it| (&*it.name, it)));
+        if spec.delivery != Delivery::ExactlyOnce || moving.is_empty() {
+            return Ok(Vec::new());
+        }
+
+        let mut clusters = Vec::from_iter(self.has_source.then_some(source));
+        if moving.values().any(|group| group.on_target == Membership::Active) {
+            clusters.push(target);
+        }
+        let mut findings = BTreeMap::new();
+        for cluster in clusters {
+            let members =
+                cluster.topics.client_ids(|name| moving.contains_key(name), REQUEST_TIMEOUT)?;
+            for (name, client_ids) in members {
+                let finding = unsupported_client(moving[name.as_str()], &client_ids);
+                findings.extend(finding.map(|finding| (name, finding)));
+            }
+        }
+        Ok(findings.into_values().collect())
     }
 
     /// Translates the offsets and counts their losses. Returns the error of a partition, if any.

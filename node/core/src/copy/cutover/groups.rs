@@ -19,6 +19,9 @@ const STREAMS_SUFFIXES: [&str; 4] = [
     "-subscription-response-topic",
 ];
 
+/// kafka-go's default client ID is `PROGRAM@HOST`, followed by this.
+const KAFKA_GO: &str = "(github.com/segmentio/kafka-go)";
+
 /// Bounds the size of a remedy. The next cutover lists the partitions that remain.
 const RESETS_MAX: usize = 20;
 
@@ -241,6 +244,20 @@ pub fn share_warning(group: &Group, ends: &BTreeMap<PartitionKey, Option<i64>>) 
          other settings",
         group.name.escape_debug()
     ))
+}
+
+/// Reports a group with a member whose library cannot read the transactions of a copy.
+#[must_use]
+pub fn unsupported_client(group: &Group, client_ids: &[String]) -> Option<Finding> {
+    let message = "has a member that uses kafka-go, which delivers the copy's transaction markers and \
+                   aborted records as messages, even with ReadCommitted";
+    let remedy = Remedy::from(
+        "let it read to the end on the source, and make it skip the markers: messages with the key \
+         0x00000000 or 0x00000001 and a value of six bytes",
+    )
+    .or("use a library that supports transactions, such as franz-go or sarama");
+    let uses_kafka_go = client_ids.iter().any(|id| id.ends_with(KAFKA_GO));
+    uses_kafka_go.then(|| finding("unsupported_client", group, message.to_owned(), remedy))
 }
 
 fn missed(group: &Group, offsets: &Offsets<'_>) -> Option<Finding> {
