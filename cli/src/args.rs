@@ -5,6 +5,7 @@ pub(crate) mod apply;
 pub(crate) mod backup;
 pub(crate) mod connection;
 pub(crate) mod console;
+pub(crate) mod consumer;
 pub(crate) mod drill;
 pub(crate) mod goal;
 pub(crate) mod health;

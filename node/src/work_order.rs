@@ -70,6 +70,9 @@ pub(crate) async fn run(
         Some(Work::CountBacklog(order)) => {
             Box::pin(cdc::work_order::backlog::count(cluster, order)).await.map(Outcome::Backlog)
         }
+        Some(Work::DefineConsumer(order)) => {
+            Box::pin(cdc::work_order::consumer::define(cluster, order)).await.map(Outcome::Consumer)
+        }
         Some(Work::RewindCopy(order)) => {
             Box::pin(copy::work_order::rewind(node, cluster, log, order)).await.map(Outcome::Rewind)
         }
@@ -113,6 +116,7 @@ fn task_of(work: &Work) -> Option<TaskName> {
         Work::Recover(order) => &order.spec,
         Work::ReleaseSlot(order) => &order.spec,
         Work::CountBacklog(order) => &order.spec,
+        Work::DefineConsumer(order) => &order.spec,
         Work::RewindCopy(order) => &order.spec,
         Work::ReadSourceEnd(order) => &order.spec,
         Work::ProbeRoute(order) => &order.spec,

@@ -32,6 +32,8 @@ packages! {
     compare,
     /// Registered connections, with their test and discovery results.
     connection,
+    /// Definitions with which other systems read a task's topics.
+    consumer,
     /// Moving the clients of a copy task to its target.
     cutover,
     /// Failover drills and their reports.

@@ -7,6 +7,7 @@ use clap::{Args as ClapArgs, Subcommand};
 use tidewire_shared::{NodeName, Period, TaskName};
 
 use super::apply::{TaskOptions, WaiveArgs};
+use super::consumer::ConsumerArgs;
 use super::goal::Goal;
 use super::tail::TailArgs;
 use super::verify::{DismissArgs, VerifyArgs};
@@ -141,6 +142,11 @@ pub(crate) enum TaskCommand {
   tidewire task tail orders
   tidewire task tail orders --topic 'shop.*' -n 100 -f -o json")]
     Tail(TailArgs),
+    /// Print the definitions with which Flink, Spark, ClickHouse or Kafka Connect read a task's topics.
+    #[command(after_help = "Examples:
+  tidewire task consumer orders --for flink
+  tidewire task consumer orders --for clickhouse --table public.orders")]
+    Consumer(ConsumerArgs),
     /// Compare a task's target with its source; exits with 0 if they match, 1 if they differ and 4 if
     /// that cannot be determined.
     #[command(after_help = "Examples:

@@ -3,6 +3,7 @@
 mod action;
 pub(super) mod change;
 mod compare;
+mod consumer;
 mod cutover;
 mod logs;
 mod recover;
@@ -90,6 +91,7 @@ pub(super) async fn run(
         }
         TaskCommand::Logs(args) => logs::run(client, args, format).await,
         TaskCommand::Tail(args) => tail::run(client, args, format).await,
+        TaskCommand::Consumer(args) => consumer::run(client, args, format).await,
         TaskCommand::Verify(args) if args.repair => repair::run(client, args, format).await,
         TaskCommand::Verify(args) => verify::run(client, args, format).await,
         TaskCommand::Compare { name, period } => compare::run(client, &name, period, format).await,

@@ -1,5 +1,6 @@
 //! The scenarios of PostgreSQL to Kafka.
 
+mod changelogs;
 mod documents;
 mod owners;
 mod standby;
@@ -32,8 +33,11 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     Scenario::new("cdc-backlog", keep_backlog),
     Scenario::new("cdc-recover", recover).on_own_cluster(),
     Scenario::new("cdc-fetch", fetch),
+    Scenario::new("cdc-changelog", changelogs::snapshot).on_own_cluster(),
+    Scenario::new("cdc-changelog-repair", changelogs::repair).on_own_cluster(),
     Scenario::new("cdc-new-table", tables::join_with_a_large_row),
     Scenario::new("cdc-new-chunk", tables::new_chunk).on_own_cluster(),
+    Scenario::new("cdc-consumer", consumer),
     Scenario::new("cdc-takeover", takeover),
     Scenario::new("cdc-takeover-start", start_after_takeover),
     Scenario::new("cdc-compare", compare).on_own_cluster(),
@@ -278,6 +282,14 @@ fn verify(run: &Run<'_>) -> Result<()> {
             expect("the verdict", &json!(Vec::from_iter(found)).to_string(), &expected.to_string())
         })
     })
+}
+
+/// A lookup that fails must not change the columns or the key of a definition.
+fn consumer(run: &Run<'_>) -> Result<()> {
+    Fixture::running(run)?;
+    let define = || run.command(&format!("task consumer {} --for flink", run.name));
+    let expected = run.repeat(define)?;
+    run.rounds(|| run.step(|| expect("the definition", &define()?, &expected)))
 }
 
 fn repair(run: &Run<'_>) -> Result<()> {

@@ -5,6 +5,7 @@ use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::admin::v1::admin_service_client::AdminServiceClient;
 use tidewire_proto::admin::v1::admin_service_server::AdminService;
 use tidewire_proto::compare::v1::{CompareTaskRequest, CompareTaskResponse};
+use tidewire_proto::consumer::v1::{GetConsumerDefinitionsRequest, GetConsumerDefinitionsResponse};
 use tidewire_proto::cutover::v1::{
     CutOverTaskRequest, CutOverTaskResponse, TranslateOffsetsRequest, TranslateOffsetsResponse,
 };
@@ -18,7 +19,7 @@ use super::cluster::status;
 use super::relay::leader_service;
 use super::resource::{alert, connection, document, secret};
 use super::task::{
-    control, cutover, files, inspect, lifecycle, recover, rewind, snapshot, tail, topics,
+    consumer, control, cutover, files, inspect, lifecycle, recover, rewind, snapshot, tail, topics,
     translate, verify,
 };
 use crate::startup::ApiContext;
@@ -51,6 +52,8 @@ leader_service! {
         Read task_indicators(pb::GetTaskRequest) -> pb::TaskIndicatorsResponse =
             lifecycle::indicators;
         Read tail_task(TailTaskRequest) -> TailTaskResponse = tail::read;
+        Read get_consumer_definitions(GetConsumerDefinitionsRequest) -> GetConsumerDefinitionsResponse =
+            consumer::definitions;
         Read compare_task(CompareTaskRequest) -> CompareTaskResponse = tail::compare;
         Write rewind_task(pb::RewindTaskRequest) -> pb::RewindTaskResponse = rewind::rewind;
         Write recover_task(pb::RecoverTaskRequest) -> pb::RecoverTaskResponse = recover::recover;

@@ -41,7 +41,7 @@ const POLICY: &[(Requirement, &str, &[&str])] = &[
         "ImportConfiguration",
         // These return rows, or send secrets to a host that the caller chooses.
         "TailTask", "PrecheckTask", "TestConnection", "DiscoverConnection", "TestChannel",
-        "VerifyTask", "CompareTask", "TranslateOffsets", "DiscoverColumns",
+        "VerifyTask", "CompareTask", "TranslateOffsets", "DiscoverColumns", "GetConsumerDefinitions",
     ]),
 
     (ADMIN, ADMIN_SERVICE, &["RemoveNode", "FinalizeUpgrade", "AuditLog"]),

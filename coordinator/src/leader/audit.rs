@@ -80,6 +80,7 @@ impl Access {
             Work::RewindCopy(order) => ("access positions", &order.spec),
             Work::ReadSourceEnd(order) => (READ_SOURCE_END, &order.spec),
             Work::Tail(order) => ("tail", &order.spec),
+            Work::DefineConsumer(order) => ("describe tables", &order.spec),
             Work::Compare(order) => ("compare", &order.spec),
             // The later orders of a verification only poll it.
             Work::Verify(order) => ("verify", &order.start.as_ref()?.spec),

@@ -2,6 +2,7 @@
 
 pub(crate) mod backlog;
 pub(crate) mod clean_up;
+pub(crate) mod consumer;
 pub(crate) mod reposition;
 pub(crate) mod wal;
 

@@ -34,11 +34,17 @@ const DTS_SOURCES: &[(&str, &str)] =
 const FORMAT_SOURCES: &[(&str, &str)] =
     &[("FormatReader.java", include_str!("../../java/FormatReader.java"))];
 
+const FLINK_SOURCES: &[(&str, &str)] =
+    &[("FlinkSql.java", include_str!("../../java/FlinkSql.java"))];
+const SPARK_SOURCES: &[(&str, &str)] =
+    &[("SparkSql.java", include_str!("../../java/SparkSql.java"))];
+
 const MAIL_SOURCES: &[(&str, &str)] =
     &[("MailServer.java", include_str!("../../java/MailServer.java"))];
 
 /// Self-contained sources that must compile without any lint warning.
-const LINTED_SOURCES: &[&str] = &["Application.java", "ManagedTopicPolicy.java"];
+const LINTED_SOURCES: &[&str] =
+    &["Application.java", "FlinkSql.java", "ManagedTopicPolicy.java", "SparkSql.java"];
 
 /// The JVM option that sets the level of slf4j-simple. Its last occurrence applies.
 pub(super) const LOG_LEVEL: &str = "-Dorg.slf4j.simpleLogger.defaultLogLevel";
@@ -101,6 +107,16 @@ impl ClassPath {
     /// Returns the class path of the format reader and the Canal and Flink libraries.
     pub fn formats(cache: &Cache) -> Result<Self> {
         compiled(cache, &maven::formats(cache)?, FORMAT_SOURCES, &[])
+    }
+
+    /// Returns the class path of Flink SQL and its runner.
+    pub fn flink(cache: &Cache) -> Result<Self> {
+        compiled(cache, &maven::flink(cache)?, FLINK_SOURCES, &[])
+    }
+
+    /// Returns the class path of Spark SQL and its runner.
+    pub fn spark(cache: &Cache) -> Result<Self> {
+        compiled(cache, &maven::spark(cache)?, SPARK_SOURCES, &[])
     }
 
     /// The mail server, with its libraries.

@@ -121,6 +121,29 @@ pub fn formats(cache: &Cache) -> Result<PathBuf> {
     jars(cache, "formats-flink-2.1.0-canal-1.1.8", &artifacts)
 }
 
+/// Returns the jar directory for Flink SQL with its Kafka connector.
+pub fn flink(cache: &Cache) -> Result<PathBuf> {
+    let artifacts = [
+        "org.apache.flink:flink-clients:2.2.0",
+        "org.apache.flink:flink-table-api-java-bridge:2.2.0",
+        "org.apache.flink:flink-table-planner-loader:2.2.0",
+        "org.apache.flink:flink-table-runtime:2.2.0",
+        "org.apache.flink:flink-json:2.2.0",
+        "org.apache.flink:flink-connector-base:2.2.0",
+        "org.apache.flink:flink-sql-connector-kafka:5.0.0-2.2",
+    ];
+    jars(cache, "flink-sql-2.2.0", &artifacts)
+}
+
+/// Returns the jar directory for Spark SQL with its Kafka source.
+pub fn spark(cache: &Cache) -> Result<PathBuf> {
+    let artifacts = [
+        "org.apache.spark:spark-sql_2.13:4.1.1",
+        "org.apache.spark:spark-sql-kafka-0-10_2.13:4.1.1",
+    ];
+    jars(cache, "spark-sql-4.1.1", &artifacts)
+}
+
 /// Returns the jar directory for the SMTP server.
 pub fn mail(cache: &Cache) -> Result<PathBuf> {
     jars(cache, "subethasmtp-7.2.2", &["com.github.davidmoten:subethasmtp:7.2.2"])

@@ -23,6 +23,17 @@ fn create_task(browser: &Browser) -> Result<()> {
     browser.wait_for("#phase", "Synchronizing")
 }
 
+/// Of the two tasks, only `json` has a format that Flink reads.
+fn show_definitions(browser: &Browser, cluster: &TestCluster) -> Result<()> {
+    for (task, expected) in [("first", "only for debezium_json"), ("json", "`after` ROW<")] {
+        open(browser, cluster, &format!("/tasks/{task}/records"))?;
+        browser.select("Get a definition for", "public.orders")?;
+        browser.click("Flink")?;
+        browser.wait_for("#definition", expected)?;
+    }
+    inspect(browser, "records-definition")
+}
+
 #[test]
 #[ignore = "needs a browser"]
 fn default_task_on_one_broker_shows_its_rows_as_text() -> Result<()> {
@@ -65,6 +76,11 @@ fn default_task_on_one_broker_shows_its_rows_as_text() -> Result<()> {
     browser.click("console_first.public.lines")?;
     browser.wait_for(".record", "7")?;
     assert!(!browser.text("#delivered")?.contains("orders"));
+
+    let json = Document::cdc("json", &address, &broker.bootstrap()).tables(&["orders"], "json");
+    broker.create_topic("json", 1, &[])?;
+    cluster.apply(json.format("debezium_json"), "--start --wait");
+    show_definitions(browser, cluster)?;
 
     cluster.kill("node-1")?;
     browser.click("Tidewire")?;

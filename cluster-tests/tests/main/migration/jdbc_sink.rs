@@ -136,7 +136,8 @@ fn jdbc_sink_ends_with_the_values_that_updates_omit() -> Result<()> {
     ));
     let mut task = task.start();
     let options = WorkerOptions { plugin: ("jdbc", JDBC_SINK_VERSION), ..WorkerOptions::default() };
-    let sinks = Connect::with(kafka(), options, &[sink(name, &task.address, &json_converters())])?;
+    let printed = task.run("consumer --for connect");
+    let sinks = Connect::with(kafka(), options, &[sink(name, &task.address, &printed)])?;
     task.sql(
         "INSERT INTO items SELECT g, 0, repeat(md5(g::text), 99) FROM generate_series(1, 30) g",
     );

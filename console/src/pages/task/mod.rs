@@ -4,6 +4,7 @@
 pub(crate) mod actions;
 mod activity;
 mod compare;
+mod consumer;
 mod cutover;
 mod objects;
 mod overview;

@@ -13,6 +13,7 @@ use tidewire_shared::remedy::shell_word;
 use tidewire_shared::spec::Outbox;
 
 use super::Header;
+use super::consumer::{self, Choice, Definition};
 use crate::context::{Context, Page};
 use crate::format::{Moment, Quantity, Text};
 use crate::pages::editor;
@@ -38,8 +39,10 @@ struct View<'a> {
     tables: &'a [TableReport],
     topics: BTreeSet<String>,
     consumer_command: String,
+    consumers: &'static [Choice],
+    definition: Option<Definition>,
     /// Each refresh makes a node read the topics, so only following or waiting for a first record does it,
-    /// and never a search.
+    /// and never a search or a definition.
     is_live: bool,
 }
 
@@ -133,7 +136,8 @@ pub(crate) async fn records(cx: Arc<Context>) -> Page {
         Err(failure) => (Vec::new(), Vec::new(), Some(failure)),
     };
     let is_waiting = records.is_empty() && failure.is_none();
-    let is_live = !is_searching && (cx.params.has("follow") || is_waiting);
+    let definition = consumer::requested(page).await;
+    let is_live = !is_searching && definition.is_none() && (cx.params.has("follow") || is_waiting);
     if searches && !records.is_empty() {
         warnings.push(format!(
             "{} records were searched for this table name. Use the new name of a renamed table. \
@@ -158,6 +162,8 @@ pub(crate) async fn records(cx: Arc<Context>) -> Page {
         tables,
         topics,
         consumer_command,
+        consumers: consumer::CHOICES,
+        definition,
         is_live,
     })
 }

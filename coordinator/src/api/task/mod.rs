@@ -1,5 +1,6 @@
 //! Calls about one task: its document, its state, its positions and its data.
 
+pub(super) mod consumer;
 pub(super) mod control;
 pub(super) mod cutover;
 pub(crate) mod drill;

@@ -127,7 +127,10 @@ fn check_owner(observed: &Observed, task: &Task, feature: Feature) -> Result<(),
 }
 
 /// Returns the tables that the task's owner reports.
-fn reported_tables(observed: &Observed, task: &Task) -> Result<Vec<TableReport>, Status> {
+pub(super) fn reported_tables(
+    observed: &Observed,
+    task: &Task,
+) -> Result<Vec<TableReport>, Status> {
     let now_ms = clock::mono_ms();
     let tables = observed.tables(task, now_ms);
     if !tables.is_empty() || observed.is_streaming(task, now_ms) {

@@ -2,6 +2,7 @@
 
 use tidewire_proto::compare::v1::CompareTaskResponse;
 use tidewire_proto::connection::v1::{ConnectionTest, Discovery};
+use tidewire_proto::consumer::v1::GetConsumerDefinitionsResponse;
 use tidewire_proto::cutover::v1::TranslateOffsetsResponse;
 use tidewire_proto::node::v1 as pb;
 use tidewire_proto::node::v1::drill_order::Step;
@@ -75,6 +76,8 @@ orders! {
         needs |it| of_spec(&it.spec).max(Some(Feature::READ_SOURCE_END));
     pb::Tail: Work::Tail => Tail(TailTaskResponse),
         needs |it| of_spec(&it.spec).max(Some(Feature::TAIL));
+    pb::DefineConsumer: Work::DefineConsumer => Consumer(GetConsumerDefinitionsResponse),
+        needs |it| of_spec(&it.spec).max(Some(Feature::CONSUMER));
     pb::Compare: Work::Compare => Compare(CompareTaskResponse),
         needs |it| of_spec(&it.spec).max(Some(Feature::COMPARE));
     // This order never contacts Kafka, and the WAL budget must hold while a task waits for an

@@ -8,5 +8,6 @@ mod expressions;
 mod hidden_columns;
 mod json_formats;
 mod partitioning;
+mod sql_engines;
 mod transforms;
 mod truncates;

@@ -1,0 +1,67 @@
+//! Implements `tidewire task consumer`.
+
+use serde::Serialize;
+use tidewire_client::{Admin, Client, Failure};
+use tidewire_proto::consumer::v1 as pb;
+use tidewire_shared::Fault;
+
+use super::WORK_TIMEOUT;
+use crate::args::consumer::{Consumer, ConsumerArgs};
+use crate::output::{Format, print};
+
+#[derive(Serialize)]
+struct DefinitionsView {
+    task: String,
+    consumer: Consumer,
+    tables: Vec<TableView>,
+}
+
+#[derive(Serialize)]
+struct TableView {
+    table: String,
+    topic: String,
+    definition: String,
+}
+
+/// Prints the definitions that exist, and fails if a table has none.
+pub(super) async fn run(
+    client: &Client,
+    args: ConsumerArgs,
+    format: Format,
+) -> Result<(), Failure> {
+    let ConsumerArgs { name, consumer, tables } = args;
+    let request = pb::GetConsumerDefinitionsRequest {
+        name: name.to_string(),
+        consumer: to_wire(consumer).into(),
+        tables,
+    };
+    let object = format!("task {name}");
+    let client = client.with_default_timeout(WORK_TIMEOUT);
+    let response = client.call(&object, request, Admin::get_consumer_definitions).await?;
+
+    let mut view = DefinitionsView { task: name.to_string(), consumer, tables: Vec::new() };
+    let mut faults = Vec::new();
+    for pb::ConsumerDefinition { table, topic, text, fault } in response.definitions {
+        match fault {
+            Some(fault) => faults.push(Fault::try_from(fault)?),
+            None => view.tables.push(TableView { table, topic, definition: text }),
+        }
+    }
+    if !view.tables.is_empty() {
+        let texts = Vec::from_iter(view.tables.iter().map(|it| it.definition.as_str()));
+        print(format, &view, |_| texts.join("\n"))?;
+    }
+
+    let refusals =
+        faults.into_iter().map(|it| Failure::refused(it.object, it.message).remedy(it.remedy));
+    Failure::all(refusals).map_or(Ok(()), Err)
+}
+
+fn to_wire(consumer: Consumer) -> pb::Consumer {
+    match consumer {
+        Consumer::Flink => pb::Consumer::Flink,
+        Consumer::Spark => pb::Consumer::Spark,
+        Consumer::Clickhouse => pb::Consumer::Clickhouse,
+        Consumer::Connect => pb::Consumer::Connect,
+    }
+}

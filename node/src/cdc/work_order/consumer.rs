@@ -1,0 +1,102 @@
+//! Serves `task consumer`: describes tables as a snapshot would, and passes them to the templates.
+
+use std::sync::Arc;
+
+use tidewire_node_core::cdc::batch::ChangeBatch;
+use tidewire_node_core::cdc::changelog;
+use tidewire_node_core::cdc::consumer::{Consumer, TableTopic};
+use tidewire_node_core::cdc::decode::{Decoder, Options};
+use tidewire_node_core::cdc::snapshot::ChunkLimits;
+use tidewire_node_core::cdc::table_rules::TaskTables;
+use tidewire_postgres::catalog;
+use tidewire_postgres::snapshot::{ScanOrder, TableReader};
+use tidewire_proto::consumer::v1 as pb;
+use tidewire_proto::node::v1::DefineConsumer;
+use tidewire_shared::spec::{NamePattern, PostgresTask, SnapshotMode};
+use tidewire_shared::{ClusterId, Fault, FaultKind, Lsn, TableOid, TablePositions};
+
+use super::{parse_postgres, source};
+use crate::cdc::publication::SourceObjects;
+use crate::runtime::work_order::first_shard;
+
+pub(crate) async fn define(
+    cluster: &ClusterId,
+    order: DefineConsumer,
+) -> Result<pb::GetConsumerDefinitionsResponse, Fault> {
+    let consumer = parse_consumer(order.consumer())?;
+    let task = &parse_postgres(order.spec)?;
+    consumer.check(task)?;
+
+    let shard = first_shard(&order.task_id)?;
+    let source = source(cluster, task, &shard)?;
+    let mut objects = SourceObjects::new(task, &shard);
+    objects.resolve(&mut source.connect().await?).await?;
+    let tables = objects.tables();
+    let published = objects.published();
+    let mut reader = TableReader::open(&source, &objects.names()).await?;
+    let mut decoder = decoder(&mut reader, tables).await?;
+
+    let mut definitions = Vec::new();
+    for oid in order.tables.into_iter().map(TableOid) {
+        let changed = || {
+            let message = "was dropped, renamed or removed from the publication";
+            Fault::new(FaultKind::SourceState, format!("table with OID {oid}"), message)
+                .remedy("repeat the command")
+        };
+        let rule = published.get(&oid).and_then(|name| tables.rule(name)).ok_or_else(changed)?;
+        reader.configure(ScanOrder::Key, Some(rule));
+        reader.start(oid, None);
+        let one_row = ChunkLimits { rows: 1, ..ChunkLimits::default() };
+        let chunk = reader.next(one_row).await?.ok_or_else(changed)?;
+        decoder.decode_chunk(&chunk, &mut ChangeBatch::new())?;
+
+        let topic = tables.topic_of(rule);
+        let table = TableTopic {
+            task,
+            relation: decoder.chunk_relation().ok_or_else(changed)?,
+            topic,
+            has_truncates: rule.operations.truncate,
+            is_shared: is_shared(topic, task, tables, &order.other_topics),
+            is_changelog: changelog::applies(task, rule, &chunk.shape.facts)
+                && task.snapshot.mode == SnapshotMode::Initial
+                && !order.invalid_changelogs.contains(&oid.0),
+        };
+        let (text, fault) = match consumer.definition(&table) {
+            Ok(text) => (text, None),
+            Err(fault) => (String::new(), Some(fault.into())),
+        };
+        let table = rule.table.to_string();
+        definitions.push(pb::ConsumerDefinition { table, topic: topic.to_owned(), text, fault });
+    }
+    Ok(pb::GetConsumerDefinitionsResponse { definitions })
+}
+
+fn parse_consumer(consumer: pb::Consumer) -> Result<Consumer, Fault> {
+    match consumer {
+        pb::Consumer::Flink => Ok(Consumer::Flink),
+        pb::Consumer::Spark => Ok(Consumer::Spark),
+        pb::Consumer::Clickhouse => Ok(Consumer::ClickHouse),
+        pb::Consumer::Connect => Ok(Consumer::Connect),
+        pb::Consumer::Unspecified => {
+            Err(Fault::new(FaultKind::Internal, "consumer", "is not supported by this node")
+                .remedy("run the same release on all coordinators and nodes"))
+        }
+    }
+}
+
+async fn decoder(reader: &mut TableReader, tables: &TaskTables) -> Result<Decoder, Fault> {
+    let money_scale = Some(catalog::money_scale(reader.sql_mut()).await?);
+    Ok(Decoder::new(Options {
+        charset: reader.charset().cloned(),
+        table_positions: Arc::new(TablePositions { money_scale, ..TablePositions::default() }),
+        ..Options::new(tables.clone(), Lsn::ZERO)
+    }))
+}
+
+/// Whether a topic can have other records than the changes of one table.
+fn is_shared(topic: &str, task: &PostgresTask, tables: &TaskTables, others: &[String]) -> bool {
+    tables.iter().filter(|(_, rule)| tables.topic_of(rule) == topic).count() > 1
+        || task.auxiliary_topics().any(|other| other == topic)
+        // A failed match does not prove that the topic is exclusive.
+        || others.iter().any(|other| NamePattern::parse_topic(other).matches(topic) != Ok(false))
+}
