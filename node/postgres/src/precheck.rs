@@ -65,8 +65,7 @@ async fn add_other_hosts(
     let mut hosts = Hosts::new(source, slot);
     let topology = hosts.inspect(primary).await?;
     if source.login.read_from == ReadFrom::Standby
-        && let Some(host) =
-            topology.slot_host(ReadFrom::Standby).or_else(|| topology.standby_for_new_slot().ok())
+        && let Ok(host) = topology.decoding_host()
     {
         let (_, sql) = hosts.take(host).await?;
         let account = account(&sql).await?;

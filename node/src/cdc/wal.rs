@@ -19,11 +19,6 @@ const DROP_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// Attempts to drop a slot. After that, the leader's periodic WAL check of inactive tasks drops it.
 const DROP_ATTEMPTS: u32 = 15;
 
-/// Returns the bytes of WAL that a slot retains, or 0 if it is invalidated.
-pub(crate) fn retained(slot: &SlotFacts, end: Lsn) -> u64 {
-    slot.restart_lsn.map_or(0, |restart| end.0.saturating_sub(restart.0))
-}
-
 /// Returns the error to report if retained WAL has reached the limit and the policy is `drop_slot`.
 pub(crate) fn slot_drop_reason(
     slot: &SlotFacts,
@@ -183,7 +178,7 @@ mod tests {
         let mut budget =
             WalBudget { warn: ByteSize(100), limit: ByteSize(200), at_limit: AtLimit::DropSlot };
         let slot = slot(Some(1_000));
-        let bytes = retained(&slot, Lsn(1_200));
+        let bytes = slot.retained_bytes(Lsn(1_200));
         let fault =
             slot_drop_reason(&slot, &budget, bytes, Lsn(0x77)).expect("the limit is reached");
         for word in ["200B", "drop_slot", "0/77", "lost"] {
@@ -226,7 +221,7 @@ mod tests {
 
     #[test]
     fn invalidated_slot_retains_no_wal() {
-        assert_eq!(retained(&slot(None), Lsn(5)), 0);
-        assert_eq!(retained(&slot(Some(7)), Lsn(5)), 0);
+        assert_eq!(slot(None).retained_bytes(Lsn(5)), 0);
+        assert_eq!(slot(Some(7)).retained_bytes(Lsn(5)), 0);
     }
 }

@@ -70,6 +70,15 @@ impl Topology {
         candidates.max_by_key(|host| host.slot.as_ref().and_then(|slot| slot.confirmed_flush))
     }
 
+    /// Returns the host that decodes under `readFrom: standby`: the one with the slot, or else the one that
+    /// would get it.
+    ///
+    /// # Errors
+    /// See [`Self::standby_for_new_slot`].
+    pub fn decoding_host(&self) -> Result<&HostFacts, Fault> {
+        self.slot_host(ReadFrom::Standby).map_or_else(|| self.standby_for_new_slot(), Ok)
+    }
+
     /// Returns the task's slot, unless it is lost.
     fn usable_slot(&self, read_from: ReadFrom) -> Option<&SlotFacts> {
         self.slot_host(read_from)?.slot.as_ref().filter(|slot| !is_lost(Some(slot)))
@@ -133,12 +142,19 @@ impl Topology {
     }
 }
 
+impl SlotFacts {
+    /// Returns the bytes of WAL before `end` that the slot retains, or 0 if it is invalidated.
+    #[must_use]
+    pub fn retained_bytes(&self, end: Lsn) -> u64 {
+        self.restart_lsn.map_or(0, |restart| end.0.saturating_sub(restart.0))
+    }
+}
+
 impl HostFacts {
     /// Returns the bytes of WAL that its slot retains.
     #[must_use]
     pub fn retained_bytes(&self) -> u64 {
-        let restart = self.slot.as_ref().and_then(|slot| slot.restart_lsn);
-        restart.map_or(0, |restart| self.wal_end.0.saturating_sub(restart.0))
+        self.slot.as_ref().map_or(0, |slot| slot.retained_bytes(self.wal_end))
     }
 
     fn problem(&self, message: impl std::fmt::Display, remedy: impl Into<Remedy>) -> Fault {

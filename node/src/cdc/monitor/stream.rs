@@ -198,7 +198,7 @@ impl SourceMonitor {
         tracker: &mut WalTracker,
     ) -> Result<(), Fault> {
         let budget = self.spec.effective_wal_budget();
-        let retained = wal::retained(slot, end);
+        let retained = slot.retained_bytes(end);
         let on_any_host = retained.max(tracker.hosts.retained_by_copies());
         self.context.meter.update(|report| {
             report.wal_retained_bytes = on_any_host;

@@ -197,8 +197,11 @@ impl SourceRewind<'_> {
     async fn recreate_slot(&mut self) -> Result<Option<Lsn>, Fault> {
         let Self { source, sql, slot: name, .. } = self;
         let server = SlotServer::for_new_slot(source, sql, name).await;
-        // A client would retry a transient error in silence.
-        let server = server.map_err(|fault| Fault { kind: FaultKind::SourceState, ..fault })?;
+        let server = server.map_err(|fault| match fault.kind {
+            // No standby is suitable, which a client would otherwise retry in silence.
+            FaultKind::SourceBusy => Fault { kind: FaultKind::SourceState, ..fault },
+            _ => fault,
+        })?;
         if let Some(host) = server.searched.slot_host(self.spec.source.read_from)
             && !is_lost(host.slot.as_ref())
         {

@@ -10,16 +10,15 @@ use crate::precheck::{Finding, combined, counted, lines};
 
 /// Checks the standby of a task with `readFrom: standby`.
 pub(super) fn standby(input: &SourceInput<'_>, topology: &Topology) -> Finding {
-    let host = match topology.slot_host(ReadFrom::Standby) {
-        Some(host) if !host.in_recovery => {
+    let host = match topology.decoding_host() {
+        Ok(host) if !host.in_recovery => {
             return Finding::warn(
                 format!("the slot is on the primary {}", host.address),
                 "a slot cannot move, so the task decodes there",
                 remedies::move_slot(),
             );
         }
-        Some(host) => decoding_obstacle(host).map_or(Ok(host), Err),
-        None => topology.standby_for_new_slot(),
+        found => found.and_then(|host| decoding_obstacle(host).map_or(Ok(host), Err)),
     };
     match host {
         Ok(host) => {

@@ -39,8 +39,8 @@ pub struct CopyTracker {
 }
 
 impl CopyTracker {
-    /// Records an inspection that came `interval` after the last. A copy may lag for `patience`.
-    pub fn observe(&mut self, topology: &Topology, interval: Duration, patience: Duration) {
+    /// Records an inspection that came `interval` after the last. A copy may lag for `timeout`.
+    pub fn observe(&mut self, topology: &Topology, interval: Duration, timeout: Duration) {
         let original = topology.primary.slot.as_ref().and_then(|slot| slot.confirmed_flush);
         for host in topology.standbys() {
             let before = self.by_host.remove(&host.address);
@@ -55,7 +55,7 @@ impl CopyTracker {
             } else if confirmed < original.min(Some(host.replayed)) {
                 now.behind_for += interval;
             }
-            if now.behind_for > patience {
+            if now.behind_for > timeout {
                 now.motion = match now.motion {
                     Motion::Unknown | Motion::Abandoned => Motion::Abandoned,
                     Motion::Following | Motion::Stopped => Motion::Stopped,

@@ -40,10 +40,9 @@ impl FailoverCheck<'_> {
 
     /// Returns the standby on which the task decodes, or will.
     fn decoding_standby(&self) -> Option<&HostFacts> {
-        match (self.source.read_from, self.topology.slot_host(self.source.read_from)) {
-            (ReadFrom::Primary, _) => None,
-            (ReadFrom::Standby, Some(host)) => host.in_recovery.then_some(host),
-            (ReadFrom::Standby, None) => self.topology.standby_for_new_slot().ok(),
+        match self.source.read_from {
+            ReadFrom::Primary => None,
+            ReadFrom::Standby => self.topology.decoding_host().ok().filter(|host| host.in_recovery),
         }
     }
 
