@@ -1,6 +1,7 @@
 //! A PostgreSQL task under test, with its own database and topic.
 
 mod builder;
+pub mod changelog;
 mod proof;
 
 use std::ops::RangeInclusive;

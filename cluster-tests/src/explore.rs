@@ -1,6 +1,7 @@
 //! Draws random PostgreSQL tasks and histories, and checks invariants with an independent reader
 //! (docs/development/explore.md).
 
+mod changelog;
 mod check;
 mod documents;
 mod files;
@@ -57,6 +58,12 @@ pub enum Invariant {
     /// Once the servers are up, the tasks deliver what the files say, and each change once.
     #[strum(to_string = "9: the tasks come to equal the files")]
     EqualToFiles,
+    /// In a changelog, each record continues the previous one of its key, unless the table has a warning.
+    #[strum(to_string = "10: a changelog is valid, or its table has a warning")]
+    ValidChangelog,
+    /// Under `format.lsn: rising`, the highest version of a key is its last record.
+    #[strum(to_string = "11: the highest version of a key is its last record")]
+    RisingVersion,
 }
 
 /// A broken invariant.

@@ -113,6 +113,8 @@ impl Feature {
     pub const RENAME: Self = Self { version: 5, name: "`tidewire task rename`" };
     /// The work order that counts the changes in a slot.
     pub const BACKLOG: Self = Self { version: 5, name: "counting a backlog" };
+    /// The work order that writes definitions for consumers.
+    pub const CONSUMER: Self = Self { version: 5, name: "`tidewire task consumer`" };
     /// The key of that name in a CDC task.
     pub const FOREIGN_ROWS: Self = Self { version: 5, name: "`snapshot.deleteForeignRows`" };
     /// The value `standby` of that key.
@@ -221,7 +223,9 @@ fn uses_init_keys(task: &PostgresTask) -> bool {
         || task.source.hypertables
         || task.target.create_topics.as_ref().is_some_and(in_creation)
         || task.snapshot.max_repair_rows.is_some()
+        || !task.snapshot.method.is_default()
         || task.format.debezium.extension_types
+        || !task.format.debezium.lsn.is_default()
 }
 
 fn of_kafka(security: &KafkaSecurity) -> Option<Feature> {

@@ -21,9 +21,9 @@ const LAYERS: &[(&str, &str)] = &[
     (
         "node/core/src/cdc",
         "identifier hash remedy visibility facts flavor data_type pgoutput change envelope \
-         relation objects filter table_rules table_state \
+         relation objects filter table_rules changelog table_state \
          holder catch_up publication_mark publish reconnect rewind topology progress \
-         catalog recovery batch transform snapshot decode encode \
+         catalog recovery batch transform snapshot decode encode consumer \
          verify topic_settings precheck setup",
     ),
 ];

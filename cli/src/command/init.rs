@@ -111,6 +111,15 @@ pub(super) async fn run(args: InitArgs, format: Format) -> Result<(), Failure> {
         return Err(wait::precheck_failed(&object, &report));
     }
     progress(format, "precheck passed; start the task with `tidewire run -f FILE`");
+    if spec.as_postgres().is_some() {
+        let command = format!("tidewire task consumer {} --for flink", spec.name());
+        progress(
+            format,
+            &format!(
+                "`{command}` then shows how to read its topics; also for spark, clickhouse and connect"
+            ),
+        );
+    }
     Ok(())
 }
 

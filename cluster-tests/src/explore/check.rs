@@ -15,6 +15,8 @@ use crate::items;
 
 /// How long before its record a repair may have decided on a delete.
 const DECISION_MS: i64 = 3_000;
+/// The warnings that excuse no difference. The fold keeps the earlier value of an omitted column.
+const HARMLESS_CAUSES: [&str; 3] = ["value_omitted", "column_exposed", "changelog_broken"];
 
 /// Where each ID has been.
 #[derive(Debug, Default)]
@@ -26,6 +28,8 @@ pub(super) struct Past {
     /// The topics that tables have had, or would have had if they were selected.
     pub(super) topics: BTreeSet<String>,
     pub(super) selection: Selection,
+    /// For each name, whether its tables have always had a key and `REPLICA IDENTITY FULL`.
+    pub(super) has_changelog: BTreeMap<String, bool>,
     /// The records that a consumer had read before they expired.
     pub(super) expired: Records,
 }
@@ -57,6 +61,8 @@ impl Run<'_> {
 
         for (topic, table) in tables {
             self.past.topics.insert(topic.clone());
+            *self.past.has_changelog.entry(table.name.clone()).or_insert(true) &=
+                table.has_key && table.has_full_identity;
             let ids = table.rows.iter().flat_map(BTreeMap::keys).cloned();
             self.past.ids.entry(table.name.clone()).or_default().extend(ids.clone());
             if table.is_selected {
@@ -176,10 +182,9 @@ impl Run<'_> {
         let is_warned = |name: &String| {
             let table = tables.iter().find(|table| table["name"] == format!("public.{name}"));
             table.is_some_and(|table| {
-                // The fold already keeps the earlier value of an omitted column.
                 let lacks_rows = table["warning"].to_string().contains("rows were not delivered");
                 let may_differ = items(&table["drift"])
-                    .any(|it| it["cause"] != "value_omitted" && it["cause"] != "column_exposed");
+                    .any(|it| HARMLESS_CAUSES.iter().all(|cause| it["cause"] != *cause));
                 lacks_rows || may_differ || !table["error"].is_null()
             })
         };

@@ -91,8 +91,8 @@ const CHOICES: &[Choice] = &[
         &[
             "objects.0.columns: {exclude: [secret]}",
             r"objects.0.columns: {excludeMatching: ['.*\.secret']}",
-            "objects.0.columns: {include: [id, code, at, grp, n, doc, card]}",
-            r"objects.0.columns: {includeMatching: ['.*\.(id|code|at|grp|n|doc|card)']}",
+            "objects.0.columns: {include: [id, code, uid, label, at, grp, n, doc, card]}",
+            r"objects.0.columns: {includeMatching: ['.*\.(id|code|uid|label|at|grp|n|doc|card)']}",
         ],
     ),
     (
@@ -112,7 +112,7 @@ const CHOICES: &[Choice] = &[
     (10, &["schemaChanges: {topic: $run-schemas}"]),
     (10, &["source.heartbeat: {mode: table, table: other.heartbeat, interval: 1s}"]),
     (10, &["limits.rowsPerSecond: 500", "limits.bytesPerSecond: 1MiB"]),
-    (10, &["target.compression: zstd", "target.compression: none"]),
+    (10, &["target.compression: zstd", "target.compression: gzip", "target.compression: none"]),
     (15, &["dataPath: librdkafka"]),
     (30, &["source.catchUp: stream"]),
     (40, &["unpublishableTables: leave_out"]),
@@ -121,6 +121,7 @@ const CHOICES: &[Choice] = &[
 
 const EXACTLY_ONCE: &[Choice] = &[
     (10, &["atomic: true"]),
+    (70, &["snapshot.method: auto & snapshot.rowsPerSecond: 100"]),
     (40, &["source.unchangedValues: fetch"]),
     (30, &["source.onSlotLoss: repair"]),
     (20, &["snapshot.deleteForeignRows: true"]),
@@ -149,6 +150,7 @@ const DEBEZIUM: &[Choice] = &[
                               headers: [{name: __lsn, from: source.lsn}]}",
         ],
     ),
+    (70, &["format.lsn: rising"]),
     (15, &["format.tombstones: false"]),
     (
         30,

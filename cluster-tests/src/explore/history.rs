@@ -16,6 +16,7 @@ const LENGTH: u32 = 36;
 // and `$c` and `$d` are columns. `$n` is unique, `$rows` selects some rows, and `$lo` and `$hi` bound IDs.
 const INSERT: &str = "INSERT INTO $t (n) SELECT g FROM generate_series(1, 4) g";
 const DELETE: &str = "DELETE FROM $t WHERE $rows";
+const NEW_KEYS: &str = "UPDATE $t SET id = DEFAULT, uid = DEFAULT, label = DEFAULT WHERE $rows";
 const EVENTS: &str = "INSERT INTO other.outbox (type) SELECT g FROM generate_series(1, 30) g";
 const WRITES: &[&str] = &[
     INSERT,
@@ -27,6 +28,8 @@ const WRITES: &[&str] = &[
     "UPDATE $t SET doc = repeat('$n', 3000) WHERE $rows",
     "UPDATE $t SET doc = repeat('$n', 3000); UPDATE $t SET n = $n WHERE $rows",
     "UPDATE $t SET id = nextval('other.ids') WHERE $rows",
+    NEW_KEYS,
+    "UPDATE $t SET n = $n WHERE $rows; UPDATE $t SET n = -$n WHERE $rows",
     "UPDATE $t SET grp = grp + 1 WHERE $rows",
     DELETE,
     "WITH moved AS (DELETE FROM $t WHERE $rows RETURNING id)
@@ -38,6 +41,9 @@ const DEFINITIONS: &[&str] = &[
     "CREATE TABLE $t ($columns, PRIMARY KEY (id)); ALTER TABLE $t REPLICA IDENTITY FULL",
     "CREATE TABLE $t ($columns, PRIMARY KEY (id, at))",
 ];
+const CHANGELOG: &str =
+    "CREATE TABLE $t ($columns, PRIMARY KEY ($key)); ALTER TABLE $t REPLICA IDENTITY FULL";
+const CHANGELOG_KEYS: &[&str] = &["id", "uid", "label", "grp, label"];
 const KEYLESS: &str = "CREATE TABLE $t ($columns); ALTER TABLE $t REPLICA IDENTITY FULL";
 const PARTITIONED: &str = "CREATE TABLE $p ($columns, PRIMARY KEY (id)) PARTITION BY RANGE (id);
      CREATE TABLE $p_1 PARTITION OF $p FOR VALUES FROM (MINVALUE) TO ($first + 12);
@@ -186,7 +192,8 @@ impl History {
         for (table, definition) in [(&t, "$create"), (&u, second), (&p, PARTITIONED)] {
             self.sql(&format!("{definition}; {MARK}"), table);
         }
-        if self.settings.has_partition_by() {
+        let has_changelogs = self.settings.has_changelogs();
+        if self.settings.has_partition_by() || (has_changelogs && self.random.random()) {
             for table in [&t, &u, &p, "$p_1", "$p_2"] {
                 self.sql(&format!("ALTER TABLE {table} REPLICA IDENTITY FULL"), "");
             }
@@ -200,9 +207,31 @@ impl History {
         }
         if has_snapshot {
             self.events(&EVENTS.replace("30", "400"));
-            self.step(Verb::Start);
+            match has_changelogs {
+                true => self.start_under_writes([&t, &u]),
+                false => self.step(Verb::Start),
+            }
         }
         self.events(EVENTS);
+    }
+
+    /// Changes rows on both sides of the cursor, and in a table that waits for its turn.
+    fn start_under_writes(&mut self, tables: [&str; 2]) {
+        for table in tables {
+            self.sql(&INSERT.replace('4', "350"), table);
+        }
+        self.step(Verb::Start);
+        for _ in 0..2 {
+            for table in tables {
+                let write = self.choose(WRITES);
+                self.sql(write, table);
+                self.sql(NEW_KEYS, table);
+            }
+            self.step(Verb::Wait);
+        }
+        if self.random.random() {
+            self.step(Verb::Check);
+        }
     }
 
     /// A repair must leave each key where later changes find it.
@@ -285,8 +314,10 @@ impl History {
     fn fill(&mut self, template: &str, table: &str) -> String {
         let (first, [_, _, partitioned, ..]) = (first_id(self.side), self.tables());
         let low = first + self.random.random_range(12..60);
+        let is_changelog = self.settings.has_changelogs() && self.random.random_ratio(3, 4);
         let values = [
-            ("$create", self.choose(DEFINITIONS).to_owned()),
+            ("$create", if is_changelog { CHANGELOG } else { self.choose(DEFINITIONS) }.to_owned()),
+            ("$key", self.choose(CHANGELOG_KEYS).to_owned()),
             ("$afterwards", self.choose(AFTER_NEW_TYPE).to_owned()),
             ("$insert", INSERT.to_owned()),
             ("$columns", "LIKE other.template INCLUDING ALL".to_owned()),

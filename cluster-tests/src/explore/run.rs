@@ -132,7 +132,7 @@ impl<'e> Run<'e> {
 
     pub(super) fn step(&mut self, step: &Step) -> Result<()> {
         match (step.verb, step.side) {
-            (Verb::Set, _) => {}
+            (Verb::Set | Verb::Assume, _) => {}
             (Verb::Wait, _) => thread::sleep(NOTICE_TIME),
             (Verb::Check, _) => self.check()?,
             (verb, side) => {
@@ -254,6 +254,8 @@ impl<'e> Run<'e> {
             run.check_hidden(&records)?;
             run.check_selection(&records)?;
             run.check_events(&records)?;
+            run.check_versions(&records)?;
+            run.check_changelogs(&records, &statuses)?;
             run.check_equal(&records, &statuses)
         })
     }
@@ -266,7 +268,10 @@ impl<'e> Run<'e> {
             let is_final = error.downcast_ref::<Violation>().is_some_and(|it| {
                 matches!(
                     it.invariant,
-                    Invariant::Hidden | Invariant::Unselected | Invariant::NoLiveKeyDeleted
+                    Invariant::Hidden
+                        | Invariant::RisingVersion
+                        | Invariant::Unselected
+                        | Invariant::NoLiveKeyDeleted
                 )
             });
             if is_final || Instant::now() > deadline {

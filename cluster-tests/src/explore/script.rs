@@ -33,6 +33,8 @@ pub(super) enum Side {
 pub(super) enum Verb {
     /// Sets a key in the documents of both tasks.
     Set,
+    /// Expects the effect of a key without setting it, to show that an invariant can break.
+    Assume,
     /// Runs statements in one transaction. They may fail, for example if their table is gone.
     Sql,
     /// Runs statements in a second session, whose transaction stays open.

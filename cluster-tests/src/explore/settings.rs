@@ -10,7 +10,7 @@ use super::script::{Script, Verb};
 use crate::items;
 
 /// The columns of the `include` lists.
-const INCLUDED: [&str; 7] = ["id", "code", "at", "grp", "n", "doc", "card"];
+const INCLUDED: [&str; 9] = ["id", "code", "uid", "label", "at", "grp", "n", "doc", "card"];
 /// The tables whose `card` and `secret` have recognizable values.
 const MARKED_TABLES: [&str; 6] = ["t_1", "u_1", "p_1", "t_2", "u_2", "p_2"];
 
@@ -22,10 +22,12 @@ pub(super) struct Settings {
 
 impl Settings {
     pub(super) fn of(script: &Script, run: &str) -> Result<Self> {
-        let set = script.steps.iter().filter(|step| step.verb == Verb::Set);
-        let lines = Vec::from_iter(set.map(|step| step.argument.as_str())).join("\n");
-        let lines = format!("{COMMON}\n{lines}").replace("$run", run);
-        let document = Document::default().with(&lines);
+        let arguments = |verb| {
+            let steps = script.steps.iter().filter(|step| step.verb == verb);
+            Vec::from_iter(steps.map(|step| step.argument.as_str())).join("\n")
+        };
+        let lines = format!("{COMMON}\n{}", arguments(Verb::Set)).replace("$run", run);
+        let document = Document::default().with(&lines).with(&arguments(Verb::Assume));
         Ok(Self { document: serde_saphyr::from_str(&document.to_string())?, lines })
     }
 
@@ -68,6 +70,21 @@ impl Settings {
         self.document["source"]["unchangedValues"] == "fetch"
             && self.format() != Format::ShareplexJson
             && self.delivers("insert")
+    }
+
+    /// Whether a table with a key and `REPLICA IDENTITY FULL` has a changelog.
+    pub(super) fn has_changelogs(&self) -> bool {
+        self.document["snapshot"]["method"] == "auto"
+            && self.is_exactly_once()
+            && self.splits_updates()
+            && self.delivers("update")
+            && self.delivers("delete")
+            && !self.is_flattened()
+            && self.document["format"]["keyColumns"].is_null()
+    }
+
+    pub(super) fn has_versions(&self) -> bool {
+        self.document["format"]["lsn"] == "rising" && self.is_exactly_once() && !self.is_flattened()
     }
 
     pub(super) fn reads_from_standby(&self) -> bool {

@@ -20,10 +20,14 @@ pub(super) fn prepare(client: &mut Client, side: Side) -> Result<()> {
         "CREATE SCHEMA other;
          CREATE SEQUENCE other.ids START {first};
          CREATE SEQUENCE other.codes START {first};
+         CREATE SEQUENCE other.labels START {first};
          CREATE SEQUENCE other.events START {first};
          CREATE TABLE other.template (
            id int NOT NULL DEFAULT nextval('other.ids'),
            code int NOT NULL DEFAULT nextval('other.codes'),
+           uid uuid DEFAULT md5(nextval('other.labels')::text)::uuid,
+           label text COLLATE \"en-x-icu\"
+             DEFAULT translate(nextval('other.labels')::text, '0123456789', 'aBcDé_Z''ö '),
            at timestamp(3) NOT NULL DEFAULT now(), grp int NOT NULL DEFAULT 0,
            n int, note text DEFAULT 'no' || 'te', doc text, card text, secret text,
            amount numeric(8, 2) DEFAULT sqrt(2), raw bytea DEFAULT int4send(1),
@@ -60,6 +64,7 @@ pub(super) struct Table {
     pub(super) is_excluded: bool,
     pub(super) is_partition: bool,
     pub(super) has_key: bool,
+    pub(super) has_full_identity: bool,
     /// The delivered fields of each row, by `id`. `None` if the task's filter does not fit.
     pub(super) rows: Option<BTreeMap<String, BTreeMap<String, Expected>>>,
 }
@@ -72,7 +77,7 @@ pub(super) fn tables(client: &mut Client, settings: &Settings) -> Result<Vec<Tab
                  WHERE attrelid = c.oid AND (typname IN ('int4', 'int8', 'text') OR typtype = 'e')),
            ARRAY(SELECT attname::text FROM pg_attribute JOIN pg_type t ON t.oid = atttypid
                  WHERE attrelid = c.oid AND (typtype = 'c' OR typelem <> 0)),
-           CASE WHEN relispartition THEN pg_partition_root(oid)::text END, oid
+           CASE WHEN relispartition THEN pg_partition_root(oid)::text END, oid, relreplident = 'f'
          FROM pg_class c WHERE relnamespace = 'public'::regnamespace AND relkind IN ('r', 'p')";
     let mut tables = Vec::new();
     for table in client.query(query, &[&settings.selects_leaves()])? {
@@ -103,6 +108,7 @@ pub(super) fn tables(client: &mut Client, settings: &Settings) -> Result<Vec<Tab
             is_excluded,
             is_partition: table.get::<_, Option<&str>>(5).is_some(),
             has_key: table.get(2),
+            has_full_identity: table.get(7),
             rows: rows.ok().map(|rows| rows.into_iter().filter_map(row).collect()),
             name,
         });

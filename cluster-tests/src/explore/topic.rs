@@ -37,11 +37,11 @@ pub(super) struct Folded {
     pub(super) deleted_by_repair: Vec<(Row, i64)>,
 }
 
-struct Change {
-    operation: Operation,
-    table: Option<String>,
-    before: Fields,
-    after: Fields,
+pub(super) struct Change {
+    pub(super) operation: Operation,
+    pub(super) table: Option<String>,
+    pub(super) before: Fields,
+    pub(super) after: Fields,
 }
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -115,7 +115,7 @@ pub(super) fn new_rows(records: &[Record], settings: &Settings) -> Result<Vec<Ro
 }
 
 /// The commit LSN and the number of the record's change.
-fn position(record: &Record) -> Option<(u64, u64, u64)> {
+pub(super) fn position(record: &Record) -> Option<(u64, u64, u64)> {
     let lsn = record.header("tw.lsn")?;
     let (high, low) = lsn.split_once('/')?;
     let hexadecimal = |text| u64::from_str_radix(text, 16).ok();
@@ -130,7 +130,7 @@ fn id_in_key(key: &[u8]) -> Option<String> {
     json_fields(&key).remove("id")?
 }
 
-fn changes(records: &[Record], settings: &Settings) -> Result<Vec<Change>> {
+pub(super) fn changes(records: &[Record], settings: &Settings) -> Result<Vec<Change>> {
     if settings.is_debezium() {
         return records.iter().map(|record| debezium(record, settings.is_flattened())).collect();
     }
@@ -175,12 +175,12 @@ fn debezium(record: &Record, is_flattened: bool) -> Result<Change> {
     })
 }
 
-fn payload(json: &[u8]) -> Result<Value> {
+pub(super) fn payload(json: &[u8]) -> Result<Value> {
     let mut value: Value = serde_json::from_slice(json)?;
     Ok(if value["schema"].is_object() { value["payload"].take() } else { value })
 }
 
-fn json_fields(row: &Value) -> Fields {
+pub(super) fn json_fields(row: &Value) -> Fields {
     let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
     let carried = row.as_object().into_iter().flatten().filter(|(_, value)| *value != UNAVAILABLE);
     carried.map(|(name, value)| (name.clone(), (!value.is_null()).then(|| text(value)))).collect()

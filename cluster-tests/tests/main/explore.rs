@@ -2,7 +2,7 @@
 
 use std::thread;
 
-use tidewire_cluster_tests::explore::{Explorer, Outcome, Script};
+use tidewire_cluster_tests::explore::{Explorer, Invariant, Outcome, Script};
 use tidewire_cluster_tests::prelude::*;
 use tidewire_cluster_tests::seed;
 use tidewire_testbed::cluster::binary;
@@ -18,6 +18,52 @@ fn random_tasks_and_histories_keep_the_invariants() -> Result<()> {
 #[ignore = "variant of random_tasks_and_histories_keep_the_invariants"]
 fn random_edits_and_restarts_of_run_keep_the_invariants() -> Result<()> {
     explore([4 * seed()])
+}
+
+/// Snapshots of tables with four kinds of keys under writes, with a kill.
+fn changelog_script(keys: &str) -> Result<Script> {
+    let tables = [("t_1", "id"), ("t_2", "uid"), ("t_3", "label"), ("t_4", "grp, label")];
+    let for_each = |sql: &str| {
+        let step =
+            |(table, key)| format!("a: sql {}", sql.replace("$t", table).replace("$key", key));
+        tables.map(step).join("\n")
+    };
+    let create = for_each(
+        "CREATE TABLE $t (LIKE other.template INCLUDING ALL, PRIMARY KEY ($key)); \
+         ALTER TABLE $t REPLICA IDENTITY FULL; INSERT INTO $t (n) SELECT generate_series(1, 300)",
+    );
+    let write = for_each(
+        "UPDATE $t SET n = n + 1; DELETE FROM $t WHERE n % 50 = 0; INSERT INTO $t (n) VALUES (1); \
+         UPDATE $t SET id = -id, uid = DEFAULT, label = DEFAULT, grp = n % 3 WHERE n % 7 = 0",
+    );
+    let writes = format!("{write}\nwait\n").repeat(3);
+    format!(
+        "set format.type: debezium_json
+         set objects.0.topic: '$run-{{table}}'
+         set snapshot.mode: initial
+         set snapshot.rowsPerSecond: 150
+         {keys}
+         {create}\na: start\n{writes}a: kill\n{writes}check"
+    )
+    .parse()
+}
+
+#[test]
+#[ignore = "variant of random_tasks_and_histories_keep_the_invariants"]
+fn changelogs_and_versions_hold_only_with_their_keys() -> Result<()> {
+    let explorer = Explorer::start(binary()?);
+    for (keys, broken) in [
+        ("set snapshot.method: auto\nset format.lsn: rising", None),
+        ("assume snapshot.method: auto", Some(Invariant::ValidChangelog)),
+        ("assume format.lsn: rising", Some(Invariant::RisingVersion)),
+    ] {
+        match explorer.run(&changelog_script(keys)?) {
+            Outcome::Clean => assert_eq!(broken, None),
+            Outcome::Broken(found, _) => assert_eq!(Some(found.invariant), broken, "{found}"),
+            Outcome::Aborted(reason) => panic!("{keys}: {reason}"),
+        }
+    }
+    Ok(())
 }
 
 fn explore(seeds: impl IntoIterator<Item = u64>) -> Result<()> {

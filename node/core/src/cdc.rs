@@ -12,6 +12,7 @@
 //! 2. Tables
 //!    * [`relation`]: a table's columns, key and topic, as the encoders see them.
 //!    * [`objects`], [`filter`], [`table_rules`]: table selection, row filters and each table's settings.
+//!    * [`changelog`]: the tables whose records continue each other, and what their repairs need.
 //!    * [`table_state`]: the state machine for a table's snapshot, warnings and repair.
 //! 3. Slots, publications and positions
 //!    * [`holder`]: ownership of replication slots.
@@ -29,6 +30,7 @@
 //!    * [`snapshot`]: delivery of existing rows within the stream.
 //!    * [`decode`]: conversion of the stream to relations and changes.
 //!    * [`encode`]: record formats with their readers, keys and partitioning.
+//!    * [`consumer`]: the definitions with which other systems read those records.
 //! 5. Checks
 //!    * [`verify`]: comparison of tables with their delivered records.
 //!    * [`topic_settings`]: the settings of new topics, and the records that a topic accepts.
@@ -39,6 +41,8 @@ pub mod batch;
 pub mod catalog;
 pub mod catch_up;
 pub mod change;
+pub mod changelog;
+pub mod consumer;
 pub(crate) mod data_type;
 pub mod decode;
 pub mod encode;

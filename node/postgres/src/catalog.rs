@@ -127,6 +127,17 @@ pub async fn tables_by_oid(sql: &mut Sql, oids: &[TableOid]) -> Result<Vec<Table
     gather(sql, BY_OID, &[&oid_array(oids)]).await
 }
 
+/// Like [`tables_by_oid`], but only for the tables that have `REPLICA IDENTITY FULL`.
+///
+/// # Errors
+/// `SourceUnreachable` if the connection fails.
+pub async fn tables_with_full_identity(
+    sql: &mut Sql,
+    oids: &[TableOid],
+) -> Result<Vec<TableFacts>, Fault> {
+    gather(sql, &format!("{BY_OID} AND c.relreplident = 'f'"), &[&oid_array(oids)]).await
+}
+
 /// Returns unique keys by table OID. Tables without one have no entry.
 ///
 /// # Errors

@@ -4,12 +4,14 @@
 //! * `plan`: reads the table definition that the queries depend on.
 //! * `key_range`, `page_range`: build the queries for tables with and without a key.
 //! * `index_check`: proves that an index finds every row before a scan follows it.
+//! * `key_order`: orders the keys of changes, for a changelog.
 //! * `lookup`: reads the rows of given keys for a repair.
 //! * `values`: reads the rows of given keys for their TOAST values.
 //! * `activity`: finds the transactions and locks that a table has to wait for.
 
 mod activity;
 mod index_check;
+mod key_order;
 mod key_range;
 mod lookup;
 mod page_range;
@@ -22,6 +24,7 @@ pub use activity::{
     Writer, count_rows, end_predecessor_reads, estimate_rows, exclusive_lock_faults, fence,
     has_rows, lock_faults, open_writers, visibility,
 };
+pub use key_order::KeyOrder;
 pub use lookup::{Lookup, LookupKey, LookupResult};
 pub use plan::ScanOrder;
 pub use reader::TableReader;

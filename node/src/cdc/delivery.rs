@@ -198,6 +198,7 @@ impl PostgresWriter {
         {
             self.progress.accept(StreamPosition::Inside(inside), std::mem::take(&mut records))?;
         }
+        self.progress.accept_version(batch.last_version);
         if let Some(tables) = &batch.tables {
             self.progress.accept_tables(Arc::clone(tables), records);
         } else {

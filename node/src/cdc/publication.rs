@@ -16,6 +16,7 @@ mod warnings;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
+use tidewire_node_core::cdc::changelog;
 use tidewire_node_core::cdc::facts::{PublicationFacts, ServerFacts, TableFacts, UniqueKey};
 use tidewire_node_core::cdc::objects::ListedTable;
 use tidewire_node_core::cdc::publication_mark::{Comparison, retain_absent_tables};
@@ -51,6 +52,8 @@ pub(crate) struct SourceObjects {
     follows_debezium: bool,
     /// Whether the task has `unpublishableTables: leave_out`.
     leaves_out: bool,
+    /// Whether a changelog needs the truncates that the task does not deliver.
+    repairs_truncates: bool,
     /// The heartbeat table, which is excluded from pattern matching.
     heartbeat: Option<TableName>,
     tables: TaskTables,
@@ -109,6 +112,7 @@ impl SourceObjects {
             heartbeat: source.heartbeat.target_table(),
             selects_leaves: spec.selects_leaves(),
             leaves_out: spec.unpublishable_tables == UnpublishableTables::LeaveOut,
+            repairs_truncates: changelog::repairs_truncates(spec),
             follows_debezium: spec.format.debezium.debezium_version.is_some(),
             tables,
             deferred: DeferredTables::default(),
@@ -166,7 +170,10 @@ impl SourceObjects {
             listed.iter().filter(is_matched).map(|it| (it.name.clone(), it.clone())).collect();
         let plans = if self.managed {
             let facts = self.filtered_table_facts(sql).await?;
-            PublicationPlans::managed(&self.tables, &listed, &facts, sql.version_num())
+            let mut plans =
+                PublicationPlans::managed(&self.tables, &listed, &facts, sql.version_num());
+            plans.changes.publish.truncate |= self.repairs_truncates;
+            plans
         } else {
             PublicationPlans::existing(&self.tables)
         };

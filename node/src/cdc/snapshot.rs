@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use actix::prelude::Recipient;
 use tidewire_kafka::Settings;
+use tidewire_node_core::cdc::decode::Charset;
 use tidewire_node_core::cdc::holder::Owner;
 use tidewire_node_core::cdc::snapshot::{MergerView, ReaderEvent};
 use tidewire_node_core::cdc::table_rules::TableRule;
@@ -48,6 +49,8 @@ pub(crate) struct Snapshots {
     pub(crate) owner: Owner,
     /// The rates at which rows are read.
     pub(crate) limits: Limits,
+    /// The encoding of the stream's text; `None` for UTF-8.
+    pub(crate) charset: Option<Charset>,
     /// Whether this server's stream must reconnect after a table has joined.
     pub(crate) must_reconnect: bool,
     pub(crate) feedback: Feedback,

@@ -208,7 +208,7 @@ impl RouteStartup for PostgresStartup<'_> {
     ) -> Result<Self::Parts, Fault> {
         let Self { task, source, target, tables, topic_limits, state, neighbours, .. } = self;
         let found = found::read(task, &target.settings, &start.claim.position).await?;
-        let stream = source.stream(&start).await?;
+        let stream = source.stream(task, &start).await?;
         let from = start.params.from;
         let incarnation = start.claim.position.incarnation;
         let context = ShardContext { meter: meter.clone(), kill: KillSwitch::new(), state };

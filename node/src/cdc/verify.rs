@@ -25,8 +25,8 @@ use tidewire_node_core::cdc::facts::ChildTable;
 use tidewire_node_core::cdc::relation::Relation;
 use tidewire_node_core::cdc::table_rules::TableRule;
 use tidewire_node_core::cdc::verify::{
-    Caveat, Collector, Difference, Entry, Fold, Mismatch, RowIdentity, Tally, TopicRecord, Verdict,
-    format_obstacle,
+    Caveat, ChangelogScope, Collector, Difference, Entry, Fold, Mismatch, RowIdentity, Tally,
+    TopicRecord, Verdict, format_obstacle,
 };
 use tidewire_postgres::hypertables::has_compressed_chunks;
 use tidewire_postgres::inheritance::uncaptured_children;
@@ -45,7 +45,7 @@ use super::work_order::{SourceNames, parse_postgres, source};
 use crate::runtime::verification::{self, Verification};
 use crate::runtime::work_order::first_shard;
 pub(crate) use encode::{RowEncoder, RowFormat};
-pub(crate) use repair::{Differences, RepairComparison, RepairInput, RepairOutcomes};
+pub(crate) use repair::{Differences, Pass, RepairComparison, RepairInput, RepairOutcomes};
 use spill::Spill;
 use target::Window;
 
@@ -135,6 +135,8 @@ struct Table {
     obstacle: Option<Fault>,
     /// The table as it was scanned.
     relation: Option<Arc<Relation>>,
+    /// Set by a repair or a check of a changelog.
+    changelog: Option<ChangelogScope>,
 }
 
 impl Run<'_> {
@@ -224,6 +226,7 @@ impl Run<'_> {
                 Fault::new(FaultKind::SourceState, format!("table {name}"), why).remedy(remedy)
             }),
             relation: None,
+            changelog: None,
         }
     }
 

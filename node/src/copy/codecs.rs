@@ -1,7 +1,7 @@
 //! Chooses the codec of the records that librdkafka has fetched, because they do not show their own.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tidewire_kafka::codec::{Codecs, codec_of};
 use tidewire_kafka::{Fetched, Settings};
@@ -13,6 +13,7 @@ use crate::runtime::meter::Meter;
 
 /// Short, because a transaction may be open.
 const SAMPLE_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The codecs of a shard's topics, in the order of the sink's topics.
 pub(super) struct TopicCodecs {
@@ -20,6 +21,8 @@ pub(super) struct TopicCodecs {
     codecs: Vec<Option<Compression>>,
     /// The names of the topics that are sampled when their first records arrive.
     pending: BTreeMap<usize, String>,
+    /// The topics whose sample has failed, and when they become pending again.
+    failed: Vec<(Instant, usize, String)>,
 }
 
 impl TopicCodecs {
@@ -37,7 +40,7 @@ impl TopicCodecs {
         };
         let codecs = Vec::from_iter(names.iter().map(codec));
         let pending = names.into_iter().enumerate().filter(|(index, _)| codecs[*index].is_none());
-        Self { source, pending: pending.collect(), codecs }
+        Self { source, pending: pending.collect(), codecs, failed: Vec::new() }
     }
 
     /// Returns the codec of a topic, unless it is unknown.
@@ -52,6 +55,9 @@ impl TopicCodecs {
         slots: &[PartitionSlot],
         meter: &Meter,
     ) {
+        for (_, index, name) in self.failed.extract_if(.., |(at, ..)| *at <= Instant::now()) {
+            self.pending.insert(index, name);
+        }
         if self.pending.is_empty() {
             return;
         }
@@ -74,6 +80,7 @@ impl TopicCodecs {
                     let effect =
                         format!("the codec of {name} is unknown, so its copy is not compressed");
                     meter.log().warn(&fault, &effect);
+                    self.failed.push((Instant::now() + RETRY_INTERVAL, index, name));
                 }
             }
         }

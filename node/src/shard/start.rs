@@ -374,6 +374,7 @@ mod tests {
             slot_restart: Lsn::ZERO,
             tables: None,
             rejected_tables: Default::default(),
+            last_version: 0,
         };
         let stored = PositionEntry {
             serial: 9,

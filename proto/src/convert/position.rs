@@ -35,6 +35,7 @@ impl From<PgPosition> for pb::PgPosition {
             slot_restart: position.slot_restart.0,
             tables: position.tables.as_deref().map(Into::into),
             catalog_xmin: 0,
+            last_version: position.last_version,
             rejected_tables: position.rejected_tables.iter().map(|oid| oid.0).collect(),
         }
     }
@@ -56,6 +57,7 @@ impl TryFrom<pb::PgPosition> for PgPosition {
             publications: Arc::new(each("publications", position.publications)?),
             slot_restart: Lsn(position.slot_restart),
             tables: optional("tables", position.tables)?.map(Arc::new),
+            last_version: position.last_version,
             rejected_tables: position.rejected_tables.into_iter().map(TableOid).collect(),
         })
     }

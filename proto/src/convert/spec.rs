@@ -15,14 +15,14 @@ use tidewire_shared::spec::{
     Delivery, Encoding, ExistingData, Flatten, FlattenedDelete, Flavor, Format, FormatKind,
     HashAlgorithm, Heartbeat, HeartbeatMode, HeartbeatRecords, HstoreMode, IntervalMode,
     KafkaSecurity, KafkaSource, KafkaStart, KafkaTarget, KafkaTask, Kerberos, KeyChange, Limits,
-    Managed, Mask, MaskHash, MessageRecords, NameAdjustment, NamePattern, NameRegex, NewTopics,
-    OAuth, ObjectRule, OnDrift, OnSlotLoss, Operations, Outbox, OutboxColumn, PartitionPolicy,
-    PartitionedTables, PostgresSource, PostgresTask, ReadFrom, RecordKey, Rename, Retry, Sasl,
-    SaslKeys, SaslMechanism, SchemaChanges, SchemaRegistry, Schemas, SecurityProtocol, Shards,
-    SlotFailover, Snapshot, SnapshotMarker, SnapshotMode, StartAt, StartOffset, SyncConfigs,
-    SyncGroups, TableName, TablePattern, TimeMode, TimestampUnit, Tls, TlsMode, TokenSource,
-    TopicChange, TopicRewrite, TopicRule, TransactionRecords, UnchangedValues, UnpublishableTables,
-    WalBudget,
+    LsnMode, Managed, Mask, MaskHash, MessageRecords, NameAdjustment, NamePattern, NameRegex,
+    NewTopics, OAuth, ObjectRule, OnDrift, OnSlotLoss, Operations, Outbox, OutboxColumn,
+    PartitionPolicy, PartitionedTables, PostgresSource, PostgresTask, ReadFrom, RecordKey, Rename,
+    Retry, Sasl, SaslKeys, SaslMechanism, SchemaChanges, SchemaRegistry, Schemas, SecurityProtocol,
+    Shards, SlotFailover, Snapshot, SnapshotMarker, SnapshotMethod, SnapshotMode, StartAt,
+    StartOffset, SyncConfigs, SyncGroups, TableName, TablePattern, TimeMode, TimestampUnit, Tls,
+    TlsMode, TokenSource, TopicChange, TopicRewrite, TopicRule, TransactionRecords,
+    UnchangedValues, UnpublishableTables, WalBudget,
 };
 use tidewire_shared::{
     AlertName, AlertRule, ByteSize, Channel, ChannelName, Connection, ConnectionName, Health, Lsn,
@@ -193,9 +193,10 @@ map_message!(Delivered => pb::Delivered {
 });
 map_enum!(PartitionedTables => pb::PartitionedTables, [Auto, Root, Leaves]);
 map_message!(Snapshot => pb::Snapshot {
-    mode, rows_per_second, marker, on_drift, max_repair_rows, delete_foreign_rows,
+    mode, rows_per_second, marker, on_drift, max_repair_rows, delete_foreign_rows, method,
 });
 map_enum!(UnpublishableTables => pb::UnpublishableTables, [Wait, LeaveOut]);
+map_enum!(SnapshotMethod => pb::SnapshotMethod, [Upsert, Auto]);
 map_enum!(OnDrift => pb::OnDrift, [Warn, Repair]);
 map_message!(SchemaChanges => pb::SchemaChanges { topic });
 map_enum!(SnapshotMode => pb::SnapshotMode, [Initial, NewTables, Never]);
@@ -294,7 +295,7 @@ map_enum!(TimestampUnit => pb::TimestampUnit, [Milliseconds, Seconds]);
 map_message!(DebeziumOptions => pb::DebeziumOptions {
     decimal, time, interval, binary, hstore, unknown_types, tombstones, schemas, topic_prefix,
     debezium_version, key_encoding, value_encoding, schema_registry, null_as_default, schema_names,
-    field_names, flatten, heartbeats, transactions, messages, key_columns, extension_types,
+    field_names, flatten, heartbeats, transactions, messages, key_columns, extension_types, lsn,
 } prepare reject_ambiguous_flags);
 map_value!(DebeziumVersion => String, |it| it.into(), |text, decoder| decoder.check(text.parse()));
 map_enum!(Encoding => pb::Encoding, [Json, JsonWithSchema, Avro, String]);
@@ -309,7 +310,7 @@ map_message!(AddedField => pb::AddedField { name, from });
 map_message!(HeartbeatRecords => pb::HeartbeatRecords { topic, interval as interval_ms });
 map_message!(TransactionRecords => pb::TransactionRecords { topic });
 map_message!(MessageRecords => pb::MessageRecords { topic, include, exclude });
-map_value!(DecimalMode, TimeMode, IntervalMode, BinaryMode, HstoreMode => String,
+map_value!(DecimalMode, TimeMode, IntervalMode, BinaryMode, HstoreMode, LsnMode => String,
     |mode| mode.as_str().to_owned(),
     |text, decoder| Some(keyword(&text, Self::WORDS, decoder))
 );

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use prost::Message;
 use tidewire_proto::position::v1::{self, Lineage, PositionRecord, TopicPin};
 use tidewire_shared::table_catalog::{
-    ColumnDefinition, HiddenColumn, LayoutColumn, RecordLayout, TableDefinition, TypeFacts,
-    UniqueKey,
+    Changelog, ColumnDefinition, HiddenColumn, LayoutColumn, RecordLayout, TableDefinition,
+    TypeFacts, UniqueKey,
 };
 use tidewire_shared::{
     CatalogEntry, CatalogRow, Clearing, Drift, DriftCause, Gap, InTransaction, KafkaPosition, Lsn,
@@ -65,6 +65,7 @@ fn released_postgres_position_is_read_whole() {
         slot_restart: Lsn(0x1_0000_1000),
         tables: None,
         rejected_tables: Default::default(),
+        last_version: 0,
     };
     let expected = PositionRecord { postgres: Some(position.clone().into()), ..common_fields() };
     let stored = read("0.1.0/position-postgres.binpb", &expected).postgres.expect("position");
@@ -353,6 +354,20 @@ fn fields_of_a_composite_column_are_read() {
     let definition = Some(TableDefinition { columns, ..Default::default() });
     let entry = CatalogEntry { definition, ..Default::default() };
     assert_catalog_entry("0.5.0/position-catalog-fields.binpb", &entry);
+}
+
+#[test]
+fn changelog_and_last_version_are_read() {
+    let changelog = Some(Changelog { is_folding: true, replaces_snapshot: true, last_break_ms: 7 });
+    let drift = [DriftCause::ChangesWithheld, DriftCause::ChangelogBroken]
+        .map(|cause| Drift { cause, message: "why".into() });
+    let entry = CatalogEntry { changelog, drift: drift.into(), ..Default::default() };
+    assert_catalog_entry("0.5.0/position-catalog-changelog.binpb", &entry);
+
+    let postgres = v1::PgPosition { last_version: 9, ..Default::default() };
+    let record = PositionRecord { postgres: Some(postgres), ..PositionRecord::default() };
+    let stored = read("0.5.0/position-version.binpb", &record).postgres.expect("position");
+    assert_eq!(PgPosition::try_from(stored).expect("valid").last_version, 9);
 }
 
 #[test]

@@ -83,6 +83,7 @@ fn release(it: &mut Translation<'_>) -> Release {
         return *DebeziumVersion::SUPPORTED.end();
     };
     it.document.set("format.debeziumVersion", version);
+    it.document.set("format.lsn", "rising");
     let release = (version.major, version.minor);
     let changes: Vec<_> =
         ENVELOPE_CHANGES.iter().filter(|(since, _)| release < *since).map(|(_, it)| *it).collect();
@@ -316,6 +317,7 @@ fn snapshot(it: &mut Translation<'_>) {
     }
     let mode = it.choice("snapshot.mode", &modes).unwrap_or("initial");
     it.document.set("snapshot.mode", mode);
+    it.document.set("snapshot.method", "auto");
     if mode == "never" {
         it.ignore_all("snapshot.", "the connector takes no snapshot");
     }

@@ -71,6 +71,7 @@ fn connector_with_defaults_gets_debeziums_defaults() {
           type: debezium_json
           debeziumVersion: 2.7.4.Final
           keyEncoding: json_with_schema
+          lsn: rising
           messages:
             topic: shop.message
           topicPrefix: shop
@@ -79,6 +80,7 @@ fn connector_with_defaults_gets_debeziums_defaults() {
         partition: by_record_key
         snapshot:
           mode: initial
+          method: auto
     "#]]
     .assert_eq(&run(CONNECTOR, "2.7.4").unwrap().yaml());
 }

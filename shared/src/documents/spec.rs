@@ -31,7 +31,7 @@ pub use debezium::{
 };
 pub use format::{
     BinaryMode, DebeziumOptions, DecimalMode, Format, FormatKind, HstoreMode, IntervalMode,
-    RecordKey, TimeMode, TimestampUnit,
+    LsnMode, RecordKey, TimeMode, TimestampUnit,
 };
 pub use kafka_task::{
     BadCopyRecord, ExistingData, KafkaSource, KafkaStart, KafkaTask, NewTopics, Schemas, Shards,
@@ -52,7 +52,7 @@ pub use postgres_task::{
     BadRecord, Delivered, KeyChange, PartitionPolicy, PartitionedTables, PostgresTask,
     SchemaChanges, StartAt, UnpublishableTables,
 };
-pub use snapshot::{OnDrift, Snapshot, SnapshotMarker, SnapshotMode};
+pub use snapshot::{OnDrift, Snapshot, SnapshotMarker, SnapshotMethod, SnapshotMode};
 pub use source::{
     AtLimit, CatchUpMode, Flavor, Heartbeat, HeartbeatMode, Managed, OnSlotLoss, PostgresSource,
     ReadFrom, SlotFailover, Tls, TlsMode, UnchangedValues, WalBudget, WalState,

@@ -46,6 +46,9 @@ pub struct PgPosition {
     /// The tables that have dead letters, for which `tables` has no warning yet.
     #[serde(skip)]
     pub rejected_tables: BTreeSet<TableOid>,
+    /// The highest `source.lsn` that `format.lsn: rising` has given a record, or 0.
+    #[serde(skip)]
+    pub last_version: u64,
 }
 
 /// The durable part of a transaction that is not finished.

@@ -49,6 +49,19 @@ pub struct CatalogEntry {
     pub topic_partitions: u32,
     /// Whether the user has dismissed [`DriftCause::ValueOmitted`], which is then not raised again.
     pub accepts_placeholders: bool,
+    /// Set if each record must continue the previous one of its key.
+    pub changelog: Option<Changelog>,
+}
+
+/// The state of a table's changelog (docs/concepts/changelogs.md).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Changelog {
+    /// Whether the changes of unread rows are folded into its pending snapshot.
+    pub is_folding: bool,
+    /// Whether its running repair takes the place of a snapshot.
+    pub replaces_snapshot: bool,
+    /// The timestamp of the latest invalid record that has had a warning, in Unix milliseconds.
+    pub last_break_ms: i64,
 }
 
 impl CatalogEntry {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use crate::TableOid;
 use crate::drift::{DriftCause, Repair};
 use crate::lsn::Lsn;
-use crate::table_catalog::Catalog;
+use crate::table_catalog::{Catalog, Changelog};
 
 /// The state of a shard's tables. It is committed together with the records that it covers.
 ///
@@ -49,7 +49,7 @@ impl TablePositions {
     /// Whether a table has no records yet, and a snapshot is going to deliver all its rows.
     #[must_use]
     pub fn is_unread(&self, table: TableOid) -> bool {
-        self.pending.contains(&table) && self.catalog.get(&table).is_none_or(|it| !it.has_records)
+        self.pending.contains(&table) && !self.has_records(table)
     }
 
     /// Returns how far the delivery of a table's existing rows has come.
@@ -80,6 +80,36 @@ impl TablePositions {
             Some(Repair { failure: Some(_), .. }) => RepairPhase::Failed,
             _ => RepairPhase::Idle,
         }
+    }
+
+    /// Returns the state of a table's changelog, if it has one.
+    #[must_use]
+    pub fn changelog(&self, table: TableOid) -> Option<Changelog> {
+        self.catalog.get(&table)?.changelog
+    }
+
+    /// Whether the changes of a table's unread rows are folded into its snapshot.
+    #[must_use]
+    pub fn is_folding(&self, table: TableOid) -> bool {
+        self.changelog(table).is_some_and(|it| it.is_folding)
+    }
+
+    /// Whether a table's changes are folded into its repair.
+    #[must_use]
+    pub fn is_withheld(&self, table: TableOid) -> bool {
+        self.has_drift(table, DriftCause::ChangesWithheld)
+    }
+
+    /// Whether the topic may have records of a table.
+    #[must_use]
+    pub fn has_records(&self, table: TableOid) -> bool {
+        self.catalog.get(&table).is_some_and(|it| it.has_records)
+    }
+
+    /// Whether a table has a warning with this cause.
+    #[must_use]
+    pub fn has_drift(&self, table: TableOid, cause: DriftCause) -> bool {
+        self.drift(table).any(|it| it == cause)
     }
 
     /// Returns the causes of a table's warnings.
@@ -147,6 +177,11 @@ pub struct Scan {
     pub rows: u64,
     /// The heap pages before this one have been checked against the index.
     pub checked_pages: u64,
+}
+
+impl Scan {
+    /// The value of `checked_pages` once the check is complete.
+    pub const CHECKED: u64 = u64::MAX;
 }
 
 /// The rows that a scan reads, and their order. A cursor is valid only within its range.

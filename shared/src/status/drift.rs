@@ -77,6 +77,10 @@ pub enum DriftCause {
     ColumnExposed,
     /// A hypertable has a newly compressed chunk, whose changes the stream does not carry.
     ChunkCompressed,
+    /// The changes of a table with a changelog are folded into a repair, instead of being delivered.
+    ChangesWithheld,
+    /// A changelog may have a record that does not continue the previous one of its key.
+    ChangelogBroken,
 }
 
 /// What follows from a [`DriftCause`].
@@ -148,12 +152,17 @@ impl DriftCause {
             Self::ChangesSkipped | Self::Recovery | Self::SourceReplaced => {
                 DriftPolicy { degrades_task: true, ..repairable }
             }
+            // It comes with its own repair.
+            Self::ChangesWithheld => {
+                DriftPolicy { degrades_task: true, ..warns(Resolution::Repair, Automation::Manual) }
+            }
             // Moving most rows to other partitions is the user's decision.
             Self::KeysMoved => warns(Resolution::Repair, Automation::Check),
             Self::MoneyScale
             | Self::EventsRepeated
             | Self::DeletesUnknown
             | Self::ChunkCompressed
+            | Self::ChangelogBroken
             | Self::ColumnExposed => warns(Resolution::Dismissal, Automation::Manual),
         }
     }

@@ -141,6 +141,13 @@ impl TableReport {
                 Remedy::from("compress only chunks whose rows no longer change")
                     .then(Remedy::run("dismiss the warning", &dismiss))
             }
+            _ if self.drift.iter().all(|it| it.cause == DriftCause::ChangelogBroken) => {
+                Remedy::from(
+                    "if a consumer subtracts old rows, as Flink does, let it read the topic again \
+                     and deduplicate by key; consumers that upsert need nothing",
+                )
+                .then(Remedy::run("dismiss the warning", &dismiss))
+            }
             _ => Remedy::from("load the table into a new topic with a new task").or(accept),
         };
         let remedy = match self.drift.iter().any(|it| it.cause == DriftCause::ValueOmitted) {

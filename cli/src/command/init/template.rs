@@ -82,15 +82,21 @@ source:
   url: {url}
 {password}{publication}{hypertables}  unchangedValues: fetch  # Complete rows, also if an update leaves a large value unchanged.
 target:
-{target}  createTopics:
+{target}  compression: gzip  # Every client reads it. lz4 is faster, but kafkajs and kafka-python need a plugin.
+  createTopics:
     enabled: true
     compactAfter: 7d  # Then only the last record of each row stays.
     raiseSizeLimit: true
 limits: {{recordBytes: 8MB}}
 onBadRecord: {{deadLetterTopic: {dead_letters}}}  # Gets larger rows, with a warning.
-format: {{type: debezium_json, decimal: string, extensionTypes: true}}  # Numerics and vectors without base64.
+format:
+  type: debezium_json
+  decimal: string  # Numerics without base64,
+  extensionTypes: true  # and vectors too.
+  lsn: rising  # A row's latest record has its highest source.lsn.
 snapshot:
   mode: initial  # The existing rows first, then every change.
+  method: auto  # A valid changelog for tables with REPLICA IDENTITY FULL.
   onDrift: repair  # Corrects a topic after DDL has changed rows,
   maxRepairRows: 1000000  # but only warns about a larger table.
 unpublishableTables: leave_out  # A table without a key joins once it has one.

@@ -19,6 +19,7 @@ pub(super) fn document(kind: &str, cluster_version: Option<u32>) -> Document {
     }
 
     document.set("snapshot.mode", "initial");
+    document.set("target.compression", "gzip");
     document.set(CREATES_TOPICS, true);
     if cluster_version >= Some(Feature::INIT_KEYS.version) {
         document.set("source.unchangedValues", "fetch");
@@ -28,6 +29,8 @@ pub(super) fn document(kind: &str, cluster_version: Option<u32>) -> Document {
         document.set("limits.recordBytes", RECORD_BYTES);
         document.set(DEAD_LETTER_TOPIC, dead_letter_topic(""));
         document.set("format.extensionTypes", true);
+        document.set("format.lsn", "rising");
+        document.set("snapshot.method", "auto");
         document.set("snapshot.onDrift", "repair");
         document.set("snapshot.maxRepairRows", 1_000_000);
         document.set("unpublishableTables", "leave_out");

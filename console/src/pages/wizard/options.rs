@@ -55,6 +55,7 @@ fn cdc(is_new: bool) -> (Vec<Group>, Group) {
         field("snapshot.mode", "Snapshot of existing rows", Cards),
         field("start", "Start position", Select),
         field("snapshot.rowsPerSecond", "Snapshot rows per second", Number),
+        field("snapshot.method", "Changes during snapshots and repairs", Select),
         field("snapshot.onDrift", "When a table changes outside the WAL", Select),
         field("snapshot.maxRepairRows", "Most rows for an automatic repair", Number),
         field(
@@ -97,6 +98,7 @@ fn record_details() -> Group {
         field("format.key", "Record key", Select),
         field("keyChange", "Updates that change the key", Select),
         field("format.headers", "Headers", Select),
+        field("format.lsn", "Value of source.lsn", Select),
         field("format.extensionTypes", "Encode PostGIS and pgvector types", Checkbox),
         field("format.keyColumns", "Key columns", List),
         field("format.keyEncoding", "Encoding of keys", Text).help(ENCODINGS),

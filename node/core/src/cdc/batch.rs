@@ -25,7 +25,7 @@ pub struct ChangeBatch {
     pub(crate) changes: Vec<Change>,
     pub(crate) relations: Vec<Arc<Relation>>,
     pub(crate) transactions: Vec<Transaction>,
-    /// Where the deletes of a repair go, by [`Change::old`].
+    /// Where the rows are that a repair deletes or replaces, by [`Change::old`].
     pub(crate) addresses: BTreeMap<u32, Address>,
     /// The tables that have just been given a warning for their earlier dead letters.
     pub(crate) warned_tables: Vec<TableOid>,

@@ -43,6 +43,8 @@ pub enum OldRow {
     Identity,
     /// Every column (REPLICA IDENTITY FULL).
     Full,
+    /// Every column of the topic's last record, as the format's reader returns it. Only a repair has this.
+    Delivered,
 }
 
 /// A single change. Read its row images through [`crate::cdc::batch::ChangeBatch`].
@@ -196,6 +198,8 @@ pub enum TransactionKind {
     Snapshot {
         /// The first transaction ID that the read did not see.
         xid: Xid,
+        /// The rows contain every change with a lower LSN.
+        begun_at: Lsn,
     },
     /// A logical decoding message outside any transaction.
     Message,

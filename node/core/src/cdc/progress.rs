@@ -235,6 +235,11 @@ impl Progress {
         }
     }
 
+    /// Records the highest version among the accepted records.
+    pub fn accept_version(&mut self, version: u64) {
+        self.accepted.0.last_version = self.accepted.0.last_version.max(version);
+    }
+
     /// Records `records` records that do not advance the stream, such as heartbeats.
     pub fn accept_records(&mut self, records: u64) {
         self.accepted.0.next_ordinal = self.accepted.0.next_ordinal.saturating_add(records);

@@ -124,6 +124,7 @@ impl Rewind<'_> {
             publications: Arc::clone(&self.publications),
             slot_restart: Lsn::ZERO,
             next_ordinal: before.next_ordinal,
+            last_version: before.last_version,
             rejected_tables: before.rejected_tables.clone(),
             tables: self.tables().map(Arc::new),
         };
@@ -164,6 +165,12 @@ impl Rewind<'_> {
         }
         for table in before.scans.keys().filter(|it| !self.outboxes.contains(it)) {
             state.apply(*table, TableEvent::ScanDiscarded);
+        }
+        let position = &self.newest.position;
+        if self.gap == Gap::Rewind && (self.to < position.delivered || position.inside.is_some()) {
+            for table in before.catalog.keys().filter(|it| before.has_records(**it)) {
+                state.apply(*table, TableEvent::ChangelogBroken("a rewind repeats changes"));
+            }
         }
         Some(state.into())
     }
@@ -323,6 +330,7 @@ mod tests {
                 slot_restart: Lsn::ZERO,
                 tables: None,
                 rejected_tables: Default::default(),
+                last_version: 0,
             },
             topics: Vec::new(),
         }

@@ -6,11 +6,13 @@
 //! result is the table as it is at that point of the stream, and is emitted there with its cursor.
 //!
 //! * `roster`: which tables need a snapshot.
+//! * `changelogs`: which tables have a changelog, and what their topics already hold.
 //! * `merger`: the state machine that orders chunks, observations of the catalog and changes.
 //! * `tail`, `tuple`: retained changes, and their application to a row.
 //! * `gaps`: the warnings for what a startup has accepted.
 //! * `status`: the state of each table, for operators.
 
+mod changelogs;
 mod chunk;
 mod gaps;
 mod merger;
@@ -19,11 +21,15 @@ mod status;
 mod tail;
 mod tuple;
 
-pub use chunk::{Chunk, ChunkKind, ChunkLimits, ChunkRows, RepairKey, TableShape, scan_key};
+pub use changelogs::Changelogs;
+pub use chunk::{
+    Chunk, ChunkKind, ChunkLimits, ChunkRows, RepairKey, StaleRow, TableShape, scan_key,
+};
 pub use gaps::Gaps;
-pub use merger::{Merger, MergerView, NeighbourKeys, ReaderEvent};
+pub use merger::{KeyInterval, Merger, MergerView, NeighbourKeys, OrderRequest, ReaderEvent};
 pub use roster::{Roster, TaskTable, awaits_reconnect, loses_changes_of_open_writers};
 pub use status::{StatusBoard, UnpublishedTable};
 
+pub(crate) use merger::{Admission, RepairRecord};
 pub(crate) use tail::{StreamedChange, layout_hash};
 pub(crate) use tuple::{RowImages, write_value};

@@ -3,6 +3,7 @@
 //! [`TableStates`] owns the stored state, and every transition is a [`TableEvent`]. Other modules read the
 //! state, and advance only the cursors and descriptions within it.
 
+mod changelog;
 mod warnings;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -83,6 +84,26 @@ pub enum TableEvent<'a> {
     },
     /// Its repair has ended.
     RepairEnded(Result<(), RepairFailure>),
+
+    /// It gets a changelog from this startup on.
+    ChangelogEnabled,
+    /// The startup knows whether the topic of its changelog has records, which decides on its snapshot.
+    SnapshotPlanned {
+        /// Whether the task may delete extra rows without a request.
+        repairs_drift: bool,
+    },
+    /// It gets no changelog.
+    ChangelogDisabled,
+    /// If it has a changelog, that may be invalid for this reason.
+    ChangelogBroken(&'a str),
+    /// A comparison has found an invalid record in its changelog, which has this timestamp.
+    InvalidRecordFound(i64),
+    /// If it has a changelog, its next changes would not continue that, for this reason.
+    ChangesWithheld(&'a str),
+    /// Its changes cannot be withheld any longer, for this reason.
+    WithholdingAbandoned(&'a str),
+    /// Its repair has brought every key of its changelog up to date.
+    ChangelogCompleted,
 }
 
 /// The state of a task's tables on one replication connection.
@@ -164,9 +185,10 @@ impl TableStates {
                 if stored.pending.remove(&table) {
                     stored.incomplete.insert(table);
                 }
+                self.cancel_changelog_snapshot(table);
             }
             TableEvent::ScanBegun(range) => self.begin_scan(table, range),
-            TableEvent::ScanDiscarded => drop(self.stored_mut().scans.remove(&table)),
+            TableEvent::ScanDiscarded => self.discard_scan(table),
             TableEvent::SnapshotFinished => self.end_snapshot(table),
             TableEvent::Drifted(cause, message) => self.raise(table, cause, message),
             TableEvent::PlaceholderDelivered => self.note_placeholder(table),
@@ -183,6 +205,16 @@ impl TableStates {
                 }
             }),
             TableEvent::RepairEnded(result) => self.end_repair(table, result),
+            TableEvent::ChangelogEnabled => self.enable_changelog(table),
+            TableEvent::SnapshotPlanned { repairs_drift } => {
+                self.plan_snapshot(table, repairs_drift)
+            }
+            TableEvent::ChangelogDisabled => self.disable_changelog(table),
+            TableEvent::ChangelogBroken(reason) => self.break_changelog(table, reason),
+            TableEvent::InvalidRecordFound(at_ms) => self.note_invalid_record(table, at_ms),
+            TableEvent::ChangesWithheld(reason) => self.withhold(table, reason),
+            TableEvent::WithholdingAbandoned(reason) => self.stop_withholding(table, reason),
+            TableEvent::ChangelogCompleted => self.complete_changelog(table),
         }
     }
 
@@ -239,6 +271,7 @@ impl TableStates {
         let is_renamed = self.known.contains_key(&table);
         self.leave_destination(table);
         if is_renamed {
+            self.disable_changelog(table);
             self.edit_existing(table, |entry| {
                 entry.has_records = false;
                 entry.drift.clear();
@@ -301,6 +334,7 @@ impl TableStates {
         stored.scans.remove(&table);
         stored.incomplete.remove(&table);
         stored.streamed_events.remove(&table);
+        self.edit_changelog(table, |it| it.is_folding = false);
     }
 
     /// Changes or creates a table's entry. One that stays the same is not written again.

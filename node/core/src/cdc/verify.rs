@@ -7,9 +7,11 @@
 //! * `identity` decides which records concern the same row.
 //! * `collect` reduces rows and records to [`Entry`] values, which the caller stores in buckets.
 //! * `fold` replays the entries of one bucket at a time and counts the differences.
+//! * `continuity` finds the invalid records of a changelog.
 //! * `report` decides what the counts prove.
 
 mod collect;
+mod continuity;
 mod entry;
 mod fold;
 mod identity;
@@ -17,6 +19,7 @@ mod parallel;
 mod report;
 
 pub use collect::{Collector, EncodedRows, TopicRecord};
+pub use continuity::{ChangelogScope, Continuity};
 pub use entry::{BUCKETS, Entry};
 pub use fold::{Correction, Difference, Fold};
 pub use identity::RowIdentity;

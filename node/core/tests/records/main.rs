@@ -1,5 +1,6 @@
 //! Tests decoding and encoding, from replication frames to records in every output format.
 
+mod changelog;
 mod debezium_golden;
 mod decode;
 mod encode;

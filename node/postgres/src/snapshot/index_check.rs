@@ -5,7 +5,7 @@
 
 use tidewire_node_core::cdc::identifier::qualified;
 use tidewire_shared::spec::TableName;
-use tidewire_shared::{Fault, FaultKind, Remedy};
+use tidewire_shared::{Fault, FaultKind, Remedy, Scan};
 
 use super::activity::unreadable;
 use super::key_range::KeyRange;
@@ -15,10 +15,7 @@ use super::transaction::{Failure, Query, run};
 use crate::wire::Wire;
 use crate::{Sql, partitions};
 
-/// The number of checked pages once the check is complete.
-pub(super) const CHECKED: u64 = u64::MAX;
-
-/// Checks some pages from `start` on, in every partition. Returns the next page, or [`CHECKED`].
+/// Checks some pages from `start` on, in every partition. Returns the next page, or [`Scan::CHECKED`].
 pub(super) async fn check_pages(
     wire: &mut Wire,
     plan: &ScanPlan,
@@ -61,5 +58,5 @@ pub(super) async fn check_pages(
         let remedy = Remedy::run("rebuild the index", format!("REINDEX INDEX {index};"));
         return Err(fault.remedy(remedy).into());
     }
-    Ok(if result.0[1] == b"t" { CHECKED } else { pages.end_page() })
+    Ok(if result.0[1] == b"t" { Scan::CHECKED } else { pages.end_page() })
 }

@@ -3,6 +3,7 @@
 //! Every comparison names the index's own operator and collation. With the session's `search_path`,
 //! a plain `>` would compare a type such as `citext` as text, and skip rows.
 
+use tidewire_node_core::cdc::snapshot::KeyInterval;
 use tidewire_shared::RowKey;
 
 /// One column of the index, as fragments of SQL.
@@ -14,6 +15,8 @@ pub(super) struct KeyColumn {
     pub(super) operand: String,
     /// The type of that operand.
     pub(super) type_name: String,
+    /// The `COLLATE` clause that gives a constant the index's collation, or nothing.
+    pub(super) collate: String,
     /// The operators for before, at most, equal and after, in the order of the index.
     pub(super) operators: [String; 4],
     pub(super) nulls_first: bool,
@@ -73,14 +76,31 @@ impl KeyRange<'_> {
         unread: Option<(Option<&RowKey>, &RowKey)>,
     ) -> String {
         let wanted = any(keys.iter().map(|key| self.equal(key, self.key.len()).join(" AND ")));
-        let skipped = unread.map_or_else(
-            || "false".to_owned(),
-            |(cursor, upper)| {
-                let start = cursor.map_or_else(|| "true".to_owned(), |it| any(self.after(it)));
-                format!("({start} AND NOT {})", any(self.after(upper)))
-            },
-        );
+        let skipped =
+            unread.map_or_else(|| "false".to_owned(), |(cursor, upper)| self.within(cursor, upper));
         format!("SELECT {columns} {} AND {wanted} AND NOT {skipped}", self.source)
+    }
+
+    /// Selects the index of each of `keys` that is in `interval`, without reading the table.
+    pub(super) fn indexes_within(&self, keys: &[&RowKey], interval: &KeyInterval) -> String {
+        let row = |(index, key): (usize, &&RowKey)| {
+            let values = (0..self.key.len()).map(|column| self.constant(key, column));
+            format!("({index}, {})", Vec::from_iter(values).join(", "))
+        };
+        let rows = Vec::from_iter(keys.iter().enumerate().map(row)).join(", ");
+
+        let key = Vec::from_iter(self.key.iter().zip(2..).map(|(column, number)| KeyColumn {
+            operand: format!("(t.column{number} {})", column.collate),
+            ..column.clone()
+        }));
+        let condition =
+            KeyRange { key: &key, ..*self }.within(interval.after.as_ref(), &interval.last);
+        format!("SELECT t.column1 FROM (VALUES {rows}) t WHERE {condition}")
+    }
+
+    fn within(&self, after: Option<&RowKey>, last: &RowKey) -> String {
+        let start = after.map_or_else(|| "true".to_owned(), |it| any(self.after(it)));
+        format!("({start} AND NOT {})", any(self.after(last)))
     }
 
     /// The condition that the row `i` has the same key as the row `t`.
@@ -105,9 +125,13 @@ impl KeyRange<'_> {
     }
 
     fn compare(&self, key: &RowKey, index: usize, operator: usize) -> String {
-        let KeyColumn { operand, type_name, operators, .. } = &self.key[index];
+        let KeyColumn { operand, operators, .. } = &self.key[index];
+        format!("({operand} {} {})", operators[operator], self.constant(key, index))
+    }
+
+    fn constant(&self, key: &RowKey, index: usize) -> String {
         let value = literal(key.0.get(index).map_or(&[], Vec::as_slice), self.raw_text);
-        format!("({operand} {} {value}::{type_name})", operators[operator])
+        format!("{value}::{}", self.key[index].type_name)
     }
 
     fn order(&self, backward: bool) -> String {

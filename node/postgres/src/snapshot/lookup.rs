@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use tidewire_node_core::cdc::change::Address;
+use tidewire_node_core::cdc::changelog::DeliveredRow;
 use tidewire_node_core::cdc::decode::Charset;
-use tidewire_node_core::cdc::snapshot::{Chunk, ChunkKind, ChunkRows, RepairKey};
+use tidewire_node_core::cdc::snapshot::{Chunk, ChunkKind, ChunkRows, RepairKey, StaleRow};
 use tidewire_shared::{Fault, FaultKind, RowKey};
 
 use super::key_range::{KeyRange, literal};
@@ -28,8 +28,18 @@ pub struct Lookup<'a> {
 pub struct LookupKey {
     /// For each column, text that the server accepts, or `None` for NULL.
     pub values: Vec<Option<String>>,
-    /// Where the topic has a row that the table did not have.
-    pub extra: Option<Address>,
+    /// The topic's row, if the repair needs it.
+    pub delivered: Option<DeliveredRow>,
+    /// Whether the table did not have that row.
+    pub is_extra: bool,
+}
+
+impl LookupKey {
+    /// A key whose row is written if the table has one.
+    #[must_use]
+    pub fn new(values: Vec<Option<String>>) -> Self {
+        Self { values, delivered: None, is_extra: false }
+    }
 }
 
 impl std::fmt::Debug for LookupKey {
@@ -75,21 +85,25 @@ pub(super) async fn look_up(
         doubtful += usize::from(row_key.is_none());
         // A record from before the key gained a column has the empty key, which matches no row.
         let row_key = match row_key {
-            None if key.extra.is_none() => continue,
+            None if !key.is_extra => continue,
             values => RowKey(values.unwrap_or_default()),
         };
         let repair =
             wanted.entry(row_key.clone()).or_insert_with(|| RepairKey::new(row_key.clone()));
-        if let Some(address) = &key.extra {
+        let stale = key.delivered.clone().map(|row| {
             let mut values = vec![None; plan.shape.columns.len()];
             for (at, value) in positions.iter().zip(&printed) {
                 if value.is_some() || !row_key.0.is_empty() {
                     values[*at] = Some(value.as_deref());
                 }
             }
+            StaleRow::new(&values, row)
+        });
+        if key.is_extra {
             doubtful += usize::from(given != printed);
-            repair.add_delete(&values, address.clone());
+            repair.deletes.extend(stale);
         } else {
+            repair.replaced = stale.or_else(|| repair.replaced.take());
             present.push(row_key);
         }
     }

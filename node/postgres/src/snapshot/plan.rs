@@ -17,15 +17,17 @@ use crate::row::Columns;
 use crate::{Sql, catalog, hypertables, partitions, quote};
 
 /// For each column of index `$2` on table `$1`: its name, whether it is descending, whether NULLs
-/// come first, the collation if it is not the column's, and the operators `<`, `<=`, `=`, `>=`, `>`.
+/// come first, its collation, the operators `<`, `<=`, `=`, `>=`, `>`, the collation's OID, and whether
+/// the column's value lacks that collation.
 const INDEX_COLUMNS: &str = "SELECT a.attname::text, k.flags & 1 <> 0, k.flags & 2 <> 0, \
        (SELECT format('%I.%I', n.nspname, c.collname) FROM pg_collation c \
           JOIN pg_namespace n ON n.oid = c.collnamespace \
-        WHERE c.oid = k.coll AND (c.oid <> a.attcollation OR y.typtype = 'd')), \
+        WHERE c.oid = k.coll), \
        ARRAY(SELECT format('OPERATOR(%I.%s)', n.nspname, o.oprname) FROM pg_amop m \
           JOIN pg_operator o ON o.oid = m.amopopr JOIN pg_namespace n ON n.oid = o.oprnamespace \
         WHERE m.amopfamily = p.opcfamily AND m.amoplefttype = p.opcintype \
-          AND m.amoprighttype = p.opcintype ORDER BY m.amopstrategy), k.coll \
+          AND m.amoprighttype = p.opcintype ORDER BY m.amopstrategy), \
+       k.coll, k.coll <> a.attcollation OR y.typtype = 'd' \
      FROM pg_index i JOIN pg_class x ON x.oid = i.indexrelid \
        CROSS JOIN LATERAL unnest(i.indkey::int2[], i.indoption::int2[], i.indcollation::oid[], \
          i.indclass::oid[]) WITH ORDINALITY AS k(attnum, flags, coll, opclass, place) \
@@ -337,15 +339,25 @@ async fn key_columns(
         if facts.type_oid != base.oid {
             operand = format!("{operand}::{type_name}");
         }
-        if let Some(collation) = row.value::<Option<&str>>(3)? {
-            operand = format!("({operand} COLLATE {collation})");
+        let collate =
+            row.value::<Option<&str>>(3)?.map(|it| format!("COLLATE {it}")).unwrap_or_default();
+        if row.value(6)? {
+            operand = format!("({operand} {collate})");
         }
         let collation: u32 = row.value(5)?;
         order +=
             &format!("{name} {} {} {collation} {};", base.oid, facts.type_modifier, operators[0]);
         let nulls_first = row.value(2)?;
         let is_collated = !BYTE_ORDER_COLLATIONS.contains(&collation);
-        key.push(KeyColumn { column, operand, type_name, operators, nulls_first, is_collated });
+        key.push(KeyColumn {
+            column,
+            operand,
+            type_name,
+            collate,
+            operators,
+            nulls_first,
+            is_collated,
+        });
     }
     Ok((key, order))
 }

@@ -13,7 +13,7 @@ use tidewire_shared::{Fault, FaultKind, Remedy, RowKey, Scan, TableOid};
 use tokio::time::timeout;
 
 use super::activity::{lock_faults, unreadable};
-use super::index_check::{CHECKED, check_pages};
+use super::index_check::check_pages;
 use super::key_range::KeyRange;
 use super::lookup::{Lookup, LookupResult, look_up};
 use super::page_range::{self, PageRange};
@@ -304,8 +304,8 @@ impl TableReader {
         let mut resumed = self.scan.clone().filter(|scan| plan.continues(&scan.range));
         let mut checked_pages = resumed.as_ref().map_or(0, |scan| scan.checked_pages);
         // Only an index that has passed the check can give the range, so each step starts a new one.
-        let needs_check =
-            checked_pages != CHECKED && resumed.as_ref().is_none_or(|scan| scan.cursor.is_none());
+        let needs_check = checked_pages != Scan::CHECKED
+            && resumed.as_ref().is_none_or(|scan| scan.cursor.is_none());
         let unchecked = if needs_check { plan.checked_index.as_ref() } else { None };
         if let Some(index) = unchecked {
             checked_pages = check_pages(wire, plan, index, checked_pages, &self.sql).await?;
@@ -326,7 +326,8 @@ impl TableReader {
                 let upper = bounds.last_key(&columns);
                 bounds.rows = ChunkRows::default();
 
-                is_exhausted = upper.is_none() && (unchecked.is_none() || checked_pages == CHECKED);
+                is_exhausted =
+                    upper.is_none() && (unchecked.is_none() || checked_pages == Scan::CHECKED);
                 scan = Scan { range: plan.range(upper), checked_pages, ..Scan::default() };
                 kind = ChunkKind::Bounds;
                 response = bounds;

@@ -1,21 +1,25 @@
 //! The decode stage, which turns replication frames and snapshot rows into changes.
 //!
 //! The decoder performs no I/O. This stage queries the catalog for it when a table first appears in
-//! the stream.
+//! the stream, and has the server order keys during the snapshot of a changelog.
 
 use actix::prelude::Recipient;
 use bytes::{Buf, Bytes};
 use tidewire_node_core::cdc::batch::ChangeBatch;
 use tidewire_node_core::cdc::decode::{DecodeError, Decoder, TableLookup};
-use tidewire_node_core::cdc::snapshot::{MergerView, ReaderEvent};
+use tidewire_node_core::cdc::snapshot::{MergerView, OrderRequest, ReaderEvent};
+use tidewire_postgres::snapshot::KeyOrder;
 use tidewire_postgres::{RawBatch, Source, Sql, catalog};
-use tidewire_shared::{Fault, FaultKind};
+use tidewire_shared::{Fault, FaultKind, RetryClass};
 use tokio::sync::watch;
 
 use crate::cdc::publication::SourceObjects;
 use crate::cdc::state::ShardContext;
 use crate::runtime::pool::Pool;
 use crate::runtime::stage::{Batch, Stage, forward};
+
+/// How often keys are ordered after a transient error. The whole stream waits meanwhile.
+const MAX_ORDER_TRIES: u32 = 3;
 
 /// The inputs of the decode stage.
 pub(crate) enum DecodeInput {
@@ -35,6 +39,7 @@ pub(super) struct DecodeStage {
     objects: SourceObjects,
     /// The catalog connection, opened on first use and reopened after a failure.
     catalog: Option<Sql>,
+    key_order: KeyOrder,
     context: ShardContext,
 }
 
@@ -49,6 +54,7 @@ impl DecodeStage {
     ) -> Self {
         Self {
             merger_view: watch::Sender::new(decoder.merger().view()),
+            key_order: KeyOrder::new(decoder.charset().is_some()),
             decoder,
             batch: Box::default(),
             pool,
@@ -96,6 +102,30 @@ impl DecodeStage {
         }
         Ok(())
     }
+
+    /// An error that only concerns the table ends its scan, and must not stop the others.
+    async fn order_keys(&mut self, request: OrderRequest) -> Result<(), Fault> {
+        let sql = self.source.reconnect(&mut self.catalog).await?;
+        let mut tries = 0;
+        let inside = loop {
+            tries += 1;
+            match self.key_order.keys_within(sql, &request).await {
+                Ok(inside) => break Some(inside),
+                Err(fault) if fault.retry_class() == RetryClass::Connection => return Err(fault),
+                Err(fault)
+                    if fault.retry_class() != RetryClass::Permanent && tries < MAX_ORDER_TRIES => {}
+                // The server's message may quote a key.
+                Err(Fault { kind, .. }) => {
+                    let notice =
+                        format!("the server could not order the keys of a snapshot: {kind:?}");
+                    self.context.meter.log().notice(notice);
+                    break None;
+                }
+            }
+        };
+        self.decoder.merger().provide_order(request, inside);
+        Ok(())
+    }
 }
 
 impl Stage for DecodeStage {
@@ -129,6 +159,8 @@ impl Stage for DecodeStage {
             self.publish_merger_view();
             if let Some(need) = &fed.need {
                 self.look_up(need, &bytes).await?;
+            } else if let Some(request) = fed.order {
+                Box::pin(self.order_keys(request)).await?;
             } else if fed.snapshot && self.batch.is_empty() {
                 self.decoder.emit_snapshot(&mut self.batch)?;
                 self.flush().await;

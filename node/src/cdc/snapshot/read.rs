@@ -1,6 +1,7 @@
 //! Reads the pending tables one at a time, and sends their chunks to the decode stage. Repairs
-//! run when no snapshot can, and partial rows are read in between.
+//! run when no snapshot can, or first if they withhold changes. Partial rows are read in between.
 
+mod changelog;
 mod repair;
 mod schedule;
 mod values;
@@ -65,11 +66,14 @@ pub(super) async fn run(snapshots: &Snapshots, link: MergerLink) {
         started: Instant::now(),
         repairs: schedule::Schedule::default(),
     };
+    reads.discard_changelog_comparison();
     let mut reader = None;
     let fetches_values = snapshots.task.source.unchanged_values == UnchangedValues::Fetch;
     loop {
         let has_read_rows = reads.complete_rows(&mut reader).await;
-        if let Some(table) = reads.ready_tables().first().copied() {
+        if !reads.has_urgent_repair()
+            && let Some(table) = reads.ready_tables().first().copied()
+        {
             if let Err(fault) = reads.read(&mut reader, table).await {
                 reads.postpone(&mut reader, table, fault);
             }
@@ -145,6 +149,11 @@ impl ReadLoop<'_> {
         self.link.until(|view| view.attempt == attempt).await;
     }
 
+    /// Ends the attempt, and waits until the decode stage has handled all earlier messages.
+    async fn end_attempt(&mut self) {
+        self.begin_attempt(TableOid::INVALID).await;
+    }
+
     async fn reader<'r>(
         &mut self,
         cached: &'r mut Option<TableReader>,
@@ -192,6 +201,7 @@ impl ReadLoop<'_> {
                     .iter()
                     .chain(&self.tables_with_partial_rows())
                     .any(goes_first)
+                    || (self.has_urgent_repair() && !self.link.view().tables.is_withheld(table))
                 {
                     return Err(fault);
                 }
@@ -212,6 +222,9 @@ impl ReadLoop<'_> {
         // The value of `sent` after the last chunk of reread rows.
         let mut last_reread = 0;
         while let MergerView { emitted: Some(emitted), tables, .. } = self.link.view() {
+            if emitted > 1 && self.has_urgent_repair() {
+                break;
+            }
             // Rereads alternate with the scan. Each waits for the previous one, which changes the list.
             let may_reread = emitted >= last_reread && (sent > last_reread || reader.is_scanned());
             let keys: Vec<RowKey> = match tables.scans.get(&table) {

@@ -6,12 +6,13 @@ use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
 use tidewire_kafka::Idempotence;
+use tidewire_node_core::cdc::changelog;
 use tidewire_node_core::cdc::decode::{Decoder, Lookahead, Options};
 use tidewire_node_core::cdc::encode::{
     DeadLetterTopic, EncodeConfig, EncodeContext, Encoder, FoundRecords, Output, TopicLimits,
 };
 use tidewire_node_core::cdc::progress::Progress;
-use tidewire_node_core::cdc::snapshot::{Gaps, Roster, StatusBoard};
+use tidewire_node_core::cdc::snapshot::{Changelogs, Gaps, Roster, StatusBoard};
 use tidewire_node_core::cdc::table_rules::TaskTables;
 use tidewire_node_core::cdc::table_state::TableStates;
 use tidewire_node_core::delivery::startup::Start;
@@ -71,7 +72,7 @@ impl PipelineBuilder<'_> {
         let topics = self.sink_topics();
         let sink =
             target.sink(start.claim.serial, &topics, task.delivery, (meter, lease, kill)).await?;
-        let (table_positions, tables) = self.table_state(&stream);
+        let (table_positions, tables) = self.table_state(&stream, &target);
         let progress =
             Progress::resume(&start.claim, start.params, stream.confirmed, Duration::ZERO)?
                 .with_publications(stream.objects.marks())
@@ -142,7 +143,11 @@ impl PipelineBuilder<'_> {
     }
 
     /// Determines which tables have joined or need a snapshot, and starts reporting them.
-    fn table_state(&self, stream: &OpenStream) -> (Arc<TablePositions>, TableStatus) {
+    fn table_state(
+        &self,
+        stream: &OpenStream,
+        target: &TargetSide,
+    ) -> (Arc<TablePositions>, TableStatus) {
         let claim = &self.start.claim.position;
         let roster =
             Roster { tables: &stream.objects.task_tables(), mode: self.task.snapshot.mode };
@@ -151,6 +156,18 @@ impl PipelineBuilder<'_> {
             &stream.snapshot_requests,
             &stream.repair_requests,
         ));
+
+        let adopted =
+            target.provenance.topics.iter().filter(|(_, it)| !it.first_offsets.is_empty());
+        let changelogs = Changelogs {
+            snapshot: self.task.snapshot,
+            eligible: &stream.changelogs,
+            before: &claim.tables.clone().unwrap_or_default(),
+            topics: &self.start.claim.topics,
+            adopted_topics: &adopted.map(|(name, _)| name.as_str()).collect(),
+        };
+        changelogs.update(roster.tables, &mut positions);
+
         let gaps = Gaps {
             topics: &self.start.claim.topics,
             spreads_records: self.task.partition != PartitionPolicy::AllToPartition0,
@@ -186,6 +203,7 @@ impl PipelineBuilder<'_> {
             topics: self.start.claim.topics.clone(),
             owner: stream.owner.clone(),
             limits: Limits { rows_per_second: rows_per_second.unwrap_or(0), ..task.limits },
+            charset: stream.charset.clone(),
             must_reconnect: stream.must_reconnect,
             feedback: stream.feedback.clone(),
             heartbeat_request,
@@ -248,6 +266,7 @@ impl PipelineBuilder<'_> {
         options.hold = encoder.needs_transaction_size() || self.task.atomic;
         options.splits_key_changes = encoder.splits_key_changes();
         options.fetches_values = self.task.source.unchanged_values == UnchangedValues::Fetch;
+        options.repairs_truncates = changelog::repairs_truncates(self.task);
         options.table_positions = tables;
         options.heartbeat.clone_from(&stream.heartbeat);
         options.names = stream.objects.published();
@@ -327,6 +346,7 @@ impl PipelineBuilder<'_> {
                     Vec::new()
                 },
                 found_records,
+                last_version: self.start.claim.position.last_version,
                 run_id: uuid::Uuid::new_v4().to_string(),
                 output: Output::Records,
             },

@@ -3,8 +3,9 @@
 
 mod slot_steps;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
+use tidewire_node_core::cdc::changelog;
 use tidewire_node_core::cdc::decode::Charset;
 use tidewire_node_core::cdc::facts::{Hypertable, ServerFacts, TypeFacts, UniqueKey};
 use tidewire_node_core::cdc::holder::Owner;
@@ -83,6 +84,8 @@ pub(super) struct OpenStream {
     /// The column types of the published tables, by OID.
     pub(super) types: HashMap<u32, TypeFacts>,
     pub(super) hypertables: Vec<Hypertable>,
+    /// The tables that get a changelog.
+    pub(super) changelogs: BTreeSet<TableOid>,
     /// The end of the WAL when the keys were read.
     pub(super) catalog_lsn: Lsn,
 
@@ -322,9 +325,14 @@ impl SourceSide {
     }
 
     /// Starts replication.
-    pub(super) async fn stream(self, start: &Start<PgPosition>) -> Result<OpenStream, Fault> {
+    pub(super) async fn stream(
+        self,
+        task: &PostgresTask,
+        start: &Start<PgPosition>,
+    ) -> Result<OpenStream, Fault> {
         let mut client = self.client.ok_or_else(step_out_of_order)?;
-        let sql = self.sql.ok_or_else(step_out_of_order)?;
+        let mut sql = self.sql.ok_or_else(step_out_of_order)?;
+        let changelogs = changelogs(task, &self.objects, &mut sql).await?;
         let tables: Vec<TableOid> = self.objects.published().into_keys().collect();
         let types = catalog::column_types(&sql, &tables).await?;
         let hypertables = hypertables::list(&sql).await?;
@@ -356,6 +364,7 @@ impl SourceSide {
             server_version: version(server.version_num),
             types,
             hypertables,
+            changelogs,
             catalog_lsn: server.flush_lsn,
             repair_requests: self.repair_requests,
             charset,
@@ -364,6 +373,24 @@ impl SourceSide {
             may_catch_up,
         })
     }
+}
+
+async fn changelogs(
+    task: &PostgresTask,
+    objects: &SourceObjects,
+    sql: &mut Sql,
+) -> Result<BTreeSet<TableOid>, Fault> {
+    if !changelog::is_enabled(task) {
+        return Ok(BTreeSet::new());
+    }
+    let names = objects.published();
+    let oids = Vec::from_iter(names.keys().copied());
+    let mut tables = catalog::tables_with_full_identity(sql, &oids).await?;
+    tables.retain(|table| {
+        let rule = names.get(&table.oid).and_then(|name| objects.tables().rule(name));
+        rule.is_some_and(|rule| changelog::applies(task, rule, table))
+    });
+    Ok(tables.iter().map(|table| table.oid).collect())
 }
 
 /// Checks that the SQL and replication connections reached the same system and timeline. One

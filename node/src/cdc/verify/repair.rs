@@ -7,10 +7,12 @@ use bincode::config::standard;
 use tempfile::SpooledTempFile;
 use tidewire_kafka::Settings;
 use tidewire_kafka::topics::Topics;
-use tidewire_node_core::cdc::change::Address;
+use tidewire_node_core::cdc::changelog::DeliveredRow;
 use tidewire_node_core::cdc::encode::source_text;
 use tidewire_node_core::cdc::holder::Owner;
-use tidewire_node_core::cdc::verify::{Caveat, Correction, Difference, Tally};
+use tidewire_node_core::cdc::verify::{
+    Caveat, ChangelogScope, Continuity, Correction, Difference, Tally,
+};
 use tidewire_node_core::delivery::writers::ForeignRecords;
 use tidewire_postgres::Source;
 use tidewire_postgres::snapshot::LookupKey;
@@ -28,6 +30,8 @@ use crate::runtime::writers;
 
 /// The number of keys that are read ahead from a file.
 const BUFFERED_KEYS: usize = 1_000;
+/// The size of their old rows at which fewer are.
+const BUFFERED_BYTES: usize = 2 << 20;
 
 /// The rows of a table, and the offsets of its topic, beyond which a check is given up.
 pub(super) const CHECK_ROWS_MAX: u64 = 1_000_000;
@@ -53,6 +57,8 @@ pub(crate) struct RepairInput {
     pub(crate) only_values: Vec<TableOid>,
     /// Further tables of that topic, whose records may not show which keys they have.
     pub(crate) doubtful_tables: Vec<TableOid>,
+    /// Those of `tables` that have a changelog.
+    pub(crate) changelogs: BTreeMap<TableOid, ChangelogScope>,
     pub(crate) mode: Mode,
 }
 
@@ -114,8 +120,9 @@ pub(crate) struct Differences {
     /// The source columns of each key's values.
     pub(crate) columns: Vec<String>,
     pub(crate) count: usize,
-    /// The number of keys that only the topic has, and that both it and the table have.
+    /// The number of keys that only the topic has, that only the table has, and that both have.
     pub(crate) extra: u64,
+    pub(crate) missing: u64,
     pub(crate) shared: u64,
     /// Whether missing and extra rows were left out.
     pub(crate) only_values: bool,
@@ -125,6 +132,7 @@ pub(crate) struct Differences {
     pub(crate) has_expired_records: bool,
     /// Why further differences cannot be repaired.
     pub(crate) leftover: Option<Fault>,
+    pub(crate) continuity: Continuity,
     file: BufReader<SpooledTempFile>,
     unread: usize,
 }
@@ -141,16 +149,41 @@ impl Differences {
         self.file.rewind().map_err(spill::fault)
     }
 
-    /// Tops up `keys` with extra keys, or with the others. Returns whether it has any.
-    pub(crate) fn fill(&mut self, keys: &mut Vec<LookupKey>, extras: bool) -> Result<bool, Fault> {
-        while self.unread > 0 && keys.len() < BUFFERED_KEYS {
-            let (extra, values): (Option<Address>, _) =
+    /// Tops up `keys` with those of a pass. Returns whether it has any.
+    pub(crate) fn fill(&mut self, keys: &mut Vec<LookupKey>, pass: Pass) -> Result<bool, Fault> {
+        let size = |key: &LookupKey| key.delivered.as_ref().map_or(0, DeliveredRow::size);
+        let mut bytes: usize = keys.iter().map(size).sum();
+        while self.unread > 0 && keys.len() < BUFFERED_KEYS && bytes < BUFFERED_BYTES {
+            let stored: StoredKey =
                 bincode::decode_from_std_read(&mut self.file, standard()).map_err(spill::fault)?;
-            keys.extend((extra.is_some() == extras).then_some(LookupKey { values, extra }));
             self.unread -= 1;
+            if stored.pass == pass {
+                let StoredKey { values, delivered, .. } = stored;
+                let key = LookupKey { values, delivered, is_extra: pass == Pass::Extra };
+                bytes += size(&key);
+                keys.push(key);
+            }
         }
         Ok(!keys.is_empty())
     }
+}
+
+/// The groups in which a round writes its keys, in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bincode::Encode, bincode::Decode)]
+pub(crate) enum Pass {
+    /// The keys that only the topic has.
+    Extra,
+    /// The other keys that differ.
+    Different,
+    /// The listed keys of a changelog. The topic has no row for those that are still withheld by then.
+    Listed,
+}
+
+#[derive(bincode::Encode, bincode::Decode)]
+struct StoredKey {
+    pass: Pass,
+    values: Vec<Option<String>>,
+    delivered: Option<DeliveredRow>,
 }
 
 /// The differences of one table while they are found.
@@ -182,19 +215,19 @@ impl Collected {
         table: &Table,
         difference: Difference,
     ) -> Result<(), Fault> {
-        let Difference { correction, mut locator, .. } = difference;
+        let Difference { correction, mut locator, delivered, .. } = difference;
         let Some(relation) = table.relation.as_ref() else { return Ok(()) };
         self.extra += u64::from(correction.is_for_extra_row());
         self.missing += u64::from(matches!(correction, Correction::Write));
-        let extra = match correction {
-            Correction::Write | Correction::Overwrite => None,
-            Correction::Delete { address, .. } if !table.caveats.contains(&Caveat::SharedTopic) => {
-                Some(address)
+        let pass = match correction {
+            Correction::Write | Correction::Overwrite => Pass::Different,
+            Correction::Delete { .. } if !table.caveats.contains(&Caveat::SharedTopic) => {
+                Pass::Extra
             }
             Correction::Delete { .. } => return self.keep_extra(Caveat::SharedTopic),
             Correction::Keep(caveat) => return self.keep_extra(caveat),
         };
-        if extra.is_some() {
+        if pass == Pass::Extra {
             for (value, at) in locator.iter_mut().zip(relation.locating_columns()) {
                 let Some(delivered) = value else { continue };
                 let Some(text) = source_text(&task.format, &relation.columns[at], delivered) else {
@@ -207,10 +240,38 @@ impl Collected {
                 *delivered = text;
             }
         }
+        self.store(&StoredKey { pass, values: locator, delivered })
+    }
+
+    fn store(&mut self, key: &StoredKey) -> Result<(), Fault> {
         self.count += 1;
-        bincode::encode_into_std_write((extra, locator), &mut self.file, standard())
+        bincode::encode_into_std_write(key, &mut self.file, standard())
             .map(drop)
             .map_err(spill::fault)
+    }
+
+    /// Adds the listed keys of a changelog, given the `columns` of the table's other keys.
+    fn add_listed(&mut self, table: &Table, columns: &[String]) -> Result<(), Fault> {
+        let Some(ChangelogScope { is_withheld: true, listed }) = &table.changelog else {
+            return Ok(());
+        };
+        // The scan may then have missed a change that was withheld before the round.
+        if table.caveats.contains(&Caveat::OpenWriter) {
+            let message = "waits for a transaction that has written to it";
+            return Err(Fault::new(
+                FaultKind::SourceBusy,
+                format!("table {}", table.name),
+                message,
+            )
+            .remedy("commit or roll back that transaction"));
+        }
+        if columns.starts_with(&listed.columns) {
+            for mut values in listed.values() {
+                values.resize(columns.len(), None);
+                self.store(&StoredKey { pass: Pass::Listed, values, delivered: None })?;
+            }
+        }
+        Ok(())
     }
 
     fn keep_extra(&mut self, reason: Caveat) -> Result<(), Fault> {
@@ -219,7 +280,7 @@ impl Collected {
     }
 
     fn finish(
-        self,
+        mut self,
         task: &PostgresTask,
         table: Table,
         tally: Option<&Tally>,
@@ -244,6 +305,10 @@ impl Collected {
         {
             return Err(fault);
         }
+        let locating = relation.locating_columns().into_iter();
+        let columns = Vec::from_iter(locating.map(|at| relation.columns[at].name.clone()));
+        self.add_listed(&table, &columns)?;
+
         let mut unreadable = [Caveat::Unreadable, Caveat::KeyNotCarried].into_iter();
         let unreadable = unreadable.find(|it| tally.caveats.contains(it)).map(Caveat::explain);
         let kept_extra = self.kept_extra.or(unreadable).map(|(why, remedy)| {
@@ -251,11 +316,9 @@ impl Collected {
         });
         let file = self.file.into_inner().map_err(|it| spill::fault(it.error()))?;
         Ok(Differences {
-            columns: relation
-                .locating_columns()
-                .iter()
-                .map(|at| relation.columns[*at].name.clone())
-                .collect(),
+            columns,
+            continuity: tally.continuity,
+            missing: self.missing,
             count: self.count,
             extra: self.extra,
             shared: tally.rows.saturating_sub(self.missing),
@@ -283,7 +346,7 @@ struct DeleteCheck<'a> {
 
 impl DeleteCheck<'_> {
     fn is_foreign(&mut self, correction: &Correction) -> Result<bool, Fault> {
-        let Correction::Delete { address, offset } = correction else { return Ok(false) };
+        let Correction::Delete { partition, offset } = correction else { return Ok(false) };
         if self.task.snapshot.delete_foreign_rows {
             return Ok(false);
         }
@@ -296,7 +359,7 @@ impl DeleteCheck<'_> {
                     .insert(writers.foreign_records(self.topic, self.task.replaces_debezium()))
             }
         };
-        Ok(foreign.contains(address.partition, *offset))
+        Ok(foreign.contains(*partition, *offset))
     }
 }
 
@@ -332,6 +395,9 @@ async fn compare(verification: &Verification, input: RepairInput) -> Result<Repa
         {
             outcomes.extend(obstacles);
             continue;
+        }
+        for table in &mut tables {
+            table.changelog = input.changelogs.get(&table.oid).cloned();
         }
         run.wait_for_delivery().await?;
         let window = Window::open(&target, &topics, &topic)?;

@@ -87,7 +87,12 @@ impl Run<'_> {
             rows += chunk.len() as u64;
             self.throttle(rows, started).await?;
         }
-        table.index.into_iter().for_each(|index| collector.finish_table(index));
+        if let Some(index) = table.index {
+            collector.finish_table(index);
+            if let Some(scope) = table.changelog.clone() {
+                collector.set_changelog(index, scope);
+            }
+        }
         Ok(())
     }
 

@@ -118,6 +118,7 @@ prop_compose! {
             fingerprint, next_ordinal,
             publications: Arc::new(publications),
             slot_restart: Lsn(slot_restart),
+            last_version: timeline.into(),
             rejected_tables: [TableOid(timeline.rotate_left(7))].into(),
             tables: None,
         }

@@ -132,6 +132,10 @@ pub struct DebeziumOptions {
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     #[schemars(!skip_serializing_if)]
     pub extension_types: bool,
+    /// The value of `source.lsn`.
+    #[serde(skip_serializing_if = "LsnMode::is_default")]
+    #[schemars(!skip_serializing_if)]
+    pub lsn: LsnMode,
 }
 
 impl DebeziumOptions {
@@ -203,6 +207,7 @@ impl Default for DebeziumOptions {
             messages: None,
             key_columns: Vec::new(),
             extension_types: false,
+            lsn: LsnMode::default(),
         }
     }
 }
@@ -282,6 +287,25 @@ keyword_enum! {
         Base64UrlSafe = "base64-url-safe",
         /// Hexadecimal text.
         Hex = "hex",
+    }
+}
+
+keyword_enum! {
+    /// The value of `source.lsn`.
+    LsnMode {
+        /// The commit LSN, and null for snapshots and repairs. With `debeziumVersion`, Debezium's value.
+        #[default]
+        Commit = "commit",
+        /// Never null, and higher with each record of a key. With `debeziumVersion`, changes keep Debezium's value.
+        Rising = "rising",
+    }
+}
+
+impl LsnMode {
+    /// Whether this is the default value.
+    #[must_use]
+    pub fn is_default(&self) -> bool {
+        *self == Self::default()
     }
 }
 

@@ -26,6 +26,10 @@ pub struct Snapshot {
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     #[schemars(!skip_serializing_if)]
     pub delete_foreign_rows: bool,
+    /// How snapshots and repairs are combined with concurrent changes.
+    #[serde(skip_serializing_if = "SnapshotMethod::is_default")]
+    #[schemars(!skip_serializing_if)]
+    pub method: SnapshotMethod,
 }
 
 impl Snapshot {
@@ -47,6 +51,26 @@ pub enum SnapshotMode {
     /// No table, unless `tidewire task snapshot` requests it.
     #[default]
     Never,
+}
+
+/// How snapshots and repairs are combined with concurrent changes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum SnapshotMethod {
+    /// Every change is delivered, and consumers must upsert.
+    #[default]
+    Upsert,
+    /// A table with a key and `REPLICA IDENTITY FULL` gets a changelog, in which each old row equals the
+    /// previous new row of its key. Other tables get `upsert`.
+    Auto,
+}
+
+impl SnapshotMethod {
+    /// Whether this is the default value.
+    #[must_use]
+    pub fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 /// How snapshot records are marked.

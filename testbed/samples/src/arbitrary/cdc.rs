@@ -8,10 +8,10 @@ use proptest::prelude::*;
 use tidewire_shared::Lsn;
 use tidewire_shared::spec::{
     BadRecord, BinaryMode, ColumnChoice, DebeziumOptions, DecimalMode, Delivery, Encoding, Flatten,
-    FlattenedDelete, Format, FormatKind, HstoreMode, IntervalMode, KeyChange, Managed, NamePattern,
-    ObjectRule, OnDrift, Operations, PartitionPolicy, PartitionedTables, PostgresTask, RecordKey,
-    Rename, SchemaChanges, Snapshot, SnapshotMarker, SnapshotMode, StartAt, TableName,
-    TablePattern, TimeMode, TimestampUnit, UnpublishableTables,
+    FlattenedDelete, Format, FormatKind, HstoreMode, IntervalMode, KeyChange, LsnMode, Managed,
+    NamePattern, ObjectRule, OnDrift, Operations, PartitionPolicy, PartitionedTables, PostgresTask,
+    RecordKey, Rename, SchemaChanges, Snapshot, SnapshotMarker, SnapshotMethod, SnapshotMode,
+    StartAt, TableName, TablePattern, TimeMode, TimestampUnit, UnpublishableTables,
 };
 
 use super::endpoint::{maybe_named_source, maybe_named_target};
@@ -103,7 +103,7 @@ prop_compose! {
     fn debezium()(
         decimal in keyword(DecimalMode::WORDS),
         time in keyword(TimeMode::WORDS),
-        interval in keyword(IntervalMode::WORDS),
+        (interval, lsn) in (keyword(IntervalMode::WORDS), keyword(LsnMode::WORDS)),
         binary in keyword(BinaryMode::WORDS),
         hstore in keyword(HstoreMode::WORDS),
         (unknown_types, tombstones, schemas, extension_types) in any::<(bool, bool, bool, bool)>(),
@@ -115,7 +115,7 @@ prop_compose! {
     ) -> DebeziumOptions {
         DebeziumOptions {
             decimal, time, interval, binary, hstore, unknown_types, tombstones, schemas,
-            topic_prefix, key_encoding, null_as_default, extension_types,
+            topic_prefix, key_encoding, null_as_default, extension_types, lsn,
             debezium_version: version.map(|it| it.parse().expect("a version")),
             flatten: deletes.map(|deletes| Box::new(Flatten { deletes, ..Flatten::default() })),
             ..DebeziumOptions::default()
@@ -151,8 +151,11 @@ prop_compose! {
         on_drift in one_of(&[OnDrift::Warn, OnDrift::Repair]),
         max_repair_rows in option::of(1..1_000_000_u64),
         delete_foreign_rows in any::<bool>(),
+        method in one_of(&[SnapshotMethod::Upsert, SnapshotMethod::Auto]),
     ) -> Snapshot {
-        Snapshot { mode, rows_per_second, marker, on_drift, max_repair_rows, delete_foreign_rows }
+        Snapshot {
+            mode, rows_per_second, marker, on_drift, max_repair_rows, delete_foreign_rows, method,
+        }
     }
 }
 

@@ -1,6 +1,7 @@
 //! The tables of a task: their selection, changes to their definitions, and their existing rows.
 
 mod catalog;
+mod changelogs;
 mod children;
 mod drift;
 mod hypertables;

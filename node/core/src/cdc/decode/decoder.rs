@@ -2,6 +2,7 @@
 //! transaction and its sequence numbers.
 
 mod catalog;
+mod changelog;
 mod changes;
 mod messages;
 mod snapshot;
@@ -19,22 +20,25 @@ use super::relations::Relations;
 use crate::cdc::pgoutput::{self, Message, RelationMessage};
 
 use super::StreamType;
-use super::{DecodeError, Options};
+use super::{Charset, DecodeError, Options};
 use crate::cdc::batch::ChangeBatch;
 use crate::cdc::change::{Operation, Origin, Transaction, TransactionKind};
 use crate::cdc::facts::{TableFacts, TypeFacts};
 use crate::cdc::relation::Relation;
-use crate::cdc::snapshot::Merger;
+use crate::cdc::snapshot::{Merger, OrderRequest};
 
 /// The outcome of one call to [`Decoder::feed`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FeedOutcome {
-    /// The number of input bytes consumed. Unless `need`, `full` or `snapshot` is set, any
+    /// The number of input bytes consumed. Unless `need`, `order`, `full` or `snapshot` is set, any
     /// remainder is an incomplete frame.
     pub consumed: usize,
     /// Set if decoding needs a table's catalog metadata. Look it up, call [`Decoder::provide`],
     /// then feed the remaining input.
     pub need: Option<TableLookup>,
+    /// Set if decoding needs the order of some keys. Ask the server, call [`Merger::provide_order`], then
+    /// feed the remaining input. It takes precedence over `snapshot`.
+    pub order: Option<OrderRequest>,
     /// The batch is ready to encode. Feed the remaining input into the next batch.
     pub full: bool,
     /// The batch must not be encoded yet: it ends inside a transaction that must stay in one batch.
@@ -198,6 +202,7 @@ impl Decoder {
         batch: &mut ChangeBatch,
     ) -> Result<FeedOutcome, DecodeError> {
         let mut outcome = FeedOutcome::default();
+        self.merger.note_position(self.current_lsn());
         loop {
             outcome.need = self.retry_pending()?;
             if self.open.is_none() && self.resume.is_none() {
@@ -207,10 +212,17 @@ impl Decoder {
             outcome.full =
                 !outcome.held && (std::mem::take(&mut self.split_ended) || self.is_full(batch));
             outcome.snapshot = self.due_chunk().is_some();
-            if outcome.need.is_some() || outcome.full || outcome.snapshot {
+            let rest = bytes.get(outcome.consumed..).unwrap_or_default();
+            if outcome.snapshot {
+                outcome.order = self.merger.chunk_order_request();
+            } else if !outcome.full && self.merger.needs_key_order() {
+                outcome.order = self.order_request(rest);
+            }
+            if outcome.need.is_some() || outcome.order.is_some() || outcome.full || outcome.snapshot
+            {
                 break;
             }
-            match frames::next(bytes.get(outcome.consumed..).unwrap_or_default()) {
+            match frames::next(rest) {
                 Next::Frame(frame, length) => {
                     self.frame(frame, batch)?;
                     outcome.consumed += length;
@@ -260,6 +272,12 @@ impl Decoder {
             }
         }
         ahead
+    }
+
+    /// The encoding of the stream's text; `None` for UTF-8.
+    #[must_use]
+    pub fn charset(&self) -> Option<&Charset> {
+        self.options.charset.as_ref()
     }
 
     /// The current stream position, for error messages.

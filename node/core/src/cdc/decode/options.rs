@@ -34,6 +34,8 @@ pub struct Options {
     pub splits_key_changes: bool,
     /// Whether a row is read again after it was delivered without a TOAST value.
     pub fetches_values: bool,
+    /// See [`repairs_truncates`](crate::cdc::changelog::repairs_truncates).
+    pub repairs_truncates: bool,
     /// Whether batches carry [`SchemaChange`](crate::cdc::catalog::SchemaChange) records.
     pub announces_schemas: bool,
     /// The logical decoding messages to deliver, and the index of their topic.
@@ -74,6 +76,7 @@ impl Options {
             catalog_lsn: start,
             splits_key_changes: false,
             fetches_values: false,
+            repairs_truncates: false,
             announces_schemas: false,
             messages: None,
             counts_changes: false,

@@ -4,7 +4,9 @@ use std::collections::HashMap;
 use std::fmt::Debug;
 use std::sync::Arc;
 
-use tidewire_shared::spec::{DebeziumOptions, KeyChange, RecordKey, SnapshotMarker, TableName};
+use tidewire_shared::spec::{
+    DebeziumOptions, KeyChange, LsnMode, RecordKey, SnapshotMarker, TableName,
+};
 use tidewire_shared::{Lsn, TableOid};
 
 use super::columns::Columns;
@@ -58,6 +60,7 @@ pub(super) struct BatchEncoder<F: RecordFormat> {
 #[derive(Clone, Debug, Default)]
 struct State {
     next_ordinal: u64,
+    last_version: u64,
     /// The number of whole intervals since 1970 at the last heartbeat.
     last_heartbeat: i64,
     /// The `final_lsn` of the last transaction whose start was written.
@@ -75,6 +78,7 @@ impl<F: RecordFormat> EncodeBatch for BatchEncoder<F> {
         self.plan(batch)?;
         self.writer.format.begin_batch(now_us);
         out.next_ordinal = self.state.next_ordinal;
+        out.last_version = self.state.last_version;
         out.end = batch.end;
         let before = (self.state.clone(), self.writer.counts.clone());
         if let Err(error) = self.records(batch, now_us, out) {
@@ -82,6 +86,7 @@ impl<F: RecordFormat> EncodeBatch for BatchEncoder<F> {
             return Err(error);
         }
         self.state.next_ordinal = out.next_ordinal;
+        self.state.last_version = out.last_version;
         out.tables.clone_from(&batch.tables);
         out.schema_changes.clone_from(&batch.schema_changes);
         out.warned_tables.clone_from(&batch.warned_tables);
@@ -143,6 +148,7 @@ impl<F: RecordFormat> BatchEncoder<F> {
                     .debezium
                     .debezium_version
                     .is_none_or(|it| it.major >= 3),
+                keeps_versions: config.format.debezium.lsn == LsnMode::Rising,
                 follows_debezium: config.format.debezium.debezium_version.is_some(),
             },
             identity_headers: config.format.identity_headers,
@@ -159,7 +165,11 @@ impl<F: RecordFormat> BatchEncoder<F> {
                 topics,
             ),
             options: config.format.debezium,
-            state: State { next_ordinal: config.next_ordinal, ..State::default() },
+            state: State {
+                next_ordinal: config.next_ordinal,
+                last_version: config.context.last_version,
+                ..State::default()
+            },
             plans: HashMap::new(),
             batch_plans: Vec::new(),
         }
@@ -252,7 +262,11 @@ impl<F: RecordFormat> BatchEncoder<F> {
         let is_snapshot = transaction.is_snapshot();
         let numbered = Change { sequence: out.next_ordinal, ..*change };
         let change = if is_snapshot { &numbered } else { change };
+        // The rows of a chunk have different keys. Sharing a version keeps it close to the LSN.
+        let previous = if is_snapshot { self.state.last_version } else { out.last_version };
+        let version = transaction.final_lsn.0.max(previous + 1);
         let row = Row {
+            version,
             operation: change.operation,
             old: batch.old_image(change),
             new: batch.new_image(change),
@@ -270,7 +284,7 @@ impl<F: RecordFormat> BatchEncoder<F> {
         if is_snapshot || !(change.is_replayed || self.delivered.reaches(change.lsn)) {
             out.count(plan.relation.oid, change.operation, commit_time_ms);
             return match batch.addresses.get(&change.old) {
-                Some(address) => self.writer.delete_at(plan, &row, address, out),
+                Some(address) => self.writer.write_at(plan, &row, address, out),
                 None => self.writer.write(plan, &row, out),
             };
         }

@@ -52,6 +52,8 @@ pub struct EncodeContext {
     pub already_delivered: Vec<Delivered>,
     /// The records at the offsets that `already_delivered` names.
     pub found_records: FoundRecords,
+    /// The highest version of an earlier record, from the durable position.
+    pub last_version: u64,
     /// A UUID for this run of the pipeline.
     pub run_id: String,
     /// What the records are for.

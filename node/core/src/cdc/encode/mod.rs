@@ -26,6 +26,6 @@ pub use dead_letter::DeadLetterTopic;
 pub use encoder::{EncodeConfig, EncodeContext, Encoder, Output, TopicLimits};
 pub use error::{EncodeError, Need};
 pub use format::{AvroReader, SchemaRequest, Subject, reader, reader_for, source_text};
-pub(crate) use format::{column_name, flattened_reader};
+pub(crate) use format::{column_name, fields, flattened_reader};
 pub use found::{FoundRecord, FoundRecords};
 pub use record::{EncodedBatch, Record};

@@ -32,6 +32,8 @@ pub struct EncodedBatch {
     pub schema_changes: Vec<SchemaChange>,
     /// Ordinal of the next record of the task.
     pub next_ordinal: u64,
+    /// See [`PgPosition::last_version`](tidewire_shared::PgPosition::last_version).
+    pub last_version: u64,
     /// Counters for this batch. An operation counts once per row message and table, even if it
     /// produces several records.
     pub counters: Counters,

@@ -20,6 +20,8 @@ pub(crate) struct Row<'a> {
     pub(crate) transaction: &'a Transaction,
     /// Ordinal of the record in its task.
     pub(crate) ordinal: u64,
+    /// Its `source.lsn` under `format.lsn: rising`.
+    pub(crate) version: u64,
     /// Whether this is a snapshot row that gets the format's own operation instead of an insert.
     pub(crate) marked: bool,
     /// Index of the record's topic.

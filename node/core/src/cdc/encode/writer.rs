@@ -14,7 +14,7 @@ use super::partitioner::{Partitioner, key_hash};
 use super::rejection::Rejection;
 use super::row::Row;
 use super::{EncodeError, EncodedBatch, Record, Subject, TopicLimits};
-use crate::cdc::change::{Address, Operation, RowDefect, TransactionKind};
+use crate::cdc::change::{Address, Change, Operation, RowDefect, TransactionKind};
 use crate::cdc::hash;
 use crate::cdc::relation::{Purpose, Relation};
 use crate::cdc::transform::Router;
@@ -47,6 +47,8 @@ pub(super) struct RecordWriter<F> {
     pub(super) record_bytes: usize,
     pub(super) topic_limits: Vec<TopicLimits>,
     pub(super) writes_values: bool,
+    /// Whether records carry their [`Row::version`].
+    pub(super) keeps_versions: bool,
     pub(super) dead_letters: Option<DeadLetterWriter>,
     /// The records of the open transaction, if the task writes transaction boundaries.
     pub(super) counts: Option<EventCounts>,
@@ -91,23 +93,86 @@ impl<F: RecordFormat> RecordWriter<F> {
         written.or_else(|rejection| self.reject(rejection, row, out))
     }
 
-    /// Writes a repair's delete where the row is, which may not be where the task would write it now.
+    /// Writes a repair's delete or update for the row at `address`, which may not be where the task would
+    /// write that row now.
     #[cold]
-    pub(super) fn delete_at(
+    pub(super) fn write_at(
         &mut self,
         plan: &TablePlan<F>,
         row: &Row<'_>,
         address: &Address,
         out: &mut EncodedBatch,
     ) -> Result<(), EncodeError> {
-        out.counters.delete += 1;
+        let written = match row.operation {
+            Operation::Delete => {
+                out.counters.delete += 1;
+                self.delete_at(plan, row, address, out)
+            }
+            Operation::Update if row.change.defect.is_none() => {
+                out.counters.update += 1;
+                self.update_at(plan, row, address, out)
+            }
+            _ => return self.write(plan, row, out),
+        };
+        written.or_else(|rejection| self.reject(rejection, row, out))
+    }
+
+    fn delete_at(
+        &mut self,
+        plan: &TablePlan<F>,
+        row: &Row<'_>,
+        address: &Address,
+        out: &mut EncodedBatch,
+    ) -> Result<(), Rejection> {
         let key = address.key.as_ref().map(|key| {
             out.buf.extend_from_slice(key);
             out.buf.len() - key.len()..out.buf.len()
         });
-        let keyed = Keyed { partition: address.partition.cast_signed(), key };
-        let written = self.record_at(plan, row, keyed, out);
-        written.or_else(|rejection| self.reject(rejection, row, out))
+        self.record_at(plan, row, Keyed { partition: address.partition.cast_signed(), key }, out)
+    }
+
+    /// Writes a delete and an insert instead if the row moves, or if one record cannot hold both rows.
+    fn update_at(
+        &mut self,
+        plan: &TablePlan<F>,
+        row: &Row<'_>,
+        address: &Address,
+        out: &mut EncodedBatch,
+    ) -> Result<(), Rejection> {
+        let keyed = self.write_key(plan, row, out)?;
+        let key = keyed.key.clone().map(|key| &out.buf[key]);
+        if keyed.partition == address.partition.cast_signed() && key == address.key.as_deref() {
+            match self.record_at(plan, row, keyed, out) {
+                Err(Rejection::TooLarge { .. }) => {}
+                written => return written,
+            }
+        }
+        out.discard_partial_record();
+
+        let [delete, insert] = [Operation::Delete, Operation::Insert]
+            .map(|operation| Change { operation, ..*row.change });
+        let first = out.records.len();
+        self.delete_at(
+            plan,
+            &Row { operation: delete.operation, change: &delete, ..*row },
+            address,
+            out,
+        )?;
+        let insert = Change { sequence: out.next_ordinal, ..insert };
+        let inserted = self.insert_after_delete(plan, &Row { change: &insert, ..*row }, out);
+        // A row that becomes a dead letter keeps its earlier record.
+        inserted.inspect_err(|_| out.remove_from(first, |_| true))
+    }
+
+    fn insert_after_delete(
+        &mut self,
+        plan: &TablePlan<F>,
+        row: &Row<'_>,
+        out: &mut EncodedBatch,
+    ) -> Result<(), Rejection> {
+        let ordinal = out.next_ordinal;
+        let version = row.version + 1;
+        self.record(plan, &Row { operation: Operation::Insert, ordinal, version, ..*row }, out)
     }
 
     /// Writes a heartbeat or a transaction boundary.
@@ -176,10 +241,8 @@ impl<F: RecordFormat> RecordWriter<F> {
         if !split {
             return self.record(plan, row, out);
         }
-        for operation in [Operation::Delete, Operation::Insert] {
-            self.record(plan, &Row { operation, ordinal: out.next_ordinal, ..*row }, out)?;
-        }
-        Ok(())
+        self.record(plan, &Row { operation: Operation::Delete, ..*row }, out)?;
+        self.insert_after_delete(plan, row, out)
     }
 
     /// Writes a truncate only to partitions that can contain the table's rows. A copy in another
@@ -214,6 +277,17 @@ impl<F: RecordFormat> RecordWriter<F> {
         out: &mut EncodedBatch,
     ) -> Result<(), Rejection> {
         let row = &self.place(row)?;
+        let keyed = self.write_key(plan, row, out)?;
+        self.record_at(plan, row, keyed, out)
+    }
+
+    #[inline]
+    fn write_key(
+        &mut self,
+        plan: &TablePlan<F>,
+        row: &Row<'_>,
+        out: &mut EncodedBatch,
+    ) -> Result<Keyed, Rejection> {
         let image = row.image();
         let start = out.buf.len();
         let mut key = None;
@@ -226,7 +300,7 @@ impl<F: RecordFormat> RecordWriter<F> {
         let partitions = self.partitions_of(row.topic)?;
         let partition =
             self.partitioner.partition(row.relation, plan.table_hash, image, bytes, partitions)?;
-        self.record_at(plan, row, Keyed { partition, key }, out)
+        Ok(Keyed { partition, key })
     }
 
     /// Writes a record whose key is in the batch, and a tombstone if one is due.
@@ -278,6 +352,9 @@ impl<F: RecordFormat> RecordWriter<F> {
             return Err(Rejection::TooLarge { size: framed_size, limit });
         }
         out.max_record_bytes = out.max_record_bytes.max(size);
+        if self.keeps_versions {
+            out.last_version = out.last_version.max(row.version);
+        }
         out.next_ordinal += 1;
         out.records.push(Record {
             topic: row.topic,

@@ -24,6 +24,7 @@ fn claim() -> PositionEntry<PgPosition> {
             slot_restart: Lsn::ZERO,
             tables: None,
             rejected_tables: Default::default(),
+            last_version: 0,
         },
         topics: Vec::new(),
     }

@@ -254,6 +254,7 @@ pub fn first_position(first: &FirstSlot<'_>) -> Result<PgPosition, Fault> {
         slot_restart: Lsn::ZERO,
         tables: None,
         rejected_tables: Default::default(),
+        last_version: 0,
     })
 }
 

@@ -38,6 +38,7 @@ fn healthy() -> Fixture {
             slot_restart: Lsn::ZERO,
             tables: None,
             rejected_tables: Default::default(),
+            last_version: 0,
         },
         server: ServerFacts {
             system_id: 7,

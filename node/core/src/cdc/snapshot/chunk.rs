@@ -7,6 +7,7 @@ use std::sync::Arc;
 use tidewire_shared::{Lsn, RowKey, ScanRange, Xid};
 
 use crate::cdc::change::Address;
+use crate::cdc::changelog::DeliveredRow;
 use crate::cdc::facts::{ColumnFacts, ReplicaIdentity, TableFacts, UniqueKey, record_key};
 use crate::cdc::pgoutput::{RelationMessage, RelationMessageColumn};
 use crate::cdc::publish::identity_columns;
@@ -105,18 +106,23 @@ impl Chunk {
         self.len() == 0
     }
 
+    /// The indexes of the range's key columns.
+    pub(super) fn key_columns(&self) -> Vec<usize> {
+        let position = |name: &String| self.shape.columns.iter().position(|it| it.name == *name);
+        self.range.key.iter().filter_map(position).collect()
+    }
+
     /// Withdraws a repair's deletes at the addresses of the chunk's rows, which are given by index. Returns
     /// whether one of those rows is still deleted at another address.
     pub fn spare(&mut self, rows: impl IntoIterator<Item = (usize, Address)>) -> bool {
+        let columns = self.key_columns();
         let ChunkKind::Repair(keys) = &mut self.kind else { return false };
-        let position = |name: &String| self.shape.columns.iter().position(|it| it.name == *name);
-        let columns = Vec::from_iter(self.range.key.iter().filter_map(position));
         let keyed = |(row, address)| Some((self.rows.cursor(row, &columns)?, address));
         let live: BTreeMap<_, _> = rows.into_iter().filter_map(keyed).collect();
         let mut has_moved_row = false;
-        for RepairKey { key, deletes } in keys {
+        for RepairKey { key, deletes, replaced } in keys {
             let Some(own) = live.get(key) else { continue };
-            deletes.retain(|(_, address)| address != own);
+            *replaced = deletes.extract_if(.., |it| it.row.address == *own).last();
             has_moved_row |= !deletes.is_empty();
         }
         has_moved_row
@@ -143,21 +149,40 @@ pub enum ChunkKind {
 pub struct RepairKey {
     /// The values of the record key.
     pub key: RowKey,
-    /// The old tuple and the address of each delete to write instead of the row.
-    pub(super) deletes: Vec<(Vec<u8>, Address)>,
+    /// The rows that only the topic had. They are deleted instead of writing the table's row.
+    pub deletes: Vec<StaleRow>,
+    /// The row that the table's row replaces, if it is known.
+    pub replaced: Option<StaleRow>,
 }
 
 impl RepairKey {
     /// A key whose row is written if the table has one.
     #[must_use]
     pub fn new(key: RowKey) -> Self {
-        Self { key, deletes: Vec::new() }
+        Self { key, deletes: Vec::new(), replaced: None }
     }
+}
 
-    /// Adds a row that only the topic had. `values` has the known values of the table's columns, where
-    /// the inner `None` is NULL.
-    pub fn add_delete(&mut self, values: &[Option<Option<&[u8]>>], address: Address) {
-        self.deletes.push((super::tuple::partial_old(values), address));
+/// A row of a topic that a repair deletes or replaces.
+#[derive(Clone, PartialEq, Eq)]
+pub struct StaleRow {
+    /// The old tuple of its delete.
+    pub(crate) tuple: Vec<u8>,
+    pub(crate) row: DeliveredRow,
+}
+
+impl StaleRow {
+    /// `values` has the values of the table's columns that are known as the server prints them, where the
+    /// inner `None` is NULL.
+    #[must_use]
+    pub fn new(values: &[Option<Option<&[u8]>>], row: DeliveredRow) -> Self {
+        Self { tuple: super::tuple::partial(b'O', values.iter().copied()), row }
+    }
+}
+
+impl fmt::Debug for StaleRow {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.row.fmt(f)
     }
 }
 

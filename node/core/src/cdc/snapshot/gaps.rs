@@ -24,6 +24,14 @@ pub struct Gaps<'a> {
     pub can_repair: bool,
 }
 
+/// Returns the value for `CatalogEntry::topic_id`, unless the brokers report no IDs.
+pub(super) fn id_hash(topic: &TopicPin) -> Option<u32> {
+    match topic.id {
+        (0, 0) => None,
+        (high, low) => Some(name_hash(&format!("{high} {low}"))),
+    }
+}
+
 impl Gaps<'_> {
     /// Adds the warnings for `tables` to their state at the start of a stream.
     pub fn warn(&self, tables: &[TaskTable], state: &mut TableStates) {
@@ -31,7 +39,7 @@ impl Gaps<'_> {
         let topics: HashMap<_, _> = self.topics.iter().map(|pin| (&pin.name, pin)).collect();
         for table in tables.iter().filter(|table| table.inserts) {
             // A first snapshot makes up for a gap, but deletes no row of a predecessor.
-            let is_successor = state.drift(table.oid).any(|it| it == DriftCause::Replaced);
+            let is_successor = state.has_drift(table.oid, DriftCause::Replaced);
             if !state.is_unread(table.oid) || is_successor {
                 self.note_gap(gap, table, state);
             }
@@ -64,15 +72,13 @@ impl Gaps<'_> {
         state.apply(table.oid, TableEvent::Drifted(cause, message));
         if cause != DriftCause::ChangesMissed {
             state.apply(table.oid, TableEvent::RepairQueued { is_confirmed: false });
+            state.apply(table.oid, TableEvent::ChangesWithheld("the task was recovered"));
         }
     }
 
     fn compare_topic(&self, table: TableOid, topic: &TopicPin, state: &mut TableStates) {
         let Some(before) = state.catalog.get(&table).cloned() else { return };
-        let id = match topic.id {
-            (0, 0) => before.topic_id,
-            (high, low) => name_hash(&format!("{high} {low}")),
-        };
+        let id = id_hash(topic).unwrap_or(before.topic_id);
         state.describe(table, |entry| {
             entry.topic_id = id;
             entry.topic_partitions = topic.partitions;

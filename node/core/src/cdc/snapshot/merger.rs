@@ -6,22 +6,29 @@
 //! ends, and the reader begins another one at the cursor.
 
 mod catalog;
+mod changelog;
 mod events;
+mod folding;
 mod neighbours;
 mod repair;
+mod rounds;
 mod values;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use tidewire_shared::{Lsn, RepairPhase, RowKey, TableOid, TablePositions};
 
+pub(crate) use self::changelog::Admission;
+pub use self::folding::{KeyInterval, OrderRequest};
 pub use self::neighbours::NeighbourKeys;
+pub(crate) use self::repair::RepairRecord;
 use super::tail::{Patches, StreamedChange, Tail, key_to_reread, layout_hash};
 use super::tuple::RowImages;
 use super::{Chunk, ChunkKind};
 use crate::cdc::catalog::Observation;
 use crate::cdc::change::Operation;
+use crate::cdc::changelog::WithheldKeys;
 use crate::cdc::facts::ReplicaIdentity;
 use crate::cdc::table_state::{TableEvent, TableStates};
 use crate::cdc::visibility::Visibility;
@@ -52,6 +59,8 @@ pub enum ReaderEvent {
     PartialRowsUnreadable(TableOid),
     /// Replaces the keys that decide which deletes a repair may write.
     Neighbours(Box<NeighbourKeys>),
+    /// A repair has written all differences that its last comparison found in this table's changelog.
+    RoundWritten(TableOid),
 }
 
 /// What the reader needs to know about the [`Merger`].
@@ -65,8 +74,10 @@ pub struct MergerView {
     pub emitted: Option<u64>,
     /// The number of repair chunks that have been emitted on this connection.
     pub repair_chunks: u64,
-    /// The number of their deletes that were withheld, because the stream may have written the key.
-    pub withheld_deletes: u64,
+    /// The number of their keys that were left to another round, because the stream may have written them.
+    pub deferred_keys: u64,
+    /// The keys that the next round of a table's repair must write, whether or not they differ.
+    pub listed_keys: BTreeMap<TableOid, WithheldKeys>,
     /// Whether an observation has taken effect on this connection.
     pub is_observed: bool,
     /// Whether an observation waits for the stream, so that further ones are ignored.
@@ -85,7 +96,11 @@ pub struct Merger {
     restarts: Vec<(TableOid, &'static str)>,
     observations: catalog::Observations,
     repair_chunks: u64,
-    withheld_deletes: u64,
+    deferred_keys: u64,
+    /// Whether any table has a changelog.
+    has_changelogs: bool,
+    key_orders: BTreeMap<TableOid, folding::OrderResponse>,
+    rounds: BTreeMap<TableOid, rounds::Round>,
     pub(crate) neighbour_keys: NeighbourKeys,
 }
 
@@ -93,6 +108,8 @@ pub struct Merger {
 struct Attempt {
     table: TableOid,
     tail: Tail,
+    /// The position of the stream when the attempt began.
+    begun_at: Option<Lsn>,
     /// What every chunk that is still to be emitted sees.
     horizon: Option<Visibility>,
     chunks: VecDeque<Chunk>,
@@ -126,19 +143,27 @@ impl Merger {
     /// Starts from the state at the beginning of the stream.
     #[must_use]
     pub fn new(tables: Arc<TablePositions>) -> Self {
-        Self { reported: Arc::clone(&tables), tables: TableStates::new(tables), ..Self::default() }
+        Self {
+            has_changelogs: tables.catalog.values().any(|entry| entry.changelog.is_some()),
+            reported: Arc::clone(&tables),
+            tables: TableStates::new(tables),
+            ..Self::default()
+        }
     }
 
     /// Returns the state for the reader.
     #[must_use]
     pub fn view(&self) -> MergerView {
         let emitted = self.attempt.as_ref().map(|attempt| attempt.emitted);
+        let listed_keys =
+            self.rounds.iter().filter_map(|(oid, it)| Some((*oid, it.listed_keys()?)));
         MergerView {
             tables: Arc::clone(self.tables.stored()),
             attempt: self.last_attempt,
             emitted,
             repair_chunks: self.repair_chunks,
-            withheld_deletes: self.withheld_deletes,
+            deferred_keys: self.deferred_keys,
+            listed_keys: listed_keys.collect(),
             is_observed: self.observations.has_applied,
             has_observation: self.observations.waiting.is_some(),
         }
@@ -168,12 +193,18 @@ impl Merger {
             (ReaderEvent::Observed(observation), _) => self.observe_catalog(*observation),
             (ReaderEvent::PartialRowsUnreadable(table), _) => self.give_up_partial_rows(table),
             (ReaderEvent::Neighbours(keys), _) => self.neighbour_keys = *keys,
+            (ReaderEvent::RoundWritten(table), _) => self.end_round(table),
         }
     }
 
     /// Makes a transition, and ends the table's attempt if its chunks are no longer wanted.
     pub(crate) fn apply(&mut self, table: TableOid, event: TableEvent<'_>) {
-        use TableEvent::{Dropped, RepairEnded, ScanDiscarded, SnapshotFinished};
+        use TableEvent::{Dropped, Forgotten, RepairEnded, ScanDiscarded, SnapshotFinished};
+        match event {
+            TableEvent::RepairBegun { .. } => self.begin_round(table),
+            Forgotten | RepairEnded(_) => drop(self.rounds.remove(&table)),
+            _ => {}
+        }
         if matches!(event, Dropped | RepairEnded(_) | ScanDiscarded | SnapshotFinished) {
             self.attempt.take_if(|attempt| attempt.table == table);
         }
@@ -210,9 +241,7 @@ impl Merger {
         let Some(scan) = scan.filter(|scan| !scan.range.key.is_empty()) else { return };
         let images = RowImages::parse(change.tuples);
         let Some(images) = images.filter(RowImages::is_missing_a_value) else { return };
-        let position = |name: &String| change.columns.iter().position(|it| it.name == *name);
-        let key: Option<Vec<_>> = scan.range.key.iter().map(position).collect();
-        let needed = key.and_then(|key| {
+        let needed = change.positions(&scan.range.key).and_then(|key| {
             // After the scan, a row's values have been delivered unless its old key is still listed.
             let is_listed = || images.old_key(&key).is_some_and(|old| scan.reread.contains(&old));
             let matters = !scan.scanned || change.operation == Operation::Insert || is_listed();
@@ -224,6 +253,19 @@ impl Merger {
             Some(None) => {}
             None => self.start_over(change.table, "a change does not contain its key"),
         }
+    }
+
+    /// Gives a new attempt the position of the stream.
+    pub(crate) fn note_position(&mut self, lsn: Lsn) {
+        if let Some(attempt) = &mut self.attempt {
+            attempt.begun_at.get_or_insert(lsn);
+        }
+    }
+
+    /// Returns that position. The attempt's rows contain every change with a lower LSN, because its reader
+    /// has waited for the open writers.
+    pub(crate) fn begun_at(&self) -> Option<Lsn> {
+        self.attempt.as_ref()?.begun_at
     }
 
     /// Returns the chunk to emit if the stream has reached `lsn` between two transactions.
@@ -238,6 +280,7 @@ impl Merger {
         &mut self,
         mut write: impl FnMut(&[u8]) -> Result<bool, E>,
     ) -> Result<(), E> {
+        let folded_rows = self.folded_rows();
         self.start_emission();
         let Some(Attempt { table, tail, chunks, emission: Some((next, patches)), .. }) =
             &mut self.attempt
@@ -262,12 +305,17 @@ impl Merger {
                 && wanted
                 && !write(&row)?
                 && *next < chunk.len()
+                // A cursor within the chunk would not say which of those were delivered.
+                && folded_rows.is_empty()
             {
                 if !is_reread {
                     scan.cursor = chunk.rows.cursor(*next - 1, &cursor_key);
                 }
                 return Ok(());
             }
+        }
+        for row in &folded_rows {
+            write(row)?;
         }
         match &chunk.kind {
             ChunkKind::Bounds | ChunkKind::Repair(_) | ChunkKind::Lookup(_) => {}
@@ -319,11 +367,16 @@ impl Merger {
         if chunk.kind != ChunkKind::Bounds {
             return;
         }
+        let range = chunk.range.clone();
+        self.prepare_folding(table, &range);
+        if self.attempt.is_none() {
+            return;
+        }
         let before = self.tables.scans.get(&table);
-        if before.is_some_and(|it| it.range.relation == chunk.range.relation && it.rows > 0) {
+        if before.is_some_and(|it| it.range.relation == range.relation && it.rows > 0) {
             self.restarts.push((table, "its key was redefined or it was rewritten"));
         }
-        self.tables.apply(table, TableEvent::ScanBegun(chunk.range.clone()));
+        self.tables.apply(table, TableEvent::ScanBegun(range));
         self.reread(table, unseen_keys);
     }
 
@@ -346,7 +399,9 @@ impl Merger {
     }
 
     fn start_over(&mut self, table: TableOid, reason: &'static str) {
+        if !self.tables.is_folding(table) {
+            self.restarts.push((table, reason));
+        }
         self.apply(table, TableEvent::ScanDiscarded);
-        self.restarts.push((table, reason));
     }
 }

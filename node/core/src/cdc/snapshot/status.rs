@@ -98,7 +98,7 @@ impl StatusBoard {
 
     /// A table that has had records makes the task degraded, because its consumers now miss changes.
     fn report_left_out(&self, table: &UnpublishedTable) -> TableReport {
-        let has_records = self.durable.catalog.get(&table.oid).is_some_and(|it| it.has_records);
+        let has_records = self.durable.has_records(table.oid);
         TableReport {
             state: if has_records { TableState::Waiting } else { TableState::LeftOut },
             published: false,
@@ -113,6 +113,10 @@ impl StatusBoard {
         let phase = self.durable.snapshot_phase(oid);
         let entry = self.durable.catalog.get(&oid).cloned().unwrap_or_default();
         let is_repairing = self.durable.repair_phase(oid) == RepairPhase::Running;
+        // Until such a repair ends, the topic lacks rows or changes, as it does during a snapshot.
+        let owes_rows = is_repairing
+            && (self.durable.is_withheld(oid)
+                || entry.changelog.is_some_and(|it| it.replaces_snapshot));
         let is_awaited = pending
             || phase == SnapshotPhase::Joining
             || is_repairing
@@ -149,7 +153,11 @@ impl StatusBoard {
             activity: None,
             fault: fault.or_else(|| self.failing.get(&oid).cloned()),
             incomplete: self.durable.incomplete.contains(&oid) && !pending,
-            snapshot: pending.then_some(SnapshotProgress { rows, estimated_rows, remaining_ms }),
+            snapshot: (pending || owes_rows).then_some(SnapshotProgress {
+                rows,
+                estimated_rows,
+                remaining_ms,
+            }),
             drift: entry.drift.clone(),
             repairable: self.can_repair
                 && table.inserts

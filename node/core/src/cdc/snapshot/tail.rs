@@ -1,7 +1,7 @@
 //! Retains the streamed changes that a chunk may not have seen, and applies them to its rows.
 
 use std::borrow::Cow;
-use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::fmt;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -34,6 +34,27 @@ pub(crate) struct StreamedChange<'a> {
     /// The columns of the tuples, and their [`layout_hash`].
     pub(crate) columns: &'a [RelationColumn],
     pub(crate) layout: u64,
+}
+
+impl StreamedChange<'_> {
+    /// Returns the indexes of these columns, if the change has them all.
+    pub(super) fn positions(&self, names: &[String]) -> Option<Vec<usize>> {
+        let position = |name: &String| self.columns.iter().position(|it| it.name == *name);
+        names.iter().map(position).collect()
+    }
+
+    /// Returns the values of the `key` columns before and after the change, if it has them. They are the
+    /// same for an insert or a delete.
+    pub(super) fn keys(&self, key: &[String]) -> Option<[RowKey; 2]> {
+        let key = self.positions(key)?;
+        let images = RowImages::parse(self.tuples)?;
+        let old = images.old_key(&key)?;
+        let new = match self.operation {
+            Operation::Update => images.new_key(&key)?,
+            _ => old.clone(),
+        };
+        Some([old, new])
+    }
 }
 
 struct Entry {
@@ -91,6 +112,26 @@ impl Tail {
             }
         }
         Some(patches)
+    }
+
+    /// Returns the rows that got their key from an insert or a key change, as they are after all changes.
+    /// One that lacks a TOAST value is left out, and is in [`Patches::reread`].
+    pub(super) fn new_rows(&self, key: &[usize]) -> BTreeMap<RowKey, Vec<u8>> {
+        let mut rows = BTreeMap::<RowKey, Vec<u8>>::new();
+        for entry in &self.entries {
+            let images = RowImages::parse(&entry.tuples).unwrap_or_default();
+            let Some(old) = images.old_key(key) else { continue };
+            let before = rows.remove(&old);
+            let Some(new) = images.new_key(key) else { continue };
+
+            let after = if entry.operation == Operation::Update && new == old {
+                before.and_then(|row| images.overwrite(&row))
+            } else {
+                (!images.is_missing_a_value()).then(|| images.new_tuple())
+            };
+            rows.extend(after.map(|row| (new, row)));
+        }
+        rows
     }
 
     /// Returns the values of the `key` columns before and after each change.

@@ -71,6 +71,16 @@ impl<'a> RowImages<'a> {
         Some(tuple)
     }
 
+    /// Returns the tuple of a delete of the old row.
+    pub(super) fn old_tuple(&self) -> Vec<u8> {
+        partial(if self.old_is_key { b'K' } else { b'O' }, self.old.iter().copied().map(known))
+    }
+
+    /// Returns the tuple of an insert of the new row.
+    pub(super) fn new_tuple(&self) -> Vec<u8> {
+        partial(b'N', (0..self.new.len()).map(|index| known(self.new_value(index)?)))
+    }
+
     /// Whether the change sends no value for a column of the new row.
     pub(crate) fn leaves_unchanged(&self, index: usize) -> bool {
         self.new.get(index) == Some(&TupleColumn::Unchanged)
@@ -117,13 +127,24 @@ pub(super) fn write<'a>(
     values.for_each(|value| write_value(out, value));
 }
 
-/// Returns an old-row tuple. The outer `None` is a value that is not known, and the inner one NULL.
-pub(super) fn partial_old(values: &[Option<Option<&[u8]>>]) -> Vec<u8> {
-    let mut out = vec![b'O'];
+fn known(column: TupleColumn<'_>) -> Option<Option<&[u8]>> {
+    match column {
+        TupleColumn::Text(text) => Some(Some(text)),
+        TupleColumn::Null => Some(None),
+        TupleColumn::Unchanged | TupleColumn::Binary(_) => None,
+    }
+}
+
+/// Returns a tuple of this `kind`. The outer `None` is a value that is not known, and the inner one NULL.
+pub(super) fn partial<'a>(
+    kind: u8,
+    values: impl ExactSizeIterator<Item = Option<Option<&'a [u8]>>>,
+) -> Vec<u8> {
+    let mut out = vec![kind];
     out.extend_from_slice(&u16::try_from(values.len()).unwrap_or(u16::MAX).to_be_bytes());
     for value in values {
         match value {
-            Some(value) => write_value(&mut out, *value),
+            Some(value) => write_value(&mut out, value),
             None => out.push(b'u'),
         }
     }

@@ -17,8 +17,15 @@ impl TableStates {
         if !cause.is_resolved_by(Resolution::Repair) {
             return self.add_warning(table, cause, message);
         }
+        let moves_records = matches!(
+            cause,
+            DriftCause::KeyChanged | DriftCause::KeysMoved | DriftCause::RecordsLost
+        );
+        if moves_records && self.has_records(table) {
+            self.break_changelog(table, message);
+        }
         self.checks.remove(&table);
-        let is_new = !self.drift(table).any(|it| it == cause);
+        let is_new = !self.has_drift(table, cause);
         if !is_new && !self.repair(table).is_some_and(|it| it.running && !it.outdated) {
             return;
         }
@@ -56,9 +63,10 @@ impl TableStates {
         self.stored_mut().incomplete.remove(&table);
         self.edit_existing(table, |entry| {
             entry.accepts_placeholders |= entry.has_drift(DriftCause::ValueOmitted);
-            entry.drift.clear();
+            entry.drift.retain(|it| it.cause == DriftCause::ChangesWithheld);
             entry.repair = None;
         });
+        self.give_up_repair(table);
     }
 
     /// The table stays incomplete, because a cancelled snapshot may have left placeholders.
@@ -93,8 +101,13 @@ impl TableStates {
     }
 
     pub(super) fn end_repair(&mut self, table: TableOid, result: Result<(), RepairFailure>) {
-        if self.repair_phase(table) != RepairPhase::Running {
+        // Changes may have been withheld since the last round.
+        let is_unfinished = result.is_ok() && self.is_withheld(table);
+        if is_unfinished || self.repair_phase(table) != RepairPhase::Running {
             return;
+        }
+        if result.is_err() {
+            self.give_up_repair(table);
         }
         let repair = self.repair(table).cloned().unwrap_or_default();
         let has_placeholders = !self.without_placeholders.remove(&table);
@@ -115,7 +128,7 @@ impl TableStates {
     }
 
     fn add_warning(&mut self, table: TableOid, cause: DriftCause, message: &str) {
-        if self.drift(table).any(|it| it == cause) {
+        if self.has_drift(table, cause) {
             return;
         }
         self.new_warnings.push((table, message.to_owned()));

@@ -8,7 +8,7 @@ use tidewire_shared::SecretRef;
 use tidewire_shared::spec::{HashAlgorithm, Mask};
 
 use crate::cdc::batch::ChangeBatch;
-use crate::cdc::change::{Column, ColumnKind};
+use crate::cdc::change::{Column, ColumnKind, Value};
 use crate::cdc::data_type::LogicalType;
 use crate::cdc::relation::{ColumnMask, Relation, RelationColumn};
 
@@ -103,6 +103,29 @@ impl ColumnMask {
                         .map_or(usize::MAX, |length| start + length),
                 );
             }
+        }
+    }
+
+    /// Whether `value` has evidently been masked, given the masked value that its row has `now`. A short
+    /// digest cannot be told from a number.
+    pub(crate) fn has_produced(
+        &self,
+        column: &RelationColumn,
+        value: &[u8],
+        now: Value<'_>,
+    ) -> bool {
+        const MIN_DIGITS: usize = 32;
+        let mut masked = Vec::new();
+        self.apply(column, value, &mut masked);
+        match self {
+            _ if now == Value::Text(value) => true,
+            Self::Hash { .. } => {
+                now != Value::Text(&masked)
+                    && value.len() == masked.len()
+                    && value.len() >= MIN_DIGITS
+                    && value.iter().all(|it| matches!(it, b'0'..=b'9' | b'a'..=b'f'))
+            }
+            Self::Replace { .. } | Self::Truncate(_) => masked == value,
         }
     }
 }

@@ -5,9 +5,10 @@
 
 use std::collections::{HashMap, HashSet};
 
-use tidewire_shared::spec::{Format, FormatKind, TableName};
+use tidewire_shared::spec::{FlattenedDelete, Format, FormatKind, TableName};
 
-use super::entry::{Effect, Entry, Event, NOT_CARRIED, NULL, PositionFilter, hash, wide_hash};
+use super::continuity::ChangelogScope;
+use super::entry::{Effect, Entry, Event, NOT_CARRIED, PositionFilter, cell, wide_hash};
 use super::identity::RowIdentity;
 use super::parallel;
 use super::report::{Caveat, Tally};
@@ -100,10 +101,25 @@ pub(super) struct Table {
     /// The timestamp and the LSN of the last truncate, if that is one record for all partitions. Its lock
     /// puts each other change of the table before or after it.
     last_truncate: Option<(i64, u64)>,
+    pub(super) changelog: Option<ChangelogScope>,
+    /// The source names of `columns`.
+    pub(super) source_columns: Vec<String>,
     pub(super) tally: Tally,
 }
 
 impl Table {
+    /// Returns the [`value`] of each column.
+    fn values<'r, const N: usize>(
+        &self,
+        rows: [&'r Row<'r>; N],
+    ) -> impl Iterator<Item = Option<Option<&'r str>>> {
+        self.columns.iter().enumerate().map(move |(index, name)| {
+            // A search would take quadratic time for the usual record, which has all columns in order.
+            let in_order = rows[0].get(index).filter(|(column, _)| column == name);
+            in_order.map(|(_, it)| it.as_deref()).or_else(|| value(rows, name))
+        })
+    }
+
     /// Whether a truncate follows `event`.
     pub(super) fn is_truncated(&self, event: Event) -> bool {
         // A later record has a lower LSN if the task has moved to another server.
@@ -189,6 +205,15 @@ impl Collector {
         self.identity == RowIdentity::Address && self.format.kind == FormatKind::DebeziumJson
     }
 
+    /// Whether a delete has no row, so that only its record key says what it removes.
+    pub(super) fn deletes_need_key(&self) -> bool {
+        self.format
+            .debezium
+            .flatten
+            .as_ref()
+            .is_some_and(|it| it.deletes != FlattenedDelete::Rewrite)
+    }
+
     /// Adds a table of `database` and returns its index, which counts up from 0.
     pub fn add_table(&mut self, database: &str, relation: &Relation) -> usize {
         let columns: Vec<_> =
@@ -199,13 +224,25 @@ impl Collector {
         self.by_name.insert(name, vec![index]);
         let locating = if self.repairs { relation.locating_columns() } else { Vec::new() };
         let locating_columns = locating.into_iter().map(|at| columns[at].clone()).collect();
-        self.tables.push(Table { columns, key, locating_columns, ..Table::default() });
+        let source_columns = relation.columns.iter().map(|it| it.name.clone()).collect();
+        self.tables.push(Table {
+            columns,
+            source_columns,
+            key,
+            locating_columns,
+            ..Table::default()
+        });
         index
     }
 
     /// States that all source rows of a table have been added.
     pub fn finish_table(&mut self, table: usize) {
         self.tables[table].is_scanned = true;
+    }
+
+    /// States that a table has a changelog, before any records are added.
+    pub fn set_changelog(&mut self, table: usize, scope: ChangelogScope) {
+        self.tables[table].changelog = Some(scope);
     }
 
     /// Follows the keys of a table of the topic, given its output names, unless it has been added. Its
@@ -378,7 +415,14 @@ impl Collector {
     ) -> Option<()> {
         let with = |effect| Some(Event { effect, ..event });
         let address = (event.partition, key);
-        let old = || self.entry(index, with(Effect::Delete), address, [before, after]);
+        let old = || {
+            let mut entry = self.entry(index, with(Effect::Delete), address, [before, after])?;
+            let table = &self.tables[index];
+            if table.changelog.is_some() && !before.is_empty() {
+                entry.old_cells = table.values([before, after]).map(cell).collect();
+            }
+            Some(entry)
+        };
         let new = || self.entry(index, with(Effect::Insert), address, [after, before]);
         let keyless = self.tables[index].key.is_empty();
         let new = match operation {
@@ -393,6 +437,7 @@ impl Collector {
                     let has_old_row = before.len() >= self.tables[index].columns.len();
                     Entry {
                         event: Some(Event { effect: Effect::Update, has_old_row, ..event }),
+                        old_cells: old.old_cells,
                         ..new
                     }
                 }
@@ -429,6 +474,8 @@ impl Collector {
             key: 0,
             event,
             cells: Vec::new(),
+            old_cells: Vec::new(),
+            values: Vec::new(),
             label: String::new(),
             locator: Vec::new(),
             record_key: None,
@@ -444,16 +491,11 @@ impl Collector {
             _ => wide_hash((partition, &table.key, key.as_ref()?)),
         };
         if event.is_none_or(|event| event.effect != Effect::Delete) {
-            let cell = |(index, name): (usize, &String)| {
-                // A search would take quadratic time for the usual record, which has all columns in order.
-                let in_order = rows[0].get(index).filter(|(column, _)| column == name);
-                match in_order.map(|(_, it)| it.as_deref()).or_else(|| value([rows[0]], name)) {
-                    None => NOT_CARRIED,
-                    Some(None) => NULL,
-                    Some(Some(text)) => hash(text).max(NULL + 1),
-                }
-            };
-            entry.cells = table.columns.iter().enumerate().map(cell).collect();
+            entry.cells = table.values([rows[0]]).map(cell).collect();
+            if table.changelog.is_some() && self.restores_values && event.is_some() {
+                entry.values =
+                    table.values(rows).map(|it| it.flatten().map(str::to_owned)).collect();
+            }
             // A record from before its key gained a column is still identified by its address.
             let has_address = self.exclusive && self.deletes_by_address() && record_key.is_some();
             if event.is_some()

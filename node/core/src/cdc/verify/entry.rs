@@ -25,6 +25,10 @@ pub struct Entry {
     pub(super) event: Option<Event>,
     /// Empty for a delete, and if the table has no key.
     pub(super) cells: Vec<Cell>,
+    /// In a changelog, the old row of an update or a delete that has one.
+    pub(super) old_cells: Vec<Cell>,
+    /// For the repair of a changelog, the values of a record that writes a row.
+    pub(super) values: Vec<Option<String>>,
     /// The key as text. Empty unless keys were requested.
     pub(super) label: String,
     /// For a repair, the values of `Relation::locating_columns`: as PostgreSQL prints them for a
@@ -69,6 +73,15 @@ pub(super) enum Effect {
     Insert,
     Update,
     Delete,
+}
+
+/// The outer `None` is a value that is not carried, and the inner one NULL.
+pub(super) fn cell(value: Option<Option<&str>>) -> Cell {
+    match value {
+        None => NOT_CARRIED,
+        Some(None) => NULL,
+        Some(Some(text)) => hash(text).max(NULL + 1),
+    }
 }
 
 pub(super) fn wide_hash(value: impl Hash) -> u128 {

@@ -14,6 +14,7 @@ use super::collect::Collector;
 use super::entry::{Cell, Effect, Entry, Event, NOT_CARRIED, NULL};
 use super::report::{Caveat, Mismatch, Tally};
 use crate::cdc::change::Address;
+use crate::cdc::changelog::DeliveredRow;
 use crate::cdc::encode::reader::Position;
 
 /// The approximate memory that a key, a partition or an old row takes, without cells and label.
@@ -48,6 +49,8 @@ pub struct Difference {
     /// The values of [`Relation::locating_columns`](crate::cdc::relation::Relation::locating_columns).
     /// For a delete, they are in the terms of the format.
     pub locator: Vec<Option<String>>,
+    /// The topic's row, if it is to be deleted, or is in a changelog.
+    pub delivered: Option<DeliveredRow>,
 }
 
 /// What a [`Difference`] needs.
@@ -59,8 +62,8 @@ pub enum Correction {
     Overwrite,
     /// Only the topic has a row.
     Delete {
-        /// Where its records are.
-        address: Address,
+        /// The partition of its records.
+        partition: u32,
         /// The offset of its last record.
         offset: i64,
     },
@@ -120,6 +123,8 @@ struct KeyInPartition {
     /// The offset of the last record.
     offset: i64,
     record_key: Option<Vec<u8>>,
+    /// See [`Entry::values`].
+    values: Vec<Option<String>>,
     /// See [`Event::has_foreign_key`].
     has_foreign_key: bool,
     /// The last update kept values of earlier records.
@@ -166,8 +171,18 @@ impl Fold {
 
     /// Adds the next entry of the current bucket.
     pub fn add(&mut self, entry: Entry) {
-        let Entry { table: index, key, event, mut cells, label, locator, record_key } = entry;
-        let Some(table) = self.collected.tables.get(index) else { return };
+        let Entry {
+            table: index,
+            key,
+            event,
+            mut cells,
+            old_cells,
+            values,
+            label,
+            locator,
+            record_key,
+        } = entry;
+        let Some(table) = self.collected.tables.get_mut(index) else { return };
         if event.is_some_and(|event| table.is_truncated(event)) {
             return;
         }
@@ -181,8 +196,7 @@ impl Fold {
         }
         let tables = self.keyed.entry(key).or_default();
         let at = tables.iter().position(|it| it.table == index).unwrap_or_else(|| {
-            let values = locator.iter().flatten().map(|value| size_of::<String>() + value.len());
-            self.bucket_bytes += row_bytes + label.len() + values.sum::<usize>();
+            self.bucket_bytes += row_bytes + label.len() + size_of_texts(&locator);
             tables.reserve_exact(1);
             tables.push(Keyed { table: index, label, ..Keyed::default() });
             tables.len() - 1
@@ -203,6 +217,15 @@ impl Fold {
         }
         let partitions = state.partitions.len();
         let partition_bytes = row_bytes + record_key.as_ref().map_or(0, Vec::len);
+        if table.changelog.is_some() {
+            let at = state.partition_index(event.partition);
+            let previous = &mut state.partitions[at];
+            let row = previous.row.as_ref().map(|row| row.cells.as_slice());
+            table.tally.continuity.check(event, &old_cells, row);
+            self.bucket_bytes += size_of_texts(&values);
+            self.bucket_bytes -= size_of_texts(&previous.values);
+            previous.values = values;
+        }
         let deleted = state.add(event, cells, record_key);
         self.bucket_bytes += (state.partitions.len() - partitions) * partition_bytes;
         if let Some((position, row)) = event.position.zip(deleted) {
@@ -257,10 +280,15 @@ impl Fold {
             outcome.or_else(|| is_deleted_by_other.then_some((Mismatch::Unverified, None)));
         let is_partial =
             self.collected.restores_values && state.latest().is_some_and(|it| it.lacks_value);
-        let outcome = outcome.or_else(|| is_partial.then_some((Mismatch::Different, None)));
+        let changelog = tables[state.table].changelog.as_ref();
+        let is_listed = state.source.is_some()
+            && changelog.is_some_and(|it| it.listed.contains(&state.locator));
+        let outcome =
+            outcome.or_else(|| (is_partial || is_listed).then_some((Mismatch::Different, None)));
         let Some((mismatch, column)) = outcome else { return };
+        let may_have_moved = state.moved || changelog.is_some_and(|it| it.is_withheld);
         // No record can tell rows apart whose keys the format writes alike.
-        if self.collected.repairs && (!state.ambiguous || state.moved) {
+        if self.collected.repairs && (!state.ambiguous || may_have_moved) {
             let is_in_source = state.source.is_some();
             let correction = match state.latest() {
                 None => Correction::Write,
@@ -271,13 +299,24 @@ impl Fold {
                 }
                 Some(it) if it.has_foreign_key => Correction::Keep(Caveat::SharedKey),
                 Some(_) if state.locator.is_empty() => Correction::Keep(Caveat::KeyNotCarried),
-                Some(it) => Correction::Delete {
-                    address: Address { partition: it.partition, key: it.record_key.clone() },
-                    offset: it.offset,
-                },
+                Some(it) if it.record_key.is_none() && self.collected.deletes_need_key() => {
+                    Correction::Keep(Caveat::KeyNotCarried)
+                }
+                Some(it) => Correction::Delete { partition: it.partition, offset: it.offset },
+            };
+            let delivered = match state.latest() {
+                Some(it) if correction.is_for_extra_row() || !it.values.is_empty() => {
+                    Some(it.delivered(&tables[state.table].source_columns))
+                }
+                _ => None,
             };
             let locator = state.locator.clone();
-            return self.differences.push(Difference { table: state.table, correction, locator });
+            return self.differences.push(Difference {
+                table: state.table,
+                correction,
+                locator,
+                delivered,
+            });
         }
         let table = &mut self.collected.tables[state.table];
         table.tally.count(mismatch, 1, state.label.clone());
@@ -312,6 +351,15 @@ impl Fold {
 }
 
 impl Keyed {
+    /// Returns the index of a partition's state, which it adds if necessary.
+    fn partition_index(&mut self, partition: u32) -> usize {
+        self.partitions.iter().position(|it| it.partition == partition).unwrap_or_else(|| {
+            self.partitions.reserve_exact(1);
+            self.partitions.push(KeyInPartition { partition, ..<_>::default() });
+            self.partitions.len() - 1
+        })
+    }
+
     /// Applies a record. Returns the row that it deletes, if any.
     fn add(
         &mut self,
@@ -319,12 +367,7 @@ impl Keyed {
         mut cells: Vec<Cell>,
         record_key: Option<Vec<u8>>,
     ) -> Option<FoldedRow> {
-        let known = self.partitions.iter().position(|it| it.partition == event.partition);
-        let index = known.unwrap_or_else(|| {
-            self.partitions.reserve_exact(1);
-            self.partitions.push(KeyInPartition { partition: event.partition, ..<_>::default() });
-            self.partitions.len() - 1
-        });
+        let index = self.partition_index(event.partition);
         let state = &mut self.partitions[index];
         let source = self.source.as_deref();
         if event.in_window && state.at_window_start.is_none() {
@@ -417,6 +460,14 @@ impl Keyed {
 }
 
 impl KeyInPartition {
+    fn delivered(&self, columns: &[String]) -> DeliveredRow {
+        let values = columns.iter().zip(&self.values);
+        DeliveredRow {
+            address: Address { partition: self.partition, key: self.record_key.clone() },
+            values: values.filter_map(|(name, it)| Some((name.clone(), it.clone()?))).collect(),
+        }
+    }
+
     fn version(&self) -> Version {
         (self.position, self.row.is_some())
     }
@@ -466,6 +517,10 @@ impl Keyless {
         tally.count(Mismatch::Missing, missing, String::new());
         tally.count(kind, surplus, String::new());
     }
+}
+
+fn size_of_texts(values: &[Option<String>]) -> usize {
+    size_of_val(values) + values.iter().flatten().map(String::len).sum::<usize>()
 }
 
 fn inherit(cells: &mut [Cell], earlier: &[Cell]) {

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use tidewire_shared::Remedy;
 use tidewire_shared::spec::{Encoding, FlattenedDelete, Format};
 
+use super::Continuity;
 use crate::cdc::relation::Purpose;
 use crate::cdc::table_rules::TableRule;
 
@@ -180,6 +181,8 @@ pub struct Tally {
     pub keys: BTreeSet<(Mismatch, String)>,
     /// The circumstances of the comparison.
     pub caveats: BTreeSet<Caveat>,
+    /// The invalid records, if the table has a changelog.
+    pub continuity: Continuity,
 }
 
 impl Tally {

@@ -29,6 +29,7 @@ pub(crate) fn position(lsn: u64) -> PgPosition {
         slot_restart: Lsn::ZERO,
         tables: None,
         rejected_tables: Default::default(),
+        last_version: 0,
     }
 }
 

@@ -18,12 +18,15 @@ use tokio::time::{Instant, sleep};
 
 use super::{MAX_FUTILE_ATTEMPTS, POLL_INTERVAL, ReadLoop, unmergeable};
 use crate::cdc::verify::{
-    Differences, Mode, RepairComparison, RepairInput, RepairOutcomes, RowEncoder, RowFormat,
+    Differences, Mode, Pass, RepairComparison, RepairInput, RepairOutcomes, RowEncoder, RowFormat,
 };
 use crate::timing::TIMING;
 
 /// The rounds after which a table whose repairs do not show any effect is given up.
 const MAX_ROUNDS: u32 = 4;
+/// The same for a changelog, which leaves each key that changes during a round to the next one.
+const MAX_CHANGELOG_ROUNDS: u32 = 8;
+
 /// What is known about the keys that a round has written.
 #[derive(Default)]
 struct Written {
@@ -48,6 +51,9 @@ impl ReadLoop<'_> {
         for (table, outcome) in outcomes {
             if outcome.as_ref().is_ok_and(|it| self.may_lack_deletes(table, mode, it)) {
                 self.link.send(ReaderEvent::Table(table, TableEvent::RecordsExpired)).await;
+            }
+            if let Ok(differences) = &outcome {
+                self.report_invalid_records(table, mode, differences).await;
             }
             if mode == Mode::Check {
                 self.repairs.automatic_at.insert(table, next());
@@ -101,7 +107,9 @@ impl ReadLoop<'_> {
         result: Result<bool, Fault>,
     ) {
         let is_outdated = self.link.view().tables.repair(table).is_some_and(|it| it.outdated);
-        let is_automatic = self.repairs_drift(table);
+        let has_changelog = self.has_changelog(table);
+        let is_automatic = self.repairs_drift(table) && !has_changelog;
+        let max_rounds = if has_changelog { MAX_CHANGELOG_ROUNDS } else { MAX_ROUNDS };
         let rounds = self.repairs.rounds.entry(table).or_default();
         *rounds += u32::from(result.is_ok());
         let result = match result {
@@ -113,13 +121,13 @@ impl ReadLoop<'_> {
                 remedy: fault.of_task(&self.snapshots.task.name).remedy,
             }),
             Ok(is_certain)
-                if *rounds < MAX_ROUNDS && (!is_certain || (is_outdated && !is_automatic)) =>
+                if *rounds < max_rounds && (!is_certain || (is_outdated && !is_automatic)) =>
             {
                 return;
             }
             Ok(true) => Ok(()),
             Ok(false) => Err(RepairFailure {
-                message: format!("rows still differed in round {MAX_ROUNDS}"),
+                message: format!("rows still differed in round {max_rounds}"),
                 remedy: "if a key column has another type now, delete the earlier keys in the consumers; \
                          otherwise check the dead letters and the key's index".into(),
             }),
@@ -129,7 +137,7 @@ impl ReadLoop<'_> {
         self.retry_at.remove(&table);
         self.snapshots.status.set_fault(table, None);
         self.link.send(ReaderEvent::Table(table, TableEvent::RepairEnded(result))).await;
-        self.link.until(|view| !is_running(view, table)).await;
+        self.end_attempt().await;
     }
 
     /// Finishes the comparison that an earlier pipeline began, or else runs a new one.
@@ -234,8 +242,7 @@ impl ReadLoop<'_> {
         } else {
             doubtful_tables.clear();
         }
-        // The decode stage handles messages in order, so this waits for those above.
-        self.begin_attempt(TableOid::INVALID).await;
+        self.end_attempt().await;
         let input = RepairInput {
             task: snapshots.task.clone(),
             owner: snapshots.owner.clone(),
@@ -251,6 +258,7 @@ impl ReadLoop<'_> {
                 .filter(|it| self.restores_only_values(*it))
                 .collect(),
             doubtful_tables,
+            changelogs: self.changelog_scopes(tables),
             mode,
         };
         let comparison = RepairComparison::start(input).await?;
@@ -296,8 +304,8 @@ impl ReadLoop<'_> {
         let snapshots = self.snapshots;
         let dead_letters = snapshots.context.meter.report().counters.dead_letters;
         let mut written = Written::default();
-        let withheld = self.link.view().withheld_deletes;
-        match self.write_keys(cached, table, &mut differences, true, &mut written).await {
+        let deferred_keys = self.link.view().deferred_keys;
+        match self.write_keys(cached, table, &mut differences, Pass::Extra, &mut written).await {
             // The columns may no longer accept the values of an extra key.
             Err(fault) if fault.retry_class() == RetryClass::Permanent => {
                 differences.leftover.get_or_insert(fault);
@@ -306,17 +314,29 @@ impl ReadLoop<'_> {
         }
         // Moved rows are among the other keys too, so the next round finds those that remain.
         if !written.has_moved_rows || differences.leftover.is_some() {
-            self.write_keys(cached, table, &mut differences, false, &mut written).await?;
+            self.write_keys(cached, table, &mut differences, Pass::Different, &mut written).await?;
         }
-        self.begin_attempt(TableOid::INVALID).await;
+        let is_written = differences.is_complete
+            && !written.has_moved_rows
+            && self.link.view().deferred_keys == deferred_keys;
+        if is_written && self.link.view().listed_keys.contains_key(&table) {
+            self.write_keys(cached, table, &mut differences, Pass::Listed, &mut written).await?;
+        }
+        self.end_attempt().await;
         self.wait_until_durable(table).await;
+        if self.has_changelog(table) {
+            if is_written {
+                self.end_round(table, &differences).await;
+            }
+            if !is_written || self.link.view().tables.is_withheld(table) {
+                return Ok(false);
+            }
+        }
+
         let has_dead_letters = written.keys > 0
             && snapshots.context.meter.report().counters.dead_letters > dead_letters;
-        let is_doubtful = written.is_doubtful
-            || written.has_moved_rows
-            || has_dead_letters
-            || self.link.view().withheld_deletes > withheld;
-        differences.leftover.map_or(Ok(!is_doubtful && differences.is_complete), Err)
+        let is_certain = is_written && !written.is_doubtful && !has_dead_letters;
+        differences.leftover.map_or(Ok(is_certain), Err)
     }
 
     async fn wait_until_durable(&self, table: TableOid) {
@@ -327,13 +347,13 @@ impl ReadLoop<'_> {
         }
     }
 
-    /// Writes the records for the extra keys, or for the others.
+    /// Writes the records for the keys of a pass.
     async fn write_keys(
         &mut self,
         cached: &mut Option<TableReader>,
         table: TableOid,
         differences: &mut Differences,
-        extras: bool,
+        pass: Pass,
         written: &mut Written,
     ) -> Result<(), Fault> {
         let snapshots = self.snapshots;
@@ -342,7 +362,7 @@ impl ReadLoop<'_> {
         let mut encoder = None;
         let mut futile_attempts = 0;
         differences.rewind()?;
-        while differences.fill(&mut keys, extras)? {
+        while differences.fill(&mut keys, pass)? {
             let activity = format!("writing: {} of {total} keys", written.keys);
             snapshots.status.set_repair_activity(&[table], Some(activity));
             let reader = self.reader(cached).await?;
@@ -359,7 +379,9 @@ impl ReadLoop<'_> {
                 reader.look_up(lookup, self.chunk_limits()).await?.ok_or_else(dropped)?;
             self.accept(&found.chunk)?;
             let has_moved_rows = match encoder.as_mut() {
-                Some(encoder) if extras => encoder.spare_live_rows(&mut found.chunk).await?,
+                Some(encoder) if pass == Pass::Extra => {
+                    encoder.spare_live_rows(&mut found.chunk).await?
+                }
                 _ => false,
             };
             let fence = found.chunk.fence;
@@ -377,14 +399,14 @@ impl ReadLoop<'_> {
             {
                 return Err(unmergeable(&known.name));
             }
-            written.is_doubtful |= found.doubtful.min(consumed) > 0;
+            written.is_doubtful |= pass != Pass::Listed && found.doubtful.min(consumed) > 0;
             let done = Vec::from_iter(keys.drain(..consumed));
             written.keys += done.len();
             if has_moved_rows {
                 // Kafka does not order partitions, so a moved row follows the commit of its delete.
                 self.wait_until_durable(table).await;
-                let extra = done.into_iter().filter(|key| key.extra.is_some());
-                let again = Vec::from_iter(extra.map(|key| LookupKey { extra: None, ..key }));
+                let extra = done.into_iter().filter(|key| key.is_extra);
+                let again = Vec::from_iter(extra.map(|key| LookupKey::new(key.values)));
                 written.keys -= again.len();
                 written.has_moved_rows = true;
                 keys.splice(..0, again);

@@ -1,12 +1,14 @@
 //! Decides which tables are due for a repair or a check.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use tidewire_node_core::cdc::facts::record_key;
 use tidewire_postgres::snapshot::{TableReader, count_rows};
 use tidewire_shared::spec::{OnDrift, Snapshot, UnchangedValues};
 use tidewire_shared::{
-    Automation, RepairPhase, Resolution, SnapshotPhase, TableOid, TablePositions,
+    Automation, CatalogEntry, DriftCause, RepairPhase, Resolution, SnapshotPhase, TableOid,
+    TablePositions,
 };
 use tokio::time::Instant;
 
@@ -91,9 +93,23 @@ impl ReadLoop<'_> {
         }
 
         let due = view.tables.catalog.keys().filter(|oid| self.is_due(mode, &view.tables, **oid));
-        let mut due = due.filter_map(|oid| self.snapshots.status.table(*oid)).peekable();
+        let mut due = Vec::from_iter(due);
+        due.sort_by_key(|oid| !view.tables.is_withheld(**oid));
+        let mut due =
+            due.into_iter().filter_map(|oid| self.snapshots.status.table(*oid)).peekable();
         let topic = due.peek().map(|table| table.topic.clone()).unwrap_or_default();
         due.take(MAX_TABLES).filter(|table| table.topic == topic).map(|table| table.oid).collect()
+    }
+
+    /// Whether a table that delivers nothing until its repair can have a round now.
+    pub(super) fn has_urgent_repair(&self) -> bool {
+        let view = self.link.view();
+        let is_urgent = |(oid, entry): (&TableOid, &Arc<CatalogEntry>)| {
+            entry.has_drift(DriftCause::ChangesWithheld)
+                && self.is_due(Mode::Repair, &view.tables, *oid)
+                && self.snapshots.status.table(*oid).is_some()
+        };
+        view.is_observed && view.tables.catalog.iter().any(is_urgent)
     }
 
     fn is_due(&self, mode: Mode, tables: &TablePositions, table: TableOid) -> bool {

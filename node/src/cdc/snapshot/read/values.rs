@@ -34,7 +34,7 @@ impl ReadLoop<'_> {
                 }
                 Err(fault) => self.postpone(reader, *table, fault),
             }
-            self.begin_attempt(TableOid::INVALID).await;
+            self.end_attempt().await;
         }
         if !tables.is_empty() {
             // Under a steady load, this makes for fewer and larger lookups.

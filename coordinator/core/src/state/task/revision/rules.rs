@@ -76,6 +76,7 @@ const RULES: &[(&str, Mutability)] = &[
     ("format.headers", Mutable),
     ("format.schemaRegistry", Mutable),
     ("format.heartbeats", Mutable),
+    ("format.lsn", Mutable),
     ("partitionedTables", Immutable("the rows of partitioned tables would move to other topics")),
     ("partition", Immutable(TWO_PARTITIONS)),
     ("unpublishableTables", Mutable),

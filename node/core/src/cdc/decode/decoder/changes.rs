@@ -1,15 +1,16 @@
 //! Turns the row and truncate messages of a transaction into the changes of a batch.
 
 use tidewire_shared::spec::TableName;
-use tidewire_shared::{DriftCause, Lsn, TableOid};
+use tidewire_shared::{DriftCause, Lsn, TableOid, Xid};
 
-use super::super::DecodeError;
 use super::super::relations::{IncludedTable, RelationEntry};
 use super::super::rows::{self, Images, REMOVE_WHERE_REMEDY, RowError};
+use super::super::{DecodeError, Options};
 use super::{Decoder, OpenTransaction, catalog};
 use crate::cdc::batch::ChangeBatch;
 use crate::cdc::change::{Change, Operation, SnapshotPlace};
 use crate::cdc::pgoutput::{Rows, Truncate};
+use crate::cdc::snapshot::{Admission, Merger};
 use crate::cdc::transform;
 
 impl Decoder {
@@ -82,7 +83,8 @@ impl Decoder {
             self.merger.note_partition(oid, partition, xid);
         }
         let Some(open) = &mut self.open else { return Ok(()) };
-        match rows::copy(operation, rows, included, self.options.charset.as_ref(), batch) {
+        let admission = admit(&mut self.merger, included, xid, operation, rows);
+        match copy(&admission, operation, rows, included, &self.options, batch) {
             Ok(Some((delivered, images))) => {
                 push(delivered, images, included, open, batch);
                 let record = catalog::Record { xid, lsn: at };
@@ -141,9 +143,11 @@ impl Decoder {
         if let (Some(RelationEntry::IncludedTable(included)), Some(open)) =
             (self.relations.get(oid), &mut self.open)
         {
-            let included = included.variant_for_row(open.transaction.xid, operation, rows);
+            let xid = open.transaction.xid;
+            let included = included.variant_for_row(xid, operation, rows);
+            let admission = admit(&mut self.merger, included, xid, operation, rows);
             if let Ok(Some((operation, images))) =
-                rows::copy(operation, rows, included, self.options.charset.as_ref(), batch)
+                copy(&admission, operation, rows, included, &self.options, batch)
             {
                 push(operation, images, included, open, batch);
             }
@@ -171,10 +175,12 @@ impl Decoder {
             {
                 let xid = open.transaction.xid;
                 self.merger.observe(&included.streamed(xid, Operation::Truncate, &[]));
-                self.merger.note_truncate(oid, included.operations);
+                self.merger.note_truncate(oid, included.operations, self.options.repairs_truncates);
             }
             match entry {
-                RelationEntry::IncludedTable(included) if included.operations.truncate => {
+                RelationEntry::IncludedTable(included)
+                    if included.operations.truncate && !self.merger.is_withheld(oid) =>
+                {
                     push(Operation::Truncate, Images::NONE, included, open, batch);
                 }
                 RelationEntry::IncludedTable(_)
@@ -189,6 +195,38 @@ impl Decoder {
         }
         Ok(())
     }
+}
+
+#[inline]
+fn admit(
+    merger: &mut Merger,
+    table: &IncludedTable,
+    xid: Xid,
+    operation: Operation,
+    rows: Rows<'_>,
+) -> Admission {
+    match merger.has_changelog(table.relation.oid) {
+        true => merger.admit(&table.streamed(xid, operation, rows.remaining())),
+        false => Admission::Whole,
+    }
+}
+
+/// Copies what is admitted of a row message, like [`rows::copy`].
+#[inline]
+fn copy(
+    admission: &Admission,
+    operation: Operation,
+    rows: Rows<'_>,
+    table: &IncludedTable,
+    options: &Options,
+    batch: &mut ChangeBatch,
+) -> Result<Option<(Operation, Images)>, RowError> {
+    let (operation, rows) = match admission {
+        Admission::Whole => (operation, rows),
+        Admission::Part(operation, tuple) => (*operation, Rows::new(tuple)),
+        Admission::Nothing => return Ok(None),
+    };
+    rows::copy(operation, rows, table, options.charset.as_ref(), batch)
 }
 
 #[inline]

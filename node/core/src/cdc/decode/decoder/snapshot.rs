@@ -7,16 +7,24 @@ use tidewire_shared::{Catalog, Lsn, TableOid, TablePositions, Xid};
 use super::super::relations::{IncludedTable, Relations};
 use super::super::{DecodeError, rows};
 use super::catalog::{Record, note};
+use super::changelog::set_old_row;
 use super::changes::push;
 use super::{Decoder, OpenTransaction};
 use crate::cdc::batch::ChangeBatch;
 use crate::cdc::change::{Operation, SnapshotPlace, Transaction, TransactionKind};
 use crate::cdc::pgoutput::Rows;
-use crate::cdc::snapshot::{Chunk, ChunkKind, Merger, TableShape};
+use crate::cdc::snapshot::{Chunk, ChunkKind, Merger, NeighbourKeys, RepairRecord, TableShape};
 use crate::cdc::table_rules::TaskTables;
+use crate::cdc::table_state::TableEvent;
 
 /// The table that snapshot rows were last decoded for. It is `None` if the task excludes it.
 pub(super) type SnapshotTable = (Arc<TableShape>, Option<IncludedTable>);
+
+/// What the records of a repair's chunk share.
+struct RepairContext {
+    neighbour_keys: NeighbourKeys,
+    has_whole_old_rows: bool,
+}
 
 impl Decoder {
     /// The snapshot state. After passing it an event, call [`Decoder::feed`], even without input.
@@ -39,27 +47,23 @@ impl Decoder {
     /// # Errors
     /// Fails if the table cannot be replicated as configured.
     pub fn emit_snapshot(&mut self, batch: &mut ChangeBatch) -> Result<(), DecodeError> {
+        let begun_at = self.merger.begun_at().unwrap_or(self.lsn);
         if let Some(chunk) = self.due_chunk() {
             let shape = Arc::clone(&chunk.shape);
             let xid = chunk.visibility.xmax();
-            let mut open = self.snapshot_transaction(chunk);
+            let mut open = self.snapshot_transaction(chunk, begun_at);
             let is_repair = matches!(chunk.kind, ChunkKind::Repair(_));
             let is_lookup = matches!(chunk.kind, ChunkKind::Lookup(_));
             let mut table = self.take_snapshot_table(shape, xid)?;
             let mut merger = std::mem::take(&mut self.merger);
             let before = merger.view().tables;
-            let neighbour_keys = std::mem::take(&mut merger.neighbour_keys);
+            let mut repair = RepairContext {
+                neighbour_keys: std::mem::take(&mut merger.neighbour_keys),
+                has_whole_old_rows: true,
+            };
             let emitted = match is_repair {
-                true => merger.emit_repairs(|tuple, address| {
-                    let before = batch.changes.len();
-                    let operation = address.map_or(Operation::Insert, |_| Operation::Delete);
-                    self.snapshot_row(operation, tuple, &mut table, &mut open, batch)?;
-                    if address.is_some() && !neighbour_keys.is_own(batch) {
-                        batch.changes.truncate(before);
-                    }
-                    let written = batch.changes.get(before).map(|change| change.old);
-                    batch.addresses.extend(written.zip(address.cloned()));
-                    Ok(written.is_some())
+                true => merger.emit_repairs(|record| {
+                    self.repair_record(record, &mut repair, &mut table, &mut open, batch)
                 }),
                 false if is_lookup => merger.emit_partial_rows(|tuple| {
                     self.snapshot_row(Operation::Insert, tuple, &mut table, &mut open, batch)
@@ -73,7 +77,11 @@ impl Decoder {
                     Ok(!self.is_full(batch))
                 }),
             };
-            merger.neighbour_keys = neighbour_keys;
+            merger.neighbour_keys = repair.neighbour_keys;
+            if !repair.has_whole_old_rows {
+                let reason = "a repair has left masked columns out of its old rows";
+                merger.apply(table.0.facts.oid, TableEvent::ChangelogBroken(reason));
+            }
             if !batch.is_empty()
                 && let Some(table) = table.1.as_mut()
             {
@@ -104,7 +112,7 @@ impl Decoder {
         chunk: &Chunk,
         batch: &mut ChangeBatch,
     ) -> Result<Vec<usize>, DecodeError> {
-        let mut open = self.snapshot_transaction(chunk);
+        let mut open = self.snapshot_transaction(chunk, self.lsn);
         let mut table =
             self.take_snapshot_table(Arc::clone(&chunk.shape), chunk.visibility.xmax())?;
         let mut selected = Vec::new();
@@ -135,8 +143,8 @@ impl Decoder {
 
     /// No commit record starts one byte before the stream's position, so this LSN sorts the rows
     /// between the transactions around them.
-    fn snapshot_transaction(&self, chunk: &Chunk) -> OpenTransaction {
-        let kind = TransactionKind::Snapshot { xid: chunk.visibility.xmax() };
+    fn snapshot_transaction(&self, chunk: &Chunk, begun_at: Lsn) -> OpenTransaction {
+        let kind = TransactionKind::Snapshot { xid: chunk.visibility.xmax(), begun_at };
         let lsn = Lsn(self.lsn.0.saturating_sub(1));
         OpenTransaction::new(Transaction::new(kind, lsn, chunk.read_at_us, self.previous_commit))
     }
@@ -164,6 +172,39 @@ impl Decoder {
             at,
         )?;
         Ok((shape, included))
+    }
+
+    /// Returns whether the record was appended.
+    fn repair_record(
+        &self,
+        record: RepairRecord<'_>,
+        repair: &mut RepairContext,
+        table: &mut SnapshotTable,
+        open: &mut OpenTransaction,
+        batch: &mut ChangeBatch,
+    ) -> Result<bool, DecodeError> {
+        let (operation, tuple, stale) = match record {
+            RepairRecord::Row(tuple, replaced) => (Operation::Insert, tuple, replaced),
+            RepairRecord::Delete(stale) => (Operation::Delete, &*stale.tuple, Some(stale)),
+        };
+        let index = batch.changes.len();
+        self.snapshot_row(operation, tuple, table, open, batch)?;
+        if operation == Operation::Delete && !repair.neighbour_keys.is_own(batch) {
+            batch.changes.truncate(index);
+        }
+        let Some(mut change) = batch.changes.get(index).copied() else { return Ok(false) };
+
+        if let (Some(stale), (_, Some(IncludedTable { relation, .. }))) = (stale, &*table) {
+            if !stale.row.values.is_empty() {
+                repair.has_whole_old_rows &= set_old_row(&mut change, &stale.row, relation, batch)
+                    .map_err(|reason| {
+                        DecodeError::configuration(self.lsn, &relation.name, reason)
+                    })?;
+                batch.changes[index] = change;
+            }
+            batch.addresses.insert(change.old, stale.row.address.clone());
+        }
+        Ok(true)
     }
 
     #[inline]
@@ -207,10 +248,7 @@ fn mark_places(
     if let Some(first) = batch.changes.first_mut()
         && before.scans.get(&table).is_none_or(|scan| scan.rows == 0)
     {
-        let has_read = |oid: &TableOid| {
-            !before.pending.contains(oid)
-                && before.catalog.get(oid).is_some_and(|it| it.has_records)
-        };
+        let has_read = |oid: &TableOid| !before.pending.contains(oid) && before.has_records(*oid);
         first.place = if before.known.keys().any(has_read) {
             SnapshotPlace::FirstInDataCollection
         } else {

@@ -17,6 +17,7 @@ pub(super) use canal_json::CanalJson;
 pub(super) use debezium::DebeziumJson;
 pub use debezium::avro_reader::AvroReader;
 pub use debezium::connect::{SchemaRequest, Subject};
+pub(crate) use debezium::fields;
 pub(super) use dts_avro::DtsAvro;
 pub(super) use shareplex_json::ShareplexJson;
 use tidewire_shared::spec::{Format, FormatKind};

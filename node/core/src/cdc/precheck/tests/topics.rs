@@ -206,6 +206,7 @@ fn only_the_latest_task_with_the_same_source_and_topic_is_a_predecessor(check: &
                 slot_restart: Lsn::ZERO,
                 tables: None,
                 rejected_tables: Default::default(),
+                last_version: 0,
             },
         };
         change(&mut earlier);

@@ -195,13 +195,25 @@ impl Merger {
     }
 
     /// Records a truncate in the stream. Even a delivered one can conceal a rewrite of the new file.
-    pub(crate) fn note_truncate(&mut self, table: TableOid, operations: Operations) {
-        if operations.delete && self.tables.catalog.get(&table).is_some_and(|it| it.has_records) {
+    pub(crate) fn note_truncate(
+        &mut self,
+        table: TableOid,
+        operations: Operations,
+        repairs_truncates: bool,
+    ) {
+        self.rounds.remove(&table);
+        if self.tables.is_folding(table) {
+            self.apply(table, TableEvent::ScanDiscarded);
+        }
+        if operations.delete && self.tables.has_records(table) {
             let message = match operations.truncate {
                 true => "was truncated",
                 false => "was truncated, and `operations` omits truncate",
             };
             self.raise(table, DriftCause::Rewritten, message);
+            if repairs_truncates && !operations.truncate {
+                self.apply(table, TableEvent::ChangesWithheld("it was truncated"));
+            }
         }
     }
 

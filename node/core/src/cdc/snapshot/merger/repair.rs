@@ -4,42 +4,139 @@
 //! is at this point of the stream, so a repair never overtakes a newer change. It has no cursor:
 //! after a restart, the next comparison finds what is left.
 
+use std::borrow::Cow;
+
+use super::rounds::{KeyState, Round, TOO_MANY_KEYS};
 use super::{Attempt, Emission, Merger};
-use crate::cdc::change::Address;
-use crate::cdc::snapshot::{ChunkKind, RepairKey};
+use crate::cdc::snapshot::{ChunkKind, RepairKey, StaleRow};
 use crate::cdc::table_state::TableEvent;
+
+/// A record of a repair.
+#[derive(Clone, Copy)]
+pub(crate) enum RepairRecord<'a> {
+    /// The tuple of a row, and the row of a changelog that it replaces.
+    Row(&'a [u8], Option<&'a StaleRow>),
+    Delete(&'a StaleRow),
+}
+
+/// Counts the records of one chunk.
+struct Output<W> {
+    write: W,
+    written: u64,
+    deleted: u64,
+    deferred: u64,
+}
+
+impl<E, W: FnMut(RepairRecord<'_>) -> Result<bool, E>> Output<W> {
+    /// Returns whether there is a row, and it has passed the task's filter.
+    fn row(&mut self, row: Option<&[u8]>, replaced: Option<&StaleRow>) -> Result<bool, E> {
+        let Some(row) = row else { return Ok(false) };
+        let is_written = (self.write)(RepairRecord::Row(row, replaced))?;
+        self.written += u64::from(is_written);
+        Ok(is_written)
+    }
+
+    /// Returns whether all of them were deleted.
+    fn delete(&mut self, rows: &[StaleRow]) -> Result<bool, E> {
+        let before = self.deferred;
+        for row in rows {
+            match (self.write)(RepairRecord::Delete(row))? {
+                true => self.deleted += 1,
+                false => self.deferred += 1,
+            }
+        }
+        Ok(self.deferred == before)
+    }
+
+    fn upsert(&mut self, keys: &[RepairKey], emission: Emission<'_>) -> Result<(), E> {
+        let Emission { chunk, tail, patches, .. } = emission;
+        let rows = chunk.rows.by_key(patches.key());
+        let changed = tail.keys(patches.key());
+        for RepairKey { key, deletes, .. } in keys {
+            if deletes.is_empty() {
+                self.row(rows.get(key).and_then(|row| patches.apply(row, tail)).as_deref(), None)?;
+            } else if changed.contains(key) {
+                // The stream may have written a row to the address. Only another comparison can tell.
+                self.deferred += 1;
+            } else {
+                self.delete(deletes)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// `lists_changed_keys` is whether the next round is going to write the keys that have changed.
+    fn changelog(
+        &mut self,
+        keys: &[RepairKey],
+        emission: Emission<'_>,
+        round: &mut Round,
+        lists_changed_keys: bool,
+    ) -> Result<(), E> {
+        let Emission { chunk, tail, patches, .. } = emission;
+        let rows = chunk.rows.by_key(patches.key());
+        let mut new_rows = tail.new_rows(patches.key());
+        for RepairKey { key, deletes, replaced } in keys {
+            let row = rows.get(key).and_then(|row| patches.apply(row, tail));
+            let row = row.or_else(|| new_rows.remove(key).map(Cow::Owned));
+            match round.state(key) {
+                KeyState::Unchanged if deletes.is_empty() => {
+                    let is_written = self.row(row.as_deref(), replaced.as_ref())?;
+                    self.deferred += u64::from(!is_written);
+                }
+                KeyState::Unchanged => drop(self.delete(deletes)?),
+                KeyState::Changed => self.deferred += u64::from(!lists_changed_keys),
+                KeyState::Released => self.deferred += deletes.len() as u64,
+                KeyState::Listed if patches.reread.contains(key) => self.deferred += 1,
+                KeyState::Listed => {
+                    // The key comes again without the topic's rows, and then gets that of the table.
+                    if !deletes.is_empty() {
+                        self.delete(deletes)?;
+                        self.delete(replaced.as_slice())?;
+                    } else if self.row(row.as_deref(), replaced.as_ref())?
+                        || self.delete(replaced.as_slice())?
+                    {
+                        round.release(key);
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+}
 
 impl Merger {
     /// Passes the records of the [due](Self::due) repair chunk to `write`, which returns whether it
-    /// has written the row. A delete comes with its address.
+    /// has written the record.
     pub(crate) fn emit_repairs<E>(
         &mut self,
-        mut write: impl FnMut(&[u8], Option<&Address>) -> Result<bool, E>,
+        write: impl FnMut(RepairRecord<'_>) -> Result<bool, E>,
     ) -> Result<(), E> {
         self.start_emission();
-        let emission = self.attempt.as_mut().and_then(Attempt::emission);
-        let Some(Emission { table, chunk, tail, patches }) = emission else { return Ok(()) };
+        let Some(emission) = self.attempt.as_mut().and_then(Attempt::emission) else {
+            return Ok(());
+        };
+        let Emission { table, chunk, .. } = emission;
         let ChunkKind::Repair(keys) = &chunk.kind else { return Ok(()) };
 
-        let rows = chunk.rows.by_key(patches.key());
-        let changed = tail.keys(patches.key());
-        let mut written = 0;
-        let mut deleted = 0;
-        for RepairKey { key, deletes } in keys {
-            for (tuple, address) in deletes {
-                // The stream may have written a row to the address. Only another comparison can tell.
-                match !changed.contains(key) && write(tuple, Some(address))? {
-                    true => deleted += 1,
-                    false => self.withheld_deletes += 1,
-                }
+        let mut output = Output { write, written: 0, deleted: 0, deferred: 0 };
+        match self.rounds.get_mut(&table).filter(|round| round.columns == chunk.range.key) {
+            Some(round) if round.has_overflowed() => {
+                self.tables.apply(table, TableEvent::ChangelogBroken(TOO_MANY_KEYS));
+                output.upsert(keys, emission)?;
             }
-            if deletes.is_empty()
-                && let Some(row) = rows.get(key).and_then(|row| patches.apply(row, tail))
-            {
-                written += u64::from(write(&row, None)?);
+            Some(round) => {
+                let lists = self.tables.is_withheld(table) && round.listed_keys().is_none();
+                output.changelog(keys, emission, round, lists)?;
             }
+            // A truncate or another key has outdated the comparison.
+            None if self.tables.changelog(table).is_some() => output.deferred += 1,
+            None => output.upsert(keys, emission)?,
         }
+
+        let Output { written, deleted, deferred, .. } = output;
         self.apply(table, TableEvent::RepairAdvanced { written, deleted });
+        self.deferred_keys += deferred;
         self.repair_chunks += 1;
         self.next_chunk();
         Ok(())

@@ -34,7 +34,7 @@ pub(super) struct Column {
     /// The substitute for an unchanged TOAST value that was not sent, if the schema allows one.
     unavailable: Option<Vec<u8>>,
     /// The substitute for a value absent from a partial old row.
-    absent: Vec<u8>,
+    pub(super) absent: Vec<u8>,
     /// Whether some values of its type need [`Self::substitute`].
     has_substitutes: bool,
     is_exact: bool,

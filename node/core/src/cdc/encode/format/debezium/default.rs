@@ -21,6 +21,8 @@ impl Kind {
             {
                 return None;
             }
+            // Avro accepts only null as the default of a point's `wkb`.
+            (_, Self::Point | Self::Circle) if profile.uses_avro() => return None,
             _ if profile.is_exact() => as_debezium_reads(expression, column, profile)?,
             ("true", Self::Bool) => "t".to_owned(),
             ("false", Self::Bool) => "f".to_owned(),

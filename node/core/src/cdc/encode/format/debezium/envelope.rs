@@ -1,7 +1,7 @@
 //! The fields of a change event besides its rows: their schemas and their values.
 
 use tidewire_shared::Lsn;
-use tidewire_shared::spec::AddedField;
+use tidewire_shared::spec::{AddedField, LsnMode};
 
 use super::connect::{Schema, Type};
 use super::profile::{Profile, Since};
@@ -152,6 +152,7 @@ impl Time {
 #[derive(Debug, Default)]
 pub(super) struct Envelope {
     is_exact: bool,
+    has_rising_lsn: bool,
     /// Whether a change has `snapshot: null`, because Debezium leaves it to the default.
     omits_snapshot: bool,
     version: Vec<u8>,
@@ -170,6 +171,7 @@ impl Envelope {
             .map_or_else(|| env!("CARGO_PKG_VERSION").to_owned(), String::from);
         Self {
             is_exact: profile.is_exact(),
+            has_rising_lsn: profile.options.lsn == LsnMode::Rising,
             omits_snapshot: profile.is_exact() && !profile.null_as_default(),
             version: quoted(&version),
             name: quoted(profile.prefix()),
@@ -261,10 +263,11 @@ impl Envelope {
             Field::SchemaName => &names.schema,
             Field::Table => &names.table,
             Field::Sequence => return self.write_sequence(out, row, is_incremental),
+            Field::Lsn if self.has_rising_lsn => return text::number(out, self.rising_lsn(row)),
             Field::Xid | Field::Lsn if is_incremental => b"null",
             Field::Xid => match transaction.kind {
                 TransactionKind::Committed => return text::number(out, transaction.xid.0),
-                TransactionKind::Snapshot { xid } => return text::number(out, xid.0),
+                TransactionKind::Snapshot { xid, .. } => return text::number(out, xid.0),
                 TransactionKind::Message => b"null",
             },
             Field::Lsn => {
@@ -291,6 +294,17 @@ impl Envelope {
             }
         };
         out.extend_from_slice(text);
+    }
+
+    fn rising_lsn(&self, row: &Row<'_>) -> u64 {
+        match row.transaction.kind {
+            _ if !self.is_exact => row.version,
+            // Later changes have their own LSNs, so the row goes below them, and its delete below the row.
+            TransactionKind::Snapshot { begun_at, .. } => {
+                begun_at.0.saturating_sub(if row.has_new() { 1 } else { 2 })
+            }
+            _ => row.change.lsn.0,
+        }
     }
 
     /// Writes two numbers that order the changes, as a JSON array in a string.

@@ -15,9 +15,11 @@ pub(super) mod avro_reader;
 mod column;
 pub(super) mod connect;
 mod default;
+mod delivered_row;
 mod deviation;
 mod envelope;
 mod expand;
+pub(crate) mod fields;
 mod geometry;
 mod headers;
 mod kind;
@@ -224,8 +226,14 @@ impl DebeziumJson {
         plan: &Plan,
         row: &Row<'_>,
     ) -> Result<(), Rejection> {
-        let missing =
-            if row.change.old_row == OldRow::Full { Missing::Unavailable } else { Missing::Absent };
+        let missing = match row.change.old_row {
+            OldRow::Delivered => {
+                delivered_row::open(out, &plan.columns, row.old, &self.profile);
+                return Ok(());
+            }
+            OldRow::Full => Missing::Unavailable,
+            OldRow::Absent | OldRow::Identity => Missing::Absent,
+        };
         self.values.open_row(out, &plan.columns, row.old, missing)
     }
 

@@ -12,7 +12,7 @@ mod value;
 use tidewire_shared::spec::TimestampUnit;
 
 use super::{InvalidValue, RecordFormat};
-use crate::cdc::change::{Operation, Transaction, Value};
+use crate::cdc::change::{OldRow, Operation, Transaction, Value};
 use crate::cdc::data_type::LogicalType;
 use crate::cdc::encode::rejection::Rejection;
 use crate::cdc::encode::row::Row;
@@ -124,11 +124,14 @@ impl RecordFormat for DtsAvro {
         } else {
             out.extend_from_slice(&plan.row_middle);
             match row.has_old() {
-                true => image(out, plan, |index| row.old_value(index))?,
+                true if row.change.old_row == OldRow::Delivered => {
+                    image(out, plan, |index| row.old.value(index), value::write_delivered)?;
+                }
+                true => image(out, plan, |index| row.old_value(index), value::write)?,
                 false => out.push(avro::NULL),
             }
             match row.has_new() {
-                true => image(out, plan, |index| row.new.value(index))?,
+                true => image(out, plan, |index| row.new.value(index), value::write)?,
                 false => out.push(avro::NULL),
             }
         }
@@ -152,6 +155,7 @@ fn image<'a>(
     out: &mut Vec<u8>,
     plan: &Plan,
     value: impl Fn(usize) -> Value<'a>,
+    write: impl Fn(&mut Vec<u8>, LogicalType, &[u8]) -> Result<(), &'static str>,
 ) -> Result<(), InvalidValue> {
     avro::long(out, ARRAY);
     avro::block(out, plan.types.len());
@@ -159,7 +163,7 @@ fn image<'a>(
         match value(index) {
             Value::Null => out.push(avro::NULL),
             Value::Missing => out.extend_from_slice(&NONE_VALUE),
-            Value::Text(text) => value::write(out, *logical_type, text)
+            Value::Text(text) => write(out, *logical_type, text)
                 .map_err(|expected| InvalidValue { index, expected })?,
         }
     }
@@ -311,7 +315,8 @@ mod tests {
         let mut out = head(0);
         out.extend_from_slice(&plan.row_middle);
         out.push(avro::NULL);
-        image(&mut out, &plan, |index| Value::Text(row[index].as_bytes())).expect("valid");
+        image(&mut out, &plan, |index| Value::Text(row[index].as_bytes()), value::write)
+            .expect("valid");
         avro::long(&mut out, 1_786_342_560_123);
         assert_eq!(hex(&out), INSERT);
     }

@@ -69,6 +69,19 @@ pub(super) fn write(
     Ok(())
 }
 
+/// Writes a value of an earlier record. It becomes text if its column has since got another type.
+pub(super) fn write_delivered(
+    out: &mut Vec<u8>,
+    logical_type: LogicalType,
+    text: &[u8],
+) -> Result<(), &'static str> {
+    let start = out.len();
+    write(out, logical_type, text).or_else(|_| {
+        out.truncate(start);
+        write(out, LogicalType::Other, text)
+    })
+}
+
 fn object(out: &mut Vec<u8>, kind: u8, name: &[u8]) {
     out.push(branch(kind));
     avro::bytes(out, name);

@@ -78,7 +78,7 @@ impl RecordFormat for ShareplexJson {
         let image = row.image();
         self.meta(out, plan, row);
         out.extend_from_slice(b",\"data\":");
-        if update && row.change.old_row == OldRow::Full {
+        if update && matches!(row.change.old_row, OldRow::Full | OldRow::Delivered) {
             plan.columns.write_changed(out, row.new, row.old);
         } else {
             plan.columns.write(out, |index| image.value(index));

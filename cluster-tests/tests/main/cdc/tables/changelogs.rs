@@ -1,0 +1,173 @@
+//! `snapshot.method: auto` and `format.lsn: rising`.
+
+use tidewire_cluster_tests::cdc::CdcBuilder;
+use tidewire_cluster_tests::cdc::changelog::{self, CHANGELOG};
+use tidewire_cluster_tests::prelude::*;
+use tidewire_testbed::servers::Registry;
+
+use super::{assert_topic_equals, lose, table_status, wait_for_drift, wait_for_table};
+use crate::cdc::support::{V17, open_transaction, tolerant_writer, while_writing};
+
+const MISSED: &str =
+    "UPDATE t SET n = n + 1 WHERE number % 3 = 0; DELETE FROM t WHERE number % 10 = 1;
+    INSERT INTO t VALUES ('missed', 0, 0)";
+
+/// Only the server can order the keys.
+fn with_rows(name: &str, rows: u32) -> CdcBuilder<'static> {
+    CdcTask::named(name).partitions(2).with(CHANGELOG).schema(&format!(
+        r#"CREATE FUNCTION label(int) RETURNS text
+             RETURN translate(md5($1::text), '01234', 'ABé''\');
+           CREATE TABLE t (id text COLLATE "en-x-icu" PRIMARY KEY, number int, n int);
+           ALTER TABLE t REPLICA IDENTITY FULL;
+           INSERT INTO t SELECT label(g), g, 0 FROM generate_series(1, {rows}) g"#
+    ))
+}
+
+/// Each transaction changes one row twice, and changes a key, inserts and deletes at any place.
+fn writer(task: &CdcTask) -> impl FnMut(i32) + Send + use<> {
+    let mut sql = tolerant_writer(task);
+    move |round| {
+        let number = round * 37 % 100;
+        sql(&format!(
+            "UPDATE t SET n = n + 1 WHERE number = {number}; UPDATE t SET n = n + 1 WHERE number = {number};
+             UPDATE t SET id = label(-{round}) WHERE number = {number} + 1;
+             DELETE FROM t WHERE number = {number} + 2;
+             INSERT INTO t VALUES (label({round} + 10000), {number} + 2, 0)"
+        ));
+    }
+}
+
+/// Waits until the snapshot has read more than `rows` rows, and asserts that it is not done.
+fn wait_past(task: &CdcTask, rows: u64) {
+    wait_for_table(task, "t", |table| {
+        assert_ne!(table["state"], "streaming", "the snapshot has ended");
+        table["snapshot"]["rows"].as_u64() > Some(rows)
+    });
+}
+
+#[track_caller]
+fn assert_valid(task: &mut CdcTask) {
+    task.catch_up();
+    wait_for_table(task, "t", |table| table.is_object() && table["warning"].is_null());
+    changelog::check(&task.kafka.records(&task.name), &mut task.client).unwrap();
+}
+
+fn has_update_of_a_repair(task: &CdcTask) -> bool {
+    let mut records = task.kafka.records(&task.name);
+    records.retain(|record| record.value.is_some());
+    let mut events = records.iter().map(Record::json);
+    events.any(|event| event["op"] == "u" && event["source"]["snapshot"] == "incremental")
+}
+
+#[test]
+fn changelog_and_versions_hold_through_a_snapshot_and_a_recovery_under_writes() {
+    let mut task = with_rows("changelog", 3_000).with("snapshot.rowsPerSecond: 100").create();
+    while_writing(writer(&task), || {
+        task.launch("");
+        wait_past(&task, 200);
+        task.update("snapshot.rowsPerSecond: 3000");
+        task.catch_up();
+
+        task.drop_slot(MISSED);
+        task.wait_for_error("Failed", &["task recover"]);
+        task.run("recover --yes");
+    });
+    assert_valid(&mut task);
+    assert!(has_update_of_a_repair(&task));
+}
+
+#[test]
+#[ignore = "variant of changelog_and_versions_hold_through_a_snapshot_and_a_recovery_under_writes"]
+fn scan_that_starts_over_continues_as_a_repair_across_kills() {
+    let task = with_rows("rescanned", 3_000).encoding("LATIN1").cluster(TestCluster::start(1, 2));
+    let mut task = task.with("snapshot.rowsPerSecond: 50").start();
+    while_writing(writer(&task), || {
+        wait_past(&task, 100);
+        faults::kill_owner(&mut task).unwrap();
+        wait_past(&task, 400);
+        task.sql("VACUUM FULL t");
+        wait_for_drift(&task, "t", "changes_withheld");
+        assert_ne!(task.status()["caughtUp"], true);
+
+        task.update("snapshot.rowsPerSecond: 600");
+        wait_for_table(&task, "t", |table| table["repair"]["written"].as_u64() > Some(0));
+        faults::kill_owner(&mut task).unwrap();
+        task.catch_up();
+    });
+    assert_valid(&mut task);
+}
+
+#[test]
+#[ignore = "variant of changelog_and_versions_hold_through_a_snapshot_and_a_recovery_under_writes"]
+fn requested_snapshot_and_truncate_become_repairs() {
+    let mut task = with_rows("refilled", 200).start();
+    task.catch_up();
+    task.run("snapshot --wait");
+    assert_eq!(task.kafka.records(&task.name).len(), 200);
+
+    task.sql(
+        "TRUNCATE t; INSERT INTO t SELECT label(g), g, g % 2 FROM generate_series(150, 250) g",
+    );
+    assert_valid(&mut task);
+    assert!(has_update_of_a_repair(&task));
+}
+
+#[test]
+#[ignore = "variant of changelog_and_versions_hold_through_a_snapshot_and_a_recovery_under_writes"]
+fn change_of_a_row_that_differs_gives_a_warning_once() {
+    let mut task = with_rows("discontinued", 20).start();
+    task.catch_up();
+    task.sql("ALTER TABLE t ALTER n TYPE int USING n + 1; UPDATE t SET n = 5 WHERE number = 1");
+    wait_for_drift(&task, "t", "changelog_broken");
+    wait_for_table(&task, "t", |table| table["warning"].to_string().contains("deduplicate"));
+    assert_topic_equals(&mut task, "t");
+
+    task.run("dismiss");
+    task.run("verify --repair --yes");
+    assert_eq!(table_status(&task.status(), "t")["warning"], Value::Null);
+}
+
+#[test]
+#[ignore = "variant of changelog_and_versions_hold_through_a_snapshot_and_a_recovery_under_writes"]
+fn transaction_that_is_open_during_a_snapshot_has_the_higher_version() -> Result<()> {
+    let server = dedicated_postgres(V17, &[]);
+    let exact = "format: {type: debezium_json, lsn: rising, debeziumVersion: '3.7'}";
+    for (name, keys) in [("opennative", ""), ("opendebezium", exact)] {
+        let task = with_rows(name, 3_000).server(&server).with(keys);
+        let mut task = task.with("snapshot.rowsPerSecond: 300").start();
+        wait_past(&task, 0);
+        let mut open = open_transaction(&task, "UPDATE t SET n = 1");
+        task.catch_up();
+        open.batch_execute("COMMIT")?;
+
+        task.update("snapshot.rowsPerSecond: 100000");
+        lose(&mut task, MISSED);
+        task.run("verify --repair --yes");
+        task.sql("UPDATE t SET n = 9 WHERE number < 10");
+        assert_valid(&mut task);
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "variant of changelog_and_versions_hold_through_a_snapshot_and_a_recovery_under_writes"]
+fn repair_takes_its_old_rows_from_avro_records() -> Result<()> {
+    let mut registry = Registry::start()?;
+    let format = format!(
+        "format: {{type: debezium_json, lsn: rising, valueEncoding: avro, schemaRegistry: {{url: '{}'}}}}",
+        registry.url()
+    );
+    let mut task = with_rows("oldavro", 20).with(&format).create();
+    task.sql(
+        "ALTER TABLE t ADD place point DEFAULT '(1,2.5)', ADD amounts numeric[] DEFAULT '{1.5,NULL}',
+           ADD share real DEFAULT 0.1, ADD at timestamp DEFAULT now(), ADD raw bytea DEFAULT 'a'",
+    );
+    task.launch("");
+    lose(&mut task, MISSED);
+    task.run("verify --repair --yes");
+
+    let values = task.kafka.records(&task.name).into_iter().filter_map(|record| record.value);
+    let events = values.map(|value| registry.decode(&value).unwrap().unwrap().1);
+    assert_eq!(changelog::consume(events)?.len(), 19);
+    Ok(())
+}

@@ -1,0 +1,90 @@
+//! What the decoder does for changelogs: it finds the keys that the server must order, and gives the
+//! records of a repair their old rows.
+
+use std::collections::HashMap;
+
+use tidewire_shared::Xid;
+
+use super::super::frames::{self, Frame, Next};
+use super::super::relations::{RelationEntry, Relations};
+use super::super::rows::end_of;
+use super::Decoder;
+use crate::cdc::batch::ChangeBatch;
+use crate::cdc::change::{Change, Column, OldRow, Operation};
+use crate::cdc::changelog::DeliveredRow;
+use crate::cdc::pgoutput::{self, Message};
+use crate::cdc::relation::Relation;
+use crate::cdc::snapshot::{OrderRequest, StreamedChange};
+
+/// The number of keys at which a request stops looking ahead. The next chunk outdates its response.
+const MAX_KEYS_AHEAD: usize = 4_000;
+
+impl Decoder {
+    /// Returns the request that the first frame needs, with the keys of the frames after it.
+    #[inline(never)]
+    pub(super) fn order_request(&mut self, mut bytes: &[u8]) -> Option<OrderRequest> {
+        let mut request: Option<OrderRequest> = None;
+        while let Next::Frame(frame, length) = frames::next(bytes) {
+            bytes = &bytes[length..];
+            // The rows after a Relation message may have other columns.
+            if matches!(frame, Frame::XLogData { payload: [b'R', ..], .. }) {
+                break;
+            }
+            match (row_change(frame, &mut self.relations), &mut request) {
+                (change, None) => request = Some(self.merger.order_request(&change?)?),
+                (_, Some(request)) if request.keys.len() >= MAX_KEYS_AHEAD => break,
+                (Some(change), Some(request)) => request.add(&change),
+                (None, Some(_)) => {}
+            }
+        }
+        request
+    }
+}
+
+/// Returns the change in a frame, if that has a row of a table that the task replicates.
+fn row_change<'a>(frame: Frame<'a>, relations: &'a mut Relations) -> Option<StreamedChange<'a>> {
+    let Frame::XLogData { payload, .. } = frame else { return None };
+    let (operation, table, rows) = match pgoutput::parse(payload).ok()? {
+        Message::Insert { relation, rows } => (Operation::Insert, relation, rows),
+        Message::Update { relation, rows } => (Operation::Update, relation, rows),
+        Message::Delete { relation, rows } => (Operation::Delete, relation, rows),
+        _ => return None,
+    };
+    let RelationEntry::IncludedTable(included) = relations.get(table)? else { return None };
+    Some(included.streamed(Xid::INVALID, operation, rows.remaining()))
+}
+
+/// Makes `row` the old row of a repair's `change`, which becomes an update if it is an insert. Returns
+/// `false` if a value had to be hidden.
+pub(super) fn set_old_row(
+    change: &mut Change,
+    row: &DeliveredRow,
+    relation: &Relation,
+    batch: &mut ChangeBatch,
+) -> Result<bool, String> {
+    let values =
+        HashMap::<_, _>::from_iter(row.values.iter().map(|(name, it)| (name, it.as_bytes())));
+    let mut is_whole = true;
+    change.old = end_of(&batch.columns)?;
+    for (index, column) in relation.columns.iter().enumerate() {
+        let value = values.get(&column.name);
+        // The record may be older than the column's mask.
+        let is_unmasked = value.zip(column.detail.mask.as_ref()).is_some_and(|(text, mask)| {
+            !mask.has_produced(column, text, batch.new_image(change).value(index))
+        });
+        is_whole &= !is_unmasked;
+        match value {
+            Some(text) if !is_unmasked => {
+                batch.columns.push(Column::text(batch.bytes.len(), text.len())?);
+                batch.bytes.extend_from_slice(text);
+            }
+            _ => batch.columns.push(Column::NULL),
+        }
+    }
+
+    change.old_row = OldRow::Delivered;
+    if change.operation == Operation::Insert {
+        change.operation = Operation::Update;
+    }
+    Ok(is_whole)
+}

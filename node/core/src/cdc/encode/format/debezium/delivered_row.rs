@@ -1,0 +1,78 @@
+//! Writes the row of an earlier record as the old row of a repair. The reader has returned strings without
+//! their quotes, and other values as JSON.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use serde_json::Value as Json;
+use tidewire_shared::spec::Encoding;
+
+use super::column::Column;
+use super::connect::{Schema, Type};
+use super::profile::Profile;
+use crate::cdc::batch::Image;
+use crate::cdc::change::Value;
+use crate::cdc::encode::json;
+
+/// Writes the row without its closing brace. If records have a schema, a value that no longer fits it is
+/// written like a column that a partial old row lacks.
+pub(super) fn open(out: &mut Vec<u8>, columns: &[Column], image: Image<'_>, profile: &Profile) {
+    let has_schema = profile.encodings()[1] != Encoding::Json;
+    json::list(out, b"{}", columns, |out, column| {
+        out.extend_from_slice(&column.name);
+        let value = parse(image.value(column.index), &column.schema);
+        match has_schema && !fits(&value, &column.schema) {
+            true => out.extend_from_slice(&column.absent),
+            false => write(out, &value, &column.schema),
+        }
+    });
+    out.pop();
+}
+
+fn parse(value: Value<'_>, schema: &Schema) -> Json {
+    let Value::Text(text) = value else { return Json::Null };
+    let string = || Json::from(String::from_utf8_lossy(text));
+    match schema.kind {
+        Type::String | Type::Bytes => string(),
+        _ => serde_json::from_slice(text).unwrap_or_else(|_| string()),
+    }
+}
+
+fn fits(value: &Json, schema: &Schema) -> bool {
+    match (&schema.kind, value) {
+        (_, Json::Null) => schema.is_optional,
+        (Type::Int16, _) => value.as_i64().is_some_and(|it| i16::try_from(it).is_ok()),
+        (Type::Int32, _) => value.as_i64().is_some_and(|it| i32::try_from(it).is_ok()),
+        (Type::Int64, _) => value.is_i64(),
+        // NaN and the infinities are strings.
+        (Type::Float | Type::Double, Json::String(text)) => text.parse::<f64>().is_ok(),
+        (Type::Float | Type::Double, Json::Number(_))
+        | (Type::Boolean, Json::Bool(_))
+        | (Type::String, Json::String(_)) => true,
+        (Type::Bytes, Json::String(text)) => STANDARD.decode(text).is_ok(),
+        (Type::Array(item), Json::Array(items)) => items.iter().all(|it| fits(it, item)),
+        (Type::Map(parts), Json::Object(entries)) => entries.values().all(|it| fits(it, &parts[1])),
+        (Type::Map(parts), Json::Array(pairs)) => {
+            pairs.iter().all(|pair| fits(&pair[0], &parts[0]) && fits(&pair[1], &parts[1]))
+        }
+        (Type::Struct(fields), Json::Object(_)) => {
+            fields.iter().all(|(name, field)| fits(&value[name], field))
+        }
+        _ => false,
+    }
+}
+
+/// The reader has sorted the members of objects, but Avro needs them in the order of their schema.
+fn write(out: &mut Vec<u8>, value: &Json, schema: &Schema) {
+    match (&schema.kind, value) {
+        (Type::Array(item), Json::Array(items)) => {
+            json::list(out, b"[]", items, |out, value| write(out, value, item));
+        }
+        (Type::Struct(fields), Json::Object(_)) => {
+            json::list(out, b"{}", fields, |out, (name, field)| {
+                json::name(out, name);
+                write(out, &value[name], field);
+            })
+        }
+        _ => out.extend_from_slice(value.to_string().as_bytes()),
+    }
+}

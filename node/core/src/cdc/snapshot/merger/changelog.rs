@@ -1,0 +1,51 @@
+//! Decides what a table's changelog gets of a streamed change. The part that concerns a row which a snapshot
+//! or a repair has yet to write is left out, because that record will contain its result.
+
+use tidewire_shared::TableOid;
+
+use super::Merger;
+use crate::cdc::change::Operation;
+use crate::cdc::snapshot::{RowImages, StreamedChange};
+use crate::cdc::table_state::TableEvent;
+
+/// What is delivered of a change.
+pub(crate) enum Admission {
+    Whole,
+    /// The delete or the insert of a key change, with its tuple.
+    Part(Operation, Vec<u8>),
+    Nothing,
+}
+
+impl Merger {
+    #[inline]
+    pub(crate) fn has_changelog(&self, table: TableOid) -> bool {
+        self.has_changelogs && self.tables.changelog(table).is_some()
+    }
+
+    /// Whether a table's changes are folded into a repair.
+    pub(crate) fn is_withheld(&self, table: TableOid) -> bool {
+        self.tables.is_withheld(table)
+    }
+
+    /// Decides on a change of a table that [has a changelog](Self::has_changelog).
+    pub(crate) fn admit(&mut self, change: &StreamedChange<'_>) -> Admission {
+        let table = change.table;
+        if change.operation != Operation::Insert && !change.columns.iter().all(|it| it.in_identity)
+        {
+            let reason = "it or one of its partitions lacks REPLICA IDENTITY FULL";
+            self.apply(table, TableEvent::ChangelogBroken(reason));
+        }
+
+        let [lacks_old, lacks_new] = match self.tables.is_folding(table) {
+            true => self.unread_keys(change),
+            false => self.withheld_keys(change),
+        };
+        let images = || RowImages::parse(change.tuples).unwrap_or_default();
+        match (lacks_old, lacks_new) {
+            (false, false) => Admission::Whole,
+            (false, true) => Admission::Part(Operation::Delete, images().old_tuple()),
+            (true, false) => Admission::Part(Operation::Insert, images().new_tuple()),
+            (true, true) => Admission::Nothing,
+        }
+    }
+}

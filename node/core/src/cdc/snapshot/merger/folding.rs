@@ -1,0 +1,209 @@
+//! Folds the changes of unread rows into the snapshot of a table that has a changelog.
+//!
+//! A key is *unread* while it is after the cursor and not after the end of the scan. Only the server can
+//! order keys, so the merger asks for that with an [`OrderRequest`].
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tidewire_shared::{RowKey, Scan, ScanRange, TableOid};
+
+use super::{Attempt, Merger};
+use crate::cdc::snapshot::{Chunk, ChunkKind, StreamedChange, layout_hash};
+use crate::cdc::table_state::TableEvent;
+
+type RowsByKey = BTreeMap<RowKey, Vec<u8>>;
+
+/// The keys that follow one key, up to and including another.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KeyInterval {
+    /// The key before the first, or `None` for no lower bound.
+    pub after: Option<RowKey>,
+    /// The last key.
+    pub last: RowKey,
+}
+
+/// Asks which of some keys are in an interval.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct OrderRequest {
+    /// The scan whose order applies.
+    pub range: ScanRange,
+    /// The interval.
+    pub interval: KeyInterval,
+    /// The keys.
+    pub keys: BTreeSet<RowKey>,
+}
+
+/// A request, and those of its keys that are in its interval.
+#[derive(Debug)]
+pub(super) struct OrderResponse {
+    request: OrderRequest,
+    inside: BTreeSet<RowKey>,
+}
+
+/// Some keys of a table.
+enum Region {
+    Nothing,
+    All,
+    Inside(KeyInterval),
+    Outside(KeyInterval),
+}
+
+impl Region {
+    fn unread(scan: Option<&Scan>) -> Self {
+        let Some(scan) = scan.filter(|it| has_final_range(it.checked_pages)) else {
+            return Self::All;
+        };
+        match scan.range.upper.clone() {
+            Some(last) if !scan.scanned => {
+                Self::Inside(KeyInterval { after: scan.cursor.clone(), last })
+            }
+            _ => Self::Nothing,
+        }
+    }
+
+    /// The keys that cease to be unread with a chunk that continues `scan`.
+    fn read_by(chunk: &Chunk, scan: Option<&Scan>) -> Self {
+        match &chunk.kind {
+            ChunkKind::Bounds if has_final_range(chunk.checked_pages) => {
+                let beyond = |last| Self::Outside(KeyInterval { after: None, last });
+                chunk.range.upper.clone().map_or(Self::All, beyond)
+            }
+            ChunkKind::Rows(_) if chunk.scanned => Self::unread(scan),
+            ChunkKind::Rows(Some(cursor)) => {
+                let after = scan.and_then(|scan| scan.cursor.clone());
+                Self::Inside(KeyInterval { after, last: cursor.clone() })
+            }
+            _ => Self::Nothing,
+        }
+    }
+}
+
+/// Each step of an index check begins another range.
+fn has_final_range(checked_pages: u64) -> bool {
+    matches!(checked_pages, 0 | Scan::CHECKED)
+}
+
+impl Merger {
+    /// Whether the changes of any table need [`Self::order_request`].
+    #[inline]
+    pub(crate) fn needs_key_order(&self) -> bool {
+        self.has_changelogs && self.tables.scans.keys().any(|it| self.tables.is_folding(*it))
+    }
+
+    /// Returns what the server must answer before `change` is admitted.
+    pub(crate) fn order_request(&self, change: &StreamedChange<'_>) -> Option<OrderRequest> {
+        if !self.tables.is_folding(change.table) {
+            return None;
+        }
+        let scan = self.tables.scans.get(&change.table)?;
+        self.unanswered(
+            &scan.range,
+            Region::unread(Some(scan)),
+            change.keys(&scan.range.key)?.into(),
+        )
+    }
+
+    /// Returns what the server must answer before the [due](Self::due) chunk is emitted.
+    pub(crate) fn chunk_order_request(&self) -> Option<OrderRequest> {
+        let (chunk, region, rows) = self.unseen_rows()?;
+        self.unanswered(&chunk.range, region, rows.into_keys().collect())
+    }
+
+    /// Supplies the keys of `request` that are in its interval, or `None` if they cannot be ordered.
+    pub fn provide_order(&mut self, request: OrderRequest, inside: Option<BTreeSet<RowKey>>) {
+        let table = request.range.relation;
+        self.key_orders.retain(|table, _| self.tables.is_folding(*table));
+        match inside {
+            Some(inside) => drop(self.key_orders.insert(table, OrderResponse { request, inside })),
+            None => self.start_over(table, "its keys could not be ordered"),
+        }
+    }
+
+    /// Returns whether the old and the new key of a change are unread.
+    pub(super) fn unread_keys(&mut self, change: &StreamedChange<'_>) -> [bool; 2] {
+        let Some(scan) = self.tables.scans.get(&change.table) else { return [true; 2] };
+        let region = Region::unread(Some(scan));
+        let keys = change.keys(&scan.range.key);
+        let is_unread = |key: RowKey| self.contains(&scan.range, &region, &key);
+        if let Some([Some(old), Some(new)]) = keys.map(|keys| keys.map(is_unread)) {
+            return [old, new];
+        }
+        self.start_over(change.table, "a change does not contain its key");
+        [true; 2]
+    }
+
+    /// Returns the rows that belong to the oldest chunk, but got their key after it was read. Their
+    /// changes were left out, and no later chunk covers them.
+    pub(super) fn folded_rows(&self) -> Vec<Vec<u8>> {
+        let Some((chunk, region, mut rows)) = self.unseen_rows() else { return Vec::new() };
+        rows.retain(|key, _| self.contains(&chunk.range, &region, key) == Some(true));
+        rows.into_values().collect()
+    }
+
+    /// Returns the oldest chunk of a folding scan before its emission, the keys that it covers, and the
+    /// new rows that it does not see.
+    fn unseen_rows(&self) -> Option<(&Chunk, Region, RowsByKey)> {
+        let Attempt { table, tail, chunks, emission, .. } = self.attempt.as_ref()?;
+        let chunk = chunks.front()?;
+        if emission.is_some() || !self.tables.is_folding(*table) || chunk.range.key.is_empty() {
+            return None;
+        }
+        let key = chunk.key_columns();
+        // Otherwise the emission ends the attempt.
+        tail.patches(layout_hash(&chunk.shape.message()), &key)?;
+        Some((chunk, Region::read_by(chunk, self.tables.scans.get(table)), tail.new_rows(&key)))
+    }
+
+    /// Ends the attempt if changes cannot be folded into a scan that begins at this new range.
+    pub(super) fn prepare_folding(&mut self, table: TableOid, range: &ScanRange) {
+        if !self.tables.is_folding(table) {
+            return;
+        }
+        if self.tables.has_records(table) {
+            self.apply(table, TableEvent::ScanDiscarded);
+        } else if range.key.is_empty() {
+            self.apply(table, TableEvent::ScanDiscarded);
+            self.apply(table, TableEvent::ChangelogBroken("it cannot be read in key order"));
+            self.apply(table, TableEvent::ChangelogDisabled);
+        }
+    }
+
+    fn unanswered(
+        &self,
+        range: &ScanRange,
+        region: Region,
+        keys: BTreeSet<RowKey>,
+    ) -> Option<OrderRequest> {
+        let is_answered = keys.iter().all(|key| self.contains(range, &region, key).is_some());
+        match region {
+            Region::Inside(interval) | Region::Outside(interval) if !is_answered => {
+                Some(OrderRequest { range: range.clone(), interval, keys })
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns `None` if the server has not been asked.
+    fn contains(&self, range: &ScanRange, region: &Region, key: &RowKey) -> Option<bool> {
+        let is_inside = |interval: &KeyInterval| {
+            let OrderResponse { request, inside } = self.key_orders.get(&range.relation)?;
+            let is_current = request.range.order == range.order && request.interval == *interval;
+            (is_current && request.keys.contains(key)).then(|| inside.contains(key))
+        };
+        match region {
+            Region::Nothing => Some(false),
+            Region::All => Some(true),
+            Region::Inside(interval) => is_inside(interval),
+            Region::Outside(interval) => is_inside(interval).map(|it| !it),
+        }
+    }
+}
+
+impl OrderRequest {
+    /// Adds the keys of a later change, if that belongs to the same table.
+    pub(crate) fn add(&mut self, change: &StreamedChange<'_>) {
+        if change.table == self.range.relation {
+            self.keys.extend(change.keys(&self.range.key).into_iter().flatten());
+        }
+    }
+}

@@ -1,0 +1,146 @@
+//! Follows the keys of a changelog that change during a round of its repair.
+//!
+//! The old row that a comparison has found is valid only until its key gets another record. If the table's
+//! changes are withheld, one round corrects the keys that stay unchanged, and *lists* the others. From then
+//! on only those are withheld, each until the next round has written it. A restart withholds all again.
+
+use std::fmt;
+use std::sync::Arc;
+
+use tidewire_shared::{RowKey, TableOid};
+
+use super::Merger;
+use crate::cdc::changelog::{KeySet, WithheldKeys};
+use crate::cdc::facts::record_key;
+use crate::cdc::snapshot::StreamedChange;
+use crate::cdc::table_state::TableEvent;
+
+/// The memory for the keys of one table that change during a round.
+const MAX_BYTES: usize = 32 << 20;
+/// The memory that a key takes in a [`KeySet`], besides its text.
+const KEY_OVERHEAD_BYTES: usize = 48;
+pub(super) const TOO_MANY_KEYS: &str = "too many rows changed during its repair";
+
+/// The keys of one table since its comparison began.
+#[derive(Default)]
+pub(super) struct Round {
+    pub(super) columns: Vec<String>,
+    /// The keys that have changed, except listed ones.
+    changed: KeySet,
+    bytes: usize,
+    listed: Option<Arc<KeySet>>,
+    /// The listed keys that this round has written.
+    released: KeySet,
+}
+
+/// What has happened to a key during a [`Round`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum KeyState {
+    Unchanged,
+    Changed,
+    /// Its row may have changed, but it has had no record.
+    Listed,
+    Released,
+}
+
+impl Round {
+    pub(super) fn state(&self, key: &RowKey) -> KeyState {
+        let key = key.0.join(&0);
+        if self.released.contains(&*key) {
+            KeyState::Released
+        } else if self.listed.as_ref().is_some_and(|it| it.contains(&*key)) {
+            KeyState::Listed
+        } else if self.changed.contains(&*key) {
+            KeyState::Changed
+        } else {
+            KeyState::Unchanged
+        }
+    }
+
+    /// Whether the states of its keys are no longer known.
+    pub(super) fn has_overflowed(&self) -> bool {
+        self.bytes > MAX_BYTES
+    }
+
+    pub(super) fn listed_keys(&self) -> Option<WithheldKeys> {
+        let keys = Arc::clone(self.listed.as_ref()?);
+        Some(WithheldKeys { columns: self.columns.clone(), keys })
+    }
+
+    pub(super) fn release(&mut self, key: &RowKey) {
+        self.released.insert(key.0.join(&0).into());
+    }
+
+    /// Takes note of a change to a key, and returns its earlier state.
+    fn change(&mut self, key: &RowKey) -> KeyState {
+        let state = self.state(key);
+        if state == KeyState::Unchanged {
+            self.bytes += KEY_OVERHEAD_BYTES + key.size();
+            self.changed.insert(key.0.join(&0).into());
+        }
+        state
+    }
+
+    fn unreleased(&self) -> Option<Arc<KeySet>> {
+        let listed = self.listed.as_ref()?;
+        Some(match self.released.is_empty() {
+            true => Arc::clone(listed),
+            false => Arc::new(listed.difference(&self.released).cloned().collect()),
+        })
+    }
+}
+
+impl fmt::Debug for Round {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} changed keys", self.changed.len())
+    }
+}
+
+impl Merger {
+    pub(super) fn begin_round(&mut self, table: TableOid) {
+        let before = self.rounds.remove(&table).unwrap_or_default();
+        let entry = self.tables.catalog.get(&table).filter(|it| it.changelog.is_some());
+        let Some(key) = entry.and_then(|entry| record_key(&entry.keys)) else { return };
+
+        let columns = key.columns.clone();
+        let listed = if before.columns == columns { before.unreleased() } else { None };
+        self.rounds.insert(table, Round { columns, listed, ..Round::default() });
+    }
+
+    /// Ends a round that has written all its differences.
+    pub(super) fn end_round(&mut self, table: TableOid) {
+        let Some(round) = self.rounds.remove(&table) else { return };
+        let listed = round.unreleased().unwrap_or_else(|| Arc::new(round.changed));
+        if self.tables.is_withheld(table) && !listed.is_empty() {
+            let next = Round { columns: round.columns, listed: Some(listed), ..Round::default() };
+            self.rounds.insert(table, next);
+        } else {
+            self.apply(table, TableEvent::ChangelogCompleted);
+        }
+    }
+
+    /// Takes note of a change, and returns whether its old and its new key are withheld.
+    pub(super) fn withheld_keys(&mut self, change: &StreamedChange<'_>) -> [bool; 2] {
+        let table = change.table;
+        let is_withheld = self.tables.is_withheld(table);
+        let Some(round) = self.rounds.get_mut(&table).filter(|it| !it.has_overflowed()) else {
+            return [is_withheld; 2];
+        };
+        let Some(keys) = change.keys(&round.columns) else {
+            self.rounds.remove(&table);
+            return [is_withheld; 2];
+        };
+
+        let states = keys.map(|key| round.change(&key));
+        if round.has_overflowed() {
+            let columns = std::mem::take(&mut round.columns);
+            *round = Round { columns, bytes: round.bytes, ..Round::default() };
+            self.apply(table, TableEvent::WithholdingAbandoned(TOO_MANY_KEYS));
+            return [false; 2];
+        }
+        match round.listed {
+            Some(_) => states.map(|state| state == KeyState::Listed),
+            None => [is_withheld; 2],
+        }
+    }
+}

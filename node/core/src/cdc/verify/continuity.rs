@@ -1,0 +1,39 @@
+//! Finds the records of a changelog that do not continue the previous record of their key.
+
+use super::entry::{Cell, Effect, Event, NOT_CARRIED};
+use crate::cdc::changelog::WithheldKeys;
+
+/// What a comparison must know about a table that has a changelog.
+#[derive(Clone, Debug, Default)]
+pub struct ChangelogScope {
+    /// Whether its topic lacks the changes that were made during the comparison.
+    pub is_withheld: bool,
+    /// The keys that count as different in any case, in UTF-8.
+    pub listed: WithheldKeys,
+}
+
+/// The timestamps of the latest invalid records, in Unix milliseconds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Continuity {
+    /// An insert of an existing key, or an old row that differs from the previous new row.
+    pub last_conflict_ms: Option<i64>,
+    /// An update or a delete of a key without a row. Compaction and retention also leave such records.
+    pub last_orphan_ms: Option<i64>,
+}
+
+impl Continuity {
+    /// Checks a record that has the row `old`, and follows the row `previous`. Columns that only one of them
+    /// has were added or dropped, and so are not among those of a running consumer.
+    pub(super) fn check(&mut self, event: Event, old: &[Cell], previous: Option<&[Cell]>) {
+        let differs =
+            |(old, new): (&Cell, &Cell)| old != new && *old != NOT_CARRIED && *new != NOT_CARRIED;
+        let last = match previous {
+            Some(row) if event.effect == Effect::Insert || old.iter().zip(row).any(differs) => {
+                &mut self.last_conflict_ms
+            }
+            None if event.effect == Effect::Update || !old.is_empty() => &mut self.last_orphan_ms,
+            _ => return,
+        };
+        *last = Some(event.timestamp).max(*last);
+    }
+}

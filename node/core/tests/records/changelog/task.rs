@@ -1,0 +1,174 @@
+//! A pipeline whose batches become durable with their positions, or are lost in a crash.
+
+use std::sync::Arc;
+
+use tidewire_node_core::cdc::batch::{BatchEnd, ChangeBatch};
+use tidewire_node_core::cdc::decode::{Decoder, Options};
+use tidewire_node_core::cdc::encode::{EncodeConfig, EncodedBatch, Encoder};
+use tidewire_node_core::cdc::snapshot::{Chunk, MergerView, ReaderEvent};
+use tidewire_node_core::cdc::table_state::{TableEvent, TableStates};
+use tidewire_shared::spec::{FormatKind, LsnMode};
+use tidewire_shared::{CatalogEntry, Lsn, TablePositions};
+
+use super::source::{STEP, Source, TABLE, columns, is_within, table};
+use crate::encode::config;
+use crate::stream::{Stream, options};
+
+pub(super) struct Record {
+    pub(super) partition: u32,
+    pub(super) key: Option<Vec<u8>>,
+    pub(super) value: Option<Vec<u8>>,
+}
+
+#[derive(Clone, Default)]
+struct Position {
+    end: BatchEnd,
+    tables: Arc<TablePositions>,
+    last_version: u64,
+    records: usize,
+}
+
+pub(super) struct Task {
+    pub(super) config: EncodeConfig,
+    pub(super) options: Options,
+    pub(super) topic: Vec<Record>,
+    has_changelog: bool,
+    decoder: Decoder,
+    encoder: Encoder,
+    position: Position,
+    /// The earlier positions to which a crash can return, oldest first.
+    uncommitted: Vec<Position>,
+}
+
+impl Task {
+    pub(super) fn start(format: FormatKind, has_changelog: bool) -> Self {
+        let mut config = config(format);
+        config.format.debezium.lsn = LsnMode::Rising;
+        let options = Options {
+            repairs_truncates: true,
+            batch_changes: 2,
+            ..options(&[("public", "t", "t")])
+        };
+
+        let entry = CatalogEntry { keys: table().unique_keys, ..CatalogEntry::default() };
+        let catalog = Arc::new([(TABLE, entry.into())].into());
+        let tables = Arc::new(TablePositions { catalog, ..TablePositions::default() });
+        let end = BatchEnd { lsn: Lsn(STEP), ..BatchEnd::default() };
+        let mut task = Self {
+            decoder: Decoder::new(options.clone()),
+            encoder: Encoder::new(config.clone()).unwrap(),
+            position: Position { end, tables, ..Position::default() },
+            uncommitted: Vec::new(),
+            topic: Vec::new(),
+            config,
+            options,
+            has_changelog,
+        };
+        task.restart(&[TableEvent::SnapshotRequested]);
+        task
+    }
+
+    pub(super) fn restart(&mut self, events: &[TableEvent<'_>]) {
+        let mut tables = TableStates::new(Arc::clone(&self.position.tables));
+        events.iter().for_each(|event| tables.apply(TABLE, event.clone()));
+        if self.has_changelog {
+            tables.apply(TABLE, TableEvent::ChangelogEnabled);
+            tables.apply(TABLE, TableEvent::SnapshotPlanned { repairs_drift: true });
+        }
+        self.position.tables = Arc::clone(tables.stored());
+        self.uncommitted.clear();
+
+        self.config.context.last_version = self.position.last_version;
+        self.encoder = Encoder::new(self.config.clone()).unwrap();
+        self.decoder = Decoder::new(Options {
+            start: self.position.end.lsn,
+            resume: self.position.end.inside,
+            table_positions: Arc::clone(tables.stored()),
+            ..self.options.clone()
+        });
+        self.decoder.provide(TABLE, Some(table()));
+        self.feed(&Stream::default().relation(TABLE, ("public", "t"), 'f', &columns()).bytes);
+    }
+
+    pub(super) fn crash(&mut self, lost_batches: usize) {
+        if let Some(position) = self.uncommitted.iter().rev().take(lost_batches).next_back() {
+            self.position = position.clone();
+        }
+        self.topic.truncate(self.position.records);
+        self.restart(&[]);
+    }
+
+    /// Skips to the end of the WAL.
+    pub(super) fn recover(&mut self, source: &Source) {
+        self.position.end = BatchEnd { lsn: source.end(), ..BatchEnd::default() };
+        self.restart(&[TableEvent::ScanDiscarded, TableEvent::ChangesWithheld("")]);
+    }
+
+    pub(super) fn stream(&mut self, source: &Source) {
+        self.feed(source.transaction_at(self.position.end.lsn));
+    }
+
+    /// Delivers and commits all transactions.
+    pub(super) fn catch_up(&mut self, source: &Source) {
+        while self.position.end.lsn < source.end() {
+            self.stream(source);
+        }
+        self.uncommitted.clear();
+    }
+
+    pub(super) fn view(&mut self) -> MergerView {
+        self.decoder.merger().view()
+    }
+
+    pub(super) fn handle(&mut self, event: ReaderEvent) {
+        self.decoder.merger().handle(event);
+        self.feed(&[]);
+    }
+
+    /// Encodes a chunk apart from the stream, as a comparison does.
+    pub(super) fn encode(&self, chunk: &Chunk) -> (ChangeBatch, EncodedBatch) {
+        let (mut changes, mut records) = (ChangeBatch::new(), EncodedBatch::new());
+        Decoder::new(self.options.clone()).decode_chunk(chunk, &mut changes).unwrap();
+        Encoder::new(self.config.clone()).unwrap().encode(&changes, 0, &mut records).unwrap();
+        (changes, records)
+    }
+
+    /// Does what the decode stage does with its input.
+    fn feed(&mut self, mut bytes: &[u8]) {
+        let mut batch = ChangeBatch::new();
+        loop {
+            let fed = self.decoder.feed(bytes, &mut batch).unwrap();
+            bytes = &bytes[fed.consumed..];
+            if let Some(request) = fed.order {
+                let mut inside = request.keys.clone();
+                inside.retain(|key| is_within(key, &request.interval));
+                self.decoder.merger().provide_order(request, Some(inside));
+                continue;
+            }
+            if fed.snapshot && batch.is_empty() {
+                self.decoder.emit_snapshot(&mut batch).unwrap();
+            }
+            self.deliver(&std::mem::take(&mut batch));
+            if !fed.snapshot && !fed.full {
+                return;
+            }
+        }
+    }
+
+    fn deliver(&mut self, batch: &ChangeBatch) {
+        let mut out = EncodedBatch::new();
+        self.encoder.encode(batch, 0, &mut out).unwrap();
+        self.topic.extend(out.records.iter().map(|record| Record {
+            partition: record.partition.unsigned_abs(),
+            key: out.key(record).map(<[u8]>::to_vec),
+            value: (!record.tombstone).then(|| out.value(record).to_vec()),
+        }));
+        let next = Position {
+            end: out.end,
+            tables: out.tables.unwrap_or_else(|| Arc::clone(&self.position.tables)),
+            last_version: out.last_version,
+            records: self.topic.len(),
+        };
+        self.uncommitted.push(std::mem::replace(&mut self.position, next));
+    }
+}
