@@ -95,6 +95,8 @@ pub(crate) enum TaskCommand {
   tidewire task recover orders --yes")]
     Recover(RecoverArgs),
     /// Deliver the rows that a running task's tables have now, or cancel such snapshots.
+    ///
+    /// A table with a changelog gets a repair instead, unless you set `snapshot.method: upsert`.
     #[command(after_help = "Examples: all tables; two tables; cancel all snapshots
   tidewire task snapshot orders --wait --timeout 2h
   tidewire task snapshot orders --table customers --table sales.invoices

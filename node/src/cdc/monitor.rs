@@ -6,7 +6,7 @@ mod hosts;
 mod problems;
 mod stream;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -15,7 +15,7 @@ use tidewire_kafka::topics::Topics;
 use tidewire_node_core::cdc::holder::Owner;
 use tidewire_node_core::cdc::snapshot::UnpublishedTable;
 use tidewire_postgres::{Feedback, Source, Sql, server};
-use tidewire_shared::spec::{PostgresSource, TableName};
+use tidewire_shared::spec::{PostgresTask, TableName};
 use tidewire_shared::{Fault, Lsn, RetryClass, TableOid};
 use tokio::sync::{Notify, watch};
 
@@ -53,7 +53,9 @@ pub(crate) struct SourceMonitor {
     pub(crate) slot: String,
     /// Identifies this shard's sessions on the server.
     pub(crate) owner: Owner,
-    pub(crate) spec: PostgresSource,
+    pub(crate) task: PostgresTask,
+    /// The tables that had a changelog at startup.
+    pub(crate) changelogs: BTreeSet<TableOid>,
     pub(crate) feedback: Feedback,
     pub(crate) objects: SourceObjects,
     pub(crate) target: Settings,

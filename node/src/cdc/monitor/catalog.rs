@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use tidewire_node_core::cdc::catalog::{Observation, ObservedTable};
+use tidewire_node_core::cdc::changelog;
+use tidewire_node_core::cdc::facts::TableFacts;
 use tidewire_node_core::cdc::snapshot::{MergerView, ReaderEvent};
 use tidewire_node_core::cdc::table_rules::TableMatch;
 use tidewire_postgres::snapshot::{exclusive_lock_faults, fence, visibility};
@@ -167,6 +169,13 @@ impl<'a> CatalogMonitor<'a> {
         Ok(Observation { fence: fence(sql).await?, ..observation })
     }
 
+    fn has_gained_changelog(&self, table: &TableFacts) -> bool {
+        let SourceMonitor { task, objects, changelogs, .. } = self.monitor;
+        let rule = self.names.get(&table.oid).and_then(|name| objects.tables().rule(name));
+        !changelogs.contains(&table.oid)
+            && rule.is_some_and(|rule| changelog::applies(task, rule, table))
+    }
+
     /// Reads the tables whose versions have changed, and forgets those that have none.
     async fn describe(
         &mut self,
@@ -181,6 +190,10 @@ impl<'a> CatalogMonitor<'a> {
             let tables = catalog::tables_by_oid(sql, oids).await?;
             let mut storage = catalog::storage(sql, oids, &self.monitor.objects.names()).await?;
             for table in tables {
+                if self.has_gained_changelog(&table) {
+                    // Only a startup begins a changelog.
+                    self.monitor.context.kill.rebuild();
+                }
                 let oid = table.oid;
                 let name = self.names.get(&table.oid).unwrap_or(&table.name);
                 let Some(storage) = storage.remove(&oid) else { continue };

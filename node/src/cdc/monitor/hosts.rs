@@ -75,7 +75,8 @@ impl<'a> HostMonitor<'a> {
     }
 
     async fn inspect(&mut self) {
-        let SourceMonitor { spec, context, .. } = self.monitor;
+        let SourceMonitor { task, context, .. } = self.monitor;
+        let spec = &task.source;
         let primary = self.primary.borrow_and_update().clone();
         let mut topology = self.hosts.inspect_others(primary).await;
         context.state.lock().slot_copies.observe(
@@ -95,10 +96,10 @@ impl<'a> HostMonitor<'a> {
     }
 
     fn report_verdict(&mut self, topology: &Topology, copies: &CopyTracker) {
-        let SourceMonitor { spec, slot, context, .. } = self.monitor;
+        let SourceMonitor { task, slot, context, .. } = self.monitor;
         let meter = &context.meter;
         let mut verdict =
-            FailoverCheck { source: spec, slot, topology, copies: Some(copies) }.verdict();
+            FailoverCheck { source: &task.source, slot, topology, copies: Some(copies) }.verdict();
         verdict.problems =
             verdict.problems.into_iter().map(|it| it.of_task(meter.task())).collect();
 

@@ -197,7 +197,7 @@ impl SourceMonitor {
         end: Lsn,
         tracker: &mut WalTracker,
     ) -> Result<(), Fault> {
-        let budget = self.spec.effective_wal_budget();
+        let budget = self.task.source.effective_wal_budget();
         let retained = slot.retained_bytes(end);
         let on_any_host = retained.max(tracker.hosts.retained_by_copies());
         self.context.meter.update(|report| {

@@ -156,7 +156,13 @@ impl TableStatus {
                          delivers them"
                     ));
                 }
-                if started.pending.contains(oid) && !now.pending.contains(oid) {
+                let [was_replaced, is_replaced] = [&before, now]
+                    .map(|it| it.changelog(*oid).is_some_and(|it| it.replaces_snapshot));
+                if is_replaced && !was_replaced {
+                    log.info(format!(
+                        "table {name} has a changelog, so a repair takes the place of its snapshot"
+                    ));
+                } else if started.pending.contains(oid) && !now.pending.contains(oid) {
                     log.info(format!("the snapshot of table {name} is complete"));
                 }
                 let [was_warned, is_warned] = [&started, now]

@@ -114,7 +114,8 @@ impl PipelineBuilder<'_> {
                 slot: stream.slot,
                 owner: stream.owner,
                 standby: stream.standby,
-                spec: task.source.clone(),
+                task: PostgresTask::clone(task),
+                changelogs: stream.changelogs,
                 feedback: stream.feedback,
                 target: target.settings.clone(),
                 objects: stream.objects,
@@ -167,6 +168,12 @@ impl PipelineBuilder<'_> {
             adopted_topics: &adopted.map(|(name, _)| name.as_str()).collect(),
         };
         changelogs.update(roster.tables, &mut positions);
+        let names = stream.objects.published();
+        for (table, message) in positions.take_new_warnings() {
+            if let Some(name) = names.get(&table) {
+                self.context.meter.log().notice(format!("table {name}: {message}"));
+            }
+        }
 
         let gaps = Gaps {
             topics: &self.start.claim.topics,

@@ -125,6 +125,20 @@ fn change_of_a_row_that_differs_gives_a_warning_once() {
     task.run("dismiss");
     task.run("verify --repair --yes");
     assert_eq!(table_status(&task.status(), "t")["warning"], Value::Null);
+
+    task.sql("ALTER TABLE t ADD added int DEFAULT 1; UPDATE t SET n = 6 WHERE number = 1");
+    wait_for_drift(&task, "t", "changelog_broken");
+}
+
+#[test]
+#[ignore = "variant of changelog_and_versions_hold_through_a_snapshot_and_a_recovery_under_writes"]
+fn identity_that_is_set_after_the_first_records_gives_a_warning_and_upserts() {
+    let mut task = CdcTask::named("latefull").with(CHANGELOG).start();
+    task.insert(1..=2);
+    task.catch_up();
+    task.sql("ALTER TABLE t REPLICA IDENTITY FULL");
+    wait_for_drift(&task, "t", "changelog_broken");
+    assert_mentions(&task.run("consumer --for flink"), &["upsert-kafka"]);
 }
 
 #[test]

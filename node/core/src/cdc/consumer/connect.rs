@@ -13,7 +13,7 @@ const SCHEMA_NOTE: &str = "\
 pub(super) fn definition(table: &TableTopic<'_>) -> String {
     let options = &table.task.format.debezium;
     let [keys, values] = options.encodings();
-    let mut text = "# Add these properties to those of one sink connector.\n".to_owned();
+    let mut text = "# Add these properties to those of a sink connector. For several tables, join their topics with commas.\n".to_owned();
     text += &client::note(&table.task.target, "#");
     if values == Encoding::Json {
         text += SCHEMA_NOTE;

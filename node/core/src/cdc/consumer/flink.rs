@@ -13,12 +13,12 @@ const EPOCH: &str = "TIMESTAMP '1970-01-01 00:00:00'";
 
 const CHANGELOG_NOTE: &str = "\
 -- The topic is a changelog until compaction or retention removes records. If a job starts after
--- compaction, or falls behind it, run this first:
+-- compaction, or falls behind it, or if you have dismissed a warning of the table, run this first:
 --   SET 'table.exec.source.cdc-events-duplicate' = 'true';
 ";
 const UPSERT_NOTE: &str = "\
 -- Flink keeps the last row of each key in its state. A table needs no such state if it has had
--- REPLICA IDENTITY FULL and `snapshot.method: auto` since its snapshot, and has no warning.
+-- REPLICA IDENTITY FULL and `snapshot.method: auto` from its first record on.
 ";
 
 /// The parts in which the two connectors differ.

@@ -69,7 +69,9 @@ impl TableStates {
             self.replace_snapshot(table);
         }
         if self.changelog(table).is_some() && !self.pending.contains(&table) {
-            let message = format!("its changes are folded into a repair, because {reason}");
+            let message = format!(
+                "its changes are withheld until a repair delivers their result, because {reason}"
+            );
             self.raise(table, DriftCause::ChangesWithheld, &message);
             self.require_repair(table);
         }

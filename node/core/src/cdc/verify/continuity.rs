@@ -1,6 +1,6 @@
 //! Finds the records of a changelog that do not continue the previous record of their key.
 
-use super::entry::{Cell, Effect, Event, NOT_CARRIED};
+use super::entry::{Cell, Effect, Event, NOT_CARRIED, NULL};
 use crate::cdc::changelog::WithheldKeys;
 
 /// What a comparison must know about a table that has a changelog.
@@ -22,11 +22,10 @@ pub struct Continuity {
 }
 
 impl Continuity {
-    /// Checks a record that has the row `old`, and follows the row `previous`. Columns that only one of them
-    /// has were added or dropped, and so are not among those of a running consumer.
+    /// Checks a record that has the row `old`, and follows the row `previous`.
     pub(super) fn check(&mut self, event: Event, old: &[Cell], previous: Option<&[Cell]>) {
-        let differs =
-            |(old, new): (&Cell, &Cell)| old != new && *old != NOT_CARRIED && *new != NOT_CARRIED;
+        // Consumers read a column that was added after the previous record as NULL.
+        let differs = |(old, new): (&Cell, &Cell)| *old != NOT_CARRIED && *old != NULL.max(*new);
         let last = match previous {
             Some(row) if event.effect == Effect::Insert || old.iter().zip(row).any(differs) => {
                 &mut self.last_conflict_ms
