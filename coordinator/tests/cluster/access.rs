@@ -50,6 +50,8 @@ fn permitted(path: &str) -> Option<&'static [&'static str]> {
             &[COORDINATOR]
         }
         ("MemberService", _) => &["viewer", "operator", "admin", NODE, COORDINATOR],
+        // It logs in to the source.
+        (_, "GetConsumerDefinitions") => &["operator", "admin"],
         (_, "RemoveNode" | "FinalizeUpgrade" | "AuditLog") => &["admin"],
         ("AdminService" | "CallerService" | "DrillService" | "ServerReflection", _)
             if reads_status =>
