@@ -57,7 +57,8 @@ fn configured_codecs(
     topics: &[&str],
     timeout: Duration,
 ) -> Result<Codecs, Fault> {
-    let responses = Topics::new(settings)?.all_configs(topics, timeout)?;
+    let responses =
+        Topics::new(settings)?.selected_configs(topics, &["compression.type"], timeout)?;
     let named = responses.into_iter().filter_map(|(name, response)| {
         let config = response.ok()??;
         Some((name, Ok(codec(config.get("compression.type")?)?)))

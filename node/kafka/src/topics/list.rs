@@ -141,7 +141,7 @@ impl Topics {
         names: &[&str],
         timeout: Duration,
     ) -> Result<TopicResults<Config>, Fault> {
-        self.configs(names, |setting| setting.is_override, timeout)
+        self.configs(names, |_, setting| setting.is_override, timeout)
     }
 
     /// Returns each topic's effective configuration, including defaults.
@@ -154,7 +154,17 @@ impl Topics {
         names: &[&str],
         timeout: Duration,
     ) -> Result<TopicResults<Config>, Fault> {
-        self.configs(names, |_| true, timeout)
+        self.configs(names, |_, _| true, timeout)
+    }
+
+    /// Returns the effective values of `keys`. A whole configuration takes about 7 kB per topic.
+    pub(crate) fn selected_configs(
+        &self,
+        names: &[&str],
+        keys: &[&str],
+        timeout: Duration,
+    ) -> Result<TopicResults<Config>, Fault> {
+        self.configs(names, |key, _| keys.contains(&key), timeout)
     }
 
     /// Infers the brokers' default topic settings from `names` and from topics that are likely to
@@ -203,15 +213,14 @@ impl Topics {
     fn configs(
         &self,
         names: &[&str],
-        wanted: impl Fn(&Setting) -> bool,
+        wanted: impl Fn(&str, &Setting) -> bool,
         timeout: Duration,
     ) -> Result<TopicResults<Config>, Fault> {
         let config = |settings: TopicSettings| -> Config {
-            let wanted = settings.into_iter().filter(|(_, setting)| wanted(setting));
+            let wanted = settings.into_iter().filter(|(name, setting)| wanted(name, setting));
             wanted.map(|(name, setting)| (name, setting.value)).collect()
         };
-        let results = self.settings_of(names, timeout)?.into_iter();
-        Ok(results.map(|(name, result)| (name, result.map(|it| it.map(&config)))).collect())
+        self.map_settings(names, config, timeout)
     }
 
     /// Returns all settings of each topic, and whether each is a topic-level override.
@@ -224,6 +233,16 @@ impl Topics {
         names: &[&str],
         timeout: Duration,
     ) -> Result<TopicResults<TopicSettings>, Fault> {
+        self.map_settings(names, std::convert::identity, timeout)
+    }
+
+    /// Converts the settings of each response before it sends the next request.
+    fn map_settings<T>(
+        &self,
+        names: &[&str],
+        convert: impl Fn(TopicSettings) -> T,
+        timeout: Duration,
+    ) -> Result<TopicResults<T>, Fault> {
         let deadline = Instant::now() + timeout;
         let mut results = TopicResults::new();
         for names in names.chunks(TOPICS_PER_REQUEST) {
@@ -238,7 +257,7 @@ impl Topics {
             };
             results.extend(names.iter().map(|name| {
                 let result = match reported.remove(*name) {
-                    Some(Ok(settings)) => Ok(Some(settings)),
+                    Some(Ok(settings)) => Ok(Some(convert(settings))),
                     Some(Err(error)) if error.code != Code::UnknownTopicOrPartition => {
                         Err(self.config_error(name, &error))
                     }

@@ -307,7 +307,7 @@ impl Topics {
         describe_created(&missing, timeout, |remaining| self.describe(names, remaining))
     }
 
-    /// Returns each topic's facts, configuration and authorized operations.
+    /// Returns each topic's facts, values of [`FACT_KEYS`] and authorized operations.
     pub(crate) fn inspect(
         &self,
         names: &[&str],
@@ -319,7 +319,7 @@ impl Topics {
             .filter(|(_, result)| matches!(result, Ok(Some(_))))
             .map(|(name, _)| name.as_str())
             .collect();
-        let configs = self.all_configs(&present, timeout)?;
+        let configs = self.selected_configs(&present, &FACT_KEYS, timeout)?;
         let mut configs: BTreeMap<String, _> = configs.into_iter().collect();
         let mut with_config = |topic: DescribedTopic| {
             let configured = match configs.remove(&topic.name) {
@@ -405,6 +405,10 @@ impl Topics {
 const UNCLEAN: &str = "unclean.leader.election.enable";
 
 /// Any setting may be missing: brokers before 0.11 report none, and Redpanda omits those about replication.
+/// The settings that [`facts`] reads.
+const FACT_KEYS: [&str; 5] =
+    ["cleanup.policy", "max.message.bytes", "segment.bytes", "min.insync.replicas", UNCLEAN];
+
 fn facts(topic: &DescribedTopic, config: &Config) -> TopicFacts {
     TopicFacts {
         name: topic.name.clone(),
