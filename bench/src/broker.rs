@@ -2,9 +2,12 @@
 
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
+use tidewire_kafka::Settings;
+use tidewire_kafka::topics::{NewTopic, Topics};
 use tidewire_testbed::delay_proxy::DelayProxy;
 use tidewire_testbed::servers::kafka::{Kafka, KafkaOptions};
+use tidewire_testbed::wait;
 
 /// The round-trip time to a far broker.
 const FAR_ROUND_TRIP: Duration = Duration::from_millis(60);
@@ -40,4 +43,30 @@ pub(crate) fn options(release: Option<&str>) -> KafkaOptions {
     // The testbed turns off the optimizing compiler of brokers with ZooKeeper, so that they start sooner.
     let java = vec!["-XX:TieredStopAtLevel=4".to_owned()];
     KafkaOptions { java, ..KafkaOptions::of(release.to_owned().leak()) }
+}
+
+/// Creates many topics at once, and returns the client.
+pub(crate) fn create_topics(
+    kafka: &Kafka,
+    names: impl Iterator<Item = String>,
+    partitions: u32,
+) -> Result<Topics> {
+    const TIMEOUT: Duration = Duration::from_secs(300);
+    let client =
+        Topics::new(&Settings::for_inspection(&[kafka.inner_bootstrap()], &Default::default())?)?;
+    let plans = Vec::from_iter(names.map(|name| NewTopic {
+        name,
+        partitions,
+        replicas: None,
+        configs: [].into(),
+    }));
+    for (topic, created) in client.create(&plans, TIMEOUT)? {
+        created.with_context(|| topic)?;
+    }
+    // The controller registers the topics immediately, but the broker must first create a directory
+    // per partition.
+    wait::within(TIMEOUT, "the broker lists the new topics", || {
+        anyhow::Ok(client.list(TIMEOUT)?.described().len() >= plans.len())
+    })?;
+    Ok(client)
 }

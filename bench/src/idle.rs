@@ -2,15 +2,12 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, ensure};
-use tidewire_kafka::Settings;
-use tidewire_kafka::topics::{NewTopic, Topics};
-use tidewire_shared::ByteSize;
-use tidewire_shared::spec::KafkaTarget;
+use anyhow::{Result, ensure};
 use tidewire_testbed::cluster::{Cluster, ClusterOptions};
 use tidewire_testbed::document::Document;
 use tidewire_testbed::servers::kafka::{Kafka, KafkaOptions};
 
+use crate::broker;
 use crate::copy::{self, RECORD_BYTES, TOPIC};
 use crate::report::{ResultTable, step};
 use crate::usage;
@@ -37,7 +34,7 @@ pub(crate) fn measure(topics: usize) -> Result<ResultTable> {
     let (source, target) =
         (Kafka::start(KafkaOptions::default())?, Kafka::start(KafkaOptions::default())?);
     source.create_topic(TOPIC, copy::PARTITIONS, &[])?;
-    create_idle_topics(&source, topics)?;
+    broker::create_topics(&source, (0..topics).map(|topic| format!("idle-{topic}")), PARTITIONS)?;
     let cluster = Cluster::start(ClusterOptions { nodes: 1, ..ClusterOptions::default() })?;
     let fixture = Fixture { source, target, cluster };
 
@@ -124,31 +121,4 @@ impl Fixture {
             std::thread::sleep(Duration::from_millis(20));
         }
     }
-}
-
-fn create_idle_topics(kafka: &Kafka, topics: usize) -> Result<()> {
-    let target = KafkaTarget { brokers: vec![kafka.inner_bootstrap()], ..KafkaTarget::default() };
-    let client = Topics::new(&Settings::new(&target, ByteSize(1 << 20))?)?;
-    let plans: Vec<NewTopic> = (0..topics)
-        .map(|topic| NewTopic {
-            name: format!("idle-{topic}"),
-            partitions: PARTITIONS,
-            replicas: None,
-            configs: [].into(),
-        })
-        .collect();
-    let began = Instant::now();
-    for (topic, created) in client.create(&plans, WAIT_TIMEOUT)? {
-        created.with_context(|| topic)?;
-    }
-    // The controller registers the topics immediately, but the broker must first create a directory
-    // per partition.
-    while client.list(WAIT_TIMEOUT)?.described().len() < topics {
-        ensure!(
-            began.elapsed() < WAIT_TIMEOUT,
-            "timed out waiting for the broker to list the new topics"
-        );
-        std::thread::sleep(Duration::from_millis(200));
-    }
-    Ok(())
 }

@@ -4,6 +4,8 @@
 //! build. Results are noisy, so compare ratios within a run instead of absolute numbers across
 //! runs.
 
+use std::path::PathBuf;
+
 use anyhow::Result;
 use clap::{Parser, ValueEnum};
 
@@ -29,6 +31,7 @@ mod repair;
 mod report;
 mod scale;
 mod servers;
+mod shapes;
 mod snapshot;
 mod tables;
 mod task;
@@ -46,6 +49,8 @@ enum Measurement {
     Network,
     /// Throughput of an initial snapshot, compared with COPY, and latency meanwhile.
     Snapshot,
+    /// Many tables, random keys, distance, documents and a large transaction.
+    Shapes,
     /// Time and node memory for a verification and a repair, compared with a snapshot.
     Repair,
     /// Backlog throughput with `unchangedValues: fetch`, compared with placeholders.
@@ -91,6 +96,12 @@ struct Arguments {
     /// Key types of the snapshot (repeatable)
     #[arg(long, default_values = ["bigint", "uuid"])]
     snapshot_key: Vec<snapshot::Key>,
+    /// Shapes to measure (comma-separated) [default: all]
+    #[arg(long, value_delimiter = ',')]
+    shape: Vec<shapes::Shape>,
+    /// A release build of 0.4.0, which then runs the shapes too
+    #[arg(long, value_name = "PATH")]
+    baseline: Option<PathBuf>,
     /// Number of rows in the large transaction
     #[arg(long, default_value_t = 10_000_000)]
     transaction_rows: u64,
@@ -134,6 +145,10 @@ impl Arguments {
             ([], _) => &[Topology::Loopback],
             (selected, _) => selected,
         }
+    }
+
+    fn shapes(&self) -> &[shapes::Shape] {
+        if self.shape.is_empty() { shapes::Shape::value_variants() } else { &self.shape }
     }
 
     fn copy_cases(&self) -> &[copy::Case] {
@@ -183,6 +198,13 @@ fn run(measurement: Measurement, arguments: &Arguments) -> Result<()> {
         }
         Measurement::Snapshot => arguments.snapshot_key.iter().try_for_each(|key| {
             with_servers(&|it| snapshot::measure(it, *key, rows, rounds, peers))
+        }),
+        Measurement::Shapes => arguments.shapes().iter().try_for_each(|shape| {
+            let baseline = arguments.baseline.as_deref().map(shapes::Reader::Baseline);
+            let others = Vec::from_iter(
+                baseline.into_iter().chain(peers.then_some(shapes::Reader::Debezium)),
+            );
+            with_servers(&|it| shapes::measure(it, *shape, &others, rounds))
         }),
         Measurement::Repair => with_servers(&|it| repair::measure(it, rows, rounds)),
         Measurement::Fetch => with_servers(&|it| fetch::with_omitted_values(it, rows / 20, rounds))

@@ -27,6 +27,8 @@ pub(crate) enum Key {
     Bigint,
     /// Random UUIDs.
     Uuid,
+    /// Random text with an ICU collation.
+    Text,
 }
 
 /// The results of one reader.
@@ -91,21 +93,27 @@ pub(crate) fn measure(
 
 /// Fills `orders`, and creates the table `live` like it.
 pub(crate) fn load(sql: &mut Client, key: Key, rows: u64) -> Result<()> {
+    sql.batch_execute(&task::TABLE.replace("orders", "live"))?;
+    fill(sql, "orders", key, rows)?;
+    sql.batch_execute("VACUUM ANALYZE orders")?;
+    Ok(sql.batch_execute("CHECKPOINT")?)
+}
+
+/// Creates a table with rows of about 300 bytes.
+pub(crate) fn fill(sql: &mut Client, table: &str, key: Key, rows: u64) -> Result<()> {
     let (key_type, id) = match key {
         Key::Bigint => ("bigint", "i"),
         Key::Uuid => ("uuid", "md5(i::text)::uuid"),
+        Key::Text => ("text COLLATE \"en-US-x-icu\"", "md5(i::text)"),
     };
-    sql.batch_execute(&format!(
-        "{}; {};
-         INSERT INTO orders SELECT {id}, i % 1000, i % 1000 * 1.25, 'paid', repeat('n', 101),
+    Ok(sql.batch_execute(&format!(
+        "{};
+         INSERT INTO {table} SELECT {id}, i % 1000, i % 1000 * 1.25, 'paid', repeat('n', 101),
            ('{{\"sku\": \"' || repeat('s', 40) || '\", \"count\": ' || i % 100 || ', \"gift\": false, \
            \"note\": \"' || repeat('p', 30) || '\"}}')::jsonb, clock_timestamp()
-         FROM generate_series(1, {rows}) AS i; ALTER TABLE orders ADD PRIMARY KEY (id)",
-        task::TABLE.replace("orders", "live"),
-        task::TABLE.replace("bigint PRIMARY KEY", key_type),
-    ))?;
-    sql.batch_execute("VACUUM ANALYZE orders")?;
-    Ok(sql.batch_execute("CHECKPOINT")?)
+         FROM generate_series(1, {rows}) AS i; ALTER TABLE {table} ADD PRIMARY KEY (id)",
+        task::TABLE.replace("orders", table).replace("bigint PRIMARY KEY", key_type),
+    ))?)
 }
 
 fn copy(sql: &mut Client, rows: u64) -> Result<Run> {

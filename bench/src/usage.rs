@@ -1,5 +1,6 @@
 //! CPU time and memory of processes, from /proc.
 
+use std::fmt::Display;
 use std::fs;
 use std::io::Write as _;
 use std::time::Duration;
@@ -30,8 +31,17 @@ pub(crate) fn family_cpu_seconds(pid: u32) -> Result<f64> {
     }
 }
 
+/// Returns the share of a process's CPU time that its busiest thread has used.
+pub(crate) fn busiest_thread_share(pid: u32) -> Result<f64> {
+    let threads = fs::read_dir(format!("/proc/{pid}/task"))?.flatten();
+    // A thread can end meanwhile.
+    let seconds = threads
+        .flat_map(|it| stat_seconds(format!("{pid}/task/{}", it.file_name().display()), &[14, 15]));
+    Ok(seconds.fold(0.0, f64::max) / cpu_seconds(pid)?)
+}
+
 /// Adds up fields of /proc/PID/stat, which are counted from 1.
-fn stat_seconds(pid: u32, fields: &[usize]) -> Result<f64> {
+fn stat_seconds(pid: impl Display, fields: &[usize]) -> Result<f64> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
     // The process name in parentheses may contain spaces. The fields after it, from the third, do not.
     let (_, rest) = stat.rsplit_once(')').context("stat has no name")?;

@@ -1,4 +1,4 @@
-//! A TCP proxy that simulates a distant Kafka cluster. It adds a round-trip time without limiting
+//! A TCP proxy that simulates a distant server. It adds a round-trip time without limiting
 //! bandwidth.
 
 use std::io::{Read as _, Write as _};
@@ -13,6 +13,7 @@ use anyhow::{Context as _, Result};
 
 use crate::servers::free_listener;
 use crate::servers::kafka::{Kafka, KafkaOptions};
+use crate::servers::postgres::PostgresAddress;
 
 /// Maximum size of one read.
 const CHUNK_BYTES: usize = 256 << 10;
@@ -35,6 +36,17 @@ impl DelayProxy {
         let port = *kafka.broker_ports().first().context("the cluster has no broker")?;
         let proxy = Self::serve(listener, SocketAddr::from(([127, 0, 0, 1], port)), round_trip)?;
         Ok((kafka, proxy))
+    }
+
+    /// Returns an address at which `server` is `round_trip` away.
+    pub fn in_front_of(
+        server: &PostgresAddress,
+        round_trip: Duration,
+    ) -> Result<(PostgresAddress, Self)> {
+        let socket = SocketAddr::new(server.host.parse()?, server.port);
+        let proxy = Self::serve(free_listener()?, socket, round_trip)?;
+        let (host, port) = (proxy.address.ip().to_string(), proxy.address.port());
+        Ok((PostgresAddress { host, port, ..server.clone() }, proxy))
     }
 
     fn serve(listener: TcpListener, server: SocketAddr, round_trip: Duration) -> Result<Self> {

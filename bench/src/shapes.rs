@@ -1,0 +1,232 @@
+//! Measures databases of several shapes, with the settings that `tidewire init` writes and lz4.
+
+mod shape;
+mod topics;
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+use postgres::Client;
+use tidewire_testbed::cluster::{Cluster, ClusterOptions};
+use tidewire_testbed::delay_proxy::DelayProxy;
+use tidewire_testbed::document::Document;
+use tidewire_testbed::servers::connect::{Connect, DebeziumConnector};
+use tidewire_testbed::servers::postgres::PostgresAddress;
+use tidewire_testbed::wait;
+
+pub(crate) use self::shape::Shape;
+use self::shape::{Database, Work};
+use self::topics::{Arrival, Topics};
+use crate::report::{ResultTable, row_of_medians, step};
+use crate::{Servers, peers, usage};
+
+/// The name of the task and of the connector, and the prefix of their topics.
+const NAME: &str = "shape";
+
+/// A tool under measurement.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Reader<'a> {
+    Tidewire {
+        parallelism: u8,
+    },
+    /// The binary of release 0.4.0.
+    Baseline(&'a Path),
+    Debezium,
+}
+
+impl Reader<'_> {
+    fn title(self) -> String {
+        match self {
+            Self::Tidewire { parallelism: 1 } => "tidewire".to_owned(),
+            Self::Tidewire { parallelism } => format!("tidewire, parallelism: {parallelism}"),
+            Self::Baseline(_) => "tidewire 0.4.0".to_owned(),
+            Self::Debezium => peers::DEBEZIUM.title.to_owned(),
+        }
+    }
+}
+
+/// Runs Tidewire and the `others` in turn on the same tables and topics.
+pub(crate) fn measure(
+    servers: &Servers,
+    shape: Shape,
+    others: &[Reader<'_>],
+    rounds: usize,
+) -> Result<ResultTable> {
+    let database = shape.database();
+    step(&format!("creating the tables and topics for {shape:?}"));
+    let mut sql = servers.postgres.connect()?;
+    database.create(&mut sql)?;
+    let names = database.tables.iter().map(|it| (format!("{NAME}.public.{}", it.name), it.records));
+    let topics = Topics::create(&servers.kafka, names.collect())?;
+
+    let direct = servers.postgres.address();
+    let proxy = database.round_trip.map(|it| DelayProxy::in_front_of(direct, it)).transpose()?;
+    let source = proxy.as_ref().map_or(direct, |(address, _)| address);
+    let mut bench = Bench { servers, source, database: &database, topics, sql };
+    step("warming up the broker");
+    bench.run(Reader::Tidewire { parallelism: 1 })?;
+
+    let own = database.parallelisms.iter().map(|&parallelism| Reader::Tidewire { parallelism });
+    let mut results = Vec::from_iter(own.chain(others.iter().copied()).map(|it| (it, Vec::new())));
+    for round in 1..=rounds {
+        for (reader, runs) in &mut results {
+            let figures = bench.run(*reader)?;
+            step(&format!("round {round} of {rounds}, {}: {figures:.2?}", reader.title()));
+            runs.push(figures);
+        }
+    }
+    let places = [2, 2, 1, 0, 0, 0];
+    Ok(ResultTable {
+        title: format!("{shape:?}, medians of {rounds}"),
+        headers: vec![
+            "reader",
+            "first to last record s",
+            "total s",
+            "visits per page",
+            "offsets",
+            "peak RSS MiB",
+            "busiest thread %",
+        ],
+        rows: results.iter().map(|(it, runs)| row_of_medians(&it.title(), runs, places)).collect(),
+    })
+}
+
+struct Bench<'a> {
+    servers: &'a Servers,
+    source: &'a PostgresAddress,
+    database: &'a Database,
+    topics: Topics,
+    sql: Client,
+}
+
+/// What one run has measured while its tool was running.
+struct Run {
+    /// When the tool was started or resumed, or the live changes had committed.
+    started: Instant,
+    arrival: Arrival,
+    peak_mib: f64,
+    busiest_thread: f64,
+}
+
+impl Bench<'_> {
+    fn run(&mut self, reader: Reader<'_>) -> Result<[f64; 6]> {
+        for statement in ["VACUUM", "CHECKPOINT"] {
+            self.write(&[statement])?;
+        }
+        self.topics.mark_start()?;
+        let Run { started, arrival, peak_mib, busiest_thread } = match reader {
+            Reader::Tidewire { parallelism } => {
+                let keys = format!(
+                    "snapshot.method: auto
+                     snapshot.parallelism: {parallelism}
+                     format: {{type: debezium_json, decimal: string, lsn: rising}}"
+                );
+                self.tidewire(None, &keys)?
+            }
+            Reader::Baseline(binary) => self.tidewire(Some(binary), "")?,
+            Reader::Debezium => self.debezium()?,
+        };
+        Ok([
+            (arrival.last - arrival.first).as_secs_f64(),
+            (arrival.last - started).as_secs_f64(),
+            self.visits_per_page()?,
+            arrival.offsets.into(),
+            peak_mib,
+            busiest_thread * 100.0,
+        ])
+    }
+
+    fn tidewire(&mut self, binary: Option<&Path>, keys: &str) -> Result<Run> {
+        let binary = binary.map(Path::to_owned);
+        let cluster = Cluster::start(ClusterOptions { binary, ..ClusterOptions::of(1, 1) })?;
+        let mode = if self.database.work == Work::Snapshot { "initial" } else { "never" };
+        let document = Document::cdc(NAME, self.source, &self.servers.kafka.bootstrap())
+            .without("source.tls")
+            .format("debezium_json, decimal: string")
+            .with(&format!(
+                "objects: [{{tables: ['public.*'], topic: '{NAME}.{{schema}}.{{table}}'}}]
+                 source.unchangedValues: fetch
+                 target.compression: lz4
+                 snapshot.mode: {mode}
+                 snapshot.onDrift: repair
+                 {keys}"
+            ));
+        let node = cluster.member("node-1")?.pid;
+
+        let mut started = Instant::now();
+        cluster.cli_ok(&["task", "apply", "-f", &cluster.document(document)?, "--start"])?;
+        if let Work::Backlog(statements) | Work::Live(statements) = self.database.work {
+            let is_backlog = matches!(self.database.work, Work::Backlog(_));
+            cluster.wait(NAME, "caught-up", wait::TIMEOUT)?;
+            if is_backlog {
+                cluster.cli_ok(&["task", "pause", NAME])?;
+                cluster.wait(NAME, "Paused", wait::TIMEOUT)?;
+            }
+            started = self.write(statements)?;
+            if is_backlog {
+                cluster.cli_ok(&["task", "resume", NAME])?;
+            }
+        }
+        let run = self.finish(started, node)?;
+        cluster.cli_ok(&["task", "delete", NAME, "--yes"])?;
+        Ok(run)
+    }
+
+    fn debezium(&mut self) -> Result<Run> {
+        self.sql.batch_execute(&format!("CREATE PUBLICATION {NAME} FOR ALL TABLES"))?;
+        self.sql.execute("SELECT pg_create_logical_replication_slot($1, 'pgoutput')", &[&NAME])?;
+        let mut started = match self.database.work {
+            Work::Backlog(statements) => self.write(statements)?,
+            Work::Snapshot | Work::Live(_) => Instant::now(),
+        };
+
+        let mode = if self.database.work == Work::Snapshot { "initial" } else { "no_data" };
+        let own = [("snapshot.mode", mode), ("table.include.list", "public.*")];
+        let properties = &[&peers::TUNED[..], &own].concat();
+        let connector =
+            DebeziumConnector { name: NAME, postgres: self.source, tables: &[], properties };
+        let mut connect = Connect::start(&self.servers.kafka, &[connector])?;
+        if let Work::Live(statements) = self.database.work {
+            peers::wait_for_walsender(&mut self.sql, &mut connect)?;
+            started = self.write(statements)?;
+        }
+        let run = self.finish(started, connect.pid())?;
+        drop(connect);
+        peers::drop_slot(&mut self.sql, NAME)?;
+        Ok(run)
+    }
+
+    fn finish(&self, started: Instant, pid: u32) -> Result<Run> {
+        Ok(Run {
+            started,
+            arrival: self.topics.wait()?,
+            peak_mib: usage::peak_mib(pid)?,
+            busiest_thread: usage::busiest_thread_share(pid)?,
+        })
+    }
+
+    /// Runs statements whose page visits do not count. Returns when the last had committed.
+    fn write(&mut self, statements: &[&str]) -> Result<Instant> {
+        for statement in statements {
+            self.sql.batch_execute(statement)?;
+        }
+        let committed = Instant::now();
+        self.sql.batch_execute("SELECT pg_stat_force_next_flush()")?;
+        self.sql.batch_execute("SELECT pg_stat_reset()")?;
+        Ok(committed)
+    }
+
+    /// Counts the pages of heaps and TOAST tables. A session reports its visits when it ends.
+    fn visits_per_page(&mut self) -> Result<f64> {
+        let others = "SELECT FROM pg_stat_activity \
+            WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()";
+        wait::within(Duration::from_secs(60), "the tool's sessions have ended", || {
+            anyhow::Ok(self.sql.query(others, &[])?.is_empty())
+        })?;
+        let visits = "SELECT (sum(pg_stat_get_blocks_fetched(id)) / sum(pg_relation_size(id) / 8192))::float8 \
+            FROM pg_class, unnest(ARRAY[oid, reltoastrelid]) AS id \
+            WHERE relnamespace = 'public'::regnamespace AND relkind = 'r' AND id <> 0";
+        Ok(self.sql.query_one(visits, &[])?.get(0))
+    }
+}
