@@ -10,6 +10,10 @@ use std::time::Duration;
 
 use tidewire_shared::Period;
 
+/// The flag under which little data takes the paths for a lot: tables are read in small chunks and in page
+/// order, and the stream is read ahead into files.
+pub(crate) const SMALL_INPUTS: &str = "small_inputs";
+
 /// Blocks until released if a test has armed the point.
 #[cfg(feature = "fault-points")]
 pub(crate) fn reach(point: &str) {

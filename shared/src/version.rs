@@ -117,6 +117,8 @@ impl Feature {
     pub const CONSUMER: Self = Self { version: 5, name: "`tidewire task consumer`" };
     /// The key of that name in a CDC task.
     pub const FOREIGN_ROWS: Self = Self { version: 5, name: "`snapshot.deleteForeignRows`" };
+    /// The key of that name in a CDC task.
+    pub const PARALLELISM: Self = Self { version: 5, name: "`snapshot.parallelism`" };
     /// The value `standby` of that key.
     pub const READ_FROM: Self = Self { version: 5, name: "`source.readFrom`" };
 }
@@ -149,6 +151,7 @@ impl TaskSpec {
                     .max(uses_switch_keys(task).then_some(Feature::SWITCH_KEYS))
                     .max(uses_init_keys(task).then_some(Feature::INIT_KEYS))
                     .max(task.snapshot.delete_foreign_rows.then_some(Feature::FOREIGN_ROWS))
+                    .max(task.snapshot.parallelism.map(|_| Feature::PARALLELISM))
                     .max((!task.source.read_from.is_default()).then_some(Feature::READ_FROM))
             }
             Self::KafkaToKafka(task) => {

@@ -16,6 +16,7 @@ pub use types::column_types;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
+use futures::future::try_join;
 use tidewire_node_core::cdc::decode::TableLookup;
 use tidewire_node_core::cdc::facts::{
     ColumnFacts, POLARDB_ROWID, RelationKind, TableFacts, TypeFacts, UniqueKey,
@@ -24,11 +25,11 @@ use tidewire_node_core::cdc::snapshot::scan_key;
 use tidewire_shared::spec::TableName;
 use tidewire_shared::{Fault, FaultKind, TableOid, Xid};
 use tokio::time::{Instant, sleep};
-use tokio_postgres::types::ToSql;
 use tokio_postgres::{Row, Transaction};
 
 use crate::Sql;
 use crate::fault::query_error;
+use crate::parameter::{Parameter, typed};
 use crate::row::{Columns, oid_array};
 
 /// How long a lookup waits for a streamed transaction to become visible. The wait is bounded
@@ -179,7 +180,7 @@ pub async fn for_change(
 async fn gather(
     sql: &mut Sql,
     condition: &str,
-    parameters: &[&(dyn ToSql + Sync)],
+    parameters: &[&dyn Parameter],
 ) -> Result<Vec<TableFacts>, Fault> {
     let host = sql.host().to_owned();
     let session = sql.session().to_owned();
@@ -199,18 +200,27 @@ async fn read(
     snapshot: &Transaction<'_>,
     version_num: u32,
     statement: &str,
-    parameters: &[&(dyn ToSql + Sync)],
+    parameters: &[&dyn Parameter],
     failed: impl Fn(tokio_postgres::Error) -> Fault + Copy,
 ) -> Result<Vec<TableFacts>, Fault> {
     let mut tables = BTreeMap::new();
-    for row in snapshot.query(statement, parameters).await.map_err(failed)? {
+    for row in snapshot.query_typed(statement, &typed(parameters)).await.map_err(failed)? {
         tables.insert(row.table_oid(0)?, table(&row)?);
     }
     let oids: Vec<u32> = tables.keys().map(|oid| oid.0).collect();
-    let columns = snapshot.query(&columns_query(version_num), &[&oids]).await.map_err(failed)?;
+    let parameters = typed(&[&oids, &POLARDB_ROWID]);
+    let (columns, keys) = try_join(
+        snapshot.query_typed(&columns_query(version_num), &parameters[..1]),
+        snapshot.query_typed(KEYS, &parameters),
+    )
+    .await
+    .map_err(failed)?;
     let declared: BTreeSet<u32> =
         columns.iter().map(|row| row.value(2)).collect::<Result<_, _>>()?;
-    let types = snapshot.query(types::TYPES, &[&Vec::from_iter(declared)]).await.map_err(failed)?;
+    let types = snapshot
+        .query_typed(types::TYPES, &typed(&[&Vec::from_iter(declared)]))
+        .await
+        .map_err(failed)?;
     let types = types::resolve(&types)?;
     for row in columns {
         let Some(table) = tables.get_mut(&row.table_oid(0)?) else { continue };
@@ -221,7 +231,7 @@ async fn read(
         }
     }
     let mut unusable_schemas = HashMap::new();
-    for row in snapshot.query(KEYS, &[&oids, &POLARDB_ROWID]).await.map_err(failed)? {
+    for row in keys {
         let Some(table) = tables.get_mut(&row.table_oid(0)?) else { continue };
         let key = key(&row)?;
         if table.first_unique_index.is_empty() {

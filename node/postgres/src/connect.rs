@@ -14,11 +14,11 @@ use tidewire_shared::spec::TableName;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::timeout;
 use tokio_postgres::config::SslMode;
-use tokio_postgres::types::ToSql;
 use tokio_postgres::{Client, Config, NoTls, Row, Transaction};
 
 use crate::fault::{connection_error, query_error};
 use crate::hypertables::Timescale;
+use crate::parameter::{Parameter, typed};
 use crate::session::{Host, Login, Session, SessionName};
 use crate::transport::Transport;
 use crate::wire::{Purpose, Wire};
@@ -27,6 +27,8 @@ use crate::wire::{Purpose, Wire};
 const QUERY_TIMEOUT: Duration = Duration::from_secs(35);
 
 /// An SQL connection to a host that accepted writes when it was opened. Closed when dropped.
+///
+/// Statements that are awaited together share a round trip, and run in the order in which they were first polled.
 #[derive(Debug)]
 pub struct Sql {
     client: Client,
@@ -99,7 +101,7 @@ impl Sql {
     pub(crate) async fn all(
         &self,
         statement: &str,
-        parameters: &[&(dyn ToSql + Sync)],
+        parameters: &[&dyn Parameter],
     ) -> Result<Vec<Row>, Fault> {
         self.query_for(&self.host, statement, parameters).await
     }
@@ -109,9 +111,9 @@ impl Sql {
         &self,
         object: &str,
         statement: &str,
-        parameters: &[&(dyn ToSql + Sync)],
+        parameters: &[&dyn Parameter],
     ) -> Result<Vec<Row>, Fault> {
-        match timeout(QUERY_TIMEOUT, self.client.query(statement, parameters)).await {
+        match timeout(QUERY_TIMEOUT, self.client.query_typed(statement, &typed(parameters))).await {
             Ok(result) => result.map_err(|error| query_error(&error, object, &self.session)),
             Err(_) => Err(timeout_error(&self.host)),
         }
@@ -132,7 +134,7 @@ impl Sql {
     pub(crate) async fn one(
         &self,
         statement: &str,
-        parameters: &[&(dyn ToSql + Sync)],
+        parameters: &[&dyn Parameter],
     ) -> Result<Row, Fault> {
         let mut rows = self.all(statement, parameters).await?;
         rows.pop()

@@ -34,6 +34,7 @@ use tidewire_shared::{Fault, FaultKind, Lsn};
 use tokio::sync::{Notify, watch};
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
+use crate::parameter::Parameter;
 use crate::replication::Feedback;
 use crate::row::Columns;
 use crate::{Source, Sql, quote};
@@ -272,8 +273,7 @@ impl RowWriter {
         let flushed = self.feedback.flushed().to_string();
         let at = millis(at);
         let now = millis(SystemTime::now());
-        let values: [&(dyn tokio_postgres::types::ToSql + Sync); 5] =
-            [&self.slot, &at, &received, &flushed, &now];
+        let values: [&dyn Parameter; 5] = [&self.slot, &at, &received, &flushed, &now];
         let written = sql.query_for(&object(&self.table), &statement, &values).await;
         written.map(|_| ()).map_err(|fault| match fault.kind {
             FaultKind::SourceState => {

@@ -24,6 +24,7 @@ pub mod hosts;
 pub mod hypertables;
 pub mod inheritance;
 pub mod inventory;
+mod parameter;
 mod partitions;
 mod password;
 pub mod precheck;

@@ -5,6 +5,7 @@ mod environment;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use futures::future::try_join5;
 use tidewire_node_core::cdc::facts::{
     MismatchedPartition, ReplicaIdentity, SourceEnvironment, SourcePrecheck,
 };
@@ -114,12 +115,21 @@ async fn collect_facts(
         return Ok(server);
     }
     let existing = catalog::tables(sql, tables).await?;
+    let (slot, publication, slot_predates_publication, mismatched_partitions, shifted_partitions) =
+        Box::pin(try_join5(
+            slot::fetch(sql, slot),
+            publication::fetch(sql, publication),
+            slot_predates_publication(sql, (publication, slot)),
+            mismatched_partitions(sql, tables),
+            shifted_partitions(sql, tables),
+        ))
+        .await?;
     Ok(SourcePrecheck {
-        slot: slot::fetch(sql, slot).await?,
-        publication: publication::fetch(sql, publication).await?,
-        slot_predates_publication: slot_predates_publication(sql, (publication, slot)).await?,
-        mismatched_partitions: mismatched_partitions(sql, tables).await?,
-        shifted_partitions: shifted_partitions(sql, tables).await?,
+        slot,
+        publication,
+        slot_predates_publication,
+        mismatched_partitions,
+        shifted_partitions,
         environment: environment::fetch(sql, &objects).await?,
         all_tables: if existing.len() < tables.len() {
             table_names(sql).await?

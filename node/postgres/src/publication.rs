@@ -352,23 +352,26 @@ pub fn compare(
                  task",
         ));
     }
-    expected.tables.iter().try_for_each(|table| {
-        renamed(table, current)?;
-        compare_table(table, current)
+    let by_oid = current.by_oid();
+    let by_name = current.by_name();
+    expected.tables.iter().try_for_each(|table| match by_oid.get(&table.oid) {
+        Some(now) if now.name != table.name => {
+            Err(publish::renamed(&current.name, &table.name, &now.name))
+        }
+        _ => compare_table(table, by_name.get(&table.name).copied(), current),
     })
 }
 
-fn renamed(expected: &PublishedTable, current: &PublicationFacts) -> Result<(), Fault> {
-    let now = current.tables.iter().find(|table| table.oid == expected.oid);
-    let Some(now) = now.filter(|table| table.name != expected.name) else { return Ok(()) };
-    Err(publish::renamed(&current.name, &expected.name, &now.name))
-}
-
-fn compare_table(expected: &PublishedTable, current: &PublicationFacts) -> Result<(), Fault> {
+/// `table` is the one in `current` that has the expected name.
+fn compare_table(
+    expected: &PublishedTable,
+    table: Option<&PublishedTable>,
+    current: &PublicationFacts,
+) -> Result<(), Fault> {
     let name = &expected.name;
     let state =
         |message: String| Fault::new(FaultKind::SourceState, object(&current.name), message);
-    let Some(table) = current.tables.iter().find(|table| table.name == *name) else {
+    let Some(table) = table else {
         let add = quote::only(name).unwrap_or_default();
         return Err(state(format!("no longer includes table {name}")).remedy(Remedy::run(
             "add the table back; its changes until then are lost to this task",

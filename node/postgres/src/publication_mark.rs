@@ -1,9 +1,9 @@
 //! Reads the catalog rows that determine which of a task's tables a publication includes.
 
+use futures::future::try_join;
 use tidewire_node_core::cdc::facts::PublicationFacts;
 use tidewire_node_core::cdc::publication_mark::{PublicationSnapshot, RelevantTable, name_hash};
 use tidewire_node_core::cdc::publish::{PublicationComment, PublicationPlan};
-use tidewire_shared::spec::TableName;
 use tidewire_shared::{CatalogRow, Fault};
 use tokio_postgres::Row;
 
@@ -21,18 +21,20 @@ pub async fn fetch(
     plan: &PublicationPlan,
     managed: bool,
 ) -> Result<Option<PublicationSnapshot>, Fault> {
-    let planned = |name: &TableName| plan.tables.iter().find(|table| table.name == *name);
+    let planned = plan.by_name();
     let mut tables = Vec::new();
     let mut named = Vec::new();
     for table in &facts.tables {
-        if let Some(planned) = planned(&table.name) {
+        if let Some(planned) = planned.get(&table.name) {
             tables.push(table.oid.0);
             named.push(planned.named);
         }
     }
     let object = format!("publication {}", facts.name);
     let statement = statement(sql.version_num());
-    let rows = sql.query_for(&object, &statement, &[&facts.name, &tables, &named]).await?;
+    let note = async { if managed { publication::note(sql, &facts.name).await } else { Ok(None) } };
+    let (rows, note) =
+        try_join(sql.query_for(&object, &statement, &[&facts.name, &tables, &named]), note).await?;
     let Some(first) = rows.first() else { return Ok(None) };
     let mut state = PublicationSnapshot::default();
     state.mark.oid = first.value(0)?;
@@ -40,7 +42,6 @@ pub async fn fetch(
     for row in &rows {
         read(&object, row, &mut state)?;
     }
-    let note = if managed { publication::note(sql, &facts.name).await? } else { None };
     state.own_xids = note.as_ref().map(PublicationComment::transactions).unwrap_or_default();
     Ok(Some(state))
 }

@@ -1,8 +1,9 @@
 //! Reads tables in chunks for snapshots (docs/concepts/snapshots.md).
 //!
-//! * `reader`, `transaction`: run one short transaction per chunk.
-//! * `plan`: reads the table definition that the queries depend on.
-//! * `key_range`, `page_range`: build the queries for tables with and without a key.
+//! * `reader`, `connections`, `transaction`: run one short transaction per chunk.
+//! * `definition`, `plan`: read the table definition that the queries depend on.
+//! * `key_range`, `page_range`: build the queries for key order and for page order.
+//! * `page_order`: chooses between the two.
 //! * `index_check`: proves that an index finds every row before a scan follows it.
 //! * `key_order`: orders the keys of changes, for a changelog.
 //! * `lookup`: reads the rows of given keys for a repair.
@@ -10,10 +11,13 @@
 //! * `activity`: finds the transactions and locks that a table has to wait for.
 
 mod activity;
+mod connections;
+mod definition;
 mod index_check;
 mod key_order;
 mod key_range;
 mod lookup;
+mod page_order;
 mod page_range;
 mod plan;
 mod reader;
@@ -27,5 +31,5 @@ pub use activity::{
 pub use key_order::KeyOrder;
 pub use lookup::{Lookup, LookupKey, LookupResult};
 pub use plan::ScanOrder;
-pub use reader::TableReader;
+pub use reader::{SmallTables, TableReader};
 pub use values::ValueLookup;

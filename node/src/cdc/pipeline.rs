@@ -17,6 +17,7 @@ mod fetch;
 mod finish;
 mod produce;
 mod source;
+mod spool;
 
 use std::time::Duration;
 

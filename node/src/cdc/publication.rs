@@ -16,6 +16,7 @@ mod warnings;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
+use futures::future::try_join_all;
 use tidewire_node_core::cdc::changelog;
 use tidewire_node_core::cdc::facts::{PublicationFacts, ServerFacts, TableFacts, UniqueKey};
 use tidewire_node_core::cdc::objects::ListedTable;
@@ -395,8 +396,11 @@ impl SourceObjects {
     }
 
     async fn refresh(&mut self, sql: &Sql) -> Result<(), Fault> {
-        for publication in &mut self.publications {
-            publication.observed = publication::fetch(sql, &publication.name).await?;
+        let fetched =
+            try_join_all(self.names().into_iter().map(|name| publication::fetch(sql, name)))
+                .await?;
+        for (publication, observed) in self.publications.iter_mut().zip(fetched) {
+            publication.observed = observed;
         }
         self.absorb_concurrent_ddl(sql).await
     }

@@ -131,7 +131,7 @@ pub(super) fn flush_wal(feedback: &Feedback, heartbeat_request: Option<&Notify>,
 
 /// Returns the error of a table that waits for an open transaction.
 fn waits_for_writer(table: &TableName, writer: &Writer) -> Fault {
-    let Writer { xid, holder } = writer;
+    let Writer { xid, holder, .. } = writer;
     let message = format!("waits for transaction {xid} of {holder}, which has written to it");
     Fault::new(FaultKind::SourceBusy, format!("table {table}"), message)
         .remedy("commit or roll back that transaction; the table then continues by itself")

@@ -1,4 +1,4 @@
-//! Serves `task verify` for a PostgreSQL task, one topic at a time:
+//! Serves `task verify` for a PostgreSQL task, one large topic or many small ones at a time:
 //!
 //! 1. Wait until the task has delivered the current WAL, and start the window at the topic's end.
 //! 2. Wait for each table's open writers, because a commit is streamed before it is visible.
@@ -9,6 +9,7 @@
 //! A repair compares in the same way. The comparison itself is in [`tidewire_node_core::cdc::verify`].
 
 mod encode;
+mod group;
 mod heap;
 mod repair;
 mod scan;
@@ -17,25 +18,21 @@ mod target;
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tidewire_kafka::Settings;
-use tidewire_kafka::topics::Topics;
 use tidewire_node_core::cdc::facts::ChildTable;
 use tidewire_node_core::cdc::relation::Relation;
 use tidewire_node_core::cdc::table_rules::TableRule;
 use tidewire_node_core::cdc::verify::{
-    Caveat, ChangelogScope, Collector, Difference, Entry, Fold, Mismatch, RowIdentity, Tally,
-    TopicRecord, Verdict, format_obstacle,
+    Caveat, ChangelogScope, Mismatch, Tally, Verdict, format_obstacle,
 };
-use tidewire_postgres::hypertables::has_compressed_chunks;
 use tidewire_postgres::inheritance::uncaptured_children;
 use tidewire_postgres::server::flushed_end;
-use tidewire_postgres::snapshot::open_writers;
+use tidewire_postgres::snapshot::estimate_rows;
 use tidewire_postgres::{Source, Sql, catalog};
 use tidewire_proto::node::v1::VerifyStart;
 use tidewire_proto::verify::v1 as pb;
-use tidewire_registry::AvroDecoder;
 use tidewire_shared::spec::{NamePattern, PostgresTask, TableName};
 use tidewire_shared::{ClusterId, Fault, FaultKind, Remedy, TableOid};
 
@@ -46,15 +43,12 @@ use crate::runtime::verification::{self, Verification};
 use crate::runtime::work_order::first_shard;
 pub(crate) use encode::{RowEncoder, RowFormat};
 pub(crate) use repair::{Differences, Pass, RepairComparison, RepairInput, RepairOutcomes};
-use spill::Spill;
-use target::Window;
+use target::{Target, Window};
 
 const WAIT_INTERVAL: Duration = Duration::from_millis(50);
-const WRITERS_TIMEOUT: Duration = Duration::from_secs(30);
-/// The memory for the keys that are compared at one time.
-const FOLD_BYTES_MAX: usize = 32 << 20;
-/// More threads would wait for the one that encodes the rows and stores the entries.
-const THREADS_MAX: usize = 4;
+/// The most topics that are compared together, and the most rows and records that they may have.
+const GROUP_TOPICS_MAX: usize = 200;
+const GROUP_ROWS_MAX: u64 = 200_000;
 
 /// Starts a verification. Fails at once if this node lacks the task's secrets, so that the leader
 /// can try another.
@@ -124,12 +118,16 @@ pub(crate) enum Mode {
     Check,
 }
 
+/// The tables to compare, by topic.
+type Topics = BTreeMap<String, Vec<Table>>;
+
 /// A table to compare.
 struct Table {
     name: TableName,
     oid: TableOid,
-    /// The table's index in the [`Collector`], once it is added.
+    /// The table's index in the collector, once it is added.
     index: Option<usize>,
+    tally: Option<Tally>,
     caveats: Vec<Caveat>,
     /// Why the table cannot be compared at all.
     obstacle: Option<Fault>,
@@ -143,25 +141,63 @@ impl Run<'_> {
     async fn compare_all(&mut self, settings: &Settings) -> Result<(), Fault> {
         let by_topic = self.select()?;
         self.verification.set_total(by_topic.values().map(Vec::len).sum());
-        let topics = Topics::new(settings)?;
-        for (topic, mut tables) in by_topic {
-            let mut tallies = Vec::new();
-            if tables.iter().any(|table| table.obstacle.is_none()) {
-                self.wait_for_delivery().await?;
-                let window = Window::open(settings, &topics, &topic)?;
-                self.note_child_tables(&mut tables).await?;
-                tallies = self.compare(&window, &mut tables, &mut |_, _| Ok(())).await?;
+        let target = Target::new(settings)?;
+        let mut group = Topics::new();
+        let mut group_rows = 0;
+        let sizes = self.sizes(&target, &by_topic).await?;
+        for (topic, tables) in by_topic {
+            // A topic of unknown size is compared by itself.
+            let rows = sizes.get(&topic).copied().unwrap_or(GROUP_ROWS_MAX + 1);
+            if group.len() == GROUP_TOPICS_MAX || group_rows + rows > GROUP_ROWS_MAX {
+                self.report(&target, std::mem::take(&mut group)).await?;
+                group_rows = 0;
             }
-            for table in tables {
-                let tally = table.index.and_then(|index| tallies.get(index)).cloned();
-                self.verification.report(self.result(&topic, table, tally));
-            }
+            group.insert(topic, tables);
+            group_rows += rows;
+        }
+        self.report(&target, group).await
+    }
+
+    /// Estimates the rows and records of each topic that can be compared, if there are several.
+    async fn sizes(
+        &mut self,
+        target: &Target<'_>,
+        topics: &Topics,
+    ) -> Result<HashMap<String, u64>, Fault> {
+        let names = comparable(topics);
+        if names.len() < 2 {
+            return Ok(HashMap::new());
+        }
+        let oids = Vec::from_iter(topics.values().flatten().map(|table| table.oid));
+        let rows = estimate_rows(self.source.reconnect(&mut self.sql).await?, &oids).await?;
+        let size = |window: Window| {
+            let rows: u64 = topics[&window.topic].iter().filter_map(|it| rows.get(&it.oid)).sum();
+            (window.topic, rows + window.offsets)
+        };
+        // A topic that is missing or denied fails in its turn, after the results of those before it.
+        Ok(target.open(&names).into_iter().flatten().map(size).collect())
+    }
+
+    /// Compares some topics together, and publishes the result of each table.
+    async fn report(&mut self, target: &Target<'_>, mut group: Topics) -> Result<(), Fault> {
+        let names = comparable(&group);
+        if !names.is_empty() {
+            self.wait_for_delivery().await?;
+            let windows = target.open(&names)?;
+            self.note_child_tables(&mut group).await?;
+            let tables = group.values_mut().filter(|tables| is_comparable(tables));
+            self.compare(target, &windows, tables, &mut |_, _| Ok(())).await?;
+        }
+        for (topic, tables) in group {
+            tables
+                .into_iter()
+                .for_each(|table| self.verification.report(self.result(&topic, table)));
         }
         Ok(())
     }
 
     /// Returns the requested tables by topic.
-    fn select(&self) -> Result<BTreeMap<String, Vec<Table>>, Fault> {
+    fn select(&self) -> Result<Topics, Fault> {
         let tables = self.objects.tables();
         let requested = &self.request.tables;
         let known: HashSet<_> = tables.names().map(ToString::to_string).collect();
@@ -172,32 +208,37 @@ impl Run<'_> {
         }
         let oids: HashMap<_, _> =
             self.objects.published().into_iter().map(|(oid, name)| (name, oid)).collect();
-        let mut by_topic = BTreeMap::<_, Vec<_>>::new();
+        let mut output_names = HashMap::<_, Vec<_>>::new();
+        for (name, rule) in tables.iter() {
+            output_names.entry(rule.topic).or_default().push(output_name(name, rule));
+        }
+
+        let requested = HashSet::<_>::from_iter(requested);
+        let mut by_topic = Topics::new();
         for (name, rule) in tables.iter() {
             if requested.is_empty() || requested.contains(&name.to_string()) {
-                let topic = tables.topic_of(rule);
-                let table = self.table(name, rule, topic, oids.get(name).copied());
-                by_topic.entry(topic.to_owned()).or_default().push(table);
+                let table =
+                    self.table(name, rule, &output_names[&rule.topic], oids.get(name).copied());
+                by_topic.entry(tables.topic_of(rule).to_owned()).or_default().push(table);
             }
         }
         Ok(by_topic)
     }
 
+    /// `in_topic` has the name that records use for each table of the same topic.
     fn table(
         &self,
         name: &TableName,
         rule: &TableRule,
-        topic: &str,
+        in_topic: &[TableName],
         oid: Option<TableOid>,
     ) -> Table {
         let later = Remedy::run("check that the table is streaming", "tidewire task get <task>")
             .then("verify again");
-        let mut tables = self.objects.tables().iter().filter(|(_, it)| it.topic == rule.topic);
-        let has_namesake = tables.any(|(other, its)| {
-            other != name && output_name(other, its) == output_name(name, rule)
-        });
-        let mut tables = self.objects.tables().iter().filter(|(_, it)| it.topic == rule.topic);
-        let is_exclusive = tables.nth(1).is_none() && !self.has_other_task(topic);
+        let topic = self.objects.tables().topic_of(rule);
+        let own = output_name(name, rule);
+        let has_namesake = in_topic.iter().filter(|it| **it == own).nth(1).is_some();
+        let is_exclusive = in_topic.len() == 1 && !self.has_other_task(topic);
         let obstacle = format_obstacle(&self.task.format, rule, is_exclusive)
             .map(|(why, remedy)| (why, remedy.into()))
             .or_else(|| match oid {
@@ -221,6 +262,7 @@ impl Run<'_> {
             name: name.clone(),
             oid: oid.unwrap_or_default(),
             index: None,
+            tally: None,
             caveats: caveats.into_iter().flatten().collect(),
             obstacle: obstacle.map(|(why, remedy)| {
                 Fault::new(FaultKind::SourceState, format!("table {name}"), why).remedy(remedy)
@@ -237,7 +279,7 @@ impl Run<'_> {
     }
 
     /// Marks the tables on which a query also returns rows that this verification does not compare.
-    async fn note_child_tables(&mut self, tables: &mut [Table]) -> Result<(), Fault> {
+    async fn note_child_tables(&mut self, topics: &mut Topics) -> Result<(), Fault> {
         let sql = self.source.reconnect(&mut self.sql).await?;
         let requested = &self.request.tables;
         let is_compared = |child: &ChildTable| {
@@ -245,88 +287,16 @@ impl Run<'_> {
                 && self.objects.tables().rule(&child.name).is_some()
                 && (requested.is_empty() || requested.contains(&child.name.to_string()))
         };
-        for table in tables {
+        let names = Vec::from_iter(topics.values().flatten().map(|table| table.name.clone()));
+        if uncaptured_children(sql, &names).await?.iter().all(is_compared) {
+            return Ok(());
+        }
+        // A child is listed only under one of its ancestors.
+        for table in topics.values_mut().flatten() {
             let children = uncaptured_children(sql, std::slice::from_ref(&table.name)).await?;
             table.caveats.extend((!children.iter().all(is_compared)).then_some(Caveat::ChildRows));
         }
         Ok(())
-    }
-
-    /// Compares the tables of one topic. Returns their tallies by [`Table::index`]. For a repair,
-    /// passes each difference to `accept`, with its table.
-    async fn compare(
-        &mut self,
-        window: &Window<'_>,
-        tables: &mut [Table],
-        accept: &mut dyn FnMut(&Table, Difference) -> Result<(), Fault>,
-    ) -> Result<Vec<Tally>, Fault> {
-        let all = self.objects.tables();
-        let topic = window.topic;
-        let in_topic = Vec::from_iter(all.iter().filter(|(_, it)| all.topic_of(it) == topic));
-        let exclusive = in_topic.len() == 1 && !self.has_other_task(topic);
-        let has_partition_by = in_topic.iter().any(|(_, rule)| !rule.partition_by.is_empty());
-        let PostgresTask { format, partition, key_change, source, .. } = self.task;
-        let identity = RowIdentity::of(format, *partition, *key_change, has_partition_by);
-        let neighbours = Vec::from_iter(in_topic.into_iter().map(|(name, rule)| {
-            let database = rule.rename.database.as_ref().unwrap_or(&source.database).clone();
-            (database, output_name(name, rule))
-        }));
-        let collector = Collector::new(format, identity, exclusive).with_threads(threads());
-        let mut collector = match self.mode {
-            Mode::Verify if self.request.show_keys => collector.showing_keys(),
-            Mode::Verify => collector,
-            Mode::Check => collector.for_repair(),
-            Mode::Repair => collector.for_repair().restoring_values(),
-        };
-        let mut spill = Spill::new();
-        for table in tables.iter_mut().filter(|table| table.obstacle.is_none()) {
-            if has_compressed_chunks(self.source.reconnect(&mut self.sql).await?, table.oid).await?
-            {
-                table.obstacle = Some(compressed(&table.name));
-                continue;
-            }
-            if !self.wait_for_writers(table).await? {
-                table.caveats.push(Caveat::OpenWriter);
-            }
-            if let Err(fault) = self.scan(table, window, &mut collector, &mut spill).await {
-                use FaultKind::{Coordination, NodeState, SourceLogin, SourceUnreachable};
-                if matches!(fault.kind, Coordination | NodeState | SourceLogin | SourceUnreachable)
-                {
-                    return Err(fault);
-                }
-                table.obstacle = Some(fault);
-            }
-        }
-        if tables.iter().all(|table| table.obstacle.is_some()) {
-            return Ok(Vec::new());
-        }
-        neighbours.iter().for_each(|(database, name)| collector.add_neighbour(database, name));
-        self.wait_for_delivery().await?;
-        let mut entries = Vec::new();
-        let mut avro = AvroDecoder::new(&self.task.format)?;
-        let trimmed = window.read(self.verification, |records| {
-            add_records(&mut collector, &mut avro, records, &mut entries)?;
-            entries.drain(..).try_for_each(|entry| spill.push(&entry))
-        })?;
-        for table in tables.iter_mut() {
-            table.caveats.extend(trimmed.then_some(Caveat::Retention));
-        }
-        let mut fold = Fold::new(collector);
-        let progress =
-            |percent| self.verification.progress(format!("comparing topic {topic}: {percent}%"));
-        let mut accept = |difference: Difference| match tables
-            .iter()
-            .find(|it| it.index == Some(difference.table))
-        {
-            Some(table) => accept(table, difference),
-            None => Ok(()),
-        };
-        loop {
-            spill.pass(&mut fold, FOLD_BYTES_MAX, &progress, &mut accept)?;
-            if let Some(tallies) = fold.finish_pass() {
-                return Ok(tallies);
-            }
-        }
     }
 
     /// Waits until everything that has committed so far is durable at the target.
@@ -339,21 +309,7 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Waits for the transactions that have written to the table so far. Returns whether they ended.
-    async fn wait_for_writers(&mut self, table: &Table) -> Result<bool, Fault> {
-        let sql = self.source.reconnect(&mut self.sql).await?;
-        let mut open = open_writers(sql, table.oid).await?;
-        let started = Instant::now();
-        while !open.is_empty() && started.elapsed() < WRITERS_TIMEOUT {
-            self.verification.progress(format!("waiting for writers of table {}", table.name))?;
-            tokio::time::sleep(WAIT_INTERVAL).await;
-            let now = open_writers(sql, table.oid).await?;
-            open.retain(|writer| now.iter().any(|it| it.xid == writer.xid));
-        }
-        Ok(open.is_empty())
-    }
-
-    fn result(&self, topic: &str, table: Table, tally: Option<Tally>) -> pb::Comparison {
+    fn result(&self, topic: &str, table: Table) -> pb::Comparison {
         let reason = |message: &str, remedy: &Remedy| pb::InconclusiveReason {
             message: message.to_owned(),
             remedy: remedy.of_task(&self.task.name).text().to_owned(),
@@ -368,7 +324,7 @@ impl Run<'_> {
         if table.obstacle.is_some() {
             return result;
         }
-        let Some(mut tally) = tally else { return result };
+        let Some(mut tally) = table.tally else { return result };
         tally.caveats.extend(table.caveats);
         let (verdict, reasons) = tally.verdict();
         result.set_verdict(match verdict {
@@ -395,37 +351,16 @@ impl Run<'_> {
     }
 }
 
-fn compressed(table: &TableName) -> Fault {
-    let message = "has compressed chunks, whose rows cannot be compared";
-    Fault::new(FaultKind::SourceState, format!("table {table}"), message)
-        .remedy("decompress them, or deliver all rows again with `tidewire task snapshot`")
+fn is_comparable(tables: &[Table]) -> bool {
+    tables.iter().any(|table| table.obstacle.is_none())
 }
 
-/// Returns the number of threads that parse rows and records.
-fn threads() -> usize {
-    std::thread::available_parallelism().map_or(1, |cores| cores.get().min(THREADS_MAX))
-}
-
-/// Adds records to a comparison, as JSON if they are Avro of a schema registry.
-fn add_records(
-    collector: &mut Collector,
-    avro: &mut AvroDecoder,
-    records: &[TopicRecord<'_>],
-    entries: &mut Vec<Entry>,
-) -> Result<(), Fault> {
-    let mut decoded = Vec::with_capacity(records.len());
-    for record in records {
-        let [key, value] =
-            [record.key, record.value].map(|bytes| bytes.map(|it| avro.decode(it)).transpose());
-        decoded.push((key?, value?));
-    }
-    let readable = records.iter().zip(&decoded).map(|(record, (key, value))| TopicRecord {
-        readable_key: key.as_deref(),
-        value: value.as_deref(),
-        ..*record
-    });
-    collector.add_records(&Vec::from_iter(readable), entries);
-    Ok(())
+fn comparable(topics: &Topics) -> Vec<&str> {
+    topics
+        .iter()
+        .filter(|(_, tables)| is_comparable(tables))
+        .map(|(topic, _)| topic.as_str())
+        .collect()
 }
 
 /// Returns the schema and the table name that records use.

@@ -194,6 +194,7 @@ map_message!(Delivered => pb::Delivered {
 map_enum!(PartitionedTables => pb::PartitionedTables, [Auto, Root, Leaves]);
 map_message!(Snapshot => pb::Snapshot {
     mode, rows_per_second, marker, on_drift, max_repair_rows, delete_foreign_rows, method,
+    parallelism,
 });
 map_enum!(UnpublishableTables => pb::UnpublishableTables, [Wait, LeaveOut]);
 map_enum!(SnapshotMethod => pb::SnapshotMethod, [Upsert, Auto]);

@@ -55,6 +55,7 @@ fn cdc(is_new: bool) -> (Vec<Group>, Group) {
         field("snapshot.mode", "Snapshot of existing rows", Cards),
         field("start", "Start position", Select),
         field("snapshot.rowsPerSecond", "Snapshot rows per second", Number),
+        field("snapshot.parallelism", "Parallel snapshot readers", Number),
         field("snapshot.method", "Changes during snapshots and repairs", Select),
         field("snapshot.onDrift", "When a table changes outside the WAL", Select),
         field("snapshot.maxRepairRows", "Most rows for an automatic repair", Number),

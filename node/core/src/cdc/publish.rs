@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use tidewire_shared::spec::{Operations, TableName};
 use tidewire_shared::{Fault, FaultKind, Lsn, TableOid, WalRewindTarget, Xid};
 
-use super::facts::{PublicationFacts, RelationKind, ReplicaIdentity, TableFacts};
+use super::facts::{PublicationFacts, PublishedTable, RelationKind, ReplicaIdentity, TableFacts};
 use super::filter::{Condition, FilterColumn};
 use super::objects::ListedTable;
 use super::remedy::rewind_remedy;
@@ -67,7 +67,27 @@ pub fn operation_names(sets: &[Operations]) -> Vec<&'static str> {
     included.map(|(name, _)| name).collect()
 }
 
+impl PublicationPlan {
+    /// Indexes its tables.
+    #[must_use]
+    pub fn by_name(&self) -> BTreeMap<&TableName, &PublishTable> {
+        self.tables.iter().map(|table| (&table.name, table)).collect()
+    }
+}
+
 impl PublicationFacts {
+    /// Indexes its tables.
+    #[must_use]
+    pub fn by_name(&self) -> BTreeMap<&TableName, &PublishedTable> {
+        self.tables.iter().map(|table| (&table.name, table)).collect()
+    }
+
+    /// Indexes its tables.
+    #[must_use]
+    pub fn by_oid(&self) -> BTreeMap<TableOid, &PublishedTable> {
+        self.tables.iter().map(|table| (table.oid, table)).collect()
+    }
+
     /// The operations that are published.
     #[must_use]
     pub fn operations(&self) -> Operations {
@@ -438,19 +458,21 @@ pub fn align(
         comment: comment.map_or_else(|| format_comment(&plan.tables), |it| it.next(&plan.tables)),
         ..PublicationDiff::default()
     };
+    let entries = actual.by_name();
     for table in &plan.tables {
-        let published = actual.tables.iter().any(|published| published.name == table.name);
+        let entry = entries.get(&table.name).copied();
+        let published = entry.is_some();
         let name = table.name.to_string().escape_default().to_string();
         let line = lines.iter().find(|(oid, _, recorded)| {
             *oid == table.oid && (*oid != TableOid::INVALID || *recorded == name)
         });
         // The table previously published under this name, unless the task now selects it under
         // another name.
-        let before = lines.iter().find(|(oid, _, recorded)| {
+        let is_before = |(oid, _, recorded): &&(TableOid, u32, &str)| {
             *recorded == name
                 && !plan.tables.iter().any(|it| it.oid == *oid && it.oid != TableOid::INVALID)
-        });
-        let before = if table.named { before } else { None };
+        };
+        let before = if table.named && !published { lines.iter().find(is_before) } else { None };
         if let (false, Some((oid, ..))) = (published, before)
             && let Some(now) = actual.tables.iter().find(|published| published.oid == *oid)
         {
@@ -464,7 +486,7 @@ pub fn align(
         }
         match (published, line) {
             (true, Some((_, recorded_hash, _)))
-                if *recorded_hash != filter_hash(table) || lists_renamed_column(table, actual) =>
+                if *recorded_hash != filter_hash(table) || lists_renamed_column(table, entry) =>
             {
                 result.drop.push(table.name.clone());
                 result.add.push(table.clone());
@@ -482,8 +504,7 @@ pub fn align(
 }
 
 /// Whether a table's column list has followed a rename, so that it lacks the column that took the name.
-fn lists_renamed_column(table: &PublishTable, actual: &PublicationFacts) -> bool {
-    let entry = actual.tables.iter().find(|published| published.name == table.name);
+fn lists_renamed_column(table: &PublishTable, entry: Option<&PublishedTable>) -> bool {
     table.columns.as_ref().zip(entry.and_then(|it| it.columns.as_ref())).is_some_and(
         |(planned, listed)| {
             planned.len() == listed.len() && planned.iter().any(|name| !listed.contains(name))
@@ -497,9 +518,10 @@ fn removed_tables(
     actual: &PublicationFacts,
     lines: &[(TableOid, u32, &str)],
 ) -> Vec<TableName> {
-    let of_task = |name: &TableName| plan.tables.iter().any(|table| table.name == *name);
+    let planned = plan.by_name();
     let removed = actual.tables.iter().filter(|published| {
-        !of_task(&published.name) && lines.iter().any(|(oid, _, _)| *oid == published.oid)
+        !planned.contains_key(&published.name)
+            && lines.iter().any(|(oid, _, _)| *oid == published.oid)
     });
     removed.map(|published| published.name.clone()).collect()
 }

@@ -17,8 +17,6 @@ pub use lineage::{Lineage, select_primary};
 pub(crate) use slot::regressed_restart_lsn;
 pub use slot::{FirstSlot, SlotOrigin, confirmed_lsn, first_position, is_lost, restart_on_disk};
 
-use std::collections::BTreeMap;
-
 use tidewire_shared::spec::{Managed, PostgresSource, TableName};
 use tidewire_shared::{Fault, FaultKind, Lsn, PgPosition, Remedy, TableOid, WalRewindTarget};
 
@@ -216,8 +214,7 @@ impl ExpectedPublication<'_> {
             return self.stop(text, Remedy::from(create).then(recover_remedy()));
         };
         self.verify_operations()?;
-        let by_name: BTreeMap<_, _> =
-            actual.tables.iter().map(|table| (&table.name, table)).collect();
+        let by_name = actual.by_name();
         for table in &self.plan.tables {
             match by_name.get(&table.name) {
                 // The table does not exist. `publish::align` has already handled this case.

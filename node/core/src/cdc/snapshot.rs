@@ -7,6 +7,7 @@
 //!
 //! * `roster`: which tables need a snapshot.
 //! * `changelogs`: which tables have a changelog, and what their topics already hold.
+//! * `page_order`: which tables need not be read in key order.
 //! * `merger`: the state machine that orders chunks, observations of the catalog and changes.
 //! * `tail`, `tuple`: retained changes, and their application to a row.
 //! * `gaps`: the warnings for what a startup has accepted.
@@ -16,6 +17,7 @@ mod changelogs;
 mod chunk;
 mod gaps;
 mod merger;
+mod page_order;
 mod roster;
 mod status;
 mod tail;
@@ -27,6 +29,7 @@ pub use chunk::{
 };
 pub use gaps::Gaps;
 pub use merger::{KeyInterval, Merger, MergerView, NeighbourKeys, OrderRequest, ReaderEvent};
+pub use page_order::PageOrder;
 pub use roster::{Roster, TaskTable, awaits_reconnect, loses_changes_of_open_writers};
 pub use status::{StatusBoard, UnpublishedTable};
 

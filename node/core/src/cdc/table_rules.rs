@@ -1,5 +1,6 @@
 //! The tables of a task, with the topic and the settings that its `objects` give to each.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -146,8 +147,8 @@ fn hides(columns: &ColumnChoice, masks: &[Mask], table: &TableName, column: &str
 pub struct TaskTables {
     rules: Arc<[ObjectRule]>,
     database: String,
-    tables: BTreeMap<TableName, Arc<TableRule>>,
-    topics: Vec<String>,
+    tables: Arc<BTreeMap<TableName, Arc<TableRule>>>,
+    topics: Arc<Vec<String>>,
     /// Topics that tables map to, but that do not exist.
     missing_topics: BTreeSet<String>,
     excluded_partitions: ExcludedPartitions,
@@ -201,15 +202,17 @@ impl TaskTables {
             Self { rules: rules.into(), database: database.to_owned(), ..Self::default() };
         let resolved = objects::resolve(rules, database, listed)?;
         result.shadowed = ShadowedPatterns::find(rules, &resolved)?;
+        let mut indexes = BTreeMap::new();
         for table in resolved {
             objects::validate_topic(&table)?;
             let Some(rule) = rules.get(table.rule) else { continue };
-            let topic = match table.has_topic() {
-                true => result.topic_index(&table.topic)?,
-                false => TableRule::NO_TOPIC,
+            let topic = match indexes.entry(table.topic.clone()) {
+                _ if !table.has_topic() => TableRule::NO_TOPIC,
+                Entry::Occupied(known) => *known.get(),
+                Entry::Vacant(new) => *new.insert(result.push_topic(&table.topic)?),
             };
             let rule = TableRule::new(rule, topic, &result, &table.name)?;
-            result.tables.insert(table.name, Arc::new(rule));
+            Arc::make_mut(&mut result.tables).insert(table.name, Arc::new(rule));
         }
         Ok(result)
     }
@@ -241,12 +244,10 @@ impl TaskTables {
         exposure.unwrap_or_else(|error| Some(error.to_string()))
     }
 
-    fn topic_index(&mut self, topic: &str) -> Result<u16, Fault> {
-        let existing = self.topics.iter().position(|name| name == topic);
-        let index = existing.unwrap_or(self.topics.len());
-        if existing.is_none() {
-            self.topics.push(topic.to_owned());
-        }
+    /// Adds a new topic, and returns its index.
+    fn push_topic(&mut self, topic: &str) -> Result<u16, Fault> {
+        let index = self.topics.len();
+        Arc::make_mut(&mut self.topics).push(topic.to_owned());
         u16::try_from(index).ok().filter(|index| *index != TableRule::NO_TOPIC).ok_or_else(|| {
             Fault::new(
                 FaultKind::Configuration,
@@ -263,7 +264,10 @@ impl TaskTables {
     /// # Errors
     /// `Configuration` if there are more than 65,535 topics.
     pub fn add_topic(&mut self, topic: &str) -> Result<(), Fault> {
-        self.topic_index(topic).map(drop)
+        if !self.topics.iter().any(|name| name == topic) {
+            self.push_topic(topic)?;
+        }
+        Ok(())
     }
 
     /// Removes topics that do not exist, and their tables. Later topics get other indexes.
@@ -274,12 +278,12 @@ impl TaskTables {
             .iter()
             .map(|it| if missing.contains(it) { None } else { next.next() })
             .collect();
-        self.tables.retain(|_, rule| {
+        Arc::make_mut(&mut self.tables).retain(|_, rule| {
             let index =
                 indexes.get(usize::from(rule.topic)).copied().unwrap_or(Some(TableRule::NO_TOPIC));
             index.inspect(|index| Arc::make_mut(rule).topic = *index).is_some()
         });
-        self.topics.retain(|topic| !missing.contains(topic));
+        Arc::make_mut(&mut self.topics).retain(|topic| !missing.contains(topic));
         self.missing_topics = missing;
     }
 
@@ -297,7 +301,7 @@ impl TaskTables {
 
     /// Removes tables, but not their topics.
     pub fn remove(&mut self, is_removed: impl Fn(&TableName) -> bool) {
-        self.tables.retain(|name, _| !is_removed(name));
+        Arc::make_mut(&mut self.tables).retain(|name, _| !is_removed(name));
     }
 
     /// The topics, in the order of their indexes.

@@ -15,6 +15,8 @@ use tidewire_shared::{
     TableOid, TablePositions,
 };
 
+use super::facts::record_key;
+
 /// The number of departed tables whose names are remembered. They are part of every position record.
 const MAX_DEPARTED: usize = 256;
 
@@ -318,13 +320,22 @@ impl TableStates {
         }
     }
 
-    /// The range of another partition continues the snapshot. Any other range begins it.
+    /// Whether `range` is that of another partition, and continues a snapshot. Any other range begins it.
+    pub(crate) fn continues_scan(&self, table: TableOid, range: &ScanRange) -> bool {
+        let before = self.scans.get(&table).map(|scan| &scan.range);
+        before.is_some_and(|it| it.relation != range.relation && it.key == range.key)
+    }
+
     fn begin_scan(&mut self, table: TableOid, range: ScanRange) {
-        let continued = self.scans.get(&table).filter(|it| it.range.relation != range.relation);
-        let rows = continued.map_or(0, |scan| scan.rows);
+        let rows = if self.continues_scan(table, &range) { self.scans[&table].rows } else { 0 };
+        // Page order relies on the updates of moved rows, which may be what the warning is about.
+        let has_key = self.catalog.get(&table).is_some_and(|it| record_key(&it.keys).is_some());
+        let kept = (has_key && range.key.is_empty()).then_some(DriftCause::ValueMissing);
         self.stored_mut().scans.insert(table, Scan { range, rows, ..Scan::default() });
         if rows == 0 {
-            self.remove_warnings(table, |cause| cause.is_resolved_by(Resolution::Snapshot));
+            self.remove_warnings(table, |cause| {
+                cause.is_resolved_by(Resolution::Snapshot) && Some(cause) != kept
+            });
         }
     }
 

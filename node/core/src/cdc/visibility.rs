@@ -8,7 +8,6 @@ use tidewire_shared::Xid;
 /// within 2³¹ of each other, so they still compare correctly across a wraparound.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Visibility {
-    xmin: Xid,
     xmax: Xid,
     /// Transactions before `xmax` that were still running, sorted.
     running: Vec<Xid>,
@@ -19,17 +18,29 @@ impl Visibility {
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let xid = |text: &str| u32::try_from(text.parse::<u64>().ok()? % (1 << 32)).ok().map(Xid);
-        let (xmin, rest) = text.split_once(':')?;
+        let (_xmin, rest) = text.split_once(':')?;
         let (xmax, running) = rest.split_once(':')?;
         let mut running = running.split_terminator(',').map(xid).collect::<Option<Vec<_>>>()?;
         running.sort_unstable();
-        Some(Self { xmin: xid(xmin)?, xmax: xid(xmax)?, running })
+        Some(Self { xmax: xid(xmax)?, running })
     }
 
     /// Whether transaction `xid` had ended when the snapshot was taken.
     #[must_use]
     pub fn sees(&self, xid: Xid) -> bool {
         xid.precedes(self.xmax) && self.running.binary_search(&xid).is_err()
+    }
+
+    /// Returns what both snapshots see.
+    #[must_use]
+    pub(crate) fn intersection(mut self, other: &Self) -> Self {
+        if other.xmax.precedes(self.xmax) {
+            self.xmax = other.xmax;
+        }
+        self.running.extend(&other.running);
+        self.running.sort_unstable();
+        self.running.dedup();
+        self
     }
 
     /// A transaction ID that follows all those that the snapshot sees.

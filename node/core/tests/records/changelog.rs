@@ -37,6 +37,8 @@ enum Action {
     Stream,
     /// The reader takes its next step.
     Read,
+    /// It reads the table whole, or the range after this key on a second connection.
+    ReadEarly(u32),
     /// The reader's oldest chunk reaches the merger.
     Send,
     /// The node dies before this many batches are committed.
@@ -58,6 +60,7 @@ fn action() -> impl Strategy<Value = Action> {
         50 => vec(write, 1..4).prop_map(Action::Commit),
         70 => Just(Action::Stream),
         120 => Just(Action::Read),
+        30 => (0..KEYS).prop_map(Action::ReadEarly),
         70 => Just(Action::Send),
         5 => (0..6_usize).prop_map(Action::Crash),
         2 => Just(Action::Rewrite),
@@ -79,6 +82,7 @@ impl World {
             Action::Commit(writes) => return source.commit(writes),
             Action::Stream => return task.stream(source),
             Action::Read => return reader.step(source, task),
+            Action::ReadEarly(split) => return reader.read_early(source, task, *split),
             Action::Send => return reader.send(task),
             Action::Rewrite => return source.file += 1,
             Action::Crash(batches) => task.crash(*batches),

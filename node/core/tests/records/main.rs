@@ -5,6 +5,7 @@ mod debezium_golden;
 mod decode;
 mod encode;
 mod formats_doc;
+mod lookahead;
 mod objects;
 mod properties;
 mod reader;

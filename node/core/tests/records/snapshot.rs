@@ -1,6 +1,8 @@
 //! Merges hand-made chunks into a synthetic stream. Each test covers one way in which a snapshot
 //! could lose or repeat data.
 
+mod many;
+
 use std::sync::Arc;
 
 use serde_json::{Value, json};
@@ -77,7 +79,7 @@ impl Task {
         let state = Arc::clone(&options.table_positions);
         let decoder = Decoder::new(options);
         let mut task = Self { decoder, table, range, lsn: 100, batches: Vec::new(), state };
-        task.handle(ReaderEvent::Begin { attempt: 1, table: TABLE });
+        task.handle(ReaderEvent::Begin { attempt: 1, tables: vec![TABLE] });
         task.describe(&columns());
         task
     }
@@ -154,7 +156,7 @@ impl Task {
     }
 
     fn send(&mut self, chunk: Chunk) {
-        self.handle(ReaderEvent::Chunk(Box::new(chunk)));
+        self.handle(ReaderEvent::Chunks(vec![chunk]));
     }
 
     /// Sends the rows with these keys from a transaction that sees everything before `xmax`.

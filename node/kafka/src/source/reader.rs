@@ -97,6 +97,12 @@ impl PartitionReader {
         self.unread.values().cloned()
     }
 
+    /// Returns the slot of the first unfinished partition.
+    #[must_use]
+    pub fn first_unread_slot(&self) -> Option<usize> {
+        self.unread.keys().next().copied()
+    }
+
     /// See [`Consumer::unreachable`].
     #[must_use]
     pub fn unreachable(&self) -> Option<Unreachable> {

@@ -119,7 +119,7 @@ pub async fn money_scale(sql: &mut Sql) -> Result<u32, Fault> {
         let transaction = sql.snapshot().await?;
         transaction.batch_execute("SET LOCAL lc_monetary TO DEFAULT").await.map_err(failed)?;
         let row = transaction
-            .query_one("SELECT scale(1::int4::money::numeric)", &[])
+            .query_typed_one("SELECT scale(1::int4::money::numeric)", &[])
             .await
             .map_err(failed)?;
         transaction.rollback().await.map_err(failed)?;

@@ -3,6 +3,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use futures::future::try_join3;
 use tidewire_node_core::cdc::facts::{
     HeartbeatPrivileges, OpenTransaction, SourceEnvironment, Topology,
 };
@@ -59,10 +60,16 @@ pub(super) async fn fetch(
     let after = now();
     let server_time: i64 = row.value(7)?;
     let node_time = before.saturating_add(after) / 2;
+    let (open_transactions, uncaptured_children, synchronous_standby_names) = try_join3(
+        open_transactions(sql),
+        inheritance::uncaptured_children(sql, objects.tables),
+        server::synchronous_standby_names(sql),
+    )
+    .await?;
     Ok(SourceEnvironment {
-        open_transactions: open_transactions(sql).await?,
-        uncaptured_children: inheritance::uncaptured_children(sql, objects.tables).await?,
-        synchronous_standby_names: server::synchronous_standby_names(sql).await?,
+        open_transactions,
+        uncaptured_children,
+        synchronous_standby_names,
         large_objects: row.value(0)?,
         other_slots: row.value(1)?,
         active_slots: row.value(10)?,

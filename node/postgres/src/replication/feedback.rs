@@ -81,6 +81,12 @@ impl Feedback {
         self.progress.source_end.store(end.0, Ordering::Release);
     }
 
+    /// Returns that end, or zero if it is unknown.
+    #[must_use]
+    pub fn source_end(&self) -> Lsn {
+        self.progress.source_end()
+    }
+
     /// Whether the reader has left the stream, so that no status updates are sent.
     #[must_use]
     pub fn reads_by_sql(&self) -> bool {

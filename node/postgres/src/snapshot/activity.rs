@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use tidewire_node_core::cdc::holder::Owner;
+use tidewire_node_core::cdc::snapshot::Chunk;
 use tidewire_node_core::cdc::visibility::Visibility;
 use tidewire_shared::spec::TableName;
 use tidewire_shared::{Fault, FaultKind, Lsn, TableOid, Xid};
@@ -36,30 +37,44 @@ fn locks(sql: &Sql) -> String {
 /// An open transaction that has written to a table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Writer {
+    /// The table.
+    pub table: TableOid,
     /// The ID of the transaction or of one of its subtransactions.
     pub xid: Xid,
     /// Describes its session.
     pub holder: String,
 }
 
-/// Returns the open transactions that have written to a table or one of its partitions.
+impl Writer {
+    /// Whether `chunk` belongs to the table, and was read before the transaction ended.
+    #[must_use]
+    pub fn is_missed_by(&self, chunk: &Chunk) -> bool {
+        self.table == chunk.table() && !chunk.visibility.sees(self.xid)
+    }
+}
+
+/// Returns the open transactions that have written to `tables` or their partitions.
 ///
 /// This includes a transaction that has been streamed but is not visible yet, because it releases
 /// its locks only afterwards. A snapshot's own list of running transactions omits the newest ones.
 ///
 /// # Errors
 /// `SourceUnreachable` if the connection fails.
-pub async fn open_writers(sql: &Sql, table: TableOid) -> Result<Vec<Writer>, Fault> {
+pub async fn open_writers(sql: &Sql, tables: &[TableOid]) -> Result<Vec<Writer>, Fault> {
     let statement = format!(
         "WITH locks AS (SELECT * FROM pg_locks) \
-         SELECT DISTINCT x.transactionid::text::oid, {HOLDER} FROM {} \
+         SELECT DISTINCT x.transactionid::text::oid, {HOLDER}, w.id FROM {} \
          JOIN locks x ON x.virtualtransaction = l.virtualtransaction \
            AND x.locktype = 'transactionid' AND x.mode = 'ExclusiveLock' AND x.granted \
          WHERE l.mode IN ('RowExclusiveLock', 'AccessExclusiveLock') ORDER BY 1",
         locks(sql)
     );
-    let rows = sql.all(&statement, &[&[table.0].as_slice()]).await?;
-    rows.iter().map(|row| Ok(Writer { xid: Xid(row.value(0)?), holder: row.text(1)? })).collect()
+    let rows = sql.all(&statement, &[&oid_array(tables)]).await?;
+    rows.iter()
+        .map(|row| {
+            Ok(Writer { table: row.table_oid(2)?, xid: Xid(row.value(0)?), holder: row.text(1)? })
+        })
+        .collect()
 }
 
 /// Returns an error that names the lock holder for each of `tables` that cannot be added to a

@@ -68,6 +68,31 @@ impl KeyRange<'_> {
         format!("SELECT * FROM ({}) AS chunk LIMIT {limit}", queries.join(" UNION ALL "))
     }
 
+    /// Selects the keys that end the next `count` runs of `rows` rows in a range.
+    pub(super) fn split_keys(
+        &self,
+        range: (Option<&RowKey>, &RowKey),
+        rows: usize,
+        count: usize,
+    ) -> String {
+        let columns =
+            self.key.iter().enumerate().map(|(at, it)| format!("{} AS key{at}", it.column));
+        let keys = self.rows(&Vec::from_iter(columns).join(", "), range, rows * count);
+        format!(
+            "SELECT * FROM (SELECT *, row_number() OVER () AS place FROM ({keys}) AS keys) AS numbered \
+             WHERE place % {rows} = 0"
+        )
+    }
+
+    /// Selects the page numbers of the first `rows` rows.
+    pub(super) fn first_pages(&self, rows: usize) -> String {
+        format!(
+            "SELECT (t.ctid::text::point)[0] {} {} LIMIT {rows}",
+            self.source,
+            self.order(false)
+        )
+    }
+
     /// Selects the rows with these keys, except those in the `unread` range of cursor and upper key.
     pub(super) fn reread(
         &self,
@@ -145,7 +170,12 @@ impl KeyRange<'_> {
 }
 
 fn any(conditions: impl Iterator<Item = String>) -> String {
-    format!("({})", conditions.collect::<Vec<_>>().join(" OR "))
+    let conditions = Vec::from_iter(conditions);
+    if conditions.is_empty() {
+        "false".to_owned()
+    } else {
+        format!("({})", conditions.join(" OR "))
+    }
 }
 
 /// Quotes a value. With `raw_text`, its bytes are escaped, because they need not be valid UTF-8.

@@ -109,14 +109,8 @@ pub(super) async fn look_up(
     }
     let row_keys: Vec<_> = wanted.keys().filter(|key| !key.0.is_empty()).cloned().collect();
     let by_key = KeyRange { key: &plan.key, source: &plan.source, raw_text: wire.raw_text };
-    let query = match row_keys.as_slice() {
-        [] => "SELECT WHERE false".to_owned(),
-        keys => format!(
-            "{} AND ({})",
-            by_key.reread(&plan.columns, keys, None),
-            plan.row_filter.as_deref().unwrap_or("true")
-        ),
-    };
+    let filter = plan.row_filter.as_deref().unwrap_or("true");
+    let query = format!("{} AND ({filter})", by_key.reread(&plan.columns, &row_keys, None));
     let Response { visibility, fence, read_at_us, rows, is_cut, .. } =
         run(wire, plan, Query::plain(&query, bytes)).await?;
     let found: BTreeSet<_> =

@@ -1,11 +1,9 @@
-//! Builds the queries that read a table without a key in `ctid` order, a few pages at a time.
+//! Builds the queries that read a table in `ctid` order, a few pages at a time.
 
 use tidewire_shared::{RowKey, TableOid};
 
 /// The most pages in one query. The server sorts their rows in memory.
 const MAX_PAGES: u64 = 512;
-/// An estimate that is low enough for a query to return about as many rows as its limit allows.
-const ROWS_PER_PAGE: u64 = 4;
 
 /// Selects the `ctid` at the start of the first page that the relation does not have.
 pub(super) fn upper(relation: TableOid) -> String {
@@ -21,22 +19,24 @@ pub(super) struct PageRange {
     start: (u64, u64),
     /// The first page that is not read.
     end: u64,
-    /// Whether `end` is the end of the relation.
-    pub(super) is_last: bool,
 }
 
 impl PageRange {
-    /// The pages after `cursor` for about `rows` rows. Returns `None` if a key is not a `ctid`.
-    pub(super) fn new((cursor, upper): (Option<&RowKey>, &RowKey), rows: usize) -> Option<Self> {
+    /// Up to `count` pages after `cursor`. Returns `None` if a key is not a `ctid`.
+    pub(super) fn new((cursor, upper): (Option<&RowKey>, &RowKey), count: usize) -> Option<Self> {
         let start = cursor.map_or(Some((0, 0)), parse)?;
         let (pages, _) = parse(upper)?;
-        let end = pages.min(start.0 + (rows as u64 / ROWS_PER_PAGE).clamp(1, MAX_PAGES));
-        Some(Self { start, end, is_last: end == pages })
+        Some(Self { start, end: pages.min(start.0 + (count as u64).clamp(1, MAX_PAGES)) })
+    }
+
+    /// The number of pages from the first one to `cursor`.
+    pub(super) fn pages_until(self, cursor: &RowKey) -> Option<usize> {
+        parse(cursor)?.0.checked_sub(self.start.0)?.try_into().ok()
     }
 
     /// As many pages from `start` on as one query may read.
     pub(super) fn starting_at(start: u64) -> Self {
-        Self { start: (start, 0), end: start + MAX_PAGES, is_last: false }
+        Self { start: (start, 0), end: start + MAX_PAGES }
     }
 
     /// The first page after these.
@@ -67,7 +67,7 @@ impl PageRange {
 
     /// The condition for the rows `t` in these pages.
     pub(super) fn condition(self, version_num: u32) -> String {
-        let Self { start: (page, item), end, .. } = self;
+        let Self { start: (page, item), end } = self;
         let pages = match version_num {
             140_000.. => format!("t.ctid < '({end},0)'"),
             // Older servers cannot scan a range, so list every item that a page can have.

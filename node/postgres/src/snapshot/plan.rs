@@ -1,20 +1,17 @@
-//! Reads the definition of a table, from which the queries of its snapshot are built.
-//!
-//! The definition is read without holding a lock. Its *version* is read first, and again in every
-//! chunk's transaction, so that a chunk is used only if the definition still applied to it.
+//! Derives from the definition of a table how it is scanned.
 
 use std::sync::Arc;
 
-use tidewire_node_core::cdc::facts::{ColumnFacts, TableFacts, UniqueKey, record_key};
+use tidewire_node_core::cdc::facts::{TableFacts, UniqueKey, record_key};
 use tidewire_node_core::cdc::publication_mark::name_hash;
 use tidewire_node_core::cdc::snapshot::{TableShape, scan_key};
 use tidewire_node_core::cdc::table_rules::TableRule;
-use tidewire_shared::spec::TableName;
 use tidewire_shared::{Fault, FaultKind, RowKey, ScanRange, TableOid};
 
+use super::definition::{Definition, Version};
 use super::key_range::KeyColumn;
 use crate::row::Columns;
-use crate::{Sql, catalog, hypertables, partitions, quote};
+use crate::{Sql, hypertables, partitions, quote};
 
 /// For each column of index `$2` on table `$1`: its name, whether it is descending, whether NULLs
 /// come first, its collation, the operators `<`, `<=`, `=`, `>=`, `>`, the collation's OID, and whether
@@ -37,17 +34,6 @@ const INDEX_COLUMNS: &str = "SELECT a.attname::text, k.flags & 1 <> 0, k.flags &
 
 /// The OIDs for no collation, `C` and `POSIX`.
 const BYTE_ORDER_COLLATIONS: [u32; 3] = [0, 950, 951];
-
-/// The row filter and column list (15+) of table `$1` in the publications `$2`. The server ignores
-/// both if the table's whole schema is published.
-const PUBLICATION_ENTRY: &str = "SELECT pg_get_expr(r.prqual, r.prrelid), \
-       (SELECT array_agg(a.attname::text) FROM pg_attribute a \
-        WHERE a.attrelid = r.prrelid AND a.attnum = ANY (r.prattrs)) \
-     FROM pg_publication_rel r JOIN pg_publication p ON p.oid = r.prpubid \
-       JOIN pg_class c ON c.oid = r.prrelid \
-     WHERE r.prrelid = $1 AND p.pubname = ANY ($2::text[]) \
-       AND NOT EXISTS (SELECT FROM pg_publication_namespace s \
-         WHERE s.pnpubid = p.oid AND s.pnnspid = c.relnamespace)";
 
 /// The order in which a table is read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -112,47 +98,6 @@ pub(super) struct ScanPlan {
     pub(super) is_current: String,
 }
 
-/// A relation's name and the version of its definition.
-struct Version {
-    name: TableName,
-    file: u32,
-    /// An SQL expression that is true while the definition is unchanged.
-    is_current: String,
-}
-
-/// What a publication sends of a table.
-#[derive(Default)]
-struct PublishedPart {
-    row_filter: Option<String>,
-    columns: Option<Vec<String>>,
-    generated_columns: bool,
-}
-
-impl PublishedPart {
-    async fn read(sql: &Sql, table: TableOid, publications: &[String]) -> Result<Self, Fault> {
-        let mut part = Self::default();
-        if sql.version_num() >= 150_000
-            && let Some(row) = sql.all(PUBLICATION_ENTRY, &[&table.0, &publications]).await?.first()
-        {
-            part.row_filter = row.value(0)?;
-            part.columns = row.value(1)?;
-        }
-        if sql.version_num() >= 180_000 {
-            let stored = "SELECT FROM pg_publication \
-                 WHERE pubname = ANY ($1::text[]) AND pubgencols = 's'";
-            part.generated_columns = !sql.all(stored, &[&publications]).await?.is_empty();
-        }
-        Ok(part)
-    }
-
-    fn includes(&self, column: &ColumnFacts) -> bool {
-        match &self.columns {
-            Some(list) => list.contains(&column.name),
-            None => !column.generated || (self.generated_columns && !column.is_virtual),
-        }
-    }
-}
-
 impl ScanPlan {
     /// Returns the range of a new scan that ends at `upper`.
     pub(super) fn range(&self, upper: Option<RowKey>) -> ScanRange {
@@ -174,21 +119,28 @@ impl ScanPlan {
         publications: &[String],
         raw_text: bool,
     ) -> Result<Option<Self>, Fault> {
+        let mut found = Definition::read(sql, &[scope.table], publications).await?;
+        let Some(definition) = found.remove(&scope.table) else { return Ok(None) };
+        Self::new(sql, &definition, scope, raw_text).await.map(Some)
+    }
+
+    /// Like [`Self::read`], with a definition that was read earlier.
+    pub(super) async fn new(
+        sql: &Sql,
+        definition: &Definition,
+        scope: &Scope,
+        raw_text: bool,
+    ) -> Result<Self, Fault> {
         let table = scope.table;
-        let Some(root) = Version::read(sql, table).await? else { return Ok(None) };
-        let Some(facts) = catalog::tables_by_oid(sql, &[table]).await?.pop() else {
-            return Ok(None);
-        };
-        let part = PublishedPart::read(sql, table, publications).await?;
-        let columns: Vec<_> =
-            facts.columns.iter().filter(|it| part.includes(it)).cloned().collect();
-        let position = |name: &str| columns.iter().position(|column| column.name == name);
+        let root = &definition.version;
+        let facts = &definition.shape.facts;
+        let position = |name: &str| definition.position(name);
         // A column that the task does not need and may not read is selected as NULL.
         let is_read = |name: &str| facts.may_read(name) || scope.needs_column(name);
         let has_values = |name: &str| position(name).is_some() && is_read(name);
         let index = match scope.order {
-            ScanOrder::Heap if may_read_heap(sql, &facts).await? => None,
-            ScanOrder::Key | ScanOrder::Heap => scan_key(&facts, has_values),
+            ScanOrder::Heap if may_read_heap(sql, facts).await? => None,
+            ScanOrder::Key | ScanOrder::Heap => scan_key(facts, has_values),
             ScanOrder::Lookup => record_key(&facts.unique_keys)
                 .filter(|key| key.columns.iter().all(|it| has_values(it))),
         };
@@ -205,13 +157,14 @@ impl ScanPlan {
             }
             _ => (None, None),
         };
-        let (stored, stored_version) = leaf.as_ref().map_or((table, &root), |(oid, it)| (*oid, it));
-        let (relation, version) =
-            if index.is_some() { (table, &root) } else { (stored, stored_version) };
-        let file = stored_version.file;
-        let (key, order) = match index {
-            Some(index) => key_columns(sql, &facts, index).await?,
-            None => (Vec::new(), format!("file {file}")),
+        let stored = leaf.as_ref().unwrap_or(root);
+        let version = if index.is_some() { root } else { stored };
+        let file = stored.file;
+        let (key, order) = match (index, scan_key(facts, has_values)) {
+            (Some(index), _) => key_columns(sql, facts, index).await?,
+            // As in key order, the scan starts over if the rows get another key.
+            (None, Some(key)) => (Vec::new(), format!("file {file} {}", key.columns.join(" "))),
+            (None, None) => (Vec::new(), format!("file {file}")),
         };
         let is_checked = (scope.order == ScanOrder::Heap || key.iter().any(|column| column.is_collated))
             // Compressed rows have no `ctid`.
@@ -220,56 +173,32 @@ impl ScanPlan {
             kind if kind.has_partitions() && index.is_some() => quote::table(&version.name)?,
             _ => quote::only(&version.name)?,
         };
-        let list = columns.iter().map(|it| match is_read(&it.name) {
-            true => Ok(format!("t.{}", quote::identifier(&it.name)?)),
-            false => Ok("NULL::text".to_owned()),
-        });
-        Ok(Some(Self {
-            relation,
+        Ok(Self {
+            relation: version.oid,
             next_relation: if index.is_none() { next_relation } else { None },
-            file_of: stored,
+            file_of: stored.oid,
             file,
             checked_index: if is_checked { index.map(|index| index.name.clone()) } else { None },
             source: format!("FROM {target} t WHERE true"),
-            row_filter: part.row_filter,
+            row_filter: definition.row_filter.clone(),
             target,
-            columns: list.collect::<Result<Vec<_>, Fault>>()?.join(", "),
+            columns: definition.select_list(is_read)?,
             key,
             key_names,
             key_indexes,
             order: name_hash(&format!("{order} {raw_text}")),
             is_current: format!(
-                "{} AND {} AND coalesce(pg_relation_filenode({stored}::oid), 0) = {file}::oid",
-                root.is_current, version.is_current
+                "{} AND coalesce(pg_relation_filenode({}::oid), 0) = {file}::oid",
+                Version::are_current([root, version])?,
+                stored.oid
             ),
-            shape: Arc::new(TableShape { facts, columns }),
-        }))
-    }
-}
-
-impl Version {
-    /// Any DDL on a table writes new versions of some of these catalog rows.
-    async fn read(sql: &Sql, oid: TableOid) -> Result<Option<Self>, Fault> {
-        let version = format!(
-            "(SELECT concat_ws('/', c.xmin, c.relfilenode, n.xmin, \
-               (SELECT string_agg(xmin::text, ',' ORDER BY attnum) FROM pg_attribute \
-                WHERE attrelid = c.oid AND attnum > 0), \
-               (SELECT string_agg(xmin::text, ',' ORDER BY indexrelid) FROM pg_index \
-                WHERE indrelid = c.oid AND indisunique)) \
-             FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE c.oid = {oid}::oid)"
-        );
-        let statement = format!(
-            "SELECT n.nspname::text, c.relname::text, coalesce(pg_relation_filenode(c.oid), 0), {version} \
-             FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE c.oid = $1"
-        );
-        let Some(row) = sql.all(&statement, &[&oid.0]).await?.pop() else { return Ok(None) };
-        let is_current = format!("{version} = {}", quote::literal(row.value(3)?)?);
-        Ok(Some(Self { name: row.table_name(0)?, file: row.value(2)?, is_current }))
+            shape: Arc::clone(&definition.shape),
+        })
     }
 }
 
 /// Whether the role may read the table and each of its partitions by `ctid`.
-async fn may_read_heap(sql: &Sql, table: &TableFacts) -> Result<bool, Fault> {
+pub(super) async fn may_read_heap(sql: &Sql, table: &TableFacts) -> Result<bool, Fault> {
     let denied = format!(
         "SELECT FROM {} AS leaf WHERE NOT has_table_privilege(relid, 'SELECT')",
         partitions::leaves(sql.timescale, "$1::oid")
@@ -284,7 +213,7 @@ async fn next_partition(
     sql: &Sql,
     table: TableOid,
     from: TableOid,
-) -> Result<(Option<(TableOid, Version)>, Option<TableOid>), Fault> {
+) -> Result<(Option<Version>, Option<TableOid>), Fault> {
     let statement = format!(
         "SELECT c.oid FROM {} AS leaf JOIN pg_class c ON c.oid = leaf.relid \
          WHERE c.oid >= $2 AND c.relkind = 'r' AND c.relpersistence = 'p' ORDER BY 1",
@@ -293,8 +222,8 @@ async fn next_partition(
     let rows = sql.all(&statement, &[&table.0, &from.0]).await?;
     let mut oids = rows.iter().map(|row| row.table_oid(0));
     while let Some(oid) = oids.next().transpose()? {
-        if let Some(version) = Version::read(sql, oid).await? {
-            return Ok((Some((oid, version)), oids.next().transpose()?));
+        if let Some(version) = Version::read(sql, &[oid]).await?.pop() {
+            return Ok((Some(version), oids.next().transpose()?));
         }
     }
     Ok((None, None))

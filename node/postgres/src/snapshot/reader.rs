@@ -1,45 +1,43 @@
 //! Reads the chunks of a table one after another, adapting their size and following its definition.
 
+mod ranges;
+mod small;
+
 use std::collections::HashMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use tidewire_node_core::cdc::decode::Charset;
 use tidewire_node_core::cdc::identifier::identifier;
 use tidewire_node_core::cdc::precheck::{read_remedy, select_grant};
-use tidewire_node_core::cdc::snapshot::{Chunk, ChunkKind, ChunkLimits, ChunkRows};
+use tidewire_node_core::cdc::snapshot::{Chunk, ChunkKind, ChunkLimits, ChunkRows, PageOrder};
 use tidewire_node_core::cdc::table_rules::TableRule;
 use tidewire_shared::{Fault, FaultKind, Remedy, RowKey, Scan, TableOid};
 use tokio::time::timeout;
 
-use super::activity::{lock_faults, unreadable};
+pub use self::small::SmallTables;
+use super::activity::lock_faults;
+use super::connections::Connections;
+use super::definition::Definition;
 use super::index_check::check_pages;
 use super::key_range::KeyRange;
 use super::lookup::{Lookup, LookupResult, look_up};
-use super::page_range::{self, PageRange};
 use super::plan::{ScanOrder, ScanPlan, Scope};
-use super::transaction::{Failure, Query, Response, run};
+use super::transaction::{Failure, Query, run};
 use super::values::{self, ValueLookup};
+use super::{page_order, page_range};
 use crate::fault::connection_error;
 use crate::session::SessionName;
 use crate::wire::Wire;
 use crate::{Source, Sql, catalog};
 
-/// Makes the planner follow the index or the pages even without statistics, and keeps the order of
-/// `UNION ALL`. A transaction waits only briefly for its lock, because the table can wait instead.
-const SETTINGS: &str = "SET statement_timeout = '30s'; SET lock_timeout = '2s'; \
-     SET enable_sort = off; SET enable_seqscan = off; SET max_parallel_workers_per_gather = 0; \
-     SET jit = off; SET work_mem = '16MB'";
-/// Ends the transaction of a node that has stopped receiving (12+).
-const SEND_TIMEOUT_SETTING: &str = "SET tcp_user_timeout = '30s'";
 /// Longer than the session's `statement_timeout`.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(35);
 /// The number of rows in a table's first chunk, before their size is known.
 const FIRST_ROWS: usize = 256;
+/// An estimate that is low enough for the first chunk in page order to be full.
+const FIRST_ROWS_PER_PAGE: usize = 4;
 /// By how much the number of rows may grow from one chunk to the next.
 const GROWTH_FACTOR: usize = 4;
-/// Chunks shrink if they take longer than this, as on a table that is not cached.
-const SLOW_CHUNK: Duration = Duration::from_secs(1);
 /// The most keys in one lookup, each of which is a term of its query.
 const MAX_LOOKUP_KEYS: usize = 1_000;
 /// How often a chunk is tried with a fresh definition before the table has to wait.
@@ -63,19 +61,24 @@ enum Request<'a> {
 /// Reads one table at a time. It must be replaced if one of its futures is dropped.
 #[derive(Debug)]
 pub struct TableReader {
-    source: Source,
     publications: Vec<String>,
     sql: Sql,
-    charset: Option<Charset>,
-    /// The connection for rows. It is closed to abandon a chunk that is too large.
-    wire: Option<Wire>,
+    connections: Connections,
     scope: Scope,
+    /// Set until the scan has chosen between key order and page order.
+    page_order: Option<PageOrder>,
+    /// The definitions that [`Self::find_small`] has read for larger tables. Each is used once.
+    definitions: HashMap<TableOid, Definition>,
     plan: Option<ScanPlan>,
     /// The plans of [`Self::look_up_values`], which alternates between tables.
     value_plans: HashMap<TableOid, ScanPlan>,
     /// The range and cursor after the chunks returned so far. Its `reread` is not used.
     scan: Option<Scan>,
     rows_per_chunk: usize,
+    /// As of the last chunk in page order.
+    rows_per_page: usize,
+    /// The keys that end the next ranges after the cursor.
+    split_keys: Vec<RowKey>,
 }
 
 impl TableReader {
@@ -86,16 +89,21 @@ impl TableReader {
     pub async fn open(source: &Source, publications: &[&str]) -> Result<Self, Fault> {
         let sql = source.connect().await?;
         Ok(Self {
-            source: source.only_at(sql.host()),
+            connections: Connections::new(
+                source.only_at(sql.host()),
+                catalog::charset(&sql).await?,
+            ),
             publications: publications.iter().map(|name| (*name).to_owned()).collect(),
-            charset: catalog::charset(&sql).await?,
             sql,
-            wire: None,
+            page_order: None,
+            definitions: HashMap::new(),
             scope: Scope::default(),
             plan: None,
             value_plans: HashMap::new(),
             scan: None,
             rows_per_chunk: FIRST_ROWS,
+            rows_per_page: FIRST_ROWS_PER_PAGE,
+            split_keys: Vec::new(),
         })
     }
 
@@ -113,13 +121,35 @@ impl TableReader {
     /// The encoding of the rows' text; `None` for UTF-8.
     #[must_use]
     pub fn charset(&self) -> Option<&Charset> {
-        self.charset.as_ref()
+        self.connections.charset.as_ref()
     }
 
     /// Sets the order of the next scan, and the rule that says which columns it needs.
     pub fn configure(&mut self, order: ScanOrder, rule: Option<&TableRule>) {
         self.scope.order = order;
         self.scope.rule = rule.cloned();
+        self.page_order = None;
+    }
+
+    /// Lets the next scan use page order instead of [`ScanOrder::Key`], under these conditions.
+    pub fn allow_page_order(&mut self, conditions: PageOrder) {
+        self.page_order = Some(conditions);
+    }
+
+    /// Whether the scan has chosen page order, or was configured for it.
+    #[must_use]
+    pub fn uses_page_order(&self) -> bool {
+        self.scope.order == ScanOrder::Heap
+    }
+
+    /// Sets the number of connections that may read rows at the same time, and closes further ones.
+    pub fn set_parallelism(&mut self, connections: usize) {
+        self.connections.set_limit(connections);
+    }
+
+    /// Takes the error because of which the reader has gone back to one connection.
+    pub fn take_refusal(&mut self) -> Option<Fault> {
+        self.connections.refusal.take()
     }
 
     /// Selects the table to read, from its beginning or from where `resume` ended.
@@ -127,6 +157,7 @@ impl TableReader {
         self.scope.table = table;
         self.plan = None;
         self.rows_per_chunk = FIRST_ROWS;
+        self.rows_per_page = FIRST_ROWS_PER_PAGE;
         self.scope.from_relation = resume.map_or(TableOid::INVALID, |scan| scan.range.relation);
         self.scan = resume.cloned();
     }
@@ -143,10 +174,11 @@ impl TableReader {
     /// `SourceDenied` if the role may not read all rows; `SourceBusy` if the table is locked;
     /// `SourceUnreachable` if the connection fails.
     pub async fn next(&mut self, limits: ChunkLimits) -> Result<Option<Chunk>, Fault> {
-        self.read(&[], limits).await
+        Ok(self.request(Request::Scan(&[]), limits).await?.map(|result| result.chunk))
     }
 
-    /// Like [`Self::next`], but reads the rows that have some of these `keys`, if there are any.
+    /// Like [`Self::next`], but reads up to one chunk on each connection. If there are `keys`, it reads the
+    /// rows that have some of those instead. Returns no chunk if the table has been dropped.
     ///
     /// # Errors
     /// See [`Self::next`].
@@ -154,8 +186,15 @@ impl TableReader {
         &mut self,
         keys: &[RowKey],
         limits: ChunkLimits,
-    ) -> Result<Option<Chunk>, Fault> {
-        Ok(self.request(Request::Scan(keys), limits).await?.map(|result| result.chunk))
+    ) -> Result<Vec<Chunk>, Fault> {
+        let mut chunks = Vec::new();
+        if keys.is_empty() && self.connections.limit > 1 {
+            chunks = Box::pin(self.read_ranges(limits)).await?;
+        }
+        if chunks.is_empty() {
+            chunks.extend(self.request(Request::Scan(keys), limits).await?.map(|it| it.chunk));
+        }
+        Ok(chunks)
     }
 
     /// Reads the rows that have the first of some keys, in [`ScanOrder::Lookup`]. Returns `None` if the
@@ -207,16 +246,13 @@ impl TableReader {
         request: Request<'_>,
         limits: ChunkLimits,
     ) -> Result<Option<LookupResult>, Fault> {
+        self.split_keys.clear();
         let mut tries = 0;
         loop {
-            let (mut wire, raw_text) = self.wire().await?;
-            let plan = match self.plan.take() {
-                Some(plan) => Some(plan),
-                None => {
-                    ScanPlan::read(&mut self.sql, &self.scope, &self.publications, raw_text).await?
-                }
+            let mut wire = self.connections.take().await?;
+            let Some(plan) = Box::pin(self.take_plan(wire.raw_text)).await? else {
+                return Ok(None);
             };
-            let Some(plan) = plan else { return Ok(None) };
             let read = async {
                 let (chunk, is_cut) = match request {
                     Request::Scan(keys) => {
@@ -226,7 +262,7 @@ impl TableReader {
                         values::look_up(&mut wire, &plan, lookup, limits.bytes).await?
                     }
                     Request::Lookup(lookup) => {
-                        let charset = self.charset.as_ref();
+                        let charset = self.connections.charset.as_ref();
                         return look_up(&mut wire, &plan, lookup, (charset, limits.bytes)).await;
                     }
                 };
@@ -235,9 +271,16 @@ impl TableReader {
             let timed_out = || format!("reading rows took longer than {CHUNK_TIMEOUT:?}");
             let failure = match timeout(CHUNK_TIMEOUT, Box::pin(read)).await {
                 Ok(Ok((chunk, is_cut))) => {
-                    self.wire = (!is_cut).then_some(wire);
-                    self.plan = Some(plan).filter(|plan| plan.relation >= self.scope.from_relation);
+                    if !is_cut {
+                        self.connections.put(wire);
+                    }
+                    self.keep(plan);
                     return Ok(Some(chunk));
+                }
+                Ok(Err(Failure::WrongOrder)) => {
+                    self.connections.put(wire);
+                    self.scope.order = ScanOrder::Heap;
+                    continue;
                 }
                 Ok(Err(failure)) => failure,
                 Err(_) => connection_error(&wire.host, timed_out()).into(),
@@ -259,7 +302,7 @@ impl TableReader {
                 return Err(fault.remedy("delete those rows in the consumers"));
             }
             let may_be_outdated = match &failure {
-                Failure::Outdated => true,
+                Failure::Outdated | Failure::WrongOrder => true,
                 // The cursor has an enum label that was renamed, so the scan starts over.
                 Failure::Server(error) if error.code == INVALID_TEXT => self.scan.take().is_some(),
                 Failure::Server(error) => UNDEFINED_OBJECT.contains(&error.code.as_str()),
@@ -271,27 +314,6 @@ impl TableReader {
         }
     }
 
-    /// Returns the connection for rows, and whether its text is in the server's encoding.
-    async fn wire(&mut self) -> Result<(Wire, bool), Fault> {
-        let wire = match self.wire.take() {
-            Some(wire) => wire,
-            None => {
-                let mut wire = self.source.open_wire().await?;
-                let host = wire.host.clone();
-                let send_timeout =
-                    (self.sql.version_num() >= 120_000).then_some(SEND_TIMEOUT_SETTING);
-                let settings = [Some(SETTINGS), send_timeout].into_iter().flatten();
-                wire.command(&host, &settings.collect::<Vec<_>>().join("; ")).await?;
-                if let Some(charset) = &self.charset {
-                    wire.disable_conversion(Some(charset.clone())).await?;
-                }
-                wire
-            }
-        };
-        let raw_text = wire.raw_text;
-        Ok((wire, raw_text))
-    }
-
     /// Runs the transaction that follows the chunks returned so far, and advances the cursor.
     async fn read_planned(
         &mut self,
@@ -300,6 +322,16 @@ impl TableReader {
         keys: &[RowKey],
         limits: ChunkLimits,
     ) -> Result<(Chunk, bool), Failure> {
+        if let Some(conditions) = self.page_order {
+            let is_better =
+                page_order::is_better(wire, &self.sql, plan, conditions, self.scan.as_ref())
+                    .await?;
+            self.page_order = None;
+            if is_better {
+                return Err(Failure::WrongOrder);
+            }
+        }
+
         let by_key = KeyRange { key: &plan.key, source: &plan.source, raw_text: wire.raw_text };
         let mut resumed = self.scan.clone().filter(|scan| plan.continues(&scan.range));
         let mut checked_pages = resumed.as_ref().map_or(0, |scan| scan.checked_pages);
@@ -313,7 +345,7 @@ impl TableReader {
         }
         let limit = self.rows_per_chunk.min(limits.rows).max(1);
 
-        let (mut scan, kind, response, is_exhausted);
+        let (scan, kind, response, is_exhausted);
         match resumed {
             None => {
                 let query = if plan.key.is_empty() {
@@ -346,74 +378,43 @@ impl TableReader {
                 kind = ChunkKind::Reread(requested);
                 is_exhausted = scan.scanned;
             }
-            Some(valid) => {
-                scan = valid;
-                (response, is_exhausted) =
-                    self.scan_rows(wire, plan, &mut scan, (limit, limits.bytes)).await?;
-                kind = ChunkKind::Rows(scan.cursor.clone());
-            }
+            Some(valid) => return self.read_next_rows(wire, plan, valid, limits).await,
         }
+        let is_cut = response.is_cut;
+        let scan = self.advance(plan, scan, is_exhausted);
+        Ok((response.into_chunk(&plan.shape, kind, scan), is_cut))
+    }
+
+    /// Stores the progress after a chunk. `is_exhausted` is whether the plan's relation has no more rows.
+    fn advance(&mut self, plan: &ScanPlan, mut scan: Scan, is_exhausted: bool) -> &Scan {
         match plan.next_relation {
             Some(next) if is_exhausted => self.scope.from_relation = next,
             _ => scan.scanned = is_exhausted,
         }
-        let Response { visibility, fence, read_at_us, rows, is_cut, .. } = response;
-        let shape = Arc::clone(&plan.shape);
-        let range = scan.range.clone();
-        let scanned = scan.scanned;
-        self.scan = Some(scan);
-        let chunk = Chunk {
-            shape,
-            visibility,
-            fence,
-            read_at_us,
-            range,
-            kind,
-            rows,
-            scanned,
-            checked_pages,
-        };
-        Ok((chunk, is_cut))
+        self.scan.insert(scan)
     }
 
-    /// Reads the rows after the cursor and advances it. Also returns whether the range has ended.
-    async fn scan_rows(
-        &mut self,
-        wire: &mut Wire,
-        plan: &ScanPlan,
-        scan: &mut Scan,
-        (limit, bytes): (usize, usize),
-    ) -> Result<(Response, bool), Failure> {
-        let invalid = || unreadable(&wire.host, "row location");
-        let range = (scan.cursor.as_ref(), scan.range.upper.as_ref().ok_or_else(invalid)?);
-        let pages = plan.key.is_empty().then(|| PageRange::new(range, limit).ok_or_else(invalid));
-        let pages = pages.transpose()?;
-        // The filter is a column rather than a condition, so that a query examines only `limit` rows.
-        let columns = match &plan.row_filter {
-            Some(filter) => format!("{}, ({filter}) IS TRUE", plan.columns),
-            None => plan.columns.clone(),
-        };
-        let text = &match pages {
-            Some(pages) => pages.rows(&columns, &plan.source, limit, self.sql.version_num()),
-            None => KeyRange { key: &plan.key, source: &plan.source, raw_text: wire.raw_text }
-                .rows(&columns, range, limit),
-        };
-        let has_filter = plan.row_filter.is_some();
-        let has_location = pages.is_some();
-        let started = tokio::time::Instant::now();
-        let response = run(wire, plan, Query { text, has_filter, has_location, bytes }).await?;
-        let examined = response.rows.examined();
-        let is_complete = examined < limit && !response.is_cut;
-        if examined > 0 {
-            scan.cursor = response.last_key(&plan.key_indexes);
-            let most =
-                if started.elapsed() > SLOW_CHUNK { limit / 2 } else { limit * GROWTH_FACTOR };
-            self.rows_per_chunk = most.min(bytes / response.bytes.div_ceil(examined));
+    /// Keeps a plan for the next chunk, unless that is in another partition.
+    fn keep(&mut self, plan: ScanPlan) {
+        if !plan.key.is_empty() || plan.relation >= self.scope.from_relation {
+            self.plan = Some(plan);
         }
-        if is_complete && let Some(pages) = pages {
-            scan.cursor = Some(pages.end());
+    }
+
+    /// Returns `None` if the table has been dropped.
+    async fn take_plan(&mut self, raw_text: bool) -> Result<Option<ScanPlan>, Fault> {
+        if let Some(plan) = self.plan.take() {
+            return Ok(Some(plan));
         }
-        Ok((response, is_complete && pages.is_none_or(|pages| pages.is_last)))
+        match self.definitions.remove(&self.scope.table) {
+            // DDL since then can make this fail, and the definition is then read again.
+            Some(known)
+                if let Ok(plan) = ScanPlan::new(&self.sql, &known, &self.scope, raw_text).await =>
+            {
+                Ok(Some(plan))
+            }
+            _ => ScanPlan::read(&mut self.sql, &self.scope, &self.publications, raw_text).await,
+        }
     }
 
     async fn explain(&self, failure: Failure, plan: &ScanPlan, session: &SessionName) -> Fault {
@@ -421,7 +422,7 @@ impl TableReader {
         let object = format!("table {}", facts.name);
         let error = match failure {
             Failure::Other(fault) => return fault,
-            Failure::Outdated => {
+            Failure::Outdated | Failure::WrongOrder => {
                 let message = "its definition keeps changing while it is read";
                 return Fault::new(FaultKind::SourceBusy, object, message)
                     .remedy("wait for the schema changes to end");

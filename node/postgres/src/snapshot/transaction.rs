@@ -1,14 +1,15 @@
-//! Runs the transaction of one chunk in a single round trip, and receives its rows.
+//! Runs the transaction of one or more chunks in a single round trip, and receives its rows.
 //!
 //! Rows arrive on a [`Wire`], because `tokio-postgres` offers text results only as validated UTF-8,
 //! and values must be exactly those that the replication stream would carry.
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use postgres_protocol::message::backend::{DataRowBody, Message};
-use tidewire_node_core::cdc::snapshot::ChunkRows;
+use tidewire_node_core::cdc::snapshot::{Chunk, ChunkKind, ChunkRows, TableShape};
 use tidewire_node_core::cdc::visibility::Visibility;
-use tidewire_shared::{Fault, Lsn, RowKey};
+use tidewire_shared::{Fault, Lsn, RowKey, Scan};
 use tokio_postgres::fallible_iterator::FallibleIterator;
 
 use super::activity::{parse_fence, unreadable};
@@ -24,7 +25,7 @@ pub(super) struct Query<'a> {
     pub(super) has_filter: bool,
     /// Whether the last column is the `ctid` or `xmin`.
     pub(super) has_location: bool,
-    /// The intended size of the result. Receiving stops at twice that.
+    /// The intended size of the transaction's rows. Receiving stops at twice that.
     pub(super) bytes: usize,
 }
 
@@ -35,8 +36,8 @@ impl<'a> Query<'a> {
     }
 }
 
-/// The result of a transaction.
-#[derive(Default)]
+/// The result of a query.
+#[derive(Clone, Default)]
 pub(super) struct Response {
     pub(super) visibility: Visibility,
     pub(super) fence: Lsn,
@@ -54,6 +55,8 @@ pub(super) struct Response {
 pub(super) enum Failure {
     /// The table's definition has changed.
     Outdated,
+    /// The table is better read in page order. The connection is still usable.
+    WrongOrder,
     Server(ServerError),
     Other(Fault),
 }
@@ -65,22 +68,35 @@ impl From<Fault> for Failure {
 }
 
 /// Runs `query` in a transaction of its own.
-///
-/// The lock precedes the snapshot, because a table that was rewritten after a snapshot appears empty
-/// to it.
 pub(super) async fn run(
     wire: &mut Wire,
     plan: &ScanPlan,
     query: Query<'_>,
 ) -> Result<Response, Failure> {
-    let ScanPlan { target, is_current, .. } = plan;
-    let text = query.text;
-    // LOCK needs a privilege on the whole table. With a query instead, the snapshot comes first, and
-    // `is_current` detects a rewrite in between.
-    let lock = match plan.shape.facts.selectable {
-        true => format!("LOCK TABLE {target} IN ACCESS SHARE MODE"),
-        false => format!("SELECT FROM {target} LIMIT 0"),
-    };
+    let mut responses = run_all(wire, &lock(plan), &plan.is_current, &[query]).await?;
+    Ok(responses.pop().ok_or_else(|| unreadable(&wire.host, "rows"))?)
+}
+
+/// LOCK needs a privilege on the whole table. With a query instead, the snapshot comes first, and
+/// [`ScanPlan::is_current`] detects a rewrite in between.
+pub(super) fn lock(plan: &ScanPlan) -> String {
+    match plan.shape.facts.selectable {
+        true => format!("LOCK TABLE {} IN ACCESS SHARE MODE", plan.target),
+        false => format!("SELECT FROM {} LIMIT 0", plan.target),
+    }
+}
+
+/// Runs `queries` in one transaction. No response follows one that is cut.
+///
+/// The statements in `lock` precede the snapshot, because a table that was rewritten after a snapshot
+/// appears empty to it.
+pub(super) async fn run_all(
+    wire: &mut Wire,
+    lock: &str,
+    is_current: &str,
+    queries: &[Query<'_>],
+) -> Result<Vec<Response>, Failure> {
+    let text = Vec::from_iter(queries.iter().map(|query| query.text)).join("; ");
     wire.send_query(&format!(
         "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; {lock}; \
          SELECT txid_current_snapshot(), pg_current_wal_insert_lsn(), \
@@ -88,31 +104,62 @@ pub(super) async fn run(
          {text}; COMMIT"
     ))
     .await?;
-    let mut response: Option<Response> = None;
+
+    let mut empty: Option<Response> = None;
+    let mut responses = Vec::<Response>::new();
+    let mut bytes = 0;
     let mut ranges = Vec::new();
     loop {
         let Received::Message(message) = wire.receive().await? else { continue };
-        match (message, &mut response) {
+        match (message, queries.iter().zip(&mut responses).next_back()) {
             (Message::ErrorResponse(body), _) => {
                 return Err(Failure::Server(ServerError::from_response(&body)));
             }
-            (Message::DataRow(row), None) => response = Some(Response::begin(wire, &row)?),
-            (Message::DataRow(_), Some(response)) if response.bytes >= query.bytes * 2 => {
+            (Message::RowDescription(_), _) => responses.extend(empty.clone()),
+            (Message::DataRow(row), None) => empty = Some(Response::begin(wire, &row)?),
+            (Message::DataRow(_), Some((query, response))) if bytes >= query.bytes * 2 => {
                 response.is_cut = true;
-                break;
+                return Ok(responses);
             }
-            (Message::DataRow(row), Some(response)) => {
-                let pushed = response.push(&row, query, &mut ranges);
+            (Message::DataRow(row), Some((query, response))) => {
+                bytes += row.buffer().len();
+                let pushed = response.push(&row, *query, &mut ranges);
                 pushed.map_err(|error| protocol_error(&wire.host, error))?;
             }
-            (Message::ReadyForQuery(_), _) => break,
+            (Message::ReadyForQuery(_), _) => return Ok(responses),
             _ => {}
         }
     }
-    Ok(response.ok_or_else(|| unreadable(&wire.host, "snapshot"))?)
+}
+
+/// Adds the result of a publication's row filter to a select list. As a condition, it would make a query
+/// examine more rows than its limit.
+pub(super) fn with_filter(columns: &str, row_filter: Option<&str>) -> String {
+    match row_filter {
+        Some(filter) => format!("{columns}, ({filter}) IS TRUE"),
+        None => columns.to_owned(),
+    }
 }
 
 impl Response {
+    /// Returns the rows as a chunk, after which the table's progress is `scan`.
+    pub(super) fn into_chunk(self, shape: &Arc<TableShape>, kind: ChunkKind, scan: &Scan) -> Chunk {
+        let Self { visibility, fence, read_at_us, rows, .. } = self;
+        let Scan { scanned, checked_pages, .. } = *scan;
+        let range = scan.range.clone();
+        Chunk {
+            shape: Arc::clone(shape),
+            visibility,
+            fence,
+            read_at_us,
+            range,
+            kind,
+            rows,
+            scanned,
+            checked_pages,
+        }
+    }
+
     /// Parses the row that describes the transaction.
     fn begin(wire: &Wire, row: &DataRowBody) -> Result<Self, Failure> {
         let columns = wire.columns(row)?;

@@ -1,10 +1,9 @@
 //! Reads the rows that have given keys, for the TOAST values that their updates omitted.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use tidewire_node_core::cdc::snapshot::{Chunk, ChunkKind};
-use tidewire_shared::{Fault, FaultKind, RowKey, ScanRange, TableOid};
+use tidewire_shared::{Fault, FaultKind, RowKey, Scan, ScanRange, TableOid};
 
 use super::key_range::KeyRange;
 use super::plan::ScanPlan;
@@ -46,26 +45,17 @@ pub(super) async fn look_up(
     let filter = plan.row_filter.as_deref().unwrap_or("true");
     let text = format!("{} AND ({filter})", by_key.reread(&columns, lookup.keys, None));
     let query = Query { has_location: true, ..Query::plain(&text, bytes) };
-    let Response { visibility, fence, read_at_us, rows, is_cut, .. } =
-        run(wire, plan, query).await?;
+    let response = run(wire, plan, query).await?;
+    let Response { ref rows, is_cut, .. } = response;
     let indexes = Vec::from_iter(order.iter().map(|at| plan.key_indexes[*at]));
     // After a cut, the absence of a row means nothing.
     let answered = match is_cut {
         true => (0..rows.len()).filter_map(|row| rows.cursor(row, &indexes)).collect(),
         false => lookup.keys.to_vec(),
     };
-    let chunk = Chunk {
-        shape: Arc::clone(&plan.shape),
-        visibility,
-        fence,
-        read_at_us,
-        range: ScanRange { key: lookup.key.to_vec(), ..plan.range(None) },
-        kind: ChunkKind::Lookup(answered),
-        rows,
-        scanned: false,
-        checked_pages: 0,
-    };
-    Ok((chunk, is_cut))
+    let range = ScanRange { key: lookup.key.to_vec(), ..plan.range(None) };
+    let scan = Scan { range, ..Scan::default() };
+    Ok((response.into_chunk(&plan.shape, ChunkKind::Lookup(answered), &scan), is_cut))
 }
 
 fn select_list(plan: &ScanPlan, lookup: ValueLookup<'_>) -> Result<String, Fault> {

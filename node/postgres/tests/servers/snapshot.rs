@@ -1,5 +1,7 @@
 //! Reads tables in chunks from real servers, and compares the rows with a plain `SELECT`.
 
+mod methods;
+
 use std::time::Duration;
 
 use tidewire_node_core::cdc::batch::ChangeBatch;
@@ -68,9 +70,9 @@ impl Scanner {
     async fn rest(&mut self) -> Vec<String> {
         let mut rows = Vec::new();
         while !self.reader.is_scanned() {
-            let chunk = self.next().await.expect("chunk");
-            assert!(chunk.len() <= SMALL.rows);
-            rows.extend(self.rows(&chunk));
+            let chunks = self.reader.read(&[], SMALL).await.expect("chunks");
+            assert!(!chunks.is_empty() && chunks.iter().all(|chunk| chunk.len() <= SMALL.rows));
+            rows.extend(chunks.iter().flat_map(|chunk| self.rows(chunk)));
         }
         rows.sort();
         rows
@@ -128,6 +130,7 @@ async fn snapshots_are_correct_on_every_version() {
         fence_covers_asynchronous_commits(&server).await;
         unreadable_table_names_the_cause(&server).await;
         earlier_owner_loses_its_lock(&server).await;
+        methods::check(&server).await;
         if major(version) >= 15 {
             only_published_rows_and_columns_are_read(&server).await;
         }
@@ -178,6 +181,7 @@ async fn every_kind_of_table_is_read_exactly_once(server: &Postgres) {
         let mut expected: Vec<_> = text(server, all).await.lines().map(str::to_owned).collect();
         expected.sort();
         assert_eq!((expected.len(), scanner.rest().await), (40, expected.clone()), "{definition}");
+        methods::assert_all_read(&mut scanner, &expected).await;
     }
     for empty in
         ["CREATE TABLE t (a int PRIMARY KEY)", "CREATE TABLE t (a int) PARTITION BY LIST (a)"]
@@ -234,7 +238,7 @@ async fn reread_skips_the_unread_range(server: &Postgres) {
     scanner.begin().await;
     sql(server, "INSERT INTO t VALUES (50)").await;
     let keys = ["7", "8", "40", "50", "60"].map(|id| RowKey(vec![id.into()]));
-    let chunk = scanner.reader.read(&keys, SMALL).await.expect("chunk").expect("table");
+    let chunk = scanner.reader.read(&keys, SMALL).await.expect("chunk").remove(0);
     assert_eq!(chunk.kind, ChunkKind::Reread(keys.to_vec()));
     assert_eq!(scanner.rows(&chunk), ["7", "50"]);
     assert_eq!(scanner.rest().await, numbers(8..=40));
@@ -257,7 +261,7 @@ async fn open_and_prepared_writers_are_found(server: &Postgres) {
     let mut prepared = session(server, "BEGIN; INSERT INTO t VALUES (1); PREPARE TRANSACTION 'p'");
     // The newest transaction is not in a snapshot's list of running ones.
     let mut open = session(server, "BEGIN; INSERT INTO t1 VALUES (2)");
-    let writers = open_writers(connection, scanner.oid).await.expect("writers");
+    let writers = open_writers(connection, &[scanner.oid]).await.expect("writers");
     let holders: Vec<_> = writers.iter().map(|it| it.holder.split(' ').next()).collect();
     assert_eq!(holders, [Some("a"), Some("backend")], "{writers:?}");
     let before = visibility(connection).await.expect("snapshot");
@@ -330,6 +334,7 @@ async fn only_published_rows_and_columns_are_read(server: &Postgres) {
     let first = scanner.begin().await;
     assert_eq!((first.len(), first.rows.examined()), (0, SMALL.rows));
     assert_eq!(scanner.rest().await, numbers(31..=40));
+    methods::assert_all_read(&mut scanner, &numbers(31..=40)).await;
     assert_eq!(Scanner::new(server, table).await.rest().await[0], "1 x");
 }
 

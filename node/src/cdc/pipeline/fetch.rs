@@ -1,74 +1,89 @@
 //! Reads the stream through a [`Lookahead`], and looks up the TOAST values that it asks for.
 //!
-//! An error here never stops the pipeline. The changes pass without their values, and the decoder has
+//! A failed lookup never stops the pipeline. The changes pass without their values, and the decoder has
 //! their rows read again.
 
 use std::collections::HashMap;
 use std::convert::Infallible;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tidewire_node_core::cdc::catalog::ObservedTable;
-use tidewire_node_core::cdc::decode::{Lookahead, Shortfall, ValueRequest};
-use tidewire_node_core::cdc::snapshot::{Chunk, ChunkLimits};
+use tidewire_node_core::cdc::decode::{Lookahead, Options, Shortfall, ValueRequest};
+use tidewire_node_core::cdc::snapshot::Chunk;
+use tidewire_node_core::delivery::memory::MemoryBudget;
 use tidewire_postgres::snapshot::{TableReader, ValueLookup};
 use tidewire_postgres::{ChangeReader, Feedback, RawBatch, Source, catalog};
-use tidewire_shared::{Fault, FaultKind, TableOid};
+use tidewire_shared::{Fault, FaultKind, Lsn, TableOid};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::DecodeInput;
+use super::spool::{Spool, SpoolLimits};
 use crate::cdc::snapshot::{MergerLink, flush_wal};
+use crate::fault_point::{self, SMALL_INPUTS};
+use crate::runtime::meter::Meter;
 use crate::runtime::stage::forward;
-use crate::task_log::ShardLog;
 
 /// How long a change may wait for its transaction to become visible.
 const VISIBILITY_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a response may wait for the stream to reach its fence.
 const FENCE_TIMEOUT: Duration = Duration::from_millis(250);
+/// The same while the stream has a backlog, which it has to read in any case.
+const BACKLOG_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// How long a table is left alone after an error, so that it does not keep delaying the others.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
+/// How far the stream is read ahead.
+const SPOOL_LIMITS: SpoolLimits = SpoolLimits { memory: 16 << 20, files: 512 << 20 };
+
+/// The cached values of all tasks in this process. A single task gets half of it.
+static CACHE_BUDGET: MemoryBudget = MemoryBudget::new(96 << 20);
+
 /// Completes the changes of one replication connection.
 pub(crate) struct Fetcher {
     lookahead: Lookahead,
+    /// The batches that the lookahead has only observed.
+    spool: Spool,
+    /// When the last message arrived.
+    received_at: Instant,
     source: Source,
     publications: Vec<String>,
     feedback: Feedback,
     heartbeat_request: Option<Arc<Notify>>,
-    log: ShardLog,
+    meter: Meter,
     reader: Option<TableReader>,
     /// The definition of each table, with the version at which it was read.
     definitions: HashMap<TableOid, (String, ObservedTable)>,
     /// The tables whose last lookup failed, and when each is tried again.
     retry_at: HashMap<TableOid, Instant>,
-    /// The responses that the lookahead may still hold.
-    responses: Vec<Weak<Chunk>>,
     /// Since when no change has been settled because the oldest is not visible.
     invisible_since: Option<Instant>,
 }
 
 impl Fetcher {
     pub(crate) fn new(
-        lookahead: Lookahead,
+        options: &Options,
         source: Source,
         publications: Vec<String>,
         feedback: Feedback,
         heartbeat_request: Option<Arc<Notify>>,
-        log: ShardLog,
+        meter: Meter,
     ) -> Self {
+        let memory = if fault_point::is_enabled(SMALL_INPUTS) { 0 } else { SPOOL_LIMITS.memory };
         Self {
-            lookahead,
+            lookahead: Lookahead::new(options, CACHE_BUDGET.share()),
+            spool: Spool::new(std::env::temp_dir(), SpoolLimits { memory, ..SPOOL_LIMITS }),
+            received_at: Instant::now(),
             source,
             publications,
             feedback,
             heartbeat_request,
-            log,
+            meter,
             reader: None,
             definitions: HashMap::new(),
             retry_at: HashMap::new(),
-            responses: Vec::new(),
             invisible_since: None,
         }
     }
@@ -80,49 +95,65 @@ impl Fetcher {
         link: MergerLink,
     ) -> Result<Infallible, Fault> {
         loop {
-            while let Some(bytes) = self.lookahead.pop() {
+            while self.lookahead.wants_batch()
+                && let Some(batch) = self.spool.pop().await?
+            {
+                self.lookahead.push(&batch);
+            }
+            if let Some(bytes) = self.lookahead.pop() {
                 self.invisible_since = None;
                 forward(&link.events, DecodeInput::Stream(RawBatch { bytes })).await;
-            }
-            // Each table that has a response waiting makes the next one smaller.
-            self.responses.retain(|response| response.strong_count() > 0);
-            let bytes = ChunkLimits::default().bytes / (self.responses.len() + 1);
-            let Some(request) = self.lookahead.request(bytes) else {
-                self.lookahead.push(&stream.next().await?.bytes);
-                continue;
-            };
-            match self.fetch(&request, bytes, &link).await {
-                Some(response) => self.settle(&request, &response, stream).await?,
-                None => self.lookahead.give_up(&request),
+            } else if let Some(request) = self.lookahead.request() {
+                match self.fetch(&request, &link).await {
+                    Some(response) => self.settle(&request, &response, stream).await?,
+                    None => self.lookahead.give_up(&request),
+                }
+            } else if self.is_full() {
+                self.lookahead.give_up_transaction();
+            } else {
+                self.receive(stream.next().await?).await;
             }
         }
     }
 
+    fn is_full(&self) -> bool {
+        self.lookahead.is_full() || self.spool.is_full()
+    }
+
+    async fn receive(&mut self, RawBatch { bytes }: RawBatch) {
+        if self.lookahead.observe(&bytes) {
+            self.received_at = Instant::now();
+            // Reading to the end of a large transaction is not a stall.
+            if !self.lookahead.wants_batch() {
+                self.meter.mark_progress();
+            }
+        }
+        if let Err(fault) = self.spool.push(bytes).await {
+            self.meter.log().warn(&fault, "could not read further ahead for TOASTed values");
+        }
+    }
+
     /// Returns `None` if the table cannot be read, or DDL may have changed its values.
-    async fn fetch(
-        &mut self,
-        request: &ValueRequest,
-        bytes: usize,
-        link: &MergerLink,
-    ) -> Option<Arc<Chunk>> {
+    async fn fetch(&mut self, request: &ValueRequest, link: &MergerLink) -> Option<Chunk> {
         let table = request.table;
         if self.retry_at.get(&table).is_some_and(|at| *at > Instant::now()) {
             return None;
         }
-        let chunk = match self.look_up(request, bytes).await {
-            Ok(chunk) => Arc::new(chunk?),
+        let chunk = match self.look_up(request).await {
+            Ok(chunk) => chunk?,
             Err(fault) => {
                 if fault.kind == FaultKind::SourceUnreachable {
                     self.reader = None;
                 }
                 if self.retry_at.insert(table, Instant::now() + RETRY_INTERVAL).is_none() {
-                    self.log.warn(&fault, "could not fetch TOASTed values; complete rows follow");
+                    self.meter
+                        .log()
+                        .warn(&fault, "could not fetch TOASTed values; complete rows follow");
                 }
                 return None;
             }
         };
         self.retry_at.remove(&table);
-        self.responses.push(Arc::downgrade(&chunk));
         // The decoder's catalog precedes the waiting changes, and the definition follows the lookup.
         let tables = link.view().tables;
         let (_, definition) = self.definitions.get(&table)?;
@@ -132,11 +163,7 @@ impl Fetcher {
     }
 
     /// Reads the rows, and then the table's definition if that has changed.
-    async fn look_up(
-        &mut self,
-        request: &ValueRequest,
-        bytes: usize,
-    ) -> Result<Option<Chunk>, Fault> {
+    async fn look_up(&mut self, request: &ValueRequest) -> Result<Option<Chunk>, Fault> {
         let publications = Vec::from_iter(self.publications.iter().map(String::as_str));
         let reader = match self.reader.take().filter(|reader| !reader.sql().is_closed()) {
             Some(reader) => self.reader.insert(reader),
@@ -146,13 +173,14 @@ impl Fetcher {
         let key = request.key_columns();
         let lookup =
             ValueLookup { table, key: &key, keys: &request.keys, columns: Some(&request.columns) };
-        let chunk = reader.look_up_values(lookup, Some(request.rule()), bytes).await?;
+        let chunk = reader.look_up_values(lookup, Some(request.rule()), request.bytes).await?;
         let sql = reader.sql_mut();
         let Some(version) = catalog::versions(sql, &[table], &publications).await?.remove(&table)
         else {
             return Ok(None);
         };
         if self.definitions.get(&table).is_none_or(|(known, _)| *known != version) {
+            self.lookahead.forget_values(table);
             let facts = catalog::tables_by_oid(sql, &[table]).await?.pop();
             let storage = catalog::storage(sql, &[table], &publications).await?.remove(&table);
             let Some((facts, storage)) = facts.zip(storage) else { return Ok(None) };
@@ -166,10 +194,10 @@ impl Fetcher {
     async fn settle(
         &mut self,
         request: &ValueRequest,
-        response: &Arc<Chunk>,
+        response: &Chunk,
         stream: &mut ChangeReader,
     ) -> Result<(), Fault> {
-        let deadline = Instant::now() + FENCE_TIMEOUT;
+        let mut wait = FenceWait::new(self.feedback.source_end());
         loop {
             match self.lookahead.supply(request, response) {
                 None => return Ok(()),
@@ -182,13 +210,14 @@ impl Fetcher {
                     break;
                 }
                 Some(Shortfall::StreamBehind)
-                    if self.lookahead.is_full() || Instant::now() >= deadline =>
+                    if self.is_full()
+                        || wait.has_expired(self.lookahead.lsn(), self.received_at) =>
                 {
                     break;
                 }
                 Some(Shortfall::StreamBehind) => {
                     match timeout(POLL_INTERVAL, stream.next()).await {
-                        Ok(batch) => self.lookahead.push(&batch?.bytes),
+                        Ok(batch) => self.receive(batch?).await,
                         Err(_) => flush_wal(
                             &self.feedback,
                             self.heartbeat_request.as_deref(),
@@ -200,5 +229,28 @@ impl Fetcher {
         }
         self.lookahead.give_up(request);
         Ok(())
+    }
+}
+
+/// Limits the wait of a response for the stream.
+struct FenceWait {
+    /// The stream has a backlog until it reaches this LSN.
+    source_end: Lsn,
+    started: Instant,
+    /// When it last had one.
+    behind_at: Instant,
+}
+
+impl FenceWait {
+    fn new(source_end: Lsn) -> Self {
+        Self { source_end, started: Instant::now(), behind_at: Instant::now() }
+    }
+
+    /// A stream that has stopped gets the longer timeout only once.
+    fn has_expired(&mut self, received: Lsn, received_at: Instant) -> bool {
+        if received < self.source_end && self.started.min(received_at).elapsed() < BACKLOG_TIMEOUT {
+            self.behind_at = Instant::now();
+        }
+        self.behind_at.elapsed() >= FENCE_TIMEOUT
     }
 }

@@ -55,7 +55,8 @@ impl SourceObjects {
             && let Some(Publication { name, .. }) = self.publications.first()
             && let Some(observed) = publication::fetch(sql, name).await?
         {
-            listed.retain(|table| observed.tables.iter().any(|entry| entry.name == table.name));
+            let published = observed.by_name();
+            listed.retain(|table| published.contains_key(&table.name));
         }
         Ok(Listing { tables: listed, excluded_partitions, left_out })
     }

@@ -49,25 +49,22 @@ impl SourceObjects {
             let names = before.tables.iter().filter(|entry| dropped_oids.contains(&entry.oid));
             removed.dropped.extend(names.map(|entry| entry.name.clone()));
             // Compare only the task's current tables; removing any other loses no changes.
+            let planned = plan.by_name();
             before.tables.retain(|entry| {
-                plan.tables.iter().any(|table| table.name == entry.name)
-                    && !dropped_oids.contains(&entry.oid)
+                planned.contains_key(&entry.name) && !dropped_oids.contains(&entry.oid)
             });
-            let is_listed = |oid| {
-                current.iter().flat_map(|current| &current.tables).any(|table| table.oid == oid)
-            };
+            let listed = current.as_ref().map(PublicationFacts::by_oid).unwrap_or_default();
             before.tables.retain(|entry| {
                 let has =
                     snapshot.as_ref().is_some_and(|it| it.mark.tables.contains_key(&entry.oid.0));
                 // Under FOR ALL TABLES, nothing else can hide a table that exists.
                 let is_covered = all_tables && !self.tables.names_explicitly(&entry.name);
-                let hidden = (has || is_covered) && !is_listed(entry.oid);
+                let hidden = (has || is_covered) && !listed.contains_key(&entry.oid);
                 removed.attached.extend(hidden.then(|| entry.name.to_string()));
                 !hidden
             });
             before.tables.retain(|entry| {
-                let mut now = current.iter().flat_map(|current| &current.tables);
-                let renamed = now.any(|table| table.oid == entry.oid && table.name != entry.name)
+                let renamed = listed.get(&entry.oid).is_some_and(|table| table.name != entry.name)
                     && !self.tables.names_explicitly(&entry.name);
                 removed.renamed.extend(renamed.then(|| entry.name.to_string()));
                 !renamed
@@ -86,14 +83,13 @@ impl SourceObjects {
         current: Option<&PublicationFacts>,
         plan: &PublicationPlan,
     ) -> Result<Vec<TableOid>, Fault> {
-        let Some(current) = current else { return Ok(Vec::new()) };
+        let Some(current) = current.map(PublicationFacts::by_oid) else { return Ok(Vec::new()) };
         let planned = |entry: &TableName| plan.tables.iter().find(|table| table.name == *entry);
         // An unmanaged publication has no record of dropped tables, so a missing named table would
         // fail the next startup.
         let may_leave = |table: &PublishTable| self.managed || !table.named;
         let unpublished = before.tables.iter().filter(|entry| {
-            let published = current.tables.iter().any(|table| table.oid == entry.oid);
-            !published && planned(&entry.name).is_some_and(may_leave)
+            !current.contains_key(&entry.oid) && planned(&entry.name).is_some_and(may_leave)
         });
         let unpublished: Vec<_> = unpublished.collect();
         if unpublished.is_empty() {

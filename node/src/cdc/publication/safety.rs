@@ -1,6 +1,8 @@
 //! Detects tables that cannot be published, or are unsafe to publish because the application's
 //! UPDATE and DELETE would fail.
 
+use std::collections::BTreeMap;
+
 use tidewire_node_core::cdc::facts::TableFacts;
 use tidewire_node_core::cdc::identifier::{identifier, qualified};
 use tidewire_node_core::cdc::precheck::{missing_privileges, replica_identity_remedy};
@@ -57,11 +59,13 @@ pub(super) async fn find_unsafe_tables(
     }
     let mut unsafe_tables = Vec::new();
     let version_num = sql.version_num();
+    let column_lists = BTreeMap::from_iter(
+        tables.iter().filter_map(|it| Some((&it.name, it.columns.as_deref()?))),
+    );
     for table in catalog::tables(sql, &names).await? {
         let rule = task_tables.rule(&table.name);
         let unavailable = rule.map(|rule| publish::filter_columns_outside_identity(rule, &table));
-        let planned = tables.iter().find(|it| it.name == table.name);
-        let list = planned.and_then(|it| it.columns.as_deref()).unwrap_or_default();
+        let list = column_lists.get(&table.name).copied().unwrap_or_default();
         if !publish::has_replica_identity(&table) {
             unsafe_tables.push((table.name.clone(), no_replica_identity(&table, version_num)));
         } else if let Some(column) = blocking_generated_column(&table, list, version_num) {

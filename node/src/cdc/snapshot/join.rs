@@ -55,8 +55,12 @@ async fn poll(
 ) -> Result<(), Fault> {
     let status = &snapshots.status;
     let pending = &link.view().tables.pending;
-    for (table, check) in tables.iter_mut().filter(|(_, check)| check.is_none()) {
-        let writers = open_writers(sql, *table).await?;
+    let unchecked =
+        Vec::from_iter(tables.iter().filter(|(_, it)| it.is_none()).map(|(oid, _)| *oid));
+    let open =
+        if unchecked.is_empty() { Vec::new() } else { open_writers(sql, &unchecked).await? };
+    for table in &unchecked {
+        let writers = Vec::from_iter(open.iter().filter(|writer| writer.table == *table).cloned());
         let has_rows = match status.table(*table).filter(|it| it.inserts) {
             // A table that cannot be read may have rows.
             Some(it) if writers.is_empty() && !pending.contains(table) => {
@@ -64,7 +68,7 @@ async fn poll(
             }
             delivered => delivered.is_some(),
         };
-        *check = Some(FirstCheck { writers, has_rows });
+        tables.insert(*table, Some(FirstCheck { writers, has_rows }));
     }
     let now = visibility(sql).await?;
     let mut joined = Vec::new();
@@ -78,11 +82,11 @@ async fn poll(
             Some(_) => {}
         }
     }
+    let reconnect_lsn = match snapshots.must_reconnect && !joined.is_empty() {
+        true => Some(fence(sql).await?),
+        false => None,
+    };
     for (table, has_rows) in joined {
-        let reconnect_lsn = match snapshots.must_reconnect {
-            true => Some(fence(sql).await?),
-            false => None,
-        };
         status.set_fault(table, None);
         link.send(ReaderEvent::Table(table, TableEvent::Joined { has_rows, reconnect_lsn })).await;
         reconnect_lsn.into_iter().for_each(|lsn| snapshots.flush_wal(lsn));

@@ -1,16 +1,18 @@
-//! Reads the pending tables one at a time, and sends their chunks to the decode stage. Repairs
+//! Reads the pending tables, the small ones first, and sends their chunks to the decode stage. Repairs
 //! run when no snapshot can, or first if they withhold changes. Partial rows are read in between.
 
 mod changelog;
 mod repair;
 mod schedule;
+mod small;
 mod values;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use futures::future::try_join;
 use tidewire_node_core::cdc::decode::Decoder;
-use tidewire_node_core::cdc::snapshot::{Chunk, ChunkLimits, MergerView, ReaderEvent};
+use tidewire_node_core::cdc::snapshot::{Chunk, ChunkLimits, MergerView, PageOrder, ReaderEvent};
 use tidewire_node_core::cdc::table_state::TableEvent;
 use tidewire_node_core::delivery::throttle::Throttle;
 use tidewire_postgres::Sql;
@@ -24,9 +26,10 @@ use tokio::time::{Instant, sleep};
 use super::{
     MergerLink, POLL_INTERVAL, RETRY_INTERVAL, Snapshots, WRITER_REPORT_TIMEOUT, waits_for_writer,
 };
+use crate::fault_point::{self, SMALL_INPUTS};
 
-/// The number of chunks that may wait for the stream. One is emitted while the next is read.
-const MAX_WAITING_CHUNKS: u64 = 2;
+/// The size of a chunk under [`SMALL_INPUTS`]. Only a table of one page then counts as small.
+const SMALL_CHUNK_BYTES: usize = 8 << 10;
 /// A pipeline delivers this in about 30 ms. Half of it would make a snapshot a quarter slower.
 const MAX_CHUNK_BYTES: usize = 2 << 20;
 /// How long a table waits for open transactions before tables that had an error get another turn.
@@ -48,9 +51,20 @@ struct ReadLoop<'a> {
     futile_attempts: u32,
     /// Estimated rows, if the last row must be marked. An empty table has none to mark, so it goes first.
     sizes: BTreeMap<TableOid, u64>,
+    /// The tables that could not be read together with others.
+    read_alone: BTreeSet<TableOid>,
     throttle: Throttle,
     started: Instant,
     repairs: schedule::Schedule,
+}
+
+/// The chunks that an attempt has sent. Those of one read are emitted while the next are read.
+#[derive(Default)]
+struct Sent {
+    count: u64,
+    /// The count before the last read.
+    earlier: u64,
+    fence: Lsn,
 }
 
 /// Never returns.
@@ -62,6 +76,7 @@ pub(super) async fn run(snapshots: &Snapshots, link: MergerLink) {
         retry_at: BTreeMap::new(),
         futile_attempts: 0,
         sizes: BTreeMap::new(),
+        read_alone: BTreeSet::new(),
         throttle: Throttle::new(&snapshots.limits, 1),
         started: Instant::now(),
         repairs: schedule::Schedule::default(),
@@ -81,6 +96,8 @@ pub(super) async fn run(snapshots: &Snapshots, link: MergerLink) {
             let is_idle = reads.link.view().tables.pending.is_empty();
             if is_idle && !fetches_values {
                 reader = None;
+            } else if is_idle && let Some(reader) = &mut reader {
+                reader.set_parallelism(1);
             }
             reads.link.changed_within(if is_idle { IDLE_INTERVAL } else { POLL_INTERVAL }).await;
         }
@@ -108,8 +125,10 @@ impl ReadLoop<'_> {
             .filter(|it| self.retry_at.get(it).is_none_or(|(at, _)| *at <= now))
             .copied()
             .collect();
-        ready.sort_by_key(|it| {
-            (self.retry_at.get(it), !tables.scans.contains_key(it), self.sizes.get(it))
+        ready.sort_by_cached_key(|it| {
+            let size = self.sizes.get(it);
+            let has_begun = tables.scans.contains_key(it);
+            (self.retry_at.get(it), !has_begun, size.is_some(), self.read_alone.contains(it), size)
         });
         ready
     }
@@ -124,9 +143,18 @@ impl ReadLoop<'_> {
         if !self.sizes.is_empty() && self.ready_tables().first() != Some(&table) {
             return Ok(());
         }
-        self.begin_attempt(table).await;
+        reader.set_parallelism(self.snapshots.task.snapshot.readers());
+        let candidates = self.small_candidates();
+        if !candidates.is_empty() {
+            return Box::pin(self.read_small(reader, &candidates)).await;
+        }
+
+        self.begin_attempt(&[table]).await;
         let before = self.link.view().tables;
         reader.configure(ScanOrder::Key, self.snapshots.rule(table));
+        if let Some(conditions) = self.page_order(table) {
+            reader.allow_page_order(conditions);
+        }
         reader.start(table, before.scans.get(&table));
         self.wait_for_writers(reader.sql(), table).await?;
         self.send_chunks(reader, table).await?;
@@ -142,16 +170,22 @@ impl ReadLoop<'_> {
         }
     }
 
-    async fn begin_attempt(&mut self, table: TableOid) {
+    fn page_order(&self, table: TableOid) -> Option<PageOrder> {
+        let rule = self.snapshots.rule(table)?;
+        let conditions = PageOrder::of(&self.snapshots.task, rule, self.has_changelog(table))?;
+        Some(PageOrder { is_forced: fault_point::is_enabled(SMALL_INPUTS), ..conditions })
+    }
+
+    async fn begin_attempt(&mut self, tables: &[TableOid]) {
         self.attempt += 1;
         let attempt = self.attempt;
-        self.link.send(ReaderEvent::Begin { attempt, table }).await;
+        self.link.send(ReaderEvent::Begin { attempt, tables: tables.to_vec() }).await;
         self.link.until(|view| view.attempt == attempt).await;
     }
 
     /// Ends the attempt, and waits until the decode stage has handled all earlier messages.
     async fn end_attempt(&mut self) {
-        self.begin_attempt(TableOid::INVALID).await;
+        self.begin_attempt(&[]).await;
     }
 
     async fn reader<'r>(
@@ -180,10 +214,9 @@ impl ReadLoop<'_> {
     /// Waits until a new transaction sees every change that was streamed before the attempt began.
     /// Fails if that takes long and another table could be read instead.
     async fn wait_for_writers(&self, sql: &Sql, table: TableOid) -> Result<(), Fault> {
-        let writers = open_writers(sql, table).await?;
+        let (writers, mut now) = try_join(open_writers(sql, &[table]), visibility(sql)).await?;
         let since = Instant::now();
         loop {
-            let now = visibility(sql).await?;
             let open = writers.iter().find(|writer| !now.sees(writer.xid));
             self.link.send(ReaderEvent::Visible(now)).await;
             let Some((writer, known)) = open.zip(self.snapshots.status.table(table)) else {
@@ -208,6 +241,7 @@ impl ReadLoop<'_> {
                 self.snapshots.status.set_fault(table, Some(fault));
             }
             sleep(POLL_INTERVAL).await;
+            now = visibility(sql).await?;
         }
     }
 
@@ -217,42 +251,65 @@ impl ReadLoop<'_> {
         reader: &mut TableReader,
         table: TableOid,
     ) -> Result<(), Fault> {
-        let mut sent = 0;
-        let mut fence = Lsn::ZERO;
-        // The value of `sent` after the last chunk of reread rows.
+        let mut sent = Sent::default();
+        // The count after the last chunk of reread rows.
         let mut last_reread = 0;
         while let MergerView { emitted: Some(emitted), tables, .. } = self.link.view() {
             if emitted > 1 && self.has_urgent_repair() {
                 break;
             }
             // Rereads alternate with the scan. Each waits for the previous one, which changes the list.
-            let may_reread = emitted >= last_reread && (sent > last_reread || reader.is_scanned());
+            let may_reread =
+                emitted >= last_reread && (sent.count > last_reread || reader.is_scanned());
             let keys: Vec<RowKey> = match tables.scans.get(&table) {
                 Some(scan) if may_reread => scan.reread.iter().cloned().collect(),
                 _ => Vec::new(),
             };
-            if sent - emitted >= MAX_WAITING_CHUNKS || (keys.is_empty() && reader.is_scanned()) {
-                self.snapshots.flush_wal(fence);
+            if emitted < sent.earlier || (keys.is_empty() && reader.is_scanned()) {
+                self.snapshots.flush_wal(sent.fence);
                 self.link.changed().await;
                 continue;
             }
             self.wait_for_throttle().await;
-            let Some(chunk) = reader.read(&keys, self.chunk_limits()).await? else {
+            let chunks = reader.read(&keys, self.chunk_limits()).await?;
+            if chunks.is_empty() {
                 self.snapshots.status.remove(|known| known.oid == table);
                 self.link.send(ReaderEvent::Table(table, TableEvent::Dropped)).await;
                 return Ok(());
-            };
-            self.accept(&chunk)?;
-            self.snapshots.status.set_reading(table);
-            sent += 1;
-            fence = chunk.fence;
-            if !keys.is_empty() {
-                last_reread = sent;
             }
-            self.link.send(ReaderEvent::Chunk(Box::new(chunk))).await;
-            self.snapshots.flush_wal(fence);
+            chunks.iter().try_for_each(|chunk| self.accept(chunk))?;
+            if sent.count == 0 && reader.uses_page_order() {
+                let line = format!("table {} is read in page order", chunks[0].shape.facts.name);
+                self.snapshots.context.meter.log().info(line);
+            }
+            self.snapshots.status.set_reading(table);
+            self.send(reader, chunks, &mut sent).await;
+            if !keys.is_empty() {
+                last_reread = sent.count;
+            }
         }
         Ok(())
+    }
+
+    /// Sends the chunks of one read.
+    async fn send(&self, reader: &mut TableReader, chunks: Vec<Chunk>, sent: &mut Sent) {
+        if let Some(fault) = reader.take_refusal() {
+            let context = "the snapshot continues with one reader instead of snapshot.parallelism";
+            self.snapshots.context.meter.log().warn(&fault, context);
+        }
+        sent.earlier = sent.count;
+        sent.count += chunks.len() as u64;
+        sent.fence = chunks.iter().map(|chunk| chunk.fence).fold(sent.fence, Lsn::max);
+        self.link.send(ReaderEvent::Chunks(chunks)).await;
+        self.snapshots.flush_wal(sent.fence);
+    }
+
+    /// Waits until `count` chunks have been emitted, or the attempt has ended. The last one has this `fence`.
+    async fn wait_for_emission(&mut self, count: u64, fence: Lsn) {
+        while self.link.view().emitted.is_some_and(|emitted| emitted < count) {
+            self.snapshots.flush_wal(fence);
+            self.link.changed().await;
+        }
     }
 
     async fn wait_for_throttle(&mut self) {
@@ -268,7 +325,7 @@ impl ReadLoop<'_> {
         Decoder::check_shape(self.snapshots.objects.tables(), &catalog, chunk).map_err(
             |error| Fault { object: format!("table {}", chunk.shape.facts.name), ..error.into() },
         )?;
-        self.retry_at.remove(&chunk.shape.facts.oid);
+        self.retry_at.remove(&chunk.table());
         self.throttle.spend(
             self.started.elapsed(),
             chunk.rows.size() as u64,
@@ -286,7 +343,9 @@ impl ReadLoop<'_> {
         let default = ChunkLimits::default();
         let (rows, bytes) = self.throttle.batch_limits();
         let transaction = self.snapshots.context.meter.size_limit().bytes();
-        let bytes = cap(cap(MAX_CHUNK_BYTES, Some(transaction)), bytes);
+        let most =
+            if fault_point::is_enabled(SMALL_INPUTS) { SMALL_CHUNK_BYTES } else { MAX_CHUNK_BYTES };
+        let bytes = cap(cap(most, Some(transaction)), bytes);
         ChunkLimits { rows: cap(default.rows, rows), bytes }
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tidewire_kafka::Idempotence;
 use tidewire_node_core::cdc::changelog;
-use tidewire_node_core::cdc::decode::{Decoder, Lookahead, Options};
+use tidewire_node_core::cdc::decode::{Decoder, Options};
 use tidewire_node_core::cdc::encode::{
     DeadLetterTopic, EncodeConfig, EncodeContext, Encoder, FoundRecords, Output, TopicLimits,
 };
@@ -253,12 +253,12 @@ impl PipelineBuilder<'_> {
     ) -> Option<Fetcher> {
         options.fetches_values.then(|| {
             Fetcher::new(
-                Lookahead::new(options),
+                options,
                 stream.source.clone(),
                 stream.objects.names().into_iter().map(str::to_owned).collect(),
                 stream.feedback.clone(),
                 heartbeat_request,
-                self.context.meter.log().clone(),
+                self.context.meter.clone(),
             )
         })
     }
@@ -325,13 +325,13 @@ impl PipelineBuilder<'_> {
         found_records: FoundRecords,
     ) -> Result<Encoder, Fault> {
         let task = self.task;
-        let partitions = |name: &String| {
-            let pin = self.start.claim.topics.iter().find(|pin| pin.name == *name);
-            pin.map(|pin| pin.partitions).ok_or_else(step_out_of_order)
-        };
+        let pins =
+            BTreeMap::from_iter(self.start.claim.topics.iter().map(|it| (&it.name, it.partitions)));
+        let partitions = |name| pins.get(name).copied().ok_or_else(step_out_of_order);
         let limits = |name| self.topic_limits.get(name).copied().ok_or_else(step_out_of_order);
         let mut format = task.format.clone();
         format.debezium.topic_prefix.get_or_insert_with(|| task.name.to_string());
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
         Encoder::new(EncodeConfig {
             format,
             database: task.source.database.clone(),
@@ -356,6 +356,7 @@ impl PipelineBuilder<'_> {
                 last_version: self.start.claim.position.last_version,
                 run_id: uuid::Uuid::new_v4().to_string(),
                 output: Output::Records,
+                helper_threads: task.snapshot.readers().min(cores).saturating_sub(1),
             },
         })
     }

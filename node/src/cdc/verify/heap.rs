@@ -28,10 +28,22 @@ pub(super) struct HeapChunk {
 }
 
 type Sender = mpsc::Sender<Result<HeapChunk, Fault>>;
+pub(super) type Chunks = mpsc::Receiver<Result<HeapChunk, Fault>>;
+
+/// Returns a table that has already been read.
+pub(super) fn whole(chunk: Chunk, charset: Option<&Charset>) -> Chunks {
+    let (sender, chunks) = mpsc::channel(1);
+    drop(sender.try_send(Ok(HeapChunk {
+        chunk: Some(chunk),
+        charset: charset.cloned(),
+        is_last: true,
+    })));
+    chunks
+}
 
 impl Heap {
     /// Stays one chunk ahead of the receiver, and stops when that is dropped.
-    pub(super) fn read(self) -> Result<mpsc::Receiver<Result<HeapChunk, Fault>>, Fault> {
+    pub(super) fn read(self) -> Result<Chunks, Fault> {
         let (sender, chunks) = mpsc::channel(1);
         let errors = sender.clone();
         spawn_runtime(

@@ -6,13 +6,10 @@ use std::io::{BufReader, BufWriter, Seek};
 use bincode::config::standard;
 use tempfile::SpooledTempFile;
 use tidewire_kafka::Settings;
-use tidewire_kafka::topics::Topics;
 use tidewire_node_core::cdc::changelog::DeliveredRow;
 use tidewire_node_core::cdc::encode::source_text;
 use tidewire_node_core::cdc::holder::Owner;
-use tidewire_node_core::cdc::verify::{
-    Caveat, ChangelogScope, Continuity, Correction, Difference, Tally,
-};
+use tidewire_node_core::cdc::verify::{Caveat, ChangelogScope, Continuity, Correction, Difference};
 use tidewire_node_core::delivery::writers::ForeignRecords;
 use tidewire_postgres::Source;
 use tidewire_postgres::snapshot::LookupKey;
@@ -23,7 +20,7 @@ use tidewire_shared::{Fault, FaultKind, Lsn, Remedy, TableOid};
 use tokio::sync::{Semaphore, oneshot};
 
 use super::spill::{self, IN_MEMORY_BYTES};
-use super::{Mode, Run, Table, Window};
+use super::{Mode, Run, Table, Target};
 use crate::cdc::publication::SourceObjects;
 use crate::runtime::verification::{self, Verification};
 use crate::runtime::writers;
@@ -279,17 +276,13 @@ impl Collected {
         Ok(())
     }
 
-    fn finish(
-        mut self,
-        task: &PostgresTask,
-        table: Table,
-        tally: Option<&Tally>,
-    ) -> Result<Differences, Fault> {
+    fn finish(mut self, task: &PostgresTask, table: Table) -> Result<Differences, Fault> {
         let refusal = |message: &str, remedy: Remedy| {
             Fault::new(FaultKind::SourceState, format!("table {}", table.name), message)
                 .remedy(remedy)
         };
-        let (None, Some(relation), Some(tally)) = (&table.obstacle, &table.relation, tally) else {
+        let (None, Some(relation), Some(tally)) = (&table.obstacle, &table.relation, &table.tally)
+        else {
             return Err(table.obstacle.unwrap_or_else(ended));
         };
 
@@ -385,7 +378,7 @@ async fn compare(verification: &Verification, input: RepairInput) -> Result<Repa
     let rules = objects.tables().clone();
     let mut run =
         Run { verification, task, order, request, source, sql: None, objects, money_scale, mode };
-    let topics = Topics::new(&target)?;
+    let cluster = Target::new(&target)?;
     let mut outcomes = Vec::new();
     for (topic, mut tables) in run.select()? {
         if let Some(obstacles) = tables
@@ -400,8 +393,8 @@ async fn compare(verification: &Verification, input: RepairInput) -> Result<Repa
             table.changelog = input.changelogs.get(&table.oid).cloned();
         }
         run.wait_for_delivery().await?;
-        let window = Window::open(&target, &topics, &topic)?;
-        if mode == Mode::Check && window.offsets()? > CHECK_ROWS_MAX {
+        let windows = cluster.open(&[&topic])?;
+        if mode == Mode::Check && windows.iter().any(|it| it.offsets > CHECK_ROWS_MAX) {
             return Err(too_large(&topic));
         }
         let mut collected = BTreeMap::<TableOid, Collected>::new();
@@ -427,11 +420,10 @@ async fn compare(verification: &Verification, input: RepairInput) -> Result<Repa
             }
             collected.entry(table.oid).or_default().add(task, table, difference)
         };
-        let tallies = run.compare(&window, &mut tables, &mut accept).await?;
+        run.compare(&cluster, &windows, [&mut tables], &mut accept).await?;
         for table in tables {
             let oid = table.oid;
-            let tally = table.index.and_then(|index| tallies.get(index));
-            let differences = collected.remove(&oid).unwrap_or_default().finish(task, table, tally);
+            let differences = collected.remove(&oid).unwrap_or_default().finish(task, table);
             let only_values = input.only_values.contains(&oid);
             outcomes.push((oid, differences.map(|it| Differences { only_values, ..it })));
         }

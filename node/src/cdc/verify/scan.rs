@@ -8,7 +8,7 @@ use tidewire_node_core::cdc::verify::Collector;
 use tidewire_shared::{Fault, FaultKind, ScanRange};
 
 use super::encode::{RowEncoder, RowFormat};
-use super::heap::{Heap, HeapChunk};
+use super::heap::{Chunks, Heap, HeapChunk};
 use super::repair::{CHECK_ROWS_MAX, no_key, too_large};
 use super::spill::Spill;
 use super::{Mode, Run, Table, WAIT_INTERVAL, Window};
@@ -19,7 +19,8 @@ impl Run<'_> {
     pub(super) async fn scan(
         &self,
         table: &mut Table,
-        window: &Window<'_>,
+        mut chunks: Chunks,
+        window: &Window,
         collector: &mut Collector,
         spill: &mut Spill,
     ) -> Result<(), Fault> {
@@ -29,11 +30,10 @@ impl Run<'_> {
             Fault::new(FaultKind::SourceBusy, format!("table {name}"), message)
                 .remedy("verify again")
         };
-        let mut chunks = self.heap(table).read()?;
         let format = RowFormat {
             task: self.task,
             tables: self.objects.tables(),
-            topic: window.topic,
+            topic: &window.topic,
             partitions: window.partitions(),
             money_scale: self.money_scale,
             mode: self.mode,
@@ -62,7 +62,7 @@ impl Run<'_> {
             }
             match self.mode {
                 Mode::Repair if relation.key.is_empty() => return Err(no_key(name)),
-                Mode::Check if rows > CHECK_ROWS_MAX => return Err(too_large(window.topic)),
+                Mode::Check if rows > CHECK_ROWS_MAX => return Err(too_large(&window.topic)),
                 _ => {}
             }
             if self.task.format.debezium.flatten.is_some() && relation.key.is_empty() {
@@ -96,7 +96,7 @@ impl Run<'_> {
         Ok(())
     }
 
-    fn heap(&self, table: &Table) -> Heap {
+    pub(super) fn heap(&self, table: &Table) -> Heap {
         Heap {
             source: self.source.clone(),
             publications: self.objects.names().into_iter().map(str::to_owned).collect(),

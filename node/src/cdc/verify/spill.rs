@@ -25,13 +25,19 @@ pub(super) struct Spill {
 
 impl Spill {
     pub(super) fn new() -> Self {
+        Self::one_of(1)
+    }
+
+    /// Returns a spill that shares the number of buckets, and thus of files, with others.
+    pub(super) fn one_of(spills: usize) -> Self {
         let bucket =
             |_| BufWriter::with_capacity(BUFFER_BYTES, tempfile::spooled_tempfile(IN_MEMORY_BYTES));
-        Self { buckets: (0..BUCKETS).map(bucket).collect(), depth: 0 }
+        Self { buckets: (0..BUCKETS.div_ceil(spills)).map(bucket).collect(), depth: 0 }
     }
 
     pub(super) fn push(&mut self, entry: &Entry) -> Result<(), Fault> {
-        let bucket = &mut self.buckets[entry.bucket(self.depth)];
+        let index = entry.bucket(self.depth) % self.buckets.len();
+        let bucket = &mut self.buckets[index];
         match bincode::encode_into_std_write(entry, bucket, standard()) {
             Ok(_) => Ok(()),
             Err(bincode::error::EncodeError::Io { inner, .. }) => Err(fault(inner)),
@@ -48,8 +54,9 @@ impl Spill {
         progress: Progress<'_>,
         accept: &mut dyn FnMut(Difference) -> Result<(), Fault>,
     ) -> Result<(), Fault> {
+        let count = self.buckets.len();
         for (index, bucket) in self.buckets.iter_mut().enumerate() {
-            let check = || progress(index * 100 / BUCKETS);
+            let check = || progress(index * 100 / count);
             let fits = read(bucket, &check, |entry| {
                 fold.add(entry);
                 Ok(fold.bucket_bytes() <= bytes_max)

@@ -1,5 +1,7 @@
-//! Reads the offsets and the committed records of a topic for a verification.
+//! Reads the offsets and the committed records of topics for a verification.
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use tidewire_kafka::topics::{OffsetSpec, Topics};
@@ -16,56 +18,68 @@ const POLL_TIMEOUT: Duration = Duration::from_millis(200);
 /// How long reading may make no progress, for example behind another producer's open transaction.
 const STALL_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// A topic, and the offsets at which the window of its comparison starts.
-pub(super) struct Window<'a> {
+/// The cluster that has the topics.
+pub(super) struct Target<'a> {
     settings: &'a Settings,
-    topics: &'a Topics,
-    pub(super) topic: &'a str,
-    starts: Vec<i64>,
+    topics: Topics,
 }
 
-impl<'a> Window<'a> {
-    /// Starts the window at the topic's current end. The last stable offset can be much earlier, and a
-    /// window from there would accept states that the topic has already lost.
-    pub(super) fn open(
-        settings: &'a Settings,
-        topics: &'a Topics,
-        topic: &'a str,
-    ) -> Result<Self, Fault> {
-        let end = OffsetSpec::Latest(Isolation::Uncommitted);
-        let starts = topics.all_offsets(&partitions(topics, topic)?, end)?;
-        Ok(Self { settings, topics, topic, starts })
-    }
+/// A topic, and the offsets at which the window of its comparison starts.
+pub(super) struct Window {
+    pub(super) topic: String,
+    starts: Vec<i64>,
+    /// The number of offsets before the window, which is at least that of the records.
+    pub(super) offsets: u64,
+}
 
+impl Window {
     /// The number of the topic's partitions.
     pub(super) fn partitions(&self) -> u32 {
         u32::try_from(self.starts.len()).unwrap_or(u32::MAX)
     }
+}
 
-    /// Returns the number of offsets before the window, which is at least that of the records.
-    pub(super) fn offsets(&self) -> Result<u64, Fault> {
-        let partitions = partitions(self.topics, self.topic)?;
-        let lows = self.topics.all_offsets(&partitions, OffsetSpec::Earliest)?;
-        Ok(self.starts.iter().zip(lows).map(|(start, low)| start.abs_diff(low)).sum())
+/// The log of one partition.
+struct Log {
+    /// The index of its topic in the request.
+    topic: usize,
+    partition: u32,
+    offsets: Range<i64>,
+}
+
+impl<'a> Target<'a> {
+    pub(super) fn new(settings: &'a Settings) -> Result<Self, Fault> {
+        Ok(Self { settings, topics: Topics::new(settings)? })
     }
 
-    /// Passes the records up to the topic's current end to `accept`. Returns whether retention has
-    /// removed earlier records.
+    /// Starts a window at the current end of each topic. The last stable offset can be much earlier, and a
+    /// window from there would accept states that the topic has already lost.
+    pub(super) fn open(&self, topics: &[&str]) -> Result<Vec<Window>, Fault> {
+        let empty =
+            |topic: &&str| Window { topic: (*topic).to_owned(), starts: Vec::new(), offsets: 0 };
+        let mut windows = Vec::from_iter(topics.iter().map(empty));
+        for Log { topic, offsets, .. } in self.logs(topics)? {
+            windows[topic].starts.push(offsets.end);
+            windows[topic].offsets += offsets.end.abs_diff(offsets.start);
+        }
+        Ok(windows)
+    }
+
+    /// Passes the records up to each topic's current end to `accept`, with the index of its window. Returns
+    /// the indexes of the topics from which retention has removed earlier records.
     pub(super) fn read(
         &self,
+        windows: &[&Window],
         verification: &Verification,
-        mut accept: impl FnMut(&[TopicRecord<'_>]) -> Result<(), Fault>,
-    ) -> Result<bool, Fault> {
-        let partitions = partitions(self.topics, self.topic)?;
-        // The last stable offset can still be before a transaction that has just committed.
-        let ends =
-            self.topics.all_offsets(&partitions, OffsetSpec::Latest(Isolation::Uncommitted))?;
-        let lows = self.topics.all_offsets(&partitions, OffsetSpec::Earliest)?;
-        let trimmed = lows.iter().any(|offset| *offset > 0);
-        let from =
-            partitions.iter().zip(lows).map(|(at, low)| SourcePartition::new(at.0, at.1, low));
+        mut accept: impl FnMut(usize, &[TopicRecord<'_>]) -> Result<(), Fault>,
+    ) -> Result<BTreeSet<usize>, Fault> {
+        let topics = Vec::from_iter(windows.iter().map(|window| window.topic.as_str()));
+        let logs = self.logs(&topics)?;
+        let from = logs
+            .iter()
+            .map(|it| SourcePartition::new(topics[it.topic], it.partition, it.offsets.start));
         let mut reader = PartitionReader::open(self.settings, POLL_TIMEOUT)?;
-        reader.assign(&from.collect::<Vec<_>>(), ends)?;
+        reader.assign(&Vec::from_iter(from), logs.iter().map(|log| log.offsets.end))?;
 
         let remaining =
             |reader: &PartitionReader| -> i64 { reader.unread().map(|it| it.end - it.start).sum() };
@@ -73,44 +87,60 @@ impl<'a> Window<'a> {
         let mut advanced_at = Instant::now();
         while let before @ 1.. = remaining(&reader) {
             let percent = (total - before) * 100 / total;
-            verification.progress(format!("reading topic {}: {percent}%", self.topic))?;
+            let topic = reader.first_unread_slot().map_or("", |slot| topics[logs[slot].topic]);
+            verification.progress(format!("reading topic {topic}: {percent}%"))?;
             let fetched = reader.next(POLL_TIMEOUT)?;
-            let records = fetched.iter().flat_map(Fetched::records).map(|record| {
+            let mut by_topic = BTreeMap::<usize, Vec<_>>::new();
+            for record in fetched.iter().flat_map(Fetched::records) {
                 let SourceRecord { slot, offset, key, value, .. } = record;
-                let in_window = self.starts.get(slot).is_none_or(|start| offset >= *start);
-                let (_, partition) = partitions[slot];
-                TopicRecord {
+                let Log { topic, partition, .. } = logs[slot];
+                let start = windows[topic].starts.get(partition as usize);
+                by_topic.entry(topic).or_default().push(TopicRecord {
                     partition,
                     offset,
                     timestamp: record.timestamp.millis(),
-                    in_window,
+                    in_window: start.is_none_or(|start| offset >= *start),
                     key,
                     readable_key: key,
                     value,
-                }
-            });
-            accept(&Vec::from_iter(records))?;
+                });
+            }
+            by_topic.iter().try_for_each(|(topic, records)| accept(*topic, records))?;
+
             if remaining(&reader) < before {
                 advanced_at = Instant::now();
             } else if advanced_at.elapsed() > STALL_TIMEOUT {
-                return Err(reader.unreachable().map_or_else(|| self.stalled(), |it| it.fault));
+                return Err(reader.unreachable().map_or_else(|| stalled(topic), |it| it.fault));
             }
         }
-        Ok(trimmed)
+        Ok(logs.iter().filter(|log| log.offsets.start > 0).map(|log| log.topic).collect())
     }
 
-    fn stalled(&self) -> Fault {
-        let message = format!("returned no records for {STALL_TIMEOUT:?}");
-        Fault::new(FaultKind::TargetBusy, format!("topic {}", self.topic), message)
-            .remedy("check the brokers, and end any open transaction of another producer")
+    fn logs(&self, topics: &[&str]) -> Result<Vec<Log>, Fault> {
+        let mut found = BTreeMap::from_iter(self.topics.identify(topics, REQUEST_TIMEOUT)?);
+        let mut partitions = Vec::new();
+        for (index, topic) in topics.iter().enumerate() {
+            let identity = found.remove(*topic).transpose()?.flatten().ok_or_else(|| {
+                Fault::new(FaultKind::TargetState, format!("topic {topic}"), "does not exist")
+                    .remedy("check whether the task has failed")
+            })?;
+            partitions.extend((0..identity.partitions).map(|partition| (index, partition)));
+        }
+
+        let named = Vec::from_iter(
+            partitions.iter().map(|(topic, partition)| (topics[*topic], *partition)),
+        );
+        // The last stable offset can still be before a transaction that has just committed.
+        let ends = self.topics.all_offsets(&named, OffsetSpec::Latest(Isolation::Uncommitted))?;
+        let lows = self.topics.all_offsets(&named, OffsetSpec::Earliest)?;
+        let offsets = lows.into_iter().zip(ends).map(|(low, end)| low..end);
+        let logs = partitions.into_iter().zip(offsets);
+        Ok(logs.map(|((topic, partition), offsets)| Log { topic, partition, offsets }).collect())
     }
 }
 
-fn partitions<'t>(topics: &Topics, topic: &'t str) -> Result<Vec<(&'t str, u32)>, Fault> {
-    let found = topics.identify(&[topic], REQUEST_TIMEOUT)?.pop().map(|(_, identity)| identity);
-    let identity = found.transpose()?.flatten().ok_or_else(|| {
-        Fault::new(FaultKind::TargetState, format!("topic {topic}"), "does not exist")
-            .remedy("check whether the task has failed")
-    })?;
-    Ok((0..identity.partitions).map(|partition| (topic, partition)).collect())
+fn stalled(topic: &str) -> Fault {
+    let message = format!("returned no records for {STALL_TIMEOUT:?}");
+    Fault::new(FaultKind::TargetBusy, format!("topic {topic}"), message)
+        .remedy("check the brokers, and end any open transaction of another producer")
 }

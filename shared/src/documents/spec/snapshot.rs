@@ -30,9 +30,20 @@ pub struct Snapshot {
     #[serde(skip_serializing_if = "SnapshotMethod::is_default")]
     #[schemars(!skip_serializing_if)]
     pub method: SnapshotMethod,
+    /// The number of connections that read rows at the same time, and of threads that encode them. The
+    /// default is 1.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1, max = 8))]
+    pub parallelism: Option<u32>,
 }
 
 impl Snapshot {
+    /// The value of `parallelism`, or its default.
+    #[must_use]
+    pub fn readers(&self) -> usize {
+        self.parallelism.map_or(1, |count| count as usize)
+    }
+
     /// Whether every key has its default value.
     #[must_use]
     pub fn is_default(&self) -> bool {
@@ -61,7 +72,8 @@ pub enum SnapshotMethod {
     #[default]
     Upsert,
     /// A table with a key and `REPLICA IDENTITY FULL` gets a changelog, in which each old row equals the
-    /// previous new row of its key. Other tables get `upsert`.
+    /// previous new row of its key. Other tables get `upsert`, and a large one is read in page order if
+    /// that costs less than key order.
     Auto,
 }
 

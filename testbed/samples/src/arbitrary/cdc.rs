@@ -150,11 +150,13 @@ prop_compose! {
         marker in one_of(&[SnapshotMarker::Auto, SnapshotMarker::Insert, SnapshotMarker::Init]),
         on_drift in one_of(&[OnDrift::Warn, OnDrift::Repair]),
         max_repair_rows in option::of(1..1_000_000_u64),
+        parallelism in option::of(1..=8_u32),
         delete_foreign_rows in any::<bool>(),
         method in one_of(&[SnapshotMethod::Upsert, SnapshotMethod::Auto]),
     ) -> Snapshot {
         Snapshot {
             mode, rows_per_second, marker, on_drift, max_repair_rows, delete_foreign_rows, method,
+            parallelism,
         }
     }
 }

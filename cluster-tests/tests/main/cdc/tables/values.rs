@@ -129,6 +129,43 @@ fn fetched_values_equal_those_of_a_twin_with_complete_rows() {
     wait_for_table(&task, "t", |table| table["warning"].is_null());
 }
 
+#[test]
+#[ignore = "variant of fetched_values_equal_those_of_a_twin_with_complete_rows"]
+fn transaction_that_exceeds_the_memory_for_reading_ahead_gets_no_placeholder() {
+    let rows = "ALTER TABLE t ALTER body SET STORAGE PLAIN;
+        INSERT INTO t SELECT g, g, large(), repeat('x', 7000) FROM generate_series(1, 3500) g";
+    let mut task = fetching("fetch-large").schema(&format!("{DOCUMENTS}; {rows}")).start();
+    task.catch_up();
+    task.sql("UPDATE t SET n = 0");
+    task.catch_up();
+    let rows = new_rows(&task, "t");
+    assert_eq!(
+        (rows.len(), rows.iter().filter(|row| row["doc"] == PLACEHOLDER).count()),
+        (3_500, 0)
+    );
+}
+
+/// The stream shows nothing of a renamed label.
+#[test]
+#[ignore = "variant of fetched_values_equal_those_of_a_twin_with_complete_rows"]
+fn cached_value_is_not_used_after_ddl_has_changed_it() {
+    let schema = "CREATE TYPE label AS ENUM ('old'); CREATE TABLE t (id int PRIMARY KEY, n int, doc label[]);
+        ALTER TABLE t ALTER doc SET STORAGE EXTERNAL; INSERT INTO t VALUES (1, 0, array_fill('old'::label, '{900}'))";
+    let mut task = fetching("fetch-cached").schema(schema).start();
+    let last_fetched = |task: &mut CdcTask| {
+        until("a value is fetched", || {
+            task.sql("UPDATE t SET n = n + 1");
+            task.catch_up();
+            let update = events(task, "t").filter(|it| it["op"] == "u").last().unwrap();
+            let doc = update["after"]["doc"].to_string();
+            anyhow::Ok((doc.len() > 900).then_some(doc))
+        })
+    };
+    assert!(last_fetched(&mut task).contains("old"));
+    task.sql("ALTER TYPE label RENAME VALUE 'old' TO 'new'");
+    assert!(last_fetched(&mut task).contains("new"));
+}
+
 /// A commit that waits for a synchronous standby is streamed, but the table still has the old values.
 #[test]
 #[ignore = "variant of fetched_values_equal_those_of_a_twin_with_complete_rows"]
@@ -203,7 +240,10 @@ fn masks_and_the_size_limit_apply_to_fetched_values() {
 #[test]
 #[ignore = "variant of fetched_values_equal_those_of_a_twin_with_complete_rows"]
 fn more_partial_rows_than_a_position_holds_are_repaired() {
-    let schema = DOCUMENTS.replace("id int", "id text");
+    // As after a snapshot in page order, the partial record is the only one of its row.
+    let rows =
+        "INSERT INTO t SELECT lpad(g::text, 500), g, large() FROM generate_series(201, 400) g";
+    let schema = format!("{}; {rows}", DOCUMENTS.replace("id int", "id text"));
     let mut task = fetching("fetch-overflow").schema(&schema).start();
     task.sql("INSERT INTO t SELECT lpad(g::text, 500), g, large() FROM generate_series(1, 200) g");
     task.catch_up();

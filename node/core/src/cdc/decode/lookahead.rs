@@ -5,55 +5,72 @@
 //! of the first *partial* change, while the rows of such changes are looked up. A value is used only if
 //! every change up to the row's version has arrived, and none of them touched it. Filters, masks and size
 //! limits then apply to it as to any other.
+//!
+//! Each batch of frames passes twice: through [`Lookahead::observe`] when it arrives, and through
+//! [`Lookahead::push`] when it is about to be delivered. The caller stores it in between.
 
+mod cache;
+mod history;
+mod layout;
 mod partial;
-mod table;
+mod recent;
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tidewire_shared::spec::TableName;
 use tidewire_shared::{Lsn, RowKey, TableOid, Xid};
 
+use self::cache::ValueCache;
+use self::history::{History, has_unchanged_value};
+use self::layout::Layout;
 use self::partial::{Outcome, PartialChange};
-use self::table::{Layout, Table};
+use super::Options;
 use super::frames::{self, Frame, Next};
-use super::hypertables::DescribedChunks;
-use super::{Charset, Options};
-use crate::cdc::change::Operation;
-use crate::cdc::facts::Hypertable;
-use crate::cdc::pgoutput::{self, Message, RelationMessage};
-use crate::cdc::snapshot::{Chunk, ChunkKind, layout_hash};
-use crate::cdc::table_rules::{TableMatch, TableRule, TaskTables};
+use crate::cdc::pgoutput::{self, Message};
+use crate::cdc::snapshot::{Chunk, ChunkKind, RowImages, layout_hash};
+use crate::cdc::table_rules::TableRule;
+use crate::delivery::memory::MemoryShare;
 
-/// The size beyond which the stream is not read further ahead.
-const MAX_BYTES: usize = 16 << 20;
-/// The memory that a partial change takes besides its frame.
-const PARTIAL_CHANGE_BYTES: usize = 250;
+/// The size of the pushed frames beyond which no more are wanted.
+const MAX_QUEUE_BYTES: u64 = 1 << 20;
+/// The writes and commits beyond which the stream is not read further ahead. Each takes about 40 bytes.
+const MAX_HISTORY_ENTRIES: usize = 400_000;
 /// The size at which output ends.
 const OUTPUT_BYTES: usize = 1 << 20;
-/// The most changes that one request serves.
+/// The most changes that one request serves, and the intended size of their values.
 const MAX_REQUEST_CHANGES: usize = 1_000;
+const REQUEST_BYTES: usize = 4 << 20;
+/// The assumed size of a row until one has been looked up.
+const FIRST_ROW_BYTES: usize = 64 << 10;
 
 /// The part of the stream that waits for TOAST values.
 #[derive(Debug)]
 pub struct Lookahead {
-    rules: TaskTables,
-    names: HashMap<TableOid, TableName>,
-    hypertables: Vec<Hypertable>,
-    chunks: DescribedChunks,
-    charset: Option<Charset>,
-    /// The described tables whose values can be fetched.
-    tables: HashMap<TableOid, Table>,
+    history: History,
+    /// The batches that have been observed and not pushed.
+    observed: VecDeque<ObservedBatch>,
     queue: VecDeque<Segment>,
-    bytes: usize,
-    /// Numbers the row messages.
-    serial: u64,
-    /// The transaction that is being received.
+    /// The number of bytes that have been observed, pushed and popped.
+    observed_bytes: u64,
+    pushed_bytes: u64,
+    popped_bytes: u64,
+    last_lookups: HashMap<TableOid, LastLookup>,
+}
+
+#[derive(Debug)]
+struct ObservedBatch {
+    /// The transaction in which it begins.
     open: Option<Xid>,
-    /// All transactions that committed before this LSN have been received.
-    lsn: Lsn,
+    has_partial_changes: bool,
+}
+
+#[derive(Debug)]
+struct LastLookup {
+    /// The average size of its rows.
+    row_bytes: usize,
+    /// The last change that it was for.
+    last_offset: u64,
 }
 
 #[derive(Debug)]
@@ -67,13 +84,15 @@ enum Segment {
 pub struct ValueRequest {
     /// The table's OID.
     pub table: TableOid,
-    /// The keys.
+    /// The keys whose values are not cached. The lookup is needed even without any, for its snapshot.
     pub keys: Vec<RowKey>,
     /// The columns whose values are needed.
     pub columns: BTreeSet<String>,
+    /// The intended size of the response.
+    pub bytes: usize,
     layout: Arc<Layout>,
     /// The last change that the request is for.
-    last_serial: u64,
+    last_offset: u64,
 }
 
 impl ValueRequest {
@@ -104,249 +123,233 @@ pub enum Shortfall {
 }
 
 impl Lookahead {
-    /// Creates the lookahead for a decoder with these options.
+    /// Creates the lookahead for a decoder with these options. It caches values in `memory`.
     #[must_use]
-    pub fn new(options: &Options) -> Self {
+    pub fn new(options: &Options, memory: MemoryShare<'static>) -> Self {
         Self {
-            rules: options.tables.clone(),
-            names: options.names.clone(),
-            hypertables: options.hypertables.clone(),
-            chunks: DescribedChunks::default(),
-            charset: options.charset.clone(),
-            tables: HashMap::new(),
+            history: History::new(options, ValueCache::new(memory)),
+            observed: VecDeque::new(),
             queue: VecDeque::new(),
-            bytes: 0,
-            serial: 0,
-            open: None,
-            lsn: options.start,
+            observed_bytes: 0,
+            pushed_bytes: 0,
+            popped_bytes: 0,
+            last_lookups: HashMap::new(),
         }
     }
 
-    /// Appends complete frames. Malformed ones pass through, for the decoder to report.
-    pub fn push(&mut self, bytes: &Bytes) {
-        let mut queued = 0;
+    /// Takes note of a batch of complete frames that has just arrived. Returns whether it has more than
+    /// keepalives.
+    pub fn observe(&mut self, batch: &[u8]) -> bool {
+        let mut has_messages = false;
+        let open = self.history.open;
         let mut at = 0;
-        while let Next::Frame(frame, length) = frames::next(&bytes[at..]) {
-            if let Some(mut change) = self.observe(frame) {
-                if queued < at {
-                    self.queue.push_back(Segment::Frames(bytes.slice(queued..at)));
-                }
-                change.frame = bytes.slice(at..at + length);
-                self.queue.push_back(Segment::Partial(change));
-                self.bytes += PARTIAL_CHANGE_BYTES;
-                queued = at + length;
-            }
+        while let Next::Frame(frame, length) = frames::next(&batch[at..]) {
+            has_messages |= matches!(frame, Frame::XLogData { .. });
+            self.history.observe(frame, self.observed_bytes + at as u64);
             at += length;
         }
-
-        if queued < bytes.len() {
-            self.queue.push_back(Segment::Frames(bytes.slice(queued..)));
-        }
-        self.bytes += bytes.len();
+        let has_partial_changes = self.history.last_partial >= Some(self.observed_bytes);
+        self.observed.push_back(ObservedBatch { open, has_partial_changes });
+        self.observed_bytes += batch.len() as u64;
+        has_messages
     }
 
-    /// Returns the frame's change if it is partial.
-    fn observe(&mut self, frame: Frame<'_>) -> Option<PartialChange> {
-        let payload = match frame {
-            Frame::XLogData { payload, .. } => payload,
-            Frame::Keepalive { wal_end, .. } => {
-                if self.open.is_none() {
-                    self.lsn = self.lsn.max(wal_end);
-                }
-                return None;
-            }
-        };
-
-        let converted = self.charset.as_ref().and_then(|it| it.convert_names(payload));
-        let message = pgoutput::parse(converted.as_deref().unwrap_or(payload)).ok()?;
-        let (operation, table, rows) = match message {
-            Message::Insert { relation, rows } => (Operation::Insert, relation, rows),
-            Message::Update { relation, rows } => (Operation::Update, relation, rows),
-            Message::Delete { relation, rows } => (Operation::Delete, relation, rows),
-            other => {
-                self.observe_other(&other);
-                return None;
-            }
-        };
-
-        self.serial += 1;
-        let table = self.chunks.table_of(table);
-        self.tables.get_mut(&table)?.observe(operation, rows, self.open?, self.serial)
+    /// All transactions that committed before this LSN have been observed.
+    #[must_use]
+    pub fn lsn(&self) -> Lsn {
+        self.history.lsn
     }
 
-    fn observe_other(&mut self, message: &Message<'_>) {
-        match message {
-            Message::Begin { xid, .. } => self.open = Some(*xid),
-            Message::Commit { end_lsn, .. } => {
-                self.open = None;
-                self.lsn = *end_lsn;
-            }
-            Message::Relation(relation) => self.describe(relation),
-            Message::Truncate(truncate) => {
-                for oid in truncate.relations() {
-                    if let Some(table) = self.tables.get_mut(&self.chunks.table_of(oid)) {
-                        table.forget_rows();
-                    }
-                }
-            }
-            _ => {}
-        }
-    }
-
-    fn describe(&mut self, message: &RelationMessage<'_>) {
-        let hypertable = self.chunks.describe(message, &self.hypertables);
-        let message = hypertable.as_ref().unwrap_or(message);
-        let name = self.names.get(&message.oid).cloned().unwrap_or_else(|| message.table_name());
-        let layout = match self.rules.match_table(&name) {
-            Ok(TableMatch::Included(rule)) => Layout::new(message, rule),
-            _ => None,
-        };
-        let Some(layout) = layout else {
-            self.tables.remove(&message.oid);
-            return;
-        };
-
-        let is_unchanged = self.tables.get(&message.oid).is_some_and(|it| it.has(&layout));
-        if !is_unchanged {
-            self.tables.insert(message.oid, Table::new(layout));
-        }
-    }
-
-    /// Whether the stream must not be read further ahead.
+    /// Whether no more of the stream may be observed.
     #[must_use]
     pub fn is_full(&self) -> bool {
-        self.bytes >= MAX_BYTES
+        self.history.len() >= MAX_HISTORY_ENTRIES
+    }
+
+    /// Whether another batch may be pushed.
+    #[must_use]
+    pub fn wants_batch(&self) -> bool {
+        self.pushed_bytes - self.popped_bytes < MAX_QUEUE_BYTES
+    }
+
+    /// Appends the oldest batch that has only been observed.
+    pub fn push(&mut self, batch: &Bytes) {
+        let mut queued = 0;
+        if let Some(ObservedBatch { mut open, has_partial_changes: true }) =
+            self.observed.pop_front()
+        {
+            let mut at = 0;
+            while let Next::Frame(frame, length) = frames::next(&batch[at..]) {
+                let offset = self.pushed_bytes + at as u64;
+                if let Some(mut change) = self.partial_change(frame, offset, &mut open) {
+                    if queued < at {
+                        self.queue.push_back(Segment::Frames(batch.slice(queued..at)));
+                    }
+                    queued = at + length;
+                    change.frame = batch.slice(at..queued);
+                    self.queue.push_back(Segment::Partial(change));
+                }
+                at += length;
+            }
+        }
+
+        if queued < batch.len() {
+            self.queue.push_back(Segment::Frames(batch.slice(queued..)));
+        }
+        self.pushed_bytes += batch.len() as u64;
+    }
+
+    /// Returns the frame's change, without the frame, if it is partial. Follows the `open` transaction.
+    fn partial_change(
+        &self,
+        frame: Frame<'_>,
+        offset: u64,
+        open: &mut Option<Xid>,
+    ) -> Option<PartialChange> {
+        let Frame::XLogData { payload: payload @ [b'B' | b'I' | b'U', ..], .. } = frame else {
+            return None;
+        };
+        match pgoutput::parse(payload).ok()? {
+            Message::Begin { xid, .. } => {
+                *open = Some(xid);
+                None
+            }
+            Message::Insert { relation, rows } | Message::Update { relation, rows }
+                if has_unchanged_value(rows) =>
+            {
+                let layout = self.history.layout(relation, offset)?;
+                let images = RowImages::parse(rows.remaining())?;
+                let change = PartialChange {
+                    frame: Bytes::new(),
+                    xid: (*open)?,
+                    offset,
+                    key: images.new_key(&layout.key)?,
+                    omitted: layout.omitted(&images),
+                    layout: Arc::clone(layout),
+                    outcome: Outcome::Pending,
+                };
+                (!change.omitted.is_empty()).then_some(change)
+            }
+            _ => None,
+        }
     }
 
     /// Takes the next frames for the decoder, unless the oldest one waits for a value.
     pub fn pop(&mut self) -> Option<Bytes> {
+        let frames = self.join_settled();
+        self.history.release(self.popped_bytes);
+        (!frames.is_empty()).then_some(frames)
+    }
+
+    fn join_settled(&mut self) -> Bytes {
         let mut output = Vec::new();
         while output.len() < OUTPUT_BYTES
             && let Some(segment) = self.pop_settled()
         {
             match segment {
                 Segment::Frames(frames) if output.is_empty() && self.queue.is_empty() => {
-                    return Some(frames);
+                    return frames;
                 }
                 Segment::Frames(frames) => output.extend_from_slice(&frames),
                 Segment::Partial(change) => change.write(&mut output),
             }
         }
-        (!output.is_empty()).then(|| output.into())
+        output.into()
     }
 
     fn pop_settled(&mut self) -> Option<Segment> {
-        if let Segment::Partial(change) = self.queue.front()?
-            && self.waits_for_value(change)
-        {
-            return None;
-        }
-
-        let segment = self.queue.pop_front()?;
-        match &segment {
-            Segment::Frames(frames) => self.bytes -= frames.len(),
-            Segment::Partial(change) => {
-                if let Some(table) = self.tables.get_mut(&change.layout.table) {
-                    table.release(change);
-                }
-                self.bytes -= change.frame.len() + PARTIAL_CHANGE_BYTES;
-            }
-        }
-        Some(segment)
+        let frames = match self.queue.front()? {
+            Segment::Partial(change) if self.waits_for_value(change) => return None,
+            Segment::Partial(change) => &change.frame,
+            Segment::Frames(frames) => frames,
+        };
+        self.popped_bytes += frames.len() as u64;
+        self.queue.pop_front()
     }
 
     /// Whether a lookup can still supply what `change` lacks.
     fn waits_for_value(&self, change: &PartialChange) -> bool {
-        // Nothing can be proved about a transaction whose end is out of reach.
-        let is_too_large = self.is_full() && self.open == Some(change.xid);
-        if is_too_large || !change.outcome.is_pending() {
-            return false;
-        }
-
-        let table = self.tables.get(&change.layout.table);
-        table.is_some_and(|table| table.last_writer(change).is_some())
+        change.outcome.is_pending() && self.history.keeps_values(change)
     }
 
-    /// Returns the rows to look up next, about `bytes` of them, or `None` if more of the stream is needed.
+    /// Returns the rows to look up next, or `None` if more of the stream is needed.
     #[must_use]
-    pub fn request(&self, bytes: usize) -> Option<ValueRequest> {
+    pub fn request(&self) -> Option<ValueRequest> {
         let Segment::Partial(oldest) = self.queue.front()? else { return None };
         let layout = &oldest.layout;
-        let table = self.tables.get(&layout.table)?;
+        let table = layout.table;
+        // Each other table whose values wait in the queue makes the response smaller.
+        let waiting = self.last_lookups.values().filter(|it| it.last_offset > oldest.offset);
+        let bytes = REQUEST_BYTES / (waiting.count() + 1);
+        let row_bytes = self.last_lookups.get(&table).map_or(FIRST_ROW_BYTES, |it| it.row_bytes);
 
+        let mut rows = BTreeSet::new();
         let mut keys = BTreeSet::new();
         let mut columns = BTreeSet::new();
-        let mut last_serial = None;
+        let mut last_offset = None;
         let partial = self.queue.iter().filter_map(|segment| match segment {
             Segment::Partial(change) => Some(change),
             Segment::Frames(_) => None,
         });
-        let ended = partial.take_while(|change| self.open != Some(change.xid));
+        let ended = partial.take_while(|change| self.history.open != Some(change.xid));
         for change in ended.take(MAX_REQUEST_CHANGES) {
-            if change.outcome.is_pending() && table.last_writer(change).is_some() {
-                keys.insert(&change.key);
-                columns.extend(change.omitted.iter().copied());
-                last_serial = Some(change.serial);
+            if change.layout.table != table || !self.waits_for_value(change) {
+                continue;
             }
-            if keys.len() * table.row_bytes >= bytes {
+            if self.history.cache.get(table, &change.key, &change.omitted).is_none() {
+                keys.insert(&change.key);
+            }
+            rows.insert(&change.key);
+            columns.extend(change.omitted.iter().copied());
+            last_offset = Some(change.offset);
+            if rows.len() * row_bytes >= bytes {
                 break;
             }
         }
 
         Some(ValueRequest {
-            table: layout.table,
+            table,
             keys: keys.into_iter().cloned().collect(),
             columns: columns.into_iter().map(|at| layout.columns[at].clone()).collect(),
+            bytes,
             layout: Arc::clone(layout),
-            last_serial: last_serial?,
+            last_offset: last_offset?,
         })
     }
 
+    /// Discards the cached values of a table whose definition has changed.
+    pub fn forget_values(&mut self, table: TableOid) {
+        self.history.cache.remove_table(table);
+    }
+
     /// Settles the changes of `request` as far as its `response` and the stream so far allow. No DDL may
-    /// have changed the table's values since those changes.
-    pub fn supply(&mut self, request: &ValueRequest, response: &Arc<Chunk>) -> Option<Shortfall> {
+    /// have changed the table's values since those changes, or since [`Self::forget_values`].
+    pub fn supply(&mut self, request: &ValueRequest, response: &Chunk) -> Option<Shortfall> {
         let has_same_layout = layout_hash(&response.shape.message()) == request.layout.hash;
-        if !has_same_layout {
-            self.give_up(request);
-            return None;
-        }
-        let table = self.tables.get_mut(&request.table);
-        let (Some(table), ChunkKind::Lookup(answered)) = (table, &response.kind) else {
+        let (true, ChunkKind::Lookup(answered)) = (has_same_layout, &response.kind) else {
             self.give_up(request);
             return None;
         };
-        table.row_bytes = response.rows.size().div_ceil(response.len().max(1)).max(1);
+        if let Some(row_bytes) = response.rows.size().checked_div(response.len()) {
+            let last_offset = request.last_offset;
+            self.last_lookups.insert(request.table, LastLookup { row_bytes, last_offset });
+        }
 
         let rows = rows_by_key(response, answered, &request.layout);
-        let has_all_changes = self.lsn >= response.fence;
         let mut shortfall = None;
         for change in requested(&mut self.queue, request) {
-            let Some(last_writer) = table.last_writer(change) else {
-                change.outcome = Outcome::Unknown;
-                continue;
-            };
-            let Some(answer) = rows.get(&change.key) else {
-                // The response was cut short.
-                continue;
-            };
-            if !response.visibility.sees(change.xid) {
-                shortfall = shortfall.max(Some(Shortfall::NotVisible));
-                continue;
-            }
-            let Some(row) = *answer else {
-                change.outcome = Outcome::Unknown;
-                continue;
-            };
-
-            let is_received =
-                |xmin| (xmin == change.xid || xmin == last_writer) && self.open != Some(xmin);
-            if has_all_changes || response.rows.xmin(row).is_some_and(is_received) {
-                change.outcome = Outcome::Found(Arc::clone(response), row);
-            } else {
-                shortfall = Some(Shortfall::StreamBehind);
-            }
+            let answer = rows.get(&change.key).copied();
+            shortfall = shortfall.max(settle(change, &mut self.history, response, answer));
         }
+        self.history.cache.shrink();
         shortfall
+    }
+
+    /// Lets the pushed changes pass without their values, because the end of their transaction is out of reach.
+    pub fn give_up_transaction(&mut self) {
+        for change in partial_changes(&mut self.queue).filter(|it| it.outcome.is_pending()) {
+            change.outcome = Outcome::Unknown;
+        }
     }
 
     /// Lets the unsettled changes of `request` pass without their values.
@@ -355,6 +358,43 @@ impl Lookahead {
             change.outcome = Outcome::Unknown;
         }
     }
+}
+
+/// `answer` is what `response` has for the key of `change`: a row, no row, or nothing if it was cut short.
+fn settle(
+    change: &mut PartialChange,
+    history: &mut History,
+    response: &Chunk,
+    answer: Option<Option<usize>>,
+) -> Option<Shortfall> {
+    let table = change.layout.table;
+    if !history.keeps_values(change) {
+        change.outcome = Outcome::Unknown;
+        return None;
+    }
+    // A cached value needs this too, because the transaction may have run DDL.
+    if !response.visibility.sees(change.xid) {
+        return Some(Shortfall::NotVisible);
+    }
+    if let Some(values) = history.cache.get(table, &change.key, &change.omitted) {
+        change.outcome = Outcome::Found(values);
+        return None;
+    }
+    let Some(row) = answer? else {
+        change.outcome = Outcome::Unknown;
+        return None;
+    };
+    let has_version = response.rows.xmin(row).is_some_and(|xmin| history.has_commit(xmin, change));
+    if !has_version && history.lsn < response.fence {
+        return Some(Shortfall::StreamBehind);
+    }
+
+    let values = change.values_in(response, row);
+    for (column, value) in change.omitted.iter().zip(values.iter().flatten()) {
+        history.cache.insert(table, &change.key, *column, value.clone());
+    }
+    change.outcome = values.map_or(Outcome::Unknown, Outcome::Found);
+    None
 }
 
 /// Maps each answered key to the index of its row in `response`, or to `None` if no row has it.
@@ -377,11 +417,14 @@ fn requested<'a>(
     queue: &'a mut VecDeque<Segment>,
     request: &'a ValueRequest,
 ) -> impl Iterator<Item = &'a mut PartialChange> {
-    let partial = queue.iter_mut().filter_map(|segment| match segment {
+    partial_changes(queue)
+        .take_while(|it| it.offset <= request.last_offset)
+        .filter(|it| request.covers(it))
+}
+
+fn partial_changes(queue: &mut VecDeque<Segment>) -> impl Iterator<Item = &mut PartialChange> {
+    queue.iter_mut().filter_map(|segment| match segment {
         Segment::Partial(change) => Some(change),
         Segment::Frames(_) => None,
-    });
-    partial
-        .take_while(|change| change.serial <= request.last_serial)
-        .filter(|it| request.covers(it))
+    })
 }

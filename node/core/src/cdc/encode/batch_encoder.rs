@@ -1,5 +1,7 @@
 //! Walks a batch in one format: its changes, the markers around them, and what was already delivered.
 
+mod pool;
+
 use std::collections::HashMap;
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -54,6 +56,7 @@ pub(super) struct BatchEncoder<F: RecordFormat> {
     plans: HashMap<TableOid, Arc<TablePlan<F>>>,
     /// The plans for the current batch, indexed like its relations.
     batch_plans: Vec<Arc<TablePlan<F>>>,
+    helpers: Vec<pool::Helper<F>>,
 }
 
 /// What a batch changes only if all of it can be encoded.
@@ -99,11 +102,11 @@ impl<F: RecordFormat> EncodeBatch for BatchEncoder<F> {
     }
 
     fn provide_schema(&mut self, request: &SchemaRequest, id: u32) {
-        self.writer.format.provide_schema(request, id);
+        self.formats().for_each(|format| format.provide_schema(request, id));
     }
 
     fn take_warnings(&mut self) -> Vec<String> {
-        self.writer.format.take_warnings()
+        self.formats().flat_map(F::take_warnings).collect()
     }
 }
 
@@ -172,6 +175,7 @@ impl<F: RecordFormat> BatchEncoder<F> {
             },
             plans: HashMap::new(),
             batch_plans: Vec::new(),
+            helpers: Vec::new(),
         }
     }
 
@@ -216,6 +220,25 @@ impl<F: RecordFormat> BatchEncoder<F> {
         now_us: i64,
         out: &mut EncodedBatch,
     ) -> Result<(), EncodeError> {
+        if self.can_divide(batch) {
+            self.divide(batch, now_us, out)?;
+        } else {
+            self.transactions(batch, out)?;
+        }
+        if let Some((topic, interval)) = self.heartbeats
+            && std::mem::replace(&mut self.state.last_heartbeat, now_us / interval)
+                != now_us / interval
+        {
+            self.marker(&Marker::Heartbeat, topic, out)?;
+        }
+        Ok(())
+    }
+
+    fn transactions(
+        &mut self,
+        batch: &ChangeBatch,
+        out: &mut EncodedBatch,
+    ) -> Result<(), EncodeError> {
         let mut changes = batch.changes().iter().peekable();
         for (index, transaction) in (0..).zip(batch.transactions()) {
             self.writer.format.begin_transaction(transaction);
@@ -237,12 +260,6 @@ impl<F: RecordFormat> BatchEncoder<F> {
         }
         if let Some(change) = changes.next() {
             return Err(orphaned_change(batch, change));
-        }
-        if let Some((topic, interval)) = self.heartbeats
-            && std::mem::replace(&mut self.state.last_heartbeat, now_us / interval)
-                != now_us / interval
-        {
-            self.marker(&Marker::Heartbeat, topic, out)?;
         }
         Ok(())
     }

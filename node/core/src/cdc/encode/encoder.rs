@@ -58,6 +58,8 @@ pub struct EncodeContext {
     pub run_id: String,
     /// What the records are for.
     pub output: Output,
+    /// The number of further threads that encode the rows of snapshots.
+    pub helper_threads: usize,
 }
 
 /// The records that a topic would reject.
@@ -96,23 +98,23 @@ impl Encoder {
     /// # Errors
     /// Fails if a topic has no partitions or more than `i32::MAX`.
     pub fn new(config: EncodeConfig) -> Result<Self, Fault> {
-        let format = &config.format;
-        match format.kind {
-            FormatKind::DtsAvro => Self::with(
-                DtsAvro::new(format.source_timestamp_unit, &config.server_version),
-                config,
-            ),
-            FormatKind::ShareplexJson => Self::with(ShareplexJson::default(), config),
-            FormatKind::CanalJson => Self::with(CanalJson::default(), config),
-            FormatKind::DebeziumJson => {
+        match config.format.kind {
+            FormatKind::DtsAvro => Self::with(config, |config| {
+                DtsAvro::new(config.format.source_timestamp_unit, &config.server_version)
+            }),
+            FormatKind::ShareplexJson => Self::with(config, |_| ShareplexJson::default()),
+            FormatKind::CanalJson => Self::with(config, |_| CanalJson::default()),
+            FormatKind::DebeziumJson => Self::with(config, |config| {
                 let EncodeContext { run_id, output, .. } = &config.context;
-                let keeps_values = *output == Output::Values;
-                Self::with(DebeziumJson::new(&format.debezium, run_id, keeps_values), config)
-            }
+                DebeziumJson::new(&config.format.debezium, run_id, *output == Output::Values)
+            }),
         }
     }
 
-    fn with<F: RecordFormat>(format: F, config: EncodeConfig) -> Result<Self, Fault> {
+    fn with<F: RecordFormat>(
+        config: EncodeConfig,
+        format: fn(&EncodeConfig) -> F,
+    ) -> Result<Self, Fault> {
         let counts = config.partitions.iter().map(|count| {
             i32::try_from(*count).ok().filter(|count| *count > 0).ok_or_else(|| {
                 Fault::new(FaultKind::TargetState, "topic", format!("has {count} partitions"))
@@ -120,7 +122,13 @@ impl Encoder {
             })
         });
         let partitions = counts.collect::<Result<Vec<_>, _>>()?;
-        let inner = Box::new(BatchEncoder::new(format, config, partitions));
+        let encoder =
+            |config: EncodeConfig| BatchEncoder::new(format(&config), config, partitions.clone());
+        let helpers =
+            Vec::from_iter((0..config.context.helper_threads).map(|_| encoder(config.clone())));
+        let mut inner = Box::new(encoder(config));
+        helpers.into_iter().for_each(|helper| inner.add_helper(helper));
+
         let splits_key_changes = inner.splits_key_changes();
         let counts_changes = inner.counts_changes();
         Ok(Self {

@@ -120,12 +120,24 @@ impl Headers {
         self.entries.push((name, value_start.map(|start| start..self.values.len())));
     }
 
+    fn append(&mut self, other: &Self) {
+        self.entries.extend(other.entries.iter().map(|(name, value)| {
+            (shift(name, self.names.len()), value.as_ref().map(|it| shift(it, self.values.len())))
+        }));
+        self.names.push_str(&other.names);
+        self.values.extend_from_slice(&other.values);
+    }
+
     fn clear(&mut self) {
         self.names.clear();
         self.values.clear();
         self.values.shrink_to(RETAINED_BYTES);
         self.entries.clear();
     }
+}
+
+fn shift(range: &Range<usize>, by: usize) -> Range<usize> {
+    range.start + by..range.end + by
 }
 
 impl EncodedBatch {
@@ -148,6 +160,24 @@ impl EncodedBatch {
         let mut activity = std::mem::take(&mut self.activity);
         activity.clear();
         *self = Self { buf, records, activity, headers, ..Self::default() };
+    }
+
+    /// Appends the records of the next `part` of the same batch, which has no dead letters.
+    pub(super) fn append(&mut self, part: &Self) {
+        self.records.extend(part.records.iter().map(|record| Record {
+            key: record.key.as_ref().map(|key| shift(key, self.buf.len())),
+            value: shift(&record.value, self.buf.len()),
+            headers: shift(&record.headers, self.headers.len()),
+            ..*record
+        }));
+        self.buf.extend_from_slice(&part.buf);
+        self.headers.append(&part.headers);
+
+        self.next_ordinal = part.next_ordinal;
+        self.last_version = self.last_version.max(part.last_version);
+        self.max_record_bytes = self.max_record_bytes.max(part.max_record_bytes);
+        self.counters += part.counters;
+        self.activity.extend(&part.activity);
     }
 
     /// Counts a change of a table. `commit_time_ms` is 0 for the row of a snapshot.

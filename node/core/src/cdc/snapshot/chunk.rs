@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-use tidewire_shared::{Lsn, RowKey, ScanRange, Xid};
+use tidewire_shared::{Lsn, RowKey, ScanRange, TableOid, Xid};
 
 use crate::cdc::change::Address;
 use crate::cdc::changelog::DeliveredRow;
@@ -94,6 +94,12 @@ pub struct Chunk {
 }
 
 impl Chunk {
+    /// The table that the rows belong to.
+    #[must_use]
+    pub fn table(&self) -> TableOid {
+        self.shape.facts.oid
+    }
+
     /// Number of rows.
     #[must_use]
     pub fn len(&self) -> usize {
@@ -110,6 +116,24 @@ impl Chunk {
     pub(super) fn key_columns(&self) -> Vec<usize> {
         let position = |name: &String| self.shape.columns.iter().position(|it| it.name == *name);
         self.range.key.iter().filter_map(position).collect()
+    }
+
+    /// The indexes of the columns by which a change finds its row. None stand for the whole row.
+    pub(super) fn identifying_columns(&self) -> Option<Vec<usize>> {
+        let message = self.shape.message();
+        let positions = |names: &[String]| names.iter().map(|it| message.position(it)).collect();
+        if !self.range.key.is_empty() {
+            return positions(&self.range.key);
+        }
+        // A table that is read in page order may still have an index that identifies its rows.
+        if message.identity != ReplicaIdentity::Full {
+            return Some(
+                (0..message.columns.len()).filter(|at| message.columns[*at].in_identity).collect(),
+            );
+        }
+        let facts = &self.shape.facts;
+        let key = scan_key(facts, |name| message.position(name).is_some() && facts.may_read(name));
+        positions(key.map_or(&[], |key| &key.columns))
     }
 
     /// Withdraws a repair's deletes at the addresses of the chunk's rows, which are given by index. Returns
@@ -134,6 +158,8 @@ impl Chunk {
 pub enum ChunkKind {
     /// No rows: the transaction determined a new range.
     Bounds,
+    /// All rows of a small table. They have no cursor, so they are committed together.
+    Table,
     /// The next rows of the range, up to this cursor.
     Rows(Option<RowKey>),
     /// The rows that have these keys, except those that the scan has yet to reach.

@@ -1,10 +1,11 @@
 //! Orders the chunks of a snapshot among the changes of the stream, and tracks the resulting state.
 //!
 //! The reader works in *attempts*. Each starts with [`ReaderEvent::Begin`], from which on the
-//! table's changes are retained. The reader then waits for the table's open writers, so that its
-//! chunks see every earlier change. Whenever a chunk cannot be brought up to date, the attempt
-//! ends, and the reader begins another one at the cursor.
+//! changes of its tables are retained. The reader then waits for their open writers, so that its
+//! chunks see every earlier change. Whenever a chunk cannot be brought up to date, its table leaves
+//! the attempt, and the reader begins another one at the cursor.
 
+mod attempt;
 mod catalog;
 mod changelog;
 mod events;
@@ -14,22 +15,22 @@ mod repair;
 mod rounds;
 mod values;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tidewire_shared::{Lsn, RepairPhase, RowKey, TableOid, TablePositions};
 
+use self::attempt::{Attempt, Emission};
 pub(crate) use self::changelog::Admission;
 pub use self::folding::{KeyInterval, OrderRequest};
 pub use self::neighbours::NeighbourKeys;
 pub(crate) use self::repair::RepairRecord;
-use super::tail::{Patches, StreamedChange, Tail, key_to_reread, layout_hash};
+use super::tail::{StreamedChange, key_to_reread};
 use super::tuple::RowImages;
 use super::{Chunk, ChunkKind};
 use crate::cdc::catalog::Observation;
 use crate::cdc::change::Operation;
 use crate::cdc::changelog::WithheldKeys;
-use crate::cdc::facts::ReplicaIdentity;
 use crate::cdc::table_state::{TableEvent, TableStates};
 use crate::cdc::visibility::Visibility;
 
@@ -44,13 +45,13 @@ pub enum ReaderEvent {
     Begin {
         /// Identifies the attempt.
         attempt: u64,
-        /// The table to read.
-        table: TableOid,
+        /// The tables to read.
+        tables: Vec<TableOid>,
     },
     /// All chunks of this attempt will see at least what this snapshot sees.
     Visible(Visibility),
-    /// The attempt's next chunk.
-    Chunk(Box<Chunk>),
+    /// The attempt's next chunks, all of which were read after the earlier ones.
+    Chunks(Vec<Chunk>),
     /// A reader has found out something about this table, or begins or ends a comparison of it.
     Table(TableOid, TableEvent<'static>),
     /// A comparison of the catalog with the source.
@@ -70,7 +71,7 @@ pub struct MergerView {
     pub tables: Arc<TablePositions>,
     /// The attempt that began last.
     pub attempt: u64,
-    /// The number of its chunks that have been emitted, or `None` once it has ended.
+    /// The number of its chunks that have been emitted or discarded, or `None` once it has ended.
     pub emitted: Option<u64>,
     /// The number of repair chunks that have been emitted on this connection.
     pub repair_chunks: u64,
@@ -104,41 +105,6 @@ pub struct Merger {
     pub(crate) neighbour_keys: NeighbourKeys,
 }
 
-#[derive(Debug, Default)]
-struct Attempt {
-    table: TableOid,
-    tail: Tail,
-    /// The position of the stream when the attempt began.
-    begun_at: Option<Lsn>,
-    /// What every chunk that is still to be emitted sees.
-    horizon: Option<Visibility>,
-    chunks: VecDeque<Chunk>,
-    emitted: u64,
-    /// The next row of the oldest chunk and the changes to apply, once its emission has started.
-    emission: Option<(usize, Patches)>,
-}
-
-/// The oldest chunk of an attempt, with the changes that apply to its rows.
-struct Emission<'a> {
-    table: TableOid,
-    chunk: &'a Chunk,
-    tail: &'a Tail,
-    patches: &'a mut Patches,
-}
-
-impl Attempt {
-    /// Returns `None` until [`Merger::start_emission`] has indexed the tail.
-    fn emission(&mut self) -> Option<Emission<'_>> {
-        let (_, patches) = self.emission.as_mut()?;
-        Some(Emission { table: self.table, chunk: self.chunks.front()?, tail: &self.tail, patches })
-    }
-
-    fn advance_horizon(&mut self, visibility: Visibility) {
-        self.tail.prune(&visibility);
-        self.horizon = Some(visibility);
-    }
-}
-
 impl Merger {
     /// Starts from the state at the beginning of the stream.
     #[must_use]
@@ -154,7 +120,7 @@ impl Merger {
     /// Returns the state for the reader.
     #[must_use]
     pub fn view(&self) -> MergerView {
-        let emitted = self.attempt.as_ref().map(|attempt| attempt.emitted);
+        let emitted = self.attempt.as_ref().map(Attempt::emitted);
         let listed_keys =
             self.rounds.iter().filter_map(|(oid, it)| Some((*oid, it.listed_keys()?)));
         MergerView {
@@ -172,23 +138,18 @@ impl Merger {
     /// Handles a message from the reader. Chunks of an attempt that has ended are ignored.
     pub fn handle(&mut self, event: ReaderEvent) {
         match (event, &mut self.attempt) {
-            (ReaderEvent::Begin { attempt, table }, _) => {
+            (ReaderEvent::Begin { attempt, tables }, _) => {
+                let is_pending = |table: &TableOid| {
+                    self.tables.pending.contains(table)
+                        || self.tables.partial_rows.contains_key(table)
+                        || self.tables.repair_phase(*table) == RepairPhase::Running
+                };
+                self.attempt = Attempt::new(tables.into_iter().filter(is_pending).collect());
                 self.last_attempt = attempt;
-                let is_pending = self.tables.pending.contains(&table)
-                    || self.tables.partial_rows.contains_key(&table)
-                    || self.tables.repair_phase(table) == RepairPhase::Running;
-                self.attempt = is_pending.then(|| Attempt { table, ..Attempt::default() });
             }
-            (ReaderEvent::Visible(visibility), Some(attempt)) if attempt.chunks.is_empty() => {
-                attempt.advance_horizon(visibility);
-            }
-            (ReaderEvent::Chunk(chunk), Some(attempt)) => {
-                if attempt.chunks.is_empty() {
-                    attempt.advance_horizon(chunk.visibility.clone());
-                }
-                attempt.chunks.push_back(*chunk);
-            }
-            (ReaderEvent::Visible(_) | ReaderEvent::Chunk(_), _) => {}
+            (ReaderEvent::Visible(visibility), Some(attempt)) => attempt.expect(visibility),
+            (ReaderEvent::Chunks(chunks), Some(attempt)) => attempt.push(chunks),
+            (ReaderEvent::Visible(_) | ReaderEvent::Chunks(_), None) => {}
             (ReaderEvent::Table(table, event), _) => self.apply(table, event),
             (ReaderEvent::Observed(observation), _) => self.observe_catalog(*observation),
             (ReaderEvent::PartialRowsUnreadable(table), _) => self.give_up_partial_rows(table),
@@ -206,9 +167,23 @@ impl Merger {
             _ => {}
         }
         if matches!(event, Dropped | RepairEnded(_) | ScanDiscarded | SnapshotFinished) {
-            self.attempt.take_if(|attempt| attempt.table == table);
+            self.leave_attempt(table);
         }
         self.tables.apply(table, event);
+    }
+
+    /// Removes a table from the attempt, which ends with its last table.
+    fn leave_attempt(&mut self, table: TableOid) {
+        let Some(attempt) = &mut self.attempt else { return };
+        attempt.remove(table);
+        if attempt.tables.is_empty() {
+            self.attempt = None;
+        }
+    }
+
+    /// The state of the tables. Unlike a view, it does not make the next transition copy that state.
+    pub(crate) fn tables(&self) -> &TablePositions {
+        &self.tables
     }
 
     /// Returns the state if it has changed since the last call.
@@ -231,11 +206,10 @@ impl Merger {
 
     /// Takes note of a streamed change.
     pub(crate) fn observe(&mut self, change: &StreamedChange<'_>) {
-        if let Some(attempt) = self.attempt.as_mut().filter(|it| it.table == change.table)
-            && !attempt.horizon.as_ref().is_some_and(|horizon| horizon.sees(change.xid))
-            && !attempt.tail.push(change)
+        if let Some(attempt) = &mut self.attempt
+            && !attempt.observe(change)
         {
-            self.attempt = None;
+            self.leave_attempt(change.table);
         }
         let scan = self.tables.scans.get(&change.table);
         let Some(scan) = scan.filter(|scan| !scan.range.key.is_empty()) else { return };
@@ -282,13 +256,15 @@ impl Merger {
     ) -> Result<(), E> {
         let folded_rows = self.folded_rows();
         self.start_emission();
-        let Some(Attempt { table, tail, chunks, emission: Some((next, patches)), .. }) =
-            &mut self.attempt
+        let Some(Attempt { tail, chunks, emission: Some((next, patches)), .. }) = &mut self.attempt
         else {
             return Ok(());
         };
-        let scan = self.tables.scan_mut(*table);
-        let Some((chunk, scan)) = chunks.front().zip(scan) else { return Ok(()) };
+        let Some(chunk) = chunks.front() else { return Ok(()) };
+        let table = chunk.table();
+        let Some(scan) = self.tables.scan_mut(table) else { return Ok(()) };
+        // A cursor within the chunk would not say which of the folded rows were delivered.
+        let is_divisible = chunk.kind != ChunkKind::Table && folded_rows.is_empty();
         let is_reread = matches!(chunk.kind, ChunkKind::Reread(_));
         let cursor_key =
             if chunk.range.key.is_empty() { Vec::new() } else { patches.key().to_vec() };
@@ -305,8 +281,7 @@ impl Merger {
                 && wanted
                 && !write(&row)?
                 && *next < chunk.len()
-                // A cursor within the chunk would not say which of those were delivered.
-                && folded_rows.is_empty()
+                && is_divisible
             {
                 if !is_reread {
                     scan.cursor = chunk.rows.cursor(*next - 1, &cursor_key);
@@ -318,7 +293,7 @@ impl Merger {
             write(row)?;
         }
         match &chunk.kind {
-            ChunkKind::Bounds | ChunkKind::Repair(_) | ChunkKind::Lookup(_) => {}
+            ChunkKind::Bounds | ChunkKind::Table | ChunkKind::Repair(_) | ChunkKind::Lookup(_) => {}
             ChunkKind::Rows(cursor) => scan.cursor.clone_from(cursor),
             ChunkKind::Reread(keys) => {
                 for key in keys.iter().filter(|key| !patches.reread.contains(key)) {
@@ -329,7 +304,6 @@ impl Merger {
         scan.rows += chunk.rows.skipped as u64;
         scan.scanned = chunk.scanned;
         scan.checked_pages = chunk.checked_pages;
-        let table = *table;
         let is_done = scan.scanned && scan.reread.is_empty();
         if is_done {
             self.apply(table, TableEvent::SnapshotFinished)
@@ -345,48 +319,42 @@ impl Merger {
             return;
         };
         let Some(chunk) = attempt.chunks.front() else { return };
-        let table = attempt.table;
-        let message = chunk.shape.message();
-        let key: Option<Vec<_>> = match chunk.range.key.as_slice() {
-            // A table that is read in `ctid` order may still have an index that identifies its rows.
-            [] if message.identity != ReplicaIdentity::Full => Some(
-                (0..message.columns.len()).filter(|at| message.columns[*at].in_identity).collect(),
-            ),
-            names => names.iter().map(|it| message.position(it)).collect(),
-        };
-        let Some(patches) = key.and_then(|key| attempt.tail.patches(layout_hash(&message), &key))
-        else {
-            self.attempt = None;
-            return;
-        };
+        let table = chunk.table();
+        let Some(patches) = attempt.tail.patches(chunk) else { return self.leave_attempt(table) };
         let mut unseen_keys = Vec::new();
         if !chunk.range.key.is_empty() {
             unseen_keys.extend(patches.reread.iter().cloned());
         }
+        // Only a scan with a cursor can read rows again.
+        if chunk.kind == ChunkKind::Table && !unseen_keys.is_empty() {
+            return self.leave_attempt(table);
+        }
         attempt.emission = Some((0, patches));
-        if chunk.kind != ChunkKind::Bounds {
+        if !matches!(chunk.kind, ChunkKind::Bounds | ChunkKind::Table) {
             return;
         }
         let range = chunk.range.clone();
         self.prepare_folding(table, &range);
-        if self.attempt.is_none() {
+        if self.attempt.as_ref().is_none_or(|attempt| attempt.emission.is_none()) {
             return;
         }
-        let before = self.tables.scans.get(&table);
-        if before.is_some_and(|it| it.range.relation == range.relation && it.rows > 0) {
-            self.restarts.push((table, "its key was redefined or it was rewritten"));
+        if let Some(before) = self.tables.scans.get(&table)
+            && before.rows > 0
+            && !self.tables.continues_scan(table, &range)
+        {
+            let reason = match before.range.key.is_empty() && !range.key.is_empty() {
+                true => "it must now be read in key order",
+                false => "its key was redefined or it was rewritten",
+            };
+            self.restarts.push((table, reason));
         }
         self.tables.apply(table, TableEvent::ScanBegun(range));
         self.reread(table, unseen_keys);
     }
 
     fn next_chunk(&mut self) {
-        let Some(attempt) = &mut self.attempt else { return };
-        attempt.chunks.pop_front();
-        attempt.emitted += 1;
-        attempt.emission = None;
-        if let Some(visibility) = attempt.chunks.front().map(|next| next.visibility.clone()) {
-            attempt.advance_horizon(visibility);
+        if let Some(attempt) = &mut self.attempt {
+            attempt.pop();
         }
     }
 

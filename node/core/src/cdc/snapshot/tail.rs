@@ -7,6 +7,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use tidewire_shared::{RowKey, TableOid, Xid};
 
+use super::Chunk;
 use super::tuple::RowImages;
 use crate::cdc::change::Operation;
 use crate::cdc::pgoutput::RelationMessage;
@@ -58,6 +59,7 @@ impl StreamedChange<'_> {
 }
 
 struct Entry {
+    table: TableOid,
     xid: Xid,
     operation: Operation,
     layout: u64,
@@ -70,7 +72,7 @@ impl Entry {
     }
 }
 
-/// Changes of one table, in stream order.
+/// Changes of the tables of an attempt, in stream order.
 #[derive(Default)]
 pub(super) struct Tail {
     entries: Vec<Entry>,
@@ -80,24 +82,33 @@ pub(super) struct Tail {
 impl Tail {
     /// Appends a change. Returns `false` if the tail is now too large.
     pub(super) fn push(&mut self, change: &StreamedChange<'_>) -> bool {
-        let StreamedChange { xid, operation, layout, tuples, .. } = *change;
-        let entry = Entry { xid, operation, layout, tuples: tuples.into() };
+        let StreamedChange { table, xid, operation, layout, tuples, .. } = *change;
+        let entry = Entry { table, xid, operation, layout, tuples: tuples.into() };
         self.bytes += entry.size();
         self.entries.push(entry);
         self.bytes <= MAX_BYTES
     }
 
-    /// Drops the changes that this snapshot, and therefore every later one, sees.
-    pub(super) fn prune(&mut self, visibility: &Visibility) {
-        self.entries.retain(|entry| !visibility.sees(entry.xid));
+    /// Drops the changes that `horizon` sees, and those of other tables than these.
+    pub(super) fn prune(&mut self, tables: &BTreeSet<TableOid>, horizon: Option<&Visibility>) {
+        let is_seen = |xid| horizon.is_some_and(|it| it.sees(xid));
+        self.entries.retain(|entry| tables.contains(&entry.table) && !is_seen(entry.xid));
         self.bytes = self.entries.iter().map(Entry::size).sum();
     }
 
-    /// Prepares the changes for rows with this layout and these `key` columns. Returns `None` if
-    /// one cannot be applied: a truncate, or a change with other columns or without its key.
-    pub(super) fn patches(&self, layout: u64, key: &[usize]) -> Option<Patches> {
+    /// The changes to a chunk's table that the chunk does not see, with their indexes.
+    fn unseen(&self, chunk: &Chunk) -> impl Iterator<Item = (usize, &Entry)> {
+        let entries = self.entries.iter().enumerate();
+        entries.filter(|(_, it)| it.table == chunk.table() && !chunk.visibility.sees(it.xid))
+    }
+
+    /// Prepares the changes for the rows of `chunk`. Returns `None` if one cannot be applied: a truncate,
+    /// or a change with other columns or without its key.
+    pub(super) fn patches(&self, chunk: &Chunk) -> Option<Patches> {
+        let layout = layout_hash(&chunk.shape.message());
+        let key = &chunk.identifying_columns()?[..];
         let mut patches = Patches { key: key.to_vec(), ..Patches::default() };
-        for (index, entry) in self.entries.iter().enumerate() {
+        for (index, entry) in self.unseen(chunk) {
             if entry.operation == Operation::Truncate || entry.layout != layout {
                 return None;
             }
@@ -116,9 +127,10 @@ impl Tail {
 
     /// Returns the rows that got their key from an insert or a key change, as they are after all changes.
     /// One that lacks a TOAST value is left out, and is in [`Patches::reread`].
-    pub(super) fn new_rows(&self, key: &[usize]) -> BTreeMap<RowKey, Vec<u8>> {
+    pub(super) fn new_rows(&self, chunk: &Chunk) -> BTreeMap<RowKey, Vec<u8>> {
+        let key = &chunk.key_columns();
         let mut rows = BTreeMap::<RowKey, Vec<u8>>::new();
-        for entry in &self.entries {
+        for (_, entry) in self.unseen(chunk) {
             let images = RowImages::parse(&entry.tuples).unwrap_or_default();
             let Some(old) = images.old_key(key) else { continue };
             let before = rows.remove(&old);
@@ -134,9 +146,10 @@ impl Tail {
         rows
     }
 
-    /// Returns the values of the `key` columns before and after each change.
-    pub(super) fn keys(&self, key: &[usize]) -> BTreeSet<RowKey> {
-        let images = self.entries.iter().filter_map(|entry| RowImages::parse(&entry.tuples));
+    /// Returns the keys before and after each change that `chunk` does not see.
+    pub(super) fn keys(&self, chunk: &Chunk) -> BTreeSet<RowKey> {
+        let key = &chunk.key_columns();
+        let images = self.unseen(chunk).filter_map(|(_, entry)| RowImages::parse(&entry.tuples));
         images.flat_map(|it| [it.old_key(key), it.new_key(key)]).flatten().collect()
     }
 }

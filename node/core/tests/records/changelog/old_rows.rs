@@ -32,8 +32,8 @@ fn repair(task: &mut Task, type_oid: u32, value: Option<&str>) {
     begin_round(task);
     let (differences, _) = compare(task, &heap, usize::MAX, &ChangelogScope::default());
     let kind = ChunkKind::Repair(differences.into_iter().map(|it| repair_key(it).1).collect());
-    task.handle(ReaderEvent::Begin { attempt: 1, table: TABLE });
-    task.handle(ReaderEvent::Chunk(Box::new(Chunk { kind, ..heap[0].clone() })));
+    task.handle(ReaderEvent::Begin { attempt: 1, tables: vec![TABLE] });
+    task.handle(ReaderEvent::Chunks(vec![Chunk { kind, ..heap[0].clone() }]));
     task.handle(ReaderEvent::RoundWritten(TABLE));
 }
 

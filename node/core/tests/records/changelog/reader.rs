@@ -11,7 +11,7 @@ use tidewire_node_core::cdc::table_state::TableEvent;
 use tidewire_node_core::cdc::verify::{
     ChangelogScope, Collector, Continuity, Difference, EncodedRows, Fold, RowIdentity, TopicRecord,
 };
-use tidewire_shared::{RepairPhase, Scan};
+use tidewire_shared::{RepairPhase, RowKey, Scan};
 
 use super::source::{KEYS, Source, TABLE, is_within, key, rank};
 use super::task::Task;
@@ -21,7 +21,9 @@ const CHUNK_ROWS: usize = 5;
 #[derive(Default)]
 pub(super) struct Reader {
     /// The chunks on their way to the merger.
-    queue: VecDeque<Chunk>,
+    queue: VecDeque<Vec<Chunk>>,
+    /// A range that another connection has read before the one that precedes it, after that one's last key.
+    early: Option<(RowKey, Chunk)>,
     /// The number of chunks that this attempt has read.
     read: u64,
     scan: Option<Scan>,
@@ -42,8 +44,8 @@ struct Round {
 
 impl Reader {
     pub(super) fn send(&mut self, task: &mut Task) {
-        if let Some(chunk) = self.queue.pop_front() {
-            task.handle(ReaderEvent::Chunk(Box::new(chunk)));
+        if let Some(chunks) = self.queue.pop_front() {
+            task.handle(ReaderEvent::Chunks(chunks));
         }
     }
 
@@ -55,7 +57,7 @@ impl Reader {
             None => {
                 let scan = view.tables.scans.get(&TABLE).cloned();
                 *self = Self { scan, round: self.round.take(), ..Self::default() };
-                task.handle(ReaderEvent::Begin { attempt: view.attempt + 1, table: TABLE });
+                task.handle(ReaderEvent::Begin { attempt: view.attempt + 1, tables: vec![TABLE] });
             }
             Some(emitted) if is_pending && self.read < emitted + 2 => self.scan(source),
             Some(emitted) if !is_pending && self.read == emitted => self.repair(source, task),
@@ -65,10 +67,40 @@ impl Reader {
 
     fn push(&mut self, chunk: Chunk) {
         self.read += 1;
-        self.queue.push_back(chunk);
+        self.queue.push_back(vec![chunk]);
+    }
+
+    /// Reads the whole table at once, or else the rows after `split` ahead of the others.
+    pub(super) fn read_early(&mut self, source: &Source, task: &mut Task, split: u32) {
+        let view = task.view();
+        if view.emitted.is_none() || !view.tables.pending.contains(&TABLE) {
+            return;
+        }
+        let Some(scan) = &self.scan else {
+            self.scan = Some(Scan { scanned: true, ..Scan::default() });
+            return self.push(Chunk { scanned: true, ..source.chunk(ChunkKind::Table, 0..KEYS) });
+        };
+        if let Some(last) = scan.range.upper.clone()
+            && !scan.scanned
+            && is_within(
+                &key(split),
+                &KeyInterval { after: scan.cursor.clone(), last: last.clone() },
+            )
+        {
+            let chunk = read_range(source, scan, KeyInterval { after: Some(key(split)), last });
+            self.early = Some((key(split), Chunk { scanned: true, ..chunk }));
+        }
     }
 
     fn scan(&mut self, source: &Source) {
+        if let Some(((last, second), scan)) = self.early.take().zip(self.scan.as_mut())
+            && scan.range.file == source.file
+        {
+            let first = read_range(source, scan, KeyInterval { after: scan.cursor.clone(), last });
+            scan.scanned = true;
+            self.read += 2;
+            return self.queue.push_back(vec![first, second]);
+        }
         let chunk = match &mut self.scan {
             Some(scan) if scan.scanned => return,
             Some(scan) if scan.range.file == source.file => {
@@ -76,9 +108,7 @@ impl Reader {
                     after: scan.cursor.clone(),
                     last: scan.range.upper.clone().unwrap(),
                 };
-                let mut ids = Vec::from_iter(source.rows.keys().copied());
-                ids.retain(|id| is_within(&key(*id), &unread));
-                ids.sort_by_key(|id| rank(&key(*id)));
+                let mut ids = ids_within(source, &unread);
                 ids.truncate(CHUNK_ROWS);
 
                 scan.scanned = ids.len() < CHUNK_ROWS;
@@ -125,6 +155,18 @@ impl Reader {
             }
         }
     }
+}
+
+fn ids_within(source: &Source, interval: &KeyInterval) -> Vec<u32> {
+    let mut ids = Vec::from_iter(source.rows.keys().copied());
+    ids.retain(|id| is_within(&key(*id), interval));
+    ids.sort_by_key(|id| rank(&key(*id)));
+    ids
+}
+
+fn read_range(source: &Source, scan: &Scan, interval: KeyInterval) -> Chunk {
+    let ids = ids_within(source, &interval);
+    Chunk { range: scan.range.clone(), ..source.chunk(ChunkKind::Rows(Some(interval.last)), ids) }
 }
 
 pub(super) fn begin_round(task: &mut Task) {

@@ -367,7 +367,7 @@ impl ReadLoop<'_> {
             snapshots.status.set_repair_activity(&[table], Some(activity));
             let reader = self.reader(cached).await?;
             if encoder.is_none() || self.link.view().emitted.is_none() {
-                self.begin_attempt(table).await;
+                self.begin_attempt(&[table]).await;
                 reader.configure(ScanOrder::Lookup, snapshots.rule(table));
                 reader.start(table, None);
                 self.wait_for_writers(reader.sql(), table).await?;
@@ -386,7 +386,7 @@ impl ReadLoop<'_> {
             };
             let fence = found.chunk.fence;
             let before = self.link.view().repair_chunks;
-            self.link.send(ReaderEvent::Chunk(Box::new(found.chunk))).await;
+            self.link.send(ReaderEvent::Chunks(vec![found.chunk])).await;
             let is_waiting = |it: MergerView| it.emitted.is_some() && it.repair_chunks == before;
             while is_waiting(self.link.view()) {
                 snapshots.flush_wal(fence);

@@ -51,7 +51,7 @@ impl ReadLoop<'_> {
     ) -> Result<(), Fault> {
         let snapshots = self.snapshots;
         let reader = self.reader(cached).await?;
-        self.begin_attempt(table).await;
+        self.begin_attempt(&[table]).await;
         self.wait_for_writers(reader.sql(), table).await?;
         let listed = self.link.view().tables.partial_rows.get(&table).cloned();
         let PartialRows { columns, keys } = listed.unwrap_or_default();
@@ -75,11 +75,8 @@ impl ReadLoop<'_> {
                 keys.retain(|key| !answered.contains(key));
             }
             let fence = chunk.fence;
-            self.link.send(ReaderEvent::Chunk(Box::new(chunk))).await;
-            while self.link.view().emitted == Some(emitted) {
-                snapshots.flush_wal(fence);
-                self.link.changed().await;
-            }
+            self.link.send(ReaderEvent::Chunks(vec![chunk])).await;
+            self.wait_for_emission(emitted + 1, fence).await;
         }
         Ok(())
     }

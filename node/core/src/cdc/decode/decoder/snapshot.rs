@@ -11,7 +11,7 @@ use super::changelog::set_old_row;
 use super::changes::push;
 use super::{Decoder, OpenTransaction};
 use crate::cdc::batch::ChangeBatch;
-use crate::cdc::change::{Operation, SnapshotPlace, Transaction, TransactionKind};
+use crate::cdc::change::{Change, Operation, SnapshotPlace, Transaction, TransactionKind};
 use crate::cdc::pgoutput::Rows;
 use crate::cdc::snapshot::{Chunk, ChunkKind, Merger, NeighbourKeys, RepairRecord, TableShape};
 use crate::cdc::table_rules::TaskTables;
@@ -42,64 +42,94 @@ impl Decoder {
     }
 
     /// Fills the empty `batch` with rows of the chunk that [`super::FeedOutcome::snapshot`]
-    /// announced.
+    /// announced. Small tables share a batch, because each batch has a copy of the state of all tables.
     ///
     /// # Errors
     /// Fails if the table cannot be replicated as configured.
     pub fn emit_snapshot(&mut self, batch: &mut ChangeBatch) -> Result<(), DecodeError> {
-        let begun_at = self.merger.begun_at().unwrap_or(self.lsn);
-        if let Some(chunk) = self.due_chunk() {
-            let shape = Arc::clone(&chunk.shape);
-            let xid = chunk.visibility.xmax();
-            let mut open = self.snapshot_transaction(chunk, begun_at);
-            let is_repair = matches!(chunk.kind, ChunkKind::Repair(_));
-            let is_lookup = matches!(chunk.kind, ChunkKind::Lookup(_));
-            let mut table = self.take_snapshot_table(shape, xid)?;
-            let mut merger = std::mem::take(&mut self.merger);
-            let before = merger.view().tables;
-            let mut repair = RepairContext {
-                neighbour_keys: std::mem::take(&mut merger.neighbour_keys),
-                has_whole_old_rows: true,
-            };
-            let emitted = match is_repair {
-                true => merger.emit_repairs(|record| {
-                    self.repair_record(record, &mut repair, &mut table, &mut open, batch)
-                }),
-                false if is_lookup => merger.emit_partial_rows(|tuple| {
-                    self.snapshot_row(Operation::Insert, tuple, &mut table, &mut open, batch)
-                }),
-                false => merger.emit(|tuple| {
-                    let count = batch.changes.len();
-                    self.snapshot_row(Operation::Insert, tuple, &mut table, &mut open, batch)?;
-                    if Merger::is_streamed_event(&before, batch) {
-                        batch.changes.truncate(count);
-                    }
-                    Ok(!self.is_full(batch))
-                }),
-            };
-            merger.neighbour_keys = repair.neighbour_keys;
-            if !repair.has_whole_old_rows {
-                let reason = "a repair has left masked columns out of its old rows";
-                merger.apply(table.0.facts.oid, TableEvent::ChangelogBroken(reason));
-            }
-            if !batch.is_empty()
-                && let Some(table) = table.1.as_mut()
-            {
-                let xid = Xid(xid.0.wrapping_sub(1));
-                let lsn = open.transaction.final_lsn;
-                let record = Record { xid, lsn };
-                note(record, table, &self.options, &mut merger, batch);
-            }
-            if !is_repair && !is_lookup {
-                mark_places(table.0.facts.oid, &before, &merger.view().tables, batch);
-            }
-            self.merger = merger;
-            self.snapshot_table = Some(table);
-            emitted?;
+        let is_table = |chunk: &Chunk| chunk.kind == ChunkKind::Table;
+        self.emit_chunk(batch)?;
+        while !self.is_full(batch) && self.due_chunk().is_some_and(is_table) {
+            self.emit_chunk(batch)?;
         }
         self.write_end(batch);
         batch.tables = Some(self.merger.view().tables);
         Ok(())
+    }
+
+    fn emit_chunk(&mut self, batch: &mut ChangeBatch) -> Result<(), DecodeError> {
+        let Some(chunk) = self.due_chunk() else { return Ok(()) };
+        let oid = chunk.table();
+        let xid = chunk.visibility.xmax();
+        let is_repair = matches!(chunk.kind, ChunkKind::Repair(_));
+        let is_lookup = matches!(chunk.kind, ChunkKind::Lookup(_));
+        let mut open = self.snapshot_transaction(chunk, self.merger.begun_at().unwrap_or(self.lsn));
+        let mut table = self.take_snapshot_table(Arc::clone(&chunk.shape), xid)?;
+
+        let mut merger = std::mem::take(&mut self.merger);
+        let first = batch.changes.len();
+        let emitted = if is_repair {
+            self.emit_repairs(&mut merger, &mut table, &mut open, batch)
+        } else if is_lookup {
+            merger.emit_partial_rows(|tuple| {
+                self.snapshot_row(Operation::Insert, tuple, &mut table, &mut open, batch)
+            })
+        } else {
+            let is_first = merger.tables().scans.get(&oid).is_none_or(|scan| scan.rows == 0);
+            let emitted = self.emit_rows(&mut merger, &mut table, &mut open, batch);
+            mark_places(oid, is_first, merger.tables(), &mut batch.changes[first..]);
+            emitted
+        };
+
+        if batch.changes.len() > first
+            && let Some(table) = table.1.as_mut()
+        {
+            let record =
+                Record { xid: Xid(xid.0.wrapping_sub(1)), lsn: open.transaction.final_lsn };
+            note(record, table, &self.options, &mut merger, batch);
+        }
+        self.merger = merger;
+        self.snapshot_table = Some(table);
+        emitted
+    }
+
+    fn emit_rows(
+        &self,
+        merger: &mut Merger,
+        table: &mut SnapshotTable,
+        open: &mut OpenTransaction,
+        batch: &mut ChangeBatch,
+    ) -> Result<(), DecodeError> {
+        let streamed = merger.tables().streamed_events.get(&table.0.facts.oid).cloned();
+        merger.emit(|tuple| {
+            let count = batch.changes.len();
+            self.snapshot_row(Operation::Insert, tuple, table, open, batch)?;
+            if streamed.as_ref().is_some_and(|it| Merger::is_streamed_event(it, batch)) {
+                batch.changes.truncate(count);
+            }
+            Ok(!self.is_full(batch))
+        })
+    }
+
+    fn emit_repairs(
+        &self,
+        merger: &mut Merger,
+        table: &mut SnapshotTable,
+        open: &mut OpenTransaction,
+        batch: &mut ChangeBatch,
+    ) -> Result<(), DecodeError> {
+        let mut repair = RepairContext {
+            neighbour_keys: std::mem::take(&mut merger.neighbour_keys),
+            has_whole_old_rows: true,
+        };
+        let emitted = merger
+            .emit_repairs(|record| self.repair_record(record, &mut repair, table, open, batch));
+        merger.neighbour_keys = repair.neighbour_keys;
+        if !repair.has_whole_old_rows {
+            let reason = "a repair has left masked columns out of its old rows";
+            merger.apply(table.0.facts.oid, TableEvent::ChangelogBroken(reason));
+        }
+        emitted
     }
 
     /// Appends all rows of `chunk` to `batch`, without regard to the stream. Returns the indexes of those
@@ -234,28 +264,23 @@ impl Decoder {
     }
 }
 
-/// Marks the first and last rows of an initial snapshot, given the state around the batch of `table`.
-fn mark_places(
-    table: TableOid,
-    before: &TablePositions,
-    after: &TablePositions,
-    batch: &mut ChangeBatch,
-) {
-    if before.last_request > 0 {
+/// Marks the first and last rows of an initial snapshot. `is_first` is whether `rows` begin their table.
+fn mark_places(table: TableOid, is_first: bool, after: &TablePositions, rows: &mut [Change]) {
+    if after.last_request > 0 {
         return;
     }
-    batch.changes.iter_mut().for_each(|change| change.place = SnapshotPlace::Within);
-    if let Some(first) = batch.changes.first_mut()
-        && before.scans.get(&table).is_none_or(|scan| scan.rows == 0)
-    {
-        let has_read = |oid: &TableOid| !before.pending.contains(oid) && before.has_records(*oid);
-        first.place = if before.known.keys().any(has_read) {
+    rows.iter_mut().for_each(|change| change.place = SnapshotPlace::Within);
+    if is_first && let Some(first) = rows.first_mut() {
+        let has_read = |oid: &TableOid| {
+            *oid != table && !after.pending.contains(oid) && after.has_records(*oid)
+        };
+        first.place = if after.known.keys().any(has_read) {
             SnapshotPlace::FirstInDataCollection
         } else {
             SnapshotPlace::First
         };
     }
-    if let Some(last) = batch.changes.last_mut()
+    if let Some(last) = rows.last_mut()
         && !after.pending.contains(&table)
     {
         last.place = if after.pending.is_empty() {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tidewire_shared::{RowKey, Xid};
 
-use super::table::Layout;
+use super::layout::Layout;
 use crate::cdc::decode::frames::{self, Frame, Next};
 use crate::cdc::pgoutput::{self, Message, TupleColumn, TupleKind};
 use crate::cdc::snapshot::{Chunk, RowImages, write_value};
@@ -16,8 +16,8 @@ pub(super) struct PartialChange {
     pub(super) frame: Bytes,
     pub(super) layout: Arc<Layout>,
     pub(super) xid: Xid,
-    /// Its place among the row messages of the stream.
-    pub(super) serial: u64,
+    /// The number of bytes before it in the stream.
+    pub(super) offset: u64,
     /// The key of the new row.
     pub(super) key: RowKey,
     /// The indexes of the missing values.
@@ -30,8 +30,8 @@ pub(super) enum Outcome {
     Pending,
     /// They cannot be proved, so the change passes as it is.
     Unknown,
-    /// This row of a lookup has them.
-    Found(Arc<Chunk>, usize),
+    /// They are these, in the order of their columns.
+    Found(Vec<Bytes>),
 }
 
 impl Outcome {
@@ -41,6 +41,17 @@ impl Outcome {
 }
 
 impl PartialChange {
+    /// Copies the missing values from a row of a lookup.
+    pub(super) fn values_in(&self, lookup: &Chunk, row: usize) -> Option<Vec<Bytes>> {
+        let found = RowImages::parse(lookup.rows.tuple(row)?)?;
+        // A TOAST value is never NULL, but a column that the role may not read is.
+        let value = |column: &usize| match found.new_value(*column)? {
+            TupleColumn::Text(value) => Some(Bytes::copy_from_slice(value)),
+            _ => None,
+        };
+        self.omitted.iter().map(value).collect()
+    }
+
     /// Appends the frame, with the values if they were found.
     pub(super) fn write(&self, output: &mut Vec<u8>) {
         let start = output.len();
@@ -51,8 +62,8 @@ impl PartialChange {
     }
 
     fn write_complete(&self, output: &mut Vec<u8>) -> Option<()> {
-        let Outcome::Found(chunk, row) = &self.outcome else { return None };
-        let found = RowImages::parse(chunk.rows.tuple(*row)?)?;
+        let Outcome::Found(values) = &self.outcome else { return None };
+        let mut values = values.iter();
         let Next::Frame(Frame::XLogData { payload, .. }, _) = frames::next(&self.frame) else {
             return None;
         };
@@ -68,10 +79,8 @@ impl PartialChange {
                 let at = self.frame.len() - rows.remaining().len();
                 rows.column().ok()?;
                 if kind == TupleKind::New && self.omitted.contains(&index) {
-                    // A TOAST value is never NULL, but a column that the role may not read is.
-                    let TupleColumn::Text(value) = found.new_value(index)? else { return None };
                     output.extend_from_slice(&self.frame[copied..at]);
-                    write_value(output, Some(value));
+                    write_value(output, Some(values.next()?));
                     copied = at + 1;
                 }
             }
@@ -87,6 +96,6 @@ impl PartialChange {
 impl fmt::Debug for PartialChange {
     /// Omits the frame, which holds row values.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("PartialChange").field("serial", &self.serial).finish_non_exhaustive()
+        f.debug_struct("PartialChange").field("offset", &self.offset).finish_non_exhaustive()
     }
 }

@@ -221,7 +221,7 @@ impl Merger {
     pub(crate) fn raise(&mut self, table: TableOid, cause: DriftCause, message: &str) {
         if cause.policy().resolution == Resolution::Snapshot && self.tables.pending.contains(&table)
         {
-            self.attempt.take_if(|attempt| attempt.table == table);
+            self.leave_attempt(table);
             if self.tables.scans.contains_key(&table) {
                 self.start_over(table, "DDL changed or added rows");
             }

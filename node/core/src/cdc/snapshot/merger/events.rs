@@ -1,7 +1,9 @@
 //! Keeps the snapshot of an outbox table from repeating the events that the stream has delivered.
 
+use std::collections::BTreeSet;
+
 use sha2::{Digest as _, Sha256};
-use tidewire_shared::{DriftCause, RowKey, TableOid, TablePositions};
+use tidewire_shared::{DriftCause, RowKey, TableOid};
 
 use super::Merger;
 use crate::cdc::batch::ChangeBatch;
@@ -67,12 +69,8 @@ impl Merger {
         self.tables.add_streamed_event(table, digest(&key));
     }
 
-    /// Whether the batch's last change, which a snapshot has read, is an event that was streamed.
-    #[inline]
-    pub(crate) fn is_streamed_event(tables: &TablePositions, batch: &ChangeBatch) -> bool {
-        !tables.streamed_events.is_empty()
-            && last_event(batch).is_some_and(|(table, key)| {
-                tables.streamed_events.get(&table).is_some_and(|it| it.contains(&digest(&key)))
-            })
+    /// Whether the batch's last change, which a snapshot has read, is among its table's `streamed` events.
+    pub(crate) fn is_streamed_event(streamed: &BTreeSet<u64>, batch: &ChangeBatch) -> bool {
+        last_event(batch).is_some_and(|(_, key)| streamed.contains(&digest(&key)))
     }
 }

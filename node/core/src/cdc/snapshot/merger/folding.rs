@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use tidewire_shared::{RowKey, Scan, ScanRange, TableOid};
 
 use super::{Attempt, Merger};
-use crate::cdc::snapshot::{Chunk, ChunkKind, StreamedChange, layout_hash};
+use crate::cdc::snapshot::{Chunk, ChunkKind, StreamedChange};
 use crate::cdc::table_state::TableEvent;
 
 type RowsByKey = BTreeMap<RowKey, Vec<u8>>;
@@ -64,6 +64,7 @@ impl Region {
     /// The keys that cease to be unread with a chunk that continues `scan`.
     fn read_by(chunk: &Chunk, scan: Option<&Scan>) -> Self {
         match &chunk.kind {
+            ChunkKind::Table => Self::All,
             ChunkKind::Bounds if has_final_range(chunk.checked_pages) => {
                 let beyond = |last| Self::Outside(KeyInterval { after: None, last });
                 chunk.range.upper.clone().map_or(Self::All, beyond)
@@ -143,15 +144,15 @@ impl Merger {
     /// Returns the oldest chunk of a folding scan before its emission, the keys that it covers, and the
     /// new rows that it does not see.
     fn unseen_rows(&self) -> Option<(&Chunk, Region, RowsByKey)> {
-        let Attempt { table, tail, chunks, emission, .. } = self.attempt.as_ref()?;
+        let Attempt { tail, chunks, emission, .. } = self.attempt.as_ref()?;
         let chunk = chunks.front()?;
-        if emission.is_some() || !self.tables.is_folding(*table) || chunk.range.key.is_empty() {
+        let table = chunk.table();
+        if emission.is_some() || !self.tables.is_folding(table) || chunk.range.key.is_empty() {
             return None;
         }
-        let key = chunk.key_columns();
         // Otherwise the emission ends the attempt.
-        tail.patches(layout_hash(&chunk.shape.message()), &key)?;
-        Some((chunk, Region::read_by(chunk, self.tables.scans.get(table)), tail.new_rows(&key)))
+        tail.patches(chunk)?;
+        Some((chunk, Region::read_by(chunk, self.tables.scans.get(&table)), tail.new_rows(chunk)))
     }
 
     /// Ends the attempt if changes cannot be folded into a scan that begins at this new range.

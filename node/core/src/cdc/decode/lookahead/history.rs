@@ -1,0 +1,232 @@
+//! Follows the received stream, and knows which values have been set since a partial change.
+//!
+//! Only the changes that set such a value take memory, so a long run of partial changes takes none.
+
+use std::collections::{BTreeSet, HashMap};
+use std::hash::{BuildHasher, RandomState};
+use std::sync::Arc;
+
+use tidewire_shared::spec::TableName;
+use tidewire_shared::{Lsn, RowKey, TableOid, Xid};
+
+use super::cache::ValueCache;
+use super::layout::Layout;
+use super::partial::PartialChange;
+use super::recent::Recent;
+use crate::cdc::change::Operation;
+use crate::cdc::decode::frames::Frame;
+use crate::cdc::decode::hypertables::DescribedChunks;
+use crate::cdc::decode::{Charset, Options};
+use crate::cdc::facts::Hypertable;
+use crate::cdc::pgoutput::{self, Message, RelationMessage, Rows, TupleColumn};
+use crate::cdc::snapshot::RowImages;
+use crate::cdc::table_rules::{TableMatch, TaskTables};
+
+/// What the stream has shown. An *offset* is the number of bytes before a frame.
+#[derive(Debug)]
+pub(super) struct History {
+    rules: TaskTables,
+    names: HashMap<TableOid, TableName>,
+    hypertables: Vec<Hypertable>,
+    chunks: DescribedChunks,
+    charset: Option<Charset>,
+    /// The described tables whose values can be fetched.
+    tables: HashMap<TableOid, Table>,
+    /// The values that were set, by a hash of table, key and column. A collision only costs a placeholder.
+    writes: Recent<u64>,
+    hasher: RandomState,
+    commits: Recent<Xid>,
+    pub(super) cache: ValueCache,
+    /// The frames before this offset have left the lookahead.
+    released: u64,
+    /// The offset of the last partial change.
+    pub(super) last_partial: Option<u64>,
+    /// The transaction that is being received.
+    pub(super) open: Option<Xid>,
+    /// All transactions that committed before this LSN have been received.
+    pub(super) lsn: Lsn,
+}
+
+#[derive(Debug)]
+struct Table {
+    layout: Arc<Layout>,
+    /// The offset of the last event that may have changed every row, or the layout.
+    reset_at: u64,
+    /// The columns that any change has omitted.
+    omitted: BTreeSet<usize>,
+    last_partial: Option<u64>,
+}
+
+impl History {
+    pub(super) fn new(options: &Options, cache: ValueCache) -> Self {
+        Self {
+            rules: options.tables.clone(),
+            names: options.names.clone(),
+            hypertables: options.hypertables.clone(),
+            chunks: DescribedChunks::default(),
+            charset: options.charset.clone(),
+            tables: HashMap::new(),
+            writes: Recent::default(),
+            hasher: RandomState::new(),
+            commits: Recent::default(),
+            cache,
+            released: 0,
+            last_partial: None,
+            open: None,
+            lsn: options.start,
+        }
+    }
+
+    /// The number of writes and commits that are remembered.
+    pub(super) fn len(&self) -> usize {
+        self.writes.len() + self.commits.len()
+    }
+
+    /// Forgets what only the changes before `offset` needed.
+    pub(super) fn release(&mut self, offset: u64) {
+        self.released = offset;
+        self.writes.expire(offset);
+        self.commits.expire(offset);
+    }
+
+    /// Returns the layout of a row message at `offset`, unless its values cannot be fetched.
+    pub(super) fn layout(&self, relation: TableOid, offset: u64) -> Option<&Arc<Layout>> {
+        let table = self.tables.get(&self.chunks.table_of(relation))?;
+        (table.reset_at < offset).then_some(&table.layout)
+    }
+
+    /// Whether the row of `change` still has the omitted values, after all changes received so far.
+    pub(super) fn keeps_values(&self, change: &PartialChange) -> bool {
+        let table = change.layout.table;
+        let is_set = |column: &usize| {
+            self.writes.occurs_after(self.hash(table, &change.key, *column), change.offset)
+        };
+        self.layout(table, change.offset).is_some() && !change.omitted.iter().any(is_set)
+    }
+
+    /// Whether the commit of `xid` has been received, and follows `change`.
+    pub(super) fn has_commit(&self, xid: Xid, change: &PartialChange) -> bool {
+        self.commits.occurs_after(xid, change.offset)
+    }
+
+    /// A malformed frame is left for the decoder to report.
+    pub(super) fn observe(&mut self, frame: Frame<'_>, offset: u64) {
+        let payload = match frame {
+            Frame::XLogData { payload, .. } => payload,
+            Frame::Keepalive { wal_end, .. } => {
+                if self.open.is_none() {
+                    self.lsn = self.lsn.max(wal_end);
+                }
+                return;
+            }
+        };
+
+        let converted = self.charset.as_ref().and_then(|it| it.convert_names(payload));
+        let Ok(message) = pgoutput::parse(converted.as_deref().unwrap_or(payload)) else { return };
+        match message {
+            Message::Insert { relation, rows } => {
+                self.row(Operation::Insert, relation, rows, offset)
+            }
+            Message::Update { relation, rows } => {
+                self.row(Operation::Update, relation, rows, offset)
+            }
+            Message::Delete { relation, rows } => {
+                self.row(Operation::Delete, relation, rows, offset)
+            }
+            Message::Begin { xid, .. } => self.open = Some(xid),
+            Message::Commit { end_lsn, .. } => {
+                if let Some(xid) = self.open.take()
+                    && self.last_partial >= Some(self.released)
+                {
+                    self.commits.insert(xid, offset);
+                }
+                self.lsn = end_lsn;
+            }
+            Message::Relation(relation) => self.describe(&relation, offset),
+            Message::Truncate(truncate) => {
+                truncate.relations().for_each(|oid| self.reset(self.chunks.table_of(oid), offset));
+            }
+            _ => {}
+        }
+    }
+
+    fn row(&mut self, operation: Operation, relation: TableOid, rows: Rows<'_>, offset: u64) {
+        let oid = self.chunks.table_of(relation);
+        let Some(table) = self.tables.get_mut(&oid) else { return };
+        let has_waiting_change = table.last_partial >= Some(self.released);
+        if !has_waiting_change && !self.cache.has_table(oid) && !has_unchanged_value(rows) {
+            return;
+        }
+        let Some(images) = RowImages::parse(rows.remaining()) else {
+            return self.reset(oid, offset);
+        };
+        let old = images.old_key(&table.layout.key);
+        let new = images.new_key(&table.layout.key);
+        if old.is_none() || (new.is_none() && operation != Operation::Delete) {
+            return self.reset(oid, offset);
+        }
+
+        let keeps_row = operation == Operation::Update && old == new;
+        let mut set = Vec::from_iter(table.omitted.iter().copied());
+        set.retain(|column| !(keeps_row && images.leaves_unchanged(*column)));
+        let omitted = table.layout.omitted(&images);
+        if new.is_some() && !omitted.is_empty() {
+            table.omitted.extend(omitted);
+            table.last_partial = Some(offset);
+            self.last_partial = Some(offset);
+        }
+
+        let other = if old == new { None } else { new };
+        for key in old.iter().chain(&other) {
+            for column in set.iter().copied() {
+                self.cache.remove(oid, key, column);
+                if has_waiting_change {
+                    self.writes.insert(self.hash(oid, key, column), offset);
+                }
+            }
+        }
+    }
+
+    fn describe(&mut self, message: &RelationMessage<'_>, offset: u64) {
+        let hypertable = self.chunks.describe(message, &self.hypertables);
+        let message = hypertable.as_ref().unwrap_or(message);
+        // The table may have been out of the publication.
+        self.cache.remove_table(message.oid);
+
+        let name = self.names.get(&message.oid).cloned().unwrap_or_else(|| message.table_name());
+        let layout = match self.rules.match_table(&name) {
+            Ok(TableMatch::Included(rule)) => Layout::new(message, rule),
+            _ => None,
+        };
+        let Some(layout) = layout.map(Arc::new) else {
+            self.tables.remove(&message.oid);
+            return;
+        };
+        if !self.tables.get(&message.oid).is_some_and(|it| it.layout.has_same_columns(&layout)) {
+            let table =
+                Table { layout, reset_at: offset, omitted: BTreeSet::new(), last_partial: None };
+            self.tables.insert(message.oid, table);
+        }
+    }
+
+    /// Assumes that every row of a table has changed.
+    fn reset(&mut self, oid: TableOid, offset: u64) {
+        self.cache.remove_table(oid);
+        if let Some(table) = self.tables.get_mut(&oid) {
+            table.reset_at = offset;
+        }
+    }
+
+    fn hash(&self, table: TableOid, key: &RowKey, column: usize) -> u64 {
+        self.hasher.hash_one((table, key, column))
+    }
+}
+
+pub(super) fn has_unchanged_value(mut rows: Rows<'_>) -> bool {
+    while let Ok((_, width)) = rows.header() {
+        if (0..width).any(|_| rows.column() == Ok(TupleColumn::Unchanged)) {
+            return true;
+        }
+    }
+    false
+}

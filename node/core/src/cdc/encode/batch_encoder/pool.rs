@@ -1,0 +1,104 @@
+//! Divides the rows of a snapshot among threads.
+//!
+//! Records are numbered, so each helper assumes that every earlier row has one record. Its part is encoded
+//! again if that was wrong, or if a row was rejected. The result therefore equals that of one thread.
+
+use std::{iter, thread};
+
+use super::{BatchEncoder, orphaned_change};
+use crate::cdc::batch::ChangeBatch;
+use crate::cdc::change::{Change, Transaction};
+use crate::cdc::encode::format::RecordFormat;
+use crate::cdc::encode::{EncodeError, EncodedBatch};
+
+/// A smaller part does not pay for its thread.
+const MIN_PART_ROWS: usize = 125;
+
+#[derive(Debug)]
+pub(super) struct Helper<F: RecordFormat> {
+    encoder: BatchEncoder<F>,
+    out: EncodedBatch,
+    /// The ordinal that `out` begins with, if it has the whole part.
+    first_ordinal: Option<u64>,
+}
+
+impl<F: RecordFormat> Helper<F> {
+    fn encode(&mut self, batch: &ChangeBatch, part: &[Change], ordinal: u64) {
+        self.out.clear();
+        self.out.next_ordinal = ordinal;
+        let result = self.encoder.rows(batch, part, &mut self.out);
+        if result.is_ok() && self.out.first_rejection.is_none() {
+            self.first_ordinal = Some(ordinal);
+        }
+    }
+}
+
+impl<F: RecordFormat> BatchEncoder<F> {
+    /// Adds a thread, whose encoder must have the same settings.
+    pub(in crate::cdc::encode) fn add_helper(&mut self, encoder: Self) {
+        self.helpers.push(Helper { encoder, out: EncodedBatch::new(), first_ordinal: None });
+    }
+
+    /// The format of each thread.
+    pub(super) fn formats(&mut self) -> impl Iterator<Item = &mut F> {
+        let helpers = self.helpers.iter_mut().map(|helper| &mut helper.encoder.writer.format);
+        iter::once(&mut self.writer.format).chain(helpers)
+    }
+
+    pub(super) fn can_divide(&self, batch: &ChangeBatch) -> bool {
+        !self.helpers.is_empty() && batch.transactions().iter().all(Transaction::is_snapshot)
+    }
+
+    pub(super) fn divide(
+        &mut self,
+        batch: &ChangeBatch,
+        now_us: i64,
+        out: &mut EncodedBatch,
+    ) -> Result<(), EncodeError> {
+        let mut helpers = std::mem::take(&mut self.helpers);
+        let size = batch.changes().len().div_ceil(helpers.len() + 1).max(MIN_PART_ROWS);
+        let mut parts = batch.changes().chunks(size);
+        let own = parts.next().unwrap_or_default();
+
+        let result = thread::scope(|scope| {
+            let mut ordinal = out.next_ordinal;
+            for (helper, part) in helpers.iter_mut().zip(parts.clone()) {
+                ordinal += size as u64;
+                helper.first_ordinal = None;
+                helper.encoder.batch_plans.clone_from(&self.batch_plans);
+                helper.encoder.state.last_version = self.state.last_version;
+                helper.encoder.writer.format.begin_batch(now_us);
+                // If no thread can be started, the part is encoded below.
+                let work = move || helper.encode(batch, part, ordinal);
+                drop(thread::Builder::new().spawn_scoped(scope, work));
+            }
+            self.rows(batch, own, out)
+        });
+
+        let join = |(helper, part): (&Helper<F>, &[Change])| {
+            if helper.first_ordinal != Some(out.next_ordinal) {
+                return self.rows(batch, part, out);
+            }
+            out.append(&helper.out);
+            Ok(())
+        };
+        let result = result.and_then(|()| helpers.iter().zip(parts).try_for_each(join));
+        self.helpers = helpers;
+        result
+    }
+
+    fn rows(
+        &mut self,
+        batch: &ChangeBatch,
+        part: &[Change],
+        out: &mut EncodedBatch,
+    ) -> Result<(), EncodeError> {
+        for chunk in part.chunk_by(|a, b| a.transaction == b.transaction) {
+            let transaction =
+                batch.transaction(&chunk[0]).ok_or_else(|| orphaned_change(batch, &chunk[0]))?;
+            self.writer.format.begin_transaction(transaction);
+            chunk.iter().try_for_each(|change| self.change(batch, transaction, change, out))?;
+        }
+        Ok(())
+    }
+}

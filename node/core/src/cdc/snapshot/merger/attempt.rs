@@ -1,0 +1,103 @@
+//! The chunks of one attempt, and the streamed changes that they may not have seen.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use tidewire_shared::{Lsn, TableOid};
+
+use crate::cdc::snapshot::tail::{Patches, Tail};
+use crate::cdc::snapshot::{Chunk, StreamedChange};
+use crate::cdc::visibility::Visibility;
+
+/// An attempt at one table, or at many small ones.
+#[derive(Debug, Default)]
+pub(super) struct Attempt {
+    /// The tables whose chunks are still wanted.
+    pub(super) tables: BTreeSet<TableOid>,
+    pub(super) tail: Tail,
+    /// The position of the stream when the attempt began.
+    pub(super) begun_at: Option<Lsn>,
+    /// What every chunk that is still to be emitted sees.
+    horizon: Option<Visibility>,
+    pub(super) chunks: VecDeque<Chunk>,
+    received: u64,
+    /// The next row of the oldest chunk and the changes to apply, once its emission has started.
+    pub(super) emission: Option<(usize, Patches)>,
+}
+
+/// The oldest chunk of an attempt, with the changes that apply to its rows.
+pub(super) struct Emission<'a> {
+    pub(super) table: TableOid,
+    pub(super) chunk: &'a Chunk,
+    pub(super) tail: &'a Tail,
+    pub(super) patches: &'a mut Patches,
+}
+
+impl Attempt {
+    /// Returns `None` without tables.
+    pub(super) fn new(tables: BTreeSet<TableOid>) -> Option<Self> {
+        (!tables.is_empty()).then(|| Self { tables, ..Self::default() })
+    }
+
+    /// The number of chunks that have been emitted or discarded.
+    pub(super) fn emitted(&self) -> u64 {
+        self.received - self.chunks.len() as u64
+    }
+
+    /// Returns `None` until [`super::Merger::start_emission`] has indexed the tail.
+    pub(super) fn emission(&mut self) -> Option<Emission<'_>> {
+        let (_, patches) = self.emission.as_mut()?;
+        let chunk = self.chunks.front()?;
+        Some(Emission { table: chunk.table(), chunk, tail: &self.tail, patches })
+    }
+
+    /// Retains a change if a chunk may need it. Returns `false` if the tail is now too large.
+    pub(super) fn observe(&mut self, change: &StreamedChange<'_>) -> bool {
+        !self.tables.contains(&change.table)
+            || self.horizon.as_ref().is_some_and(|horizon| horizon.sees(change.xid))
+            || self.tail.push(change)
+    }
+
+    /// Takes note of what all further chunks will see.
+    pub(super) fn expect(&mut self, visibility: Visibility) {
+        self.horizon = Some(visibility);
+        self.advance_horizon();
+    }
+
+    pub(super) fn push(&mut self, chunks: Vec<Chunk>) {
+        self.received += chunks.len() as u64;
+        self.chunks.extend(chunks.into_iter().filter(|it| self.tables.contains(&it.table())));
+        self.advance_horizon();
+    }
+
+    /// Ends the emission of the oldest chunk.
+    pub(super) fn pop(&mut self) {
+        self.chunks.pop_front();
+        self.emission = None;
+        self.advance_horizon();
+    }
+
+    /// Discards the chunks and the changes of a table.
+    pub(super) fn remove(&mut self, table: TableOid) {
+        if !self.tables.remove(&table) {
+            return;
+        }
+        if self.chunks.front().is_some_and(|chunk| chunk.table() == table) {
+            self.emission = None;
+        }
+        self.chunks.retain(|chunk| chunk.table() != table);
+        self.advance_horizon();
+    }
+
+    /// Chunks that were read at the same time have their snapshots in any order.
+    fn advance_horizon(&mut self) {
+        let mut waiting = self.chunks.iter().map(|chunk| &chunk.visibility);
+        if let Some(oldest) = waiting.next() {
+            let others = waiting.filter(|it| *it != oldest);
+            self.horizon = Some(others.fold(oldest.clone(), Visibility::intersection));
+        }
+        // Patches refer to the tail by index.
+        if self.emission.is_none() {
+            self.tail.prune(&self.tables, self.horizon.as_ref());
+        }
+    }
+}

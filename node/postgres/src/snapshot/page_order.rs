@@ -1,0 +1,66 @@
+//! Finds out whether a table that has a key is better read in page order.
+
+use tidewire_node_core::cdc::facts::RelationKind;
+use tidewire_node_core::cdc::publish::has_replica_identity;
+use tidewire_node_core::cdc::snapshot::PageOrder;
+use tidewire_shared::Scan;
+
+use super::activity::unreadable;
+use super::key_range::KeyRange;
+use super::plan::{ScanPlan, may_read_heap};
+use super::transaction::{Failure, Query, run};
+use crate::wire::Wire;
+use crate::{Sql, partitions};
+
+/// A smaller heap stays in the server's cache while it is read.
+const MIN_HEAP_BYTES: u64 = 16 << 20;
+/// The number of rows whose pages show whether the key follows them. A restored table has no statistics.
+const SAMPLE_ROWS: usize = 500;
+
+/// `plan` is for key order. A scan that has begun keeps its order for as long as that is correct.
+pub(super) async fn is_better(
+    wire: &mut Wire,
+    sql: &Sql,
+    plan: &ScanPlan,
+    conditions: PageOrder,
+    begun: Option<&Scan>,
+) -> Result<bool, Failure> {
+    let facts = &plan.shape.facts;
+    let is_possible = !plan.key.is_empty()
+        && begun.is_none_or(|scan| scan.range.key.is_empty())
+        && has_replica_identity(facts)
+        // Compression moves rows without a change in the stream.
+        && facts.kind != RelationKind::Hypertable
+        && may_read_heap(sql, facts).await?;
+    if !is_possible {
+        return Ok(false);
+    }
+
+    let is_large = format!("sum(pg_relation_size(oid)) >= {MIN_HEAP_BYTES}");
+    let is_cheaper = if begun.is_some() || conditions.is_forced {
+        "true".to_owned()
+    } else if plan.checked_index.is_some() {
+        is_large
+    } else {
+        let by_key = KeyRange { key: &plan.key, source: &plan.source, raw_text: wire.raw_text };
+        // The rows are on many pages, and those are not adjacent.
+        format!(
+            "{is_large} AND (SELECT count(DISTINCT page) * 4 > count(*) \
+               AND max(page) - min(page) > 2 * count(DISTINCT page) FROM ({}) AS sample(page))",
+            by_key.first_pages(SAMPLE_ROWS)
+        )
+    };
+    // A value that is stored out of line from now on arrives in the stream.
+    let is_correct = match conditions.allows_toast {
+        true => "true",
+        false => "bool_and(reltoastrelid = 0 OR pg_relation_size(reltoastrelid) = 0)",
+    };
+    let table = format!("{}::oid", facts.oid);
+    let text = format!(
+        "SELECT (count(*) > 0 AND {is_correct} AND {is_cheaper}) IS TRUE FROM pg_class \
+         WHERE oid = ANY (ARRAY(SELECT {table} UNION {}))",
+        partitions::leaves(sql.timescale, &table)
+    );
+    let result = run(wire, plan, Query::plain(&text, usize::MAX / 2)).await?.last_key(&[0]);
+    Ok(result.ok_or_else(|| unreadable(&wire.host, "page sample"))?.0 == [b"t"])
+}

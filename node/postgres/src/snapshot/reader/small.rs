@@ -1,0 +1,209 @@
+//! Reads small tables whole, many in one transaction.
+//!
+//! A table for which that fails gets no chunk. It is then read by itself, which also finds the cause.
+
+use std::collections::{HashMap, VecDeque};
+
+use futures::future::join_all;
+use tidewire_node_core::cdc::facts::TableFacts;
+use tidewire_node_core::cdc::snapshot::{Chunk, ChunkKind, ChunkLimits, scan_key};
+use tidewire_shared::{Fault, Scan, ScanRange, TableOid};
+use tokio::time::timeout;
+
+use super::{CHUNK_TIMEOUT, TableReader};
+use crate::row::{Columns, oid_array};
+use crate::snapshot::definition::{Definition, Version};
+use crate::snapshot::transaction::{Failure, Query, Response, run_all, with_filter};
+use crate::wire::Wire;
+use crate::{Sql, quote};
+
+/// The largest table, with its TOAST table.
+const MAX_TABLE_BYTES: usize = 256 << 10;
+/// A row takes at least this much of a page.
+const MIN_ROW_BYTES: usize = 28;
+/// A table must have fewer rows than this, because all its records are in one batch.
+const MAX_ROWS: usize = 2_000;
+/// The most tables in a transaction, which locks each of them and their indexes.
+const MAX_GROUP_TABLES: usize = 50;
+
+/// The transaction holds locks while it waits for others. It gives up long before the default
+/// `deadlock_timeout`, so that a migration is not the one that fails.
+const LOCK_TIMEOUT: &str = "SET LOCAL lock_timeout = '50ms'";
+
+/// The sizes of the tables `$1`, except those that are locked: measuring them would wait.
+const SIZES: &str = "SELECT oid, pg_relation_size(oid) + coalesce(pg_relation_size(reltoastrelid), 0) \
+     FROM pg_class WHERE oid = ANY ($1::oid[]) AND oid <> ALL (ARRAY(SELECT relation FROM pg_locks \
+       WHERE locktype = 'relation' AND mode = 'AccessExclusiveLock'))";
+
+/// The small tables that have yet to be read.
+#[derive(Debug, Default)]
+pub struct SmallTables(VecDeque<SmallTable>);
+
+#[derive(Debug)]
+struct SmallTable {
+    definition: Definition,
+    bytes: usize,
+}
+
+impl SmallTables {
+    /// Returns their OIDs.
+    #[must_use]
+    pub fn oids(&self) -> Vec<TableOid> {
+        self.0.iter().map(|table| table.definition.version.oid).collect()
+    }
+
+    /// Whether none is left.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns the number of tables in each of the next transactions.
+    fn group_sizes(&self, limits: ChunkLimits) -> impl Iterator<Item = usize> {
+        let mut tables = self.0.iter().peekable();
+        std::iter::from_fn(move || {
+            let mut bytes = tables.next()?.bytes;
+            let mut count = 1;
+            while count < MAX_GROUP_TABLES
+                && let Some(table) = tables.next_if(|it| bytes + it.bytes <= group_bytes(limits))
+            {
+                bytes += table.bytes;
+                count += 1;
+            }
+            Some(count)
+        })
+    }
+}
+
+impl SmallTable {
+    fn key(&self) -> &[String] {
+        let definition = &self.definition;
+        let key = scan_key(&definition.shape.facts, |name| definition.position(name).is_some());
+        key.map_or(&[], |key| &key.columns)
+    }
+
+    /// Sorts the heap by the key. Sampling keeps the planner from trusting an index instead.
+    fn query(&self) -> Result<String, Fault> {
+        let definition = &self.definition;
+        let columns =
+            with_filter(&definition.select_list(|_| true)?, definition.row_filter.as_deref());
+        let table = quote::only(&definition.version.name)?;
+        let rows =
+            format!("SELECT {columns} FROM {table} t TABLESAMPLE SYSTEM (100) LIMIT {MAX_ROWS}");
+        if self.key().is_empty() {
+            return Ok(rows);
+        }
+        let positions = self.key().iter().filter_map(|name| definition.position(name));
+        let order = Vec::from_iter(positions.map(|at| (at + 1).to_string())).join(", ");
+        Ok(format!("SELECT * FROM ({rows}) AS heap ORDER BY {order}"))
+    }
+
+    /// Returns `None` unless the response has the whole table.
+    fn chunk(&self, response: Response) -> Option<Chunk> {
+        let Version { oid, file, .. } = self.definition.version;
+        let key = self.key().to_vec();
+        let range = ScanRange { relation: oid, file_of: oid, file, key, ..ScanRange::default() };
+        let scan = Scan { range, scanned: true, ..Scan::default() };
+        let is_whole = !response.is_cut && response.rows.examined() < MAX_ROWS;
+        is_whole.then(|| response.into_chunk(&self.definition.shape, ChunkKind::Table, &scan))
+    }
+}
+
+impl TableReader {
+    /// Returns those of `tables` that [`Self::read_small`] can read, in the same order.
+    ///
+    /// # Errors
+    /// `SourceUnreachable` if the connection fails.
+    pub async fn find_small(
+        &mut self,
+        tables: &[TableOid],
+        limits: ChunkLimits,
+    ) -> Result<SmallTables, Fault> {
+        let sizes = sizes(&self.sql, tables).await?;
+        let unlocked = Vec::from_iter(sizes.keys().copied());
+        let mut definitions =
+            Definition::read(&mut self.sql, &unlocked, &self.publications).await?;
+
+        let mut small = SmallTables::default();
+        for oid in tables {
+            let Some(definition) = definitions.remove(oid) else { continue };
+            let bytes = sizes[oid];
+            if bytes <= MAX_TABLE_BYTES.min(group_bytes(limits))
+                && is_plain(&definition.shape.facts)
+            {
+                small.0.push_back(SmallTable { definition, bytes });
+            } else if definition.row_filter.is_none() && !definition.shape.facts.has_column_list {
+                // The version of a definition does not cover those two.
+                self.definitions.insert(*oid, definition);
+            }
+        }
+        Ok(small)
+    }
+
+    /// Takes the first of `tables`, and reads a group of them on each connection.
+    ///
+    /// # Errors
+    /// See [`Source::connect`](crate::Source::connect).
+    pub async fn read_small(
+        &mut self,
+        tables: &mut SmallTables,
+        limits: ChunkLimits,
+    ) -> Result<Vec<Chunk>, Fault> {
+        let sizes = Vec::from_iter(tables.group_sizes(limits));
+        let mut wires = self.connections.take_many(sizes.len()).await?;
+        let groups =
+            sizes.iter().take(wires.len()).map(|size| Vec::from_iter(tables.0.drain(..*size)));
+        let groups = Vec::from_iter(groups);
+        let reads =
+            groups.iter().zip(&mut wires).map(|(group, wire)| read_group(wire, group, limits));
+        let results = join_all(reads.map(|read| timeout(CHUNK_TIMEOUT, read))).await;
+
+        let mut chunks = Vec::new();
+        for ((group, wire), result) in groups.iter().zip(wires).zip(results) {
+            let Ok(Ok(responses)) = result else { continue };
+            if !responses.iter().any(|response| response.is_cut) {
+                self.connections.put(wire);
+            }
+            chunks.extend(group.iter().zip(responses).filter_map(|(table, it)| table.chunk(it)));
+        }
+        Ok(chunks)
+    }
+}
+
+/// The size of the pages whose rows stay within `limits`.
+fn group_bytes(limits: ChunkLimits) -> usize {
+    limits.bytes.min(limits.rows.saturating_mul(MIN_ROW_BYTES))
+}
+
+/// Whether a table has its own heap, and the role may read all of it.
+fn is_plain(table: &TableFacts) -> bool {
+    !table.kind.has_partitions() && table.selectable && table.reachable && !table.row_security
+}
+
+async fn sizes(sql: &Sql, tables: &[TableOid]) -> Result<HashMap<TableOid, usize>, Fault> {
+    let mut sizes = HashMap::new();
+    for row in sql.all(SIZES, &[&oid_array(tables)]).await? {
+        // A table that has just been dropped has no size.
+        if let Some(bytes) = row.value::<Option<i64>>(1)? {
+            sizes.insert(row.table_oid(0)?, usize::try_from(bytes).unwrap_or(usize::MAX));
+        }
+    }
+    Ok(sizes)
+}
+
+async fn read_group(
+    wire: &mut Wire,
+    group: &[SmallTable],
+    limits: ChunkLimits,
+) -> Result<Vec<Response>, Failure> {
+    let versions = Vec::from_iter(group.iter().map(|table| &table.definition.version));
+    let names = versions.iter().map(|it| quote::only(&it.name)).collect::<Result<Vec<_>, _>>()?;
+    let lock = format!("{LOCK_TIMEOUT}; LOCK TABLE {} IN ACCESS SHARE MODE", names.join(", "));
+
+    let texts = group.iter().map(SmallTable::query).collect::<Result<Vec<_>, _>>()?;
+    let queries = Vec::from_iter(group.iter().zip(&texts).map(|(table, text)| Query {
+        has_filter: table.definition.row_filter.is_some(),
+        ..Query::plain(text, limits.bytes)
+    }));
+    run_all(wire, &lock, &Version::are_current(versions)?, &queries).await
+}
