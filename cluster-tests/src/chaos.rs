@@ -7,6 +7,7 @@ mod fault;
 mod kafka;
 mod postgres;
 mod round;
+mod snapshot;
 mod source;
 
 pub use fault::{Fault, Kind, Side, SourceAccess, SourceStop};

@@ -26,6 +26,7 @@ use super::fault::{Fault, Side};
 use super::round::{
     self, Brokers, CATCH_UP_TIMEOUT, FaultOutcome, OUTAGE_DURATION, ProxiedKafka, Round, Verdict,
 };
+use super::snapshot::SnapshotTask;
 use super::source::Source;
 use crate::cdc::CdcTask;
 use crate::cluster::TestCluster;
@@ -87,6 +88,7 @@ impl PostgresRounds {
         task.catch_up_timeout = CATCH_UP_TIMEOUT;
         let companions = others.iter().map(|format| Companion::start(&task, *format));
         let companions = companions.collect::<Result<Vec<_>>>()?;
+        let snapshot = SnapshotTask::start(&task)?;
         let load = Workload::start(
             &task.address,
             &WorkloadOptions { seed, ..WorkloadOptions::default() },
@@ -97,12 +99,16 @@ impl PostgresRounds {
         let outcomes =
             round::inject_all(&mut task, &faults, &mut random, &mut on_fault, |task, fault| {
                 self.inject(task, &mut source, fault)?;
+                snapshot.after_fault(task)?;
                 companions.iter().try_for_each(|companion| companion.ensure_streaming(task))
             })?;
         large.join().map_err(|_| anyhow!("the large transaction's thread panicked"))??;
         ensure!(variety.stop()? > 0, "the workload for column types and table kinds wrote no rows");
         ensure!(load.stop()?.rows > 0, "the workload wrote no rows");
-        let proof = proof(&mut task, *format, &companions).context("prove");
+        let proof = snapshot
+            .check(&task)
+            .and_then(|()| proof(&mut task, *format, &companions))
+            .context("prove");
         Ok(Round { outcomes, proof, elapsed: start.elapsed() })
     }
 

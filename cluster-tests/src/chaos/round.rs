@@ -121,7 +121,7 @@ impl Round {
 
 /// Returns the Tidewire cluster options for a round.
 pub(super) fn cluster_options(binary: &Path) -> ClusterOptions {
-    let env = vec![FaultPoints::flags("short_intervals,always_abort,small_backlogs")];
+    let env = vec![FaultPoints::flags("short_intervals,always_abort,small_backlogs,small_inputs")];
     ClusterOptions { env, binary: Some(binary.to_path_buf()), ..ClusterOptions::of(3, 3) }
 }
 

@@ -17,7 +17,7 @@ use crate::task::{FaultTarget as _, Task as _};
 
 /// The table created during a round. It matches `ADDED_PATTERN`.
 const ADDED: &str = "public.added_1";
-const ADDED_PATTERN: &str = "public.added_*";
+pub(super) const ADDED_PATTERN: &str = "public.added_*";
 
 pub(super) struct Source {
     pub(super) primary: Postgres,

@@ -121,7 +121,15 @@ const CHOICES: &[Choice] = &[
 
 const EXACTLY_ONCE: &[Choice] = &[
     (10, &["atomic: true"]),
-    (70, &["snapshot.method: auto & snapshot.rowsPerSecond: 100"]),
+    (
+        80,
+        &[
+            "snapshot.method: auto & snapshot.rowsPerSecond: 100",
+            "snapshot.method: auto & snapshot.rowsPerSecond: 100",
+            "snapshot.method: auto",
+        ],
+    ),
+    (50, &["snapshot.parallelism: 2", "snapshot.parallelism: 4"]),
     (40, &["source.unchangedValues: fetch"]),
     (30, &["source.onSlotLoss: repair"]),
     (20, &["snapshot.deleteForeignRows: true"]),

@@ -113,7 +113,7 @@ impl<'e> Run<'e> {
         }
         let nodes = 1 + usize::from(script.steps.iter().any(|step| step.verb == Verb::Kill));
         let binary = Some(explorer.binary.clone());
-        let env = vec![FaultPoints::flags("short_intervals,small_backlogs")];
+        let env = vec![FaultPoints::flags("short_intervals,small_backlogs,small_inputs")];
         Ok(Self {
             cluster: TestCluster::with(ClusterOptions {
                 binary,

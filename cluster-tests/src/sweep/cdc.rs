@@ -3,6 +3,7 @@
 mod changelogs;
 mod documents;
 mod owners;
+mod shapes;
 mod standby;
 mod tables;
 
@@ -27,6 +28,11 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     Scenario::new("cdc-wait", wait_until_caught_up),
     Scenario::new("cdc-rewind", rewind),
     Scenario::new("cdc-snapshot", snapshot),
+    Scenario::new("cdc-small-tables", shapes::small_tables),
+    Scenario::new("cdc-key-ranges", shapes::key_ranges).with_flags("short_intervals,small_inputs"),
+    Scenario::new("cdc-page-ranges", shapes::page_ranges)
+        .with_flags("short_intervals,small_inputs"),
+    Scenario::new("cdc-verify-group", shapes::verify_group).on_own_cluster(),
     Scenario::new("cdc-verify", verify).on_own_cluster(),
     Scenario::new("cdc-repair", repair).on_own_cluster(),
     Scenario::new("cdc-release-slot", release_slot),
@@ -134,18 +140,42 @@ impl<'a> Fixture<'a> {
     }
 
     /// Sweeps `repair`, which must restore the missed changes.
-    fn restore_changes(&mut self, mut repair: impl FnMut() -> Result<()>) -> Result<()> {
+    fn restore_changes(&mut self, repair: impl FnMut() -> Result<()>) -> Result<()> {
         let repairs = ['d', 'r', 'r'].iter().zip(self.last_id - 2..);
         self.expected.extend(repairs.map(|(op, id)| format!("{op}{id}")));
+        self.deliver_in_any_order(repair)
+    }
+
+    fn deliver_in_any_order(&mut self, mut deliver: impl FnMut() -> Result<()>) -> Result<()> {
         self.expected.sort();
         self.run.step(|| {
-            repair()?;
-            // A repair writes its rows in any order.
+            deliver()?;
             let mut changes = self.changes()?;
             changes.sort();
             expect("the topic", &changes, &self.expected)
         })?;
         self.expected = self.changes()?;
+        self.finish()
+    }
+
+    /// Sweeps a snapshot of all tables. `others` are the IDs in those after `t`. A failure can change the
+    /// order of the tables.
+    fn snapshot(&mut self, others: &[i32]) -> Result<()> {
+        let ids = (1..=self.last_id).chain(others.iter().copied());
+        self.expected.extend(ids.map(|id| format!("r{id}")));
+        let run = self.run;
+        let mut is_requested = false;
+        let mut deliver = || {
+            if !is_requested {
+                run.task("snapshot")?;
+                is_requested = true;
+            }
+            run.catch_up()
+        };
+        if !others.is_empty() {
+            return self.deliver_in_any_order(deliver);
+        }
+        run.step(|| deliver().and_then(|()| self.check()))?;
         self.finish()
     }
 
@@ -257,19 +287,7 @@ fn rewind(run: &Run<'_>) -> Result<()> {
 
 fn snapshot(run: &Run<'_>) -> Result<()> {
     let mut fixture = Fixture::running(run)?;
-    run.rounds(|| {
-        fixture.expected.extend((1..=fixture.last_id).map(|id| format!("r{id}")));
-        let mut is_requested = false;
-        run.step(|| {
-            if !is_requested {
-                run.task("snapshot")?;
-                is_requested = true;
-            }
-            run.catch_up()?;
-            fixture.check()
-        })?;
-        fixture.finish()
-    })
+    run.rounds(|| fixture.snapshot(&[]))
 }
 
 fn verify(run: &Run<'_>) -> Result<()> {

@@ -14,6 +14,7 @@ mod replica_identity;
 mod scans;
 mod schema_changes;
 mod selection;
+mod shapes;
 mod snapshot_faults;
 mod snapshots;
 mod topic_settings;

@@ -68,16 +68,16 @@ fn inject_faults(task: &mut CdcTask, server: &mut Postgres) {
     server.restart(StopMode::Immediate).unwrap();
     task.reconnect(server.address());
     task.wait_for_more_records().unwrap();
-    task.update("snapshot: {mode: initial, rowsPerSecond: 200}");
+    task.update("snapshot.rowsPerSecond: 200");
     task.catch_up();
 }
 
-fn run(name: &str, version: &str, format: Format, partition: &str) {
+fn run(name: &str, version: &str, format: Format, lines: &str) {
     let mut server = dedicated_postgres(version, &[]);
     let task = CdcTask::named(name).server(&server).schema(SCHEMA).format(format).partitions(3);
     let task = task.kafka(&Broker::lease()).cluster(TestCluster::for_freezes(1, 2));
-    let lines = format!("snapshot: {{mode: initial, rowsPerSecond: 30}}\npartition: {partition}");
-    let mut task = task.with(&lines).start();
+    let mut task =
+        task.with("snapshot.mode: initial\nsnapshot.rowsPerSecond: 30").with(lines).start();
     // Duplicate keys, deadlocks and server restarts are expected.
     let [first, second] = [0, 1].map(|number| {
         let mut write = tolerant_writer(&task);
@@ -98,23 +98,33 @@ fn run(name: &str, version: &str, format: Format, partition: &str) {
 
 #[test]
 fn snapshot_under_faults_delivers_every_row_once() {
-    run("snapshot-faults", V17, Format::DtsAvro, "by_primary_key");
+    run("snapshot-faults", V17, Format::DtsAvro, "partition: by_primary_key");
 }
 
 #[test]
 #[ignore = "variant of snapshot_under_faults_delivers_every_row_once"]
 fn debezium_snapshot_of_postgresql_18_survives_faults() {
-    run("snapshot-faults-18", V18, Format::DebeziumJson, "by_record_key");
+    run(
+        "snapshot-faults-18",
+        V18,
+        Format::DebeziumJson,
+        "partition: by_record_key\nsnapshot.parallelism: 4",
+    );
 }
 
 #[test]
 #[ignore = "variant of snapshot_under_faults_delivers_every_row_once"]
 fn canal_snapshot_of_postgresql_11_survives_faults() {
-    run("snapshot-faults-11", "11.22.1", Format::CanalJson, "by_table");
+    run(
+        "snapshot-faults-11",
+        "11.22.1",
+        Format::CanalJson,
+        "partition: by_table\nsnapshot.parallelism: 2",
+    );
 }
 
 #[test]
 #[ignore = "variant of snapshot_under_faults_delivers_every_row_once"]
 fn shareplex_snapshot_of_postgresql_14_survives_faults() {
-    run("snapshot-faults-14", "14.19.0", Format::ShareplexJson, "all_to_partition_0");
+    run("snapshot-faults-14", "14.19.0", Format::ShareplexJson, "partition: all_to_partition_0");
 }
