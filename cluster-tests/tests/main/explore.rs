@@ -66,6 +66,31 @@ fn changelogs_and_versions_hold_only_with_their_keys() -> Result<()> {
     Ok(())
 }
 
+#[test]
+#[ignore = "variant of random_tasks_and_histories_keep_the_invariants"]
+fn table_that_loses_its_key_keeps_its_warning_although_its_rows_match() -> Result<()> {
+    let script = "set format.type: dts_avro
+         set objects.0.topic: '$run-{table}'
+         set source.publication: {mode: existing, name: theirs}
+         a: sql CREATE PUBLICATION theirs FOR ALL TABLES WITH (publish_via_partition_root = true)
+         a: sql CREATE TABLE t_1 (LIKE other.template INCLUDING ALL, PRIMARY KEY (id))
+         a: sql ALTER TABLE t_1 REPLICA IDENTITY FULL
+         a: start
+         a: sql INSERT INTO t_1 (n) SELECT generate_series(1, 8)
+         check
+         a: sql ALTER TABLE t_1 DROP CONSTRAINT t_1_pkey
+         a: sql INSERT INTO t_1 (n) VALUES (9)
+         check
+         check
+         a: sql DELETE FROM t_1 WHERE n < 9
+         check";
+    match Explorer::start(binary()?).run(&script.parse()?) {
+        Outcome::Clean => Ok(()),
+        Outcome::Broken(violation, _) => panic!("{violation}"),
+        Outcome::Aborted(reason) => panic!("{reason}"),
+    }
+}
+
 fn explore(seeds: impl IntoIterator<Item = u64>) -> Result<()> {
     let explorer = &Explorer::start(binary()?);
     thread::scope(|scope| {

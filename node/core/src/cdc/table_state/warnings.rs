@@ -75,8 +75,14 @@ impl TableStates {
             return;
         }
         self.edit_existing(table, |entry| entry.is_checked = true);
+        // Rows without a key are only counted, which says nothing about their partitions and record keys.
+        let layout = self.catalog.get(&table).and_then(|entry| entry.layout.as_ref());
+        let is_keyless = layout.is_some_and(|layout| layout.key.is_empty());
         if is_equal {
-            self.remove_warnings(table, is_checkable);
+            self.remove_warnings(table, |cause| match cause {
+                DriftCause::KeyChanged | DriftCause::KeysMoved => !is_keyless,
+                _ => is_checkable(cause),
+            });
         }
     }
 
