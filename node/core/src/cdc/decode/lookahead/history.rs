@@ -32,7 +32,7 @@ pub(super) struct History {
     charset: Option<Charset>,
     /// The described tables whose values can be fetched.
     tables: HashMap<TableOid, Table>,
-    /// The values that were set, by a hash of table, key and column. A collision only costs a placeholder.
+    /// The values that were set, by a hash of table, key and column. A collision only leaves a value omitted.
     writes: Recent<u64>,
     hasher: RandomState,
     commits: Recent<Xid>,
