@@ -13,7 +13,10 @@ use super::support::disruptable;
 /// Waits until the task retries after an error, and checks its retry window and next attempt.
 #[track_caller]
 fn wait_for_retry(task: &CdcTask, fragments: &[&str]) {
-    let retry = &task.wait_for_error("Retrying", fragments)["shards"][0]["retry"];
+    task.wait_for_error("Retrying", fragments);
+    // The error is reported at once, and the next attempt only after the pipeline has stopped.
+    let status = task.wait_for(|status| status["shards"][0]["retry"].is_object());
+    let retry = &status["shards"][0]["retry"];
     let time = |key: &str| retry[key].as_str().unwrap().parse::<Timestamp>().unwrap();
     assert!((time("since")..=time("until")).contains(&time("nextAttempt")), "{retry}");
     let is_outage = retry["error"]["kind"].as_str().unwrap().ends_with("Unreachable");
