@@ -404,11 +404,11 @@ impl Topics {
 
 const UNCLEAN: &str = "unclean.leader.election.enable";
 
-/// Any setting may be missing: brokers before 0.11 report none, and Redpanda omits those about replication.
 /// The settings that [`facts`] reads.
 const FACT_KEYS: [&str; 5] =
     ["cleanup.policy", "max.message.bytes", "segment.bytes", "min.insync.replicas", UNCLEAN];
 
+/// Any setting may be missing: brokers before 0.11 report none, and Redpanda omits those about replication.
 fn facts(topic: &DescribedTopic, config: &Config) -> TopicFacts {
     TopicFacts {
         name: topic.name.clone(),
