@@ -8,7 +8,6 @@ use tidewire_shared::spec::TableName;
 use tidewire_shared::{Fault, FaultKind, Remedy, Scan};
 
 use super::activity::unreadable;
-use super::key_range::KeyRange;
 use super::page_range::PageRange;
 use super::plan::ScanPlan;
 use super::transaction::{Failure, Query, run};
@@ -39,8 +38,7 @@ pub(super) async fn check_pages(
         // Sampling keeps the planner from reading the index instead of the heap.
         ("TABLESAMPLE SYSTEM (100) WHERE true".to_owned(), "true".to_owned())
     };
-    let same_key =
-        KeyRange { key: &plan.key, source: &plan.source, raw_text: wire.raw_text }.same_key();
+    let same_key = plan.by_key(wire.raw_text).same_key();
     let text = &format!(
         "SELECT EXISTS (SELECT FROM {target} t {heap} \
          AND (SELECT true FROM {target} i WHERE {same_key} LIMIT 1) IS NULL), ({is_last}) IS NOT FALSE"

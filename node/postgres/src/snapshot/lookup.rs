@@ -8,7 +8,7 @@ use tidewire_node_core::cdc::decode::Charset;
 use tidewire_node_core::cdc::snapshot::{Chunk, ChunkKind, ChunkRows, RepairKey, StaleRow};
 use tidewire_shared::{Fault, FaultKind, RowKey};
 
-use super::key_range::{KeyRange, literal};
+use super::key_range::literal;
 use super::plan::ScanPlan;
 use super::transaction::{Failure, Query, Response, run};
 use crate::quote;
@@ -108,7 +108,7 @@ pub(super) async fn look_up(
         }
     }
     let row_keys: Vec<_> = wanted.keys().filter(|key| !key.0.is_empty()).cloned().collect();
-    let by_key = KeyRange { key: &plan.key, source: &plan.source, raw_text: wire.raw_text };
+    let by_key = plan.by_key(wire.raw_text);
     let filter = plan.row_filter.as_deref().unwrap_or("true");
     let query = format!("{} AND ({filter})", by_key.reread(&plan.columns, &row_keys, None));
     let Response { visibility, fence, read_at_us, rows, is_cut, .. } =

@@ -6,7 +6,6 @@ use tidewire_node_core::cdc::snapshot::PageOrder;
 use tidewire_shared::Scan;
 
 use super::activity::unreadable;
-use super::key_range::KeyRange;
 use super::plan::{ScanPlan, may_read_heap};
 use super::transaction::{Failure, Query, run};
 use crate::wire::Wire;
@@ -42,7 +41,7 @@ pub(super) async fn is_better(
     } else if plan.checked_index.is_some() {
         is_large
     } else {
-        let by_key = KeyRange { key: &plan.key, source: &plan.source, raw_text: wire.raw_text };
+        let by_key = plan.by_key(wire.raw_text);
         // The rows are on many pages, and those are not adjacent.
         format!(
             "{is_large} AND (SELECT count(DISTINCT page) * 4 > count(*) \

@@ -9,7 +9,7 @@ use tidewire_node_core::cdc::table_rules::TableRule;
 use tidewire_shared::{Fault, FaultKind, RowKey, ScanRange, TableOid};
 
 use super::definition::{Definition, Version};
-use super::key_range::KeyColumn;
+use super::key_range::{KeyColumn, KeyRange};
 use crate::row::Columns;
 use crate::{Sql, hypertables, partitions, quote};
 
@@ -99,6 +99,11 @@ pub(super) struct ScanPlan {
 }
 
 impl ScanPlan {
+    /// Returns the builder of the queries in key order.
+    pub(super) fn by_key(&self, raw_text: bool) -> KeyRange<'_> {
+        KeyRange { key: &self.key, source: &self.source, raw_text }
+    }
+
     /// Returns the range of a new scan that ends at `upper`.
     pub(super) fn range(&self, upper: Option<RowKey>) -> ScanRange {
         let Self { relation, order, file_of, file, .. } = *self;

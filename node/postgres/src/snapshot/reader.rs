@@ -19,7 +19,6 @@ use super::activity::lock_faults;
 use super::connections::Connections;
 use super::definition::Definition;
 use super::index_check::check_pages;
-use super::key_range::KeyRange;
 use super::lookup::{Lookup, LookupResult, look_up};
 use super::plan::{ScanOrder, ScanPlan, Scope};
 use super::transaction::{Failure, Query, run};
@@ -332,7 +331,7 @@ impl TableReader {
             }
         }
 
-        let by_key = KeyRange { key: &plan.key, source: &plan.source, raw_text: wire.raw_text };
+        let by_key = plan.by_key(wire.raw_text);
         let mut resumed = self.scan.clone().filter(|scan| plan.continues(&scan.range));
         let mut checked_pages = resumed.as_ref().map_or(0, |scan| scan.checked_pages);
         // Only an index that has passed the check can give the range, so each step starts a new one.

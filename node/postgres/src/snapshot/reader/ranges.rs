@@ -11,7 +11,6 @@ use tokio::time::{Instant, timeout};
 
 use super::{CHUNK_TIMEOUT, GROWTH_FACTOR, TableReader};
 use crate::snapshot::activity::unreadable;
-use crate::snapshot::key_range::KeyRange;
 use crate::snapshot::page_range::PageRange;
 use crate::snapshot::plan::ScanPlan;
 use crate::snapshot::transaction::{Failure, Query, Response, lock, run, run_all, with_filter};
@@ -44,7 +43,9 @@ impl Range {
         let columns = with_filter(&plan.columns, plan.row_filter.as_deref());
         let text = &match self.pages {
             Some(pages) => pages.rows(&columns, &plan.source, rows, wire.server.version_num),
-            None => by_key(plan, wire).rows(&columns, (self.after.as_ref(), &self.last), rows),
+            None => {
+                plan.by_key(wire.raw_text).rows(&columns, (self.after.as_ref(), &self.last), rows)
+            }
         };
         let has_filter = plan.row_filter.is_some();
         let mut queries =
@@ -153,7 +154,7 @@ impl TableReader {
         let (rows, limits) = self.range_size(limits);
         let count = self.connections.limit;
         let mut wire = self.connections.take().await?;
-        let by_key = by_key(plan, &wire);
+        let by_key = plan.by_key(wire.raw_text);
         let split_query = |after: Option<&RowKey>| by_key.split_keys((after, upper), rows, count);
 
         let mut ends = std::mem::take(&mut self.split_keys);
@@ -208,11 +209,7 @@ impl TableReader {
     }
 }
 
-fn by_key<'a>(plan: &'a ScanPlan, wire: &Wire) -> KeyRange<'a> {
-    KeyRange { key: &plan.key, source: &plan.source, raw_text: wire.raw_text }
-}
-
-/// Returns the result of [`KeyRange::split_keys`].
+/// Returns the result of a split query.
 fn keys_in(response: &Response, plan: &ScanPlan) -> Vec<RowKey> {
     let columns = Vec::from_iter(0..plan.key.len());
     (0..response.rows.len()).filter_map(|row| response.rows.cursor(row, &columns)).collect()
