@@ -81,7 +81,7 @@ impl Feature {
     pub const WARNING_ALERTS: Self = Self { version: 3, name: "alerting on warnings" };
     /// The work orders of cutover and failback that read offset maps and report findings.
     pub const OFFSET_MAPS: Self = Self { version: 3, name: "translating offsets for a cutover" };
-    /// The keys with which a task replaces Debezium or MirrorMaker 2, listed in docs/guides/upgrades.md.
+    /// The keys with which a task replaces Debezium or MirrorMaker 2, listed in docs/reference/cluster-versions.md.
     pub const MIGRATION: Self = Self { version: 3, name: "the keys that `tidewire import` writes" };
     /// Logins with tokens or Kerberos, and the passwords of Java key stores.
     pub const LOGINS: Self =
@@ -107,7 +107,7 @@ impl Feature {
     pub const SCHEMAS: Self = Self { version: 4, name: "`schemas`" };
     /// The work order that translates given offsets.
     pub const TRANSLATE: Self = Self { version: 4, name: "`tidewire task translate`" };
-    /// They are listed in docs/guides/upgrades.md.
+    /// They are listed in docs/reference/cluster-versions.md.
     pub const INIT_KEYS: Self = Self { version: 5, name: "the keys that `tidewire init` writes" };
     /// The command that renames a task.
     pub const RENAME: Self = Self { version: 5, name: "`tidewire task rename`" };

@@ -251,7 +251,7 @@ pub(super) mod tests {
     #[test]
     fn json_fields_are_documented() {
         let item = notification();
-        let manual = include_str!("../../../docs/guides/alerts.md");
+        let manual = include_str!("../../../docs/reference/notifications.md");
         let channel_test = Notification::for_channel_test(
             &"ops".parse().expect("a name"),
             &"c1".parse().expect("id"),

@@ -1,5 +1,5 @@
 //! Differences between a table and its topic that the stream does not correct, and their repair
-//! (docs/guides/repair.md).
+//! (docs/reference/warnings.md).
 
 use serde::{Deserialize, Serialize};
 
