@@ -1,7 +1,6 @@
 //! Finds and creates the target topics of a PostgreSQL task.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use tidewire_kafka::Settings;
 use tidewire_kafka::topics::Topics;
@@ -14,7 +13,9 @@ use tidewire_node_core::delivery::writers::WrittenTopic;
 use tidewire_node_core::facts::TopicFacts;
 use tidewire_shared::remedy::shell_word;
 use tidewire_shared::spec::{Delivery, Limits, Operations, PostgresTask, TopicChange};
-use tidewire_shared::{Catalog, Fault, FaultKind, PgPosition, Remedy, RetryClass, topic_name};
+use tidewire_shared::{
+    Fault, FaultKind, PgPosition, Remedy, RetryClass, TablePositions, topic_name,
+};
 
 use super::{existing, policy};
 use crate::cdc::publication::MissingTopic;
@@ -85,11 +86,9 @@ pub(super) async fn resolve(
     for (name, fault) in foreign {
         missing.insert(name, MissingTopic { fault, exists: true });
     }
-    let catalog = stored
-        .and_then(|it| it.tables.as_ref())
-        .map(|it| Arc::clone(&it.catalog))
-        .unwrap_or_default();
-    missing.extend(lost_topics(task, tables, &catalog, &demand, &pins, &responses));
+    let keyless = stored.and_then(|it| it.tables.as_ref()).map(|it| delivered_without_key(it));
+    let keyless = keyless.unwrap_or_default();
+    missing.extend(lost_topics(task, tables, &keyless, &demand, &pins, &responses));
     let mut described = Vec::new();
     for (name, response) in responses {
         let matches_pin = |topic: &TopicFacts| {
@@ -119,19 +118,25 @@ pub(super) async fn resolve(
     Ok(TargetTopics { described, missing })
 }
 
+/// Returns the names of the tables that have no key. A table that already waits for its topic does not count:
+/// its changes are being skipped, so stopping the task would no longer preserve them.
+fn delivered_without_key(tables: &TablePositions) -> BTreeSet<&String> {
+    let delivered = tables.known.keys().filter_map(|oid| tables.catalog.get(oid));
+    let keyless = delivered.filter(|entry| record_key(&entry.keys).is_none());
+    keyless.filter_map(|entry| Some(&entry.definition.as_ref()?.name)).collect()
+}
+
 /// Returns the deleted topics whose tables wait, so that the others can continue. Any other deleted topic
 /// stops the task, whose slot then retains the changes.
 fn lost_topics(
     task: &PostgresTask,
     tables: &TaskTables,
-    catalog: &Catalog,
+    keyless: &BTreeSet<&String>,
     demand: &Demand,
     pins: &BTreeMap<&str, &TopicPin>,
     responses: &[TopicResponse],
 ) -> BTreeMap<String, MissingTopic> {
     let can_repair = task.delivery == Delivery::ExactlyOnce && !task.atomic;
-    let keyless = catalog.values().filter(|entry| record_key(&entry.keys).is_none());
-    let keyless = BTreeSet::from_iter(keyless.filter_map(|it| Some(&it.definition.as_ref()?.name)));
     let mut table_counts = BTreeMap::<u16, usize>::new();
     tables.iter().for_each(|(_, rule)| *table_counts.entry(rule.topic).or_default() += 1);
     let is_repairable = |rule: &TableRule| {
@@ -307,7 +312,26 @@ fn may_be_stale(responses: &[TopicResponse], needed: &[String], pins: &[TopicPin
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
+    use tidewire_shared::table_catalog::TableDefinition;
+    use tidewire_shared::{CatalogEntry, TableOid};
+
     use super::*;
+
+    #[test]
+    fn table_that_loses_its_key_while_it_waits_does_not_require_its_topic() {
+        let keyless = |oid, name: &str| {
+            let definition = Some(TableDefinition { name: name.into(), ..Default::default() });
+            (TableOid(oid), Arc::new(CatalogEntry { definition, ..Default::default() }))
+        };
+        let tables = TablePositions {
+            known: Arc::new([(TableOid(1), 0)].into()),
+            catalog: Arc::new([keyless(1, "delivered"), keyless(2, "waiting")].into()),
+            ..Default::default()
+        };
+        assert_eq!(Vec::from_iter(delivered_without_key(&tables)), ["delivered"]);
+    }
 
     #[test]
     fn only_needed_topics_are_rechecked() {
