@@ -22,9 +22,11 @@ const READ_TIMEOUT: Duration = Duration::from_secs(5);
 const WORK_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The confirmations that the query parameter `done` selects.
-const NOTICES: [(&str, &str); 7] = [
+const NOTICES: [(&str, &str); 9] = [
     ("requested", "The request was recorded."),
     ("started", "The task was created and is starting."),
+    ("caught-up", "The task has caught up with what was committed before your request."),
+    ("released", "The task has caught up, and its slot is released. Recover the task to continue."),
     ("saved", "Saved."),
     ("modified", "The change was submitted. It takes effect when its precheck has passed."),
     ("deleted", "Deleted."),

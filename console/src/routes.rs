@@ -69,6 +69,8 @@ pub(crate) fn router(app: App, hosts: AllowedHosts) -> Router {
         ("/tasks/{name}/rewind", form(task::actions::rewind)),
         ("/tasks/{name}/recover", form(task::actions::recover)),
         ("/tasks/{name}/release", form(task::actions::release)),
+        ("/tasks/{name}/catch-up-and-release", form(task::catch_up::release)),
+        ("/tasks/{name}/wait", post(task::catch_up::wait)),
         ("/tasks/{name}/rename", form(task::actions::rename)),
         ("/tasks/{name}/terminate", form(task::actions::terminate)),
         ("/tasks/{name}/delete", form(task::actions::delete)),

@@ -81,12 +81,19 @@ fn kafkajs() -> Result<Command> {
     Ok(node)
 }
 
-fn kafka_python() -> Result<Command> {
-    let packages = Cache::open()?.entry(&format!("kafka-python-{KAFKA_PYTHON}"), |entry| {
+/// Installs a Python package into the cache, and returns the directory for `PYTHONPATH`.
+pub fn python_package(name: &str, version: &str) -> Result<PathBuf> {
+    // A package may be compiled for one version of Python.
+    let python = process::run(Command::new("python3").arg("--version"))?.trim().replace(' ', "-");
+    Cache::open()?.entry(&format!("{name}-{version}-{python}"), |entry| {
         let mut pip = Command::new("python3");
         pip.args(["-m", "pip", "install", "--no-compile", "--target"]).arg(entry);
-        process::run(pip.arg(format!("kafka-python=={KAFKA_PYTHON}"))).map(drop)
-    })?;
+        process::run(pip.arg(format!("{name}=={version}"))).map(drop)
+    })
+}
+
+fn kafka_python() -> Result<Command> {
+    let packages = python_package("kafka-python", KAFKA_PYTHON)?;
     let mut python = Command::new("python3");
     // `-S` hides the codecs that the machine's own packages may provide.
     python.env("PYTHONPATH", packages).arg("-S").arg(program("py"));

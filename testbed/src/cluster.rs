@@ -180,15 +180,20 @@ pub fn binary() -> Result<PathBuf> {
     if let Some(binary) = env::var_os("TIDEWIRE_BIN") {
         return Ok(PathBuf::from(binary));
     }
+    built_program("tidewire")
+}
+
+/// Returns the newer of the debug and release builds of a program of the workspace.
+pub fn built_program(name: &str) -> Result<PathBuf> {
     let target = env::var_os("CARGO_TARGET_DIR")
         .map_or_else(|| Path::new(env!("CARGO_MANIFEST_DIR")).join("../target"), PathBuf::from);
     ["debug", "release"]
         .iter()
-        .map(|profile| target.join(profile).join("tidewire"))
+        .map(|profile| target.join(profile).join(name))
         .filter_map(|path| Some((fs::metadata(&path).ok()?.modified().ok()?, path)))
         .max()
         .map(|(_, path)| path)
-        .ok_or_else(|| anyhow!("no tidewire binary: run `cargo build`, or set TIDEWIRE_BIN"))
+        .ok_or_else(|| anyhow!("no {name} binary: run `cargo build`"))
 }
 
 /// Returns a command for `binary` that ignores the developer's own profiles and credentials.
@@ -305,7 +310,9 @@ impl Cluster {
         self.command_with(&self.binary)
     }
 
-    fn command_with(&self, binary: &Path) -> Command {
+    /// Like [`Self::command`], for another program.
+    #[must_use]
+    pub fn command_with(&self, binary: &Path) -> Command {
         let mut command = isolated_command(binary);
         command
             .env("TIDEWIRE_ENDPOINT", self.endpoints.join(","))

@@ -38,7 +38,7 @@ pub(crate) fn check() -> Result<()> {
     screen::step("Ruff and mypy", || {
         run("ruff", &["format", "--no-cache", "--diff"])?;
         run("ruff", &["check", "--no-cache"])?;
-        // Only `cargo x apps` installs the applications that the files import.
+        // Only the tests and `cargo x apps` install the packages that the files import.
         run("mypy", &["--strict", "--ignore-missing-imports"])
     })
 }

@@ -1,27 +1,24 @@
-//! Polls a task until it reaches a phase, catches up with its source, or finishes its snapshots or
+//! Waits until a task reaches a phase, catches up with its source, or finishes its snapshots or
 //! a precheck.
 
-mod catch_up;
+mod polling;
 mod progress;
 
 use std::time::{Duration, Instant};
 
 use tidewire_client::node::is_absent;
-use tidewire_client::task::{reports, tables};
+use tidewire_client::task::tables;
+use tidewire_client::wait::{Condition, POLL_INTERVAL, Wait};
 use tidewire_client::{Admin, Cause, Client, Exit, Failure};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::optional;
 use tidewire_shared::precheck::{CheckItem, CheckResult, PrecheckReport};
-use tidewire_shared::{Desired, Fault, Phase, Remedy, TableReport, TaskName, TopicHold};
+use tidewire_shared::{Fault, Phase, Remedy, TaskName};
 
-use self::catch_up::CatchUp;
 use self::progress::Progress;
-use crate::args::goal::Goal;
 use crate::output::precheck::precheck_remedy;
-use crate::output::task::tables::snapshots_done;
 use crate::output::{Format, warn};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Default of `--timeout` for waits.
 pub(super) const WAIT_TIMEOUT: Duration = Duration::from_secs(600);
 
@@ -35,55 +32,65 @@ pub(super) async fn get(client: &Client, name: &TaskName) -> Result<pb::Task, Fa
     Ok(response.task.unwrap_or_default())
 }
 
-/// Polls a task until it reaches `goal`, can no longer reach it, or the timeout expires.
+/// Waits until a task meets `condition`, can no longer meet it, or the timeout expires.
 pub(super) async fn until(
     client: &Client,
     name: &TaskName,
-    goal: Goal,
+    condition: Condition,
     format: Format,
 ) -> Result<pb::Task, Failure> {
     let client = &client.with_default_timeout(WAIT_TIMEOUT);
-    let deadline = client.deadline();
-    let mut catch_up = CatchUp::default();
-    let mut progress = Progress::new(format);
-    let awaits_data = matches!(goal, Goal::CaughtUp | Goal::SnapshotsDone | Goal::RequestsApplied);
-    loop {
-        let task = get(client, name).await?;
-        let tables = if awaits_data { tables(&task)? } else { Vec::new() };
-        progress.update(&task, &tables);
-        let reached = match goal {
-            Goal::Auto => true,
-            Goal::Phase(phase) => task.phase == phase.as_str(),
-            Goal::CaughtUp => {
-                catch_up.is_reached(client, &task, deadline).await && snapshots_done(&task, true)
+    let request =
+        pb::WaitTaskRequest { name: name.to_string(), condition: condition.as_str().to_owned() };
+    let mut observe = observer(condition, format);
+    let last =
+        match client.follow(&format!("task {name}"), request, Admin::wait_task, &mut observe).await
+        {
+            Err(failure) if failure.code == "unimplemented" => {
+                Box::pin(polling::until(client, name, condition, observe)).await?
             }
-            Goal::SnapshotsDone => snapshots_done(&task, false),
-            Goal::RequestsApplied => {
-                reports(&task).any(|report| report.snapshot_request >= task.snapshot_request)
-            }
+            last => last?,
         };
-        if reached {
-            return Ok(task);
-        }
-        if let Some(failure) = terminal_failure(&task)? {
-            return Err(failure);
-        }
-        if awaits_data && let Some(failure) = inactive_error(name, &task) {
-            return Err(failure);
-        }
-        if let Some(topic) = catch_up.held_back_topic(&task) {
-            let reason = format!("cannot catch up: topic {topic} is cut over, but has new records");
-            let remedy = inspect(name, "get").or(Remedy::run(
-                "copy the new records",
-                format!("tidewire task resume {name} --topic {topic}"),
-            ));
-            return Err(Failure::refused(format!("task {name}"), reason).remedy(remedy));
-        }
-        if Instant::now() + POLL_INTERVAL >= deadline {
-            return Err(timeout_error(name, &task, &tables, goal, catch_up.error()));
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
+
+    let aim = match condition {
+        Condition::Phase(_) | Condition::CaughtUp => &format!("become {}", condition.as_str()),
+        Condition::SnapshotsDone => "finish its snapshots",
+        Condition::RequestsApplied => "take its latest request",
+    };
+    outcome(name, last, aim)
+}
+
+/// Returns a function that shows each update, and gives a failed task its own error and exit code.
+pub(super) fn observer(
+    condition: Condition,
+    format: Format,
+) -> impl FnMut(&pb::WaitTaskResponse) -> Result<(), Failure> {
+    let mut progress = Progress::new(format);
+    move |update| {
+        let Some(task) = &update.task else { return Ok(()) };
+        let tables = if condition.awaits_data() { tables(task)? } else { Vec::new() };
+        progress.update(task, &tables);
+        if update.done { Ok(()) } else { terminal_failure(task)?.map_or(Ok(()), Err) }
     }
+}
+
+/// Returns the task of a wait's last update, or the timeout error. `aim` is what the task had to do.
+pub(super) fn outcome(
+    name: &TaskName,
+    last: pb::WaitTaskResponse,
+    aim: &str,
+) -> Result<pb::Task, Failure> {
+    let task = last.task.unwrap_or_default();
+    if last.done {
+        return Ok(task);
+    }
+
+    let mut reason = format!("is {} and did not {aim} in time", task.phase);
+    if !last.pending.is_empty() {
+        reason = format!("{reason}: {}", last.pending);
+    }
+    Err(Failure::new(Exit::Unreachable, "timed_out", format!("task {name}"), reason)
+        .remedy(inspect(name, "get").or("wait again with a longer --timeout")))
 }
 
 /// Polls a newly started task until its precheck ends or the wait times out, and prints the
@@ -182,8 +189,8 @@ fn print_warnings(task: &pb::Task, format: Format) -> Result<(), Failure> {
 }
 
 /// Checks that the task is running, or will be without the user's help.
-pub(super) fn check_active(name: &TaskName, task: &pb::Task) -> Result<(), Failure> {
-    terminal_failure(task)?.or_else(|| inactive_error(name, task)).map_or(Ok(()), Err)
+pub(super) fn check_active(task: &pb::Task) -> Result<(), Failure> {
+    terminal_failure(task)?.map_or_else(|| Wait::new(Condition::CaughtUp).check(task), Err)
 }
 
 /// Returns an error if the task has failed, failed its precheck or been terminated.
@@ -203,55 +210,6 @@ fn terminal_failure(task: &pb::Task) -> Result<Option<Failure>, Failure> {
         Failure::failed(object, "is Terminated, which is final")
             .remedy("recreate the task under another name, or delete it first")
     }))
-}
-
-/// Returns the timeout error, including the last task or source error, or the pending snapshots.
-fn timeout_error(
-    name: &TaskName,
-    task: &pb::Task,
-    tables: &[TableReport],
-    goal: Goal,
-    source_error: Option<&str>,
-) -> Failure {
-    let mut reason = format!("is {} and did not become {goal} in time", task.phase);
-    let pending = tables.iter().filter(|table| table.snapshot.is_some());
-    if let Some(fault) = &task.error {
-        reason.push_str(&format!(": {}: {} {}", fault.kind, fault.object, fault.message));
-    } else if let Some(table) = pending.clone().min_by_key(|table| table.fault.is_none()) {
-        let cause = table.fault.as_ref().map(|it| format!(" ({})", it.message)).unwrap_or_default();
-        let others = match pending.count() - 1 {
-            0 => String::new(),
-            count => format!(" and {count} more"),
-        };
-        reason.push_str(&format!(": the snapshot continues for {}{cause}{others}", table.name));
-    } else if let Some(problem) =
-        reports(task).flat_map(|it| &it.topic_problems).find(|it| it.blocked)
-    {
-        reason.push_str(&format!(": topic {} is blocked", problem.topic));
-    } else if let Some((topic, _)) =
-        task.held_topics.iter().filter(|it| it.1 != TopicHold::CutOver.as_str()).min()
-    {
-        reason.push_str(&format!(": topic {topic} is paused"));
-    } else if let Some(error) = source_error {
-        reason.push_str(&format!(": cannot read the end of its source: {error}"));
-    }
-    Failure::new(Exit::Unreachable, "timed_out", format!("task {name}"), reason)
-        .remedy(inspect(name, "get").or("wait again with a longer --timeout"))
-}
-
-/// Returns an error if the task cannot catch up because it is paused or not started.
-fn inactive_error(name: &TaskName, task: &pb::Task) -> Option<Failure> {
-    let is_paused =
-        task.phase == Phase::Paused.as_str() && task.desired == Desired::Paused.as_str();
-    let (verb, done) = match () {
-        () if task.phase == Phase::NotStarted.as_str() => ("start", "started"),
-        () if is_paused => ("resume", "resumed"),
-        () => return None,
-    };
-    let reason = format!("is {} and cannot catch up until it is {done}", task.phase);
-    let failure = Failure::refused(format!("task {name}"), reason);
-    let remedy = Remedy::run(format!("{verb} the task"), format!("tidewire task {verb} {name}"));
-    Some(failure.remedy(remedy.then("wait again")))
 }
 
 fn inspect(name: &TaskName, subcommand: &str) -> Remedy {

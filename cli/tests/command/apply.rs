@@ -149,7 +149,7 @@ fn files_under(path: PathBuf) -> Vec<PathBuf> {
 #[test]
 fn examples_pass_a_dry_run_without_warnings() {
     let mut files = files_under(Path::new(ROOT).join("examples"));
-    files.retain(|file| !file.ends_with("README.md"));
+    files.retain(|file| file.extension().is_some_and(|it| it == "yaml"));
     let (output, calls) =
         apply(&files.iter().map(PathBuf::as_path).collect::<Vec<_>>(), &["--dry-run", "--start"]);
     assert_eq!((code(&output), &*stderr(&output), calls.len()), (0, "", 0));

@@ -125,6 +125,7 @@ const ACTIONS: &[(Action, u32)] = &[
     (Action::Step(Verb::Resume), 4),
     (Action::Step(Verb::Rewind), 2),
     (Action::Step(Verb::DropSlot), 2),
+    (Action::Step(Verb::Release), 1),
     (Action::Step(Verb::Repair), 3),
     (Action::Step(Verb::Verify), 2),
     (Action::Step(Verb::Snapshot), 1),

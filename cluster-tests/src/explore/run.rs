@@ -166,6 +166,7 @@ impl<'e> Run<'e> {
                 self.command(&name, "rewind --to now --yes")?;
             }
             Verb::DropSlot => task.drop_slot()?,
+            Verb::Release => self.release(&name)?,
             Verb::Repair => self.judge(&name, "verify --repair --yes -o json")?,
             Verb::Verify => self.judge(&name, "verify --show-keys -o json")?,
             Verb::Snapshot => {
@@ -199,6 +200,16 @@ impl<'e> Run<'e> {
         task.is_started = true;
         // A task can only follow a column that it has seen.
         thread::sleep(NOTICE_TIME);
+        Ok(())
+    }
+
+    /// Skips a degraded task, which would wait until the command's timeout.
+    fn release(&mut self, task: &str) -> Result<()> {
+        self.settle()?;
+        if self.cluster.task(task)?["health"] == "healthy" {
+            self.command(task, "pause --release-slot")?;
+            self.command(task, "recover --yes")?;
+        }
         Ok(())
     }
 

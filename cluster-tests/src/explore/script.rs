@@ -47,6 +47,8 @@ pub(super) enum Verb {
     Rewind,
     /// Drops the slot. The task is recovered before the next check.
     DropSlot,
+    /// Catches up, releases the slot and recovers the task. Nothing writes meanwhile, so nothing may be missed.
+    Release,
     Repair,
     Verify,
     Snapshot,

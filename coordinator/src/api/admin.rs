@@ -19,8 +19,8 @@ use super::cluster::status;
 use super::relay::leader_service;
 use super::resource::{alert, connection, document, secret};
 use super::task::{
-    consumer, control, cutover, files, inspect, lifecycle, recover, rewind, snapshot, tail, topics,
-    translate, verify,
+    consumer, control, cutover, files, inspect, lifecycle, recover, release, rewind, snapshot,
+    tail, topics, translate, verify, wait,
 };
 use crate::startup::ApiContext;
 
@@ -57,8 +57,8 @@ leader_service! {
         Read compare_task(CompareTaskRequest) -> CompareTaskResponse = tail::compare;
         Write rewind_task(pb::RewindTaskRequest) -> pb::RewindTaskResponse = rewind::rewind;
         Write recover_task(pb::RecoverTaskRequest) -> pb::RecoverTaskResponse = recover::recover;
-        Write release_slot(pb::GetTaskRequest) -> pb::TaskResponse = recover::release_slot;
-        Read count_backlog(pb::GetTaskRequest) -> Backlog = recover::count_backlog;
+        Write release_slot(pb::GetTaskRequest) -> pb::TaskResponse = release::release_slot;
+        Read count_backlog(pb::GetTaskRequest) -> Backlog = release::count_backlog;
         Write rename_task(pb::RenameTaskRequest) -> pb::TaskResponse = control::rename;
         Write declare_files(pb::DeclareFilesRequest) -> pb::DeclareFilesResponse = files::declare;
         Write snapshot_task(pb::SnapshotTaskRequest) -> pb::TaskResponse = snapshot::request;
@@ -102,5 +102,8 @@ leader_service! {
     streaming {
         task_logs(pb::TaskLogsRequest) -> TaskLogsStream<pb::TaskLogLine> = lifecycle::logs;
         verify_task(VerifyTaskRequest) -> VerifyTaskStream<VerifyTaskResponse> = verify::run;
+        wait_task(pb::WaitTaskRequest) -> WaitTaskStream<pb::WaitTaskResponse> = wait::run;
+        catch_up_and_release_slot(pb::CatchUpAndReleaseSlotRequest)
+            -> CatchUpAndReleaseSlotStream<pb::WaitTaskResponse> = release::catch_up_and_release;
     }
 }

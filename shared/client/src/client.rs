@@ -3,6 +3,7 @@
 //! Retries reuse the request ID. The cluster applies each ID once, so a retry never repeats a
 //! change.
 
+mod follow;
 mod probe;
 #[cfg(test)]
 mod tests;

@@ -1,7 +1,8 @@
 //! The admin API client that the CLI and the console share.
 //!
 //! [`Client`] calls the coordinators, [`Failure`] is the error that users see, [`task`] derives
-//! values from a task's status, and [`report`] words the results of verifications and cutovers.
+//! values from a task's status, [`wait`] decides when a task meets a condition, and [`report`] words
+//! the results of verifications and cutovers.
 
 mod client;
 mod failure;
@@ -12,6 +13,7 @@ pub mod report;
 mod secret;
 mod service;
 pub mod task;
+pub mod wait;
 
 pub use client::{CALL_TIMEOUT, Client, request_id};
 pub use failure::{Cause, Details, Exit, Failure};

@@ -72,6 +72,7 @@ const SUBJECTS: &[(&str, &[&str])] = &[
     (".github/", &[]),
     ("docs/", FILES),
     ("docker/", FILES),
+    ("examples/admin-client/", &["control::api_clients"]),
     ("examples/", FILES),
     ("README.md", FILES),
     ("CHANGELOG.md", &[]),

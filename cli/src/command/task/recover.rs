@@ -1,6 +1,7 @@
 //! Implements `tidewire task recover` and `tidewire task pause --release-slot`.
 
 use tidewire_client::task::undelivered_changes;
+use tidewire_client::wait::Condition;
 use tidewire_client::{Admin, CALL_TIMEOUT, Client, Failure, request_id};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::required;
@@ -8,7 +9,6 @@ use tidewire_shared::spec::Managed;
 use tidewire_shared::{Phase, Remedy, TaskName, TaskSpec};
 
 use super::{change, object_name, repair};
-use crate::args::goal::Goal;
 use crate::args::task::RecoverArgs;
 use crate::command::{confirm, wait};
 use crate::output::recovery::RecoveryView;
@@ -71,7 +71,8 @@ pub(super) async fn release_slot(
         return Err(Failure::refused(object, "has no managed replication slot")
             .remedy("pause it without --release-slot; Tidewire never drops an existing slot"));
     }
-    if is_stopped {
+
+    let task = if is_stopped {
         progress(format, &format!("task {name} is not running, so it cannot catch up first"));
         let counting = client.with_default_timeout(CALL_TIMEOUT);
         if !yes && let Some(loss) = undelivered_changes(&counting, name.as_str()).await {
@@ -79,17 +80,46 @@ pub(super) async fn release_slot(
             confirm::required(&object, &loss, "Release")
                 .map_err(|failure| failure.remedy(resume.or("add --yes to confirm")))?;
         }
+        drop_slot(client, name).await?
     } else {
         progress(format, &format!("waiting for task {name} to catch up"));
-        wait::until(client, name, Goal::CaughtUp, format).await?;
-        change::request(client, name, Admin::pause_task).await?;
-        wait::until(client, name, Goal::Phase(Phase::Paused), format).await?;
-    }
-    let request = pb::GetTaskRequest { name: name.to_string() };
-    let task = client.call(&object, request, Admin::release_slot).await?.task;
+        Box::pin(catch_up_and_release(client, name, format)).await?
+    };
     progress(
         format,
         &format!("the slot is released; to continue, run `tidewire task recover {name}`"),
     );
-    Ok(task.unwrap_or_default())
+    Ok(task)
+}
+
+async fn catch_up_and_release(
+    client: &Client,
+    name: &TaskName,
+    format: Format,
+) -> Result<pb::Task, Failure> {
+    let request =
+        pb::CatchUpAndReleaseSlotRequest { request_id: request_id(), name: name.to_string() };
+    let observe = wait::observer(Condition::CaughtUp, format);
+    match client
+        .follow(&object_name(name), request, Admin::catch_up_and_release_slot, observe)
+        .await
+    {
+        // Coordinators before 0.5.0 leave the steps to the client.
+        Err(failure) if failure.code == "unimplemented" => {
+            wait::until(client, name, Condition::CaughtUp, format).await?;
+            change::request(client, name, Admin::pause_task).await?;
+            wait::until(client, name, Condition::Phase(Phase::Paused), format).await?;
+            drop_slot(client, name).await
+        }
+        last => wait::outcome(name, last?, "release its slot").map_err(|timeout| {
+            let text = "the task may have paused and released its slot since; repeat the command";
+            timeout.remedy(Remedy::run(text, format!("tidewire task pause {name} --release-slot")))
+        }),
+    }
+}
+
+async fn drop_slot(client: &Client, name: &TaskName) -> Result<pb::Task, Failure> {
+    let request = pb::GetTaskRequest { name: name.to_string() };
+    let response = client.call(&object_name(name), request, Admin::release_slot).await?;
+    Ok(response.task.unwrap_or_default())
 }

@@ -5,11 +5,11 @@ use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressFinish};
 use tidewire_client::task::{reports, tables};
+use tidewire_client::wait::Condition;
 use tidewire_client::{Admin, Client, Exit, Failure, request_id};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_shared::{Phase, Remedy, TableReport, TaskName};
 
-use crate::args::goal::Goal;
 use crate::args::verify::{DismissArgs, VerifyArgs};
 use crate::command::{confirm, wait};
 use crate::output::repair::RepairView;
@@ -54,7 +54,7 @@ pub(super) async fn dismiss(
     format: Format,
 ) -> Result<pb::Task, Failure> {
     request(client, &name, tables, true).await?;
-    wait::until(client, &name, Goal::RequestsApplied, format).await
+    wait::until(client, &name, Condition::RequestsApplied, format).await
 }
 
 async fn request(
@@ -81,7 +81,7 @@ pub(super) async fn follow(
     let deadline = client.deadline();
     loop {
         let task = wait::get(client, name).await?;
-        wait::check_active(name, &task)?;
+        wait::check_active(&task)?;
         let mut tables = tables(&task)?;
         tables.retain(|table| table.published && (oids.is_empty() || oids.contains(&table.oid)));
         let is_applied = task.phase == Phase::Synchronizing.as_str()

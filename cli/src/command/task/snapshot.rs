@@ -1,9 +1,9 @@
 //! Implements `tidewire task snapshot`.
 
+use tidewire_client::wait::Condition;
 use tidewire_client::{Admin, Client, Failure, request_id};
 use tidewire_proto::admin::v1 as pb;
 
-use crate::args::goal::Goal;
 use crate::args::task::SnapshotArgs;
 use crate::command::wait;
 use crate::output::{Format, progress};
@@ -26,7 +26,7 @@ pub(super) async fn run(
     let verb = if cancel { "cancelling the" } else { "requested a" };
     progress(format, &format!("task {name}: {verb} snapshot of {scope}"));
     if wait {
-        return wait::until(client, &name, Goal::SnapshotsDone, format).await;
+        return wait::until(client, &name, Condition::SnapshotsDone, format).await;
     }
     Ok(response.task.unwrap_or_default())
 }

@@ -1,10 +1,9 @@
 //! JSON and text output for the tables of a CDC task.
 
 use serde::Serialize;
-use tidewire_proto::admin::v1 as pb;
 use tidewire_shared::remedy::shell_word;
 use tidewire_shared::spec::Delivery;
-use tidewire_shared::{Drift, Fault, Phase, SnapshotProgress, TableReport, TableState};
+use tidewire_shared::{Drift, Fault, SnapshotProgress, TableReport, TableState};
 
 use super::{TaskView, fault_lines};
 use crate::output::{Table, duration, or_dash, time};
@@ -122,20 +121,6 @@ impl TableView {
             _ => None,
         }
     }
-}
-
-/// Whether the task runs, has seen its latest snapshot request, and has no snapshot left. Tables that
-/// wait to be published count only if `with_unpublished` is set.
-pub(crate) fn snapshots_done(task: &pb::Task, with_unpublished: bool) -> bool {
-    task.phase == Phase::Synchronizing.as_str()
-        && task.shards.iter().all(|shard| {
-            shard.report.as_ref().is_some_and(|report| {
-                report.snapshot_request >= task.snapshot_request
-                    && !report.tables.iter().any(|table| {
-                        table.snapshot.is_some() && (with_unpublished || table.published)
-                    })
-            })
-        })
 }
 
 /// Describes a table's snapshot, such as `1200 rows, 40%, 12s left`.

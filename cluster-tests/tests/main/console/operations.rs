@@ -202,3 +202,31 @@ fn every_other_page_performs_its_actions() -> Result<()> {
     open(browser, &task.cluster, "/tasks/missing")?;
     inspect(browser, "not-found")
 }
+
+#[test]
+#[ignore = "variant of linked_pages_open_and_forms_operate_the_cluster; needs a browser"]
+fn release_shows_its_progress_until_the_task_has_caught_up() -> Result<()> {
+    let task = CdcTask::named("console-release").kafka(&Broker::lease());
+    let mut task = task.cluster(TestCluster::start(1, 1)).start();
+    let browser = &Browser::start()?;
+    open(browser, &task.cluster, "/tasks/console-release")?;
+    browser.click("Wait until caught up")?;
+    browser.wait_for("body", "has caught up with")?;
+    inspect(browser, "task-caught-up")?;
+
+    browser.click("More")?;
+    browser.click("Release…")?;
+    browser.fill("Type the task's name to confirm", "console-release")?;
+    inspect(browser, "task-release")?;
+    task.cluster.points.arm("before_end_txn")?;
+    task.insert(1..=2);
+    task.cluster.points.wait_hit("before_end_txn")?;
+    browser.run("document.querySelector('#confirmation button').click()", &[])?;
+    browser.wait_for("#pending", "Keep this page open")?;
+    inspect(browser, "task-release-pending")?;
+
+    task.cluster.points.release("before_end_txn")?;
+    browser.wait_for("body", "its slot is released")?;
+    assert_eq!(task.ids_in("console-release"), [1, 2]);
+    Ok(())
+}

@@ -41,8 +41,8 @@ fn open_linked_pages(console: &str) -> Result<BTreeSet<String>> {
 #[test]
 fn linked_pages_open_and_forms_operate_the_cluster() -> Result<()> {
     let task = CdcTask::named("pages").with(&format!("displayName: {}", json!(ODD_TEXT)));
-    let task = task.cluster(TestCluster::start(1, 1)).start();
-    let console = &task.cluster.console;
+    let mut task = task.cluster(TestCluster::start(1, 1)).start();
+    let console = &task.cluster.console.clone();
     let submit = |path: &str, fields: &[(&str, &str)]| {
         let request = client().post(format!("{console}{path}")).header("Origin", console);
         request.send_form(fields.to_vec()).context(path.to_owned())
@@ -57,6 +57,16 @@ fn linked_pages_open_and_forms_operate_the_cluster() -> Result<()> {
     task.wait("Paused");
     submit("/tasks/pages/resume", &[])?;
     task.wait("Synchronizing");
+
+    task.insert(1..=2);
+    for page in ["wait", "catch-up-and-release"] {
+        let fields = [("confirm", "pages"), ("request", "one")];
+        let step = || submit(&format!("/tasks/pages/{page}"), &fields).unwrap();
+        until(page, || step().status().is_redirection());
+    }
+    assert_eq!(task.status()["phase"], "Paused");
+    assert_eq!(task.ids_in("pages"), [1, 2]);
+    assert!(task.texts("SELECT pubname::text FROM pg_publication").is_empty());
 
     submit("/secrets", &[("name", "extra"), ("value", "x")])?;
     assert_mentions(&task.cluster.run("secret list"), &["extra"]);

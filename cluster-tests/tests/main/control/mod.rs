@@ -1,6 +1,7 @@
 //! Coordinators, and the commands that operate and observe tasks of both kinds.
 
 mod alerts;
+mod api_clients;
 mod api_documents;
 mod cluster_identity;
 mod connections;

@@ -3,6 +3,7 @@
 
 pub(crate) mod actions;
 mod activity;
+pub(crate) mod catch_up;
 mod compare;
 mod consumer;
 mod cutover;
@@ -21,6 +22,8 @@ use tidewire_import::REHEARSAL_SUFFIX;
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::admin::v1::precheck_task_request::Subject;
 use tidewire_proto::convert::optional;
+use tidewire_shared::spec::{Managed, PostgresTask};
+use tidewire_shared::{Phase, Remedy};
 
 pub(crate) use self::activity::{history, logs, shards};
 pub(crate) use self::compare::compare;
@@ -31,7 +34,6 @@ pub(crate) use self::records::records;
 pub(crate) use self::status::Status;
 pub(crate) use self::translate::translate;
 pub(crate) use self::verify::{Verification, verify};
-use tidewire_shared::Remedy;
 
 use super::confirm::Confirmation;
 use super::precheck::{Report, Waivers, update_waivers};
@@ -88,6 +90,14 @@ impl<'a> Header<'a> {
     /// Whether the user's role and the task's state both allow an action.
     fn offers(&self, action: &str) -> bool {
         self.may(action) && self.task.allows(action)
+    }
+
+    /// Whether the user may have the running task catch up and release its slot.
+    fn offers_catch_up_and_release(&self) -> bool {
+        let is_managed = |task: &PostgresTask| task.source.slot == Managed::Managed;
+        self.cx.may("CatchUpAndReleaseSlot")
+            && self.task.phase == Phase::Synchronizing.as_str()
+            && self.task.spec().is_ok_and(|spec| spec.as_postgres().is_some_and(is_managed))
     }
 
     /// Whether a recovery is the remedy for the task's error.

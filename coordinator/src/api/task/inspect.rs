@@ -7,10 +7,11 @@ use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::ConvertError;
 use tidewire_proto::node::v1::ReadSourceEnd;
 use tidewire_proto::position::v1::SourceEnd;
+use tidewire_shared::TaskId;
 use tonic::Status;
 
 use super::waive::RequestedWaivers;
-use crate::api::context::{find_task, resolve, with_term, work_failed};
+use crate::api::context::{resolve, with_term, work_failed};
 use crate::api::{validate, view};
 use crate::clock;
 use crate::error::{self, task_not_found};
@@ -66,10 +67,19 @@ pub(crate) async fn source_end(
     leader: Leader,
     request: pb::GetTaskRequest,
 ) -> Result<SourceEnd, Status> {
+    let (id, object) = resolve(&leader, &request.name)?;
+    read_source_end(&leader, &id, &object).await
+}
+
+pub(super) async fn read_source_end(
+    leader: &Leader,
+    id: &TaskId,
+    object: &str,
+) -> Result<SourceEnd, Status> {
     let state = leader.handle().state();
-    let (task, object) = find_task(&state, &request.name)?;
-    let spec = leader.resolve_spec(task.spec()).map_err(|error| work_failed(&object, error))?;
+    let task = state.task(id).ok_or_else(|| task_not_found(object))?;
+    let spec = leader.resolve_spec(task.spec()).map_err(|error| work_failed(object, error))?;
     let order = ReadSourceEnd { spec: Some(spec), task_id: task.id().to_string() };
-    let end = leader.run_order(order).await.map_err(|error| work_failed(&object, error))?;
-    with_term(&leader, |term| view::awaited_end(&state, task, term, end))
+    let end = leader.run_order(order).await.map_err(|error| work_failed(object, error))?;
+    with_term(leader, |term| view::awaited_end(&state, task, term, end))
 }

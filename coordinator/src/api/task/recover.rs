@@ -1,4 +1,4 @@
-//! `RecoverTask`, `ReleaseSlot` and `source.onSlotLoss: repair`.
+//! `RecoverTask` and `source.onSlotLoss: repair`.
 //!
 //! A node stores the new position together with the pending repairs, and the task is resumed last. Every
 //! step can be repeated, so a recovery that a failover interrupts is simply run again.
@@ -8,18 +8,16 @@ use std::time::Duration;
 
 use tidewire_coordinator_core::{ClusterState, CommandKind, Task, TaskAction, settled_phase};
 use tidewire_proto::admin::v1 as pb;
-use tidewire_proto::node::v1::{CountBacklog, Recover, ReleaseSlot};
-use tidewire_proto::position::v1::Backlog;
+use tidewire_proto::node::v1::Recover;
 use tidewire_proto::task::v1::Recovery;
-use tidewire_shared::spec::{Managed, OnSlotLoss};
 use tidewire_shared::version::Feature;
-use tidewire_shared::{Desired, Phase, Remedy, TaskId};
+use tidewire_shared::{Phase, Remedy, TaskId};
 use tokio::time::Instant;
 use tonic::Status;
 
 use super::rewind::{StoppedTask, wait_until_stopped};
 use crate::api::context::{propose, request_id, resolve, view_task, work_failed};
-use crate::leader::{Leader, in_use};
+use crate::leader::Leader;
 use crate::{clock, error};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -64,7 +62,7 @@ pub(crate) async fn recover(
 }
 
 /// Returns the task if it reads from PostgreSQL, and every node that may run it knows recoveries.
-fn postgres_task<'s>(
+pub(super) fn postgres_task<'s>(
     state: &'s ClusterState,
     id: &TaskId,
     object: &str,
@@ -150,58 +148,4 @@ async fn recover_by_itself(leader: &Leader, task: &Task) -> Result<(), Status> {
     // Unlike a resume, this accepts no other problem in the user's name.
     let kind = CommandKind::ClearFault { task: task.id().clone() };
     propose(leader, request_id(String::new())?, kind, &object).await.map(drop)
-}
-
-/// Whether the task creates its own slot.
-pub(crate) fn has_managed_slot(task: &Task) -> bool {
-    task.spec().as_postgres().is_some_and(|spec| spec.source.slot == Managed::Managed)
-}
-
-pub(crate) async fn count_backlog(
-    leader: Leader,
-    request: pb::GetTaskRequest,
-) -> Result<Backlog, Status> {
-    let (id, object) = resolve(&leader, &request.name)?;
-    let state = wait_until_stopped(&leader, &id).await;
-    let task = postgres_task(&state, &id, &object)?;
-    let stopped = StoppedTask::new(&leader, task, &object, "count")?;
-    // A rewind does not update the checkpoint, so the slot's own position applies after one.
-    let durable_lsn = match task.shards().find_map(|(_, shard)| shard.checkpoint()) {
-        Some(checkpoint) if !task.is_rewound() => checkpoint.lsn.0,
-        _ => 0,
-    };
-    let order = CountBacklog { spec: Some(stopped.spec), task_id: id.to_string(), durable_lsn };
-    leader.run_order(order).await.map_err(|it| work_failed(&object, it))
-}
-
-pub(crate) async fn release_slot(
-    leader: Leader,
-    request: pb::GetTaskRequest,
-) -> Result<pb::TaskResponse, Status> {
-    let (id, object) = resolve(&leader, &request.name)?;
-    let state = wait_until_stopped(&leader, &id).await;
-    let task = postgres_task(&state, &id, &object)?;
-    if !has_managed_slot(task) {
-        let message = "uses an existing slot, which Tidewire never drops";
-        return Err(error::refused(&object, message, "pause the task, and drop the slot yourself"));
-    }
-    let stopped = StoppedTask::new(&leader, task, &object, "release")?;
-    let source = task.spec().as_postgres().map(|spec| &spec.source);
-    if source.is_some_and(|it| it.on_slot_loss == OnSlotLoss::Repair)
-        && task.desired() == Desired::Running
-    {
-        let message = "has failed, and would create its slot again by itself";
-        return Err(error::refused(&object, message, "set source.onSlotLoss: stop first"));
-    }
-    let order = ReleaseSlot {
-        spec: Some(stopped.spec),
-        task_id: id.to_string(),
-        in_use: in_use(&state, &id),
-    };
-    let left = leader.run_order(order).await.map_err(|it| work_failed(&object, it))?.left;
-    if !left.is_empty() {
-        let message = format!("could not drop {}", left.join("; "));
-        return Err(error::refused(&object, &message, "fix the cause, and release the slot again"));
-    }
-    Ok(pb::TaskResponse { task: Some(view_task(&leader, &id, &object)?) })
 }

@@ -1,4 +1,4 @@
-//! Decides when `task wait --for caught-up` is done.
+//! Decides when a task has caught up.
 //!
 //! A busy source always has records in flight, so the wait reads the end of the source once and then
 //! compares the durable positions with that fixed target.
@@ -6,13 +6,13 @@
 use std::collections::{HashMap, HashSet};
 use std::time::{Duration, Instant};
 
-use tidewire_client::task::{caught_up, reports};
-use tidewire_client::{Admin, Client};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::position::v1::SourceEnd;
 use tidewire_proto::task::v1::{ShardReport, TableState};
 use tidewire_shared::{Phase, TopicHold};
-use tonic::{Code, Response};
+use tonic::{Code, Status};
+
+use crate::task::{caught_up, reports};
 
 /// Each attempt to read the end opens a connection to the source.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -20,75 +20,81 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const REPORT_AGE_MAX: Duration = Duration::from_secs(3);
 
 /// The state of one wait.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub(super) struct CatchUp {
     /// The task ID and revision that `target` belongs to. Another revision may select other topics.
     version: (String, u64),
     target: Option<Target>,
 }
 
+#[derive(Debug)]
 enum Target {
     End(SourceEnd),
     Unavailable {
         error: String,
         retry_at: Instant,
     },
-    /// The coordinator is of release 0.1.0, which cannot read the end. Only reports show progress.
+    /// The coordinator or the node is of release 0.1.0, which cannot read the end. Only reports show progress.
     Unsupported {
         since: Instant,
     },
 }
 
 impl CatchUp {
-    /// Whether `task` has reached the target. Reads the target first if necessary.
-    pub(super) async fn is_reached(
-        &mut self,
-        client: &Client,
-        task: &pb::Task,
-        deadline: Instant,
-    ) -> bool {
-        if task.phase != Phase::Synchronizing.as_str() {
-            return false;
-        }
+    /// Whether `task` has reached the target.
+    pub(super) fn is_reached(&mut self, task: &pb::Task) -> bool {
         let version = (task.id.clone(), task.revision);
         if self.version != version {
-            *self = Self { version, ..Self::default() };
+            *self = Self { version, target: None };
         }
         match &self.target {
-            Some(Target::End(end)) => return has_reached(task, end),
+            Some(Target::End(end)) => has_reached(task, end),
             Some(Target::Unsupported { since }) => {
-                return since.elapsed() >= REPORT_AGE_MAX && caught_up(task);
+                since.elapsed() >= REPORT_AGE_MAX && caught_up(task)
             }
-            Some(Target::Unavailable { retry_at, .. }) if Instant::now() < *retry_at => {
-                return false;
-            }
-            Some(Target::Unavailable { .. }) | None => {}
+            Some(Target::Unavailable { .. }) | None => false,
         }
-        let unavailable =
-            |error| Target::Unavailable { error, retry_at: Instant::now() + RETRY_INTERVAL };
-        let Ok(end) = tokio::time::timeout_at(deadline.into(), read_end(client, task)).await else {
-            // An earlier attempt's error says more than that the wait ended during this one.
-            self.target.get_or_insert_with(|| unavailable("the request timed out".to_owned()));
-            return false;
+    }
+
+    /// Whether the end of the source has to be read now.
+    pub(super) fn needs_end(&self) -> bool {
+        match &self.target {
+            Some(Target::End(_) | Target::Unsupported { .. }) => false,
+            Some(Target::Unavailable { retry_at, .. }) => Instant::now() >= *retry_at,
+            None => true,
+        }
+    }
+
+    /// `task` is the status from before `end` was read.
+    pub(super) fn set_end(&mut self, task: &pb::Task, end: Result<SourceEnd, Status>) {
+        let unavailable = |error: &str| Target::Unavailable {
+            error: error.to_owned(),
+            retry_at: Instant::now() + RETRY_INTERVAL,
         };
         self.target = Some(match end {
-            Ok(Some(end)) if is_past(task, &end) => {
-                unavailable("it ends before the task's position".to_owned())
-            }
+            Ok(end) if is_past(task, &end) => unavailable("it ends before the task's position"),
             // The end is read again, because the table may be dropped before it is discovered.
-            Ok(Some(end)) if has_undiscovered_table(task, &end) => {
-                unavailable("it has a table that the task has not discovered yet".to_owned())
+            Ok(end) if has_undiscovered_table(task, &end) => {
+                unavailable("it has a table that the task has not discovered yet")
             }
-            Ok(Some(end)) => Target::End(end),
-            Ok(None) => Target::Unsupported { since: Instant::now() },
-            Err(error) => unavailable(error),
+            Ok(end) => Target::End(end),
+            Err(status) if status.code() == Code::Unimplemented => {
+                Target::Unsupported { since: Instant::now() }
+            }
+            Err(status) => unavailable(status.message()),
         });
-        false
+    }
+
+    pub(super) fn end(&self) -> Option<&SourceEnd> {
+        match &self.target {
+            Some(Target::End(end)) => Some(end),
+            _ => None,
+        }
     }
 
     /// Returns a cut-over topic that is behind the target, which waiting cannot change.
     pub(super) fn held_back_topic(&self, task: &pb::Task) -> Option<&str> {
-        let Some(Target::End(end)) = &self.target else { return None };
+        let end = self.end()?;
         let is_held =
             |topic| task.held_topics.get(topic).is_some_and(|it| it == TopicHold::CutOver.as_str());
         let mut partitions = end.partitions.iter().zip(lags(task, end));
@@ -96,30 +102,17 @@ impl CatchUp {
         (task.phase == Phase::Synchronizing.as_str()).then_some(partition.topic.as_str())
     }
 
-    /// Why the end of the source could not be read.
-    pub(super) fn error(&self) -> Option<&str> {
+    /// Describes why the target is not reached.
+    pub(super) fn pending(&self) -> String {
         match &self.target {
-            Some(Target::Unavailable { error, .. }) => Some(error),
-            _ => None,
+            Some(Target::End(_) | Target::Unsupported { .. }) => {
+                "the task has not reached the end of its source".to_owned()
+            }
+            Some(Target::Unavailable { error, .. }) => {
+                format!("cannot read the end of its source: {error}")
+            }
+            None => "a node is reading the end of its source".to_owned(),
         }
-    }
-}
-
-/// Returns `None` if the coordinator lacks the method.
-async fn read_end(client: &Client, task: &pb::Task) -> Result<Option<SourceEnd>, String> {
-    let object = format!("task {}", task.name);
-    let request = pb::GetTaskRequest { name: task.name.clone() };
-    let call = client.call(&object, request, async |admin: &mut Admin, request| {
-        // The client retries only transport errors. After a coordinator's answer the caller must check
-        // the task again, which may have failed in the meantime.
-        match admin.get_source_end(request).await {
-            Err(status) if std::error::Error::source(&status).is_some() => Err(status),
-            answer => Ok(Response::new(answer.map(Response::into_inner))),
-        }
-    });
-    match call.await.map_err(|failure| failure.message)? {
-        Err(status) if status.code() == Code::Unimplemented => Ok(None),
-        answer => answer.map(Some).map_err(|status| status.message().to_owned()),
     }
 }
 

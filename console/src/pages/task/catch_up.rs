@@ -1,0 +1,66 @@
+//! Waits until a task has caught up, optionally to release its slot. Each request waits for a while, and
+//! the page submits the next.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use askama::Template;
+use tidewire_client::{Admin, request_id};
+use tidewire_proto::admin::v1 as pb;
+
+use super::Header;
+use crate::context::{Context, Page, redirect};
+use crate::format::{Moment, Text};
+use crate::pages::confirm::Confirmation;
+use crate::remedy::Fix;
+
+/// Each request reads the end of the source again, so the wait ends once the task's delay is below this.
+const STEP_TIMEOUT: Duration = Duration::from_secs(15);
+
+#[derive(Template)]
+#[template(path = "task/catch_up.html")]
+struct CatchUp<'a> {
+    page: &'a Header<'a>,
+    pending: String,
+}
+
+pub(crate) async fn wait(cx: Arc<Context>) -> Page {
+    let client = cx.worker().with_timeout(STEP_TIMEOUT);
+    let request = pb::WaitTaskRequest { name: cx.name(), ..Default::default() };
+    let object = format!("task {}", cx.name());
+    let update = client.follow(&object, request, Admin::wait_task, |_| Ok(())).await?;
+    show(&cx, update, "caught-up").await
+}
+
+pub(crate) async fn release(cx: Arc<Context>) -> Page {
+    cx.require("CatchUpAndReleaseSlot")?;
+    let page = Header::fetch(&cx).await?;
+    let confirmation = Confirmation::new(&cx, "Release slot", &page.url).asking_for_name();
+    if !confirmation.is_given() {
+        return confirmation.with_field("request", request_id()).ask([
+            "The task delivers the changes that are committed so far, and pauses. Stop writes first, because later changes may not be delivered.",
+            "Its replication slot and managed publication are then dropped.",
+            "The task continues only with a recovery, which repairs its tables.",
+        ]);
+    }
+
+    let client = cx.worker().with_timeout(STEP_TIMEOUT);
+    let request_id = cx.params.get("request").to_owned();
+    let request = pb::CatchUpAndReleaseSlotRequest { request_id, name: cx.name() };
+    let update = client
+        .follow(&page.object(), request, Admin::catch_up_and_release_slot, |_| Ok(()))
+        .await?;
+    show(&cx, update, "released").await
+}
+
+async fn show(cx: &Context, update: pb::WaitTaskResponse, notice: &str) -> Page {
+    let page = &Header::fetch(cx).await?;
+    if update.done {
+        return redirect(&format!("{}?done={notice}", page.url));
+    }
+    let pending = match update.pending.as_str() {
+        "" => format!("the task is {}", page.task.phase),
+        _ => update.pending,
+    };
+    page.render(&CatchUp { page, pending })
+}

@@ -1,0 +1,139 @@
+//! `CountBacklog`, `ReleaseSlot` and `CatchUpAndReleaseSlot`.
+
+use futures::FutureExt;
+use tidewire_client::wait::Condition;
+use tidewire_coordinator_core::{ClusterState, CommandKind, RequestId, Task, TaskAction};
+use tidewire_proto::admin::v1 as pb;
+use tidewire_proto::node::v1::{CountBacklog, ReleaseSlot};
+use tidewire_proto::position::v1::Backlog;
+use tidewire_shared::spec::{Managed, OnSlotLoss};
+use tidewire_shared::{Desired, Phase, TaskId};
+use tonic::Status;
+
+use super::recover::postgres_task;
+use super::rewind::{StoppedTask, wait_until_stopped};
+use super::wait::{Progress, Updates};
+use crate::api::context::{propose, request_id, resolve, view_task, work_failed};
+use crate::error;
+use crate::leader::{Leader, in_use};
+
+/// Whether the task creates its own slot.
+pub(crate) fn has_managed_slot(task: &Task) -> bool {
+    task.spec().as_postgres().is_some_and(|spec| spec.source.slot == Managed::Managed)
+}
+
+pub(crate) async fn count_backlog(
+    leader: Leader,
+    request: pb::GetTaskRequest,
+) -> Result<Backlog, Status> {
+    let (id, object) = resolve(&leader, &request.name)?;
+    let state = wait_until_stopped(&leader, &id).await;
+    let task = postgres_task(&state, &id, &object)?;
+    let stopped = StoppedTask::new(&leader, task, &object, "count")?;
+    // A rewind does not update the checkpoint, so the slot's own position applies after one.
+    let durable_lsn = match task.shards().find_map(|(_, shard)| shard.checkpoint()) {
+        Some(checkpoint) if !task.is_rewound() => checkpoint.lsn.0,
+        _ => 0,
+    };
+    let order = CountBacklog { spec: Some(stopped.spec), task_id: id.to_string(), durable_lsn };
+    leader.run_order(order).await.map_err(|it| work_failed(&object, it))
+}
+
+pub(crate) async fn release_slot(
+    leader: Leader,
+    request: pb::GetTaskRequest,
+) -> Result<pb::TaskResponse, Status> {
+    let (id, object) = resolve(&leader, &request.name)?;
+    Ok(pb::TaskResponse { task: Some(drop_slot(&leader, &id, &object).await?) })
+}
+
+async fn drop_slot(leader: &Leader, id: &TaskId, object: &str) -> Result<pb::Task, Status> {
+    let state = wait_until_stopped(leader, id).await;
+    let task = slot_owner(&state, id, object)?;
+    let stopped = StoppedTask::new(leader, task, object, "release")?;
+    let source = task.spec().as_postgres().map(|spec| &spec.source);
+    if source.is_some_and(|it| it.on_slot_loss == OnSlotLoss::Repair)
+        && task.desired() == Desired::Running
+    {
+        let message = "has failed, and would create its slot again by itself";
+        return Err(error::refused(object, message, "set source.onSlotLoss: stop first"));
+    }
+    let order = ReleaseSlot {
+        spec: Some(stopped.spec),
+        task_id: id.to_string(),
+        in_use: in_use(&state, id),
+    };
+    let left = leader.run_order(order).await.map_err(|it| work_failed(object, it))?.left;
+    if !left.is_empty() {
+        let message = format!("could not drop {}", left.join("; "));
+        return Err(error::refused(object, &message, "fix the cause, and release the slot again"));
+    }
+    view_task(leader, id, object)
+}
+
+/// Returns the task if Tidewire may drop its slot.
+fn slot_owner<'s>(state: &'s ClusterState, id: &TaskId, object: &str) -> Result<&'s Task, Status> {
+    let task = postgres_task(state, id, object)?;
+    if !has_managed_slot(task) {
+        let message = "uses an existing slot, which Tidewire never drops";
+        return Err(error::refused(object, message, "pause the task, and drop the slot yourself"));
+    }
+    Ok(task)
+}
+
+pub(crate) async fn catch_up_and_release(
+    leader: Leader,
+    request: pb::CatchUpAndReleaseSlotRequest,
+) -> Result<Updates, Status> {
+    let (progress, updates) = Progress::new(leader, &request.name)?;
+    let request_id = request_id(request.request_id)?;
+    tokio::spawn(
+        async move { progress.finish(catch_up_and_drop(&progress, &request_id).await).await },
+    );
+    Ok(updates)
+}
+
+/// Returns the ID under which a request pauses its task. The pause follows the proof, so a stored outcome
+/// tells a retry that the task has caught up. The epoch changes the ID once the task has run again.
+fn pause_id(request_id: &RequestId, task: &Task) -> Result<RequestId, Status> {
+    let epoch = task.shards().next().map_or(0, |(_, shard)| shard.epoch().0);
+    let id = format!("{request_id}/{}/{epoch:016x}", task.id());
+    id.parse().map_err(|_| error::invalid("request_id", "is too long", "use at most 40 characters"))
+}
+
+async fn catch_up_and_drop(
+    progress: &Progress,
+    request_id: &RequestId,
+) -> Result<pb::WaitTaskResponse, Status> {
+    let Progress { leader, task: id, object, .. } = progress;
+    let state = leader.handle().state();
+    let task = slot_owner(&state, id, object)?;
+    let source_end = match state.outcome_of(&pause_id(request_id, task)?) {
+        Some(Err(rejection)) => return Err(error::rejected(rejection)),
+        Some(Ok(_)) => None,
+        None => {
+            let proof = progress.until(Condition::CaughtUp).await?;
+            let pause_id = pause_id(request_id, slot_owner(&leader.handle().state(), id, object)?)?;
+            let pause = CommandKind::SetDesired { task: id.clone(), action: TaskAction::Pause };
+            propose(leader, pause_id, pause, object).await?;
+            proof.source_end
+        }
+    };
+
+    // The proof does not cover a later pause.
+    let mut states = leader.handle().watch_state();
+    let resumed =
+        states.wait_for(|state| state.task(id).is_none_or(|it| it.desired() != Desired::Paused));
+    tokio::select! {
+        biased;
+        true = resumed.map(|state| state.is_ok()) => {
+            let message = "was resumed or ended before its slot was released";
+            return Err(error::refused(object, message, "release the slot with a new request"));
+        }
+        paused = progress.until(Condition::Phase(Phase::Paused)) => drop(paused?),
+    }
+
+    progress.report("a node is dropping the slot and the publication").await?;
+    let task = Some(drop_slot(leader, id, object).await?);
+    Ok(pb::WaitTaskResponse { task, done: true, source_end, ..Default::default() })
+}

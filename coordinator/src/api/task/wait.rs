@@ -1,0 +1,99 @@
+//! `WaitTask`, and the stream on which it reports progress.
+
+use std::time::{Duration, Instant};
+
+use futures::stream::BoxStream;
+use tidewire_client::wait::{Condition, POLL_INTERVAL, Wait};
+use tidewire_proto::admin::v1::{WaitTaskRequest, WaitTaskResponse};
+use tidewire_shared::TaskId;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::Status;
+
+use super::inspect::read_source_end;
+use crate::api::context::{read, resolve, view_task};
+use crate::error;
+use crate::leader::Leader;
+
+/// The time between updates while the same thing is pending.
+const UPDATE_INTERVAL: Duration = Duration::from_secs(1);
+
+pub(crate) type Updates = BoxStream<'static, Result<WaitTaskResponse, Status>>;
+
+pub(crate) async fn run(leader: Leader, request: WaitTaskRequest) -> Result<Updates, Status> {
+    let condition = match request.condition.as_str() {
+        "" => Condition::CaughtUp,
+        text => text.parse().map_err(|problem: String| {
+            error::invalid("condition", &problem, "use one of them, or none for caught-up")
+        })?,
+    };
+    let (progress, updates) = Progress::new(leader, &request.name)?;
+    tokio::spawn(async move { progress.finish(progress.until(condition).await).await });
+    Ok(updates)
+}
+
+/// Reports to the client of a call about one task. Its methods fail once the client has left.
+pub(super) struct Progress {
+    pub(super) leader: Leader,
+    pub(super) task: TaskId,
+    pub(super) object: String,
+    sender: mpsc::Sender<Result<WaitTaskResponse, Status>>,
+}
+
+impl Progress {
+    pub(super) fn new(leader: Leader, name: &str) -> Result<(Self, Updates), Status> {
+        let (task, object) = resolve(&leader, name)?;
+        // An update lists every table, so a slow client holds back the next one.
+        let (sender, receiver) = mpsc::channel(1);
+        Ok((Self { leader, task, object, sender }, Box::pin(ReceiverStream::new(receiver))))
+    }
+
+    /// Sends updates until the task meets `condition`, and returns the final one without sending it.
+    pub(super) async fn until(&self, condition: Condition) -> Result<WaitTaskResponse, Status> {
+        let mut wait = Wait::new(condition);
+        let mut next_update = Instant::now();
+        let mut pending = String::new();
+        while !self.sender.is_closed() {
+            let task = view_task(&self.leader, &self.task, &self.object)?;
+            let update = wait.update(&task);
+            if update.done {
+                return Ok(update);
+            }
+
+            let check = wait.check(&task);
+            if check.is_err() || update.pending != pending || Instant::now() >= next_update {
+                next_update = Instant::now() + UPDATE_INTERVAL;
+                pending.clone_from(&update.pending);
+                self.send(update).await?;
+            }
+            check.map_err(|it| error::refused(&it.object, &it.message, it.remedy))?;
+
+            if wait.needs_end(&task) {
+                wait.set_end(&task, read_source_end(&self.leader, &self.task, &self.object).await);
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+            // Fails on a former leader, whose reports no longer advance.
+            read(&self.leader).await?;
+        }
+        Err(client_left())
+    }
+
+    /// Sends an update about a step other than waiting.
+    pub(super) async fn report(&self, step: &str) -> Result<(), Status> {
+        let task = Some(view_task(&self.leader, &self.task, &self.object)?);
+        self.send(WaitTaskResponse { task, pending: step.to_owned(), ..Default::default() }).await
+    }
+
+    /// Sends the call's result, if the client is still there.
+    pub(super) async fn finish(&self, result: Result<WaitTaskResponse, Status>) {
+        drop(self.sender.send(result).await);
+    }
+
+    async fn send(&self, update: WaitTaskResponse) -> Result<(), Status> {
+        self.sender.send(Ok(update)).await.map_err(|_| client_left())
+    }
+}
+
+fn client_left() -> Status {
+    Status::cancelled("the client has closed the stream")
+}

@@ -1,0 +1,255 @@
+//! Decides when a task meets a condition, without I/O. The leader serves `WaitTask` with these rules, and
+//! the CLI applies them itself if the leader is too old for that method.
+
+mod catch_up;
+
+use std::str::FromStr;
+use std::time::Duration;
+
+use tidewire_proto::admin::v1 as pb;
+use tidewire_proto::convert::{ConvertError, optional};
+use tidewire_proto::position::v1::SourceEnd;
+use tidewire_shared::precheck::PrecheckReport;
+use tidewire_shared::{Desired, Phase, Remedy, TopicHold};
+use tonic::Status;
+
+use self::catch_up::CatchUp;
+use crate::Failure;
+use crate::task::reports;
+
+/// The time between two readings of the task's status.
+pub const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// What to wait for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Condition {
+    /// A specific phase.
+    Phase(Phase),
+    /// Everything committed at the source before the wait began is durable at the target, and no
+    /// snapshot is pending.
+    CaughtUp,
+    /// No snapshot of a published table is pending.
+    SnapshotsDone,
+    /// The task has taken its latest snapshot or repair request.
+    RequestsApplied,
+}
+
+impl Condition {
+    /// Returns the name in `WaitTaskRequest.condition`.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Phase(phase) => phase.as_str(),
+            Self::CaughtUp => "caught-up",
+            Self::SnapshotsDone => "snapshots-done",
+            Self::RequestsApplied => "requests-applied",
+        }
+    }
+
+    /// Whether only a running task can meet the condition.
+    #[must_use]
+    pub fn awaits_data(self) -> bool {
+        !matches!(self, Self::Phase(_))
+    }
+}
+
+impl FromStr for Condition {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let letters = |name: &str| name.replace(['-', '_', ' '], "").to_ascii_lowercase();
+        let mut all = vec![Self::CaughtUp, Self::SnapshotsDone, Self::RequestsApplied];
+        all.extend(Phase::ALL.map(Self::Phase));
+
+        all.iter().copied().find(|it| letters(it.as_str()) == letters(text)).ok_or_else(|| {
+            let names = Vec::from_iter(all.iter().map(|it| it.as_str())).join(", ");
+            format!("`{text}` is not one of {names}")
+        })
+    }
+}
+
+/// One wait. For each status of the task, call [`Self::update`], [`Self::check`] and then
+/// [`Self::needs_end`].
+#[derive(Debug)]
+pub struct Wait {
+    condition: Condition,
+    catch_up: CatchUp,
+}
+
+impl Wait {
+    /// Begins a wait.
+    #[must_use]
+    pub fn new(condition: Condition) -> Self {
+        Self { condition, catch_up: CatchUp::default() }
+    }
+
+    /// Returns whether the task meets the condition, or what is missing.
+    pub fn update(&mut self, task: &pb::Task) -> pb::WaitTaskResponse {
+        let done = match self.condition {
+            Condition::Phase(phase) => task.phase == phase.as_str(),
+            Condition::CaughtUp => self.catch_up.is_reached(task) && snapshots_done(task, true),
+            Condition::SnapshotsDone => snapshots_done(task, false),
+            Condition::RequestsApplied => {
+                reports(task).any(|report| report.snapshot_request >= task.snapshot_request)
+            }
+        };
+        pb::WaitTaskResponse {
+            task: Some(task.clone()),
+            done,
+            pending: if done { String::new() } else { self.pending(task) },
+            source_end: self.catch_up.end().cloned(),
+        }
+    }
+
+    /// Checks that waiting can still succeed.
+    ///
+    /// # Errors
+    /// If the task needs the user's help to meet the condition.
+    pub fn check(&self, task: &pb::Task) -> Result<(), Failure> {
+        let pb::Task { name, phase, .. } = task;
+        let run =
+            |text: &str, verb: &str| Remedy::run(text, format!("tidewire task {verb} {name}"));
+        let inactive = |verb: &str, participle: &str| {
+            let reason = format!("is {phase} and cannot catch up until it is {participle}");
+            (reason, run(&format!("{verb} the task"), verb).then("wait again"))
+        };
+        let awaits_data = self.condition.awaits_data();
+
+        let (reason, remedy) = match phase.parse() {
+            Ok(Phase::Failed) => {
+                (format!("is Failed: {}", self.pending(task)), run("inspect the task", "get"))
+            }
+            Ok(Phase::PrecheckFailed) => {
+                (precheck_failure(task)?, run("list all failed items with their fixes", "precheck"))
+            }
+            Ok(Phase::Terminated) => {
+                ("is Terminated, which is final".to_owned(), "create a new task".into())
+            }
+            Ok(Phase::NotStarted) if awaits_data => inactive("start", "started"),
+            Ok(Phase::Paused) if awaits_data && task.desired == Desired::Paused.as_str() => {
+                inactive("resume", "resumed")
+            }
+            _ => {
+                let Some(topic) = self.catch_up.held_back_topic(task) else { return Ok(()) };
+                let resume = format!("tidewire task resume {name} --topic {topic}");
+                (
+                    format!("cannot catch up: topic {topic} is cut over, but has new records"),
+                    run("inspect the task", "get").or(Remedy::run("copy the new records", resume)),
+                )
+            }
+        };
+        Err(Failure::refused(format!("task {name}"), reason).remedy(remedy))
+    }
+
+    /// Whether the caller has to read the end of the source now, for [`Self::set_end`].
+    #[must_use]
+    pub fn needs_end(&self, task: &pb::Task) -> bool {
+        self.is_catching_up(task) && self.catch_up.needs_end()
+    }
+
+    /// Takes the result of `GetSourceEnd`. `task` is the status from before that call.
+    pub fn set_end(&mut self, task: &pb::Task, end: Result<SourceEnd, Status>) {
+        self.catch_up.set_end(task, end);
+    }
+
+    fn is_catching_up(&self, task: &pb::Task) -> bool {
+        self.condition == Condition::CaughtUp && task.phase == Phase::Synchronizing.as_str()
+    }
+
+    fn pending(&self, task: &pb::Task) -> String {
+        let blocked = reports(task).flat_map(|it| &it.topic_problems).find(|it| it.blocked);
+        let paused = task.held_topics.iter().filter(|it| it.1 != TopicHold::CutOver.as_str()).min();
+
+        if let Some(fault) = &task.error {
+            format!("{}: {} {}", fault.kind, fault.object, fault.message)
+        } else if self.condition.awaits_data()
+            && let Some(snapshots) = pending_snapshots(task)
+        {
+            snapshots
+        } else if let Some(problem) = blocked {
+            format!("topic {} is blocked", problem.topic)
+        } else if let Some((topic, _)) = paused {
+            format!("topic {topic} is paused")
+        } else if self.is_catching_up(task) {
+            self.catch_up.pending()
+        } else {
+            String::new()
+        }
+    }
+}
+
+/// Whether the task runs, has seen its latest snapshot request, and has no snapshot left. Tables that
+/// wait to be published count only if `with_unpublished` is set.
+fn snapshots_done(task: &pb::Task, with_unpublished: bool) -> bool {
+    task.phase == Phase::Synchronizing.as_str()
+        && task.shards.iter().all(|shard| {
+            shard.report.as_ref().is_some_and(|report| {
+                report.snapshot_request >= task.snapshot_request
+                    && !report.tables.iter().any(|table| {
+                        table.snapshot.is_some() && (with_unpublished || table.published)
+                    })
+            })
+        })
+}
+
+/// Describes the first item that blocks the start.
+fn precheck_failure(task: &pb::Task) -> Result<String, ConvertError> {
+    let report: Option<PrecheckReport> = optional("precheck", task.precheck.clone())?;
+    let item = report.iter().flat_map(|report| &report.items).find(|item| item.blocks());
+    let cause = item.map(|item| format!(" at {}: {:.500}", item.name, item.message));
+    Ok(format!("has failed its precheck{}", cause.unwrap_or_default()))
+}
+
+/// Names one table with a pending snapshot, preferring one that has an error.
+fn pending_snapshots(task: &pb::Task) -> Option<String> {
+    let tables = reports(task).flat_map(|report| &report.tables);
+    let pending = Vec::from_iter(tables.filter(|table| table.snapshot.is_some()));
+    let table = pending.iter().min_by_key(|table| (table.fault.is_none(), &table.name))?;
+
+    let cause = table.fault.as_ref().map(|it| format!(" ({})", it.message)).unwrap_or_default();
+    let others = match pending.len() - 1 {
+        0 => String::new(),
+        count => format!(" and {count} more"),
+    };
+    Some(format!("the snapshot continues for {}{cause}{others}", table.name))
+}
+
+#[cfg(test)]
+mod tests {
+    use tidewire_proto::task::v1::ShardReport;
+
+    use super::*;
+
+    fn task_at(durable_lsn: u64) -> pb::Task {
+        let report = Some(ShardReport { durable_lsn, caught_up: true, ..Default::default() });
+        let shards = vec![pb::Shard { report, ..Default::default() }];
+        pb::Task { phase: "Synchronizing".into(), shards, ..Default::default() }
+    }
+
+    #[test]
+    fn caught_up_needs_an_end_that_was_read_for_the_current_revision() {
+        let mut wait = Wait::new(Condition::CaughtUp);
+        assert!(!wait.update(&task_at(5)).done && wait.needs_end(&task_at(5)));
+
+        wait.set_end(&task_at(5), Err(Status::unavailable("no route")));
+        let update = wait.update(&task_at(5));
+        assert!(!update.done && update.pending.ends_with("no route"), "{update:?}");
+
+        wait.set_end(&task_at(5), Ok(SourceEnd { lsn: 9, ..Default::default() }));
+        assert!(!wait.update(&task_at(8)).done);
+        assert!(!wait.update(&pb::Task { phase: "Retrying".into(), ..task_at(9) }).done);
+        assert!(wait.update(&task_at(9)).done);
+
+        let changed = pb::Task { revision: 2, ..task_at(9) };
+        assert!(!wait.update(&changed).done && wait.needs_end(&changed));
+    }
+
+    #[test]
+    fn conditions_are_read_in_any_spelling() {
+        for text in ["caught-up", "caughtUp", "CAUGHT_UP"] {
+            assert_eq!(text.parse(), Ok(Condition::CaughtUp));
+        }
+        assert_eq!("paused".parse(), Ok(Condition::Phase(Phase::Paused)));
+        assert!("done".parse::<Condition>().unwrap_err().contains("snapshots-done"));
+    }
+}
