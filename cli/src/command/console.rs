@@ -7,7 +7,7 @@ use tokio::runtime::Builder;
 
 use crate::args::Common;
 use crate::args::console::{ConsoleArgs, DEFAULT_ADDRESS};
-use crate::process::{Signals, disable_core_dumps, runtime};
+use crate::process::{SERVER_EXIT_TIMEOUT, Signals, block_on, disable_core_dumps};
 use crate::target::Target;
 use crate::{connect, profile};
 
@@ -17,7 +17,7 @@ pub(super) fn run(args: ConsoleArgs, common: &Common) -> Result<(), Failure> {
     let target = profile::resolve(&common.target, common.profile.as_deref())?;
     let tls = tls_cert.zip(tls_key).map(|(cert, key)| HttpsAcceptor::load(&cert, &key));
     let settings = Settings { listen, hosts, tls: tls.transpose()?, allow_http };
-    runtime(Builder::new_multi_thread())?.block_on(async {
+    block_on(Builder::new_multi_thread(), SERVER_EXIT_TIMEOUT, async {
         let mut signals = Signals::listen()?;
         let console = bind(settings, &target).await?;
         tracing::info!("serving the console at {}", console.url());

@@ -29,6 +29,8 @@ mod top;
 mod version;
 mod wait;
 
+use std::time::Duration;
+
 use clap::CommandFactory;
 use tidewire_client::{Client, Failure};
 use tidewire_document::schema_of;
@@ -40,6 +42,9 @@ use crate::args::{Args, Command, Common, PositionsCommand};
 use crate::connect;
 use crate::output::{self, Format};
 use crate::process;
+
+/// Long enough for idle threads to end.
+const EXIT_TIMEOUT: Duration = Duration::from_millis(100);
 
 pub(crate) fn run(command: Command, common: &Common) -> Result<(), Failure> {
     let format = common.output;
@@ -103,7 +108,7 @@ async fn for_each<T>(
 
 /// Runs `command` to completion on a single-threaded runtime.
 fn block_on(command: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
-    process::runtime(Builder::new_current_thread())?.block_on(command)
+    process::block_on(Builder::new_current_thread(), EXIT_TIMEOUT, command)
 }
 
 fn schema(kind: Option<&str>, format: Format) -> Result<(), Failure> {

@@ -32,12 +32,10 @@ use super::console;
 use crate::args::Common;
 use crate::args::run::RunArgs;
 use crate::output::{Format, progress};
-use crate::process::{Signals, disable_core_dumps, listen, runtime};
+use crate::process::{SERVER_EXIT_TIMEOUT, Signals, block_on, disable_core_dumps, listen};
 use crate::{connect, parent_watchdog};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How long the exit waits for a search of the target, which cannot be cancelled.
-const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The coordinator and the console have little to do beside one node.
 const WORKERS: usize = 2;
 
@@ -59,10 +57,7 @@ pub(super) fn run(args: &RunArgs, common: &Common) -> Result<(), Failure> {
 
     let mut builder = Builder::new_multi_thread();
     builder.worker_threads(WORKERS);
-    let runtime = runtime(builder)?;
-    let result = runtime.block_on(start(members, entries, args, common.output));
-    runtime.shutdown_timeout(EXIT_TIMEOUT);
-    result
+    block_on(builder, SERVER_EXIT_TIMEOUT, start(members, entries, args, common.output))
 }
 
 fn load(args: &RunArgs, format: Format) -> Result<Vec<Entry>, Failure> {

@@ -13,7 +13,7 @@ use tokio::runtime::Builder;
 use self::config::missing;
 pub(super) use self::config::{settings, settings_with_defaults};
 use crate::args::server::{CoordinatorArgs, NodeArgs, ProcessArgs};
-use crate::process::{Signals, disable_core_dumps, runtime};
+use crate::process::{SERVER_EXIT_TIMEOUT, Signals, block_on, disable_core_dumps};
 use crate::{parent_watchdog, systemd};
 
 pub(super) fn coordinator(args: &CoordinatorArgs) -> Result<(), Failure> {
@@ -22,7 +22,7 @@ pub(super) fn coordinator(args: &CoordinatorArgs) -> Result<(), Failure> {
         settings("coordinator", args.process.config.as_deref(), args)?;
     config.validate()?;
     enroll::coordinator(&mut config, args.enroll.join_token.as_ref())?;
-    runtime(Builder::new_multi_thread())?.block_on(async {
+    block_on(Builder::new_multi_thread(), SERVER_EXIT_TIMEOUT, async {
         let mut signals = Signals::listen()?;
         let shutdown = async move {
             signals.recv().await;
