@@ -28,10 +28,28 @@ pub(crate) struct InitArgs {
     /// A publication that an administrator maintains, so that the role only needs to read.
     #[arg(long, value_name = "NAME")]
     pub(crate) publication: Option<String>,
+    /// Record format of a PostgreSQL task; debezium_json by default. The others are those of Alibaba
+    /// Cloud DTS.
+    #[arg(long, value_enum, ignore_case = true)]
+    pub(crate) format: Option<RecordFormat>,
     /// Properties file of a Java or librdkafka client, with the TLS and SASL settings of a Kafka source.
     #[arg(long, value_name = "FILE")]
     pub(crate) source_config: Option<PathBuf>,
     /// The same for the target.
     #[arg(long, alias = "command-config", value_name = "FILE")]
     pub(crate) target_config: Option<PathBuf>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
+#[value(rename_all = "snake_case")]
+pub(crate) enum RecordFormat {
+    #[default]
+    #[value(aliases = ["debezium", "debezium-json"])]
+    DebeziumJson,
+    #[value(aliases = ["dts", "dts-avro"])]
+    DtsAvro,
+    #[value(aliases = ["shareplex", "shareplex-json"])]
+    ShareplexJson,
+    #[value(aliases = ["canal", "canal-json"])]
+    CanalJson,
 }

@@ -17,7 +17,7 @@ use self::selection::Selection;
 use self::template::{Cluster, Objects, Template};
 use super::run::node_name;
 use super::{import, wait};
-use crate::args::init::InitArgs;
+use crate::args::init::{InitArgs, RecordFormat};
 use crate::input::read_text;
 use crate::output::precheck::PrecheckView;
 use crate::output::{Format, print_json, progress, warn, write};
@@ -58,6 +58,7 @@ pub(super) async fn run(args: InitArgs, format: Format) -> Result<(), Failure> {
         name: name.clone().unwrap_or_else(|| "copy".to_owned()),
         target,
         topic_prefix: topic_prefix(args.topic_prefix.as_deref())?,
+        format: args.format.unwrap_or_default(),
     };
     let (text, script) = if args.source.starts_with("postgres") && args.source.contains("://") {
         if args.source_config.is_some() {
@@ -70,6 +71,10 @@ pub(super) async fn run(args: InitArgs, format: Format) -> Result<(), Failure> {
             let flags = "--tables, --exclude and --publication";
             return Err(Failure::invalid(flags, "apply only to a PostgreSQL source")
                 .remedy("edit `topics` in the document instead"));
+        }
+        if args.format.is_some() {
+            return Err(Failure::invalid("--format", "applies only to a PostgreSQL source")
+                .remedy("omit it; a copy keeps its records as they are"));
         }
         let source = cluster(&args.source, args.source_config.as_deref(), format)?;
         (copy(&template, &source, format).await?, Script::default())
@@ -111,7 +116,8 @@ pub(super) async fn run(args: InitArgs, format: Format) -> Result<(), Failure> {
         return Err(wait::precheck_failed(&object, &report));
     }
     progress(format, "precheck passed; start the task with `tidewire run -f FILE`");
-    if spec.as_postgres().is_some() {
+    if spec.as_postgres().is_some() && args.format.unwrap_or_default() == RecordFormat::DebeziumJson
+    {
         let command = format!("tidewire task consumer {} --for flink", spec.name());
         progress(
             format,

@@ -5,6 +5,8 @@ use tidewire_node_core::service_topics::{MIRROR_MAKER, SERVICES};
 use tidewire_shared::spec::ObjectRule;
 use tidewire_shared::topic_name;
 
+use crate::args::init::RecordFormat;
+
 const NAME_CHARS_MAX: usize = 64;
 
 /// A Kafka cluster.
@@ -20,6 +22,8 @@ pub(super) struct Template {
     pub(super) target: Cluster,
     /// What precedes each topic name, including its separator.
     pub(super) topic_prefix: String,
+    /// Only for a PostgreSQL source.
+    pub(super) format: RecordFormat,
 }
 
 /// What a document says about the tables of a database.
@@ -75,28 +79,37 @@ impl Template {
         let publication = tables.publication.as_deref().map(scalar);
         let publication =
             publication.map(|name| format!("  publication: {{mode: existing, name: {name}}}\n"));
+        // A SharePlex update may have only the changed columns, so the last record of a row is not enough.
+        let compaction = match self.format {
+            RecordFormat::ShareplexJson => "",
+            _ => "    compactAfter: 7d  # Then only the last record of each row stays.\n",
+        };
+        let (format, marker) = match self.format {
+            RecordFormat::DebeziumJson => (DEBEZIUM, ""),
+            RecordFormat::DtsAvro => {
+                ("dts_avro", "  marker: insert  # The DTS SDK does not know INIT.\n")
+            }
+            RecordFormat::ShareplexJson => ("shareplex_json", ""),
+            RecordFormat::CanalJson => ("canal_json", ""),
+        };
         format!(
             "{HEADER}kind: postgres_to_kafka
 name: {name}
 source:
   url: {url}
-{password}{publication}{hypertables}  unchangedValues: fetch  # Complete rows, also if an update leaves a large value unchanged.
+{password}{publication}{hypertables}  unchangedValues: fetch  # Reads the large values that PostgreSQL omits from an update.
 target:
 {target}  compression: gzip  # Every client reads it. lz4 is faster, but kafkajs and kafka-python need a plugin.
   createTopics:
     enabled: true
-    compactAfter: 7d  # Then only the last record of each row stays.
-    raiseSizeLimit: true
+{compaction}    raiseSizeLimit: true
 limits: {{recordBytes: 8MB}}
 onBadRecord: {{deadLetterTopic: {dead_letters}}}  # Gets larger rows, with a warning.
 format:
-  type: debezium_json
-  decimal: string  # Numerics without base64,
-  extensionTypes: true  # and vectors too.
-  lsn: rising  # A row's latest record has its highest source.lsn.
+  type: {format}
 snapshot:
   mode: initial  # The existing rows first, then every change.
-  method: auto  # A valid changelog for tables with REPLICA IDENTITY FULL.
+{marker}  method: auto  # A valid changelog for tables with REPLICA IDENTITY FULL.
   onDrift: repair  # Corrects a topic after DDL has changed rows,
   maxRepairRows: 1000000  # but only warns about a larger table.
 unpublishableTables: leave_out  # A table without a key joins once it has one.
@@ -160,6 +173,11 @@ const HEADER: &str =
 apiVersion: tidewire/v1
 ";
 
+const DEBEZIUM: &str = "debezium_json
+  decimal: string  # Numerics without base64,
+  extensionTypes: true  # and vectors too.
+  lsn: rising  # A row's latest record has its highest source.lsn.";
+
 impl Cluster {
     fn keys(&self) -> String {
         let brokers = Vec::from_iter(self.brokers.iter().map(|it| scalar(it))).join(", ");
@@ -201,10 +219,27 @@ fn comment(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use clap::ValueEnum;
     use tidewire_document::Document;
     use tidewire_shared::TaskSpec;
 
     use super::*;
+
+    fn document(format: RecordFormat, objects: &Objects) -> String {
+        let target = Cluster { brokers: vec!["k1:9092".to_owned()], security: Value::Null };
+        let template =
+            Template { name: task_name("My Shop"), target, topic_prefix: String::new(), format };
+        template.postgres("postgres://u@db1/shop", Some("PGPASSWORD"), objects)
+    }
+
+    #[test]
+    fn every_format_gives_a_valid_document_of_that_format() {
+        for format in RecordFormat::value_variants() {
+            let spec = Document::parse(&document(*format, &Objects::default())).unwrap().spec;
+            let kind = spec.as_postgres().unwrap().format.kind;
+            assert_eq!(json!(kind), format.to_possible_value().unwrap().get_name());
+        }
+    }
 
     #[test]
     fn names_stay_text() {
@@ -214,9 +249,7 @@ mod tests {
             (table, "a\ndelivery: at_least_once".to_owned())
         });
         let objects = Objects { exclude: exclude.into(), ..Objects::default() };
-        let target = Cluster { brokers: vec!["k1:9092".to_owned()], security: Value::Null };
-        let template = Template { name: task_name("My Shop"), target, topic_prefix: String::new() };
-        let text = template.postgres("postgres://u@db1/shop", Some("PGPASSWORD"), &objects);
+        let text = document(RecordFormat::DebeziumJson, &objects);
 
         let TaskSpec::PostgresToKafka(task) = Document::parse(&text).unwrap().spec else {
             panic!()
