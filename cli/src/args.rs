@@ -9,6 +9,7 @@ pub(crate) mod consumer;
 pub(crate) mod drill;
 pub(crate) mod goal;
 pub(crate) mod health;
+pub(crate) mod help;
 pub(crate) mod import;
 pub(crate) mod init;
 pub(crate) mod membership;
@@ -69,7 +70,7 @@ impl Args {
 }
 
 const EXAMPLE: &str = "Example: replicate a database
-  tidewire init --source postgres://USER@HOST/DATABASE --brokers HOST:9092 > tasks.yaml
+  tidewire init --source postgres://tidewire@db1:5432/shop --brokers kafka1:9092 > tasks.yaml
   tidewire run -f tasks.yaml
 
 Exit codes: 0 success, 1 failed, 2 invalid usage or document, 3 not found,
@@ -86,9 +87,12 @@ pub(crate) enum Command {
     /// Inspect a source and a target, and print a task document for them.
     ///
     /// Changes nothing. Exits with 5, after printing the document, if its precheck needs further steps.
-    #[command(after_help = "Examples: a database; another Kafka cluster
+    #[command(
+        after_help = "Examples: a database; the same for consumers of DTS; another Kafka cluster
   tidewire init --source postgres://tidewire@db1:5432/shop --brokers kafka1:9092 > tasks.yaml
-  tidewire init --source old1:9092 --brokers new1:9092 --target-config client.properties > tasks.yaml")]
+  tidewire init --source postgres://tidewire@db1:5432/shop --brokers kafka1:9092 --format dts_avro > tasks.yaml
+  tidewire init --source old1:9092 --brokers new1:9092 --target-config client.properties > tasks.yaml"
+    )]
     Init(init::InitArgs),
     /// Run the tasks of some documents in one process, which is a coordinator, a node and the console.
     ///
@@ -124,12 +128,12 @@ pub(crate) enum Command {
     Dev(server::DevArgs),
     /// Create or update connections, channels and tasks from documents, in dependency order.
     #[command(after_help = "Examples:
-  tidewire apply -f examples/shop --diff --prune
+  tidewire apply -f tasks/ --diff --prune
   tidewire apply -f connections.yaml -f orders.yaml --start --wait")]
     Apply(apply::ApplyArgs),
     /// Delete the tasks, channels and connections that documents define; on a terminal, prompts first.
     #[command(after_help = "Example:
-  tidewire delete -f examples/shop")]
+  tidewire delete -f tasks/")]
     Delete(apply::DeleteArgs),
     /// Print the tasks that replace a Debezium connector or MirrorMaker 2, with the same topics and records.
     ///
@@ -165,7 +169,7 @@ pub(crate) enum Command {
     /// List and drain nodes.
     #[command(subcommand)]
     Nodes(NodesCommand),
-    /// Inspect the cluster and finalize upgrades.
+    /// Create, inspect, back up and upgrade the cluster, and manage its coordinators.
     #[command(subcommand, alias = "clusters")]
     Cluster(ClusterCommand),
     /// Show a live view of the delay and throughput of tasks and nodes.

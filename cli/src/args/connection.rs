@@ -64,7 +64,9 @@ A PostgreSQL connection, which tasks reference with `source: {connection: shop-d
   database: shop
   user: tidewire
   password: {env: PGPASSWORD}
-  tls: {mode: verify-full, ca: {file: /etc/ssl/shop.pem}}
+  tls:
+    mode: verify-full
+    ca: {file: /etc/ssl/shop.pem}
 
 A Kafka connection, for `target: {connection: bus}`:
   apiVersion: tidewire/v1

@@ -5,20 +5,30 @@ use std::ffi::OsString;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Error, Parser, Subcommand};
 
-use super::{Args, NodesCommand};
+use super::{Args, NodesCommand, help};
 
 /// Other tools' names for what `apply` and `set` do. By spelling, `create` would suggest `terminate`.
 const WRITE_VERBS: [&str; 6] = ["create", "add", "new", "update", "edit", "modify"];
 
+/// Arranging the help takes time, so it is done only for a command line that shows it.
+fn parse_exactly(words: &[OsString]) -> Result<Args, Error> {
+    Args::try_parse_from(words).map_err(|error| match error.kind() {
+        ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
+            help::for_terminal().try_get_matches_from(words).err().unwrap_or(error)
+        }
+        _ => error,
+    })
+}
+
 pub(crate) fn parse(words: &[OsString]) -> Result<Args, Error> {
-    let mut error = match Args::try_parse_from(words) {
+    let mut error = match parse_exactly(words) {
         Ok(args) => return Ok(args),
         Err(error) => error,
     };
     let parse_with = |index: usize, word: &str| {
         let mut words = words.to_vec();
         words[index] = word.into();
-        Args::try_parse_from(words)
+        parse_exactly(&words)
     };
     // `node` cannot be an alias of `nodes`, because it runs a server.
     let manages_nodes = |pair: &[OsString]| {
