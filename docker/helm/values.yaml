@@ -1,10 +1,30 @@
+# Besides the keys below, each of coordinator, node, console, tasks and backup takes these pod settings:
+# affinity, env, envFrom, extraVolumeMounts, extraVolumes, nodeSelector, podAnnotations, podLabels,
+# priorityClassName, resources, serviceAccountName and tolerations.
+
 image:
   # Required: where you pushed the image of `cargo x dist` or of docker/Dockerfile.
   repository: ""
-  # Defaults to the chart's appVersion.
+  # Defaults to the chart's appVersion. Quote a tag such as "1.10" or "007".
   tag: ""
+  # Pins the image, as sha256:HEX.
+  digest: ""
   pullPolicy: IfNotPresent
   pullSecrets: []
+
+# Replaces RELEASE in the names of all objects. It is part of the coordinators' host names, so it cannot change later.
+fullnameOverride: ""
+
+# Labels of all objects and pods.
+commonLabels: {}
+
+# The account of all pods that have no serviceAccountName. By default, they use that of the namespace.
+serviceAccount:
+  create: false
+  # Defaults to RELEASE if the chart creates the account.
+  name: ""
+  # Such as eks.amazonaws.com/role-arn.
+  annotations: {}
 
 # Lets `tidewire drill` kill and freeze the servers.
 allowDrills: false
@@ -34,6 +54,9 @@ podSecurityContext:
   fsGroup: 10001
   fsGroupChangePolicy: OnRootMismatch
   seccompProfile: {type: RuntimeDefault}
+
+# Overrides the settings of all containers, which have a read-only root, no capabilities and no privilege escalation.
+securityContext: {}
 
 coordinator:
   replicas: 3
@@ -88,6 +111,8 @@ tasks:
   prune: false
   # Secret with an operator token under the key `token`. Defaults to RELEASE-tasks.
   tokenSecret: ""
+  resources:
+    requests: {cpu: 50m, memory: 64Mi}
 
 backup:
   # Creates a CronJob that writes backups to a volume.
@@ -114,6 +139,17 @@ console:
   allowHttp: false
   # Host names under which users open the console.
   hosts: []
+  service:
+    # Defaults to ClusterIP.
+    type: ""
+    annotations: {}
+  ingress:
+    # Creates an Ingress for `hosts`.
+    enabled: false
+    className: ""
+    # Secret with the certificate of the Ingress. Defaults to the controller's certificate.
+    tlsSecret: ""
+    annotations: {}
   resources:
     requests: {cpu: 50m, memory: 64Mi}
   podAnnotations: {}

@@ -94,6 +94,12 @@ const IMAGE_TOOLS: &[Prerequisite] = &[
     program("bwrap", "bubblewrap"),
     program("umoci", "umoci"),
 ];
+const CONTROL_PLANE: &[Prerequisite] = &[
+    Prerequisite(Program("etcd"), None),
+    Prerequisite(Program("kube-apiserver"), None),
+    Prerequisite(Program("kube-controller-manager"), None),
+    Prerequisite(Program("kubectl"), None),
+];
 const NAMESPACES: &[Prerequisite] =
     &[Prerequisite(Root, None), program("ip", "iproute2"), program("nft", "nftables")];
 
@@ -107,6 +113,7 @@ pub(crate) const NEEDS: &[Need] = &[
     Need::with_all("Go", &[&[program("go", "golang-go")]]),
     Need::with_all("Helm", &[&[Prerequisite(Program("helm"), None)]]),
     Need::with_all("image tools", &[IMAGE_TOOLS]),
+    Need::with_all("Kubernetes", &[CONTROL_PLANE]),
     Need::with_all("micromamba", &[&[Prerequisite(Program("micromamba"), None)]]),
     Need::with_all("npm and pip", &[&[program("npm", "npm"), program("pip3", "python3-pip")]]),
     Need::with_all("pip", &[&[program("pip3", "python3-pip")]]),

@@ -4,8 +4,13 @@ Unless noted, a helper takes a dict of the chart's context ("root") and a compon
 `helm upgrade --reuse-values` ignores values.yaml, so templates must also render without the values that 0.2.0 lacks.
 */}}
 
+{{/* What precedes the role in every name. Takes the chart's context. */}}
+{{- define "tidewire.fullname" -}}
+{{ .Values.fullnameOverride | default .Release.Name }}
+{{- end }}
+
 {{- define "tidewire.name" -}}
-{{ .root.Release.Name }}-{{ .role }}
+{{ include "tidewire.fullname" .root }}-{{ .role }}
 {{- end }}
 
 {{- define "tidewire.selector" -}}
@@ -18,15 +23,27 @@ app.kubernetes.io/component: {{ .role }}
 name: {{ include "tidewire.name" . }}
 namespace: {{ .root.Release.Namespace | quote }}
 labels:
-  {{- include "tidewire.selector" . | nindent 2 }}
-  app.kubernetes.io/version: {{ .root.Chart.AppVersion | quote }}
-  app.kubernetes.io/managed-by: {{ .root.Release.Service }}
+  {{- $release := dict "app.kubernetes.io/version" .root.Chart.AppVersion "app.kubernetes.io/managed-by" .root.Release.Service }}
+  {{- merge (include "tidewire.selector" . | fromYaml) $release (.root.Values.commonLabels | default dict) | toYaml | nindent 2 }}
+{{- end }}
+
+{{- define "tidewire.podMetadata" -}}
+{{- $values := get .root.Values .role -}}
+labels: {{ merge (include "tidewire.selector" . | fromYaml) ($values.podLabels | default dict) (.root.Values.commonLabels | default dict) | toJson }}
+annotations: {{ toJson ($values.podAnnotations | default dict) }}
+{{- end }}
+
+{{/* Empty for the namespace's default account. Takes the chart's context. */}}
+{{- define "tidewire.serviceAccount" -}}
+{{- with .Values.serviceAccount }}{{ .name | default (.create | default false | ternary (include "tidewire.fullname" $) "") }}{{ end }}
 {{- end }}
 
 {{/* Takes the chart's context. */}}
 {{- define "tidewire.image" -}}
 {{- $repository := required "set image.repository to where you pushed the image; see docs/guides/containers.md" .Values.image.repository -}}
-image: "{{ $repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
+{{- $tag := .Values.image.tag | default .Chart.AppVersion -}}
+{{- /* Helm reads an unquoted 20261230 as a floating-point number. */ -}}
+image: "{{ $repository }}:{{ kindIs "float64" $tag | ternary (int64 $tag) $tag }}{{ with .Values.image.digest }}@{{ . }}{{ end }}"
 imagePullPolicy: {{ .Values.image.pullPolicy }}
 {{- end }}
 
@@ -42,14 +59,14 @@ imagePullPolicy: {{ .Values.image.pullPolicy }}
 
 {{/* What follows a coordinator's pod name in its host name. Takes the chart's context. */}}
 {{- define "tidewire.domain" -}}
-.{{ .Release.Name }}-coordinator.{{ .Release.Namespace }}.svc
+.{{ include "tidewire.fullname" . }}-coordinator.{{ .Release.Namespace }}.svc
 {{- end }}
 
 {{/* One argument per coordinator. Takes a list of the chart's context and a format for the host name. */}}
 {{- define "tidewire.perCoordinator" -}}
 {{- $root := first . }}
 {{- range until (int $root.Values.coordinator.replicas) }}
-- {{ printf (last $) (printf "%s-coordinator-%d%s" $root.Release.Name . (include "tidewire.domain" $root)) }}
+- {{ printf (last $) (printf "%s-coordinator-%d%s" (include "tidewire.fullname" $root) . (include "tidewire.domain" $root)) }}
 {{- end }}
 {{- end }}
 
@@ -59,7 +76,7 @@ imagePullPolicy: {{ .Values.image.pullPolicy }}
 - --advertise=$(POD_NAME){{ $domain }}:7400
 - --data-dir=/var/lib/tidewire/data
 {{- range until (int .root.Values.coordinator.replicas) }}
-{{- $pod := printf "%s-coordinator-%d" $.root.Release.Name . }}
+{{- $pod := printf "%s-coordinator-%d" (include "tidewire.fullname" $.root) . }}
 - --peers={{ $pod }}={{ $pod }}{{ $domain }}:7400
 {{- end }}
 {{- end }}
@@ -69,28 +86,51 @@ imagePullPolicy: {{ .Values.image.pullPolicy }}
 {{- include "tidewire.perCoordinator" (list .root "--coordinators=https://%s:7400") }}
 {{- end }}
 
-{{/* The settings that all pods have. Takes a list of the chart's context and the role's values. */}}
+{{/* The settings that all pods have. */}}
 {{- define "tidewire.podSettings" -}}
+{{- $values := get .root.Values .role -}}
+# Tidewire does not call Kubernetes. EKS mounts a token of its own for IAM.
 automountServiceAccountToken: false
 # Service links would add variables to Tidewire's own TIDEWIRE_ prefix.
 enableServiceLinks: false
-securityContext: {{ toJson (first .).Values.podSecurityContext }}
-imagePullSecrets: {{ toJson (first .).Values.image.pullSecrets }}
-nodeSelector: {{ toJson ((last .).nodeSelector | default dict) }}
+securityContext: {{ toJson .root.Values.podSecurityContext }}
+imagePullSecrets: {{ toJson .root.Values.image.pullSecrets }}
+nodeSelector: {{ toJson ($values.nodeSelector | default dict) }}
+{{- with $values.serviceAccountName | default (include "tidewire.serviceAccount" .root) }}
+serviceAccountName: {{ quote . }}
+{{- end }}
+{{- with $values.priorityClassName }}
+priorityClassName: {{ quote . }}
+{{- end }}
 {{- end }}
 
+{{/* For the console and the Jobs. Servers add defaults to the same settings. */}}
+{{- define "tidewire.clientPodSettings" -}}
+{{- $values := get .root.Values .role -}}
+{{ include "tidewire.podSettings" . }}
+tolerations: {{ toJson ($values.tolerations | default list) }}
+affinity: {{ toJson ($values.affinity | default dict) }}
+{{- end }}
+
+{{- define "tidewire.clientContainerSettings" -}}
+{{- $values := get .root.Values .role -}}
+env: {{ toJson ($values.env | default list) }}
+envFrom: {{ toJson ($values.envFrom | default list) }}
+resources: {{ toJson ($values.resources | default (dict "requests" (dict "cpu" "50m" "memory" "64Mi"))) }}
+{{ include "tidewire.containerSecurity" .root }}
+{{- end }}
+
+{{/* Takes the chart's context. */}}
 {{- define "tidewire.containerSecurity" -}}
-securityContext:
-  allowPrivilegeEscalation: false
-  readOnlyRootFilesystem: true
-  capabilities: {drop: [ALL]}
+{{- $settings := dict "allowPrivilegeEscalation" false "readOnlyRootFilesystem" true "capabilities" (dict "drop" (list "ALL")) -}}
+securityContext: {{ mergeOverwrite $settings (.Values.securityContext | default dict) | toJson }}
 {{- end }}
 
 {{/* A volume with only the CA certificate, for clients. Takes the chart's context. */}}
 {{- define "tidewire.caVolume" -}}
 - name: ca
   secret:
-    secretName: {{ .Values.node.configSecret | default (printf "%s-node" .Release.Name) | quote }}
+    secretName: {{ .Values.node.configSecret | default (printf "%s-node" (include "tidewire.fullname" .)) | quote }}
     items: [{key: ca.crt, path: ca.crt}]
     defaultMode: 288 # 0440
 {{- end }}
@@ -99,7 +139,7 @@ securityContext:
 {{- define "tidewire.backupVolume" -}}
 - name: backups
   persistentVolumeClaim:
-    claimName: {{ .Values.backup.claim | default (printf "%s-backup" .Release.Name) | quote }}
+    claimName: {{ .Values.backup.claim | default (printf "%s-backup" (include "tidewire.fullname" .)) | quote }}
 {{- end }}
 
 {{/* Also takes a topology key ("key"). */}}

@@ -18,13 +18,10 @@ spec:
       activeDeadlineSeconds: 900
       template:
         metadata:
-          labels:
-            {{- include "tidewire.selector" $this | nindent 12 }}
-          annotations: {{ toJson ($values.podAnnotations | default dict) }}
+          {{- include "tidewire.podMetadata" $this | nindent 10 }}
         spec:
           restartPolicy: Never
-          {{- include "tidewire.podSettings" (list . $values) | nindent 10 }}
-          tolerations: {{ toJson ($values.tolerations | default list) }}
+          {{- include "tidewire.clientPodSettings" $this | nindent 10 }}
           containers:
             - name: backup
               {{- include "tidewire.image" . | nindent 14 }}
@@ -35,12 +32,14 @@ spec:
                 - --ca=/etc/tidewire/ca/ca.crt
                 - --token-file=/etc/tidewire/token/token
                 {{- include "tidewire.perCoordinator" (list . "--endpoint=https://%s:7400") | trim | nindent 16 }}
-              resources: {{ toJson ($values.resources | default (dict "requests" (dict "cpu" "50m" "memory" "64Mi"))) }}
-              {{- include "tidewire.containerSecurity" . | nindent 14 }}
+              {{- include "tidewire.clientContainerSettings" $this | nindent 14 }}
               volumeMounts:
                 - {name: ca, mountPath: /etc/tidewire/ca, readOnly: true}
                 - {name: token, mountPath: /etc/tidewire/token, readOnly: true}
                 - {name: backups, mountPath: /var/backups/tidewire}
+                {{- range $values.extraVolumeMounts }}
+                - {{ toJson . }}
+                {{- end }}
           volumes:
             {{- include "tidewire.caVolume" . | nindent 12 }}
             - name: token
@@ -48,4 +47,7 @@ spec:
                 secretName: {{ $values.tokenSecret | default (include "tidewire.name" $this) | quote }}
                 defaultMode: 288 # 0440
             {{- include "tidewire.backupVolume" . | nindent 12 }}
+            {{- range $values.extraVolumes }}
+            - {{ toJson . }}
+            {{- end }}
 {{- end }}

@@ -15,12 +15,9 @@ spec:
       {{- include "tidewire.selector" $this | nindent 6 }}
   template:
     metadata:
-      labels:
-        {{- include "tidewire.selector" $this | nindent 8 }}
-      annotations: {{ toJson $values.podAnnotations }}
+      {{- include "tidewire.podMetadata" $this | nindent 6 }}
     spec:
-      {{- include "tidewire.podSettings" (list . $values) | nindent 6 }}
-      tolerations: {{ toJson $values.tolerations }}
+      {{- include "tidewire.clientPodSettings" $this | nindent 6 }}
       containers:
         - name: console
           {{- include "tidewire.image" . | nindent 10 }}
@@ -45,12 +42,14 @@ spec:
           readinessProbe:
             httpGet: {path: /healthz, port: http, scheme: {{ if $values.tlsSecret }}HTTPS{{ else }}HTTP{{ end }}}
           {{- end }}
-          resources: {{ toJson $values.resources }}
-          {{- include "tidewire.containerSecurity" . | nindent 10 }}
+          {{- include "tidewire.clientContainerSettings" $this | nindent 10 }}
           volumeMounts:
             - {name: ca, mountPath: /etc/tidewire/console, readOnly: true}
             {{- if $values.tlsSecret }}
             - {name: https, mountPath: /etc/tidewire/https, readOnly: true}
+            {{- end }}
+            {{- range $values.extraVolumeMounts }}
+            - {{ toJson . }}
             {{- end }}
       volumes:
         # Users sign in with their own tokens.
@@ -61,13 +60,20 @@ spec:
             secretName: {{ quote . }}
             defaultMode: 288 # 0440
         {{- end }}
+        {{- range $values.extraVolumes }}
+        - {{ toJson . }}
+        {{- end }}
 {{- if $isExposed }}
 ---
 apiVersion: v1
 kind: Service
 metadata:
   {{- include "tidewire.metadata" $this | nindent 2 }}
+  annotations: {{ toJson (($values.service).annotations | default dict) }}
 spec:
+  {{- with ($values.service).type }}
+  type: {{ . }}
+  {{- end }}
   selector:
     {{- include "tidewire.selector" $this | nindent 4 }}
   ports:

@@ -36,11 +36,9 @@ spec:
       {{- include "tidewire.selector" $this | nindent 6 }}
   template:
     metadata:
-      labels:
-        {{- include "tidewire.selector" $this | nindent 8 }}
-      annotations: {{ toJson $values.podAnnotations }}
+      {{- include "tidewire.podMetadata" $this | nindent 6 }}
     spec:
-      {{- include "tidewire.podSettings" (list $ $values) | nindent 6 }}
+      {{- include "tidewire.podSettings" $this | nindent 6 }}
       # The freeze-node drill cannot suspend process 1, and `sleep` would ignore SIGTERM as process 1.
       shareProcessNamespace: {{ or $isRestoring $.Values.allowDrills }}
       # A node drains on SIGTERM, so it needs no preStop hook.
@@ -67,6 +65,10 @@ spec:
           {{- end }}
       {{- end }}
       affinity:
+        {{- range $kind, $rules := $values.affinity }}
+        {{ $kind }}: {{ toJson $rules }}
+        {{- end }}
+        {{- if not (hasKey ($values.affinity | default dict) "podAntiAffinity") }}
         podAntiAffinity:
           {{- if $needsOwnMachine }}
           requiredDuringSchedulingIgnoredDuringExecution:
@@ -81,6 +83,7 @@ spec:
             - weight: 50
               podAffinityTerm:
                 {{- $sameZone | nindent 16 }}
+        {{- end }}
       {{- if not $isCoordinator }}
       initContainers:
         - name: wait-for-coordinators
@@ -141,6 +144,7 @@ spec:
             {{- range $values.env }}
             - {{ toJson . }}
             {{- end }}
+          envFrom: {{ toJson ($values.envFrom | default list) }}
           ports:
             - {name: http, containerPort: {{ $httpPort }}}
             {{- if $isCoordinator }}
@@ -156,6 +160,9 @@ spec:
             - {name: data, mountPath: /var/lib/tidewire}
             {{- if $mountsBackups }}
             - {name: backups, mountPath: /var/backups/tidewire, readOnly: true}
+            {{- end }}
+            {{- range $values.extraVolumeMounts }}
+            - {{ toJson . }}
             {{- end }}
       volumes:
         - name: config
@@ -173,6 +180,9 @@ spec:
         {{- end }}
         {{- if $mountsBackups }}
         {{- include "tidewire.backupVolume" $ | nindent 8 }}
+        {{- end }}
+        {{- range $values.extraVolumes }}
+        - {{ toJson . }}
         {{- end }}
   {{- if $isCoordinator }}
   volumeClaimTemplates:

@@ -22,11 +22,10 @@ spec:
   backoffLimit: 2
   template:
     metadata:
-      labels:
-        {{- include "tidewire.selector" $this | nindent 8 }}
+      {{- include "tidewire.podMetadata" $this | nindent 6 }}
     spec:
       restartPolicy: Never
-      {{- include "tidewire.podSettings" (list . $values) | nindent 6 }}
+      {{- include "tidewire.clientPodSettings" $this | nindent 6 }}
       containers:
         - name: apply
           {{- include "tidewire.image" . | nindent 10 }}
@@ -43,12 +42,14 @@ spec:
             - --ca=/etc/tidewire/ca/ca.crt
             - --token-file=/etc/tidewire/token/token
             {{- include "tidewire.perCoordinator" (list . "--endpoint=https://%s:7400") | trim | nindent 12 }}
-          resources: {requests: {cpu: 50m, memory: 64Mi}}
-          {{- include "tidewire.containerSecurity" . | nindent 10 }}
+          {{- include "tidewire.clientContainerSettings" $this | nindent 10 }}
           volumeMounts:
             - {name: ca, mountPath: /etc/tidewire/ca, readOnly: true}
             - {name: token, mountPath: /etc/tidewire/token, readOnly: true}
             - {name: documents, mountPath: /etc/tidewire/tasks, readOnly: true}
+            {{- range $values.extraVolumeMounts }}
+            - {{ toJson . }}
+            {{- end }}
       volumes:
         {{- include "tidewire.caVolume" . | nindent 8 }}
         - name: token
@@ -57,4 +58,7 @@ spec:
             defaultMode: 288 # 0440
         - name: documents
           configMap: {name: {{ include "tidewire.name" $this }}}
+        {{- range $values.extraVolumes }}
+        - {{ toJson . }}
+        {{- end }}
 {{- end }}

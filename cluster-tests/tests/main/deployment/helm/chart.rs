@@ -54,8 +54,14 @@ fn optional_values_reach_the_pods() {
     assert_mentions(&console, &expected);
     assert!(release.find("Service", "console").is_some());
 
-    for (key, value) in [("antiAffinity", "coordinator.antiAffinity=x"), ("keep", "backup.keep=0")]
-    {
+    for (key, value) in [
+        ("antiAffinity", "coordinator.antiAffinity=x"),
+        ("keep", "backup.keep=0"),
+        ("nodes", "nodes.replicas=3"),
+        ("replica", "node.replica=3"),
+        ("limit", "tasks.resources.limit.memory=1Gi"),
+        ("console.hosts", "console.ingress.enabled=true"),
+    ] {
         let error = helm(&repository_path("docker/helm"), &["template"], value).unwrap_err();
         assert!(error.to_string().contains(key), "{error}");
     }

@@ -1,5 +1,6 @@
-//! Renders the Helm chart, without Kubernetes.
+//! The Helm chart.
 
+mod api_server;
 mod chart;
 mod pods;
 
