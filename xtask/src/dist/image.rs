@@ -1,4 +1,4 @@
-//! Writes an OCI image archive with one layer. `docker/Dockerfile` has the same settings.
+//! Writes an image with one layer, in OCI's format and in Docker's. `docker/Dockerfile` has the same settings.
 
 use std::fs;
 use std::path::Path;
@@ -17,7 +17,7 @@ const PORTS: [u16; 4] = [7400, 7480, 7481, 7490];
 const MANIFEST_TYPE: &str = "application/vnd.oci.image.manifest.v1+json";
 
 /// Returns how the image runs.
-pub(super) fn settings() -> Value {
+pub(super) fn settings(version: &str) -> Value {
     json!({
         "User": format!("{USER_ID}:{USER_ID}"),
         "Env": [
@@ -28,6 +28,12 @@ pub(super) fn settings() -> Value {
         ],
         "Volumes": {format!("/{DATA_DIRECTORY}"): {}},
         "ExposedPorts": Map::from_iter(PORTS.map(|port| (format!("{port}/tcp"), json!({})))),
+        "Labels": {
+            "org.opencontainers.image.title": "Tidewire",
+            "org.opencontainers.image.description": "Exactly-once replication from PostgreSQL and Kafka into Kafka",
+            "org.opencontainers.image.licenses": env!("CARGO_PKG_LICENSE"),
+            "org.opencontainers.image.version": version,
+        },
         // Docker's extension of the format.
         "Healthcheck": {"Test": ["CMD", "tidewire", "health"]},
         "Entrypoint": ["tidewire"],
@@ -39,7 +45,8 @@ pub(super) fn build(
     root: &Path,
     architecture: Architecture,
     version: &str,
-    archive: &Path,
+    oci_archive: &Path,
+    docker_archive: &Path,
 ) -> Result<()> {
     let work = tempfile::tempdir()?;
     let layout = work.path();
@@ -47,10 +54,13 @@ pub(super) fn build(
 
     let files = layout.join("layer.tar");
     write_layer(root, &files)?;
+    let created = jiff::Timestamp::now().to_string();
     let config = json!({
         "architecture": architecture.debian_name(),
         "os": "linux",
-        "config": settings(),
+        "created": created,
+        "history": [{"created": created, "created_by": "cargo x dist"}],
+        "config": settings(version),
         "rootfs": {"type": "layers", "diff_ids": [format!("sha256:{}", sha256(&files)?)]},
     });
     process::run(Command::new("gzip").arg("--no-name").arg(&files))?;
@@ -69,7 +79,7 @@ pub(super) fn build(
         "Layers": [blob_path(&layer)?],
         "RepoTags": [format!("tidewire:{version}")],
     }]);
-    let mut tar = super::tar(layout, archive);
+    let mut tar = super::tar(layout, oci_archive);
     for (name, content) in [
         ("oci-layout", json!({"imageLayoutVersion": "1.0.0"})),
         ("index.json", json!({"schemaVersion": 2, "manifests": [manifest]})),
@@ -78,7 +88,10 @@ pub(super) fn build(
         fs::write(layout.join(name), content.to_string())?;
         tar.arg(name);
     }
-    process::run(tar.arg("blobs")).map(drop)
+    process::run(tar.arg("blobs"))?;
+
+    // Podman prefers the OCI index if an archive has one, and then ignores the health check.
+    process::run(super::tar(layout, docker_archive).args(["manifest.json", "blobs"])).map(drop)
 }
 
 /// Archives `root`. The data directory belongs to the user, and everything else to root.

@@ -1,4 +1,4 @@
-//! `cargo x dist`: builds a tarball, a Debian package, an OCI image and their checksums.
+//! `cargo x dist`: builds a tarball, a Debian package, an image and their checksums.
 //!
 //! The tarball and the package hold the same installation prefix. The package installs it in `/usr`,
 //! and the tarball is meant for `/usr/local`.
@@ -79,10 +79,11 @@ fn build(binary: &Binary, has_kerberos: bool, out: &Path) -> Result<Vec<String>>
     let package = || deb::build(&prefix, product, version, binary, out);
     files.push(screen::step("build the package", package)?);
     if has_image {
-        let file = format!("{name}.oci.tar");
-        let image = || image::build(&root, binary.architecture, version, &out.join(&file));
+        let archives = ["oci", "docker"].map(|format| format!("{name}.{format}.tar"));
+        let [oci, docker] = archives.each_ref().map(|file| out.join(file));
+        let image = || image::build(&root, binary.architecture, version, &oci, &docker);
         screen::step("build the image", image)?;
-        files.push(file);
+        files.extend(archives);
     }
 
     // The directory can also hold the files of other builds.

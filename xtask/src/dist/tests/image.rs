@@ -83,7 +83,10 @@ fn unpacked_image_delivers_a_first_record_without_a_shell() -> Result<()> {
     let binary = Binary::inspect(&cluster::binary()?)?;
     let (files, archive) = (build.path().join("root"), build.path().join("image.tar"));
     root::fill(&files, &binary)?;
-    image::build(&files, binary.architecture, "test", &archive)?;
+    let for_podman = build.path().join("docker.tar");
+    image::build(&files, binary.architecture, "test", &archive, &for_podman)?;
+    let listing = process::run(Command::new("tar").arg("-tf").arg(for_podman))?;
+    assert!(listing.contains("manifest.json") && !listing.contains("index.json"), "{listing}");
     let mut container = Container::unpack(&archive, work.path())?;
     let id =
         "while read -r key value _; do [ $key != Uid: ] || echo $value; done </proc/self/status";
@@ -132,7 +135,7 @@ fn unpacked_image_delivers_a_first_record_without_a_shell() -> Result<()> {
 
 #[test]
 fn dockerfile_has_the_settings_of_the_image() {
-    let settings = image::settings();
+    let settings = image::settings(env!("CARGO_PKG_VERSION"));
     let keys = |name: &str| settings[name].as_object().unwrap().keys().cloned().collect::<Vec<_>>();
     let list = |array: &Value| array.to_string().replace(',', ", ");
     let mut expected = vec![
@@ -149,6 +152,8 @@ fn dockerfile_has_the_settings_of_the_image() {
     // The base image sets PATH.
     let variables = texts(&settings["Env"]).filter(|it| !it.starts_with("PATH="));
     expected.extend(variables.map(|variable| format!("ENV {variable}")));
+    let labels = settings["Labels"].as_object().unwrap();
+    expected.extend(labels.iter().map(|(name, value)| format!("LABEL {name}={value}")));
     for line in expected {
         assert!(
             include_str!("../../../../docker/Dockerfile").lines().any(|it| it == line),
