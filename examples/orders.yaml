@@ -1,4 +1,4 @@
-# A small task: the rows and changes of one table, to one existing topic.
+# A small task: the rows and changes of one table, as JSON.
 apiVersion: tidewire/v1
 kind: postgres_to_kafka
 name: orders
@@ -9,7 +9,9 @@ source:
   password: {env: PGPASSWORD} # read by the node that runs the task
 target:
   brokers: [kafka1.example.com:9092]
+  createTopics: true
 objects:
   - tables: [public.orders]
     topic: orders
+format: {type: debezium_json}
 snapshot: {mode: initial}

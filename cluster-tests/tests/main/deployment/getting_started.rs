@@ -1,4 +1,4 @@
-//! Runs the shell blocks of docs/getting-started.md, and checks the task in the README.
+//! Runs the shell blocks of the introductory pages, and the task in the README.
 //!
 //! The shared test servers take the place of the first block. `tidewire run` uses free ports, so the test
 //! never reaches a developer's own.
@@ -12,11 +12,13 @@ use tidewire_testbed::cluster::{binary, isolated_command};
 use tidewire_testbed::servers::{free_port, shell_exports};
 
 const PAGE: &str = include_str!("../../../../docs/getting-started.md");
+const DTS: &str = include_str!("../../../../docs/guides/coming-from-dts.md");
+const NINEDATA: &str = include_str!("../../../../docs/guides/coming-from-ninedata.md");
 const README: &str = include_str!("../../../../README.md");
 
 const PRELUDE: &str = "trap 'kill $(jobs -p) 2>/dev/null || true; wait' EXIT";
 
-fn blocks(page: &'static str, language: &str) -> Vec<&'static str> {
+fn blocks<'p>(page: &'p str, language: &str) -> Vec<&'p str> {
     let fence = format!("```{language}\n");
     page.split(&fence).skip(1).map(|rest| rest.split_once("```").unwrap().0).collect()
 }
@@ -47,15 +49,32 @@ fn task_of_the_readme_equals_the_example() {
 }
 
 #[test]
-#[ignore = "needs psql"]
-fn commands_of_the_page_show_the_first_row() -> Result<()> {
-    let (database, home) = (postgres().create_database("gettingstarted")?, tempfile::tempdir()?);
+#[ignore = "variant of task_of_the_readme_equals_the_example"]
+fn task_of_the_readme_creates_its_topic_and_writes_json() -> Result<()> {
+    let (kafka, database) = (Broker::lease(), postgres().create_database("readme")?);
+    let table = "CREATE TABLE orders (id int PRIMARY KEY); INSERT INTO orders VALUES (1)";
+    database.connect()?.batch_execute(table)?;
+    let source = format!("{}@{}:{}/readme", database.user, database.host, database.port);
+    let document = blocks(README, "yaml")[0]
+        .replace("tidewire@db1.example.com:5432/shop", &source)
+        .replace("kafka1.example.com:9092", &kafka.bootstrap());
+
+    let mut machine = Machine::default();
+    machine.variables.push(("PGPASSWORD", database.password));
+    machine.write("tasks.yaml", document);
+    let _run = machine.run("");
+    machine.catch_up("orders");
+    let record = until("the row is committed", || kafka.records("orders").pop());
+    assert_eq!(record.json()["after"]["id"], 1);
+    machine.exits("task delete orders --yes", 0);
+    Ok(())
+}
+
+/// Runs a page with `exports` in place of its first block, and checks the output that it shows.
+fn run_page(page: &str, exports: &str) -> Result<()> {
+    let home = tempfile::tempdir()?;
     std::os::unix::fs::symlink(binary()?.canonicalize()?, home.path().join("tidewire"))?;
-    let page = |language| {
-        blocks(PAGE, language).into_iter().map(|it| it.replace("shop", &database.database))
-    };
-    let servers = shell_exports(Some(&database), &kafka().bootstrap());
-    let script = format!("{PRELUDE}\n{servers}\n{}", String::from_iter(page("sh").skip(1)));
+    let script = format!("{PRELUDE}\n{exports}\n{}", blocks(page, "sh")[1..].concat());
     let address = format!("127.0.0.1:{}", free_port()?);
     let output = Command::new("timeout")
         .args(["300", "bash", "-euxc", &script])
@@ -68,6 +87,43 @@ fn commands_of_the_page_show_the_first_row() -> Result<()> {
         .output()?;
     let stdout = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success(), "{stdout}\n{}", String::from_utf8_lossy(&output.stderr));
-    assert_prints(&stdout, &String::from_iter(page("text")));
+    assert_prints(&stdout, &blocks(page, "text").concat());
+    Ok(())
+}
+
+fn run_page_on_database(page: &str, name: &str) -> Result<()> {
+    let database = postgres().create_database(name)?;
+    run_page(&page.replace("shop", name), &shell_exports(Some(&database), &kafka().bootstrap()))
+}
+
+#[test]
+#[ignore = "needs psql"]
+fn commands_of_the_page_show_the_first_row() -> Result<()> {
+    run_page_on_database(PAGE, "gettingstarted")
+}
+
+#[test]
+#[ignore = "variant of commands_of_the_page_show_the_first_row; needs psql"]
+fn commands_for_users_of_dts_deliver_its_avro() -> Result<()> {
+    run_page_on_database(DTS, "fromdts")?;
+    let value = kafka().records("fromdts.public.orders").remove(0).value.unwrap();
+    assert_eq!(value[..2], [0, 2], "Avro's encoding of version 0 and record ID 1");
+    Ok(())
+}
+
+#[test]
+#[ignore = "variant of commands_of_the_page_show_the_first_row"]
+fn commands_for_users_of_ninedata_copy_a_topic() -> Result<()> {
+    let (source, target, cluster) = (Broker::lease(), Broker::lease(), TestCluster::start(1, 1));
+    source.create_topic("orders", 1, &[])?;
+    let written = source.write("orders", "order", 0..3);
+    let exports = format!(
+        "export SOURCE={} TARGET={} TIDEWIRE_ENDPOINT={}",
+        source.bootstrap(),
+        target.bootstrap(),
+        cluster.endpoints[0]
+    );
+    run_page(NINEDATA, &exports)?;
+    assert_eq!(target.values("copy.orders"), written);
     Ok(())
 }

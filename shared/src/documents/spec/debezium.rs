@@ -107,7 +107,7 @@ pub struct SchemaRegistry {
     /// The source of bearer tokens.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub oauth: Option<OAuth>,
-    /// Certificates to trust, as PEM or a Java trust store; the public authorities when absent.
+    /// Certificates to trust, as PEM or a Java trust store; the system's and the public CAs when absent.
     #[schemars(with = "Option<Pem>")]
     pub ca: Option<SecretRef>,
     /// Client certificate, as PEM or a Java key store.

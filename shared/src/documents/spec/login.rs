@@ -188,7 +188,7 @@ pub struct OAuth {
     /// SASL extensions, such as Confluent Cloud's `logicalCluster` and `identityPoolId`.
     #[schemars(with = "BTreeMap<String, Property>")]
     pub extensions: BTreeMap<String, String>,
-    /// Certificates to trust for the endpoint; the public authorities when absent.
+    /// Certificates to trust for the endpoint; the system's and the public CAs when absent.
     #[schemars(with = "Option<Pem>", transform = needs("tokenUrl"))]
     pub ca: Option<SecretRef>,
     /// Password of the trust store in `ca`.
