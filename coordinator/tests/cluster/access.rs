@@ -38,7 +38,7 @@ const COORDINATOR: &str = "coordinator certificate";
 /// Returns the credentials that may make a call, weakest first, or `None` if the call is open.
 fn permitted(path: &str) -> Option<&'static [&'static str]> {
     let name = path.rsplit('.').next().and_then(|it| it.split_once('/')).expect("a method");
-    let reads_status = ["Get", "List", "Task"].iter().any(|it| name.1.starts_with(it))
+    let reads_status = ["Get", "List", "Task", "Wait"].iter().any(|it| name.1.starts_with(it))
         || ["AlertHistory", "ClusterStatus", "ServerReflectionInfo"].contains(&name.1);
     Some(match name {
         ("Health", _) => return None,
