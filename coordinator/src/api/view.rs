@@ -13,7 +13,7 @@ use tidewire_proto::task::v1::{ShardPhase, ShardReport};
 use tidewire_shared::version::Feature;
 use tidewire_shared::{AlertRule, Desired, Phase, ShardId, TableReport, TaskId, TopicHold};
 
-use super::task::{release, rewindable};
+use super::task::rewindable;
 use crate::clock;
 use crate::leader::Term;
 
@@ -198,7 +198,7 @@ fn actions(state: &ClusterState, task: &Task, term: &Term, phase: Phase) -> Vec<
             rewindable::is_possible(task) || !rewindable::idle_topics(state, task, term).is_empty(),
         ),
         ("recover", !is_copy && rewindable::is_possible(task)),
-        ("release", release::has_managed_slot(task) && rewindable::is_possible(task)),
+        ("release", task.spec().has_managed_slot() && rewindable::is_possible(task)),
         ("cutover", task.has_run() && task.check_topic_holds().is_ok()),
         ("rename", state.allows(Feature::RENAME) && settled != Phase::Terminated),
     ];

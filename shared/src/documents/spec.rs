@@ -209,6 +209,12 @@ impl TaskSpec {
         }
     }
 
+    /// Whether the task creates its own replication slot.
+    #[must_use]
+    pub fn has_managed_slot(&self) -> bool {
+        self.as_postgres().is_some_and(|task| task.source.slot == Managed::Managed)
+    }
+
     /// Returns the CDC task, if this is one.
     #[must_use]
     pub fn as_postgres(&self) -> Option<&PostgresTask> {

@@ -5,7 +5,6 @@ use tidewire_client::wait::Condition;
 use tidewire_client::{Admin, CALL_TIMEOUT, Client, Failure, request_id};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::required;
-use tidewire_shared::spec::Managed;
 use tidewire_shared::{Phase, Remedy, TaskName, TaskSpec};
 
 use super::{change, object_name, repair};
@@ -67,7 +66,7 @@ pub(super) async fn release_slot(
     let task = wait::get(client, name).await?;
     let is_stopped = matches!(task.phase.parse(), Ok(Phase::Paused | Phase::Failed));
     let spec: TaskSpec = required("spec", task.spec)?;
-    if spec.as_postgres().is_none_or(|task| task.source.slot != Managed::Managed) {
+    if !spec.has_managed_slot() {
         return Err(Failure::refused(object, "has no managed replication slot")
             .remedy("pause it without --release-slot; Tidewire never drops an existing slot"));
     }

@@ -22,7 +22,6 @@ use tidewire_import::REHEARSAL_SUFFIX;
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::admin::v1::precheck_task_request::Subject;
 use tidewire_proto::convert::optional;
-use tidewire_shared::spec::{Managed, PostgresTask};
 use tidewire_shared::{Phase, Remedy};
 
 pub(crate) use self::activity::{history, logs, shards};
@@ -94,10 +93,9 @@ impl<'a> Header<'a> {
 
     /// Whether the user may have the running task catch up and release its slot.
     fn offers_catch_up_and_release(&self) -> bool {
-        let is_managed = |task: &PostgresTask| task.source.slot == Managed::Managed;
         self.cx.may("CatchUpAndReleaseSlot")
             && self.task.phase == Phase::Synchronizing.as_str()
-            && self.task.spec().is_ok_and(|spec| spec.as_postgres().is_some_and(is_managed))
+            && self.task.spec().is_ok_and(|spec| spec.has_managed_slot())
     }
 
     /// Whether a recovery is the remedy for the task's error.

@@ -6,7 +6,7 @@ use tidewire_coordinator_core::{ClusterState, CommandKind, RequestId, Task, Task
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::node::v1::{CountBacklog, ReleaseSlot};
 use tidewire_proto::position::v1::Backlog;
-use tidewire_shared::spec::{Managed, OnSlotLoss};
+use tidewire_shared::spec::OnSlotLoss;
 use tidewire_shared::{Desired, Phase, TaskId};
 use tonic::Status;
 
@@ -16,11 +16,6 @@ use super::wait::{Progress, Updates};
 use crate::api::context::{propose, request_id, resolve, view_task, work_failed};
 use crate::error;
 use crate::leader::{Leader, in_use};
-
-/// Whether the task creates its own slot.
-pub(crate) fn has_managed_slot(task: &Task) -> bool {
-    task.spec().as_postgres().is_some_and(|spec| spec.source.slot == Managed::Managed)
-}
 
 pub(crate) async fn count_backlog(
     leader: Leader,
@@ -74,7 +69,7 @@ async fn drop_slot(leader: &Leader, id: &TaskId, object: &str) -> Result<pb::Tas
 /// Returns the task if Tidewire may drop its slot.
 fn slot_owner<'s>(state: &'s ClusterState, id: &TaskId, object: &str) -> Result<&'s Task, Status> {
     let task = postgres_task(state, id, object)?;
-    if !has_managed_slot(task) {
+    if !task.spec().has_managed_slot() {
         let message = "uses an existing slot, which Tidewire never drops";
         return Err(error::refused(object, message, "pause the task, and drop the slot yourself"));
     }
