@@ -81,19 +81,22 @@ fn kafkajs() -> Result<Command> {
     Ok(node)
 }
 
-/// Installs a Python package into the cache, and returns the directory for `PYTHONPATH`.
-pub fn python_package(name: &str, version: &str) -> Result<PathBuf> {
+/// Installs Python packages, by name and version, into the cache, and returns the directory for `PYTHONPATH`.
+pub fn python_packages(packages: &[(&str, &str)]) -> Result<PathBuf> {
     // A package may be compiled for one version of Python.
     let python = process::run(Command::new("python3").arg("--version"))?.trim().replace(' ', "-");
-    Cache::open()?.entry(&format!("{name}-{version}-{python}"), |entry| {
+    let names =
+        String::from_iter(packages.iter().map(|(name, version)| format!("{name}-{version}-")));
+    Cache::open()?.entry(&format!("{names}{python}"), |entry| {
         let mut pip = Command::new("python3");
         pip.args(["-m", "pip", "install", "--no-compile", "--target"]).arg(entry);
-        process::run(pip.arg(format!("{name}=={version}"))).map(drop)
+        pip.args(packages.iter().map(|(name, version)| format!("{name}=={version}")));
+        process::run(&mut pip).map(drop)
     })
 }
 
 fn kafka_python() -> Result<Command> {
-    let packages = python_package("kafka-python", KAFKA_PYTHON)?;
+    let packages = python_packages(&[("kafka-python", KAFKA_PYTHON)])?;
     let mut python = Command::new("python3");
     // `-S` hides the codecs that the machine's own packages may provide.
     python.env("PYTHONPATH", packages).arg("-S").arg(program("py"));

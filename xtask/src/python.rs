@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use anyhow::Result;
-use tidewire_testbed::servers::cache::Cache;
+use tidewire_testbed::client_library::python_packages;
 use tidewire_testbed::{process, tools};
 
 use crate::{cargo, screen};
@@ -21,14 +21,8 @@ pub(crate) fn check() -> Result<()> {
     let list = ["ls-files", "--cached", "--others", "--exclude-standard", "*.py"];
     let files = process::run(Command::new("git").current_dir(root).args(list))?;
 
-    // mypy is compiled for one version of Python.
-    let python = process::run(Command::new("python3").arg("--version"))?.trim().replace(' ', "-");
-    let tools = Cache::open()?.entry(&format!("ruff-{RUFF}-mypy-{MYPY}-{python}"), |entry| {
-        let mut pip = Command::new("python3");
-        pip.args(["-m", "pip", "install", "--no-compile", "--target"]).arg(entry);
-        pip.args([format!("ruff=={RUFF}"), format!("mypy=={MYPY}")]);
-        screen::step("install Ruff and mypy", || process::run(&mut pip).map(drop))
-    })?;
+    let install = || python_packages(&[("ruff", RUFF), ("mypy", MYPY)]);
+    let tools = screen::step("install Ruff and mypy (once)", install)?;
 
     let run = |program: &str, arguments: &[&str]| {
         let mut command = Command::new(tools.join("bin").join(program));

@@ -8,7 +8,7 @@ use tidewire_cluster_tests::deployment::repository_path;
 use tidewire_cluster_tests::prelude::*;
 use tidewire_proto::admin::v1::{CatchUpAndReleaseSlotRequest, WaitTaskResponse};
 use tidewire_proto::transport::admin_client;
-use tidewire_testbed::client_library::python_package;
+use tidewire_testbed::client_library::python_packages;
 use tidewire_testbed::cluster::built_program;
 use tidewire_testbed::process::Process;
 use tidewire_testbed::servers::postgres::POSTGRES_VERSION;
@@ -63,7 +63,7 @@ fn rust_example_finishes_after_the_leader_is_killed() -> Result<()> {
 #[ignore = "needs pip"]
 fn python_example_finishes_after_the_leader_is_killed() -> Result<()> {
     let generated = tempfile::tempdir()?;
-    let packages = python_package("grpcio-tools", GRPCIO_TOOLS)?;
+    let packages = python_packages(&[("grpcio-tools", GRPCIO_TOOLS)])?;
     let path = std::env::join_paths([&packages, generated.path()])?;
     let protoc = r#"python3 -m grpc_tools.protoc -I . --python_out="$0" --grpc_python_out="$0" tidewire/*/v1/*.proto"#;
     let mut shell = Command::new("sh");
