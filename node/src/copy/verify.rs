@@ -196,7 +196,8 @@ impl Run<'_> {
             // The target may have copies that the source has deleted.
             target.schemas = map.and_then(copied_range).map(|offsets| (&self.sample, offsets));
         }
-        let outcome = compare(source, target, allowed)?;
+        let points = map.map(|it| it.points.as_slice()).unwrap_or_default();
+        let outcome = compare(source, target, points, allowed)?;
         let size_limit = retention(target_config, "retention.bytes");
         let is_full = size_limit.is_some_and(|limit| self.target.bytes >= limit.unsigned_abs());
         Ok(Evidence { outcome, is_held_back, is_full, has_backlog: copied < source_end })

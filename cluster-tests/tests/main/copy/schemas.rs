@@ -115,7 +115,10 @@ fn rare_record_type_and_compatibility_levels_reach_the_target() -> Result<()> {
     old.state().global_level = Some("FULL".to_owned());
 
     let ids = (0..560).map(|offset| if (300..305).contains(&offset) { 2 } else { 1 });
-    let records = Vec::from_iter(ids.map(|id| ProducerRecord::value([0, 0, 0, 0, id, 0])));
+    // With one timestamp, only the offset map tells the records before the rare ones from those after.
+    let timestamp = Some(jiff::Timestamp::now().as_millisecond());
+    let record = |id| ProducerRecord { timestamp, ..ProducerRecord::value([0, 0, 0, 0, id, 0]) };
+    let records = Vec::from_iter(ids.map(record));
     task.source.create_topic("events", 1, &[])?;
     task.source.send("events", &records);
     task.start(&with_schemas("events", &old.url, &new.url, false));

@@ -21,28 +21,28 @@ pub use translate::{Precision, RangeLog, Translation, Translator};
 
 /// The part of a map between two of its points.
 #[derive(Clone, Copy, Debug)]
-struct Span {
+pub(super) struct Span {
     start: MapPoint,
     end: MapPoint,
 }
 
 impl Span {
-    fn all(points: &[MapPoint]) -> impl Iterator<Item = Self> {
+    pub(super) fn all(points: &[MapPoint]) -> impl Iterator<Item = Self> {
         points
             .iter()
             .zip(points.iter().skip(1))
             .map(|(start, end)| Self { start: *start, end: *end })
     }
 
-    fn source(self) -> Range<i64> {
+    pub(super) fn source(self) -> Range<i64> {
         self.start.source..self.end.source
     }
 
-    fn target(self) -> Range<i64> {
+    pub(super) fn target(self) -> Range<i64> {
         self.start.target..self.end.target
     }
 
-    fn copied(self) -> i64 {
+    pub(super) fn copied(self) -> i64 {
         self.end.copied - self.start.copied
     }
 
@@ -59,7 +59,7 @@ impl Span {
     }
 
     /// Whether both logs got the same committed records.
-    fn is_plain(self) -> bool {
+    pub(super) fn is_plain(self) -> bool {
         self.skipped() == 0 && self.foreign() == 0 && !self.is_rewound()
     }
 

@@ -5,16 +5,18 @@
 //! and each is either explained, for example by retention or compaction, or counted as a difference.
 
 mod cursor;
+mod start;
 mod tally;
 #[cfg(test)]
 mod tests;
 
 use std::collections::HashMap;
 
-use tidewire_shared::Fault;
+use tidewire_shared::{Fault, MapPoint};
 
 use super::{LogRecord, RecordFingerprint};
 use cursor::Cursor;
+use start::find_common_start;
 use tally::Tally;
 
 pub use cursor::Log;
@@ -46,11 +48,17 @@ pub struct Allowances {
 }
 
 /// Compares two logs up to their ends. The source's end must have been read after the target's.
+/// `map` has the points of the partition's offset map, if there is one.
 ///
 /// # Errors
 /// If a log cannot be read.
-pub fn compare(source: impl Log, target: impl Log, allowed: Allowances) -> Result<Outcome, Fault> {
-    Comparison::new(source, target, allowed, WINDOW_RECORDS).run()
+pub fn compare(
+    source: impl Log,
+    target: impl Log,
+    map: &[MapPoint],
+    allowed: Allowances,
+) -> Result<Outcome, Fault> {
+    Comparison::new(source, target, allowed, WINDOW_RECORDS).run(map)
 }
 
 struct Comparison<S, T> {
@@ -68,14 +76,19 @@ impl<S: Log, T: Log> Comparison<S, T> {
         Self { source, target, copied: allowed.copied, window, tally: Tally::new(allowed) }
     }
 
-    fn run(mut self) -> Result<Outcome, Fault> {
+    fn run(mut self, map: &[MapPoint]) -> Result<Outcome, Fault> {
+        if let Some((source, target)) = find_common_start(&mut self.source, &mut self.target, map)?
+        {
+            self.tally_gap(source, target)?;
+        }
+
         while let (Some(source), Some(target)) = (self.source.peek()?, self.target.peek()?) {
             if target.is_foreign {
                 self.tally.only_in_target(&target);
                 self.target.advance();
                 continue;
             }
-            if source_forms(&target).contains(&source.fingerprint) {
+            if is_copy_of(&target, &source) {
                 self.tally.matched(&source);
                 self.source.advance();
                 self.target.advance();
@@ -146,6 +159,10 @@ impl<S: Log, T: Log> Comparison<S, T> {
         self.tally.close_gap();
         Ok(())
     }
+}
+
+fn is_copy_of(target: &LogRecord, source: &LogRecord) -> bool {
+    source_forms(target).contains(&source.fingerprint)
 }
 
 /// Returns the fingerprints of the source records of which a target record can be the copy.

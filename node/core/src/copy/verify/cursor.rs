@@ -62,6 +62,18 @@ impl<L: Log> Cursor<L> {
         Ok(self.buffer.get(self.ahead - 1).copied())
     }
 
+    /// Visits the records below an offset, and returns to the current record.
+    pub(super) fn scan_until(
+        &mut self,
+        end: i64,
+        mut visit: impl FnMut(LogRecord),
+    ) -> Result<(), Fault> {
+        while let Some(record) = self.look_ahead()?.filter(|it| it.offset < end) {
+            visit(record);
+        }
+        self.end_look_ahead()
+    }
+
     /// Returns to the current record.
     pub(super) fn end_look_ahead(&mut self) -> Result<(), Fault> {
         self.ahead = 0;

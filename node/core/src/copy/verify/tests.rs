@@ -30,8 +30,28 @@ impl Log for FakeLog {
 
 /// Compares with a small window. Source offsets are indexes, and target offsets are ten times those.
 fn run(source: &[Entry], target: &[Entry], allowed: Allowances) -> Outcome {
-    let log = |entries: &[Entry], step| FakeLog { entries: entries.to_vec(), step, next: 0 };
-    Comparison::new(log(source, 1), log(target, 10), allowed, 8).run().unwrap()
+    run_trimmed((source, 0), (target, 0), &[], allowed)
+}
+
+/// Compares logs of which the given numbers of records are deleted.
+fn run_trimmed(
+    source: (&[Entry], usize),
+    target: (&[Entry], usize),
+    map: &[MapPoint],
+    allowed: Allowances,
+) -> Outcome {
+    let log = |(entries, next): (&[Entry], usize), step| FakeLog {
+        entries: entries.to_vec(),
+        step,
+        next,
+    };
+    Comparison::new(log(source, 1), log(target, 10), allowed, 8).run(map).unwrap()
+}
+
+/// Returns the point at which `copied` records are copied, and the target has `written` records.
+fn point(copied: usize, written: usize) -> MapPoint {
+    let [copied, written] = [copied, written].map(|it| i64::try_from(it).unwrap());
+    MapPoint { copied, source: copied, target: written * 10, ..MapPoint::default() }
 }
 
 fn records(numbers: impl IntoIterator<Item = u8>) -> Vec<Entry> {
@@ -112,6 +132,40 @@ fn retention_explains_one_start_and_may_cut_identical_records() {
 }
 
 #[test]
+fn offset_map_tells_an_earlier_identical_record_from_a_duplicate() {
+    let allowed = Allowances { target_starts_earlier: true, ..strict() };
+    let target = records([0, 1, 2, 1, 2, 3]);
+    let extra = |source, map: &[_]| run_trimmed(source, (&target, 0), map, allowed).extra;
+    assert_eq!(extra((&target, 3), &[point(0, 0), point(6, 6)]), 0);
+
+    let source = records(0..4);
+    let unnoticed = [point(0, 0), point(4, 6)];
+    let after_failure = |point| MapPoint { foreign: 20, ..point };
+    let written_again =
+        [point(0, 0), point(1, 1), after_failure(point(1, 3)), after_failure(point(4, 6))];
+    let after_rewind = |source, point| MapPoint { pass: 1, source, ..point };
+    let rewound =
+        [point(0, 0), point(3, 3), after_rewind(1, point(3, 3)), after_rewind(4, point(6, 6))];
+    for map in [&unnoticed[..], &written_again, &rewound] {
+        assert_eq!(extra((&source, 1), map), 2, "{map:?}");
+    }
+}
+
+#[test]
+fn offset_map_does_not_hide_a_missing_record() {
+    let (source, target) = (records(0..4), records([0, 1, 3]));
+    let outcome = run_trimmed((&source, 0), (&target, 1), &[point(0, 0), point(4, 3)], expired());
+    assert_eq!(first(outcome), Some((Some(2), None)));
+}
+
+#[test]
+fn records_that_were_copied_before_the_offset_map_are_compared() {
+    let all = records(0..6);
+    let outcome = run_trimmed((&all, 0), (&all, 0), &[point(3, 3), point(6, 6)], strict());
+    assert_eq!(outcome, Outcome { matched: 6, ..Outcome::default() });
+}
+
+#[test]
 fn other_producers_are_allowed_only_after_the_last_record_of_a_cut_over_topic() {
     let allowed = Allowances { is_cut_over: true, ..strict() };
     assert_eq!(first(run(&records(0..3), &records(0..5), allowed)), None);
@@ -146,6 +200,21 @@ fn compaction_of_only_the_target_loses_records() {
 }
 
 proptest! {
+    #[test]
+    fn retention_among_identical_records_is_no_difference(
+        numbers in prop::collection::vec(0..3_u8, 40),
+        deleted in (0..40_usize, 0..40_usize),
+        span_records in 1..40_usize,
+    ) {
+        let all = records(numbers);
+        let map: Vec<_> = (0..40).step_by(span_records).chain([40]).map(|it| point(it, it)).collect();
+        let allowed = Allowances { target_starts_earlier: true, ..expired() };
+        let outcome = run_trimmed((&all, deleted.0), (&all, deleted.1), &map, allowed);
+        prop_assert_eq!(first(outcome), None);
+        prop_assert_eq!(outcome.matched, 40 - deleted.0.max(deleted.1) as u64);
+        prop_assert!(!outcome.has_distinct_starts);
+    }
+
     #[test]
     fn compaction_is_no_difference_but_a_lost_latest_value_is(
         writes in prop::collection::vec((0..6_u8, prop::option::weighted(0.8, 0..3_u8)), 1..40),
