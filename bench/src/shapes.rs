@@ -28,7 +28,8 @@ const NAME: &str = "shape";
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Reader<'a> {
     Tidewire {
-        parallelism: u8,
+        /// A document key that differs from the common ones.
+        setting: Option<&'static str>,
     },
     /// The binary of release 0.4.0.
     Baseline(&'a Path),
@@ -38,8 +39,8 @@ pub(crate) enum Reader<'a> {
 impl Reader<'_> {
     fn title(self) -> String {
         match self {
-            Self::Tidewire { parallelism: 1 } => "tidewire".to_owned(),
-            Self::Tidewire { parallelism } => format!("tidewire, parallelism: {parallelism}"),
+            Self::Tidewire { setting: None } => "tidewire".to_owned(),
+            Self::Tidewire { setting: Some(setting) } => format!("tidewire, {setting}"),
             Self::Baseline(_) => "tidewire 0.4.0".to_owned(),
             Self::Debezium => peers::DEBEZIUM.title.to_owned(),
         }
@@ -65,9 +66,10 @@ pub(crate) fn measure(
     let source = proxy.as_ref().map_or(direct, |(address, _)| address);
     let mut bench = Bench { servers, source, database: &database, topics, sql };
     step("warming up the broker");
-    bench.run(Reader::Tidewire { parallelism: 1 })?;
+    bench.run(Reader::Tidewire { setting: None })?;
 
-    let own = database.parallelisms.iter().map(|&parallelism| Reader::Tidewire { parallelism });
+    let settings = std::iter::once(None).chain(database.settings.iter().copied().map(Some));
+    let own = settings.map(|setting| Reader::Tidewire { setting });
     let mut results = Vec::from_iter(own.chain(others.iter().copied()).map(|it| (it, Vec::new())));
     for round in 1..=rounds {
         for (reader, runs) in &mut results {
@@ -116,11 +118,12 @@ impl Bench<'_> {
         }
         self.topics.mark_start()?;
         let Run { started, arrival, peak_mib, busiest_thread } = match reader {
-            Reader::Tidewire { parallelism } => {
+            Reader::Tidewire { setting } => {
+                let setting = setting.unwrap_or_default();
                 let keys = format!(
                     "snapshot.method: auto
-                     snapshot.parallelism: {parallelism}
-                     format: {{type: debezium_json, decimal: string, lsn: rising}}"
+                     format: {{type: debezium_json, decimal: string, lsn: rising}}
+                     {setting}"
                 );
                 self.tidewire(None, &keys)?
             }

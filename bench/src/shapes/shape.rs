@@ -73,8 +73,8 @@ pub(super) struct Database {
     preparation: &'static str,
     pub(super) work: Work,
     pub(super) round_trip: Option<Duration>,
-    /// The values of `snapshot.parallelism` to measure.
-    pub(super) parallelisms: &'static [u8],
+    /// Document keys, with each of which Tidewire is measured too.
+    pub(super) settings: &'static [&'static str],
 }
 
 impl Shape {
@@ -85,7 +85,7 @@ impl Shape {
             preparation: "",
             work: Work::Snapshot,
             round_trip: None,
-            parallelisms: &[1],
+            settings: &[],
         };
         let small =
             |count| (0..count).map(|number| Table::new(format!("t{number:04}"), 100)).collect();
@@ -95,10 +95,12 @@ impl Shape {
             Self::Tables500 => Database { tables: small(500), ..serial },
             Self::Tables1000 => Database { tables: small(1_000), ..serial },
             Self::Tables5000 => Database { tables: small(5_000), ..serial },
-            Self::Serial => serial,
+            Self::Serial => Database { settings: &["target.compression: gzip"], ..serial },
             Self::Uuid => Database { key: Key::Uuid, ..serial },
             Self::Text => Database { key: Key::Text, ..serial },
-            Self::FarTable => Database { round_trip: away(60), parallelisms: &[1, 4], ..serial },
+            Self::FarTable => {
+                Database { round_trip: away(60), settings: &["snapshot.parallelism: 4"], ..serial }
+            }
             Self::Documents => Database {
                 tables: vec![Table { records: 100_000, ..Table::new("orders", 5_000) }],
                 preparation: DOCUMENTS,
