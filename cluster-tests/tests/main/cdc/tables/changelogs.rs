@@ -8,8 +8,9 @@ use tidewire_testbed::servers::Registry;
 use super::{assert_topic_equals, lose, table_status, wait_for_drift, wait_for_table};
 use crate::cdc::support::{V17, open_transaction, tolerant_writer, while_writing};
 
-const MISSED: &str =
-    "UPDATE t SET n = n + 1 WHERE number % 3 = 0; DELETE FROM t WHERE number % 10 = 1;
+/// The table lock prevents a deadlock with [`writer`], which locks its rows in another order.
+const MISSED: &str = "LOCK TABLE t IN SHARE MODE;
+    UPDATE t SET n = n + 1 WHERE number % 3 = 0; DELETE FROM t WHERE number % 10 = 1;
     INSERT INTO t VALUES ('missed', 0, 0)";
 
 /// Only the server can order the keys.
