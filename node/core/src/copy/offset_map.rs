@@ -17,6 +17,7 @@ use tidewire_shared::{MapPoint, OffsetMap};
 pub use losses::{Count, Losses};
 pub use recorder::MapRecorder;
 pub use thin::{Detail, append, trim};
+pub(super) use translate::READ_LIMIT;
 pub use translate::{Precision, RangeLog, Translation, Translator};
 
 /// The part of a map between two of its points.

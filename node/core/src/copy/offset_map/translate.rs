@@ -12,8 +12,8 @@ use tidewire_shared::{Fault, MapPoint, OffsetMap};
 use super::{Count, Span};
 use crate::copy::LogRecord;
 
-/// The most records that one translation reads from a log.
-pub(super) const READ_LIMIT: usize = 200_000;
+/// The most records of a log that are read into memory to translate or pair an offset.
+pub(crate) const READ_LIMIT: usize = 200_000;
 
 /// The committed records of a partition, in any order of access.
 pub trait RangeLog {

@@ -9,10 +9,7 @@ use tidewire_shared::{Fault, MapPoint};
 use super::cursor::{Cursor, Log};
 use super::is_copy_of;
 use crate::copy::LogRecord;
-use crate::copy::offset_map::Span;
-
-/// The records of a span are held in memory. Only a map that is full has longer spans.
-const SPAN_RECORDS_MAX: i64 = 200_000;
+use crate::copy::offset_map::{READ_LIMIT, Span};
 
 /// Returns the source and target offsets of the first record that both logs have. Returns `None` if
 /// the map does not determine it, or if the records contradict the map.
@@ -56,7 +53,8 @@ pub(super) fn find_common_start(
 fn first_common_span(spans: &[Span], source: i64, target: i64) -> Option<Span> {
     let span = *spans.iter().find(|it| source < it.source().end && target < it.target().end)?;
     let has_start = span.source().contains(&source) || span.target().contains(&target);
-    (has_start && span.copied() <= SPAN_RECORDS_MAX).then_some(span)
+    let is_readable = usize::try_from(span.copied()).is_ok_and(|count| count <= READ_LIMIT);
+    (has_start && is_readable).then_some(span)
 }
 
 /// Whether the map accounts for a target offset as the copy of one source record.
