@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use postgres::Client;
+use postgres::error::SqlState;
 use tidewire_testbed::document::Document;
 use tidewire_testbed::oracle::dts_avro::DeliveredChange;
 use tidewire_testbed::oracle::{Datum, Format, Operation, OracleSlot, column};
@@ -146,10 +147,14 @@ impl CdcTask {
     /// Drops the slot of a running task, and runs `statements` before the task can notice.
     pub fn drop_slot(&mut self, statements: &str) {
         let drop = format!("SELECT pg_drop_replication_slot('{}'); {statements}", self.slot);
-        until("the slot is dropped", || {
+        let outcome = until("the slot is not in use", || {
             self.kill_walsender();
-            anyhow::Ok(Some(self.client.batch_execute(&drop)?))
+            match self.client.batch_execute(&drop) {
+                Err(error) if error.code() == Some(&SqlState::OBJECT_IN_USE) => None,
+                outcome => Some(outcome),
+            }
         });
+        outcome.unwrap();
     }
 
     /// The changes in a topic of the task's format, as it is now.
