@@ -1,10 +1,12 @@
-//! The gRPC message size limit, and clients that apply it.
+//! The errors of a gRPC connection, its message size limit, and clients that apply the limit.
 //!
 //! Use these constructors instead of the generated `new`, which rejects messages over 4 MiB.
 
+use std::error::Error;
+
 use tidewire_shared::{Fault, FaultKind, Remedy};
-use tonic::Status;
 use tonic::transport::Channel;
+use tonic::{Code, Status};
 
 use crate::admin::v1::admin_service_client::AdminServiceClient;
 use crate::convert::detail_of;
@@ -19,6 +21,18 @@ pub const NO_QUORUM_METADATA: &str = "tidewire-no-quorum";
 
 /// The error code for a call with a revoked client certificate.
 pub const REVOKED_CODE: &str = "revoked";
+
+/// Returns the code of `status`, or `Unknown` if an HTTP/2 error interrupted the call.
+///
+/// tonic gives some HTTP/2 errors the code of a final answer. For example, the `GOAWAY` of a server that
+/// stops becomes `Internal`. Unlike an answer of the server, such a status has a source.
+#[must_use]
+pub fn effective_code(status: &Status) -> Code {
+    match status.code() {
+        Code::Internal | Code::ResourceExhausted if status.source().is_some() => Code::Unknown,
+        code => code,
+    }
+}
 
 /// Returns the reason for a member to stop, if `status` says that its certificate was revoked.
 #[must_use]

@@ -3,6 +3,7 @@
 use std::error::Error;
 
 use tidewire_proto::convert::detail_of;
+use tidewire_proto::transport::effective_code;
 use tidewire_tls::ConnectionInfo;
 use tonic::metadata::{AsciiMetadataValue, MetadataValue};
 use tonic::transport::Channel;
@@ -78,7 +79,7 @@ fn client_address<T>(request: &Request<T>) -> Option<AsciiMetadataValue> {
 /// If no connection was established, the call had no effect. If the connection broke during a
 /// write, the outcome is unknown.
 async fn relay_failed(raft: &Handle, address: &str, access: Access, status: Status) -> Status {
-    if detail_of(&status).is_some() || !is_transport(status.code()) {
+    if detail_of(&status).is_some() || !is_transport(effective_code(&status)) {
         return status;
     }
     if access == Access::Write && !never_connected(&status) {
@@ -88,7 +89,7 @@ async fn relay_failed(raft: &Handle, address: &str, access: Access, status: Stat
 }
 
 fn is_transport(code: Code) -> bool {
-    matches!(code, Code::Unavailable | Code::Unknown | Code::Internal | Code::Cancelled)
+    matches!(code, Code::Unavailable | Code::Unknown | Code::Cancelled)
 }
 
 fn never_connected(status: &Status) -> bool {

@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 
 use tidewire_proto::cluster_id::{request_with, set_cluster};
 use tidewire_proto::convert::{CALLER_METADATA, detail_of};
+use tidewire_proto::transport::effective_code;
 use tidewire_tls::handshake_fault;
 use tokio::sync::Mutex;
 use tokio::time;
@@ -253,7 +254,7 @@ fn is_retryable(status: &Status) -> bool {
             matches!(detail.code.as_str(), "unavailable" | "unknown_outcome" | AT_CAPACITY)
         }
         None => matches!(
-            status.code(),
+            effective_code(status),
             Code::Unavailable | Code::Unknown | Code::DeadlineExceeded | Code::Cancelled
         ),
     }

@@ -5,6 +5,7 @@ use std::fmt::Display;
 use serde::Serialize;
 use serde_json::json;
 use tidewire_proto::convert::{ConvertError, detail_of};
+use tidewire_proto::transport::effective_code;
 use tidewire_shared::{Fault, Remedy};
 use tonic::{Code, Status};
 
@@ -128,7 +129,7 @@ impl Failure {
         if let Some(Fault { object, message, remedy, .. }) = tidewire_tls::handshake_fault(status) {
             return Self::new(Exit::NotAllowed, "tls_failed", object, message).remedy(remedy);
         }
-        let (exit, code, remedy) = by_grpc_code(status.code());
+        let (exit, code, remedy) = by_grpc_code(effective_code(status));
         let Some(detail) = detail_of(status) else {
             return Self::new(exit, code, object, status.message()).remedy(remedy);
         };

@@ -13,6 +13,7 @@ use tidewire_proto::node::v1::{
     ConfirmOwnershipRequest, ConfirmOwnershipResponse, FromNode, Register, ToNode, WorkDone,
     WorkOrder,
 };
+use tidewire_proto::transport::effective_code;
 use tidewire_shared::{Epoch, NodeName, ShardId};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status, Streaming};
@@ -96,7 +97,7 @@ impl NodeService for Service {
                     }
                     Ok(None) => break,
                     // The session shares the connection, and reports its loss.
-                    Err(status) if status.code() == Code::Unknown => break,
+                    Err(status) if effective_code(&status) == Code::Unknown => break,
                     Err(status) => Err(status),
                 };
                 if let Err(status) = done {

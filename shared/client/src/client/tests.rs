@@ -1,9 +1,11 @@
-//! Tests which error a call reports when its retries run out. No request leaves the process.
+//! Tests which failures a call retries, and which error it reports.
 
 use std::cell::Cell;
 
-use tidewire_proto::admin::v1::ErrorDetail;
+use h2::Reason;
+use tidewire_proto::admin::v1::{ClusterStatusRequest, ErrorDetail};
 use tidewire_proto::convert::status;
+use tokio::net::TcpListener;
 
 use super::*;
 use crate::Admin;
@@ -36,5 +38,55 @@ async fn deadline_during_a_retry_keeps_the_earlier_error() {
         let failure = cut_short(late).await;
         assert_eq!((&*failure.message, failure.remedy.text()), ("no leader", "start c2"));
         assert_eq!((failure.exit, &*failure.code), (Exit::Unreachable, "unknown_outcome"));
+    }
+}
+
+/// Connects to a server that resets the first request, and answers later ones with an internal error.
+async fn reset_once(reason: Reason) -> Client {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    tokio::spawn(async move {
+        let (socket, _) = listener.accept().await.unwrap();
+        let mut connection = h2::server::handshake(socket).await.unwrap();
+        let (_, mut first) = connection.accept().await.unwrap().unwrap();
+        first.send_reset(reason);
+
+        while let Some(Ok((_, mut later))) = connection.accept().await {
+            later.send_response(Status::internal("answered").into_http(), true).unwrap();
+        }
+    });
+
+    let channel = Channel::from_shared(url.clone()).unwrap().connect_lazy();
+    Client::new(vec![(url, channel)], "test", None)
+}
+
+/// A coordinator that stops gives `NO_ERROR` as the reason.
+const RESET_REASONS: [Reason; 4] =
+    [Reason::NO_ERROR, Reason::INTERNAL_ERROR, Reason::ENHANCE_YOUR_CALM, Reason::CANCEL];
+
+#[tokio::test]
+async fn http2_error_is_retried_but_an_internal_error_of_the_coordinator_is_not() {
+    for reason in RESET_REASONS {
+        let client = reset_once(reason).await;
+        let attempts = Cell::new(0);
+        let send = async |admin: &mut Admin, request| {
+            attempts.set(attempts.get() + 1);
+            admin.cluster_status(request).await
+        };
+
+        let failure = client.call("cluster", ClusterStatusRequest {}, send).await.unwrap_err();
+        assert_eq!((failure.exit, &*failure.message), (Exit::Failed, "answered"), "{reason:?}");
+        assert_eq!(attempts.get(), 2, "{reason:?}");
+    }
+}
+
+#[tokio::test]
+async fn http2_error_of_a_call_that_cannot_be_repeated_has_an_unknown_outcome() {
+    for reason in RESET_REASONS {
+        let client = reset_once(reason).await;
+        let call = client.call_once("cluster", ClusterStatusRequest {}, Admin::cluster_status);
+
+        let Failure { exit, code, .. } = call.await.unwrap_err();
+        assert_eq!((exit, &*code), (Exit::Unreachable, "unknown_outcome"), "{reason:?}");
     }
 }
