@@ -89,6 +89,8 @@ async fn start(
 }
 
 /// Runs until a signal arrives or a member ends. The node stops first, so that it can commit.
+///
+/// The coordinator's error takes precedence, because calls to it fail before it has ended.
 async fn serve(
     members: Members,
     entries: Vec<Entry>,
@@ -123,10 +125,17 @@ async fn serve(
         let cluster = wait_for_leader(&client).await?;
         Reconciler::prepare(&client, &cluster, name, entries, args, format).await
     };
-    let mut reconciler = tokio::select! {
+    let prepared = tokio::select! {
         result = &mut ended => return result,
         () = signals.recv() => return Ok(()),
-        result = Box::pin(prepare) => result?,
+        result = Box::pin(prepare) => result,
+    };
+    let mut reconciler = match prepared {
+        Ok(reconciler) => reconciler,
+        Err(failure) => {
+            drop(stop_coordinator);
+            return ended.await.and(Err(failure));
+        }
     };
 
     let (stop_node, stopped) = oneshot::channel::<()>();
@@ -162,7 +171,7 @@ async fn serve(
     };
     reconciler.stop().await;
     drop(stop_coordinator);
-    let result = result.and(ended.await);
+    let result = ended.await.and(result);
     // With corrected documents, the next start must look for their positions again.
     if is_idle
         && is_new
