@@ -6,7 +6,7 @@ use std::error::Error;
 
 use tidewire_shared::{Fault, FaultKind, Remedy};
 use tonic::transport::Channel;
-use tonic::{Code, Status};
+use tonic::{Code, ConnectError, Status};
 
 use crate::admin::v1::admin_service_client::AdminServiceClient;
 use crate::convert::detail_of;
@@ -32,6 +32,25 @@ pub fn effective_code(status: &Status) -> Code {
         Code::Internal | Code::ResourceExhausted if status.source().is_some() => Code::Unknown,
         code => code,
     }
+}
+
+/// Whether no connection was established, so the call had no effect.
+#[must_use]
+pub fn never_connected(status: &Status) -> bool {
+    has_cause(status, |cause| cause.is::<ConnectError>())
+}
+
+/// Whether the connection was refused, so the request was never sent.
+#[must_use]
+pub fn refused_connection(status: &Status) -> bool {
+    has_cause(status, |cause| {
+        let io = cause.downcast_ref::<std::io::Error>();
+        io.is_some_and(|io| io.kind() == std::io::ErrorKind::ConnectionRefused)
+    })
+}
+
+fn has_cause(status: &Status, is: fn(&(dyn Error + 'static)) -> bool) -> bool {
+    std::iter::successors(status.source(), |&cause| cause.source()).any(is)
 }
 
 /// Returns the reason for a member to stop, if `status` says that its certificate was revoked.

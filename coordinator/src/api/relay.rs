@@ -1,13 +1,11 @@
 //! Forwards API calls from a follower to the leader. A call is forwarded at most once.
 
-use std::error::Error;
-
 use tidewire_proto::convert::detail_of;
-use tidewire_proto::transport::effective_code;
+use tidewire_proto::transport::{effective_code, never_connected};
 use tidewire_tls::ConnectionInfo;
 use tonic::metadata::{AsciiMetadataValue, MetadataValue};
 use tonic::transport::Channel;
-use tonic::{Code, ConnectError, Request, Response, Status};
+use tonic::{Code, Request, Response, Status};
 
 use super::context::read;
 use crate::auth::{Caller, RELAYED_METADATA};
@@ -90,17 +88,6 @@ async fn relay_failed(raft: &Handle, address: &str, access: Access, status: Stat
 
 fn is_transport(code: Code) -> bool {
     matches!(code, Code::Unavailable | Code::Unknown | Code::Cancelled)
-}
-
-fn never_connected(status: &Status) -> bool {
-    let mut source = status.source();
-    while let Some(error) = source {
-        if error.is::<ConnectError>() {
-            return true;
-        }
-        source = error.source();
-    }
-    false
 }
 
 /// Implements a gRPC service for `Service(ApiContext)` by passing every method to [`at_leader`].

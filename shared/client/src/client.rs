@@ -8,19 +8,18 @@ mod probe;
 #[cfg(test)]
 mod tests;
 
-use std::error::Error;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tidewire_proto::cluster_id::{request_with, set_cluster};
 use tidewire_proto::convert::{CALLER_METADATA, detail_of};
-use tidewire_proto::transport::effective_code;
+use tidewire_proto::transport::{effective_code, never_connected, refused_connection};
 use tidewire_tls::handshake_fault;
 use tokio::sync::Mutex;
 use tokio::time;
 use tonic::metadata::{AsciiMetadataValue, MetadataMap};
 use tonic::transport::Channel;
-use tonic::{Code, ConnectError, Request, Response, Status};
+use tonic::{Code, Request, Response, Status};
 
 use crate::{Exit, Failure, Service};
 
@@ -264,7 +263,7 @@ fn is_retryable(status: &Status) -> bool {
 fn had_no_effect(status: &Status) -> bool {
     match detail_of(status) {
         Some(detail) => matches!(detail.code.as_str(), "unavailable" | AT_CAPACITY),
-        None => has_cause(status, |cause| cause.is::<ConnectError>()),
+        None => never_connected(status),
     }
 }
 
@@ -276,21 +275,9 @@ fn mark_unknown_outcome(status: Status) -> Status {
     }
 }
 
-/// Whether the connection was refused, so the request was never sent.
-fn refused_connection(status: &Status) -> bool {
-    has_cause(status, |cause| {
-        let io = cause.downcast_ref::<std::io::Error>();
-        io.is_some_and(|io| io.kind() == std::io::ErrorKind::ConnectionRefused)
-    })
-}
-
 /// Whether the TLS handshake failed, or the coordinator has no capacity for the connection.
 fn rejected_connection(status: &Status) -> bool {
     handshake_fault(status).is_some() || detail_of(status).is_some_and(|it| it.code == AT_CAPACITY)
-}
-
-fn has_cause(status: &Status, is: fn(&(dyn Error + 'static)) -> bool) -> bool {
-    std::iter::successors(status.source(), |&cause| cause.source()).any(is)
 }
 
 /// Generates a unique request ID.
