@@ -9,8 +9,8 @@ use anyhow::{Context, Result, ensure};
 use crate::process;
 use crate::servers::cache::Cache;
 
-/// The commit of release 0.4.0.
-const COMMIT: &str = "721a671dd149015b8d7b98223d76c5a5f999cfb6";
+/// The commit of release 0.5.0.
+const COMMIT: &str = "f8e7c56844977b84c0aa9a5df066820fcc7c222a";
 const OVERRIDE: &str = "TIDEWIRE_PREVIOUS_BIN";
 
 /// Returns `TIDEWIRE_PREVIOUS_BIN` if set, and otherwise a cached build of the previous release.

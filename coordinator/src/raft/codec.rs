@@ -190,6 +190,7 @@ mod tests {
             (CommandKind::RaiseClusterVersion { version: 3 }, 9),
             (CommandKind::RaiseClusterVersion { version: 4 }, 10),
             (CommandKind::RaiseClusterVersion { version: 5 }, 11),
+            (CommandKind::RaiseClusterVersion { version: 6 }, 12),
         ] {
             apply(&mut state, &Command::internal(0, kind)).expect("done");
             let bytes = encode_state(&state).expect("encode");

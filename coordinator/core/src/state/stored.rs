@@ -64,7 +64,7 @@ pub struct StateV8 {
     topic_holds: BTreeMap<TaskName, TopicHolds>,
 }
 
-/// Format 10: adds table summaries. Written at cluster version 4, and as format 11 at version 5.
+/// Format 10: adds table summaries. Written at cluster version 4, and as formats 11 and 12 at versions 5 and 6.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct StateV10(ClusterState, BTreeMap<TaskId, Arc<TableSummary>>);
 

@@ -26,7 +26,7 @@ use crate::raft::types::{
 use crate::raft::{Addressed, Identity, Member, codec};
 
 /// The fixture directory of each release, oldest first.
-pub(super) const RELEASES: [&str; 5] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0"];
+pub(super) const RELEASES: [&str; 6] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"];
 const HEADER_BYTES: usize = 14;
 
 fn path(release: &str, name: &str) -> PathBuf {
@@ -140,6 +140,9 @@ fn writable_state_formats_are_written_unchanged() {
     let (v11, bytes) = read_state("0.5.0", 11);
     assert!(codec::encode_state(&v11).expect("encode") == bytes);
     assert_eq!(v11, replay("0.5.0"));
+    let (v12, bytes) = read_state("0.6.0", 12);
+    assert!(codec::encode_state(&v12).expect("encode") == bytes);
+    assert_eq!(v12, replay("0.6.0"));
 }
 
 #[test]

@@ -12,8 +12,8 @@ use tidewire_testbed::wait::TIMEOUT;
 use super::{Release, helm};
 use crate::deployment::{promtool, text};
 
-/// The commit of release 0.4.0.
-const PREVIOUS_CHART: &str = "721a671dd149015b8d7b98223d76c5a5f999cfb6";
+/// The commit of release 0.5.0.
+const PREVIOUS_CHART: &str = "f8e7c56844977b84c0aa9a5df066820fcc7c222a";
 /// The commit of release 0.2.0, whose values `--reuse-values` carries through every later upgrade.
 const OLDEST_CHART: &str = "ca9f26ed983a117d262ff3e50f257e0dcb5325fe";
 
