@@ -100,6 +100,8 @@ public final class Admin {
                 command.path("prefix").asText(), PatternType.PREFIXED), command);
             case "grant-group" -> grant(new ResourcePattern(ResourceType.GROUP,
                     command.path("group").asText(), PatternType.LITERAL), command);
+            case "grant-cluster" -> grant(new ResourcePattern(ResourceType.CLUSTER,
+                    "kafka-cluster", PatternType.LITERAL), command);
             case "ends" -> ends(topic, answer);
             case "group" -> admin.listConsumerGroupOffsets(command.path("group").asText())
                 .partitionsToOffsetAndMetadata().get().forEach((partition, at) -> {

@@ -6,6 +6,8 @@ use tidewire_proto::cutover::v1::{self as pb, Stage};
 
 use super::{Table, or_dash};
 
+const UNCOPIED_SHOWN: usize = 50;
+
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct CutoverView<'a> {
@@ -16,6 +18,8 @@ pub(crate) struct CutoverView<'a> {
     partitions: Vec<PartitionView<'a>>,
     groups: Vec<GroupView<'a>>,
     findings: Vec<FindingView<'a>>,
+    /// Null if unknown.
+    uncopied_topics: Option<&'a [String]>,
     warnings: &'a [String],
     #[serde(skip)]
     response: &'a pb::CutOverTaskResponse,
@@ -101,6 +105,7 @@ impl<'a> CutoverView<'a> {
             partitions: response.partitions.iter().map(partition).collect(),
             groups: response.groups.iter().map(group).collect(),
             findings: response.findings.iter().filter_map(finding).collect(),
+            uncopied_topics: response.uncopied_topics.as_ref().map(|it| it.names.as_slice()),
             warnings: &response.warnings,
             response,
         }
@@ -124,6 +129,7 @@ impl<'a> CutoverView<'a> {
                 .column("STARTS ON THE TARGET", |it| describe_group(it).1);
             sections.push(groups.render());
         }
+        sections.extend(self.uncopied_section());
         let heading = match self.response.stage() {
             Stage::Done => "These topics are cut over. Change their clients now:",
             Stage::Ready => {
@@ -147,5 +153,22 @@ impl<'a> CutoverView<'a> {
         changes.push("  set isolation.level=read_committed in consumers".to_owned());
         sections.push(changes.join("\n"));
         sections.join("\n\n")
+    }
+
+    fn uncopied_section(&self) -> Option<String> {
+        let Some(topics) = self.uncopied_topics else {
+            return Some("Whether the source has other topics is unknown.".to_owned());
+        };
+        if topics.is_empty() {
+            return None;
+        }
+
+        let mut lines = vec!["The task does not copy these topics of the source:".to_owned()];
+        lines.extend(topics.iter().take(UNCOPIED_SHOWN).map(|topic| format!("  {topic}")));
+        if topics.len() > UNCOPIED_SHOWN {
+            lines
+                .push(format!("  and {} more, which -o json lists", topics.len() - UNCOPIED_SHOWN));
+        }
+        Some(lines.join("\n"))
     }
 }

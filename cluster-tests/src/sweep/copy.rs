@@ -30,6 +30,8 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     GROUPS,
     Scenario::new("copy-cutover", cutover),
     Scenario::new("copy-cutover-unused", cutover_of_unused_topic),
+    Scenario::new("copy-cutover-refused", migration::refused_cutover),
+    Scenario::new("copy-settings", removed_setting),
     Scenario::new("copy-takeover", takeover),
     Scenario::new("copy-schemas", migration::schemas),
     Scenario::new("copy-share-group", migration::share_group),
@@ -210,6 +212,26 @@ fn rewind(run: &Run<'_>) -> Result<()> {
         run.step(|| run.task(&format!("rewind --yes --to {}={}", run.name, time_of(6))))?;
         fixture.expected.extend(6..fixture.end);
         run.repeat(|| run.resume())?;
+        fixture.finish()
+    })
+}
+
+fn removed_setting(run: &Run<'_>) -> Result<()> {
+    const SETTING: &str = "min.compaction.lag.ms";
+    let mut fixture = Fixture::running(run, "")?;
+    let (source, target) = (fixture.source, fixture.target);
+    let change = |value: Option<&str>| {
+        source.alter_topic_config(run.name, &[(SETTING, value)])?;
+        let has_followed = || {
+            target.config_overrides(run.name).map(|it| it.get(SETTING).map(String::as_str) == value)
+        };
+        let followed = wait::within(COMMAND_TIMEOUT, "the setting follows", has_followed);
+        ensure!(followed.is_ok(), NoAnswer("the setting is not synchronized".to_owned()));
+        Ok(())
+    };
+    run.rounds(|| {
+        run.repeat(|| change(Some("5")))?;
+        run.step(|| change(None))?;
         fixture.finish()
     })
 }

@@ -8,7 +8,9 @@
 //! * [`BatchProducer`]: writes batches and single records in transactions.
 //! * [`Fallback`]: notes that a task needs librdkafka instead.
 //! * [`ShareGroups`]: sends the requests about share groups, over the same kind of connection.
+//! * [`client_acls`]: lists ACLs, and tells a refusal from an empty list.
 
+mod acls;
 mod cluster;
 mod connection;
 mod fallback;
@@ -17,6 +19,7 @@ mod io_thread;
 mod share_groups;
 mod writer;
 
+pub use acls::client_acls;
 pub use fallback::Fallback;
 pub use fetcher::Fetcher;
 pub use share_groups::ShareGroups;

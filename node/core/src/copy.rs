@@ -23,6 +23,7 @@ mod predecessors;
 mod progress;
 mod record;
 mod resume;
+mod retention;
 mod rewind;
 pub mod schemas;
 mod start;
@@ -34,8 +35,8 @@ mod waiting;
 pub use acls::{Acl, MissingAcls, missing_acls};
 pub use blocks::Blocks;
 pub use configs::{
-    compacts, config_changes, defer_compaction, is_synced_config, may_relax, new_topic_configs,
-    replication_factor, synced_configs,
+    compacts, config_changes, defer_compaction, inherited_configs, is_synced_config, may_relax,
+    new_topic_configs, replication_factor, synced_configs,
 };
 pub use dead_letter::RejectedRecord;
 pub use divergence::{diverged_source, lost_copies, recorded_divergence};
@@ -53,6 +54,7 @@ pub use resume::{
     PartitionFacts, SourcePartition, adopt_cluster, check_same_cluster, check_same_targets,
     check_same_topic, source_faults, unlisted, verify_source,
 };
+pub use retention::MIN_COMPACTION_LAG;
 pub use rewind::{MoveFacts, PartitionMove, moves, rewound};
 pub use start::{FirstStart, TargetPartition};
 pub use target_limits::{RecordShape, TargetLimits, Violation};

@@ -12,7 +12,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use tidewire_node_core::copy::schemas::{Sample, SchemaReport};
+use tidewire_node_core::copy::schemas::{Sample, SchemaName, SchemaReport};
 use tidewire_shared::spec::Schemas;
 use tidewire_shared::{Fault, FaultKind, RetryClass};
 
@@ -145,6 +145,54 @@ impl Registries {
             &|collector| subjects.iter().try_for_each(|it| collector.add_subject(it, it));
         let progress = || progress("comparing the schemas of shared subjects".to_owned());
         self.examine_selection(select, action, &progress)
+    }
+
+    /// Returns the subjects that are named after other topics than the `examined` ones. `topics` are all
+    /// topics of the source.
+    ///
+    /// # Errors
+    /// If the source's registry cannot be read.
+    pub fn foreign_subjects(
+        &self,
+        topics: &BTreeSet<String>,
+        examined: &[SampledTopic],
+    ) -> Result<BTreeSet<String>, Fault> {
+        let examined: BTreeSet<_> = examined.iter().map(|it| it.source.as_str()).collect();
+        let mut subjects = self.source.subjects()?;
+        subjects.retain(|subject| {
+            is_in_default_context(subject)
+                && !is_shared(subject, topics)
+                && !examined.contains(topic_of(subject))
+        });
+        Ok(subjects)
+    }
+
+    /// Returns the first of `subjects` with a schema that is missing or different on the target, apart from
+    /// the `examined` schemas. Copies nothing.
+    ///
+    /// # Errors
+    /// If a registry cannot be read, or `progress` fails.
+    pub fn first_undecodable<'s>(
+        &mut self,
+        subjects: &'s BTreeSet<String>,
+        examined: &BTreeSet<SchemaName>,
+        progress: Progress<'_>,
+    ) -> Result<Option<&'s str>, Fault> {
+        for subject in subjects {
+            let progress = || progress(format!("comparing the schemas of {subject}"));
+            let select: Selection<'_> = &|it| it.add_subject(subject, subject);
+
+            // `make_writable` changes the mode of confirmed subjects, and these are not the task's.
+            let confirmed = std::mem::take(&mut self.confirmed);
+            let report = self.examine_once(select, Action::Compare, &progress);
+            self.confirmed = confirmed;
+
+            let SchemaReport { missing, different, .. } = report?;
+            if !missing.is_subset(examined) || !different.is_subset(examined) {
+                return Ok(Some(subject));
+            }
+        }
+        Ok(None)
     }
 
     /// Ends the mode `IMPORT` for the subjects of these target topics and of the schemas that were examined,
@@ -371,7 +419,11 @@ fn is_shared(subject: &str, topics: &BTreeSet<String>) -> bool {
     let is_of_topic = subject.ends_with("-key")
         || subject.ends_with("-value")
         || topics.contains(topic_of(subject));
-    !is_of_topic && !subject.starts_with(":.")
+    !is_of_topic && is_in_default_context(subject)
+}
+
+fn is_in_default_context(subject: &str) -> bool {
+    !subject.starts_with(":.")
 }
 
 /// Returns the topic after which a subject is named. The rest is `key`, `value` or the name of a record,

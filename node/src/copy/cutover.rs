@@ -10,7 +10,7 @@ use std::time::Instant;
 
 use tidewire_kafka::Isolation;
 use tidewire_kafka::topics::OffsetSpec;
-use tidewire_node_core::copy::cutover::Finding;
+use tidewire_node_core::copy::cutover::{Finding, uncopied_topics};
 use tidewire_node_core::copy::offset_map::Count;
 use tidewire_node_core::copy::{Layout, target_of};
 use tidewire_node_core::facts::topic_ids_differ;
@@ -22,6 +22,7 @@ use super::groups::lookup::{Clusters, Lookup};
 use super::inspection::{InspectedTask, Selection, TopicPositions, copied_offset};
 use super::maps::{Maps, identify};
 use crate::fault_point;
+use crate::runtime::target::REQUEST_TIMEOUT;
 use crate::timing::TIMING;
 use clients::ClientChecks;
 use groups::{GroupInspection, SourceOffsets};
@@ -78,21 +79,24 @@ pub(crate) fn inspect(cluster: &ClusterId, order: Cutover) -> Result<CutoverFact
     };
     let mut findings = groups.run(&mut facts);
     facts.group_fault = facts.group_fault.or_else(|| earlier.err().map(Into::into));
-    findings.extend(clients.acl_findings(&facts.groups)?);
+    findings.extend(clients.acl_findings(&facts.groups));
     let clusters = Clusters { from: layout.is_some().then_some(&task.source), to: &task.target };
     findings.extend(logs::findings(clusters, &copied, &maps, &groups.cut_over));
     if layout.is_some() {
         findings.extend(unreturned(&task, &maps, &groups.cut_over)?);
+        add_uncopied_topics(&task, &mut facts);
     }
     let stopped = facts.partitions.iter().filter(|at| groups.translate.contains(&at.topic));
     let schemas = SchemaInspection {
         task: &task,
         topics: &clients.topics,
+        maps: &maps,
         stopped: Vec::from_iter(BTreeSet::from_iter(stopped.map(|at| at.target_topic.as_str()))),
         is_dry_run: dry_run,
         started,
     };
     findings.extend(schemas.run(&mut facts.warnings));
+    findings.extend(clients.findings);
     findings.sort_by(|one, other| one.name.cmp(&other.name));
     facts.warnings.extend(clients.warnings);
     Ok(CutoverFacts { findings: findings.into_iter().map(to_wire).collect(), ..facts })
@@ -114,6 +118,16 @@ fn add_ends(
         partition.has_producer = *is_open || before.get(at).is_some_and(|before| before.0 != *end);
     }
     Ok(())
+}
+
+fn add_uncopied_topics(task: &InspectedTask, facts: &mut CutoverFacts) {
+    match task.source.topics.list_basic(REQUEST_TIMEOUT) {
+        Ok(listing) => {
+            let names = uncopied_topics(&task.spec.topics, listing.names());
+            facts.uncopied_topics = Some(pb::UncopiedTopics { names });
+        }
+        Err(fault) => facts.warnings.push(format!("the source's topics cannot be listed: {fault}")),
+    }
 }
 
 fn to_wire(Finding { name, fault, records }: Finding) -> pb::Finding {

@@ -4,6 +4,7 @@
 //! they can be written later and by any producer. Losing some only lengthens the reads of a translation.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use tidewire_kafka::topics::{OffsetSpec, Topics};
 use tidewire_kafka::{Isolation, Positions, Settings, positions};
@@ -36,6 +37,11 @@ impl MappedPartition {
 }
 
 pub(super) type Maps = BTreeMap<PartitionKey, MappedPartition>;
+
+/// Returns the target offsets from a map's first copy to its last.
+pub(super) fn copied_range(map: &OffsetMap) -> Option<Range<i64>> {
+    Some(map.points.first()?.target..map.points.last()?.target)
+}
 
 /// The maps of a task, as a work order sees them.
 pub(super) struct TaskMaps {

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidewire_kafka::topics::{Config, Topics};
+use tidewire_kafka::topics::{Changes, Config, Topics};
 use tidewire_node_core::copy::facts::TopicSettings;
 use tidewire_node_core::copy::precheck::setting_warnings;
 use tidewire_node_core::copy::{
-    CopiedTopic, MissingAcls, config_changes, defer_compaction, missing_acls, synced_configs,
+    CopiedTopic, MissingAcls, config_changes, defer_compaction, inherited_configs, missing_acls,
+    synced_configs,
 };
 use tidewire_shared::spec::{KafkaTask, SyncConfigs};
 use tidewire_shared::{Fault, FaultKind, RetryClass};
@@ -108,6 +109,34 @@ pub(crate) struct ConfigSync {
     pub(crate) previous: BTreeMap<String, Config>,
 }
 
+impl ConfigSync {
+    /// Replaces the removal of an override by the value that the source topic now inherits, if the target
+    /// brokers' default would retain or accept less.
+    fn keep_inherited(&self, topic: &CopiedTopic, changes: &mut Changes) -> Result<(), Fault> {
+        if changes.values().all(Option::is_some) {
+            return Ok(());
+        }
+
+        let CopiedTopics { source, target, .. } = &self.copied;
+        let reported = source.settings_of(&[&topic.source.name], REQUEST_TIMEOUT)?.pop();
+        let Some(settings) = reported.map(|(_, it)| it).transpose()?.flatten() else {
+            let object = format!("source topic {}", topic.source.name);
+            return Err(Fault::new(
+                FaultKind::SourceBusy,
+                object,
+                "is unknown to one of the brokers",
+            ));
+        };
+        let defaults = target.default_settings(&[], REQUEST_TIMEOUT)?;
+
+        let mut inherited = inherited_configs(&self.sync, &settings, &defaults);
+        for (name, value) in changes.iter_mut().filter(|(_, value)| value.is_none()) {
+            *value = inherited.remove(name);
+        }
+        Ok(())
+    }
+}
+
 impl MetadataSync for ConfigSync {
     fn failure_message(&self) -> &'static str {
         "topic configurations are not being synchronized to the target"
@@ -125,7 +154,8 @@ impl MetadataSync for ConfigSync {
         let mut changes = Vec::new();
         let mut observed = BTreeMap::new();
         let mut outcome = Ok(());
-        for ((name, (_, desired)), (_, present)) in target_names.iter().zip(desired).zip(present) {
+        for ((topic, (_, desired)), (_, present)) in topics.iter().zip(desired).zip(present) {
+            let name = topic.target.as_str();
             let (desired, present) = match (desired, present) {
                 (Ok(Some(desired)), Ok(Some(present))) => (desired, present),
                 (Err(fault), _) | (_, Err(fault)) => {
@@ -136,7 +166,7 @@ impl MetadataSync for ConfigSync {
                 _ => continue,
             };
             let desired = synced_configs(desired, &self.sync);
-            let previous = self.previous.entry((*name).to_owned()).or_default();
+            let previous = self.previous.entry(name.to_owned()).or_default();
             let mut differing = config_changes(&desired, Some(previous), &present);
             if has_backlog {
                 defer_compaction(&mut differing, &present);
@@ -144,11 +174,12 @@ impl MetadataSync for ConfigSync {
             let applied =
                 present.into_iter().filter(|(key, value)| desired.get(key) == Some(value));
             previous.extend(applied);
+            self.keep_inherited(topic, &mut differing)?;
             if !differing.is_empty() {
                 tracing::info!(topic = name, configs = ?differing.keys(), "synchronizing topic configuration");
-                changes.push((*name, differing));
+                changes.push((name, differing));
             }
-            observed.insert((*name).to_owned(), desired);
+            observed.insert(name.to_owned(), desired);
         }
         let done = match changes.is_empty() {
             true => Vec::new(),

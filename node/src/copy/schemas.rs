@@ -1,9 +1,9 @@
 //! Has the schemas of copied topics compared or copied.
 //!
-//! A verification reads every record. A cutover and a running task have no time for that, so they examine
-//! the shared subjects too, and sample records only to find schemas of other topics' subjects.
+//! A verification reads every record. A cutover and a running task may have no time for that, so they
+//! examine the shared subjects too, and read records only to find schemas of other topics' subjects.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -73,16 +73,9 @@ pub(super) fn unchecked_warning(source: &Topics, topics: &[CopiedTopic]) -> Opti
     }
 }
 
-/// Examines the subjects that are not named after a topic.
-pub(super) fn examine_shared(
-    registries: &mut Registries,
-    source: &Topics,
-    action: Action,
-    progress: Progress<'_>,
-) -> Result<SchemaReport, Fault> {
-    // A topic that is missing here only makes more subjects count as shared.
-    let topics = source.list_basic(READ_TIMEOUT)?.described();
-    registries.examine_shared(&topics.into_iter().map(|it| it.name).collect(), action, progress)
+/// Returns the topics after which subjects can be named.
+pub(super) fn topic_names(source: &Topics) -> Result<BTreeSet<String>, Fault> {
+    Ok(source.list_basic(READ_TIMEOUT)?.names())
 }
 
 pub(super) fn sample(
@@ -188,7 +181,8 @@ impl MetadataSync for SchemaCopier {
         let registries = self.registries.take().map_or_else(|| Registries::new(&self.settings), Ok);
         let reports = registries.and_then(|registries| {
             let registries = self.registries.insert(registries);
-            let shared = examine_shared(registries, &self.source, Action::Copy, &progress);
+            let shared = topic_names(&self.source)
+                .and_then(|names| registries.examine_shared(&names, Action::Copy, &progress));
             Ok((registries.examine(&topics, Action::Copy, &progress)?, shared?))
         });
         // Nothing else shows that a registry is unreachable, so that is logged like a permanent error.

@@ -4,24 +4,23 @@ mod schemas;
 mod verdict;
 
 use std::cell::RefCell;
-use std::ops::Range;
 
 use tidewire_kafka::Isolation;
 use tidewire_kafka::topics::{Config, OffsetSpec};
 use tidewire_node_core::copy::offset_map::foreign_ranges;
 use tidewire_node_core::copy::schemas::Sample;
 use tidewire_node_core::copy::verify::{Allowances, compare};
-use tidewire_node_core::copy::{CopiedTopic, compacts, rule_of};
+use tidewire_node_core::copy::{CopiedTopic, MIN_COMPACTION_LAG, compacts, rule_of};
 use tidewire_node_core::facts::topic_ids_differ;
 use tidewire_proto::node::v1::{CopyTask, VerifyStart};
 use tidewire_proto::verify::v1 as pb;
-use tidewire_shared::spec::{ExistingData, KafkaStart};
-use tidewire_shared::{ClusterId, Fault, FaultKind, OffsetMap, Remedy, RetryClass};
+use tidewire_shared::spec::{ExistingData, KafkaStart, KafkaTask};
+use tidewire_shared::{ClusterId, Fault, FaultKind, Remedy, RetryClass};
 
 use super::clients::ClusterClient;
 use super::groups::REQUEST_TIMEOUT;
 use super::inspection::{InspectedTask, Selection, TopicPositions, copied_offset};
-use super::maps::TaskMaps;
+use super::maps::{TaskMaps, copied_range};
 use super::partition_log::ClusterReader;
 use crate::clock::now_ms;
 use crate::runtime::verification::{self, Verification};
@@ -200,13 +199,17 @@ impl Run<'_> {
         let outcome = compare(source, target, points, allowed)?;
         let size_limit = retention(target_config, "retention.bytes");
         let is_full = size_limit.is_some_and(|limit| self.target.bytes >= limit.unsigned_abs());
-        Ok(Evidence { outcome, is_held_back, is_full, has_backlog: copied < source_end })
+        let is_compacted_early = compaction_lag(spec, source_config)
+            .is_some_and(|lag| outcome.newest_compacted > Some(now_ms().saturating_sub(lag)));
+        let has_backlog = copied < source_end;
+        Ok(Evidence { outcome, is_held_back, is_full, has_backlog, is_compacted_early })
     }
 }
 
-/// Returns the target offsets from a map's first copy to its last.
-fn copied_range(map: &OffsetMap) -> Option<Range<i64>> {
-    Some(map.points.first()?.target..map.points.last()?.target)
+/// Returns for how long the copy must retain a replaced record, if at all.
+fn compaction_lag(task: &KafkaTask, source: &Config) -> Option<i64> {
+    let chosen = task.new_topics.configs.get(MIN_COMPACTION_LAG);
+    chosen.or_else(|| source.get(MIN_COMPACTION_LAG))?.parse().ok().filter(|lag| *lag > 0)
 }
 
 /// Returns a retention setting, if it is limited and the topic's `cleanup.policy` applies it.

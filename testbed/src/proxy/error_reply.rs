@@ -26,6 +26,7 @@ pub(super) fn for_api(api: ApiKey) -> Option<Conversion> {
         ApiKey::AlterShareGroupOffsets => by!(alter_share_offsets),
         ApiKey::CreateTopics => by!(create_topics),
         ApiKey::DeleteRecords => by!(delete_records),
+        ApiKey::DescribeAcls => by!(describe_acls),
         ApiKey::DescribeConfigs => by!(describe_configs),
         ApiKey::DescribeGroups => by!(describe_groups),
         ApiKey::DescribeShareGroupOffsets => Some(describe_share_offsets),
@@ -87,6 +88,11 @@ fn delete_records(response: &mut kafka::DeleteRecordsResponse) {
         partition.error_code = RequestTimedOut.code();
         partition.low_watermark = -1;
     }
+}
+
+fn describe_acls(response: &mut kafka::DescribeAclsResponse) {
+    response.error_code = UnknownServerError.code();
+    response.resources.clear();
 }
 
 fn describe_configs(response: &mut kafka::DescribeConfigsResponse) {

@@ -224,6 +224,11 @@ impl Kafka {
         self.admin().grant_group(principal, operation, group)
     }
 
+    /// As [`Kafka::allow`], on the cluster.
+    pub fn allow_cluster(&self, principal: &str, operation: &str) -> Result<()> {
+        self.admin().grant_cluster(principal, operation)
+    }
+
     /// Returns a topic's allow ACLs, sorted, in the form `User:ann READ`.
     pub fn acls(&self, topic: &str) -> Result<Vec<String>> {
         let mut acls = self.admin().acls(topic)?;

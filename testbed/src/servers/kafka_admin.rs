@@ -107,6 +107,12 @@ impl KafkaAdmin {
         self.request(command).map(drop)
     }
 
+    pub(crate) fn grant_cluster(&mut self, principal: &str, operation: &str) -> Result<()> {
+        let command =
+            json!({"do": "grant-cluster", "principal": principal, "operation": operation});
+        self.request(command).map(drop)
+    }
+
     pub(crate) fn allow(&mut self, topic: &str, operations: &[&str]) -> Result<()> {
         self.request(json!({"do": "allow", "topic": topic, "operations": operations})).map(drop)
     }

@@ -1,10 +1,11 @@
 //! The scenarios that move schemas, share groups and offsets that are stored outside Kafka.
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use serde_json::{Value, json};
+use tidewire_testbed::writer::ProducerRecord;
 
 use super::{Fixture, shifted};
-use crate::sweep::run::{Run, expect};
+use crate::sweep::run::{NoAnswer, Run, expect};
 
 /// The schemas appear just before the cutover, so the periodic copy rarely has them.
 pub(super) fn schemas(run: &Run<'_>) -> Result<()> {
@@ -39,6 +40,44 @@ pub(super) fn schemas(run: &Run<'_>) -> Result<()> {
         expect("the modes", &modes, &[Some("READWRITE"); 3])
     })?;
     fixture.check()
+}
+
+/// The copy retains less than its source, one of its records uses a schema that the target lacks, and the
+/// topic of that schema is not copied. A failed request must hide none of these.
+pub(super) fn refused_cutover(run: &Run<'_>) -> Result<()> {
+    let (source, target) = (&run.lane.source_registry, &run.lane.target_registry);
+    let urls = format!("source: {{url: '{}'}}, target: {{url: '{}'}}", source.url, target.url);
+    let other = format!("{}-other", run.name);
+    source.state().subjects.clear();
+    let id = source.state().schemas.keys().last().map_or(1, |last| last + 1);
+    source.put(&format!("{other}-value"), 1, id, json!({"schema": other}));
+
+    let lines = format!("syncAcls: true\nschemas: {{{urls}}}\ntopics: [{{match: [{}]}}]", run.name);
+    let fixture = Fixture::running(run, &lines)?;
+    fixture.source.create_topic(&other, 1, &[])?;
+    fixture.target.alter_topic_config(run.name, &[("retention.ms", Some("9000000000000"))])?;
+    let mut records = vec![ProducerRecord::value("text"); 120];
+    records[60] = ProducerRecord::value([&[0], &id.to_be_bytes()[..]].concat());
+    fixture.source.send(run.name, &records);
+    run.repeat(|| run.catch_up())?;
+
+    let command = format!("task cutover {} --dry-run --accept * -o json", run.name);
+    run.rounds(|| {
+        run.step(|| {
+            let report: Value = serde_json::from_str(&run.command(&command)?)?;
+            let names = Vec::from_iter(
+                crate::items(&report["findings"]).filter_map(|it| it["name"].as_str()),
+            );
+            let is_unknown = report["uncopiedTopics"].is_null()
+                || names.iter().any(|it| it.starts_with("un") || *it == "foreign:schemas");
+            ensure!(!is_unknown, NoAnswer(format!("the cutover is inconclusive: {names:?}")));
+
+            let expected = format!("retention:{0} schemas:{0}", run.name);
+            expect("the findings", &names.join(" "), &expected)?;
+            let is_listed = crate::items(&report["uncopiedTopics"]).any(|it| *it == other);
+            expect("whether the other topic is listed", &is_listed, &true)
+        })
+    })
 }
 
 pub(super) fn share_group(run: &Run<'_>) -> Result<()> {

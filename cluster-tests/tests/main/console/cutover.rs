@@ -9,12 +9,12 @@ use super::{inspect, open};
 #[ignore = "variant of linked_pages_open_and_forms_operate_the_cluster; needs a browser"]
 fn console_pauses_verifies_and_cuts_over_topics() -> Result<()> {
     let task = CopyTask::new(1);
-    for topic in ["orders", "clicks"] {
+    for topic in ["orders", "clicks", "stays"] {
         task.source.create_topic(topic, 1, &[])?;
         task.source.write(topic, topic, 0..5);
     }
     // The wizard's default must not block a cutover between brokers without an authorizer.
-    task.start("shards: 1\nsyncAcls: true");
+    task.start("shards: 1\nsyncAcls: true\ntopics: [{all: true, exclude: [stays]}]");
     task.prove(&["orders", "clicks"]);
     let browser = &Browser::start()?;
     let open = |tab: &str| open(browser, &task.cluster, &format!("/tasks/mirror/{tab}"));
@@ -47,6 +47,7 @@ fn console_pauses_verifies_and_cuts_over_topics() -> Result<()> {
     browser.click("Accept not_synchronized:stray")?;
     browser.click("Check")?;
     browser.wait_for("main", "Nothing prevents the cutover")?;
+    assert_eq!(browser.text("#uncopied p")?, "stays");
     inspect(browser, "cutover-ready")?;
     browser.fill("Task name", task.name())?;
     browser.click("Cut over")?;

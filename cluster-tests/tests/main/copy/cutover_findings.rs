@@ -37,7 +37,9 @@ fn group_that_would_miss_records_blocks_until_it_is_repaired_or_accepted() {
         "missed:behind": 40, "skipped:drained": 20, "uncopied:count": null, "uncopied:wide": null, "not_synchronized:stray": null
     });
     assert_eq!(blocking_findings(&task, "--dry-run").0, expected);
-    assert_eq!(blocking_findings(&task, "").0, expected);
+    let (findings, report) = blocking_findings(&task, "");
+    assert_eq!(findings, expected);
+    assert_eq!(report["uncopiedTopics"], json!(["count-totals-changelog", "other"]));
     task.exits(
         "cutover --accept behind",
         4,
@@ -57,7 +59,8 @@ fn group_that_would_miss_records_blocks_until_it_is_repaired_or_accepted() {
     target.commit("drained", "early", 0, "");
     let accept = "--accept uncopied:* --accept not_synchronized:stray";
     assert_eq!(blocking_findings(&task, accept).0, json!({"moved:drained": null}));
-    task.run(&format!("cutover {accept} --accept moved:drained"));
+    let report = task.run(&format!("cutover {accept} --accept moved:drained"));
+    assert_mentions(&report, &["does not copy these topics", "  count-totals-changelog"]);
     assert_eq!(unread(target, "behind", "late").unwrap()[..1], ["late 60"]);
     assert_eq!(unread(target, "drained", "early").unwrap().len(), 25);
     assert_mentions(&task.run("history"), &["accepted moved:drained"]);
@@ -71,6 +74,47 @@ fn group_that_would_miss_records_blocks_until_it_is_repaired_or_accepted() {
     task.run("resume --topic late");
     task.run(&format!("cutover {accept}"));
     assert_eq!(unread(target, "behind", "late").unwrap()[..1], ["late 70"]);
+}
+
+#[test]
+fn inherited_retention_is_copied_or_blocks_and_so_do_unreadable_acls() -> Result<()> {
+    const LAG: &str = "min.compaction.lag.ms";
+    const WEEK: &str = "604800000";
+    let mut options = KafkaOptions::authorizing();
+    options.settings.push((format!("log.cleaner.{LAG}"), WEEK.to_owned()));
+    let task = CopyTask::between(Broker::start(options), Broker::lease(), TestCluster::start(1, 1));
+    let CopyTask { source, target, .. } = &task;
+    let compacted = [("cleanup.policy", "compact,delete")];
+    source.create_topic("created", 1, &compacted)?;
+    source.create_topic("existing", 1, &compacted)?;
+    target.create_topic("existing", 1, &compacted)?;
+    let version =
+        |value| ProducerRecord { key: Some("key".into()), ..ProducerRecord::value(value) };
+    source.send("existing", &["old", "new"].map(version));
+    // The first ACL of the cluster denies all other operations on it. The broker itself needs this one.
+    source.allow_cluster("User:ANONYMOUS", "CLUSTER_ACTION")?;
+
+    task.start("shards: 1\nsyncAcls: true");
+    task.catch_up();
+    let lag = || json!(target.config_overrides("created").unwrap())[LAG].take();
+    assert_eq!(lag(), WEEK);
+    task.wait_for_problem(&format!("existing has {LAG} 0"));
+    for (own, effective) in [(Some("5"), "5"), (None, WEEK)] {
+        source.alter_topic_config("created", &[(LAG, own)])?;
+        until("the copy has the source's effective lag", || lag() == effective);
+    }
+
+    let (findings, report) = blocking_findings(&task, "");
+    assert_eq!(findings, json!({"retention:existing": null, "unchecked:acls": null}));
+    let fixes = [&format!("--add-config {LAG}={WEEK}"), "Describe on the source cluster"];
+    assert_mentions(&report["findings"].to_string(), &fixes);
+
+    // This leaves what compaction would.
+    target.delete_records("existing", 0, 1)?;
+    target.alter_topic_config("existing", &[(LAG, Some(WEEK))])?;
+    assert_mentions(&task.exits("verify --topic existing", 4, &[]).stdout, &[LAG]);
+    assert_eq!(task.query("cutover --dry-run --accept unchecked:acls")["result"], "ready");
+    Ok(())
 }
 
 #[test]

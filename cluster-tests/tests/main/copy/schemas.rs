@@ -5,7 +5,7 @@ use tidewire_testbed::servers::Registry;
 use tidewire_testbed::servers::mock_registry::MockRegistry;
 use tidewire_testbed::servers::registry::{decode_with, register};
 
-use super::blocking_findings;
+use super::{blocking_findings, fill};
 
 /// Returns a record of integers with these names.
 fn schema(fields: &[&str]) -> Value {
@@ -20,6 +20,13 @@ fn produce(kafka: &Broker, url: &str, topic: &str, fields: &[&str]) -> Result<()
     let value = Vec::from_iter([0].into_iter().chain(id.to_be_bytes()).chain(integers));
     kafka.send(topic, &[ProducerRecord::value(value)]);
     Ok(())
+}
+
+/// Returns 180 records, of which only the 60 in the middle name a schema.
+fn dead_letters(id: u32) -> Vec<ProducerRecord> {
+    let framed = [&[0], &id.to_be_bytes()[..], &[0]].concat();
+    let values = [b"text".to_vec(), framed, b"text".to_vec()];
+    values.into_iter().flat_map(|value| vec![ProducerRecord::value(value); 60]).collect()
 }
 
 fn with_schemas(topic: &str, source: &str, target: &str, sync: bool) -> String {
@@ -43,7 +50,8 @@ fn avro_consumer_moves_to_another_registry_unless_an_id_conflicts() -> Result<()
     let (apicurio, mock, task) = (Registry::start()?, MockRegistry::start()?, CopyTask::new(1));
     let (CopyTask { source, target, .. }, old, new) = (&task, &apicurio.url(), &mock.url);
     source.create_topic("orders", 1, &[])?;
-    register(old, "unrelated-value", &json!("string"))?;
+    source.create_topic("letters", 1, &[])?;
+    source.send("letters", &dead_letters(register(old, "unrelated-value", &json!("string"))?));
     produce(source, old, "orders", &["a"])?;
     task.start("shards: 1\ntopics: [{match: [orders]}]");
     task.catch_up();
@@ -57,7 +65,9 @@ fn avro_consumer_moves_to_another_registry_unless_an_id_conflicts() -> Result<()
     assert_mentions(&task.exits("verify", 4, &[]).stdout, &["check schemas.target.url"]);
     task.update(&with_schemas("orders", old, new, false));
     assert_eq!(schema_verdict(&task, 1)?, json!(["differs", 1, 1, 0]));
-    assert_eq!(blocking_findings(&task, "").0, json!({"schemas:orders": null}));
+    task.update(&with_schemas("orders, letters", old, new, false));
+    let expected = json!({"schemas:letters": null, "schemas:orders": null});
+    assert_eq!(blocking_findings(&task, "").0, expected);
     assert_eq!(mock.state().writes, 0);
 
     task.update(&with_schemas("orders", old, new, true));
@@ -126,7 +136,7 @@ fn rare_record_type_and_compatibility_levels_reach_the_target() -> Result<()> {
 
     assert_eq!(schema_verdict(&task, 1)?, json!(["differs", 2, 1, 0]));
     let (findings, report) = blocking_findings(&task, "");
-    assert_eq!(findings, json!({"shared:schemas": null}));
+    assert_eq!(findings, json!({"schemas:events": null, "shared:schemas": null}));
     assert_mentions(&report["warnings"].to_string(), &["shop.Order has BACKWARD instead of NONE"]);
     assert_eq!(new.state().writes, 0);
 
@@ -142,5 +152,33 @@ fn rare_record_type_and_compatibility_levels_reach_the_target() -> Result<()> {
     assert_eq!(decode_with(&new.url, &rare.value.unwrap())?, json!({"field2": 0}));
     let levels = json!({"shop.Order": "NONE", "shop.Refund": "FULL", "shop.Unused": "FULL"});
     assert_eq!(json!(new.state().levels), levels);
+    Ok(())
+}
+
+#[test]
+#[ignore = "variant of avro_consumer_moves_to_another_registry_unless_an_id_conflicts"]
+fn schemas_of_other_topics_are_found_in_the_records_or_required_in_the_registry() -> Result<()> {
+    let (old, new, task) = (MockRegistry::start()?, MockRegistry::start()?, CopyTask::new(1));
+    let content = |field| json!({"schema": schema(&[field]).to_string()});
+    old.put("orders-value", 1, 1, content("order"));
+    old.put("unused-value", 1, 2, content("unused"));
+    task.source.create_topic("letters", 1, &[])?;
+    task.source.send("letters", &dead_letters(1));
+    // Together with its copy, this topic has more offsets than a cutover reads.
+    fill(&task.source, "large", 1, 200_001);
+    task.start(&with_schemas("letters, large", &old.url, &new.url, false));
+    task.catch_up();
+
+    task.source.delete_records("letters", 0, 150)?;
+    let expected = json!({"foreign:schemas": null, "schemas:letters": null});
+    assert_eq!(blocking_findings(&task, "").0, expected);
+
+    task.update(&with_schemas("letters, large", &old.url, &new.url, true));
+    task.run("cutover --topic letters");
+    let letter = task.target.records("letters").swap_remove(90);
+    assert_eq!(decode_with(&new.url, &letter.value.unwrap())?, json!({"order": 0}));
+
+    new.put("unused-value", 1, 2, content("unused"));
+    assert_eq!(task.query("cutover")["findings"], json!([]));
     Ok(())
 }

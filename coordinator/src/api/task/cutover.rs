@@ -90,6 +90,7 @@ pub(crate) async fn step(
         partitions: facts.partitions,
         groups: explain(facts.groups, &facts.findings),
         findings: facts.findings,
+        uncopied_topics: facts.uncopied_topics,
     })
 }
 

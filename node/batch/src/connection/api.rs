@@ -102,6 +102,8 @@ api!(OffsetForLeaderEpoch:
     [THROTTLE, Array(&[Text, Array(&[ERROR, INT, INT, LONG])])]);
 api!(ListOffsets: ListOffsetsRequest => ListOffsetsResponse.throttle_time_ms,
     [THROTTLE, Array(&[Text, Array(&[INT, ERROR, LONG, LONG, INT])])]);
+api!(DescribeAcls: DescribeAclsRequest => DescribeAclsResponse.throttle_time_ms,
+    [THROTTLE, ERROR, Text, Array(&[Fixed(1), Text, Fixed(1), Array(&[Text, Text, Fixed(2)])])]);
 api!(ListGroups: ListGroupsRequest => ListGroupsResponse.throttle_time_ms,
     [THROTTLE, ERROR, Array(&[Text, Text, Text, Text, TAGS]), TAGS]);
 api!(AlterShareGroupOffsets:

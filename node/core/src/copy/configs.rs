@@ -6,6 +6,7 @@ use tidewire_shared::spec::{KafkaTask, SyncConfigs};
 
 use super::facts::TopicSettings;
 use super::layout::SourceTopic;
+use super::retention::{LIMITS, MAX_COMPACTION_LAG, MIN_COMPACTION_LAG, RETENTION};
 
 pub(super) const POLICY: &str = "cleanup.policy";
 pub(super) const MAX_BYTES: &str = "max.message.bytes";
@@ -13,15 +14,10 @@ pub(super) const SEGMENT_BYTES: &str = "segment.bytes";
 pub(super) const AFTER: &str = "message.timestamp.after.max.ms";
 pub(super) const BEFORE: &str = "message.timestamp.before.max.ms";
 pub(super) const DIFFERENCE: &str = "message.timestamp.difference.max.ms";
-const RETENTION: &str = "retention.ms";
 
-/// Settings in which a new target topic allows no less than its source, with Kafka's defaults.
-const CAPACITIES: [(&str, i64); 4] = [
-    (RETENTION, 604_800_000),
-    ("retention.bytes", i64::MAX),
-    ("delete.retention.ms", 86_400_000),
-    (MAX_BYTES, 1_048_588),
-];
+/// Besides the retention limits, the settings in which a target topic allows no less than its source, with
+/// Kafka's defaults. Kafka rejects a maximum compaction lag below the minimum.
+const CAPACITIES: [(&str, i64); 2] = [(MAX_BYTES, 1_048_588), (MAX_COMPACTION_LAG, i64::MAX)];
 
 /// Returns the overrides of a new target topic: those of its source, and whatever else it needs under
 /// the target brokers' `defaults` to retain and accept as much as its source.
@@ -33,13 +29,35 @@ pub fn new_topic_configs(
 ) -> BTreeMap<String, String> {
     let sync = task.effective_sync();
     let overrides = source.iter().filter(|(_, it)| it.is_override);
-    let mut configs = synced_configs(
-        overrides.map(|(name, it)| (name.clone(), it.value.clone())).collect(),
-        &sync,
-    );
-    for (name, kafka_default) in CAPACITIES {
+    let overrides = overrides.map(|(name, it)| (name.clone(), it.value.clone())).collect();
+
+    let mut configs = inherited_configs(&sync, source, defaults);
+    configs.extend(synced_configs(overrides, &sync));
+
+    // The document's maximum lag takes precedence over a higher minimum of the source.
+    let number = |value: &String| value.parse::<i64>().ok();
+    if let Some(maximum) = task.new_topics.configs.get(MAX_COMPACTION_LAG).and_then(number)
+        && configs.get(MIN_COMPACTION_LAG).and_then(number) > Some(maximum)
+    {
+        configs.insert(MIN_COMPACTION_LAG.to_owned(), maximum.to_string());
+    }
+    configs.extend(task.new_topics.configs.clone());
+    configs
+}
+
+/// Returns the source's effective settings without which a topic would retain or accept less under the
+/// target brokers' `defaults`.
+#[must_use]
+pub fn inherited_configs(
+    sync: &SyncConfigs,
+    source: &TopicSettings,
+    defaults: &TopicSettings,
+) -> BTreeMap<String, String> {
+    let mut configs = BTreeMap::new();
+    let limits = LIMITS.iter().map(|it| (it.name, it.kafka_default));
+    for (name, kafka_default) in limits.chain(CAPACITIES) {
         // Excluding the retention protects copied records from a shorter one, not from a longer one.
-        let is_allowed = name == RETENTION || is_synced_config(name, &sync);
+        let is_allowed = name == RETENTION || is_synced_config(name, sync);
         if !is_allowed {
             continue;
         }
@@ -52,15 +70,15 @@ pub fn new_topic_configs(
             (name == RETENTION && default.is_none()).then(|| kafka_default.to_string())
         };
         if let Some(value) = value {
-            configs.entry(name.to_owned()).or_insert(value);
+            configs.insert(name.to_owned(), value);
         }
     }
+
     let default_policy = defaults.get(POLICY).map_or("delete", |it| &it.value);
     let policy = source
         .get(POLICY)
-        .filter(|it| it.value != default_policy && is_synced_config(POLICY, &sync));
+        .filter(|it| it.value != default_policy && is_synced_config(POLICY, sync));
     configs.extend(policy.map(|it| (POLICY.to_owned(), it.value.clone())));
-    configs.extend(task.new_topics.configs.clone());
     configs
 }
 

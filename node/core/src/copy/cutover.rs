@@ -4,12 +4,27 @@
 mod clients;
 mod groups;
 
+use std::collections::BTreeSet;
+
+use tidewire_shared::spec::TopicRule;
 use tidewire_shared::{Fault, FaultKind};
 
 use super::offset_map::Count;
 
-pub use clients::{AclResource, ClusterAcls, acl_findings, setting_differences};
+pub use clients::{AclResource, ClusterAcls, acl_findings, retention_finding, setting_differences};
 pub use groups::{GroupChecks, share_warning, unsupported_client};
+
+/// The topics that Kafka and Tidewire keep in every cluster.
+const INTERNAL_TOPICS: [&str; 4] =
+    ["__consumer_offsets", "__share_group_state", "__tidewire_positions", "__transaction_state"];
+
+/// Returns the `listed` source topics that stay behind, because no rule selects them.
+#[must_use]
+pub fn uncopied_topics(rules: &[TopicRule], mut listed: BTreeSet<String>) -> Vec<String> {
+    listed.retain(|topic| !INTERNAL_TOPICS.contains(&topic.as_str()));
+    listed.retain(|topic| !rules.iter().any(|rule| matches!(rule.selects(topic), Ok(true))));
+    listed.into_iter().collect()
+}
 
 /// One such reason.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,6 +64,16 @@ impl Finding {
         let fault = Fault::new(FaultKind::TargetState, "target topics", message)
             .remedy("check that they exist and that all their partitions have a leader");
         Self { name: "unchecked:target".to_owned(), fault, records: None }
+    }
+
+    /// Returns the finding for ACLs that one of the clusters does not list.
+    #[must_use]
+    pub fn unchecked_acls(cause: &Fault) -> Self {
+        let message =
+            format!("are unknown, so clients may not be authorized on the target: {cause}");
+        let remedy = cause.remedy.clone().or("compare the ACLs of both clusters yourself");
+        let fault = Fault::new(FaultKind::TargetState, "ACLs", message).remedy(remedy);
+        Self { name: "unchecked:acls".to_owned(), fault, records: None }
     }
 
     /// Returns the finding for a source whose groups cannot be listed.

@@ -248,6 +248,22 @@ impl Finding {
         Self { name: "shared:schemas".to_owned(), fault: fault.remedy(remedy), records: None }
     }
 
+    /// Returns the finding for `topics` of which not all records were read, while the target's registry
+    /// cannot decode a `subject` of another topic.
+    #[must_use]
+    pub fn foreign_schemas(topics: &[String], subject: &str) -> Self {
+        let message = format!(
+            "may use schemas of other topics that are missing or different in the target's registry, such as \
+             those of subject {}; the cutover could not read all of these records",
+            subject.escape_debug()
+        );
+        let remedy = Remedy::from("import the subjects of the other topics under the same IDs")
+            .or(Remedy::run("check that no record uses them", "tidewire task verify <task>"));
+        let object = format!("the records of {}", listed(topics, ", "));
+        let fault = Fault::new(FaultKind::TargetState, object, message).remedy(remedy);
+        Self { name: "foreign:schemas".to_owned(), fault, records: None }
+    }
+
     /// Returns the finding for schemas that cannot be compared.
     #[must_use]
     pub fn unchecked_schemas(cause: &Fault) -> Self {

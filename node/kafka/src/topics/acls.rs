@@ -34,11 +34,32 @@ impl Topics {
     ///
     /// # Errors
     ///
-    /// See [`Self::acls`].
+    /// Fails if the cluster is unreachable. Also fails if brokers that may have an authorizer list no
+    /// ACLs, because librdkafka reports a refusal in the same way.
     pub fn client_acls(&self, timeout: Duration) -> Result<ClusterAcls, Fault> {
         let operations = [Operation::All, Operation::Read, Operation::Write];
-        let resources = [AclResource::Topic, AclResource::Group, AclResource::TransactionalId];
-        resources.into_iter().map(|it| Ok((it, self.acls_of(it, &operations, timeout)?))).collect()
+        let mut acls = ClusterAcls::new();
+        for resource in [AclResource::Topic, AclResource::Group, AclResource::TransactionalId] {
+            acls.insert(resource, self.acls_of(resource, &operations, timeout)?);
+        }
+
+        if acls.values().all(Vec::is_empty) && self.may_have_authorizer(timeout) {
+            let side = self.settings.side();
+            let message =
+                "returned no ACLs: either none exist, or the task's user may not describe them";
+            return Err(Fault::new(side.state(), format!("{} brokers", side.as_str()), message)
+                .remedy(format!(
+                    "grant the task's user Describe on the {} cluster",
+                    side.as_str()
+                )));
+        }
+        Ok(acls)
+    }
+
+    fn may_have_authorizer(&self, timeout: Duration) -> bool {
+        let Some(broker) = self.client.any_broker(timeout) else { return true };
+        let class = self.client.broker_setting(broker, "authorizer.class.name", timeout);
+        class.is_none_or(|class| !class.is_empty())
     }
 
     fn acls_of(

@@ -27,6 +27,13 @@ pub struct Listing {
 }
 
 impl Listing {
+    /// Returns the names of all topics, described or not.
+    #[must_use]
+    pub fn names(self) -> BTreeSet<String> {
+        let undescribed = self.undescribed.into_iter().map(|(name, _)| name);
+        self.described.into_iter().map(|topic| topic.name).chain(undescribed).collect()
+    }
+
     /// Returns the described topics, for a caller to which a missing one is only a delay.
     #[must_use]
     pub fn described(self) -> Vec<SourceTopic> {

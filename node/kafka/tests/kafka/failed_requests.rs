@@ -84,3 +84,17 @@ fn unsampled_topic_does_not_count_as_empty() {
     let brief = || codec(Duration::from_secs(5));
     assert_transient(proxy.injector().failing(&["Fetch"], Failure::Error, brief));
 }
+
+#[test]
+fn failed_acl_listing_is_not_an_empty_list() {
+    let (proxy, settings, _) = proxied_topic();
+    let topics = Topics::new(&settings).expect("topics");
+    let list = || tidewire_batch::client_acls(&topics, REQUEST_TIMEOUT);
+    assert!(list().expect("no authorizer").is_empty());
+    proxy.injector().failing(&["DescribeAcls"], Failure::Error, list).expect_err("an error");
+
+    // librdkafka's empty list counts only if the brokers say that they have no authorizer.
+    let list = || topics.client_acls(REQUEST_TIMEOUT);
+    assert!(list().expect("no authorizer").values().all(Vec::is_empty));
+    proxy.injector().failing(&["DescribeConfigs"], Failure::Error, list).expect_err("an error");
+}

@@ -159,3 +159,24 @@ fn level_is_copied_unless_the_subject_has_its_own_versions_or_refuses() {
     assert_eq!(pair.examine(Action::Copy).unwrap().levels.len(), 2);
     assert_eq!(json!(pair.target.state().levels), json!({"dr.orders-value": "FULL"}));
 }
+
+#[test]
+fn subjects_of_other_topics_are_compared_but_never_changed() {
+    let mut pair = Pair::new();
+    let orders = SampledTopic { source: "orders".into(), ..SampledTopic::default() };
+    let foreign = pair.registries.foreign_subjects(&BTreeSet::new(), &[orders]).unwrap();
+    assert_eq!(Vec::from_iter(&foreign), ["orders-eu-value"]);
+
+    let mut undecodable =
+        |examined| pair.registries.first_undecodable(&foreign, &examined, &|_| Ok(())).unwrap();
+    assert_eq!(undecodable(ids([])), Some("orders-eu-value"));
+    assert_eq!(undecodable(ids([20])), None);
+    pair.target.put("orders-eu-value", 1, 20, json!({"schema": "different"}));
+    assert_eq!(undecodable(ids([])), Some("orders-eu-value"));
+    pair.target.put("orders-eu-value", 1, 20, json!({"schema": "of another topic"}));
+    assert_eq!(undecodable(ids([])), None);
+
+    pair.target.state().modes.insert("orders-eu-value".to_owned(), IMPORT.to_owned());
+    pair.registries.make_writable(&["orders"]).unwrap();
+    assert_eq!(pair.target.state().modes["orders-eu-value"], IMPORT);
+}

@@ -3,7 +3,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use tidewire_node_core::copy::cutover::{Finding, acl_findings, setting_differences};
+use tidewire_batch::client_acls;
+use tidewire_node_core::copy::cutover::{
+    Finding, acl_findings, retention_finding, setting_differences,
+};
 use tidewire_node_core::copy::facts::TopicSettings;
 use tidewire_node_core::copy::precheck::setting_warnings;
 use tidewire_node_core::copy::{CopiedTopic, Layout, compacts};
@@ -18,6 +21,8 @@ use crate::runtime::target::REQUEST_TIMEOUT;
 pub(super) struct ClientChecks<'a> {
     task: &'a InspectedTask,
     pub(super) topics: Vec<CopiedTopic>,
+    /// The topics whose copies may retain less than they do.
+    pub(super) findings: Vec<Finding>,
     pub(super) warnings: Vec<String>,
     /// The source topics from which compaction removes no records in either cluster.
     pub(super) uncompacted: BTreeSet<String>,
@@ -37,9 +42,11 @@ impl<'a> ClientChecks<'a> {
         let target = Arc::clone(&task.target.topics);
         let topics = CopiedTopics { source, target, topics: topics.cloned().collect() };
 
+        let mut findings = Vec::new();
         let mut warnings = Vec::new();
         let mut uncompacted = BTreeSet::new();
         for TopicPair { copied, target_partitions, source, target } in topics.settings()? {
+            findings.extend(retention_finding(&task.spec, copied, &source, &target));
             if let (Ok(source), Ok(target)) = (&source, &target) {
                 warnings.extend(setting_differences(&task.spec, &copied.target, source, target));
                 if is_uncompacted(source) && is_uncompacted(target) {
@@ -50,19 +57,24 @@ impl<'a> ClientChecks<'a> {
             warnings.extend(problems.into_iter().map(|it| it.fault.to_string()));
         }
 
-        Ok(Self { task, topics: topics.topics, warnings, uncompacted })
+        Ok(Self { task, topics: topics.topics, findings, warnings, uncompacted })
     }
 
-    pub(super) fn acl_findings(&self, groups: &[Group]) -> Result<Vec<Finding>, Fault> {
+    pub(super) fn acl_findings(&self, groups: &[Group]) -> Vec<Finding> {
+        if !self.task.spec.sync_acls || self.topics.is_empty() {
+            return Vec::new();
+        }
+        self.compare_acls(groups).unwrap_or_else(|fault| vec![Finding::unchecked_acls(&fault)])
+    }
+
+    fn compare_acls(&self, groups: &[Group]) -> Result<Vec<Finding>, Fault> {
         let InspectedTask { spec, source, target, .. } = self.task;
-        if !spec.sync_acls || self.topics.is_empty() {
+        let of_source = client_acls(&source.topics, REQUEST_TIMEOUT)?;
+        if of_source.values().all(Vec::is_empty) {
             return Ok(Vec::new());
         }
 
-        let acls = [
-            source.topics.client_acls(REQUEST_TIMEOUT)?,
-            target.topics.client_acls(REQUEST_TIMEOUT)?,
-        ];
+        let acls = [of_source, client_acls(&target.topics, REQUEST_TIMEOUT)?];
         let groups: Vec<_> = groups.iter().map(|it| it.name.as_str()).collect();
         Ok(acl_findings(spec, &self.topics, &groups, &acls))
     }

@@ -1,5 +1,8 @@
 //! Checks that the target's registry has the schemas of a cutover's topics, and copies them a last time.
 
+mod records;
+
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use tidewire_node_core::copy::CopiedTopic;
@@ -10,7 +13,8 @@ use tidewire_shared::spec::Schemas;
 use tidewire_shared::{Fault, FaultKind};
 
 use crate::copy::inspection::InspectedTask;
-use crate::copy::schemas::{Depth, SchemaCheck, examine_shared, sample, unchecked_warning};
+use crate::copy::maps::Maps;
+use crate::copy::schemas::{Depth, SchemaCheck, sample, topic_names, unchecked_warning};
 
 /// The age of a step from which no further schema is read. It must end before the leader gives up on it.
 const STEP_TIMEOUT: Duration = Duration::from_secs(540);
@@ -20,6 +24,7 @@ pub(super) struct SchemaInspection<'a> {
     pub(super) task: &'a InspectedTask,
     /// The topics that are not cut over yet. There are none if the source is unreachable.
     pub(super) topics: &'a [CopiedTopic],
+    pub(super) maps: &'a Maps,
     /// The target topics of the stopped ones.
     pub(super) stopped: Vec<&'a str>,
     pub(super) is_dry_run: bool,
@@ -70,13 +75,25 @@ impl SchemaInspection<'_> {
                     .remedy("cut over fewer topics at once, with --topic"))
             }
         };
+
         let source = &self.task.source.topics;
-        let topics = sample(source, self.topics, Depth::BothEnds)?;
+        let names = topic_names(source)?;
+        let mut topics = sample(source, self.topics, Depth::BothEnds)?;
+        // Any record can name a schema of another topic, as in a dead-letter topic. That is harmless only if
+        // all records were read, or if the target's registry has all such schemas.
+        let foreign = registries.foreign_subjects(&names, &topics)?;
+        let mut unread = Vec::new();
+        if !foreign.is_empty() && settings.source.url != settings.target.url {
+            unread = records::read_all(self.task, self.maps, &mut topics)?;
+        }
+
         // These come first, because records that name a GUID do not lead to its subject.
-        let mut shared = examine_shared(registries, source, action, &progress);
+        let mut shared = registries.examine_shared(&names, action, &progress);
         let check = SchemaCheck::run(registries, topics, action, &progress)?;
         warnings.extend(check.warnings);
+        let mut examined = BTreeSet::new();
         for (topic, result) in check.topics {
+            examined.extend(result.iter().flat_map(|report| &report.used).copied());
             let name = &topic.source;
             if let (Ok(report), Ok(shared)) = (&result, &mut shared) {
                 shared.omit(report);
@@ -90,6 +107,12 @@ impl SchemaInspection<'_> {
         warnings.extend(pending_warning(&shared, "shared subjects"));
         warnings.extend(shared.level_warning());
         findings.extend(shared.shared_problem(settings.sync).map(Finding::shared_schemas));
+
+        if !unread.is_empty() {
+            examined.extend(shared.used);
+            let subject = registries.first_undecodable(&foreign, &examined, &progress)?;
+            findings.extend(subject.map(|it| Finding::foreign_schemas(&unread, it)));
+        }
         Ok(())
     }
 }

@@ -14,6 +14,8 @@ pub(super) struct Evidence {
     pub(super) is_full: bool,
     /// Whether the source has offsets that were not copied yet.
     pub(super) has_backlog: bool,
+    /// Whether the target has compacted records that the source may not compact yet.
+    pub(super) is_compacted_early: bool,
 }
 
 impl Evidence {
@@ -66,6 +68,12 @@ impl Evidence {
             (
                 "the target's first records were deleted, which its retention does not explain",
                 "find out who deleted them; to copy them again, rewind the topic".into(),
+            )
+        } else if self.is_compacted_early {
+            (
+                "the target lacks replaced records that the source retains under its min.compaction.lag.ms",
+                Remedy::from("give the target topic the source's min.compaction.lag.ms")
+                    .then("to copy the records again, rewind the topic"),
             )
         } else if self.outcome.is_incomplete {
             (

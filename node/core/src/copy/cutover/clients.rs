@@ -7,18 +7,11 @@ use tidewire_shared::spec::KafkaTask;
 use tidewire_shared::{Fault, FaultKind, Remedy};
 
 use super::Finding;
+use crate::copy::configs::{POLICY, compacts};
 use crate::copy::facts::{Operation, TopicSettings};
+use crate::copy::retention::{CLEANUP_TIMING, LIMITS, shortfalls};
 use crate::copy::{Acl, CopiedTopic};
-use crate::precheck::topics::alter_config_command;
-
-/// The settings that decide which records a topic keeps, and with which timestamps.
-const CLIENT_SETTINGS: [&str; 5] = [
-    "cleanup.policy",
-    "delete.retention.ms",
-    "message.timestamp.type",
-    "retention.bytes",
-    "retention.ms",
-];
+use crate::precheck::topics::{alter_config, alter_config_command};
 
 /// What an ACL applies to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -143,6 +136,62 @@ fn command(task: &KafkaTask, resource: AclResource, acl: &Acl) -> String {
     )
 }
 
+/// Returns a finding if the target topic may remove records that its source must retain. A value that
+/// `newTopics.configs` asks for is no finding.
+#[must_use]
+pub fn retention_finding(
+    task: &KafkaTask,
+    topic: &CopiedTopic,
+    source: &Result<TopicSettings, Fault>,
+    target: &Result<TopicSettings, Fault>,
+) -> Option<Finding> {
+    let (message, remedy) = match (source, target) {
+        (Err(cause), _) | (_, Err(cause)) => (
+            format!("may retain less than its source, because their settings are unknown: {cause}"),
+            cause.remedy.clone(),
+        ),
+        (Ok(source), Ok(target)) => {
+            let settings = needed_retention(task, source, target).join(",");
+            if settings.is_empty() {
+                return None;
+            }
+            let verify = format!("tidewire task verify <task> --topic {}", topic.source.name);
+            (
+                format!("removes records that its source retains, because it lacks {settings}"),
+                alter_config(&task.target.brokers, &topic.target, &settings)
+                    .then(Remedy::run("check whether it has removed any already", verify)),
+            )
+        }
+    };
+
+    let object = format!("target topic {}", topic.target);
+    let fault = Fault::new(FaultKind::TargetState, object, message).remedy(remedy);
+    Some(Finding { name: format!("retention:{}", topic.source.name), fault, records: None })
+}
+
+/// Returns the settings, as `name=value`, with which a target topic would retain as much as its source.
+fn needed_retention(
+    task: &KafkaTask,
+    source: &TopicSettings,
+    target: &TopicSettings,
+) -> Vec<String> {
+    let mut needed = Vec::new();
+    if let Some((original, copy)) = source.get(POLICY).zip(target.get(POLICY))
+        && compacts(&copy.value)
+        && !compacts(&original.value)
+    {
+        needed.push((POLICY, original.value.clone()));
+    }
+    needed
+        .extend(shortfalls(task, source, target).iter().map(|it| (it.name, it.needed.to_string())));
+
+    needed.retain(|(name, _)| {
+        let present = target.get(*name).map(|it| &it.value);
+        task.new_topics.configs.get(*name).is_none_or(|chosen| Some(chosen) != present)
+    });
+    needed.iter().map(|(name, value)| format!("{name}={value}")).collect()
+}
+
 /// Returns a warning with the command that gives a target topic the settings of its source, if they
 /// differ. The cutover does not run it, because a shorter retention could delete unread copies.
 #[must_use]
@@ -152,9 +201,11 @@ pub fn setting_differences(
     source: &TopicSettings,
     target: &TopicSettings,
 ) -> Option<String> {
-    let different = CLIENT_SETTINGS.iter().filter_map(|name| {
-        let wanted = &source.get(*name)?.value;
-        let present = &target.get(*name)?.value;
+    let limits = LIMITS.iter().map(|it| it.name);
+    let names = [POLICY, "message.timestamp.type"].into_iter().chain(limits).chain(CLEANUP_TIMING);
+    let different = names.filter_map(|name| {
+        let wanted = &source.get(name)?.value;
+        let present = &target.get(name)?.value;
         // kafka-configs.sh requires brackets around comma-separated values.
         let value = if wanted.contains(',') { format!("[{wanted}]") } else { wanted.clone() };
         (wanted != present).then(|| format!("{name}={value}"))

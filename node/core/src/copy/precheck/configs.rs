@@ -7,8 +7,9 @@ use tidewire_shared::spec::{KafkaTask, SyncConfigs};
 use tidewire_shared::{Fault, FaultKind, Remedy, TopicProblem};
 
 use super::{CopyContext, Finding, count};
-use crate::copy::configs::{AFTER, BEFORE, DIFFERENCE, capacity, compacts};
+use crate::copy::configs::{AFTER, BEFORE, DIFFERENCE, compacts};
 use crate::copy::facts::{CopyTopicFacts, Operation, Setting, TopicSettings};
+use crate::copy::retention::{RETENTION, Shortfall, shortfalls};
 use crate::copy::{
     CopiedTopic, is_synced_config, may_relax, new_topic_configs, replication_factor,
 };
@@ -167,7 +168,6 @@ fn record_problems(
     }
     problems.extend(policy(task, name, original, copy));
     problems.extend(retention(task, name, original, copy));
-    problems.extend(size_retention(task, name, original, copy));
     problems.extend(timestamp_problems(task, name, original, copy));
     problems
 }
@@ -208,55 +208,29 @@ fn policy(
     }
 }
 
-/// Reports a target retention that is shorter than the source's.
+/// Reports each limit under which the target topic retains less than the source.
 fn retention(
     task: &KafkaTask,
-    name: &str,
+    topic: &str,
     original: &CopyTopicFacts,
     copy: &CopyTopicFacts,
-) -> Option<Problem> {
-    if !deletes(copy) || is_settled(task, "retention.ms", original.setting("retention.ms")?) {
-        return None;
-    }
-    let retention_ms = |topic: &CopyTopicFacts| {
-        topic.number("retention.ms").filter(|retention_ms| *retention_ms >= 0)
-    };
-    let target_ms = retention_ms(copy)?;
-    // Without the source's policy, its effective retention is unknown.
-    original.setting("cleanup.policy")?;
-    let source_ms = if deletes(original) { retention_ms(original) } else { None };
-    source_ms.is_none_or(|source_ms| source_ms > target_ms).then(|| {
-        let wanted = source_ms.unwrap_or(-1);
-        Problem::warn(
-            format!(
-                "{name} has shorter retention ({}) than the source ({})",
-                format_duration(target_ms),
-                format_duration(wanted)
-            ),
-            alter(task, name, &format!("retention.ms={wanted}")),
-        )
-    })
-}
+) -> Vec<Problem> {
+    let (Ok(source), Ok(target)) = (&original.settings, &copy.settings) else { return Vec::new() };
 
-/// Reports a `retention.bytes` that is lower than the source's.
-fn size_retention(
-    task: &KafkaTask,
-    name: &str,
-    original: &CopyTopicFacts,
-    copy: &CopyTopicFacts,
-) -> Option<Problem> {
-    const BYTES: &str = "retention.bytes";
-    let bytes = |topic: &CopyTopicFacts| capacity(topic.settings.as_ref().ok()?, BYTES);
-    let source = original.setting(BYTES)?;
-    let target = copy.setting(BYTES)?;
-    (deletes(copy) && !is_settled(task, BYTES, source) && bytes(copy)? < bytes(original)?).then(
-        || {
-            Problem::warn(
-                format!("{name} has {BYTES} {} but the source has {}", target.value, source.value),
-                alter(task, name, &format!("{BYTES}={}", source.value)),
-            )
-        },
-    )
+    let mut problems = Vec::new();
+    for Shortfall { name, present, needed } in shortfalls(task, source, target) {
+        if source.get(name).is_some_and(|it| is_settled(task, name, it)) {
+            continue;
+        }
+        let what = if name == RETENTION {
+            let [present, needed] = [present, needed].map(format_duration);
+            format!("{topic} has shorter retention ({present}) than the source ({needed})")
+        } else {
+            format!("{topic} has {name} {present} but the source has {needed}")
+        };
+        problems.push(Problem::warn(what, alter(task, topic, &format!("{name}={needed}"))));
+    }
+    problems
 }
 
 /// Reports past or future timestamps that the source accepts but the target rejects. Since Kafka

@@ -25,6 +25,8 @@ pub struct Outcome {
     pub allowed_in_target: u64,
     /// Those allowed in the source whose copies were deleted before `retention.ms` had passed.
     pub deleted_early: u64,
+    /// The latest timestamp among the source records whose absence only the target's compaction can explain.
+    pub newest_compacted: Option<i64>,
     /// The earliest missing, extra or different record.
     pub first_difference: Option<Difference>,
     /// Whether the compaction of the two sides differs in too many keys to check them all.
@@ -148,6 +150,10 @@ impl Tally {
             self.outcome.deleted_early += u64::from(!target_is_compacted);
             !target_is_compacted
         };
+        if target_is_compacted && !is_allowed {
+            self.outcome.newest_compacted =
+                self.outcome.newest_compacted.max(Some(record.timestamp));
+        }
         self.source.add(record, self.outcome.matched, is_allowed);
     }
 

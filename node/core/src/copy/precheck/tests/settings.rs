@@ -105,6 +105,11 @@ fn new_topic_retains_as_much_as_its_source(check: &Check) {
         ("retention.ms", "3600000", Some("604800000"), None),
         ("retention.ms", "3600000", None, Some("604800000")),
         ("retention.bytes", "-1", Some("1000"), Some("-1")),
+        ("min.compaction.lag.ms", "604800000", Some("0"), Some("604800000")),
+        ("min.compaction.lag.ms", "604800000", None, Some("604800000")),
+        ("min.compaction.lag.ms", "0", None, None),
+        ("max.compaction.lag.ms", "604800000", Some("1000"), Some("604800000")),
+        ("delete.retention.ms", "604800000", None, Some("604800000")),
         ("max.message.bytes", "8000000", None, Some("8000000")),
         ("cleanup.policy", "delete", Some("compact"), Some("delete")),
     ] {
@@ -117,6 +122,8 @@ fn new_topic_retains_as_much_as_its_source(check: &Check) {
     let mut explicit = kafka_task();
     explicit.new_topics.configs.insert("retention.ms".to_owned(), "1000".to_owned());
     assert_eq!(created(&explicit, "retention.ms", "-1", None).as_deref(), Some("1000"));
+    explicit.new_topics.configs.insert("max.compaction.lag.ms".to_owned(), "5".to_owned());
+    assert_eq!(created(&explicit, "min.compaction.lag.ms", "9", None).as_deref(), Some("5"));
     for task in [kafka_task(), explicit] {
         check.item(CONFIGS, Pass, |it| {
             it.task = task;
