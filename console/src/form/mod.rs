@@ -59,10 +59,12 @@ pub(crate) struct Field {
     /// Replaces the schema's description.
     help: Option<&'static str>,
     required: bool,
+    /// A choice of the schema that this form does not offer.
+    omitted: Option<&'static str>,
 }
 
 pub(crate) fn field(path: impl Into<String>, label: &'static str, control: Control) -> Field {
-    Field { path: path.into(), label, control, help: None, required: false }
+    Field { path: path.into(), label, control, help: None, required: false, omitted: None }
 }
 
 impl Field {
@@ -73,6 +75,10 @@ impl Field {
 
     pub(crate) fn help(self, help: &'static str) -> Self {
         Self { help: Some(help), ..self }
+    }
+
+    pub(crate) fn without(self, choice: &'static str) -> Self {
+        Self { omitted: Some(choice), ..self }
     }
 
     fn apply(&self, document: &mut Document, params: &Params) {

@@ -126,6 +126,7 @@ impl FieldView {
             (None, _) => key.map(Key::description).unwrap_or_default(),
         };
         let mut options = options(&field, key, &chosen);
+        options.retain(|option| Some(option.value.as_str()) != field.omitted);
         if !document.text(&format!("{}.{STORED}", field.path)).is_empty()
             && let Some(option) = options.iter_mut().find(|it| it.value == NEW_SECRET)
         {

@@ -7,6 +7,7 @@ mod operations;
 mod pages;
 mod records;
 mod wizard;
+mod wizard_choices;
 
 use tidewire_browser::Browser;
 use tidewire_cluster_tests::prelude::*;

@@ -25,12 +25,14 @@ fn groups(draft: &Draft) -> Vec<Group> {
     ));
     groups.extend((!draft.is_copy()).then(|| record_details().advanced()));
     groups.push(own.advanced());
+
+    let compression = field("target.compression", "Compression", Select);
     groups.push(
         group(
             "Delivery and limits",
             [
                 field("delivery", "Delivery guarantee", Select),
-                field("target.compression", "Compression", Select),
+                if draft.is_copy() { compression } else { compression.without("keep") },
                 field("limits.rowsPerSecond", "Records per second", Number),
                 field("limits.bytesPerSecond", "Bytes per second", Text),
                 field("limits.recordBytes", "Largest record", Text),

@@ -164,6 +164,11 @@ impl Selection {
     /// Gives an entry, or a name that a pattern selects, its own rule with the same settings. Returns
     /// that rule.
     pub(super) fn isolate(self, document: &mut Document, entry: &str) -> Option<usize> {
+        // A form without a pressed Customize button has an empty entry, which `*` would match.
+        if entry.is_empty() {
+            return None;
+        }
+
         let Some(index) = self.entries(document).iter().position(|it| it.contains(&entry)) else {
             let Coverage::Selected(rule) = self.patterns(document).coverage(entry) else {
                 return None;
@@ -198,9 +203,9 @@ impl Selection {
     }
 }
 
-/// Whether an entry has wildcards outside quotes.
+/// Whether an entry is a regular expression, or has wildcards outside quotes.
 pub(super) fn is_pattern(entry: &str) -> bool {
-    entry.contains(['*', '?']) && parse_table_reference(entry).is_err()
+    entry.starts_with('/') || (entry.contains(['*', '?']) && parse_table_reference(entry).is_err())
 }
 
 #[cfg(test)]
@@ -249,6 +254,22 @@ mod tests {
         assert_eq!(selection.patterns(&document).coverage("s.b"), Coverage::Excluded(0));
         selection.add(&mut document, vec!["s.b".into()]);
         assert_eq!(document.list("objects"), [rule]);
+    }
+
+    #[test]
+    fn pattern_for_all_topics_gets_no_rule_for_the_empty_name() {
+        for rule in [json!({"match": ["*"]}), json!({"match": ["/.*/"]}), json!({"all": true})] {
+            let (mut document, selection) = document(super::super::COPY, json!([rule]));
+            assert_eq!(selection.isolate(&mut document, ""), None);
+            assert_eq!(document.list("topics"), [rule]);
+        }
+    }
+
+    #[test]
+    fn expression_without_wildcards_is_a_pattern() {
+        let (mut document, selection) = document(super::super::COPY, json!([{"match": ["/a|b/"]}]));
+        selection.remove(&mut document, &["a".into()].into());
+        assert_eq!(document.list("topics"), [json!({"match": ["/a|b/"], "exclude": ["a"]})]);
     }
 
     #[test]
