@@ -36,6 +36,8 @@ pub struct Sql {
     session: SessionName,
     version_num: u32,
     in_recovery: bool,
+    /// Whether the server's snapshots are known not to list the running transactions.
+    pub(crate) has_opaque_snapshots: bool,
     pub(crate) timescale: Timescale,
 }
 
@@ -71,6 +73,7 @@ impl Sql {
             session,
             version_num: server.version_num,
             in_recovery: server.in_recovery,
+            has_opaque_snapshots: server.has_opaque_snapshots,
             timescale: Timescale::default(),
         };
         if login.hypertables {

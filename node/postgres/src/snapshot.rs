@@ -9,6 +9,7 @@
 //! * `lookup`: reads the rows of given keys for a repair.
 //! * `values`: reads the rows of given keys for their TOAST values.
 //! * `activity`: finds the transactions and locks that a table has to wait for.
+//! * `visibility`: determines which transactions a read sees.
 
 mod activity;
 mod connections;
@@ -23,13 +24,15 @@ mod plan;
 mod reader;
 mod transaction;
 mod values;
+mod visibility;
 
 pub use activity::{
     Writer, count_rows, end_predecessor_reads, estimate_rows, exclusive_lock_faults, fence,
-    has_rows, lock_faults, open_writers, visibility,
+    has_rows, lock_faults, open_writers,
 };
 pub use key_order::KeyOrder;
 pub use lookup::{Lookup, LookupKey, LookupResult};
 pub use plan::ScanOrder;
 pub use reader::{SmallTables, TableReader};
 pub use values::ValueLookup;
+pub use visibility::visibility;

@@ -1,6 +1,8 @@
 //! A local PostgreSQL server with logical decoding enabled.
 
 mod debian;
+pub mod imitation;
+pub mod installed;
 pub mod patroni;
 mod standby;
 mod template;
@@ -298,7 +300,9 @@ impl Postgres {
         self.restart(StopMode::Fast)
     }
 
-    fn major(&self) -> u32 {
+    /// The server's major version.
+    #[must_use]
+    pub fn major(&self) -> u32 {
         major(&self.options.version)
     }
 
@@ -333,6 +337,9 @@ fn programs(version: &str, folder: &Path) -> Result<PathBuf> {
     if version == DEBIAN_15 {
         let programs = PathBuf::from("/usr/lib/postgresql/15/bin");
         ensure!(programs.is_dir(), "Debian's PostgreSQL 15 is missing: install postgresql-15");
+        return Ok(programs);
+    }
+    if let Some(programs) = installed::programs(version) {
         return Ok(programs);
     }
     if version == debian::VERSION {

@@ -9,13 +9,14 @@
 //! * `changelogs`: which tables have a changelog, and what their topics already hold.
 //! * `page_order`: which tables need not be read in key order.
 //! * `merger`: the state machine that orders chunks, observations of the catalog and changes.
-//! * `tail`, `tuple`: retained changes, and their application to a row.
+//! * `tail`, `layout`, `tuple`: retained changes, and their application to a row.
 //! * `gaps`: the warnings for what a startup has accepted.
 //! * `status`: the state of each table, for operators.
 
 mod changelogs;
 mod chunk;
 mod gaps;
+mod layout;
 mod merger;
 mod page_order;
 mod roster;
@@ -33,6 +34,7 @@ pub use page_order::PageOrder;
 pub use roster::{Roster, TaskTable, awaits_reconnect, loses_changes_of_open_writers};
 pub use status::{StatusBoard, UnpublishedTable};
 
+pub(crate) use layout::{SentColumns, layout_hash};
 pub(crate) use merger::{Admission, RepairRecord};
-pub(crate) use tail::{StreamedChange, layout_hash};
+pub(crate) use tail::StreamedChange;
 pub(crate) use tuple::{RowImages, write_value};

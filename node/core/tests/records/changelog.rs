@@ -47,6 +47,8 @@ enum Action {
     Rewrite,
     LoseSlot,
     RequestSnapshot,
+    /// Sets [`Source::doubtful_age`].
+    Doubt(Option<u32>),
 }
 
 fn action() -> impl Strategy<Value = Action> {
@@ -66,6 +68,7 @@ fn action() -> impl Strategy<Value = Action> {
         2 => Just(Action::Rewrite),
         2 => Just(Action::LoseSlot),
         1 => Just(Action::RequestSnapshot),
+        10 => proptest::option::of(1..6_u32).prop_map(Action::Doubt),
     ]
 }
 
@@ -85,6 +88,7 @@ impl World {
             Action::ReadEarly(split) => return reader.read_early(source, task, *split),
             Action::Send => return reader.send(task),
             Action::Rewrite => return source.file += 1,
+            Action::Doubt(age) => return source.doubtful_age = *age,
             Action::Crash(batches) => task.crash(*batches),
             Action::LoseSlot => task.recover(source),
             Action::RequestSnapshot => task.restart(&[TableEvent::SnapshotRequested]),
@@ -123,6 +127,7 @@ fn run(format: FormatKind, has_changelog: bool, actions: &[Action]) -> Result<()
     let task = Task::start(format, has_changelog);
     let mut world = World { source: Source::new(), task, reader: Reader::default() };
     actions.iter().for_each(|action| world.act(action));
+    world.act(&Action::Doubt(None));
     world.task.catch_up(&world.source);
     for _ in 0..100 {
         world.act(&Action::Read);

@@ -10,15 +10,15 @@ use bytes::Bytes;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use tidewire_node_core::cdc::decode::{Decoder, Lookahead, Shortfall, ValueRequest};
-use tidewire_node_core::cdc::facts::TableFacts;
+use tidewire_node_core::cdc::facts::{POLARDB_ROWID, TableFacts};
 use tidewire_node_core::cdc::snapshot::{Chunk, ChunkKind, ChunkRows, TableShape};
 use tidewire_node_core::cdc::visibility::Visibility;
 use tidewire_node_core::delivery::memory::MemoryBudget;
 use tidewire_shared::{Lsn, ScanRange, TableOid};
 
 use crate::stream::{
-    Cell, ColumnSpec, OwnedValue, Stream, decode_all, described, facts, images, name, options,
-    primary_key, seen, text,
+    Cell, ColumnSpec, OwnedValue, Stream, column_facts, decode_all, described, facts, images, name,
+    options, primary_key, seen, text,
 };
 
 const TABLE: TableOid = TableOid(7);
@@ -84,6 +84,8 @@ struct Source {
     rows: BTreeMap<u32, Row>,
     last_xid: u32,
     value_bytes: usize,
+    /// Whether the table begins with a row ID, which only lookups return.
+    has_rowid: bool,
     /// The frames that have not arrived.
     frames: VecDeque<Vec<u8>>,
     /// The values after each insert and update.
@@ -150,13 +152,19 @@ impl Source {
             if let Some(Row { values: [a, b], xmin }) = self.rows.get(&id.parse().unwrap()) {
                 let wanted =
                     |name, value| request.columns.contains(name).then_some(String::as_bytes(value));
-                rows.push([Some(id.as_bytes()), wanted("a", a), wanted("b", b)].into_iter());
+                let values = [None, Some(id.as_bytes()), wanted("a", a), wanted("b", b)];
+                rows.push(values.into_iter().skip(usize::from(!self.has_rowid)));
                 rows.push_location(xmin.to_string().as_bytes());
             }
         }
+
+        let mut facts = table();
+        if self.has_rowid {
+            facts.columns.insert(0, column_facts(POLARDB_ROWID, 20, 'b'));
+        }
         Chunk {
-            shape: Arc::new(TableShape { columns: table().columns, facts: table() }),
-            visibility: Visibility::parse(&format!("1:{}:", self.last_xid + 1)).unwrap(),
+            shape: Arc::new(TableShape { columns: facts.columns.clone(), facts }),
+            visibility: Visibility::parse(&format!("{0}:{0}:", self.last_xid + 1)).unwrap(),
             fence: Lsn(self.end()),
             read_at_us: 0,
             range: ScanRange::default(),
@@ -293,4 +301,15 @@ fn full_cache_still_serves_some_rows() {
         assert_eq!(world.finish(), 0);
     }
     assert!((140..200).contains(&world.rows_read), "{}", world.rows_read);
+}
+
+#[test]
+fn values_are_fetched_although_the_stream_lacks_the_row_id() {
+    let mut world = World::new();
+    world.source.has_rowid = true;
+    world.source.commit((0..10).map(touch));
+    world.finish();
+
+    world.source.commit((0..10).map(touch));
+    assert_eq!((world.finish(), world.rows_read), (0, 10));
 }

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 
 use tidewire_node_core::cdc::holder::Owner;
 use tidewire_node_core::cdc::snapshot::Chunk;
-use tidewire_node_core::cdc::visibility::Visibility;
 use tidewire_shared::spec::TableName;
 use tidewire_shared::{Fault, FaultKind, Lsn, TableOid, Xid};
 
@@ -131,15 +130,6 @@ async fn locked(
         faults.push((name.clone(), fault));
     }
     Ok(faults)
-}
-
-/// Returns what a new transaction sees.
-///
-/// # Errors
-/// `SourceUnreachable` if the connection fails.
-pub async fn visibility(sql: &Sql) -> Result<Visibility, Fault> {
-    let text = sql.one("SELECT txid_current_snapshot()::text", &[]).await?.text(0)?;
-    Visibility::parse(&text).ok_or_else(|| unreadable(sql.host(), "snapshot"))
 }
 
 /// Returns an LSN before which every visible transaction has committed.

@@ -14,6 +14,7 @@ use tokio_postgres::fallible_iterator::FallibleIterator;
 
 use super::activity::{parse_fence, unreadable};
 use super::plan::ScanPlan;
+use super::visibility::lower_bound;
 use crate::fault::{ServerError, protocol_error};
 use crate::wire::{Received, Wire};
 
@@ -97,14 +98,46 @@ pub(super) async fn run_all(
     queries: &[Query<'_>],
 ) -> Result<Vec<Response>, Failure> {
     let text = Vec::from_iter(queries.iter().map(|query| query.text)).join("; ");
-    wire.send_query(&format!(
+    let transaction = format!(
         "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; {lock}; \
          SELECT txid_current_snapshot(), pg_current_wal_insert_lsn(), \
            (extract(epoch FROM clock_timestamp()) * 1000000)::int8, ({is_current}) IS TRUE; \
          {text}; COMMIT"
-    ))
-    .await?;
+    );
 
+    loop {
+        let bound =
+            if wire.server.has_opaque_snapshots { Some(lower_bound(wire).await?) } else { None };
+        wire.send_query(&transaction).await?;
+        if let Some(responses) = receive(wire, queries, bound).await? {
+            return Ok(responses);
+        }
+
+        discard_rows(wire).await?;
+        wire.server.has_opaque_snapshots = true;
+    }
+}
+
+/// Skips the rest of a transaction's results.
+async fn discard_rows(wire: &mut Wire) -> Result<(), Failure> {
+    loop {
+        match wire.receive().await? {
+            Received::Message(Message::ErrorResponse(body)) => {
+                return Err(Failure::Server(ServerError::from_response(&body)));
+            }
+            Received::Message(Message::ReadyForQuery(_)) => return Ok(()),
+            _ => {}
+        }
+    }
+}
+
+/// Receives the results of a transaction. Stops with `None` if there is no `bound` of what it sees, and
+/// the text of its snapshot cannot be trusted.
+async fn receive(
+    wire: &mut Wire,
+    queries: &[Query<'_>],
+    mut bound: Option<Visibility>,
+) -> Result<Option<Vec<Response>>, Failure> {
     let mut empty: Option<Response> = None;
     let mut responses = Vec::<Response>::new();
     let mut bytes = 0;
@@ -116,17 +149,22 @@ pub(super) async fn run_all(
                 return Err(Failure::Server(ServerError::from_response(&body)));
             }
             (Message::RowDescription(_), _) => responses.extend(empty.clone()),
-            (Message::DataRow(row), None) => empty = Some(Response::begin(wire, &row)?),
+            (Message::DataRow(row), None) => {
+                empty = Response::begin(wire, &row, bound.take())?;
+                if empty.is_none() {
+                    return Ok(None);
+                }
+            }
             (Message::DataRow(_), Some((query, response))) if bytes >= query.bytes * 2 => {
                 response.is_cut = true;
-                return Ok(responses);
+                return Ok(Some(responses));
             }
             (Message::DataRow(row), Some((query, response))) => {
                 bytes += row.buffer().len();
                 let pushed = response.push(&row, *query, &mut ranges);
                 pushed.map_err(|error| protocol_error(&wire.host, error))?;
             }
-            (Message::ReadyForQuery(_), _) => return Ok(responses),
+            (Message::ReadyForQuery(_), _) => return Ok(Some(responses)),
             _ => {}
         }
     }
@@ -160,22 +198,30 @@ impl Response {
         }
     }
 
-    /// Parses the row that describes the transaction.
-    fn begin(wire: &Wire, row: &DataRowBody) -> Result<Self, Failure> {
+    /// Parses the row that describes the transaction. Returns `None` if it is unknown what that sees.
+    fn begin(
+        wire: &Wire,
+        row: &DataRowBody,
+        bound: Option<Visibility>,
+    ) -> Result<Option<Self>, Failure> {
         let columns = wire.columns(row)?;
         let column = |index: usize| columns.get(index)?.as_deref();
         if column(3) != Some("t") {
             return Err(Failure::Outdated);
         }
+        let Some(visibility) = bound.or_else(|| Visibility::parse(column(0)?)) else {
+            return Ok(None);
+        };
+
         let parse = || {
             Some(Self {
-                visibility: Visibility::parse(column(0)?)?,
+                visibility,
                 fence: parse_fence(column(1)?)?,
                 read_at_us: column(2)?.parse().ok()?,
                 ..Self::default()
             })
         };
-        Ok(parse().ok_or_else(|| unreadable(&wire.host, "snapshot"))?)
+        Ok(Some(parse().ok_or_else(|| unreadable(&wire.host, "snapshot"))?))
     }
 
     /// Adds a row. `ranges` is a buffer for the locations of its values.

@@ -11,6 +11,8 @@ use crate::session::{PIN_SETTINGS, PINNED};
 pub(crate) struct ServerState {
     pub(crate) version_num: u32,
     pub(crate) in_recovery: bool,
+    /// Whether its snapshots are known not to list the running transactions.
+    pub(crate) has_opaque_snapshots: bool,
     pub(super) is_sql_ascii: bool,
 }
 
@@ -21,10 +23,11 @@ pub(super) async fn pin(wire: &mut Wire) -> Result<ServerState, Fault> {
     let options = PINNED.map(|(name, _)| format!("current_setting('{name}')")).join(", ");
     let query = format!(
         "SELECT current_setting('server_version_num'), pg_is_in_recovery(), \
-         current_setting('server_encoding'), {options}"
+         current_setting('server_encoding'), current_setting('polar_csn_enable', true), {options}"
     );
     let row = wire.query(&host, &query).await?.pop().unwrap_or_default();
-    let [Some(version), Some(in_recovery), Some(encoding), options @ ..] = row.as_slice() else {
+    let [Some(version), Some(in_recovery), Some(encoding), csn, options @ ..] = row.as_slice()
+    else {
         return Err(protocol_error(&host, "the server does not report its settings"));
     };
     check_options(&host, options)?;
@@ -33,6 +36,7 @@ pub(super) async fn pin(wire: &mut Wire) -> Result<ServerState, Fault> {
     Ok(ServerState {
         version_num: version.parse().map_err(|error| protocol_error(&host, error))?,
         in_recovery: in_recovery == "t",
+        has_opaque_snapshots: csn.as_deref() == Some("on"),
         is_sql_ascii: encoding == "SQL_ASCII",
     })
 }

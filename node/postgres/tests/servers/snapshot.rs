@@ -13,7 +13,7 @@ use tidewire_postgres::Source;
 use tidewire_postgres::snapshot::{TableReader, end_predecessor_reads, open_writers, visibility};
 use tidewire_shared::spec::{ObjectRule, PostgresSource};
 use tidewire_shared::{Fault, FaultKind, Lsn, RowKey, SecretRef, TableOid};
-use tidewire_testbed::servers::postgres::{Postgres, major};
+use tidewire_testbed::servers::postgres::{Postgres, imitation, major};
 use tokio::task::block_in_place;
 
 use crate::support::{VERSIONS, owner, server, source, spec, sql, table, text};
@@ -269,6 +269,35 @@ async fn open_and_prepared_writers_are_found(server: &Postgres) {
     open.run("COMMIT");
     let after = visibility(connection).await.expect("snapshot");
     assert!(writers.iter().all(|it| !before.sees(it.xid) && after.sees(it.xid)));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn open_transactions_are_not_taken_for_ended_if_snapshots_do_not_list_them() {
+    let printing = |text: &str| {
+        format!(
+            "ALTER FUNCTION txid_current_snapshot RENAME TO listed_snapshot;
+             CREATE FUNCTION pg_catalog.txid_current_snapshot() RETURNS text LANGUAGE sql AS $$ SELECT '{text}' $$"
+        )
+    };
+    let with_setting = imitation::settings(&[("polar_csn_enable", "on")]);
+    for (version, setup) in [
+        (VERSIONS[0], imitation::POLARDB_SNAPSHOTS.to_owned()),
+        ("18.0.0", printing("3:999999:")),
+        ("18.0.0", format!("{}; {with_setting}", printing("999999:999999:"))),
+    ] {
+        let server = server(version, &[("max_prepared_transactions", "2")]);
+        sql(&server, &setup).await;
+        open_and_prepared_writers_are_found(&server).await;
+
+        let mut scanner = Scanner::new(&server, FORTY).await;
+        let mut open = session(&server, "BEGIN; DELETE FROM t WHERE id = 1");
+        sql(&server, "DELETE FROM t WHERE id = 2").await;
+        let writers = open_writers(scanner.reader.sql(), &[scanner.oid]).await.expect("writers");
+        assert!(writers[0].is_missed_by(&scanner.next().await.expect("chunk")), "{setup}");
+
+        open.run("ROLLBACK");
+        assert!(!writers[0].is_missed_by(&scanner.next().await.expect("chunk")), "{setup}");
+    }
 }
 
 async fn fence_covers_asynchronous_commits(server: &Postgres) {

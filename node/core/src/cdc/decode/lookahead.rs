@@ -28,7 +28,7 @@ use self::partial::{Outcome, PartialChange};
 use super::Options;
 use super::frames::{self, Frame, Next};
 use crate::cdc::pgoutput::{self, Message};
-use crate::cdc::snapshot::{Chunk, ChunkKind, RowImages, layout_hash};
+use crate::cdc::snapshot::{Chunk, ChunkKind, RowImages, SentColumns};
 use crate::cdc::table_rules::TableRule;
 use crate::delivery::memory::MemoryShare;
 
@@ -325,8 +325,8 @@ impl Lookahead {
     /// Settles the changes of `request` as far as its `response` and the stream so far allow. No DDL may
     /// have changed the table's values since those changes, or since [`Self::forget_values`].
     pub fn supply(&mut self, request: &ValueRequest, response: &Chunk) -> Option<Shortfall> {
-        let has_same_layout = layout_hash(&response.shape.message()) == request.layout.hash;
-        let (true, ChunkKind::Lookup(answered)) = (has_same_layout, &response.kind) else {
+        let sent = SentColumns::of(&response.shape, request.layout.hash);
+        let (Some(sent), ChunkKind::Lookup(answered)) = (sent, &response.kind) else {
             self.give_up(request);
             return None;
         };
@@ -335,11 +335,12 @@ impl Lookahead {
             self.last_lookups.insert(request.table, LastLookup { row_bytes, last_offset });
         }
 
-        let rows = rows_by_key(response, answered, &request.layout);
+        let key: Vec<_> = request.layout.key.iter().map(|index| sent.read_index(*index)).collect();
+        let rows = rows_by_key(response, answered, &key);
         let mut shortfall = None;
         for change in requested(&mut self.queue, request) {
             let answer = rows.get(&change.key).copied();
-            shortfall = shortfall.max(settle(change, &mut self.history, response, answer));
+            shortfall = shortfall.max(settle(change, &mut self.history, response, sent, answer));
         }
         self.history.cache.shrink();
         shortfall
@@ -365,6 +366,7 @@ fn settle(
     change: &mut PartialChange,
     history: &mut History,
     response: &Chunk,
+    sent: SentColumns,
     answer: Option<Option<usize>>,
 ) -> Option<Shortfall> {
     let table = change.layout.table;
@@ -389,7 +391,7 @@ fn settle(
         return Some(Shortfall::StreamBehind);
     }
 
-    let values = change.values_in(response, row);
+    let values = change.values_in(response, sent, row);
     for (column, value) in change.omitted.iter().zip(values.iter().flatten()) {
         history.cache.insert(table, &change.key, *column, value.clone());
     }
@@ -401,11 +403,11 @@ fn settle(
 fn rows_by_key(
     response: &Chunk,
     answered: &[RowKey],
-    layout: &Layout,
+    key_columns: &[usize],
 ) -> HashMap<RowKey, Option<usize>> {
     let mut rows: HashMap<_, _> = answered.iter().map(|key| (key.clone(), None)).collect();
     for row in 0..response.len() {
-        if let Some(key) = response.rows.cursor(row, &layout.key) {
+        if let Some(key) = response.rows.cursor(row, key_columns) {
             rows.insert(key, Some(row));
         }
     }

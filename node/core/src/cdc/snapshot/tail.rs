@@ -3,26 +3,18 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::fmt;
-use std::hash::{DefaultHasher, Hash, Hasher};
 
 use tidewire_shared::{RowKey, TableOid, Xid};
 
 use super::Chunk;
+use super::layout::SentColumns;
 use super::tuple::RowImages;
 use crate::cdc::change::Operation;
-use crate::cdc::pgoutput::RelationMessage;
 use crate::cdc::relation::RelationColumn;
 use crate::cdc::visibility::Visibility;
 
 /// The size at which the tail is given up, together with the chunks that need it.
 const MAX_BYTES: usize = 16 << 20;
-
-/// Identifies the names and types of a table's published columns within one process.
-pub(crate) fn layout_hash(message: &RelationMessage<'_>) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    message.columns.iter().for_each(|column| (column.name, column.type_oid).hash(&mut hasher));
-    hasher.finish()
-}
 
 /// A change as the server sent it, before the task's filters.
 #[derive(Clone, Copy)]
@@ -32,7 +24,7 @@ pub(crate) struct StreamedChange<'a> {
     pub(crate) operation: Operation,
     /// The tuples of the row message; empty for a truncate.
     pub(crate) tuples: &'a [u8],
-    /// The columns of the tuples, and their [`layout_hash`].
+    /// The columns of the tuples, and their [`layout_hash`](super::layout_hash).
     pub(crate) columns: &'a [RelationColumn],
     pub(crate) layout: u64,
 }
@@ -72,6 +64,28 @@ impl Entry {
     }
 }
 
+/// Selects, in stream order, the changes that have to be applied to the rows of a read.
+///
+/// If only a lower bound of what the read sees is known, these are all changes from the first one that it
+/// may have missed. To apply a change that the rows already have is harmless only if the later ones follow.
+struct Replay<'a> {
+    visibility: &'a Visibility,
+    has_begun: bool,
+}
+
+impl<'a> Replay<'a> {
+    fn new(visibility: &'a Visibility) -> Self {
+        Self { visibility, has_begun: false }
+    }
+
+    fn includes(&mut self, xid: Xid) -> bool {
+        let is_included =
+            (self.has_begun && self.visibility.is_lower_bound()) || !self.visibility.sees(xid);
+        self.has_begun |= is_included;
+        is_included
+    }
+}
+
 /// Changes of the tables of an attempt, in stream order.
 #[derive(Default)]
 pub(super) struct Tail {
@@ -80,46 +94,77 @@ pub(super) struct Tail {
 }
 
 impl Tail {
-    /// Appends a change. Returns `false` if the tail is now too large.
-    pub(super) fn push(&mut self, change: &StreamedChange<'_>) -> bool {
+    /// Appends a change, unless no read after `horizon` needs it. Returns `false` if the tail is now too
+    /// large.
+    pub(super) fn push(
+        &mut self,
+        change: &StreamedChange<'_>,
+        horizon: Option<&Visibility>,
+    ) -> bool {
         let StreamedChange { table, xid, operation, layout, tuples, .. } = *change;
+        let has_begun = !self.entries.is_empty();
+        if horizon.is_some_and(|visibility| !Replay { visibility, has_begun }.includes(xid)) {
+            return true;
+        }
+
         let entry = Entry { table, xid, operation, layout, tuples: tuples.into() };
         self.bytes += entry.size();
         self.entries.push(entry);
         self.bytes <= MAX_BYTES
     }
 
-    /// Drops the changes that `horizon` sees, and those of other tables than these.
+    /// Drops the changes that no read after `horizon` needs, and those of other tables than these.
     pub(super) fn prune(&mut self, tables: &BTreeSet<TableOid>, horizon: Option<&Visibility>) {
-        let is_seen = |xid| horizon.is_some_and(|it| it.sees(xid));
-        self.entries.retain(|entry| tables.contains(&entry.table) && !is_seen(entry.xid));
+        self.entries.retain(|entry| tables.contains(&entry.table));
+        if let Some(mut replay) = horizon.map(Replay::new) {
+            self.entries.retain(|entry| replay.includes(entry.xid));
+        }
         self.bytes = self.entries.iter().map(Entry::size).sum();
     }
 
-    /// The changes to a chunk's table that the chunk does not see, with their indexes.
+    /// The changes to a chunk's table that the chunk may not see, with their indexes.
     fn unseen(&self, chunk: &Chunk) -> impl Iterator<Item = (usize, &Entry)> {
+        let mut replay = Replay::new(&chunk.visibility);
         let entries = self.entries.iter().enumerate();
-        entries.filter(|(_, it)| it.table == chunk.table() && !chunk.visibility.sees(it.xid))
+        entries.filter(move |(_, it)| it.table == chunk.table() && replay.includes(it.xid))
+    }
+
+    /// Returns the columns of `chunk` that the changes have, or `None` if one of them has other columns.
+    fn sent_columns(&self, chunk: &Chunk) -> Option<SentColumns> {
+        let mut layouts = self.unseen(chunk).map(|(_, entry)| entry.layout);
+        let Some(first) = layouts.next() else { return Some(SentColumns::All) };
+        if layouts.any(|layout| layout != first) {
+            return None;
+        }
+        SentColumns::of(&chunk.shape, first)
     }
 
     /// Prepares the changes for the rows of `chunk`. Returns `None` if one cannot be applied: a truncate,
     /// or a change with other columns or without its key.
     pub(super) fn patches(&self, chunk: &Chunk) -> Option<Patches> {
-        let layout = layout_hash(&chunk.shape.message());
+        let sent = self.sent_columns(chunk)?;
         let key = &chunk.identifying_columns()?[..];
-        let mut patches = Patches { key: key.to_vec(), ..Patches::default() };
+        let mut patches = Patches { key: key.to_vec(), sent, ..Patches::default() };
         for (index, entry) in self.unseen(chunk) {
-            if entry.operation == Operation::Truncate || entry.layout != layout {
+            if entry.operation == Operation::Truncate {
                 return None;
             }
-            let images = RowImages::parse(&entry.tuples)?;
+            let images = sent.parse(&entry.tuples)?;
             if !key.is_empty() {
                 patches.reread.extend(key_to_reread(entry.operation, &images, key)?);
             }
+
+            let mut stays = false;
             if entry.operation != Operation::Insert {
                 let old = images.old_key(key)?;
-                let stays = entry.operation == Operation::Update && images.new_key(key)? == old;
+                stays = entry.operation == Operation::Update && images.new_key(key)? == old;
                 patches.by_key.entry(old).or_default().push_back(stays.then_some(index));
+            }
+
+            // The chunk may already have the row that this change brings, and must not deliver it too.
+            let brings_key = !stays && entry.operation != Operation::Delete && !key.is_empty();
+            if brings_key && chunk.visibility.is_lower_bound() {
+                patches.by_key.entry(images.new_key(key)?).or_default().push_back(None);
             }
         }
         Some(patches)
@@ -127,11 +172,11 @@ impl Tail {
 
     /// Returns the rows that got their key from an insert or a key change, as they are after all changes.
     /// One that lacks a TOAST value is left out, and is in [`Patches::reread`].
-    pub(super) fn new_rows(&self, chunk: &Chunk) -> BTreeMap<RowKey, Vec<u8>> {
+    pub(super) fn new_rows(&self, chunk: &Chunk, patches: &Patches) -> BTreeMap<RowKey, Vec<u8>> {
         let key = &chunk.key_columns();
         let mut rows = BTreeMap::<RowKey, Vec<u8>>::new();
         for (_, entry) in self.unseen(chunk) {
-            let images = RowImages::parse(&entry.tuples).unwrap_or_default();
+            let images = patches.sent.parse(&entry.tuples).unwrap_or_default();
             let Some(old) = images.old_key(key) else { continue };
             let before = rows.remove(&old);
             let Some(new) = images.new_key(key) else { continue };
@@ -146,10 +191,10 @@ impl Tail {
         rows
     }
 
-    /// Returns the keys before and after each change that `chunk` does not see.
-    pub(super) fn keys(&self, chunk: &Chunk) -> BTreeSet<RowKey> {
+    /// Returns the keys before and after each change that `chunk` may not see.
+    pub(super) fn keys(&self, chunk: &Chunk, patches: &Patches) -> BTreeSet<RowKey> {
         let key = &chunk.key_columns();
-        let images = self.unseen(chunk).filter_map(|(_, entry)| RowImages::parse(&entry.tuples));
+        let images = self.unseen(chunk).filter_map(|(_, entry)| patches.sent.parse(&entry.tuples));
         images.flat_map(|it| [it.old_key(key), it.new_key(key)]).flatten().collect()
     }
 }
@@ -180,7 +225,9 @@ pub(super) fn key_to_reread(
 #[derive(Debug, Default)]
 pub(super) struct Patches {
     key: Vec<usize>,
-    /// For each key, in order: the index of an update in place, or `None` for a delete or key change.
+    sent: SentColumns,
+    /// For each key, in order: the index of an update in place, or `None` for a change that removes the row
+    /// from the chunk.
     by_key: HashMap<RowKey, VecDeque<Option<usize>>>,
     /// The keys that these changes introduce without all their values.
     pub(super) reread: BTreeSet<RowKey>,
@@ -199,11 +246,11 @@ impl Patches {
         if self.by_key.is_empty() {
             return Some(row);
         }
-        let key = RowImages::parse(&row).and_then(|images| images.new_key(&self.key));
+        let key = self.sent.parse_row(&row).and_then(|images| images.new_key(&self.key));
         let Some(changes) = key.and_then(|key| self.by_key.get_mut(&key)) else { return Some(row) };
         while let Some(change) = changes.pop_front() {
-            let update = RowImages::parse(&tail.entries.get(change?)?.tuples)?;
-            row = Cow::Owned(update.overwrite(&row)?);
+            let update = &tail.entries.get(change?)?.tuples;
+            row = Cow::Owned(self.sent.overwrite(&row, update)?);
         }
         Some(row)
     }

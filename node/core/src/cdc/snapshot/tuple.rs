@@ -35,6 +35,22 @@ impl<'a> RowImages<'a> {
         Some(images)
     }
 
+    /// Inserts a column with this value into each tuple that the message has.
+    pub(super) fn insert(&mut self, index: usize, value: TupleColumn<'a>) {
+        for tuple in [&mut self.old, &mut self.new] {
+            if !tuple.is_empty() && index <= tuple.len() {
+                tuple.insert(index, value);
+            }
+        }
+    }
+
+    /// Replaces a value of the new row with NULL.
+    pub(super) fn set_null(&mut self, index: usize) {
+        if let Some(value) = self.new.get_mut(index) {
+            *value = TupleColumn::Null;
+        }
+    }
+
     /// The key before the change, or `None` if it was not sent. An update without an old row has
     /// kept its key. No `columns` means the whole row.
     pub(crate) fn old_key(&self, columns: &[usize]) -> Option<RowKey> {

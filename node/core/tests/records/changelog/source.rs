@@ -6,7 +6,7 @@ use std::sync::Arc;
 use tidewire_node_core::cdc::facts::{ReplicaIdentity, TableFacts};
 use tidewire_node_core::cdc::snapshot::{Chunk, ChunkKind, ChunkRows, KeyInterval, TableShape};
 use tidewire_node_core::cdc::visibility::Visibility;
-use tidewire_shared::{Lsn, RowKey, ScanRange, TableOid};
+use tidewire_shared::{Lsn, RowKey, ScanRange, TableOid, Xid};
 
 use crate::stream::{ColumnSpec, Stream, described, facts, name, primary_key, text};
 
@@ -51,6 +51,8 @@ pub(super) enum Write {
 pub(super) struct Source {
     pub(super) rows: Rows,
     pub(super) file: u32,
+    /// If set, reads know only a lower bound, without the transaction that is this many commits old.
+    pub(super) doubtful_age: Option<u32>,
     /// The frames of each transaction.
     wal: Vec<Vec<u8>>,
     last_value: u32,
@@ -59,7 +61,13 @@ pub(super) struct Source {
 impl Source {
     pub(super) fn new() -> Self {
         let ids = (0..KEYS).filter(|id| id % 3 != 1 && rank(&key(*id)) < KEYS - 4);
-        Self { rows: ids.map(|id| (id, 0)).collect(), file: 0, wal: Vec::new(), last_value: 0 }
+        Self {
+            rows: ids.map(|id| (id, 0)).collect(),
+            file: 0,
+            doubtful_age: None,
+            wal: Vec::new(),
+            last_value: 0,
+        }
     }
 
     pub(super) fn end(&self) -> Lsn {
@@ -118,6 +126,14 @@ impl Source {
         }
     }
 
+    fn visibility(&self) -> Visibility {
+        let next = self.next_xid();
+        match self.doubtful_age {
+            Some(age) => Visibility::lower_bound(Xid(next), vec![Xid(next - age)]),
+            None => Visibility::parse(&format!("{next}:{next}:")).unwrap(),
+        }
+    }
+
     /// Reads the rows that have these IDs now.
     pub(super) fn chunk(&self, kind: ChunkKind, ids: impl IntoIterator<Item = u32>) -> Chunk {
         let mut rows = ChunkRows::default();
@@ -126,7 +142,7 @@ impl Source {
         }
         Chunk {
             shape: Arc::new(TableShape { columns: table().columns, facts: table() }),
-            visibility: Visibility::parse(&format!("{0}:{0}:", self.next_xid())).unwrap(),
+            visibility: self.visibility(),
             fence: self.end(),
             read_at_us: 0,
             range: self.range(),

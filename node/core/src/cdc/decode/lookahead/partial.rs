@@ -9,7 +9,7 @@ use tidewire_shared::{RowKey, Xid};
 use super::layout::Layout;
 use crate::cdc::decode::frames::{self, Frame, Next};
 use crate::cdc::pgoutput::{self, Message, TupleColumn, TupleKind};
-use crate::cdc::snapshot::{Chunk, RowImages, write_value};
+use crate::cdc::snapshot::{Chunk, RowImages, SentColumns, write_value};
 
 /// A change whose new row lacks values that the task needs.
 pub(super) struct PartialChange {
@@ -42,10 +42,15 @@ impl Outcome {
 
 impl PartialChange {
     /// Copies the missing values from a row of a lookup.
-    pub(super) fn values_in(&self, lookup: &Chunk, row: usize) -> Option<Vec<Bytes>> {
+    pub(super) fn values_in(
+        &self,
+        lookup: &Chunk,
+        sent: SentColumns,
+        row: usize,
+    ) -> Option<Vec<Bytes>> {
         let found = RowImages::parse(lookup.rows.tuple(row)?)?;
         // A TOAST value is never NULL, but a column that the role may not read is.
-        let value = |column: &usize| match found.new_value(*column)? {
+        let value = |column: &usize| match found.new_value(sent.read_index(*column))? {
             TupleColumn::Text(value) => Some(Bytes::copy_from_slice(value)),
             _ => None,
         };

@@ -52,9 +52,7 @@ impl Attempt {
 
     /// Retains a change if a chunk may need it. Returns `false` if the tail is now too large.
     pub(super) fn observe(&mut self, change: &StreamedChange<'_>) -> bool {
-        !self.tables.contains(&change.table)
-            || self.horizon.as_ref().is_some_and(|horizon| horizon.sees(change.xid))
-            || self.tail.push(change)
+        !self.tables.contains(&change.table) || self.tail.push(change, self.horizon.as_ref())
     }
 
     /// Takes note of what all further chunks will see.

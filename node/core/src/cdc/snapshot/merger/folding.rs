@@ -151,8 +151,12 @@ impl Merger {
             return None;
         }
         // Otherwise the emission ends the attempt.
-        tail.patches(chunk)?;
-        Some((chunk, Region::read_by(chunk, self.tables.scans.get(&table)), tail.new_rows(chunk)))
+        let patches = tail.patches(chunk)?;
+        Some((
+            chunk,
+            Region::read_by(chunk, self.tables.scans.get(&table)),
+            tail.new_rows(chunk, &patches),
+        ))
     }
 
     /// Ends the attempt if changes cannot be folded into a scan that begins at this new range.

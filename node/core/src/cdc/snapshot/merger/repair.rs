@@ -51,7 +51,7 @@ impl<E, W: FnMut(RepairRecord<'_>) -> Result<bool, E>> Output<W> {
     fn upsert(&mut self, keys: &[RepairKey], emission: Emission<'_>) -> Result<(), E> {
         let Emission { chunk, tail, patches, .. } = emission;
         let rows = chunk.rows.by_key(patches.key());
-        let changed = tail.keys(chunk);
+        let changed = tail.keys(chunk, patches);
         for RepairKey { key, deletes, .. } in keys {
             if deletes.is_empty() {
                 self.row(rows.get(key).and_then(|row| patches.apply(row, tail)).as_deref(), None)?;
@@ -75,7 +75,7 @@ impl<E, W: FnMut(RepairRecord<'_>) -> Result<bool, E>> Output<W> {
     ) -> Result<(), E> {
         let Emission { chunk, tail, patches, .. } = emission;
         let rows = chunk.rows.by_key(patches.key());
-        let mut new_rows = tail.new_rows(chunk);
+        let mut new_rows = tail.new_rows(chunk, patches);
         for RepairKey { key, deletes, replaced } in keys {
             let row = rows.get(key).and_then(|row| patches.apply(row, tail));
             let row = row.or_else(|| new_rows.remove(key).map(Cow::Owned));

@@ -117,7 +117,7 @@ impl Merger {
         if let Some(listed) = by_table.get_mut(&table)
             && listed.columns == chunk.range.key
         {
-            let changed = tail.keys(chunk);
+            let changed = tail.keys(chunk, patches);
             for key in keys {
                 if !listed.keys.contains(key) || patches.reread.contains(key) {
                     continue;
