@@ -146,3 +146,14 @@ fn flattened_row_without_a_record_key_is_not_taken_for_deletable() {
     let (differences, _) = compare(&task, &heap, usize::MAX, &ChangelogScope::default());
     assert_eq!(differences[0].correction, Correction::Keep(Caveat::KeyNotCarried));
 }
+
+#[test]
+fn update_of_a_repair_has_every_column_in_its_new_row() {
+    for format in FORMATS {
+        let mut task = Task::start(format, true);
+        repair(&mut task, 23, Some("1"));
+        repair(&mut task, 23, Some("2"));
+        let update = change(&task, 1);
+        assert_eq!((update.operation, update.after.len()), (Operation::Update, 2), "{format:?}");
+    }
+}
