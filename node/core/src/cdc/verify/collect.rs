@@ -376,9 +376,13 @@ impl Collector {
     }
 
     /// Rows that are folded by their key columns are not otherwise matched with those of a table that has
-    /// another key.
+    /// another key. For a table without a key, every record key is foreign.
     fn is_foreign_key(&self, table: usize, key: &[u8]) -> bool {
         let own = &self.tables[table].key;
+        if own.is_empty() {
+            return true;
+        }
+
         let mut others = self.tables.iter().map(|it| &it.key).filter(|it| *it != own).peekable();
         if !self.repairs || self.identity == RowIdentity::Address || others.peek().is_none() {
             return false;

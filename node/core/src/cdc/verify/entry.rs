@@ -65,6 +65,7 @@ pub(super) struct Event {
     /// Whether the record has the whole old row, so that its new row may list only what changed.
     pub(super) has_old_row: bool,
     /// Whether its key has the columns of another table's key, so that this name may once have been that table's.
+    /// For a table without a key, whether the record has any key.
     pub(super) has_foreign_key: bool,
 }
 

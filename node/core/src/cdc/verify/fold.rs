@@ -144,6 +144,9 @@ struct Keyless {
     inserted_in_window: u64,
     deleted_in_window: u64,
     ever_deleted: bool,
+    /// Whether the topic has the row under a key that the table no longer has, where a delete without a key
+    /// does not remove it.
+    is_under_former_key: bool,
 }
 
 impl Fold {
@@ -505,13 +508,18 @@ impl Keyless {
             Some((true, true)) => self.deleted_in_window += 1,
         }
         self.ever_deleted |= event.is_some_and(|event| event.effect == Effect::Delete);
+
+        if let Some(event) = event.filter(|event| event.has_foreign_key) {
+            self.is_under_former_key = event.effect != Effect::Delete;
+        }
     }
 
     /// Snapshots and replays repeat rows, so a surplus proves a difference only for a row that is
     /// absent from the source and was never deleted.
     fn count(&self, tally: &mut Tally) {
         let missing = self.source.saturating_sub(self.before_window + self.inserted_in_window);
-        let surplus = self.before_window.saturating_sub(self.deleted_in_window + self.source);
+        let copies = self.before_window.max(self.is_under_former_key.into());
+        let surplus = copies.saturating_sub(self.deleted_in_window + self.source);
         let is_extra = self.source == 0 && !self.ever_deleted;
         let kind = if is_extra { Mismatch::Extra } else { Mismatch::Unverified };
         tally.count(Mismatch::Missing, missing, String::new());

@@ -124,7 +124,7 @@ impl Caveat {
             ),
             Self::Unverified => (
                 "the records do not determine some rows: a value was never delivered or cannot be \
-                 encoded, or a row without a key is repeated",
+                 encoded, or a row without a key is repeated or remains under a former key",
                 Remedy::run(
                     "deliver the missing values of a table with a key",
                     "tidewire task verify <task> --repair",

@@ -326,3 +326,18 @@ fn caveats_excuse_only_the_differences_that_they_can_cause() {
         assert_eq!(tally.verdict().0, verdict, "{caveat:?} {missing} {different}");
     }
 }
+
+#[test]
+fn delete_without_a_key_leaves_the_row_under_its_former_key() {
+    for kind in FORMATS {
+        let [keyed, keyless] = [Fixture::new(kind), Fixture::keyless(kind)]
+            .map(|it| Fixture { config: EncodeConfig { partitions: vec![1], ..it.config }, ..it });
+        let mut records = keyed.deliver(|s| _ = s.insert(OID, &row("1", "a", "1")));
+        keyless.expect(&[row("1", "a", "1")], &records, [0; 4]);
+
+        records.extend(keyless.deliver(|s| {
+            s.delete(OID, b'O', &row("1", "a", "1")).insert(OID, &row("2", "b", "2"));
+        }));
+        keyless.expect(&[row("2", "b", "2")], &records, [0, 0, 0, 1]);
+    }
+}
