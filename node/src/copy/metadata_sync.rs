@@ -174,7 +174,10 @@ impl MetadataSync for ConfigSync {
             let applied =
                 present.into_iter().filter(|(key, value)| desired.get(key) == Some(value));
             previous.extend(applied);
-            self.keep_inherited(topic, &mut differing)?;
+            if let Err(fault) = self.keep_inherited(topic, &mut differing) {
+                outcome = outcome.and(Err(fault));
+                continue;
+            }
             if !differing.is_empty() {
                 tracing::info!(topic = name, configs = ?differing.keys(), "synchronizing topic configuration");
                 changes.push((name, differing));
