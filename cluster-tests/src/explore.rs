@@ -6,6 +6,7 @@ mod check;
 mod documents;
 mod files;
 mod history;
+mod names;
 mod run;
 mod script;
 mod selection;
@@ -64,6 +65,9 @@ pub enum Invariant {
     /// Under `format.lsn: rising`, the highest version of a key is its last record.
     #[strum(to_string = "11: the highest version of a key is its last record")]
     RisingVersion,
+    /// Tables whose names collide have distinct topics, which never change.
+    #[strum(to_string = "12: a table keeps a topic of its own")]
+    OwnTopic,
 }
 
 /// A broken invariant.
@@ -148,8 +152,12 @@ impl Explorer {
         }
         let mut server = postgres().connect()?;
         for side in script::SIDES {
-            let statement = format!("DROP DATABASE IF EXISTS {run}{side} WITH (FORCE)");
+            let statement = format!("DROP DATABASE IF EXISTS {run}{side}");
+            let terminate = format!(
+                "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = '{run}{side}'"
+            );
             wait::until("the database is dropped", || {
+                server.batch_execute(&terminate)?;
                 anyhow::Ok(server.batch_execute(&statement).map(|()| true)?)
             })?;
         }

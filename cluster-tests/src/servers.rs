@@ -14,8 +14,7 @@ use tidewire_testbed::proxy::KafkaProxy;
 use tidewire_testbed::reader::{Reader, Record};
 use tidewire_testbed::servers::free_port;
 use tidewire_testbed::servers::pool::{Lease, Pool};
-use tidewire_testbed::servers::postgres::POSTGRES_VERSION;
-use tidewire_testbed::servers::postgres::PostgresAddress;
+use tidewire_testbed::servers::postgres::{PostgresAddress, installed};
 use tidewire_testbed::servers::{Kafka, KafkaOptions, Postgres, PostgresOptions};
 use tidewire_testbed::wait;
 use tidewire_testbed::writer::{ProducerRecord, Writer};
@@ -24,9 +23,10 @@ use tidewire_testbed::writer::{ProducerRecord, Writer};
 pub fn postgres() -> &'static Postgres {
     // Finished tests leave behind slots and tasks that were never terminated.
     const LIMITS: [(&str, &str); 3] =
-        [("max_replication_slots", "300"), ("max_wal_senders", "300"), ("max_connections", "300")];
-    static SHARED: LazyLock<Postgres> =
-        LazyLock::new(|| shared(|| dedicated_postgres(POSTGRES_VERSION, &LIMITS)));
+        [("max_replication_slots", "300"), ("max_wal_senders", "300"), ("max_connections", "400")];
+    static SHARED: LazyLock<Postgres> = LazyLock::new(|| {
+        shared(|| dedicated_postgres(&installed::version_or_default().unwrap(), &LIMITS))
+    });
     &SHARED
 }
 

@@ -4,13 +4,15 @@ mod abandoned;
 mod heartbeat;
 mod predecessor;
 
+use tidewire_kafka::Settings;
 use tidewire_kafka::precheck::CONNECT_TIMEOUT;
 use tidewire_kafka::topics::Topics;
 use tidewire_node_core::cdc::setup::Inventory;
+use tidewire_node_core::facts::Release;
 use tidewire_postgres::Source;
 use tidewire_proto::node::v1 as pb;
 use tidewire_shared::precheck::PrecheckReport;
-use tidewire_shared::spec::{KafkaTask, PostgresSource};
+use tidewire_shared::spec::{KafkaTask, Limits, PostgresSource};
 use tidewire_shared::{Fault, TaskSpec};
 
 pub use self::abandoned::{AbandonedSlot, abandoned_slots};
@@ -41,6 +43,21 @@ pub async fn inventory(source: &PostgresSource, publication: &str) -> Result<Inv
     Box::pin(tidewire_postgres::inventory::read(&source, publication))
         .await
         .map_err(addresses::add_to_fault)
+}
+
+/// Returns the feature level of a task's target, if its brokers tell it.
+///
+/// # Errors
+/// If the brokers cannot be reached, or refuse the login.
+pub async fn target_release(spec: &TaskSpec) -> Result<Option<Release>, Fault> {
+    let settings = Settings::new(spec.target(), Limits::default().record_bytes)?;
+    blocking(move || {
+        let topics = Topics::new(&settings)?;
+        // The client learns the version with its first request.
+        topics.list_basic(CONNECT_TIMEOUT)?;
+        Ok(topics.release())
+    })
+    .await
 }
 
 /// Returns the names of the topics at the source of a copy.

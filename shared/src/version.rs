@@ -121,6 +121,10 @@ impl Feature {
     pub const PARALLELISM: Self = Self { version: 5, name: "`snapshot.parallelism`" };
     /// The value `standby` of that key.
     pub const READ_FROM: Self = Self { version: 5, name: "`source.readFrom`" };
+    /// The key of that name in a CDC task.
+    pub const ESCAPE_NAMES: Self = Self { version: 6, name: "`escapeNames`" };
+    /// The key of that name in a CDC task.
+    pub const ORACLE_TYPES: Self = Self { version: 6, name: "`format.oracleTypes`" };
 }
 
 impl fmt::Display for Feature {
@@ -138,11 +142,13 @@ impl TaskSpec {
                 let repairs = (!task.snapshot.on_drift.is_default()).then_some(Feature::REPAIRS);
                 let announces = task.schema_changes.as_ref().map(|_| Feature::SCHEMA_CHANGES);
                 let recovers = !task.source.on_slot_loss.is_default();
+                let escapes = task.objects.iter().any(|rule| rule.escape_names);
                 let fetches = !task.source.unchanged_values.is_default();
                 (!task.snapshot.is_default())
                     .then_some(Feature::SNAPSHOTS)
                     .max(repairs)
                     .max(announces)
+                    .max(escapes.then_some(Feature::ESCAPE_NAMES))
                     .max(recovers.then_some(Feature::RECOVERY))
                     .max(fetches.then_some(Feature::UNCHANGED_VALUES))
                     .max((!task.source.catch_up.is_default()).then_some(Feature::CATCH_UP))
@@ -153,6 +159,7 @@ impl TaskSpec {
                     .max(task.snapshot.delete_foreign_rows.then_some(Feature::FOREIGN_ROWS))
                     .max(task.snapshot.parallelism.map(|_| Feature::PARALLELISM))
                     .max((!task.source.read_from.is_default()).then_some(Feature::READ_FROM))
+                    .max(task.format.oracle_types.then_some(Feature::ORACLE_TYPES))
             }
             Self::KafkaToKafka(task) => {
                 let patterns =

@@ -18,6 +18,9 @@ pub struct FaultPoints {
 }
 
 impl FaultPoints {
+    /// The name of the variable that [`Self::flags`] returns.
+    pub const FLAGS: &str = "TIDEWIRE_FAULT_WISHES";
+
     /// Creates a controller with no points armed.
     pub fn new() -> Result<Self> {
         Ok(Self { folder: Scratch::new("tidewire-points-")? })
@@ -33,7 +36,7 @@ impl FaultPoints {
     /// `node/src/fault_point.rs`.
     #[must_use]
     pub fn flags(names: &str) -> (String, String) {
-        ("TIDEWIRE_FAULT_WISHES".to_owned(), names.to_owned())
+        (Self::FLAGS.to_owned(), names.to_owned())
     }
 
     /// Makes the next process that reaches `point` pause there.

@@ -10,6 +10,7 @@ use std::{fs, thread};
 use anyhow::{Context as _, Result};
 use clap::Args;
 use tidewire_cluster_tests::explore::{self, Explorer, Outcome, Script, Violation};
+use tidewire_cluster_tests::servers::postgres;
 
 use crate::{cargo, checks, downloads, screen};
 
@@ -54,7 +55,7 @@ pub(crate) fn run(arguments: &ExploreArguments) -> Result<ExitCode> {
         }
         let is_due = Instant::now() < deadline && arguments.runs.is_none_or(|runs| number < runs);
         let seed = arguments.seed + number;
-        is_due.then(|| (format!("seed-{seed}"), Script::draw(seed)))
+        is_due.then(|| (format!("seed-{seed}"), Script::draw_for(seed, postgres().major())))
     };
     let job = || -> Result<Vec<_>> {
         std::iter::from_fn(next).map(|(name, script)| run_one(&explorer, name, &script)).collect()

@@ -3,13 +3,14 @@
 mod selection;
 mod template;
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use serde_json::{Value, json};
 use tidewire_client::Failure;
 use tidewire_document::Document;
 use tidewire_node::standalone;
-use tidewire_node_core::service_topics::{MIRROR_MAKER, service_of};
+use tidewire_node_core::service_topics;
 use tidewire_shared::precheck::{CheckItem, CheckResult, PrecheckReport};
 use tidewire_shared::{Fault, Remedy, SecretRef, TaskSpec, topic_name};
 
@@ -59,6 +60,7 @@ pub(super) async fn run(args: InitArgs, format: Format) -> Result<(), Failure> {
         target,
         topic_prefix: topic_prefix(args.topic_prefix.as_deref())?,
         format: args.format.unwrap_or_default(),
+        release: None,
     };
     let (text, script) = if args.source.starts_with("postgres") && args.source.contains("://") {
         if args.source_config.is_some() {
@@ -77,7 +79,7 @@ pub(super) async fn run(args: InitArgs, format: Format) -> Result<(), Failure> {
                 .remedy("omit it; a copy keeps its records as they are"));
         }
         let source = cluster(&args.source, args.source_config.as_deref(), format)?;
-        (copy(&template, &source, format).await?, Script::default())
+        (copy(template, &source, format).await?, Script::default())
     };
     let spec = parse(&text)?;
     let object = format!("task {}", spec.name());
@@ -141,24 +143,48 @@ fn topic_prefix(given: Option<&str>) -> Result<String, Failure> {
 }
 
 /// Returns the document for the topics of a cluster.
-async fn copy(template: &Template, source: &Cluster, format: Format) -> Result<String, Failure> {
-    let text = template.copy(source, &[]);
-    let TaskSpec::KafkaToKafka(task) = parse(&text)? else {
+async fn copy(mut template: Template, source: &Cluster, format: Format) -> Result<String, Failure> {
+    let text = template.copy(source, &BTreeMap::new());
+    let spec = parse(&text)?;
+    let TaskSpec::KafkaToKafka(task) = &spec else {
         unreachable!("the template names its kind");
     };
     // The precheck explains why a source cannot be read.
-    let Ok(topics) = standalone::source_topics(&task).await else { return Ok(text) };
+    let Ok(topics) = standalone::source_topics(task).await else { return Ok(text) };
+    fit_to_target(&mut template, &spec, format).await;
 
-    let has_mirror = topics.iter().any(|topic| service_of(topic) == Some(MIRROR_MAKER));
-    let is_heartbeat = |topic: &&str| has_mirror && topic.rsplit('.').next() == Some("heartbeats");
-    for topic in topics.iter().map(String::as_str) {
-        let service = if is_heartbeat(&topic) { Some(MIRROR_MAKER) } else { service_of(topic) };
-        if let Some(service) = service {
-            warn(format, &format!("left out: {topic} belongs to {service}"));
+    let services = service_topics::find(&topics);
+    for (topic, service) in &services {
+        warn(format, &format!("left out: {topic} belongs to {service}"));
+    }
+    Ok(template.copy(source, &services))
+}
+
+/// Limits the document to what the target's brokers support, and says what that gives up.
+async fn fit_to_target(template: &mut Template, spec: &TaskSpec, format: Format) {
+    // The precheck explains why a target cannot be read, and refuses one that is too old.
+    let Ok(Some(release)) = standalone::target_release(spec).await else { return };
+    template.release = Some(release);
+    if template.is_exactly_once() {
+        return;
+    }
+
+    let cause =
+        format!("the target's version is {}, and exactly_once needs Kafka 2.5", release.as_str());
+    warn(format, &format!("{cause}; with delivery: at_least_once, a failure can repeat records"));
+    if spec.as_postgres().is_some() {
+        warn(
+            format,
+            "existing rows are not delivered, because snapshots and repairs need exactly_once",
+        );
+        warn(format, "an update omits its unchanged large values, so topics are not compacted");
+        if !template.has_headers() {
+            warn(
+                format,
+                "a row above 800 KiB stops the task, because dead letters need Kafka 0.11",
+            );
         }
     }
-    Ok(template
-        .copy(source, &Vec::from_iter(topics.iter().map(String::as_str).filter(is_heartbeat))))
 }
 
 fn cluster(brokers: &str, properties: Option<&Path>, format: Format) -> Result<Cluster, Failure> {
@@ -194,10 +220,11 @@ async fn postgres(
         publication: args.publication.clone(),
         ..Objects::default()
     };
-    let TaskSpec::PostgresToKafka(task) = parse(&template.postgres(url, None, &requested))? else {
+    let spec = parse(&template.postgres(url, None, &requested))?;
+    let TaskSpec::PostgresToKafka(task) = &spec else {
         unreachable!("the template names its kind");
     };
-    let mut source = task.source;
+    let mut source = task.source.clone();
     let password =
         Some("PGPASSWORD").filter(|it| source.password.is_none() && variable(it).is_some());
     source.password = source.password.or_else(|| password.map(|it| SecretRef::Env(it.to_owned())));
@@ -210,6 +237,8 @@ async fn postgres(
     let mut selection =
         Selection::new(&inventory, requested, &task.objects).map_err(Fault::from)?;
     describe(&selection, format);
+    fit_to_target(&mut template, &spec, format).await;
+
     let mut publication = None;
     if args.publication.is_some() || selection.needs_administrator() {
         publication = Some(source.publication.name(&proposed));

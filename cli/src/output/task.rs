@@ -342,6 +342,9 @@ pub(crate) fn task_list(tasks: &[TaskView], wide: bool) -> String {
         .column_if(wide, "DURABLE", TaskView::progress)
         .column_if(wide, "WAL KEPT", TaskView::wal_retained)
         .column_if(wide, "CREATED", |it| it.created_at.as_deref().unwrap_or_default())
+        .column_if(tasks.iter().any(|it| !it.display_name.is_empty()), "DISPLAY NAME", |it| {
+            it.display_name.replace(char::is_control, " ")
+        })
         .column_if(tasks.iter().any(|it| !it.warnings.is_empty()), "WARNINGS", |it| {
             it.warnings.join(", ")
         })

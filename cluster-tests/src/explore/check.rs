@@ -7,6 +7,7 @@ use serde_json::Value;
 use tidewire_testbed::reader::{Reader, Record};
 
 use super::Invariant;
+use super::names::ChosenTopics;
 use super::run::Run;
 use super::selection::Selection;
 use super::source::{self, Expected, Table};
@@ -28,6 +29,7 @@ pub(super) struct Past {
     /// The topics that tables have had, or would have had if they were selected.
     pub(super) topics: BTreeSet<String>,
     pub(super) selection: Selection,
+    pub(super) names: ChosenTopics,
     /// For each name, whether its tables have always had a key and `REPLICA IDENTITY FULL`.
     pub(super) has_changelog: BTreeMap<String, bool>,
     /// The records that a consumer had read before they expired.
@@ -53,7 +55,8 @@ impl Run<'_> {
         let mut tables = Vec::new();
         for task in self.tasks.values_mut().filter(|task| task.is_started) {
             for table in source::tables(&mut task.client, &self.settings)? {
-                tables.push((self.settings.topic(&task.name, &table.name), table));
+                tables
+                    .push((self.past.names.topic(&self.settings, &task.name, &table.name), table));
             }
         }
         let all = Vec::from_iter(tables.iter().map(|(_, table)| table));

@@ -115,8 +115,10 @@ const CHOICES: &[Choice] = &[
     (10, &["target.compression: zstd", "target.compression: gzip", "target.compression: none"]),
     (15, &["dataPath: librdkafka"]),
     (30, &["source.catchUp: stream"]),
+    (30, &["objects.0.escapeNames: true"]),
     (40, &["unpublishableTables: leave_out"]),
     (25, &["source.readFrom: standby"]),
+    (20, &["format.oracleTypes: true"]),
 ];
 
 const EXACTLY_ONCE: &[Choice] = &[
@@ -245,6 +247,16 @@ pub(super) fn draw(random: &mut StdRng, script: &mut Script) -> Result<()> {
         set(script, Some(&format!("objects.{index}: {SHADOWED_RULE}")));
     }
     Ok(())
+}
+
+/// Replaces the keys that need a newer PostgreSQL than `major`.
+pub(super) fn fit_to_server(script: &mut Script, major: u32) {
+    for (key, first_major) in [("format.messages", 14), ("source.readFrom", 16)] {
+        script.steps.retain(|step| major >= first_major || !step.argument.starts_with(key));
+    }
+    if major < 13 {
+        set(script, Some("partitionedTables: leaves"));
+    }
 }
 
 fn draw_from(choices: &[Choice], random: &mut StdRng, script: &mut Script) {

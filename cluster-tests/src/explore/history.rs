@@ -3,6 +3,7 @@
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};
+use tidewire_testbed::servers::postgres::{POSTGRES_VERSION, major};
 
 use super::documents;
 use super::script::{SIDES, Script, Side, Verb};
@@ -14,6 +15,7 @@ const LENGTH: u32 = 36;
 
 // `$t` and `$u` are tables, `$p` is the partitioned one, `$leaf` its first or its default partition,
 // and `$c` and `$d` are columns. `$n` is unique, `$rows` selects some rows, and `$lo` and `$hi` bound IDs.
+// The first partition ends at `$split`, and `$far0` to `$far2` are unused IDs. PostgreSQL 11 needs literal bounds.
 const INSERT: &str = "INSERT INTO $t (n) SELECT g FROM generate_series(1, 4) g";
 const DELETE: &str = "DELETE FROM $t WHERE $rows";
 const NEW_KEYS: &str = "UPDATE $t SET id = DEFAULT, uid = DEFAULT, label = DEFAULT WHERE $rows";
@@ -46,7 +48,7 @@ const CHANGELOG: &str =
 const CHANGELOG_KEYS: &[&str] = &["id", "uid", "label", "grp, label"];
 const KEYLESS: &str = "CREATE TABLE $t ($columns); ALTER TABLE $t REPLICA IDENTITY FULL";
 const PARTITIONED: &str = "CREATE TABLE $p ($columns, PRIMARY KEY (id)) PARTITION BY RANGE (id);
-     CREATE TABLE $p_1 PARTITION OF $p FOR VALUES FROM (MINVALUE) TO ($first + 12);
+     CREATE TABLE $p_1 PARTITION OF $p FOR VALUES FROM (MINVALUE) TO ($split);
      CREATE TABLE $p_2 PARTITION OF $p DEFAULT";
 const MARK: &str = "ALTER TABLE $t ALTER card SET DEFAULT 'card-' || 'of-$t',
      ALTER secret SET DEFAULT 'secret-' || 'of-$t'";
@@ -94,14 +96,14 @@ const DDL: &[&str] = &[
      INSERT INTO $p (n) VALUES (1), (2) & TRUNCATE $p_$n",
     "CREATE TABLE $p_$n (LIKE $p INCLUDING INDEXES);
      DO $$ BEGIN INSERT INTO $p_$n (id, code, at, grp)
-       VALUES ($first + 9000 + $n * 2, nextval('other.codes'), now(), 0);
+       VALUES ($far0, nextval('other.codes'), now(), 0);
      EXCEPTION WHEN division_by_zero THEN NULL; END $$;
      ALTER TABLE $p ATTACH PARTITION $p_$n
-       FOR VALUES FROM ($first + 9000 + $n * 2) TO ($first + 9002 + $n * 2) &
-     INSERT INTO $p (id) VALUES ($first + 9001 + $n * 2)",
+       FOR VALUES FROM ($far0) TO ($far2) &
+     INSERT INTO $p (id) VALUES ($far1)",
     "CREATE TABLE $p_$n (LIKE $p INCLUDING INDEXES);
      INSERT INTO $p_$n (id, code, at, grp) SELECT id, code, at, grp FROM $p_2 WHERE id < $hi;
-     TRUNCATE $p_2; ALTER TABLE $p ATTACH PARTITION $p_$n FOR VALUES FROM ($first + 12) TO ($hi)",
+     TRUNCATE $p_2; ALTER TABLE $p ATTACH PARTITION $p_$n FOR VALUES FROM ($split) TO ($hi)",
     "ALTER TABLE $p DETACH PARTITION $leaf",
     "ALTER TABLE $p ATTACH PARTITION $p_2 DEFAULT",
     "TRUNCATE $leaf",
@@ -150,23 +152,33 @@ struct History {
     script: Script,
     settings: Settings,
     side: Side,
+    /// Whether two tables have names of which a topic keeps only the length.
+    has_chinese_names: bool,
 }
 
 impl Script {
-    /// Draws a document and a history.
+    /// Draws a document and a history for the default server.
+    #[must_use]
+    pub fn draw(seed: u64) -> Self {
+        Self::draw_for(seed, major(POSTGRES_VERSION))
+    }
+
+    /// Draws a document and a history for a server of this major version.
     ///
     /// # Panics
     /// Panics if the generator's own choices are not YAML.
     #[must_use]
-    pub fn draw(seed: u64) -> Self {
+    pub fn draw_for(seed: u64, major: u32) -> Self {
         let (mut random, mut script) = (StdRng::seed_from_u64(seed), Self::default());
         if seed.is_multiple_of(4) {
             return super::files::draw(&mut random);
         }
         documents::draw(&mut random, &mut script).unwrap();
+        documents::fit_to_server(&mut script, major);
         let sides = &SIDES[..random.random_range(1..=2)];
         let settings = Settings::of(&script, "").unwrap();
-        let mut history = History { random, script, settings, side: Side::A };
+        let has_chinese_names = random.random();
+        let mut history = History { random, script, settings, side: Side::A, has_chinese_names };
         sides.iter().for_each(|side| history.begin(*side));
         for _ in 0..LENGTH {
             history.side = history.choose(sides);
@@ -183,9 +195,12 @@ impl Script {
 impl History {
     fn begin(&mut self, side: Side) {
         self.side = side;
+        if self.random.random() {
+            self.step(Verb::Polardb);
+        }
         if self.settings.has_existing_publication() {
             let via_root = !self.settings.selects_leaves();
-            let options = format!("WITH (publish_via_partition_root = {via_root})");
+            let options = if via_root { "WITH (publish_via_partition_root)" } else { "" };
             self.sql(&format!("CREATE PUBLICATION theirs FOR ALL TABLES {options}"), "");
         }
         let [t, u, p, ..] = self.tables();
@@ -214,6 +229,15 @@ impl History {
             }
         }
         self.events(EVENTS);
+
+        if self.has_chinese_names {
+            for table in &self.tables()[3..] {
+                self.sql("$create & $insert", table);
+                if self.random.random() {
+                    self.step(Verb::Wait);
+                }
+            }
+        }
     }
 
     /// Changes rows on both sides of the cursor, and in a table that waits for its turn.
@@ -299,7 +323,9 @@ impl History {
     /// The first three exist at the start. No two databases use the same name.
     fn tables(&self) -> [String; 5] {
         let number = self.side as usize + 1;
-        [("t", 0), ("u", 0), ("p", 0), ("t", 2), ("u", 2)]
+        let [fourth, fifth] =
+            if self.has_chinese_names { ["商品", "库存"] } else { ["t", "u"] };
+        [("t", 0), ("u", 0), ("p", 0), (fourth, 2), (fifth, 2)]
             .map(|(stem, offset)| format!("{stem}_{}", number + offset))
     }
 
@@ -315,6 +341,7 @@ impl History {
     fn fill(&mut self, template: &str, table: &str) -> String {
         let (first, [_, _, partitioned, ..]) = (first_id(self.side), self.tables());
         let low = first + self.random.random_range(12..60);
+        let far = first as usize + 9000 + self.script.steps.len() * 2;
         let is_changelog = self.settings.has_changelogs() && self.random.random_ratio(3, 4);
         let values = [
             ("$create", if is_changelog { CHANGELOG } else { self.choose(DEFINITIONS) }.to_owned()),
@@ -324,7 +351,10 @@ impl History {
             ("$columns", "LIKE other.template INCLUDING ALL".to_owned()),
             ("$rows", format!("id::int % 3 = {}", self.random.random_range(0..3))),
             ("$leaf", self.choose(&["$p_1", "$p_2"]).to_owned()),
-            ("$first", first.to_string()),
+            ("$split", (first + 12).to_string()),
+            ("$far0", far.to_string()),
+            ("$far1", (far + 1).to_string()),
+            ("$far2", (far + 2).to_string()),
             ("$lo", low.to_string()),
             ("$hi", (low + 30).to_string()),
             ("$t", table.to_owned()),

@@ -59,7 +59,12 @@ pub(super) struct Task {
 }
 
 impl Task {
-    fn create(name: String, side: Side, pair: Option<&PostgresPair>) -> Result<Self> {
+    fn create(
+        name: String,
+        side: Side,
+        settings: &Settings,
+        pair: Option<&PostgresPair>,
+    ) -> Result<Self> {
         let server = if let Some(pair) = pair { &pair.primary } else { postgres() };
         let mut address = server.create_database(&name)?;
         let mut slot_address = address.clone();
@@ -71,6 +76,9 @@ impl Task {
 
         let (mut client, mut second_session) = (address.connect()?, address.connect()?);
         source::prepare(&mut client, side)?;
+        if settings.has_oracle_types() {
+            source::add_oracle_types(&mut client)?;
+        }
         for session in [&mut client, &mut second_session] {
             session.batch_execute("SET lock_timeout = '500ms'")?;
         }
@@ -89,7 +97,10 @@ impl Task {
     fn drop_slot(&mut self) -> Result<()> {
         (self.is_rewound, self.lacks_slot) = (true, true);
         let drop = format!(
-            "SELECT pg_terminate_backend(active_pid, 1000) FROM {SLOTS};
+            "SELECT pg_terminate_backend(active_pid) FROM {SLOTS};
+             DO $$ BEGIN FOR attempt IN 1..100 LOOP
+               EXIT WHEN NOT EXISTS (SELECT FROM {SLOTS} AND active); PERFORM pg_sleep(0.01);
+             END LOOP; END $$;
              SELECT pg_drop_replication_slot(slot_name) FROM {SLOTS}"
         );
         wait::until("the slot is dropped", || {
@@ -108,7 +119,10 @@ impl<'e> Run<'e> {
         let mut tasks = BTreeMap::new();
         for side in SIDES {
             if script.steps.iter().any(|step| step.side == Some(side)) {
-                tasks.insert(side, Task::create(format!("{name}{side}"), side, pair.as_ref())?);
+                tasks.insert(
+                    side,
+                    Task::create(format!("{name}{side}"), side, &settings, pair.as_ref())?,
+                );
             }
         }
         let nodes = 1 + usize::from(script.steps.iter().any(|step| step.verb == Verb::Kill));
@@ -147,6 +161,7 @@ impl<'e> Run<'e> {
         let task = self.tasks.get_mut(&side).context("no such task")?;
         let name = task.name.clone();
         match verb {
+            Verb::Polardb => source::imitate_polardb(&mut task.client)?,
             Verb::Sql => {
                 // A savepoint needs a transaction block, and VACUUM must have none.
                 let begin = if argument.contains("SAVEPOINT") { "BEGIN;" } else { "" };
@@ -215,7 +230,7 @@ impl<'e> Run<'e> {
 
     /// Does nothing where the manual says that the whole task stops.
     fn change_topic(&mut self, task: &str, verb: Verb, table: &str) -> Result<()> {
-        let topic = self.settings.topic(task, table);
+        let topic = self.past.names.topic(&self.settings, task, table);
         if !self.topics()?.contains(&topic) {
             return Ok(());
         }
@@ -275,6 +290,10 @@ impl<'e> Run<'e> {
     fn eventually(&mut self, mut check: impl FnMut(&mut Self) -> Result<()>) -> Result<()> {
         let deadline = Instant::now() + WARNING_TIMEOUT;
         loop {
+            for status in self.statuses()? {
+                self.past.names.observe(&self.settings, &status)?;
+            }
+
             let Err(error) = check(self) else { return Ok(()) };
             let is_final = error.downcast_ref::<Violation>().is_some_and(|it| {
                 matches!(

@@ -35,6 +35,8 @@ pub(super) enum Verb {
     Set,
     /// Expects the effect of a key without setting it, to show that an invariant can break.
     Assume,
+    /// Makes the database imitate PolarDB: its snapshots list no transactions, and new tables have a row ID.
+    Polardb,
     /// Runs statements in one transaction. They may fail, for example if their table is gone.
     Sql,
     /// Runs statements in a second session, whose transaction stays open.

@@ -107,6 +107,10 @@ impl Settings {
         self.document["snapshot"]["mode"] == "initial"
     }
 
+    pub(super) fn has_oracle_types(&self) -> bool {
+        self.document["format"]["oracleTypes"] == true
+    }
+
     pub(super) fn has_outbox(&self) -> bool {
         self.document["objects"][2]["outbox"].is_object()
     }
@@ -177,9 +181,21 @@ impl Settings {
             && (self.is_debezium() || key_selects_partition)
     }
 
+    /// Whether the topic of a table depends on the tables that joined before it.
+    pub(super) fn task_chooses_topic(&self, table: &str) -> bool {
+        !table.is_ascii()
+            && self.rule()["escapeNames"] != true
+            && self.rule()["topic"].as_str().is_none_or(|it| it.contains("{table}"))
+    }
+
+    /// Returns a table's topic. If the task chooses that, no topic has the returned name.
     pub(super) fn topic(&self, database: &str, table: &str) -> String {
         let template = self.rule()["topic"].as_str().unwrap_or("{database}.public.{table}");
-        let topic = template.replace("{database}", database).replace("{table}", table);
+        let table = String::from_iter(table.chars().map(|it| match it.is_ascii() {
+            true => it.to_string(),
+            false => format!("_u{:04x}", u32::from(it)),
+        }));
+        let topic = template.replace("{database}", database).replace("{table}", &table);
         match topic.rsplit_once('_').filter(|_| self.rule()["topicRewrites"].is_array()) {
             Some((stem, number)) if number.parse::<u32>().is_ok() => stem.to_owned(),
             _ => topic,
@@ -191,6 +207,7 @@ impl Settings {
         let columns = &self.rule()["columns"];
         let has_list = columns["include"].is_array() || columns["includeMatching"].is_array();
         let is_hidden = (has_list && !INCLUDED.contains(&column))
+            || column == "polar_sys_rowid_attr"
             || (column == "secret" && columns.is_object())
             || (column == "card" && self.rule()["masks"].is_array());
         let renamed = self.rule()["rename"]["columns"][column].as_str();

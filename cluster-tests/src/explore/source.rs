@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::Result;
 use postgres::{Client, SimpleQueryMessage};
+use tidewire_testbed::servers::postgres::imitation;
 
 use super::script::Side;
 use super::settings::Settings;
@@ -45,6 +46,24 @@ pub(super) fn prepare(client: &mut Client, side: Side) -> Result<()> {
     ))?)
 }
 
+/// Gives the database PolarDB's snapshots, and later tables a row ID.
+pub(super) fn imitate_polardb(client: &mut Client) -> Result<()> {
+    client.batch_execute(imitation::POLARDB_SNAPSHOTS)?;
+    Ok(client.batch_execute(
+        "ALTER TABLE other.template ADD polar_sys_rowid_attr int DEFAULT random() * 1e9",
+    )?)
+}
+
+/// Gives later tables columns of Oracle types.
+pub(super) fn add_oracle_types(client: &mut Client) -> Result<()> {
+    client.batch_execute(imitation::ORACLE_TYPES)?;
+    Ok(client.batch_execute(
+        "ALTER TABLE other.template ADD name oracle.varchar2 DEFAULT initcap('king')::oracle.varchar2,
+           ADD pay oracle.number DEFAULT sqrt(2)::text::oracle.number,
+           ADD hired oracle.oradate DEFAULT now()::text::oracle.oradate",
+    )?)
+}
+
 /// What a record must have in one field.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Expected {
@@ -74,10 +93,11 @@ pub(super) fn tables(client: &mut Client, settings: &Settings) -> Result<Vec<Tab
            CASE WHEN $1 THEN relkind = 'r' ELSE NOT relispartition END,
            EXISTS (SELECT FROM pg_index WHERE indrelid = c.oid AND indisprimary),
            ARRAY(SELECT attname::text FROM pg_attribute JOIN pg_type t ON t.oid = atttypid
-                 WHERE attrelid = c.oid AND (typname IN ('int4', 'int8', 'text') OR typtype = 'e')),
+                 WHERE attrelid = c.oid AND (typname IN ('int4', 'int8', 'text', 'varchar2') OR typtype = 'e')),
            ARRAY(SELECT attname::text FROM pg_attribute JOIN pg_type t ON t.oid = atttypid
                  WHERE attrelid = c.oid AND (typtype = 'c' OR typelem <> 0)),
-           CASE WHEN relispartition THEN pg_partition_root(oid)::text END, oid, relreplident = 'f'
+           (SELECT inhparent::regclass::text FROM pg_inherits WHERE inhrelid = c.oid AND relispartition),
+           oid, relreplident = 'f'
          FROM pg_class c WHERE relnamespace = 'public'::regnamespace AND relkind IN ('r', 'p')";
     let mut tables = Vec::new();
     for table in client.query(query, &[&settings.selects_leaves()])? {

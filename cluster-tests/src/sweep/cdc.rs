@@ -12,6 +12,7 @@ use postgres::Client;
 use serde_json::{Value, json};
 use tidewire_testbed::document::Document;
 use tidewire_testbed::reader::{Reader, Record};
+use tidewire_testbed::servers::postgres::imitation;
 use tidewire_testbed::wait;
 use tidewire_testbed::writer::ProducerRecord;
 
@@ -28,6 +29,7 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     Scenario::new("cdc-wait", wait_until_caught_up),
     Scenario::new("cdc-rewind", rewind),
     Scenario::new("cdc-snapshot", snapshot),
+    Scenario::new("cdc-polardb", snapshot_on_polardb),
     Scenario::new("cdc-small-tables", shapes::small_tables),
     Scenario::new("cdc-key-ranges", shapes::key_ranges).with_flags("short_intervals,small_inputs"),
     Scenario::new("cdc-page-ranges", shapes::page_ranges)
@@ -287,6 +289,12 @@ fn rewind(run: &Run<'_>) -> Result<()> {
 
 fn snapshot(run: &Run<'_>) -> Result<()> {
     let mut fixture = Fixture::running(run)?;
+    run.rounds(|| fixture.snapshot(&[]))
+}
+
+fn snapshot_on_polardb(run: &Run<'_>) -> Result<()> {
+    let mut fixture = Fixture::running(run)?;
+    fixture.client.batch_execute(imitation::POLARDB_SNAPSHOTS)?;
     run.rounds(|| fixture.snapshot(&[]))
 }
 

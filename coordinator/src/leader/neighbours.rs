@@ -289,9 +289,9 @@ fn rule_topics(rule: &ObjectRule, database: &str) -> Result<Vec<String>, MatchEr
     });
     let patterns = rule.patterns.iter().map(|TablePattern { schema, table }| {
         fill(&rule.topic, |variable| match variable {
-            "database" => sanitize(database),
-            "schema" => sanitize(&schema.to_string()),
-            "table" if !table.is_regex() => sanitize(&table.to_string()),
+            "database" => sanitize(&rule.escaped(database)),
+            "schema" => sanitize(&rule.escaped_glob(&schema.to_string())),
+            "table" if !table.is_regex() => sanitize(&rule.escaped_glob(&table.to_string())),
             _ => "*".to_owned(),
         })
     });

@@ -70,6 +70,7 @@ impl Verification {
             task_id: task.id().to_string(),
             request: Some(request),
             pending_tables: pending.map(|table| table.oid).collect(),
+            table_topics: tables.iter().map(|table| table.topic.clone()).collect(),
             other_topics: other_topics(&state, task),
             shards: copy_shards(task),
             cut_over_topics: cut_over.map(|(topic, _)| topic.clone()).collect(),

@@ -558,6 +558,7 @@ pub(crate) fn postgres_task(name: &str) -> task_pb::PostgresTask {
             key: task_pb::RecordKey::Json.into(),
             identity_headers: false,
             source_timestamp_unit: task_pb::TimestampUnit::Milliseconds.into(),
+            oracle_types: false,
             debezium: Some(tidewire_shared::spec::DebeziumOptions::default().into()),
         }),
         partition: task_pb::PartitionPolicy::ByPrimaryKey.into(),

@@ -1,28 +1,45 @@
 //! The topics in which other services keep their own state. Each Kafka cluster has its own, so appending
 //! to one or deleting it damages that service.
 
+use std::collections::BTreeMap;
+
 use tidewire_shared::Remedy;
 use tidewire_shared::spec::glob_matches;
 
-/// Each service, with globs for the usual names of its topics.
+/// Each service, with globs for the default names of its topics. They also hide later topics from a copy,
+/// so none may match a name that an application would choose.
 pub const SERVICES: &[(&str, &[&str])] = &[
-    ("a schema registry", &["_schemas*", "_schema_encoders", "_dek_registry_keys", "kafkasql-*"]),
     (
-        "Kafka Connect",
+        "a schema registry",
         &[
-            "*connect?configs",
-            "*connect?offsets",
-            "*connect?status",
-            "*connect?statuses",
-            "*connect-cluster-*",
+            "_schemas*",
+            "_schema_encoders",
+            "_dek_registry_keys",
+            "kafkasql-journal*",
+            "kafkasql-snapshots",
+        ],
+    ),
+    (
+        CONNECT,
+        &[
+            "connect-configs",
+            "connect-offsets",
+            "connect-status",
+            "connect-cluster-configs",
+            "connect-cluster-offsets",
+            "connect-cluster-status",
         ],
     ),
     (MIRROR_MAKER, &["mm2-*.internal", "*.checkpoints.internal"]),
-    ("the platform", &["_confluent*", "confluent-audit-log-events", "_redpanda*", "strimzi.*"]),
+    (
+        "the platform",
+        &["_confluent*", "confluent-audit-log-events", "_redpanda*", "strimzi.cruisecontrol.*"],
+    ),
 ];
 
-/// Its heartbeat topics have names that applications use too, so [`SERVICES`] omits them.
-pub const MIRROR_MAKER: &str = "MirrorMaker";
+const CONNECT: &str = "Kafka Connect";
+const MIRROR_MAKER: &str = "MirrorMaker";
+const SEPARATORS: [char; 3] = ['-', '_', '.'];
 
 /// Returns the service to which a topic of this name usually belongs.
 #[must_use]
@@ -31,10 +48,75 @@ pub fn service_of(topic: &str) -> Option<&'static str> {
     found.map(|(service, _)| *service)
 }
 
+/// Returns the service of each of a cluster's `topics` that has one. A name that an application could use
+/// too counts only beside the service's other topics.
+#[must_use]
+pub fn find(topics: &[String]) -> BTreeMap<&str, &'static str> {
+    let has_mirror = topics.iter().any(|it| service_of(it) == Some(MIRROR_MAKER));
+    let workers = Vec::from_iter(topics.iter().filter_map(|it| connect_prefix(it)));
+    let service = |topic: &str| {
+        let is_heartbeat = has_mirror && topic.rsplit('.').next() == Some("heartbeats");
+        match connect_prefix(topic) {
+            Some(prefix) if workers.iter().filter(|it| **it == prefix).count() >= 3 => {
+                Some(CONNECT)
+            }
+            _ if is_heartbeat => Some(MIRROR_MAKER),
+            _ => service_of(topic),
+        }
+    };
+    topics.iter().filter_map(|topic| Some((topic.as_str(), service(topic)?))).collect()
+}
+
+/// Returns what the three topics of a Connect cluster have in common, if this may be one of them.
+fn connect_prefix(topic: &str) -> Option<&str> {
+    let (prefix, role) = topic.rsplit_once(SEPARATORS)?;
+    let has_role =
+        matches!(role, "config" | "configs" | "offset" | "offsets" | "status" | "statuses");
+    let names_connect =
+        prefix.split(SEPARATORS).any(|word| matches!(word, "connect" | "kafkaconnect"));
+    (has_role && names_connect).then_some(prefix)
+}
+
 /// Returns what to advise instead of appending to a target topic or deleting it, if it belongs to a service.
 pub(crate) fn exclusion(topic: &str) -> Option<Remedy> {
-    let service = service_of(topic)?;
+    let service = match connect_prefix(topic) {
+        Some(_) => CONNECT,
+        None => service_of(topic)?,
+    };
     Some(Remedy::apply(format!(
         "{topic} holds the state of {service} in the target; add its source topic to topics.exclude"
     )))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn topics_of_applications_belong_to_no_service() {
+        let topics = [
+            "device-disconnect-status",
+            "vpn-connect-status",
+            "vpn-connect-configs",
+            "reconnect_offsets",
+            "interconnect-cluster-events",
+            "connect-cluster-alerts",
+            "strimzi.orders",
+            "kafkasql-queries",
+            "heartbeats",
+        ];
+        assert_eq!(find(&topics.map(str::to_owned)), BTreeMap::new());
+    }
+
+    #[test]
+    fn renamed_topics_of_a_service_are_found_together() {
+        let topics = [
+            "my_connect_configs",
+            "my_connect_offsets",
+            "my_connect_statuses",
+            "west.checkpoints.internal",
+            "west.heartbeats",
+        ];
+        assert_eq!(Vec::from_iter(find(&topics.map(str::to_owned)).into_keys()), topics);
+    }
 }

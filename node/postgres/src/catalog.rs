@@ -42,8 +42,8 @@ const BY_NAME: &str = "(n.nspname, c.relname) IN \
 
 const BY_OID: &str = "c.oid = ANY ($1::oid[])";
 
-/// Unique indexes, except those on the column named `$2`. System columns are skipped: PolarDB adds
-/// `tableoid` to global indexes.
+/// The primary key, and the unique indexes without the column named `$2`. System columns are skipped:
+/// PolarDB adds `tableoid` to global indexes.
 ///
 /// The `pg_depend` rows that tie a key to its columns date it: unlike `pg_index`, they are not
 /// updated by renames, CLUSTER or a new replica identity. The date is irrelevant if the key was
@@ -72,7 +72,7 @@ const KEYS: &str = "SELECT i.indrelid, x.relname::text, i.indisprimary, i.indisr
      WHERE i.indrelid = ANY ($1::oid[]) AND i.indisunique AND i.indisvalid AND k.attnum > 0 \
        AND i.indexprs IS NULL AND k.place <= i.indnkeyatts \
      GROUP BY i.indrelid, i.indexrelid, x.relname, x.relam, i.indisprimary, i.indisreplident, i.indimmediate \
-     HAVING bool_and(a.attname::text <> $2) ORDER BY 1, 2";
+     HAVING i.indisprimary OR bool_and(a.attname::text <> $2) ORDER BY 1, 2";
 
 fn tables_query(sql: &Sql, condition: &str) -> String {
     let is_hypertable = sql.timescale.is_hypertable("c.oid");

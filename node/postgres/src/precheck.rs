@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use futures::future::try_join5;
 use tidewire_node_core::cdc::facts::{
-    MismatchedPartition, ReplicaIdentity, SourceEnvironment, SourcePrecheck,
+    Capacity, MismatchedPartition, POLARDB_RESERVED_SENDERS, POLARDB_RESERVED_SLOTS,
+    ReplicaIdentity, SourceEnvironment, SourcePrecheck,
 };
 use tidewire_node_core::cdc::flavor::{FlavorFacts, detect_flavor};
 use tidewire_node_core::cdc::precheck::is_too_old;
@@ -88,7 +89,7 @@ async fn collect_facts(
     let kind = detect_flavor(source.login.flavor, &account.flavor_facts);
     let probe = probe_replication(source, sql).await?;
     if let Some(fault) = probe.error
-        && !(fault.kind == FaultKind::SourceBusy && account.wal_senders.1 >= account.wal_senders.0)
+        && !(fault.kind == FaultKind::SourceBusy && account.wal_senders.is_exhausted())
     {
         return Err(fault);
     }
@@ -165,8 +166,8 @@ async fn slot_predates_publication(
 struct Account {
     flavor_facts: FlavorFacts,
     may_create: bool,
-    slots: (u32, u32),
-    wal_senders: (u32, u32),
+    slots: Capacity,
+    wal_senders: Capacity,
     encoding: String,
 }
 
@@ -270,22 +271,32 @@ pub async fn shifted_partitions(sql: &Sql, tables: &[TableName]) -> Result<Vec<T
 }
 
 async fn account(sql: &Sql) -> Result<Account, Fault> {
-    let row = sql
-        .one(
-            "SELECT has_database_privilege(current_database(), 'CREATE'), \
-             current_setting('max_replication_slots')::int8, \
-             (SELECT count(*) FROM pg_replication_slots), \
-             current_setting('max_wal_senders')::int8, \
-             (SELECT count(*) FROM pg_stat_replication), current_setting('server_encoding')",
-            &[],
-        )
-        .await?;
+    // PolarDB takes a WAL sender before it counts the free ones, so it keeps one more than its setting.
+    let query = format!(
+        "SELECT has_database_privilege(current_database(), 'CREATE'), current_setting('server_encoding'), \
+         current_setting('max_replication_slots')::int8, (SELECT count(*) FROM pg_replication_slots), \
+         greatest({slots}, 0), \
+         current_setting('max_wal_senders')::int8, (SELECT count(*) FROM pg_stat_replication), \
+         greatest({senders} + 1, 0)",
+        slots = reservation(POLARDB_RESERVED_SLOTS),
+        senders = reservation(POLARDB_RESERVED_SENDERS),
+    );
+    let row = sql.one(&query, &[]).await?;
+
     let number = |at| row.value::<i64>(at).map(|it| u32::try_from(it).unwrap_or(u32::MAX));
     Ok(Account {
         flavor_facts: server::flavor_facts(sql).await?,
         may_create: row.value(0)?,
-        slots: (number(1)?, number(2)?),
-        wal_senders: (number(3)?, number(4)?),
-        encoding: row.value(5)?,
+        encoding: row.value(1)?,
+        slots: Capacity { limit: number(2)?, used: number(3)?, reserved: number(4)? },
+        wal_senders: Capacity { limit: number(5)?, used: number(6)?, reserved: number(7)? },
     })
+}
+
+/// Returns an SQL expression for a setting with which PolarDB keeps slots or WAL senders for superusers.
+/// The value is NULL for a superuser and on other servers, and -1 if the reservation is off.
+fn reservation(setting: &str) -> String {
+    format!(
+        "(SELECT current_setting('{setting}', true)::int8 WHERE current_setting('is_superuser') = 'off')"
+    )
 }

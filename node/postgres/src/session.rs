@@ -24,13 +24,13 @@ pub(crate) const PINNED: [(&str, &str); 7] = [
 
 /// Pins the notation of `money`, and the date and time formats of Oracle-compatible PolarDB, which
 /// override `DateStyle`. Turns off `transaction_timeout`, which would end a walsender in each attempt to
-/// send a large transaction.
+/// send a large transaction. Gives a session on the Oracle port of IvorySQL the grammar of PostgreSQL.
 ///
 /// This is a statement because servers reject unknown settings as startup options, and an
 /// option would hide the database's own `lc_monetary`.
 pub(crate) const PIN_SETTINGS: &str = "SELECT set_config(s.name, f.value, false) \
     FROM pg_settings s JOIN (VALUES ('lc_monetary', 'C'), ('transaction_timeout', '0'), \
-    ('nls_date_format', 'YYYY-MM-DD HH24:MI:SS'), \
+      ('ivorysql.compatible_mode', 'pg'), ('nls_date_format', 'YYYY-MM-DD HH24:MI:SS'), \
       ('nls_timestamp_format', 'YYYY-MM-DD HH24:MI:SS.FF'), \
       ('nls_timestamp_tz_format', 'YYYY-MM-DD HH24:MI:SS.FFOF')) AS f (name, value) \
     ON f.name = lower(s.name)";

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use futures::future::try_join_all;
 use tidewire_node_core::cdc::changelog;
 use tidewire_node_core::cdc::facts::{PublicationFacts, ServerFacts, TableFacts, UniqueKey};
-use tidewire_node_core::cdc::objects::ListedTable;
+use tidewire_node_core::cdc::objects::{ListedTable, TopicNames};
 use tidewire_node_core::cdc::publication_mark::{Comparison, retain_absent_tables};
 use tidewire_node_core::cdc::publish::{
     self, PublicationDiff, PublicationPlan, PublicationPlans, PublishTable,
@@ -29,7 +29,9 @@ use tidewire_node_core::cdc::relation::Purpose;
 use tidewire_node_core::cdc::snapshot::{TaskTable, UnpublishedTable};
 use tidewire_node_core::cdc::table_rules::TaskTables;
 use tidewire_postgres::{Sql, catalog, publication, publication_mark, server};
-use tidewire_shared::spec::{Managed, ObjectRule, PostgresTask, TableName, UnpublishableTables};
+use tidewire_shared::spec::{
+    Format, Managed, ObjectRule, PostgresTask, TableName, UnpublishableTables,
+};
 use tidewire_shared::{
     Acknowledgement, Fault, FaultKind, Lsn, PgPosition, PublicationMark, ShardId, TableOid,
 };
@@ -45,6 +47,7 @@ use safety::find_unsafe_tables;
 pub(crate) struct SourceObjects {
     rules: Vec<ObjectRule>,
     database: String,
+    format: Arc<Format>,
     managed: bool,
     /// Whether patterns select leaf partitions instead of partitioned tables.
     selects_leaves: bool,
@@ -109,6 +112,7 @@ impl SourceObjects {
         Self {
             rules: chunks::rules_without_chunks(spec),
             database: source.database.clone(),
+            format: Arc::new(spec.format.clone()),
             managed: source.publication == Managed::Managed,
             heartbeat: source.heartbeat.target_table(),
             selects_leaves: spec.selects_leaves(),
@@ -141,6 +145,11 @@ impl SourceObjects {
         self.stored = Some(position.clone());
     }
 
+    /// Sets the topics that the task has already given out. Must precede [`Self::resolve`].
+    pub(crate) fn set_topic_names(&mut self, topic_names: TopicNames) {
+        self.tables = TaskTables::unresolved(topic_names);
+    }
+
     /// Returns the LSN from which the shard started, or zero at its first start.
     pub(crate) fn start_lsn(&self) -> Lsn {
         self.stored.as_ref().map_or(Lsn::ZERO, |stored| stored.lsn)
@@ -161,7 +170,10 @@ impl SourceObjects {
     pub(crate) async fn resolve(&mut self, sql: &mut Sql) -> Result<(), Fault> {
         let Listing { tables: listed, excluded_partitions, left_out } = self.survey(sql).await?;
         self.left_out = left_out;
-        self.tables = TaskTables::resolve(&self.rules_with_salts()?, &self.database, &listed)?
+        let taken = self.tables.topic_names().clone();
+        let rules = self.rules_with_salts()?;
+        self.tables = TaskTables::resolve_after(taken, &rules, &self.database, &listed)?
+            .with_format(Arc::clone(&self.format))
             .excluding(excluded_partitions);
         self.tables.remove(|name| self.deferred.has_name(name));
         let is_matched = |it: &&ListedTable| {
@@ -526,14 +538,6 @@ impl SourceObjects {
         self.alter(sql, changes).await?;
         let at = server::facts(sql).await?.flush_lsn;
         self.log_lines.extend(changes.iter().flat_map(|change| change.log_lines(at)));
-        let added: Vec<_> = changes.iter().flat_map(Change::added).map(|it| &it.name).collect();
-        let collisions = self.tables.collisions().into_iter();
-        let collisions =
-            collisions.filter(|(_, tables)| tables.iter().any(|table| added.contains(&table)));
-        self.log_lines.extend(collisions.map(|(topic, tables)| {
-            let names: Vec<_> = tables.iter().map(ToString::to_string).collect();
-            format!("the names of tables {} map to the same topic: {topic}", names.join(", "))
-        }));
         self.refresh(sql).await
     }
 

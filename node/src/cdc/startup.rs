@@ -11,10 +11,11 @@ mod source;
 mod topics;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use tidewire_kafka::Idempotence;
 use tidewire_node_core::cdc::encode::{DeadLetterTopic, TopicLimits};
-use tidewire_node_core::cdc::objects::topic_patterns;
+use tidewire_node_core::cdc::objects::{TopicNames, topic_patterns};
 use tidewire_node_core::cdc::table_rules::TaskTables;
 use tidewire_node_core::cdc::topic_settings::{compactable_topics, compacts_topics, limits_of};
 use tidewire_node_core::delivery::startup::{Fact, PinPolicy, Start, accepted_changes};
@@ -137,8 +138,10 @@ impl RouteStartup for PostgresStartup<'_> {
         &mut self,
         known: Option<PgPosition>,
     ) -> Result<Fact<PgPosition>, Fault> {
-        let (mut tables, upgraded) = self.source.resolve().await?;
-        let streamed = self.state.lock().streamed_topics.clone();
+        let pinned = self.target.pins.iter().map(|pin| &pin.name);
+        let topic_names = TopicNames::resume(self.task, known.as_ref(), pinned);
+        let (mut tables, upgraded) = self.source.resolve(topic_names).await?;
+        let streamed = self.state.lock().reserve_streamed_topics(&mut tables)?;
         let routed = self.state.lock().routed_topics.clone();
         let compactable = match compacts_topics(self.task) {
             true => compactable_topics(self.task, &tables, &self.source.keys().await?),
@@ -156,7 +159,10 @@ impl RouteStartup for PostgresStartup<'_> {
         .await?;
         // A pinned topic is used if it exists, and may be deleted once no table needs it.
         let is_pinned = |topic: &String| self.target.pins.iter().any(|pin| pin.name == *topic);
-        self.state.lock().streamed_topics.retain(|it| !is_pinned(it) || missing.contains_key(it));
+        self.state
+            .lock()
+            .streamed_topics
+            .retain(|it, _| !is_pinned(it) || missing.contains_key(it));
         self.source.set_missing_topics(missing);
         if described.iter().flat_map(|(_, facts)| facts).any(TopicFacts::is_on_legacy_brokers) {
             self.target.idempotence = Idempotence::Off;
@@ -172,10 +178,16 @@ impl RouteStartup for PostgresStartup<'_> {
         self.tables = tables;
         self.log_lines.extend(refusal);
         self.log_lines.extend(accepted_changes(&self.target.pins, &described, policy(self.task)));
-        Ok(match upgraded {
-            Some(position) => Fact::PositionAmended(described, position),
-            None => Fact::TopicsFetched(described),
-        })
+
+        // The claim pins the new topics, so it must also say which tables they are for.
+        let Some(mut position) = upgraded.or(known) else {
+            return Ok(Fact::TopicsFetched(described));
+        };
+        if let Some(stored) = &mut position.tables {
+            Arc::make_mut(stored).topic_origins =
+                Arc::new(self.tables.topic_names().origins().clone());
+        }
+        Ok(Fact::PositionAmended(described, position))
     }
 
     async fn prepare_source(&mut self) -> Result<Fact<PgPosition>, Fault> {

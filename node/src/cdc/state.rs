@@ -1,9 +1,10 @@
 //! What the parts of a CDC pipeline share, and what a shard keeps from one pipeline to the next.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tidewire_node_core::cdc::catch_up::StreamReason;
+use tidewire_node_core::cdc::table_rules::TaskTables;
 use tidewire_node_core::cdc::topology::CopyTracker;
 use tidewire_proto::node::v1::ConfirmOwnershipRequest;
 use tidewire_shared::Fault;
@@ -34,8 +35,8 @@ pub(crate) struct CdcState(Arc<Mutex<State>>);
 #[derive(Default)]
 pub(super) struct State {
     /// The topics of tables that the stream has changes for, although the catalog may no longer
-    /// have those tables.
-    pub(super) streamed_topics: BTreeSet<String>,
+    /// have those tables. Each has the table that last needed it.
+    pub(super) streamed_topics: BTreeMap<String, TableName>,
     /// The table for which the stream last had the pipeline rebuilt.
     last_unresolved: Option<TableName>,
     /// The topics that outbox rows have needed. A pinned one is needed too, so that its loss is reported.
@@ -55,9 +56,24 @@ pub(super) struct State {
 impl State {
     /// Records that a table in the stream needs a startup. Returns `false` if the last one did not help.
     pub(super) fn note_unresolved(&mut self, table: &TableName, topic: &str) -> bool {
-        let is_new_topic = self.streamed_topics.insert(topic.to_owned());
+        let is_new_topic = self.streamed_topics.insert(topic.to_owned(), table.clone()).is_none();
         let last = self.last_unresolved.replace(table.clone());
         is_new_topic || last.as_ref() != Some(table)
+    }
+
+    /// Returns the topics that the stream needs. They are chosen again, because one of the resolved `tables`
+    /// may have taken a topic meanwhile.
+    pub(super) fn reserve_streamed_topics(
+        &mut self,
+        tables: &mut TaskTables,
+    ) -> Result<BTreeSet<String>, Fault> {
+        let mut reserved = BTreeMap::new();
+        for table in self.streamed_topics.values() {
+            // The rows of an outbox table choose their own topics, so it is listed without one.
+            reserved.insert(tables.reserve_topic(table)?.unwrap_or_default(), table.clone());
+        }
+        self.streamed_topics = reserved;
+        Ok(self.streamed_topics.keys().cloned().collect())
     }
 }
 

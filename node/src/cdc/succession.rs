@@ -32,7 +32,9 @@ pub(crate) async fn are_related(
     }
     let is_related = |record: &PositionRecord| {
         source_of(record).is_some_and(|it| !it.differs_from(&source))
-            && record.topics.iter().any(|pin| topics.contains(&pin.name))
+            && record.topics.iter().any(|pin| {
+                topics.contains(&pin.name) || topics.contains(objects::without_suffix(&pin.name))
+            })
     };
     Ok(records.iter().map(is_related).collect())
 }

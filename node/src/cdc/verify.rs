@@ -22,6 +22,7 @@ use std::time::Duration;
 
 use tidewire_kafka::Settings;
 use tidewire_node_core::cdc::facts::ChildTable;
+use tidewire_node_core::cdc::objects::{TopicNames, may_write_to};
 use tidewire_node_core::cdc::relation::Relation;
 use tidewire_node_core::cdc::table_rules::TableRule;
 use tidewire_node_core::cdc::verify::{
@@ -33,8 +34,8 @@ use tidewire_postgres::snapshot::estimate_rows;
 use tidewire_postgres::{Source, Sql, catalog};
 use tidewire_proto::node::v1::VerifyStart;
 use tidewire_proto::verify::v1 as pb;
-use tidewire_shared::spec::{NamePattern, PostgresTask, TableName};
-use tidewire_shared::{ClusterId, Fault, FaultKind, Remedy, TableOid};
+use tidewire_shared::spec::{PostgresTask, TableName};
+use tidewire_shared::{ClusterId, Fault, FaultKind, Remedy, TableOid, TablePositions};
 
 use super::publication::SourceObjects;
 use super::startup::primary::Primary;
@@ -66,6 +67,7 @@ pub(crate) fn start(
         let slot = SourceNames::new(&task, &shard).slot;
         let Primary { source, mut sql, .. } = Primary::of_stream(&source, &slot).await?;
         let mut objects = SourceObjects::new(&task, &shard);
+        objects.set_topic_names(TopicNames::reported(&order.table_topics));
         objects.resolve(&mut sql).await?;
         let request = order.request.take().unwrap_or_default();
         let money_scale = Some(catalog::money_scale(&mut sql).await?);
@@ -79,7 +81,7 @@ pub(crate) fn start(
             source,
             sql,
             objects,
-            money_scale,
+            encoding: Arc::new(TablePositions { money_scale, ..TablePositions::default() }),
             mode: Mode::Verify,
         };
         Box::pin(run.compare_all(&settings)).await.map_err(|fault| match fault.kind {
@@ -101,9 +103,9 @@ struct Run<'a> {
     /// Reopened if the server closes it while a topic is read.
     sql: Option<Sql>,
     objects: SourceObjects,
-    /// The decimal places with which `money` is encoded. A verification uses the database's, so that it
-    /// notices a task that does not.
-    money_scale: Option<u32>,
+    /// The state with which rows are encoded. A verification uses the database's decimal places of `money`,
+    /// so that it notices a task that does not.
+    encoding: Arc<TablePositions>,
     mode: Mode,
 }
 
@@ -273,9 +275,7 @@ impl Run<'_> {
     }
 
     fn has_other_task(&self, topic: &str) -> bool {
-        let mut others = self.order.other_topics.iter().map(|it| NamePattern::parse_topic(it));
-        // A failed match does not prove that the topic is exclusive.
-        others.any(|other| other.matches(topic) != Ok(false))
+        may_write_to(&self.order.other_topics, topic)
     }
 
     /// Marks the tables on which a query also returns rows that this verification does not compare.

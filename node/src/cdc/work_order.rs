@@ -11,7 +11,7 @@ use std::collections::{BTreeSet, HashMap};
 use tidewire_kafka::Settings;
 use tidewire_node_core::cdc::facts::{SlotOwner, SourcePrecheck, TableFacts, TargetPrecheck};
 use tidewire_node_core::cdc::holder::Owner;
-use tidewire_node_core::cdc::objects::{self, ListedTable, ResolvedTable};
+use tidewire_node_core::cdc::objects::{self, ListedTable, ResolvedTable, TopicNames};
 use tidewire_node_core::cdc::precheck::{
     CdcSuccessor, SourceInput, TargetInput, check_schema_registry, check_source, check_target,
     unresolved_tables,
@@ -25,8 +25,10 @@ use tidewire_postgres::Source;
 use tidewire_postgres::precheck::TaskObjects;
 use tidewire_registry::Registry;
 use tidewire_shared::precheck::{CheckItem, ClusterIds};
-use tidewire_shared::spec::{Delivery, Managed, PostgresTask, TableName};
-use tidewire_shared::{ClusterId, Epoch, Fault, FaultKind, Remedy, RetryClass, ShardId, TaskSpec};
+use tidewire_shared::spec::{Delivery, Managed, ObjectRule, PostgresTask, TableName};
+use tidewire_shared::{
+    ClusterId, Epoch, Fault, FaultKind, Remedy, RetryClass, ShardId, TaskSpec, topic_name,
+};
 
 use super::publication::SourceObjects;
 use crate::runtime::earlier_position::{Search, TaskOrigin};
@@ -92,6 +94,7 @@ pub(crate) async fn precheck(
         Ok(tables) => tables,
         Err(error) => return Ok((vec![unresolved_tables(error)], ClusterIds::default())),
     };
+    let undecided = assign_topics(spec, running, &mut tables);
     let table_names: Vec<TableName> = tables.iter().map(|table| table.name.clone()).collect();
     let heartbeat = spec.source.heartbeat.target_table();
     let source_facts = async {
@@ -118,7 +121,7 @@ pub(crate) async fn precheck(
     let (source_facts, target_facts) = tokio::join!(source_facts, target_facts);
     let mut target_facts = target_facts?;
     if let Ok(source) = &source_facts {
-        omit_irrelevant_tables(&mut tables, spec, running, source, &mut target_facts);
+        omit_irrelevant_tables(&mut tables, spec, running, source, &target_facts);
     }
     let mut items = check_source(&SourceInput {
         spec,
@@ -133,6 +136,8 @@ pub(crate) async fn precheck(
         slot_owners: context.slot_owners,
         facts: source_facts.as_ref(),
     });
+    tables.retain(|table| !undecided.contains(&table.name));
+    retain_topics(&mut target_facts, spec, &tables);
     let target = TargetInput {
         spec,
         tables: &tables,
@@ -151,6 +156,30 @@ pub(crate) async fn precheck(
         search.add_to(&mut items).await;
     }
     Ok((items, ClusterIds { source: None, target: target_facts.cluster.id }))
+}
+
+/// Gives `tables` the topics that a first start would. Returns the tables of the `running` spec whose names
+/// collide: only its position tells their topics, so the precheck leaves those to the startup.
+fn assign_topics(
+    spec: &PostgresTask,
+    running: Option<&PostgresTask>,
+    tables: &mut [ResolvedTable],
+) -> BTreeSet<TableName> {
+    let database = &spec.source.database;
+    let Some(running) = running else {
+        TopicNames::resume(spec, None, []).assign(&spec.objects, database, &[], tables);
+        return BTreeSet::new();
+    };
+
+    let plain = tables.to_vec();
+    TopicNames::default().assign(&spec.objects, database, &[], tables);
+    let suffixed = plain.iter().zip(&*tables).filter(|(before, after)| before != after);
+    let contested = BTreeSet::from_iter(suffixed.map(|(it, _)| topic_name::metric_name(&it.topic)));
+    let undecided = plain.into_iter().filter(|table| {
+        contested.contains(&topic_name::metric_name(&table.topic))
+            && matches!(ObjectRule::find(&running.objects, &table.name), Ok(Some(_)))
+    });
+    undecided.map(|table| table.name).collect()
 }
 
 /// Lists the tables that the task's patterns could match.
@@ -184,7 +213,7 @@ fn omit_irrelevant_tables(
     spec: &PostgresTask,
     running: Option<&PostgresTask>,
     source: &SourcePrecheck,
-    target: &mut TargetPrecheck,
+    target: &TargetPrecheck,
 ) {
     let facts: HashMap<_, _> = source.tables.iter().map(|table| (&table.name, table)).collect();
     let missing = target
@@ -206,6 +235,10 @@ fn omit_irrelevant_tables(
         rule.tables.contains(&table.name)
             || facts.get(&table.name).is_some_and(|it| !(is_running && waits(it)))
     });
+}
+
+/// Omits the facts about topics that a task with these tables does not write to.
+fn retain_topics(target: &mut TargetPrecheck, spec: &PostgresTask, tables: &[ResolvedTable]) {
     let needed = topics(spec, tables);
     target.topics.retain(|(name, _)| needed.contains(name));
     target.writable.retain(|(name, _)| needed.contains(name));

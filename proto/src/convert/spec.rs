@@ -260,9 +260,10 @@ map_message!(ObjectRule => pb::ObjectRule {
     rename, include_columns, exclude_columns, filter,
     operations = Operations::default(),
     partition_by, include_columns_matching, exclude_columns_matching, topic_rewrites, masks, outbox,
+    escape_names,
 } shape {
     tables, patterns, exclude, topic, rename, filter, operations, partition_by, topic_rewrites, masks,
-    outbox,
+    outbox, escape_names,
     columns: ColumnChoice {
         include: include_columns,
         exclude: exclude_columns,
@@ -288,7 +289,8 @@ map_message!(Rename => pb::Rename { database, schema, table, columns });
 map_message!(Operations => pb::Operations { insert, update, delete, truncate });
 
 map_message!(Format => pb::Format {
-    kind, key, identity_headers, source_timestamp_unit, debezium = DebeziumOptions::default(),
+    kind, key, identity_headers, source_timestamp_unit, oracle_types,
+    debezium = DebeziumOptions::default(),
 } prepare require_kind_with_options);
 map_enum!(FormatKind => pb::FormatKind, [DtsAvro, ShareplexJson, CanalJson, DebeziumJson]);
 map_enum!(RecordKey => pb::RecordKey, [Json, None]);

@@ -14,7 +14,7 @@ use crate::position::v1 as pb;
 map_message!(CatalogEntry => pb::CatalogEntry {
     keys, definition, layout, has_records, first_xid, occupied, dropped_columns, is_truncated,
     sent_columns, drift, repair, hidden, former_partitions, is_checked, topic_id, topic_partitions,
-    accepts_placeholders, changelog,
+    accepts_placeholders, accepts_shared_topic, changelog,
 });
 map_message!(Changelog => pb::Changelog { is_folding, replaces_snapshot, last_break_ms });
 map_message!(HiddenColumn => pb::HiddenColumn { number, table, name });

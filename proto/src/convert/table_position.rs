@@ -31,6 +31,7 @@ impl From<&TablePositions> for pb::TablePositions {
             gap: encode_gap(tables.gap).into(),
             partial_rows: tables.partial_rows.iter().map(encode_partial_rows).collect(),
             streamed_events: tables.streamed_events.iter().map(encode_events).collect(),
+            topic_origins: tables.topic_origins.as_ref().clone().into_iter().collect(),
         }
     }
 }
@@ -70,6 +71,7 @@ impl TryFrom<pb::TablePositions> for TablePositions {
             last_request: tables.last_request,
             catalog: Arc::new(catalog.collect::<Result<_, ConvertError>>()?),
             departed: tables.departed,
+            topic_origins: Arc::new(tables.topic_origins.into_iter().collect()),
             money_scale: tables.money_scale,
             gap: decode_gap(tables.gap),
             partial_rows: tables.partial_rows.into_iter().map(decode_partial_rows).collect(),

@@ -333,6 +333,19 @@ fn evidence_for_warnings_is_read_whole() {
 }
 
 #[test]
+fn position_with_the_origins_of_topics_is_read() {
+    let topic_origins = Arc::new([("shop.public.__".to_owned(), u64::MAX - 1)].into());
+    let tables = TablePositions { topic_origins, ..Default::default() };
+    let postgres = v1::PgPosition { tables: Some((&tables).into()), ..Default::default() };
+    let record = PositionRecord { postgres: Some(postgres), ..PositionRecord::default() };
+    let stored = read("0.6.0/position-topic-origins.binpb", &record).postgres.expect("position");
+    assert_eq!(PgPosition::try_from(stored).expect("valid").tables, Some(Arc::new(tables)));
+
+    let entry = CatalogEntry { accepts_shared_topic: true, ..Default::default() };
+    assert_catalog_entry("0.6.0/position-catalog-shared-topic.binpb", &entry);
+}
+
+#[test]
 fn position_with_a_recovery_and_partial_rows_is_read() {
     let keys = [RowKey(vec![b"1".to_vec(), b"a".to_vec()])].into();
     let rows = PartialRows { columns: vec!["id".into(), "kind".into()], keys };

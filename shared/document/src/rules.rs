@@ -35,7 +35,7 @@ pub use table_name::{parse_table_reference, quote_identifier};
 
 fn check_data_path(task: &Cursor<'_>, path: DataPath, delivery: Delivery) {
     if path == DataPath::Batch && delivery != Delivery::ExactlyOnce {
-        let remedy = "set delivery: exactly_once, or set dataPath: auto";
+        let remedy = "set dataPath: auto, or use exactly_once with Kafka 2.5 or later";
         task.key("dataPath").error("the batch path requires delivery: exactly_once", remedy);
     }
 }

@@ -40,17 +40,28 @@ pub fn sanitize(name: &str) -> String {
     name.chars().map(|it| if is_legal(it) { it } else { '_' }).collect()
 }
 
+/// Replaces each character outside ASCII with `_u` and its code point, like Debezium's `avro_unicode`.
+#[must_use]
+pub fn escape(name: &str) -> String {
+    let spell = |it: char| match it.is_ascii() {
+        true => it.to_string(),
+        false => format!("_u{:04x}", u32::from(it)),
+    };
+    name.chars().map(spell).collect()
+}
+
+/// Returns the name in Kafka's metrics. Kafka refuses to create a topic if another has the same one.
+#[must_use]
+pub fn metric_name(topic: &str) -> String {
+    topic.replace('.', "_")
+}
+
 /// Proposes a topic template for a table whose name has characters outside ASCII, of which the default
-/// topic keeps only the number. Each becomes `_u` and its code point, as with Debezium's `avro_unicode`.
+/// topic keeps only the number.
 #[must_use]
 pub fn propose(schema: &str, table: &str) -> Option<String> {
     let name = format!("{schema}.{table}");
-    let spell = |it: char| match it.is_ascii() {
-        true => sanitize(&it.to_string()),
-        false => format!("_u{:04x}", u32::from(it)),
-    };
-    (!name.is_ascii())
-        .then(|| format!("{{database}}.{}", String::from_iter(name.chars().map(spell))))
+    (!name.is_ascii()).then(|| format!("{{database}}.{}", sanitize(&escape(&name))))
 }
 
 /// Checks that Kafka accepts `name`.

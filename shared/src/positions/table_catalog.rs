@@ -49,6 +49,8 @@ pub struct CatalogEntry {
     pub topic_partitions: u32,
     /// Whether the user has dismissed [`DriftCause::ValueOmitted`], which is then not raised again.
     pub accepts_placeholders: bool,
+    /// The same for [`DriftCause::TopicShared`].
+    pub accepts_shared_topic: bool,
     /// Set if each record must continue the previous one of its key.
     pub changelog: Option<Changelog>,
 }

@@ -43,6 +43,9 @@ pub struct TablePositions {
     pub streamed_events: BTreeMap<TableOid, BTreeSet<u64>>,
     /// The rows whose last record lacks a TOASTed value, and which are still to be read.
     pub partial_rows: BTreeMap<TableOid, PartialRows>,
+    /// The topics whose names do not tell which table they are for, each with a hash of its unaltered
+    /// name. An entry outlasts its table.
+    pub topic_origins: Arc<BTreeMap<String, u64>>,
 }
 
 impl TablePositions {

@@ -81,6 +81,8 @@ pub enum DriftCause {
     ChangesWithheld,
     /// A changelog may have a record that does not continue the previous one of its key.
     ChangelogBroken,
+    /// Another table has the same topic, although the document does not ask for that.
+    TopicShared,
 }
 
 /// What follows from a [`DriftCause`].
@@ -163,6 +165,7 @@ impl DriftCause {
             | Self::DeletesUnknown
             | Self::ChunkCompressed
             | Self::ChangelogBroken
+            | Self::TopicShared
             | Self::ColumnExposed => warns(Resolution::Dismissal, Automation::Manual),
         }
     }

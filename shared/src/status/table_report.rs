@@ -127,6 +127,11 @@ impl TableReport {
         let failure = ended.and_then(|repair| repair.failure.as_ref());
         let remedy = match failure {
             _ if self.is_being_repaired() => "wait for the running repair".into(),
+            _ if self.drift.iter().any(|it| it.cause == DriftCause::TopicShared) => Remedy::apply(
+                "give the table its own topic in another entry of objects, or set escapeNames: \
+                 true if the names are not ASCII",
+            )
+            .or(Remedy::run("keep sharing the topic", &dismiss)),
             Some(failure) => failure.remedy.clone().or(accept),
             _ if can_repair && self.repairable => Remedy::run(
                 "repair the table",

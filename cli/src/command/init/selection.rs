@@ -7,7 +7,6 @@ use tidewire_node_core::cdc::facts::TableFacts;
 use tidewire_node_core::cdc::precheck::replica_identity_remedy;
 use tidewire_node_core::cdc::setup::Inventory;
 use tidewire_shared::spec::{MatchError, ObjectRule};
-use tidewire_shared::topic_name;
 
 use super::template::Objects;
 
@@ -39,7 +38,7 @@ impl<'a> Selection<'a> {
                 Some(extension) if !is_named => of_extensions.push((table, extension)),
                 _ => {
                     schemas.insert(table.name.schema.as_str());
-                    selection.add(inventory, table, is_named);
+                    selection.add(inventory, table);
                 }
             }
         }
@@ -47,6 +46,7 @@ impl<'a> Selection<'a> {
         let objects = &mut selection.objects;
         objects.database.clone_from(&inventory.database);
         objects.has_hypertables = inventory.has_hypertables;
+        objects.has_oracle_types = inventory.has_oracle_types;
         if objects.tables.is_empty() {
             if schemas.is_empty() {
                 schemas.insert("public");
@@ -60,7 +60,7 @@ impl<'a> Selection<'a> {
         Ok(selection)
     }
 
-    fn add(&mut self, inventory: &Inventory, table: &'a TableFacts, is_named: bool) {
+    fn add(&mut self, inventory: &Inventory, table: &'a TableFacts) {
         let name = qualified(table);
         let has_publication = self.objects.publication.is_some() && inventory.publication.is_some();
         let is_published = has_publication && inventory.is_published(table);
@@ -73,12 +73,6 @@ impl<'a> Selection<'a> {
             self.left_out.push(format!("{name} is not in the publication"));
         } else {
             self.included.push(table);
-            if !is_named
-                && let Some(topic) = topic_name::propose(&table.name.schema, &table.name.table)
-            {
-                self.objects.exclude.push((name.clone(), "has its own entry above".to_owned()));
-                self.objects.own_topics.push((name, topic));
-            }
         }
     }
 

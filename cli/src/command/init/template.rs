@@ -1,7 +1,10 @@
 //! The documents that `tidewire init` prints.
 
+use std::collections::BTreeMap;
+
 use serde_json::{Value, json};
-use tidewire_node_core::service_topics::{MIRROR_MAKER, SERVICES};
+use tidewire_node_core::facts::Release;
+use tidewire_node_core::service_topics::{SERVICES, service_of};
 use tidewire_shared::spec::ObjectRule;
 use tidewire_shared::topic_name;
 
@@ -24,6 +27,8 @@ pub(super) struct Template {
     pub(super) topic_prefix: String,
     /// Only for a PostgreSQL source.
     pub(super) format: RecordFormat,
+    /// The feature level of the target, if it is known.
+    pub(super) release: Option<Release>,
 }
 
 /// What a document says about the tables of a database.
@@ -34,34 +39,30 @@ pub(super) struct Objects {
     pub(super) tables: Vec<String>,
     /// Names and patterns, each with the reason.
     pub(super) exclude: Vec<(String, String)>,
-    /// The tables whose names make no distinct topic, each with its topic.
-    pub(super) own_topics: Vec<(String, String)>,
     /// The publication, unless the task manages its own.
     pub(super) publication: Option<String>,
     /// Whether the database has TimescaleDB.
     pub(super) has_hypertables: bool,
+    /// Whether the database has the types of IvorySQL or orafce.
+    pub(super) has_oracle_types: bool,
 }
 
 impl Objects {
     /// Returns the entries of `objects`.
     fn rules(&self, prefix: &str) -> String {
-        let mut text = String::new();
-        for (table, topic) in &self.own_topics {
-            let topic = &format!("{prefix}{topic}");
-            text += &format!("  - {{tables: [{}], topic: {}}}\n", scalar(table), scalar(topic));
-        }
-
         let tables = match self.tables.as_slice() {
             [] => scalar("*.*"),
             tables => Vec::from_iter(tables.iter().map(|it| scalar(it))).join(", "),
         };
-        text += &format!(
+        let mut text = format!(
             "  # Patterns also match later tables. Each has the topic {prefix}DATABASE.SCHEMA.TABLE.\n"
         );
         text += &format!("  - tables: [{tables}]\n");
         if !prefix.is_empty() {
             text += &format!("    topic: '{prefix}{}'\n", ObjectRule::DEFAULT_TOPIC);
         }
+        text +=
+            "    escapeNames: true  # Names outside ASCII get distinct topics: é becomes _u00e9.\n";
         if !self.exclude.is_empty() {
             text += "    exclude:\n";
         }
@@ -73,6 +74,14 @@ impl Objects {
 }
 
 impl Template {
+    pub(super) fn is_exactly_once(&self) -> bool {
+        self.release.is_none_or(|release| release >= Release::V2_5)
+    }
+
+    pub(super) fn has_headers(&self) -> bool {
+        self.release != Some(Release::V0_10)
+    }
+
     /// `password` is the variable that has the password, unless `url` has it.
     pub(super) fn postgres(&self, url: &str, password: Option<&str>, tables: &Objects) -> String {
         let password = password.map(|name| format!("  password: {{env: {name}}}\n"));
@@ -82,6 +91,7 @@ impl Template {
         // A SharePlex update may have only the changed columns, so the last record of a row is not enough.
         let compaction = match self.format {
             RecordFormat::ShareplexJson => "",
+            _ if !self.is_exactly_once() => "",
             _ => "    compactAfter: 7d  # Then only the last record of each row stays.\n",
         };
         let (format, marker) = match self.format {
@@ -92,33 +102,33 @@ impl Template {
             RecordFormat::ShareplexJson => ("shareplex_json", ""),
             RecordFormat::CanalJson => ("canal_json", ""),
         };
+        let (fetch, snapshot) = match self.is_exactly_once() {
+            true => (FETCH, format!("{SNAPSHOT}{marker}")),
+            false => ("", format!("{AT_LEAST_ONCE}{NO_SNAPSHOT}")),
+        };
+        let display_name = match tables.database.is_ascii() {
+            true => String::new(),
+            false => format!("displayName: {}\n", scalar(&tables.database)),
+        };
         format!(
             "{HEADER}kind: postgres_to_kafka
 name: {name}
-source:
+{display_name}source:
   url: {url}
-{password}{publication}{hypertables}  unchangedValues: fetch  # Reads the large values that PostgreSQL omits from an update.
-target:
+{password}{publication}{hypertables}{fetch}target:
 {target}  compression: gzip  # Every client reads it. lz4 is faster, but kafkajs and kafka-python need a plugin.
   createTopics:
     enabled: true
-{compaction}    raiseSizeLimit: true
-limits: {{recordBytes: 8MB}}
-onBadRecord: {{deadLetterTopic: {dead_letters}}}  # Gets larger rows, with a warning.
-format:
-  type: {format}
-snapshot:
-  mode: initial  # The existing rows first, then every change.
-{marker}  method: auto  # A valid changelog for tables with REPLICA IDENTITY FULL.
-  onDrift: repair  # Corrects a topic after DDL has changed rows,
-  maxRepairRows: 1000000  # but only warns about a larger table.
-unpublishableTables: leave_out  # A table without a key joins once it has one.
+{compaction}{large_rows}format:
+  type: {format}{oracle_types}
+{snapshot}unpublishableTables: leave_out  # A table without a key joins once it has one.
 objects:
 {rules}",
             name = scalar(&self.name),
             url = scalar(url),
+            oracle_types = if tables.has_oracle_types { ORACLE_TYPES } else { "" },
             hypertables = if tables.has_hypertables { "  hypertables: true\n" } else { "" },
-            dead_letters = scalar(&self.dead_letter_topic(&tables.database)),
+            large_rows = self.large_rows(&tables.database),
             publication = publication.unwrap_or_default(),
             password = password.unwrap_or_default(),
             target = self.target.keys(),
@@ -126,24 +136,39 @@ objects:
         )
     }
 
+    /// Returns the last key of `createTopics`, and the other keys about large rows.
+    fn large_rows(&self, database: &str) -> String {
+        if !self.has_headers() {
+            return "limits: {recordBytes: 800KiB}  # A larger row stops the task.\n".to_owned();
+        }
+        format!(
+            "    raiseSizeLimit: true
+limits: {{recordBytes: 8MB}}
+onBadRecord: {{deadLetterTopic: {}}}  # Gets larger rows, with a warning.
+",
+            scalar(&self.dead_letter_topic(database))
+        )
+    }
+
     /// It has the prefix of the tables' topics, so that one ACL covers all.
     fn dead_letter_topic(&self, database: &str) -> String {
-        let prefix = format!("{}{}", self.topic_prefix, topic_name::sanitize(database));
+        let prefix =
+            format!("{}{}", self.topic_prefix, topic_name::sanitize(&topic_name::escape(database)));
         match self.name == task_name(database) {
             true => format!("{prefix}.dead-letters"),
             false => format!("{prefix}.{}-dead-letters", self.name),
         }
     }
 
-    /// `heartbeats` are the heartbeat topics of MirrorMaker.
-    pub(super) fn copy(&self, source: &Cluster, heartbeats: &[&str]) -> String {
+    /// `found` has the topics of services at the source, each with its service.
+    pub(super) fn copy(&self, source: &Cluster, found: &BTreeMap<&str, &str>) -> String {
         let mut keys = match self.topic_prefix.as_str() {
             "" => String::new(),
             prefix => format!("    rename: '{prefix}{{topic}}'\n"),
         };
         keys += "    exclude: [  # Each cluster has its own topics of these services.\n";
         for &(service, globs) in SERVICES {
-            let names = if service == MIRROR_MAKER { heartbeats } else { &[] };
+            let names = found.keys().filter(|it| found[*it] == service && service_of(it).is_none());
             let list = Vec::from_iter(globs.iter().chain(names).map(|it| scalar(it))).join(", ");
             keys += &format!("      {list},  # {service}\n");
         }
@@ -153,7 +178,7 @@ objects:
 name: {name}
 source:
 {source}target:
-{target}topics:
+{target}{delivery}topics:
   # All but internal topics, also those that are created later.
   # To copy some, replace `all: true` with `match: [orders, \"clicks-*\"]`.
   - all: true
@@ -162,6 +187,7 @@ source:
 ",
             name = scalar(&self.name),
             source = source.keys(),
+            delivery = if self.is_exactly_once() { "" } else { AT_LEAST_ONCE },
             target = self.target.keys(),
         )
     }
@@ -172,6 +198,24 @@ const HEADER: &str =
 # Consumers must set isolation.level=read_committed.
 apiVersion: tidewire/v1
 ";
+
+const FETCH: &str =
+    "  unchangedValues: fetch  # Reads the large values that PostgreSQL omits from an update.\n";
+
+const SNAPSHOT: &str = "snapshot:
+  mode: initial  # The existing rows first, then every change.
+  method: auto  # A valid changelog for tables with REPLICA IDENTITY FULL.
+  onDrift: repair  # Corrects a topic after DDL has changed rows,
+  maxRepairRows: 1000000  # but only warns about a larger table.
+";
+
+const AT_LEAST_ONCE: &str =
+    "delivery: at_least_once  # exactly_once needs Kafka 2.5. A failure can repeat records.\n";
+
+const NO_SNAPSHOT: &str = "snapshot: {mode: never}  # Existing rows are not delivered, because that needs exactly_once.\n";
+
+const ORACLE_TYPES: &str = "
+  oracleTypes: true  # VARCHAR2, NUMBER and DATE are strings, numbers and timestamps.";
 
 const DEBEZIUM: &str = "debezium_json
   decimal: string  # Numerics without base64,
@@ -222,14 +266,55 @@ mod tests {
     use clap::ValueEnum;
     use tidewire_document::Document;
     use tidewire_shared::TaskSpec;
+    use tidewire_shared::spec::Delivery;
 
     use super::*;
 
-    fn document(format: RecordFormat, objects: &Objects) -> String {
+    fn template(format: RecordFormat, release: Option<Release>) -> Template {
         let target = Cluster { brokers: vec!["k1:9092".to_owned()], security: Value::Null };
-        let template =
-            Template { name: task_name("My Shop"), target, topic_prefix: String::new(), format };
-        template.postgres("postgres://u@db1/shop", Some("PGPASSWORD"), objects)
+        Template {
+            name: task_name("My Shop"),
+            target,
+            topic_prefix: String::new(),
+            format,
+            release,
+        }
+    }
+
+    fn document(format: RecordFormat, objects: &Objects) -> String {
+        template(format, None).postgres("postgres://u@db1/shop", Some("PGPASSWORD"), objects)
+    }
+
+    #[test]
+    fn old_brokers_get_valid_documents_without_transactions() {
+        for (release, delivery) in [
+            (Release::V0_10, Delivery::AtLeastOnce),
+            (Release::V1_0, Delivery::AtLeastOnce),
+            (Release::V2_3, Delivery::AtLeastOnce),
+            (Release::V2_5, Delivery::ExactlyOnce),
+        ] {
+            for format in RecordFormat::value_variants() {
+                let template = template(*format, Some(release));
+                let source = Cluster { brokers: vec!["k2:9092".to_owned()], security: Value::Null };
+                let postgres =
+                    template.postgres("postgres://u@db1/shop", None, &Objects::default());
+                for text in [postgres, template.copy(&source, &BTreeMap::new())] {
+                    assert_eq!(Document::parse(&text).unwrap().spec.delivery(), delivery, "{text}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn requested_tables_and_their_database_keep_their_names_in_topics() {
+        let tables = vec!["public.商品".to_owned(), "public.库存".to_owned()];
+        let objects = Objects { database: "店".into(), tables, ..Objects::default() };
+        let spec = Document::parse(&document(RecordFormat::DtsAvro, &objects)).unwrap().spec;
+
+        let rule = &spec.as_postgres().unwrap().objects[0];
+        let topics = Vec::from_iter(rule.tables.iter().map(|it| rule.topic_of("店", it).unwrap()));
+        assert_eq!(topics, ["_u5e97.public._u5546_u54c1", "_u5e97.public._u5e93_u5b58"]);
+        assert_eq!(spec.display_name(), "店");
     }
 
     #[test]

@@ -329,3 +329,13 @@ fn failover_verdict_has_its_fix_and_is_unknown_without_a_live_owner() {
     );
     assert!(text(pb::Task { wal_stale: true, ..task }).ends_with("source: unknown"));
 }
+
+#[test]
+fn list_shows_display_names_if_a_task_has_one() {
+    let list = |name: &str| {
+        let task = pb::Task { display_name: name.into(), ..synchronizing() };
+        task_list(&[TaskView::listed(task).expect("a task")], false)
+    };
+    assert!(list("订单\n同步").contains("订单 同步"));
+    assert!(!list("").contains("DISPLAY NAME"));
+}

@@ -161,6 +161,11 @@ fn copy_leaves_the_topics_of_other_services_alone() -> Result<()> {
     second.declare([&document]);
     second.assert_refused(1, &["still runs elsewhere"]);
     assert_eq!(target.values("orders"), orders);
+
+    source.create_topic("device-disconnect-status", 1, &[])?;
+    let statuses = source.write("device-disconnect-status", "status", 0..2);
+    machine.catch_up("copy");
+    assert_eq!(target.values("device-disconnect-status"), statuses);
     for topic in services {
         assert_eq!(target.values(topic), ["target 0"]);
     }

@@ -16,6 +16,7 @@ use tidewire_testbed::oracle::CopyProof;
 use tidewire_testbed::previous_release;
 use tidewire_testbed::process::Process;
 use tidewire_testbed::servers::free_port;
+use tidewire_testbed::servers::old_kafka::{OldKafka, V0_10, V1_0};
 use tidewire_testbed::servers::postgres::PostgresAddress;
 use tidewire_testbed::wait::TIMEOUT;
 
@@ -80,19 +81,20 @@ fn each_change_arrives_once_across_kills_a_lost_data_directory_and_growth() -> R
     let mut client = database.connect()?;
     client.batch_execute(
         "CREATE TABLE t (id serial PRIMARY KEY); INSERT INTO t SELECT FROM generate_series(1, 50);
-         CREATE TABLE log (line text); CREATE TABLE 订单 (id int PRIMARY KEY); CREATE TABLE 客户 (LIKE 订单 INCLUDING ALL)",
+         CREATE TABLE log (line text); CREATE TABLE 订单 (id int PRIMARY KEY)",
     )?;
     let mut machine = Machine::default();
     machine.variables.push(("PGPASSWORD", database.password.clone()));
     let init = format!("init --source {} --brokers {}", url(&database), kafka.bootstrap());
     let [document, notes] = machine.exits(&init, 0);
-    assert_mentions(&document, &["{env: PGPASSWORD}", "{database}.public._u8ba2_u5355"]);
+    assert_mentions(&document, &["{env: PGPASSWORD}", "escapeNames: true"]);
     assert_mentions(&notes, &[r#"ALTER TABLE "public"."log" REPLICA IDENTITY FULL"#]);
     machine.write("tasks.yaml", &document);
 
     let mut run = machine.run("");
     // A row that is inserted during the snapshot may be in both the snapshot and the stream.
     machine.catch_up("one-process");
+    client.batch_execute("CREATE TABLE 客户 (LIKE 订单 INCLUDING ALL)")?;
     let topic = "one_process.public.t";
     let (writing, stopped) = std::sync::mpsc::sync_channel::<()>(0);
     let writer = std::thread::spawn(move || {
@@ -227,6 +229,74 @@ fn task_of_the_previous_release_continues_with_or_without_its_directory() -> Res
         machine.catch_up(name);
         assert_eq!(task.ids_in(name), [1, 2, 3, 4, 5, 6]);
         assert_eq!(machine.query(&format!("task get {name}"))?["revision"], 1);
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "needs the previous release"]
+fn tables_that_the_previous_release_merged_keep_their_topic_and_get_a_warning() -> Result<()> {
+    let name = "released-names";
+    let mut task = CdcTask::named(name).with("objects.0: {tables: ['public.*']}\nsnapshot.mode: initial\ntarget.createTopics: {enabled: true, partitions: 1}").create();
+    let mut add = |machine: &Machine, table: &str, id: i32| {
+        machine.catch_up(name);
+        task.client
+            .batch_execute(&format!(
+                "CREATE TABLE {table} (LIKE t INCLUDING ALL); INSERT INTO {table} VALUES ({id})"
+            ))
+            .unwrap();
+        machine.catch_up(name);
+    };
+    let mut machine = Machine::with_binary(previous_release::binary()?);
+    machine.declare([&task.document]);
+    let run = machine.run("");
+    add(&machine, "商品", 1);
+    add(&machine, "订单", 2);
+    stop(run);
+
+    machine.binary = binary()?;
+    let _run = machine.run("");
+    add(&machine, "库存", 3);
+    task.sql("INSERT INTO 订单 VALUES (4)");
+    machine.catch_up(name);
+    assert_eq!(task.ids_in("released-names.public.__"), [1, 2, 4]);
+    assert_eq!(task.ids_in("released-names.public.__-cb423305cca9"), [3]);
+    let status = machine.query(&format!("task get {name}"))?;
+    let warned = items(&status["tables"]).filter(|it| it["drift"][0]["cause"] == "topic_shared");
+    assert_eq!(warned.count(), 2, "{status}");
+    Ok(())
+}
+
+#[test]
+#[ignore = "variant of each_change_arrives_once_across_kills_a_lost_data_directory_and_growth"]
+fn init_writes_a_working_document_for_old_brokers() -> Result<()> {
+    for (name, version) in [("initold", V1_0), ("initoldest", V0_10)] {
+        let kafka = OldKafka::start(version)?;
+        let database = postgres().create_database(name)?;
+        let mut client = database.connect()?;
+        client.batch_execute(
+            "CREATE TABLE 商品 (id int PRIMARY KEY); CREATE TABLE 库存 (id int PRIMARY KEY)",
+        )?;
+        let mut machine = Machine::default();
+        machine.variables.push(("PGPASSWORD", database.password.clone()));
+        let init = format!(
+            "init --source {} --brokers {} --tables public.商品,public.库存",
+            url(&database),
+            kafka.bootstrap()
+        );
+        let [document, notes] = machine.exits(&init, 0);
+        assert_mentions(&notes, &["can repeat records", "existing rows are not delivered"]);
+
+        machine.write("tasks.yaml", &document);
+        let _run = machine.run("");
+        machine.catch_up(name);
+        client.batch_execute(
+            "INSERT INTO 商品 VALUES (1); INSERT INTO 库存 VALUES (2); UPDATE 库存 SET id = 3",
+        )?;
+        machine.catch_up(name);
+        let records = kafka.records(&[&format!("{name}.public._u5546_u54c1")])?;
+        assert_eq!(Vec::from_iter(records.iter().map(|it| it.json()["after"]["id"].take())), [1]);
+        machine.exits(&format!("task delete {name} --yes"), 0);
     }
     Ok(())
 }

@@ -35,6 +35,9 @@ pub(super) fn document(kind: &str, cluster_version: Option<u32>) -> Document {
         document.set("snapshot.maxRepairRows", 1_000_000);
         document.set("unpublishableTables", "leave_out");
     }
+    if cluster_version >= Some(Feature::ORACLE_TYPES.version) {
+        document.set("format.oracleTypes", true);
+    }
     document
 }
 

@@ -80,6 +80,10 @@ fn rule_fields(draft: &Draft, rule: usize, entries: &[String], lists_columns: bo
         return groups;
     }
     groups.push(group(
+        "",
+        [key("escapeNames", "Escape names outside ASCII in topics", Control::Checkbox)],
+    ));
+    groups.push(group(
         "Names in records",
         [
             key("rename.database", "Database name", Control::Text),

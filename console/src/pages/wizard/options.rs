@@ -103,6 +103,7 @@ fn record_details() -> Group {
         field("format.headers", "Headers", Select),
         field("format.lsn", "Value of source.lsn", Select),
         field("format.extensionTypes", "Encode PostGIS and pgvector types", Checkbox),
+        field("format.oracleTypes", "Encode the Oracle types of IvorySQL and orafce", Checkbox),
         field("format.keyColumns", "Key columns", List),
         field("format.keyEncoding", "Encoding of keys", Text).help(ENCODINGS),
         field("format.valueEncoding", "Encoding of values", Text).help(ENCODINGS),

@@ -64,6 +64,7 @@ pub(crate) async fn definitions(
         consumer: request.consumer,
         tables: tables.iter().map(|table| table.oid).collect(),
         invalid_changelogs: invalid_changelogs.map(|table| table.oid).collect(),
+        table_topics: reported.iter().map(|table| table.topic.clone()).collect(),
         other_topics: other_topics(&state, task),
     };
     leader.run_order(order).await.map_err(|it| work_failed(&object, it))

@@ -13,4 +13,4 @@ mod observation;
 pub use layout::SchemaChange;
 pub use observation::{Observation, ObservedTable};
 
-pub(crate) use layout::{destination, layout_of};
+pub(crate) use layout::layout_of;

@@ -12,6 +12,7 @@ pub(crate) mod collection;
 pub(crate) mod geometry;
 pub(crate) mod money;
 pub(crate) mod number;
+pub(crate) mod oracle;
 pub(crate) mod temporal;
 
 /// The `typtype` given to a dropped type of which only the name is known.

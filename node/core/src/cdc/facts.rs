@@ -136,10 +136,10 @@ pub struct SourcePrecheck {
     pub rds: bool,
     /// `has_database_privilege(…, 'CREATE')`, required to create a publication.
     pub may_create: bool,
-    /// `max_replication_slots` and how many are used.
-    pub slots: (u32, u32),
-    /// `max_wal_senders` and how many are used.
-    pub wal_senders: (u32, u32),
+    /// The server's replication slots.
+    pub slots: Capacity,
+    /// The server's WAL senders.
+    pub wal_senders: Capacity,
     /// The task's slot, if it exists.
     pub slot: Option<SlotFacts>,
     /// The task's publication, if it exists.
@@ -160,6 +160,25 @@ pub struct SourcePrecheck {
     pub encoding: String,
     /// Other server state that can affect the task.
     pub environment: SourceEnvironment,
+}
+
+/// How many replication slots or WAL senders a server has.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Capacity {
+    /// `max_replication_slots` or `max_wal_senders`.
+    pub limit: u32,
+    /// The number in use.
+    pub used: u32,
+    /// The number of free ones that the role may not take, because PolarDB keeps them for superusers.
+    pub reserved: u32,
+}
+
+impl Capacity {
+    /// Whether the role can take no further one.
+    #[must_use]
+    pub fn is_exhausted(self) -> bool {
+        self.used.saturating_add(self.reserved) >= self.limit
+    }
 }
 
 /// Server settings and objects that do not belong to a task but can affect it.
@@ -289,8 +308,13 @@ impl TargetPrecheck {
     }
 }
 
+/// The setting with which PolarDB keeps replication slots for superusers.
+pub const POLARDB_RESERVED_SLOTS: &str = "polar_repl_slots_reserved_for_superuser";
+/// The setting with which PolarDB keeps WAL senders for superusers.
+pub const POLARDB_RESERVED_SENDERS: &str = "polar_wal_snd_reserved_for_superuser";
+
 /// The hidden, uniquely indexed column that Oracle-compatible PolarDB adds to tables. Consumers
-/// cannot see it in the source, so it is never a record key.
+/// cannot see it in the source, so it is part of a record key only as a column of the primary key.
 pub const POLARDB_ROWID: &str = "polar_sys_rowid_attr";
 
 /// Returns the record key: the primary key, else the replica identity index, else the first UNIQUE NOT NULL

@@ -1,8 +1,11 @@
 //! Resolves a task's table rules against the database catalog and maps each table to a topic.
 
+mod naming;
 mod partitions;
 mod shadowed;
 
+pub(crate) use naming::destination;
+pub use naming::{TopicNames, may_write_to, without_suffix};
 pub use partitions::ExcludedPartitions;
 pub use shadowed::ShadowedPatterns;
 
@@ -10,6 +13,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tidewire_shared::spec::{MatchError, ObjectRule, Outbox, TableName, fill, try_filter};
 use tidewire_shared::{Fault, FaultKind, TableOid, topic_name};
+
+use naming::Claim;
 
 /// A catalog table that patterns can match.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -52,6 +57,7 @@ pub fn has_patterns(rules: &[ObjectRule]) -> bool {
 /// Returns the task's tables, sorted by name: all explicitly named tables, even if they do not
 /// exist, and those in `listed` that match a pattern. A partition, even a named one, is omitted if
 /// an ancestor is selected, because its changes are published under the ancestor's name.
+/// The topics are those of the templates, which [`TopicNames::assign`] makes distinct.
 ///
 /// # Errors
 /// If an expression cannot be evaluated.
@@ -82,35 +88,26 @@ pub fn resolve(
 }
 
 /// Returns topics that several tables share by accident. Sharing is intentional, and not reported,
-/// if the tables use the same literal topic, the same template with the same values, or a rewrite.
+/// if the tables use the same literal topic, templates with the same values, or a rewrite that merges them.
 #[must_use]
 pub fn collisions(
     rules: &[ObjectRule],
+    database: &str,
     resolved: &[ResolvedTable],
 ) -> Vec<(String, Vec<TableName>)> {
     let mut by_topic: BTreeMap<&str, Vec<&ResolvedTable>> = BTreeMap::new();
-    let is_rewritten = |table: &ResolvedTable| {
-        rules.get(table.rule).is_some_and(|rule| !rule.topic_rewrites.is_empty())
-    };
-    for table in resolved.iter().filter(|table| table.has_topic() && !is_rewritten(table)) {
+    for table in resolved.iter().filter(|table| table.has_topic()) {
         by_topic.entry(&table.topic).or_default().push(table);
     }
-    let template_inputs = |table: &ResolvedTable| {
-        let template = rules.get(table.rule).map_or("", |rule| rule.topic.as_str());
-        let used = |variable, name: &String| template.contains(variable).then(|| name.clone());
-        (
-            used("{schema}", &table.name.schema),
-            used("{table}", &table.name.table),
-            template.to_owned(),
-        )
-    };
+
+    let claim = |it: &&ResolvedTable| Claim::new(&rules[it.rule], database, &it.name, &it.topic);
     let collides = |tables: &[&ResolvedTable]| {
-        let distinct: BTreeSet<_> = tables.iter().map(|table| template_inputs(table)).collect();
-        distinct.len() > 1
+        let claims = BTreeSet::from_iter(tables.iter().map(claim));
+        claims.iter().any(|one| claims.iter().any(|other| one.conflicts_with(*other)))
     };
     by_topic
         .into_iter()
-        .filter(|(_, tables)| collides(tables))
+        .filter(|(_, tables)| tables.len() > 1 && collides(tables))
         .map(|(topic, tables)| {
             (topic.to_owned(), tables.into_iter().map(|table| table.name.clone()).collect())
         })
@@ -135,14 +132,15 @@ pub(crate) fn validate_topic(table: &ResolvedTable) -> Result<(), Fault> {
 pub fn topic_patterns(rules: &[ObjectRule], database: &str) -> Vec<String> {
     let mut globs = BTreeSet::new();
     for rule in rules.iter().filter(|rule| rule.topic_rewrites.is_empty()) {
-        let template = rule.topic.replace("{database}", &topic_name::sanitize(database));
+        let template =
+            rule.topic.replace("{database}", &topic_name::sanitize(&rule.escaped(database)));
         if template.starts_with('{') || !template.contains("{table}") {
             continue;
         }
         for pattern in rule.patterns.iter().filter(|pattern| !pattern.table.is_regex()) {
             globs.insert(fill(&template, |variable| match variable {
-                "schema" => pattern.schema.to_string(),
-                "table" => pattern.table.to_string(),
+                "schema" => rule.escaped_glob(&pattern.schema.to_string()),
+                "table" => rule.escaped_glob(&pattern.table.to_string()),
                 _ => "*".to_owned(),
             }));
         }
@@ -242,14 +240,14 @@ mod tests {
     fn accidental_topic_collisions_are_reported() {
         let both = |template: &str, tables: &[&str]| {
             let rules = [rule(template, tables, &[], &[])];
-            collisions(&rules, &resolve(&rules, "shop", &[]).unwrap())
+            collisions(&rules, "shop", &resolve(&rules, "shop", &[]).unwrap())
         };
         assert_eq!(both("{schema}.{table}", &["a b", "a_b", "c"]).len(), 1);
         assert!(both("{schema}", &["a", "b"]).is_empty());
         assert!(both("all", &["a", "b"]).is_empty());
         let rules = [rule("{table}", &["a"], &[], &[]), rule("a", &["b"], &[], &[])];
-        assert_eq!(collisions(&rules, &resolve(&rules, "shop", &[]).unwrap()).len(), 1);
+        assert_eq!(collisions(&rules, "shop", &resolve(&rules, "shop", &[]).unwrap()).len(), 1);
         let rules = [rule("a", &["c"], &[], &[]), rule("a", &["b"], &[], &[])];
-        assert!(collisions(&rules, &resolve(&rules, "shop", &[]).unwrap()).is_empty());
+        assert!(collisions(&rules, "shop", &resolve(&rules, "shop", &[]).unwrap()).is_empty());
     }
 }

@@ -1,5 +1,6 @@
 //! Prechecks for CDC tasks: the PostgreSQL source, its tables and publication, and the Kafka target.
 
+mod byte_types;
 mod child_tables;
 mod columns;
 mod earlier_position;

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tidewire_shared::TableOid;
 
+use super::data_type::oracle;
 use super::facts::{PublicationFacts, RelationKind, TableFacts};
 use super::identifier::{identifier, qualified};
 use super::precheck::grant_replication;
@@ -27,6 +28,8 @@ pub struct Inventory {
     pub may_create: bool,
     /// Whether the database has TimescaleDB.
     pub has_hypertables: bool,
+    /// Whether the database has one of [`oracle_type_names`], even if no table uses it yet.
+    pub has_oracle_types: bool,
     /// The tables by name, without partitions.
     pub tables: Vec<TableFacts>,
     /// The extension of each table that belongs to one.
@@ -35,6 +38,12 @@ pub struct Inventory {
     pub without_identity: BTreeSet<TableOid>,
     /// The publication that an administrator would create, if it exists.
     pub publication: Option<PublicationFacts>,
+}
+
+/// Returns the names of the base types that `format.oracleTypes` applies to.
+#[must_use]
+pub fn oracle_type_names() -> Vec<&'static str> {
+    oracle::COUNTERPARTS.map(|(name, _)| name).into()
 }
 
 impl Inventory {

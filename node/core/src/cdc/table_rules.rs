@@ -5,13 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tidewire_shared::spec::{
-    ColumnChoice, Mask, MatchError, NamePattern, ObjectRule, Operations, Rename, TableName,
+    ColumnChoice, Format, Mask, MatchError, NamePattern, ObjectRule, Operations, Rename, TableName,
     try_find,
 };
 use tidewire_shared::{Fault, FaultKind, TableOid};
 
 use super::filter::Condition;
-use super::objects::{self, ExcludedPartitions, ListedTable, ResolvedTable, ShadowedPatterns};
+use super::objects::{
+    self, ExcludedPartitions, ListedTable, ResolvedTable, ShadowedPatterns, TopicNames,
+};
 use super::relation::{OutboxRoute, Purpose};
 
 /// The replication settings of one table.
@@ -153,6 +155,8 @@ pub struct TaskTables {
     missing_topics: BTreeSet<String>,
     excluded_partitions: ExcludedPartitions,
     shadowed: ShadowedPatterns,
+    topic_names: Arc<TopicNames>,
+    format: Arc<Format>,
 }
 
 /// The result of matching a table in the stream against a task's rules.
@@ -187,6 +191,19 @@ impl TaskTables {
         database: &str,
         listed: &[ListedTable],
     ) -> Result<Self, Fault> {
+        Self::resolve_after(TopicNames::default(), rules, database, listed)
+    }
+
+    /// Like [`Self::resolve`], for a task that has already given out `topic_names`.
+    ///
+    /// # Errors
+    /// See [`Self::resolve`].
+    pub fn resolve_after(
+        mut topic_names: TopicNames,
+        rules: &[ObjectRule],
+        database: &str,
+        listed: &[ListedTable],
+    ) -> Result<Self, Fault> {
         let mut named = BTreeSet::new();
         if let Some(duplicate) =
             rules.iter().flat_map(|rule| &rule.tables).find(|t| !named.insert(*t))
@@ -200,7 +217,9 @@ impl TaskTables {
         }
         let mut result =
             Self { rules: rules.into(), database: database.to_owned(), ..Self::default() };
-        let resolved = objects::resolve(rules, database, listed)?;
+        let mut resolved = objects::resolve(rules, database, listed)?;
+        topic_names.assign(rules, database, listed, &mut resolved);
+        result.topic_names = Arc::new(topic_names);
         result.shadowed = ShadowedPatterns::find(rules, &resolved)?;
         let mut indexes = BTreeMap::new();
         for table in resolved {
@@ -215,6 +234,43 @@ impl TaskTables {
             Arc::make_mut(&mut result.tables).insert(table.name, Arc::new(rule));
         }
         Ok(result)
+    }
+
+    /// Sets the task's record format, on which the delivered columns and their types depend.
+    #[must_use]
+    pub fn with_format(self, format: Arc<Format>) -> Self {
+        Self { format, ..self }
+    }
+
+    pub(crate) fn format(&self) -> &Format {
+        &self.format
+    }
+
+    /// Returns no tables yet, for a task that has already given out `topic_names`.
+    #[must_use]
+    pub fn unresolved(topic_names: TopicNames) -> Self {
+        Self { topic_names: Arc::new(topic_names), ..Self::default() }
+    }
+
+    /// The topics that are taken, including those of the resolved tables.
+    #[must_use]
+    pub fn topic_names(&self) -> &TopicNames {
+        &self.topic_names
+    }
+
+    /// Assigns a topic to a table in the stream, which may no longer exist. Returns `None` if the table
+    /// has no topic.
+    ///
+    /// # Errors
+    /// If an expression cannot be evaluated.
+    pub fn reserve_topic(&mut self, table: &TableName) -> Result<Option<String>, MatchError> {
+        let Some(rule) = ObjectRule::index_of(&self.rules, table)? else { return Ok(None) };
+        let topic = self.rules[rule].topic_of(&self.database, table)?;
+        let mut tables = [ResolvedTable { name: table.clone(), rule, topic }];
+        Arc::make_mut(&mut self.topic_names).assign(&self.rules, &self.database, &[], &mut tables);
+
+        let [table] = tables;
+        Ok(table.has_topic().then_some(table.topic))
     }
 
     /// Keeps these partitions out of the stream, which has them if the publication is not managed.
@@ -346,7 +402,7 @@ impl TaskTables {
             let rule = ObjectRule::index_of(&self.rules, name).ok()??;
             Some(ResolvedTable { name: name.clone(), rule, topic })
         });
-        objects::collisions(&self.rules, &resolved.collect::<Vec<_>>())
+        objects::collisions(&self.rules, &self.database, &resolved.collect::<Vec<_>>())
     }
 
     /// Returns the settings of `table`, or `None` if it was not resolved.
@@ -370,7 +426,7 @@ impl TaskTables {
         let Some(rule) = ObjectRule::find(&self.rules, table)? else {
             return Ok(TableMatch::Excluded);
         };
-        let topic = rule.topic_of(&self.database, table)?;
+        let topic = self.topic_names.topic_of(rule, &self.database, table)?;
         let existing = self
             .topics
             .iter()

@@ -56,6 +56,10 @@ pub enum TableEvent<'a> {
     Drifted(DriftCause, &'a str),
     /// A change was delivered without a TOAST value.
     PlaceholderDelivered,
+    /// Another table has its topic by accident. The text is that of the warning.
+    TopicShared(&'a str),
+    /// No other table has its topic by accident.
+    TopicExclusive,
     /// The user has dismissed its warnings.
     Dismissed,
     /// A comparison begins that can only remove its warnings.
@@ -194,6 +198,8 @@ impl TableStates {
             TableEvent::SnapshotFinished => self.end_snapshot(table),
             TableEvent::Drifted(cause, message) => self.raise(table, cause, message),
             TableEvent::PlaceholderDelivered => self.note_placeholder(table),
+            TableEvent::TopicShared(message) => self.note_shared_topic(table, message),
+            TableEvent::TopicExclusive => self.note_exclusive_topic(table),
             TableEvent::RecordsExpired => self.note_expired_records(table),
             TableEvent::Dismissed => self.dismiss(table),
             TableEvent::CheckBegun => drop(self.checks.insert(table)),
@@ -278,6 +284,7 @@ impl TableStates {
                 entry.has_records = false;
                 entry.drift.clear();
                 entry.repair = None;
+                entry.accepts_shared_topic = false;
                 entry.topic_id = 0;
                 entry.topic_partitions = 0;
             });

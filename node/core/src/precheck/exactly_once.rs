@@ -30,12 +30,8 @@ impl ExactlyOnceFacts<'_> {
     }
 
     pub(crate) fn check(&self) -> Finding {
-        if let Some(release) = self.release.filter(|release| *release < Release::V2_5) {
-            return Finding::fail(
-                release.as_str(),
-                "exactly_once requires Kafka 2.5 or later (KIP-360)",
-                "set delivery: at_least_once, or upgrade the brokers",
-            );
+        if let Some(finding) = check_release(self.release, &[]) {
+            return finding;
         }
         if let Err(fault) = self.transactions {
             return Finding::from_fault(fault);
@@ -72,5 +68,17 @@ impl ExactlyOnceFacts<'_> {
         }
     }
 }
+
+/// Fails if the brokers are too old. `settings` are those that `at_least_once` also requires of the task.
+pub(crate) fn check_release(release: Option<Release>, settings: &[&str]) -> Option<Finding> {
+    let release = release.filter(|release| *release < Release::V2_5)?;
+    let settings = [&["delivery: at_least_once"], settings].concat().join(", ");
+    Some(Finding::fail(
+        release.as_str(),
+        "exactly_once requires Kafka 2.5 or later (KIP-360)",
+        format!("set {settings}, or upgrade the brokers"),
+    ))
+}
+
 /// The `target_transactions` result for at-least-once delivery.
 pub(crate) const NO_TRANSACTIONS: &str = "not required for at_least_once";

@@ -149,6 +149,12 @@ impl Checked {
         self
     }
 
+    /// Asserts that the remedy contains `fragment`.
+    #[track_caller]
+    pub(crate) fn advises(self, fragment: &str) {
+        assert!(self.0.remedy.text().contains(fragment), "no {fragment} in {:#?}", self.0);
+    }
+
     /// Asserts that a command of the remedy contains `fragment`.
     #[track_caller]
     pub(crate) fn runs(self, fragment: &str) -> Self {

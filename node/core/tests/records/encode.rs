@@ -4,6 +4,7 @@ mod canal_json;
 mod dead_letters;
 mod debezium_json;
 mod dropped;
+mod oracle_types;
 mod partitions;
 mod read_back;
 mod schema_changes;

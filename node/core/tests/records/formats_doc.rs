@@ -51,6 +51,7 @@ fn format(kind: FormatKind) -> Format {
         key: RecordKey::Json,
         identity_headers: false,
         source_timestamp_unit: TimestampUnit::Milliseconds,
+        oracle_types: false,
         debezium: DebeziumOptions {
             topic_prefix: Some("orders".to_owned()),
             ..DebeziumOptions::default()

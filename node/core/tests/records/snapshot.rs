@@ -2,6 +2,7 @@
 //! could lose or repeat data.
 
 mod many;
+mod polardb;
 
 use std::sync::Arc;
 

@@ -132,7 +132,8 @@ impl Topics {
     }
 
     /// Returns the lowest release among the brokers contacted so far.
-    pub(crate) fn release(&self) -> Option<Release> {
+    #[must_use]
+    pub fn release(&self) -> Option<Release> {
         self.client.release()
     }
 

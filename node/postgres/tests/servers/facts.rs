@@ -342,7 +342,10 @@ async fn precheck_collects_source_facts() {
             "{version}"
         );
         assert!(observed.may_replicate == Some(true) && observed.may_create);
-        assert_eq!((observed.slots, observed.wal_senders.0), ((20, 0), 20));
+        assert_eq!(
+            (observed.slots.limit, observed.slots.used, observed.wal_senders.limit),
+            (20, 0, 20)
+        );
         assert_eq!((observed.slot, observed.publication, observed.tables.len()), (None, None, 2));
         assert_eq!(observed.server.wal_level, "logical");
         let mut client = source.replicate().await.expect("replication");

@@ -14,6 +14,7 @@ use tidewire_shared::precheck::{CheckItem, CheckResult};
 use tidewire_shared::spec::{HeartbeatMode, Managed, PostgresTask, SlotFailover};
 use tidewire_shared::{FaultKind, SecretRef};
 use tidewire_testbed::servers::postgres::Postgres;
+use tidewire_testbed::servers::postgres::imitation;
 
 const SLOT: &str = "tidewire_k3v9_0";
 
@@ -329,6 +330,47 @@ async fn existing_publication_and_heartbeat_table_are_checked() {
     let remedy = "GRANT USAGE ON SCHEMA \"tidewire\" TO \"tide\"; GRANT SELECT, INSERT, UPDATE, DELETE ON \
                   \"tidewire\".\"dts_postgres_heartbeat\" TO \"tide\";";
     assert_and_repair(&server, &spec, ("heartbeat_rights", Fail, found, remedy)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reservations_for_superusers_name_their_settings() {
+    let (slots, senders) =
+        ("polar_repl_slots_reserved_for_superuser", "polar_wal_snd_reserved_for_superuser");
+    let server = server(VERSIONS[1], &[]);
+    sql(&server, ROLE).await;
+    sql(&server, "CREATE TABLE t (id int PRIMARY KEY); ALTER TABLE t OWNER TO tide").await;
+    sql(&server, &imitation::settings(&[(slots, "20"), (senders, "19")])).await;
+    let spec = task(&server, &["t"]);
+
+    let items = problems(&spec).await;
+    assert_eq!(items.len(), 2, "{items:#?}");
+    for (item, setting) in items.iter().zip([slots, senders]) {
+        assert!(item.result == CheckResult::Fail && item.message.contains(setting), "{item:#?}");
+    }
+
+    sql(&server, "ALTER ROLE tide SUPERUSER").await;
+    assert_eq!(problems(&spec).await, []);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn session_on_the_oracle_port_of_ivorysql_switches_to_the_grammar_of_postgresql() {
+    let server = server(
+        VERSIONS[1],
+        &[("ivorysql.compatible_mode", "oracle"), ("allow_system_table_mods", "on")],
+    );
+    sql(&server, ROLE).await;
+    // The setting appears in `pg_settings`, and `version()` fails until it has been changed.
+    sql(
+        &server,
+        "CREATE TABLE t (id int PRIMARY KEY); ALTER TABLE t OWNER TO tide;
+         CREATE OR REPLACE VIEW pg_catalog.pg_settings AS SELECT * FROM pg_show_all_settings() UNION ALL
+           SELECT * FROM json_populate_record(NULL::pg_settings, json_build_object('name', 'ivorysql.compatible_mode'));
+         CREATE OR REPLACE FUNCTION pg_catalog.version() RETURNS text LANGUAGE sql
+           AS $$ SELECT (1 / (current_setting('ivorysql.compatible_mode') = 'pg')::int)::text $$",
+    )
+    .await;
+
+    assert_eq!(problems(&task(&server, &["t"])).await, []);
 }
 
 #[tokio::test(flavor = "multi_thread")]

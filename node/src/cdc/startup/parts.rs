@@ -168,6 +168,7 @@ impl PipelineBuilder<'_> {
             adopted_topics: &adopted.map(|(name, _)| name.as_str()).collect(),
         };
         changelogs.update(roster.tables, &mut positions);
+        roster.note_collisions(&self.tables.collisions(), &mut positions);
         let names = stream.objects.published();
         for (table, message) in positions.take_new_warnings() {
             if let Some(name) = names.get(&table) {

@@ -8,6 +8,7 @@
 use std::time::Duration;
 
 use tidewire_node_core::cdc::holder::Owner;
+use tidewire_node_core::cdc::objects::TopicNames;
 use tidewire_node_core::cdc::publication_mark::PublicationSnapshot;
 use tidewire_node_core::cdc::reconnect::{ExpectedSlot, confirmed_lsn, is_lost};
 use tidewire_node_core::cdc::rewind::{Rewind, RewindPlan, check_rewindable, intact};
@@ -84,6 +85,8 @@ impl StoppedShard<'_> {
             log_lines: Vec::new(),
         };
         let mut objects = SourceObjects::new(spec, &assignment.shard);
+        let pinned = latest.topics.iter().map(|pin| &pin.name);
+        objects.set_topic_names(TopicNames::resume(spec, Some(&latest.position), pinned));
         objects.resolve(&mut rewind.sql).await?;
         let mut course = rewind.choose_course(goal, &latest.position, &objects).await?;
         let recovery = course.recovery.take();

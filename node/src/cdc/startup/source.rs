@@ -10,6 +10,7 @@ use tidewire_node_core::cdc::decode::Charset;
 use tidewire_node_core::cdc::facts::{Hypertable, ServerFacts, TypeFacts, UniqueKey};
 use tidewire_node_core::cdc::holder::Owner;
 use tidewire_node_core::cdc::identifier::{identifier, qualified};
+use tidewire_node_core::cdc::objects::TopicNames;
 use tidewire_node_core::cdc::reconnect::{ExpectedSlot, ResumeCheck, other_server};
 use tidewire_node_core::cdc::recovery::Upgrade;
 use tidewire_node_core::cdc::snapshot::loses_changes_of_open_writers;
@@ -185,7 +186,11 @@ impl SourceSide {
     /// the WAL.
     ///
     /// Also returns the shard's new position if the server has been upgraded.
-    pub(super) async fn resolve(&mut self) -> Result<(TaskTables, Option<PgPosition>), Fault> {
+    pub(super) async fn resolve(
+        &mut self,
+        topic_names: TopicNames,
+    ) -> Result<(TaskTables, Option<PgPosition>), Fault> {
+        self.objects.set_topic_names(topic_names);
         let server = server::facts(self.sql().await?).await?;
         let upgraded = match self.position.clone().filter(|it| it.system_id != server.system_id) {
             Some(position) => Some(self.follow_upgrade(&position, &server).await?),

@@ -25,7 +25,7 @@ pub(crate) struct RowFormat<'a> {
     pub(crate) tables: &'a TaskTables,
     pub(crate) topic: &'a str,
     pub(crate) partitions: u32,
-    pub(crate) money_scale: Option<u32>,
+    pub(crate) encoding: &'a Arc<TablePositions>,
     pub(crate) mode: Mode,
 }
 
@@ -44,14 +44,13 @@ pub(crate) struct RowEncoder {
 
 impl RowEncoder {
     pub(crate) fn new(format: RowFormat<'_>, charset: Option<Charset>) -> Result<Self, Fault> {
-        let RowFormat { task, tables, topic, money_scale, mode, .. } = format;
-        let positions = TablePositions { money_scale, ..TablePositions::default() };
+        let RowFormat { task, tables, topic, encoding, mode, .. } = format;
         let options = Options::new(tables.clone(), Lsn::ZERO);
         let registry = task.format.debezium.schema_registry.as_deref().map(Registry::new);
         Ok(Self {
             decoder: Decoder::new(Options {
                 charset,
-                table_positions: Arc::new(positions),
+                table_positions: Arc::clone(encoding),
                 ..options
             }),
             changes: ChangeBatch::new(),

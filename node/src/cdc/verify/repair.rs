@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{BufReader, BufWriter, Seek};
+use std::sync::Arc;
 
 use bincode::config::standard;
 use tempfile::SpooledTempFile;
@@ -16,7 +17,7 @@ use tidewire_postgres::snapshot::LookupKey;
 use tidewire_proto::node::v1::VerifyStart;
 use tidewire_proto::verify::v1::VerifyTaskRequest;
 use tidewire_shared::spec::{BadRecord, PostgresTask, TableName};
-use tidewire_shared::{Fault, FaultKind, Lsn, Remedy, TableOid};
+use tidewire_shared::{Fault, FaultKind, Lsn, Remedy, TableOid, TablePositions};
 use tokio::sync::{Semaphore, oneshot};
 
 use super::spill::{self, IN_MEMORY_BYTES};
@@ -47,7 +48,7 @@ pub(crate) struct RepairInput {
     pub(crate) target: Settings,
     pub(crate) objects: SourceObjects,
     pub(crate) other_topics: Vec<String>,
-    pub(crate) money_scale: Option<u32>,
+    pub(crate) encoding: Arc<TablePositions>,
     /// Tables that share a topic.
     pub(crate) tables: Vec<TableOid>,
     /// Those of them whose repair only restores TOAST values.
@@ -367,7 +368,7 @@ pub(super) fn too_large(topic: &str) -> Fault {
 }
 
 async fn compare(verification: &Verification, input: RepairInput) -> Result<RepairOutcomes, Fault> {
-    let RepairInput { task, source, target, objects, other_topics, money_scale, mode, .. } = input;
+    let RepairInput { task, source, target, objects, other_topics, encoding, mode, .. } = input;
     let names = objects.published();
     let requested = input.tables;
     let tables = requested.iter().chain(&input.doubtful_tables);
@@ -377,7 +378,7 @@ async fn compare(verification: &Verification, input: RepairInput) -> Result<Repa
     let task = &task;
     let rules = objects.tables().clone();
     let mut run =
-        Run { verification, task, order, request, source, sql: None, objects, money_scale, mode };
+        Run { verification, task, order, request, source, sql: None, objects, encoding, mode };
     let cluster = Target::new(&target)?;
     let mut outcomes = Vec::new();
     for (topic, mut tables) in run.select()? {

@@ -35,7 +35,7 @@ impl Run<'_> {
             tables: self.objects.tables(),
             topic: &window.topic,
             partitions: window.partitions(),
-            money_scale: self.money_scale,
+            encoding: &self.encoding,
             mode: self.mode,
         };
         let mut entries = Vec::new();

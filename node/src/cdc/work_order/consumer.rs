@@ -6,13 +6,14 @@ use tidewire_node_core::cdc::batch::ChangeBatch;
 use tidewire_node_core::cdc::changelog;
 use tidewire_node_core::cdc::consumer::{Consumer, TableTopic};
 use tidewire_node_core::cdc::decode::{Decoder, Options};
+use tidewire_node_core::cdc::objects::{TopicNames, may_write_to};
 use tidewire_node_core::cdc::snapshot::ChunkLimits;
 use tidewire_node_core::cdc::table_rules::TaskTables;
 use tidewire_postgres::catalog;
 use tidewire_postgres::snapshot::{ScanOrder, TableReader};
 use tidewire_proto::consumer::v1 as pb;
 use tidewire_proto::node::v1::DefineConsumer;
-use tidewire_shared::spec::{NamePattern, PostgresTask, SnapshotMode};
+use tidewire_shared::spec::{PostgresTask, SnapshotMode};
 use tidewire_shared::{ClusterId, Fault, FaultKind, Lsn, TableOid, TablePositions};
 
 use super::{parse_postgres, source};
@@ -30,6 +31,7 @@ pub(crate) async fn define(
     let shard = first_shard(&order.task_id)?;
     let source = source(cluster, task, &shard)?;
     let mut objects = SourceObjects::new(task, &shard);
+    objects.set_topic_names(TopicNames::reported(&order.table_topics));
     objects.resolve(&mut source.connect().await?).await?;
     let tables = objects.tables();
     let published = objects.published();
@@ -97,6 +99,5 @@ async fn decoder(reader: &mut TableReader, tables: &TaskTables) -> Result<Decode
 fn is_shared(topic: &str, task: &PostgresTask, tables: &TaskTables, others: &[String]) -> bool {
     tables.iter().filter(|(_, rule)| tables.topic_of(rule) == topic).count() > 1
         || task.auxiliary_topics().any(|other| other == topic)
-        // A failed match does not prove that the topic is exclusive.
-        || others.iter().any(|other| NamePattern::parse_topic(other).matches(topic) != Ok(false))
+        || may_write_to(others, topic)
 }

@@ -55,7 +55,7 @@ fn task(at: &Cursor<'_>, task: &mut PostgresTask) {
     }
     super::check_data_path(at, task.data_path, task.delivery);
     if task.atomic && task.delivery == Delivery::AtLeastOnce {
-        let remedy = "set delivery: exactly_once, or set atomic: false";
+        let remedy = "set atomic: false, or use exactly_once with Kafka 2.5 or later";
         at.key("atomic").error("requires Kafka transactions", remedy);
     }
     source(&at.key("source"), task);
@@ -90,22 +90,23 @@ fn source(at: &Cursor<'_>, task: &PostgresTask) {
         return;
     }
     if !task.source.on_slot_loss.is_default() {
-        let remedy = "set delivery: exactly_once, or set source.onSlotLoss: stop";
+        let remedy = "set source.onSlotLoss: stop, or use exactly_once with Kafka 2.5 or later";
         at.key("onSlotLoss").error("repairs require delivery: exactly_once", remedy);
     }
     if !task.source.unchanged_values.is_default() {
-        let remedy = "set delivery: exactly_once, or set source.unchangedValues: placeholder";
+        let remedy =
+            "set source.unchangedValues: placeholder, or use exactly_once with Kafka 2.5 or later";
         at.key("unchangedValues").error("`fetch` requires delivery: exactly_once", remedy);
     }
 }
 
 fn snapshot(at: &Cursor<'_>, task: &PostgresTask) {
     if task.snapshot.mode != SnapshotMode::Never && task.delivery != Delivery::ExactlyOnce {
-        let remedy = "set delivery: exactly_once, or set snapshot.mode: never";
+        let remedy = "set snapshot.mode: never, or use exactly_once with Kafka 2.5 or later";
         at.key("mode").error("snapshots require delivery: exactly_once", remedy);
     }
     if task.snapshot.on_drift == OnDrift::Repair && task.delivery != Delivery::ExactlyOnce {
-        let remedy = "set delivery: exactly_once, or set snapshot.onDrift: warn";
+        let remedy = "set snapshot.onDrift: warn, or use exactly_once with Kafka 2.5 or later";
         at.key("onDrift").error("repairs require delivery: exactly_once", remedy);
     }
     if task.snapshot.marker == SnapshotMarker::Init

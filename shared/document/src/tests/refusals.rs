@@ -480,8 +480,8 @@ const CASES: &[(&str, &str, &str)] = &[
     (
         "format: {type: dts_avro}",
         "format: {type: dts_avro}\ndelivery: at_least_once\nsnapshot: {mode: new_tables}",
-        "16:18: snapshot.mode: snapshots require delivery: exactly_once; set delivery: \
-         exactly_once, or set snapshot.mode: never",
+        "16:18: snapshot.mode: snapshots require delivery: exactly_once; set snapshot.mode: \
+         never, or use exactly_once with Kafka 2.5 or later",
     ),
     (
         "format: {type: dts_avro}",
@@ -518,8 +518,8 @@ const CASES: &[(&str, &str, &str)] = &[
     (
         "format: {type: dts_avro}",
         "format: {type: dts_avro}\ndelivery: at_least_once\natomic: true",
-        "16:9: atomic: requires Kafka transactions; set delivery: exactly_once, or set atomic: \
-         false",
+        "16:9: atomic: requires Kafka transactions; set atomic: false, or use exactly_once with \
+         Kafka 2.5 or later",
     ),
     (
         "format: {type: dts_avro}",

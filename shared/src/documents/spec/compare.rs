@@ -96,6 +96,7 @@ fn has_same_output(rule: &ObjectRule, other: &ObjectRule) -> bool {
         patterns: _,
         exclude: _,
         topic: _,
+        escape_names: _,
         topic_rewrites: _,
         rename: _,
         partition_by: _,

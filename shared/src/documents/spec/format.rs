@@ -24,6 +24,11 @@ pub struct Format {
     /// Unit of `sourceTimestamp`.
     #[schemars(transform = only_with("type", [FormatKind::DtsAvro]))]
     pub source_timestamp_unit: TimestampUnit,
+    /// Whether the Oracle types of IvorySQL and orafce are delivered as PostgreSQL's strings, numbers and
+    /// timestamps.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    #[schemars(!skip_serializing_if)]
+    pub oracle_types: bool,
     /// Options of `debezium_json`.
     #[schemars(transform = only_with("type", [FormatKind::DebeziumJson]))]
     pub debezium: DebeziumOptions,

@@ -32,6 +32,10 @@ pub struct ObjectRule {
     #[serde(default = "ObjectRule::default_topic")]
     #[schemars(with = "TableTopic")]
     pub topic: String,
+    /// Whether a character outside ASCII becomes `_u` and its code point in the topic, instead of `_`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[schemars(!skip_serializing_if)]
+    pub escape_names: bool,
     /// Name overrides used in records.
     #[serde(default)]
     pub rename: Rename,
@@ -75,23 +79,43 @@ impl ObjectRule {
         self.topic.contains(Outbox::ROUTE)
     }
 
+    /// Applies [`Self::escape_names`] to the name of a database, a schema or a table.
+    #[must_use]
+    pub fn escaped(&self, name: &str) -> String {
+        if self.escape_names { topic_name::escape(name) } else { name.to_owned() }
+    }
+
+    /// The same for a glob, in which `?` may then stand for several characters.
+    #[must_use]
+    pub fn escaped_glob(&self, glob: &str) -> String {
+        if self.escape_names {
+            topic_name::escape(glob).replace('?', "?*")
+        } else {
+            glob.to_owned()
+        }
+    }
+
     /// Returns the topic of a table. Substituted characters that Kafka does not allow become `_`. If the
     /// rule [routes rows](Self::routes_rows), the result still has `{route}` and is not rewritten.
     ///
     /// # Errors
     /// If a rewrite fails.
     pub fn topic_of(&self, database: &str, table: &TableName) -> Result<String, MatchError> {
-        let topic = fill(&self.topic, |variable| match variable {
-            "database" => topic_name::sanitize(database),
-            "schema" => topic_name::sanitize(&table.schema),
-            "table" => topic_name::sanitize(&table.table),
+        let mut topic = fill(&self.topic, |variable| match variable {
+            "database" => topic_name::sanitize(&self.escaped(database)),
+            "schema" => topic_name::sanitize(&self.escaped(&table.schema)),
+            "table" => topic_name::sanitize(&self.escaped(&table.table)),
             other => format!("{{{other}}}"),
         });
         if self.routes_rows() {
-            Ok(topic)
-        } else {
-            TopicRewrite::apply_all(&self.topic_rewrites, topic)
+            return Ok(topic);
         }
+
+        // An escaped name can have three times the bytes of the original.
+        if self.escape_names {
+            topic = topic.chars().take(topic_name::MAX_LENGTH).collect();
+        }
+        TopicRewrite::apply_all(&self.topic_rewrites, topic)
     }
 
     /// Returns the index of a table's rule: one that names it, otherwise the first with a matching pattern.

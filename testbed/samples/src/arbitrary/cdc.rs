@@ -46,7 +46,7 @@ prop_compose! {
 
 prop_compose! {
     fn rule(topic: &'static str)(
-        topic in topic,
+        (topic, escape_names) in (topic, any::<bool>()),
         patterns in vec(pattern(), 0..3),
         exclude in vec(prop_oneof![pattern(), table().prop_map(|name| TablePattern {
             schema: NamePattern::Exact(name.schema),
@@ -63,7 +63,7 @@ prop_compose! {
         ObjectRule {
             // `exclude` is rejected without a pattern.
             exclude: if patterns.is_empty() { Vec::new() } else { exclude },
-            topic, patterns, rename,
+            topic, escape_names, patterns, rename,
             columns: ColumnChoice { exclude: Vec::from_iter(excluded_columns), ..ColumnChoice::default() },
             filter: filter.to_owned(),
             operations: Operations { insert: insert || !delete, update, delete, truncate },
@@ -130,11 +130,11 @@ prop_compose! {
             FormatKind::DebeziumJson,
         ]),
         key in one_of(&[RecordKey::Json, RecordKey::None]),
-        identity_headers in any::<bool>(),
+        (identity_headers, oracle_types) in any::<(bool, bool)>(),
         unit in one_of(&[TimestampUnit::Milliseconds, TimestampUnit::Seconds]),
         debezium in debezium(),
     ) -> Format {
-        let format = Format { kind, key, identity_headers, ..Format::default() };
+        let format = Format { kind, key, identity_headers, oracle_types, ..Format::default() };
         match kind {
             FormatKind::DtsAvro => Format { source_timestamp_unit: unit, ..format },
             FormatKind::DebeziumJson => Format { debezium, ..format },

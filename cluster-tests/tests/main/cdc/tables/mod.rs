@@ -6,6 +6,7 @@ mod children;
 mod drift;
 mod hypertables;
 mod objects;
+mod polardb;
 mod recovery;
 mod repair;
 mod repair_keys;
@@ -17,13 +18,14 @@ mod selection;
 mod shapes;
 mod snapshot_faults;
 mod snapshots;
+mod topic_names;
 mod topic_settings;
 mod values;
 mod verify;
 
 use std::collections::BTreeMap;
 
-use postgres::SimpleQueryMessage;
+use postgres::{Client, SimpleQueryMessage};
 use tidewire_cluster_tests::prelude::*;
 use tidewire_testbed::cluster::CliOutput;
 use tidewire_testbed::oracle::fold::{Fold, FoldedRow};
@@ -31,8 +33,8 @@ use tidewire_testbed::oracle::fold::{Fold, FoldedRow};
 const PUBLISHED: &str = "SELECT tablename::text FROM pg_publication_tables ORDER BY 1";
 
 /// Returns the rows of a query by `id`, without their NULLs.
-fn table_rows(task: &mut CdcTask, query: &str) -> BTreeMap<String, FoldedRow> {
-    let rows = task.client.simple_query(query).unwrap().into_iter().filter_map(|message| {
+fn table_rows(client: &mut Client, query: &str) -> BTreeMap<String, FoldedRow> {
+    let rows = client.simple_query(query).unwrap().into_iter().filter_map(|message| {
         let SimpleQueryMessage::Row(row) = message else { return None };
         let value = |name: &str| Some((name.to_owned(), Some(row.get(name)?.to_owned())));
         let values = row.columns().iter().filter_map(|column| value(column.name()));
@@ -49,7 +51,7 @@ fn assert_folds_to(task: &mut CdcTask, format: Format, topic: &str, query: &str)
     let mut fold = Fold::of(format, &task.kafka.records(topic)).unwrap();
     // A column that was added later is absent from earlier records.
     fold.rows.values_mut().for_each(|row| row.retain(|_, value| value.is_some()));
-    let expected = table_rows(task, query);
+    let expected = table_rows(&mut task.client, query);
     let differs =
         expected.keys().chain(fold.rows.keys()).find(|id| expected.get(*id) != fold.rows.get(*id));
     assert_eq!(differs.map(|id| (expected.get(id), fold.rows.get(id))), None, "in {topic}");

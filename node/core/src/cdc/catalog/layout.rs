@@ -2,17 +2,11 @@
 
 use serde_json::{Value, json};
 use tidewire_shared::Lsn;
-use tidewire_shared::spec::TableName;
 use tidewire_shared::table_catalog::{LayoutColumn, RecordLayout};
 
 use crate::cdc::data_type::built_in;
-use crate::cdc::publication_mark::name_hash;
+use crate::cdc::objects::destination;
 use crate::cdc::relation::{Relation, RelationColumn};
-
-/// Under another name or in another topic, consumers see a table that has no earlier records.
-pub(crate) fn destination(topic: &str, table: &TableName) -> u32 {
-    name_hash(&format!("{topic} {table}"))
-}
 
 pub(crate) fn layout_of(relation: &Relation, topic: &str) -> RecordLayout {
     let column = |column: &RelationColumn| LayoutColumn {

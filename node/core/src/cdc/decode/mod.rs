@@ -21,4 +21,5 @@ pub use decoder::{Decoder, FeedOutcome, TableLookup};
 pub use error::DecodeError;
 pub use lookahead::{Lookahead, Shortfall, ValueRequest};
 pub use options::Options;
-pub use prepare::StreamType;
+pub(crate) use prepare::delivered_column;
+pub use prepare::{StreamType, encoding_state};

@@ -1,21 +1,25 @@
 //! Builds a [`Relation`] from a Relation message, the table's rule and what is known of its catalog.
 
 mod alignment;
+mod columns;
 mod exposure;
 mod keys;
 mod types;
 
+pub(super) use columns::ColumnPolicy;
+pub use columns::encoding_state;
 pub(super) use exposure::Exposure;
 pub(super) use keys::{KeyEvidence, Keys};
 pub use types::StreamType;
 pub(super) use types::Types;
+pub(crate) use types::delivered_column;
 
 use std::collections::BTreeSet;
 
 use tidewire_shared::spec::{MatchError, TableName, try_filter};
 
 use super::selection::Selection;
-use crate::cdc::facts::{ReplicaIdentity, TableFacts, UniqueKey};
+use crate::cdc::facts::{POLARDB_ROWID, ReplicaIdentity, TableFacts, UniqueKey};
 use crate::cdc::pgoutput::RelationMessage;
 use crate::cdc::relation::{Purpose, Relation, RelationColumn};
 use crate::cdc::table_rules::TableRule;
@@ -33,14 +37,21 @@ pub(super) fn relation(
     facts: Option<&TableFacts>,
     types: &Types,
     keys: Keys,
+    policy: ColumnPolicy<'_>,
 ) -> Result<(Relation, Option<Selection>), String> {
+    let oracle_types = policy.format.oracle_types;
     let sent = message.columns.iter();
-    let sent: Vec<_> = sent.map(|it| types.column(it, rule.out_column(it.name), facts)).collect();
+    let sent: Vec<_> =
+        sent.map(|it| types.column(it, rule.out_column(it.name), facts, oracle_types)).collect();
     let mut columns =
         try_filter(sent.clone(), |it| rule.includes_column(&it.name)).map_err(explain)?;
     check_unique_names(&columns)?;
 
     let key_names = keys.record.unwrap_or_default();
+    if policy.omits_rowid(message, rule, &key_names) {
+        columns.retain(|column| column.name != POLARDB_ROWID);
+    }
+
     let key = positions(&columns, &key_names)
         .ok_or_else(|| format!("one of the key columns is excluded: {}", key_names.join(", ")))?;
     let partition_columns = partition_columns(rule, &columns, &key)?;

@@ -7,7 +7,7 @@ use tidewire_shared::spec::{Operations, TableName};
 use tidewire_shared::table_catalog::HiddenColumn;
 use tidewire_shared::{Catalog, Lsn, TableOid, Xid};
 
-use super::prepare::{self, Exposure, KeyEvidence, Keys, StreamType, Types};
+use super::prepare::{self, ColumnPolicy, Exposure, KeyEvidence, Keys, StreamType, Types};
 use super::rows::Images;
 use super::selection::Selection;
 use super::{DecodeError, Options};
@@ -310,7 +310,9 @@ impl Relations {
         let is_stored = self.stored.get(&message.oid).is_some_and(|it| it.definition.is_some());
         let history_is_older = is_stored || options.catalog_lsn <= lsn;
         let evidence = KeyEvidence { message, table, history, history_is_older };
-        let prepare = |xid| self.prepare(message, &rule, table, evidence.keys(xid), &hidden);
+        let policy = ColumnPolicy { format: options.tables.format(), catalog };
+        let prepare =
+            |xid| self.prepare(message, &rule, table, evidence.keys(xid), &hidden, policy);
         let mut included = match prepare(xid) {
             Ok(included) => included,
             Err(reason) if options.tables.names_explicitly(&name) => {
@@ -354,7 +356,8 @@ impl Relations {
         self.types.remember(facts.columns.iter().map(|it| (it.type_oid, it.base.clone())));
         let table = Some(facts);
         let evidence = KeyEvidence { message, table, history: &[], history_is_older: true };
-        let prepared = self.prepare(message, rule, table, evidence.keys(xid), &hidden);
+        let policy = ColumnPolicy { format: tables.format(), catalog };
+        let prepared = self.prepare(message, rule, table, evidence.keys(xid), &hidden, policy);
         prepared.map(Some).map_err(|reason| DecodeError::configuration(lsn, &name, reason))
     }
 
@@ -365,9 +368,11 @@ impl Relations {
         table: Option<&TableFacts>,
         keys: Keys,
         hidden: &[HiddenColumn],
+        policy: ColumnPolicy<'_>,
     ) -> Result<IncludedTable, String> {
         let included = |message: &RelationMessage<'_>, keys, key_only| -> Result<_, String> {
-            let (relation, selection) = prepare::relation(message, rule, table, &self.types, keys)?;
+            let (relation, selection) =
+                prepare::relation(message, rule, table, &self.types, keys, policy)?;
             let relation = Arc::new(relation);
             let operations = rule.operations;
             let is_rescaled = |at: &usize| {

@@ -3,7 +3,7 @@
 use tidewire_shared::spec::ObjectRule;
 
 use super::tables::{self, included};
-use super::{SourceInput, selection};
+use super::{SourceInput, byte_types, selection};
 use crate::cdc::facts::{ColumnFacts, SourcePrecheck, TableFacts};
 use crate::cdc::identifier::{identifier, qualified};
 use crate::precheck::{Finding, lines, listed};
@@ -67,16 +67,35 @@ pub(super) fn types(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding 
         )
         .overridable();
     }
+
+    let warnings = [
+        unused_expressions(input, facts),
+        generated(input, facts),
+        byte_types::check(input, facts),
+    ];
+    warnings.into_iter().flatten().reduce(join_warnings).unwrap_or_else(|| Finding::pass(encoding))
+}
+
+fn join_warnings(first: Finding, second: Finding) -> Finding {
+    Finding::warn(
+        format!("{}\n{}", first.found, second.found),
+        format!("{}; {}", first.message, second.message),
+        first.remedy.then(second.remedy),
+    )
+}
+
+/// Warns about the expressions for columns that match none.
+fn unused_expressions(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Option<Finding> {
     let unused = selection::without_effect(input, facts);
-    if !unused.is_empty() {
-        return Finding::warn(
-            lines(&unused),
-            "these expressions have no effect, so a column that they should hide is delivered",
-            "make each expression match the whole of SCHEMA.TABLE.COLUMN, such as .*\\.card_number, \
-             unless it is meant for future columns",
-        );
+    if unused.is_empty() {
+        return None;
     }
-    generated(input, facts).unwrap_or_else(|| Finding::pass(encoding))
+    Some(Finding::warn(
+        lines(&unused),
+        "these expressions have no effect, so a column that they should hide is delivered",
+        "make each expression match the whole of SCHEMA.TABLE.COLUMN, such as .*\\.card_number, \
+         unless it is meant for future columns",
+    ))
 }
 
 /// Refuses new rules whose order exposes a column. A task that already has them gets a table warning.

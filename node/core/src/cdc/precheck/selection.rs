@@ -6,7 +6,7 @@ use tidewire_shared::spec::{
 
 use super::columns::is_published;
 use super::{SourceInput, tables};
-use crate::cdc::data_type::LogicalType;
+use crate::cdc::decode::delivered_column;
 use crate::cdc::facts::{ColumnFacts, ReplicaIdentity, SourcePrecheck, TableFacts};
 use crate::cdc::filter::Condition;
 use crate::cdc::identifier::{identifier, qualified};
@@ -226,12 +226,13 @@ fn selection_errors(
     }
     let selected = try_filter(&table.columns, |it| rule.columns.selects(&table.name, &it.name))?;
     let locating = [&key, identity_columns(table).unwrap_or_default(), &rule.partition_by].concat();
-    for ColumnFacts { name, base, type_modifier, .. } in &selected {
+    for column @ ColumnFacts { name, .. } in &selected {
         let Some(mask) = try_find(&rule.masks, |mask| mask.selects(&table.name, name))? else {
             continue;
         };
-        let logical_type = LogicalType::of(base.oid, base.kind, &base.name);
-        let refusal = mask_refusal(mask, (logical_type, *type_modifier), locating.contains(name));
+        let delivered = delivered_column(column, spec.format.oracle_types);
+        let data_type = (delivered.logical_type(), delivered.detail.type_modifier);
+        let refusal = mask_refusal(mask, data_type, locating.contains(name));
         problems.extend(refusal.map(|reason| format!("{quoted}: {} {reason}", identifier(name))));
     }
     let mut seen = std::collections::BTreeSet::new();

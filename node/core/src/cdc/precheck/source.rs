@@ -8,7 +8,10 @@ use super::environment::{self, MANAGED_SLOT_PREFIX};
 use super::{
     RELOAD, child_tables, columns, hosts, publication, snapshot, synchronous_standby, tables,
 };
-use crate::cdc::facts::{SlotFacts, SlotOwner, SourcePrecheck};
+use crate::cdc::facts::{
+    Capacity, POLARDB_RESERVED_SENDERS, POLARDB_RESERVED_SLOTS, SlotFacts, SlotOwner,
+    SourcePrecheck,
+};
 use crate::cdc::identifier::identifier;
 use crate::cdc::objects::{ListedTable, ResolvedTable};
 use crate::cdc::reconnect::{ExpectedSlot, confirmed_lsn};
@@ -83,9 +86,15 @@ pub fn check_source(input: &SourceInput<'_>) -> Vec<CheckItem> {
         version,
         account(input, facts).item("source_account"),
         wal_level(facts).item("wal_level"),
-        capacity(facts.slots, facts.slot.is_some(), "max_replication_slots")
-            .item("replication_slots"),
-        capacity(facts.wal_senders, streaming, "max_wal_senders").item("wal_senders"),
+        capacity(
+            facts.slots,
+            facts.slot.is_some(),
+            "max_replication_slots",
+            POLARDB_RESERVED_SLOTS,
+        )
+        .item("replication_slots"),
+        capacity(facts.wal_senders, streaming, "max_wal_senders", POLARDB_RESERVED_SENDERS)
+            .item("wal_senders"),
         slot(input, facts).item("slot_state"),
         publication::check(input, facts).item("publication"),
         tables::exist(input, facts).item("tables_exist"),
@@ -227,18 +236,24 @@ fn wal_level(facts: &SourcePrecheck) -> Finding {
 }
 
 /// Checks that a slot or WAL sender is free, unless the task already has one.
-fn capacity((limit, used): (u32, u32), ours: bool, setting: &str) -> Finding {
+fn capacity(capacity: Capacity, ours: bool, setting: &str, reservation: &str) -> Finding {
+    let Capacity { limit, used, reserved } = capacity;
     let found = format!("{used} of {limit} used");
-    if used < limit || ours {
+    if !capacity.is_exhausted() || ours {
         return Finding::pass(found);
     }
-    let larger = limit.saturating_add(10);
-    Finding::fail(
-        found,
-        format!("the server has reached {setting}"),
-        Remedy::run("raise the limit", format!("ALTER SYSTEM SET {setting} = {larger};"))
-            .then("restart the server"),
-    )
+
+    let larger = used.saturating_add(reserved).saturating_add(10);
+    let raise = format!("ALTER SYSTEM SET {setting} = {larger};");
+    if used >= limit {
+        let remedy = Remedy::run("raise the limit", raise).then("restart the server");
+        return Finding::fail(found, format!("the server has reached {setting}"), remedy);
+    }
+
+    let remedy = Remedy::from("end the reservation")
+        .commands([format!("ALTER SYSTEM SET {reservation} = -1;"), RELOAD.to_owned()])
+        .or(Remedy::run("raise the limit, and then restart the server", raise));
+    Finding::fail(found, format!("{reservation} keeps the free ones for superusers"), remedy)
 }
 
 fn slot(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding {

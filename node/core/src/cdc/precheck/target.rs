@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidewire_shared::precheck::CheckItem;
-use tidewire_shared::spec::{BadRecord, Delivery, PostgresTask, RecordKey};
+use tidewire_shared::spec::{BadRecord, Delivery, PostgresTask, RecordKey, SnapshotMode};
 use tidewire_shared::{ByteSize, Fault, FaultKind, Remedy};
 
 use super::tables::{debezium_key, key};
@@ -15,7 +15,7 @@ use crate::cdc::table_rules::TaskTables;
 use crate::cdc::topic_settings::{compactable_topics, compacts_topics, raises_size_limits};
 use crate::facts::{OtherTask, Release, TopicFacts};
 use crate::precheck::auth::{connection, principal};
-use crate::precheck::exactly_once::{ExactlyOnceFacts, NO_TRANSACTIONS, TopicId};
+use crate::precheck::exactly_once::{ExactlyOnceFacts, NO_TRANSACTIONS, TopicId, check_release};
 use crate::precheck::topics::{Problem, alter_config, topics_command};
 use crate::precheck::{Finding, combined, counted, lines, network};
 
@@ -77,6 +77,12 @@ fn transactions(input: &TargetInput<'_>) -> Finding {
         return Finding::pass(NO_TRANSACTIONS);
     }
     let observed = input.observed;
+    if let Some(finding) =
+        check_release(observed.release, &settings_without_transactions(input.spec))
+    {
+        return finding;
+    }
+
     ExactlyOnceFacts {
         brokers: &input.spec.target.brokers,
         release: observed.release,
@@ -85,6 +91,19 @@ fn transactions(input: &TargetInput<'_>) -> Finding {
         positions_in: input.positions_in,
     }
     .check()
+}
+
+/// Returns the changes without which the document would be invalid under `at_least_once`.
+fn settings_without_transactions(spec: &PostgresTask) -> Vec<&'static str> {
+    let settings = [
+        (spec.snapshot.mode != SnapshotMode::Never, "snapshot.mode: never"),
+        (!spec.snapshot.on_drift.is_default(), "snapshot.onDrift: warn"),
+        (!spec.source.unchanged_values.is_default(), "source.unchangedValues: placeholder"),
+        (!spec.source.on_slot_loss.is_default(), "source.onSlotLoss: stop"),
+        (!spec.data_path.is_default(), "dataPath: auto"),
+        (spec.atomic, "atomic: false"),
+    ];
+    settings.into_iter().filter_map(|(is_needed, setting)| is_needed.then_some(setting)).collect()
 }
 
 /// Infers the broker version from features, since brokers do not report it. Topic IDs imply 2.8 or

@@ -4,11 +4,11 @@ use tidewire_shared::{Fault, FaultKind, Lsn, TableOid};
 
 use super::*;
 use crate::cdc::facts::{
-    ColumnFacts, PublicationFacts, PublishedTable, RelationKind, ReplicaIdentity, ServerFacts,
-    SlotFacts, SlotOwner, SourceEnvironment, SourcePrecheck, TableFacts, TargetPrecheck, TypeFacts,
-    UniqueKey,
+    Capacity, ColumnFacts, PublicationFacts, PublishedTable, RelationKind, ReplicaIdentity,
+    ServerFacts, SlotFacts, SlotOwner, SourceEnvironment, SourcePrecheck, TableFacts,
+    TargetPrecheck, TypeFacts, UniqueKey,
 };
-use crate::cdc::objects::resolve;
+use crate::cdc::objects::{TopicNames, resolve};
 use crate::facts::{ClusterFacts, OtherTask, Release, TopicFacts};
 use crate::precheck::testing::Outcome::{Fail, Overridable, Pass, Warn};
 use crate::precheck::testing::{Checker, Precheck, cases, wording};
@@ -52,7 +52,13 @@ impl Default for Setup {
 
 impl Precheck for Setup {
     fn run(&self) -> Vec<CheckItem> {
-        let tables = resolve(&self.spec.objects, "shop", &[]).expect("tables");
+        let mut tables = resolve(&self.spec.objects, "shop", &[]).expect("tables");
+        TopicNames::resume(&self.spec, None, []).assign(
+            &self.spec.objects,
+            "shop",
+            &[],
+            &mut tables,
+        );
         let facts = self.source_fault.as_ref().map_or(Ok(&self.source), Err);
         let mut items = check_source(&SourceInput {
             spec: &self.spec,
@@ -166,8 +172,8 @@ fn source() -> SourcePrecheck {
         may_replicate: Some(true),
         rds: false,
         may_create: true,
-        slots: (10, 3),
-        wal_senders: (10, 3),
+        slots: Capacity { limit: 10, used: 3, reserved: 0 },
+        wal_senders: Capacity { limit: 10, used: 3, reserved: 0 },
         slot: None,
         publication: None,
         slot_predates_publication: false,

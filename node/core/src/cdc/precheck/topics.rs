@@ -32,7 +32,25 @@ pub(super) fn collision(input: &TargetInput<'_>) -> Finding {
         remedy = remedy.then("set a distinct topic for each table");
         problems.extend(colliding);
     }
+
+    let suffixed = suffixed_topics(input);
+    if problems.is_empty() && !suffixed.is_empty() {
+        return Finding::warn(
+            lines(&suffixed),
+            "these topics have a suffix, because their names would collide with others",
+            "to choose other names, set a topic for each table, or escapeNames: true",
+        );
+    }
     collision_finding(&problems, remedy)
+}
+
+/// Describes the tables that do not get the topic of their template.
+fn suffixed_topics(TargetInput { spec, tables, .. }: &TargetInput<'_>) -> Vec<String> {
+    let suffixed = tables.iter().filter(|table| {
+        let plain = spec.objects[table.rule].topic_of(&spec.source.database, &table.name);
+        plain.is_ok_and(|plain| plain != table.topic)
+    });
+    suffixed.map(|table| format!("{} gets {}", qualified(&table.name), table.topic)).collect()
 }
 
 /// Describes a connector that appears to write the topics of the task that was imported from it.
@@ -52,7 +70,9 @@ fn running_connector(input: &TargetInput<'_>) -> Option<String> {
 
 /// Describes tables that a topic template unintentionally maps to the same topic.
 fn template_collisions(input: &TargetInput<'_>) -> Vec<String> {
-    let colliding = objects::collisions(&input.spec.objects, input.tables).into_iter();
+    let colliding =
+        objects::collisions(&input.spec.objects, &input.spec.source.database, input.tables)
+            .into_iter();
     colliding
         .map(|(topic, tables)| {
             let tables: Vec<_> = tables.iter().map(qualified).collect();

@@ -8,8 +8,8 @@ use tidewire_shared::table_catalog::HiddenColumn;
 use tidewire_shared::{CatalogEntry, DriftCause, TableOid, TablePositions};
 
 use super::SourceTable;
-use crate::cdc::catalog::destination;
 use crate::cdc::catalog::hidden::{merge, still_hidden};
+use crate::cdc::objects::destination;
 use crate::cdc::relation::Purpose;
 use crate::cdc::table_state::{TableEvent, TableStates};
 
@@ -56,6 +56,7 @@ pub fn carry_over(before: &TablePositions, tables: &[SourceTable]) -> TablePosit
         last_request: before.last_request,
         money_scale: before.money_scale,
         gap: before.gap,
+        topic_origins: Arc::clone(&before.topic_origins),
     });
 
     for outbox in tables.iter().filter(|it| it.rule.purpose != Purpose::Table) {

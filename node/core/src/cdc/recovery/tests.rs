@@ -3,8 +3,8 @@ use tidewire_shared::table_catalog::{ColumnDefinition, TableDefinition};
 use tidewire_shared::{CatalogEntry, Lsn, TableOid, TablePositions};
 
 use super::*;
-use crate::cdc::catalog::destination;
 use crate::cdc::facts::{ColumnFacts, TypeFacts};
+use crate::cdc::objects::destination;
 use crate::cdc::reconnect::DecodingOptions;
 use crate::delivery::startup::tests::position as position_at;
 

@@ -11,8 +11,8 @@ use tidewire_shared::{
     CatalogEntry, DriftCause, Lsn, PgPosition, SnapshotRequest, TableOid, TablePositions,
 };
 
-use crate::cdc::catalog::destination;
 use crate::cdc::facts::{ServerFacts, UniqueKey};
+use crate::cdc::objects::destination;
 use crate::cdc::table_state::{TableEvent, TableStates};
 
 /// The first minor releases whose walsenders notice a table that is published while a transaction
@@ -134,6 +134,27 @@ impl Roster<'_> {
             }
         }
         state.into()
+    }
+
+    /// Warns about the tables in `collisions`, and ends the warnings of the others.
+    pub fn note_collisions(
+        &self,
+        collisions: &[(String, Vec<TableName>)],
+        state: &mut TableStates,
+    ) {
+        let by_topic = BTreeMap::from_iter(collisions.iter().map(|(topic, names)| (topic, names)));
+        for TaskTable { oid, name, topic, .. } in self.tables {
+            let mut sharers = by_topic.get(topic).copied().into_iter().flatten();
+            let Some(other) = sharers.find(|other| *other != name) else {
+                state.apply(*oid, TableEvent::TopicExclusive);
+                continue;
+            };
+
+            let message = format!(
+                "shares topic {topic} with table {other}, so compaction can delete rows that have equal keys"
+            );
+            state.apply(*oid, TableEvent::TopicShared(&message));
+        }
     }
 
     fn remove_unpublished(&self, before: &TablePositions, state: &mut TableStates) {

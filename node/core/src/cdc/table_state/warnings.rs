@@ -50,6 +50,21 @@ impl TableStates {
         }
     }
 
+    pub(super) fn note_shared_topic(&mut self, table: TableOid, message: &str) {
+        if self.catalog.get(&table).is_some_and(|it| !it.accepts_shared_topic) {
+            self.add_warning(table, DriftCause::TopicShared, message);
+        }
+    }
+
+    /// The table that stays in a shared topic needs a repair.
+    pub(super) fn note_exclusive_topic(&mut self, table: TableOid) {
+        if self.has_drift(table, DriftCause::TopicShared) {
+            self.remove_warnings(table, |cause| cause == DriftCause::TopicShared);
+            let message = "compaction may have deleted rows while another table had its topic";
+            self.raise(table, DriftCause::RecordsLost, message);
+        }
+    }
+
     /// Consumers may hold an extra row that the topic no longer shows.
     pub(super) fn note_expired_records(&mut self, table: TableOid) {
         if self.drift(table).any(|it| it.policy().resolution == Resolution::Repair) {
@@ -63,6 +78,7 @@ impl TableStates {
         self.stored_mut().incomplete.remove(&table);
         self.edit_existing(table, |entry| {
             entry.accepts_placeholders |= entry.has_drift(DriftCause::ValueOmitted);
+            entry.accepts_shared_topic |= entry.has_drift(DriftCause::TopicShared);
             entry.drift.retain(|it| it.cause == DriftCause::ChangesWithheld);
             entry.repair = None;
         });

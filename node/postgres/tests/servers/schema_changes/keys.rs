@@ -86,13 +86,14 @@ async fn a_new_key_applies_from_its_creation_and_is_reported() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn polardb_rowid_is_never_the_key() {
+async fn polardb_rowid_is_the_key_only_as_the_primary_key() {
     let server = server(VERSIONS[0], &[]);
     let table = "CREATE TABLE t (polar_sys_rowid_attr int NOT NULL CONSTRAINT a UNIQUE, id int NOT NULL, b int)";
     for (action, expected) in [
         ("REPLICA IDENTITY FULL", "null"),
         ("REPLICA IDENTITY USING INDEX a", "null"),
         ("REPLICA IDENTITY FULL, ADD UNIQUE (id)", "{id:2}"),
+        ("ADD PRIMARY KEY (polar_sys_rowid_attr)", "{polar_sys_rowid_attr:1}"),
     ] {
         let setup = format!("{table}; ALTER TABLE t {action}");
         assert_eq!(key_before(&server, Paused, &setup, &[]).await, expected, "{action}");

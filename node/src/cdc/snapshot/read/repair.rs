@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 
+use tidewire_node_core::cdc::decode::encoding_state;
 use tidewire_node_core::cdc::snapshot::{MergerView, NeighbourKeys, ReaderEvent};
 use tidewire_node_core::cdc::table_state::TableEvent;
 use tidewire_postgres::snapshot::{Lookup, LookupKey, ScanOrder, TableReader};
@@ -250,7 +251,7 @@ impl ReadLoop<'_> {
             target: snapshots.target.clone(),
             objects: snapshots.objects.clone(),
             other_topics: snapshots.neighbours.topics().await?,
-            money_scale: self.link.view().tables.money_scale,
+            encoding: encoding_state(&self.link.view().tables),
             tables: tables.to_vec(),
             only_values: tables
                 .iter()
@@ -424,7 +425,7 @@ impl ReadLoop<'_> {
             tables: snapshots.objects.tables(),
             topic: &topic,
             partitions: pin.partitions,
-            money_scale: self.link.view().tables.money_scale,
+            encoding: &encoding_state(&self.link.view().tables),
             mode: Mode::Repair,
         };
         RowEncoder::new(format, reader.charset().cloned())

@@ -41,7 +41,9 @@ impl SourceSide {
         let money_scale = Some(catalog::money_scale(sql).await?);
         self.objects.load_keys(sql).await?;
         let roster = Roster { tables: &self.objects.task_tables(), mode: self.snapshot_mode };
-        position.tables = Some(Arc::new(TablePositions { money_scale, ..roster.first() }));
+        let topic_origins = Arc::new(self.objects.tables().topic_names().origins().clone());
+        position.tables =
+            Some(Arc::new(TablePositions { money_scale, topic_origins, ..roster.first() }));
         self.objects.set_position(&position);
         Ok(Fact::StartFound(position))
     }

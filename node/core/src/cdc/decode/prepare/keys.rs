@@ -160,7 +160,8 @@ impl KeyEvidence<'_> {
     fn flagged(&self) -> Vec<String> {
         let columns = self.message.columns.iter().filter(|column| column.in_identity);
         if self.message.identity == ReplicaIdentity::Full
-            || columns.clone().any(|it| it.name == POLARDB_ROWID)
+            || (self.message.identity == ReplicaIdentity::Index
+                && columns.clone().any(|it| it.name == POLARDB_ROWID))
         {
             return Vec::new();
         }

@@ -6,14 +6,10 @@
 
 use std::collections::HashMap;
 
-use crate::cdc::data_type::{DROPPED_TYPE, POLARDB_DATE, built_in, money};
-use crate::cdc::facts::{TableFacts, TypeFacts};
+use crate::cdc::data_type::{DROPPED_TYPE, built_in, money, oracle};
+use crate::cdc::facts::{ColumnFacts, TableFacts, TypeFacts};
 use crate::cdc::pgoutput::RelationMessageColumn;
 use crate::cdc::relation::{ColumnDetail, RelationColumn};
-
-const POLARDB_DATE_ARRAY: u32 = 9008;
-const TIMESTAMP: u32 = 1114;
-const TIMESTAMP_ARRAY: u32 = 1115;
 
 /// The content of a Type message.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,6 +55,7 @@ impl Types {
         sent: &RelationMessageColumn<'_>,
         out_name: String,
         table: Option<&TableFacts>,
+        oracle_types: bool,
     ) -> RelationColumn {
         let mut current = table.iter().flat_map(|table| &table.columns);
         let current = current.find(|it| it.name == sent.name && it.type_oid == sent.type_oid);
@@ -69,30 +66,33 @@ impl Types {
             Some(column) if money_scale.is_none() => column.default.clone(),
             _ => None,
         };
-        let (type_oid, type_name) = match (base.oid, base.name.strip_prefix('_')) {
-            (POLARDB_DATE, _) => (TIMESTAMP, "timestamp".to_owned()),
-            (POLARDB_DATE_ARRAY, _) => (TIMESTAMP_ARRAY, "timestamp[]".to_owned()),
-            (oid, Some(element)) if base.element != 0 => (oid, format!("{element}[]")),
-            (oid, _) => (oid, base.name),
+        let is_domain = base.oid != sent.type_oid;
+        let modifier = money_scale.or(base.domain_modifier).unwrap_or(sent.type_modifier);
+
+        let (base, type_modifier) =
+            oracle::counterpart(&base, modifier, oracle_types).unwrap_or((base, modifier));
+        let type_name = match base.name.strip_prefix('_') {
+            Some(element) if base.element != 0 => format!("{element}[]"),
+            _ => base.name,
         };
         RelationColumn {
             name: sent.name.to_owned(),
             out_name,
-            type_oid,
+            type_oid: base.oid,
             type_kind: base.kind,
             type_name,
             in_identity: sent.in_identity,
             detail: ColumnDetail {
-                type_modifier: money_scale.or(base.domain_modifier).unwrap_or(sent.type_modifier),
+                type_modifier,
                 type_dropped: self.unresolved(sent.type_oid).is_some(),
                 not_null: current.is_some_and(|column| column.not_null),
-                element: if base.element == POLARDB_DATE { TIMESTAMP } else { base.element },
+                element: base.element,
                 element_kind: base.element_kind,
                 element_name: base.element_name,
                 inner_arrays: base.inner_arrays,
                 labels: base.labels,
                 default: current_default,
-                is_domain: base.oid != sent.type_oid,
+                is_domain,
                 mask: None,
             },
         }
@@ -112,4 +112,14 @@ impl Types {
             },
         }
     }
+}
+
+/// Describes the type of a column in the catalog as the encoders will see it.
+pub(crate) fn delivered_column(column: &ColumnFacts, oracle_types: bool) -> RelationColumn {
+    let ColumnFacts { ref name, type_oid, type_modifier, .. } = *column;
+    let mut types = Types::default();
+    types.remember([(type_oid, column.base.clone())]);
+
+    let sent = RelationMessageColumn { in_identity: false, name, type_oid, type_modifier };
+    types.column(&sent, name.clone(), None, oracle_types)
 }

@@ -29,6 +29,7 @@ use super::record::Headers;
 use super::rejection::Rejection;
 use super::row::Row;
 use crate::cdc::change::Transaction;
+use crate::cdc::data_type::LogicalType;
 use crate::cdc::relation::{Relation, RelationColumn};
 
 /// Returns the reader for records of `format`.
@@ -59,6 +60,10 @@ pub fn source_text(format: &Format, column: &RelationColumn, value: &str) -> Opt
     match format.kind {
         FormatKind::DebeziumJson => {
             debezium::source_text::source_text(column, &format.debezium, value)
+        }
+        // Oracle types accept only the offset that the server prints.
+        FormatKind::DtsAvro if column.logical_type() == LogicalType::TimestampTz => {
+            Some(value.replace("+00:00", "+00"))
         }
         FormatKind::DtsAvro | FormatKind::ShareplexJson | FormatKind::CanalJson => {
             Some(value.to_owned())

@@ -1,9 +1,12 @@
 //! Tests for column types, column selection, renames and row filters.
 
+use tidewire_shared::spec::FormatKind;
+
 use super::*;
 
 cases![
     column_types_checks_encoding_and_generated_columns,
+    types_that_are_sent_as_bytes_are_named,
     referenced_large_objects_warn,
     invalid_column_options_fail,
     key_column_rename_requires_override,
@@ -32,6 +35,21 @@ fn column_types_checks_encoding_and_generated_columns(check: &Check) {
     types(Fail, |it| it.rule().partition_by = vec!["tenant".into()]).finds("tenant");
     types(Warn, |it| _ = generated(it)).finds("twice");
     types(Fail, |it| generated(it).partition_by = vec!["twice".into()]).finds("twice");
+}
+
+fn types_that_are_sent_as_bytes_are_named(check: &Check) {
+    let with_type = |type_name: &'static str, oracle_types| {
+        move |setup: &mut Setup| {
+            let mut typed = column("value", 20_000);
+            typed.base.name = type_name.into();
+            setup.table().columns = vec![typed];
+            setup.spec.format.kind = FormatKind::DebeziumJson;
+            setup.spec.format.oracle_types = oracle_types;
+        }
+    };
+    check.item("column_types", Warn, with_type("varchar2", false)).finds("varchar2");
+    check.item("column_types", Pass, with_type("varchar2", true));
+    check.item("column_types", Warn, with_type("xmltype", true)).finds("xmltype");
 }
 
 fn referenced_large_objects_warn(check: &Check) {

@@ -21,8 +21,11 @@ fn each_server_problem_fails_its_own_item(check: &Check) {
     check.only("source_account", Fail, |it| it.source.may_replicate = Some(false));
     check.only("source_account", Fail, |it| it.source.may_create = false);
     check.only("wal_level", Fail, |it| it.source.server.wal_level = "replica".into());
-    check.only("replication_slots", Fail, |it| it.source.slots = (3, 3));
-    check.only("wal_senders", Fail, |it| it.source.wal_senders = (3, 3));
+    check.only("replication_slots", Fail, |it| it.source.slots.limit = 3);
+    check.only("wal_senders", Fail, |it| it.source.wal_senders.limit = 3);
+    check.only("replication_slots", Fail, |it| it.source.slots.reserved = 7);
+    check.only("wal_senders", Fail, |it| it.source.wal_senders.reserved = 33);
+    check.passes(|it| it.source.slots.reserved = 6);
 }
 
 fn server_version_is_checked(check: &Check) {
@@ -131,6 +134,6 @@ fn started_task_requires_its_slot(check: &Check) {
     });
     check.passes(|it| {
         it.started();
-        it.source.slots = (3, 3);
+        it.source.slots.limit = 3;
     });
 }

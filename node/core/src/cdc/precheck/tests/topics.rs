@@ -12,7 +12,7 @@ cases![
     each_target_problem_has_its_own_item,
     shared_topic_is_overridable_failure,
     imported_task_beside_its_running_connector_fails,
-    topic_template_collisions_fail,
+    topic_template_collisions_are_reported,
     unwritable_partitions_fail,
     compacted_topic_fails_with_keyless_records,
     login_failure_is_distinct_from_connection_failure,
@@ -77,9 +77,14 @@ fn imported_task_beside_its_running_connector_fails(check: &Check) {
     }
 }
 
-fn topic_template_collisions_fail(check: &Check) {
-    for (template, outcome) in [("{schema}.{table}", Overridable), ("all", Pass)] {
+fn topic_template_collisions_are_reported(check: &Check) {
+    for (template, debezium, outcome) in [
+        ("{schema}.{table}", Some("3.7"), Overridable),
+        ("{schema}.{table}", None, Warn),
+        ("all", None, Pass),
+    ] {
         check.item("topic_collision", outcome, |it| {
+            it.spec.format.debezium.debezium_version = debezium.map(|text| text.parse().unwrap());
             it.rule().topic = template.into();
             it.rule().tables = vec![public("a b"), public("a/b")];
         });
@@ -143,6 +148,13 @@ fn brokers_without_topic_ids_are_old(check: &Check) {
     };
     check.only("target_version", Warn, |it| old(it, None));
     check.item("target_transactions", Fail, |it| old(it, Some(Release::V2_3)));
+    check
+        .item("target_transactions", Fail, |it| {
+            old(it, Some(Release::V1_0));
+            it.spec.snapshot.mode = tidewire_shared::spec::SnapshotMode::Initial;
+            it.spec.atomic = true;
+        })
+        .advises("delivery: at_least_once, snapshot.mode: never, atomic: false");
     check.item("target_version", Pass, |_| {});
 }
 

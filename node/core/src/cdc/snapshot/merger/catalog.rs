@@ -10,7 +10,7 @@ use tidewire_shared::{Catalog, CatalogEntry, DriftCause, Lsn, Resolution, TableO
 use super::Merger;
 use crate::cdc::catalog::{Observation, hidden};
 use crate::cdc::data_type::money;
-use crate::cdc::facts::{UniqueKey, record_key};
+use crate::cdc::facts::{POLARDB_ROWID, UniqueKey, record_key};
 use crate::cdc::relation::Relation;
 use crate::cdc::snapshot::roster::REPLACED;
 use crate::cdc::table_state::TableEvent;
@@ -235,8 +235,11 @@ fn has_replaced_unobserved_column(entry: &CatalogEntry, layout: &RecordLayout) -
     let Some((before, definition)) = entry.layout.as_ref().zip(entry.definition.as_ref()) else {
         return false;
     };
-    let defined = definition.columns.iter().filter(|column| column.is_delivered).count();
-    let mut unobserved = before.columns.iter().skip(defined);
+    // The definition does not show whether records have the row ID.
+    let defined =
+        definition.columns.iter().filter(|it| it.is_delivered && it.name != POLARDB_ROWID);
+    let mut unobserved =
+        before.columns.iter().filter(|it| it.name != POLARDB_ROWID).skip(defined.count());
     unobserved.any(|column| !layout.columns.contains(column))
         && layout.columns.iter().any(|column| !before.columns.contains(column))
 }

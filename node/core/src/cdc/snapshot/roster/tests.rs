@@ -81,3 +81,23 @@ fn position_of_an_earlier_release_knows_the_tables_of_its_marks() {
     let position = PgPosition { publications, ..position_at(100) };
     assert_eq!(oids(&roster.resume(&position, &[], &[]).pending), [2]);
 }
+
+#[test]
+fn shared_topic_has_a_warning_until_it_is_dismissed_or_needs_a_repair() {
+    let tables = [table(1, "a"), TaskTable { topic: "a".into(), ..table(2, "b") }, table(3, "c")];
+    let roster = Roster { tables: &tables, mode: SnapshotMode::Never };
+    let collisions = [("a".to_owned(), vec![tables[0].name.clone(), tables[1].name.clone()])];
+    let causes = |state: &TableStates| [1, 2, 3].map(|oid| state.drift(TableOid(oid)).next());
+    let shared = Some(DriftCause::TopicShared);
+
+    let mut state = TableStates::new(roster.first());
+    roster.note_collisions(&collisions, &mut state);
+    assert_eq!(causes(&state), [shared, shared, None]);
+
+    state.apply(TableOid(2), TableEvent::Dismissed);
+    roster.note_collisions(&collisions, &mut state);
+    assert_eq!(causes(&state), [shared, None, None]);
+
+    roster.note_collisions(&[], &mut state);
+    assert_eq!(causes(&state), [Some(DriftCause::RecordsLost), None, None]);
+}

@@ -7,7 +7,7 @@ use super::connect::Type;
 use super::kind::{Kind, Precision};
 use super::profile::Profile;
 use crate::cdc::data_type::number::Numeric;
-use crate::cdc::relation::Relation;
+use crate::cdc::relation::{Relation, RelationColumn};
 
 /// The largest precision that SQL engines commonly support.
 const DECIMAL_DIGITS_MAX: i32 = 38;
@@ -60,6 +60,12 @@ pub(crate) enum FieldType {
 pub(crate) enum TimeUnit {
     Millis,
     Micros,
+}
+
+/// Whether a column's type has no encoding, so that records have the bytes of its text.
+pub(crate) fn is_sent_as_bytes(column: &RelationColumn, options: &DebeziumOptions) -> bool {
+    let profile = Profile { options: options.clone(), ..Profile::default() };
+    Kind::of(column, &profile).is_some_and(|kind| kind.is_unknown())
 }
 
 impl RowField {

@@ -271,7 +271,7 @@ impl Kind {
         }
     }
 
-    fn is_unknown(&self) -> bool {
+    pub(super) fn is_unknown(&self) -> bool {
         match self {
             Self::Unknown(_) => true,
             Self::Array(element) => element.is_unknown(),

@@ -32,14 +32,15 @@ pub(crate) fn source_text(
         Kind::Time(Precision::Connect) | Kind::Timestamp(Precision::Connect) if has_micros => None,
         Kind::Date(Precision::Iso)
         | Kind::Time(Precision::Iso)
-        | Kind::Timestamp(Precision::Iso)
         | Kind::Integer(_)
         | Kind::Bool
         | Kind::Float(_)
         | Kind::Text(_)
         | Kind::Enum(_)
-        | Kind::ZonedTimestamp(_)
         | Kind::Decimal(DecimalMode::String, _) => Some(value.to_owned()),
+        // Oracle types accept only the notation that the server prints.
+        Kind::Timestamp(Precision::Iso) => Some(value.replace('T', " ").replace('Z', "")),
+        Kind::ZonedTimestamp(_) => Some(value.replace('T', " ").replace('Z', "+00")),
         Kind::Decimal(_, Numeric::Fixed { scale, .. }) => decimal(value, scale),
         Kind::Decimal(_, Numeric::Variable) => {
             let VariableDecimal { scale, value } = serde_json::from_str(value).ok()?;

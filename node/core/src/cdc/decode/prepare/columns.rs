@@ -1,0 +1,64 @@
+//! Decides how the columns of an Oracle-compatible source are delivered.
+
+use std::sync::Arc;
+
+use tidewire_shared::spec::Format;
+use tidewire_shared::{Catalog, CatalogEntry, TablePositions};
+
+use crate::cdc::facts::{POLARDB_ROWID, ReplicaIdentity};
+use crate::cdc::pgoutput::RelationMessage;
+use crate::cdc::table_rules::TableRule;
+
+/// What decides a table's delivered columns and their types, besides its rule.
+#[derive(Clone, Copy)]
+pub(crate) struct ColumnPolicy<'a> {
+    pub(crate) format: &'a Format,
+    pub(crate) catalog: &'a Catalog,
+}
+
+impl ColumnPolicy<'_> {
+    /// Whether the table has PolarDB's hidden row ID, and its records leave that out. They keep the column
+    /// if it identifies rows, if the document asks for it, or if the table's earlier records have it.
+    pub(super) fn omits_rowid(
+        self,
+        message: &RelationMessage<'_>,
+        rule: &TableRule,
+        key: &[String],
+    ) -> bool {
+        let Some(column) = message.columns.iter().find(|it| it.name == POLARDB_ROWID) else {
+            return false;
+        };
+
+        let identifies_rows = key.iter().chain(&rule.partition_by).any(|it| it == POLARDB_ROWID)
+            || (column.in_identity && message.identity != ReplicaIdentity::Full)
+            || rule.table.has_match(POLARDB_ROWID, &self.format.debezium.key_columns) != Ok(false);
+
+        // A list of included columns decides by itself.
+        let is_requested = !rule.columns.include.is_empty()
+            || !rule.columns.include_matching.is_empty()
+            || rule.rename.columns.contains_key(POLARDB_ROWID);
+
+        let was_delivered =
+            self.catalog.get(&message.oid).is_some_and(|it| has_delivered_rowid(it));
+        !(identifies_rows || is_requested || was_delivered)
+    }
+}
+
+fn has_delivered_rowid(entry: &CatalogEntry) -> bool {
+    entry.layout.iter().flat_map(|layout| &layout.columns).any(|it| it.name == POLARDB_ROWID)
+}
+
+/// Returns the part of a task's state with which a second decoder gives rows the same columns and values.
+#[must_use]
+pub fn encoding_state(tables: &TablePositions) -> Arc<TablePositions> {
+    let with_rowid = tables.catalog.iter().filter(|(_, entry)| has_delivered_rowid(entry));
+    let layouts = with_rowid.map(|(oid, entry)| {
+        (*oid, Arc::new(CatalogEntry { layout: entry.layout.clone(), ..CatalogEntry::default() }))
+    });
+    let catalog = Arc::new(layouts.collect());
+    Arc::new(TablePositions {
+        catalog,
+        money_scale: tables.money_scale,
+        ..TablePositions::default()
+    })
+}

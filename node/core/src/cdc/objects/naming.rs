@@ -1,0 +1,351 @@
+//! Keeps tables out of each other's topics (docs/reference/tables.md#topic-names).
+//!
+//! A template can give two tables the same *plain* topic by accident, and compaction then deletes the rows
+//! of one for the keys of the other. A table that finds its plain topic taken gets a *suffixed* one.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use sha2::{Digest, Sha256};
+use tidewire_shared::spec::{
+    MatchError, NamePattern, ObjectRule, PostgresTask, TableName, TopicRewrite, fill,
+};
+use tidewire_shared::topic_name::{self, metric_name};
+use tidewire_shared::{PgPosition, TableOid};
+
+use super::{ListedTable, ResolvedTable};
+use crate::cdc::hash::murmur2;
+
+/// The number of hexadecimal digits in a suffix.
+const SUFFIX_DIGITS: usize = 12;
+
+/// Under another name or in another topic, consumers see a table that has no earlier records.
+pub(crate) fn destination(topic: &str, table: &TableName) -> u32 {
+    murmur2(format!("{topic} {table}").as_bytes())
+}
+
+/// Returns the plain topic from which `topic` may have been derived, or else `topic`.
+#[must_use]
+pub fn without_suffix(topic: &str) -> &str {
+    let is_suffix =
+        |text: &str| text.len() == SUFFIX_DIGITS && u64::from_str_radix(text, 16).is_ok();
+    match topic.rsplit_once('-') {
+        Some((plain, suffix)) if is_suffix(suffix) => plain,
+        _ => topic,
+    }
+}
+
+/// Whether a task whose documented topics match `patterns` may write to `topic`.
+#[must_use]
+pub fn may_write_to(patterns: &[String], topic: &str) -> bool {
+    // A failed match does not prove that the topic is exclusive.
+    patterns.iter().map(|it| NamePattern::parse_topic(it)).any(|pattern| {
+        pattern.matches(topic) != Ok(false) || pattern.matches(without_suffix(topic)) != Ok(false)
+    })
+}
+
+/// Topic names and position records contain the result, so it cannot change.
+fn digest(text: &str) -> u64 {
+    Sha256::digest(text).iter().take(8).fold(0, |sum, byte| sum << 8 | u64::from(*byte))
+}
+
+/// What a document selects a topic by.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Selector {
+    /// The entry has one topic for all its tables.
+    Literal,
+    /// The digest of the names that the template uses.
+    Names(u64),
+    /// Rewrites, which may be meant to merge tables.
+    Rewritten,
+}
+
+/// A table's claim to its plain topic.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Claim {
+    selector: Selector,
+    /// The digest of the topic's [unaltered name](unaltered_topic).
+    origin: u64,
+}
+
+impl Claim {
+    pub(super) fn new(rule: &ObjectRule, database: &str, table: &TableName, plain: &str) -> Self {
+        let used = |variable, name| if rule.topic.contains(variable) { name } else { "" };
+        let selector = match (used("{schema}", &table.schema), used("{table}", &table.table)) {
+            ("", "") => Selector::Literal,
+            _ if !rule.topic_rewrites.is_empty() => Selector::Rewritten,
+            (schema, table) => Selector::Names(digest(&format!("{schema}\0{table}"))),
+        };
+        Self { selector, origin: digest(&unaltered_topic(rule, database, table, plain)) }
+    }
+
+    /// Whether two tables with the same plain topic have it by accident.
+    pub(super) fn conflicts_with(self, other: Self) -> bool {
+        match (self.selector, other.selector) {
+            (Selector::Rewritten, _) | (_, Selector::Rewritten) => self.origin != other.origin,
+            (own, other) => own != other,
+        }
+    }
+}
+
+/// Returns the name that the topic would have if Kafka allowed any. If that does not show where the schema
+/// and the table meet, the first of the two is appended. For most tables, the result equals `plain`.
+fn unaltered_topic(rule: &ObjectRule, database: &str, table: &TableName, plain: &str) -> String {
+    let schema = rule.escaped(&table.schema);
+    let table = rule.escaped(&table.table);
+    let mut topic = fill(&rule.topic, |variable| match variable {
+        "schema" => schema.clone(),
+        "table" => table.clone(),
+        _ => topic_name::sanitize(&rule.escaped(database)),
+    });
+
+    if !rule.topic_rewrites.is_empty() {
+        let rewrite = |name: String| TopicRewrite::apply_all(&rule.topic_rewrites, name);
+        match rewrite(topic.clone()) {
+            Ok(rewritten) if topic_name::sanitize(&rewritten) == plain => topic = rewritten,
+            // The expressions are written for the replaced characters, so they get a spelling in letters.
+            // If they fail, nothing shows that the table is meant to share its topic.
+            _ => return rewrite(spell_illegal_characters(&topic)).unwrap_or(topic),
+        }
+    }
+
+    for (first, second, name) in [("{schema}", "{table}", schema), ("{table}", "{schema}", table)] {
+        if let Some((_, rest)) = rule.topic.split_once(first)
+            && let Some((separator, _)) = rest.split_once(second)
+            && (separator.is_empty() || name.contains(|it| separator.contains(it)))
+            && topic.contains(&format!("{name}{separator}"))
+        {
+            return format!("{topic}\0{name}");
+        }
+    }
+    topic
+}
+
+/// Replaces each character that Kafka rejects with `_` and two lower-case letters for each of its bytes.
+fn spell_illegal_characters(name: &str) -> String {
+    let mut spelled = String::new();
+    for (original, replaced) in name.chars().zip(topic_name::sanitize(name).chars()) {
+        spelled.push(replaced);
+        if original != replaced {
+            for byte in original.to_string().bytes() {
+                spelled.extend([byte >> 4, byte & 15].map(|half| char::from(b'a' + half)));
+            }
+        }
+    }
+    spelled
+}
+
+/// A table that needs a topic.
+struct Candidate {
+    table: TableName,
+    plain: String,
+    claim: Claim,
+}
+
+impl Candidate {
+    fn new(rule: &ObjectRule, database: &str, table: &TableName, plain: String) -> Self {
+        Self { table: table.clone(), claim: Claim::new(rule, database, table, &plain), plain }
+    }
+
+    fn destination(&self) -> u32 {
+        destination(&self.plain, &self.table)
+    }
+
+    /// Whether the plain topic does not tell the table's name.
+    fn is_ambiguous(&self) -> bool {
+        self.claim.origin != digest(&self.plain)
+    }
+
+    fn suffixed(&self) -> String {
+        let hash = match self.claim.selector {
+            Selector::Names(names) => names,
+            Selector::Literal | Selector::Rewritten => self.claim.origin,
+        };
+        let kept = topic_name::MAX_LENGTH - SUFFIX_DIGITS - 1;
+        format!("{:.kept$}-{:0SUFFIX_DIGITS$x}", self.plain, hash >> (64 - 4 * SUFFIX_DIGITS))
+    }
+}
+
+/// Which topics of a task are taken, and by which tables. The default is that of a new task.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TopicNames {
+    /// The topics that the task has used or assigned, by [`metric_name`].
+    taken: BTreeMap<String, BTreeSet<String>>,
+    /// The topics for other records than those of tables.
+    auxiliary: BTreeSet<String>,
+    /// The origin of each taken topic, unless it is the digest of the topic's own name.
+    origins: BTreeMap<String, u64>,
+    /// The claims of the tables that have been assigned each plain topic.
+    claims: BTreeMap<String, BTreeSet<Claim>>,
+    /// The tables in the stored position that have not been assigned yet, by [`destination`].
+    delivered: BTreeMap<u32, BTreeSet<TableOid>>,
+    /// The destinations of tables that have left the task.
+    departed: BTreeSet<u32>,
+    /// Whether [`Self::assign`] gives no table a new suffix.
+    keeps_topics: bool,
+}
+
+impl TopicNames {
+    /// Continues from a task's stored position and its pinned topics.
+    #[must_use]
+    pub fn resume<'a>(
+        task: &PostgresTask,
+        position: Option<&PgPosition>,
+        pinned: impl IntoIterator<Item = &'a String>,
+    ) -> Self {
+        let mut names = Self::reported(pinned);
+        names.auxiliary = task.auxiliary_topics().map(str::to_owned).collect();
+        task.auxiliary_topics().for_each(|topic| names.take(topic));
+        // Debezium and release 0.1.0 have delivered tables without leaving a list of them.
+        names.keeps_topics = match position {
+            Some(position) => position.tables.is_none(),
+            None => task.format.debezium.debezium_version.is_some(),
+        };
+        let Some(tables) = position.and_then(|it| it.tables.as_ref()) else { return names };
+
+        let origins = tables.topic_origins.iter().filter(|(topic, _)| names.is_taken(topic));
+        names.origins = origins.map(|(topic, origin)| (topic.clone(), *origin)).collect();
+        names.departed = tables.departed.iter().copied().collect();
+        let entries = tables.catalog.iter();
+        let streamed =
+            entries.filter_map(|(oid, it)| Some((oid, &it.layout.as_ref()?.destination)));
+        for (oid, destination) in tables.known.iter().chain(streamed) {
+            names.delivered.entry(*destination).or_default().insert(*oid);
+        }
+        names
+    }
+
+    /// Repeats the decisions of a running task, which has reported these topics for its tables.
+    #[must_use]
+    pub fn reported<'a>(topics: impl IntoIterator<Item = &'a String>) -> Self {
+        let mut names = Self { keeps_topics: true, ..Self::default() };
+        topics.into_iter().for_each(|topic| names.take(topic));
+        names
+    }
+
+    /// Returns what the task stores with its position.
+    #[must_use]
+    pub fn origins(&self) -> &BTreeMap<String, u64> {
+        &self.origins
+    }
+
+    /// Replaces the plain topics of those `tables` that cannot have them.
+    pub fn assign(
+        &mut self,
+        rules: &[ObjectRule],
+        database: &str,
+        listed: &[ListedTable],
+        tables: &mut [ResolvedTable],
+    ) {
+        // Tables that were delivered keep their topics. `"a.b".c` and `a."b.c"` have the same destination,
+        // so the OID decides which of them that is.
+        let oids = BTreeMap::from_iter(listed.iter().map(|table| (&table.name, table.oid)));
+        let mut kept = BTreeSet::new();
+        let mut joining = Vec::new();
+        for table in tables.iter_mut().filter(|table| table.has_topic()) {
+            let candidate =
+                Candidate::new(&rules[table.rule], database, &table.name, table.topic.clone());
+            let delivered = self.delivered.get(&candidate.destination());
+            if delivered.zip(oids.get(&table.name)).is_some_and(|(all, own)| all.contains(own)) {
+                kept.insert(candidate.destination());
+                self.record(&candidate, &candidate.plain);
+            } else {
+                joining.push((candidate, table));
+            }
+        }
+        self.delivered.retain(|destination, _| !kept.contains(destination));
+
+        // If ambiguous names join together, none gets the plain topic. A task that replaces another
+        // would otherwise have to guess whose rows it holds.
+        let mut rivals = BTreeMap::<String, BTreeSet<u64>>::new();
+        for (candidate, _) in &joining {
+            rivals.entry(candidate.plain.clone()).or_default().insert(candidate.claim.origin);
+        }
+        joining.sort_by_cached_key(|(candidate, _)| {
+            let is_new = !self.delivered.contains_key(&candidate.destination());
+            (is_new, candidate.claim.selector == Selector::Literal, candidate.is_ambiguous())
+        });
+        for (candidate, table) in joining {
+            let is_tied = candidate.is_ambiguous()
+                && rivals[&candidate.plain].len() > 1
+                && !self.is_taken(&candidate.plain);
+            let must_yield = !self.keeps_topics && (is_tied || self.is_contested(&candidate));
+            table.topic = self.choose(&candidate, must_yield);
+            self.record(&candidate, &table.topic);
+        }
+    }
+
+    /// Returns the topic that a table would get if it joined now.
+    pub(crate) fn topic_of(
+        &self,
+        rule: &ObjectRule,
+        database: &str,
+        table: &TableName,
+    ) -> Result<String, MatchError> {
+        let plain = rule.topic_of(database, table)?;
+        if rule.routes_rows() {
+            return Ok(plain);
+        }
+
+        let candidate = Candidate::new(rule, database, table, plain);
+        Ok(self.choose(&candidate, self.is_contested(&candidate)))
+    }
+
+    fn choose(&self, candidate: &Candidate, must_yield: bool) -> String {
+        let Candidate { plain, claim, .. } = candidate;
+        let has_plain = claim.selector == Selector::Literal
+            || self.delivered.contains_key(&candidate.destination())
+            || self.claims.get(plain).is_some_and(|claims| claims.contains(claim));
+        let suffixed = candidate.suffixed();
+        if !has_plain && (must_yield || self.is_taken(&suffixed)) {
+            suffixed
+        } else {
+            plain.clone()
+        }
+    }
+
+    /// Whether the plain topic is for other records, or cannot exist beside a topic that is.
+    fn is_contested(&self, candidate: &Candidate) -> bool {
+        let Candidate { table, plain, claim } = candidate;
+        let was_own = |topic: &String| {
+            let destination = destination(topic, table);
+            self.departed.contains(&destination) || self.delivered.contains_key(&destination)
+        };
+        let Some(similar) = self.taken.get(&metric_name(plain)) else { return false };
+        if !similar.contains(plain) {
+            return !similar.iter().any(was_own);
+        }
+
+        let has_other_origin = match self.origins.get(plain) {
+            Some(origin) => *origin != claim.origin,
+            // Earlier releases stored no origins.
+            None => candidate.is_ambiguous() && !was_own(plain),
+        };
+        let has_rival = self.claims.get(plain).into_iter().flatten().any(|other| {
+            claim.conflicts_with(*other) && !(other.selector == Selector::Literal && was_own(plain))
+        });
+        has_other_origin || has_rival || self.auxiliary.contains(plain)
+    }
+
+    fn record(&mut self, candidate: &Candidate, topic: &str) {
+        self.take(topic);
+        if topic != candidate.plain {
+            return;
+        }
+
+        self.claims.entry(topic.to_owned()).or_default().insert(candidate.claim);
+        if candidate.is_ambiguous() {
+            self.origins.entry(topic.to_owned()).or_insert(candidate.claim.origin);
+        }
+    }
+
+    fn take(&mut self, topic: &str) {
+        self.taken.entry(metric_name(topic)).or_default().insert(topic.to_owned());
+    }
+
+    fn is_taken(&self, topic: &str) -> bool {
+        self.taken.get(&metric_name(topic)).is_some_and(|similar| similar.contains(topic))
+    }
+}
+
+#[cfg(test)]
+mod tests;
