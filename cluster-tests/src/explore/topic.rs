@@ -69,7 +69,10 @@ pub(super) fn fold(mut records: Vec<Record>, settings: &Settings) -> Result<Fold
                     let row = rows.values().find(|row| row.fields.get("code") == Some(code))?;
                     row.id().map(str::to_owned)
                 };
-                let id_in = |image: &Fields| image.get("id")?.clone();
+                // In Debezium's old rows, the other NOT NULL columns have a zero value, which no ID is.
+                let id_in = |image: &Fields| {
+                    image.get("id")?.clone().filter(|id| !matches!(id.as_str(), "0" | ""))
+                };
                 let id = id_in(images[0]).or_else(id_by_code).or_else(|| id_in(images[1]));
                 let id = id.or_else(|| id_in_key(bytes.as_deref()?));
                 Key::Id(settings.splits_updates().then_some(partition), id)
