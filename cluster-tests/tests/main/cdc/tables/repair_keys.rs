@@ -87,6 +87,28 @@ fn key_of_a_table_that_had_the_same_name_is_not_deleted() {
 }
 
 #[test]
+fn row_of_a_renamed_table_is_not_deleted_from_a_topic_without_record_keys() {
+    let schema =
+        "CREATE TABLE t (id int, n int PRIMARY KEY); CREATE TABLE u (id int PRIMARY KEY, n int);
+         CREATE TABLE wider (id int, n int, code int PRIMARY KEY)";
+    let task = CdcTask::named("swapped-unkeyed").schema(schema).with(DEBEZIUM);
+    let mut task = task.with("objects.0.tables: ['public.*']\nformat.key: none").start();
+    task.sql("INSERT INTO t VALUES (1, 2); INSERT INTO wider VALUES (3, 4, 5)");
+    task.catch_up();
+
+    task.sql("TRUNCATE wider; ALTER TABLE t RENAME TO v; ALTER TABLE u RENAME TO t");
+    wait_for_table(&task, "v", |table| table["state"] == "streaming");
+    assert_mentions(&verify(&task, "--repair --yes", 4, &[]).stdout, &["were not deleted"]);
+
+    task.catch_up();
+    let values = task.kafka.records(&task.name).into_iter().filter_map(|record| record.value);
+    let changes = values.map(|value| serde_json::from_slice::<Value>(&value).unwrap());
+    let deletes = changes.filter(|change| change["op"] == "d");
+    let tables: Vec<_> = deletes.map(|change| change["source"]["table"].clone()).collect();
+    assert_eq!(tables, ["wider"], "a row that fits no other table is still deleted");
+}
+
+#[test]
 #[ignore = "variant of key_that_has_moved_to_another_table_of_the_topic_is_not_deleted"]
 fn row_whose_key_another_table_has_deleted_is_no_match() {
     let schema = format!("{TABLE}; CREATE TABLE u (LIKE t INCLUDING ALL)");

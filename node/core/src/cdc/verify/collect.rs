@@ -367,33 +367,42 @@ impl Collector {
         out.push(Finding::Change { partition, expects_tombstone });
         event.position = change.position;
         for &table in self.by_name.get(&*change.table).into_iter().flatten() {
-            event.has_foreign_key =
-                record.readable_key.is_some_and(|key| self.is_foreign_key(table, key));
+            event.has_foreign_key = self.has_foreign_key(table, record.readable_key, &change);
             if self.parse_change(table, event, key, &change, out).is_none() {
                 out.push(Finding::Caveat { table, caveat: Caveat::KeyNotCarried });
             }
         }
     }
 
-    /// Rows that are folded by their key columns are not otherwise matched with those of a table that has
-    /// another key. For a table without a key, every record key is foreign.
-    fn is_foreign_key(&self, table: usize, key: &[u8]) -> bool {
-        let own = &self.tables[table].key;
-        if own.is_empty() {
-            return true;
+    /// Whether a record under a table's name may be of a table with another key, which had that name before.
+    /// Rows that are folded by their key columns are not otherwise matched with the rows of such a table.
+    /// For a table without a key, every record key is foreign.
+    fn has_foreign_key(&self, table: usize, key: Option<&[u8]>, change: &RowChange<'_>) -> bool {
+        let own = &self.tables[table];
+        if own.key.is_empty() {
+            return key.is_some();
         }
 
-        let mut others = self.tables.iter().map(|it| &it.key).filter(|it| *it != own).peekable();
+        let mut others =
+            self.tables.iter().filter(|it| !it.key.is_empty() && it.key != own.key).peekable();
         if !self.repairs || self.identity == RowIdentity::Address || others.peek().is_none() {
             return false;
         }
-        let key = payload(key);
-        let has_columns = |columns: &Vec<String>| {
-            key.as_object().is_some_and(|key| {
-                key.len() == columns.len() && columns.iter().all(|name| key.contains_key(name))
-            })
-        };
-        !has_columns(own) && others.any(has_columns)
+
+        if let Some(serde_json::Value::Object(key)) = key.map(payload) {
+            let is_key_of = |table: &Table| {
+                key.len() == table.key.len() && table.key.iter().all(|name| key.contains_key(name))
+            };
+            return !is_key_of(own) && others.any(is_key_of);
+        }
+
+        // Without the names of the record's key, only the row's columns can rule a table out.
+        let rows = [&change.after, &change.before];
+        let carried_columns = |table: &Table| table.values(rows).flatten().count();
+        others.any(|other| {
+            let carries_key = other.key.iter().all(|name| value(rows, name).is_some());
+            carries_key && carried_columns(other) >= carried_columns(own)
+        })
     }
 
     /// Reads a tombstone as a delete, in case that it stands alone, as compaction leaves it.

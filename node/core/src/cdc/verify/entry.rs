@@ -64,7 +64,7 @@ pub(super) struct Event {
     pub(super) position: Option<Position>,
     /// Whether the record has the whole old row, so that its new row may list only what changed.
     pub(super) has_old_row: bool,
-    /// Whether its key has the columns of another table's key, so that this name may once have been that table's.
+    /// Whether it may be a record of a table with another key, which once had this table's name.
     /// For a table without a key, whether the record has any key.
     pub(super) has_foreign_key: bool,
 }
