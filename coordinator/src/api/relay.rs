@@ -31,7 +31,7 @@ pub(crate) enum Access {
 pub(crate) async fn at_leader<In, Out, Handled, Forwarded>(
     context: &ApiContext,
     access: Access,
-    mut request: Request<In>,
+    request: Request<In>,
     handle: impl FnOnce(Leader, In) -> Handled,
     forward: impl FnOnce(Channel, Request<In>) -> Forwarded,
 ) -> Result<Response<Out>, Status>
@@ -39,35 +39,63 @@ where
     Handled: Future<Output = Result<Out, Status>>,
     Forwarded: Future<Output = Result<Response<Out>, Status>>,
 {
+    let (metadata, extensions, message) = request.into_parts();
+    let head = Request::from_parts(metadata, extensions, ());
+    match route(context, head).await? {
+        Route::Local(leader) => Box::pin(handle(leader, message)).await.map(Response::new),
+        Route::Forward { raft, address, channel, head } => {
+            let status = match Box::pin(forward(channel, head.map(|()| message))).await {
+                Ok(response) => return Ok(response),
+                Err(status) => status,
+            };
+            Err(relay_failed(&raft, &address, access, status).await)
+        }
+    }
+}
+
+/// Where a call is handled.
+enum Route {
+    /// By this coordinator, on behalf of the caller.
+    Local(Leader),
+    /// By the leader at `address`.
+    Forward { raft: Handle, address: String, channel: Channel, head: Box<Request<()>> },
+}
+
+/// Decides where a call is handled. `head` is the request without its message, so that this function is
+/// not compiled again for each method.
+async fn route(context: &ApiContext, mut head: Request<()>) -> Result<Route, Status> {
     let local = context.leader()?;
     let raft = local.handle();
     if local.is_leader() {
-        let caller = Caller::of(&request);
+        let caller = Caller::of(&head);
         // The token was verified against the local state, which may have been out of date.
         let state = read(&local).await?;
         if let Caller::Bearer(bearer) = &caller {
             bearer.check(&state)?;
         }
-        let leader = local.on_behalf_of(&caller.audit_name(&request, raft.dialer().mode()));
-        return Box::pin(handle(leader, request.into_inner())).await.map(Response::new);
+        let name = caller.audit_name(&head, raft.dialer().mode());
+        return Ok(Route::Local(local.on_behalf_of(&name)));
     }
-    let client = client_address(&request).unwrap_or_else(|| MetadataValue::from_static("1"));
-    let relayed = request.metadata_mut().insert(RELAYED_METADATA, client);
+
+    let client = client_address(&head).unwrap_or_else(|| MetadataValue::from_static("1"));
+    let relayed = head.metadata_mut().insert(RELAYED_METADATA, client);
     let leader = raft.leader().filter(|member| member.name != raft.identity().name);
     let (Some(leader), None) = (leader, relayed) else { return Err(error::no_leader(raft).await) };
+
     let channel = raft
         .dialer()
         .channel(&leader.address)
         .map_err(|_| error::unavailable("leader", "its advertised address is invalid", ""))?;
-    let status = match Box::pin(forward(channel, request)).await {
-        Ok(response) => return Ok(response),
-        Err(status) => status,
-    };
-    Err(relay_failed(raft, &leader.address, access, status).await)
+    Ok(Route::Forward {
+        raft: raft.clone(),
+        address: leader.address,
+        channel,
+        head: Box::new(head),
+    })
 }
 
 /// Returns `None` for a call that this coordinator makes itself.
-fn client_address<T>(request: &Request<T>) -> Option<AsciiMetadataValue> {
+fn client_address(request: &Request<()>) -> Option<AsciiMetadataValue> {
     let connection = request.extensions().get::<ConnectionInfo>()?;
     connection.remote.ip().to_canonical().to_string().parse().ok()
 }

@@ -37,7 +37,7 @@ impl Caller {
 
     /// Returns the name to record in the audit log and in task histories. `mode` is this
     /// coordinator's.
-    pub(crate) fn audit_name<T>(&self, request: &Request<T>, mode: Option<TlsMode>) -> String {
+    pub(crate) fn audit_name(&self, request: &Request<()>, mode: Option<TlsMode>) -> String {
         match self {
             Self::Bearer(bearer) => format!("token:{}", bearer.token.name),
             Self::Member(peer) => peer.to_string(),

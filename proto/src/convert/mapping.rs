@@ -36,10 +36,15 @@ impl Decoder {
     pub fn field<W, T: Mapped<W>>(&mut self, name: impl Display, wire: W) -> Option<T> {
         let earlier = self.errors.len();
         let value = T::decode(wire, self);
-        for error in self.errors.split_off(earlier) {
+        self.locate_errors(earlier, &name);
+        value
+    }
+
+    /// Adds a field's name to the paths of the errors from index `first` on.
+    fn locate_errors(&mut self, first: usize, name: &dyn Display) {
+        for error in self.errors.split_off(first) {
             self.errors.push(error.within(&name.to_string()));
         }
-        value
     }
 
     /// Returns the errors in field order.

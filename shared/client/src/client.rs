@@ -3,6 +3,7 @@
 //! Retries reuse the request ID. The cluster applies each ID once, so a retry never repeats a
 //! change.
 
+mod attempts;
 mod follow;
 mod probe;
 #[cfg(test)]
@@ -11,22 +12,18 @@ mod tests;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tidewire_proto::cluster_id::{request_with, set_cluster};
-use tidewire_proto::convert::{CALLER_METADATA, detail_of};
-use tidewire_proto::transport::{effective_code, never_connected, refused_connection};
-use tidewire_tls::handshake_fault;
+use tidewire_proto::convert::CALLER_METADATA;
 use tokio::sync::Mutex;
 use tokio::time;
 use tonic::metadata::{AsciiMetadataValue, MetadataMap};
 use tonic::transport::Channel;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Request, Response, Status};
 
-use crate::{Exit, Failure, Service};
+use self::attempts::Attempts;
+use crate::{Failure, Service};
 
 /// Delay before retrying after all coordinators have failed.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
-/// The error code of a coordinator that has reached its connection limit.
-const AT_CAPACITY: &str = "too_many_connections";
 /// Default of `--timeout` for most commands.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -125,7 +122,7 @@ impl Client {
         message: M,
         send: impl AsyncFn(&mut S, Request<M>) -> Result<Response<R>, Status>,
     ) -> Result<R, Failure> {
-        self.route(CallKind::Repeatable, object, message, send).await
+        Box::pin(self.route(CallKind::Repeatable, object, message, send)).await
     }
 
     /// Like [`Client::call`], for requests whose response differs when repeated. Retries only if
@@ -136,7 +133,7 @@ impl Client {
         message: M,
         send: impl AsyncFn(&mut S, Request<M>) -> Result<Response<R>, Status>,
     ) -> Result<R, Failure> {
-        self.route(CallKind::Once, object, message, send).await
+        Box::pin(self.route(CallKind::Once, object, message, send)).await
     }
 
     /// Like [`Client::call`], for a stream. The timeout applies only to opening it.
@@ -146,9 +143,10 @@ impl Client {
         message: M,
         send: impl AsyncFn(&mut S, Request<M>) -> Result<Response<R>, Status>,
     ) -> Result<R, Failure> {
-        self.route(CallKind::Stream, object, message, send).await
+        Box::pin(self.route(CallKind::Stream, object, message, send)).await
     }
 
+    /// Makes attempts until one succeeds. Callers box the future, which holds several copies of the message.
     async fn route<S: Service, M: Clone, R>(
         &self,
         kind: CallKind,
@@ -156,128 +154,19 @@ impl Client {
         message: M,
         send: impl AsyncFn(&mut S, Request<M>) -> Result<Response<R>, Status>,
     ) -> Result<R, Failure> {
-        let deadline = time::Instant::now() + self.timeout;
-        let routing = self.routing().await?;
-        // The future holds several copies of the message, so it is kept out of every caller's.
-        let attempts =
-            Box::pin(self.try_endpoints(&routing, deadline, kind, object, message, send));
-        let result = attempts.await;
-        if result.as_ref().is_err_and(|failure| failure.exit == Exit::Unreachable) {
-            // The first endpoint may have frozen, and would time out every later call too.
-            self.routing.lock().await.iter_mut().for_each(|routing| routing.is_outdated = true);
-        }
-        result
-    }
-
-    async fn try_endpoints<S: Service, M: Clone, R>(
-        &self,
-        routing: &probe::Routing,
-        deadline: time::Instant,
-        kind: CallKind,
-        object: &str,
-        message: M,
-        send: impl AsyncFn(&mut S, Request<M>) -> Result<Response<R>, Status>,
-    ) -> Result<R, Failure> {
-        let should_retry = if kind == CallKind::Once { had_no_effect } else { is_retryable };
-        let is_last_round = || time::Instant::now() + RETRY_INTERVAL >= deadline;
-        // The latest error that a coordinator explained.
-        let mut explained = None;
+        let mut attempts = Attempts::begin(self, kind, object).await?;
         loop {
-            let mut last = None;
-            let mut reached = false;
-            for coordinator in &routing.channels {
-                let mut request = request_with(&self.metadata, message.clone());
-                set_cluster(&mut request, routing.cluster.as_ref());
-                if kind != CallKind::Stream {
-                    request.set_timeout(deadline - time::Instant::now());
-                }
-                let mut service = S::on(coordinator.clone());
-                let called = Box::pin(send(&mut service, request));
-                let status = match time::timeout_at(deadline, called).await {
-                    Ok(Ok(response)) => return Ok(response.into_inner()),
-                    Ok(Err(status)) => status,
-                    Err(_) => Status::deadline_exceeded("the request timed out"),
-                };
-                if detail_of(&status).is_some() {
-                    explained = Some(status.clone());
-                } else if is_timeout(&status) && is_last_round() {
-                    // The earlier error says why, but this attempt may still take effect.
-                    let failure = Failure::from_status(&explained.unwrap_or(status), object);
-                    return Err(Failure { code: "unknown_outcome".to_owned(), ..failure });
-                }
-                if !should_retry(&status) {
-                    return Err(Failure::from_status(&mark_unknown_outcome(status), object));
-                }
-                // A coordinator's error is more informative than a rejected connection, and that more
-                // than a closed port.
-                let rejected = rejected_connection(&status);
-                let answered = !rejected && !refused_connection(&status);
-                if answered || (rejected && !reached) {
-                    last = Some(status);
-                }
-                reached |= answered;
-            }
-            // Without any connection, there is no election to wait for.
-            if !reached || is_last_round() {
-                return Err(self.final_error(object, last));
-            }
-            time::sleep(RETRY_INTERVAL).await;
+            let (channel, head) = attempts.next().await?;
+            let mut service = S::on(channel);
+            let called = Box::pin(send(&mut service, head.map(|()| message.clone())));
+            let status = match time::timeout_at(attempts.deadline, called).await {
+                Ok(Ok(response)) => return Ok(response.into_inner()),
+                Ok(Err(status)) => status,
+                Err(_) => Status::deadline_exceeded("the request timed out"),
+            };
+            attempts.record_error(status).await?;
         }
     }
-
-    fn final_error(&self, object: &str, last: Option<Status>) -> Failure {
-        match last {
-            Some(status) => Failure::from_status(&status, object),
-            None => Failure::new(
-                Exit::Unreachable,
-                "unreachable",
-                object,
-                format_args!("no coordinator is listening at {}", self.names),
-            )
-            .remedy(
-                "start `tidewire run -f FILE` or a coordinator, or point --endpoint or TIDEWIRE_ENDPOINT at a running one",
-            ),
-        }
-    }
-}
-
-/// tonic reports the expiry of a request's timeout as `Cancelled`.
-fn is_timeout(status: &Status) -> bool {
-    matches!(status.code(), Code::DeadlineExceeded | Code::Cancelled)
-}
-
-/// Whether a retry on this or another coordinator may succeed.
-fn is_retryable(status: &Status) -> bool {
-    match detail_of(status) {
-        Some(detail) => {
-            matches!(detail.code.as_str(), "unavailable" | "unknown_outcome" | AT_CAPACITY)
-        }
-        None => matches!(
-            effective_code(status),
-            Code::Unavailable | Code::Unknown | Code::DeadlineExceeded | Code::Cancelled
-        ),
-    }
-}
-
-/// Whether a failed call certainly changed nothing.
-fn had_no_effect(status: &Status) -> bool {
-    match detail_of(status) {
-        Some(detail) => matches!(detail.code.as_str(), "unavailable" | AT_CAPACITY),
-        None => never_connected(status),
-    }
-}
-
-/// Maps a connection lost during a call to `Unknown`, because the call may have taken effect.
-fn mark_unknown_outcome(status: Status) -> Status {
-    match (detail_of(&status), status.code()) {
-        (None, Code::Unavailable | Code::Cancelled) => Status::unknown(status.message()),
-        _ => status,
-    }
-}
-
-/// Whether the TLS handshake failed, or the coordinator has no capacity for the connection.
-fn rejected_connection(status: &Status) -> bool {
-    handshake_fault(status).is_some() || detail_of(status).is_some_and(|it| it.code == AT_CAPACITY)
 }
 
 /// Generates a unique request ID.

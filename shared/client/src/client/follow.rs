@@ -5,7 +5,8 @@ use tidewire_proto::convert::detail_of;
 use tokio::time::{self, Instant};
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{Client, RETRY_INTERVAL, is_retryable};
+use super::attempts::is_retryable;
+use super::{Client, RETRY_INTERVAL};
 use crate::{Admin, Failure};
 
 impl Client {

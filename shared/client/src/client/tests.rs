@@ -6,9 +6,10 @@ use h2::Reason;
 use tidewire_proto::admin::v1::{ClusterStatusRequest, ErrorDetail};
 use tidewire_proto::convert::status;
 use tokio::net::TcpListener;
+use tonic::Code;
 
 use super::*;
-use crate::Admin;
+use crate::{Admin, Exit};
 
 /// Fails the first attempt with "no leader", and the second with `late` once the deadline passes.
 async fn cut_short(late: Option<Status>) -> Failure {
