@@ -1,4 +1,4 @@
-# Runs the static checks and the default tests. The release workflow also calls it.
+# Runs the static checks and the tests of all guarantees. The release workflow also calls it.
 name: test
 
 on:
@@ -25,3 +25,12 @@ jobs:
       - if: failure()
         uses: actions/upload-artifact@v4
         with: {name: logs, path: target/logs}
+
+  # This image has no JDK.
+  cargo-test:
+    runs-on: ubuntu-24.04
+    container: rust:1.95-bookworm
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v5
+      - run: cargo test --locked

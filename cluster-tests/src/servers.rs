@@ -1,9 +1,6 @@
 //! The PostgreSQL servers and Kafka brokers of the tests. Starting a broker takes several seconds of
 //! CPU time, so tests share brokers or take turns on them.
 
-#[cfg(feature = "librdkafka")]
-mod admin;
-
 use std::ops::{Deref, Range};
 use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 

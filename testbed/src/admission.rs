@@ -2,7 +2,7 @@
 //!
 //! The tests share servers, so they are threads of one process, and libtest starts them all at once.
 //! Each connects to the runner's socket, sends its name in a line, and waits for one byte. At its end it
-//! sends the weight that its fixtures have declared. Under `cargo test`, tests start without waiting.
+//! sends the weight that its fixtures have declared. Without a runner, tests start at once.
 
 use std::cell::Cell;
 use std::ffi::OsStr;

@@ -1,25 +1,30 @@
-//! Compiles and lints the workspace in one pass, with Clippy's driver in place of rustc.
+//! Compiles or lints all targets of the workspace.
 
 use std::collections::BTreeSet;
+use std::env;
 use std::io::{self, BufRead, BufReader, IsTerminal};
 use std::path::PathBuf;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use anyhow::{Context, Result, ensure};
 use serde::Deserialize;
-use tidewire_testbed::process;
 
-use crate::prerequisites::{KERBEROS_BUILD, Missing};
 use crate::{cargo, screen};
 
-const CLIPPY: &str = "clippy-driver";
+/// The targets of two cargo commands. `--all-targets` and `--tests` leave out the programs that have
+/// `test = false`, and make cargo ignore `--test`.
+pub(crate) const TARGETS: [&[&str]; 2] =
+    [&["--lib", "--bins", "--test=*", "--bench=*"], &["--tests"]];
 
 /// An executable that contains tests.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct TestProgram {
     /// The directory of its package, relative to the repository root.
     pub(crate) package: String,
     pub(crate) target: String,
     pub(crate) path: PathBuf,
+    /// Whether its manifest has `test = false`, which keeps it out of `cargo test`.
+    pub(crate) needs_servers: bool,
 }
 
 /// A line of cargo's JSON output.
@@ -50,7 +55,8 @@ struct Artifact {
 #[derive(Deserialize)]
 struct Target {
     name: String,
-    /// False for a benchmark.
+    kind: Vec<String>,
+    /// Whether `cargo test` runs it.
     test: bool,
 }
 
@@ -60,62 +66,81 @@ struct Profile {
     test: bool,
 }
 
-/// The result of a successful build.
-pub(crate) struct Build {
-    pub(crate) programs: Vec<TestProgram>,
-    /// Whether Clippy is installed.
-    pub(crate) is_linted: bool,
-    pub(crate) has_warnings: bool,
+/// Builds every target, and returns those that contain tests.
+pub(crate) fn test_programs() -> Result<Vec<TestProgram>> {
+    let output = Output::of("build")?;
+    Ok(output.programs.into_iter().collect())
 }
 
-/// Builds every target. Leaves out Kerberos if its libraries are missing.
-pub(crate) fn workspace() -> Result<Build> {
-    let features = match Missing::among(&[KERBEROS_BUILD]) {
-        None => cargo::TEST_FEATURES,
-        Some(_) => cargo::FAULT_POINTS,
-    };
-    // rustup has a proxy of this name even without the component.
-    let is_linted = process::run(Command::new(CLIPPY).arg("--version")).is_ok();
-
-    // Doctests are not built: there are none.
-    let mut build = cargo::command(&["build", "--workspace", "--features", features]);
-    build.args(["--lib", "--bins", "--tests", "--bench=*", "--keep-going", "--message-format"]);
-    build.arg(if io::stderr().is_terminal() { "json-diagnostic-rendered-ansi" } else { "json" });
-    if is_linted {
-        build.env("RUSTC_WORKSPACE_WRAPPER", CLIPPY);
+/// Runs Clippy on every target, and fails on any warning.
+pub(crate) fn lint() -> Result<()> {
+    // CI compiles with Clippy's driver, so that its lints and its tests share one build.
+    let build_lints =
+        env::var_os("RUSTC_WORKSPACE_WRAPPER").is_some_and(|it| it == "clippy-driver");
+    let output = Output::of(if build_lints { "build" } else { "clippy" })?;
+    if build_lints {
+        cargo::remove_debug_binary()?;
     }
 
-    screen::timed("build", || {
-        let mut cargo = build.stdin(Stdio::null()).stdout(Stdio::piped()).spawn()?;
-        let output = BufReader::new(cargo.stdout.take().context("read cargo's output")?);
-        let build = read(output, is_linted);
-        ensure!(cargo.wait()?.success(), "the build failed");
-        build
-    })
+    ensure!(output.diagnostics.is_empty(), "the lints failed; `cargo x fix` repairs what it can");
+    Ok(())
 }
 
-/// Prints each diagnostic once. Cargo repeats those of crates that are already compiled.
-fn read(output: impl BufRead, is_linted: bool) -> Result<Build> {
-    let mut programs = Vec::new();
-    let mut diagnostics = BTreeSet::new();
-    for line in output.lines() {
-        match serde_json::from_str(&line?).context("parse cargo's output")? {
-            Message::Diagnostic { message } if !diagnostics.contains(&message.rendered) => {
-                screen::note(&message.rendered);
-                diagnostics.insert(message.rendered);
+/// What cargo has reported.
+#[derive(Default)]
+struct Output {
+    programs: BTreeSet<TestProgram>,
+    diagnostics: BTreeSet<String>,
+}
+
+impl Output {
+    /// Runs a cargo subcommand for all targets.
+    fn of(subcommand: &str) -> Result<Self> {
+        let mut output = Self::default();
+        screen::timed(subcommand, || TARGETS.iter().try_for_each(|it| output.run(subcommand, it)))?;
+        Ok(output)
+    }
+
+    fn run(&mut self, subcommand: &str, targets: &[&str]) -> Result<()> {
+        let format =
+            if io::stderr().is_terminal() { "json-diagnostic-rendered-ansi" } else { "json" };
+        let mut command = cargo::command(&[subcommand, "--keep-going", "--message-format", format]);
+        command.args(cargo::debug_options()).args(targets);
+
+        let mut cargo = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn()?;
+        let read = self.read(BufReader::new(cargo.stdout.take().context("read cargo's output")?));
+        ensure!(cargo.wait()?.success(), "cargo {subcommand} failed");
+        read
+    }
+
+    /// Prints each diagnostic once. Cargo repeats those of crates that are already compiled.
+    fn read(&mut self, output: impl BufRead) -> Result<()> {
+        for line in output.lines() {
+            match serde_json::from_str(&line?).context("parse cargo's output")? {
+                Message::Diagnostic { message }
+                    if !self.diagnostics.contains(&message.rendered) =>
+                {
+                    screen::note(&message.rendered);
+                    self.diagnostics.insert(message.rendered);
+                }
+                Message::Artifact(Artifact {
+                    manifest_path,
+                    target,
+                    executable: Some(path),
+                    profile,
+                }) if profile.test && target.kind != ["bench"] => {
+                    self.programs.insert(TestProgram {
+                        package: cargo::package_of(&manifest_path)?,
+                        target: target.name,
+                        path,
+                        needs_servers: !target.test,
+                    });
+                }
+                _ => {}
             }
-            Message::Artifact(artifact) if artifact.profile.test && artifact.target.test => {
-                programs.push(TestProgram {
-                    package: cargo::package_of(&artifact.manifest_path)?,
-                    target: artifact.target.name,
-                    path: artifact.executable.context("a test without an executable")?,
-                });
-            }
-            _ => {}
         }
+        Ok(())
     }
-    programs.sort_by(|a, b| (&a.package, &a.target).cmp(&(&b.package, &b.target)));
-    Ok(Build { programs, is_linted, has_warnings: !diagnostics.is_empty() })
 }
 
 #[cfg(test)]
@@ -126,27 +151,34 @@ mod tests {
 
     #[test]
     fn only_tests_are_returned_and_a_warning_is_noticed() {
-        let artifact = |name: &str, has_tests: bool, has_harness: bool| {
+        let artifact = |name: &str, kind: &str, is_default: bool| {
             json!({
                 "reason": "compiler-artifact",
                 "manifest_path": cargo::repo_root().join("node/core/Cargo.toml"),
-                "target": {"name": name, "test": has_tests},
-                "profile": {"test": has_harness},
+                "target": {"name": name, "kind": [kind], "test": is_default},
+                "profile": {"test": kind != "bin"},
                 "executable": name,
             })
         };
         let lines = [
-            artifact("model", true, true),
-            artifact("codec", false, true),
-            artifact("bin", true, false),
+            artifact("model", "test", true),
+            artifact("servers", "test", false),
+            artifact("codec", "bench", false),
+            artifact("tool", "bin", true),
+            artifact("model", "test", true),
         ];
-        let output = lines.map(|line| format!("{line}\n")).concat();
-        let Build { programs, has_warnings, .. } = read(output.as_bytes(), true).unwrap();
-        assert!(!has_warnings);
-        let found = Vec::from_iter(programs.iter().map(|it| (&*it.package, &*it.target)));
-        assert_eq!(found, [("node/core", "model")]);
+        let mut output = Output::default();
+        output.read(lines.map(|line| format!("{line}\n")).concat().as_bytes()).unwrap();
+        assert!(output.diagnostics.is_empty());
+        let found: Vec<_> = output
+            .programs
+            .iter()
+            .map(|it| (&*it.package, &*it.target, it.needs_servers))
+            .collect();
+        assert_eq!(found, [("node/core", "model", false), ("node/core", "servers", true)]);
 
         let warning = json!({"reason": "compiler-message", "message": {"rendered": "(expected)"}});
-        assert!(read(format!("{output}{warning}").as_bytes(), true).unwrap().has_warnings);
+        output.read(warning.to_string().as_bytes()).unwrap();
+        assert_eq!(output.diagnostics.len(), 1);
     }
 }

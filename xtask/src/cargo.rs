@@ -8,12 +8,20 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, Result, ensure};
 use tidewire_testbed::cluster;
 
-use crate::{prerequisites, screen};
+use crate::prerequisites::{self, KERBEROS_BUILD, Missing};
+use crate::screen;
 
-/// The feature that fault tests need. Fault points are inert unless enabled by name.
-pub(crate) const FAULT_POINTS: &str = "tidewire/fault-points";
-/// The features of the build that is linted and tested.
-pub(crate) const TEST_FEATURES: &str = "tidewire/fault-points,tidewire/kerberos";
+/// Returns the options of every debug build, so that the demo, the tests and the other commands share one.
+///
+/// With `--workspace`, dependencies have the features with which xtask has already compiled them. Fault
+/// points do nothing unless a test enables them. Kerberos is left out if its libraries are missing.
+pub(crate) fn debug_options() -> [&'static str; 2] {
+    let features = match Missing::among(&[KERBEROS_BUILD]) {
+        None => "--features=tidewire/fault-points,tidewire/kerberos",
+        Some(_) => "--features=tidewire/fault-points",
+    };
+    ["--workspace", features]
+}
 
 /// Returns the repository root.
 pub(crate) fn repo_root() -> &'static Path {
@@ -56,14 +64,12 @@ pub(crate) fn run(name: &str, arguments: &[&str], variables: &[(&str, &str)]) ->
 /// How the binary is built.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Profile {
-    /// A debug build.
+    /// With [`debug_options`].
     Debug,
-    /// A debug build that takes the least time once: not incremental, and without debug information.
-    Demo,
-    /// A debug build with the `fault-points` feature, stored separately from the normal binary.
-    FaultPoints,
-    /// A release build, with Kerberos.
+    /// As `cargo install` does, with Kerberos.
     Release,
+    /// Fully optimised, with Kerberos.
+    Dist,
 }
 
 /// Builds the binary with progress on stderr, unless `TIDEWIRE_BIN` names one, and returns its path.
@@ -71,30 +77,28 @@ pub(crate) fn build_binary(profile: Profile) -> Result<PathBuf> {
     if env::var_os("TIDEWIRE_BIN").is_some() {
         return cluster::binary();
     }
-    // With `--workspace`, dependencies have the features with which xtask has already compiled them.
-    let options: &[&str] = match profile {
-        Profile::Debug => &["--workspace"],
-        Profile::Demo => &[
-            "--workspace",
-            "--config=profile.dev.incremental=false",
-            "--config=profile.dev.debug=false",
-        ],
-        Profile::FaultPoints => &["--workspace", "--features", FAULT_POINTS],
-        Profile::Release => {
-            prerequisites::require(&[prerequisites::KERBEROS_BUILD])?;
-            &["--package", "tidewire", "--release", "--features", "kerberos"]
-        }
-    };
-    run("build", &[&["build", "--bin", "tidewire"], options].concat(), &[])?;
     match profile {
-        Profile::Debug | Profile::Demo => Ok(debug_binary()),
-        Profile::FaultPoints => {
-            let path = link_fault_binary()?;
-            remove_debug_binary()?;
-            Ok(path)
-        }
-        Profile::Release => Ok(target().join("release/tidewire")),
+        Profile::Debug => build_debug_binary(),
+        Profile::Release => build_optimised_binary("release"),
+        Profile::Dist => build_optimised_binary("distribution"),
     }
+}
+
+fn build_debug_binary() -> Result<PathBuf> {
+    run("build", &[["build", "--bin=tidewire"], debug_options()].concat(), &[])?;
+    let path = link_fault_binary()?;
+    remove_debug_binary()?;
+    Ok(path)
+}
+
+fn build_optimised_binary(profile: &str) -> Result<PathBuf> {
+    prerequisites::require(&[KERBEROS_BUILD])?;
+    run(
+        "build",
+        &["build", "--package=tidewire", "--features=kerberos", "--profile", profile],
+        &[],
+    )?;
+    Ok(target().join(profile).join("tidewire"))
 }
 
 fn debug_binary() -> PathBuf {

@@ -14,7 +14,7 @@ use tidewire_testbed::oracle::Format;
 use tidewire_testbed::servers::kafka::{V2_5, V2_8, V3_9};
 use tidewire_testbed::servers::postgres::VERSIONS;
 
-use crate::{checks, downloads, screen};
+use crate::{cargo, downloads, screen};
 
 const KAFKA_RELEASES: [&str; 3] = [V2_5, V2_8, V3_9];
 
@@ -90,7 +90,7 @@ struct FaultStats {
 pub(crate) fn run(arguments: &ChaosArguments) -> Result<ExitCode> {
     check(arguments)?;
     downloads::default_servers()?;
-    let binary = checks::build_for_faults()?;
+    let binary = cargo::build_binary(cargo::Profile::Debug)?;
     let release = KAFKA_RELEASES.into_iter().find(|it| arguments.kafka.as_deref() == Some(it));
     let brokers = Brokers { release, tls: arguments.tls };
     match arguments.kind {

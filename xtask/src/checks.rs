@@ -3,11 +3,10 @@
 use std::path::PathBuf;
 use std::process::Command;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Result, bail};
 use tidewire_testbed::{process, tools};
 
 use crate::prerequisites::{self, BUILD, CHECKS, KERBEROS_BUILD};
-use crate::test_run::guarantees;
 use crate::tool::Tool;
 use crate::{build, cargo, dependencies, explore, python, screen, site, tidy};
 
@@ -15,13 +14,7 @@ use crate::{build, cargo, dependencies, explore, python, screen, site, tidy};
 pub(crate) fn verify() -> Result<()> {
     prerequisites::require(&[BUILD, KERBEROS_BUILD, CHECKS])?;
     check_files()?;
-
-    // The tests reuse this build.
-    let build = build::workspace()?;
-    cargo::remove_debug_binary()?;
-    ensure!(build.is_linted, "Clippy is missing: run `rustup component add clippy`");
-    ensure!(!build.has_warnings, "the lints failed; `cargo x fix` repairs what it can");
-    Ok(())
+    build::lint()
 }
 
 /// Runs the static checks that compile nothing.
@@ -39,32 +32,18 @@ fn check_files() -> Result<()> {
 
 /// Applies automatic fixes, then reports the remaining findings.
 pub(crate) fn fix() -> Result<()> {
-    let clippy = [
-        "clippy",
-        "--quiet",
-        "--workspace",
-        "--all-targets",
-        "--fix",
-        "--allow-dirty",
-        "--allow-staged",
-    ];
-    cargo::run("lints", &clippy, &[])?;
+    let clippy = ["clippy", "--quiet", "--fix", "--allow-dirty", "--allow-staged"];
+    for targets in build::TARGETS {
+        cargo::run("lints", &[&clippy[..], &cargo::debug_options(), targets].concat(), &[])?;
+    }
     cargo::run("format", &["fmt", "--all"], &[])?;
     check_tidy()
-}
-
-/// Builds the binary for cluster tests. Its fault points pause a node at exact steps of startup or
-/// commit, which an external signal cannot hit reliably. The demo and benchmarks use the normal
-/// binary, which has no fault points.
-pub(crate) fn build_for_faults() -> Result<PathBuf> {
-    cargo::build_binary(cargo::Profile::FaultPoints)
 }
 
 /// Runs the repository's own lint rules.
 pub(crate) fn check_tidy() -> Result<()> {
     let root = cargo::repo_root();
-    let findings =
-        [tidy::findings(root)?, guarantees::findings(root)?, explore::findings(root)?].concat();
+    let findings = [tidy::findings(root)?, explore::findings(root)?].concat();
     for finding in &findings {
         screen::note(finding);
     }

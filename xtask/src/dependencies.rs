@@ -22,20 +22,20 @@ pub(crate) fn check() -> Result<()> {
     check_features()
 }
 
-/// Checks that the tests enable no further feature of a crate that xtask needs. That crate and all
-/// that depend on it would be compiled twice.
+/// Checks that the tests enable no further feature of a crate that xtask or the binary needs. That crate
+/// and all that depend on it would be compiled twice.
 fn check_features() -> Result<()> {
-    let tree = |options: &[&str]| {
-        process::run(cargo::command(&["tree", "--prefix=none", "--format={p};{f};"]).args(options))
+    let tree = |edges: &str| {
+        let mut tree =
+            cargo::command(&["tree", "--prefix=none", "--format={p};{f};", "--edges", edges]);
+        process::run(tree.args(cargo::debug_options()))
     };
-    let xtask = tree(&["--package=xtask", "--edges=normal,build"])?;
-    let normal = tree(&["--workspace", "--edges=normal,build"])?;
-    let tests = tree(&["--workspace", "--features", cargo::TEST_FEATURES])?;
-    for line in normal.lines().filter(|line| !line.starts_with("tidewire")) {
+
+    let with_tests = tree("normal,build,dev")?;
+    for line in tree("normal,build")?.lines() {
         let Some((package, _)) = line.split_once(';') else { continue };
         ensure!(
-            !xtask.contains(&format!("\n{package};"))
-                || tests.contains(line.trim_end_matches(" (*)")),
+            with_tests.contains(line.trim_end_matches(" (*)")),
             "{package} has more features in the tests; enable them in testbed/Cargo.toml too"
         );
     }

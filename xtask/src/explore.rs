@@ -12,7 +12,7 @@ use clap::Args;
 use tidewire_cluster_tests::explore::{self, Explorer, Outcome, Script, Violation};
 use tidewire_cluster_tests::servers::postgres;
 
-use crate::{cargo, checks, downloads, screen};
+use crate::{cargo, downloads, screen};
 
 const KEYS_PAGE: &str = "docs/reference/document-keys.md";
 
@@ -45,7 +45,7 @@ pub(crate) fn run(arguments: &ExploreArguments) -> Result<ExitCode> {
     };
     let given: Vec<(String, Script)> = arguments.scripts.iter().map(read).collect::<Result<_>>()?;
     downloads::default_servers()?;
-    let explorer = Explorer::start(checks::build_for_faults()?);
+    let explorer = Explorer::start(cargo::build_binary(cargo::Profile::Debug)?);
     let deadline = Instant::now() + Duration::from_secs(arguments.minutes * 60);
     let started = AtomicU64::new(0);
     let next = || {

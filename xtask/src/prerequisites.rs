@@ -105,6 +105,7 @@ const NAMESPACES: &[Prerequisite] =
 
 pub(crate) const NEEDS: &[Need] = &[
     Need::by_default("a browser", &[&[program("chromedriver", "chromium-driver")]]),
+    Need::by_default("a JDK", &[SERVERS]),
     Need::by_default("a KDC", &[KERBEROS_BUILD, KDC]),
     Need::by_default("IPv6", &[&[Prerequisite(Ipv6, None)]]),
     Need::by_default("Prometheus", &[PROMETHEUS]),

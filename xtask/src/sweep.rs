@@ -8,7 +8,7 @@ use anyhow::{Result, ensure};
 use clap::Args;
 use tidewire_cluster_tests::sweep::{self, Case, Outcome, Scenario, Sweep};
 
-use crate::{checks, downloads, screen};
+use crate::{cargo, downloads, screen};
 
 #[derive(Args)]
 pub(crate) struct SweepArguments {
@@ -34,7 +34,7 @@ pub(crate) struct SweepArguments {
 pub(crate) fn run(arguments: &SweepArguments) -> Result<ExitCode> {
     let scenarios = scenarios(&arguments.scenarios)?;
     downloads::default_servers()?;
-    let binary = checks::build_for_faults()?;
+    let binary = cargo::build_binary(cargo::Profile::Debug)?;
     let started = Instant::now();
     let mut sweep =
         screen::step("start the servers", || Sweep::start(binary, arguments.jobs.into()))?;

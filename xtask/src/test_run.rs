@@ -1,19 +1,20 @@
 //! `cargo x test`: builds the workspace, selects tests, runs them and reports.
 
-use std::{fs, thread};
+use std::fs;
+use std::ops::RangeInclusive;
 
-use anyhow::{Result, anyhow, ensure};
+use anyhow::{Result, ensure};
 use clap::Args;
 use rustix::process::{Resource, getrlimit, setrlimit};
 use tidewire_testbed::previous_release;
 
-use crate::build::{self, Build};
 use crate::prerequisites::{self, BUILD, SERVERS, TESTS};
-use crate::{cargo, downloads, logs, screen};
+use crate::{build, cargo, downloads, logs, screen};
 
 mod changes;
 mod costs;
-pub(crate) mod guarantees;
+mod guarantees;
+mod level;
 mod load;
 mod plan;
 mod program;
@@ -24,23 +25,27 @@ mod schedule;
 
 use changes::Selection;
 use costs::Costs;
+use guarantees::Guarantees;
+use level::Level;
 use plan::Plan;
 use program::Environment;
-use reason::Scope;
 
 const CLUSTER_TESTS: &str = "cluster-tests";
 
 #[derive(Args)]
 pub(crate) struct TestArguments {
-    /// Run only the tests whose names contain one of these, variants included
+    /// Run only the tests whose names contain one of these
     names: Vec<String>,
-    /// Skip the cluster tests
+    /// Run the tests of all crates, also those that need servers, but no cluster tests
     #[arg(long)]
     quick: bool,
-    /// Include all variants, the long tests, and those that need root or further tools
+    /// Run the tests that CI adds to the default ones: the other guarantees, and clients against real servers
+    #[arg(long, conflicts_with_all = ["names", "quick", "all", "changed"])]
+    other_guarantees: bool,
+    /// Run every test, also the long ones and those that need root or further tools
     #[arg(long, conflicts_with = "quick")]
     all: bool,
-    /// Run only the tests and variants that the changes since REV can affect, committed or not
+    /// Run only the tests that the changes since REV can affect, committed or not
     #[arg(long, value_name = "REV", num_args = 0..=1, default_missing_value = "HEAD")]
     changed: Option<String>,
     /// Fail if a test cannot run because a tool is missing
@@ -52,14 +57,22 @@ pub(crate) struct TestArguments {
 }
 
 impl TestArguments {
-    fn scope(&self) -> Scope {
+    fn levels(&self) -> RangeInclusive<Level> {
         if self.all {
-            Scope::All
+            Level::MainPath..=Level::Nightly
         } else if self.changed.is_some() || !self.names.is_empty() {
-            Scope::Variants
+            Level::MainPath..=Level::FurtherCase
+        } else if self.quick {
+            Level::MainPath..=Level::Guarantee
+        } else if self.other_guarantees {
+            Level::Guarantee..=Level::Guarantee
         } else {
-            Scope::Default
+            Level::MainPath..=Level::MainPath
         }
+    }
+
+    fn selects_name(&self, test: &str) -> bool {
+        self.names.is_empty() || self.names.iter().any(|name| test.contains(name))
     }
 }
 
@@ -68,9 +81,11 @@ pub(crate) fn run(arguments: &TestArguments) -> Result<()> {
     prerequisites::require(&[BUILD, SERVERS, TESTS])?;
     let selection = arguments.changed.as_deref().map(Selection::since).transpose()?;
     let mut costs = Costs::read(cargo::repo_root())?;
+    let guarantees = Guarantees::read(cargo::repo_root())?;
+    let highest = *arguments.levels().end();
 
-    let build = build_and_download(arguments.scope())?;
-    let plan = Plan::new(build.programs, arguments, selection.as_ref())?;
+    let programs = downloads::during(|| download(highest), build::test_programs)?;
+    let plan = Plan::new(programs, arguments, &guarantees, selection.as_ref())?;
     if plan.needs_previous_release {
         // Compiling during the cluster tests would cause timeouts.
         screen::step("build the previous release", previous_release::binary)?;
@@ -78,7 +93,7 @@ pub(crate) fn run(arguments: &TestArguments) -> Result<()> {
 
     let environment =
         Environment { binary: cargo::link_fault_binary()?, logs: logs::create("test")? };
-    let deadline = runner::deadline(arguments.scope());
+    let deadline = runner::deadline(highest);
     raise_file_limit()?;
     let results = runner::run(&plan.suites, &costs, &environment, deadline);
     cargo::remove_debug_binary()?;
@@ -86,7 +101,7 @@ pub(crate) fn run(arguments: &TestArguments) -> Result<()> {
 
     screen::result(report::summary(&plan, &results, &environment.logs))?;
     if arguments.record_costs {
-        costs.record(&results, arguments.scope());
+        costs.record(&results, highest);
         costs.write(cargo::repo_root())?;
     }
     ensure!(results.failures.is_empty(), "tests failed");
@@ -104,16 +119,13 @@ fn raise_file_limit() -> Result<()> {
     Ok(setrlimit(Resource::Nofile, limit)?)
 }
 
-/// The downloads leave the cores mostly idle, so they run beside the build.
-fn build_and_download(scope: Scope) -> Result<Build> {
-    let downloads = thread::spawn(move || {
-        downloads::test_servers()?;
-        if scope > Scope::Default {
-            downloads::variant_servers()?;
-        }
-        anyhow::Ok(())
-    });
-    let build = build::workspace();
-    downloads.join().map_err(|_| anyhow!("the downloads panicked"))??;
-    build
+fn download(highest: Level) -> Result<()> {
+    downloads::main_path_servers()?;
+    if highest >= Level::Guarantee {
+        downloads::guarantee_servers()?;
+    }
+    if highest >= Level::FurtherCase {
+        downloads::further_servers()?;
+    }
+    Ok(())
 }

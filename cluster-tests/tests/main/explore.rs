@@ -15,7 +15,6 @@ fn random_tasks_and_histories_keep_the_invariants() -> Result<()> {
 }
 
 #[test]
-#[ignore = "variant of random_tasks_and_histories_keep_the_invariants"]
 fn random_edits_and_restarts_of_run_keep_the_invariants() -> Result<()> {
     explore([4 * seed()])
 }
@@ -49,7 +48,6 @@ fn changelog_script(keys: &str) -> Result<Script> {
 }
 
 #[test]
-#[ignore = "variant of random_tasks_and_histories_keep_the_invariants"]
 fn changelogs_and_versions_hold_only_with_their_keys() -> Result<()> {
     let explorer = Explorer::start(binary()?);
     for (keys, broken) in [
@@ -67,7 +65,6 @@ fn changelogs_and_versions_hold_only_with_their_keys() -> Result<()> {
 }
 
 #[test]
-#[ignore = "variant of random_tasks_and_histories_keep_the_invariants"]
 fn table_that_loses_its_key_keeps_its_warning_although_its_rows_match() -> Result<()> {
     let script = "set format.type: dts_avro
          set objects.0.topic: '$run-{table}'

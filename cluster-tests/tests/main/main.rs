@@ -7,6 +7,7 @@
 #[macro_use]
 extern crate tidewire_test_macros;
 
+mod broker_admin;
 mod cdc;
 mod console;
 mod control;

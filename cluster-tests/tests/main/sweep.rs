@@ -37,7 +37,6 @@ fn misleading_failures_change_no_result() -> Result<()> {
 }
 
 #[test]
-#[ignore = "variant of misleading_failures_change_no_result"]
 fn sampled_failures_change_no_result() -> Result<()> {
     let mut sweep = Sweep::start(binary()?, JOBS)?;
     let cases = sweep.record(&sweep::sample(sweep::scenarios(), JOBS, seed()))?;

@@ -157,7 +157,7 @@ async fn corrupt_each_page(path: &Path, expected: &[u64], vote: Option<Vote>) ->
 }
 
 #[tokio::test]
-#[ignore = "variant of coordinator_rejects_corrupt_log_and_can_rejoin"]
+#[ignore = "long"]
 async fn flipped_byte_is_detected_or_harmless() {
     let directory = TempDir::new().expect("directory");
     let path = directory.path().join("log.redb");

@@ -148,7 +148,7 @@ async fn https_webhook_requires_matching_ca() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "variant of delay_and_failure_alerts_fire_and_resolve"]
+#[ignore = "needs a JDK"]
 async fn email_is_delivered_in_every_security_mode() {
     let group = Group::ready(1).await;
     let authority = Authority::new("alerts").expect("an authority");

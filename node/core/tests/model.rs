@@ -68,7 +68,7 @@ fn three_successive_owners_preserve_exactly_once() {
 }
 
 #[test]
-#[ignore = "variant of three_successive_owners_preserve_exactly_once"]
+#[ignore = "long"]
 fn delayed_end_txn_preserves_exactly_once() {
     assert_safe(&Budget { late: 1, ..NO_FAILURES });
 }
@@ -85,7 +85,7 @@ fn delayed_end_txn_with_aborts_preserves_exactly_once() {
 }
 
 #[test]
-#[ignore = "variant of three_successive_owners_preserve_exactly_once"]
+#[ignore = "long"]
 fn open_foreign_transaction_hides_no_position() {
     assert_safe(&Budget { foreign: true, ..NO_FAILURES });
 }

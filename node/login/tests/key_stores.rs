@@ -22,6 +22,7 @@ fn blocks(secret: Option<Secret>) -> Vec<Vec<u8>> {
 }
 
 #[test]
+#[ignore = "needs a JDK"]
 fn stores_yield_their_certificates_and_key() {
     let (folder, authority) = (tempfile::tempdir().unwrap(), Authority::new("stores").unwrap());
     let client = authority.client("carrier").unwrap();
@@ -55,6 +56,7 @@ fn stores_yield_their_certificates_and_key() {
 }
 
 #[test]
+#[ignore = "needs a JDK"]
 fn a_damaged_jks_store_is_an_error() {
     let header =
         [&[0xFE, 0xED, 0xFE, 0xED, 0, 0, 0, 2, 0, 0, 0, 1, 0, 0, 0, 1][..], &[0; 10]].concat();
@@ -67,6 +69,7 @@ fn a_damaged_jks_store_is_an_error() {
 }
 
 #[test]
+#[ignore = "needs a JDK"]
 fn unsupported_pkcs12_store_is_not_reported_as_a_wrong_password() {
     const SHA_256: [u8; 9] = [0x60, 0x86, 0x48, 0x01, 0x65, 0x03, 0x04, 0x02, 0x01];
     const PBMAC1: [u8; 9] = [0x2A, 0x86, 0x48, 0x86, 0xF7, 0x0D, 0x01, 0x05, 0x0E];

@@ -114,8 +114,8 @@ pub(crate) fn run(arguments: &DemoArguments) -> Result<ExitCode> {
 
 /// Returns whether verification passed.
 fn run_kinds(arguments: &DemoArguments) -> Result<bool> {
-    downloads::default_servers()?;
-    let binary = cargo::build_binary(cargo::Profile::Demo)?;
+    let build = || cargo::build_binary(cargo::Profile::Debug);
+    let binary = downloads::during(downloads::default_servers, build)?;
     let options = ClusterOptions { binary: Some(binary), ..ClusterOptions::default() };
 
     let mut passed = true;

@@ -43,9 +43,7 @@ pub(crate) fn run(arguments: DistArguments) -> Result<()> {
     tools::require("dpkg-gencontrol", "apt install dpkg-dev")?;
     let binary = match arguments.binary {
         Some(path) => Binary::inspect(&path)?,
-        None if arguments.kerberos => {
-            Binary::inspect(&cargo::build_binary(cargo::Profile::Release)?)?
-        }
+        None if arguments.kerberos => Binary::inspect(&cargo::build_binary(cargo::Profile::Dist)?)?,
         None => Binary::build_portable(arguments.arch.map_or_else(Architecture::of_host, Ok)?)?,
     };
     let out = path::absolute(arguments.out.unwrap_or_else(|| cargo::target().join("dist")))?;

@@ -6,10 +6,10 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 
-use super::reason::Scope;
+use super::level::Level;
 use super::runner::Results;
 
-pub(super) const FILE: &str = "cluster-tests/costs.txt";
+const FILE: &str = "cluster-tests/costs.txt";
 const HEADER: &str =
     "# Seconds, weight and name. Written by `cargo x test --record-costs` on two idle cores.\n";
 
@@ -31,7 +31,7 @@ impl Costs {
         Self::parse(&fs::read_to_string(root.join(FILE)).with_context(|| format!("read {FILE}"))?)
     }
 
-    pub(super) fn parse(text: &str) -> Result<Self> {
+    fn parse(text: &str) -> Result<Self> {
         let lines = text.lines().filter(|line| !line.starts_with('#'));
         let rows = lines.map(|line| {
             parse_row(line)
@@ -44,15 +44,10 @@ impl Costs {
         self.0.get(name).copied().unwrap_or(UNRECORDED)
     }
 
-    /// Returns the names of the recorded cluster tests.
-    pub(super) fn tests(&self) -> impl Iterator<Item = &String> {
-        self.0.keys().filter(|name| name.contains("::"))
-    }
-
-    /// A program's duration depends on the selected tests, so only the default run records it.
-    pub(super) fn record(&mut self, results: &Results, scope: Scope) {
+    /// A program's duration depends on the selected tests, so only the runs of CI record it.
+    pub(super) fn record(&mut self, results: &Results, highest: Level) {
         self.0.extend(results.test_costs.clone());
-        if scope == Scope::Default {
+        if highest <= Level::Guarantee {
             self.0.extend(results.program_costs.clone());
         }
     }

@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use anyhow::{Context, Result, bail};
 
 use super::changes::Selection;
-use super::reason::{Reason, Scope};
+use super::guarantees::Guarantees;
+use super::level::Level;
+use super::reason::Reason;
 use super::{CLUSTER_TESTS, TestArguments, program};
 use crate::build::TestProgram;
 use crate::prerequisites::{Missing, PREVIOUS_RELEASE};
@@ -13,8 +15,8 @@ use crate::prerequisites::{Missing, PREVIOUS_RELEASE};
 /// The tests to run from one program.
 pub(super) struct Suite {
     pub(super) program: TestProgram,
-    /// The smallest scope that includes each test, by its name.
-    pub(super) tests: BTreeMap<String, Scope>,
+    /// The level of each test, by its name.
+    pub(super) tests: BTreeMap<String, Level>,
 }
 
 impl Suite {
@@ -25,6 +27,17 @@ impl Suite {
 
     pub(super) fn name(&self) -> String {
         format!("{} ({})", self.program.package, self.program.target)
+    }
+
+    /// Returns a test's level, before the reason in its `#[ignore]` raises it.
+    fn level_of(&self, test: &str, guarantees: &Guarantees) -> Level {
+        if self.is_cluster() {
+            guarantees.level_of(test)
+        } else if self.program.needs_servers {
+            Level::Guarantee
+        } else {
+            Level::MainPath
+        }
     }
 
     /// Returns the top module of a cluster test, and the package of any other.
@@ -50,6 +63,7 @@ impl Plan {
     pub(super) fn new(
         programs: Vec<TestProgram>,
         arguments: &TestArguments,
+        guarantees: &Guarantees,
         selection: Option<&Selection>,
     ) -> Result<Self> {
         let mut plan = Self::default();
@@ -60,14 +74,21 @@ impl Plan {
                 continue;
             }
 
-            for test in program::list(&suite.program, &arguments.names)? {
-                let reason = match test.ignore_reason {
+            let tests = program::list(&suite.program)?;
+            if suite.is_cluster() {
+                guarantees.check_exist(&tests)?;
+            }
+
+            for test in tests.into_iter().filter(|test| arguments.selects_name(&test.name)) {
+                let mut reason = match test.ignore_reason {
                     Some(text) => Reason::parse(&text).with_context(|| test.name.clone())?,
                     None => Reason::default(),
                 };
-                if reason.scope > arguments.scope() {
+                reason.level = reason.level.max(suite.level_of(&test.name, guarantees));
+                if !arguments.levels().contains(&reason.level) {
                     continue;
                 }
+
                 if selection.is_some_and(|it| !is_selected(it, &suite, &test.name)) {
                     *plan.left_out.entry(suite.group_of(&test.name)).or_default() += 1;
                 } else {
@@ -94,7 +115,7 @@ impl Plan {
             return;
         }
         self.needs_previous_release |= reason.needs.iter().any(|it| it.name == PREVIOUS_RELEASE);
-        suite.tests.insert(test, reason.scope);
+        suite.tests.insert(test, reason.level);
     }
 }
 

@@ -62,9 +62,9 @@ pub(super) struct ListedTest {
     pub(super) ignore_reason: Option<String>,
 }
 
-/// Lists the tests whose names contain one of `names`, or all if there are none.
-pub(super) fn list(program: &TestProgram, names: &[String]) -> Result<Vec<ListedTest>> {
-    let output = process::run(command(program).arg("--list").args(names))?;
+/// Lists a program's tests, including the ignored ones.
+pub(super) fn list(program: &TestProgram) -> Result<Vec<ListedTest>> {
+    let output = process::run(command(program).arg("--list"))?;
     let mut tests = Vec::new();
     // The other lines are about the whole program.
     for line in output.lines().filter(|line| !line.contains(r#""type": "suite""#)) {

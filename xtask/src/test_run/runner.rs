@@ -10,10 +10,10 @@ use anyhow::{Context, Result};
 use tidewire_testbed::{process, scratch, wait};
 
 use super::costs::{Cost, Costs};
+use super::level::Level;
 use super::load::Load;
 use super::plan::Suite;
 use super::program::{Environment, Event, Program, THREADS};
-use super::reason::Scope;
 use super::schedule::{Job, Schedule};
 use crate::screen;
 
@@ -23,8 +23,8 @@ const PROGRAM_WEIGHT: u32 = 18;
 const TICK: Duration = Duration::from_millis(100);
 
 /// Returns how long a test may take: several times what the slowest one takes on a busy machine.
-pub(super) fn deadline(scope: Scope) -> Duration {
-    Duration::from_mins(if scope == Scope::Default { 10 } else { 20 })
+pub(super) fn deadline(highest: Level) -> Duration {
+    Duration::from_mins(if highest <= Level::Guarantee { 10 } else { 20 })
 }
 
 pub(super) struct Failure {
@@ -270,7 +270,7 @@ impl Runner<'_> {
 
 fn rerun_arguments<'a>(suite: &Suite, tests: impl IntoIterator<Item = &'a String>) -> String {
     let mut arguments = Vec::from_iter(tests.into_iter().map(String::as_str));
-    if arguments.iter().any(|test| suite.tests.get(*test) == Some(&Scope::All)) {
+    if arguments.iter().any(|test| suite.tests.get(*test) == Some(&Level::Nightly)) {
         arguments.insert(0, "--all");
     }
     arguments.join(" ")
@@ -287,8 +287,13 @@ mod tests {
         fs::create_dir(logs.path().join(scratch::SHARED_LOGS)).unwrap();
         let path = crate::cargo::repo_root().join("xtask/testdata/libtest.sh");
         let suite = Suite {
-            program: TestProgram { package: "xtask".into(), target: "script".into(), path },
-            tests: tests.iter().map(|name| ((*name).to_owned(), Scope::All)).collect(),
+            program: TestProgram {
+                package: "xtask".into(),
+                target: "script".into(),
+                path,
+                needs_servers: false,
+            },
+            tests: tests.iter().map(|name| ((*name).to_owned(), Level::Nightly)).collect(),
         };
         let environment = Environment { binary: "tidewire".into(), logs: logs.path().to_owned() };
         (run(&[suite], &Costs::default(), &environment, deadline).unwrap(), logs)

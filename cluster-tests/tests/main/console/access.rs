@@ -106,7 +106,7 @@ fn users_sign_in_and_get_only_the_actions_of_their_role() -> Result<()> {
 }
 
 #[test]
-#[ignore = "variant of users_sign_in_and_get_only_the_actions_of_their_role; needs a browser"]
+#[ignore = "needs a browser"]
 fn expiring_certificate_is_shown_and_its_member_can_be_revoked() -> Result<()> {
     let (cluster, browser) = (&start()?, &Browser::start()?);
     // Without the key of the CA, nothing renews the certificate.

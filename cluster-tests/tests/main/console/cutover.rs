@@ -4,9 +4,10 @@ use tidewire_browser::Browser;
 use tidewire_cluster_tests::prelude::*;
 
 use super::{inspect, open};
+use crate::broker_admin::BrokerAdmin as _;
 
 #[test]
-#[ignore = "variant of linked_pages_open_and_forms_operate_the_cluster; needs a browser"]
+#[ignore = "needs a browser"]
 fn console_pauses_verifies_and_cuts_over_topics() -> Result<()> {
     let task = CopyTask::new(1);
     for topic in ["orders", "clicks", "stays"] {

@@ -19,7 +19,7 @@ tasks.max=1";
 const WORKER: &str = "bootstrap.servers=127.0.0.1:1";
 
 #[test]
-#[ignore = "variant of default_task_on_one_broker_shows_its_rows_as_text; needs a browser"]
+#[ignore = "needs a browser"]
 fn import_page_creates_a_task_and_stores_its_password() -> Result<()> {
     let browser = &Browser::start()?;
     open(browser, cluster(), "/new")?;

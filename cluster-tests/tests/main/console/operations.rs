@@ -7,7 +7,7 @@ use tidewire_testbed::servers::free_port;
 use super::{inspect, open};
 
 #[test]
-#[ignore = "variant of linked_pages_open_and_forms_operate_the_cluster; needs a browser"]
+#[ignore = "needs a browser"]
 fn open_page_follows_failovers_and_marks_stale_data() -> Result<()> {
     let mut task = CdcTask::named("console-live").cluster(TestCluster::start(3, 2)).start();
     let browser = &Browser::start()?;
@@ -135,7 +135,7 @@ fn operate_cluster(task: &CdcTask, browser: &Browser) -> Result<()> {
 }
 
 #[test]
-#[ignore = "variant of linked_pages_open_and_forms_operate_the_cluster; needs a browser"]
+#[ignore = "needs a browser"]
 fn every_other_page_performs_its_actions() -> Result<()> {
     let mut task = CdcTask::named("console-tour")
         .schema(&format!(
@@ -204,7 +204,7 @@ fn every_other_page_performs_its_actions() -> Result<()> {
 }
 
 #[test]
-#[ignore = "variant of linked_pages_open_and_forms_operate_the_cluster; needs a browser"]
+#[ignore = "needs a browser"]
 fn release_shows_its_progress_until_the_task_has_caught_up() -> Result<()> {
     let task = CdcTask::named("console-release").kafka(&Broker::lease());
     let mut task = task.cluster(TestCluster::start(1, 1)).start();

@@ -150,7 +150,7 @@ fn modify_objects(cluster: &TestCluster, browser: &Browser) -> Result<()> {
 }
 
 #[test]
-#[ignore = "variant of default_task_on_one_broker_shows_its_rows_as_text; needs a browser"]
+#[ignore = "needs a browser"]
 fn postgres_task_is_created_repaired_modified_and_deleted() -> Result<()> {
     let address = postgres().create_database("console_cdc")?;
     let mut client = address.connect()?;
@@ -227,7 +227,7 @@ fn copied(cluster: &TestCluster) -> Vec<String> {
 }
 
 #[test]
-#[ignore = "variant of default_task_on_one_broker_shows_its_rows_as_text; needs a browser"]
+#[ignore = "needs a browser"]
 fn copy_task_is_created_repaired_rewound_and_terminated() -> Result<()> {
     for (topic, values) in
         [("console-copy-from", &["a", "b", "c"][..]), ("console-copy-to", &["old"])]

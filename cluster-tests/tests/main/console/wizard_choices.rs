@@ -127,7 +127,7 @@ fn route<'a>(pattern: &'a str, buttons: &'a [&'a str], options: &'a str) -> Rout
 }
 
 #[test]
-#[ignore = "variant of default_task_on_one_broker_shows_its_rows_as_text; needs a browser"]
+#[ignore = "needs a browser"]
 fn every_choice_of_the_copy_wizard_leads_to_a_running_task() -> Result<()> {
     let (source, target, registry) = (Broker::lease(), Broker::lease(), MockRegistry::start()?);
     source.create_topic("orders", 1, &[])?;
@@ -174,7 +174,7 @@ fn every_choice_of_the_copy_wizard_leads_to_a_running_task() -> Result<()> {
 }
 
 #[test]
-#[ignore = "variant of default_task_on_one_broker_shows_its_rows_as_text; needs a browser"]
+#[ignore = "needs a browser"]
 fn every_choice_of_the_postgres_wizard_leads_to_a_running_task() -> Result<()> {
     let (pair, target, registry) =
         (PostgresPair::start("18.0.0")?, Broker::lease(), MockRegistry::start()?);

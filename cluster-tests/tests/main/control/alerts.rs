@@ -146,13 +146,11 @@ fn delay_and_failure_alerts_fire_and_resolve() -> Result<()> {
 }
 
 #[test]
-#[ignore = "variant of delay_and_failure_alerts_fire_and_resolve"]
 fn alert_fires_once_its_condition_has_lasted_long_enough() -> Result<()> {
     check_alerts_of_a_paused_task("calling", |_, _| Ok(()))
 }
 
 #[test]
-#[ignore = "variant of delay_and_failure_alerts_fire_and_resolve"]
 fn alert_repeats_at_its_interval() -> Result<()> {
     const SHORTEST_INTERVAL: Duration = Duration::from_mins(5);
     check_alerts_of_a_paused_task("calling-again", |ops, paused| {
@@ -194,7 +192,6 @@ fn check_alerts_of_a_paused_task(
 }
 
 #[test]
-#[ignore = "variant of delay_and_failure_alerts_fire_and_resolve"]
 fn warning_of_a_table_fires_until_it_is_dismissed() -> Result<()> {
     let (cluster, ops) = start_cluster()?;
     let task = CdcTask::named("alerted-drift").cluster(cluster);
@@ -207,7 +204,6 @@ fn warning_of_a_table_fires_until_it_is_dismissed() -> Result<()> {
 }
 
 #[test]
-#[ignore = "variant of delay_and_failure_alerts_fire_and_resolve"]
 fn failure_alert_fires_for_an_automatic_recovery() -> Result<()> {
     let (cluster, ops) = start_cluster()?;
     let mut task = CdcTask::named("alerted-recovery")

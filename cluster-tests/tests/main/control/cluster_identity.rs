@@ -17,7 +17,6 @@ fn leader_moves_to_a_new_address_with_its_data() -> Result<()> {
 }
 
 #[test]
-#[ignore = "variant of leader_moves_to_a_new_address_with_its_data"]
 fn sole_coordinator_moves_to_a_new_address() -> Result<()> {
     let cluster = TestCluster::start(1, 1);
     let (id, new) = (&cluster.query("cluster status")["clusterId"], free_address());

@@ -31,7 +31,6 @@ fn rejoin_c1(cluster: &TestCluster, address: &str, id: &Value) -> Result<()> {
 
 /// The peers redirect the former leader to itself.
 #[test]
-#[ignore = "variant of wiped_coordinator_refuses_to_bootstrap_a_second_cluster"]
 fn wiped_leader_rejoins_with_the_same_peers() -> Result<()> {
     let (mut cluster, id, address) = start()?;
     wipe_c1(&cluster)?;

@@ -141,7 +141,6 @@ fn isolated_owner_is_replaced_and_the_log_says_why() -> Result<()> {
 }
 
 #[test]
-#[ignore = "variant of isolated_owner_is_replaced_and_the_log_says_why"]
 fn isolated_owners_of_an_at_least_once_task_and_a_copy_are_replaced() -> Result<()> {
     let task = CdcTask::for_faults("drill-isolate-more", TestCluster::start(1, 2));
     let _load = task.start_load()?;
@@ -202,7 +201,6 @@ fn repeated_record_fails_the_drill() -> Result<()> {
 }
 
 #[test]
-#[ignore = "variant of each_fault_passes_and_reports_its_interruption"]
 fn counted_and_at_least_once_tasks_pass() -> Result<()> {
     let task = CdcTask::for_faults("drill-formats", TestCluster::start(1, 2));
     let _load = task.start_load()?;
@@ -219,7 +217,6 @@ fn counted_and_at_least_once_tasks_pass() -> Result<()> {
 }
 
 #[test]
-#[ignore = "variant of each_fault_passes_and_reports_its_interruption"]
 fn stall_that_outlasts_the_recovery_counts_as_interruption() -> Result<()> {
     const STALL: Duration = Duration::from_secs(8);
     let task = CdcTask::for_faults("drill-stall", TestCluster::start(1, 2));
@@ -237,7 +234,6 @@ fn stall_that_outlasts_the_recovery_counts_as_interruption() -> Result<()> {
 
 /// A killed owner of another task leaves such a transaction until the broker aborts it.
 #[test]
-#[ignore = "variant of idle_task_is_drilled_without_a_client_and_unsafe_drills_are_refused"]
 fn drill_waits_for_an_open_transaction_in_the_positions_topic() -> Result<()> {
     let task = disruptable("drill-open", 1, 2).start();
     let mut writer = Writer::start(&task.kafka, "none", Some("drill-open"))?;
@@ -253,7 +249,6 @@ fn drill_waits_for_an_open_transaction_in_the_positions_topic() -> Result<()> {
 }
 
 #[test]
-#[ignore = "variant of repeated_record_fails_the_drill"]
 fn copy_passes_until_a_forged_position_skips_records() -> Result<()> {
     let (kafka, topic) = (Broker::lease(), "drilled");
     let mut task = CopyTask::between(kafka.clone(), kafka.clone(), TestCluster::start(1, 2));

@@ -55,7 +55,6 @@ fn coordinator_outage_is_reported_and_recoverable() -> Result<()> {
 }
 
 #[test]
-#[ignore = "variant of coordinator_outage_is_reported_and_recoverable"]
 fn status_names_dead_and_frozen_coordinators() -> Result<()> {
     let cluster = TestCluster::start(3, 1);
     let names @ [leader, frozen, dead] = leader_first(&cluster)?;
@@ -91,7 +90,6 @@ fn status_names_dead_and_frozen_coordinators() -> Result<()> {
 }
 
 #[test]
-#[ignore = "variant of coordinator_outage_is_reported_and_recoverable"]
 fn log_stays_short_with_a_dead_follower_and_without_quorum() -> Result<()> {
     let cluster = TestCluster::start(3, 1);
     let log = |name| fs::read_to_string(cluster.folder().join(format!("data/{name}.log"))).unwrap();

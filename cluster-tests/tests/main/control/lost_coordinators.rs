@@ -34,7 +34,6 @@ fn postgres_task_continues_from_the_earlier_position() {
 }
 
 #[test]
-#[ignore = "variant of postgres_task_continues_from_the_earlier_position"]
 fn repeated_losses_are_recoverable_until_the_slot_is_dropped() {
     let mut task = start("reorphaned");
     for id in 1..=2 {
@@ -54,7 +53,6 @@ fn repeated_losses_are_recoverable_until_the_slot_is_dropped() {
 }
 
 #[test]
-#[ignore = "variant of postgres_task_continues_from_the_earlier_position"]
 fn insert_only_tables_continue_in_a_second_task() -> Result<()> {
     let log = "{tables: [public.log], topic: twofold-log, operations: [insert]}";
     kafka().create_topic("twofold-log", 1, &[])?;
@@ -80,7 +78,6 @@ fn insert_only_tables_continue_in_a_second_task() -> Result<()> {
 }
 
 #[test]
-#[ignore = "variant of postgres_task_continues_from_the_earlier_position"]
 fn resharded_copy_continues_from_the_earlier_offsets() -> Result<()> {
     let name = "stranded";
     kafka().create_topic(name, 3, &[])?;

@@ -39,7 +39,6 @@ fn precheck_reports_one_failed_item_with_remedy() -> Result<()> {
 }
 
 #[test]
-#[ignore = "variant of precheck_reports_one_failed_item_with_remedy"]
 fn precheck_reports_server_settings_that_prevent_replication() {
     let server = dedicated_postgres(POSTGRES_VERSION, &[("wal_level", "replica")]);
     let task = CdcTask::named("precheck-wal-level").server(&server).create();

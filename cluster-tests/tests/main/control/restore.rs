@@ -91,7 +91,6 @@ fn replacement_that_was_only_applied_before_the_backup_stops_the_old_task() -> R
 }
 
 #[test]
-#[ignore = "variant of replacement_that_was_only_applied_before_the_backup_stops_the_old_task"]
 fn changes_after_the_backup_stop_their_tasks_until_repaired() -> Result<()> {
     let broker = Broker::lease();
     let mut modified =
@@ -178,7 +177,6 @@ fn directory_of_the_previous_release_restores_and_is_superseded() -> Result<()> 
 }
 
 #[test]
-#[ignore = "variant of restoring_an_old_backup_twice_preserves_exactly_once"]
 fn backup_is_restored_from_stdin() -> Result<()> {
     let cluster = TestCluster::start(1, 1);
     let (backup, dir) = (back_up(&cluster), cluster.folder().join("restored"));

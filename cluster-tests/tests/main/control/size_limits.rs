@@ -5,7 +5,6 @@ use tidewire_cluster_tests::prelude::*;
 use super::support::free_address;
 
 #[test]
-#[ignore = "variant of minimal_task_replicates_and_equals_the_minimal_document"]
 fn tasks_that_total_more_than_4_mib_can_be_listed() {
     let cluster = TestCluster::start(1, 1);
     let topics: Vec<_> = (0..4_300).map(|number| format!("t{number:x<199}")).collect();

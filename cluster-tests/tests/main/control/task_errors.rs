@@ -33,7 +33,6 @@ fn release_slot(task: &mut CdcTask) {
 }
 
 #[test]
-#[ignore = "variant of broker_outage_preserves_exactly_once"]
 fn task_retries_while_slot_is_in_use() -> Result<()> {
     let mut task = CdcTask::start("taken");
     release_slot(&mut task);
@@ -69,7 +68,6 @@ fn advanced_or_dropped_slot_prevents_resume() {
 }
 
 #[test]
-#[ignore = "variant of rewind_recovers_from_dropped_or_recreated_slot"]
 fn dropped_slot_fails_running_task() {
     let mut task = CdcTask::start("dropped");
     let drop_slot = format!(
@@ -86,7 +84,6 @@ fn dropped_slot_fails_running_task() {
 }
 
 #[test]
-#[ignore = "variant of rewind_recovers_from_recreated_publication"]
 fn dropped_publication_fails_running_task() {
     let mut task = CdcTask::start("unpublished");
     task.insert(1..=1);
@@ -99,7 +96,6 @@ fn dropped_publication_fails_running_task() {
 }
 
 #[test]
-#[ignore = "variant of recreated_topic_receives_backlog_once_accepted"]
 fn deleted_or_recreated_topic_fails_task() -> Result<()> {
     let mut task = CdcTask::named("lost").kafka(&Broker::lease()).start();
     task.insert(1..=1);
@@ -137,7 +133,6 @@ fn oversized_record_fails_task_until_limit_is_raised() -> Result<()> {
 }
 
 #[test]
-#[ignore = "variant of broker_outage_preserves_exactly_once"]
 fn task_recovers_from_broker_and_database_outages() -> Result<()> {
     let mut source = dedicated_postgres(POSTGRES_VERSION, &[]);
     let mut task = disruptable("outages", 1, 1).server(&source).start();

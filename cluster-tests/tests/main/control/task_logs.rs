@@ -7,7 +7,6 @@ use tidewire_cluster_tests::prelude::*;
 use super::support::{Follower, disruptable};
 
 #[test]
-#[ignore = "variant of totals_and_logs_of_a_dead_node_survive_the_leader"]
 fn log_stream_survives_owner_and_leader_failover() -> Result<()> {
     let mut task = disruptable("followed", 3, 2).start();
     let mut follower = Follower::start(&task, "logs");

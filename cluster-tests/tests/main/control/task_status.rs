@@ -34,7 +34,6 @@ fn wait_for_outage(task: &CdcTask) -> Value {
 }
 
 #[test]
-#[ignore = "variant of stale_report_from_dead_node_is_not_caught_up_under_any_leader"]
 fn task_is_retrying_while_its_only_node_is_frozen() -> Result<()> {
     let task = on_single_node("node-frozen");
     let frozen = Frozen::new(task.cluster.nodes()[0].pid)?;
@@ -62,7 +61,6 @@ fn stale_report_from_dead_node_is_not_caught_up_under_any_leader() -> Result<()>
 
 /// A leader records its first indicators after a minute.
 #[test]
-#[ignore = "variant of stale_report_from_dead_node_is_not_caught_up_under_any_leader"]
 fn new_leader_reports_dead_nodes_in_indicators() -> Result<()> {
     let mut task = on_single_node("node-dead");
     task.cluster.kill("node-1")?;
@@ -109,7 +107,6 @@ fn start_copy(name: &str, shards: u32) -> (&'static TestCluster, &str) {
 }
 
 #[test]
-#[ignore = "variant of wait_for_caught_up_returns_while_postgres_is_written_to"]
 fn wait_for_caught_up_returns_while_kafka_is_written_to_and_covers_new_topics() -> Result<()> {
     let name = "busy-copy";
     kafka().create_topic("busy-copy-a", 2, &[])?;
@@ -177,7 +174,6 @@ fn open_transaction_degrades_a_copy_while_its_other_topic_flows() -> Result<()> 
 }
 
 #[test]
-#[ignore = "variant of open_transaction_degrades_a_copy_while_its_other_topic_flows"]
 fn records_in_paused_or_cut_over_topics_degrade_a_copy() -> Result<()> {
     let name = "held-copy";
     let (task, [first, second]) = two_topic_copy(name);

@@ -62,7 +62,6 @@ fn shows_and_follows_only_committed_rows() -> Result<()> {
 }
 
 #[test]
-#[ignore = "variant of shows_and_follows_only_committed_rows"]
 fn merges_the_topics_of_a_copy_within_the_size_limits() -> Result<()> {
     let task = (cluster(), "tailed-copy");
     let tombstone = ProducerRecord {

@@ -12,7 +12,6 @@ fn assert_totals(status: &Value, rows: i32, failovers: u32) {
 
 /// The task is stopped between two heartbeats while it delivers, so the final counters matter.
 #[test]
-#[ignore = "variant of totals_and_logs_of_a_dead_node_survive_the_leader"]
 fn totals_are_exact_across_a_pause_and_a_new_revision() {
     const ROWS: i32 = 6_000;
     let builder = CdcTask::named("totals-exact").with("limits: {rowsPerSecond: 200}");

@@ -107,7 +107,6 @@ fn bad_record_is_named_then_dead_lettered_or_skipped() {
 
 /// A compacted target topic rejects records without a key.
 #[test]
-#[ignore = "variant of bad_record_is_named_then_dead_lettered_or_skipped"]
 fn rejected_record_blocks_partition_until_target_is_repaired() {
     let (name, target) = ("refusing", acl_broker());
     kafka().create_topic(name, 1, &[]).unwrap();

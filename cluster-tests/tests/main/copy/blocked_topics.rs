@@ -60,7 +60,6 @@ fn copies_added_partitions_and_blocks_recreated_source_topic() {
 }
 
 #[test]
-#[ignore = "variant of deleted_topics_and_lost_records_block_nothing_else"]
 fn detects_source_or_target_topic_deleted_while_paused() {
     let task = CopyTask::new(1);
     fill(&task.source, "orders", 2, 10);
@@ -95,7 +94,6 @@ fn detects_source_or_target_topic_deleted_while_paused() {
 }
 
 #[test]
-#[ignore = "variant of deleted_topics_and_lost_records_block_nothing_else"]
 fn detects_source_log_truncation_after_log_regrows() {
     let task = CopyTask::new(1);
     fill(&task.source, "orders", 1, 10);
@@ -117,7 +115,6 @@ fn detects_source_log_truncation_after_log_regrows() {
 }
 
 #[test]
-#[ignore = "variant of deleted_topics_and_lost_records_block_nothing_else"]
 fn shorter_retention_and_expired_tombstones_cause_lasting_warnings() {
     let mut task = CopyTask::new(2);
     let compacted = [("cleanup.policy", "compact"), ("delete.retention.ms", "15000")];

@@ -38,7 +38,6 @@ fn rejects_loop_or_collision_and_names_conflicting_task() {
 
 /// Neither task has its cluster IDs recorded when the other's precheck runs.
 #[test]
-#[ignore = "variant of rejects_loop_or_collision_and_names_conflicting_task"]
 fn rejects_loop_between_concurrently_started_tasks() {
     kafka().create_topic("duel", 1, &[]).unwrap();
     acl_broker().create_topic("duel", 1, &[]).unwrap();

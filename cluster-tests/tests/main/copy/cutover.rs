@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use tidewire_cluster_tests::prelude::*;
 
 use super::{consume, copy_two_topics, with_three_coordinators};
+use crate::broker_admin::BrokerAdmin as _;
 
 const LINES: &str = "shards: 2\nsyncGroups.match: [app]";
 
@@ -15,7 +16,6 @@ fn wait_for_translation(task: &CopyTask, topic: &str) {
 }
 
 #[test]
-#[ignore = "variant of groups_read_each_record_once_across_a_cutover_that_loses_a_node"]
 fn interrupted_cutover_of_one_topic_resumes() {
     let mut task = copy_two_topics(with_three_coordinators(1), LINES);
     consume(&task.source, "app", "orders", 2);
@@ -69,7 +69,6 @@ fn stored_keys(target: &Broker) -> Vec<String> {
 }
 
 #[test]
-#[ignore = "variant of group_returns_to_the_source_without_reading_records_again"]
 fn topic_is_copied_back_once_even_after_its_task_is_deleted() {
     let task = copy_two_topics(CopyTask::new(1), "shards: 2\nsyncGroups.match: ['*']");
     consume(&task.source, "app", "orders", 1);
@@ -119,7 +118,6 @@ fn forced_cutover_survives_the_loss_of_the_sources_site() {
 }
 
 #[test]
-#[ignore = "variant of groups_read_each_record_once_across_a_cutover_that_loses_a_node"]
 fn at_least_once_copy_is_cut_over() {
     let task = copy_two_topics(CopyTask::new(1), &format!("{LINES}\ndelivery: at_least_once"));
     consume(&task.source, "app", "orders", 3);

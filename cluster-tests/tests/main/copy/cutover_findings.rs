@@ -7,6 +7,7 @@ use tidewire_testbed::servers::KafkaOptions;
 use tidewire_testbed::wait::TIMEOUT;
 
 use super::{blocking_findings, consume, fill, unread};
+use crate::broker_admin::BrokerAdmin as _;
 
 #[test]
 fn group_that_would_miss_records_blocks_until_it_is_repaired_or_accepted() {
@@ -118,7 +119,6 @@ fn inherited_retention_is_copied_or_blocks_and_so_do_unreadable_acls() -> Result
 }
 
 #[test]
-#[ignore = "variant of group_that_would_miss_records_blocks_until_it_is_repaired_or_accepted"]
 fn missing_acls_block_and_other_settings_are_listed() {
     let [source, target] =
         [(); 2].map(|()| Broker::start(KafkaOptions::with_anonymous_superuser()));
@@ -160,7 +160,6 @@ fn missing_acls_block_and_other_settings_are_listed() {
 }
 
 #[test]
-#[ignore = "variant of clients_read_each_record_once_across_a_cutover_and_a_return"]
 fn streams_and_share_groups_move_and_an_unrelated_share_group_blocks_nothing() -> Result<()> {
     let settings = ["unstable.api.versions.enable", "unstable.feature.versions.enable"];
     let settings = settings.map(|key| (key.to_owned(), "true".to_owned())).into();

@@ -9,6 +9,7 @@ use tidewire_cluster_tests::servers::wait_for_markers;
 use tidewire_testbed::servers::KafkaOptions;
 
 use super::{blocking_findings, fill, record_in, unread};
+use crate::broker_admin::BrokerAdmin as _;
 
 const FETCH: i16 = 1;
 const UNKNOWN_SERVER_ERROR: i16 = -1;

@@ -55,7 +55,6 @@ fn large_batches_keep_their_bytes_and_others_are_merged_or_split() {
 }
 
 #[test]
-#[ignore = "variant of path_changes_under_load_without_a_lost_or_repeated_record"]
 fn batches_fit_the_segments_of_the_target_on_both_data_paths() {
     let target = acl_broker();
     // Kafka 4 allows no smaller segment.
@@ -77,7 +76,6 @@ fn batches_fit_the_segments_of_the_target_on_both_data_paths() {
 }
 
 #[test]
-#[ignore = "variant of copies_every_codec_unchanged_and_skips_aborted_records"]
 fn topics_that_are_empty_at_the_start_keep_their_codec_on_both_data_paths() -> Result<()> {
     let task = CopyTask::new(1);
     let codecs = ["none", "gzip", "snappy", "lz4", "zstd"];
@@ -130,7 +128,6 @@ fn path_changes_under_load_without_a_lost_or_repeated_record() {
 }
 
 #[test]
-#[ignore = "variant of path_changes_under_load_without_a_lost_or_repeated_record"]
 fn forced_batch_path_fails_instead_of_falling_back() {
     kafka().create_topic("forced", 1, &[]).unwrap();
     let document = shared_document("forced", acl_broker()).with("dataPath: batch");

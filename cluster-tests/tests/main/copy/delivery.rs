@@ -77,7 +77,6 @@ fn copies_every_codec_unchanged_and_skips_aborted_records() {
 }
 
 #[test]
-#[ignore = "variant of allows_for_compaction_and_retention_and_names_the_first_difference"]
 fn copies_compacted_topics_and_large_records() {
     let task = CopyTask::new(2);
     topic_with_gaps(&task.source, "gaps", 2).unwrap();
@@ -96,7 +95,6 @@ fn copies_compacted_topics_and_large_records() {
 
 /// One topic uses `LogAppendTime`; the other is named like an internal topic.
 #[test]
-#[ignore = "variant of copies_every_codec_unchanged_and_skips_aborted_records"]
 fn preserves_log_append_time_and_copies_named_internal_topic() {
     kafka().create_topic("stamped", 2, &[("message.timestamp.type", "LogAppendTime")]).unwrap();
     kafka().create_topic("__audit", 1, &[]).unwrap();

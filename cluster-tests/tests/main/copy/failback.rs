@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use tidewire_cluster_tests::prelude::*;
 
 use super::{blocking_findings, consume, fill};
+use crate::broker_admin::BrokerAdmin as _;
 
 /// Starts a copy that prefixes topics with `a.`, and one in the other direction, called `back`.
 fn copy_both_ways(task: &CopyTask) {
@@ -79,7 +80,6 @@ fn group_returns_to_the_source_without_reading_records_again() {
 }
 
 #[test]
-#[ignore = "variant of group_returns_to_the_source_without_reading_records_again"]
 fn group_returns_from_restamped_records() {
     let task = CopyTask::new(1);
     let (a, b) = (&task.source, &task.target);

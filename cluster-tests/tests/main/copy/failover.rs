@@ -91,7 +91,6 @@ fn shards_rebalance_onto_new_node_under_load() {
 }
 
 #[test]
-#[ignore = "variant of mixed_workload_survives_killed_owner_and_leader"]
 fn many_partitions_survive_owner_kill_and_broker_restart_with_librdkafka() {
     let task = CopyTask::between(Broker::lease(), Broker::lease(), TestCluster::start(1, 2));
     survives(task, 2, 150, "dataPath: librdkafka", |task| {

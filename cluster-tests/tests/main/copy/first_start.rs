@@ -10,7 +10,6 @@ use tidewire_cluster_tests::prelude::*;
 use super::{FREEZE, fill};
 
 #[test]
-#[ignore = "variant of copy_initializes_once_despite_successive_owner_crashes"]
 fn honors_start_and_existing_data_options() {
     let task = CopyTask::new(1);
     task.source.create_topic("orders", 1, &[]).unwrap();
@@ -105,7 +104,6 @@ fn at_least_once_keeps_start_offsets_when_first_owner_dies() {
 }
 
 #[test]
-#[ignore = "variant of copy_initializes_once_despite_successive_owner_crashes"]
 fn at_least_once_stale_first_owner_deletes_no_copied_records() {
     let task = super::for_freezes(2);
     task.target.create_topic("orders", 1, &[]).unwrap();

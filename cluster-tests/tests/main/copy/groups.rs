@@ -8,6 +8,7 @@ use tidewire_kafka::topics::GroupOffset;
 use tidewire_testbed::wait::TIMEOUT;
 
 use super::record_in;
+use crate::broker_admin::BrokerAdmin as _;
 
 const TOPICS: &str = "shards: 2\ntopics: [{all: true, rename: 'dr.{topic}'}]";
 const SYNC: &str = "syncGroups: {match: ['app-*'], exclude: [app-out]}";
@@ -110,7 +111,6 @@ fn consumer_group_resumes_on_target_at_translated_offsets() {
 }
 
 #[test]
-#[ignore = "variant of consumer_group_resumes_on_target_at_translated_offsets"]
 fn drained_group_is_translated_across_many_aborted_records() {
     let task = CopyTask::new(1);
     task.source.create_topic("orders", 2, &[]).unwrap();
@@ -126,7 +126,6 @@ fn drained_group_is_translated_across_many_aborted_records() {
 
 /// More groups than a round checks on the target, each on all partitions of both shards.
 #[test]
-#[ignore = "variant of consumer_group_resumes_on_target_at_translated_offsets"]
 fn offsets_that_are_deleted_on_the_target_return_when_their_group_has_its_turn() {
     let task = CopyTask::new(1);
     task.source.create_topic("orders", 2, &[]).unwrap();

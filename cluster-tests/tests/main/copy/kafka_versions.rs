@@ -12,7 +12,6 @@ fn broker(release: &'static str) -> Broker {
 }
 
 #[test]
-#[ignore = "variant of mixed_workload_survives_killed_owner_and_leader"]
 fn open_transaction_of_killed_owner_is_aborted_on_kafka_2_5() {
     let mut task = CopyTask::between(Broker::lease(), broker(V2_5), TestCluster::start(1, 2));
     fill(&task.source, "orders", 1, 5);
@@ -29,7 +28,6 @@ fn open_transaction_of_killed_owner_is_aborted_on_kafka_2_5() {
 }
 
 #[test]
-#[ignore = "variant of syncs_topic_configs_except_excluded_keys"]
 fn topic_is_created_without_a_setting_that_the_target_no_longer_has() {
     let task = CopyTask::between(broker(V2_5), Broker::lease(), TestCluster::start(1, 1));
     let configs = [("message.downconversion.enable", "false"), ("segment.ms", "7000000")];
@@ -55,31 +53,26 @@ fn check_exactly_once_copy(release: &'static str) {
 }
 
 #[test]
-#[ignore = "variant of mixed_workload_survives_killed_owner_and_leader"]
 fn copies_exactly_once_on_kafka_2_5() {
     check_exactly_once_copy(V2_5);
 }
 
 #[test]
-#[ignore = "variant of mixed_workload_survives_killed_owner_and_leader"]
 fn copies_exactly_once_on_kafka_2_8() {
     check_exactly_once_copy(V2_8);
 }
 
 #[test]
-#[ignore = "variant of mixed_workload_survives_killed_owner_and_leader"]
 fn copies_exactly_once_on_kafka_3_9() {
     check_exactly_once_copy(V3_9);
 }
 
 #[test]
-#[ignore = "variant of mixed_workload_survives_killed_owner_and_leader"]
 fn copies_exactly_once_on_kafka_4_1() {
     check_exactly_once_copy(V4_1);
 }
 
 #[test]
-#[ignore = "variant of mixed_workload_survives_killed_owner_and_leader"]
 fn cdc_delivers_exactly_once_to_kafka_2_8() {
     let task = CdcTask::named("release-2-8").workload().kafka(&broker(V2_8));
     task.cluster(TestCluster::start(1, 2)).start().prove_under_load(faults::kill_owner).unwrap();

@@ -34,7 +34,6 @@ fn copy_one_record(name: &'static str, configs: &[(&str, &str)], target: &Broker
 }
 
 #[test]
-#[ignore = "variant of rejected_tuning_does_not_block_a_copy_or_its_other_settings"]
 fn unreported_settings_do_not_block_a_postgres_task() {
     let mut task = CdcTask::named("unreported").kafka(like_redpanda()).start();
     task.insert(1..=3);
@@ -45,14 +44,12 @@ fn unreported_settings_do_not_block_a_postgres_task() {
 }
 
 #[test]
-#[ignore = "variant of rejected_tuning_does_not_block_a_copy_or_its_other_settings"]
 fn unreported_settings_do_not_block_a_copy() {
     let configs = [("min.insync.replicas", "1")];
     copy_one_record("unreported-copy", &configs, like_redpanda()).run("delete --yes");
 }
 
 #[test]
-#[ignore = "variant of rejected_tuning_does_not_block_a_copy_or_its_other_settings"]
 fn positions_topic_is_created_without_rejected_tuning() {
     let mut task = CdcTask::named("restricted").kafka(like_confluent_cloud()).start();
     task.insert(1..=3);
@@ -75,7 +72,6 @@ fn rejected_tuning_does_not_block_a_copy_or_its_other_settings() {
 }
 
 #[test]
-#[ignore = "variant of rejected_tuning_does_not_block_a_copy_or_its_other_settings"]
 fn rejected_required_setting_fails_the_precheck() {
     let configs = [("segment.bytes", "20000000"), ("max.message.bytes", "9000000")];
     kafka().create_topic("oversized", 1, &configs).unwrap();

@@ -7,6 +7,7 @@ use tidewire_testbed::previous_release;
 use tidewire_testbed::wait::TIMEOUT;
 
 use super::{blocking_findings, consume, fill, unread, wait_for_unread};
+use crate::broker_admin::BrokerAdmin as _;
 
 const SYNC: &str = "syncGroups.match: ['*']";
 
@@ -91,7 +92,6 @@ fn offsets_are_exact_whatever_the_records_and_follow_the_source() {
 }
 
 #[test]
-#[ignore = "variant of offsets_are_exact_whatever_the_records_and_follow_the_source"]
 fn group_is_exact_after_a_rehearsal_and_a_rewrite() {
     let task = CopyTask::new(1);
     fill(&task.source, "orders", 1, 100);
@@ -112,7 +112,6 @@ fn group_is_exact_after_a_rehearsal_and_a_rewrite() {
 }
 
 #[test]
-#[ignore = "variant of offsets_are_exact_whatever_the_records_and_follow_the_source"]
 fn forced_cutover_translates_a_group_that_was_ahead_of_the_copy_without_the_source() {
     let task = CopyTask::new(1);
     let CopyTask { source, target, .. } = &task;

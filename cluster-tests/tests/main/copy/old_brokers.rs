@@ -142,19 +142,16 @@ fn check_both_directions(version: &str) {
 }
 
 #[test]
-#[ignore = "variant of copies_from_and_to_kafka_0_10_and_blocks_on_headers"]
 fn copies_from_and_to_kafka_1_0() {
     check_both_directions(V1_0);
 }
 
 #[test]
-#[ignore = "variant of copies_from_and_to_kafka_0_10_and_blocks_on_headers"]
 fn copies_from_and_to_kafka_2_0() {
     check_both_directions(V2_0);
 }
 
 #[test]
-#[ignore = "variant of copies_from_and_to_kafka_0_10_and_blocks_on_headers"]
 fn copies_between_old_kafka_versions() {
     let [first, second, third] = &[V0_10, V1_0, V2_0].map(|it| OldKafka::start(it).unwrap());
     let cluster = &TestCluster::start(1, 1);

@@ -15,7 +15,6 @@ fn codec(kafka: &Broker, topic: &str) -> u8 {
 
 /// Covers named connections, topic selection and renaming, compression and `syncConfigs`.
 #[test]
-#[ignore = "variant of copies_every_codec_unchanged_and_skips_aborted_records"]
 fn honors_connection_topic_and_compression_options() {
     let task = CopyTask::new(1);
     let mut writer = Writer::start(&task.source, "gzip", None).unwrap();
@@ -61,7 +60,6 @@ fn honors_connection_topic_and_compression_options() {
 
 /// Delayed fetches lead to fewer transactions, which the test counts by their commit markers.
 #[test]
-#[ignore = "variant of copies_every_codec_unchanged_and_skips_aborted_records"]
 fn source_fetch_properties_reach_the_consumer() {
     const RECORDS: u32 = 12;
     kafka().create_topic("held", 1, &[]).unwrap();

@@ -52,7 +52,6 @@ fn copy_reads_from_the_rack_of_its_node_also_after_a_failover() {
 }
 
 #[test]
-#[ignore = "variant of copy_reads_from_the_rack_of_its_node_also_after_a_failover"]
 fn end_of_a_lagging_follower_is_not_reported_as_caught_up() {
     // A follower then learns the high watermark only with the next record, so it always lacks the last one.
     let settings = vec![("replica.fetch.wait.max.ms".to_owned(), "28000".to_owned())];

@@ -90,7 +90,6 @@ fn reshard_with_frozen_owners_preserves_exactly_once() {
 }
 
 #[test]
-#[ignore = "variant of reshard_with_frozen_owners_preserves_exactly_once"]
 fn reshard_while_paused_keeps_positions() {
     let (task, loads) = start("");
     task.pause();
@@ -122,7 +121,6 @@ fn reshard_while_paused_keeps_positions() {
 }
 
 #[test]
-#[ignore = "variant of reshard_with_frozen_owners_preserves_exactly_once"]
 fn at_least_once_reshard_survives_owner_kill() {
     let delivery = "delivery: at_least_once";
     let (task, loads) = start(delivery);

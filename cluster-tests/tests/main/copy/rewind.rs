@@ -64,7 +64,6 @@ fn exactly_once_copy_rewinds() {
 }
 
 #[test]
-#[ignore = "variant of exactly_once_copy_rewinds"]
 fn at_least_once_copy_rewinds() {
     check_rewinds("at_least_once");
 }

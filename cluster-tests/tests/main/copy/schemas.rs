@@ -113,7 +113,6 @@ fn avro_consumer_moves_to_another_registry_unless_an_id_conflicts() -> Result<()
 }
 
 #[test]
-#[ignore = "variant of avro_consumer_moves_to_another_registry_unless_an_id_conflicts"]
 fn rare_record_type_and_compatibility_levels_reach_the_target() -> Result<()> {
     let (old, new, task) = (MockRegistry::start()?, MockRegistry::start()?, CopyTask::new(1));
     let subjects = ["shop.Order", "shop.Refund", "shop.Unused", "other-value"];
@@ -156,7 +155,6 @@ fn rare_record_type_and_compatibility_levels_reach_the_target() -> Result<()> {
 }
 
 #[test]
-#[ignore = "variant of avro_consumer_moves_to_another_registry_unless_an_id_conflicts"]
 fn schemas_of_other_topics_are_found_in_the_records_or_required_in_the_registry() -> Result<()> {
     let (old, new, task) = (MockRegistry::start()?, MockRegistry::start()?, CopyTask::new(1));
     let content = |field| json!({"schema": schema(&[field]).to_string()});

@@ -7,6 +7,7 @@ use tidewire_testbed::proxy::KafkaProxy;
 
 use super::assert_identical;
 use super::bad_records::noise;
+use crate::broker_admin::BrokerAdmin as _;
 
 const PATHS: [&str; 2] = ["batch", "librdkafka"];
 
@@ -25,7 +26,6 @@ fn document(name: &str, source: &str, target: &str, path: &str) -> Document {
 }
 
 #[test]
-#[ignore = "variant of transactions_shrink_until_they_commit"]
 fn response_may_take_longer_than_the_timeout_while_it_arrives() {
     let (cluster, target) = (TestCluster::start(1, 1), Broker::lease());
     let tasks = PATHS.map(|path| {

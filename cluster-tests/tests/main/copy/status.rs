@@ -27,7 +27,6 @@ fn retry_window_minutes(status: &Value) -> Option<i64> {
 /// Records behind an open transaction count as lag. Neither with them nor with a frozen source broker
 /// is the task caught up.
 #[test]
-#[ignore = "variant of reports_lag_while_target_is_down"]
 fn status_reflects_open_transaction_and_frozen_source() {
     let task = start(CopyTask::new(1), "");
     let mut open = Writer::start(&task.source, "none", Some("open")).unwrap();
@@ -63,7 +62,6 @@ fn reports_lag_while_target_is_down() {
 }
 
 #[test]
-#[ignore = "variant of reports_lag_while_target_is_down"]
 fn reports_throughput_and_keeps_indicators_across_leader_change() {
     let mut task = start(with_three_coordinators(1), "");
     let load = CopyLoad::start(&task.source, "orders", 1, 5).unwrap();

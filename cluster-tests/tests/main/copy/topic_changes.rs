@@ -53,7 +53,6 @@ fn existing_data_policy_applies_to_new_topics() {
 }
 
 #[test]
-#[ignore = "variant of existing_data_policy_applies_to_new_topics"]
 fn at_least_once_existing_data_policy_applies_to_new_topics() {
     check_existing_data_for_new_topics("at_least_once");
 }
@@ -76,19 +75,16 @@ fn kill_owner_before_first_checkpoint(delivery: &str, point: &str) {
 }
 
 #[test]
-#[ignore = "variant of existing_data_policy_applies_to_new_topics"]
 fn new_topic_survives_crash_before_first_checkpoint() {
     kill_owner_before_first_checkpoint("exactly_once", "before_end_txn");
 }
 
 #[test]
-#[ignore = "variant of existing_data_policy_applies_to_new_topics"]
 fn at_least_once_new_topic_survives_crash_before_first_checkpoint() {
     kill_owner_before_first_checkpoint("at_least_once", "after_flush");
 }
 
 #[test]
-#[ignore = "variant of exactly_once_copy_rewinds"]
 fn renaming_target_topic_requires_rewind() {
     let original = format!("shards: 2\n{TOPICS}");
     let renamed = "shards: 2\ntopics: [{match: [orders, 'clicks-*'], rename: 'dr.{topic}'}]";

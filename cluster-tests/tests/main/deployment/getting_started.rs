@@ -49,7 +49,6 @@ fn task_of_the_readme_equals_the_example() {
 }
 
 #[test]
-#[ignore = "variant of task_of_the_readme_equals_the_example"]
 fn task_of_the_readme_creates_its_topic_and_writes_json() -> Result<()> {
     let (kafka, database) = (Broker::lease(), postgres().create_database("readme")?);
     let table = "CREATE TABLE orders (id int PRIMARY KEY); INSERT INTO orders VALUES (1)";
@@ -103,7 +102,7 @@ fn commands_of_the_page_show_the_first_row() -> Result<()> {
 }
 
 #[test]
-#[ignore = "variant of commands_of_the_page_show_the_first_row; needs psql"]
+#[ignore = "needs psql"]
 fn commands_for_users_of_dts_deliver_its_avro() -> Result<()> {
     run_page_on_database(DTS, "fromdts")?;
     let value = kafka().records("fromdts.public.orders").remove(0).value.unwrap();
@@ -112,7 +111,6 @@ fn commands_for_users_of_dts_deliver_its_avro() -> Result<()> {
 }
 
 #[test]
-#[ignore = "variant of commands_of_the_page_show_the_first_row"]
 fn commands_for_users_of_ninedata_copy_a_topic() -> Result<()> {
     let (source, target, cluster) = (Broker::lease(), Broker::lease(), TestCluster::start(1, 1));
     source.create_topic("orders", 1, &[])?;

@@ -124,7 +124,6 @@ fn assert_quorum_loss_is_reported(cluster: &TestCluster, prometheus: &Prometheus
 }
 
 #[test]
-#[ignore = "variant of prometheus_scrapes_a_secure_cluster"]
 fn every_dashboard_query_selects_the_cluster() {
     for query in dashboard_queries() {
         let selectors = query.matches("tidewire_").chain(query.matches("process_")).count();

@@ -292,7 +292,6 @@ fn take_over_after_a_rejected_record(connect: &Connect) -> Result<()> {
 
 /// One worker serves the three cases, because starting it takes longer than they do.
 #[test]
-#[ignore = "variant of guide_rehearses_compares_takes_over_and_undoes"]
 fn takeover_delivers_each_change_once_however_debezium_stopped() -> Result<()> {
     let mut connect = start_worker("takeover")?;
     take_over_after_a_rejected_record(&connect)?;
@@ -335,7 +334,6 @@ fn takeover_delivers_each_change_once_however_debezium_stopped() -> Result<()> {
 }
 
 #[test]
-#[ignore = "variant of guide_rehearses_compares_takes_over_and_undoes"]
 fn imported_task_is_checked_against_the_connector_and_its_publication() -> Result<()> {
     let connect = start_worker("checked")?;
     let connector = Connector::start("checked", &connect, &[])?;
@@ -370,7 +368,6 @@ fn imported_task_is_checked_against_the_connector_and_its_publication() -> Resul
 
 /// The broker creates no topics, so one logical message would stall the connector.
 #[test]
-#[ignore = "variant of guide_rehearses_compares_takes_over_and_undoes"]
 fn debezium_is_undisturbed_by_init_and_run_on_its_database() -> Result<()> {
     let server = dedicated_postgres(POSTGRES_VERSION, &[("autovacuum", "off")]);
     let connect = start_worker("beside")?;

@@ -123,7 +123,6 @@ fn jdbc_sink_reads_json_and_avro_across_a_takeover_and_an_added_column() -> Resu
 }
 
 #[test]
-#[ignore = "variant of fetched_values_equal_those_of_a_twin_with_complete_rows"]
 fn jdbc_sink_ends_with_the_values_that_updates_omit() -> Result<()> {
     let (name, topic) = ("sink_toast", "sink_toast.public.items");
     let schema = "CREATE TABLE items (id int PRIMARY KEY, n int, note text);

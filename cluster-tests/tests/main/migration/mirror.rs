@@ -96,7 +96,6 @@ fn takeover_from_a_stopped_two_way_mirror_copies_each_record_once() -> Result<()
 }
 
 #[test]
-#[ignore = "variant of takeover_from_a_stopped_two_way_mirror_copies_each_record_once"]
 fn takeover_from_a_killed_mirror_finds_the_position_without_an_offset() -> Result<()> {
     let (source, target, folder) = (Broker::lease(), Broker::lease(), tempfile::tempdir()?);
     source.create_topic("orders", 3, &[])?;
@@ -125,7 +124,6 @@ fn takeover_from_a_killed_mirror_finds_the_position_without_an_offset() -> Resul
 }
 
 #[test]
-#[ignore = "variant of takeover_from_a_stopped_two_way_mirror_copies_each_record_once"]
 fn takeover_copies_a_record_that_the_target_had_rejected() -> Result<()> {
     let (source, target, folder) = (Broker::lease(), Broker::lease(), tempfile::tempdir()?);
     source.create_topic("orders", 1, &[])?;

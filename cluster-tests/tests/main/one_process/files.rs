@@ -50,7 +50,6 @@ fn value_that_the_file_hides_is_not_delivered_by_the_stored_revision() -> Result
 }
 
 #[test]
-#[ignore = "variant of value_that_the_file_hides_is_not_delivered_by_the_stored_revision"]
 fn five_documents_change_at_once() {
     let mut tasks = [1, 2, 3, 4, 5].map(|number| task(&format!("file-many-{number}")));
     let (machine, run) = install(&tasks.each_ref());
@@ -65,7 +64,6 @@ fn five_documents_change_at_once() {
 }
 
 #[test]
-#[ignore = "variant of value_that_the_file_hides_is_not_delivered_by_the_stored_revision"]
 fn added_table_arrives_once_the_source_accepts_connections() -> Result<()> {
     let mut task = task("file-table");
     task.set("snapshot.mode: initial");
@@ -84,7 +82,6 @@ fn added_table_arrives_once_the_source_accepts_connections() -> Result<()> {
 }
 
 #[test]
-#[ignore = "variant of value_that_the_file_hides_is_not_delivered_by_the_stored_revision"]
 fn mistyped_mask_is_refused_without_a_data_directory() {
     let mut task = task("file-typo");
     let (machine, run) = install(&[&task]);
@@ -100,7 +97,6 @@ fn mistyped_mask_is_refused_without_a_data_directory() {
 }
 
 #[test]
-#[ignore = "variant of value_that_the_file_hides_is_not_delivered_by_the_stored_revision"]
 fn failed_task_is_reported_and_resumes_with_a_corrected_document() -> Result<()> {
     let mut task = task("file-failed");
     let machine = Machine::default();
@@ -128,7 +124,6 @@ fn failed_task_is_reported_and_resumes_with_a_corrected_document() -> Result<()>
 }
 
 #[test]
-#[ignore = "variant of value_that_the_file_hides_is_not_delivered_by_the_stored_revision"]
 fn task_whose_name_is_edited_is_renamed_and_never_pruned() -> Result<()> {
     let mut task = CdcTask::named("file-name").create();
     let (machine, run) = install(&[&task]);
@@ -157,7 +152,6 @@ fn task_whose_name_is_edited_is_renamed_and_never_pruned() -> Result<()> {
 }
 
 #[test]
-#[ignore = "variant of value_that_the_file_hides_is_not_delivered_by_the_stored_revision"]
 fn slot_of_a_removed_document_is_reported() {
     let [kept, mut removed] = ["file-kept", "file-removed"].map(task);
     let (machine, run) = install(&[&kept, &removed]);
@@ -174,7 +168,6 @@ fn slot_of_a_removed_document_is_reported() {
 }
 
 #[test]
-#[ignore = "variant of value_that_the_file_hides_is_not_delivered_by_the_stored_revision"]
 fn console_names_the_file_and_a_change_through_the_api_lasts_until_a_reload() -> Result<()> {
     let task = task("file-console");
     let (machine, run) = install(&[&task]);
@@ -193,7 +186,6 @@ fn console_names_the_file_and_a_change_through_the_api_lasts_until_a_reload() ->
 }
 
 #[test]
-#[ignore = "variant of value_that_the_file_hides_is_not_delivered_by_the_stored_revision"]
 fn override_of_an_earlier_start_does_not_accept_a_mistyped_mask() -> Result<()> {
     let task = task("file-override");
     let machine = Machine::default();

@@ -51,7 +51,6 @@ fn second_server_with_the_same_database_name_needs_a_prefix() -> Result<()> {
 }
 
 #[test]
-#[ignore = "variant of second_server_with_the_same_database_name_needs_a_prefix"]
 fn second_installation_runs_only_with_other_topics() {
     let lines = "snapshot.mode: initial\ntarget.createTopics: {enabled: true, partitions: 1}\nonBadRecord.deadLetterTopic: pair-dead";
     let mut first = CdcTask::named("pair-first").with(lines).create();
@@ -75,7 +74,6 @@ fn second_installation_runs_only_with_other_topics() {
 }
 
 #[test]
-#[ignore = "variant of second_server_with_the_same_database_name_needs_a_prefix"]
 fn restored_copy_of_the_database_is_refused_before_any_fencing() -> Result<()> {
     let server = dedicated_postgres(POSTGRES_VERSION, &[]);
     let mut task = CdcTask::named("restored-copy").server(&server).create();
@@ -101,7 +99,6 @@ fn restored_copy_of_the_database_is_refused_before_any_fencing() -> Result<()> {
 }
 
 #[test]
-#[ignore = "variant of second_server_with_the_same_database_name_needs_a_prefix"]
 fn new_table_waits_until_the_user_shares_the_topic_of_another_cluster() {
     let mut first = CdcTask::named("owned-u").create();
     let (production, _run) = install(&[&first]);
@@ -121,7 +118,6 @@ fn new_table_waits_until_the_user_shares_the_topic_of_another_cluster() {
 }
 
 #[test]
-#[ignore = "variant of second_server_with_the_same_database_name_needs_a_prefix"]
 fn copy_leaves_the_topics_of_other_services_alone() -> Result<()> {
     let [source, target] = [Broker::lease(), Broker::lease()];
     let services = [
@@ -173,7 +169,6 @@ fn copy_leaves_the_topics_of_other_services_alone() -> Result<()> {
 }
 
 #[test]
-#[ignore = "variant of second_server_with_the_same_database_name_needs_a_prefix"]
 fn new_topic_of_a_copy_does_not_replace_that_of_another_cluster() -> Result<()> {
     let mut first = CdcTask::named("claimed-orders").create();
     let (production, _run) = install(&[&first]);

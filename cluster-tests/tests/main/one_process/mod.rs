@@ -146,7 +146,6 @@ fn each_change_arrives_once_across_kills_a_lost_data_directory_and_growth() -> R
 }
 
 #[test]
-#[ignore = "variant of each_change_arrives_once_across_kills_a_lost_data_directory_and_growth"]
 fn copy_is_reloaded_stays_paused_and_continues_without_its_data_directory() -> Result<()> {
     let (kafka, machine) = (Broker::lease(), Machine::default());
     kafka.create_topic("orders", 3, &[])?;
@@ -268,7 +267,6 @@ fn tables_that_the_previous_release_merged_keep_their_topic_and_get_a_warning() 
 }
 
 #[test]
-#[ignore = "variant of each_change_arrives_once_across_kills_a_lost_data_directory_and_growth"]
 fn init_writes_a_working_document_for_old_brokers() -> Result<()> {
     for (name, version) in [("initold", V1_0), ("initoldest", V0_10)] {
         let kafka = OldKafka::start(version)?;
@@ -355,7 +353,6 @@ fn init_lists_the_statements_that_a_new_role_needs() -> Result<()> {
 }
 
 #[test]
-#[ignore = "variant of init_lists_the_statements_that_a_new_role_needs"]
 fn init_makes_the_role_a_member_of_the_owner_unless_it_may_only_read() -> Result<()> {
     let script = start_as_new_role("joiner", "joiner_owner", "")?;
     assert_mentions(&script, &[r#"GRANT "joiner_owner""#]);
@@ -366,7 +363,6 @@ fn init_makes_the_role_a_member_of_the_owner_unless_it_may_only_read() -> Result
 }
 
 #[test]
-#[ignore = "variant of init_lists_the_statements_that_a_new_role_needs"]
 fn init_reads_client_properties_and_names_a_listener_without_sasl() {
     let machine = Machine::default();
     machine.write(

@@ -23,7 +23,6 @@ fn reload_invalid_file(machine: &Machine, run: &Process) -> Result<String> {
 }
 
 #[test]
-#[ignore = "variant of each_change_arrives_once_across_kills_a_lost_data_directory_and_growth"]
 fn systemd_gets_readiness_priorities_and_a_failed_reload() -> Result<()> {
     let mut machine = Machine::default();
     let socket = UnixDatagram::bind(machine.path("notify"))?;
@@ -52,7 +51,6 @@ fn systemd_gets_readiness_priorities_and_a_failed_reload() -> Result<()> {
 }
 
 #[test]
-#[ignore = "variant of each_change_arrives_once_across_kills_a_lost_data_directory_and_growth"]
 fn every_line_of_a_json_log_is_json() -> Result<()> {
     let task = CdcTask::named("json-log").create();
     let refused = task.document.clone().with("name: refused\nobjects.0.tables: [public.missing]");
@@ -73,7 +71,6 @@ fn every_line_of_a_json_log_is_json() -> Result<()> {
 }
 
 #[test]
-#[ignore = "variant of each_change_arrives_once_across_kills_a_lost_data_directory_and_growth"]
 fn variables_of_a_node_apply() -> Result<()> {
     let mut machine = Machine::default();
     machine.variables =
@@ -86,7 +83,6 @@ fn variables_of_a_node_apply() -> Result<()> {
 }
 
 #[test]
-#[ignore = "variant of each_change_arrives_once_across_kills_a_lost_data_directory_and_growth"]
 fn second_process_waits_for_the_first_and_continues_its_task() -> Result<()> {
     let mut task = CdcTask::named("rolling").create();
     let (old, old_run) = install(&[&task]);

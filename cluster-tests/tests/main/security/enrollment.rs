@@ -86,7 +86,6 @@ fn members_enroll_once_and_restart_without_the_token() -> Result<()> {
 }
 
 #[test]
-#[ignore = "variant of invalid_credentials_and_enrollments_are_refused"]
 fn expired_certificate_is_replaced_with_a_join_token() -> Result<()> {
     let mut cluster = TestCluster::secure(1, 1);
     let issue =
@@ -99,7 +98,6 @@ fn expired_certificate_is_replaced_with_a_join_token() -> Result<()> {
 }
 
 #[test]
-#[ignore = "variant of invalid_credentials_and_enrollments_are_refused"]
 fn plaintext_cluster_has_no_join_tokens() {
     assert_eq!((&cluster().ca, &cluster().token), (&None, &None));
     cluster().exits("cluster join-token", 4, &["require TLS"]);
@@ -107,7 +105,6 @@ fn plaintext_cluster_has_no_join_tokens() {
 }
 
 #[test]
-#[ignore = "variant of invalid_credentials_and_enrollments_are_refused"]
 fn guide_adds_a_coordinator_and_replaces_its_lost_disk() -> Result<()> {
     let cluster = TestCluster::secure(2, 1);
     let (address, folder) = (format!("127.0.0.1:{}", free_port()?), cluster.folder());

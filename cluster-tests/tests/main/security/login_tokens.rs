@@ -85,7 +85,6 @@ fn cdc_is_exact_across_refreshes_and_an_outage() -> Result<()> {
 
 /// The source's tokens come from a file, and the target's from the endpoint.
 #[test]
-#[ignore = "variant of cdc_is_exact_across_refreshes_and_an_outage"]
 fn copy_is_exact_across_refreshes_and_an_outage() -> Result<()> {
     let (provider, folder) = (IdentityProvider::start(LIFETIME)?, tempfile::tempdir()?);
     let [(source, source_port), (target, target_port)] =

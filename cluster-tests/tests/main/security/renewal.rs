@@ -29,7 +29,6 @@ fn shorten(cluster: &TestCluster, name: &str, lifetime: &str) -> Timestamp {
 }
 
 #[test]
-#[ignore = "variant of members_renew_their_certificates_and_restart_after_the_first_ones_expired"]
 fn status_warns_about_a_certificate_that_the_cluster_cannot_renew() -> Result<()> {
     let cluster = TestCluster::secure(1, 1);
     wait_for_certificate(&cluster, "c1", |it| it["renewal"] == "automatic")?;

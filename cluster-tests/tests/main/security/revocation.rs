@@ -47,7 +47,6 @@ fn revoked_node_stays_down_until_it_enrolls_with_a_new_token() -> Result<()> {
 }
 
 #[test]
-#[ignore = "variant of revoked_node_stays_down_until_it_enrolls_with_a_new_token"]
 fn removed_coordinator_stays_down_and_cannot_join_again_once_revoked() -> Result<()> {
     let mut cluster = TestCluster::secure(1, 1);
     cluster.add_coordinator("c2", &[])?;

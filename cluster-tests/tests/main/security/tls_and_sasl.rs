@@ -95,7 +95,6 @@ fn cdc_with_tls_and_sasl_survives_failover() -> Result<()> {
 }
 
 #[test]
-#[ignore = "variant of cdc_with_tls_and_sasl_survives_failover"]
 fn cdc_with_java_key_stores_survives_failover() -> Result<()> {
     check_cdc_failover(
         |folder, authority, client| write_stores(folder, "PKCS12", authority, client),
@@ -105,7 +104,6 @@ fn cdc_with_java_key_stores_survives_failover() -> Result<()> {
 
 /// The task is given only listeners that require authentication.
 #[test]
-#[ignore = "variant of cdc_with_tls_and_sasl_survives_failover"]
 fn copy_with_tls_and_sasl_survives_failover() -> Result<()> {
     let (source, target) = (SecuredKafka::start()?, SecuredKafka::start()?);
     let folder = tempfile::tempdir()?;

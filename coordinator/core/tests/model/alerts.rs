@@ -524,7 +524,7 @@ proptest! {
     /// For any sequence of events, fired and resolved messages alternate and respect the rate
     /// limit.
     #[test]
-#[ignore = "variant of delay_and_failure_alerts_fire_and_resolve"]
+#[ignore = "long"]
     fn fired_and_resolved_messages_alternate(
         incidents in vec((prop_oneof![
             3 => (0..60_u64).prop_map(|s| Incident::Delay(s * 1_000)),

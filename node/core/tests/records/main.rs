@@ -8,6 +8,7 @@ mod formats_doc;
 mod lookahead;
 mod objects;
 mod properties;
+mod publication_comments;
 mod reader;
 mod snapshot;
 mod stream;

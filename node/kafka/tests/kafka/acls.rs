@@ -29,7 +29,6 @@ fn wait_for_acls(topics: &Topics, expected: &[Acl]) {
 }
 
 #[test]
-#[ignore = "variant of syncs_read_acls_and_grants_write_only_to_task"]
 fn acls_round_trip() {
     let kafka = Kafka::start(KafkaOptions::with_anonymous_superuser()).expect("a broker");
     let topics = Topics::new(&settings(&kafka)).expect("topics");

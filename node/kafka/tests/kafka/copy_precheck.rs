@@ -225,7 +225,6 @@ fn login(password: &str) -> KafkaSecurity {
 }
 
 #[test]
-#[ignore = "variant of transactions_require_acls"]
 fn reports_missing_acls_with_grant_commands() {
     let source = secured_broker();
     let target = SecuredKafka::start_with_acls().expect("a broker without ACLs");

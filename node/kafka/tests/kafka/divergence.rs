@@ -10,7 +10,6 @@ use crate::source::{consumer_at, fast_limits, from, poll_until_error, read_to_en
 use crate::source_faults::topic_with_records;
 
 #[test]
-#[ignore = "variant of detects_log_truncation"]
 fn former_leader_with_a_longer_log_is_a_divergence() {
     let kafka = exclusive_broker();
     let topic = topic_with_records(&kafka, 1);

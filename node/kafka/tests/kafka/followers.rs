@@ -115,7 +115,6 @@ impl<'a> Scene<'a> {
 }
 
 #[test]
-#[ignore = "variant of copy_reads_from_the_rack_of_its_node_also_after_a_failover"]
 fn leader_takes_over_from_a_follower_that_lags_refuses_or_dies() {
     // A follower then learns the high watermark only with the next record, so it always lacks the last one.
     let settings = vec![("replica.fetch.wait.max.ms".to_owned(), "28000".to_owned())];

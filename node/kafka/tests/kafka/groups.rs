@@ -147,7 +147,6 @@ fn request_outlasts_a_coordinator_that_is_not_available_yet() {
 }
 
 #[test]
-#[ignore = "variant of transactions_require_acls"]
 fn client_needs_no_access_to_its_own_group() {
     let kafka = Kafka::start(KafkaOptions::authorizing()).expect("a broker");
     kafka.allow_group("User:other", "READ", "tidewire-admin").expect("an ACL");

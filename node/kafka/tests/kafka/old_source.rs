@@ -94,7 +94,6 @@ fn check_create(topics: &Topics) {
 }
 
 #[test]
-#[ignore = "variant of copies_from_and_to_kafka_0_10_and_blocks_on_headers"]
 fn kafka_0_10_is_readable_and_reports_unsupported_operations() {
     let (kafka, settings, topics) = start(V0_10);
     fill(&kafka, Idempotence::Off);
@@ -145,7 +144,6 @@ fn check_alter(topics: &Topics) {
 }
 
 #[test]
-#[ignore = "variant of copies_from_and_to_kafka_0_10_and_blocks_on_headers"]
 fn kafka_1_0_supports_consume_and_admin() {
     let (kafka, settings, topics) = start(V1_0);
     fill(&kafka, Idempotence::On);
@@ -156,7 +154,6 @@ fn kafka_1_0_supports_consume_and_admin() {
 }
 
 #[test]
-#[ignore = "variant of copies_from_and_to_kafka_0_10_and_blocks_on_headers"]
 fn kafka_2_0_supports_consume_and_admin() {
     let (kafka, settings, topics) = start(V2_0);
     fill(&kafka, Idempotence::On);

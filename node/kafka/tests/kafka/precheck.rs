@@ -202,7 +202,6 @@ fn transactions_require_acls() {
 }
 
 #[test]
-#[ignore = "variant of topic_problems_are_reported_until_repaired"]
 fn transactions_require_a_sufficient_max_timeout() {
     let settings = vec![("transaction.max.timeout.ms".to_owned(), "20000".to_owned())];
     let short_timeout =
@@ -222,7 +221,6 @@ fn transactions_require_a_sufficient_max_timeout() {
 
 /// The proxy delays the responses, but not TCP's acknowledgements. So does a busy broker.
 #[test]
-#[ignore = "variant of topic_problems_are_reported_until_repaired"]
 fn new_cluster_that_answers_slowly_passes() {
     let (kafka, _proxy) =
         DelayProxy::start_kafka(Default::default(), Duration::from_millis(600)).expect("a broker");

@@ -26,7 +26,6 @@ fn count_connections(port: u16) -> Arc<AtomicUsize> {
 }
 
 #[test]
-#[ignore = "variant of broker_outage_preserves_exactly_once"]
 fn reconnects_to_stopped_broker_with_backoff() {
     let kafka = Kafka::start(KafkaOptions::default()).expect("a dedicated broker");
     let topic = fresh_topic(&kafka, 1);

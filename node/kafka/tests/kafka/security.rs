@@ -105,7 +105,6 @@ fn expect_rejection(settings: &Settings) -> Fault {
 }
 
 #[test]
-#[ignore = "variant of cdc_with_tls_and_sasl_survives_failover"]
 fn sasl_and_tls_accept_only_valid_credentials() {
     let secured = SecuredKafka::start().expect("a broker");
     let (plain, tls) = (at(secured.sasl_plaintext), at(secured.sasl_ssl));

@@ -288,7 +288,6 @@ fn batch_outlives_consumer_on_another_thread() {
 }
 
 #[test]
-#[ignore = "variant of preserves_all_record_fields"]
 fn consumes_large_records_with_bounded_prefetch() {
     let kafka = broker();
     let topic = unique_name("large");

@@ -26,7 +26,6 @@ fn source(secured: &SecuredKafka, password: &str) -> Settings {
 }
 
 #[test]
-#[ignore = "variant of transactions_require_acls"]
 fn read_and_describe_suffice_and_missing_acls_are_named() {
     let secured = SecuredKafka::start_with_acls().expect("a broker");
     let kafka = &secured.kafka;

@@ -106,7 +106,6 @@ fn precheck_of_closed_port_reports_unreachable_brokers() {
 }
 
 #[test]
-#[ignore = "variant of transactions_require_acls"]
 fn missing_acls_are_reported_per_topic() {
     let kafka = Kafka::start(KafkaOptions::authorizing()).expect("a dedicated broker");
     let settings = settings(&kafka);

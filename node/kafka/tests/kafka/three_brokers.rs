@@ -15,7 +15,6 @@ use crate::source::{fast_limits, from, read_to_ends, source};
 use crate::wait_for;
 
 #[test]
-#[ignore = "variant of broker_outage_preserves_exactly_once"]
 fn new_partitions_have_offsets_and_unavailable_brokers_are_noticed() {
     let kafka = Kafka::start(KafkaOptions { brokers: 3, ..KafkaOptions::default() });
     let kafka = kafka.expect("three brokers");

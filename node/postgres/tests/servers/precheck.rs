@@ -426,7 +426,6 @@ async fn sql_ascii_failure_is_overridable() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "variant of remedies_fix_server_problems"]
 async fn two_thousand_tables_pass_the_precheck() {
     let server = server(VERSIONS[2], &[("max_locks_per_transaction", "256")]);
     sql(&server, ROLE).await;

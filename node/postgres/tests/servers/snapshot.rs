@@ -116,7 +116,6 @@ impl Drop for Session {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "variant of snapshot_under_faults_delivers_every_row_once"]
 async fn snapshots_are_correct_on_every_version() {
     for version in VERSIONS {
         let server = server(version, &[("max_prepared_transactions", "2")]);

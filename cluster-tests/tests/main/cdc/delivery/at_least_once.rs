@@ -96,20 +96,17 @@ fn check_old_broker_delivery(name: &str, version: &str) {
 }
 
 #[test]
-#[ignore = "variant of cdc_replays_contiguously_after_owner_is_killed"]
 fn cdc_to_kafka_0_10_loses_nothing() {
     check_old_broker_delivery("at-least-once-0-10", V0_10);
 }
 
 #[test]
-#[ignore = "variant of cdc_replays_contiguously_after_owner_is_killed"]
 fn cdc_to_kafka_1_0_loses_nothing() {
     check_old_broker_delivery("at-least-once-1-0", V1_0);
 }
 
 /// Copied records have no write time appended, so whole values are compared.
 #[test]
-#[ignore = "variant of cdc_replays_contiguously_after_owner_is_killed"]
 fn copy_replays_contiguously_after_owners_are_killed() {
     let mut task = CopyTask::new(2);
     task.source.create_topic("orders", 4, &[]).unwrap();
@@ -193,7 +190,6 @@ fn frozen_owner_sends_only_already_queued_records() {
 
 /// A crash can move a slot back, but by an unpredictable distance, so the test puts back a copy.
 #[test]
-#[ignore = "variant of rewind_recovers_from_dropped_or_recreated_slot"]
 fn rewinds_within_wal_retained_by_slot() {
     let mut task = CdcTask::named("back").with(AT_LEAST_ONCE).start();
     let slot = task.slot.clone();

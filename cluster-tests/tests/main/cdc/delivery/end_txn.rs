@@ -46,7 +46,6 @@ fn delayed_unanswered_and_late_end_txn_preserve_exactly_once() {
 }
 
 #[test]
-#[ignore = "variant of delayed_unanswered_and_late_end_txn_preserve_exactly_once"]
 fn end_txn_that_librdkafka_repeats_preserves_exactly_once() {
     survives("librdkafka", true);
 }

@@ -13,7 +13,6 @@ use tidewire_testbed::workload;
 use crate::cdc::support::deliver;
 
 #[test]
-#[ignore = "variant of table_list_update_survives_owner_kill_under_load"]
 fn repeated_owner_kills_preserve_exactly_once() {
     let mut task = CdcTask::for_faults("failover", TestCluster::start(1, 2));
     task.prove_under_load(|task| {
@@ -41,7 +40,6 @@ fn owner_kill_during_large_transaction_preserves_exactly_once() {
 }
 
 #[test]
-#[ignore = "variant of table_list_update_survives_owner_kill_under_load"]
 fn slot_is_adopted_if_its_creator_dies_before_the_claim() {
     let mut task = CdcTask::named("unclaimed").cluster(TestCluster::start(1, 2)).create();
     task.cluster.points.arm("before_claim").unwrap();

@@ -9,7 +9,6 @@ use crate::cdc::support::restarts;
 const FREEZE_DURATION: Duration = Duration::from_secs(6);
 
 #[test]
-#[ignore = "variant of freeze_before_commit_preserves_exactly_once"]
 fn replaced_owner_writes_nothing() {
     let mut task = CdcTask::for_faults("zombie", TestCluster::for_freezes(1, 2));
     task.prove_under_load(|task| faults::freeze_owner(task, FREEZE_DURATION)).unwrap();
@@ -29,7 +28,6 @@ fn freeze_before_producer_init_preserves_exactly_once() {
 }
 
 #[test]
-#[ignore = "variant of freeze_before_producer_init_preserves_exactly_once"]
 fn freeze_after_claim_preserves_exactly_once() {
     survives_frozen_at("after_claim");
 }
@@ -40,7 +38,6 @@ fn freeze_before_commit_preserves_exactly_once() {
 }
 
 #[test]
-#[ignore = "variant of freeze_before_source_feedback_preserves_exactly_once"]
 fn freeze_after_commit_preserves_exactly_once() {
     survives_frozen_at("after_end_txn");
 }

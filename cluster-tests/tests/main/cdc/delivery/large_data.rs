@@ -51,7 +51,6 @@ fn create_numbered(client: &mut Client) -> Result<()> {
 }
 
 #[test]
-#[ignore = "variant of owner_kill_during_large_transaction_preserves_exactly_once"]
 fn large_rows_tables_and_transactions_arrive_once() {
     let server = dedicated_postgres(V17, &[]);
     let columns: String = (1..COLUMNS).map(|column| format!(", c{column} int")).collect();
@@ -87,7 +86,6 @@ fn large_rows_tables_and_transactions_arrive_once() {
 }
 
 #[test]
-#[ignore = "variant of honors_all_objects_options"]
 fn topic_per_table_scales_to_thousands_of_tables() {
     const ROWS: usize = 20;
     let (server, kafka) = (dedicated_postgres(V17, &[]), Broker::start(KafkaOptions::default()));

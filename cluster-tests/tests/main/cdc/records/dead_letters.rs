@@ -18,7 +18,6 @@ fn launch(task: &mut CdcTask, flags: &str) {
 }
 
 #[test]
-#[ignore = "variant of rows_and_dead_letters_arrive_once_across_failover"]
 fn oversized_record_is_dead_lettered() {
     let mut task = with_dead_letters("records").with("limits.recordBytes: 20KiB").create();
     // The precheck requires the dead-letter topic to exist.
@@ -78,7 +77,6 @@ fn rows_and_dead_letters_arrive_once_across_failover() {
 }
 
 #[test]
-#[ignore = "variant of rows_and_dead_letters_arrive_once_across_failover"]
 fn unconvertible_win1252_text_is_dead_lettered() {
     let mut task = with_dead_letters("western").encoding("WIN1252").with(DEBEZIUM).create();
     launch(&mut task, "");
@@ -90,7 +88,6 @@ fn unconvertible_win1252_text_is_dead_lettered() {
 }
 
 #[test]
-#[ignore = "variant of rows_and_dead_letters_arrive_once_across_failover"]
 fn invalid_utf8_fails_task_or_goes_to_dead_letter_topic() {
     let mut task = CdcTask::named("ascii").encoding("SQL_ASCII").format(Format::CanalJson).create();
     assert_apply_fails(&task, &task.document, "--start", &["column_types", "SQL_ASCII"]);
@@ -117,7 +114,6 @@ fn invalid_utf8_fails_task_or_goes_to_dead_letter_topic() {
 
 /// Columns that `where` reads must be valid UTF-8. Other columns matter only in matching rows.
 #[test]
-#[ignore = "variant of rows_and_dead_letters_arrive_once_across_failover"]
 fn row_filter_decides_which_invalid_utf8_matters() {
     let task = with_dead_letters("ascii-where").encoding("SQL_ASCII");
     let mut task = task.with("objects.0.where: \"note <> 'no'\"").create();

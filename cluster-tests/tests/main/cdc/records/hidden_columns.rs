@@ -81,7 +81,6 @@ fn detached_partition_inherits_the_masks_of_its_table() {
 }
 
 #[test]
-#[ignore = "variant of column_that_only_a_snapshot_has_masked_is_withheld_after_a_rename"]
 fn table_whose_mask_no_longer_fits_degrades_the_task() {
     let mut task = start("hidden-boolean", USERS, ".*email");
     task.sql("ALTER TABLE t ADD has_email boolean; INSERT INTO t VALUES (2, 'secret', true)");
@@ -89,7 +88,6 @@ fn table_whose_mask_no_longer_fits_degrades_the_task() {
 }
 
 #[test]
-#[ignore = "variant of column_that_only_a_snapshot_has_masked_is_withheld_after_a_rename"]
 fn column_that_an_include_list_omits_cannot_take_an_included_name() {
     let schema = format!("{USERS}; ALTER TABLE t ADD note text");
     let task = CdcTask::named("hidden-omitted").schema(&schema).with(DEBEZIUM).with(
@@ -105,7 +103,6 @@ fn column_that_an_include_list_omits_cannot_take_an_included_name() {
 }
 
 #[test]
-#[ignore = "variant of column_that_only_a_snapshot_has_masked_is_withheld_after_a_rename"]
 fn new_leaf_partition_inherits_the_renamed_column_of_its_siblings() {
     let schema = "CREATE TABLE t (id int PRIMARY KEY, email text) PARTITION BY LIST (id);
         CREATE TABLE one PARTITION OF t FOR VALUES IN (1); INSERT INTO t VALUES (1, 'secret')";
@@ -121,7 +118,6 @@ fn new_leaf_partition_inherits_the_renamed_column_of_its_siblings() {
 }
 
 #[test]
-#[ignore = "variant of column_that_only_a_snapshot_has_masked_is_withheld_after_a_rename"]
 fn renamed_column_of_a_dropped_table_is_withheld() {
     let mut task = start("hidden-dropped", USERS, ".*email");
     task.pause();
@@ -137,7 +133,6 @@ fn renamed_column_of_a_dropped_table_is_withheld() {
 }
 
 #[test]
-#[ignore = "variant of column_that_only_a_snapshot_has_masked_is_withheld_after_a_rename"]
 fn omitted_column_is_withheld_if_its_table_passes_to_another_rule() {
     let task = CdcTask::named("hidden-passed").schema(USERS).with(DEBEZIUM).with(
         "objects.0.tables: ['public.t*']
@@ -153,7 +148,6 @@ fn omitted_column_is_withheld_if_its_table_passes_to_another_rule() {
 
 /// The publication's column list follows a rename, which must not look like someone's change to it.
 #[test]
-#[ignore = "variant of column_that_only_a_snapshot_has_masked_is_withheld_after_a_rename"]
 fn included_column_whose_name_has_passed_to_another_does_not_stop_the_task() {
     let task = CdcTask::named("hidden-listed").with(DEBEZIUM).with(
         "objects.0.tables: ['public.*']
@@ -170,7 +164,6 @@ fn included_column_whose_name_has_passed_to_another_does_not_stop_the_task() {
 }
 
 #[test]
-#[ignore = "variant of column_that_only_a_snapshot_has_masked_is_withheld_after_a_rename"]
 fn mask_that_follows_a_rename_does_not_expose_pending_changes() {
     let task = CdcTask::named("hidden-pending").schema(USERS).with(DEBEZIUM);
     let mut task = task.with("objects.0.masks: [{columns: [email], replace: '***'}]").start();

@@ -78,7 +78,6 @@ fn object(row: &Row) -> Value {
 /// Flink's `debezium-json` format must yield each change once, with the source's key and text values.
 /// `cargo x parity` compares the other types against Debezium itself.
 #[test]
-#[ignore = "variant of canal_client_and_flink_read_every_type"]
 fn flink_reads_every_debezium_change() -> Result<()> {
     let without_schemas = "format: {type: debezium_json, headers: identity}";
     let mut task = replicate_corpus("formats-debezium", Format::DebeziumJson, without_schemas);
@@ -118,7 +117,6 @@ fn is_text(name: &str) -> bool {
 }
 
 #[test]
-#[ignore = "variant of canal_client_and_flink_read_every_type"]
 fn console_consumer_prints_one_line_per_shareplex_record() -> Result<()> {
     let mut task = replicate_corpus("formats-shareplex", Format::ShareplexJson, "");
     task.prove()?;
@@ -139,7 +137,6 @@ fn console_consumer_prints_one_line_per_shareplex_record() -> Result<()> {
 
 /// Truncates are delivered only if `operations` lists them, because some consumers reject them.
 #[test]
-#[ignore = "variant of canal_client_and_flink_read_every_type"]
 fn canal_accepts_truncate_and_flink_rejects_it() {
     let [canal, debezium] = ["canal", "debezium"].map(|format| {
         let lines = format!("format: {{type: {format}_json}}\nobjects.0.operations: [truncate]");

@@ -41,7 +41,6 @@ fn masked_values_appear_nowhere() -> Result<()> {
 }
 
 #[test]
-#[ignore = "variant of no_false_alarm_under_load_and_planted_rows_are_found"]
 fn flattened_rows_are_verified() {
     let format = "format: {type: debezium_json, flatten: {deletes: rewrite, fields: [{name: __op, from: op}]}}";
     let mut task = CdcTask::named("flattened").with(format).start();
@@ -103,7 +102,6 @@ fn outbox_events_reach_new_topics_once_across_a_node_kill() -> Result<()> {
 }
 
 #[test]
-#[ignore = "variant of outbox_events_reach_new_topics_once_across_a_node_kill"]
 fn expanded_payload_without_a_schema_stays_json() {
     let schema = "CREATE TABLE t (id serial PRIMARY KEY, aggregatetype text, aggregateid text, payload text)";
     let settings = "format: {type: debezium_json}
@@ -119,7 +117,6 @@ fn expanded_payload_without_a_schema_stays_json() {
 }
 
 #[test]
-#[ignore = "variant of keys_truncates_masks_and_payloads_are_those_of_debezium"]
 fn values_fit_their_embedded_schema() {
     let schema = "CREATE TABLE t (id int PRIMARY KEY, f float8[], b bytea[], n numeric(6,2));
         ALTER TABLE t ALTER f SET STORAGE EXTERNAL, ALTER b SET STORAGE EXTERNAL";
@@ -138,7 +135,6 @@ fn values_fit_their_embedded_schema() {
 }
 
 #[test]
-#[ignore = "variant of outbox_events_reach_new_topics_once_across_a_node_kill"]
 fn events_that_are_written_during_the_snapshot_are_delivered_once() {
     let schema = "CREATE TABLE t (id uuid PRIMARY KEY DEFAULT gen_random_uuid(),
                     aggregateid text DEFAULT 'key', payload text);

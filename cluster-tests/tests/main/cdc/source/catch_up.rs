@@ -62,7 +62,6 @@ fn backlog_that_is_read_by_sql_survives_a_frozen_owner() {
 }
 
 #[test]
-#[ignore = "variant of backlog_that_is_read_by_sql_survives_a_frozen_owner"]
 fn task_streams_its_backlog_if_told_to_or_if_the_server_refuses_a_call() {
     let mut task = CdcTask::named("sql-refused").cluster(eager_cluster(1)).create();
     let password = task.address.password.clone();
@@ -89,7 +88,6 @@ fn task_streams_its_backlog_if_told_to_or_if_the_server_refuses_a_call() {
 }
 
 #[test]
-#[ignore = "variant of backlog_that_is_read_by_sql_survives_a_frozen_owner"]
 fn compressible_backlog_stays_within_the_temp_file_limit_or_is_streamed() {
     let mut task = with_own_role("compressible", TABLE).cluster(eager_cluster(1)).start();
     let deliver_backlog = |task: &mut CdcTask, first: u32| {

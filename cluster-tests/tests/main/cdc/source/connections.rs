@@ -73,7 +73,6 @@ fn restore_from_backup_is_detected_after_wal_advances() {
 }
 
 #[test]
-#[ignore = "variant of broker_outage_preserves_exactly_once"]
 fn reports_and_recovers_from_changed_password_and_revoked_privilege() {
     let mut task = with_own_role("rotated", TABLE).start();
     // Delivery implies that all sessions are open, and they survive a password change.
@@ -98,7 +97,6 @@ fn reports_and_recovers_from_changed_password_and_revoked_privilege() {
 
 /// An exceeded connection limit falls under `retry.other`, not `retry.connection`.
 #[test]
-#[ignore = "variant of broker_outage_preserves_exactly_once"]
 fn task_fails_when_its_retry_window_expires_and_can_be_resumed() {
     let mut task =
         with_own_role("crowded", TABLE).with("retry: {connection: 10m, other: 1m}").start();

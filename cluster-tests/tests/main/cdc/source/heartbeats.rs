@@ -7,7 +7,6 @@ use tidewire_cluster_tests::prelude::*;
 use crate::cdc::support::{V17, deliver, has_row, open_transaction};
 
 #[test]
-#[ignore = "variant of heartbeat_mode_decides_what_is_written"]
 fn table_heartbeats_are_not_delivered_or_counted() {
     let heartbeat = "source.heartbeat: {mode: table, interval: 1s}";
     let mut task = CdcTask::named("beats").with(heartbeat).start();
@@ -61,7 +60,6 @@ fn heartbeat_mode_decides_what_is_written() {
 
 /// On an idle database, only heartbeats show whether the replication stream is working.
 #[test]
-#[ignore = "variant of heartbeat_mode_decides_what_is_written"]
 fn idle_database_delay_reflects_stalled_stream() {
     // A frozen process could hold a lock that other tests need.
     let server = dedicated_postgres(V17, &[]);
@@ -79,7 +77,6 @@ fn idle_database_delay_reflects_stalled_stream() {
 /// The server flushes an open transaction's WAL in whole pages. The flush LSN then lies inside a
 /// record, where the stream cannot reach it.
 #[test]
-#[ignore = "variant of heartbeat_mode_decides_what_is_written"]
 fn open_transaction_causes_no_delay_with_heartbeats() {
     let server = dedicated_postgres(V17, &[("autovacuum", "off")]);
     let off = "source.heartbeat: {mode: off, interval: 1h}";
@@ -105,7 +102,6 @@ fn open_transaction_causes_no_delay_with_heartbeats() {
 }
 
 #[test]
-#[ignore = "variant of heartbeat_mode_decides_what_is_written"]
 fn another_reader_sees_no_automatic_heartbeat() {
     let server = dedicated_postgres(V17, &[("autovacuum", "off")]);
     let mut task =

@@ -23,7 +23,6 @@ fn assert_delivers_changes(task: &mut CdcTask) {
 }
 
 #[test]
-#[ignore = "variant of polardb_is_detected_and_replicated"]
 fn rds_role_without_the_replication_attribute_is_accepted() {
     let server = dedicated_postgres(V17, &[]);
     let mut task = CdcTask::named("rds").server(&server).with("source.user: app").create();
@@ -54,7 +53,6 @@ fn pooler_that_ignores_the_replication_parameter_is_named_as_the_cause() {
 }
 
 #[test]
-#[ignore = "variant of polardb_is_detected_and_replicated"]
 fn unexpected_null_from_the_server_is_an_error() {
     let mut task = CdcTask::named("null-setting").create();
     simulate(&mut task, replacing(&[("version()", "NULL::text AS version")]));
@@ -67,7 +65,6 @@ fn unexpected_null_from_the_server_is_an_error() {
 }
 
 #[test]
-#[ignore = "variant of polardb_is_detected_and_replicated"]
 fn read_only_period_is_retried() {
     let mut task = CdcTask::named("readonly").create();
     task.sql("ALTER DATABASE readonly SET default_transaction_read_only = on");
@@ -130,19 +127,16 @@ fn replicates_from_oracle_compatible_polardb(name: &str, version: &str) {
 }
 
 #[test]
-#[ignore = "variant of polardb_is_detected_and_replicated"]
 fn oracle_compatible_polardb_1_on_postgresql_11() {
     replicates_from_oracle_compatible_polardb("polardb1", "11.22.1");
 }
 
 #[test]
-#[ignore = "variant of polardb_is_detected_and_replicated"]
 fn oracle_compatible_polardb_2_on_postgresql_14() {
     replicates_from_oracle_compatible_polardb("polardb2", "14.19.0");
 }
 
 #[test]
-#[ignore = "variant of polardb_is_detected_and_replicated"]
 fn transaction_timeout_of_the_database_does_not_end_the_stream() {
     let mut task = CdcTask::named("impatient").with("source.catchUp: stream").create();
     // The test's own session is already open.

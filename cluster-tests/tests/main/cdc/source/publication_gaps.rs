@@ -51,13 +51,11 @@ fn check_table_removed_and_readded(name: &str, lines: &str) {
 }
 
 #[test]
-#[ignore = "variant of temporary_publication_gap_fails_task"]
 fn gap_while_paused_fails_task() {
     check_table_removed_and_readded("gap-paused", "");
 }
 
 #[test]
-#[ignore = "variant of temporary_publication_gap_fails_task"]
 fn gap_while_paused_fails_at_least_once_task() {
     check_table_removed_and_readded("gap-leased", AT_LEAST_ONCE);
 }
@@ -84,7 +82,6 @@ fn temporary_publication_gap_fails_task() {
 }
 
 #[test]
-#[ignore = "variant of temporary_publication_gap_fails_task"]
 fn publication_column_list_fails_task_before_partial_records() {
     let mut task = CdcTask::start("trimmed");
     deliver(&mut task, 1..=3);
@@ -97,7 +94,6 @@ fn publication_column_list_fails_task_before_partial_records() {
 
 /// PostgreSQL 18 skips changes without an error while the publication is missing.
 #[test]
-#[ignore = "variant of temporary_publication_gap_fails_task"]
 fn recreated_publication_fails_running_task_on_postgresql_18() {
     let server = dedicated_postgres(V18, &[]);
     let mut task = CdcTask::named("republished").server(&server).start();
@@ -113,7 +109,6 @@ fn recreated_publication_fails_running_task_on_postgresql_18() {
 }
 
 #[test]
-#[ignore = "variant of temporary_publication_gap_fails_task"]
 fn rewind_does_not_hide_a_gap() {
     let mut task = CdcTask::start("gap-rewound");
     deliver(&mut task, 1..=3);
@@ -145,7 +140,6 @@ fn start_on_existing(name: &str, published: &str) -> CdcTask {
 }
 
 #[test]
-#[ignore = "variant of temporary_publication_gap_fails_task"]
 fn reverted_change_to_existing_publication_fails_task() {
     let mut task = start_on_existing("gap-theirs", "TABLE t, other");
     // Changes to tables that the task does not replicate are ignored.
@@ -165,7 +159,6 @@ fn reverted_change_to_existing_publication_fails_task() {
 }
 
 #[test]
-#[ignore = "variant of temporary_publication_gap_fails_task"]
 fn schema_that_was_missing_from_existing_publication_fails_task() {
     let schema = "TABLES IN SCHEMA public";
     let mut task = start_on_existing("gap-schema", schema);
@@ -177,7 +170,6 @@ fn schema_that_was_missing_from_existing_publication_fails_task() {
 }
 
 #[test]
-#[ignore = "variant of temporary_publication_gap_fails_task"]
 fn own_publication_changes_are_not_gaps() {
     let mut task = CdcTask::start("gap-ours");
     deliver(&mut task, 1..=2);
@@ -205,7 +197,6 @@ fn own_publication_changes_are_not_gaps() {
 }
 
 #[test]
-#[ignore = "variant of temporary_publication_gap_fails_task"]
 fn gap_during_node_outage_is_detected_and_clean_restart_passes() {
     let task = CdcTask::named("gap-killed").kafka(&Broker::lease());
     let mut task = task.cluster(TestCluster::start(1, 1)).start();

@@ -118,19 +118,16 @@ fn stays_exact_under_faults(name: &str, version: &str) -> Result<()> {
 }
 
 #[test]
-#[ignore = "variant of task_decodes_on_a_standby_and_continues_after_its_promotion"]
 fn standby_of_postgres_16_stays_exact_under_faults() -> Result<()> {
     stays_exact_under_faults("standby16", V16)
 }
 
 #[test]
-#[ignore = "variant of task_decodes_on_a_standby_and_continues_after_its_promotion"]
 fn standby_of_postgres_18_stays_exact_under_faults() -> Result<()> {
     stays_exact_under_faults("standby18", V18)
 }
 
 #[test]
-#[ignore = "variant of task_decodes_on_a_standby_and_continues_after_its_promotion"]
 fn task_is_not_caught_up_while_its_standby_lags() -> Result<()> {
     let pair = PostgresPair::start(V17)?;
     let mut task = create("lagging-standby", &pair, "");
@@ -157,7 +154,6 @@ fn task_is_not_caught_up_while_its_standby_lags() -> Result<()> {
 }
 
 #[test]
-#[ignore = "variant of task_decodes_on_a_standby_and_continues_after_its_promotion"]
 fn precheck_names_what_a_standby_lacks() -> Result<()> {
     let pair = PostgresPair::start(V16)?;
     let task = create("unready-standby", &pair, "");
@@ -179,7 +175,6 @@ fn precheck_names_what_a_standby_lacks() -> Result<()> {
 }
 
 #[test]
-#[ignore = "variant of task_decodes_on_a_standby_and_continues_after_its_promotion"]
 fn slot_that_vacuum_invalidates_is_recovered() -> Result<()> {
     let pair = PostgresPair::start(V16)?;
     let mut task = create("conflicting", &pair, DEBEZIUM);
@@ -203,7 +198,6 @@ fn slot_that_vacuum_invalidates_is_recovered() -> Result<()> {
 }
 
 #[test]
-#[ignore = "variant of task_decodes_on_a_standby_and_continues_after_its_promotion"]
 fn lost_standby_is_replaced_and_loses_its_slot_when_it_returns() -> Result<()> {
     let mut pair = PostgresPair::start(V17)?;
     let spare = pair.primary.standby_with_slot(free_port()?, "spare")?;
@@ -232,7 +226,6 @@ fn lost_standby_is_replaced_and_loses_its_slot_when_it_returns() -> Result<()> {
 }
 
 #[test]
-#[ignore = "variant of task_decodes_on_a_standby_and_continues_after_its_promotion"]
 fn task_names_the_lost_commits_if_its_standby_is_ahead_of_the_new_primary() -> Result<()> {
     let mut pair = PostgresPair::start(V17)?;
     let mut other = pair.primary.standby_with_slot(free_port()?, "other")?;
@@ -251,7 +244,6 @@ fn task_names_the_lost_commits_if_its_standby_is_ahead_of_the_new_primary() -> R
 }
 
 #[test]
-#[ignore = "variant of task_decodes_on_a_standby_and_continues_after_its_promotion"]
 fn slot_moves_only_by_a_recovery() -> Result<()> {
     let mut pair = PostgresPair::start(V17)?;
     let mut task = create("moved-slot", &pair, "source.readFrom: primary");

@@ -57,7 +57,6 @@ fn check_advanced_slot(name: &str, lines: &str) {
 }
 
 #[test]
-#[ignore = "variant of rewind_recovers_from_dropped_or_recreated_slot"]
 fn rewind_recovers_from_advanced_slot() {
     check_advanced_slot("ahead", "");
 }
@@ -108,7 +107,6 @@ fn check_invalidated_slot(name: &str, version: &str, lines: &str, reason: &str) 
 }
 
 #[test]
-#[ignore = "variant of rewind_recovers_from_dropped_or_recreated_slot"]
 fn rewind_recovers_from_invalidated_slot() {
     check_invalidated_slot("invalidated", V18, "", "wal_removed");
 }
@@ -151,7 +149,6 @@ fn rewind_recovers_from_recreated_publication() {
 }
 
 #[test]
-#[ignore = "variant of rewind_recovers_from_recreated_publication"]
 fn rewind_recovers_on_other_postgresql_versions() {
     check_invalidated_slot("invalidated-15", V15, "", "the required WAL was removed");
     check_recreated_publication("recreated-publication-15", V15, "");
@@ -159,7 +156,6 @@ fn rewind_recovers_on_other_postgresql_versions() {
 }
 
 #[test]
-#[ignore = "variant of rewind_recovers_from_dropped_or_recreated_slot"]
 fn rewind_recovers_at_least_once_task() {
     check_advanced_slot("ahead-alo", AT_LEAST_ONCE);
     check_dropped_slot("regained-alo", AT_LEAST_ONCE);
@@ -168,7 +164,6 @@ fn rewind_recovers_at_least_once_task() {
 }
 
 #[test]
-#[ignore = "variant of temporary_publication_gap_fails_task"]
 fn narrowed_publication_loses_only_unpublished_changes() {
     let mut task = start("narrowed", postgres(), "");
     task.pause();
@@ -182,7 +177,6 @@ fn narrowed_publication_loses_only_unpublished_changes() {
 }
 
 #[test]
-#[ignore = "variant of rewind_recovers_from_dropped_or_recreated_slot"]
 fn rewind_to_the_durable_position_repeats_nothing() {
     let mut task = start("unmoved", postgres(), "");
     task.pause();

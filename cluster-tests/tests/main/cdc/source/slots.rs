@@ -53,7 +53,6 @@ fn existing_slot_is_read_from_the_start_position_and_kept() {
 }
 
 #[test]
-#[ignore = "variant of existing_slot_is_read_from_the_start_position_and_kept"]
 fn new_task_reuses_and_retains_slot_of_terminated_task() {
     let (mut old, new) = (CdcTask::start("kept"), (cluster(), "kept-on"));
     deliver(&mut old, 1..=5);
@@ -89,7 +88,6 @@ fn new_task_reuses_and_retains_slot_of_terminated_task() {
 
 /// The slot's `failover` flag is altered in place, without recreating the slot.
 #[test]
-#[ignore = "variant of existing_slot_is_read_from_the_start_position_and_kept"]
 fn slot_failover_option_can_change_while_running() {
     let mut task = CdcTask::named("copied").with("source.slot.failover: auto").start();
     for (mode, condition) in [("off", "NOT failover"), ("auto", "failover")] {
@@ -100,7 +98,6 @@ fn slot_failover_option_can_change_while_running() {
 }
 
 #[test]
-#[ignore = "variant of rewind_recovers_from_dropped_or_recreated_slot"]
 fn recreated_slot_stops_running_task() {
     let mut task = with_own_role("remade", TABLE).start();
     let slot = &task.slot.clone();
@@ -118,7 +115,6 @@ fn recreated_slot_stops_running_task() {
 }
 
 #[test]
-#[ignore = "variant of rewind_recovers_from_dropped_or_recreated_slot"]
 fn paused_task_reports_dropped_slot_and_rejects_a_physical_one() {
     let mut task = CdcTask::start("bereft");
     let slot = &task.slot.clone();
@@ -131,7 +127,6 @@ fn paused_task_reports_dropped_slot_and_rejects_a_physical_one() {
 }
 
 #[test]
-#[ignore = "variant of rewind_recovers_from_dropped_or_recreated_slot"]
 fn slot_that_was_idle_for_too_long_stops_task_with_reason() {
     let server = dedicated_postgres(V18, &[]);
     let mut task = CdcTask::named("idled").server(&server).start();

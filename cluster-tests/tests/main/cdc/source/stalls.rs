@@ -97,7 +97,6 @@ fn frozen_walsender_and_broker_time_out_without_loss_or_duplicates() {
 /// Before PostgreSQL 16, a WAL sender sends nothing while it decodes a materialized view refresh.
 /// The task must not time out. The test freezes the WAL sender to simulate slow decoding.
 #[test]
-#[ignore = "variant of frozen_walsender_and_broker_time_out_without_loss_or_duplicates"]
 fn busy_silent_walsender_does_not_time_out() {
     let server = dedicated_postgres(V15, &[SHORT_TIMEOUT, ("max_wal_size", "8GB")]);
     let mut task = CdcTask::named("refreshed").server(&server).start();

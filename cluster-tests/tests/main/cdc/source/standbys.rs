@@ -58,7 +58,6 @@ fn fail_over_losing<T>(
 }
 
 #[test]
-#[ignore = "variant of fails_over_twice_and_recovers_after_timeline_divergence"]
 fn fails_over_to_promoted_standby_on_postgres_18() {
     let first = dedicated_postgres(V18, &[]);
     let (mut task, ports) =
@@ -109,7 +108,6 @@ fn fails_over_twice_and_recovers_after_timeline_divergence() {
 }
 
 #[test]
-#[ignore = "variant of fails_over_twice_and_recovers_after_timeline_divergence"]
 fn promoted_standby_without_slot_fails_task() {
     let mut first = dedicated_postgres(V15, &[]);
     let (mut task, [port]) = start("unslotted", &first, "");
@@ -130,7 +128,6 @@ fn promoted_standby_without_slot_fails_task() {
 }
 
 #[test]
-#[ignore = "variant of fails_over_twice_and_recovers_after_timeline_divergence"]
 fn task_ignores_restarted_old_primary() {
     let mut old = dedicated_postgres(V17, &[]);
     let (mut task, [port]) = start("old-primary", &old, "");
@@ -162,7 +159,6 @@ fn task_ignores_restarted_old_primary() {
 }
 
 #[test]
-#[ignore = "variant of precheck_reports_one_failed_item_with_remedy"]
 fn standby_is_named_as_the_cause() {
     let server = dedicated_postgres(V17, &[]);
     let mut task = CdcTask::named("reader-endpoint").server(&server).create();
@@ -173,7 +169,6 @@ fn standby_is_named_as_the_cause() {
 }
 
 #[test]
-#[ignore = "variant of silent_walsender_degrades_its_task_but_long_transactions_and_rate_limits_do_not"]
 fn disconnected_standby_that_blocks_decoding_degrades_the_task() {
     let server = dedicated_postgres(V17, &[]);
     let mut task = CdcTask::named("awaited").server(&server).start();
@@ -193,7 +188,6 @@ fn disconnected_standby_that_blocks_decoding_degrades_the_task() {
 }
 
 #[test]
-#[ignore = "variant of precheck_reports_one_failed_item_with_remedy"]
 fn synchronous_standby_wildcard_fails_the_precheck_and_warns_when_overridden() {
     // There is no standby, so commits must not wait for one.
     let settings = [("synchronous_standby_names", "*"), ("synchronous_commit", "local")];
@@ -233,7 +227,6 @@ fn wait_for_synchronized_slot(task: &mut CdcTask) {
 }
 
 #[test]
-#[ignore = "variant of verdict_holds_through_a_switchover_that_leaves_no_stale_slot"]
 fn stale_copy_of_an_existing_slot_is_reported_and_counts_against_the_budget() -> Result<()> {
     let mut pair = PostgresPair::start(V17)?;
     let lines =

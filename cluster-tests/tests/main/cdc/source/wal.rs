@@ -29,7 +29,6 @@ fn paused_task_reports_retained_wal_and_drops_slot_at_limit() {
 }
 
 #[test]
-#[ignore = "variant of paused_task_reports_retained_wal_and_drops_slot_at_limit"]
 fn streaming_task_drops_slot_at_wal_limit() {
     let server = dedicated_postgres(V17, &[]);
     let mut task = CdcTask::named("overdrawn").server(&server).with(BUDGET).start();
@@ -44,7 +43,6 @@ fn streaming_task_drops_slot_at_wal_limit() {
 }
 
 #[test]
-#[ignore = "variant of paused_task_reports_retained_wal_and_drops_slot_at_limit"]
 fn zero_wal_limit_is_never_reached_while_streaming_and_paused() {
     let mut task = CdcTask::named("zero-limit").with("source.walBudget: {limit: 0}").start();
     let is_measured = |status: &Value| {
@@ -60,7 +58,6 @@ fn zero_wal_limit_is_never_reached_while_streaming_and_paused() {
 
 /// The predicted failover time is the takeover time plus the time to decode the retained WAL.
 #[test]
-#[ignore = "variant of paused_task_reports_retained_wal_and_drops_slot_at_limit"]
 fn predicted_failover_time_tracks_retained_wal() {
     let server = dedicated_postgres(V17, &[]);
     let mut task = CdcTask::named("predicted").server(&server).start();

@@ -20,7 +20,6 @@ fn is_streaming(table: &Value) -> bool {
 }
 
 #[test]
-#[ignore = "variant of rows_keep_their_key_if_the_table_is_dropped_or_rekeyed_during_a_pause"]
 fn each_incarnation_of_a_staging_table_is_a_new_table() {
     let mut task =
         on_all_tables("staging", "").with("snapshot: {mode: new_tables, onDrift: repair}").start();
@@ -63,13 +62,11 @@ fn rows_keep_their_key_if_the_table_is_dropped_or_rekeyed_during_a_pause() {
 }
 
 #[test]
-#[ignore = "variant of rows_keep_their_key_if_the_table_is_dropped_or_rekeyed_during_a_pause"]
 fn at_least_once_task_keeps_its_catalog_too() {
     check_keys_survive_a_pause("kept-keys-alo", AT_LEAST_ONCE);
 }
 
 #[test]
-#[ignore = "variant of rows_keep_their_key_if_the_table_is_dropped_or_rekeyed_during_a_pause"]
 fn table_that_was_never_seen_is_delivered_without_a_key() {
     let publication = "CREATE PUBLICATION theirs FOR ALL TABLES WITH (publish_via_partition_root)";
     let task = on_all_tables("never-seen", publication);
@@ -82,7 +79,6 @@ fn table_that_was_never_seen_is_delivered_without_a_key() {
 }
 
 #[test]
-#[ignore = "variant of rows_keep_their_key_if_the_table_is_dropped_or_rekeyed_during_a_pause"]
 fn new_table_waits_for_its_topic() {
     kafka().create_topic("no-topic-t", 1, &[]).unwrap();
     let task = on_all_tables("no-topic", "").with("objects.0.topic: 'no-topic-{table}'");
@@ -98,7 +94,6 @@ fn new_table_waits_for_its_topic() {
 }
 
 #[test]
-#[ignore = "variant of rows_keep_their_key_if_the_table_is_dropped_or_rekeyed_during_a_pause"]
 fn resume_does_not_wait_for_a_table_that_is_being_rewritten() {
     let server = dedicated_postgres(V17, &[]);
     let mut task = on_all_tables("rewriting", FULL).server(&server).start();

@@ -78,7 +78,6 @@ fn changelog_and_versions_hold_through_a_snapshot_and_a_recovery_under_writes() 
 }
 
 #[test]
-#[ignore = "variant of changelog_and_versions_hold_through_a_snapshot_and_a_recovery_under_writes"]
 fn scan_that_starts_over_continues_as_a_repair_across_kills() {
     let task = with_rows("rescanned", 3_000).encoding("LATIN1").cluster(TestCluster::start(1, 2));
     let mut task = task.with("snapshot.rowsPerSecond: 50").start();
@@ -99,7 +98,6 @@ fn scan_that_starts_over_continues_as_a_repair_across_kills() {
 }
 
 #[test]
-#[ignore = "variant of changelog_and_versions_hold_through_a_snapshot_and_a_recovery_under_writes"]
 fn requested_snapshot_and_truncate_become_repairs() {
     let mut task = with_rows("refilled", 200).start();
     task.catch_up();
@@ -114,7 +112,6 @@ fn requested_snapshot_and_truncate_become_repairs() {
 }
 
 #[test]
-#[ignore = "variant of changelog_and_versions_hold_through_a_snapshot_and_a_recovery_under_writes"]
 fn change_of_a_row_that_differs_gives_a_warning_once() {
     let mut task = with_rows("discontinued", 20).start();
     task.catch_up();
@@ -132,7 +129,6 @@ fn change_of_a_row_that_differs_gives_a_warning_once() {
 }
 
 #[test]
-#[ignore = "variant of changelog_and_versions_hold_through_a_snapshot_and_a_recovery_under_writes"]
 fn identity_that_is_set_after_the_first_records_gives_a_warning_and_upserts() {
     let mut task = CdcTask::named("latefull").with(CHANGELOG).start();
     task.insert(1..=2);
@@ -143,7 +139,6 @@ fn identity_that_is_set_after_the_first_records_gives_a_warning_and_upserts() {
 }
 
 #[test]
-#[ignore = "variant of changelog_and_versions_hold_through_a_snapshot_and_a_recovery_under_writes"]
 fn transaction_that_is_open_during_a_snapshot_has_the_higher_version() -> Result<()> {
     let server = dedicated_postgres(V17, &[]);
     let exact = "format: {type: debezium_json, lsn: rising, debeziumVersion: '3.7'}";
@@ -165,7 +160,6 @@ fn transaction_that_is_open_during_a_snapshot_has_the_higher_version() -> Result
 }
 
 #[test]
-#[ignore = "variant of changelog_and_versions_hold_through_a_snapshot_and_a_recovery_under_writes"]
 fn repair_takes_its_old_rows_from_avro_records() -> Result<()> {
     let mut registry = Registry::start()?;
     let format = format!(

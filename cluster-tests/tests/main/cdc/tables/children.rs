@@ -24,7 +24,6 @@ fn partitions_are_replicated_only_while_attached() {
 }
 
 #[test]
-#[ignore = "variant of partitions_are_replicated_only_while_attached"]
 fn replicated_table_survives_attach_and_detach() {
     // The next publication check must not unpublish the table.
     let leave_time_for_check = || thread::sleep(Duration::from_secs(4));
@@ -43,7 +42,6 @@ fn replicated_table_survives_attach_and_detach() {
 }
 
 #[test]
-#[ignore = "variant of partitions_are_replicated_only_while_attached"]
 fn unlogged_partition_is_reported() {
     let mut task = CdcTask::named("unlogged-partition").schema(PARTITIONED).create();
     task.sql("CREATE UNLOGGED TABLE scratch PARTITION OF t DEFAULT");
@@ -53,7 +51,6 @@ fn unlogged_partition_is_reported() {
 }
 
 #[test]
-#[ignore = "variant of partitions_are_replicated_only_while_attached"]
 fn unselected_inheritance_children_are_reported_and_not_published() {
     let mut task = CdcTask::named("inherit-keyless").create();
     task.sql("CREATE TABLE child () INHERITS (t); CREATE TABLE grandchild () INHERITS (child)");
@@ -67,7 +64,6 @@ fn unselected_inheritance_children_are_reported_and_not_published() {
 }
 
 #[test]
-#[ignore = "variant of partitions_are_replicated_only_while_attached"]
 fn selected_inheritance_child_is_delivered_with_and_without_its_parent() {
     let mut task =
         CdcTask::named("inherit-keyed").with("objects.0.tables: [public.t, public.child]").create();
@@ -85,7 +81,6 @@ fn selected_inheritance_child_is_delivered_with_and_without_its_parent() {
 }
 
 #[test]
-#[ignore = "variant of partitions_are_replicated_only_while_attached"]
 fn publication_that_was_created_without_only_is_repaired() {
     let mut task = CdcTask::named("inherit-repair").with("objects.0.tables: ['public.t*']").start();
     task.pause();

@@ -134,7 +134,6 @@ fn unstreamed_changes_leave_a_warning_until_they_are_repaired() {
 }
 
 #[test]
-#[ignore = "variant of unstreamed_changes_leave_a_warning_until_they_are_repaired"]
 fn warning_does_not_depend_on_what_the_stream_delivers() {
     let all = "objects.0.operations: [insert, update, delete, truncate]";
     let rewrite = "ALTER TABLE t ALTER note TYPE text USING 'new'";
@@ -163,7 +162,6 @@ fn warning_does_not_depend_on_what_the_stream_delivers() {
 }
 
 #[test]
-#[ignore = "variant of unstreamed_changes_leave_a_warning_until_they_are_repaired"]
 fn dead_letter_gives_its_table_a_warning_even_if_the_task_stops_at_once() {
     kafka().create_topic("suspect-dead", 1, &[]).unwrap();
     let task = CdcTask::named("suspect-rejected").with(
@@ -179,7 +177,6 @@ fn dead_letter_gives_its_table_a_warning_even_if_the_task_stops_at_once() {
 }
 
 #[test]
-#[ignore = "variant of unstreamed_changes_leave_a_warning_until_they_are_repaired"]
 fn rewrite_restarts_a_running_snapshot() {
     let schema = format!("{TABLE}; INSERT INTO t SELECT g, 'old' FROM generate_series(1, 400) g");
     let task = CdcTask::named("drift-snapshot").schema(&schema).with(DEBEZIUM);
@@ -192,7 +189,6 @@ fn rewrite_restarts_a_running_snapshot() {
 }
 
 #[test]
-#[ignore = "variant of unstreamed_changes_leave_a_warning_until_they_are_repaired"]
 fn table_that_was_unlogged_for_a_while_joins_again_with_a_warning() {
     let schema = format!(
         "{TABLE}; CREATE TABLE kept (id int PRIMARY KEY);
@@ -210,7 +206,6 @@ fn table_that_was_unlogged_for_a_while_joins_again_with_a_warning() {
 }
 
 #[test]
-#[ignore = "variant of unstreamed_changes_leave_a_warning_until_they_are_repaired"]
 fn filter_outside_the_new_replica_identity_stops_no_other_table() {
     let schema = format!(
         "{TABLE}; CREATE TABLE u (LIKE t INCLUDING ALL); ALTER TABLE t REPLICA IDENTITY FULL;
@@ -229,7 +224,6 @@ fn filter_outside_the_new_replica_identity_stops_no_other_table() {
 }
 
 #[test]
-#[ignore = "variant of column_that_only_a_snapshot_has_masked_is_withheld_after_a_rename"]
 fn renamed_excluded_column_is_withheld_and_stops_no_other_table() {
     let schema = format!("{TABLE}; CREATE TABLE u (LIKE t INCLUDING ALL)");
     let task =
@@ -244,7 +238,6 @@ fn renamed_excluded_column_is_withheld_and_stops_no_other_table() {
 }
 
 #[test]
-#[ignore = "variant of unstreamed_changes_leave_a_warning_until_they_are_repaired"]
 fn dropped_field_of_a_nested_composite_type_gives_a_warning() {
     let schema = "CREATE TYPE pair AS (a int, b int); CREATE TYPE wrapper AS (pair pair);
         CREATE TABLE t (id int PRIMARY KEY, items wrapper[])";
@@ -259,7 +252,6 @@ fn dropped_field_of_a_nested_composite_type_gives_a_warning() {
 }
 
 #[test]
-#[ignore = "variant of unstreamed_changes_leave_a_warning_until_they_are_repaired"]
 fn only_a_table_within_the_limit_is_repaired_automatically() {
     let schema = format!("{TABLE}; CREATE TABLE large (LIKE t INCLUDING ALL)");
     let task = CdcTask::named("repair-limit").schema(&schema).with(DEBEZIUM);

@@ -43,7 +43,6 @@ fn chunks_are_delivered_under_the_name_of_their_hypertable() {
 }
 
 #[test]
-#[ignore = "variant of chunks_are_delivered_under_the_name_of_their_hypertable"]
 fn chunk_that_is_published_from_its_creation_is_streamed_even_if_it_is_gone() {
     let mut task = start("hypertable-all", "CREATE PUBLICATION theirs FOR ALL TABLES", THEIRS);
     task.catch_up();
@@ -55,7 +54,6 @@ fn chunk_that_is_published_from_its_creation_is_streamed_even_if_it_is_gone() {
 }
 
 #[test]
-#[ignore = "variant of chunks_are_delivered_under_the_name_of_their_hypertable"]
 fn chunk_that_an_existing_publication_lacks_is_reported_and_then_repaired() {
     let mut task = start("hypertable-theirs", "CREATE PUBLICATION theirs FOR TABLE t", THEIRS);
     task.catch_up();

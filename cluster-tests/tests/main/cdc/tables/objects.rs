@@ -141,7 +141,6 @@ fn check_keyless_table_is_deferred(task: &mut CdcTask) {
 }
 
 #[test]
-#[ignore = "variant of honors_all_objects_options"]
 fn role_needs_only_the_columns_of_an_existing_publication() {
     let schema = "CREATE TABLE t (id int PRIMARY KEY, plan text, secret text);
          INSERT INTO t VALUES (1, 'free', 'hidden');

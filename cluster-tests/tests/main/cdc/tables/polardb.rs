@@ -129,7 +129,6 @@ fn topics_equal_their_tables_although_snapshots_list_no_transactions() -> Result
 }
 
 #[test]
-#[ignore = "variant of topics_equal_their_tables_although_snapshots_list_no_transactions"]
 fn shareplex_topics_equal_their_tables() -> Result<()> {
     topics_equal_their_tables(Format::ShareplexJson)
 }

@@ -145,7 +145,6 @@ fn dropped_slot_is_recovered_under_writes_and_node_kills() -> Result<()> {
 }
 
 #[test]
-#[ignore = "variant of dropped_slot_is_recovered_under_writes_and_node_kills"]
 fn invalidated_slot_is_recovered_automatically_three_times() {
     let server = dedicated_postgres(V17, &[("max_slot_wal_keep_size", "32MB")]);
     let task = shop("self-recovered").server(&server).with("source.onSlotLoss: repair");
@@ -179,7 +178,6 @@ fn invalidated_slot_is_recovered_automatically_three_times() {
 }
 
 #[test]
-#[ignore = "variant of dropped_slot_is_recovered_under_writes_and_node_kills"]
 fn slot_that_the_budget_drops_is_recovered_automatically() {
     let server = dedicated_postgres(V17, &[]);
     let task = CdcTask::named("budget-recovered").server(&server).with(DEBEZIUM).with(
@@ -199,7 +197,6 @@ fn slot_that_the_budget_drops_is_recovered_automatically() {
 }
 
 #[test]
-#[ignore = "variant of dropped_slot_is_recovered_under_writes_and_node_kills"]
 fn table_without_a_key_keeps_its_warning() {
     let schema =
         format!("{TABLE}; CREATE TABLE log (line text); ALTER TABLE log REPLICA IDENTITY FULL");
@@ -219,7 +216,6 @@ fn table_without_a_key_keeps_its_warning() {
 }
 
 #[test]
-#[ignore = "variant of dropped_slot_is_recovered_under_writes_and_node_kills"]
 fn table_that_was_restored_from_a_dump_is_repaired() {
     let mut task = shop("recovered-restore").start();
     task.catch_up();
@@ -230,7 +226,6 @@ fn table_that_was_restored_from_a_dump_is_repaired() {
 }
 
 #[test]
-#[ignore = "variant of dropped_slot_is_recovered_under_writes_and_node_kills"]
 fn deletes_of_expired_records_are_reported_as_unknown() -> Result<()> {
     let mut task = CdcTask::named("recovered-expired").with(DEBEZIUM).start();
     task.insert(1..=30);
@@ -246,7 +241,6 @@ fn deletes_of_expired_records_are_reported_as_unknown() -> Result<()> {
 }
 
 #[test]
-#[ignore = "variant of dropped_slot_is_recovered_under_writes_and_node_kills"]
 fn restore_that_replaces_the_publication_is_recovered() {
     let task = CdcTask::named("restored-publication").with(DEBEZIUM);
     let mut task = task.with("objects.0.tables: ['public.*']\nsnapshot.mode: initial").start();
@@ -266,7 +260,6 @@ fn restore_that_replaces_the_publication_is_recovered() {
 }
 
 #[test]
-#[ignore = "variant of dropped_slot_is_recovered_under_writes_and_node_kills"]
 fn slot_with_a_backlog_is_released_only_after_a_confirmation() {
     // The WAL of other tests could exceed the limit for counting.
     let server = dedicated_postgres(POSTGRES_VERSION, &[]);

@@ -50,7 +50,6 @@ fn lost_slot_is_repaired_under_writes_and_a_node_kill() {
 }
 
 #[test]
-#[ignore = "variant of lost_slot_is_repaired_under_writes_and_a_node_kill"]
 fn writes_only_the_differences_in_every_format() {
     let schema =
         "CREATE TABLE t (id int, day date, name text, note text, PRIMARY KEY (day, name, id));
@@ -78,7 +77,6 @@ fn writes_only_the_differences_in_every_format() {
 }
 
 #[test]
-#[ignore = "variant of lost_slot_is_repaired_under_writes_and_a_node_kill"]
 fn says_why_a_repair_is_impossible() {
     let schema =
         format!("{TABLE}; CREATE TABLE log (line text); ALTER TABLE log REPLICA IDENTITY FULL");
@@ -105,7 +103,6 @@ fn says_why_a_repair_is_impossible() {
 }
 
 #[test]
-#[ignore = "variant of lost_slot_is_repaired_under_writes_and_a_node_kill"]
 fn keys_of_an_earlier_type_are_reported_after_the_other_rows_are_written() {
     let mut task = CdcTask::named("repaired-retyped").with(DEBEZIUM).start();
     task.insert(1..=1);
@@ -144,7 +141,6 @@ fn repair_deletes_nothing_in_a_topic_that_a_rewrite_shares_with_another_task() {
 }
 
 #[test]
-#[ignore = "variant of repair_deletes_nothing_in_a_topic_that_a_rewrite_shares_with_another_task"]
 fn rewrite_that_could_produce_any_topic_does_not_hinder_the_repair_of_another_task() {
     let other = CdcTask::named("unrelated").with(
         r"objects.0.tables: ['public.*']
@@ -160,7 +156,6 @@ fn rewrite_that_could_produce_any_topic_does_not_hinder_the_repair_of_another_ta
 }
 
 #[test]
-#[ignore = "variant of repair_deletes_nothing_in_a_topic_that_a_rewrite_shares_with_another_task"]
 fn rows_of_an_earlier_task_are_deleted_only_on_request() {
     for (name, end) in [("terminated", "terminate --yes --wait"), ("deleted", "delete --yes")] {
         let topic = format!("foreign-{name}");

@@ -73,7 +73,6 @@ fn key_that_has_moved_to_another_table_of_the_topic_is_not_deleted() {
 }
 
 #[test]
-#[ignore = "variant of key_that_has_moved_to_another_table_of_the_topic_is_not_deleted"]
 fn key_of_a_table_that_had_the_same_name_is_not_deleted() {
     let schema = "CREATE TABLE t (id int, n int, PRIMARY KEY (id, n)); CREATE TABLE u (id int PRIMARY KEY, n int)";
     let task = CdcTask::named("swapped-keys").schema(schema).with(DEBEZIUM);
@@ -91,8 +90,9 @@ fn row_of_a_renamed_table_is_not_deleted_from_a_topic_without_record_keys() {
     let schema =
         "CREATE TABLE t (id int, n int PRIMARY KEY); CREATE TABLE u (id int PRIMARY KEY, n int);
          CREATE TABLE wider (id int, n int, code int PRIMARY KEY)";
-    let task = CdcTask::named("swapped-unkeyed").schema(schema).with(DEBEZIUM);
-    let mut task = task.with("objects.0.tables: ['public.*']\nformat.key: none").start();
+    let task = CdcTask::named("swapped-unkeyed").schema(schema);
+    let task = task.with("format: {type: debezium_json, key: none}");
+    let mut task = task.with("objects.0.tables: ['public.*']").start();
     task.sql("INSERT INTO t VALUES (1, 2); INSERT INTO wider VALUES (3, 4, 5)");
     task.catch_up();
 
@@ -109,7 +109,6 @@ fn row_of_a_renamed_table_is_not_deleted_from_a_topic_without_record_keys() {
 }
 
 #[test]
-#[ignore = "variant of key_that_has_moved_to_another_table_of_the_topic_is_not_deleted"]
 fn row_whose_key_another_table_has_deleted_is_no_match() {
     let schema = format!("{TABLE}; CREATE TABLE u (LIKE t INCLUDING ALL)");
     let task = CdcTask::named("shared-key").schema(&schema).with(DEBEZIUM);
@@ -122,7 +121,6 @@ fn row_whose_key_another_table_has_deleted_is_no_match() {
 }
 
 #[test]
-#[ignore = "variant of key_that_has_moved_to_another_table_of_the_topic_is_not_deleted"]
 fn key_that_another_table_writes_during_the_repair_is_not_deleted() {
     let schema = format!("{TABLE}; CREATE TABLE u (LIKE t INCLUDING ALL)");
     let task = CdcTask::named("moved-meanwhile").schema(&schema).with(DEBEZIUM);
@@ -150,7 +148,6 @@ fn key_that_another_table_writes_during_the_repair_is_not_deleted() {
 }
 
 #[test]
-#[ignore = "variant of keys_with_another_encoding_are_replaced"]
 fn keys_that_lack_a_new_key_column_are_replaced() {
     let mut task = CdcTask::named("rekeyed-wider").with(DEBEZIUM).partitions(3).start();
     task.insert(1..=2);

@@ -23,7 +23,6 @@ fn move_to(task: &mut CdcTask, server: &Postgres, schema: &str) {
 }
 
 #[test]
-#[ignore = "variant of dropped_slot_is_recovered_under_writes_and_node_kills"]
 fn logical_copy_at_a_new_address_is_recovered_under_writes_and_a_node_kill() -> Result<()> {
     let (old, new) = (dedicated_postgres(V18, &[]), dedicated_postgres(V18, &[]));
     let task = shop("moved").server(&old).cluster(TestCluster::start(1, 2)).kafka(&Broker::lease());
@@ -71,7 +70,6 @@ fn wrong_database_loses_no_key() {
 }
 
 #[test]
-#[ignore = "variant of column_that_only_a_snapshot_has_masked_is_withheld_after_a_rename"]
 fn hidden_column_that_was_renamed_stays_hidden_on_another_server() {
     let other = dedicated_postgres(V18, &[]);
     let task = CdcTask::named("moved-hidden").with(DEBEZIUM).with(

@@ -16,7 +16,6 @@ fn update_with_retry(task: &mut CdcTask) {
 }
 
 #[test]
-#[ignore = "variant of table_that_loses_its_key_after_precheck_is_not_published"]
 fn new_partition_without_identity_full_is_replicated() {
     let schema = "CREATE TABLE t (id int PRIMARY KEY, note text, n int NOT NULL DEFAULT 7)
          PARTITION BY RANGE (id); ALTER TABLE t REPLICA IDENTITY FULL;
@@ -41,7 +40,6 @@ fn new_partition_without_identity_full_is_replicated() {
 }
 
 #[test]
-#[ignore = "variant of table_that_loses_its_key_after_precheck_is_not_published"]
 fn column_list_adapts_to_replica_identity() {
     let mut task =
         CdcTask::named("listed").with("objects.0.columns: {include: [id, note]}").start();
@@ -53,7 +51,6 @@ fn column_list_adapts_to_replica_identity() {
 }
 
 #[test]
-#[ignore = "variant of table_that_loses_its_key_after_precheck_is_not_published"]
 fn row_filter_outside_the_replica_identity_fails_the_task_but_not_the_application() {
     let filter = "objects.0.where: \"note <> 'hidden'\"";
     let mut task = CdcTask::named("filtered").schema(IDENTITY_FULL).with(filter).start();
@@ -92,7 +89,6 @@ fn table_that_loses_its_key_after_precheck_is_not_published() {
 }
 
 #[test]
-#[ignore = "variant of table_that_loses_its_key_after_precheck_is_not_published"]
 fn lost_replica_identity_is_logged_with_remedy() {
     let mut task = CdcTask::start("unkeyed");
     task.sql("ALTER TABLE t DROP CONSTRAINT t_pkey");
@@ -107,7 +103,6 @@ fn lost_replica_identity_is_logged_with_remedy() {
 }
 
 #[test]
-#[ignore = "variant of table_that_loses_its_key_after_precheck_is_not_published"]
 fn key_column_renamed_during_a_pause_keeps_the_record_key() {
     let schema = format!("{IDENTITY_FULL}; INSERT INTO t VALUES (1)");
     let mut task = CdcTask::named("rekeyed").schema(&schema).with(DEBEZIUM).start();
@@ -131,7 +126,6 @@ fn assert_warns_until_repaired(name: &str, schema: &str, finding: &str) {
 }
 
 #[test]
-#[ignore = "variant of precheck_reports_one_failed_item_with_remedy"]
 fn precheck_warns_of_a_deferrable_primary_key() {
     let schema =
         "CREATE TABLE t (id int PRIMARY KEY DEFERRABLE); ALTER TABLE t REPLICA IDENTITY FULL";
@@ -139,7 +133,6 @@ fn precheck_warns_of_a_deferrable_primary_key() {
 }
 
 #[test]
-#[ignore = "variant of precheck_reports_one_failed_item_with_remedy"]
 fn precheck_warns_of_toasted_values() {
     let schema = "CREATE TABLE t (id int PRIMARY KEY, body text); \
          ALTER TABLE t ALTER body SET STORAGE EXTERNAL; INSERT INTO t VALUES (1, repeat('x', 9000))";

@@ -41,7 +41,6 @@ fn index_in_another_order_is_named_and_does_not_fool_verify() {
 }
 
 #[test]
-#[ignore = "variant of snapshot_under_faults_delivers_every_row_once"]
 fn keys_of_postgresql_18_load_all_rows() {
     let server = dedicated_postgres(V18, &[]);
     let schema = "CREATE TABLE t (id int UNIQUE); ALTER TABLE t REPLICA IDENTITY FULL;
@@ -56,7 +55,6 @@ fn keys_of_postgresql_18_load_all_rows() {
 }
 
 #[test]
-#[ignore = "variant of snapshot_under_faults_delivers_every_row_once"]
 fn renamed_enum_label_in_the_key_does_not_stop_the_snapshot() {
     let schema =
         "CREATE TYPE kind AS ENUM ('old'); CREATE TABLE t (k kind, id int, PRIMARY KEY (k, id));
@@ -69,7 +67,6 @@ fn renamed_enum_label_in_the_key_does_not_stop_the_snapshot() {
 }
 
 #[test]
-#[ignore = "variant of snapshot_under_faults_delivers_every_row_once"]
 fn column_privileges_suffice_for_a_matching_column_list() {
     let schema = "CREATE TABLE t (id int PRIMARY KEY, plan text, secret text); INSERT INTO t VALUES (1, 'a', 'b')";
     let task = restricted("columnwise", schema, "SELECT (id, plan) ON t", "t (id, plan)");
@@ -79,7 +76,6 @@ fn column_privileges_suffice_for_a_matching_column_list() {
 }
 
 #[test]
-#[ignore = "variant of precheck_reports_one_failed_item_with_remedy"]
 fn precheck_gives_the_grant_for_the_schema_of_a_key_type() {
     let schema = "CREATE SCHEMA extensions; CREATE EXTENSION citext SCHEMA extensions;
          CREATE TABLE t (id extensions.citext PRIMARY KEY); INSERT INTO t VALUES ('a'), ('B')";
@@ -94,7 +90,6 @@ fn precheck_gives_the_grant_for_the_schema_of_a_key_type() {
 }
 
 #[test]
-#[ignore = "variant of no_false_alarm_under_load_and_planted_rows_are_found"]
 fn rows_of_an_inheritance_child_make_verify_inconclusive() {
     let schema =
         format!("{TABLE}; CREATE TABLE child () INHERITS (t); INSERT INTO child VALUES (1)");
@@ -104,7 +99,6 @@ fn rows_of_an_inheritance_child_make_verify_inconclusive() {
 }
 
 #[test]
-#[ignore = "variant of dts_sdk_reads_every_type"]
 fn money_has_the_decimal_places_of_the_database() {
     let server = dedicated_postgres(V17, &[]);
     server.define_currency_without_cents("yen").unwrap();
@@ -130,7 +124,6 @@ fn money_has_the_decimal_places_of_the_database() {
 }
 
 #[test]
-#[ignore = "variant of dts_sdk_reads_every_type"]
 fn infinite_interval_is_delivered() {
     let server = dedicated_postgres(V17, &[]);
     let schema =

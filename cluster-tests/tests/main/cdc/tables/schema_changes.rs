@@ -52,7 +52,6 @@ fn column_and_type_changes_lose_nothing() {
 }
 
 #[test]
-#[ignore = "variant of column_and_type_changes_lose_nothing"]
 fn dropped_enum_and_domain_array_keep_their_values() {
     let schema = "CREATE TYPE status AS ENUM ('new', 'paid'); CREATE DOMAIN amount AS int;
          CREATE TABLE t (id int PRIMARY KEY, s status, past status[], a amount[]);
@@ -68,7 +67,6 @@ fn dropped_enum_and_domain_array_keep_their_values() {
 
 /// PostgreSQL 18 and later publish them if `publish_generated_columns` is set.
 #[test]
-#[ignore = "variant of column_and_type_changes_lose_nothing"]
 fn stored_generated_columns_are_delivered_if_published() {
     let server = dedicated_postgres(V18, &[]);
     let rows = |published: &str| {
@@ -118,7 +116,6 @@ fn renamed_table_fails_task_without_data_loss() {
 /// Dropping a table loses no changes. A recreated table is not in the publication, so its changes
 /// would be lost.
 #[test]
-#[ignore = "variant of renamed_table_fails_task_without_data_loss"]
 fn dropped_table_fails_task_only_when_recreated() {
     let schema = format!("{TABLE}; CREATE TABLE kept (id int PRIMARY KEY)");
     let task = CdcTask::named("dropped-table").schema(&schema);
@@ -141,7 +138,6 @@ fn dropped_table_fails_task_only_when_recreated() {
 }
 
 #[test]
-#[ignore = "variant of column_and_type_changes_lose_nothing"]
 fn value_of_a_dropped_type_is_delivered_as_text() {
     let schema = format!(
         "{TABLE}; CREATE PUBLICATION theirs FOR ALL TABLES WITH (publish_via_partition_root)"

@@ -31,7 +31,6 @@ fn excluding_a_table_excludes_its_partitions() {
 }
 
 #[test]
-#[ignore = "variant of excluding_a_table_excludes_its_partitions"]
 fn partitions_in_an_existing_publication_are_excluded_with_their_table() {
     let lines = "source.publication: {mode: existing, name: theirs}\npartitionedTables: leaves";
     let publish = "CREATE PUBLICATION theirs FOR ALL TABLES";
@@ -82,7 +81,6 @@ fn table_without_a_key_is_left_out_until_it_has_one() {
 }
 
 #[test]
-#[ignore = "variant of table_without_a_key_is_left_out_until_it_has_one"]
 fn table_that_loses_its_key_leaves_the_publication_and_is_repaired_on_its_return() {
     let mut task = leaving_out("unpublished-key", TABLE);
     task.insert(1..=3);

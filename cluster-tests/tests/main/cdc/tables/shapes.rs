@@ -43,7 +43,6 @@ fn table_in_page_order_is_complete_although_updates_move_its_rows() {
 }
 
 #[test]
-#[ignore = "variant of table_in_page_order_is_complete_although_updates_move_its_rows"]
 fn key_order_stays_where_an_update_would_not_deliver_the_row() {
     for (name, statement, line) in [
         ("by-key-upsert", "", "snapshot.method: upsert"),
@@ -61,7 +60,6 @@ fn key_order_stays_where_an_update_would_not_deliver_the_row() {
 }
 
 #[test]
-#[ignore = "variant of snapshot_under_faults_delivers_every_row_once"]
 fn small_tables_share_transactions_and_only_a_busy_one_waits() {
     let server = dedicated_postgres(V17, &[]);
     let table = |number| {

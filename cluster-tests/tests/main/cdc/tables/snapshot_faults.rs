@@ -102,7 +102,6 @@ fn snapshot_under_faults_delivers_every_row_once() {
 }
 
 #[test]
-#[ignore = "variant of snapshot_under_faults_delivers_every_row_once"]
 fn debezium_snapshot_of_postgresql_18_survives_faults() {
     run(
         "snapshot-faults-18",
@@ -113,7 +112,6 @@ fn debezium_snapshot_of_postgresql_18_survives_faults() {
 }
 
 #[test]
-#[ignore = "variant of snapshot_under_faults_delivers_every_row_once"]
 fn canal_snapshot_of_postgresql_11_survives_faults() {
     run(
         "snapshot-faults-11",
@@ -124,7 +122,6 @@ fn canal_snapshot_of_postgresql_11_survives_faults() {
 }
 
 #[test]
-#[ignore = "variant of snapshot_under_faults_delivers_every_row_once"]
 fn shareplex_snapshot_of_postgresql_14_survives_faults() {
     run("snapshot-faults-14", "14.19.0", Format::ShareplexJson, "partition: all_to_partition_0");
 }

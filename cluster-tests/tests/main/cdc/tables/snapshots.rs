@@ -110,7 +110,6 @@ fn tables_that_join_are_complete_and_those_that_wait_stop_no_other() {
 }
 
 #[test]
-#[ignore = "variant of tables_that_join_are_complete_and_those_that_wait_stop_no_other"]
 fn without_snapshots_a_joined_table_is_flagged_until_one_is_requested() {
     // The snapshot of `old` would take minutes.
     let mut task =
@@ -133,7 +132,6 @@ fn without_snapshots_a_joined_table_is_flagged_until_one_is_requested() {
 }
 
 #[test]
-#[ignore = "variant of tables_that_join_are_complete_and_those_that_wait_stop_no_other"]
 fn filters_apply_to_snapshot_rows_and_an_unreadable_table_waits() {
     let schema = create("guarded", 9)
         + "ALTER TABLE guarded ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY;
@@ -155,7 +153,6 @@ fn filters_apply_to_snapshot_rows_and_an_unreadable_table_waits() {
 
 /// The walsender of PostgreSQL 12 keeps treating the table as unpublished until it reconnects.
 #[test]
-#[ignore = "variant of tables_that_join_are_complete_and_those_that_wait_stop_no_other"]
 fn table_published_during_a_write_loses_no_later_change_on_postgresql_12() {
     let server = dedicated_postgres("12.22.0", &[]);
     let task = on_all_tables("unfixed", &create("first", 1), "{mode: new_tables}");
@@ -174,7 +171,6 @@ fn table_published_during_a_write_loses_no_later_change_on_postgresql_12() {
 
 /// A commit that waits for a synchronous standby is streamed, but other transactions do not see it.
 #[test]
-#[ignore = "variant of tables_that_join_are_complete_and_those_that_wait_stop_no_other"]
 fn snapshot_waits_for_a_commit_that_was_streamed_before_the_request() {
     let settings = [("synchronous_standby_names", "absent"), ("synchronous_commit", "local")];
     let server = dedicated_postgres(V17, &settings);

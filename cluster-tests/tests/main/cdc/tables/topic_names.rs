@@ -54,7 +54,6 @@ fn joining_table_never_gets_the_topic_of_another() {
 }
 
 #[test]
-#[ignore = "variant of joining_table_never_gets_the_topic_of_another"]
 fn tables_that_debezium_merged_have_a_warning_until_they_are_separated() {
     let task = CdcTask::named("merged-names").schema(&create(&["商品", "库存"]));
     let mut task =

@@ -38,7 +38,6 @@ fn large_row_arrives_once_the_document_allows_it() {
 }
 
 #[test]
-#[ignore = "variant of large_row_arrives_once_the_document_allows_it"]
 fn row_beyond_what_the_brokers_allow_becomes_a_dead_letter() {
     let mut task = start("refused-limit", like_confluent_cloud(), "limits.recordBytes: 16MB");
     task.wait_for_log(&["could not raise max.message.bytes", "is not allowed"]);

@@ -130,7 +130,6 @@ fn fetched_values_equal_those_of_a_twin_with_complete_rows() {
 }
 
 #[test]
-#[ignore = "variant of fetched_values_equal_those_of_a_twin_with_complete_rows"]
 fn transaction_that_exceeds_the_memory_for_reading_ahead_gets_no_placeholder() {
     let rows = "ALTER TABLE t ALTER body SET STORAGE PLAIN;
         INSERT INTO t SELECT g, g, large(), repeat('x', 7000) FROM generate_series(1, 3500) g";
@@ -147,7 +146,6 @@ fn transaction_that_exceeds_the_memory_for_reading_ahead_gets_no_placeholder() {
 
 /// The stream shows nothing of a renamed label.
 #[test]
-#[ignore = "variant of fetched_values_equal_those_of_a_twin_with_complete_rows"]
 fn cached_value_is_not_used_after_ddl_has_changed_it() {
     let schema = "CREATE TYPE label AS ENUM ('old'); CREATE TABLE t (id int PRIMARY KEY, n int, doc label[]);
         ALTER TABLE t ALTER doc SET STORAGE EXTERNAL; INSERT INTO t VALUES (1, 0, array_fill('old'::label, '{900}'))";
@@ -168,7 +166,6 @@ fn cached_value_is_not_used_after_ddl_has_changed_it() {
 
 /// A commit that waits for a synchronous standby is streamed, but the table still has the old values.
 #[test]
-#[ignore = "variant of fetched_values_equal_those_of_a_twin_with_complete_rows"]
 fn value_is_not_taken_from_before_a_commit_that_waits_for_a_standby() {
     let settings = [("synchronous_standby_names", "absent"), ("synchronous_commit", "local")];
     let server = dedicated_postgres(V17, &settings);
@@ -189,7 +186,6 @@ fn value_is_not_taken_from_before_a_commit_that_waits_for_a_standby() {
 }
 
 #[test]
-#[ignore = "variant of fetched_values_equal_those_of_a_twin_with_complete_rows"]
 fn value_is_not_taken_from_after_a_rewrite_of_the_table() {
     let mut task = fetching("fetch-rewritten").start();
     insert(&mut task, 1);
@@ -203,7 +199,6 @@ fn value_is_not_taken_from_after_a_rewrite_of_the_table() {
 }
 
 #[test]
-#[ignore = "variant of fetched_values_equal_those_of_a_twin_with_complete_rows"]
 fn value_is_not_taken_from_a_later_column_of_the_same_name() {
     let mut task = fetching("fetch-replaced").start();
     task.pause();
@@ -218,7 +213,6 @@ fn value_is_not_taken_from_a_later_column_of_the_same_name() {
 }
 
 #[test]
-#[ignore = "variant of fetched_values_equal_those_of_a_twin_with_complete_rows"]
 fn masks_and_the_size_limit_apply_to_fetched_values() {
     let task = fetching("fetch-masked").with(
         "objects.0.masks: [{columns: [doc], truncate: 6}]
@@ -238,7 +232,6 @@ fn masks_and_the_size_limit_apply_to_fetched_values() {
 }
 
 #[test]
-#[ignore = "variant of fetched_values_equal_those_of_a_twin_with_complete_rows"]
 fn more_partial_rows_than_a_position_holds_are_repaired() {
     // As after a snapshot in page order, the partial record is the only one of its row.
     let rows =
@@ -258,7 +251,6 @@ fn more_partial_rows_than_a_position_holds_are_repaired() {
 }
 
 #[test]
-#[ignore = "variant of fetched_values_equal_those_of_a_twin_with_complete_rows"]
 fn first_placeholder_gives_a_warning_and_a_repair_restores_the_value() {
     let mut task = CdcTask::named("placeholders").schema(DOCUMENTS).with(DEBEZIUM).start();
     insert(&mut task, 3);

@@ -66,7 +66,6 @@ fn no_false_alarm_under_load_and_planted_rows_are_found() {
 }
 
 #[test]
-#[ignore = "variant of no_false_alarm_under_load_and_planted_rows_are_found"]
 fn other_formats_are_verified() {
     finds_only_planted_rows("verified-avro", "dts_avro");
     finds_only_planted_rows("verified-canal", "canal_json");
@@ -74,7 +73,6 @@ fn other_formats_are_verified() {
 }
 
 #[test]
-#[ignore = "variant of no_false_alarm_under_load_and_planted_rows_are_found"]
 fn applies_the_rules_of_the_task_and_explains_impossible_comparisons() {
     let name = "verified-rules";
     let schema = "CREATE TABLE t (id int PRIMARY KEY, note text, hidden text);
@@ -106,7 +104,6 @@ fn applies_the_rules_of_the_task_and_explains_impossible_comparisons() {
 }
 
 #[test]
-#[ignore = "variant of no_false_alarm_under_load_and_planted_rows_are_found"]
 fn stops_when_the_client_disconnects() {
     let server = dedicated_postgres(V17, &[]);
     let mut task = CdcTask::named("verified-abandoned").server(&server).start();
@@ -121,7 +118,6 @@ fn stops_when_the_client_disconnects() {
 }
 
 #[test]
-#[ignore = "variant of no_false_alarm_under_load_and_planted_rows_are_found"]
 fn finds_three_planted_rows_among_a_million() {
     let name = "verified-million";
     let rows = "INSERT INTO t SELECT g, 'x' FROM generate_series(1, 1000001) g WHERE g <> 2";
@@ -145,7 +141,6 @@ fn finds_three_planted_rows_among_a_million() {
 
 /// The table is empty, as the topic was at its last stable offset.
 #[test]
-#[ignore = "variant of no_false_alarm_under_load_and_planted_rows_are_found"]
 fn extra_row_is_found_behind_the_open_transaction_of_another_producer() -> Result<()> {
     let name = "verified-held-back";
     let mut task = CdcTask::start(name);

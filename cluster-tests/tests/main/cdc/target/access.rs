@@ -6,7 +6,6 @@ use tidewire_testbed::servers::KafkaOptions;
 use crate::cdc::support::{deliver, restarts};
 
 #[test]
-#[ignore = "variant of broker_outage_preserves_exactly_once"]
 fn revoked_acl_fails_task_until_restored() {
     /// The topic operations that a task and its consumers need, except for `Write`.
     const READ_ONLY: &[&str] = &["Describe", "DescribeConfigs", "Read"];
@@ -38,7 +37,6 @@ fn revoked_acl_fails_task_until_restored() {
 /// Under the quota, the backlog takes longer than the Kafka transaction timeout, so it must be
 /// split across transactions.
 #[test]
-#[ignore = "variant of transactions_shrink_until_they_commit"]
 fn quota_throttles_task_without_failing_it() {
     let lines = "target.compression: none\ntarget.properties: {client.id: throttled}";
     let mut task = CdcTask::named("slowed").kafka(&Broker::lease()).with(lines).start();

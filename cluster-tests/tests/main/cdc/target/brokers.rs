@@ -18,7 +18,6 @@ fn broker_outage_preserves_exactly_once() {
 }
 
 #[test]
-#[ignore = "variant of broker_outage_preserves_exactly_once"]
 fn rolling_broker_restart_preserves_exactly_once() {
     let kafka = three_brokers();
     let mut task = CdcTask::named("brokers").workload().kafka(&kafka).start();
@@ -34,7 +33,6 @@ fn rolling_broker_restart_preserves_exactly_once() {
 /// Also verifies `replicationFactor: 2`. With `min.insync.replicas=2`, one replica would never be
 /// writable, and three would stay writable when a broker stops.
 #[test]
-#[ignore = "variant of broker_outage_preserves_exactly_once"]
 fn task_retries_while_created_topic_is_under_min_isr() {
     const TOPIC: &str = "replicated-made";
     const REASON: &str = "has 1 replicas in sync, min.insync.replicas is 2";
@@ -71,7 +69,6 @@ fn task_retries_while_created_topic_is_under_min_isr() {
 /// Retained WAL grows while the target is down, so it must be monitored even when the task is not
 /// streaming.
 #[test]
-#[ignore = "variant of paused_task_reports_retained_wal_and_drops_slot_at_limit"]
 fn wal_alert_fires_while_target_is_down() {
     let (server, webhook) =
         (dedicated_postgres(V17, &[]), TcpListener::bind("127.0.0.1:0").unwrap());

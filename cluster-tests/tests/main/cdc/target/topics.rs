@@ -88,7 +88,6 @@ fn other_tables_continue_without_a_deleted_topic() {
 }
 
 #[test]
-#[ignore = "variant of recreated_topic_receives_backlog_once_accepted"]
 fn replacement_topic_receives_backlog() {
     let mut task = CdcTask::start("outgrown");
     deliver(&mut task, 1..=5);
@@ -140,7 +139,6 @@ fn assert_rejects_other_cluster(name: &str, lines: &str, item: &str, message: &s
 /// An at-least-once task has no position record on the target, so the cluster ID must reveal the
 /// change.
 #[test]
-#[ignore = "variant of recreated_topic_receives_backlog_once_accepted"]
 fn at_least_once_task_rejects_target_cluster_change() {
     let message = "points to a different cluster";
     assert_rejects_other_cluster("settled-alo", AT_LEAST_ONCE, "target_connect", message);

@@ -36,7 +36,6 @@ fn deleted_task_is_cleaned_up_when_the_source_returns() {
 }
 
 #[test]
-#[ignore = "variant of deleted_task_is_cleaned_up_when_the_source_returns"]
 fn deleted_task_is_cleaned_up_when_the_target_returns() {
     let broker = Broker::lease();
     let mut task = CdcTask::named("left-target").kafka(&broker).start();

@@ -15,7 +15,6 @@ fn rows_arrive_no_faster_than_the_row_limit() {
 }
 
 #[test]
-#[ignore = "variant of rows_arrive_no_faster_than_the_row_limit"]
 fn backlog_drains_no_faster_than_the_byte_limit_until_it_is_lifted() {
     const ROWS_PER_SECOND: f64 = 10.0;
     let mut task = CdcTask::named("held-back").with("limits.bytesPerSecond: 10KiB").start();

@@ -65,7 +65,6 @@ async fn hold(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "variant of remedies_fix_server_problems"]
 async fn unsupported_server_fails_version_check() {
     let server = server("10.23.0", &[]);
     sql(&server, ROLE).await;

@@ -37,7 +37,6 @@ async fn key_before(server: &Postgres, task: Task, setup: &str, actions: &[&str]
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "variant of rows_keep_their_key_if_the_table_is_dropped_or_rekeyed_during_a_pause"]
 async fn a_change_has_the_key_it_was_written_with_or_a_warning() {
     let server = server(VERSIONS[0], &[]);
     let indexed = format!("{KEYLESS}; CREATE INDEX ON t (b)");

@@ -21,7 +21,6 @@ async fn written(server: &Postgres, task: Task, declared: &str, value: &str, ddl
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "variant of column_and_type_changes_lose_nothing"]
 async fn a_value_is_encoded_by_the_type_it_was_written_with() {
     let server = server(VERSIONS[0], &[]);
     let replace = "ALTER TYPE status RENAME TO old; CREATE TYPE status AS ENUM ('paid'); \

@@ -1,5 +1,7 @@
 //! Smoke tests for the testbed's servers and readers.
 
+mod oracle;
+
 use std::thread;
 use std::time::Duration;
 
@@ -40,7 +42,6 @@ fn kafka_creates_topics_and_survives_the_kill_of_its_broker() {
 }
 
 #[test]
-#[ignore = "variant of copies_every_codec_unchanged_and_skips_aborted_records"]
 fn old_records_are_retained() {
     // Run retention checks immediately and often. By default, the first runs after 30 seconds.
     let often = ["log.initial.task.delay.ms", "log.retention.check.interval.ms"];
