@@ -89,14 +89,17 @@ fn key_of_a_table_that_had_the_same_name_is_not_deleted() {
 fn row_of_a_renamed_table_is_not_deleted_from_a_topic_without_record_keys() {
     let schema =
         "CREATE TABLE t (id int, n int PRIMARY KEY); CREATE TABLE u (id int PRIMARY KEY, n int);
-         CREATE TABLE wider (id int, n int, code int PRIMARY KEY)";
+         CREATE TABLE codes (code int PRIMARY KEY)";
     let task = CdcTask::named("swapped-unkeyed").schema(schema);
     let task = task.with("format: {type: debezium_json, key: none}");
     let mut task = task.with("objects.0.tables: ['public.*']").start();
-    task.sql("INSERT INTO t VALUES (1, 2); INSERT INTO wider VALUES (3, 4, 5)");
+    task.sql("INSERT INTO t VALUES (1, 2); INSERT INTO codes VALUES (3)");
     task.catch_up();
 
-    task.sql("TRUNCATE wider; ALTER TABLE t RENAME TO v; ALTER TABLE u RENAME TO t");
+    task.sql(
+        "TRUNCATE codes; ALTER TABLE t RENAME TO v; ALTER TABLE u RENAME TO t;
+         ALTER TABLE v DROP id",
+    );
     wait_for_table(&task, "v", |table| table["state"] == "streaming");
     assert_mentions(&verify(&task, "--repair --yes", 4, &[]).stdout, &["were not deleted"]);
 
@@ -105,7 +108,7 @@ fn row_of_a_renamed_table_is_not_deleted_from_a_topic_without_record_keys() {
     let changes = values.map(|value| serde_json::from_slice::<Value>(&value).unwrap());
     let deletes = changes.filter(|change| change["op"] == "d");
     let tables: Vec<_> = deletes.map(|change| change["source"]["table"].clone()).collect();
-    assert_eq!(tables, ["wider"], "a row that fits no other table is still deleted");
+    assert_eq!(tables, ["codes"], "a row that fits no other table is still deleted");
 }
 
 #[test]

@@ -396,13 +396,10 @@ impl Collector {
             return !is_key_of(own) && others.any(is_key_of);
         }
 
-        // Without the names of the record's key, only the row's columns can rule a table out.
+        // Without the names of the record's key, a table is ruled out only if the row lacks its key. Its other
+        // columns may have changed since.
         let rows = [&change.after, &change.before];
-        let carried_columns = |table: &Table| table.values(rows).flatten().count();
-        others.any(|other| {
-            let carries_key = other.key.iter().all(|name| value(rows, name).is_some());
-            carries_key && carried_columns(other) >= carried_columns(own)
-        })
+        others.any(|other| other.key.iter().all(|name| value(rows, name).is_some()))
     }
 
     /// Reads a tombstone as a delete, in case that it stands alone, as compaction leaves it.

@@ -96,8 +96,8 @@ impl Caveat {
                 "give the table its own topic".into(),
             ),
             Self::SharedKey => (
-                "another table uses the same record keys in the topic, so a delete for one can \
-                 remove a row of the other",
+                "another table has the same record keys or key columns in the topic, so a delete for \
+                 one can remove a row of the other",
                 "give the table its own topic".into(),
             ),
             Self::ForeignRow => (
