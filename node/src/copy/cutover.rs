@@ -41,6 +41,7 @@ pub(crate) fn inspect(cluster: &ClusterId, order: Cutover) -> Result<CutoverFact
     let mut earlier = Ok(SourceOffsets::new());
     if watch && before.is_ok() {
         earlier = groups::source_offsets(&task);
+        fault_point::reach("cutover_watch");
         std::thread::sleep(TIMING.cutover_watch);
     }
     let copied = task.copied()?;

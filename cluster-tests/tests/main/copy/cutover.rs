@@ -1,6 +1,7 @@
 //! Cutovers of single topics, without a source, and with at-least-once delivery.
 
 use std::collections::BTreeMap;
+use std::thread;
 
 use tidewire_cluster_tests::prelude::*;
 
@@ -13,6 +14,21 @@ fn wait_for_translation(task: &CopyTask, topic: &str) {
     until("the group is translated", || {
         !task.target.group_offsets("app", topic).unwrap().is_empty()
     });
+}
+
+#[test]
+fn producer_without_transactions_blocks_although_its_records_are_copied() {
+    let task = copy_two_topics(CopyTask::new(1), LINES);
+    task.cluster.points.arm("cutover_watch").unwrap();
+    thread::scope(|scope| {
+        scope.spawn(|| task.exits("cutover --dry-run", 4, &["orders", "stop its producers"]));
+        faults::wait_blocked_at(&task, "cutover_watch").unwrap();
+        task.source.write("orders", "orders", 5..6);
+        until("the record is copied", || task.target.records("orders").len() == 6);
+        task.cluster.points.release("cutover_watch").unwrap();
+    });
+
+    assert_mentions(&task.run("cutover --dry-run"), &["Nothing prevents the cutover"]);
 }
 
 #[test]

@@ -152,6 +152,26 @@ fn pause_after_catching_up_repeats_nothing() {
 /// arrive after newer ones from the next owner. Nothing is lost, and the old owner produces no
 /// further records.
 #[test]
+fn owner_writes_nothing_until_its_expired_lease_is_renewed() {
+    const LONGER_THAN_A_LEASE: Duration = Duration::from_secs(6);
+    let task = CdcTask::named("expired-lease").cluster(TestCluster::start(1, 1));
+    let mut task = task.with(AT_LEAST_ONCE).format(Format::CanalJson).start();
+    let coordinator = task.cluster.leader().unwrap().name;
+    task.cluster.kill(&coordinator).unwrap();
+    thread::sleep(LONGER_THAN_A_LEASE);
+
+    task.insert(1..=1);
+    until("the node stops writing", || {
+        assert_eq!(task.stable_records().unwrap(), 0, "the node wrote without a lease");
+        task.cluster.logged("have not renewed the lease").unwrap() > 0
+    });
+    assert_eq!(task.stable_records().unwrap(), 0);
+
+    task.cluster_mut().restart(&coordinator).unwrap();
+    until("the row arrives", || task.stable_records().map(|count| count > 0));
+}
+
+#[test]
 fn frozen_owner_sends_only_already_queued_records() {
     let task = CdcTask::named("late-rows").cluster(TestCluster::for_freezes(1, 2));
     // Keep unflushed records in librdkafka's queue long enough to freeze the node.

@@ -24,10 +24,11 @@ fn lost_slot_is_repaired_under_writes_and_a_node_kill() {
         });
     };
     while_writing(slowly(write), || {
+        // More rows are missing than a repair reads from its file at once.
         lose(
             &mut task,
             "UPDATE t SET note = 'lost' WHERE id % 3 = 1; DELETE FROM t WHERE id % 3 = 2;
-             INSERT INTO t SELECT g, 'lost' FROM generate_series(2001, 2300) g",
+             INSERT INTO t SELECT g, 'lost' FROM generate_series(2001, 3500) g",
         );
         task.update("limits.rowsPerSecond: 20");
         task.wait("Synchronizing");
@@ -43,7 +44,7 @@ fn lost_slot_is_repaired_under_writes_and_a_node_kill() {
     let events = records.iter().filter(|record| record.value.is_some()).map(Record::json);
     let mut ids: Vec<_> =
         events.filter(|it| it["op"] == "r").map(|it| it["after"]["id"].as_i64().unwrap()).collect();
-    assert!(ids.len() >= 300 && ids.iter().all(|id| id % 3 != 0 || *id > 2_000), "{ids:?}");
+    assert!(ids.len() >= 1_500 && ids.iter().all(|id| id % 3 != 0 || *id > 2_000), "{ids:?}");
     ids.sort_unstable();
     assert!(ids.is_sorted_by(|a, b| a < b), "a row was repaired twice");
     assert_mentions(&task.cluster.run("audit task repaired"), &["repair"]);

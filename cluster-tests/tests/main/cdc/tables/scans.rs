@@ -23,6 +23,16 @@ fn restricted(name: &str, schema: &str, grants: &str, published: &str) -> CdcBui
 }
 
 #[test]
+fn chunk_that_ends_inside_a_composite_key_skips_no_row() {
+    let schema = "CREATE TABLE t (shop int, day int, id int, PRIMARY KEY (shop, day, id));
+         INSERT INTO t SELECT g / 194, g / 97, g FROM generate_series(0, 299) g";
+    // A chunk has at most the rows of one second, which are fewer than those of a day.
+    let mut task = loading("composite-cursor", schema).with("snapshot.rowsPerSecond: 80").start();
+    assert_topic_equals(&mut task, "t");
+    assert_eq!(task.kafka.records(&task.name).len(), 300);
+}
+
+#[test]
 fn index_in_another_order_is_named_and_does_not_fool_verify() {
     let schema = r#"CREATE TABLE t (id text COLLATE "C" PRIMARY KEY);
          INSERT INTO t SELECT chr(65 + g % 26 + g % 2 * 32) || md5(g::text) FROM generate_series(1, 3000) g;
