@@ -41,6 +41,7 @@ fn build(entry: &Path) -> Result<()> {
         .env("CARGO_PROFILE_DEV_OPT_LEVEL", "0")
         .env("CARGO_PROFILE_DEV_DEBUG", "false")
         .env("CARGO_INCREMENTAL", "0")
+        .env_remove("RUSTC_WORKSPACE_WRAPPER")
         .status()
         .context("start cargo")?;
     ensure!(status.success(), "cargo build ended with {status}");

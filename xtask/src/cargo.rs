@@ -66,10 +66,8 @@ pub(crate) fn run(name: &str, arguments: &[&str], variables: &[(&str, &str)]) ->
 pub(crate) enum Profile {
     /// With [`debug_options`].
     Debug,
-    /// As `cargo install` does, with Kerberos.
-    Release,
     /// Fully optimised, with Kerberos.
-    Dist,
+    Distribution,
 }
 
 /// Builds the binary with progress on stderr, unless `TIDEWIRE_BIN` names one, and returns its path.
@@ -79,8 +77,7 @@ pub(crate) fn build_binary(profile: Profile) -> Result<PathBuf> {
     }
     match profile {
         Profile::Debug => build_debug_binary(),
-        Profile::Release => build_optimised_binary("release"),
-        Profile::Dist => build_optimised_binary("distribution"),
+        Profile::Distribution => build_distribution_binary(),
     }
 }
 
@@ -91,14 +88,14 @@ fn build_debug_binary() -> Result<PathBuf> {
     Ok(path)
 }
 
-fn build_optimised_binary(profile: &str) -> Result<PathBuf> {
+fn build_distribution_binary() -> Result<PathBuf> {
     prerequisites::require(&[KERBEROS_BUILD])?;
     run(
         "build",
-        &["build", "--package=tidewire", "--features=kerberos", "--profile", profile],
+        &["build", "--package=tidewire", "--features=kerberos", "--profile=distribution"],
         &[],
     )?;
-    Ok(target().join(profile).join("tidewire"))
+    Ok(target().join("distribution/tidewire"))
 }
 
 fn debug_binary() -> PathBuf {

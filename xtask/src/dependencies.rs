@@ -25,14 +25,22 @@ pub(crate) fn check() -> Result<()> {
 /// Checks that the tests enable no further feature of a crate that xtask or the binary needs. That crate
 /// and all that depend on it would be compiled twice.
 fn check_features() -> Result<()> {
-    let tree = |edges: &str| {
-        let mut tree =
-            cargo::command(&["tree", "--prefix=none", "--format={p};{f};", "--edges", edges]);
-        process::run(tree.args(cargo::debug_options()))
+    let tree = |options: &[&str]| {
+        process::run(cargo::command(&["tree", "--prefix=none", "--format={p};{f};"]).args(options))
+    };
+    let [workspace, features] = cargo::debug_options();
+    let without_tests = "--edges=normal,build";
+    let with_tests = tree(&[workspace, features])?;
+    let binary = tree(&[workspace, features, without_tests])?;
+
+    // The alias `cargo x` resolves the whole workspace, but without `features`.
+    let alias = tree(&[workspace, without_tests])?;
+    let xtask = tree(&["--package=xtask", without_tests])?;
+    let is_in_xtask = |line: &&str| {
+        line.split_once(';').is_some_and(|(package, _)| xtask.contains(&format!("\n{package};")))
     };
 
-    let with_tests = tree("normal,build,dev")?;
-    for line in tree("normal,build")?.lines() {
+    for line in binary.lines().chain(alias.lines().filter(is_in_xtask)) {
         let Some((package, _)) = line.split_once(';') else { continue };
         ensure!(
             with_tests.contains(line.trim_end_matches(" (*)")),

@@ -43,7 +43,9 @@ pub(crate) fn run(arguments: DistArguments) -> Result<()> {
     tools::require("dpkg-gencontrol", "apt install dpkg-dev")?;
     let binary = match arguments.binary {
         Some(path) => Binary::inspect(&path)?,
-        None if arguments.kerberos => Binary::inspect(&cargo::build_binary(cargo::Profile::Dist)?)?,
+        None if arguments.kerberos => {
+            Binary::inspect(&cargo::build_binary(cargo::Profile::Distribution)?)?
+        }
         None => Binary::build_portable(arguments.arch.map_or_else(Architecture::of_host, Ok)?)?,
     };
     let out = path::absolute(arguments.out.unwrap_or_else(|| cargo::target().join("dist")))?;

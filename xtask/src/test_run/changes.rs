@@ -236,6 +236,15 @@ mod tests {
     }
 
     #[test]
+    fn docker_context_has_every_package() {
+        let rules = std::fs::read_to_string(cargo::repo_root().join(".dockerignore")).unwrap();
+        for Package { name, .. } in workspace().unwrap() {
+            let mut included = rules.lines().filter_map(|rule| rule.strip_prefix('!'));
+            assert!(included.any(|folder| PathBuf::from(&name).starts_with(folder)), "{name}");
+        }
+    }
+
+    #[test]
     fn subjects_name_existing_paths_and_groups() {
         let root = cargo::repo_root();
         for (prefix, groups) in SUBJECTS {

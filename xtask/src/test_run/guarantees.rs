@@ -38,26 +38,34 @@ impl Guarantees {
         self.0.get(test).copied().unwrap_or(Level::FurtherCase)
     }
 
-    /// Fails if a listed test is not among the cluster `tests`, so that a renamed test cannot leave CI.
-    pub(super) fn check_exist(&self, tests: &[ListedTest]) -> Result<()> {
-        match self.0.keys().find(|name| tests.iter().all(|test| test.name != **name)) {
-            Some(name) => bail!("{PAGE}: there is no test {name}; correct its row"),
-            None => Ok(()),
+    /// Fails if a listed test has left CI, because it was renamed or is ignored for a reason that its row
+    /// does not give.
+    pub(super) fn check(&self, cluster_tests: &[ListedTest]) -> Result<()> {
+        for (name, level) in &self.0 {
+            let test = cluster_tests.iter().find(|test| test.name == *name);
+            let test =
+                test.with_context(|| format!("{PAGE}: there is no test {name}; correct its row"))?;
+            ensure!(
+                test.reason()?.level <= *level,
+                "{PAGE}: the #[ignore] of {name} keeps it out of CI; remove that, or name the need in its row"
+            );
         }
+        Ok(())
     }
 }
 
 fn parse_row(row: &str) -> Result<(&str, Level)> {
     let cells: Vec<_> = row.split('|').map(str::trim).collect();
     let [.., test, main_path, ""] = cells[..] else { bail!("the row needs three cells") };
+    let parts: Vec<_> = test.split('`').collect();
+    let ["", path, remark] = parts[..] else { bail!("the row must name one test, in backticks") };
+
     let level = match main_path {
         "Yes" => Level::MainPath,
+        "" if remark.starts_with(" (needs ") => Level::Nightly,
         "" => Level::Guarantee,
         _ => bail!("the last cell must be `Yes` or empty"),
     };
-
-    let parts: Vec<_> = test.split('`').collect();
-    let ["", path, _needs] = parts[..] else { bail!("the row must name one test, in backticks") };
     Ok((path, level))
 }
 
@@ -69,14 +77,15 @@ mod tests {
 |---|---|---|
 | `task get` works | `cdc::a` | Yes |
 | B | `cdc::b` (needs root) | |
-| C | `cdc::a` | |";
+| C | `cdc::a` | |
+| D | `cdc::d` | |";
 
     #[test]
     fn page_decides_the_level_of_a_test() {
         let guarantees = Guarantees::parse(TABLE).unwrap();
         assert_eq!(
-            ["cdc::a", "cdc::b", "cdc::c"].map(|test| guarantees.level_of(test)),
-            [Level::MainPath, Level::Guarantee, Level::FurtherCase]
+            ["cdc::a", "cdc::b", "cdc::c", "cdc::d"].map(|test| guarantees.level_of(test)),
+            [Level::MainPath, Level::Nightly, Level::FurtherCase, Level::Guarantee]
         );
     }
 
@@ -85,11 +94,21 @@ mod tests {
         for row in ["| D | `d` |", "| D | d | |", "| D | `d`, `e` | |", "| D | `d` | Maybe |"] {
             assert!(Guarantees::parse(&format!("{TABLE}\n{row}")).is_err(), "{row}");
         }
+    }
 
-        let tests =
-            ["cdc::a", "cdc::b"].map(|it| ListedTest { name: it.into(), ignore_reason: None });
+    #[test]
+    fn listed_test_cannot_leave_ci_unnoticed() {
+        let test = |name: &str, reason: Option<&str>| ListedTest {
+            name: name.into(),
+            ignore_reason: reason.map(Into::into),
+        };
         let guarantees = Guarantees::parse(TABLE).unwrap();
-        assert!(guarantees.check_exist(&tests).is_ok());
-        assert!(guarantees.check_exist(&tests[..1]).is_err());
+        let check = |last| {
+            guarantees.check(&[test("cdc::a", None), test("cdc::b", Some("needs root")), last])
+        };
+
+        assert!(check(test("cdc::d", Some("needs a browser"))).is_ok());
+        assert!(check(test("cdc::d", Some("long"))).is_err());
+        assert!(check(test("cdc::renamed", None)).is_err());
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Result, bail};
 
 use super::changes::Selection;
 use super::guarantees::Guarantees;
@@ -76,14 +76,11 @@ impl Plan {
 
             let tests = program::list(&suite.program)?;
             if suite.is_cluster() {
-                guarantees.check_exist(&tests)?;
+                guarantees.check(&tests)?;
             }
 
             for test in tests.into_iter().filter(|test| arguments.selects_name(&test.name)) {
-                let mut reason = match test.ignore_reason {
-                    Some(text) => Reason::parse(&text).with_context(|| test.name.clone())?,
-                    None => Reason::default(),
-                };
+                let mut reason = test.reason()?;
                 reason.level = reason.level.max(suite.level_of(&test.name, guarantees));
                 if !arguments.levels().contains(&reason.level) {
                     continue;

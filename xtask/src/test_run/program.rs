@@ -15,6 +15,7 @@ use tidewire_testbed::scratch::{LOGS_VARIABLE, SHARED_LOGS};
 use tidewire_testbed::{admission, process, wait};
 
 use super::plan::Suite;
+use super::reason::Reason;
 use crate::build::TestProgram;
 use crate::cargo;
 
@@ -60,6 +61,15 @@ pub(super) enum Event {
 pub(super) struct ListedTest {
     pub(super) name: String,
     pub(super) ignore_reason: Option<String>,
+}
+
+impl ListedTest {
+    pub(super) fn reason(&self) -> Result<Reason> {
+        match &self.ignore_reason {
+            Some(text) => Reason::parse(text).with_context(|| self.name.clone()),
+            None => Ok(Reason::default()),
+        }
+    }
 }
 
 /// Lists a program's tests, including the ignored ones.
