@@ -137,6 +137,8 @@ struct Table {
     relation: Option<Arc<Relation>>,
     /// Set by a repair or a check of a changelog.
     changelog: Option<ChangelogScope>,
+    /// Set by a repair if another table of the topic has had this name, with another key.
+    has_predecessor: bool,
 }
 
 impl Run<'_> {
@@ -271,6 +273,7 @@ impl Run<'_> {
             }),
             relation: None,
             changelog: None,
+            has_predecessor: false,
         }
     }
 

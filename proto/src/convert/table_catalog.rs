@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use tidewire_shared::table_catalog::{
-    Changelog, ColumnDefinition, HiddenColumn, LayoutColumn, RecordLayout, TableDefinition,
-    TypeFacts, UniqueKey,
+    Changelog, ColumnDefinition, FormerName, HiddenColumn, LayoutColumn, RecordLayout,
+    TableDefinition, TypeFacts, UniqueKey,
 };
 use tidewire_shared::{CatalogEntry, Drift, DriftCause, Repair, RepairFailure, TableOid, Xid};
 
@@ -14,8 +14,9 @@ use crate::position::v1 as pb;
 map_message!(CatalogEntry => pb::CatalogEntry {
     keys, definition, layout, has_records, first_xid, occupied, dropped_columns, is_truncated,
     sent_columns, drift, repair, hidden, former_partitions, is_checked, topic_id, topic_partitions,
-    accepts_placeholders, accepts_shared_topic, changelog,
+    accepts_placeholders, accepts_shared_topic, changelog, former_names,
 });
+map_message!(FormerName => pb::FormerName { destination, key });
 map_message!(Changelog => pb::Changelog { is_folding, replaces_snapshot, last_break_ms });
 map_message!(HiddenColumn => pb::HiddenColumn { number, table, name });
 map_message!(UniqueKey => pb::UniqueKey {

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use prost::Message;
 use tidewire_proto::position::v1::{self, Lineage, PositionRecord, TopicPin};
 use tidewire_shared::table_catalog::{
-    Changelog, ColumnDefinition, HiddenColumn, LayoutColumn, RecordLayout, TableDefinition,
-    TypeFacts, UniqueKey,
+    Changelog, ColumnDefinition, FormerName, HiddenColumn, LayoutColumn, RecordLayout,
+    TableDefinition, TypeFacts, UniqueKey,
 };
 use tidewire_shared::{
     CatalogEntry, CatalogRow, Clearing, Drift, DriftCause, Gap, InTransaction, KafkaPosition, Lsn,
@@ -397,4 +397,11 @@ fn source_and_first_offsets_of_a_writer_are_read() {
     };
     let record = PositionRecord { source, topics: vec![pin], ..PositionRecord::default() };
     read("0.5.0/position-writer.binpb", &record);
+}
+
+#[test]
+fn former_names_are_read() {
+    let former_names = vec![FormerName { destination: 7, key: vec!["id".into()] }];
+    let entry = CatalogEntry { former_names, ..Default::default() };
+    assert_catalog_entry("0.6.0/position-catalog-former-names.binpb", &entry);
 }

@@ -53,6 +53,17 @@ pub struct CatalogEntry {
     pub accepts_shared_topic: bool,
     /// Set if each record must continue the previous one of its key.
     pub changelog: Option<Changelog>,
+    /// The latest names under which the table has had records before its present one, oldest first.
+    pub former_names: Vec<FormerName>,
+}
+
+/// A name under which a topic has records of a table.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct FormerName {
+    /// A hash of the name and the topic.
+    pub destination: u32,
+    /// The key columns of the last of those records.
+    pub key: Vec<String>,
 }
 
 /// The state of a table's changelog (docs/concepts/changelogs.md).

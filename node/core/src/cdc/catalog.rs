@@ -8,9 +8,12 @@
 mod compare;
 pub(crate) mod hidden;
 mod layout;
+mod names;
 mod observation;
 
 pub use layout::SchemaChange;
 pub use observation::{Observation, ObservedTable};
 
 pub(crate) use layout::layout_of;
+pub(crate) use names::add_former_name;
+pub use names::has_predecessor;

@@ -57,6 +57,8 @@ pub(crate) struct RepairInput {
     pub(crate) doubtful_tables: Vec<TableOid>,
     /// Those of `tables` that have a changelog.
     pub(crate) changelogs: BTreeMap<TableOid, ChangelogScope>,
+    /// Those whose name another table of the topic has had, with another key.
+    pub(crate) with_predecessor: Vec<TableOid>,
     pub(crate) mode: Mode,
 }
 
@@ -392,6 +394,7 @@ async fn compare(verification: &Verification, input: RepairInput) -> Result<Repa
         }
         for table in &mut tables {
             table.changelog = input.changelogs.get(&table.oid).cloned();
+            table.has_predecessor = input.with_predecessor.contains(&table.oid);
         }
         run.wait_for_delivery().await?;
         let windows = cluster.open(&[&topic])?;

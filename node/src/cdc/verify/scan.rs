@@ -89,6 +89,9 @@ impl Run<'_> {
         }
         if let Some(index) = table.index {
             collector.finish_table(index);
+            if table.has_predecessor {
+                collector.set_predecessor(index);
+            }
             if let Some(scope) = table.changelog.clone() {
                 collector.set_changelog(index, scope);
             }

@@ -83,6 +83,10 @@ fn key_of_a_table_that_had_the_same_name_is_not_deleted() {
     wait_for_table(&task, "v", |table| table["state"] == "streaming");
     assert_mentions(&verify(&task, "--repair --yes", 4, &[]).stdout, &["were not deleted"]);
     assert_eq!(live_keys(&task).len(), 1);
+
+    task.sql("ALTER TABLE v RENAME n TO m");
+    verify(&task, "--repair --table t --yes", 4, &[]);
+    assert_eq!(live_keys(&task).len(), 1);
 }
 
 #[test]
@@ -98,14 +102,14 @@ fn row_of_a_renamed_table_is_not_deleted_from_a_topic_without_record_keys() {
 
     task.sql(
         "TRUNCATE codes; ALTER TABLE t RENAME TO v; ALTER TABLE u RENAME TO t;
-         ALTER TABLE v DROP id",
+         ALTER TABLE v DROP id; ALTER TABLE v RENAME n TO m",
     );
     wait_for_table(&task, "v", |table| table["state"] == "streaming");
     assert_mentions(&verify(&task, "--repair --yes", 4, &[]).stdout, &["were not deleted"]);
 
     task.catch_up();
-    let values = task.kafka.records(&task.name).into_iter().filter_map(|record| record.value);
-    let changes = values.map(|value| serde_json::from_slice::<Value>(&value).unwrap());
+    let records = task.kafka.records(&task.name);
+    let changes = records.iter().filter(|record| record.value.is_some()).map(Record::json);
     let deletes = changes.filter(|change| change["op"] == "d");
     let tables: Vec<_> = deletes.map(|change| change["source"]["table"].clone()).collect();
     assert_eq!(tables, ["codes"], "a row that fits no other table is still deleted");

@@ -104,6 +104,8 @@ pub(super) struct Table {
     pub(super) changelog: Option<ChangelogScope>,
     /// The source names of `columns`.
     pub(super) source_columns: Vec<String>,
+    /// Whether another table of the topic has had its name, with another key.
+    has_predecessor: bool,
     pub(super) tally: Tally,
 }
 
@@ -245,6 +247,12 @@ impl Collector {
         self.tables[table].changelog = Some(scope);
     }
 
+    /// States that a table [has a predecessor](crate::cdc::catalog::has_predecessor), before any records are
+    /// added.
+    pub fn set_predecessor(&mut self, table: usize) {
+        self.tables[table].has_predecessor = true;
+    }
+
     /// Follows the keys of a table of the topic, given its output names, unless it has been added. Its
     /// own key is not known, so it is followed by each key that the added tables have.
     pub fn add_neighbour(&mut self, database: &str, name: &TableName) {
@@ -383,12 +391,19 @@ impl Collector {
             return key.is_some();
         }
 
-        let mut others =
-            self.tables.iter().filter(|it| !it.key.is_empty() && it.key != own.key).peekable();
-        if !self.repairs || self.identity == RowIdentity::Address || others.peek().is_none() {
+        if !self.repairs || self.identity == RowIdentity::Address {
             return false;
         }
+        if own.has_predecessor {
+            return true;
+        }
 
+        // Release 0.5.0 did not record renames, so a record may be the only evidence of one.
+        let mut others =
+            self.tables.iter().filter(|it| !it.key.is_empty() && it.key != own.key).peekable();
+        if others.peek().is_none() {
+            return false;
+        }
         if let Some(serde_json::Value::Object(key)) = key.map(payload) {
             let is_key_of = |table: &Table| {
                 key.len() == table.key.len() && table.key.iter().all(|name| key.contains_key(name))

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 
+use tidewire_node_core::cdc::catalog::has_predecessor;
 use tidewire_node_core::cdc::decode::encoding_state;
 use tidewire_node_core::cdc::snapshot::{MergerView, NeighbourKeys, ReaderEvent};
 use tidewire_node_core::cdc::table_state::TableEvent;
@@ -244,7 +245,11 @@ impl ReadLoop<'_> {
             doubtful_tables.clear();
         }
         self.end_attempt().await;
+        let state = self.link.view().tables;
+        let mut with_predecessor = tables.to_vec();
+        with_predecessor.retain(|it| has_predecessor(&state, *it, self.tables_in_topic(tables)));
         let input = RepairInput {
+            with_predecessor,
             task: snapshots.task.clone(),
             owner: snapshots.owner.clone(),
             source: snapshots.source.clone(),

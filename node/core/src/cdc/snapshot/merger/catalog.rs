@@ -8,7 +8,7 @@ use tidewire_shared::table_catalog::{HiddenColumn, RecordLayout};
 use tidewire_shared::{Catalog, CatalogEntry, DriftCause, Lsn, Resolution, TableOid, Xid};
 
 use super::Merger;
-use crate::cdc::catalog::{Observation, hidden};
+use crate::cdc::catalog::{Observation, add_former_name, hidden};
 use crate::cdc::data_type::money;
 use crate::cdc::facts::{POLARDB_ROWID, UniqueKey, record_key};
 use crate::cdc::relation::Relation;
@@ -153,7 +153,8 @@ impl Merger {
         }
         match before {
             Some(before) if before.destination != layout.destination => {
-                self.tables.depart(before.destination)
+                self.tables.depart(before.destination);
+                self.tables.describe(table, |entry| add_former_name(entry, before));
             }
             Some(before) if before.key != layout.key => {
                 let message =
