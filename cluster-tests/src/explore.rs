@@ -1,6 +1,7 @@
 //! Draws random PostgreSQL tasks and histories, and checks invariants with an independent reader
 //! (docs/development/explore.md).
 
+mod audit;
 mod changelog;
 mod check;
 mod documents;
@@ -20,6 +21,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use anyhow::Result;
+use tidewire_testbed::servers::KafkaOptions;
 use tidewire_testbed::wait;
 
 pub use self::documents::unexplored_keys;
@@ -27,6 +29,7 @@ use self::files::Installation;
 use self::run::Run;
 pub use self::script::Script;
 use self::script::Verb;
+use crate::copy::QUICK_CLEANER;
 use crate::servers::{Broker, postgres};
 
 /// What must hold in every run.
@@ -68,6 +71,9 @@ pub enum Invariant {
     /// Tables whose names collide have distinct topics, which never change.
     #[strum(to_string = "12: a table keeps a topic of its own")]
     OwnTopic,
+    /// Outside a first snapshot or a reported gap, each committed change has exactly one record or dead letter.
+    #[strum(to_string = "13: each committed change has one record")]
+    OneRecord,
 }
 
 /// A broken invariant.
@@ -116,7 +122,9 @@ impl Explorer {
     #[must_use]
     pub fn start(binary: PathBuf) -> Self {
         tidewire_testbed::admission::Fixture::Heavy.declare();
-        Self { binary, kafka: Broker::lease() }
+        let mut options = KafkaOptions::default();
+        options.settings.push((QUICK_CLEANER.0.into(), QUICK_CLEANER.1.into()));
+        Self { binary, kafka: Broker::start(options) }
     }
 
     /// Runs a script, and then removes what it created.

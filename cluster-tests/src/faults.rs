@@ -15,6 +15,9 @@ use tidewire_testbed::wait::{self, TIMEOUT};
 use crate::chaos::SourceStop;
 use crate::task::{FaultTarget, Task};
 
+/// How long a fault must last for a node's lease to expire.
+pub const LONGER_THAN_A_LEASE: Duration = Duration::from_secs(6);
+
 /// Kills the node that owns the first shard, waits for failover, and restarts the node.
 pub fn kill_owner(task: &mut impl FaultTarget) -> Result<()> {
     let owner = task.settled_owner()?;

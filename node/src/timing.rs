@@ -42,6 +42,10 @@ pub(crate) struct Timing {
     pub(crate) stale_slot_copy: Duration,
     /// How long the standby with the slot may be unreachable before `onSlotLoss: repair` replaces it.
     pub(crate) lost_standby: Duration,
+    /// How long the changes of a table may be folded into a repair.
+    pub(crate) withholding: Duration,
+    /// How long the stream may wait while topics are read for the deletes of one truncate.
+    pub(crate) truncate_read: Duration,
     /// Shorter than the 30 s after which the broker aborts the transaction.
     pub(crate) commit_timeout: Duration,
 }
@@ -66,6 +70,8 @@ impl Timing {
             max_block_retry: polling(u64::MAX),
             stale_slot_copy: timer("stale_slot_copy", 300),
             lost_standby: timer("lost_standby", 300),
+            withholding: timer("withholding", 1_800),
+            truncate_read: timer("truncate_read", 30),
             commit_timeout: timer("commit_timeout", 25),
         }
     }

@@ -24,7 +24,7 @@ const LAYERS: &[(&str, &str)] = &[
          relation objects filter table_rules changelog table_state \
          holder catch_up publication_mark publish reconnect rewind topology progress \
          catalog recovery batch transform snapshot decode encode consumer \
-         verify topic_settings precheck setup",
+         verify backfill topic_settings assess precheck setup",
     ),
 ];
 /// Other limits: a folder or file, and the modules of its crate that it must not import.

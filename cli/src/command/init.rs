@@ -1,5 +1,6 @@
 //! Implements `tidewire init`, which needs no cluster.
 
+mod script;
 mod selection;
 mod template;
 
@@ -11,9 +12,11 @@ use tidewire_client::Failure;
 use tidewire_document::Document;
 use tidewire_node::standalone;
 use tidewire_node_core::service_topics;
-use tidewire_shared::precheck::{CheckItem, CheckResult, PrecheckReport};
-use tidewire_shared::{Fault, Remedy, SecretRef, TaskSpec, topic_name};
+use tidewire_shared::precheck::{CheckItem, CheckResult};
+use tidewire_shared::spec::SnapshotMode;
+use tidewire_shared::{Fault, SecretRef, TaskSpec, topic_name};
 
+use self::script::Script;
 use self::selection::Selection;
 use self::template::{Cluster, Objects, Template};
 use super::run::node_name;
@@ -23,34 +26,6 @@ use crate::input::read_text;
 use crate::output::precheck::PrecheckView;
 use crate::output::{Format, print_json, progress, warn, write};
 use crate::target::variable;
-
-/// What an administrator has to run before the task can start.
-#[derive(Default)]
-struct Script {
-    statements: Vec<String>,
-    /// The text of the other way to prepare the database.
-    alternative: &'static str,
-}
-
-impl Script {
-    /// The precheck items whose remedies, which are abridged, the script replaces.
-    const ITEMS: [&str; 3] = ["source_account", "tables_exist", "publication"];
-
-    fn add_to(self, report: &mut PrecheckReport) {
-        if self.statements.is_empty() {
-            return;
-        }
-        let [account, others @ ..] = Self::ITEMS;
-        report.items.retain(|item| !others.contains(&item.name.as_str()));
-        let Some(item) = report.items.iter_mut().find(|item| item.name == account) else { return };
-        item.result = CheckResult::Fail;
-        item.found = "missing privileges or publication entries".into();
-        item.message = "the role cannot replicate every selected table".into();
-        item.remedy = Remedy::from("run this script in the database as an administrator")
-            .commands(self.statements)
-            .or(self.alternative);
-    }
-}
 
 pub(super) async fn run(args: InitArgs, format: Format) -> Result<(), Failure> {
     let target = cluster(&args.brokers, args.target_config.as_deref(), format)?;
@@ -109,9 +84,17 @@ pub(super) async fn run(args: InitArgs, format: Format) -> Result<(), Failure> {
     match format {
         Format::Json => {
             let precheck = PrecheckView::from(report.clone());
-            print_json(&json!({"document": text, "precheck": precheck, "sql": script.statements}))?;
+            print_json(&json!({
+                "document": text,
+                "precheck": precheck,
+                "sql": script.required_json(),
+                "optionalSql": script.optional_json(),
+            }))?;
         }
         _ => write(&text)?,
+    }
+    if let Some(suggestion) = script.suggestion() {
+        warn(format, &suggestion);
     }
     script.add_to(&mut report);
     if !report.passed() {
@@ -234,19 +217,18 @@ async fn postgres(
     let proposed = format!("{:.50}_for_tidewire", template.name.replace('-', "_"));
     let inventory = standalone::inventory(&source, &source.publication.name(&proposed)).await?;
 
-    let mut selection =
-        Selection::new(&inventory, requested, &task.objects).map_err(Fault::from)?;
-    describe(&selection, format);
     fit_to_target(&mut template, &spec, format).await;
-
-    let mut publication = None;
-    if args.publication.is_some() || selection.needs_administrator() {
-        publication = Some(source.publication.name(&proposed));
-        selection.objects.publication.get_or_insert(proposed);
+    let mut task = task.clone();
+    if !template.is_exactly_once() {
+        task.snapshot.mode = SnapshotMode::Never;
     }
+    let selection = Selection::new(&inventory, requested, &task, proposed).map_err(Fault::from)?;
+    describe(&selection, format);
+
     let script = Script {
-        statements: inventory.script(&selection.included, publication.as_deref()),
-        alternative: match publication {
+        required: selection.plan.required,
+        optional: selection.plan.optional,
+        alternative: match selection.objects.publication {
             None => "to let the role only read, run init with --publication NAME",
             Some(_) => "select fewer tables with --tables or --exclude",
         },
@@ -255,11 +237,15 @@ async fn postgres(
 }
 
 fn describe(selection: &Selection<'_>, format: Format) {
-    let included = selection.included.len();
-    let total = included + selection.left_out.len();
+    let included = selection.plan.included.len();
+    let total = included + selection.plan.left_out.len();
     progress(format, &format!("selected {included} of {total} tables"));
-    for reason in &selection.left_out {
-        warn(format, &format!("left out: {reason}"));
+    for problem in &selection.plan.left_out {
+        let mut line = format!("left out: {} {}", problem.table, problem.message);
+        if selection.plan.unsolved.contains(problem) {
+            line += &format!("; {}", problem.remedy);
+        }
+        warn(format, &line);
     }
 
     let columns = selection.secret_columns().join(", ");

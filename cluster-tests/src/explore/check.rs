@@ -7,6 +7,7 @@ use serde_json::Value;
 use tidewire_testbed::reader::{Reader, Record};
 
 use super::Invariant;
+use super::audit::Audit;
 use super::names::ChosenTopics;
 use super::run::Run;
 use super::selection::Selection;
@@ -17,7 +18,8 @@ use crate::items;
 /// How long before its record a repair may have decided on a delete.
 const DECISION_MS: i64 = 3_000;
 /// The warnings that excuse no difference. The fold keeps the earlier value of an omitted column.
-const HARMLESS_CAUSES: [&str; 3] = ["value_omitted", "column_exposed", "changelog_broken"];
+const HARMLESS_CAUSES: [&str; 5] =
+    ["value_omitted", "column_copied", "topic_expires", "column_exposed", "changelog_broken"];
 
 /// Where each ID has been.
 #[derive(Debug, Default)]
@@ -29,10 +31,11 @@ pub(super) struct Past {
     /// The topics that tables have had, or would have had if they were selected.
     pub(super) topics: BTreeSet<String>,
     pub(super) selection: Selection,
+    pub(super) audit: Audit,
     pub(super) names: ChosenTopics,
     /// For each name, whether its tables have always had a key and `REPLICA IDENTITY FULL`.
     pub(super) has_changelog: BTreeMap<String, bool>,
-    /// The records that a consumer had read before they expired.
+    /// The records that a consumer had read before retention or compaction removed them.
     pub(super) expired: Records,
 }
 
@@ -60,7 +63,8 @@ impl Run<'_> {
             }
         }
         let all = Vec::from_iter(tables.iter().map(|(_, table)| table));
-        self.past.selection.observe(&all, &self.settings);
+        self.past.selection.observe(&all);
+        self.past.audit.observe(&all);
 
         for (topic, table) in tables {
             self.past.topics.insert(topic.clone());
@@ -95,7 +99,11 @@ impl Run<'_> {
     pub(super) fn consumed_records(&self) -> Result<Records> {
         let mut consumed = self.past.expired.clone();
         for (topic, records) in self.read_topics()? {
-            consumed.entry(topic).or_default().extend(records);
+            let earlier = consumed.entry(topic).or_default();
+            let read: BTreeSet<_> = earlier.iter().map(|it| (it.partition, it.offset)).collect();
+            earlier.extend(
+                records.into_iter().filter(|it| !read.contains(&(it.partition, it.offset))),
+            );
         }
         Ok(consumed)
     }

@@ -114,6 +114,12 @@ const AFTER_NEW_TYPE: &[&str] = &[
     "ALTER TYPE e$n RENAME VALUE 'x' TO 'y'",
     "ALTER TYPE e$n RENAME TO f$n",
 ];
+const RULE_EDITS: &[&str] = &[
+    "objects.0.masks: [{columns: [note], replace: '*'}]",
+    "objects.0.where: 'id NOT BETWEEN 2 AND 9'",
+    "objects.0.where: 'id > 0'",
+    "objects.0.rename: {columns: {n: total}}",
+];
 const COLUMNS: &[&str] = &["card", "secret", "note", "doc"];
 
 /// What can happen next, and its weight.
@@ -134,6 +140,9 @@ const ACTIONS: &[(Action, u32)] = &[
     (Action::Step(Verb::GrowTopic), 1),
     (Action::Step(Verb::DeleteTopic), 1),
     (Action::Step(Verb::Expire), 2),
+    (Action::Step(Verb::Compact), 3),
+    (Action::Step(Verb::Apply), 3),
+    (Action::Reloads, 3),
     (Action::Step(Verb::Kill), 1),
     (Action::Step(Verb::Wait), 6),
     (Action::Step(Verb::Check), 4),
@@ -144,6 +153,7 @@ enum Action {
     Write,
     LargeRow,
     Ddl,
+    Reloads,
     Step(Verb),
 }
 
@@ -289,13 +299,26 @@ impl History {
                 let ddl = self.choose(DDL);
                 self.sql(ddl, &table);
             }
+            Action::Reloads => {
+                self.sql("TRUNCATE $t; $insert & $insert; TRUNCATE $t, $u; $insert", &table)
+            }
+            Action::Step(Verb::Apply) => {
+                // Another list of masks would reveal the values of the first.
+                let edits = &RULE_EDITS[usize::from(self.settings.masks("card"))..];
+                let edit = self.choose(edits);
+                self.script.push(Verb::Apply, Some(self.side), edit);
+            }
             Action::Step(Verb::Begin) => {
                 let write = self.choose(WRITES);
                 let statements = self.fill(write, &table);
                 self.script.push(Verb::Begin, Some(self.side), &statements);
             }
             Action::Step(
-                verb @ (Verb::Snapshot | Verb::GrowTopic | Verb::DeleteTopic | Verb::Expire),
+                verb @ (Verb::Snapshot
+                | Verb::GrowTopic
+                | Verb::DeleteTopic
+                | Verb::Expire
+                | Verb::Compact),
             ) => {
                 self.script.push(verb, Some(self.side), &table);
             }

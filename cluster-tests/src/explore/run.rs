@@ -160,6 +160,13 @@ impl<'e> Run<'e> {
     fn step_of(&mut self, side: Side, verb: Verb, argument: &str) -> Result<()> {
         let task = self.tasks.get_mut(&side).context("no such task")?;
         let name = task.name.clone();
+        if matches!(
+            verb,
+            Verb::Rewind | Verb::DropSlot | Verb::Release | Verb::DeleteTopic | Verb::Apply
+        ) {
+            self.past.audit.interrupt();
+        }
+
         match verb {
             Verb::Polardb => source::imitate_polardb(&mut task.client)?,
             Verb::Sql => {
@@ -190,6 +197,8 @@ impl<'e> Run<'e> {
             Verb::GrowTopic | Verb::DeleteTopic | Verb::Expire => {
                 self.change_topic(&name, verb, argument)?
             }
+            Verb::Compact => self.compact(side, argument)?,
+            Verb::Apply => self.apply(side, argument)?,
             Verb::Kill => {
                 let node =
                     self.cluster.owner(&name).unwrap_or_else(|_| self.cluster.nodes()[0].clone());
@@ -215,7 +224,68 @@ impl<'e> Run<'e> {
         task.is_started = true;
         // A task can only follow a column that it has seen.
         thread::sleep(NOTICE_TIME);
+        self.read_tables()?;
+        let status = self.cluster.task(&self.tasks[&side].name)?;
+        self.begin_audits(&[status], true)
+    }
+
+    /// Both tasks have the same settings, so a run with two has no edits.
+    fn apply(&mut self, side: Side, line: &str) -> Result<()> {
+        if self.tasks.len() > 1 {
+            return Ok(());
+        }
+
+        let edited = self.settings.with(line)?;
+        let task = &self.tasks[&side];
+        let document = Document::cdc(&task.name, &task.address, &self.kafka.bootstrap());
+        let file = self.cluster.document(document.with(edited.lines()))?;
+        self.settle()?;
+        let output = self.cluster.cli(&[
+            "task",
+            "apply",
+            "-f",
+            &file,
+            "--override",
+            "topic_collision",
+            "--timeout",
+            "2m",
+        ])?;
+        if output.code == 0 {
+            self.settings = edited;
+        }
         Ok(())
+    }
+
+    /// A write closes the open segments, and the cleaner then takes them without its usual lag.
+    fn compact(&mut self, side: Side, table: &str) -> Result<()> {
+        let topic = self.past.names.topic(&self.settings, &self.tasks[&side].name, table);
+        if !self.topics()?.contains(&topic)
+            || !self.kafka.config_overrides(&topic)?.contains_key("cleanup.policy")
+        {
+            return Ok(());
+        }
+
+        self.settle()?;
+        self.kafka.alter_topic_config(&topic, &[("segment.ms", Some("100"))])?;
+        thread::sleep(NOTICE_TIME);
+        self.step_of(
+            side,
+            Verb::Sql,
+            &format!("INSERT INTO {table} (n) SELECT generate_series(1, 6)"),
+        )?;
+        self.settle()?;
+        self.kafka.alter_topic_config(&topic, &[("segment.ms", None)])?;
+        let consumed = self.consumed_records()?.remove(&topic).unwrap_or_default();
+        self.past.expired.insert(topic.clone(), consumed);
+
+        let lag = "min.compaction.lag.ms";
+        let before = self.kafka.config_overrides(&topic)?.remove(lag);
+        self.kafka.alter_topic_config(
+            &topic,
+            &[(lag, Some("0")), ("min.cleanable.dirty.ratio", Some("0"))],
+        )?;
+        thread::sleep(NOTICE_TIME);
+        self.kafka.alter_topic_config(&topic, &[(lag, before.as_deref())])
     }
 
     /// Skips a degraded task, which would wait until the command's timeout.
@@ -282,8 +352,12 @@ impl<'e> Run<'e> {
             run.check_events(&records)?;
             run.check_versions(&records)?;
             run.check_changelogs(&records, &statuses)?;
+            run.check_audits(&records)?;
             run.check_equal(&records, &statuses)
-        })
+        })?;
+
+        let statuses = self.statuses()?;
+        self.begin_audits(&statuses, false)
     }
 
     /// Repeats a check, because a task needs time to notice DDL, and a commit to reach each partition.

@@ -59,6 +59,10 @@ pub(super) enum Verb {
     DeleteTopic,
     /// Removes the records of a table's topic, as retention does.
     Expire,
+    /// Makes the broker compact a table's topic, if that has the policy.
+    Compact,
+    /// Sets a key of the only task's document, unless the precheck refuses that.
+    Apply,
     /// Kills a node that owns a task, or `tidewire run`.
     Kill,
     /// Leaves the tasks time to notice DDL.

@@ -6,7 +6,6 @@ use anyhow::Result;
 
 use super::check::Records;
 use super::run::Run;
-use super::settings::Settings;
 use super::source::Table;
 use super::{Invariant, topic};
 
@@ -17,28 +16,18 @@ pub(super) struct Selection {
     tables: BTreeMap<String, BTreeSet<u32>>,
     /// The tables that have not always been excluded.
     allowed: BTreeSet<u32>,
-    /// The excluded partitions that exist.
-    partitions: BTreeSet<u32>,
 }
 
 impl Selection {
     /// Adds the present tables of all databases.
-    pub(super) fn observe(&mut self, tables: &[&Table], settings: &Settings) {
-        let before = std::mem::take(&mut self.partitions);
+    pub(super) fn observe(&mut self, tables: &[&Table]) {
         for table in tables {
             for id in table.rows.iter().flat_map(BTreeMap::keys) {
                 self.tables.entry(id.clone()).or_default().insert(table.oid);
             }
             if !table.is_excluded {
                 self.allowed.insert(table.oid);
-            } else if table.is_partition {
-                self.partitions.insert(table.oid);
             }
-        }
-
-        // The stream does not name the parent of a partition that no longer exists.
-        if settings.has_existing_publication() && settings.selects_leaves() {
-            self.allowed.extend(before.difference(&self.partitions));
         }
     }
 

@@ -31,6 +31,17 @@ impl Settings {
         Ok(Self { document: serde_saphyr::from_str(&document.to_string())?, lines })
     }
 
+    /// Returns the settings after an edit of the document.
+    pub(super) fn with(&self, line: &str) -> Result<Self> {
+        let lines = format!("{}\n{line}", self.lines);
+        let document = serde_saphyr::from_str(&Document::default().with(&lines).to_string())?;
+        Ok(Self { lines, document })
+    }
+
+    pub(super) fn masks(&self, column: &str) -> bool {
+        self.rule()["masks"].to_string().contains(column)
+    }
+
     pub(super) fn lines(&self) -> &str {
         &self.lines
     }
@@ -209,7 +220,7 @@ impl Settings {
         let is_hidden = (has_list && !INCLUDED.contains(&column))
             || column == "polar_sys_rowid_attr"
             || (column == "secret" && columns.is_object())
-            || (column == "card" && self.rule()["masks"].is_array());
+            || (column == "card" && self.masks("card"));
         let renamed = self.rule()["rename"]["columns"][column].as_str();
         (!is_hidden).then(|| renamed.unwrap_or(column).to_owned())
     }
@@ -219,7 +230,7 @@ impl Settings {
         let masks = &self.rule()["masks"];
         let is_masked = |table: &str| match masks.to_string().contains("p_1") {
             true => table == "p_1" && !self.selects_leaves(),
-            false => masks.is_array(),
+            false => self.masks("card"),
         };
         let masked = MARKED_TABLES.into_iter().filter(|table| is_masked(table));
         let excluded = self.rule()["columns"].is_object().then(|| "secret-of-".to_owned());

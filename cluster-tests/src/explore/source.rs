@@ -39,6 +39,12 @@ pub(super) fn prepare(client: &mut Client, side: Side) -> Result<()> {
            id uuid PRIMARY KEY DEFAULT md5(nextval('other.events')::text)::uuid,
            aggregatetype text DEFAULT 'r' || currval('other.events') % 2,
            aggregateid text DEFAULT 'key', type text, payload jsonb DEFAULT '{{\"a\": [1, 2.5]}}');
+         CREATE UNLOGGED TABLE other.changes (relation oid, xid text, id int, is_delete bool);
+         CREATE FUNCTION other.audit() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+           INSERT INTO other.changes VALUES (TG_ARGV[0]::oid, txid_current() % (1::int8 << 32),
+             (coalesce(to_json(NEW), to_json(OLD)) ->> 'id')::int, TG_OP = 'DELETE');
+           RETURN NULL;
+         END $$;
          CREATE PROCEDURE other.rekey(t regclass, key text) LANGUAGE plpgsql AS $$ BEGIN
            EXECUTE format('ALTER TABLE %s DROP CONSTRAINT %I, ADD PRIMARY KEY (%I)', t,
              (SELECT conname FROM pg_constraint WHERE conrelid = t AND contype = 'p'), key);
@@ -81,7 +87,6 @@ pub(super) struct Table {
     /// Whether the task delivers rows under this name.
     pub(super) is_selected: bool,
     pub(super) is_excluded: bool,
-    pub(super) is_partition: bool,
     pub(super) has_key: bool,
     pub(super) has_full_identity: bool,
     /// The delivered fields of each row, by `id`. `None` if the task's filter does not fit.
@@ -106,6 +111,7 @@ pub(super) fn tables(client: &mut Client, settings: &Settings) -> Result<Vec<Tab
         let omits_unknown = settings.json()["format"]["unknownTypes"] == false;
         let expected = |column: &str, value: Option<&str>| match value {
             _ if omits_unknown && unknown.iter().any(|it| it == column) => None,
+            _ if column == "note" && settings.masks("note") => Some(Expected::Text("*".into())),
             None => Some(Expected::Null),
             Some(text) if literal.iter().any(|it| it == column) => {
                 Some(Expected::Text(text.to_owned()))
@@ -126,7 +132,6 @@ pub(super) fn tables(client: &mut Client, settings: &Settings) -> Result<Vec<Tab
             is_selected: table.get::<_, bool>(1) && !is_excluded,
             oid: table.get(6),
             is_excluded,
-            is_partition: table.get::<_, Option<&str>>(5).is_some(),
             has_key: table.get(2),
             has_full_identity: table.get(7),
             rows: rows.ok().map(|rows| rows.into_iter().filter_map(row).collect()),

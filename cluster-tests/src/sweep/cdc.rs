@@ -42,6 +42,7 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     Scenario::new("cdc-recover", recover).on_own_cluster(),
     Scenario::new("cdc-fetch", fetch),
     Scenario::new("cdc-changelog", changelogs::snapshot).on_own_cluster(),
+    Scenario::new("cdc-changelog-truncate", changelogs::truncate).on_own_cluster(),
     Scenario::new("cdc-changelog-repair", changelogs::repair).on_own_cluster(),
     Scenario::new("cdc-new-table", tables::join_with_a_large_row),
     Scenario::new("cdc-new-chunk", tables::new_chunk).on_own_cluster(),

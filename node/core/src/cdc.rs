@@ -33,10 +33,14 @@
 //!    * [`consumer`]: the definitions with which other systems read those records.
 //! 5. Checks
 //!    * [`verify`]: comparison of tables with their delivered records.
+//!    * [`backfill`]: the order in which snapshots, repairs and lookups of values read the source.
 //!    * [`topic_settings`]: the settings of new topics, and the records that a topic accepts.
+//!    * [`assess`]: what keeps a table from being replicated.
 //!    * [`precheck`]: checks that run before a task starts.
 //!    * [`setup`]: the statements that prepare a database for a task.
 
+pub mod assess;
+pub mod backfill;
 pub mod batch;
 pub mod catalog;
 pub mod catch_up;

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use tidewire_node_core::cdc::facts::TargetPrecheck;
 use tidewire_node_core::copy::facts::Operation;
 use tidewire_node_core::facts::{ClusterFacts, PartitionHealth, TopicFacts};
-use tidewire_shared::{Fault, FaultKind};
+use tidewire_shared::{Fault, FaultKind, Remedy};
 
 use crate::bootstrap_check;
 use crate::config::Settings;
@@ -70,6 +70,7 @@ fn inspect_until(settings: &Settings, names: &[&str], deadline: Instant) -> Targ
         cluster,
         release: topics.release(),
         health: inspected.as_ref().map(health).unwrap_or_default(),
+        unreadable: inspected.iter().flat_map(|topics| unreadable(settings, topics)).collect(),
         writable: writable(settings, names, inspected.as_ref()),
         topics: match inspected {
             Ok(inspected) => {
@@ -99,6 +100,7 @@ fn unavailable(names: &[&str], fault: &Fault) -> TargetPrecheck {
         release: None,
         health: Vec::new(),
         topics: error_per_topic(names, fault),
+        unreadable: Vec::new(),
         writable: error_per_topic(names, fault),
         transactions: Err(fault.clone()),
         positions_topic: Err(fault.clone()),
@@ -137,6 +139,17 @@ fn writable(
         Err(fault) => Err(fault.clone()),
     };
     inspected.iter().map(|(name, result)| (name.clone(), check(name, result))).collect()
+}
+
+fn unreadable(
+    settings: &Settings,
+    inspected: &TopicResults<TopicDetails>,
+) -> Vec<(String, Remedy)> {
+    let existing =
+        inspected.iter().flat_map(|(_, result)| result).flatten().map(|it| &it.described);
+    let denied = existing
+        .filter(|it| !it.operations.is_empty() && !it.operations.contains(&Operation::Read));
+    denied.map(|it| (it.name.clone(), settings.grant_remedy(&["Read"], &it.name))).collect()
 }
 
 /// Checks the Write ACL. If the brokers do not report authorized operations, the first write

@@ -6,7 +6,7 @@ use tidewire_shared::Fault;
 use crate::hypertables::Timescale;
 use crate::privilege::probe_replication;
 use crate::row::Columns;
-use crate::{Source, catalog, precheck, publication};
+use crate::{Source, assessment, publication};
 
 /// The number of tables that one statement describes.
 const DESCRIBED_TABLES: usize = 500;
@@ -19,7 +19,7 @@ const HAS_TYPE: &str = "SELECT EXISTS (SELECT FROM pg_type WHERE typtype = 'b' A
 /// Each table, and the extension that it or its schema belongs to.
 const TABLES: &str = "SELECT c.oid, (SELECT min(e.extname::text) FROM pg_depend d \
       JOIN pg_extension e ON e.oid = d.refobjid WHERE d.deptype = 'e' AND (d.classid, d.objid) IN \
-        (('pg_class'::regclass, c.oid), ('pg_namespace'::regclass, n.oid))) \
+        (('pg_class'::regclass, c.oid), ('pg_namespace'::regclass, n.oid))), n.nspname::text, c.relname::text \
     FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
     WHERE c.relkind IN ('r', 'p') AND NOT c.relispartition AND c.oid >= 16384 \
       AND n.nspname !~ '^pg_' AND n.nspname <> 'information_schema' \
@@ -52,18 +52,14 @@ pub async fn read(source: &Source, publication: &str) -> Result<Inventory, Fault
     inventory.has_oracle_types = sql.one(HAS_TYPE, &[&oracle_type_names()]).await?.value(0)?;
 
     let tables = format!("{TABLES} AND NOT {}", sql.timescale.is_chunk("c.oid"));
-    let mut oids = Vec::new();
+    let mut names = Vec::new();
     for row in sql.all(&tables, &[]).await? {
         let oid = row.table_oid(0)?;
-        oids.push(oid);
+        names.push(row.table_name(2)?);
         inventory.extensions.extend(row.value::<Option<String>>(1)?.map(|name| (oid, name)));
     }
-    for oids in oids.chunks(DESCRIBED_TABLES) {
-        let tables = catalog::tables_by_oid(&mut sql, oids).await?;
-        let names = Vec::from_iter(tables.iter().map(|table| table.name.clone()));
-        let keyless = precheck::without_replica_identity(&sql, &names, true).await?;
-        inventory.without_identity.extend(keyless.into_values());
-        inventory.tables.extend(tables);
+    for names in names.chunks(DESCRIBED_TABLES) {
+        inventory.tables.extend(assessment::tables(&mut sql, names).await?);
     }
     inventory.tables.sort_by(|a, b| a.name.cmp(&b.name));
     inventory.publication = publication::fetch(&sql, publication).await?;

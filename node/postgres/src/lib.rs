@@ -15,6 +15,7 @@
 //!
 //! This crate does not decode rows. It passes frames to `tidewire-node-core` unchanged.
 
+pub mod assessment;
 pub mod catalog;
 pub mod connect;
 pub mod discover;

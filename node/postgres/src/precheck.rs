@@ -2,20 +2,19 @@
 
 mod environment;
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
-use futures::future::try_join5;
+use futures::future::try_join4;
 use tidewire_node_core::cdc::facts::{
-    Capacity, MismatchedPartition, POLARDB_RESERVED_SENDERS, POLARDB_RESERVED_SLOTS,
-    ReplicaIdentity, SourceEnvironment, SourcePrecheck,
+    Capacity, POLARDB_RESERVED_SENDERS, POLARDB_RESERVED_SLOTS, SourceEnvironment, SourcePrecheck,
 };
 use tidewire_node_core::cdc::flavor::{FlavorFacts, detect_flavor};
 use tidewire_node_core::cdc::precheck::is_too_old;
 use tidewire_shared::spec::{ReadFrom, TableName};
-use tidewire_shared::{Fault, FaultKind, TableOid};
+use tidewire_shared::{Fault, FaultKind};
 use tokio_postgres::Row;
 
+use crate::assessment;
 use crate::hosts::Hosts;
 use crate::privilege::probe_replication;
 use crate::row::Columns;
@@ -104,7 +103,6 @@ async fn collect_facts(
         slot: None,
         publication: None,
         slot_predates_publication: false,
-        mismatched_partitions: Vec::new(),
         shifted_partitions: Vec::new(),
         encoding: account.encoding,
         environment: SourceEnvironment::default(),
@@ -115,21 +113,18 @@ async fn collect_facts(
     if is_too_old(&server) {
         return Ok(server);
     }
-    let existing = catalog::tables(sql, tables).await?;
-    let (slot, publication, slot_predates_publication, mismatched_partitions, shifted_partitions) =
-        Box::pin(try_join5(
-            slot::fetch(sql, slot),
-            publication::fetch(sql, publication),
-            slot_predates_publication(sql, (publication, slot)),
-            mismatched_partitions(sql, tables),
-            shifted_partitions(sql, tables),
-        ))
-        .await?;
+    let existing = assessment::tables(sql, tables).await?;
+    let (slot, publication, slot_predates_publication, shifted_partitions) = Box::pin(try_join4(
+        slot::fetch(sql, slot),
+        publication::fetch(sql, publication),
+        slot_predates_publication(sql, (publication, slot)),
+        shifted_partitions(sql, tables),
+    ))
+    .await?;
     Ok(SourcePrecheck {
         slot,
         publication,
         slot_predates_publication,
-        mismatched_partitions,
         shifted_partitions,
         environment: environment::fetch(sql, &objects).await?,
         all_tables: if existing.len() < tables.len() {
@@ -171,16 +166,12 @@ struct Account {
     encoding: String,
 }
 
-/// Schema, name and `columns` of the leaf partitions of `tables` that meet `condition`. Both may
+/// Schema and name of the leaf partitions of `tables` that meet `condition`, which may
 /// refer to the root as `r` and to the leaf as `l`.
-async fn leaves(
-    sql: &Sql,
-    tables: &[TableName],
-    (columns, condition): (&str, &str),
-) -> Result<Vec<Row>, Fault> {
+async fn leaves(sql: &Sql, tables: &[TableName], condition: &str) -> Result<Vec<Row>, Fault> {
     let leaves = partitions::leaves(sql.timescale, "r.oid");
     let query = format!(
-        "SELECT ln.nspname::text, l.relname::text{columns} \
+        "SELECT ln.nspname::text, l.relname::text \
          FROM unnest($1::text[], $2::text[]) AS w(schema, name) \
          JOIN pg_namespace rn ON rn.nspname = w.schema \
          JOIN pg_class r ON r.relnamespace = rn.oid AND r.relname = w.name AND r.relkind = 'p' \
@@ -189,68 +180,6 @@ async fn leaves(
          WHERE {condition} ORDER BY 1, 2"
     );
     sql.for_tables(&query, tables).await
-}
-
-/// Returns the tables and leaf partitions without a usable replica identity. While they are
-/// published, the server rejects UPDATE and DELETE on them. On 18+, this includes FULL identities
-/// with generated columns that a `managed` publication omits. Each comes with the OID of its table.
-///
-/// # Errors
-/// `SourceUnreachable` if the connection fails.
-pub async fn without_replica_identity(
-    sql: &Sql,
-    tables: &[TableName],
-    managed: bool,
-) -> Result<BTreeMap<TableName, TableOid>, Fault> {
-    let unpublished_generated = if managed && sql.version_num() >= 180_000 {
-        "c.relreplident = 'f' AND EXISTS (SELECT FROM pg_attribute a WHERE a.attrelid = c.oid \
-         AND a.attgenerated IN ('s', 'v') AND NOT a.attisdropped)"
-    } else {
-        "false"
-    };
-    // Each leaf partition has its own replica identity.
-    let leaves = partitions::leaves(sql.timescale, "r.oid");
-    let query = format!(
-        "SELECT n.nspname::text, c.relname::text, r.oid \
-         FROM unnest($1::text[], $2::text[]) AS w(schema, name) \
-         JOIN pg_namespace o ON o.nspname = w.schema \
-         JOIN pg_class r ON r.relnamespace = o.oid AND r.relname = w.name AND r.relkind IN ('r', 'p') \
-         CROSS JOIN LATERAL (SELECT r.oid AS leaf WHERE r.relkind = 'r' \
-           UNION ALL SELECT t.relid FROM {leaves} AS t WHERE r.relkind = 'p') AS l \
-         JOIN pg_class c ON c.oid = l.leaf AND c.relkind = 'r' JOIN pg_namespace n ON n.oid = c.relnamespace \
-         WHERE c.relreplident <> 'f' AND NOT EXISTS (SELECT FROM pg_index i WHERE i.indrelid = c.oid \
-             AND i.indisvalid AND i.indimmediate \
-             AND CASE c.relreplident WHEN 'd' THEN i.indisprimary WHEN 'i' THEN i.indisreplident END) \
-           OR {unpublished_generated} ORDER BY 1, 2"
-    );
-    let rows = sql.for_tables(&query, tables).await?;
-    rows.iter().map(|row| Ok((row.table_name(0)?, row.table_oid(2)?))).collect()
-}
-
-/// Returns the leaf partitions of `tables` whose replica identity differs from their root's. Even
-/// with `publish_via_partition_root`, their changes use the leaf's identity.
-///
-/// # Errors
-/// `SourceUnreachable` if the connection fails.
-pub async fn mismatched_partitions(
-    sql: &Sql,
-    tables: &[TableName],
-) -> Result<Vec<MismatchedPartition>, Fault> {
-    let selection =
-        (", w.schema, w.name, r.relreplident::text", "l.relreplident <> r.relreplident");
-    let rows = leaves(sql, tables, selection).await?;
-    let mismatched = rows.iter().map(|row| {
-        Ok(MismatchedPartition {
-            name: row.table_name(0)?,
-            root: row.table_name(2)?,
-            root_identity: row
-                .value::<String>(4)?
-                .chars()
-                .next()
-                .map_or(ReplicaIdentity::Nothing, ReplicaIdentity::from),
-        })
-    });
-    mismatched.collect()
 }
 
 /// On PostgreSQL 13 and 14, returns the leaf partitions of `tables` whose attribute numbers differ
@@ -266,7 +195,7 @@ pub async fn shifted_partitions(sql: &Sql, tables: &[TableName]) -> Result<Vec<T
         return Ok(Vec::new());
     }
     let differs = format!("({LAYOUT} = l.oid) <> ({LAYOUT} = r.oid)");
-    let rows = leaves(sql, tables, ("", &differs)).await?;
+    let rows = leaves(sql, tables, &differs).await?;
     rows.iter().map(|row| row.table_name(0)).collect()
 }
 

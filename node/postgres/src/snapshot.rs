@@ -27,11 +27,10 @@ mod values;
 mod visibility;
 
 pub use activity::{
-    Writer, count_rows, end_predecessor_reads, estimate_rows, exclusive_lock_faults, fence,
-    has_rows, lock_faults, open_writers,
+    count_rows, end_predecessor_reads, estimate_rows, exclusive_lock_faults, fence, has_rows,
+    lock_faults, open_writers,
 };
 pub use key_order::KeyOrder;
-pub use lookup::{Lookup, LookupKey, LookupResult};
 pub use plan::ScanOrder;
 pub use reader::{SmallTables, TableReader};
 pub use values::ValueLookup;

@@ -15,11 +15,11 @@ use tidewire_node_core::delivery::startup::PositionEntry;
 use tidewire_postgres::Feedback;
 use tidewire_shared::report::{Counters, PositionHint};
 use tidewire_shared::{Fault, FaultKind, Lsn, PgPosition, TableActivity, TableOid};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
+use super::backfill::TableStatus;
 use super::dead_letters::DeadLetterReporter;
 use super::monitor::WalEnd;
-use super::snapshot::TableStatus;
 use super::state::ShardContext;
 use crate::clock::now_ms;
 use crate::runtime::delivery::{BatchOutcome, RouteWriter, Writer};
@@ -61,6 +61,7 @@ pub(crate) struct PostgresWriter {
     persisted: Lsn,
     schema_topic: Option<usize>,
     topics: Vec<String>,
+    awaited_commit: Arc<Notify>,
 }
 
 #[derive(Default)]
@@ -74,6 +75,8 @@ struct Pending {
     has_snapshot_rows: bool,
     /// Whether any are changes from the stream.
     has_changes: bool,
+    /// Whether the decode stage waits for their commit.
+    is_awaited: bool,
 }
 
 /// The inputs of [`PostgresWriter::new`].
@@ -93,6 +96,8 @@ pub(crate) struct PostgresWriterParts {
     pub(crate) schema_topic: Option<usize>,
     /// The names of the sink's topics.
     pub(crate) topics: Vec<String>,
+    /// Notified once for each awaited batch, when that is durable.
+    pub(crate) awaited_commit: Arc<Notify>,
 }
 
 impl PostgresWriter {
@@ -118,6 +123,7 @@ impl PostgresWriter {
             persisted: parts.persisted,
             schema_topic: parts.schema_topic,
             topics: parts.topics,
+            awaited_commit: parts.awaited_commit,
         }
     }
 
@@ -293,7 +299,14 @@ impl RouteWriter for PostgresWriter {
         if let Some(first_error) = &batch.first_rejection {
             self.pending.first_error.get_or_insert_with(|| first_error.clone());
         }
-        let commit_now = self.accept(&batch, writer)?;
+        let mut commit_now = self.accept(&batch, writer)?;
+        if batch.end.is_awaited && writer.is_committed() {
+            self.awaited_commit.notify_one();
+        } else if batch.end.is_awaited {
+            self.pending.is_awaited = true;
+            commit_now = true;
+        }
+
         let Counters { insert, update, delete, truncate, bytes, .. } = batch.counters;
         let rows = insert + update + delete + truncate;
         // Notify only if the LSN advanced. Replies to status requests must not postpone the
@@ -354,6 +367,9 @@ impl RouteWriter for PostgresWriter {
         let pending = std::mem::take(&mut self.pending);
         let position = self.progress.committed(writer.elapsed())?.position();
         self.tables.committed(position);
+        if pending.is_awaited {
+            self.awaited_commit.notify_one();
+        }
         if awaits_reconnect(position) {
             self.context.kill.rebuild();
         }

@@ -2,6 +2,7 @@
 //! invalidates what startup verified.
 
 mod catalog;
+mod compaction;
 mod hosts;
 mod problems;
 mod stream;
@@ -14,18 +15,20 @@ use tidewire_kafka::Settings;
 use tidewire_kafka::topics::Topics;
 use tidewire_node_core::cdc::holder::Owner;
 use tidewire_node_core::cdc::snapshot::UnpublishedTable;
+use tidewire_node_core::cdc::topic_settings::compacts_topics;
 use tidewire_postgres::{Feedback, Source, Sql, server};
 use tidewire_shared::spec::{PostgresTask, TableName};
 use tidewire_shared::{Fault, Lsn, RetryClass, TableOid};
 use tokio::sync::{Notify, watch};
 
 use self::catalog::CatalogMonitor;
+pub(crate) use self::compaction::cleanup_policies;
 use self::hosts::HostMonitor;
 use self::problems::Reported;
 use self::stream::WalTracker;
+use super::backfill::{MergerLink, TableStatus};
 use super::publication::SourceObjects;
-use super::snapshot::{MergerLink, TableStatus};
-use super::state::ShardContext;
+use super::state::{Neighbours, ShardContext};
 use super::wal;
 use crate::runtime::target::blocking;
 use crate::timing::TIMING;
@@ -64,6 +67,7 @@ pub(crate) struct SourceMonitor {
     /// Requests an immediate heartbeat, if heartbeats are enabled.
     pub(crate) heartbeat_request: Option<Arc<Notify>>,
     pub(crate) context: ShardContext,
+    pub(crate) neighbours: Neighbours,
 }
 
 impl SourceMonitor {
@@ -76,7 +80,8 @@ impl SourceMonitor {
         let mut tracker = WalTracker::new(hosts_link);
         tokio::select! {
             () = self.monitor_wal(&mut tracker) => {}
-            () = self.monitor_objects(link) => {}
+            () = self.monitor_objects(link.clone()) => {}
+            () = compaction::watch(&self, &link), if compacts_topics(&self.task) => {}
             () = Box::pin(hosts.run()) => {}
             () = kill.tripped() => {}
         }
@@ -92,8 +97,10 @@ impl SourceMonitor {
     /// Polls the publication and tables on a separate connection, so that table locks cannot delay
     /// polling of the WAL end.
     async fn monitor_objects(&self, link: MergerLink) {
-        let mut tracker =
-            ObjectTracker { published: self.objects.start_lsn(), ..ObjectTracker::default() };
+        let mut tracker = ObjectTracker {
+            published: self.objects.publications.start_lsn(),
+            ..ObjectTracker::default()
+        };
         let mut sql = None;
         let mut catalog = CatalogMonitor::new(self, link);
         let started = Instant::now();
@@ -104,7 +111,7 @@ impl SourceMonitor {
             }
             tokio::time::sleep(TIMING.objects_poll).await;
             // A job that keeps replacing tables must leave the stream time to advance.
-            let start = self.objects.start_lsn();
+            let start = self.objects.publications.start_lsn();
             tracker.may_rebuild |= self.feedback.flushed() > start
                 || self.feedback.waits_at().is_some_and(|at| at >= start)
                 || started.elapsed() >= REBUILD_TIMEOUT;
@@ -140,12 +147,18 @@ impl SourceMonitor {
         let forgotten = catalog.forgotten();
 
         let end = server::facts(sql).await?.flush_lsn;
-        let published: Vec<TableOid> = self.objects.published().into_keys().collect();
-        if let Some(fault) = self.objects.detect_external_filter(sql, &published).await? {
+        let published: Vec<TableOid> = self.objects.publications.published().into_keys().collect();
+        if let Some(fault) =
+            self.objects.publications.detect_external_filter(sql, &published).await?
+        {
             self.context.kill.trip(fault);
             return Ok(());
         }
-        let departed = self.objects.compare(sql, tracker.published, end).await?;
+        let departed = self
+            .objects
+            .publications
+            .compare(sql, self.objects.tables(), tracker.published, end)
+            .await?;
         tracker.published = end;
         let listing = self.objects.list_again(sql).await?;
         let leaving = self.objects.leaving_tables(&listing);
@@ -162,19 +175,33 @@ impl SourceMonitor {
         let publishable = self.recheck_deferred(sql, tracker, &departed.dropped).await?;
         self.tables.remove(|table| departed.dropped.contains(&table.name));
         self.report_problems(sql, &mut tracker.reported, departed.dropped, chunk_faults).await?;
-        for (tables, reason) in [
+        if !tracker.may_rebuild {
+            return Ok(());
+        }
+
+        let urgent = [
             (departed.attached, "tables were attached as partitions of another table"),
+            (leaving, "tables have to leave the publication"),
+            (reshaped, "the publication entries of some tables need updating"),
+        ];
+        let optional = [
             (self.created_topics().await, "the topics of waiting tables exist"),
             (appeared, "new tables match the task"),
-            (leaving, "tables have to leave the publication"),
             (publishable, "waiting tables can be published"),
             (renamed, "replicated tables were renamed"),
-            (reshaped, "the publication entries of some tables need updating"),
-        ] {
-            if !tables.is_empty() && tracker.may_rebuild {
-                tracing::info!(?tables, "{reason}");
-                self.context.kill.rebuild();
-            }
+        ];
+        let applies = |(tables, _): &(Vec<String>, &str)| !tables.is_empty();
+        let is_urgent = urgent.iter().any(applies);
+        let Some((tables, reason)) = urgent.into_iter().chain(optional).find(applies) else {
+            return Ok(());
+        };
+
+        // A startup needs the leader, whereas the running pipeline continues without one.
+        if is_urgent || self.neighbours.topics().await.is_ok() {
+            tracing::info!(?tables, "{reason}");
+            self.context.kill.rebuild();
+        } else {
+            tracing::info!(?tables, "{reason}; the restart waits for a leader");
         }
         Ok(())
     }

@@ -18,6 +18,7 @@ mod finish;
 mod produce;
 mod source;
 mod spool;
+mod truncate;
 
 use std::time::Duration;
 
@@ -29,9 +30,9 @@ use tidewire_shared::Fault;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
+use super::backfill::{Backfills, MergerLink};
 use super::delivery::PostgresWriter;
 use super::monitor::SourceMonitor;
-use super::snapshot::{MergerLink, Snapshots};
 use super::state::ShardContext;
 use crate::runtime::delivery::DeliveryThread;
 use crate::runtime::kill::KillSwitch;
@@ -47,6 +48,7 @@ pub(super) use fetch::Fetcher;
 pub(super) use finish::Finish;
 use produce::ProduceStage;
 use source::{SourceActor, Stream};
+pub(super) use truncate::Truncates;
 
 /// Capacity of the channel to the delivery thread. One queued batch lets the thread continue
 /// without waiting for a wake-up.
@@ -57,8 +59,9 @@ pub(crate) struct PostgresParts {
     pub(crate) source: Source,
     pub(crate) context: ShardContext,
     pub(crate) reader: ChangeReader,
-    pub(crate) snapshots: Snapshots,
+    pub(crate) backfills: Backfills,
     pub(crate) decoder: Decoder,
+    pub(crate) truncates: Truncates,
     pub(crate) encoding: Encoding,
     /// The interval of heartbeat records, if the task writes them.
     pub(crate) tick: Option<Duration>,
@@ -97,12 +100,21 @@ pub(crate) fn build_postgres(
         next: produce,
     };
     let encode = StageActor::start("encode", codec, &kill, encode);
-    let decode = DecodeStage::new(parts.decoder, parts.source, objects, changes, encode, context);
+    let decode = DecodeStage::new(
+        parts.decoder,
+        parts.source,
+        objects,
+        parts.truncates,
+        changes,
+        encode,
+        context,
+    );
     let view = decode.merger_view();
     let decode = StageActor::start("decode", codec, &kill, decode);
     let link = MergerLink { events: decode.clone(), view };
     actix_rt::spawn(parts.source_monitor.run(link.clone()));
-    source.spawn(parts.snapshots.run(link.clone()));
+    let backfill_link = link.clone();
+    source.spawn_fn(move || drop(actix_rt::spawn(parts.backfills.run(backfill_link))));
     if let Some(interval) = parts.tick {
         source.spawn(tick(interval, decode, kill.clone()));
     }

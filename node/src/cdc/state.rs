@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use tidewire_node_core::cdc::catch_up::StreamReason;
 use tidewire_node_core::cdc::table_rules::TaskTables;
@@ -9,13 +10,17 @@ use tidewire_node_core::cdc::topology::CopyTracker;
 use tidewire_proto::node::v1::ConfirmOwnershipRequest;
 use tidewire_shared::Fault;
 use tidewire_shared::spec::TableName;
-use tokio::time::Instant;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout};
 
 use super::verify::RepairComparison;
 use crate::leader::Leader;
 use crate::runtime::kill::KillSwitch;
 use crate::runtime::meter::Meter;
 use crate::runtime::monitor::SharedLogEnds;
+
+/// How long the stream waits for the leader if it has an earlier response.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The handles through which the stages and monitors of a pipeline reach their shard.
 #[derive(Clone)]
@@ -93,12 +98,25 @@ pub(crate) struct Neighbours {
     pub(crate) leader: Leader,
     /// Identifies the shard.
     pub(crate) request: ConfirmOwnershipRequest,
+    /// The last response.
+    pub(crate) known_topics: watch::Sender<Option<Vec<String>>>,
 }
 
 impl Neighbours {
     /// Returns the names and patterns of the topics that they may share with this task.
     pub(super) async fn topics(&self) -> Result<Vec<String>, Fault> {
         let request = ConfirmOwnershipRequest { with_other_topics: true, ..self.request.clone() };
-        Ok(self.leader.confirm(request).await?.other_topics)
+        let topics = self.leader.confirm(request).await?.other_topics;
+        self.known_topics.send_replace(Some(topics.clone()));
+        Ok(topics)
+    }
+
+    /// Like [`Self::topics`], but repeats the last response while there is no leader, because no task starts then.
+    pub(super) async fn last_known_topics(&self) -> Result<Vec<String>, Fault> {
+        let Some(known) = self.known_topics.borrow().clone() else { return self.topics().await };
+        match timeout(LEADER_TIMEOUT, self.topics()).await {
+            Ok(Ok(topics)) => Ok(topics),
+            Ok(Err(_)) | Err(_) => Ok(known),
+        }
     }
 }

@@ -8,10 +8,10 @@ use tidewire_proto::position::v1::PositionRecord;
 use tidewire_shared::spec::{OnSlotLoss, PostgresTask};
 use tidewire_shared::{Fault, FaultKind, PgPosition, Predecessor, ShardId};
 
-use super::publication::SourceObjects;
+use super::selection::Selection;
 use super::startup::primary::Primary;
 use super::work_order::{SourceNames, identity, topics};
-use crate::runtime::work_order::{first_shard, invalid};
+use crate::runtime::work_order::invalid;
 use crate::runtime::writers::source_of;
 
 pub(crate) const APPLICATION_NAME: &str = "tidewire-run";
@@ -23,7 +23,7 @@ pub(crate) async fn are_related(
 ) -> Result<Vec<bool>, Fault> {
     let mut sql = Source::new(&task.source, APPLICATION_NAME)?.connect().await?;
     let source = identity(task, server::facts(&sql).await?.system_id);
-    let listed = SourceObjects::new(task, &first_shard("")?).list(&mut sql).await?;
+    let listed = Selection::new(task, None).list(&mut sql).await?;
     let tables = objects::resolve(&task.objects, &task.source.database, &listed)?;
     let mut topics = topics(task, &tables);
     // Unrelated tasks often share a topic for dead letters or heartbeats.

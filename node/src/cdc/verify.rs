@@ -9,24 +9,29 @@
 //! A repair compares in the same way. The comparison itself is in [`tidewire_node_core::cdc::verify`].
 
 mod encode;
+mod foreign;
 mod group;
 mod heap;
+mod item_file;
 mod repair;
 mod scan;
 mod spill;
 mod target;
+mod topic;
+mod truncate;
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use tidewire_kafka::Settings;
+use tidewire_node_core::cdc::backfill::Mode;
 use tidewire_node_core::cdc::facts::ChildTable;
 use tidewire_node_core::cdc::objects::{TopicNames, may_write_to};
 use tidewire_node_core::cdc::relation::Relation;
 use tidewire_node_core::cdc::table_rules::TableRule;
 use tidewire_node_core::cdc::verify::{
-    Caveat, ChangelogScope, Mismatch, Tally, Verdict, format_obstacle,
+    Caveat, Mismatch, TableHistory, Tally, Verdict, format_obstacle,
 };
 use tidewire_postgres::inheritance::uncaptured_children;
 use tidewire_postgres::server::flushed_end;
@@ -43,8 +48,9 @@ use super::work_order::{SourceNames, parse_postgres, source};
 use crate::runtime::verification::{self, Verification};
 use crate::runtime::work_order::first_shard;
 pub(crate) use encode::{RowEncoder, RowFormat};
-pub(crate) use repair::{Differences, Pass, RepairComparison, RepairInput, RepairOutcomes};
+pub(crate) use repair::{KeyFile, RepairComparison, RepairInput};
 use target::{Target, Window};
+pub(crate) use truncate::{TopicRows, TruncateReader};
 
 const WAIT_INTERVAL: Duration = Duration::from_millis(50);
 /// The most topics that are compared together, and the most rows and records that they may have.
@@ -109,17 +115,6 @@ struct Run<'a> {
     mode: Mode,
 }
 
-/// What a comparison is for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Mode {
-    /// A report.
-    Verify,
-    /// The keys that a repair writes.
-    Repair,
-    /// Clearing the warnings of small tables that a repair would not change.
-    Check,
-}
-
 /// The tables to compare, by topic.
 type Topics = BTreeMap<String, Vec<Table>>;
 
@@ -135,10 +130,8 @@ struct Table {
     obstacle: Option<Fault>,
     /// The table as it was scanned.
     relation: Option<Arc<Relation>>,
-    /// Set by a repair or a check of a changelog.
-    changelog: Option<ChangelogScope>,
-    /// Set by a repair if another table of the topic has had this name, with another key.
-    has_predecessor: bool,
+    /// Known only to a repair or a check.
+    history: TableHistory,
 }
 
 impl Run<'_> {
@@ -210,8 +203,13 @@ impl Run<'_> {
             return Err(Fault::new(FaultKind::Configuration, object, "was dropped or renamed")
                 .remedy(Remedy::run("list the task's tables", "tidewire task get <task>")));
         }
-        let oids: HashMap<_, _> =
-            self.objects.published().into_iter().map(|(oid, name)| (name, oid)).collect();
+        let oids: HashMap<_, _> = self
+            .objects
+            .publications
+            .published()
+            .into_iter()
+            .map(|(oid, name)| (name, oid))
+            .collect();
         let mut output_names = HashMap::<_, Vec<_>>::new();
         for (name, rule) in tables.iter() {
             output_names.entry(rule.topic).or_default().push(output_name(name, rule));
@@ -272,8 +270,7 @@ impl Run<'_> {
                 Fault::new(FaultKind::SourceState, format!("table {name}"), why).remedy(remedy)
             }),
             relation: None,
-            changelog: None,
-            has_predecessor: false,
+            history: TableHistory::default(),
         }
     }
 

@@ -31,6 +31,7 @@ use tidewire_shared::{
 };
 
 use super::publication::SourceObjects;
+use super::selection::Selection;
 use crate::runtime::earlier_position::{Search, TaskOrigin};
 use crate::runtime::target::blocking;
 use crate::runtime::work_order::parse;
@@ -196,7 +197,7 @@ async fn list_tables(
         return Ok(Vec::new());
     }
     let mut sql = source(cluster, spec, shard)?.connect().await?;
-    let mut listed = SourceObjects::new(spec, shard).list(&mut sql).await?;
+    let mut listed = Selection::new(spec, Some(shard)).list(&mut sql).await?;
     if let Some(mut objects) = running.map(|running| SourceObjects::new(running, shard)) {
         objects.resolve(&mut sql).await?;
         let waiting = objects.would_defer(&mut sql).await?;

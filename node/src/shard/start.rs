@@ -66,6 +66,7 @@ pub(super) async fn start(
     match &assignment.spec {
         TaskSpec::PostgresToKafka(task) => {
             let neighbours = Neighbours {
+                known_topics: tokio::sync::watch::Sender::new(None),
                 leader: context.leader.clone(),
                 request: ownership_request(assignment, context),
             };

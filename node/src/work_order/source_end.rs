@@ -14,7 +14,7 @@ use tidewire_proto::position::v1::{PartitionEnd, SourceEnd};
 use tidewire_shared::spec::{KafkaTask, PostgresTask, SnapshotMode};
 use tidewire_shared::{ClusterId, Fault, ShardId, TaskSpec};
 
-use crate::cdc::publication::SourceObjects;
+use crate::cdc::selection::Selection;
 use crate::cdc::startup::primary::Primary;
 use crate::cdc::work_order::{SourceNames, source};
 use crate::copy::clients::source_settings;
@@ -43,11 +43,11 @@ async fn postgres_end(
     let slot = SourceNames::new(task, shard).slot;
     let Primary { mut sql, .. } = Primary::of_stream(&source(cluster, task, shard)?, &slot).await?;
     let lsn = server::flushed_end(&sql).await?.0;
-    let objects = SourceObjects::new(task, shard);
-    objects.check_chunks(&sql).await?;
+    let selection = Selection::new(task, Some(shard));
+    selection.check_chunks(&sql).await?;
     let tables = match task.snapshot.mode {
         SnapshotMode::Never => Vec::new(),
-        _ => objects.matching_oids(&mut sql).await?,
+        _ => selection.matching_oids(&mut sql).await?,
     };
     let tables = tables.into_iter().map(|oid| oid.0).collect();
     Ok(SourceEnd { lsn, tables, ..SourceEnd::default() })

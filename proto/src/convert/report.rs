@@ -24,7 +24,7 @@ map_message!(TopicProblem => pb::TopicProblem {
 });
 map_message!(TableReport => pb::TableReport {
     oid, name where non_empty, state, published, fault, incomplete, snapshot, drift, repairable, repair,
-    repair_activity, topic, activity,
+    repair_activity, topic, activity, has_broken_changelog,
 });
 map_message!(TableActivity => pb::TableActivity { inserts, updates, deletes, last_change_ms });
 map_enum!(required TableState => pb::TableState, [Waiting, Snapshotting, Streaming, LeftOut]);

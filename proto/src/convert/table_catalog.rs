@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use tidewire_shared::table_catalog::{
-    Changelog, ColumnDefinition, FormerName, HiddenColumn, LayoutColumn, RecordLayout,
-    TableDefinition, TypeFacts, UniqueKey,
+    Changelog, ColumnDefinition, FormerName, HiddenColumn, LayoutColumn, PartitionOffsets,
+    RecordLayout, RuleDigest, TableDefinition, TableInTopic, TypeFacts, UniqueKey,
 };
 use tidewire_shared::{CatalogEntry, Drift, DriftCause, Repair, RepairFailure, TableOid, Xid};
 
@@ -14,10 +14,15 @@ use crate::position::v1 as pb;
 map_message!(CatalogEntry => pb::CatalogEntry {
     keys, definition, layout, has_records, first_xid, occupied, dropped_columns, is_truncated,
     sent_columns, drift, repair, hidden, former_partitions, is_checked, topic_id, topic_partitions,
-    accepts_placeholders, accepts_shared_topic, changelog, former_names,
+    accepts_placeholders, accepts_shared_topic, changelog, former_names, truncate_offsets, rule,
+    has_unmasked_records, is_topic_compacted, published_as,
 });
+map_message!(TableInTopic => pb::TableInTopic { table, topic });
+map_message!(RuleDigest => pb::RuleDigest { rows, columns, has_all_changes });
 map_message!(FormerName => pb::FormerName { destination, key });
-map_message!(Changelog => pb::Changelog { is_folding, replaces_snapshot, last_break_ms });
+map_message!(Changelog => pb::Changelog {
+    is_folding, replaces_snapshot, last_break_ms, withheld_since_ms, is_broken,
+});
 map_message!(HiddenColumn => pb::HiddenColumn { number, table, name });
 map_message!(UniqueKey => pb::UniqueKey {
     name, primary, replica_identity, not_null, columns, created_by,
@@ -26,7 +31,7 @@ map_message!(TableDefinition => pb::TableDefinition {
     name, parent, columns, files, attached_by, money_scale,
 });
 map_message!(ColumnDefinition => pb::ColumnDefinition {
-    number, name, type_oid, type_modifier, base, fields_hash, is_delivered,
+    number, name, type_oid, type_modifier, base, fields_hash, is_delivered, treatment,
 });
 map_message!(TypeFacts => pb::BaseType {
     oid, name, schema, kind, element, element_kind, element_name, inner_arrays, domain_modifier, labels,
@@ -59,6 +64,10 @@ map_value!(BTreeMap<TableOid, Xid> => HashMap<u32, u32>,
 map_value!(BTreeMap<TableOid, u32> => HashMap<u32, u32>,
     |map| map.into_iter().map(|(table, file)| (table.0, file)).collect(),
     |wire, _| Some(wire.into_iter().map(|(table, file)| (TableOid(table), file)).collect())
+);
+map_value!(PartitionOffsets => HashMap<u32, i64>,
+    |map| map.into_iter().collect(),
+    |wire, _| Some(wire.into_iter().collect())
 );
 
 impl pb::CatalogRecord {

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use tidewire_shared::table_position::TruncateDeletes;
 use tidewire_shared::{Gap, Lsn, PartialRows, RowKey, Scan, ScanRange, TableOid, TablePositions};
 
 use super::{ConvertError, required};
@@ -31,6 +32,9 @@ impl From<&TablePositions> for pb::TablePositions {
             gap: encode_gap(tables.gap).into(),
             partial_rows: tables.partial_rows.iter().map(encode_partial_rows).collect(),
             streamed_events: tables.streamed_events.iter().map(encode_events).collect(),
+            former_tables: tables.former_tables.iter().cloned().map(Into::into).collect(),
+            truncate_lsn: tables.truncate_deletes.final_lsn.0,
+            truncate_deletes: tables.truncate_deletes.count,
             topic_origins: tables.topic_origins.as_ref().clone().into_iter().collect(),
         }
     }
@@ -71,6 +75,11 @@ impl TryFrom<pb::TablePositions> for TablePositions {
             last_request: tables.last_request,
             catalog: Arc::new(catalog.collect::<Result<_, ConvertError>>()?),
             departed: tables.departed,
+            former_tables: super::each("former_tables", tables.former_tables)?,
+            truncate_deletes: TruncateDeletes {
+                final_lsn: Lsn(tables.truncate_lsn),
+                count: tables.truncate_deletes,
+            },
             topic_origins: Arc::new(tables.topic_origins.into_iter().collect()),
             money_scale: tables.money_scale,
             gap: decode_gap(tables.gap),

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use prost::Message;
 use tidewire_proto::position::v1::{self, Lineage, PositionRecord, TopicPin};
 use tidewire_shared::table_catalog::{
-    Changelog, ColumnDefinition, FormerName, HiddenColumn, LayoutColumn, RecordLayout,
-    TableDefinition, TypeFacts, UniqueKey,
+    Changelog, ColumnDefinition, FormerName, HiddenColumn, LayoutColumn, RecordLayout, RuleDigest,
+    TableDefinition, TableInTopic, TypeFacts, UniqueKey,
 };
+use tidewire_shared::table_position::TruncateDeletes;
 use tidewire_shared::{
     CatalogEntry, CatalogRow, Clearing, Drift, DriftCause, Gap, InTransaction, KafkaPosition, Lsn,
     MapPoint, OffsetMap, PartialRows, PartitionPosition, PgPosition, PublicationMark, Repair,
@@ -182,6 +183,7 @@ fn catalog_record_is_read_whole() {
         base,
         fields_hash: None,
         is_delivered: true,
+        treatment: None,
     };
     let failure = Some(RepairFailure { message: "has no key".into(), remedy: "add one".into() });
     let entry = CatalogEntry {
@@ -371,7 +373,12 @@ fn fields_of_a_composite_column_are_read() {
 
 #[test]
 fn changelog_and_last_version_are_read() {
-    let changelog = Some(Changelog { is_folding: true, replaces_snapshot: true, last_break_ms: 7 });
+    let changelog = Some(Changelog {
+        is_folding: true,
+        replaces_snapshot: true,
+        last_break_ms: 7,
+        ..Default::default()
+    });
     let drift = [DriftCause::ChangesWithheld, DriftCause::ChangelogBroken]
         .map(|cause| Drift { cause, message: "why".into() });
     let entry = CatalogEntry { changelog, drift: drift.into(), ..Default::default() };
@@ -404,4 +411,37 @@ fn former_names_are_read() {
     let former_names = vec![FormerName { destination: 7, key: vec!["id".into()] }];
     let entry = CatalogEntry { former_names, ..Default::default() };
     assert_catalog_entry("0.6.0/position-catalog-former-names.binpb", &entry);
+}
+
+#[test]
+fn rule_and_last_truncate_are_read() {
+    let columns = vec![ColumnDefinition { treatment: Some(3), ..Default::default() }];
+    let entry = CatalogEntry {
+        definition: Some(TableDefinition { columns, ..Default::default() }),
+        changelog: Some(Changelog { withheld_since_ms: 4, is_broken: true, ..Default::default() }),
+        truncate_offsets: [(5, 6)].into(),
+        rule: Some(RuleDigest { rows: 7, columns: 8, has_all_changes: true }),
+        has_unmasked_records: true,
+        ..Default::default()
+    };
+    assert_catalog_entry("0.6.0/position-catalog-rule.binpb", &entry);
+}
+
+#[test]
+fn topics_of_present_and_former_tables_are_read() {
+    let table = TableInTopic { table: "public.t".into(), topic: "t".into() };
+    let entry = CatalogEntry {
+        is_topic_compacted: true,
+        published_as: Some(table.clone()),
+        ..Default::default()
+    };
+    assert_catalog_entry("0.6.0/position-catalog-published-as.binpb", &entry);
+
+    let truncate_deletes = TruncateDeletes { final_lsn: Lsn(5), count: 6 };
+    let tables =
+        TablePositions { former_tables: vec![table], truncate_deletes, ..Default::default() };
+    let postgres = v1::PgPosition { tables: Some((&tables).into()), ..Default::default() };
+    let record = PositionRecord { postgres: Some(postgres), ..PositionRecord::default() };
+    let stored = read("0.6.0/position-former-tables.binpb", &record).postgres.expect("position");
+    assert_eq!(PgPosition::try_from(stored).expect("valid").tables, Some(Arc::new(tables)));
 }

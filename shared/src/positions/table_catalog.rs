@@ -11,6 +11,9 @@ use crate::{TableOid, Xid};
 /// The entries of a task's tables, by OID.
 pub type Catalog = BTreeMap<TableOid, Arc<CatalogEntry>>;
 
+/// An offset for some partitions of a topic.
+pub type PartitionOffsets = BTreeMap<u32, i64>;
+
 /// One table, as of the position that holds the entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct CatalogEntry {
@@ -55,6 +58,36 @@ pub struct CatalogEntry {
     pub changelog: Option<Changelog>,
     /// The latest names under which the table has had records before its present one, oldest first.
     pub former_names: Vec<FormerName>,
+    /// The end of its topic at its last truncate. No earlier record has a row that the table still has.
+    pub truncate_offsets: PartitionOffsets,
+    /// Its rule at the last startup. Release 0.5.0 did not store it.
+    pub rule: Option<RuleDigest>,
+    /// Whether the last record of a row may predate a mask, because no repair has followed an edit of the rule.
+    pub has_unmasked_records: bool,
+    /// Whether its topic was compacted, without expiry, when a task with `compactAfter` last looked.
+    pub is_topic_compacted: bool,
+    /// Its name and its topic at the last startup. Release 0.5.0 did not store them.
+    pub published_as: Option<TableInTopic>,
+}
+
+/// A table and the topic that has its records.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct TableInTopic {
+    /// The qualified name of the table.
+    pub table: String,
+    /// The topic.
+    pub topic: String,
+}
+
+/// The parts of a rule that decide which rows and values a topic holds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub struct RuleDigest {
+    /// A hash of the row filter and the table's name in records.
+    pub rows: u32,
+    /// A hash of the column selection, the masks and the columns' names in records.
+    pub columns: u32,
+    /// Whether inserts, updates and deletes are all delivered.
+    pub has_all_changes: bool,
 }
 
 /// A name under which a topic has records of a table.
@@ -75,6 +108,10 @@ pub struct Changelog {
     pub replaces_snapshot: bool,
     /// The timestamp of the latest invalid record that has had a warning, in Unix milliseconds.
     pub last_break_ms: i64,
+    /// When the task began to withhold its changes, in Unix milliseconds, or 0 if that has not been timed.
+    pub withheld_since_ms: i64,
+    /// Whether it has ever had [`DriftCause::ChangelogBroken`]. Dismissing that warning changes no record.
+    pub is_broken: bool,
 }
 
 impl CatalogEntry {
@@ -131,6 +168,9 @@ pub struct ColumnDefinition {
     pub fields_hash: Option<u32>,
     /// Whether records carry the column.
     pub is_delivered: bool,
+    /// A hash of its mask and its name in records, or 0 if the rule leaves it as it is. Release 0.5.0 did not
+    /// store it.
+    pub treatment: Option<u32>,
 }
 
 /// A table as its records present it.

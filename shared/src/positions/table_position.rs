@@ -8,7 +8,7 @@ use std::sync::Arc;
 use crate::TableOid;
 use crate::drift::{DriftCause, Repair};
 use crate::lsn::Lsn;
-use crate::table_catalog::{Catalog, Changelog};
+use crate::table_catalog::{Catalog, Changelog, TableInTopic};
 
 /// The state of a shard's tables. It is committed together with the records that it covers.
 ///
@@ -46,6 +46,19 @@ pub struct TablePositions {
     /// The topics whose names do not tell which table they are for, each with a hash of its unaltered
     /// name. An entry outlasts its table.
     pub topic_origins: Arc<BTreeMap<String, u64>>,
+    /// The latest tables that had records and have left the task, oldest first.
+    pub former_tables: Vec<TableInTopic>,
+    /// The deletes that the truncates of the latest such transaction have become.
+    pub truncate_deletes: TruncateDeletes,
+}
+
+/// What a transaction that is decoded again needs in order to continue its sequence numbers.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub struct TruncateDeletes {
+    /// The commit LSN of the transaction.
+    pub final_lsn: Lsn,
+    /// The number of deletes.
+    pub count: u64,
 }
 
 impl TablePositions {

@@ -83,6 +83,12 @@ pub enum DriftCause {
     ChangelogBroken,
     /// Another table has the same topic, although the document does not ask for that.
     TopicShared,
+    /// The document asks for other rows or values than the topic's earlier records have.
+    RuleChanged,
+    /// The table's topic was compacted, and now lets its records expire.
+    TopicExpires,
+    /// A new column is delivered that looks like a copy of a masked or excluded one.
+    ColumnCopied,
 }
 
 /// What follows from a [`DriftCause`].
@@ -150,6 +156,7 @@ impl DriftCause {
             | Self::EarlierKeys
             | Self::RecordsLost
             | Self::ChangesMissed
+            | Self::RuleChanged
             | Self::ChangesRejected => repairable,
             Self::ChangesSkipped | Self::Recovery | Self::SourceReplaced => {
                 DriftPolicy { degrades_task: true, ..repairable }
@@ -166,6 +173,8 @@ impl DriftCause {
             | Self::ChunkCompressed
             | Self::ChangelogBroken
             | Self::TopicShared
+            | Self::TopicExpires
+            | Self::ColumnCopied
             | Self::ColumnExposed => warns(Resolution::Dismissal, Automation::Manual),
         }
     }
@@ -182,7 +191,7 @@ impl DriftCause {
 pub struct Repair {
     /// Whether it is queued or running.
     pub running: bool,
-    /// Whether new drift has occurred since its comparison began.
+    /// Whether new drift has occurred since its last comparison began. A failed repair is then repeated.
     pub outdated: bool,
     /// The number of rows written.
     pub written: u64,

@@ -16,7 +16,7 @@ pub enum TableState {
     Snapshotting,
     /// Changes are being delivered.
     Streaming,
-    /// The table cannot be published, and the document accepts that.
+    /// The table cannot be published or has left the task, and the document accepts that.
     LeftOut,
 }
 
@@ -60,6 +60,8 @@ pub struct TableReport {
     pub topic: String,
     /// `None` if the node runs a release before 0.3.0.
     pub activity: Option<TableActivity>,
+    /// Whether its records are not a valid changelog, even if that warning was dismissed.
+    pub has_broken_changelog: bool,
 }
 
 /// The delivered changes of one table.
@@ -103,7 +105,14 @@ impl TableReport {
             repair_activity: String::new(),
             topic: String::new(),
             activity: None,
+            has_broken_changelog: false,
         }
+    }
+
+    /// Whether the table is listed only because a topic still has its rows.
+    #[must_use]
+    pub fn has_left(&self) -> bool {
+        self.state == TableState::LeftOut && self.oid == crate::TableOid::INVALID.0
     }
 
     /// Whether a repair is queued or running.
@@ -152,6 +161,14 @@ impl TableReport {
                      and deduplicate by key; consumers that upsert need nothing",
                 )
                 .then(Remedy::run("dismiss the warning", &dismiss))
+            }
+            _ if self.drift.iter().any(|it| it.cause == DriftCause::ColumnCopied) => {
+                Remedy::apply("hide that column too, or exclude the table and delete its topic")
+                    .then(Remedy::run("dismiss the warning", &dismiss))
+            }
+            _ if self.drift.iter().any(|it| it.cause == DriftCause::TopicExpires) => {
+                Remedy::from(format!("set cleanup.policy=compact on topic {}", self.topic))
+                    .or(accept)
             }
             _ => Remedy::from("load the table into a new topic with a new task").or(accept),
         };

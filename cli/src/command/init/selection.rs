@@ -4,9 +4,8 @@ use std::collections::BTreeSet;
 
 use tidewire_document::quote_identifier;
 use tidewire_node_core::cdc::facts::TableFacts;
-use tidewire_node_core::cdc::precheck::replica_identity_remedy;
-use tidewire_node_core::cdc::setup::Inventory;
-use tidewire_shared::spec::{MatchError, ObjectRule};
+use tidewire_node_core::cdc::setup::{Inventory, Plan};
+use tidewire_shared::spec::{Managed, MatchError, ObjectRule, PostgresTask};
 
 use super::template::Objects;
 
@@ -15,76 +14,63 @@ const SECRET_WORDS: [&str; 6] = ["password", "passwd", "secret", "token", "apike
 
 /// The tables that a task will replicate, and the others.
 pub(super) struct Selection<'a> {
-    pub(super) included: Vec<&'a TableFacts>,
-    /// For each table that cannot be replicated, its name and what it lacks.
-    pub(super) left_out: Vec<String>,
+    pub(super) plan: Plan<'a>,
     pub(super) objects: Objects,
 }
 
 impl<'a> Selection<'a> {
-    /// `requested` has the flags, and `rules` their parsed form.
+    /// `objects` has the flags, and `task` their parsed form. An administrator creates the `proposed` publication
+    /// if the role could publish the tables only by becoming a superuser, or their new owner.
     pub(super) fn new(
         inventory: &'a Inventory,
-        requested: Objects,
-        rules: &[ObjectRule],
+        mut objects: Objects,
+        task: &PostgresTask,
+        proposed: String,
     ) -> Result<Self, MatchError> {
-        let mut selection = Self { included: Vec::new(), left_out: Vec::new(), objects: requested };
-        let mut schemas = BTreeSet::new();
+        let mut tables = Vec::new();
         let mut of_extensions = Vec::new();
         for table in &inventory.tables {
-            let Some(rule) = ObjectRule::find(rules, &table.name)? else { continue };
-            let is_named = rule.tables.contains(&table.name);
+            let Some(rule) = ObjectRule::find(&task.objects, &table.name)? else { continue };
             match inventory.extensions.get(&table.oid) {
-                Some(extension) if !is_named => of_extensions.push((table, extension)),
-                _ => {
-                    schemas.insert(table.name.schema.as_str());
-                    selection.add(inventory, table);
+                Some(extension) if !rule.tables.contains(&table.name) => {
+                    of_extensions.push((table, extension))
                 }
+                _ => tables.push((rule, table)),
             }
         }
 
-        let objects = &mut selection.objects;
         objects.database.clone_from(&inventory.database);
         objects.has_hypertables = inventory.has_hypertables;
         objects.has_oracle_types = inventory.has_oracle_types;
-        if objects.tables.is_empty() {
-            if schemas.is_empty() {
-                schemas.insert("public");
-            }
-            objects.tables.extend(schemas.iter().map(|it| format!("{}.*", quote_identifier(it))));
-            of_extensions.retain(|(table, _)| schemas.contains(table.name.schema.as_str()));
-        }
+
+        // An extension adds further tables to a schema that it has to itself.
+        let used: BTreeSet<_> =
+            tables.iter().map(|(_, it)| it.name.schema.as_str()).chain(["public"]).collect();
         for (table, extension) in of_extensions {
-            objects.exclude.push((qualified(table), format!("belongs to extension {extension}")));
+            let schema = table.name.schema.as_str();
+            let is_own = objects.tables.is_empty() && !used.contains(schema);
+            let name =
+                if is_own { format!("{}.*", quote_identifier(schema)) } else { qualified(table) };
+            objects.exclude.push((name, format!("belongs to extension {extension}")));
         }
-        Ok(selection)
-    }
+        objects.exclude.dedup_by(|(name, _), (previous, _)| name == previous);
 
-    fn add(&mut self, inventory: &Inventory, table: &'a TableFacts) {
-        let name = qualified(table);
-        let has_publication = self.objects.publication.is_some() && inventory.publication.is_some();
-        let is_published = has_publication && inventory.is_published(table);
-        if table.persistence == 'u' {
-            self.left_out.push(format!("{name} is unlogged: ALTER TABLE {name} SET LOGGED;"));
-        } else if !is_published && !inventory.has_identity(table) {
-            let statement = replica_identity_remedy(table, inventory.version_num);
-            self.left_out.push(format!("{name} has no key: add one, or {statement}"));
-        } else if has_publication && !is_published {
-            self.left_out.push(format!("{name} is not in the publication"));
-        } else {
-            self.included.push(table);
+        let mut plan = inventory.plan(task, &tables, objects.publication.is_some());
+        if objects.publication.is_none()
+            && plan.included.iter().any(|it| it.superuser_owned && !it.owned)
+        {
+            let mut task = task.clone();
+            task.source.publication = Managed::Existing(proposed.clone());
+            plan = inventory.plan(&task, &tables, false);
+            objects.publication = Some(proposed);
         }
-    }
-
-    /// Whether the role could publish the tables only by becoming a superuser, or their new owner.
-    pub(super) fn needs_administrator(&self) -> bool {
-        self.included.iter().any(|table| table.superuser_owned && !table.owned)
+        Ok(Self { plan, objects })
     }
 
     /// Returns the columns whose names suggest passwords or tokens.
     pub(super) fn secret_columns(&self) -> Vec<String> {
         let mut found = Vec::new();
-        for table in &self.included {
+        for table in &self.plan.included {
             for column in &table.columns {
                 let letters = column.name.to_lowercase().replace('_', "");
                 if SECRET_WORDS.iter().any(|word| letters.contains(word)) {

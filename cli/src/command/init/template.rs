@@ -55,7 +55,7 @@ impl Objects {
             tables => Vec::from_iter(tables.iter().map(|it| scalar(it))).join(", "),
         };
         let mut text = format!(
-            "  # Patterns also match later tables. Each has the topic {prefix}DATABASE.SCHEMA.TABLE.\n"
+            "  # Patterns also match later schemas and tables. Each has the topic {prefix}DATABASE.SCHEMA.TABLE.\n"
         );
         text += &format!("  - tables: [{tables}]\n");
         if !prefix.is_empty() {

@@ -1,4 +1,4 @@
-//! The scenarios in which the changes of a table are folded into a snapshot or a repair.
+//! The scenarios in which a changelog has to stay valid through a snapshot, a repair or a truncate.
 
 use anyhow::Result;
 use tidewire_testbed::reader::Reader;
@@ -18,18 +18,24 @@ fn start<'a>(run: &'a Run<'a>, lines: &str) -> Result<Fixture<'a>> {
     Ok(fixture)
 }
 
-/// Sweeps the delivery of `statements`. The changelog must stay valid, unless the table has a warning.
+/// Sweeps the delivery of `statements`.
 fn deliver(fixture: &mut Fixture<'_>, mut statements: &str) -> Result<()> {
     let run = fixture.run;
     run.step(|| {
         fixture.client.batch_execute(std::mem::take(&mut statements))?;
-        run.catch_up()?;
-        if run.command(&format!("task get {} -o json", run.name))?.contains("changelog_broken") {
-            return Ok(());
-        }
-        wait_for_markers(fixture.target, &fixture.topic)?;
-        changelog::check(&Reader::all(fixture.target, &[&fixture.topic])?, &mut fixture.client)
+        check(fixture)
     })
+}
+
+/// The changelog must be valid, unless the table has a warning.
+fn check(fixture: &mut Fixture<'_>) -> Result<()> {
+    let run = fixture.run;
+    run.catch_up()?;
+    if run.command(&format!("task get {} -o json", run.name))?.contains("changelog_broken") {
+        return Ok(());
+    }
+    wait_for_markers(fixture.target, &fixture.topic)?;
+    changelog::check(&Reader::all(fixture.target, &[&fixture.topic])?, &mut fixture.client)
 }
 
 /// Every row moves to the other end of the table while that is read.
@@ -42,6 +48,16 @@ pub(super) fn snapshot(run: &Run<'_>) -> Result<()> {
 }
 
 pub(super) fn repair(run: &Run<'_>) -> Result<()> {
+    let mut fixture = start(run, "")?;
+    run.repeat(|| run.catch_up())?;
+    fixture.client.batch_execute("ALTER TABLE t ALTER id TYPE int USING id + 30")?;
+    run.step(|| {
+        run.command(&format!("task verify {} --repair --yes", run.name))?;
+        check(&mut fixture)
+    })
+}
+
+pub(super) fn truncate(run: &Run<'_>) -> Result<()> {
     let mut fixture = start(run, "")?;
     run.repeat(|| run.catch_up())?;
     deliver(&mut fixture, "TRUNCATE t; INSERT INTO t SELECT generate_series(1, 9), 'again'")

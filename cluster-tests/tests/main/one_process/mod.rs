@@ -324,7 +324,7 @@ fn start_as_new_role(name: &str, owner: &str, flags: &str) -> Result<String> {
     let machine = Machine::default();
     let [document, error] = machine.exits(&init, 5);
     let is_statement = |line: &&str| line.starts_with(' ') && line.ends_with(';');
-    let script = String::from_iter(error.lines().filter(is_statement));
+    let script = error.lines().filter(is_statement).collect::<Vec<_>>().join("\n");
     client.batch_execute(&script)?;
     let [again, notes] = machine.exits(&init, 0);
     assert_eq!(again, document);
@@ -359,6 +359,42 @@ fn init_makes_the_role_a_member_of_the_owner_unless_it_may_only_read() -> Result
     let script =
         start_as_new_role("onlooker", "onlooker_owner", "--publication cdc --tables app.*")?;
     assert!(!script.contains("onlooker_owner") && !script.contains("GRANT CREATE"), "{script}");
+    Ok(())
+}
+
+#[test]
+fn init_has_every_statement_in_json_and_selects_later_schemas() -> Result<()> {
+    let database = postgres().create_database("tenants")?;
+    let mut client = database.connect()?;
+    client.batch_execute(
+        "CREATE ROLE tenants LOGIN PASSWORD 'secret'; CREATE SCHEMA a AUTHORIZATION tenants; SET ROLE tenants;
+         CREATE TABLE a.t (id int PRIMARY KEY); CREATE TABLE a.log (line text);
+         ALTER TABLE a.t ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY; RESET ROLE",
+    )?;
+    let source = url(&PostgresAddress { user: "tenants:secret".into(), ..database });
+    let init = format!("init --source {source} --brokers {}", kafka().bootstrap());
+
+    let machine = Machine::default();
+    let [json, _] = machine.exits(&format!("{init} -o json"), 5);
+    let plan: Value = serde_json::from_str(&json)?;
+    assert_mentions(&plan["optionalSql"][0]["cost"].to_string(), &["WAL"]);
+    for sql in items(&plan["sql"]).chain(items(&plan["optionalSql"]).map(|line| &line["sql"])) {
+        client.batch_execute(sql.as_str().unwrap())?;
+    }
+    let [document, notes] = machine.exits(&init, 0);
+    assert_mentions(&notes, &["selected 2 of 2 tables"]);
+
+    machine.write("tasks.yaml", &document);
+    let _run = machine.run("");
+    machine.catch_up("tenants");
+    client.batch_execute(
+        "CREATE SCHEMA tool; ALTER EXTENSION plpgsql ADD SCHEMA tool; CREATE TABLE tool.t (id int PRIMARY KEY);
+         SET ROLE tenants; CREATE SCHEMA b; CREATE TABLE b.t (id int PRIMARY KEY); INSERT INTO b.t VALUES (1)",
+    )?;
+    machine.catch_up("tenants");
+    until("the later schema is delivered", || kafka().records("tenants.b.t").len() == 1);
+    assert_eq!(items(&machine.query("task get tenants")?["tables"]).count(), 3);
+    machine.exits("task delete tenants --yes", 0);
     Ok(())
 }
 

@@ -56,7 +56,9 @@ pub(crate) async fn definitions(
     }
 
     let invalid_changelogs = tables.iter().filter(|table| {
-        table.incomplete || table.drift.iter().any(|it| it.cause == DriftCause::ChangelogBroken)
+        table.incomplete
+            || table.has_broken_changelog
+            || table.drift.iter().any(|it| it.cause == DriftCause::ChangelogBroken)
     });
     let order = DefineConsumer {
         spec: Some(leader.resolve_spec(task.spec()).map_err(|it| work_failed(&object, it))?),

@@ -40,6 +40,8 @@ pub(super) fn find_published<'t>(
             None => unqualified(&table.name) == name,
         }));
     }
+
+    found.retain(|table| !table.has_left());
     match found.as_slice() {
         [] => Err(unknown_table(tables, text, task)),
         [table] if table.published => Ok(*table),

@@ -58,6 +58,8 @@ pub struct BatchEnd {
     /// The number of row messages in this batch that were filtered out by table, operation or row
     /// filter.
     pub filtered: u64,
+    /// Whether decoding waits until this batch is durable.
+    pub is_awaited: bool,
 }
 
 impl ChangeBatch {

@@ -6,14 +6,19 @@
 //! in the stream becomes *drift*, which only a comparison of the rows removes.
 
 mod compare;
+mod copies;
 pub(crate) mod hidden;
 mod layout;
 mod names;
 mod observation;
+mod rules;
+mod tracker;
 
 pub use layout::SchemaChange;
 pub use observation::{Observation, ObservedTable};
 
 pub(crate) use layout::layout_of;
-pub(crate) use names::add_former_name;
 pub use names::has_predecessor;
+pub use rules::compare_rule;
+pub(crate) use rules::has_other_effect;
+pub(crate) use tracker::{CatalogTracker, REPLACED};

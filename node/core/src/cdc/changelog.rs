@@ -25,7 +25,7 @@ pub fn is_enabled(task: &PostgresTask) -> bool {
         && options.encodings()[1] != Encoding::String
 }
 
-/// Whether a truncate that is not delivered starts a repair at its place in the stream.
+/// Whether a truncate that is not delivered becomes deletes at its place in the stream.
 #[must_use]
 pub fn repairs_truncates(task: &PostgresTask) -> bool {
     is_enabled(task) && task.snapshot.on_drift == OnDrift::Repair
@@ -59,8 +59,10 @@ pub struct DeliveredRow {
     /// Where it is.
     pub address: Address,
     /// The source name of each column that is not NULL, and its value as the format's reader returns it.
-    /// Empty unless the table has a changelog.
+    /// Empty unless they become the old row of another record.
     pub values: Vec<(String, String)>,
+    /// Whether the other columns are unknown instead of NULL.
+    pub is_partial: bool,
 }
 
 impl DeliveredRow {

@@ -10,7 +10,7 @@ pub use pg_class::{RelationKind, ReplicaIdentity};
 pub use table::*;
 
 use tidewire_shared::spec::TableName;
-use tidewire_shared::{Fault, Lsn, TableOid};
+use tidewire_shared::{Fault, Lsn, Remedy, TableOid};
 
 use crate::facts::{ClusterFacts, PartitionHealth, Release, TopicFacts};
 
@@ -151,8 +151,6 @@ pub struct SourcePrecheck {
     pub tables: Vec<TableFacts>,
     /// The tables of the database, if one of the task does not exist.
     pub all_tables: Vec<TableName>,
-    /// Leaf partitions whose replica identity differs from their root's.
-    pub mismatched_partitions: Vec<MismatchedPartition>,
     /// Partitions whose attribute numbers differ from their root's. Collected only on releases that
     /// may decode them incorrectly.
     pub shifted_partitions: Vec<TableName>,
@@ -258,17 +256,6 @@ pub struct HeartbeatPrivileges {
     pub owned: bool,
 }
 
-/// A partition whose replica identity differs from its root's.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct MismatchedPartition {
-    /// The partition.
-    pub name: TableName,
-    /// The partitioned table that the task selects.
-    pub root: TableName,
-    /// `pg_class.relreplident` of the root.
-    pub root_identity: ReplicaIdentity,
-}
-
 /// A slot that another task of the cluster holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SlotOwner {
@@ -295,6 +282,8 @@ pub struct TargetPrecheck {
     pub topics: Vec<(String, Result<Option<TopicFacts>, Fault>)>,
     /// Whether the task may write to each topic.
     pub writable: Vec<(String, Result<(), Fault>)>,
+    /// The topics that the task's user is known to lack Read on, each with the way to grant it.
+    pub unreadable: Vec<(String, Remedy)>,
     /// The result of initializing a producer with a Tidewire transactional ID.
     pub transactions: Result<(), Fault>,
     /// The positions topic. `Ok(None)` means that it does not exist.

@@ -4,6 +4,7 @@ mod byte_types;
 mod child_tables;
 mod columns;
 mod earlier_position;
+mod edits;
 mod environment;
 mod hosts;
 mod publication;
@@ -20,15 +21,11 @@ pub use child_tables::child_table_warning;
 pub use earlier_position::CdcSuccessor;
 pub use environment::MANAGED_SLOT_PREFIX;
 pub use publication::SHIFTED_COLUMNS_WARNING;
-pub use snapshot::read_remedy;
 pub use source::{
     SourceInput, check_source, enable_logical_wal, grant_replication, is_too_old, unusable_slot,
 };
 pub use synchronous_standby::synchronous_standby_warning;
-pub use tables::{
-    match_root_identity_sql, missing_privileges, replica_identity_remedy, select_grant,
-    unresolved_tables,
-};
+pub use tables::unresolved_tables;
 pub use target::{TargetInput, check_schema_registry, check_target};
 
 use super::remedy::RELOAD;

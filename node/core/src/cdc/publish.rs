@@ -17,7 +17,7 @@ use tidewire_shared::spec::{Operations, TableName};
 use tidewire_shared::{Fault, FaultKind, Lsn, TableOid, WalRewindTarget, Xid};
 
 use super::facts::{PublicationFacts, PublishedTable, RelationKind, ReplicaIdentity, TableFacts};
-use super::filter::{Condition, FilterColumn};
+use super::filter::FilterColumn;
 use super::objects::ListedTable;
 use super::remedy::rewind_remedy;
 use super::table_rules::{TableRule, TaskTables};
@@ -297,21 +297,6 @@ pub fn unpublished_identity_column<'a>(
         _ => generated.find(|column| identity.contains(&column.name)),
     };
     column.map(|column| column.name.as_str())
-}
-
-/// Returns the row filter's columns that are outside the replica identity. If there are any, the
-/// filter cannot be evaluated for updates and deletes.
-#[must_use]
-pub fn filter_columns_outside_identity<'a>(
-    rule: &'a TableRule,
-    table: &TableFacts,
-) -> Vec<&'a str> {
-    if inserts_only(rule) || table.identity == ReplicaIdentity::Full {
-        return Vec::new();
-    }
-    let identity = identity_columns(table).unwrap_or_default();
-    let columns = rule.filter.as_ref().map(Condition::columns).unwrap_or_default();
-    columns.into_iter().filter(|name| !identity.iter().any(|column| column == name)).collect()
 }
 
 /// The changes that bring a publication in line with its plan.

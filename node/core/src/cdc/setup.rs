@@ -4,12 +4,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidewire_shared::TableOid;
+use tidewire_shared::spec::{Managed, ObjectRule, PostgresTask};
 
+use super::assess::{Assessor, ProblemKind, TableProblem};
 use super::data_type::oracle;
-use super::facts::{PublicationFacts, RelationKind, TableFacts};
-use super::identifier::{identifier, qualified};
+use super::facts::{PublicationFacts, TableFacts};
+use super::identifier::identifier;
 use super::precheck::grant_replication;
-use super::publish::{has_replica_identity, unpublished_identity_column};
 
 /// A database as the task's role sees it.
 #[derive(Clone, Debug, Default)]
@@ -34,8 +35,6 @@ pub struct Inventory {
     pub tables: Vec<TableFacts>,
     /// The extension of each table that belongs to one.
     pub extensions: BTreeMap<TableOid, String>,
-    /// The tables that lack a replica identity, or have a partition that does.
-    pub without_identity: BTreeSet<TableOid>,
     /// The publication that an administrator would create, if it exists.
     pub publication: Option<PublicationFacts>,
 }
@@ -46,68 +45,142 @@ pub fn oracle_type_names() -> Vec<&'static str> {
     oracle::COUNTERPARTS.map(|(name, _)| name).into()
 }
 
+/// What a task is going to replicate, and what an administrator has to run for that.
+#[derive(Debug, Default)]
+pub struct Plan<'a> {
+    /// The tables that it replicates once `required` has run.
+    pub included: Vec<&'a TableFacts>,
+    /// The first problem of each other table.
+    pub left_out: Vec<TableProblem>,
+    /// The problems among those that no statement of `optional` solves.
+    pub unsolved: Vec<TableProblem>,
+    /// The statements without which it cannot start.
+    pub required: Vec<Statement>,
+    /// The statements with which a table that is left out joins.
+    pub optional: Vec<Statement>,
+}
+
+/// One line of a script.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Statement {
+    /// What an administrator should weigh, if anything.
+    pub cost: Option<String>,
+    /// Statements that belong together.
+    pub sql: String,
+}
+
+impl Statement {
+    fn plain(sql: String) -> Self {
+        Self { cost: None, sql }
+    }
+
+    /// Returns `None` unless a script may solve all these problems of `table`.
+    fn solving(table: &TableFacts, problems: &[TableProblem]) -> Option<Self> {
+        let mut commands = Vec::new();
+        for problem in problems {
+            let is_allowed = match problem.kind {
+                ProblemKind::Ownership => !table.superuser_owned,
+                // Someone has chosen which columns the role may read.
+                ProblemKind::Select => table.readable_columns.is_empty(),
+                _ => true,
+            };
+            if !is_allowed {
+                return None;
+            }
+            commands.push(problem.remedy.all_commands().into_iter().next()?);
+        }
+        commands.dedup();
+        // A table must not be published if the statement for its replica identity has failed.
+        let sql = match commands.as_slice() {
+            [single] => single.clone(),
+            several => format!("BEGIN; {} COMMIT;", several.join(" ")),
+        };
+
+        let costs: BTreeSet<_> = problems.iter().filter_map(|problem| problem.cost).collect();
+        let costs: Vec<_> = costs.into_iter().collect();
+        Some(Self { cost: (!costs.is_empty()).then(|| costs.join("; ")), sql })
+    }
+}
+
 impl Inventory {
-    /// Whether the application can still update and delete rows while `table` is published.
+    /// Plans `task` for the selected `tables`. If its publication `is_given`, the task gets only the tables that
+    /// this already has.
     #[must_use]
-    pub fn has_identity(&self, table: &TableFacts) -> bool {
-        has_replica_identity(table)
-            && !self.without_identity.contains(&table.oid)
-            && (self.version_num < 180_000
-                || unpublished_identity_column(table, &[], self.version_num).is_none())
+    pub fn plan<'a>(
+        &self,
+        task: &PostgresTask,
+        tables: &[(&ObjectRule, &'a TableFacts)],
+        is_given: bool,
+    ) -> Plan<'a> {
+        let is_managed = task.source.publication == Managed::Managed;
+        let publication = if is_managed { None } else { self.publication.as_ref() };
+        let assessor = Assessor::new(task, &self.role, self.version_num, publication);
+        let is_closed = is_given && publication.is_some();
+
+        let mut plan = Plan::default();
+        let mut preparations: BTreeSet<_> =
+            self.account_grants(is_managed).into_iter().map(Statement::plain).collect();
+        let mut additions = Vec::new();
+        for (rule, table) in tables {
+            let problems = assessor.assess(rule, table);
+            let is_published =
+                is_closed && problems.iter().all(|it| it.kind != ProblemKind::NotPublished);
+            let leaves_out = |problem: &&TableProblem| match problem.kind {
+                ProblemKind::NotLogged => true,
+                ProblemKind::BreaksWrites => !is_published,
+                ProblemKind::NotPublished => is_closed,
+                _ => false,
+            };
+            if let Some(obstacle) = problems.iter().find(leaves_out) {
+                plan.left_out.push(obstacle.clone());
+                match Statement::solving(table, &problems) {
+                    Some(statement) => plan.optional.push(statement),
+                    None => plan.unsolved.push(obstacle.clone()),
+                }
+                continue;
+            }
+
+            plan.included.push(table);
+            for problem in &problems {
+                let statement = Statement::solving(table, std::slice::from_ref(problem));
+                match problem.kind {
+                    ProblemKind::NotPublished => additions.extend(statement),
+                    _ => preparations.extend(statement),
+                }
+            }
+        }
+
+        plan.required.extend(preparations);
+        plan.required.extend(self.create_publication(task).map(Statement::plain));
+        plan.required.extend(additions);
+        plan.optional.sort();
+        plan
     }
 
-    /// Whether [`Self::publication`] has `table`.
-    #[must_use]
-    pub fn is_published(&self, table: &TableFacts) -> bool {
-        self.publication.iter().flat_map(|it| &it.tables).any(|it| it.oid == table.oid)
-    }
-
-    /// Returns the statements that a task for `tables` still needs. Without the name of a `publication`,
-    /// the task manages its own.
-    #[must_use]
-    pub fn script(&self, tables: &[&TableFacts], publication: Option<&str>) -> Vec<String> {
+    fn account_grants(&self, is_managed: bool) -> Vec<String> {
         let role = identifier(&self.role);
-        let mut grants = BTreeSet::new();
+        let mut grants = Vec::new();
         if self.lacks_replication {
             grants.extend(grant_replication(&role, self.is_rds).all_commands());
         }
-        if publication.is_none() && !self.may_create {
-            let database = identifier(&self.database);
-            grants.insert(format!("GRANT CREATE ON DATABASE {database} TO {role};"));
+        if is_managed && !self.may_create {
+            grants.push(format!(
+                "GRANT CREATE ON DATABASE {} TO {role};",
+                identifier(&self.database)
+            ));
         }
-        for table in tables {
-            if !table.reachable {
-                let schema = identifier(&table.name.schema);
-                grants.insert(format!("GRANT USAGE ON SCHEMA {schema} TO {role};"));
-            }
-            if publication.is_none() && !table.owned && !table.superuser_owned {
-                grants.insert(format!("GRANT {} TO {role};", identifier(&table.owner)));
-            } else if !table.selectable && table.readable_columns.is_empty() {
-                grants.insert(format!("GRANT SELECT ON {} TO {role};", qualified(&table.name)));
-            }
-        }
-
-        let mut script = Vec::from_iter(grants);
-        if let Some(name) = publication {
-            script.extend(self.publish(tables, &identifier(name)));
-        }
-        script
+        grants
     }
 
-    fn publish(&self, tables: &[&TableFacts], publication: &str) -> Vec<String> {
-        let mut statements = Vec::new();
-        if self.publication.is_none() {
-            let options = match self.version_num {
-                130_000.. => " WITH (publish_via_partition_root = true)",
-                _ => "",
-            };
-            statements.push(format!("CREATE PUBLICATION {publication}{options};"));
-        }
-        for table in tables.iter().filter(|table| !self.is_published(table)) {
-            let name = qualified(&table.name);
-            let only = if table.kind == RelationKind::Hypertable { "" } else { "ONLY " };
-            statements.push(format!("ALTER PUBLICATION {publication} ADD TABLE {only}{name};"));
-        }
-        statements
+    fn create_publication(&self, task: &PostgresTask) -> Option<String> {
+        let (Managed::Existing(name), None) = (&task.source.publication, &self.publication) else {
+            return None;
+        };
+        let options = if self.version_num >= 130_000 {
+            " WITH (publish_via_partition_root = true)"
+        } else {
+            ""
+        };
+        Some(format!("CREATE PUBLICATION {}{options};", identifier(name)))
     }
 }

@@ -29,7 +29,9 @@ pub use chunk::{
     Chunk, ChunkKind, ChunkLimits, ChunkRows, RepairKey, StaleRow, TableShape, scan_key,
 };
 pub use gaps::Gaps;
-pub use merger::{KeyInterval, Merger, MergerView, NeighbourKeys, OrderRequest, ReaderEvent};
+pub use merger::{
+    ChunkReply, KeyInterval, Merger, MergerView, NeighbourKeys, OrderRequest, ReaderEvent,
+};
 pub use page_order::PageOrder;
 pub use roster::{Roster, TaskTable, awaits_reconnect, loses_changes_of_open_writers};
 pub use status::{StatusBoard, UnpublishedTable};

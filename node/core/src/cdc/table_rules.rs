@@ -33,6 +33,8 @@ pub struct TableRule {
     pub columns: ColumnChoice,
     /// The row filter, if any.
     pub filter: Option<Condition>,
+    /// The text of that filter.
+    pub(crate) filter_text: String,
     /// The masks. The first that selects a column applies.
     pub masks: Vec<Mask>,
     /// What its rows are.
@@ -77,6 +79,7 @@ impl TableRule {
             rename: rule.rename.clone(),
             columns: rule.columns.clone(),
             filter,
+            filter_text: rule.filter.clone(),
             objects: Arc::clone(&tables.rules),
         })
     }
@@ -292,6 +295,11 @@ impl TaskTables {
             }
             _ => Ok(Some(false)),
         }
+    }
+
+    /// Whether `table`, which has been dropped, may have been a partition of a table that the rules exclude.
+    pub(crate) fn may_exclude_dropped(&self, table: &TableName) -> bool {
+        self.excluded_partitions.may_contain_unseen() && !self.names_explicitly(table)
     }
 
     /// Describes a column that may be delivered only because of the order of the rules.

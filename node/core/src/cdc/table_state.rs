@@ -10,6 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 use std::sync::Arc;
 
+use tidewire_shared::table_catalog::PartitionOffsets;
+use tidewire_shared::table_position::TruncateDeletes;
 use tidewire_shared::{
     CatalogEntry, DriftCause, Gap, Lsn, PartialRows, RepairFailure, Resolution, Scan, ScanRange,
     TableOid, TablePositions,
@@ -19,6 +21,8 @@ use super::facts::record_key;
 
 /// The number of departed tables whose names are remembered. They are part of every position record.
 const MAX_DEPARTED: usize = 256;
+/// The number of those whose names and topics are spelled out for the status.
+const MAX_FORMER_TABLES: usize = 32;
 
 /// Something that changes the state of one table.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -54,12 +58,24 @@ pub enum TableEvent<'a> {
 
     /// Its topic may no longer match it. The text is that of the warning.
     Drifted(DriftCause, &'a str),
+    /// The stream has passed a truncate.
+    Truncated {
+        /// The end of its topic at that point.
+        end: PartitionOffsets,
+        /// Whether the topic had none of its rows left.
+        is_empty: bool,
+    },
     /// A change was delivered without a TOAST value.
     PlaceholderDelivered,
     /// Another table has its topic by accident. The text is that of the warning.
     TopicShared(&'a str),
     /// No other table has its topic by accident.
     TopicExclusive,
+    /// The settings of its topic have been read.
+    TopicDescribed {
+        /// Whether the topic is compacted, without expiry.
+        is_compacted: bool,
+    },
     /// The user has dismissed its warnings.
     Dismissed,
     /// A comparison begins that can only remove its warnings.
@@ -106,6 +122,8 @@ pub enum TableEvent<'a> {
     InvalidRecordFound(i64),
     /// If it has a changelog, its next changes would not continue that, for this reason.
     ChangesWithheld(&'a str),
+    /// Its changes are withheld at this time, in Unix milliseconds.
+    WithholdingTimed(i64),
     /// Its changes cannot be withheld any longer, for this reason.
     WithholdingAbandoned(&'a str),
     /// Its repair has brought every key of its changelog up to date.
@@ -197,9 +215,17 @@ impl TableStates {
             TableEvent::ScanDiscarded => self.discard_scan(table),
             TableEvent::SnapshotFinished => self.end_snapshot(table),
             TableEvent::Drifted(cause, message) => self.raise(table, cause, message),
+            TableEvent::Truncated { end, is_empty } => self.edit_existing(table, |entry| {
+                entry.truncate_offsets = end;
+                entry.has_unmasked_records &= !is_empty;
+                entry.is_checked = false;
+            }),
             TableEvent::PlaceholderDelivered => self.note_placeholder(table),
             TableEvent::TopicShared(message) => self.note_shared_topic(table, message),
             TableEvent::TopicExclusive => self.note_exclusive_topic(table),
+            TableEvent::TopicDescribed { is_compacted } => {
+                self.note_cleanup_policy(table, is_compacted)
+            }
             TableEvent::RecordsExpired => self.note_expired_records(table),
             TableEvent::Dismissed => self.dismiss(table),
             TableEvent::CheckBegun => drop(self.checks.insert(table)),
@@ -221,6 +247,9 @@ impl TableStates {
             TableEvent::ChangelogBroken(reason) => self.break_changelog(table, reason),
             TableEvent::InvalidRecordFound(at_ms) => self.note_invalid_record(table, at_ms),
             TableEvent::ChangesWithheld(reason) => self.withhold(table, reason),
+            TableEvent::WithholdingTimed(now_ms) => {
+                self.edit_changelog(table, |changelog| changelog.withheld_since_ms = now_ms)
+            }
             TableEvent::WithholdingAbandoned(reason) => self.stop_withholding(table, reason),
             TableEvent::ChangelogCompleted => self.complete_changelog(table),
         }
@@ -262,6 +291,10 @@ impl TableStates {
         stored.last_request = stored.last_request.max(id);
     }
 
+    pub(crate) fn count_truncate_deletes(&mut self, deletes: TruncateDeletes) {
+        self.stored_mut().truncate_deletes = deletes;
+    }
+
     pub(crate) fn take_gap(&mut self) -> Option<Gap> {
         self.stored_mut().gap.take()
     }
@@ -278,6 +311,7 @@ impl TableStates {
     fn publish(&mut self, table: TableOid, destination: u32) {
         let is_renamed = self.known.contains_key(&table);
         self.leave_destination(table);
+        self.edit_existing(table, |entry| entry.truncate_offsets.clear());
         if is_renamed {
             self.disable_changelog(table);
             self.edit_existing(table, |entry| {
@@ -285,6 +319,7 @@ impl TableStates {
                 entry.drift.clear();
                 entry.repair = None;
                 entry.accepts_shared_topic = false;
+                entry.is_topic_compacted = false;
                 entry.topic_id = 0;
                 entry.topic_partitions = 0;
             });
@@ -295,7 +330,20 @@ impl TableStates {
         stored.joining.insert(table, Lsn::ZERO);
     }
 
+    /// Remembers the topic that keeps the rows of a table that is about to leave it.
+    fn note_former(&mut self, table: TableOid) {
+        let entry =
+            self.catalog.get(&table).filter(|it| it.has_records && self.known.contains_key(&table));
+        let Some(former) = entry.and_then(|entry| entry.published_as.clone()) else { return };
+
+        let tables = &mut self.stored_mut().former_tables;
+        tables.retain(|earlier| *earlier != former);
+        tables.push(former);
+        tables.drain(..tables.len().saturating_sub(MAX_FORMER_TABLES));
+    }
+
     fn leave_destination(&mut self, table: TableOid) {
+        self.note_former(table);
         let stored = self.stored_mut();
         stored.joining.remove(&table);
         stored.incomplete.remove(&table);
@@ -312,6 +360,7 @@ impl TableStates {
 
     /// A table that returns, as after SET UNLOGGED and SET LOGGED, joins like a new one.
     fn forget(&mut self, table: TableOid) {
+        self.note_former(table);
         let stored = self.stored_mut();
         let known = Arc::make_mut(&mut stored.known).remove(&table);
         stored.partial_rows.remove(&table);

@@ -62,6 +62,13 @@ pub fn new_topic_configs(
     if is_compactable && let Some(age) = options.compact_after {
         configs.insert("cleanup.policy".to_owned(), "compact".to_owned());
         configs.insert("min.compaction.lag.ms".to_owned(), age.0.to_string());
+
+        // Without a maximum, the cleaner leaves a quiet topic alone, or the brokers' own is below the minimum. An
+        // equal one would make it rewrite the whole log for each segment.
+        if !options.configs.contains_key("min.compaction.lag.ms") {
+            let max_lag = age.0.saturating_mul(2).clamp(1, i64::MAX.unsigned_abs());
+            configs.insert("max.compaction.lag.ms".to_owned(), max_lag.to_string());
+        }
     }
     configs.extend(options.configs.clone());
     configs

@@ -12,15 +12,19 @@
 
 mod collect;
 mod continuity;
+mod difference;
 mod entry;
 mod fold;
+mod history;
 mod identity;
 mod parallel;
 mod report;
 
 pub use collect::{Collector, EncodedRows, TopicRecord};
-pub use continuity::{ChangelogScope, Continuity};
+pub use continuity::Continuity;
+pub use difference::{Correction, Difference};
 pub use entry::{BUCKETS, Entry};
-pub use fold::{Correction, Difference, Fold};
+pub use fold::Fold;
+pub use history::{ChangelogScope, TableHistory};
 pub use identity::RowIdentity;
 pub use report::{Caveat, Mismatch, Tally, Verdict, format_obstacle};

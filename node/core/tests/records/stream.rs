@@ -45,6 +45,8 @@ pub fn described(in_identity: bool, name: &str, type_oid: u32) -> ColumnSpec {
 /// The bytes of a stream and the end offset of each frame.
 #[derive(Clone, Debug, Default)]
 pub struct Stream {
+    /// The LSN of the messages that are appended next.
+    pub lsn: Lsn,
     pub bytes: Vec<u8>,
     pub ends: Vec<usize>,
 }
@@ -67,7 +69,8 @@ impl Stream {
 
     pub fn payload(&mut self, payload: &[u8]) -> &mut Self {
         let mut body = vec![b'w'];
-        body.extend_from_slice(&[0; 24]);
+        body.extend_from_slice(&self.lsn.0.to_be_bytes());
+        body.extend_from_slice(&[0; 16]);
         body.extend_from_slice(payload);
         self.frame(&body)
     }

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use tidewire_node_core::cdc::backfill::Writer;
 use tidewire_node_core::cdc::holder::Owner;
-use tidewire_node_core::cdc::snapshot::Chunk;
 use tidewire_shared::spec::TableName;
 use tidewire_shared::{Fault, FaultKind, Lsn, TableOid, Xid};
 
@@ -31,25 +31,6 @@ fn locks(sql: &Sql) -> String {
            AND l.database = (SELECT oid FROM pg_database WHERE datname = current_database()) \
          LEFT JOIN pg_stat_activity a ON a.pid = l.pid"
     )
-}
-
-/// An open transaction that has written to a table.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Writer {
-    /// The table.
-    pub table: TableOid,
-    /// The ID of the transaction or of one of its subtransactions.
-    pub xid: Xid,
-    /// Describes its session.
-    pub holder: String,
-}
-
-impl Writer {
-    /// Whether `chunk` belongs to the table, and was read before the transaction ended.
-    #[must_use]
-    pub fn is_missed_by(&self, chunk: &Chunk) -> bool {
-        self.table == chunk.table() && !chunk.visibility.sees(self.xid)
-    }
 }
 
 /// Returns the open transactions that have written to `tables` or their partitions.

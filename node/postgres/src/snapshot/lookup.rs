@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use tidewire_node_core::cdc::changelog::DeliveredRow;
+use tidewire_node_core::cdc::backfill::{Lookup, LookupResult};
 use tidewire_node_core::cdc::decode::Charset;
 use tidewire_node_core::cdc::snapshot::{Chunk, ChunkKind, ChunkRows, RepairKey, StaleRow};
 use tidewire_shared::{Fault, FaultKind, RowKey};
@@ -13,52 +13,6 @@ use super::plan::ScanPlan;
 use super::transaction::{Failure, Query, Response, run};
 use crate::quote;
 use crate::wire::Wire;
-
-/// The keys to look up.
-#[derive(Clone, Copy, Debug)]
-pub struct Lookup<'a> {
-    /// The columns of the record key, followed by any others that a delete needs.
-    pub columns: &'a [String],
-    /// The keys. Only some of the first may be read.
-    pub keys: &'a [LookupKey],
-}
-
-/// One key of a [`Lookup`].
-#[derive(Clone)]
-pub struct LookupKey {
-    /// For each column, text that the server accepts, or `None` for NULL.
-    pub values: Vec<Option<String>>,
-    /// The topic's row, if the repair needs it.
-    pub delivered: Option<DeliveredRow>,
-    /// Whether the table did not have that row.
-    pub is_extra: bool,
-}
-
-impl LookupKey {
-    /// A key whose row is written if the table has one.
-    #[must_use]
-    pub fn new(values: Vec<Option<String>>) -> Self {
-        Self { values, delivered: None, is_extra: false }
-    }
-}
-
-impl std::fmt::Debug for LookupKey {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("LookupKey(…)")
-    }
-}
-
-/// What a [`Lookup`] found.
-#[derive(Debug)]
-pub struct LookupResult {
-    /// The rows, with the keys as the server prints them.
-    pub chunk: Chunk,
-    /// The number of keys that were looked up. It is 0 if their rows were too large.
-    pub consumed: usize,
-    /// The number of those for which only another comparison can show that the chunk corrects the
-    /// topic: the table's row was not found, or the server spells an extra key differently.
-    pub doubtful: usize,
-}
 
 /// Also returns whether the connection has unread rows.
 pub(super) async fn look_up(

@@ -1,9 +1,7 @@
 //! Tests for reading server, table and publication facts across PostgreSQL versions.
 
 use crate::support::{VERSIONS, create_publication, plan, server, source, sql, table};
-use tidewire_node_core::cdc::facts::{
-    ColumnFacts, MismatchedPartition, RelationKind, ReplicaIdentity, TableFacts,
-};
+use tidewire_node_core::cdc::facts::{ColumnFacts, RelationKind, TableFacts};
 use tidewire_node_core::cdc::publication_mark::{Comparison, PublicationSnapshot};
 use tidewire_node_core::cdc::publish;
 use tidewire_postgres::precheck::TaskObjects;
@@ -331,14 +329,11 @@ async fn precheck_collects_source_facts() {
         let tables = [table("t"), table("absent"), table("root")];
         let wanted = TaskObjects { slot: "s", publication: "p", tables: &tables, heartbeat: None };
         let observed = precheck::precheck(&source, wanted).await.expect("precheck");
-        let odd = MismatchedPartition {
-            name: table("odd"),
-            root: table("root"),
-            root_identity: ReplicaIdentity::Default,
-        };
+        let partitions = observed.tables.iter().flat_map(|table| &table.doubtful_partitions);
+        let doubtful: Vec<_> = partitions.map(|partition| partition.name.clone()).collect();
         assert_eq!(
-            (observed.mismatched_partitions, observed.encoding.as_str()),
-            (vec![odd], "UTF8"),
+            (doubtful, observed.encoding.as_str()),
+            (vec![table("odd")], "UTF8"),
             "{version}"
         );
         assert!(observed.may_replicate == Some(true) && observed.may_create);

@@ -134,7 +134,8 @@ async fn remedies_fix_server_problems() {
     let remedy = "GRANT SELECT ON \"public\".\"t\" TO \"tide\";";
     assert_finding("REVOKE SELECT ON t FROM tide", ("tables_exist", Fail, found, remedy)).await;
 
-    let found = "\"public\".\"t\" has no usable replica identity";
+    let found = "\"public\".\"t\" has no usable replica identity, so the application's \
+                 UPDATE and DELETE fail while it is published";
     let remedy = "ALTER TABLE \"public\".\"t\" REPLICA IDENTITY DEFAULT;";
     assert_finding("ALTER TABLE t REPLICA IDENTITY NOTHING", ("tables_keyed", Fail, found, remedy))
         .await;
@@ -278,7 +279,7 @@ async fn existing_publication_and_heartbeat_table_are_checked() {
     assert_and_repair(&server, &spec, ("publication", Fail, found, remedy)).await;
 
     sql(&server, "ALTER PUBLICATION \"shop pub\" DROP TABLE u").await;
-    let found = "the publication does not include \"public\".\"u\"";
+    let found = "\"public\".\"u\" is not in publication shop pub";
     let remedy = "ALTER PUBLICATION \"shop pub\" ADD TABLE ONLY \"public\".\"u\";";
     assert_and_repair(&server, &spec, ("publication", Fail, found, remedy)).await;
 

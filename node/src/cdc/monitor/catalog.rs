@@ -15,7 +15,7 @@ use tidewire_shared::{Fault, Lsn, RetryClass, TableOid};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::SourceMonitor;
-use crate::cdc::snapshot::{MergerLink, flush_wal};
+use crate::cdc::backfill::{MergerLink, flush_wal};
 
 /// The number of tables that one statement describes.
 const DESCRIBED_TABLES: usize = 500;
@@ -50,7 +50,7 @@ impl<'a> CatalogMonitor<'a> {
     pub(super) fn new(monitor: &'a SourceMonitor, link: MergerLink) -> Self {
         let descriptions = HashMap::new();
         let locks = BTreeMap::new();
-        let names = monitor.objects.published();
+        let names = monitor.objects.publications.published();
         Self {
             monitor,
             link,
@@ -155,7 +155,8 @@ impl<'a> CatalogMonitor<'a> {
         };
         let entries = &view.tables.catalog;
         let oids = Vec::from_iter(entries.keys().copied());
-        let versions = catalog::versions(sql, &oids, &self.monitor.objects.names()).await?;
+        let versions =
+            catalog::versions(sql, &oids, &self.monitor.objects.publications.names()).await?;
         self.describe(sql, &versions).await?;
         for (oid, entry) in entries.iter() {
             match self.descriptions.get(oid).map(|(_, description)| description) {
@@ -188,7 +189,8 @@ impl<'a> CatalogMonitor<'a> {
         for oids in outdated.chunks(DESCRIBED_TABLES) {
             let money_scale = catalog::money_scale(sql).await?;
             let tables = catalog::tables_by_oid(sql, oids).await?;
-            let mut storage = catalog::storage(sql, oids, &self.monitor.objects.names()).await?;
+            let mut storage =
+                catalog::storage(sql, oids, &self.monitor.objects.publications.names()).await?;
             for table in tables {
                 if self.has_gained_changelog(&table) {
                     // Only a startup begins a changelog.

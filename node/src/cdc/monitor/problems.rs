@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidewire_node_core::cdc::facts::{ChildTable, MismatchedPartition};
+use tidewire_node_core::cdc::assess::{ProblemKind, TableProblem};
+use tidewire_node_core::cdc::facts::ChildTable;
 use tidewire_node_core::cdc::precheck::{
-    SHIFTED_COLUMNS_WARNING, child_table_warning, match_root_identity_sql,
-    synchronous_standby_warning,
+    SHIFTED_COLUMNS_WARNING, child_table_warning, synchronous_standby_warning,
 };
 use tidewire_postgres::{Sql, server};
 use tidewire_shared::spec::TableName;
@@ -18,10 +18,8 @@ use super::SourceMonitor;
 pub(super) struct Reported {
     /// Warnings that were logged and still apply.
     warnings: BTreeSet<String>,
-    /// Partitions for which a replica identity warning has been logged.
-    identity_warned: BTreeSet<TableName>,
-    /// The published tables without a replica identity at the last check.
-    keyless: BTreeSet<TableOid>,
+    /// The log lines about replica identities that still apply.
+    identities: BTreeSet<String>,
     /// Dropped tables that have been logged.
     dropped: BTreeSet<TableName>,
     /// Partitions for which a column position warning has been logged.
@@ -42,7 +40,7 @@ impl SourceMonitor {
         self.log_warnings(sql, reported, &children).await?;
 
         faults.extend(self.objects.hypertables_without_rows(&children));
-        faults.extend(self.lost_identities(sql, reported).await?);
+        faults.extend(self.identity_faults(sql, reported).await?);
         self.tables.set_failing(faults);
         Ok(())
     }
@@ -64,27 +62,39 @@ impl SourceMonitor {
         Ok(())
     }
 
-    async fn lost_identities(
+    /// Logs the new problems of replica identities. Returns an error for each table that the application can no
+    /// longer update.
+    async fn identity_faults(
         &self,
         sql: &mut Sql,
         reported: &mut Reported,
     ) -> Result<BTreeMap<TableOid, Fault>, Fault> {
-        let mut faults = self.objects.tables_without_identity(sql).await?;
-        for (table, Fault { object, message, remedy, .. }) in &faults {
-            if !reported.keyless.contains(table) {
-                self.context.meter.log().notice(format!("{object} {message}; {remedy}"));
-            }
+        let problems = self.objects.identity_problems(sql).await?;
+        let is_logged = |it: &&TableProblem| {
+            matches!(it.kind, ProblemKind::BreaksWrites | ProblemKind::PartitionIdentity)
+        };
+        let line = |it: &TableProblem| format!("table {} {}; {}", it.table, it.message, it.remedy);
+        let lines: BTreeSet<_> =
+            problems.0.values().flatten().filter(is_logged).map(line).collect();
+        for line in lines.difference(&reported.identities) {
+            self.context.meter.log().notice(line.clone());
         }
-        reported.keyless = faults.keys().copied().collect();
-        faults.retain(|table, _| self.objects.had_identity(*table));
-        Ok(faults)
+        reported.identities = lines;
+
+        let mut faults: BTreeMap<_, _> =
+            problems.faults(&[ProblemKind::BreaksWrites]).into_iter().collect();
+        let mut published = self.objects.publications.published();
+        published.retain(|table, _| self.objects.had_identity(*table));
+        Ok(published
+            .into_iter()
+            .filter_map(|(oid, name)| Some((oid, faults.remove(&name)?)))
+            .collect())
     }
 
-    /// Warns once about each table that is not fully replicated or whose publication makes
-    /// application writes fail.
+    /// Warns once about each table that is not fully replicated.
     async fn log_table_warnings(
         &self,
-        sql: &mut Sql,
+        sql: &Sql,
         reported: &mut Reported,
         dropped: Vec<TableName>,
     ) -> Result<(), Fault> {
@@ -93,17 +103,6 @@ impl SourceMonitor {
                 self.context.meter.log().notice(format!(
                     "table {table} was dropped; the task delivers the changes made while it was \
                      published and continues without it"
-                ));
-            }
-        }
-        for partition in self.objects.mismatched_partitions(sql).await? {
-            if reported.identity_warned.insert(partition.name.clone()) {
-                let MismatchedPartition { name, root, .. } = &partition;
-                let repair = match_root_identity_sql(&partition);
-                self.context.meter.log().notice(format!(
-                    "partition {name} has a different replica identity than {root}, so its old \
-                     rows differ from those of other partitions, and UPDATE and DELETE fail if \
-                     the identity is unusable; to fix it: {repair}"
                 ));
             }
         }

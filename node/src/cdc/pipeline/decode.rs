@@ -1,18 +1,20 @@
 //! The decode stage, which turns replication frames and snapshot rows into changes.
 //!
 //! The decoder performs no I/O. This stage queries the catalog for it when a table first appears in
-//! the stream, and has the server order keys during the snapshot of a changelog.
+//! the stream, and has the server order keys during the snapshot of a changelog. At a truncate, it reads
+//! the rows to delete from the topic.
 
 use actix::prelude::Recipient;
 use bytes::{Buf, Bytes};
 use tidewire_node_core::cdc::batch::ChangeBatch;
-use tidewire_node_core::cdc::decode::{DecodeError, Decoder, TableLookup};
+use tidewire_node_core::cdc::decode::{DecodeError, Decoder, TableLookup, TruncatedTable};
 use tidewire_node_core::cdc::snapshot::{MergerView, OrderRequest, ReaderEvent};
 use tidewire_postgres::snapshot::KeyOrder;
 use tidewire_postgres::{RawBatch, Source, Sql, catalog};
-use tidewire_shared::{Fault, FaultKind, RetryClass};
+use tidewire_shared::{Fault, FaultKind, RetryClass, TableOid};
 use tokio::sync::watch;
 
+use super::Truncates;
 use crate::cdc::publication::SourceObjects;
 use crate::cdc::state::ShardContext;
 use crate::runtime::pool::Pool;
@@ -37,6 +39,7 @@ pub(super) struct DecodeStage {
     next: Recipient<Batch<Box<ChangeBatch>>>,
     source: Source,
     objects: SourceObjects,
+    truncates: Truncates,
     /// The catalog connection, opened on first use and reopened after a failure.
     catalog: Option<Sql>,
     key_order: KeyOrder,
@@ -48,6 +51,7 @@ impl DecodeStage {
         mut decoder: Decoder,
         source: Source,
         objects: SourceObjects,
+        truncates: Truncates,
         pool: Pool<Box<ChangeBatch>>,
         next: Recipient<Batch<Box<ChangeBatch>>>,
         context: ShardContext,
@@ -61,6 +65,7 @@ impl DecodeStage {
             next,
             source,
             objects,
+            truncates,
             catalog: None,
             context,
         }
@@ -81,6 +86,42 @@ impl DecodeStage {
         forward(&self.next, std::mem::replace(&mut self.batch, empty)).await;
     }
 
+    /// Flushes the batch, and waits until it is durable.
+    async fn commit(&mut self) {
+        self.decoder.end_batch(&mut self.batch);
+        self.batch.end.is_awaited = true;
+        self.flush().await;
+        self.truncates.awaited_commit.notified().await;
+    }
+
+    /// Writes a delete for each row that `tables` have in their topics.
+    async fn delete_rows(&mut self, tables: Vec<TruncatedTable>) -> Result<(), Fault> {
+        self.commit().await;
+        let state = self.decoder.merger().view().tables;
+        let mut found = self.truncates.read_rows(&tables, state, &self.context.meter).await;
+
+        while let Ok(rows) = &mut found
+            && let Some(stale) = rows.file.read()?
+        {
+            for _ in 0..stale.copies {
+                if self.decoder.delete_truncated(
+                    TableOid(stale.table),
+                    &stale.row,
+                    &mut self.batch,
+                )? {
+                    self.decoder.end_batch(&mut self.batch);
+                    self.flush().await;
+                }
+            }
+        }
+
+        self.commit().await;
+        for (table, outcome) in self.truncates.outcomes(tables, found).await {
+            self.decoder.finish_truncate(table, outcome);
+        }
+        Ok(())
+    }
+
     /// Looks up the requested table together with the new tables in `rest`, because one transaction
     /// may introduce thousands of tables.
     async fn look_up(&mut self, need: &TableLookup, rest: &[u8]) -> Result<(), Fault> {
@@ -93,7 +134,7 @@ impl DecodeStage {
         // The server describes a table again after its publication entry changes. If the entry was
         // narrowed externally, restart so that startup reports it before incomplete rows are
         // delivered.
-        if let Some(fault) = self.objects.detect_external_filter(sql, &oids).await? {
+        if let Some(fault) = self.objects.publications.detect_external_filter(sql, &oids).await? {
             return Err(fault);
         }
         for oid in oids {
@@ -161,6 +202,8 @@ impl Stage for DecodeStage {
                 self.look_up(need, &bytes).await?;
             } else if let Some(request) = fed.order {
                 Box::pin(self.order_keys(request)).await?;
+            } else if !fed.truncated.is_empty() {
+                Box::pin(self.delete_rows(fed.truncated)).await?;
             } else if fed.snapshot && self.batch.is_empty() {
                 self.decoder.emit_snapshot(&mut self.batch)?;
                 self.flush().await;

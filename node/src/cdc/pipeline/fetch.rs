@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::DecodeInput;
 use super::spool::{Spool, SpoolLimits};
-use crate::cdc::snapshot::{MergerLink, flush_wal};
+use crate::cdc::backfill::{MergerLink, flush_wal};
 use crate::fault_point::{self, SMALL_INPUTS};
 use crate::runtime::meter::Meter;
 use crate::runtime::stage::forward;

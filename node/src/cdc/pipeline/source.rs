@@ -12,7 +12,7 @@ use tidewire_shared::Fault;
 use tokio_util::sync::CancellationToken;
 
 use super::{DecodeInput, Fetcher};
-use crate::cdc::snapshot::MergerLink;
+use crate::cdc::backfill::MergerLink;
 use crate::runtime::kill::{KillSwitch, PanicGuard};
 use crate::runtime::stage::forward;
 

@@ -2,31 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidewire_node_core::cdc::facts::{CHUNK_SCHEMA, ChildTable, PublicationFacts};
+use tidewire_node_core::cdc::facts::{ChildTable, PublicationFacts};
 use tidewire_node_core::cdc::snapshot::loses_changes_of_open_writers;
-use tidewire_postgres::{Sql, hypertables, publication, server};
-use tidewire_shared::spec::{
-    NamePattern, ObjectRule, PostgresTask, TableName, TablePattern, try_filter,
-};
+use tidewire_postgres::{Sql, hypertables, server};
+use tidewire_shared::spec::TableName;
 use tidewire_shared::{Catalog, Fault, FaultKind, Remedy, TableOid};
 
 use super::SourceObjects;
-
-/// Keeps patterns from matching the chunks of a hypertable that the stream does not know, because it is
-/// new or has been dropped. Its exclusion and its masks would not apply to them.
-pub(super) fn rules_without_chunks(task: &PostgresTask) -> Vec<ObjectRule> {
-    let mut rules = task.objects.clone();
-    for rule in &mut rules {
-        let may_match = rule.patterns.iter().any(|it| it.schema.matches(CHUNK_SCHEMA) != Ok(false));
-        if task.source.hypertables && may_match {
-            rule.exclude.push(TablePattern {
-                schema: NamePattern::Exact(CHUNK_SCHEMA.into()),
-                table: NamePattern::Glob("*_chunk".into()),
-            });
-        }
-    }
-    rules
-}
 
 impl SourceObjects {
     /// Adds the new chunks to the managed publications. Returns an error for each hypertable with a chunk that
@@ -40,7 +22,7 @@ impl SourceObjects {
         durable: &Catalog,
     ) -> Result<BTreeMap<TableOid, Fault>, Fault> {
         let mut faults = BTreeMap::new();
-        for PublicationFacts { name, tables, .. } in self.observed() {
+        for PublicationFacts { name, tables, .. } in self.publications.observed() {
             let selected = tables.iter().filter(|table| self.tables.rule(&table.name).is_some());
             let selected = Vec::from_iter(selected.map(|table| table.oid));
             let mut by_table = BTreeMap::<_, Vec<_>>::new();
@@ -49,7 +31,7 @@ impl SourceObjects {
             }
 
             for (table, chunks) in by_table {
-                if !self.managed {
+                if !self.publications.managed {
                     faults.insert(table, not_published(name, &chunks)?);
                 } else if durable.get(&table).is_some_and(|entry| entry.definition.is_some())
                     && let Err(fault) = publish(sql, name, &chunks).await
@@ -61,30 +43,6 @@ impl SourceObjects {
         Ok(faults)
     }
 
-    /// Fails while a selected hypertable has a chunk whose changes the stream lacks.
-    pub(crate) async fn check_chunks(&self, sql: &Sql) -> Result<(), Fault> {
-        if hypertables::list(sql).await?.is_empty() {
-            return Ok(());
-        }
-
-        for name in self.names() {
-            let Some(PublicationFacts { tables, .. }) = publication::fetch(sql, name).await? else {
-                continue;
-            };
-            let selected = try_filter(&tables, |it| {
-                Ok(ObjectRule::index_of(&self.rules, &it.name)?.is_some())
-            })?;
-            let selected = Vec::from_iter(selected.iter().map(|table| table.oid));
-            if let Some((_, chunk)) =
-                hypertables::unpublished_chunks(sql, name, &selected).await?.first()
-            {
-                let object = format!("chunk {chunk}");
-                return Err(Fault::new(FaultKind::SourceBusy, object, "is not published yet"));
-            }
-        }
-        Ok(())
-    }
-
     /// Returns an error for each hypertable whose chunks are among the uncaptured `children`.
     pub(crate) fn hypertables_without_rows(
         &self,
@@ -92,7 +50,7 @@ impl SourceObjects {
     ) -> impl Iterator<Item = (TableOid, Fault)> {
         let chunks = children.iter().filter(|child| child.is_chunk());
         let parents = BTreeSet::from_iter(chunks.map(|chunk| &chunk.parent));
-        let mut tables = self.published();
+        let mut tables = self.publications.published();
         tables.retain(|_, name| parents.contains(&*name));
         tables.into_iter().map(|(oid, name)| {
             let message = "is a hypertable, and the rows of its chunks are not delivered";

@@ -1,22 +1,25 @@
 //! Tracks the tables that cannot be published yet, so that the task can continue without them.
 
+use tidewire_node_core::cdc::assess::ProblemKind;
 use tidewire_node_core::cdc::objects::ListedTable;
 use tidewire_node_core::cdc::publish::PublishTable;
 use tidewire_node_core::cdc::snapshot::UnpublishedTable;
-use tidewire_node_core::cdc::table_rules::TaskTables;
-use tidewire_postgres::Sql;
+use tidewire_postgres::{Sql, snapshot};
 use tidewire_shared::spec::TableName;
 use tidewire_shared::{Fault, TableOid};
 
 use super::SourceObjects;
-use super::safety::{find_blocked_tables, find_unsafe_tables};
+
+/// The problems for which the server refuses to publish a table.
+const DENIED: &[ProblemKind] = &[ProblemKind::SchemaUsage, ProblemKind::Ownership];
+/// The problems for which a table's updates and deletes must not be published.
+const UNSAFE: &[ProblemKind] =
+    &[ProblemKind::BreaksWrites, ProblemKind::InvalidFilter, ProblemKind::Unfilterable];
 
 /// Tables that are locked, belong to another role, or have no key yet, as during a restore.
 #[derive(Clone, Debug, Default)]
 pub(super) struct DeferredTables {
     tables: Vec<(PublishTable, Fault)>,
-    /// The task's rules for these tables.
-    rules: TaskTables,
 }
 
 /// Returns the new, unsafe tables that only match a pattern. They are deferred because they may get
@@ -43,23 +46,6 @@ fn with_faults<'a>(
     tables.iter().filter_map(with_fault).collect()
 }
 
-/// Returns those of `tables` that cannot be published right now, each with the reason.
-async fn find_unpublishable(
-    sql: &mut Sql,
-    tables: &[PublishTable],
-    rules: &TaskTables,
-) -> Result<Vec<(PublishTable, Fault)>, Fault> {
-    let mut faults = find_blocked_tables(sql, tables).await?;
-    let needs_identity = |table: &&PublishTable| {
-        let rule = rules.rule(&table.name);
-        rule.is_some_and(|rule| rule.operations.update || rule.operations.delete)
-            && faults.iter().all(|(name, _)| *name != table.name)
-    };
-    let rest: Vec<_> = tables.iter().filter(needs_identity).cloned().collect();
-    faults.extend(find_unsafe_tables(sql, &rest, rules).await?);
-    Ok(with_faults(tables, &faults))
-}
-
 fn unpublished((table, fault): &(PublishTable, Fault)) -> UnpublishedTable {
     UnpublishedTable { oid: table.oid, name: table.name.clone(), fault: fault.clone() }
 }
@@ -84,15 +70,19 @@ impl SourceObjects {
 
     /// Returns the published tables that wait for their topics.
     pub(crate) fn without_topic(&self) -> Vec<UnpublishedTable> {
-        let waiting = self.observed().flat_map(|observed| &observed.tables).filter_map(|table| {
-            let topic =
-                self.missing_topics.get(self.tables.topic_of(self.tables.rule(&table.name)?))?;
-            Some(UnpublishedTable {
-                oid: table.oid,
-                name: table.name.clone(),
-                fault: topic.fault.clone(),
-            })
-        });
+        let waiting =
+            self.publications.observed().flat_map(|observed| &observed.tables).filter_map(
+                |table| {
+                    let topic = self
+                        .missing_topics
+                        .get(self.tables.topic_of(self.tables.rule(&table.name)?))?;
+                    Some(UnpublishedTable {
+                        oid: table.oid,
+                        name: table.name.clone(),
+                        fault: topic.fault.clone(),
+                    })
+                },
+            );
         waiting.collect()
     }
 
@@ -103,7 +93,7 @@ impl SourceObjects {
         sql: &mut Sql,
     ) -> Result<Vec<UnpublishedTable>, Fault> {
         let tables: Vec<_> = self.deferred.tables.iter().map(|(table, _)| table.clone()).collect();
-        let found = find_unpublishable(sql, &tables, &self.deferred.rules).await?;
+        let found = self.blocked_tables(sql, &tables, &[DENIED, UNSAFE].concat()).await?;
         Ok(found.iter().map(unpublished).collect())
     }
 
@@ -111,14 +101,14 @@ impl SourceObjects {
     pub(crate) async fn would_defer(&self, sql: &mut Sql) -> Result<Vec<TableOid>, Fault> {
         let mut tables = self.unpublished_tables();
         tables.retain(|table| !table.named);
-        let found = find_unpublishable(sql, &tables, &self.tables).await?;
+        let found = self.blocked_tables(sql, &tables, &[DENIED, UNSAFE].concat()).await?;
         Ok(found.iter().map(|(table, _)| table.oid).collect())
     }
 
     /// Defers the new tables for which altering the publication would wait or be refused.
     pub(super) async fn defer_blocked_tables(&mut self, sql: &mut Sql) -> Result<(), Fault> {
         let new = self.unpublished_tables();
-        let blocked = with_faults(&new, &find_blocked_tables(sql, &new).await?);
+        let blocked = self.blocked_tables(sql, &new, DENIED).await?;
         if blocked.is_empty() { Ok(()) } else { self.defer_tables(sql, blocked).await }
     }
 
@@ -128,19 +118,42 @@ impl SourceObjects {
         sql: &mut Sql,
         tables: Vec<(PublishTable, Fault)>,
     ) -> Result<(), Fault> {
-        if self.deferred.tables.is_empty() {
-            self.deferred.rules = self.tables.clone();
-        }
         self.deferred.tables.extend(tables);
         self.resolve(sql).await
     }
 
+    /// Returns those of `tables` that are locked or have one of these problems, each with the reason.
+    async fn blocked_tables(
+        &self,
+        sql: &mut Sql,
+        tables: &[PublishTable],
+        kinds: &[ProblemKind],
+    ) -> Result<Vec<(PublishTable, Fault)>, Fault> {
+        let named: Vec<_> = tables.iter().map(|table| (table.oid, &table.name)).collect();
+        let mut faults = snapshot::lock_faults(sql, &named).await?;
+
+        let mut unlocked: Vec<_> = tables.iter().map(|table| table.name.clone()).collect();
+        unlocked.retain(|name| faults.iter().all(|(locked, _)| locked != name));
+        faults.extend(self.selection.assess(sql, &unlocked, Vec::new()).await?.faults(kinds));
+        Ok(with_faults(tables, &faults))
+    }
+
+    /// Returns those of `tables` whose updates and deletes must not be published, each with the reason.
+    pub(super) async fn unsafe_tables(
+        &self,
+        sql: &mut Sql,
+        tables: &[PublishTable],
+    ) -> Result<Vec<(TableName, Fault)>, Fault> {
+        let names: Vec<_> = tables.iter().map(|table| table.name.clone()).collect();
+        Ok(self.selection.assess(sql, &names, Vec::new()).await?.faults(UNSAFE))
+    }
+
     /// The existing tables that are planned for a managed publication but not in one.
     fn unpublished_tables(&self) -> Vec<PublishTable> {
-        let published = self.published();
-        let planned = self.publications.iter().flat_map(|publication| &publication.plan.tables);
+        let published = self.publications.published();
+        let planned = self.publications.planned();
         let is_new =
             |it: &&PublishTable| it.oid != TableOid::INVALID && !published.contains_key(&it.oid);
-        planned.filter(|it| self.managed && is_new(it)).cloned().collect()
+        planned.filter(|it| self.publications.managed && is_new(it)).cloned().collect()
     }
 }

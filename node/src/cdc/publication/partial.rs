@@ -6,9 +6,9 @@ use tidewire_node_core::cdc::reconnect::ExpectedPublication;
 use tidewire_postgres::{Sql, publication};
 use tidewire_shared::{Fault, FaultKind, Remedy, TableOid};
 
-use super::SourceObjects;
+use super::Publications;
 
-impl SourceObjects {
+impl Publications {
     /// Returns an error if a managed publication has an unplanned row filter or column list on one
     /// of these tables, which the stream itself does not reveal. The error is retryable, so that
     /// the next startup reports the gap and its remedy.
@@ -22,7 +22,7 @@ impl SourceObjects {
         }
         let narrowed = publication::filtered_tables(sql, &self.names(), tables).await?;
         let mut unplanned = narrowed.into_iter().filter(|(name, table)| {
-            let mut matching = self.publications.iter().filter(|it| it.name == *name);
+            let mut matching = self.list.iter().filter(|it| it.name == *name);
             matching.any(|it| it.plan.narrowed_in(std::slice::from_ref(table)).is_some())
         });
         Ok(unplanned.next().map(|(_, table)| {
@@ -60,7 +60,8 @@ impl SourceObjects {
             _ => &[],
         };
         let is_partial = |it: &&PublishedTable| it.columns.is_some() || it.row_filter.is_some();
-        let task_tables = tables.iter().filter(|it| self.tables.rule(&it.name).is_some());
+        let task_tables =
+            tables.iter().filter(|it| self.planned().any(|table| table.name == it.name));
         let names: Vec<_> = task_tables.filter(is_partial).map(|it| it.name.to_string()).collect();
         if names.is_empty() {
             return fault;

@@ -4,11 +4,12 @@
 use tidewire_node_core::cdc::facts::{PublicationFacts, PublishedTable};
 use tidewire_node_core::cdc::publication_mark::Comparison;
 use tidewire_node_core::cdc::publish::{PublicationPlan, PublishTable};
+use tidewire_node_core::cdc::table_rules::TaskTables;
 use tidewire_postgres::{Sql, catalog, publication, publication_mark};
 use tidewire_shared::spec::TableName;
 use tidewire_shared::{Fault, Lsn, TableOid};
 
-use super::{Publication, SourceObjects, missing_oids};
+use super::{Publication, Publications, missing_oids};
 
 /// Tables that left the task's publications without causing a gap.
 #[derive(Debug, Default)]
@@ -22,17 +23,18 @@ pub(crate) struct RemovedTables {
     pub(crate) renamed: Vec<String>,
 }
 
-impl SourceObjects {
+impl Publications {
     /// Compares the publications with their state when the stream started. `from` and `to` are the
     /// WAL ends at the previous and the current check.
     pub(crate) async fn compare(
         &self,
         sql: &mut Sql,
+        tables: &TaskTables,
         from: Lsn,
         to: Lsn,
     ) -> Result<RemovedTables, Fault> {
         let mut removed = RemovedTables::default();
-        for Publication { name, observed, plan, mark } in &self.publications {
+        for Publication { name, observed, plan, mark } in &self.list {
             let Some(before) = observed else { continue };
             let snapshot = publication_mark::fetch(sql, before, plan, self.managed).await?;
             let current = publication::fetch(sql, name).await?;
@@ -45,7 +47,7 @@ impl SourceObjects {
             }
             let all_tables = before.all_tables;
             let mut before = before.clone();
-            let dropped_oids = self.dropped(sql, &before, current.as_ref(), plan).await?;
+            let dropped_oids = self.dropped(sql, &before, current.as_ref(), plan, tables).await?;
             let names = before.tables.iter().filter(|entry| dropped_oids.contains(&entry.oid));
             removed.dropped.extend(names.map(|entry| entry.name.clone()));
             // Compare only the task's current tables; removing any other loses no changes.
@@ -58,14 +60,14 @@ impl SourceObjects {
                 let has =
                     snapshot.as_ref().is_some_and(|it| it.mark.tables.contains_key(&entry.oid.0));
                 // Under FOR ALL TABLES, nothing else can hide a table that exists.
-                let is_covered = all_tables && !self.tables.names_explicitly(&entry.name);
+                let is_covered = all_tables && !tables.names_explicitly(&entry.name);
                 let hidden = (has || is_covered) && !listed.contains_key(&entry.oid);
                 removed.attached.extend(hidden.then(|| entry.name.to_string()));
                 !hidden
             });
             before.tables.retain(|entry| {
                 let renamed = listed.get(&entry.oid).is_some_and(|table| table.name != entry.name)
-                    && !self.tables.names_explicitly(&entry.name);
+                    && !tables.names_explicitly(&entry.name);
                 removed.renamed.extend(renamed.then(|| entry.name.to_string()));
                 !renamed
             });
@@ -82,6 +84,7 @@ impl SourceObjects {
         before: &PublicationFacts,
         current: Option<&PublicationFacts>,
         plan: &PublicationPlan,
+        tables: &TaskTables,
     ) -> Result<Vec<TableOid>, Fault> {
         let Some(current) = current.map(PublicationFacts::by_oid) else { return Ok(Vec::new()) };
         let planned = |entry: &TableName| plan.tables.iter().find(|table| table.name == *entry);
@@ -100,8 +103,7 @@ impl SourceObjects {
         let existing = catalog::list(sql).await?;
         // A matched table that has become unlogged leaves the task like a dropped one.
         let is_unlogged = |entry: &&&PublishedTable| {
-            !self.tables.names_explicitly(&entry.name)
-                && existing.iter().all(|it| it.oid != entry.oid)
+            !tables.names_explicitly(&entry.name) && existing.iter().all(|it| it.oid != entry.oid)
         };
         dropped_oids.extend(unpublished.iter().filter(is_unlogged).map(|entry| entry.oid));
         let is_recreated = |entry: &TableName| existing.iter().any(|table| table.name == *entry);

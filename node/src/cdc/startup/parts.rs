@@ -6,6 +6,7 @@ use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
 use tidewire_kafka::Idempotence;
+use tidewire_node_core::cdc::catalog::compare_rule;
 use tidewire_node_core::cdc::changelog;
 use tidewire_node_core::cdc::decode::{Decoder, Options};
 use tidewire_node_core::cdc::encode::{
@@ -23,6 +24,7 @@ use tidewire_postgres::replication::TimelineGuard;
 use tidewire_registry::Registry;
 use tidewire_shared::spec::{
     BadRecord, Delivery, HeartbeatMode, Limits, PartitionPolicy, PostgresTask, UnchangedValues,
+    UnpublishableTables,
 };
 use tidewire_shared::{Fault, FaultKind, Lsn, PgPosition, TablePositions};
 use tokio::sync::{Notify, watch};
@@ -30,13 +32,14 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::policy;
 use super::source::OpenStream;
+use crate::cdc::backfill::{Backfills, TableStatus};
 use crate::cdc::catch_up;
 use crate::cdc::dead_letters::DeadLetterReporter;
 use crate::cdc::delivery::{PostgresWriter, PostgresWriterParts};
 use crate::cdc::monitor::{SourceMonitor, WalEnd};
-use crate::cdc::pipeline::{Encoding, Fetcher, Finish, PostgresParts};
-use crate::cdc::snapshot::{Snapshots, TableStatus};
+use crate::cdc::pipeline::{Encoding, Fetcher, Finish, PostgresParts, Truncates};
 use crate::cdc::state::{Neighbours, ShardContext};
+use crate::cdc::verify::TruncateReader;
 use crate::lease::Lease;
 use crate::runtime::delivery::DeliveryThread;
 use crate::runtime::monitor::TargetMonitor;
@@ -75,7 +78,7 @@ impl PipelineBuilder<'_> {
         let (table_positions, tables) = self.table_state(&stream, &target);
         let progress =
             Progress::resume(&start.claim, start.params, stream.confirmed, Duration::ZERO)?
-                .with_publications(stream.objects.marks())
+                .with_publications(stream.objects.publications.marks())
                 .with_tables(Arc::clone(&table_positions));
         let is_exact = task.delivery == Delivery::ExactlyOnce;
         let confirmable = progress.confirmable();
@@ -83,6 +86,7 @@ impl PipelineBuilder<'_> {
         let encoder = self.encoder(stream.server_version.clone(), found)?;
         let options = self.decoder_options(&stream, &encoder, table_positions);
         let schema_topic = task.schema_changes.as_ref().and_then(|it| self.topic_index(&it.topic));
+        let truncates = self.truncates(&stream, &target);
         let route_writer = PostgresWriter::new(PostgresWriterParts {
             progress,
             feedback: stream.feedback.clone(),
@@ -95,6 +99,7 @@ impl PipelineBuilder<'_> {
             atomic: task.atomic,
             persisted: if is_exact { confirmable } else { stream.confirmed },
             schema_topic,
+            awaited_commit: Arc::clone(&truncates.awaited_commit),
             topics: self.tables.topics().to_vec(),
         });
         let throttle = Throttle::new(&task.limits, 1);
@@ -104,8 +109,9 @@ impl PipelineBuilder<'_> {
             context: context.clone(),
             fetcher: self.fetcher(&stream, &options, heartbeat_request.clone()),
             decoder: Decoder::new(options),
+            truncates,
             finish: self.finish(&stream, heartbeat),
-            snapshots: self.snapshots(&stream, &target, heartbeat_request.clone(), tables.clone()),
+            backfills: self.backfills(&stream, &target, heartbeat_request.clone(), tables.clone()),
             reader: ChangeReader::new(stream.reader, catch_up).guarded_by(guard),
             encoding: self.encoding(encoder)?,
             tick: task.format.debezium.heartbeats.as_ref().map(|it| it.interval.duration()),
@@ -121,6 +127,7 @@ impl PipelineBuilder<'_> {
                 objects: stream.objects,
                 tables,
                 end: source_end,
+                neighbours: self.neighbours.clone(),
                 heartbeat_request,
                 context: context.clone(),
             },
@@ -169,7 +176,13 @@ impl PipelineBuilder<'_> {
         };
         changelogs.update(roster.tables, &mut positions);
         roster.note_collisions(&self.tables.collisions(), &mut positions);
-        let names = stream.objects.published();
+        for table in roster.tables {
+            if let Some(rule) = self.tables.rule(&table.name) {
+                compare_rule(table.oid, rule, &mut positions);
+            }
+        }
+
+        let names = stream.objects.publications.published();
         for (table, message) in positions.take_new_warnings() {
             if let Some(name) = names.get(&table) {
                 self.context.meter.log().notice(format!("table {name}: {message}"));
@@ -179,7 +192,7 @@ impl PipelineBuilder<'_> {
         let gaps = Gaps {
             topics: &self.start.claim.topics,
             spreads_records: self.task.partition != PartitionPolicy::AllToPartition0,
-            has_publication_gap: stream.objects.has_accepted_gap,
+            has_publication_gap: stream.objects.publications.has_accepted_gap,
             can_repair: self.task.delivery == Delivery::ExactlyOnce,
         };
         gaps.warn(roster.tables, &mut positions);
@@ -187,21 +200,25 @@ impl PipelineBuilder<'_> {
         let waiting = [stream.objects.deferred(), stream.objects.without_topic()].concat();
         let mut board = StatusBoard::new(roster, waiting, Arc::clone(&positions));
         board.left_out.clone_from(&stream.objects.left_out);
+        // The users of other documents expect every listed table to be on its way to streaming.
+        if self.task.unpublishable_tables == UnpublishableTables::LeaveOut {
+            board.listed_topics = self.tables.topics().to_vec();
+        }
         board.can_repair = gaps.can_repair;
         (positions, TableStatus::new(board, claim, self.context.meter.clone()))
     }
 
-    fn snapshots(
+    fn backfills(
         &self,
         stream: &OpenStream,
         target: &TargetSide,
         heartbeat_request: Option<Arc<Notify>>,
         status: TableStatus,
-    ) -> Snapshots {
+    ) -> Backfills {
         let task = self.task;
         let rates = [task.snapshot.rows_per_second, Some(task.limits.rows_per_second)];
         let rows_per_second = rates.into_iter().flatten().filter(|rate| *rate > 0).min();
-        Snapshots {
+        Backfills {
             source: stream.source.clone(),
             objects: stream.objects.clone(),
             task: task.clone(),
@@ -216,6 +233,22 @@ impl PipelineBuilder<'_> {
             feedback: stream.feedback.clone(),
             heartbeat_request,
             status,
+        }
+    }
+
+    fn truncates(&self, stream: &OpenStream, target: &TargetSide) -> Truncates {
+        let reader = TruncateReader {
+            task: self.task.clone(),
+            rules: self.tables.clone(),
+            names: stream.objects.publications.published(),
+            owner: stream.owner.clone(),
+            target: target.settings.clone(),
+        };
+        Truncates {
+            reader: Arc::new(reader),
+            neighbours: self.neighbours.clone(),
+            awaited_commit: Arc::default(),
+            timed_out_at: BTreeMap::new(),
         }
     }
 
@@ -256,7 +289,7 @@ impl PipelineBuilder<'_> {
             Fetcher::new(
                 options,
                 stream.source.clone(),
-                stream.objects.names().into_iter().map(str::to_owned).collect(),
+                stream.objects.publications.names().into_iter().map(str::to_owned).collect(),
                 stream.feedback.clone(),
                 heartbeat_request,
                 self.context.meter.clone(),
@@ -275,9 +308,13 @@ impl PipelineBuilder<'_> {
         options.splits_key_changes = encoder.splits_key_changes();
         options.fetches_values = self.task.source.unchanged_values == UnchangedValues::Fetch;
         options.repairs_truncates = changelog::repairs_truncates(self.task);
+        // The deletes need commits within their transaction, and a replay could not count them.
+        let can_delete = !self.task.atomic && self.task.format.debezium.transactions.is_none();
+        let bounds = self.task.already_delivered.iter().filter_map(|it| it.before.max(it.lsn));
+        options.truncate_deletes_after = can_delete.then(|| bounds.fold(Lsn::ZERO, Lsn::max));
         options.table_positions = tables;
         options.heartbeat.clone_from(&stream.heartbeat);
-        options.names = stream.objects.published();
+        options.names = stream.objects.publications.published();
         options.hypertables.clone_from(&stream.hypertables);
         options.keys.clone_from(stream.objects.keys());
         options.types.clone_from(&stream.types);

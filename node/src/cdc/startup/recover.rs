@@ -40,8 +40,8 @@ impl SourceRewind<'_> {
             server: &server,
             history: &history,
             slot: slot.as_ref(),
-            fingerprint: objects.fingerprint(&server),
-            has_publications: objects.expected().iter().all(|it| it.actual.is_some()),
+            fingerprint: objects.publications.fingerprint(&server),
+            has_publications: objects.publications.expected().iter().all(|it| it.actual.is_some()),
             tables: &tables,
         };
         let carry = || position.tables.as_deref().map(|before| carry_over(before, &tables));

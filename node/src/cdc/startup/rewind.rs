@@ -139,9 +139,9 @@ impl SourceRewind<'_> {
             history: &history,
             slot_name: &self.slot,
             confirmed: confirmed.unwrap_or(to),
-            fingerprint: objects.fingerprint(&server),
+            fingerprint: objects.publications.fingerprint(&server),
             found: &found,
-            publications: objects.marks(),
+            publications: objects.publications.marks(),
             to,
             carried: course.carried,
             outboxes: &Vec::from_iter(outboxes.map(|table| table.oid)),
@@ -162,11 +162,15 @@ impl SourceRewind<'_> {
         if !self.dry_run {
             let intact: Vec<_> = intact(position, &found).collect();
             objects.repair(&mut self.sql, &intact).await?;
-            self.log_lines.extend(objects.take_log_lines());
+            self.log_lines.extend(objects.publications.take_log_lines());
         }
         objects.refresh_and_check(&self.sql).await?;
         if !self.dry_run {
-            objects.expected().iter().try_for_each(|publication| publication.verify(None))?;
+            objects
+                .publications
+                .expected()
+                .iter()
+                .try_for_each(|publication| publication.verify(None))?;
         }
         Ok(found)
     }
@@ -233,7 +237,7 @@ async fn read_publications(
     objects: &SourceObjects,
 ) -> Result<Vec<(String, PublicationSnapshot)>, Fault> {
     let mut snapshots = Vec::new();
-    for it in objects.expected() {
+    for it in objects.publications.expected() {
         let Some(observed) = it.actual else { continue };
         let snapshot = publication_mark::fetch(sql, observed, it.plan, it.managed).await?;
         snapshots.extend(snapshot.map(|snapshot| (it.name.to_owned(), snapshot)));

@@ -152,7 +152,7 @@ impl SourceSide {
 
     /// Sets the shard's stored position.
     pub(super) fn set_position(&mut self, position: &PgPosition) {
-        self.objects.set_position(position);
+        self.objects.publications.set_position(position);
         self.position = Some(position.clone());
     }
 
@@ -221,11 +221,12 @@ impl SourceSide {
             position,
             server,
             untouched_slot: &slot,
-            published: self.objects.published().into_keys().collect(),
-            marks: self.objects.marks(),
+            published: self.objects.publications.published().into_keys().collect(),
+            marks: self.objects.publications.marks(),
         };
-        let upgraded =
-            upgrade.position(|major| self.objects.fingerprint_on(major)).ok_or_else(refusal)?;
+        let upgraded = upgrade
+            .position(|major| self.objects.publications.fingerprint_on(major))
+            .ok_or_else(refusal)?;
         self.log_lines.push(format!(
             "the server was upgraded to {} with slot {}; continuing at {}",
             version(server.version_num),
@@ -253,7 +254,7 @@ impl SourceSide {
     /// Returns and clears the pending task log lines about the source.
     pub(super) fn take_log_lines(&mut self) -> Vec<String> {
         let mut log_lines = std::mem::take(&mut self.log_lines);
-        log_lines.extend(self.objects.take_log_lines());
+        log_lines.extend(self.objects.publications.take_log_lines());
         log_lines
     }
 
@@ -319,8 +320,8 @@ impl SourceSide {
             history: &history,
             expected_slot: ExpectedSlot::new(&self.slot, &self.spec),
             slot: slot.as_ref(),
-            publications: &self.objects.expected(),
-            fingerprint: self.objects.fingerprint(&facts),
+            publications: &self.objects.publications.expected(),
+            fingerprint: self.objects.publications.fingerprint(&facts),
         }
         .verify();
         self.confirmed = slot.and_then(|slot| slot.confirmed_flush).unwrap_or(Lsn::ZERO);
@@ -338,7 +339,7 @@ impl SourceSide {
         let mut client = self.client.ok_or_else(step_out_of_order)?;
         let mut sql = self.sql.ok_or_else(step_out_of_order)?;
         let changelogs = changelogs(task, &self.objects, &mut sql).await?;
-        let tables: Vec<TableOid> = self.objects.published().into_keys().collect();
+        let tables: Vec<TableOid> = self.objects.publications.published().into_keys().collect();
         let types = catalog::column_types(&sql, &tables).await?;
         let hypertables = hypertables::list(&sql).await?;
         let charset = catalog::charset(&sql).await?;
@@ -354,7 +355,7 @@ impl SourceSide {
             && standby.is_none()
             && catch_up::is_suitable(&self.source, &sql, &server, &client).await?;
         let (reader, feedback) =
-            client.start(&self.slot, start.params.from, &self.objects.names()).await?;
+            client.start(&self.slot, start.params.from, &self.objects.publications.names()).await?;
         feedback.set_source_end(server.flush_lsn);
         Ok(OpenStream {
             source: self.source,
@@ -388,7 +389,7 @@ async fn changelogs(
     if !changelog::is_enabled(task) {
         return Ok(BTreeSet::new());
     }
-    let names = objects.published();
+    let names = objects.publications.published();
     let oids = Vec::from_iter(names.keys().copied());
     let mut tables = catalog::tables_with_full_identity(sql, &oids).await?;
     tables.retain(|table| {

@@ -73,7 +73,7 @@ pub(super) async fn resolve(
         task: task.clone(),
         needed: tables.topics().to_vec(),
         optional: tables.topics().iter().filter(|name| is_optional(name)).cloned().collect(),
-        compactable,
+        compactable: compactable.clone(),
         pins: target.pins.clone(),
         owner_check,
     };
@@ -88,7 +88,7 @@ pub(super) async fn resolve(
     }
     let keyless = stored.and_then(|it| it.tables.as_ref()).map(|it| delivered_without_key(it));
     let keyless = keyless.unwrap_or_default();
-    missing.extend(lost_topics(task, tables, &keyless, &demand, &pins, &responses));
+    missing.extend(lost_topics(task, tables, &keyless, &demand, &compactable, &pins, &responses));
     let mut described = Vec::new();
     for (name, response) in responses {
         let matches_pin = |topic: &TopicFacts| {
@@ -133,6 +133,7 @@ fn lost_topics(
     tables: &TaskTables,
     keyless: &BTreeSet<&String>,
     demand: &Demand,
+    compactable: &BTreeSet<String>,
     pins: &BTreeMap<&str, &TopicPin>,
     responses: &[TopicResponse],
 ) -> BTreeMap<String, MissingTopic> {
@@ -157,7 +158,10 @@ fn lost_topics(
             })
         };
         if topic.as_ref().is_none_or(is_replaced) && tables.topics().contains(name) {
-            lost.insert(name.clone(), deleted(task, pin, topic.is_some()));
+            lost.insert(
+                name.clone(),
+                deleted(task, pin, topic.is_some(), compactable.contains(name)),
+            );
         }
     }
     let is_lost = |(_, rule): (_, &TableRule)| lost.contains_key(tables.topic_of(rule));
@@ -167,8 +171,17 @@ fn lost_topics(
     lost
 }
 
-fn deleted(task: &PostgresTask, pin: &TopicPin, is_recreated: bool) -> MissingTopic {
-    let create = create_command(task, &pin.name, &pin.partitions.to_string());
+fn deleted(
+    task: &PostgresTask,
+    pin: &TopicPin,
+    is_recreated: bool,
+    is_compactable: bool,
+) -> MissingTopic {
+    let mut create = create_command(task, &pin.name, &pin.partitions.to_string());
+    for (name, value) in new_topic_configs(task, &task.limits, is_compactable) {
+        create += &format!(" --config {}", shell_word(&format!("{name}={value}")));
+    }
+
     let create = (!is_recreated).then(|| Remedy::run("recreate the topic", create));
     let accept = (task.target.on_topic_change != TopicChange::Accept)
         .then(|| Remedy::apply("set target.onTopicChange: accept"));

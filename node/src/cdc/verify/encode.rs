@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use tidewire_node_core::cdc::batch::ChangeBatch;
+use tidewire_node_core::cdc::change::Address;
 use tidewire_node_core::cdc::decode::{Charset, Decoder, Options};
 use tidewire_node_core::cdc::encode::{
     DeadLetterTopic, EncodeConfig, EncodeContext, EncodedBatch, Encoder, Need, Output,
@@ -90,12 +91,14 @@ impl RowEncoder {
         Ok(self.decoder.chunk_relation().map(|relation| (relation, rows)))
     }
 
-    /// Withdraws the deletes at the addresses of rows that the table has now. Returns whether a row is
-    /// still deleted at another address.
-    pub(crate) async fn spare_live_rows(&mut self, chunk: &mut Chunk) -> Result<bool, Fault> {
+    /// Returns where the task would write the rows of a chunk, by their indexes.
+    pub(crate) async fn addresses(
+        &mut self,
+        chunk: &Chunk,
+    ) -> Result<Vec<(usize, Address)>, Fault> {
         self.encode(chunk).await?;
         let rows = self.rows.iter().zip(self.addresses.1.addresses());
-        Ok(chunk.spare(rows.filter_map(|(row, address)| Some((*row, address?)))))
+        Ok(rows.filter_map(|(row, address)| Some((*row, address?))).collect())
     }
 }
 

@@ -1,35 +1,26 @@
 //! Compares tables for a repair or a check, and keeps the keys that differ in temporary files.
 
 use std::collections::BTreeMap;
-use std::io::{BufReader, BufWriter, Seek};
 use std::sync::Arc;
 
-use bincode::config::standard;
-use tempfile::SpooledTempFile;
 use tidewire_kafka::Settings;
-use tidewire_node_core::cdc::changelog::DeliveredRow;
-use tidewire_node_core::cdc::encode::source_text;
+use tidewire_node_core::cdc::backfill::{
+    ComparisonRequest, Differences, KeyStore, LookupKey, Outcomes, Pass,
+};
 use tidewire_node_core::cdc::holder::Owner;
-use tidewire_node_core::cdc::verify::{Caveat, ChangelogScope, Continuity, Correction, Difference};
-use tidewire_node_core::delivery::writers::ForeignRecords;
+use tidewire_node_core::cdc::verify::{Caveat, ChangelogScope, Correction, Difference};
 use tidewire_postgres::Source;
-use tidewire_postgres::snapshot::LookupKey;
 use tidewire_proto::node::v1::VerifyStart;
 use tidewire_proto::verify::v1::VerifyTaskRequest;
 use tidewire_shared::spec::{BadRecord, PostgresTask, TableName};
 use tidewire_shared::{Fault, FaultKind, Lsn, Remedy, TableOid, TablePositions};
 use tokio::sync::{Semaphore, oneshot};
 
-use super::spill::{self, IN_MEMORY_BYTES};
+use super::foreign::DeleteCheck;
+use super::item_file::{ItemFile, ItemWriter};
 use super::{Mode, Run, Table, Target};
 use crate::cdc::publication::SourceObjects;
 use crate::runtime::verification::{self, Verification};
-use crate::runtime::writers;
-
-/// The number of keys that are read ahead from a file.
-const BUFFERED_KEYS: usize = 1_000;
-/// The size of their old rows at which fewer are.
-const BUFFERED_BYTES: usize = 2 << 20;
 
 /// The rows of a table, and the offsets of its topic, beyond which a check is given up.
 pub(super) const CHECK_ROWS_MAX: u64 = 1_000_000;
@@ -37,8 +28,7 @@ pub(super) const CHECK_ROWS_MAX: u64 = 1_000_000;
 /// The repairs of a node compare one at a time, which bounds their memory.
 static THREADS: Semaphore = Semaphore::const_new(1);
 
-/// The result for each table. A permanent error ends its repair.
-pub(crate) type RepairOutcomes = Vec<(TableOid, Result<Differences, Fault>)>;
+type RepairOutcomes = Outcomes<KeyFile>;
 
 /// What a comparison needs from the running pipeline.
 pub(crate) struct RepairInput {
@@ -49,17 +39,7 @@ pub(crate) struct RepairInput {
     pub(crate) objects: SourceObjects,
     pub(crate) other_topics: Vec<String>,
     pub(crate) encoding: Arc<TablePositions>,
-    /// Tables that share a topic.
-    pub(crate) tables: Vec<TableOid>,
-    /// Those of them whose repair only restores TOAST values.
-    pub(crate) only_values: Vec<TableOid>,
-    /// Further tables of that topic, whose records may not show which keys they have.
-    pub(crate) doubtful_tables: Vec<TableOid>,
-    /// Those of `tables` that have a changelog.
-    pub(crate) changelogs: BTreeMap<TableOid, ChangelogScope>,
-    /// Those whose name another table of the topic has had, with another key.
-    pub(crate) with_predecessor: Vec<TableOid>,
-    pub(crate) mode: Mode,
+    pub(crate) request: ComparisonRequest,
 }
 
 /// A comparison on its own thread. Dropping it stops the thread.
@@ -80,9 +60,9 @@ impl RepairComparison {
     /// Waits for the node's other repairs, and starts the comparison.
     pub(crate) async fn start(input: RepairInput) -> Result<Self, Fault> {
         let permit = THREADS.acquire().await.map_err(|_| ended())?;
-        let tables = input.tables.clone();
+        let tables = input.request.tables.keys().copied().collect();
         let other_topics = input.other_topics.clone();
-        let mode = input.mode;
+        let mode = input.request.mode;
         let (sender, result) = oneshot::channel();
         let verification =
             verification::spawn(permit, async move |verification: &Verification| {
@@ -116,96 +96,31 @@ fn ended() -> Fault {
 }
 
 /// The keys under which a topic differs from one table.
-pub(crate) struct Differences {
-    /// The source columns of each key's values.
-    pub(crate) columns: Vec<String>,
-    pub(crate) count: usize,
-    /// The number of keys that only the topic has, that only the table has, and that both have.
-    pub(crate) extra: u64,
-    pub(crate) missing: u64,
-    pub(crate) shared: u64,
-    /// Whether missing and extra rows were left out.
-    pub(crate) only_values: bool,
-    /// Whether these are all differences, because no truncate interfered.
-    pub(crate) is_complete: bool,
-    /// Whether retention may have removed the records of extra rows.
-    pub(crate) has_expired_records: bool,
-    /// Why further differences cannot be repaired.
-    pub(crate) leftover: Option<Fault>,
-    pub(crate) continuity: Continuity,
-    file: BufReader<SpooledTempFile>,
-    unread: usize,
-}
+pub(crate) type KeyFile = ItemFile<(Pass, LookupKey)>;
 
-impl Differences {
-    /// Whether the topic is known to equal the table.
-    pub(crate) fn is_empty(&self) -> bool {
-        self.count == 0 && self.is_complete && self.leftover.is_none()
+impl KeyStore for KeyFile {
+    fn rewind(&mut self) -> Result<(), Fault> {
+        self.restart()
     }
 
-    /// Starts reading the keys from the beginning.
-    pub(crate) fn rewind(&mut self) -> Result<(), Fault> {
-        self.unread = self.count;
-        self.file.rewind().map_err(spill::fault)
-    }
-
-    /// Tops up `keys` with those of a pass. Returns whether it has any.
-    pub(crate) fn fill(&mut self, keys: &mut Vec<LookupKey>, pass: Pass) -> Result<bool, Fault> {
-        let size = |key: &LookupKey| key.delivered.as_ref().map_or(0, DeliveredRow::size);
-        let mut bytes: usize = keys.iter().map(size).sum();
-        while self.unread > 0 && keys.len() < BUFFERED_KEYS && bytes < BUFFERED_BYTES {
-            let stored: StoredKey =
-                bincode::decode_from_std_read(&mut self.file, standard()).map_err(spill::fault)?;
-            self.unread -= 1;
-            if stored.pass == pass {
-                let StoredKey { values, delivered, .. } = stored;
-                let key = LookupKey { values, delivered, is_extra: pass == Pass::Extra };
-                bytes += size(&key);
-                keys.push(key);
+    fn next_key(&mut self, pass: Pass) -> Result<Option<LookupKey>, Fault> {
+        while let Some((stored_pass, key)) = self.read()? {
+            if stored_pass == pass {
+                return Ok(Some(key));
             }
         }
-        Ok(!keys.is_empty())
+        Ok(None)
     }
-}
-
-/// The groups in which a round writes its keys, in this order.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, bincode::Encode, bincode::Decode)]
-pub(crate) enum Pass {
-    /// The keys that only the topic has.
-    Extra,
-    /// The other keys that differ.
-    Different,
-    /// The listed keys of a changelog. The topic has no row for those that are still withheld by then.
-    Listed,
-}
-
-#[derive(bincode::Encode, bincode::Decode)]
-struct StoredKey {
-    pass: Pass,
-    values: Vec<Option<String>>,
-    delivered: Option<DeliveredRow>,
 }
 
 /// The differences of one table while they are found.
+#[derive(Default)]
 struct Collected {
-    file: BufWriter<SpooledTempFile>,
-    count: usize,
+    keys: ItemWriter<(Pass, LookupKey)>,
     extra: u64,
     missing: u64,
     /// Why an extra row was left out, and the remedy.
     kept_extra: Option<(&'static str, Remedy)>,
-}
-
-impl Default for Collected {
-    fn default() -> Self {
-        Self {
-            file: BufWriter::new(tempfile::spooled_tempfile(IN_MEMORY_BYTES)),
-            count: 0,
-            extra: 0,
-            missing: 0,
-            kept_extra: None,
-        }
-    }
 }
 
 impl Collected {
@@ -215,44 +130,20 @@ impl Collected {
         table: &Table,
         difference: Difference,
     ) -> Result<(), Fault> {
-        let Difference { correction, mut locator, delivered, .. } = difference;
         let Some(relation) = table.relation.as_ref() else { return Ok(()) };
-        self.extra += u64::from(correction.is_for_extra_row());
-        self.missing += u64::from(matches!(correction, Correction::Write));
-        let pass = match correction {
-            Correction::Write | Correction::Overwrite => Pass::Different,
-            Correction::Delete { .. } if !table.caveats.contains(&Caveat::SharedTopic) => {
-                Pass::Extra
-            }
-            Correction::Delete { .. } => return self.keep_extra(Caveat::SharedTopic),
-            Correction::Keep(caveat) => return self.keep_extra(caveat),
-        };
-        if pass == Pass::Extra {
-            for (value, at) in locator.iter_mut().zip(relation.locating_columns()) {
-                let Some(delivered) = value else { continue };
-                let Some(text) = source_text(&task.format, &relation.columns[at], delivered) else {
-                    self.kept_extra = Some((
-                        "the format does not preserve the values of its key",
-                        "delete them in the consumer".into(),
-                    ));
-                    return Ok(());
-                };
-                *delivered = text;
-            }
-        }
-        self.store(&StoredKey { pass, values: locator, delivered })
-    }
+        self.extra += u64::from(difference.correction.is_for_extra_row());
+        self.missing += u64::from(difference.correction == Correction::Write);
 
-    fn store(&mut self, key: &StoredKey) -> Result<(), Fault> {
-        self.count += 1;
-        bincode::encode_into_std_write(key, &mut self.file, standard())
-            .map(drop)
-            .map_err(spill::fault)
+        match LookupKey::for_difference(&task.format, relation, difference) {
+            Ok(key) => return self.keys.push(&(key.pass(), key)),
+            Err(reason) => self.kept_extra = Some(reason),
+        }
+        Ok(())
     }
 
     /// Adds the listed keys of a changelog, given the `columns` of the table's other keys.
     fn add_listed(&mut self, table: &Table, columns: &[String]) -> Result<(), Fault> {
-        let Some(ChangelogScope { is_withheld: true, listed }) = &table.changelog else {
+        let Some(ChangelogScope { is_withheld: true, listed }) = &table.history.changelog else {
             return Ok(());
         };
         // The scan may then have missed a change that was withheld before the round.
@@ -268,18 +159,13 @@ impl Collected {
         if columns.starts_with(&listed.columns) {
             for mut values in listed.values() {
                 values.resize(columns.len(), None);
-                self.store(&StoredKey { pass: Pass::Listed, values, delivered: None })?;
+                self.keys.push(&(Pass::Listed, LookupKey::new(values)))?;
             }
         }
         Ok(())
     }
 
-    fn keep_extra(&mut self, reason: Caveat) -> Result<(), Fault> {
-        self.kept_extra = Some(reason.explain());
-        Ok(())
-    }
-
-    fn finish(mut self, task: &PostgresTask, table: Table) -> Result<Differences, Fault> {
+    fn finish(mut self, task: &PostgresTask, table: Table) -> Result<Differences<KeyFile>, Fault> {
         let refusal = |message: &str, remedy: Remedy| {
             Fault::new(FaultKind::SourceState, format!("table {}", table.name), message)
                 .remedy(remedy)
@@ -310,12 +196,12 @@ impl Collected {
         let kept_extra = self.kept_extra.or(unreadable).map(|(why, remedy)| {
             refusal(&format!("its topic's extra rows were not deleted, because {why}"), remedy)
         });
-        let file = self.file.into_inner().map_err(|it| spill::fault(it.error()))?;
+        let keys = self.keys.finish()?;
         Ok(Differences {
             columns,
             continuity: tally.continuity,
             missing: self.missing,
-            count: self.count,
+            count: keys.count(),
             extra: self.extra,
             shared: tally.rows.saturating_sub(self.missing),
             only_values: false,
@@ -324,38 +210,8 @@ impl Collected {
             is_complete: !tally.caveats.contains(&Caveat::Truncated)
                 && tally.missing + tally.extra == 0,
             leftover: unencodable.or(kept_extra),
-            file: BufReader::new(file),
-            unread: 0,
+            keys,
         })
-    }
-}
-
-/// Keeps a repair from deleting the rows of other writers.
-struct DeleteCheck<'a> {
-    task: &'a PostgresTask,
-    owner: &'a Owner,
-    target: &'a Settings,
-    topic: &'a str,
-    /// Read at the first delete. The topic has been read by then, so none of its writers is missed.
-    foreign: Option<ForeignRecords>,
-}
-
-impl DeleteCheck<'_> {
-    fn is_foreign(&mut self, correction: &Correction) -> Result<bool, Fault> {
-        let Correction::Delete { partition, offset } = correction else { return Ok(false) };
-        if self.task.snapshot.delete_foreign_rows {
-            return Ok(false);
-        }
-        let foreign = match &self.foreign {
-            Some(foreign) => foreign,
-            None => {
-                let writers =
-                    writers::read(self.target, &self.owner.cluster, &self.owner.shard.task)?;
-                self.foreign
-                    .insert(writers.foreign_records(self.topic, self.task.replaces_debezium()))
-            }
-        };
-        Ok(foreign.contains(*partition, *offset))
     }
 }
 
@@ -370,10 +226,11 @@ pub(super) fn too_large(topic: &str) -> Fault {
 }
 
 async fn compare(verification: &Verification, input: RepairInput) -> Result<RepairOutcomes, Fault> {
-    let RepairInput { task, source, target, objects, other_topics, encoding, mode, .. } = input;
-    let names = objects.published();
-    let requested = input.tables;
-    let tables = requested.iter().chain(&input.doubtful_tables);
+    let RepairInput { task, source, target, objects, other_topics, encoding, .. } = input;
+    let ComparisonRequest { mode, tables: requested, doubtful_tables, first_offsets } =
+        input.request;
+    let names = objects.publications.published();
+    let tables = requested.keys().chain(&doubtful_tables);
     let tables = tables.filter_map(|oid| Some(names.get(oid)?.to_string())).collect();
     let order = VerifyStart { other_topics, ..VerifyStart::default() };
     let request = VerifyTaskRequest { tables, ..VerifyTaskRequest::default() };
@@ -393,34 +250,43 @@ async fn compare(verification: &Verification, input: RepairInput) -> Result<Repa
             continue;
         }
         for table in &mut tables {
-            table.changelog = input.changelogs.get(&table.oid).cloned();
-            table.has_predecessor = input.with_predecessor.contains(&table.oid);
+            if let Some(compared) = requested.get(&table.oid) {
+                table.history = compared.history.clone();
+            }
         }
+
         run.wait_for_delivery().await?;
-        let windows = cluster.open(&[&topic])?;
+        let mut windows = cluster.open(&[&topic])?;
+        for window in &mut windows {
+            window.skip_to(&first_offsets);
+        }
         if mode == Mode::Check && windows.iter().any(|it| it.offsets > CHECK_ROWS_MAX) {
             return Err(too_large(&topic));
         }
         let mut collected = BTreeMap::<TableOid, Collected>::new();
-        let mut deletes = DeleteCheck {
-            task,
-            owner: &input.owner,
-            target: &target,
-            topic: &topic,
-            foreign: None,
-        };
+        let mut deletes = DeleteCheck::new(task, &input.owner, &target);
+        let only_values = |table| requested.get(&table).is_some_and(|it| it.only_values);
         let mut accept = |table: &Table, mut difference: Difference| {
             // A topic without deletes is meant to keep the rows that its table has lost.
             let is_meant = difference.correction.is_for_extra_row()
                 && rules.rule(&table.name).is_some_and(|it| !it.operations.delete);
-            let is_ignored = difference.correction != Correction::Overwrite
-                && input.only_values.contains(&table.oid);
-            if is_meant || is_ignored || !requested.contains(&table.oid) {
+            let is_ignored =
+                difference.correction != Correction::Overwrite && only_values(table.oid);
+            // Such a row may have values that the rule now hides.
+            if (is_meant && !table.history.has_new_rule)
+                || is_ignored
+                || !requested.contains_key(&table.oid)
+            {
                 return Ok(());
             }
-            let may_delete = mode == Mode::Repair && !table.caveats.contains(&Caveat::SharedTopic);
-            if may_delete && deletes.is_foreign(&difference.correction)? {
-                difference.correction = Correction::Keep(Caveat::ForeignRow);
+            if is_meant {
+                difference.correction = Correction::Keep(Caveat::OperationsFiltered);
+            } else if table.caveats.contains(&Caveat::SharedTopic)
+                && matches!(difference.correction, Correction::Delete { .. })
+            {
+                difference.correction = Correction::Keep(Caveat::SharedTopic);
+            } else if mode == Mode::Repair {
+                deletes.apply(&topic, &mut difference.correction)?;
             }
             collected.entry(table.oid).or_default().add(task, table, difference)
         };
@@ -428,10 +294,10 @@ async fn compare(verification: &Verification, input: RepairInput) -> Result<Repa
         for table in tables {
             let oid = table.oid;
             let differences = collected.remove(&oid).unwrap_or_default().finish(task, table);
-            let only_values = input.only_values.contains(&oid);
+            let only_values = only_values(oid);
             outcomes.push((oid, differences.map(|it| Differences { only_values, ..it })));
         }
     }
-    outcomes.retain(|(oid, _)| requested.contains(oid));
+    outcomes.retain(|(oid, _)| requested.contains_key(oid));
     Ok(outcomes)
 }

@@ -89,12 +89,7 @@ impl Run<'_> {
         }
         if let Some(index) = table.index {
             collector.finish_table(index);
-            if table.has_predecessor {
-                collector.set_predecessor(index);
-            }
-            if let Some(scope) = table.changelog.clone() {
-                collector.set_changelog(index, scope);
-            }
+            collector.set_history(index, table.history.clone());
         }
         Ok(())
     }
@@ -102,7 +97,13 @@ impl Run<'_> {
     pub(super) fn heap(&self, table: &Table) -> Heap {
         Heap {
             source: self.source.clone(),
-            publications: self.objects.names().into_iter().map(str::to_owned).collect(),
+            publications: self
+                .objects
+                .publications
+                .names()
+                .into_iter()
+                .map(str::to_owned)
+                .collect(),
             oid: table.oid,
             rule: self.objects.tables().rule(&table.name).cloned(),
         }

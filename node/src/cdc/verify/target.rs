@@ -9,14 +9,16 @@ use tidewire_kafka::{
     Fetched, Isolation, PartitionReader, Settings, SourcePartition, SourceRecord,
 };
 use tidewire_node_core::cdc::verify::TopicRecord;
+use tidewire_shared::table_catalog::PartitionOffsets;
 use tidewire_shared::{Fault, FaultKind};
-
-use crate::runtime::verification::Verification;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_TIMEOUT: Duration = Duration::from_millis(200);
 /// How long reading may make no progress, for example behind another producer's open transaction.
 const STALL_TIMEOUT: Duration = Duration::from_secs(90);
+
+/// Receives what a comparison is doing. An error ends the work.
+pub(super) type Progress<'a> = &'a dyn Fn(String) -> Result<(), Fault>;
 
 /// The cluster that has the topics.
 pub(super) struct Target<'a> {
@@ -25,14 +27,37 @@ pub(super) struct Target<'a> {
 }
 
 /// A topic, and the offsets at which the window of its comparison starts.
+#[derive(Clone, Default)]
 pub(super) struct Window {
     pub(super) topic: String,
     starts: Vec<i64>,
+    /// Where reading begins, unless at the start of a partition.
+    first_offsets: PartitionOffsets,
     /// The number of offsets before the window, which is at least that of the records.
     pub(super) offsets: u64,
 }
 
 impl Window {
+    /// Returns the end of each partition when the window was opened.
+    pub(super) fn starts(&self) -> PartitionOffsets {
+        (0..).zip(self.starts.iter().copied()).collect()
+    }
+
+    /// Leaves the records before `offsets` unread, unless the topic has lost those offsets since.
+    pub(super) fn skip_to(&mut self, offsets: &PartitionOffsets) {
+        let starts = self.starts();
+        if offsets.iter().all(|(partition, offset)| Some(offset) <= starts.get(partition)) {
+            self.first_offsets.clone_from(offsets);
+            let unread =
+                starts.iter().map(|(partition, end)| end.abs_diff(self.first_offset(*partition)));
+            self.offsets = self.offsets.min(unread.sum());
+        }
+    }
+
+    fn first_offset(&self, partition: u32) -> i64 {
+        self.first_offsets.get(&partition).copied().unwrap_or(0)
+    }
+
     /// The number of the topic's partitions.
     pub(super) fn partitions(&self) -> u32 {
         u32::try_from(self.starts.len()).unwrap_or(u32::MAX)
@@ -55,8 +80,7 @@ impl<'a> Target<'a> {
     /// Starts a window at the current end of each topic. The last stable offset can be much earlier, and a
     /// window from there would accept states that the topic has already lost.
     pub(super) fn open(&self, topics: &[&str]) -> Result<Vec<Window>, Fault> {
-        let empty =
-            |topic: &&str| Window { topic: (*topic).to_owned(), starts: Vec::new(), offsets: 0 };
+        let empty = |topic: &&str| Window { topic: (*topic).to_owned(), ..Window::default() };
         let mut windows = Vec::from_iter(topics.iter().map(empty));
         for Log { topic, offsets, .. } in self.logs(topics)? {
             windows[topic].starts.push(offsets.end);
@@ -69,15 +93,16 @@ impl<'a> Target<'a> {
     /// the indexes of the topics from which retention has removed earlier records.
     pub(super) fn read(
         &self,
-        windows: &[&Window],
-        verification: &Verification,
+        windows: &[Window],
+        progress: Progress<'_>,
         mut accept: impl FnMut(usize, &[TopicRecord<'_>]) -> Result<(), Fault>,
     ) -> Result<BTreeSet<usize>, Fault> {
         let topics = Vec::from_iter(windows.iter().map(|window| window.topic.as_str()));
         let logs = self.logs(&topics)?;
-        let from = logs
-            .iter()
-            .map(|it| SourcePartition::new(topics[it.topic], it.partition, it.offsets.start));
+        let first = |log: &Log| windows[log.topic].first_offset(log.partition);
+        let from = logs.iter().map(|it| {
+            SourcePartition::new(topics[it.topic], it.partition, it.offsets.start.max(first(it)))
+        });
         let mut reader = PartitionReader::open(self.settings, POLL_TIMEOUT)?;
         reader.assign(&Vec::from_iter(from), logs.iter().map(|log| log.offsets.end))?;
 
@@ -88,8 +113,8 @@ impl<'a> Target<'a> {
         while let before @ 1.. = remaining(&reader) {
             let percent = (total - before) * 100 / total;
             let topic = reader.first_unread_slot().map_or("", |slot| topics[logs[slot].topic]);
-            verification.progress(format!("reading topic {topic}: {percent}%"))?;
-            let fetched = reader.next(POLL_TIMEOUT)?;
+            progress(format!("reading topic {topic}: {percent}%"))?;
+            let fetched = reader.next(POLL_TIMEOUT).map_err(explain_denial)?;
             let mut by_topic = BTreeMap::<usize, Vec<_>>::new();
             for record in fetched.iter().flat_map(Fetched::records) {
                 let SourceRecord { slot, offset, key, value, .. } = record;
@@ -113,7 +138,7 @@ impl<'a> Target<'a> {
                 return Err(reader.unreachable().map_or_else(|| stalled(topic), |it| it.fault));
             }
         }
-        Ok(logs.iter().filter(|log| log.offsets.start > 0).map(|log| log.topic).collect())
+        Ok(logs.iter().filter(|log| log.offsets.start > first(log)).map(|log| log.topic).collect())
     }
 
     fn logs(&self, topics: &[&str]) -> Result<Vec<Log>, Fault> {
@@ -136,6 +161,16 @@ impl<'a> Target<'a> {
         let offsets = lows.into_iter().zip(ends).map(|(low, end)| low..end);
         let logs = partitions.into_iter().zip(offsets);
         Ok(logs.map(|((topic, partition), offsets)| Log { topic, partition, offsets }).collect())
+    }
+}
+
+/// The usual remedy of a denial names the rights that writing needs.
+fn explain_denial(fault: Fault) -> Fault {
+    match fault.kind {
+        FaultKind::TargetDenied => {
+            fault.remedy("grant the task's user Describe and Read on its target topics")
+        }
+        _ => fault,
     }
 }
 

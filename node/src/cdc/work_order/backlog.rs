@@ -35,6 +35,8 @@ pub(crate) async fn count(cluster: &ClusterId, order: CountBacklog) -> Result<Ba
     let mut objects = SourceObjects::new(&spec, &shard);
     objects.resolve(&mut sql).await?;
     let lsns = Lsn(order.durable_lsn)..end;
-    let changes = slot::count_changes(slot_server.sql(&sql), &name, &objects.names(), lsns).await?;
+    let changes =
+        slot::count_changes(slot_server.sql(&sql), &name, &objects.publications.names(), lsns)
+            .await?;
     Ok(Backlog { changes: Some(changes), wal_bytes })
 }

@@ -1,7 +1,9 @@
 //! Serves `task consumer`: describes tables as a snapshot would, and passes them to the templates.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use tidewire_kafka::Settings;
 use tidewire_node_core::cdc::batch::ChangeBatch;
 use tidewire_node_core::cdc::changelog;
 use tidewire_node_core::cdc::consumer::{Consumer, TableTopic};
@@ -17,6 +19,7 @@ use tidewire_shared::spec::{PostgresTask, SnapshotMode};
 use tidewire_shared::{ClusterId, Fault, FaultKind, Lsn, TableOid, TablePositions};
 
 use super::{parse_postgres, source};
+use crate::cdc::monitor::cleanup_policies;
 use crate::cdc::publication::SourceObjects;
 use crate::runtime::work_order::first_shard;
 
@@ -34,9 +37,17 @@ pub(crate) async fn define(
     objects.set_topic_names(TopicNames::reported(&order.table_topics));
     objects.resolve(&mut source.connect().await?).await?;
     let tables = objects.tables();
-    let published = objects.published();
-    let mut reader = TableReader::open(&source, &objects.names()).await?;
+    let published = objects.publications.published();
+    let mut reader = TableReader::open(&source, &objects.publications.names()).await?;
     let mut decoder = decoder(&mut reader, tables).await?;
+
+    let wanted = order.tables.iter().filter_map(|oid| tables.rule(published.get(&TableOid(*oid))?));
+    let topics = wanted.map(|rule| tables.topic_of(rule).to_owned()).filter(|it| !it.is_empty());
+    let mut policies = BTreeMap::new();
+    if consumer == Consumer::Flink && changelog::is_enabled(task) {
+        let settings = Settings::new(&task.target, task.limits.record_bytes)?;
+        policies = cleanup_policies(settings, topics.collect()).await?;
+    }
 
     let mut definitions = Vec::new();
     for oid in order.tables.into_iter().map(TableOid) {
@@ -61,6 +72,7 @@ pub(crate) async fn define(
             is_shared: is_shared(topic, task, tables, &order.other_topics),
             is_changelog: changelog::applies(task, rule, &chunk.shape.facts)
                 && task.snapshot.mode == SnapshotMode::Initial
+                && policies.get(topic).is_some_and(|policy| !policy.contains("compact"))
                 && !order.invalid_changelogs.contains(&oid.0),
         };
         let (text, fault) = match consumer.definition(&table) {

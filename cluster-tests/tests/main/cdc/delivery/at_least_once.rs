@@ -153,12 +153,11 @@ fn pause_after_catching_up_repeats_nothing() {
 /// further records.
 #[test]
 fn owner_writes_nothing_until_its_expired_lease_is_renewed() {
-    const LONGER_THAN_A_LEASE: Duration = Duration::from_secs(6);
     let task = CdcTask::named("expired-lease").cluster(TestCluster::start(1, 1));
     let mut task = task.with(AT_LEAST_ONCE).format(Format::CanalJson).start();
     let coordinator = task.cluster.leader().unwrap().name;
     task.cluster.kill(&coordinator).unwrap();
-    thread::sleep(LONGER_THAN_A_LEASE);
+    thread::sleep(faults::LONGER_THAN_A_LEASE);
 
     task.insert(1..=1);
     until("the node stops writing", || {

@@ -5,13 +5,10 @@ use tidewire_cluster_tests::prelude::*;
 
 use crate::cdc::support::restarts;
 
-/// Longer than a lease.
-const FREEZE_DURATION: Duration = Duration::from_secs(6);
-
 #[test]
 fn replaced_owner_writes_nothing() {
     let mut task = CdcTask::for_faults("zombie", TestCluster::for_freezes(1, 2));
-    task.prove_under_load(|task| faults::freeze_owner(task, FREEZE_DURATION)).unwrap();
+    task.prove_under_load(|task| faults::freeze_owner(task, faults::LONGER_THAN_A_LEASE)).unwrap();
 }
 
 fn survives_frozen_at(point: &str) {
@@ -19,7 +16,8 @@ fn survives_frozen_at(point: &str) {
         &format!("zombie-{}", point.replace('_', "-")),
         TestCluster::for_freezes(1, 2),
     );
-    task.prove_under_load(|task| faults::freeze_at(task, point, FREEZE_DURATION)).unwrap();
+    task.prove_under_load(|task| faults::freeze_at(task, point, faults::LONGER_THAN_A_LEASE))
+        .unwrap();
 }
 
 #[test]

@@ -98,17 +98,12 @@ fn scan_that_starts_over_continues_as_a_repair_across_kills() {
 }
 
 #[test]
-fn requested_snapshot_and_truncate_become_repairs() {
+fn requested_snapshot_repeats_no_row() {
     let mut task = with_rows("refilled", 200).start();
     task.catch_up();
     task.run("snapshot --wait");
     assert_eq!(task.kafka.records(&task.name).len(), 200);
-
-    task.sql(
-        "TRUNCATE t; INSERT INTO t SELECT label(g), g, g % 2 FROM generate_series(150, 250) g",
-    );
     assert_valid(&mut task);
-    assert!(has_update_of_a_repair(&task));
 }
 
 #[test]
@@ -179,4 +174,23 @@ fn repair_takes_its_old_rows_from_avro_records() -> Result<()> {
     let events = values.map(|value| registry.decode(&value).unwrap().unwrap().1);
     assert_eq!(changelog::consume(events)?.len(), 19);
     Ok(())
+}
+
+#[test]
+fn recovery_withholds_changes_only_until_its_deadline() {
+    let mut task =
+        with_rows("deadline", 20).cluster(TestCluster::with_timer("withholding=3s")).start();
+    task.catch_up();
+    task.update("snapshot.rowsPerSecond: 1");
+    task.drop_slot("INSERT INTO t SELECT label(g), g, 0 FROM generate_series(21, 9000) g");
+    task.wait_for_error("Failed", &["task recover"]);
+    task.output("recover --yes --timeout 5s");
+    task.wait_for_log(&["the gap of table public.t ends at"]);
+
+    task.sql("INSERT INTO t VALUES ('after the deadline', 0, 0)");
+    until("the change arrives", || {
+        task.kafka.values(&task.name).concat().contains("after the deadline")
+    });
+    let table = wait_for_drift(&task, "t", "changelog_broken");
+    assert!(table["repair"].is_object(), "{table}");
 }

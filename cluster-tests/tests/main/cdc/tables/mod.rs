@@ -10,8 +10,10 @@ mod polardb;
 mod recovery;
 mod repair;
 mod repair_keys;
+mod repair_schedule;
 mod replaced_server;
 mod replica_identity;
+mod rule_edits;
 mod scans;
 mod schema_changes;
 mod selection;
@@ -20,6 +22,7 @@ mod snapshot_faults;
 mod snapshots;
 mod topic_names;
 mod topic_settings;
+mod truncates;
 mod values;
 mod verify;
 

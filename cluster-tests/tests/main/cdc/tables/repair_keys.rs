@@ -169,3 +169,19 @@ fn keys_that_lack_a_new_key_column_are_replaced() {
     assert_eq!(Value::from_iter(keys), json!([{"zone": 7, "id": 1}, {"zone": 7, "id": 2}]));
     assert_matches(&task, "");
 }
+
+#[test]
+fn keys_that_the_new_key_column_cannot_hold_are_deleted_by_their_bytes() {
+    let mut task = CdcTask::named("rekeyed-uuid").with(DEBEZIUM).partitions(3).start();
+    task.insert(1..=2);
+    task.catch_up();
+    task.sql(
+        "ALTER TABLE t RENAME id TO provider_id;
+         ALTER TABLE t DROP CONSTRAINT t_pkey, ADD id uuid PRIMARY KEY DEFAULT gen_random_uuid()",
+    );
+    wait_for_drift(&task, "t", "rewritten");
+
+    task.run("verify --repair --yes");
+    let expected = task.texts(r#"SELECT format('{"id":"%s"}', id) FROM t ORDER BY id"#);
+    assert_eq!(live_keys(&task), expected);
+}

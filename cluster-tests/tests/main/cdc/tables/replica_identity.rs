@@ -34,7 +34,7 @@ fn new_partition_without_identity_full_is_replicated() {
         "INSERT t 1, INSERT t 11, UPDATE t 1, UPDATE t 11, DELETE t 11, INSERT t 12, DELETE t 12"
     );
     task.wait_for_log(&[
-        "partition public.p2",
+        "table public.p2 has a different replica identity",
         r#"ALTER TABLE "public"."p2" REPLICA IDENTITY FULL"#,
     ]);
 }
@@ -58,7 +58,7 @@ fn row_filter_outside_the_replica_identity_fails_the_task_but_not_the_applicatio
     assert_eq!(task.delivered(), ["INSERT t 1", "INSERT t 2"]);
     task.sql("ALTER TABLE t REPLICA IDENTITY DEFAULT");
     update_with_retry(&mut task);
-    let cause = "`where` condition needs column note";
+    let cause = "without note, which its `where` condition needs";
     task.wait_for_error("Failed", &["SourceState", cause, "REPLICA IDENTITY FULL"]);
     // Resumed without a repair, the task runs until it needs the missing old value, then reports
     // the remaining remedy.
@@ -93,7 +93,7 @@ fn lost_replica_identity_is_logged_with_remedy() {
     let mut task = CdcTask::start("unkeyed");
     task.sql("ALTER TABLE t DROP CONSTRAINT t_pkey");
     task.wait_for_log(&[
-        "table public.t no longer has a usable replica identity",
+        "table public.t has no usable replica identity",
         r#"ALTER TABLE "public"."t" REPLICA IDENTITY FULL;"#,
     ]);
     let status = task.wait_for(|status| status["health"] == "degraded");

@@ -96,3 +96,40 @@ fn table_that_loses_its_key_leaves_the_publication_and_is_repaired_on_its_return
     assert_topic_equals(&mut task, "t");
     task.wait_healthy();
 }
+
+#[test]
+fn dropped_partition_of_an_excluded_table_is_not_delivered() {
+    let schema = format!(
+        "{TABLE}; CREATE TABLE hidden (id int PRIMARY KEY) PARTITION BY RANGE (id);
+         CREATE TABLE part PARTITION OF hidden DEFAULT; CREATE PUBLICATION theirs FOR ALL TABLES"
+    );
+    let keys = "objects.0.tables: ['public.*']
+        objects.0.exclude: [public.hidden]
+        partitionedTables: leaves
+        source.publication: {mode: existing, name: theirs}";
+    let mut task = CdcTask::named("dropped-leaf").schema(&schema).with(keys).start();
+    task.pause();
+    task.sql("INSERT INTO hidden VALUES (1); INSERT INTO t VALUES (2); DROP TABLE part");
+    task.resume();
+
+    task.catch_up();
+    assert_eq!(task.ids(), [2]);
+    task.wait_for_log(&["public.part", "may have been a partition of an excluded table"]);
+}
+
+#[test]
+fn new_table_waits_for_a_leader_while_the_others_continue() {
+    let task = CdcTask::named("leaderless-join").cluster(TestCluster::start(1, 1));
+    let mut task = task.with("objects.0.tables: ['public.*']").start();
+    task.catch_up();
+    let coordinator = task.cluster.leader().unwrap().name;
+    task.cluster.kill(&coordinator).unwrap();
+
+    task.sql("CREATE TABLE later (id int PRIMARY KEY)");
+    until("the table is noticed", || task.cluster.logged("new tables match the task").unwrap() > 0);
+    task.insert(1..=1);
+    until("the row arrives", || task.kafka.records(&task.name).len() == 1);
+
+    task.cluster.restart(&coordinator).unwrap();
+    super::wait_for_table(&task, "later", |table| table["state"] == "streaming");
+}

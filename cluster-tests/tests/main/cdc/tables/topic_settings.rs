@@ -55,7 +55,11 @@ fn topic_of_a_keyed_table_is_compacted_and_outlasts_its_key() {
     };
     assert_eq!(
         configs("t"),
-        json!({"cleanup.policy": "compact", "min.compaction.lag.ms": "604800000"})
+        json!({
+            "cleanup.policy": "compact",
+            "min.compaction.lag.ms": "604800000",
+            "max.compaction.lag.ms": "1209600000",
+        })
     );
     assert_eq!(configs("log"), json!({}));
     cluster().assert_precheck(&task.document, "topic_policy", "pass", &[]);
@@ -66,4 +70,51 @@ fn topic_of_a_keyed_table_is_compacted_and_outlasts_its_key() {
     wait_for_drift(&task, "t", "changes_rejected");
     task.sql("ALTER TABLE t ADD PRIMARY KEY (id)");
     until("the row is delivered", || first_difference(&mut task, "t").is_none());
+}
+
+#[test]
+fn topic_is_created_despite_a_short_maximum_lag_of_the_brokers() {
+    let mut options = tidewire_testbed::servers::KafkaOptions::default();
+    options.settings.push(("log.cleaner.max.compaction.lag.ms".into(), "86400000".into()));
+    let mut task = start("short-lag", &Broker::start(options), "");
+    task.insert(1..=1);
+    assert_topic_equals(&mut task, "t");
+}
+
+#[test]
+fn topic_that_ceases_to_be_compacted_is_reported_and_recreated_as_compacted() {
+    let changelogs = "snapshot: {mode: initial, onDrift: repair, method: auto}";
+    let mut task = start("uncompacted", kafka(), changelogs);
+    task.sql("CREATE TABLE whole (id int PRIMARY KEY); ALTER TABLE whole REPLICA IDENTITY FULL");
+    wait_for_table(&task, "whole", |table| table["state"] == "streaming");
+    assert_mentions(&task.run("consumer --for flink --table whole"), &["upsert-kafka"]);
+
+    let topic = "uncompacted.public.t";
+    kafka().alter_topic_config(topic, &[("cleanup.policy", Some("delete"))]).unwrap();
+    wait_for_drift(&task, "t", "topic_expires");
+
+    kafka().delete_topic(topic).unwrap();
+    let table =
+        wait_for_table(&task, "t", |table| table["error"].to_string().contains("was deleted"));
+    assert_mentions(
+        &table.to_string(),
+        &["--config", "cleanup.policy=compact", "min.compaction.lag.ms"],
+    );
+}
+
+#[test]
+fn table_that_has_left_is_shown_with_its_topic() {
+    let mut task = start("former-tables", kafka(), "unpublishableTables: leave_out");
+    task.sql("INSERT INTO t VALUES (1); INSERT INTO log VALUES (1)");
+    task.catch_up();
+    task.sql("DROP TABLE log; CREATE SCHEMA archive; ALTER TABLE t SET SCHEMA archive");
+
+    for name in ["t", "log"] {
+        let table = wait_for_table(&task, name, |table| table["state"] == "left_out");
+        assert_mentions(
+            &table.to_string(),
+            &[&format!("topic former-tables.public.{name} keeps its rows")],
+        );
+    }
+    task.wait_healthy();
 }

@@ -9,7 +9,7 @@ use crate::cdc::facts::record_key;
 const MAX_FORMER_NAMES: usize = 16;
 
 /// Records that a table's records no longer have the name of `layout`.
-pub(crate) fn add_former_name(entry: &mut CatalogEntry, layout: &RecordLayout) {
+pub(super) fn add_former_name(entry: &mut CatalogEntry, layout: &RecordLayout) {
     let name = FormerName { destination: layout.destination, key: layout.key.clone() };
     let names = &mut entry.former_names;
     names.retain(|earlier| *earlier != name);

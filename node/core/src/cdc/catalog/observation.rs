@@ -7,6 +7,7 @@ use tidewire_shared::table_catalog::{ColumnDefinition, HiddenColumn, TableDefini
 use tidewire_shared::{Catalog, CatalogEntry, Lsn, TableOid};
 
 use super::hidden::{HiddenColumns, NumberedColumn, is_hidden};
+use super::rules::treatment;
 use crate::cdc::data_type::built_in;
 use crate::cdc::data_type::money::is_money;
 use crate::cdc::facts::{ColumnFacts, RelationKind, StorageFacts, TableFacts, UniqueKey};
@@ -77,6 +78,7 @@ impl ObservedTable {
             base: built_in::name_of(column.type_oid).is_none().then(|| column.base.clone()),
             fields_hash: storage.composite_columns.get(&column.name).map(|it| name_hash(it)),
             is_delivered: is_delivered(column),
+            treatment: Some(treatment(&rule, &column.name)),
         });
         let has_money = table.columns.iter().any(|it| is_delivered(it) && is_money(&it.base));
         let defaulted = table.columns.iter().filter(|it| it.default.is_some() || it.not_null);

@@ -12,13 +12,13 @@ const SHADING: &str = "org.apache.flink.kafka.shaded.";
 const EPOCH: &str = "TIMESTAMP '1970-01-01 00:00:00'";
 
 const CHANGELOG_NOTE: &str = "\
--- The topic is a changelog until compaction or retention removes records. If a job starts after
--- compaction, or falls behind it, or if you have dismissed a warning of the table, run this first:
---   SET 'table.exec.source.cdc-events-duplicate' = 'true';
+-- The topic is a changelog until retention removes records. Print this definition again if you
+-- make the topic compacted, or the table gets the warning changelog_broken.
 ";
 const UPSERT_NOTE: &str = "\
 -- Flink keeps the last row of each key in its state. A table needs no such state if it has had
--- REPLICA IDENTITY FULL and `snapshot.method: auto` from its first record on.
+-- REPLICA IDENTITY FULL and `snapshot.method: auto` from its first record on, and its topic is
+-- not compacted.
 ";
 
 /// The parts in which the two connectors differ.

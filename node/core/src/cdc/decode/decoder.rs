@@ -6,6 +6,7 @@ mod changelog;
 mod changes;
 mod messages;
 mod snapshot;
+mod truncate;
 mod verify;
 
 use std::collections::HashMap;
@@ -14,6 +15,7 @@ use std::sync::Arc;
 use tidewire_shared::position::InTransaction;
 use tidewire_shared::{Lsn, TableOid, Xid};
 
+pub use self::truncate::{TruncateOutcome, TruncatedTable};
 use super::frames::{self, Frame, Next};
 use super::hypertables::DescribedChunks;
 use super::relations::Relations;
@@ -30,8 +32,8 @@ use crate::cdc::snapshot::{Merger, OrderRequest};
 /// The outcome of one call to [`Decoder::feed`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FeedOutcome {
-    /// The number of input bytes consumed. Unless `need`, `order`, `full` or `snapshot` is set, any
-    /// remainder is an incomplete frame.
+    /// The number of input bytes consumed. Unless `need`, `order`, `truncated`, `full` or `snapshot` is set,
+    /// any remainder is an incomplete frame.
     pub consumed: usize,
     /// Set if decoding needs a table's catalog metadata. Look it up, call [`Decoder::provide`],
     /// then feed the remaining input.
@@ -39,6 +41,9 @@ pub struct FeedOutcome {
     /// Set if decoding needs the order of some keys. Ask the server, call [`Merger::provide_order`], then
     /// feed the remaining input. It takes precedence over `snapshot`.
     pub order: Option<OrderRequest>,
+    /// The tables whose rows the next message truncates. Commit the batch, pass their rows in the topics to
+    /// [`Decoder::delete_truncated`], call [`Decoder::finish_truncate`], then feed the remaining input.
+    pub truncated: Vec<TruncatedTable>,
     /// The batch is ready to encode. Feed the remaining input into the next batch.
     pub full: bool,
     /// The batch must not be encoded yet: it ends inside a transaction that must stay in one batch.
@@ -99,6 +104,8 @@ pub struct Decoder {
     server_wal_end: Lsn,
     merger: Merger,
     snapshot_table: Option<snapshot::SnapshotTable>,
+    /// The tables of the next message, a truncate, whose deletes have been attempted.
+    cleared_tables: Vec<TableOid>,
 }
 
 #[derive(Debug)]
@@ -114,6 +121,8 @@ struct OpenTransaction {
     transaction: Transaction,
     /// Row messages so far.
     sequence: u64,
+    /// The deletes that its truncates have become so far. They have sequence numbers, but no messages.
+    truncate_deletes: u64,
     /// The LSN of the latest message.
     lsn: Lsn,
     /// Whether the latest row message is already durable.
@@ -135,6 +144,7 @@ impl OpenTransaction {
             is_replaying: false,
             transaction,
             sequence: 0,
+            truncate_deletes: 0,
             heartbeats: 0,
             bytes: 0,
             batch_index: None,
@@ -187,6 +197,7 @@ impl Decoder {
             server_wal_end: Lsn::ZERO,
             merger: Merger::new(std::mem::take(&mut options.table_positions)),
             snapshot_table: None,
+            cleared_tables: Vec::new(),
             options,
         }
     }
@@ -224,6 +235,12 @@ impl Decoder {
             }
             match frames::next(rest) {
                 Next::Frame(frame, length) => {
+                    if let Frame::XLogData { start, payload: payload @ [b'T', ..], .. } = frame {
+                        outcome.truncated = self.tables_to_clear(start, payload);
+                        if !outcome.truncated.is_empty() {
+                            break;
+                        }
+                    }
                     self.frame(frame, batch)?;
                     outcome.consumed += length;
                 }
@@ -319,7 +336,8 @@ impl Decoder {
     /// has none, and is treated like idle WAL.
     fn inside(&self) -> Option<InTransaction> {
         let Some(open) = &self.open else { return self.resume };
-        let taken = open.batch_index.map(|_| open.sequence);
+        // The deletes of a truncate precede its message, which may be the first.
+        let taken = (open.batch_index.is_some() && open.sequence > 0).then_some(open.sequence);
         let sequence = taken.max(self.resume.map(|resume| resume.sequence))?;
         let Transaction { final_lsn, xid, .. } = open.transaction;
         Some(InTransaction { final_lsn, xid, sequence })
@@ -441,7 +459,9 @@ impl Decoder {
             ));
         }
         self.last_commit_time_us = transaction.commit_time_us;
-        self.open = Some(OpenTransaction::new(transaction));
+        let durable = self.merger.tables().truncate_deletes;
+        let truncate_deletes = if durable.final_lsn == final_lsn { durable.count } else { 0 };
+        self.open = Some(OpenTransaction { truncate_deletes, ..OpenTransaction::new(transaction) });
         Ok(())
     }
 
@@ -474,7 +494,9 @@ impl Decoder {
                 .batch_index
                 .and_then(|batch_index| batch.transactions.get_mut(batch_index as usize));
             match in_batch.filter(|it| it.final_lsn == final_lsn && open.in_one_batch) {
-                Some(transaction) if open.holdable() => transaction.size = open.sequence,
+                Some(transaction) if open.holdable() => {
+                    transaction.size = open.sequence + open.truncate_deletes
+                }
                 Some(_) => {}
                 None => self.split_ended = true,
             }

@@ -17,7 +17,7 @@ mod rows;
 mod selection;
 
 pub use charset::Charset;
-pub use decoder::{Decoder, FeedOutcome, TableLookup};
+pub use decoder::{Decoder, FeedOutcome, TableLookup, TruncateOutcome, TruncatedTable};
 pub use error::DecodeError;
 pub use lookahead::{Lookahead, Shortfall, ValueRequest};
 pub use options::Options;

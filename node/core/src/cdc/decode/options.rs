@@ -36,6 +36,9 @@ pub struct Options {
     pub fetches_values: bool,
     /// See [`repairs_truncates`](crate::cdc::changelog::repairs_truncates).
     pub repairs_truncates: bool,
+    /// The LSN after which the deletes of such a truncate can be written, if ever. Another tool may have
+    /// delivered the changes that follow an earlier one.
+    pub truncate_deletes_after: Option<Lsn>,
     /// Whether batches carry [`SchemaChange`](crate::cdc::catalog::SchemaChange) records.
     pub announces_schemas: bool,
     /// The logical decoding messages to deliver, and the index of their topic.
@@ -77,6 +80,7 @@ impl Options {
             splits_key_changes: false,
             fetches_values: false,
             repairs_truncates: false,
+            truncate_deletes_after: Some(Lsn::ZERO),
             announces_schemas: false,
             messages: None,
             counts_changes: false,

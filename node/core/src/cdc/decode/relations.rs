@@ -285,6 +285,16 @@ impl Relations {
         }
         let Some(facts) = self.facts.remove(&message.oid) else { return Ok(false) };
         let table = facts.as_ref();
+        if table.is_none()
+            && !catalog.contains_key(&message.oid)
+            && options.tables.may_exclude_dropped(&name)
+        {
+            let reason = "changes are not replicated, because it has been dropped, and may have been a \
+                          partition of an excluded table";
+            self.skip(message, reason.to_owned(), false);
+            return Ok(true);
+        }
+
         let parent = table.and_then(|it| it.parent);
         match options.tables.excludes_new_partition(&name, parent).map_err(failed)? {
             Some(false) => {}

@@ -61,6 +61,9 @@ pub struct TableFacts {
     pub has_column_list: bool,
     /// Whether it or one of its partitions stores values out of line. Measured only for prechecks.
     pub has_toasted_values: Option<bool>,
+    /// The leaf partitions whose replica identity differs from the table's, or may be unusable. Read only for
+    /// an assessment.
+    pub doubtful_partitions: Vec<TableFacts>,
 }
 
 impl Default for TableFacts {
@@ -90,6 +93,7 @@ impl Default for TableFacts {
             lost_last_index: false,
             has_column_list: false,
             has_toasted_values: None,
+            doubtful_partitions: Vec::new(),
         }
     }
 }

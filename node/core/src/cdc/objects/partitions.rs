@@ -14,6 +14,8 @@ pub struct ExcludedPartitions {
     /// The name of each partitioned table, and those of the tables above it.
     parents: BTreeMap<TableOid, Vec<TableName>>,
     has_exclusions: bool,
+    /// Whether the publication sends partitions under their own names, whatever the task selects.
+    is_in_stream: bool,
 }
 
 impl ExcludedPartitions {
@@ -47,6 +49,16 @@ impl ExcludedPartitions {
             }
         }
         Ok(found)
+    }
+
+    /// States that the stream can have the changes of any partition under that partition's name.
+    pub fn expect_in_stream(&mut self) {
+        self.is_in_stream = true;
+    }
+
+    /// Whether a table of the stream that the task has never seen in the catalog may be one of them.
+    pub(crate) fn may_contain_unseen(&self) -> bool {
+        self.has_exclusions && self.is_in_stream
     }
 
     /// Whether a listed table is one of them.

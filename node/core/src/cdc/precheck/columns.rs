@@ -69,6 +69,7 @@ pub(super) fn types(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding 
     }
 
     let warnings = [
+        super::edits::check(input, facts),
         unused_expressions(input, facts),
         generated(input, facts),
         byte_types::check(input, facts),

@@ -1,12 +1,13 @@
 //! Checks that the task's publication exists and publishes the selected tables and operations.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use tidewire_shared::Remedy;
 use tidewire_shared::spec::{Managed, Operations, PostgresTask};
 
 use super::environment::MANAGED_SLOT_PREFIX;
 use super::{SourceInput, tables};
+use crate::cdc::assess::{ProblemKind, TableProblem, publication_entry};
 use crate::cdc::facts::{PublicationFacts, RelationKind, SourcePrecheck};
 use crate::cdc::identifier::{identifier, qualified};
 use crate::cdc::publish::operation_names;
@@ -14,7 +15,11 @@ use crate::cdc::remedy::recover_remedy;
 use crate::precheck::{Finding, combined, counted, lines, listed};
 
 /// Checks a managed or existing publication.
-pub(super) fn check(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding {
+pub(super) fn check(
+    input: &SourceInput<'_>,
+    facts: &SourcePrecheck,
+    table_problems: &[TableProblem],
+) -> Finding {
     let managed = input.spec.source.publication == Managed::Managed;
     let name = identifier(input.publication);
     let Some(published) = &facts.publication else {
@@ -55,7 +60,7 @@ pub(super) fn check(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding 
         // Startup adds newly selected tables and fails if any were removed externally.
         return Finding::pass(found);
     }
-    let (problems, remedies) = omissions(input, facts, published);
+    let (problems, remedies) = omissions(input, facts, published, table_problems);
     if !problems.is_empty() {
         return Finding::fail(
             lines(&problems),
@@ -83,16 +88,17 @@ fn reuses_task_slot(input: &SourceInput<'_>) -> bool {
 /// Returns the CREATE PUBLICATION statement for the task.
 fn create_statement(input: &SourceInput<'_>, facts: &SourcePrecheck) -> String {
     let tables: Vec<_> =
-        tables::selected(input).map(|name| format!("ONLY {}", qualified(name))).collect();
+        tables::present(input, facts).map(|(table, _)| publication_entry(table)).collect();
+    let list =
+        if tables.is_empty() { String::new() } else { format!(" FOR TABLE {}", tables.join(", ")) };
     let operations = operation_names(&operations(input.spec)).join(", ");
     let via_root = match facts.server.version_num {
         130_000.. => ", publish_via_partition_root = true",
         _ => "",
     };
     format!(
-        "CREATE PUBLICATION {} FOR TABLE {} WITH (publish = '{operations}'{via_root});",
+        "CREATE PUBLICATION {}{list} WITH (publish = '{operations}'{via_root});",
         identifier(input.publication),
-        tables.join(", ")
     )
 }
 
@@ -106,6 +112,7 @@ fn omissions(
     input: &SourceInput<'_>,
     facts: &SourcePrecheck,
     published: &PublicationFacts,
+    table_problems: &[TableProblem],
 ) -> (Vec<String>, Vec<Remedy>) {
     let alter = |text: &str, clause: &str| {
         Remedy::run(text, format!("ALTER PUBLICATION {} {clause};", identifier(input.publication)))
@@ -129,12 +136,10 @@ fn omissions(
         // The table list cannot be compared until roots are published.
         return (problems, remedies);
     }
-    let members: BTreeSet<_> = published.tables.iter().map(|table| &table.name).collect();
-    for (table, _) in tables::present(input, facts).filter(|(it, _)| !members.contains(&it.name)) {
-        let name = qualified(&table.name);
-        problems.push(format!("the publication does not include {name}"));
-        remedies.push(alter("publish the table", &format!("ADD TABLE ONLY {name}")));
-    }
+
+    let (unpublished, additions) = tables::of_kinds(table_problems, &[ProblemKind::NotPublished]);
+    problems.extend(unpublished);
+    remedies.extend(additions);
     (problems, remedies)
 }
 

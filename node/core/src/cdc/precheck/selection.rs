@@ -1,13 +1,13 @@
 //! Validates column selection, renames and row filters against the source tables.
 
 use tidewire_shared::spec::{
-    MatchError, NameRegex, ObjectRule, PostgresTask, TableName, try_filter, try_find,
+    MatchError, NameRegex, ObjectRule, PostgresTask, try_filter, try_find,
 };
 
 use super::columns::is_published;
 use super::{SourceInput, tables};
 use crate::cdc::decode::delivered_column;
-use crate::cdc::facts::{ColumnFacts, ReplicaIdentity, SourcePrecheck, TableFacts};
+use crate::cdc::facts::{ColumnFacts, SourcePrecheck, TableFacts};
 use crate::cdc::filter::Condition;
 use crate::cdc::identifier::{identifier, qualified};
 use crate::cdc::objects::ShadowedPatterns;
@@ -160,25 +160,6 @@ pub(super) fn without_effect(input: &SourceInput<'_>, facts: &SourcePrecheck) ->
     found
 }
 
-/// Returns the row filter's columns that are outside the replica identity, and so unavailable for
-/// UPDATE and DELETE. `column_types` reports invalid filters.
-pub(super) fn filter_columns_outside_identity(
-    rule: Option<&ObjectRule>,
-    table: &TableFacts,
-) -> Option<Vec<String>> {
-    let rule = rule.filter(|rule| rule.operations.update || rule.operations.delete)?;
-    let condition = condition(rule)?.ok()?;
-    // No replica identity can fix an invalid filter.
-    if table.identity == ReplicaIdentity::Full || condition.bind(&filter_columns(table)).is_err() {
-        return None;
-    }
-    let identity = identity_columns(table).unwrap_or_default();
-    let outside = |name: &&str| !identity.iter().any(|column| column == name);
-    let columns: Vec<_> =
-        condition.columns().into_iter().filter(outside).map(str::to_owned).collect();
-    (!columns.is_empty()).then_some(columns)
-}
-
 fn condition(rule: &ObjectRule) -> Option<Result<Condition, String>> {
     (!rule.filter.is_empty()).then(|| Condition::parse(&rule.filter))
 }
@@ -196,15 +177,6 @@ fn absent<'a>(table: &'a TableFacts, rule: &'a ObjectRule) -> impl Iterator<Item
         .flat_map(|it| it.columns().filter(|name| rule.routes_rows() || **name != it.route));
     let chosen = rule.columns.include.iter().chain(events);
     chosen.filter(|name| !has_column(table, name)).map(|name| identifier(name))
-}
-
-/// Whether the task replicates a column of `table`, or filters by it. A column for which an
-/// expression fails counts as needed; [`errors`] reports the failure.
-pub(super) fn needs_column(spec: &PostgresTask, table: &TableName, column: &str) -> bool {
-    let Ok(Some(rule)) = ObjectRule::find(&spec.objects, table) else { return true };
-    let filter = condition(rule).and_then(Result::ok);
-    rule.columns.selects(table, column) != Ok(false)
-        || filter.is_some_and(|it| it.columns().contains(&column))
 }
 
 /// Reports excluded key columns, columns that their mask cannot be applied to, and a duplicate output name.

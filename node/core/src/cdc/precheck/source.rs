@@ -81,6 +81,7 @@ pub fn check_source(input: &SourceInput<'_>) -> Vec<CheckItem> {
         return vec![connect, version];
     }
     let streaming = facts.slot.as_ref().is_some_and(|slot| slot.active_pid.is_some());
+    let problems = &tables::assess(input, facts);
     let mut items = vec![
         connect,
         version,
@@ -96,15 +97,15 @@ pub fn check_source(input: &SourceInput<'_>) -> Vec<CheckItem> {
         capacity(facts.wal_senders, streaming, "max_wal_senders", POLARDB_RESERVED_SENDERS)
             .item("wal_senders"),
         slot(input, facts).item("slot_state"),
-        publication::check(input, facts).item("publication"),
-        tables::exist(input, facts).item("tables_exist"),
-        tables::keyed(input, facts).item("tables_keyed"),
-        tables::logged(input, facts).item("tables_logged"),
+        publication::check(input, facts, problems).item("publication"),
+        tables::exist(input, facts, problems).item("tables_exist"),
+        tables::keyed(input, facts, problems).item("tables_keyed"),
+        tables::logged(problems).item("tables_logged"),
         publication::partition_roots(input, facts).item("partition_roots"),
         child_tables::check(facts).item("child_tables"),
         columns::types(input, facts).item("column_types"),
         columns::large_objects(input, facts).item("large_objects"),
-        snapshot::check(input, facts).item("snapshot"),
+        snapshot::check(input, facts, problems).item("snapshot"),
         environment::long_transactions(facts).item("long_transactions"),
         hosts::slot_failover(input, facts).item("slot_failover"),
         synchronous_standby::check(&facts.environment.synchronous_standby_names)

@@ -3,7 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidewire_shared::precheck::CheckItem;
-use tidewire_shared::spec::{BadRecord, Delivery, PostgresTask, RecordKey, SnapshotMode};
+use tidewire_shared::spec::{
+    BadRecord, Delivery, OnDrift, OnSlotLoss, PostgresTask, RecordKey, SnapshotMethod,
+    SnapshotMode, UnchangedValues,
+};
 use tidewire_shared::{ByteSize, Fault, FaultKind, Remedy};
 
 use super::tables::{debezium_key, key};
@@ -17,7 +20,7 @@ use crate::facts::{OtherTask, Release, TopicFacts};
 use crate::precheck::auth::{connection, principal};
 use crate::precheck::exactly_once::{ExactlyOnceFacts, NO_TRANSACTIONS, TopicId, check_release};
 use crate::precheck::topics::{Problem, alter_config, topics_command};
-use crate::precheck::{Finding, combined, counted, lines, network};
+use crate::precheck::{Finding, combined, counted, lines, listed, network};
 
 /// Input to the target precheck.
 #[derive(Clone, Copy, Debug)]
@@ -222,10 +225,7 @@ fn write_access(spec: &PostgresTask, observed: &TargetPrecheck) -> Finding {
         .filter(|(_, fault)| fault.kind != FaultKind::TargetState)
         .collect();
     let Some((topic, first)) = refused.first() else {
-        return Finding::pass(match observed.writable.iter().all(|(_, access)| access.is_ok()) {
-            true => "all topics are writable",
-            false => "unknown for topics that do not exist yet; verified on the first write",
-        });
+        return read_access(spec, observed);
     };
     let found: Vec<_> =
         refused.iter().map(|(topic, fault)| format!("{topic}: {}", fault.message)).collect();
@@ -241,6 +241,32 @@ fn write_access(spec: &PostgresTask, observed: &TargetPrecheck) -> Finding {
         first.remedy.clone()
     };
     Finding::fail(lines(&found), "the task is not authorized to write to these topics", remedy)
+}
+
+/// The result of `topic_rights` once no topic is known to be unwritable. A task delivers its changes without Read.
+fn read_access(spec: &PostgresTask, observed: &TargetPrecheck) -> Finding {
+    let reads = spec.snapshot.on_drift == OnDrift::Repair
+        || spec.snapshot.method == SnapshotMethod::Auto
+        || spec.source.unchanged_values == UnchangedValues::Fetch
+        || spec.source.on_slot_loss == OnSlotLoss::Repair;
+    let is_read = |topic: &String| reads && spec.auxiliary_topics().all(|other| other != topic);
+    let (topics, remedies): (Vec<_>, Vec<_>) =
+        observed.unreadable.iter().filter(|(it, _)| is_read(it)).cloned().unzip();
+    if !topics.is_empty() {
+        return Finding::warn(
+            format!("no Read ACL on {}", listed(&topics, ", ")),
+            "the repairs and the deletes after a truncate that this document asks for would fail",
+            combined(&remedies),
+        );
+    }
+
+    Finding::pass(if observed.writable.iter().all(|(_, access)| access.is_ok()) {
+        "all topics are writable"
+    } else if reads {
+        "unknown for topics that do not exist yet; the task needs Write and Read on them"
+    } else {
+        "unknown for topics that do not exist yet; verified on the first write"
+    })
 }
 
 fn policy(input: &TargetInput<'_>, brokers: u32) -> Finding {

@@ -13,6 +13,7 @@ use crate::facts::{ClusterFacts, OtherTask, Release, TopicFacts};
 use crate::precheck::testing::Outcome::{Fail, Overridable, Pass, Warn};
 use crate::precheck::testing::{Checker, Precheck, cases, wording};
 
+mod agreement;
 mod environment;
 mod publication;
 mod selection;
@@ -192,7 +193,6 @@ fn source() -> SourcePrecheck {
             unique_keys: vec![key("orders_pkey", true, true)],
             ..TableFacts::default()
         }],
-        mismatched_partitions: Vec::new(),
         shifted_partitions: Vec::new(),
         encoding: "UTF8".into(),
         environment: SourceEnvironment::default(),
@@ -242,6 +242,7 @@ fn target() -> TargetPrecheck {
         release: Some(Release::V2_8),
         health: Vec::new(),
         topics: vec![("orders".into(), Ok(Some(topic())))],
+        unreadable: Vec::new(),
         writable: vec![("orders".into(), Ok(()))],
         transactions: Ok(()),
         positions_topic: Ok(None),

@@ -298,34 +298,6 @@ fn patterns_do_not_name_tables() {
 }
 
 #[test]
-fn filter_outside_identity_is_reported_unless_insert_only() {
-    let outside_identity = |filter: &str, facts: &TableFacts, update| {
-        let operations = Operations { update, delete: false, ..Operations::default() };
-        let rule = ObjectRule {
-            tables: vec![name("orders")],
-            topic: "orders".into(),
-            filter: filter.into(),
-            operations,
-            ..ObjectRule::default()
-        };
-        let tables = TaskTables::resolve(&[rule], "shop", &[]).expect("tables");
-        super::filter_columns_outside_identity(tables.rule(&name("orders")).expect("rule"), facts)
-            .join(", ")
-    };
-    assert_eq!(outside_identity("id > 5 AND amount > 5", &orders(), true), "amount");
-    assert_eq!(outside_identity("id > 5", &orders(), true), "");
-    assert_eq!(outside_identity("amount > 5", &orders(), false), "");
-    assert_eq!(
-        outside_identity(
-            "amount > 5",
-            &TableFacts { identity: ReplicaIdentity::Full, ..orders() },
-            true
-        ),
-        ""
-    );
-}
-
-#[test]
 fn foreign_comment_does_not_hide_a_removed_table() {
     let named = plan(&[planned("a", 1, true)]);
     let foreign =

@@ -56,6 +56,8 @@ pub fn carry_over(before: &TablePositions, tables: &[SourceTable]) -> TablePosit
         last_request: before.last_request,
         money_scale: before.money_scale,
         gap: before.gap,
+        truncate_deletes: before.truncate_deletes,
+        former_tables: before.former_tables.clone(),
         topic_origins: Arc::clone(&before.topic_origins),
     });
 

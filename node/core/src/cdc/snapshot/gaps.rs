@@ -3,7 +3,8 @@
 
 use std::collections::HashMap;
 
-use tidewire_shared::{DriftCause, Gap, TableOid};
+use tidewire_shared::table_catalog::TableInTopic;
+use tidewire_shared::{DriftCause, Gap};
 
 use super::TaskTable;
 use crate::cdc::facts::record_key;
@@ -44,7 +45,7 @@ impl Gaps<'_> {
                 self.note_gap(gap, table, state);
             }
             if let Some(topic) = topics.get(&table.topic) {
-                self.compare_topic(table.oid, topic, state);
+                self.compare_topic(table, topic, state);
             }
         }
     }
@@ -76,10 +77,14 @@ impl Gaps<'_> {
         }
     }
 
-    fn compare_topic(&self, table: TableOid, topic: &TopicPin, state: &mut TableStates) {
+    fn compare_topic(&self, table: &TaskTable, topic: &TopicPin, state: &mut TableStates) {
+        let published_as =
+            TableInTopic { table: table.name.to_string(), topic: topic.name.clone() };
+        let table = table.oid;
         let Some(before) = state.catalog.get(&table).cloned() else { return };
         let id = id_hash(topic).unwrap_or(before.topic_id);
         state.describe(table, |entry| {
+            entry.published_as = Some(published_as);
             entry.topic_id = id;
             entry.topic_partitions = topic.partitions;
         });

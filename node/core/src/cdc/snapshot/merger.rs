@@ -28,7 +28,7 @@ pub(crate) use self::repair::RepairRecord;
 use super::tail::{StreamedChange, key_to_reread};
 use super::tuple::RowImages;
 use super::{Chunk, ChunkKind};
-use crate::cdc::catalog::Observation;
+use crate::cdc::catalog::{CatalogTracker, Observation};
 use crate::cdc::change::Operation;
 use crate::cdc::changelog::WithheldKeys;
 use crate::cdc::table_state::{TableEvent, TableStates};
@@ -73,16 +73,38 @@ pub struct MergerView {
     pub attempt: u64,
     /// The number of its chunks that have been emitted or discarded, or `None` once it has ended.
     pub emitted: Option<u64>,
-    /// The number of repair chunks that have been emitted on this connection.
-    pub repair_chunks: u64,
-    /// The number of their keys that were left to another round, because the stream may have written them.
-    pub deferred_keys: u64,
+    /// The last of its chunks that was emitted, counted from 1, with the reply to that chunk.
+    last_emitted: Option<(u64, ChunkReply)>,
     /// The keys that the next round of a table's repair must write, whether or not they differ.
     pub listed_keys: BTreeMap<TableOid, WithheldKeys>,
     /// Whether an observation has taken effect on this connection.
     pub is_observed: bool,
     /// Whether an observation waits for the stream, so that further ones are ignored.
     pub has_observation: bool,
+}
+
+impl MergerView {
+    /// Returns what has become of the attempt's latest chunk, which has this `number`, or `None` while it waits.
+    #[must_use]
+    pub fn reply_to(&self, number: u64) -> Option<ChunkReply> {
+        match self.last_emitted {
+            Some((last, reply)) if last == number => Some(reply),
+            _ if self.emitted.is_some_and(|emitted| emitted < number) => None,
+            _ => Some(ChunkReply::Discarded),
+        }
+    }
+}
+
+/// What the [`Merger`] has done with a chunk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ChunkReply {
+    /// Its records are in the stream.
+    Emitted {
+        /// Whether a repair's keys were left to another round, because the stream may have written them.
+        has_deferred_keys: bool,
+    },
+    /// It could not be brought up to date, or was no longer wanted.
+    Discarded,
 }
 
 /// The snapshot state of one replication connection.
@@ -95,9 +117,8 @@ pub struct Merger {
     attempt: Option<Attempt>,
     /// Tables whose snapshot started over, each with the reason.
     restarts: Vec<(TableOid, &'static str)>,
-    observations: catalog::Observations,
-    repair_chunks: u64,
-    deferred_keys: u64,
+    observations: CatalogTracker,
+    last_emitted: Option<(u64, ChunkReply)>,
     /// Whether any table has a changelog.
     has_changelogs: bool,
     key_orders: BTreeMap<TableOid, folding::OrderResponse>,
@@ -127,11 +148,10 @@ impl Merger {
             tables: Arc::clone(self.tables.stored()),
             attempt: self.last_attempt,
             emitted,
-            repair_chunks: self.repair_chunks,
-            deferred_keys: self.deferred_keys,
+            last_emitted: self.last_emitted,
             listed_keys: listed_keys.collect(),
-            is_observed: self.observations.has_applied,
-            has_observation: self.observations.waiting.is_some(),
+            is_observed: self.observations.has_applied(),
+            has_observation: self.observations.is_waiting(),
         }
     }
 
@@ -146,6 +166,7 @@ impl Merger {
                 };
                 self.attempt = Attempt::new(tables.into_iter().filter(is_pending).collect());
                 self.last_attempt = attempt;
+                self.last_emitted = None;
             }
             (ReaderEvent::Visible(visibility), Some(attempt)) => attempt.expect(visibility),
             (ReaderEvent::Chunks(chunks), Some(attempt)) => attempt.push(chunks),
@@ -163,7 +184,9 @@ impl Merger {
         use TableEvent::{Dropped, Forgotten, RepairEnded, ScanDiscarded, SnapshotFinished};
         match event {
             TableEvent::RepairBegun { .. } => self.begin_round(table),
-            Forgotten | RepairEnded(_) => drop(self.rounds.remove(&table)),
+            Forgotten | RepairEnded(_) | TableEvent::WithholdingAbandoned(_) => {
+                drop(self.rounds.remove(&table))
+            }
             _ => {}
         }
         if matches!(event, Dropped | RepairEnded(_) | ScanDiscarded | SnapshotFinished) {
@@ -305,10 +328,9 @@ impl Merger {
         scan.scanned = chunk.scanned;
         scan.checked_pages = chunk.checked_pages;
         let is_done = scan.scanned && scan.reread.is_empty();
+        self.next_chunk(ChunkReply::Emitted { has_deferred_keys: false });
         if is_done {
-            self.apply(table, TableEvent::SnapshotFinished)
-        } else {
-            self.next_chunk()
+            self.apply(table, TableEvent::SnapshotFinished);
         }
         Ok(())
     }
@@ -352,9 +374,10 @@ impl Merger {
         self.reread(table, unseen_keys);
     }
 
-    fn next_chunk(&mut self) {
+    fn next_chunk(&mut self, reply: ChunkReply) {
         if let Some(attempt) = &mut self.attempt {
             attempt.pop();
+            self.last_emitted = Some((attempt.emitted(), reply));
         }
     }
 

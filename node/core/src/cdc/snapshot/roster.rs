@@ -11,6 +11,7 @@ use tidewire_shared::{
     CatalogEntry, DriftCause, Lsn, PgPosition, SnapshotRequest, TableOid, TablePositions,
 };
 
+use crate::cdc::catalog::REPLACED;
 use crate::cdc::facts::{ServerFacts, UniqueKey};
 use crate::cdc::objects::destination;
 use crate::cdc::table_state::{TableEvent, TableStates};
@@ -18,10 +19,6 @@ use crate::cdc::table_state::{TableEvent, TableStates};
 /// The first minor releases whose walsenders notice a table that is published while a transaction
 /// is writing to it. Earlier ones can omit the table's changes until they reconnect.
 const OPEN_WRITER_FIX_RELEASES: &[(u32, u32)] = &[(13, 21), (14, 18), (15, 13), (16, 9), (17, 5)];
-
-/// The message for [`DriftCause::Replaced`].
-pub(super) const REPLACED: &str =
-    "was recreated, renamed or left out for a time, and its topic has earlier rows under that name";
 
 /// Whether the stream must reconnect after the open writers of a newly published table have ended.
 #[must_use]

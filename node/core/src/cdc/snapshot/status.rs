@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tidewire_shared::spec::{SnapshotMode, TableName};
+use tidewire_shared::table_catalog::TableInTopic;
 use tidewire_shared::{
-    Fault, RepairPhase, SnapshotPhase, SnapshotProgress, TableOid, TablePositions, TableReport,
-    TableState,
+    Fault, FaultKind, RepairPhase, SnapshotPhase, SnapshotProgress, TableOid, TablePositions,
+    TableReport, TableState,
 };
 
 use super::{Roster, TaskTable};
@@ -36,6 +37,8 @@ pub struct StatusBoard {
     pub unpublished: Vec<UnpublishedTable>,
     /// The tables that the document accepts as unpublished.
     pub left_out: Vec<UnpublishedTable>,
+    /// The topics whose former tables are listed as left out.
+    pub listed_topics: Vec<String>,
     /// The published tables whose changes the server refuses, or does not send.
     pub failing: BTreeMap<TableOid, Fault>,
     /// The state as of the last commit.
@@ -92,6 +95,13 @@ impl StatusBoard {
         let left_out = self.left_out.iter().filter(|it| !self.durable.known.contains_key(&it.oid));
         let left_out = left_out.map(|table| self.report_left_out(table));
         let mut reports: Vec<_> = published.chain(unpublished).chain(left_out).collect();
+        for former in self.durable.former_tables.iter().rev() {
+            if self.listed_topics.contains(&former.topic)
+                && reports.iter().all(|it| it.name != former.table)
+            {
+                reports.push(report_former(former));
+            }
+        }
         reports.sort_by(|a, b| a.name.cmp(&b.name));
         reports
     }
@@ -151,6 +161,7 @@ impl StatusBoard {
             published: true,
             topic: table.topic.clone(),
             activity: None,
+            has_broken_changelog: entry.changelog.is_some_and(|changelog| changelog.is_broken),
             fault: fault.or_else(|| self.failing.get(&oid).cloned()),
             incomplete: self.durable.incomplete.contains(&oid) && !pending,
             snapshot: (pending || owes_rows).then_some(SnapshotProgress {
@@ -176,9 +187,21 @@ impl StatusBoard {
     }
 }
 
+fn report_former(TableInTopic { table, topic }: &TableInTopic) -> TableReport {
+    let message = format!("was dropped, renamed or deselected, and topic {topic} keeps its rows");
+    let fault = Fault::new(FaultKind::SourceState, format!("table {table}"), message)
+        .remedy("delete that topic once no table and no consumer needs it");
+    TableReport {
+        state: TableState::LeftOut,
+        published: false,
+        fault: Some(fault),
+        ..TableReport::streaming(TableOid::INVALID.0, table.clone())
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use tidewire_shared::{FaultKind, Lsn, Scan};
+    use tidewire_shared::{Lsn, Scan};
 
     use super::*;
 

@@ -69,6 +69,9 @@ impl TableStates {
             self.replace_snapshot(table);
         }
         if self.changelog(table).is_some() && !self.pending.contains(&table) {
+            if !self.is_withheld(table) {
+                self.edit_changelog(table, |changelog| changelog.withheld_since_ms = 0);
+            }
             let message = format!(
                 "its changes are withheld until a repair delivers their result, because {reason}"
             );
@@ -126,6 +129,7 @@ impl TableStates {
     }
 
     pub(super) fn break_changelog(&mut self, table: TableOid, reason: &str) {
+        self.edit_changelog(table, |changelog| changelog.is_broken = true);
         if self.changelog(table).is_some() && !self.has_drift(table, DriftCause::ChangelogBroken) {
             let message = format!("its records may not be a valid changelog, because {reason}");
             self.raise(table, DriftCause::ChangelogBroken, &message);

@@ -24,18 +24,24 @@ impl TableStates {
         if moves_records && self.has_records(table) {
             self.break_changelog(table, message);
         }
+        if cause == DriftCause::RecordsLost {
+            self.edit_existing(table, |entry| entry.truncate_offsets.clear());
+        }
+
         self.checks.remove(&table);
         let is_new = !self.has_drift(table, cause);
-        if !is_new && !self.repair(table).is_some_and(|it| it.running && !it.outdated) {
+        let outdates_repair = self.repair_phase(table) != RepairPhase::Idle
+            && self.repair(table).is_some_and(|repair| !repair.outdated);
+        if !is_new && !outdates_repair {
             return;
         }
 
         self.edit(table, |entry| {
             // A topic that differed before still does.
             entry.is_checked &= entry.drift.iter().any(|it| is_checkable(it.cause));
-            entry.repair.take_if(|repair| repair.failure.is_some());
+            entry.repair.take_if(|repair| is_new && repair.failure.is_some());
             if let Some(repair) = &mut entry.repair {
-                repair.outdated = repair.running;
+                repair.outdated = repair.running || repair.failure.is_some();
             }
         });
         self.add_warning(table, cause, message);
@@ -65,6 +71,17 @@ impl TableStates {
         }
     }
 
+    pub(super) fn note_cleanup_policy(&mut self, table: TableOid, is_compacted: bool) {
+        if is_compacted {
+            self.remove_warnings(table, |cause| cause == DriftCause::TopicExpires);
+        } else if self.catalog.get(&table).is_some_and(|entry| entry.is_topic_compacted) {
+            let message =
+                "its topic has another cleanup.policy than compact now, so unchanged rows expire";
+            self.add_warning(table, DriftCause::TopicExpires, message);
+        }
+        self.edit_existing(table, |entry| entry.is_topic_compacted = is_compacted);
+    }
+
     /// Consumers may hold an extra row that the topic no longer shows.
     pub(super) fn note_expired_records(&mut self, table: TableOid) {
         if self.drift(table).any(|it| it.policy().resolution == Resolution::Repair) {
@@ -75,6 +92,11 @@ impl TableStates {
     }
 
     pub(super) fn dismiss(&mut self, table: TableOid) {
+        // Release 0.5.0 stored only the warning.
+        if self.has_drift(table, DriftCause::ChangelogBroken) {
+            self.edit_changelog(table, |changelog| changelog.is_broken = true);
+        }
+
         self.stored_mut().incomplete.remove(&table);
         self.edit_existing(table, |entry| {
             entry.accepts_placeholders |= entry.has_drift(DriftCause::ValueOmitted);
@@ -91,12 +113,15 @@ impl TableStates {
             return;
         }
         self.edit_existing(table, |entry| entry.is_checked = true);
-        // Rows without a key are only counted, which says nothing about their partitions and record keys.
+        // Rows without a key are only counted, which says nothing about their partitions, record keys and
+        // excluded columns.
         let layout = self.catalog.get(&table).and_then(|entry| entry.layout.as_ref());
         let is_keyless = layout.is_some_and(|layout| layout.key.is_empty());
         if is_equal {
             self.remove_warnings(table, |cause| match cause {
-                DriftCause::KeyChanged | DriftCause::KeysMoved => !is_keyless,
+                DriftCause::KeyChanged | DriftCause::KeysMoved | DriftCause::RuleChanged => {
+                    !is_keyless
+                }
                 _ => is_checkable(cause),
             });
         }
@@ -128,6 +153,7 @@ impl TableStates {
         if is_unfinished || self.repair_phase(table) != RepairPhase::Running {
             return;
         }
+        let outdated = result.is_err() && self.repair(table).is_some_and(|it| it.outdated);
         if result.is_err() {
             self.give_up_repair(table);
         }
@@ -145,7 +171,7 @@ impl TableStates {
             });
         }
 
-        let ended = Repair { running: false, outdated: false, failure: result.err(), ..repair };
+        let ended = Repair { running: false, outdated, failure: result.err(), ..repair };
         self.edit(table, |entry| entry.repair = Some(ended));
     }
 
@@ -162,6 +188,9 @@ impl TableStates {
         table: TableOid,
         is_resolved: impl Fn(DriftCause) -> bool,
     ) {
-        self.edit_existing(table, |entry| entry.drift.retain(|it| !is_resolved(it.cause)));
+        self.edit_existing(table, |entry| {
+            entry.drift.retain(|it| !is_resolved(it.cause));
+            entry.has_unmasked_records &= !is_resolved(DriftCause::RuleChanged);
+        });
     }
 }

@@ -107,12 +107,13 @@ impl ColumnMask {
     }
 
     /// Whether `value` has evidently been masked, given the masked value that its row has `now`. A short
-    /// digest cannot be told from a number.
+    /// digest cannot be told from a number, and no digest from a hexadecimal value that `may_predate_mask`.
     pub(crate) fn has_produced(
         &self,
         column: &RelationColumn,
         value: &[u8],
         now: Value<'_>,
+        may_predate_mask: bool,
     ) -> bool {
         const MIN_DIGITS: usize = 32;
         let mut masked = Vec::new();
@@ -120,7 +121,8 @@ impl ColumnMask {
         match self {
             _ if now == Value::Text(value) => true,
             Self::Hash { .. } => {
-                now != Value::Text(&masked)
+                !may_predate_mask
+                    && now != Value::Text(&masked)
                     && value.len() == masked.len()
                     && value.len() >= MIN_DIGITS
                     && value.iter().all(|it| matches!(it, b'0'..=b'9' | b'a'..=b'f'))

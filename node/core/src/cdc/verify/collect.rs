@@ -7,8 +7,8 @@ use std::collections::{HashMap, HashSet};
 
 use tidewire_shared::spec::{FlattenedDelete, Format, FormatKind, TableName};
 
-use super::continuity::ChangelogScope;
 use super::entry::{Effect, Entry, Event, NOT_CARRIED, PositionFilter, cell, wide_hash};
+use super::history::TableHistory;
 use super::identity::RowIdentity;
 use super::parallel;
 use super::report::{Caveat, Tally};
@@ -17,6 +17,7 @@ use crate::cdc::change::{Operation, Value};
 use crate::cdc::encode::reader::{Position, RecordReader, Row, RowChange};
 use crate::cdc::encode::{EncodedBatch, column_name, flattened_reader, reader_for};
 use crate::cdc::envelope::payload;
+use crate::cdc::facts::ReplicaIdentity;
 use crate::cdc::relation::Relation;
 
 /// A longer key is cut, so that the memory per key is bounded.
@@ -101,11 +102,11 @@ pub(super) struct Table {
     /// The timestamp and the LSN of the last truncate, if that is one record for all partitions. Its lock
     /// puts each other change of the table before or after it.
     last_truncate: Option<(i64, u64)>,
-    pub(super) changelog: Option<ChangelogScope>,
+    pub(super) history: TableHistory,
+    /// Whether its deletes need the whole row of the topic.
+    needs_old_rows: bool,
     /// The source names of `columns`.
     pub(super) source_columns: Vec<String>,
-    /// Whether another table of the topic has had its name, with another key.
-    has_predecessor: bool,
     pub(super) tally: Tally,
 }
 
@@ -120,6 +121,12 @@ impl Table {
             let in_order = rows[0].get(index).filter(|(column, _)| column == name);
             in_order.map(|(_, it)| it.as_deref()).or_else(|| value(rows, name))
         })
+    }
+
+    /// Whether a record has a column that an edit of the rule may have excluded.
+    fn rejects_a_column_of(&self, change: &RowChange<'_>) -> bool {
+        let mut names = change.after.iter().chain(&change.before).map(|(name, _)| name);
+        self.history.has_new_rule && names.any(|name| !self.columns.iter().any(|own| name == own))
     }
 
     /// Whether a truncate follows `event`.
@@ -242,15 +249,27 @@ impl Collector {
         self.tables[table].is_scanned = true;
     }
 
-    /// States that a table has a changelog, before any records are added.
-    pub fn set_changelog(&mut self, table: usize, scope: ChangelogScope) {
-        self.tables[table].changelog = Some(scope);
+    /// States what the task knows about a table's records, before any are added.
+    pub fn set_history(&mut self, table: usize, history: TableHistory) {
+        let table = &mut self.tables[table];
+        table.needs_old_rows = self.restores_values && history.changelog.is_some();
+        table.history = history;
     }
 
-    /// States that a table [has a predecessor](crate::cdc::catalog::has_predecessor), before any records are
-    /// added.
-    pub fn set_predecessor(&mut self, table: usize) {
-        self.tables[table].has_predecessor = true;
+    /// Adds a table that has just been truncated, so that each of its rows in the topic is a difference.
+    pub fn add_truncated(
+        &mut self,
+        database: &str,
+        relation: &Relation,
+        has_predecessor: bool,
+    ) -> usize {
+        let index = self.add_table(database, relation);
+        let table = &mut self.tables[index];
+        table.is_scanned = true;
+        table.needs_old_rows =
+            relation.identity == ReplicaIdentity::Full || relation.key.is_empty();
+        table.history.has_predecessor = has_predecessor;
+        index
     }
 
     /// Follows the keys of a table of the topic, given its output names, unless it has been added. Its
@@ -363,6 +382,7 @@ impl Collector {
             position: None,
             has_old_row: false,
             has_foreign_key: false,
+            has_other_column: false,
         };
         let Some(value) = value.filter(|value| !self.reader.is_tombstone(value)) else {
             return out.push(self.tombstone(event, record));
@@ -376,6 +396,7 @@ impl Collector {
         event.position = change.position;
         for &table in self.by_name.get(&*change.table).into_iter().flatten() {
             event.has_foreign_key = self.has_foreign_key(table, record.readable_key, &change);
+            event.has_other_column = self.tables[table].rejects_a_column_of(&change);
             if self.parse_change(table, event, key, &change, out).is_none() {
                 out.push(Finding::Caveat { table, caveat: Caveat::KeyNotCarried });
             }
@@ -394,7 +415,7 @@ impl Collector {
         if !self.repairs || self.identity == RowIdentity::Address {
             return false;
         }
-        if own.has_predecessor {
+        if own.history.has_predecessor {
             return true;
         }
 
@@ -443,7 +464,7 @@ impl Collector {
         let old = || {
             let mut entry = self.entry(index, with(Effect::Delete), address, [before, after])?;
             let table = &self.tables[index];
-            if table.changelog.is_some() && !before.is_empty() {
+            if table.history.changelog.is_some() && !before.is_empty() {
                 entry.old_cells = table.values([before, after]).map(cell).collect();
             }
             Some(entry)
@@ -505,6 +526,10 @@ impl Collector {
             locator: Vec::new(),
             record_key: None,
         };
+        if table.needs_old_rows && event.is_some_and(|event| event.effect != Effect::Delete) {
+            entry.values = table.values(rows).map(|it| it.flatten().map(str::to_owned)).collect();
+            entry.record_key = record_key.map(<[u8]>::to_vec);
+        }
         if table.key.is_empty() {
             let row = Vec::from_iter(table.columns.iter().map(|name| value(rows, name).flatten()));
             return Some(Entry { key: wide_hash((index, row)), ..entry });
@@ -517,10 +542,6 @@ impl Collector {
         };
         if event.is_none_or(|event| event.effect != Effect::Delete) {
             entry.cells = table.values([rows[0]]).map(cell).collect();
-            if table.changelog.is_some() && self.restores_values && event.is_some() {
-                entry.values =
-                    table.values(rows).map(|it| it.flatten().map(str::to_owned)).collect();
-            }
             // A record from before its key gained a column is still identified by its address.
             let has_address = self.exclusive && self.deletes_by_address() && record_key.is_some();
             if event.is_some()

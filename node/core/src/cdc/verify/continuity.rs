@@ -1,16 +1,6 @@
 //! Finds the records of a changelog that do not continue the previous record of their key.
 
 use super::entry::{Cell, Effect, Event, NOT_CARRIED, NULL};
-use crate::cdc::changelog::WithheldKeys;
-
-/// What a comparison must know about a table that has a changelog.
-#[derive(Clone, Debug, Default)]
-pub struct ChangelogScope {
-    /// Whether its topic lacks the changes that were made during the comparison.
-    pub is_withheld: bool,
-    /// The keys that count as different in any case, in UTF-8.
-    pub listed: WithheldKeys,
-}
 
 /// The timestamps of the latest invalid records, in Unix milliseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

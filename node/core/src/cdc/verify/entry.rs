@@ -27,7 +27,7 @@ pub struct Entry {
     pub(super) cells: Vec<Cell>,
     /// In a changelog, the old row of an update or a delete that has one.
     pub(super) old_cells: Vec<Cell>,
-    /// For the repair of a changelog, the values of a record that writes a row.
+    /// The values of a record that writes a row, if a later record is going to repeat them.
     pub(super) values: Vec<Option<String>>,
     /// The key as text. Empty unless keys were requested.
     pub(super) label: String,
@@ -67,6 +67,8 @@ pub(super) struct Event {
     /// Whether it may be a record of a table with another key, which once had this table's name.
     /// For a table without a key, whether the record has any key.
     pub(super) has_foreign_key: bool,
+    /// Whether it has a column that an edit of the rule may have excluded.
+    pub(super) has_other_column: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]

@@ -11,6 +11,7 @@
 use std::collections::{BTreeMap, HashMap};
 
 use super::collect::Collector;
+use super::difference::{Correction, Difference};
 use super::entry::{Cell, Effect, Entry, Event, NOT_CARRIED, NULL};
 use super::report::{Caveat, Mismatch, Tally};
 use crate::cdc::change::Address;
@@ -37,53 +38,6 @@ pub struct Fold {
     keyless: HashMap<u128, Keyless>,
     bucket_bytes: usize,
     differences: Vec<Difference>,
-}
-
-/// A key that a repair must look at.
-#[derive(Clone)]
-pub struct Difference {
-    /// The table's index in the [`Collector`].
-    pub table: usize,
-    /// What would correct it.
-    pub correction: Correction,
-    /// The values of [`Relation::locating_columns`](crate::cdc::relation::Relation::locating_columns).
-    /// For a delete, they are in the terms of the format.
-    pub locator: Vec<Option<String>>,
-    /// The topic's row, if it is to be deleted, or is in a changelog.
-    pub delivered: Option<DeliveredRow>,
-}
-
-/// What a [`Difference`] needs.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Correction {
-    /// Only the table has a row, which must be written.
-    Write,
-    /// The table's row must be written over that of the topic.
-    Overwrite,
-    /// Only the topic has a row.
-    Delete {
-        /// The partition of its records.
-        partition: u32,
-        /// The offset of its last record.
-        offset: i64,
-    },
-    /// Only the topic has a row, which must stay for this reason.
-    Keep(Caveat),
-}
-
-impl Correction {
-    /// Whether only the topic has a row.
-    #[must_use]
-    pub fn is_for_extra_row(&self) -> bool {
-        matches!(self, Self::Delete { .. } | Self::Keep(_))
-    }
-}
-
-impl std::fmt::Debug for Difference {
-    /// Omits the locator, which holds row values.
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Difference").field("table", &self.table).finish_non_exhaustive()
-    }
 }
 
 #[derive(Clone, Debug)]
@@ -127,6 +81,8 @@ struct KeyInPartition {
     values: Vec<Option<String>>,
     /// See [`Event::has_foreign_key`].
     has_foreign_key: bool,
+    /// See [`Event::has_other_column`].
+    has_other_column: bool,
     /// The last update kept values of earlier records.
     patched: bool,
     /// The last record lacks a value that the source row has.
@@ -147,6 +103,8 @@ struct Keyless {
     /// Whether the topic has the row under a key that the table no longer has, where a delete without a key
     /// does not remove it.
     is_under_former_key: bool,
+    /// The last record that wrote the row, if the table has been truncated.
+    last_record: Option<Box<KeyInPartition>>,
 }
 
 impl Fold {
@@ -195,6 +153,16 @@ impl Fold {
                 self.bucket_bytes += OVERHEAD_BYTES;
                 Keyless { table: index, ..Keyless::default() }
             });
+            if let Some(Event { partition, offset, .. }) = event
+                && !values.is_empty()
+            {
+                let bytes = OVERHEAD_BYTES + size_of_texts(&values);
+                let last =
+                    KeyInPartition { partition, offset, record_key, values, ..<_>::default() };
+                if state.last_record.replace(Box::new(last)).is_none() {
+                    self.bucket_bytes += bytes;
+                }
+            }
             return state.add(event);
         }
         let tables = self.keyed.entry(key).or_default();
@@ -220,15 +188,16 @@ impl Fold {
         }
         let partitions = state.partitions.len();
         let partition_bytes = row_bytes + record_key.as_ref().map_or(0, Vec::len);
-        if table.changelog.is_some() {
-            let at = state.partition_index(event.partition);
-            let previous = &mut state.partitions[at];
+        let at = state.partition_index(event.partition);
+        let previous = &mut state.partitions[at];
+        if table.history.changelog.is_some() {
             let row = previous.row.as_ref().map(|row| row.cells.as_slice());
             table.tally.continuity.check(event, &old_cells, row);
-            self.bucket_bytes += size_of_texts(&values);
-            self.bucket_bytes -= size_of_texts(&previous.values);
-            previous.values = values;
         }
+        self.bucket_bytes += size_of_texts(&values);
+        self.bucket_bytes -= size_of_texts(&previous.values);
+        previous.values = values;
+
         let deleted = state.add(event, cells, record_key);
         self.bucket_bytes += (state.partitions.len() - partitions) * partition_bytes;
         if let Some((position, row)) = event.position.zip(deleted) {
@@ -266,7 +235,9 @@ impl Fold {
         }
         if !self.preparing {
             for state in self.keyless.values() {
-                state.count(&mut self.collected.tables[state.table].tally);
+                let table = &mut self.collected.tables[state.table];
+                state.count(&mut table.tally);
+                self.differences.extend(state.remaining_copies(&table.source_columns));
             }
         }
         self.discard_bucket();
@@ -283,11 +254,14 @@ impl Fold {
             outcome.or_else(|| is_deleted_by_other.then_some((Mismatch::Unverified, None)));
         let is_partial =
             self.collected.restores_values && state.latest().is_some_and(|it| it.lacks_value);
-        let changelog = tables[state.table].changelog.as_ref();
+        let is_outdated = state.source.is_some()
+            && state.latest().is_some_and(|it| it.row.is_some() && it.has_other_column);
+        let changelog = tables[state.table].history.changelog.as_ref();
         let is_listed = state.source.is_some()
             && changelog.is_some_and(|it| it.listed.contains(&state.locator));
-        let outcome =
-            outcome.or_else(|| (is_partial || is_listed).then_some((Mismatch::Different, None)));
+        let outcome = outcome.or_else(|| {
+            (is_partial || is_outdated || is_listed).then_some((Mismatch::Different, None))
+        });
         let Some((mismatch, column)) = outcome else { return };
         let may_have_moved = state.moved || changelog.is_some_and(|it| it.is_withheld);
         // No record can tell rows apart whose keys the format writes alike.
@@ -319,6 +293,7 @@ impl Fold {
                 correction,
                 locator,
                 delivered,
+                copies: 1,
             });
         }
         let table = &mut self.collected.tables[state.table];
@@ -380,6 +355,7 @@ impl Keyed {
         state.offset = event.offset;
         state.record_key = record_key;
         state.has_foreign_key = event.has_foreign_key;
+        state.has_other_column = event.has_other_column;
         state.patched = event.effect == Effect::Update && cells.contains(&NOT_CARRIED);
         let mut values = cells.iter().zip(source.unwrap_or_default());
         state.lacks_value = !event.has_old_row
@@ -468,6 +444,7 @@ impl KeyInPartition {
         DeliveredRow {
             address: Address { partition: self.partition, key: self.record_key.clone() },
             values: values.filter_map(|(name, it)| Some((name.clone(), it.clone()?))).collect(),
+            is_partial: false,
         }
     }
 
@@ -512,6 +489,18 @@ impl Keyless {
         if let Some(event) = event.filter(|event| event.has_foreign_key) {
             self.is_under_former_key = event.effect != Effect::Delete;
         }
+    }
+
+    /// Returns the copies of the row that a truncate has to delete.
+    fn remaining_copies(&self, columns: &[String]) -> Option<Difference> {
+        let last = self.last_record.as_ref()?;
+        (self.before_window > 0).then(|| Difference {
+            table: self.table,
+            correction: Correction::Delete { partition: last.partition, offset: last.offset },
+            locator: Vec::new(),
+            delivered: Some(last.delivered(columns)),
+            copies: self.before_window,
+        })
     }
 
     /// Snapshots and replays repeat rows, so a surplus proves a difference only for a row that is

@@ -6,17 +6,26 @@ use serde_json::json;
 use tidewire_node_core::cdc::change::Operation;
 use tidewire_node_core::cdc::encode::reader::RowChange;
 use tidewire_node_core::cdc::encode::reader_for;
-use tidewire_node_core::cdc::snapshot::{Chunk, ChunkKind, ChunkRows, ReaderEvent, TableShape};
+use tidewire_node_core::cdc::snapshot::{
+    Chunk, ChunkKind, ChunkRows, NeighbourKeys, ReaderEvent, TableShape,
+};
 use tidewire_node_core::cdc::table_rules::TaskTables;
+use tidewire_node_core::cdc::table_state::TableEvent;
 use tidewire_node_core::cdc::verify::{Caveat, ChangelogScope, Continuity, Correction};
 use tidewire_shared::DriftCause;
 use tidewire_shared::spec::FormatKind;
 
 use super::FORMATS;
-use super::reader::{begin_round, compare, repair_key};
+use super::compare::{Scope, compare, lookup_key, repair_key};
 use super::source::{Source, TABLE, Write, table};
 use super::task::Task;
 use crate::stream::{column_facts, rules};
+
+fn changelog() -> Scope {
+    let mut scope = Scope::default();
+    scope.history.changelog = Some(ChangelogScope::default());
+    scope
+}
 
 /// Repairs the topic for a table whose `n` has this type, and which has one row with this value, or none.
 fn repair(task: &mut Task, type_oid: u32, value: Option<&str>) {
@@ -29,9 +38,11 @@ fn repair(task: &mut Task, type_oid: u32, value: Option<&str>) {
     let heap = [Chunk { shape, rows, ..source.chunk(ChunkKind::Bounds, []) }];
 
     task.recover(&source);
-    begin_round(task);
-    let (differences, _) = compare(task, &heap, usize::MAX, &ChangelogScope::default());
-    let kind = ChunkKind::Repair(differences.into_iter().map(|it| repair_key(it).1).collect());
+    task.handle(ReaderEvent::Table(TABLE, TableEvent::RepairBegun { only_values: false }));
+    task.handle(ReaderEvent::Neighbours(Box::new(NeighbourKeys::of([TABLE].into()))));
+    let (differences, _) = compare(task, &heap, &changelog());
+    let kind =
+        ChunkKind::Repair(differences.into_iter().map(|it| repair_key(lookup_key(it)).1).collect());
     task.handle(ReaderEvent::Begin { attempt: 1, tables: vec![TABLE] });
     task.handle(ReaderEvent::Chunks(vec![Chunk { kind, ..heap[0].clone() }]));
     task.handle(ReaderEvent::RoundWritten(TABLE));
@@ -129,7 +140,7 @@ fn comparison_finds_changes_of_rows_that_differed_or_were_missing() {
         task.catch_up(&source);
 
         let heap = [source.chunk(ChunkKind::Bounds, [])];
-        let (_, found) = compare(&task, &heap, usize::MAX, &ChangelogScope::default());
+        let (_, found) = compare(&task, &heap, &changelog());
         assert_eq!(found, Continuity { last_conflict_ms: Some(1), last_orphan_ms: Some(2) });
     }
 }
@@ -143,7 +154,7 @@ fn flattened_row_without_a_record_key_is_not_taken_for_deletable() {
     task.topic[0].key = None;
 
     let heap = [Source::new().chunk(ChunkKind::Bounds, [])];
-    let (differences, _) = compare(&task, &heap, usize::MAX, &ChangelogScope::default());
+    let (differences, _) = compare(&task, &heap, &changelog());
     assert_eq!(differences[0].correction, Correction::Keep(Caveat::KeyNotCarried));
 }
 

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tidewire_node_core::cdc::facts::{ReplicaIdentity, TableFacts};
-use tidewire_node_core::cdc::snapshot::{Chunk, ChunkKind, ChunkRows, KeyInterval, TableShape};
+use tidewire_node_core::cdc::snapshot::{
+    Chunk, ChunkKind, ChunkRows, KeyInterval, TableShape, TaskTable,
+};
 use tidewire_node_core::cdc::visibility::Visibility;
 use tidewire_shared::{Lsn, RowKey, ScanRange, TableOid, Xid};
 
@@ -25,6 +27,11 @@ pub(super) fn columns() -> [ColumnSpec; 2] {
 pub(super) fn table() -> TableFacts {
     let table = facts(TABLE, name("public", "t"), &columns(), vec![primary_key(&["id"])]);
     TableFacts { identity: ReplicaIdentity::Full, ..table }
+}
+
+pub(super) fn task_table() -> TaskTable {
+    let TableFacts { oid, name, unique_keys: keys, .. } = table();
+    TaskTable { oid, name, topic: "t".into(), inserts: true, is_outbox: false, keys }
 }
 
 pub(super) fn key(id: u32) -> RowKey {
@@ -56,6 +63,8 @@ pub(super) struct Source {
     /// The frames of each transaction.
     wal: Vec<Vec<u8>>,
     last_value: u32,
+    /// The value of `n` in each insert and update. No two are equal.
+    pub(super) written: Vec<u32>,
 }
 
 impl Source {
@@ -67,6 +76,7 @@ impl Source {
             doubtful_age: None,
             wal: Vec::new(),
             last_value: 0,
+            written: Vec::new(),
         }
     }
 
@@ -83,7 +93,8 @@ impl Source {
     }
 
     pub(super) fn commit(&mut self, writes: &[Write]) {
-        let (mut stream, Lsn(start)) = (Stream::default(), self.end());
+        let Lsn(start) = self.end();
+        let mut stream = Stream { lsn: self.end(), ..Stream::default() };
         stream.begin(start + 48, 0, self.next_xid());
         writes.iter().for_each(|write| self.write(*write, &mut stream));
         stream.commit(start + 48, start + STEP);
@@ -105,6 +116,7 @@ impl Source {
         self.last_value += 1;
         let (old, new) = (self.rows.remove_entry(&old), new.map(|id| (id, self.last_value)));
         self.rows.extend(new);
+        self.written.extend(new.map(|(_, n)| n));
 
         let cells = |(id, n): (u32, u32)| [text(&id.to_string()), text(&n.to_string())];
         match (old.map(cells), new.map(cells)) {
@@ -126,7 +138,7 @@ impl Source {
         }
     }
 
-    fn visibility(&self) -> Visibility {
+    pub(super) fn visibility(&self) -> Visibility {
         let next = self.next_xid();
         match self.doubtful_age {
             Some(age) => Visibility::lower_bound(Xid(next), vec![Xid(next - age)]),

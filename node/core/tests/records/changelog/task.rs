@@ -3,18 +3,21 @@
 use std::sync::Arc;
 
 use tidewire_node_core::cdc::batch::{BatchEnd, ChangeBatch};
-use tidewire_node_core::cdc::decode::{Decoder, Options};
+use tidewire_node_core::cdc::change::Identity;
+use tidewire_node_core::cdc::decode::{Decoder, Options, TruncateOutcome, TruncatedTable};
 use tidewire_node_core::cdc::encode::{EncodeConfig, EncodedBatch, Encoder};
 use tidewire_node_core::cdc::snapshot::{Chunk, MergerView, ReaderEvent};
 use tidewire_node_core::cdc::table_state::{TableEvent, TableStates};
 use tidewire_shared::spec::{FormatKind, LsnMode};
 use tidewire_shared::{CatalogEntry, Lsn, TablePositions};
 
+use super::compare::{Scope, collector, fold};
 use super::source::{STEP, Source, TABLE, columns, is_within, table};
 use crate::encode::config;
 use crate::stream::{Stream, options};
 
 pub(super) struct Record {
+    pub(super) identity: Identity,
     pub(super) partition: u32,
     pub(super) key: Option<Vec<u8>>,
     pub(super) value: Option<Vec<u8>>,
@@ -32,6 +35,9 @@ pub(super) struct Task {
     pub(super) config: EncodeConfig,
     pub(super) options: Options,
     pub(super) topic: Vec<Record>,
+    /// Whether the topic cannot be read for the next truncate.
+    pub(super) fails_next_truncate: bool,
+    pub(super) unread_truncates: u32,
     has_changelog: bool,
     decoder: Decoder,
     encoder: Encoder,
@@ -60,6 +66,8 @@ impl Task {
             position: Position { end, tables, ..Position::default() },
             uncommitted: Vec::new(),
             topic: Vec::new(),
+            fails_next_truncate: false,
+            unread_truncates: 0,
             config,
             options,
             has_changelog,
@@ -88,6 +96,7 @@ impl Task {
         });
         self.decoder.provide(TABLE, Some(table()));
         self.feed(&Stream::default().relation(TABLE, ("public", "t"), 'f', &columns()).bytes);
+        self.handle(ReaderEvent::Observed(Box::default()));
     }
 
     pub(super) fn crash(&mut self, lost_batches: usize) {
@@ -113,7 +122,15 @@ impl Task {
         while self.position.end.lsn < source.end() {
             self.stream(source);
         }
+        self.commit();
+    }
+
+    pub(super) fn commit(&mut self) {
         self.uncommitted.clear();
+    }
+
+    pub(super) fn durable_tables(&self) -> Arc<TablePositions> {
+        Arc::clone(&self.uncommitted.first().unwrap_or(&self.position).tables)
     }
 
     pub(super) fn view(&mut self) -> MergerView {
@@ -149,16 +166,41 @@ impl Task {
                 self.decoder.emit_snapshot(&mut batch).unwrap();
             }
             self.deliver(&std::mem::take(&mut batch));
-            if !fed.snapshot && !fed.full {
+            if let Some(table) = fed.truncated.first() {
+                self.delete_rows(table);
+            } else if !fed.snapshot && !fed.full {
                 return;
             }
         }
+    }
+
+    /// The deletes stay uncommitted, so that a later crash can interrupt them.
+    fn delete_rows(&mut self, TruncatedTable { relation, since }: &TruncatedTable) {
+        let mut collector = collector(self);
+        collector.add_truncated("shop", relation, false);
+        let scope = Scope { first_offsets: since.clone(), ..Scope::default() };
+        let (mut rows, _) = fold(self, collector, Vec::new(), &scope);
+        let problem = std::mem::take(&mut self.fails_next_truncate).then(String::new);
+        if problem.is_some() {
+            self.unread_truncates += 1;
+            rows.clear();
+        }
+
+        for row in rows.into_iter().map(|row| row.into_old_row(relation).unwrap()) {
+            let mut batch = ChangeBatch::new();
+            self.decoder.delete_truncated(TABLE, &row, &mut batch).unwrap();
+            self.decoder.end_batch(&mut batch);
+            self.deliver(&batch);
+        }
+        let end = Some([(0, self.topic.len().try_into().unwrap())].into());
+        self.decoder.finish_truncate(TABLE, TruncateOutcome { end, problem });
     }
 
     fn deliver(&mut self, batch: &ChangeBatch) {
         let mut out = EncodedBatch::new();
         self.encoder.encode(batch, 0, &mut out).unwrap();
         self.topic.extend(out.records.iter().map(|record| Record {
+            identity: record.identity,
             partition: record.partition.unsigned_abs(),
             key: out.key(record).map(<[u8]>::to_vec),
             value: (!record.tombstone).then(|| out.value(record).to_vec()),

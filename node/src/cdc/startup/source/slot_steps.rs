@@ -34,8 +34,8 @@ impl SourceSide {
             expected: ExpectedSlot::new(&self.slot, &self.spec),
             origin,
             start: self.start,
-            fingerprint: self.objects.fingerprint(&facts),
-            publications: self.objects.marks(),
+            fingerprint: self.objects.publications.fingerprint(&facts),
+            publications: self.objects.publications.marks(),
         })?;
         let sql = self.sql.as_mut().ok_or_else(step_out_of_order)?;
         let money_scale = Some(catalog::money_scale(sql).await?);
@@ -44,7 +44,7 @@ impl SourceSide {
         let topic_origins = Arc::new(self.objects.tables().topic_names().origins().clone());
         position.tables =
             Some(Arc::new(TablePositions { money_scale, topic_origins, ..roster.first() }));
-        self.objects.set_position(&position);
+        self.objects.publications.set_position(&position);
         Ok(Fact::StartFound(position))
     }
 

@@ -55,11 +55,12 @@ fn row_change<'a>(frame: Frame<'a>, relations: &'a mut Relations) -> Option<Stre
 }
 
 /// Makes `row` the old row of a repair's `change`, which becomes an update if it is an insert. Returns
-/// `false` if a value had to be hidden.
+/// `false` if a value had to be hidden. If the row `may_predate_masks`, a value that looks like a digest may be none.
 pub(super) fn set_old_row(
     change: &mut Change,
     row: &DeliveredRow,
     relation: &Relation,
+    may_predate_masks: bool,
     batch: &mut ChangeBatch,
 ) -> Result<bool, String> {
     let values =
@@ -70,7 +71,12 @@ pub(super) fn set_old_row(
         let value = values.get(&column.name);
         // The record may be older than the column's mask.
         let is_unmasked = value.zip(column.detail.mask.as_ref()).is_some_and(|(text, mask)| {
-            !mask.has_produced(column, text, batch.new_image(change).value(index))
+            !mask.has_produced(
+                column,
+                text,
+                batch.new_image(change).value(index),
+                may_predate_masks,
+            )
         });
         is_whole &= !is_unmasked;
         match value {
@@ -78,6 +84,7 @@ pub(super) fn set_old_row(
                 batch.columns.push(Column::text(batch.bytes.len(), text.len())?);
                 batch.bytes.extend_from_slice(text);
             }
+            None if row.is_partial => batch.columns.push(Column::MISSING),
             _ => batch.columns.push(Column::NULL),
         }
     }

@@ -6,11 +6,12 @@ use tidewire_shared::{DriftCause, Lsn, TableOid, Xid};
 use super::super::relations::{IncludedTable, RelationEntry};
 use super::super::rows::{self, Images, REMOVE_WHERE_REMEDY, RowError};
 use super::super::{DecodeError, Options};
-use super::{Decoder, OpenTransaction, catalog};
+use super::{Decoder, OpenTransaction, catalog, truncate};
 use crate::cdc::batch::ChangeBatch;
 use crate::cdc::change::{Change, Operation, SnapshotPlace};
 use crate::cdc::pgoutput::{Rows, Truncate};
 use crate::cdc::snapshot::{Admission, Merger};
+use crate::cdc::table_state::TableEvent;
 use crate::cdc::transform;
 
 impl Decoder {
@@ -161,6 +162,7 @@ impl Decoder {
         batch: &mut ChangeBatch,
     ) -> Result<(), DecodeError> {
         self.described = None;
+        let cleared = std::mem::take(&mut self.cleared_tables);
         if self.count(length)?.is_none() {
             return Ok(());
         }
@@ -175,7 +177,13 @@ impl Decoder {
             {
                 let xid = open.transaction.xid;
                 self.merger.observe(&included.streamed(xid, Operation::Truncate, &[]));
-                self.merger.note_truncate(oid, included.operations, self.options.repairs_truncates);
+                self.merger.note_truncate(oid, included.operations);
+                if truncate::needs_deletes(included, &self.options, self.merger.tables())
+                    && !cleared.contains(&oid)
+                {
+                    let reason = "a truncate could not become deletes";
+                    self.merger.apply(oid, TableEvent::ChangelogBroken(reason));
+                }
             }
             match entry {
                 RelationEntry::IncludedTable(included)
@@ -268,7 +276,7 @@ pub(super) fn append(
         old_row,
         relation,
         transaction,
-        sequence,
+        sequence: sequence + open.truncate_deletes,
         lsn,
         place,
         is_replayed,

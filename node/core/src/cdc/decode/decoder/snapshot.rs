@@ -23,6 +23,7 @@ pub(super) type SnapshotTable = (Arc<TableShape>, Option<IncludedTable>);
 /// What the records of a repair's chunk share.
 struct RepairContext {
     neighbour_keys: NeighbourKeys,
+    has_unmasked_records: bool,
     has_whole_old_rows: bool,
 }
 
@@ -120,6 +121,10 @@ impl Decoder {
     ) -> Result<(), DecodeError> {
         let mut repair = RepairContext {
             neighbour_keys: std::mem::take(&mut merger.neighbour_keys),
+            has_unmasked_records: merger
+                .catalog()
+                .get(&table.0.facts.oid)
+                .is_some_and(|entry| entry.has_unmasked_records),
             has_whole_old_rows: true,
         };
         let emitted = merger
@@ -226,10 +231,14 @@ impl Decoder {
 
         if let (Some(stale), (_, Some(IncludedTable { relation, .. }))) = (stale, &*table) {
             if !stale.row.values.is_empty() {
-                repair.has_whole_old_rows &= set_old_row(&mut change, &stale.row, relation, batch)
-                    .map_err(|reason| {
-                        DecodeError::configuration(self.lsn, &relation.name, reason)
-                    })?;
+                repair.has_whole_old_rows &= set_old_row(
+                    &mut change,
+                    &stale.row,
+                    relation,
+                    repair.has_unmasked_records,
+                    batch,
+                )
+                .map_err(|reason| DecodeError::configuration(self.lsn, &relation.name, reason))?;
                 batch.changes[index] = change;
             }
             batch.addresses.insert(change.old, stale.row.address.clone());

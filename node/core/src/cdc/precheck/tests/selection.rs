@@ -110,7 +110,7 @@ fn filter_columns_must_be_in_replica_identity(check: &Check) {
     let all = Operations::default();
     let inserts = Operations { update: false, delete: false, ..all };
     keyed(ReplicaIdentity::Default, "id > 5 AND amount > 10", all, Fail)
-        .finds("needs amount,")
+        .finds("without amount,")
         .runs("IDENTITY FULL");
     keyed(ReplicaIdentity::Default, "id > 5", all, Pass);
     keyed(ReplicaIdentity::Full, "amount > 10", all, Pass);

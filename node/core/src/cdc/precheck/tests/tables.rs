@@ -3,14 +3,13 @@
 use tidewire_shared::spec::{NamePattern, TablePattern};
 
 use super::*;
-use crate::cdc::facts::MismatchedPartition;
 
 cases![
     each_table_problem_fails_its_own_item,
     unmatched_pattern_warns,
     missing_privileges_share_grant_statements,
     remedy_never_grants_superuser_role,
-    the_narrowest_identity_is_proposed,
+    proposed_identity_outlasts_a_dropped_index,
     partition_by_columns_must_be_in_replica_identity,
     all_identity_problems_are_reported_together,
     generated_column_cannot_be_replica_identity
@@ -40,12 +39,13 @@ fn each_table_problem_fails_its_own_item(check: &Check) {
         it.table().unique_keys.push(UniqueKey { replica_identity: true, ..other });
     });
     for root_identity in [ReplicaIdentity::Default, ReplicaIdentity::Index] {
-        let partition = MismatchedPartition {
-            name: public("orders_2026"),
-            root: public("Orders"),
-            root_identity,
-        };
-        check.only("tables_keyed", Fail, |it| it.source.mismatched_partitions.push(partition));
+        check.only("tables_keyed", Fail, |it| {
+            let partition =
+                TableFacts { identity: ReplicaIdentity::Full, ..app_table("orders_2026") };
+            it.table().identity = root_identity;
+            it.table().unique_keys[0].replica_identity = true;
+            it.table().doubtful_partitions.push(partition);
+        });
     }
     check.only("tables_logged", Fail, |it| it.table().persistence = 'u');
     check.only("tables_logged", Fail, |it| {
@@ -78,7 +78,7 @@ fn missing_privileges_share_grant_statements(check: &Check) {
     };
     let item = check.item("tables_exist", Fail, |it| select(it, (0..7).map(hidden).collect()));
     let grants = [r#"GRANT USAGE ON SCHEMA "app" TO "tide";"#, r#"GRANT "shop_owner" TO "tide";"#];
-    assert_eq!(item.finds("and 2 more").commands(), grants);
+    assert_eq!(item.finds("and 9 more").commands(), grants);
 }
 
 fn remedy_never_grants_superuser_role(check: &Check) {
@@ -90,7 +90,7 @@ fn remedy_never_grants_superuser_role(check: &Check) {
     assert_eq!(item.commands(), [r#"ALTER TABLE "public"."Orders" OWNER TO "tide";"#]);
 }
 
-fn the_narrowest_identity_is_proposed(check: &Check) {
+fn proposed_identity_outlasts_a_dropped_index(check: &Check) {
     let with_keys = |identity, keys| {
         check.only("tables_keyed", Fail, |it| {
             it.table().identity = identity;
@@ -99,7 +99,7 @@ fn the_narrowest_identity_is_proposed(check: &Check) {
     };
     with_keys(ReplicaIdentity::Nothing, vec![key("pk", true, true)]).runs("IDENTITY DEFAULT;");
     with_keys(ReplicaIdentity::Default, vec![key("b", false, true), key("a", false, false)])
-        .runs(r#"INDEX "b";"#);
+        .runs("IDENTITY FULL;");
     with_keys(ReplicaIdentity::Default, vec![key("a", false, false)]).runs("IDENTITY FULL;");
 }
 
@@ -125,7 +125,7 @@ fn all_identity_problems_are_reported_together(check: &Check) {
         it.rule().filter = "region = 'north'".into();
     });
     let item = item.finds("region").runs(r#""customers" REPLICA IDENTITY FULL"#);
-    item.finds("uniq").runs(r#"USING INDEX "uniq_code""#);
+    item.finds("uniq").runs(r#""uniq" REPLICA IDENTITY FULL"#);
 }
 
 fn generated_column_cannot_be_replica_identity(check: &Check) {

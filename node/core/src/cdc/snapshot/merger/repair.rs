@@ -7,7 +7,7 @@
 use std::borrow::Cow;
 
 use super::rounds::{KeyState, Round, TOO_MANY_KEYS};
-use super::{Attempt, Emission, Merger};
+use super::{Attempt, ChunkReply, Emission, Merger};
 use crate::cdc::snapshot::{ChunkKind, RepairKey, StaleRow};
 use crate::cdc::table_state::TableEvent;
 
@@ -136,9 +136,7 @@ impl Merger {
 
         let Output { written, deleted, deferred, .. } = output;
         self.apply(table, TableEvent::RepairAdvanced { written, deleted });
-        self.deferred_keys += deferred;
-        self.repair_chunks += 1;
-        self.next_chunk();
+        self.next_chunk(ChunkReply::Emitted { has_deferred_keys: deferred > 0 });
         Ok(())
     }
 }

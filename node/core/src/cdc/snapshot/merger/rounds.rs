@@ -135,7 +135,7 @@ impl Merger {
         if round.has_overflowed() {
             let columns = std::mem::take(&mut round.columns);
             *round = Round { columns, bytes: round.bytes, ..Round::default() };
-            self.apply(table, TableEvent::WithholdingAbandoned(TOO_MANY_KEYS));
+            self.tables.apply(table, TableEvent::WithholdingAbandoned(TOO_MANY_KEYS));
             return [false; 2];
         }
         match round.listed {

@@ -5,7 +5,7 @@
 
 use tidewire_shared::{DriftCause, PartialRows, RowKey, Scan, TableOid};
 
-use super::{Attempt, Emission, Merger};
+use super::{Attempt, ChunkReply, Emission, Merger};
 use crate::cdc::change::Operation;
 use crate::cdc::snapshot::tuple::RowImages;
 use crate::cdc::snapshot::{ChunkKind, StreamedChange};
@@ -133,7 +133,7 @@ impl Merger {
         }
 
         by_table.retain(|_, rows| !rows.keys.is_empty());
-        self.next_chunk();
+        self.next_chunk(ChunkReply::Emitted { has_deferred_keys: false });
         Ok(())
     }
 }

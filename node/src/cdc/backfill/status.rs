@@ -165,6 +165,12 @@ impl TableStatus {
                 } else if started.pending.contains(oid) && !now.pending.contains(oid) {
                     log.info(format!("the snapshot of table {name} is complete"));
                 }
+                if started.is_withheld(*oid) && !now.is_withheld(*oid) {
+                    log.notice(format!(
+                        "the gap of table {name} ends at {}: until then, only the result of its changes was delivered",
+                        position.lsn
+                    ));
+                }
                 let [was_warned, is_warned] = [&started, now]
                     .map(|it| it.catalog.get(oid).is_some_and(|it| !it.drift.is_empty()));
                 if was_warned && !is_warned {
@@ -172,7 +178,11 @@ impl TableStatus {
                 }
                 let [earlier, repair] = [&started, now]
                     .map(|it| it.catalog.get(oid).and_then(|entry| entry.repair.as_ref()));
-                match repair.filter(|it| !it.running && earlier != repair) {
+                // New drift marks a failed repair as outdated, which is no new result.
+                let is_new = |now: &Repair| {
+                    earlier.is_none_or(|before| *before != Repair { outdated: before.outdated, ..now.clone() })
+                };
+                match repair.filter(|it| !it.running && is_new(it)) {
                     Some(Repair { failure: Some(RepairFailure { message, remedy }), .. }) => {
                         log.notice(format!(
                             "the repair of table {name} failed: {message}; {remedy}"

@@ -5,16 +5,17 @@
 
 use std::collections::BTreeMap;
 
+use tidewire_node_core::cdc::backfill::{
+    POLL_INTERVAL, RETRY_INTERVAL, WRITER_REPORT_TIMEOUT, Writer,
+};
 use tidewire_node_core::cdc::snapshot::ReaderEvent;
 use tidewire_node_core::cdc::table_state::TableEvent;
 use tidewire_postgres::Sql;
-use tidewire_postgres::snapshot::{Writer, fence, has_rows, open_writers, visibility};
+use tidewire_postgres::snapshot::{fence, has_rows, open_writers, visibility};
 use tidewire_shared::{Fault, Lsn, TableOid};
 use tokio::time::{Instant, sleep};
 
-use super::{
-    MergerLink, POLL_INTERVAL, RETRY_INTERVAL, Snapshots, WRITER_REPORT_TIMEOUT, waits_for_writer,
-};
+use super::{Backfills, MergerLink};
 
 /// A table's state at the first check after it was published.
 struct FirstCheck {
@@ -23,7 +24,7 @@ struct FirstCheck {
 }
 
 /// Returns when all tables have joined.
-pub(super) async fn run(snapshots: &Snapshots, link: &MergerLink) {
+pub(super) async fn run(backfills: &Backfills, link: &MergerLink) {
     let state = link.view().tables;
     let waiting = state.joining.iter().filter(|(_, reconnect_lsn)| **reconnect_lsn == Lsn::ZERO);
     let mut tables = waiting.map(|(table, _)| (*table, None)).collect::<BTreeMap<_, _>>();
@@ -31,13 +32,13 @@ pub(super) async fn run(snapshots: &Snapshots, link: &MergerLink) {
     let started = Instant::now();
     while !tables.is_empty() {
         let poll = async {
-            let sql = snapshots.source.reconnect(&mut sql).await?;
-            poll(snapshots, link, sql, &mut tables, started).await
+            let sql = backfills.source.reconnect(&mut sql).await?;
+            poll(backfills, link, sql, &mut tables, started).await
         };
         match poll.await {
             Ok(()) => sleep(POLL_INTERVAL).await,
             Err(fault) => {
-                tables.keys().for_each(|it| snapshots.status.set_fault(*it, Some(fault.clone())));
+                tables.keys().for_each(|it| backfills.status.set_fault(*it, Some(fault.clone())));
                 sql = None;
                 sleep(RETRY_INTERVAL).await;
             }
@@ -47,13 +48,13 @@ pub(super) async fn run(snapshots: &Snapshots, link: &MergerLink) {
 
 /// Reports and removes the tables whose writers have ended.
 async fn poll(
-    snapshots: &Snapshots,
+    backfills: &Backfills,
     link: &MergerLink,
     sql: &Sql,
     tables: &mut BTreeMap<TableOid, Option<FirstCheck>>,
     started: Instant,
 ) -> Result<(), Fault> {
-    let status = &snapshots.status;
+    let status = &backfills.status;
     let pending = &link.view().tables.pending;
     let unchecked =
         Vec::from_iter(tables.iter().filter(|(_, it)| it.is_none()).map(|(oid, _)| *oid));
@@ -76,20 +77,20 @@ async fn poll(
         match check.writers.iter().find(|writer| !now.sees(writer.xid)) {
             None => joined.push((table, check.has_rows)),
             Some(writer) if started.elapsed() >= WRITER_REPORT_TIMEOUT => {
-                let fault = status.table(table).map(|it| waits_for_writer(&it.name, writer));
+                let fault = status.table(table).map(|it| writer.fault(&it.name));
                 status.set_fault(table, fault);
             }
             Some(_) => {}
         }
     }
-    let reconnect_lsn = match snapshots.must_reconnect && !joined.is_empty() {
+    let reconnect_lsn = match backfills.must_reconnect && !joined.is_empty() {
         true => Some(fence(sql).await?),
         false => None,
     };
     for (table, has_rows) in joined {
         status.set_fault(table, None);
         link.send(ReaderEvent::Table(table, TableEvent::Joined { has_rows, reconnect_lsn })).await;
-        reconnect_lsn.into_iter().for_each(|lsn| snapshots.flush_wal(lsn));
+        reconnect_lsn.into_iter().for_each(|lsn| backfills.flush_wal(lsn));
         tables.remove(&table);
     }
     Ok(())

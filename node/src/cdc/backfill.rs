@@ -1,10 +1,10 @@
 //! Runs the source side of snapshots and repairs, and reports the state of each table.
 //!
-//! `tidewire_node_core::cdc::snapshot` merges the rows into the stream and explains the method.
+//! `tidewire_node_core::cdc::backfill` decides what is read, and `executor` carries out its steps.
 //! An error here never stops the pipeline: the table waits and is tried again.
 
+mod executor;
 mod join;
-mod read;
 mod status;
 
 use std::sync::Arc;
@@ -12,33 +12,31 @@ use std::time::Duration;
 
 use actix::prelude::Recipient;
 use tidewire_kafka::Settings;
+use tidewire_node_core::cdc::backfill::{self, IDLE_INTERVAL, withholding_events};
+use tidewire_node_core::cdc::changelog::repairs_truncates;
 use tidewire_node_core::cdc::decode::Charset;
 use tidewire_node_core::cdc::holder::Owner;
 use tidewire_node_core::cdc::snapshot::{MergerView, ReaderEvent};
 use tidewire_node_core::cdc::table_rules::TableRule;
 use tidewire_node_core::delivery::startup::TopicPin;
-use tidewire_postgres::snapshot::Writer;
 use tidewire_postgres::{Feedback, Source};
-use tidewire_shared::spec::{Limits, PostgresTask, TableName};
-use tidewire_shared::{Fault, FaultKind, Lsn, TableOid};
+use tidewire_shared::spec::{Limits, PostgresTask};
+use tidewire_shared::{Lsn, TableOid};
 use tokio::sync::{Notify, watch};
 
 pub(crate) use status::TableStatus;
 
+use self::executor::Executor;
 use super::pipeline::DecodeInput;
 use super::publication::SourceObjects;
 use super::state::{Neighbours, ShardContext};
+use crate::clock::now_ms;
+use crate::fault_point::{self, SMALL_INPUTS};
 use crate::runtime::stage::{Batch, forward};
+use crate::timing::TIMING;
 
-/// How often a condition at the source is checked while a table waits for it.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How long a table waits after an error.
-const RETRY_INTERVAL: Duration = Duration::from_secs(3);
-/// How long a table waits for open transactions before that is reported.
-const WRITER_REPORT_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// What the snapshots of one pipeline need.
-pub(crate) struct Snapshots {
+/// What the snapshots and repairs of one pipeline need.
+pub(crate) struct Backfills {
     pub(crate) source: Source,
     pub(crate) objects: SourceObjects,
     pub(crate) task: PostgresTask,
@@ -75,37 +73,47 @@ impl MergerLink {
         self.view.borrow().clone()
     }
 
-    /// Waits until the view changes, but no longer than the poll interval.
-    async fn changed(&mut self) {
-        self.changed_within(POLL_INTERVAL).await;
-    }
-
     async fn changed_within(&mut self, limit: Duration) {
         // Without a sender, the pipeline is stopping.
         if let Ok(Err(_)) = tokio::time::timeout(limit, self.view.changed()).await {
             std::future::pending().await
         }
     }
-
-    /// Waits until the view satisfies `condition`.
-    async fn until(&mut self, condition: impl Fn(&MergerView) -> bool) {
-        while !condition(&self.view()) {
-            self.changed().await;
-        }
-    }
 }
 
-impl Snapshots {
+impl Backfills {
     /// Works until the pipeline stops.
     pub(crate) async fn run(self, link: MergerLink) {
         let kill = &self.context.kill;
         let _guard = kill.guard("snapshot");
+        let settings = backfill::Settings {
+            task: &self.task,
+            rules: self.objects.tables(),
+            tables: &self.objects.task_tables(),
+            limits: self.limits,
+            charset: self.charset.as_ref(),
+            repair_pause: TIMING.automatic_repair,
+            has_small_inputs: fault_point::is_enabled(SMALL_INPUTS),
+        };
+        let reads = Box::pin(backfill::run(settings, Executor::new(&self, link.clone())));
         let work = async {
-            tokio::join!(join::run(&self, &link), Box::pin(read::run(&self, link.clone())))
+            tokio::join!(
+                join::run(&self, &link),
+                reads,
+                limit_withholding(&link),
+                self.ask_leader()
+            )
         };
         tokio::select! {
             _ = work => {}
             () = kill.tripped() => {}
+        }
+    }
+
+    /// Learns the topics of other tasks while there is a leader, because a truncate may need them without one.
+    async fn ask_leader(&self) {
+        while repairs_truncates(&self.task) && self.neighbours.topics().await.is_err() {
+            tokio::time::sleep(backfill::RETRY_INTERVAL).await;
         }
     }
 
@@ -119,6 +127,17 @@ impl Snapshots {
     }
 }
 
+/// Runs beside the reads, because any of their steps may be the one that takes too long. Never returns.
+async fn limit_withholding(link: &MergerLink) {
+    loop {
+        let events = withholding_events(&link.view().tables, now_ms(), TIMING.withholding);
+        for (table, event) in events {
+            link.send(ReaderEvent::Table(table, event)).await;
+        }
+        tokio::time::sleep(IDLE_INTERVAL).await;
+    }
+}
+
 /// Requests a heartbeat if the stream is idle before `fence`. The server flushes the WAL of open
 /// transactions only with a later commit.
 pub(super) fn flush_wal(feedback: &Feedback, heartbeat_request: Option<&Notify>, fence: Lsn) {
@@ -127,12 +146,4 @@ pub(super) fn flush_wal(feedback: &Feedback, heartbeat_request: Option<&Notify>,
     {
         request.notify_one();
     }
-}
-
-/// Returns the error of a table that waits for an open transaction.
-fn waits_for_writer(table: &TableName, writer: &Writer) -> Fault {
-    let Writer { xid, holder, .. } = writer;
-    let message = format!("waits for transaction {xid} of {holder}, which has written to it");
-    Fault::new(FaultKind::SourceBusy, format!("table {table}"), message)
-        .remedy("commit or roll back that transaction; the table then continues by itself")
 }

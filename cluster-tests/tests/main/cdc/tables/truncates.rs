@@ -1,0 +1,132 @@
+//! A truncate that is not delivered becomes deletes, and costs no other change its record.
+
+use tidewire_cluster_tests::cdc::CdcBuilder;
+use tidewire_cluster_tests::cdc::changelog::{self, CHANGELOG};
+use tidewire_cluster_tests::prelude::*;
+use tidewire_cluster_tests::servers::acl_broker;
+
+use super::{assert_matches, assert_topic_equals, wait_for_drift, wait_for_table};
+
+const FULL: &str = "ALTER TABLE t REPLICA IDENTITY FULL";
+const RELOAD: &str = "TRUNCATE t; INSERT INTO t SELECT generate_series(11, 30), now()";
+
+fn loaded(name: &str, schema: &str) -> CdcBuilder<'static> {
+    let schema = format!("{schema}; INSERT INTO t SELECT generate_series(1, 20), 'first'");
+    CdcTask::named(name).partitions(2).with(CHANGELOG).schema(&schema)
+}
+
+fn with_changelog(name: &str) -> CdcBuilder<'static> {
+    loaded(name, &format!("{TABLE}; {FULL}"))
+}
+
+fn events(task: &CdcTask, operation: &str) -> Vec<Value> {
+    let records = task.kafka.records(&task.name);
+    let events = records.iter().filter(|record| record.value.is_some()).map(Record::json);
+    events.filter(|event| event["op"] == operation).collect()
+}
+
+fn wait_until_unwarned(task: &CdcTask) {
+    task.catch_up();
+    wait_for_table(task, "t", |table| table.is_object() && table["warning"].is_null());
+}
+
+#[test]
+fn every_row_of_repeated_reloads_arrives() {
+    let mut task = with_changelog("reloaded").start();
+    task.catch_up();
+    task.pause();
+    for _ in 0..3 {
+        task.sql(RELOAD);
+    }
+    task.sql(&format!("{RELOAD}; {RELOAD}"));
+    task.resume();
+
+    wait_until_unwarned(&task);
+    assert_eq!(["c", "d", "u"].map(|operation| events(&task, operation).len()), [100, 100, 0]);
+    changelog::check(&task.kafka.records(&task.name), &mut task.client).unwrap();
+}
+
+#[test]
+fn deletes_of_a_table_with_the_default_identity_have_its_key_in_every_format() {
+    for (index, format) in
+        ["debezium_json", "dts_avro", "canal_json", "shareplex_json"].iter().enumerate()
+    {
+        let task = loaded(&format!("reloaded-{index}"), TABLE)
+            .with(&format!("format: {{type: {format}}}"));
+        // Only the truncate can delete the rows, because the table is too large for a repair.
+        let mut task = task.with("snapshot.maxRepairRows: 1").start();
+        task.catch_up();
+        task.sql(RELOAD);
+        task.catch_up();
+        assert_matches(&task, "");
+    }
+}
+
+#[test]
+fn each_copy_of_a_row_without_a_key_is_deleted() {
+    let schema =
+        format!("CREATE TABLE t (id int, note text); {FULL}; INSERT INTO t VALUES (1, 'first')");
+    let mut task = loaded("reloaded-keyless", &schema).start();
+    task.catch_up();
+    task.sql("DELETE FROM t WHERE id = 2");
+    task.sql(RELOAD);
+    task.sql(RELOAD);
+
+    wait_until_unwarned(&task);
+    let deletes = events(&task, "d");
+    let twins = deletes.iter().filter(|event| event["before"] == json!({"id": 1, "note": "first"}));
+    assert_eq!((deletes.len(), twins.count()), (41, 2));
+}
+
+#[test]
+fn reload_reads_no_record_before_the_previous_truncate() {
+    let mut task = with_changelog("reloaded-again").start();
+    task.catch_up();
+    let first_load = task.kafka.end_offsets(&task.name).unwrap().written;
+    task.sql(RELOAD);
+    wait_until_unwarned(&task);
+
+    // Whatever wanted these records would warn that they have expired.
+    for (partition, end) in first_load {
+        task.kafka.delete_records(&task.name, partition, end).unwrap();
+    }
+    task.sql(RELOAD);
+    wait_until_unwarned(&task);
+    assert_eq!(events(&task, "d").len(), 40);
+}
+
+#[test]
+fn changes_flow_if_the_topic_is_not_read_in_time() {
+    let cluster = TestCluster::with_timer("truncate_read=0s");
+    let mut task = with_changelog("reloaded-slowly").cluster(cluster).start();
+    task.catch_up();
+    assert_mentions(&task.run("consumer --for flink"), &["debezium-json"]);
+    task.sql(RELOAD);
+    task.wait_for_log(&["was not read within"]);
+
+    wait_for_table(&task, "t", |table| table["warning"].to_string().contains("deduplicate"));
+    assert_eq!(events(&task, "c").len(), 20);
+    assert_topic_equals(&mut task, "t");
+
+    task.run("dismiss");
+    assert_mentions(&task.run("consumer --for flink"), &["upsert-kafka"]);
+}
+
+#[test]
+fn rows_arrive_although_the_topic_may_not_be_read() {
+    let mut task = with_changelog("reloaded-unread").kafka(acl_broker()).create();
+    task.kafka.allow_only(&task.name, &["Describe", "DescribeConfigs", "Write"]).unwrap();
+    until("the ACLs apply", || task.kafka.acls(&task.name).unwrap().len() == 3);
+    cluster().assert_precheck(&task.document, "topic_rights", "warn", &["no Read ACL"]);
+    task.launch("");
+    task.catch_up();
+
+    task.sql(RELOAD);
+    wait_for_drift(&task, "t", "changes_missed");
+    wait_for_table(&task, "t", |table| table["warning"].to_string().contains("Describe and Read"));
+
+    task.pause();
+    task.kafka.allow_only(&task.name, &[]).unwrap();
+    until("the ACLs are gone", || task.kafka.acls(&task.name).unwrap().is_empty());
+    assert_eq!(events(&task, "c").len(), 20);
+}

@@ -1,0 +1,202 @@
+//! Decides what keeps a table from being replicated. `tidewire init`, the precheck and the running task all ask
+//! here, and choose only how much each kind of problem matters to them.
+
+mod access;
+mod identity;
+
+use std::collections::BTreeMap;
+
+use tidewire_shared::spec::{Managed, ObjectRule, PostgresTask, TableName};
+use tidewire_shared::{Fault, FaultKind, Remedy};
+
+pub use self::access::{read_remedy, select_grant};
+pub(crate) use self::identity::key;
+use super::facts::{PublicationFacts, PublishedTable, RelationKind, TableFacts};
+use super::identifier::{identifier, qualified};
+use crate::precheck::combined;
+
+/// The kinds of [`TableProblem`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ProblemKind {
+    /// It is a system table, a view or the like.
+    NotATable,
+    /// Its changes are not in the WAL.
+    NotLogged,
+    /// The role may not use its schema.
+    SchemaUsage,
+    /// The role may not publish it.
+    Ownership,
+    /// The role may not read the columns that the task needs.
+    Select,
+    /// The role could not read all its rows for a snapshot.
+    HiddenRows,
+    /// While it is published, the application's UPDATE and DELETE fail.
+    BreaksWrites,
+    /// Its row filter does not fit its columns.
+    InvalidFilter,
+    /// Its updates and deletes lack a column of the row filter.
+    Unfilterable,
+    /// Its updates and deletes lack a column that identifies or partitions the row.
+    IncompleteIdentity,
+    /// A partition has another kind of replica identity than the table.
+    PartitionIdentity,
+    /// The publication that the task does not manage lacks it.
+    NotPublished,
+}
+
+/// One problem of a table.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TableProblem {
+    /// Its kind.
+    pub kind: ProblemKind,
+    /// The table, or the partition that has the problem.
+    pub table: TableName,
+    /// A fragment that follows that name.
+    pub message: String,
+    /// What solves it.
+    pub remedy: Remedy,
+    /// What the remedy's statement costs the database, if an administrator should weigh that.
+    pub cost: Option<&'static str>,
+}
+
+impl TableProblem {
+    fn new(
+        kind: ProblemKind,
+        table: &TableFacts,
+        message: impl Into<String>,
+        remedy: impl Into<Remedy>,
+    ) -> Self {
+        Self {
+            kind,
+            table: table.name.clone(),
+            message: message.into(),
+            remedy: remedy.into(),
+            cost: None,
+        }
+    }
+
+    /// Returns the name and the message.
+    #[must_use]
+    pub fn description(&self) -> String {
+        format!("{} {}", qualified(&self.table), self.message)
+    }
+
+    /// Returns the error of a table that has some of these `kinds` of problems. It describes the first, and has
+    /// the first few remedies of any kind.
+    #[must_use]
+    pub fn fault(problems: &[Self], kinds: &[ProblemKind]) -> Option<Fault> {
+        let first = problems.iter().find(|problem| kinds.contains(&problem.kind))?;
+        let kind = match first.kind {
+            ProblemKind::SchemaUsage | ProblemKind::Ownership | ProblemKind::Select => {
+                FaultKind::SourceDenied
+            }
+            _ => FaultKind::SourceState,
+        };
+
+        let remedies: Vec<_> = problems.iter().map(|problem| problem.remedy.clone()).collect();
+        let remedy = combined(&remedies).or("exclude the table in objects");
+        Some(Fault::new(kind, format!("table {}", first.table), &first.message).remedy(remedy))
+    }
+}
+
+/// Assesses the tables of one task on one server.
+#[derive(Debug)]
+pub struct Assessor<'a> {
+    task: &'a PostgresTask,
+    role: &'a str,
+    version_num: u32,
+    published: BTreeMap<&'a TableName, &'a PublishedTable>,
+}
+
+impl<'a> Assessor<'a> {
+    /// `publications` are those of the task that exist.
+    pub fn new(
+        task: &'a PostgresTask,
+        role: &'a str,
+        version_num: u32,
+        publications: impl IntoIterator<Item = &'a PublicationFacts>,
+    ) -> Self {
+        let published = publications.into_iter().flat_map(PublicationFacts::by_name).collect();
+        Self { task, role, version_num, published }
+    }
+
+    /// Returns the problems of a table that `rule` selects, in the order in which they have to be solved.
+    #[must_use]
+    pub fn assess(&self, rule: &ObjectRule, table: &TableFacts) -> Vec<TableProblem> {
+        if let Some((kind, message)) = unsupported(table) {
+            let remedy = format!("remove {} from objects", qualified(&table.name));
+            return vec![TableProblem::new(kind, table, message, remedy)];
+        }
+
+        let mut problems = Vec::new();
+        if table.persistence == 'u' {
+            problems.push(unlogged(&table.name));
+        }
+        problems.extend(access::problems(self, rule, table));
+        problems.extend(identity::problems(self, rule, table));
+
+        if let Managed::Existing(publication) = &self.task.source.publication
+            && !self.published.contains_key(&table.name)
+        {
+            let add = format!(
+                "ALTER PUBLICATION {} ADD TABLE {};",
+                identifier(publication),
+                publication_entry(table)
+            );
+            let message = format!("is not in publication {publication}");
+            problems.push(TableProblem::new(
+                ProblemKind::NotPublished,
+                table,
+                message,
+                Remedy::run("publish the table", add),
+            ));
+        }
+        problems
+    }
+
+    fn is_managed(&self) -> bool {
+        self.task.source.publication == Managed::Managed
+    }
+
+    /// Returns a table's entry in the publication, unless the task decides on that entry itself.
+    fn given_entry(&self, table: &TableFacts) -> Option<&PublishedTable> {
+        if self.is_managed() { None } else { self.published.get(&table.name).copied() }
+    }
+}
+
+/// Returns how a publication names a table. The chunks of a hypertable are its children, so `ONLY` would leave
+/// its rows out.
+pub(crate) fn publication_entry(table: &TableFacts) -> String {
+    let only = if table.kind == RelationKind::Hypertable { "" } else { "ONLY " };
+    format!("{only}{}", qualified(&table.name))
+}
+
+/// Returns the problem of an unlogged table or partition.
+#[must_use]
+pub fn unlogged(table: &TableName) -> TableProblem {
+    TableProblem {
+        kind: ProblemKind::NotLogged,
+        table: table.clone(),
+        message: "is unlogged".into(),
+        remedy: Remedy::run(
+            "make the table logged",
+            format!("ALTER TABLE {} SET LOGGED;", qualified(table)),
+        ),
+        cost: Some(
+            "SET LOGGED rewrites the table under an exclusive lock, and its changes then go to the WAL",
+        ),
+    }
+}
+
+fn unsupported(table: &TableFacts) -> Option<(ProblemKind, &'static str)> {
+    if matches!(table.name.schema.as_str(), "pg_catalog" | "information_schema") {
+        return Some((ProblemKind::NotATable, "is a system table and cannot be published"));
+    }
+    match table.kind {
+        RelationKind::Table | RelationKind::Partitioned | RelationKind::Hypertable => {
+            (table.persistence == 't').then_some((ProblemKind::NotLogged, "is temporary"))
+        }
+        RelationKind::Foreign => Some((ProblemKind::NotLogged, "is foreign")),
+        _ => Some((ProblemKind::NotATable, "is not a table")),
+    }
+}

@@ -1,0 +1,134 @@
+//! The privileges that the task's role needs on a table.
+
+use tidewire_shared::Remedy;
+use tidewire_shared::spec::{ObjectRule, SnapshotMode};
+
+use super::identity::filter_column_names;
+use super::{Assessor, ProblemKind, TableProblem};
+use crate::cdc::facts::{RelationKind, TableFacts};
+use crate::cdc::identifier::{identifier, qualified};
+
+const GIVE_ACCESS: &str = "give the role access";
+
+pub(super) fn problems(
+    assessor: &Assessor<'_>,
+    rule: &ObjectRule,
+    table: &TableFacts,
+) -> Vec<TableProblem> {
+    let role = identifier(assessor.role);
+    let mut problems = Vec::new();
+    if !table.reachable {
+        let schema = identifier(&table.name.schema);
+        let message = format!("is in schema {schema}, which {role} may not use");
+        let grant = Remedy::run(GIVE_ACCESS, format!("GRANT USAGE ON SCHEMA {schema} TO {role};"));
+        problems.push(TableProblem::new(ProblemKind::SchemaUsage, table, message, grant));
+    }
+
+    // A column for which an expression fails counts as needed. The precheck and the decoder report the failure.
+    let listed = assessor.given_entry(table).and_then(|entry| entry.columns.as_ref());
+    let in_filter = filter_column_names(rule);
+    let is_needed = |column: &str| {
+        listed.is_none_or(|listed| listed.iter().any(|it| it == column))
+            && (rule.columns.selects(&table.name, column) != Ok(false)
+                || in_filter.iter().any(|it| it == column))
+    };
+    if assessor.is_managed() && !table.owned && !assessor.published.contains_key(&table.name) {
+        problems.push(not_owned(table, &role));
+    } else if let Some(grant) = select_grant(table, is_needed, &role) {
+        problems.push(TableProblem::new(
+            ProblemKind::Select,
+            table,
+            "is not readable by the role",
+            Remedy::run(GIVE_ACCESS, grant),
+        ));
+    }
+
+    if assessor.task.snapshot.mode != SnapshotMode::Never && rule.operations.insert {
+        problems.extend(hidden_rows(table, assessor.role));
+    }
+    problems
+}
+
+fn not_owned(table: &TableFacts, role: &str) -> TableProblem {
+    let owner = identifier(&table.owner);
+    // Membership in a superuser role would give the task superuser privileges.
+    let remedy = if table.superuser_owned {
+        Remedy::run(GIVE_ACCESS, format!("ALTER TABLE {} OWNER TO {role};", qualified(&table.name)))
+            .or(format!("create a publication as {owner} and set it in source.publication"))
+    } else {
+        Remedy::run(GIVE_ACCESS, format!("GRANT {owner} TO {role};"))
+    };
+    TableProblem::new(
+        ProblemKind::Ownership,
+        table,
+        format!("is owned by {owner}, so {role} cannot publish it"),
+        remedy,
+    )
+}
+
+fn hidden_rows(table: &TableFacts, role: &str) -> Option<TableProblem> {
+    let problem = |message| {
+        TableProblem::new(ProblemKind::HiddenRows, table, message, read_remedy(table, role))
+    };
+    if table.row_security {
+        let cost = Some("BYPASSRLS lets the role see every row of the tables that it may read");
+        return Some(TableProblem {
+            cost,
+            ..problem("has row-level security that applies to the role")
+        });
+    }
+    let has_unusable_key = !table.unusable_key_schemas.is_empty();
+    has_unusable_key
+        .then(|| problem("has a key whose type is in a schema that the role may not use"))
+}
+
+/// Returns the statement that lets the quoted role read the columns that a task needs, unless it can.
+#[must_use]
+pub fn select_grant(
+    table: &TableFacts,
+    needs_column: impl Fn(&str) -> bool,
+    role: &str,
+) -> Option<String> {
+    let stored = || table.columns.iter().filter(|it| !it.generated).map(|it| it.name.as_str());
+    let missing: Vec<_> =
+        stored().filter(|it| needs_column(it) && !table.may_read(it)).map(identifier).collect();
+    if table.selectable || (missing.is_empty() && !table.readable_columns.is_empty()) {
+        return None;
+    }
+    let columns = if stored().all(&needs_column) {
+        String::new()
+    } else {
+        format!(" ({})", missing.join(", "))
+    };
+    Some(format!("GRANT SELECT{columns} ON {} TO {role};", qualified(&table.name)))
+}
+
+/// Tells how to allow `role` to read all rows of a table.
+#[must_use]
+pub fn read_remedy(table: &TableFacts, role: &str) -> Remedy {
+    let name = qualified(&table.name);
+    let role = identifier(role);
+    match (table.row_security, table.unusable_key_schemas.first(), table.selectable, table.kind) {
+        (true, ..) => Remedy::run(
+            "exempt the role from row-level security",
+            format!("ALTER ROLE {role} BYPASSRLS;"),
+        ),
+        (_, Some(schema), ..) => Remedy::run(
+            "let the role use the schema of the key's type",
+            format!("GRANT USAGE ON SCHEMA {} TO {role};", identifier(schema)),
+        ),
+        (.., true, RelationKind::Partitioned) => Remedy::run(
+            format!("let the role read every partition of {name}"),
+            format!("GRANT SELECT ON PARTITION_NAME TO {role};"),
+        )
+        .or("give the table a primary key"),
+        // A table without a usable key is read in `ctid` order.
+        _ if !table.readable_columns.is_empty() => Remedy::run(
+            "let the role read row locations",
+            format!("GRANT SELECT (ctid) ON {name} TO {role};"),
+        ),
+        _ => {
+            Remedy::run("let the role read the table", format!("GRANT SELECT ON {name} TO {role};"))
+        }
+    }
+}

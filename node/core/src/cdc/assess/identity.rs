@@ -1,0 +1,298 @@
+//! The replica identity of a table. Without a usable one, publishing the table makes the application's UPDATE
+//! and DELETE fail. It must also have the columns of the record key, the partitioning and the row filter.
+
+use tidewire_shared::Remedy;
+use tidewire_shared::spec::{ObjectRule, PartitionPolicy, PostgresTask, RecordKey};
+
+use super::{Assessor, ProblemKind, TableProblem};
+use crate::cdc::facts::{RelationKind, ReplicaIdentity, TableFacts, UniqueKey};
+use crate::cdc::filter::Condition;
+use crate::cdc::identifier::{identifier, qualified};
+use crate::cdc::publish::{
+    filter_columns, has_replica_identity, identity_columns, unpublished_identity_column,
+};
+
+const SET_IDENTITY: &str = "set the replica identity";
+const HARM: &str = "so the application's UPDATE and DELETE fail while it is published";
+
+/// How a table can get a usable replica identity. An index is the last choice: PostgreSQL lets a migration drop
+/// it, and then refuses the application's updates.
+#[derive(Clone, Copy)]
+enum Advice<'a> {
+    Default,
+    Full,
+    PrimaryKey(&'a UniqueKey),
+    Index(&'a UniqueKey),
+    /// For a partition, the index that is attached to the identity of its root.
+    AttachedIndex,
+    /// Every identity would have an unpublished column.
+    InsertsOnly,
+    /// The identity needs more columns, and cannot have all.
+    WiderIndex,
+}
+
+impl<'a> Advice<'a> {
+    fn for_table(table: &'a TableFacts, version_num: u32) -> Self {
+        let usable = || table.unique_keys.iter().filter(|key| is_stored(table, key));
+        if usable().any(|key| key.primary) {
+            return Self::Default;
+        }
+
+        let allows_full = allows_full(table, version_num);
+        let has_primary_key =
+            !table.deferrable_key.is_empty() || table.unique_keys.iter().any(|it| it.primary);
+        // A later partition inherits a primary key, but not FULL.
+        let prefers_key = !allows_full || table.kind == RelationKind::Partitioned;
+        match usable().filter(|key| key.not_null).min_by_key(|key| &key.name) {
+            Some(key) if prefers_key && !has_primary_key => Self::PrimaryKey(key),
+            _ if allows_full => Self::Full,
+            Some(key) => Self::Index(key),
+            None => Self::InsertsOnly,
+        }
+    }
+
+    /// Returns the advice for the partitions of a table that follows this one.
+    fn for_partitions(self) -> Self {
+        match self {
+            Self::PrimaryKey(_) => Self::Default,
+            Self::Index(_) => Self::AttachedIndex,
+            same => same,
+        }
+    }
+
+    /// Returns the columns of the resulting identity, or `None` for all.
+    fn columns(self, table: &'a TableFacts) -> Option<&'a [String]> {
+        match self {
+            Self::Default => Some(key(table)),
+            Self::PrimaryKey(key) | Self::Index(key) => Some(&key.columns),
+            Self::Full | Self::AttachedIndex | Self::InsertsOnly | Self::WiderIndex => None,
+        }
+    }
+
+    fn problem(self, table: &TableFacts, (kind, message): (ProblemKind, String)) -> TableProblem {
+        let name = qualified(&table.name);
+        let alter =
+            |text: &str, action: &str| Remedy::run(text, format!("ALTER TABLE {name} {action};"));
+        let (remedy, cost) = match self {
+            Self::Default => (alter(SET_IDENTITY, "REPLICA IDENTITY DEFAULT"), Some("with REPLICA IDENTITY DEFAULT, every subscriber gets only the key of an old row")),
+            Self::Full => (
+                alter(SET_IDENTITY, "REPLICA IDENTITY FULL"),
+                Some("REPLICA IDENTITY FULL writes the whole old row of each update and delete to the WAL"),
+            ),
+            Self::PrimaryKey(key) => {
+                let columns: Vec<_> = key.columns.iter().map(|column| identifier(column)).collect();
+                let action = format!("ADD PRIMARY KEY ({}), REPLICA IDENTITY DEFAULT", columns.join(", "));
+                (alter("add a primary key", &action), Some("ADD PRIMARY KEY builds an index under an exclusive lock"))
+            }
+            Self::Index(key) => (
+                alter(
+                    "set the replica identity to an index that no migration may drop",
+                    &format!("REPLICA IDENTITY USING INDEX {}", identifier(&key.name)),
+                ),
+                Some("if a migration drops the index, the application's UPDATE and DELETE fail"),
+            ),
+            Self::AttachedIndex => (
+                format!("set the replica identity of {name} to the index that is attached to its root's").into(),
+                None,
+            ),
+            Self::WiderIndex => (
+                format!(
+                    "make an index with those columns the replica identity of {name}; REPLICA IDENTITY \
+                     FULL would make UPDATE fail while a column is unpublished"
+                )
+                .into(),
+                None,
+            ),
+            Self::InsertsOnly => (
+                format!(
+                    "give {name} a primary key without generated columns, set \
+                     operations: [insert, truncate] for it, or remove it from objects"
+                ).into(),
+                None,
+            ),
+        };
+        TableProblem { cost, ..TableProblem::new(kind, table, message, remedy) }
+    }
+}
+
+pub(super) fn problems(
+    assessor: &Assessor<'_>,
+    rule: &ObjectRule,
+    table: &TableFacts,
+) -> Vec<TableProblem> {
+    if !rule.operations.update && !rule.operations.delete {
+        return Vec::new();
+    }
+
+    let published = published_generated_columns(assessor, rule, table);
+    let own = defect(table, &published, assessor.version_num);
+    let mut advice = own.is_some().then(|| Advice::for_table(table, assessor.version_num));
+    let identity = advice.map_or_else(|| identity_columns(table), |advice| advice.columns(table));
+
+    let mut defects: Vec<_> = own.into_iter().collect();
+    let mut problems = Vec::new();
+    if let Some(identity) = identity {
+        problems.extend(invalid_filter(rule, table, identity));
+        let missing = outside_identity(assessor.task, rule, table, identity);
+        if !missing.is_empty() {
+            let is_safe = allows_full(table, assessor.version_num);
+            advice = Some(if is_safe { Advice::Full } else { Advice::WiderIndex });
+        }
+        defects.extend(missing);
+    }
+
+    let advice = advice.unwrap_or(match table.identity {
+        ReplicaIdentity::Default => Advice::Default,
+        ReplicaIdentity::Full => Advice::Full,
+        _ => Advice::AttachedIndex,
+    });
+    problems.extend(defects.into_iter().map(|defect| advice.problem(table, defect)));
+
+    for partition in &table.doubtful_partitions {
+        let mismatch = (partition.identity != table.identity).then(|| {
+            let message = format!(
+                "has a different replica identity than {}, whose partition it is",
+                qualified(&table.name)
+            );
+            (ProblemKind::PartitionIdentity, message)
+        });
+        let defects =
+            defect(partition, &published, assessor.version_num).into_iter().chain(mismatch);
+        problems.extend(defects.map(|defect| advice.for_partitions().problem(partition, defect)));
+    }
+    problems
+}
+
+/// Returns why the present identity cannot be used.
+fn defect(
+    table: &TableFacts,
+    published: &[String],
+    version_num: u32,
+) -> Option<(ProblemKind, String)> {
+    if !has_replica_identity(table) {
+        return Some((
+            ProblemKind::BreaksWrites,
+            format!("has no usable replica identity, {HARM}"),
+        ));
+    }
+
+    let column = identifier(unpublished_identity_column(table, published, version_num)?);
+    let message =
+        format!("has generated column {column} in its replica identity, which is not published");
+    Some(if version_num >= 180_000 {
+        (ProblemKind::BreaksWrites, format!("{message}, {HARM}"))
+    } else {
+        (ProblemKind::IncompleteIdentity, message)
+    })
+}
+
+/// A managed publication has generated columns only in a column list, which must cover the identity.
+fn published_generated_columns(
+    assessor: &Assessor<'_>,
+    rule: &ObjectRule,
+    table: &TableFacts,
+) -> Vec<String> {
+    if let Some(entry) = assessor.given_entry(table) {
+        return entry.generated.clone();
+    }
+
+    let list = [rule.columns.include.clone(), filter_column_names(rule)].concat();
+    let is_listable =
+        |name: &String| table.columns.iter().any(|it| it.name == *name && !it.is_virtual);
+    let has_list = assessor.is_managed()
+        && assessor.version_num >= 180_000
+        && table.kind == RelationKind::Table
+        && !rule.columns.include.is_empty()
+        && list.iter().all(is_listable)
+        && identity_columns(table).is_some_and(|names| names.iter().all(|it| list.contains(it)));
+    if has_list { list } else { Vec::new() }
+}
+
+/// Returns the rule's row filter. The precheck and the startup refuse one that cannot be parsed.
+fn condition(rule: &ObjectRule) -> Option<Condition> {
+    if rule.filter.is_empty() { None } else { Condition::parse(&rule.filter).ok() }
+}
+
+pub(super) fn filter_column_names(rule: &ObjectRule) -> Vec<String> {
+    condition(rule).iter().flat_map(Condition::columns).map(str::to_owned).collect()
+}
+
+/// A table waits for its filter only if that needs more than `identity`. Otherwise the decoder reports it.
+fn invalid_filter(
+    rule: &ObjectRule,
+    table: &TableFacts,
+    identity: &[String],
+) -> Option<TableProblem> {
+    if filter_column_names(rule).iter().all(|name| identity.contains(name)) {
+        return None;
+    }
+
+    let error = condition(rule)?.bind(&filter_columns(table)).err()?;
+    let message = format!("has a `where` condition that {error}");
+    Some(TableProblem::new(
+        ProblemKind::InvalidFilter,
+        table,
+        message,
+        "correct `where` in objects, or alter the table",
+    ))
+}
+
+/// FULL makes the application's UPDATE fail if a publication leaves a column out.
+fn allows_full(table: &TableFacts, version_num: u32) -> bool {
+    let has_generated = table.columns.iter().any(|column| column.generated);
+    !table.has_column_list && (version_num < 180_000 || !has_generated)
+}
+
+/// Describes the columns that the task needs of each update and delete, but `identity` lacks.
+fn outside_identity(
+    task: &PostgresTask,
+    rule: &ObjectRule,
+    table: &TableFacts,
+    identity: &[String],
+) -> Vec<(ProblemKind, String)> {
+    // No replica identity can fix an invalid filter.
+    let is_valid = condition(rule).is_some_and(|it| it.bind(&filter_columns(table)).is_ok());
+    let filtering = if is_valid { filter_column_names(rule) } else { Vec::new() };
+
+    let mut locating = Vec::new();
+    if task.partition == PartitionPolicy::ByPrimaryKey {
+        locating.extend_from_slice(if rule.partition_by.is_empty() { key(table) } else { &[] });
+        locating.extend(rule.partition_by.iter().filter(|name| has_column(table, name)).cloned());
+    }
+    if task.format.key == RecordKey::Json {
+        locating.extend_from_slice(key(table));
+    }
+
+    let needs = [
+        (ProblemKind::Unfilterable, "its `where` condition", filtering),
+        (ProblemKind::IncompleteIdentity, "its record key or partition", locating),
+    ];
+    let describe = |(kind, user, mut columns): (_, &str, Vec<String>)| {
+        columns.retain(|name| !identity.contains(name));
+        columns.sort_unstable();
+        columns.dedup();
+        let message =
+            format!("has a replica identity without {}, which {user} needs", columns.join(", "));
+        (!columns.is_empty()).then_some((kind, message))
+    };
+    needs.into_iter().filter_map(describe).collect()
+}
+
+fn has_column(table: &TableFacts, name: &str) -> bool {
+    table.columns.iter().any(|column| column.name == name)
+}
+
+/// Whether the index has no generated columns, so that all its values are published.
+fn is_stored(table: &TableFacts, key: &UniqueKey) -> bool {
+    !table.columns.iter().any(|column| column.generated && key.columns.contains(&column.name))
+}
+
+/// Returns the columns of the record key.
+pub(crate) fn key(table: &TableFacts) -> &[String] {
+    let keys = || table.unique_keys.iter().filter(|key| is_stored(table, key));
+    let key = keys()
+        .find(|key| key.primary)
+        .or_else(|| keys().find(|key| key.replica_identity))
+        .or_else(|| keys().filter(|key| key.not_null).min_by_key(|key| &key.name));
+    key.map_or(&[][..], |key| &key.columns)
+}

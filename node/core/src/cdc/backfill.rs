@@ -1,0 +1,100 @@
+//! Decides what is read from the source besides the stream, in which order, and when it is complete.
+//!
+//! The machine is an `async` function over [`Steps`]. Each `await` is one step, whose result is all that the
+//! machine knows of the world, including the time. The node executes the steps, and the model test replaces
+//! them (docs/adr/0059-run-backfills-as-steps.md).
+//!
+//! * `steps`: what the machine can ask for.
+//! * `schedule`: which tables are due for what.
+//! * `session`: attempts, open writers and rate limits, which all reads share.
+//! * `snapshot`, `repair`, `values`: the three kinds of read.
+//! * `withholding`: the deadline for changes that wait for a repair.
+
+mod repair;
+mod schedule;
+mod session;
+mod snapshot;
+mod steps;
+mod values;
+mod withholding;
+
+use std::time::Duration;
+
+use tidewire_shared::spec::{Limits, PostgresTask, UnchangedValues};
+
+use self::repair::Repairs;
+pub use self::repair::{
+    ComparedTable, ComparisonRequest, Differences, KeyStore, Lookup, LookupKey, LookupResult, Mode,
+    Outcomes, Pass,
+};
+use self::session::Session;
+use self::snapshot::Snapshots;
+pub use self::steps::{
+    Comparisons, Pipeline, ScanChunks, Source, StatusUpdate, Steps, Writer, dropped,
+};
+pub use self::withholding::withholding_events;
+use super::decode::Charset;
+use super::snapshot::TaskTable;
+use super::table_rules::TaskTables;
+
+/// How often a condition at the source is checked while a table waits for it.
+pub const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a table waits after its first error.
+pub const RETRY_INTERVAL: Duration = Duration::from_secs(3);
+/// How long a table waits for open transactions before that is reported.
+pub const WRITER_REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+/// How often a task without snapshots checks whether a repair is due.
+pub const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// What stays the same while a pipeline runs.
+#[derive(Clone, Copy, Debug)]
+pub struct Settings<'a> {
+    /// The task's document.
+    pub task: &'a PostgresTask,
+    /// The rule of each table.
+    pub rules: &'a TaskTables,
+    /// The tables that were published at startup.
+    pub tables: &'a [TaskTable],
+    /// The rates at which rows are read.
+    pub limits: Limits,
+    /// The encoding of the stream's text; `None` for UTF-8.
+    pub charset: Option<&'a Charset>,
+    /// The shortest pause between two automatic comparisons of a table.
+    pub repair_pause: Duration,
+    /// Whether small tables are read like large ones. Only tests set this.
+    pub has_small_inputs: bool,
+}
+
+/// Reads for one pipeline, and never returns. Snapshots go before repairs, unless a repair withholds changes.
+/// Partial rows are read in between. An error only makes its table wait.
+pub async fn run<S: Steps>(settings: Settings<'_>, steps: S) {
+    let mut session = Session::new(settings, steps);
+    let mut snapshots = Snapshots::default();
+    let mut repairs = Repairs::resume(&mut session);
+    loop {
+        let has_read_values = values::complete_rows(&mut session).await;
+
+        if !session.has_urgent_repair()
+            && let Some(table) = session.ready_snapshots().first().copied()
+        {
+            if let Err(fault) = Box::pin(snapshots.read(&mut session, table)).await {
+                session.postpone(table, fault);
+            }
+        } else if !Box::pin(repairs.run_round(&mut session)).await && !has_read_values {
+            wait_for_work(&mut session).await;
+        }
+    }
+}
+
+async fn wait_for_work<S: Steps>(session: &mut Session<'_, S>) {
+    if !session.tables().pending.is_empty() {
+        return session.steps.wait_for_merger(POLL_INTERVAL).await;
+    }
+
+    if session.settings.task.source.unchanged_values == UnchangedValues::Fetch {
+        session.steps.set_parallelism(1);
+    } else {
+        session.steps.disconnect();
+    }
+    session.steps.wait_for_merger(IDLE_INTERVAL).await;
+}

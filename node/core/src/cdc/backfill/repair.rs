@@ -1,0 +1,390 @@
+//! Repairs tables in rounds. A round compares the tables of one topic with that topic, and then sends the
+//! current rows for the keys that differ to the merger.
+//!
+//! A *check* is such a comparison of a small table that has a warning. It writes nothing, and clears the
+//! warning if nothing differs.
+
+mod comparison;
+mod keys;
+mod passes;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use tidewire_shared::table_catalog::PartitionOffsets;
+use tidewire_shared::{
+    DriftCause, Fault, RepairFailure, RepairPhase, Resolution, RetryClass, SnapshotPhase, TableOid,
+    TablePositions,
+};
+
+pub use self::comparison::{ComparedTable, ComparisonRequest, Differences, Mode, Outcomes};
+pub use self::keys::{KeyStore, Lookup, LookupKey, LookupResult, Pass};
+use self::passes::{Passes, RoundResult};
+use super::session::Session;
+use super::{Settings, StatusUpdate, Steps};
+use crate::cdc::catalog::has_predecessor;
+use crate::cdc::snapshot::{MergerView, NeighbourKeys, ReaderEvent};
+use crate::cdc::table_state::TableEvent;
+use crate::cdc::verify::{ChangelogScope, TableHistory};
+
+/// The tables of one comparison, each of which can keep a temporary file open.
+const MAX_TABLES: usize = 64;
+/// The rounds after which a table whose repairs do not show any effect is given up.
+const MAX_ROUNDS: u32 = 4;
+/// The rounds for a changelog, which leaves each key that changes during a round to the next one.
+const MAX_CHANGELOG_ROUNDS: u32 = 8;
+
+/// The running repairs of one pipeline.
+#[derive(Debug, Default)]
+pub(super) struct Repairs {
+    /// The number of rounds that each has completed, if any.
+    rounds: BTreeMap<TableOid, u32>,
+    /// The repairs that this pipeline has begun by itself.
+    automatic: BTreeSet<TableOid>,
+}
+
+impl Repairs {
+    /// Keeps the comparison of an earlier pipeline, unless it needs the keys that have changed since.
+    pub(super) fn resume<S: Steps>(session: &mut Session<'_, S>) -> Self {
+        if let Some((_, tables)) = session.steps.running_comparison()
+            && tables.iter().any(|table| session.tables().changelog(*table).is_some())
+        {
+            session.steps.discard_comparison();
+        }
+        Self::default()
+    }
+
+    /// Runs one round. Returns `false` if no table needs one.
+    pub(super) async fn run_round<S: Steps>(&mut self, session: &mut Session<'_, S>) -> bool {
+        count_rows(session).await;
+        let resumed = session.steps.running_comparison();
+        let Some((mode, mut tables)) = resumed.clone().or_else(|| next_comparison(session)) else {
+            return false;
+        };
+
+        let mut start = Ok(());
+        if resumed.is_none() {
+            tables = self.begin(session, mode, tables).await;
+            if tables.is_empty() {
+                return true;
+            }
+            start = self.start_comparison(session, mode, &tables).await;
+        } else if tables_in_topic(&session.settings, &tables).len() == 1 {
+            allow_deletes(session, &tables).await;
+        }
+
+        let started = session.steps.now();
+        let result = match start {
+            Ok(()) => session.steps.finish_comparison().await,
+            Err(fault) => Err(fault),
+        };
+        let failed = |fault: Fault| tables.iter().map(|it| (*it, Err(fault.clone()))).collect();
+        for (table, outcome) in result.unwrap_or_else(failed) {
+            self.handle_outcome(session, mode, table, outcome).await;
+
+            // A round reads the whole table, so the pause is at least as long.
+            let now = session.steps.now();
+            let pause = session.settings.repair_pause.max(now.saturating_sub(started));
+            session.schedule.pause(table, now, pause);
+        }
+        session.steps.send(ReaderEvent::Neighbours(Box::default())).await;
+        true
+    }
+
+    /// Begins a round, and returns the tables that do not have to wait for an open transaction.
+    async fn begin<S: Steps>(
+        &mut self,
+        session: &mut Session<'_, S>,
+        mode: Mode,
+        tables: Vec<TableOid>,
+    ) -> Vec<TableOid> {
+        let mut ready = Vec::new();
+        for table in tables {
+            if mode == Mode::Check {
+                session.apply(table, TableEvent::CheckBegun).await;
+                ready.push(table);
+                continue;
+            }
+
+            if session.tables().repair_phase(table) != RepairPhase::Running {
+                self.automatic.insert(table);
+            }
+            // Otherwise only `unchangedValues: fetch` starts a repair, which must not add or delete rows.
+            let only_values = !session.schedule.repairs_drift(table);
+            session.apply(table, TableEvent::RepairBegun { only_values }).await;
+            session.end_attempt().await;
+
+            let wait = async {
+                session.connect().await?;
+                session.wait_for_writers(table, Duration::ZERO).await
+            };
+            match wait.await {
+                Ok(()) => ready.push(table),
+                Err(fault) => self.conclude(session, table, Err(fault)).await,
+            }
+        }
+        ready
+    }
+
+    async fn start_comparison<S: Steps>(
+        &self,
+        session: &mut Session<'_, S>,
+        mode: Mode,
+        tables: &[TableOid],
+    ) -> Result<(), Fault> {
+        let in_topic = tables_in_topic(&session.settings, tables);
+        let mut doubtful_tables: Vec<_> = in_topic.iter().copied().collect();
+        doubtful_tables
+            .retain(|other| !tables.contains(other) && may_lack_rows(&session.tables(), *other));
+
+        // Other tables in this topic may own some of its extra keys. The first round therefore deletes nothing.
+        // If it finds extra keys, a second round reads those tables too.
+        let is_first = tables.iter().all(|table| !self.rounds.contains_key(table));
+        if mode == Mode::Repair && (doubtful_tables.is_empty() || !is_first) {
+            allow_deletes(session, tables).await;
+        } else {
+            doubtful_tables.clear();
+        }
+        session.end_attempt().await;
+
+        let view = session.steps.view();
+        let first_offsets = match tables {
+            [table]
+                if in_topic.len() == 1
+                    && (mode == Mode::Check || self.automatic.contains(table)) =>
+            {
+                offsets_after_truncate(&view.tables, *table)
+            }
+            _ => PartitionOffsets::new(),
+        };
+        let describe =
+            |table: &TableOid| (*table, describe(&session.settings, &view, *table, &in_topic));
+        let tables = tables.iter().map(describe).collect();
+        session
+            .steps
+            .start_comparison(ComparisonRequest { mode, tables, doubtful_tables, first_offsets })
+            .await
+    }
+
+    async fn handle_outcome<S: Steps>(
+        &mut self,
+        session: &mut Session<'_, S>,
+        mode: Mode,
+        table: TableOid,
+        outcome: Result<Differences<S::Keys>, Fault>,
+    ) {
+        let warnings = outcome.iter().flat_map(|found| warnings(session, mode, table, found));
+        for warning in warnings.collect::<Vec<_>>() {
+            session.apply(table, warning).await;
+        }
+
+        if mode == Mode::Check {
+            // A check that has a transient error is repeated.
+            if !outcome.as_ref().is_err_and(is_transient) {
+                let is_equal = outcome.is_ok_and(|differences| differences.is_empty());
+                session.apply(table, TableEvent::Checked { is_equal }).await;
+            }
+            return;
+        }
+
+        // A request may have replaced the repair for which the comparison was made.
+        let tables = session.tables();
+        let is_replaced = outcome.as_ref().is_ok_and(|found| found.only_values)
+            && !restores_only_values(&tables, table);
+        if tables.repair_phase(table) != RepairPhase::Running || is_replaced {
+            return;
+        }
+
+        let result = match outcome {
+            Ok(differences) => Box::pin(Passes::new(session, table, differences).run()).await,
+            Err(fault) => Err(fault),
+        };
+        session.steps.report(StatusUpdate::Repairing(table, None));
+        self.conclude(session, table, result).await;
+    }
+
+    /// Ends a table's repair unless it needs another round.
+    async fn conclude<S: Steps>(
+        &mut self,
+        session: &mut Session<'_, S>,
+        table: TableOid,
+        result: Result<RoundResult, Fault>,
+    ) {
+        let result = match result {
+            Err(fault) if is_transient(&fault) => return session.postpone(table, fault),
+            Err(fault) => Err(RepairFailure {
+                message: fault.to_string(),
+                remedy: fault.of_task(&session.settings.task.name).remedy,
+            }),
+            Ok(round) => {
+                let repairs_drift = session.schedule.repairs_drift(table);
+                let Some(result) = self.count_round(&session.tables(), table, round, repairs_drift)
+                else {
+                    return;
+                };
+                result
+            }
+        };
+
+        self.rounds.remove(&table);
+        self.automatic.remove(&table);
+        session.schedule.end_repair(table, result.is_err());
+        session.steps.report(StatusUpdate::Waiting(table, None));
+        session.apply(table, TableEvent::RepairEnded(result)).await;
+        session.end_attempt().await;
+    }
+
+    /// Returns the result of a table's repair, or `None` if it gets another round.
+    fn count_round(
+        &mut self,
+        tables: &TablePositions,
+        table: TableOid,
+        round: RoundResult,
+        repairs_drift: bool,
+    ) -> Option<Result<(), RepairFailure>> {
+        let rounds = self.rounds.entry(table).or_default();
+        *rounds += 1;
+
+        let has_changelog = tables.changelog(table).is_some();
+        let max_rounds = if has_changelog { MAX_CHANGELOG_ROUNDS } else { MAX_ROUNDS };
+        let has_new_drift = tables.repair(table).is_some_and(|repair| repair.outdated);
+        let leaves_new_drift = repairs_drift && !has_changelog;
+        let needs_round = round == RoundResult::Uncertain || (has_new_drift && !leaves_new_drift);
+        if needs_round && *rounds < max_rounds {
+            return None;
+        }
+
+        Some(match round {
+            RoundResult::Corrected => Ok(()),
+            RoundResult::Uncertain => Err(RepairFailure {
+                message: format!("rows still differed in round {max_rounds}"),
+                remedy: "if a key column has another type now, delete the earlier keys in the consumers; \
+                         otherwise check the dead letters and the key's index".into(),
+            }),
+        })
+    }
+}
+
+/// Counts the rows of the tables with new drift, up to `snapshot.maxRepairRows`.
+async fn count_rows<S: Steps>(session: &mut Session<'_, S>) {
+    let Some(limit) = session.settings.task.snapshot.max_repair_rows else { return };
+    let tables = session.tables();
+    for oid in session.schedule.uncounted(&tables, session.steps.now()) {
+        let Some(table) = session.steps.table(oid) else { continue };
+        let count = async {
+            session.connect().await?;
+            session.steps.count_rows(&table, limit + 1).await
+        };
+        let rows = match count.await {
+            Ok(rows) => rows,
+            Err(fault) => {
+                session.postpone(oid, fault);
+                continue;
+            }
+        };
+
+        session.steps.report(StatusUpdate::Waiting(oid, None));
+        session.schedule.set_counted(oid, rows <= limit);
+        if rows > limit {
+            session.steps.report(StatusUpdate::Notice(format!(
+                "table {} has more rows than snapshot.maxRepairRows, so its repair needs a request",
+                table.name
+            )));
+        }
+    }
+}
+
+/// Returns the tables of one topic that are due for a repair, or else for a check.
+fn next_comparison<S: Steps>(session: &Session<'_, S>) -> Option<(Mode, Vec<TableOid>)> {
+    // Snapshots would have to wait with a check that waits for another task's repair.
+    let check = session.steps.can_compare().then_some(Mode::Check);
+    [Mode::Repair].into_iter().chain(check).find_map(|mode| {
+        let due = session.due_comparisons(mode, MAX_TABLES);
+        let topic = &due.first()?.topic;
+        Some((mode, due.iter().filter(|it| it.topic == *topic).map(|it| it.oid).collect()))
+    })
+}
+
+/// Returns all tables that have the topic of `tables`.
+fn tables_in_topic(settings: &Settings<'_>, tables: &[TableOid]) -> BTreeSet<TableOid> {
+    let all = settings.tables;
+    let topic = all.iter().find(|table| tables.contains(&table.oid)).map(|table| &table.topic);
+    all.iter().filter(|table| Some(&table.topic) == topic).map(|table| table.oid).collect()
+}
+
+/// Lets this round delete the keys that no other table writes from now on.
+async fn allow_deletes<S: Steps>(session: &mut Session<'_, S>, tables: &[TableOid]) {
+    let keys = NeighbourKeys::of(tables_in_topic(&session.settings, tables));
+    session.steps.send(ReaderEvent::Neighbours(Box::new(keys))).await;
+}
+
+/// Whether a table may have rows that its topic lacks.
+fn may_lack_rows(tables: &TablePositions, table: TableOid) -> bool {
+    tables.snapshot_phase(table) != SnapshotPhase::Complete || tables.drift(table).next().is_some()
+}
+
+/// Returns where a table's last truncate has left its topic, unless a warning may concern earlier records.
+fn offsets_after_truncate(tables: &TablePositions, table: TableOid) -> PartitionOffsets {
+    let is_unrelated = |cause: DriftCause| {
+        cause == DriftCause::Rewritten || cause.policy().resolution != Resolution::Repair
+    };
+    match tables.catalog.get(&table) {
+        Some(entry) if tables.drift(table).all(is_unrelated) => entry.truncate_offsets.clone(),
+        _ => PartitionOffsets::new(),
+    }
+}
+
+fn restores_only_values(tables: &TablePositions, table: TableOid) -> bool {
+    tables.repair(table).is_some_and(|repair| repair.running && repair.only_values)
+}
+
+/// Describes a table whose round has just begun.
+fn describe(
+    settings: &Settings<'_>,
+    view: &MergerView,
+    table: TableOid,
+    in_topic: &BTreeSet<TableOid>,
+) -> ComparedTable {
+    let tables = &view.tables;
+    let mut listed = view.listed_keys.get(&table).cloned().unwrap_or_default();
+    if let Some(charset) = settings.charset {
+        listed = listed.convert(|text| {
+            let mut converted = Vec::new();
+            if charset.decode(text, &mut converted) { converted } else { text.to_vec() }
+        });
+    }
+
+    let scope = ChangelogScope { is_withheld: tables.is_withheld(table), listed };
+    let history = TableHistory {
+        changelog: tables.changelog(table).is_some().then_some(scope),
+        has_predecessor: has_predecessor(tables, table, in_topic.iter().copied()),
+        has_new_rule: tables.has_drift(table, DriftCause::RuleChanged),
+    };
+    ComparedTable { only_values: restores_only_values(tables, table), history }
+}
+
+/// Returns the warnings about what a comparison has found, or what its repair is going to write.
+fn warnings<S: Steps>(
+    session: &Session<'_, S>,
+    mode: Mode,
+    table: TableOid,
+    found: &Differences<S::Keys>,
+) -> Vec<TableEvent<'static>> {
+    let mut warnings = Vec::new();
+    if found.may_lack_deletes(mode) && session.rule(table).is_some_and(|it| it.operations.delete) {
+        warnings.push(TableEvent::RecordsExpired);
+    }
+
+    let now_ms = session.steps.unix_ms();
+    let invalid_ms = found.last_invalid_ms(session.settings.task, &session.tables(), table, now_ms);
+    warnings.extend(invalid_ms.map(TableEvent::InvalidRecordFound));
+
+    if mode == Mode::Repair && found.has_expired_records && found.missing > 0 {
+        warnings.push(TableEvent::ChangelogBroken("a repair repeats the rows that have expired"));
+    }
+    warnings
+}
+
+fn is_transient(fault: &Fault) -> bool {
+    fault.retry_class() != RetryClass::Permanent
+}

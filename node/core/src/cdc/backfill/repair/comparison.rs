@@ -1,0 +1,143 @@
+//! What a repair asks of a comparison, and what follows from the result before anything is written.
+
+use std::collections::BTreeMap;
+
+use tidewire_shared::remedy::shell_word;
+use tidewire_shared::spec::{PostgresTask, TableName};
+use tidewire_shared::table_catalog::PartitionOffsets;
+use tidewire_shared::{DriftCause, Fault, FaultKind, Remedy, TableOid, TablePositions};
+
+use crate::cdc::verify::{Continuity, TableHistory};
+
+/// What a comparison is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mode {
+    /// A report.
+    Verify,
+    /// The keys that a repair writes.
+    Repair,
+    /// Clearing the warnings of small tables that a repair would not change.
+    Check,
+}
+
+/// A comparison of some tables that share a topic.
+#[derive(Clone, Debug)]
+pub struct ComparisonRequest {
+    /// Its purpose.
+    pub mode: Mode,
+    /// The tables whose differences are wanted.
+    pub tables: BTreeMap<TableOid, ComparedTable>,
+    /// Further tables of that topic, whose records may not show which keys they have.
+    pub doubtful_tables: Vec<TableOid>,
+    /// The records before these offsets need not be read.
+    pub first_offsets: PartitionOffsets,
+}
+
+/// One table of a [`ComparisonRequest`].
+#[derive(Clone, Debug)]
+pub struct ComparedTable {
+    /// Whether its repair only restores TOAST values.
+    pub only_values: bool,
+    /// What the task knows about its records.
+    pub history: TableHistory,
+}
+
+/// The result for each table. A permanent error ends its repair.
+pub type Outcomes<K> = Vec<(TableOid, Result<Differences<K>, Fault>)>;
+
+/// The keys under which a topic differs from one table.
+#[derive(Debug, Default)]
+pub struct Differences<K> {
+    /// The keys.
+    pub keys: K,
+    /// The source columns of each key's values.
+    pub columns: Vec<String>,
+    /// The number of `keys`.
+    pub count: usize,
+    /// The number of rows that only the topic has.
+    pub extra: u64,
+    /// The number of rows that only the table has.
+    pub missing: u64,
+    /// The number of keys that both have.
+    pub shared: u64,
+    /// Whether missing and extra rows were left out.
+    pub only_values: bool,
+    /// Whether these are all differences, because no truncate interfered.
+    pub is_complete: bool,
+    /// Whether retention may have removed the records of extra rows.
+    pub has_expired_records: bool,
+    /// Why further differences cannot be repaired.
+    pub leftover: Option<Fault>,
+    /// The invalid records, if the table has a changelog.
+    pub continuity: Continuity,
+}
+
+impl<K> Differences<K> {
+    /// Whether the topic is known to equal the table.
+    pub(super) fn is_empty(&self) -> bool {
+        self.count == 0 && self.is_complete && self.leftover.is_none()
+    }
+
+    /// Whether the comparison is about to remove warnings without having seen all keys that consumers have.
+    pub(super) fn may_lack_deletes(&self, mode: Mode) -> bool {
+        let removes_warnings =
+            if mode == Mode::Check { self.is_empty() } else { !self.only_values };
+        removes_warnings && self.has_expired_records
+    }
+
+    /// Returns the timestamp of the latest record that makes a table's changelog invalid.
+    pub(super) fn last_invalid_ms(
+        &self,
+        task: &PostgresTask,
+        tables: &TablePositions,
+        table: TableOid,
+        now_ms: i64,
+    ) -> Option<i64> {
+        let lag = task.target.create_topics.as_ref().and_then(|topics| topics.compact_after);
+        let may_be_compacted = |at_ms: i64| {
+            lag.is_some_and(|lag| u128::from(now_ms.abs_diff(at_ms)) >= lag.duration().as_millis())
+        };
+
+        let Continuity { last_conflict_ms, last_orphan_ms } = self.continuity;
+        let orphan_ms = last_orphan_ms
+            .filter(|at_ms| self.may_have_lacked_rows(tables, table) && !may_be_compacted(*at_ms));
+        last_conflict_ms.max(orphan_ms)
+    }
+
+    /// Whether the stream may have delivered changes of rows that the topic never had.
+    fn may_have_lacked_rows(&self, tables: &TablePositions, table: TableOid) -> bool {
+        let has_new_keys = self.extra > 0 && !tables.is_withheld(table);
+        let replaces_snapshot = tables.changelog(table).is_some_and(|it| it.replaces_snapshot);
+        tables.incomplete.contains(&table)
+            || (replaces_snapshot && !self.has_expired_records)
+            || tables.drift(table).any(|cause| match cause {
+                DriftCause::PartitionAttached
+                | DriftCause::ChangesMissed
+                | DriftCause::ChangesRejected
+                | DriftCause::ChangesSkipped
+                | DriftCause::RuleChanged => true,
+                DriftCause::Rewritten | DriftCause::ColumnChanged => has_new_keys,
+                _ => false,
+            })
+    }
+
+    /// Fails if the first repair on another database would delete most of a topic's keys.
+    pub(super) fn check_plausible(&self, table: &TableName) -> Result<(), Fault> {
+        let Self { extra, shared, .. } = self;
+        if extra <= shared {
+            return Ok(());
+        }
+
+        let name = table.to_string();
+        let message = format!(
+            "has {shared} of its topic's keys in the new database, and lacks {extra}, so nothing was written"
+        );
+        let repair =
+            format!("tidewire task verify <task> --repair --table {} --yes", shell_word(&name));
+        let remedy = Remedy::from(
+            "check that source.hosts names the right server, and that the copy is complete",
+        )
+        .then(Remedy::run("confirm the deletes", repair));
+        Err(Fault::new(FaultKind::SourceState, format!("table {name}"), message).remedy(remedy))
+    }
+}

@@ -1,0 +1,208 @@
+//! Writes the records for the differences of one table, in the order of [`Pass`].
+
+use std::time::Duration;
+
+use tidewire_shared::{DriftCause, Fault, RetryClass, TableOid, TablePositions};
+
+use super::{Differences, KeyStore, Lookup, LookupKey, Pass};
+use crate::cdc::backfill::session::Session;
+use crate::cdc::backfill::{POLL_INTERVAL, StatusUpdate, Steps, dropped};
+use crate::cdc::changelog::DeliveredRow;
+use crate::cdc::snapshot::{ChunkReply, ReaderEvent};
+use crate::cdc::table_state::TableEvent;
+
+/// The number of keys that are read ahead from their store.
+const BUFFERED_KEYS: usize = 1_000;
+/// The size of their old rows at which fewer are.
+const BUFFERED_BYTES: usize = 2 << 20;
+/// How long a pass waits for open transactions before another repair goes first, which wastes its comparison.
+const WRITER_PATIENCE: Duration = Duration::from_secs(20);
+
+/// What is known about a topic after a round.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum RoundResult {
+    /// Every difference is corrected.
+    Corrected,
+    /// Only another comparison can tell.
+    Uncertain,
+}
+
+pub(super) struct Passes<'s, 'a, S: Steps> {
+    session: &'s mut Session<'a, S>,
+    table: TableOid,
+    differences: Differences<S::Keys>,
+    written_keys: usize,
+    /// Whether only another comparison can show that the written keys correct the topic.
+    is_doubtful: bool,
+    /// Whether a row was deleted at one address and written at another.
+    has_moved_rows: bool,
+    /// Whether the merger has left keys to another round, because the stream may have written them.
+    has_deferred_keys: bool,
+}
+
+impl<'s, 'a, S: Steps> Passes<'s, 'a, S> {
+    pub(super) fn new(
+        session: &'s mut Session<'a, S>,
+        table: TableOid,
+        differences: Differences<S::Keys>,
+    ) -> Self {
+        Self {
+            session,
+            table,
+            differences,
+            written_keys: 0,
+            is_doubtful: false,
+            has_moved_rows: false,
+            has_deferred_keys: false,
+        }
+    }
+
+    /// Writes the records, and waits until they are durable.
+    pub(super) async fn run(mut self) -> Result<RoundResult, Fault> {
+        let table = self.table;
+        if self.session.tables().has_drift(table, DriftCause::SourceReplaced) {
+            let known = self.session.steps.table(table).ok_or_else(dropped)?;
+            self.differences.check_plausible(&known.name)?;
+        }
+
+        let dead_letters = self.session.steps.dead_letters();
+        let is_written = self.write_all().await?;
+        self.session.end_attempt().await;
+        self.wait_until_durable().await;
+
+        if self.session.tables().changelog(table).is_some() {
+            if is_written {
+                self.end_changelog_round().await;
+            }
+            if !is_written || self.session.tables().is_withheld(table) {
+                return Ok(RoundResult::Uncertain);
+            }
+        }
+
+        let has_dead_letters =
+            self.written_keys > 0 && self.session.steps.dead_letters() > dead_letters;
+        match self.differences.leftover {
+            Some(fault) => Err(fault),
+            None if is_written && !self.is_doubtful && !has_dead_letters => {
+                Ok(RoundResult::Corrected)
+            }
+            None => Ok(RoundResult::Uncertain),
+        }
+    }
+
+    /// Returns whether every difference that can have a record has one.
+    async fn write_all(&mut self) -> Result<bool, Fault> {
+        match self.write(Pass::Extra).await {
+            // The columns may no longer accept the values of an extra key.
+            Err(fault) if fault.retry_class() == RetryClass::Permanent => {
+                self.differences.leftover.get_or_insert(fault);
+            }
+            result => result?,
+        }
+
+        // Moved rows are among the other keys too, so the next round finds those that remain.
+        if !self.has_moved_rows || self.differences.leftover.is_some() {
+            self.write(Pass::Different).await?;
+        }
+
+        let is_written =
+            self.differences.is_complete && !self.has_moved_rows && !self.has_deferred_keys;
+        if is_written && self.session.steps.view().listed_keys.contains_key(&self.table) {
+            self.write(Pass::Listed).await?;
+        }
+        Ok(is_written)
+    }
+
+    async fn write(&mut self, pass: Pass) -> Result<(), Fault> {
+        let table = self.table;
+        let mut keys = Vec::new();
+        let mut has_begun = false;
+        let mut futile_attempts = 0;
+        self.differences.keys.rewind()?;
+        while self.fill(&mut keys, pass)? {
+            let activity =
+                format!("writing: {} of {} keys", self.written_keys, self.differences.count);
+            self.session.steps.report(StatusUpdate::Repairing(table, Some(activity)));
+
+            if !has_begun || !self.session.is_in_attempt() {
+                self.session.connect().await?;
+                self.session.begin_attempt(&[table]).await;
+                self.session.steps.start_lookups(table)?;
+                self.session.wait_for_writers(table, WRITER_PATIENCE).await?;
+                has_begun = true;
+            }
+
+            let has_advanced = self.write_chunk(&mut keys, pass).await?;
+            futile_attempts = if has_advanced { 0 } else { futile_attempts + 1 };
+            self.session.check_progress(table, futile_attempts)?;
+        }
+        Ok(())
+    }
+
+    /// Tops up `keys` with those of a pass. Returns whether it has any.
+    fn fill(&mut self, keys: &mut Vec<LookupKey>, pass: Pass) -> Result<bool, Fault> {
+        let size = |key: &LookupKey| key.delivered.as_ref().map_or(0, DeliveredRow::size);
+        let mut bytes: usize = keys.iter().map(size).sum();
+        while keys.len() < BUFFERED_KEYS
+            && bytes < BUFFERED_BYTES
+            && let Some(key) = self.differences.keys.next_key(pass)?
+        {
+            bytes += size(&key);
+            keys.push(key);
+        }
+        Ok(!keys.is_empty())
+    }
+
+    /// Writes the records for some of the first `keys`, and removes those. Returns whether there were any.
+    async fn write_chunk(&mut self, keys: &mut Vec<LookupKey>, pass: Pass) -> Result<bool, Fault> {
+        let limits = self.session.next_limits().await;
+        let lookup = Lookup { columns: &self.differences.columns, keys };
+        let mut found = self.session.steps.look_up(lookup, limits).await?.ok_or_else(dropped)?;
+        self.session.accept(&found.chunk)?;
+
+        let mut has_moved_rows = false;
+        if pass == Pass::Extra {
+            let live_rows = self.session.steps.addresses(&found.chunk).await?;
+            has_moved_rows = found.chunk.spare(live_rows);
+        }
+        self.has_moved_rows |= has_moved_rows;
+
+        let ChunkReply::Emitted { has_deferred_keys } = self.session.emit(found.chunk).await else {
+            return Ok(false);
+        };
+        self.has_deferred_keys |= has_deferred_keys;
+        self.is_doubtful |= pass != Pass::Listed && found.doubtful > 0;
+
+        let done: Vec<_> = keys.drain(..found.consumed).collect();
+        self.written_keys += done.len();
+        if has_moved_rows {
+            // Kafka does not order partitions, so a moved row follows the commit of its delete.
+            self.wait_until_durable().await;
+            let extra = done.into_iter().filter(|key| key.is_extra);
+            let again: Vec<_> = extra.map(|key| LookupKey::new(key.values)).collect();
+            self.written_keys -= again.len();
+            keys.splice(..0, again);
+        }
+        Ok(found.consumed > 0)
+    }
+
+    async fn wait_until_durable(&mut self) {
+        let table = self.table;
+        let counts =
+            |tables: &TablePositions| tables.repair(table).map(|it| (it.written, it.deleted));
+        while counts(&self.session.steps.durable()) != counts(&self.session.tables()) {
+            self.session.steps.sleep(POLL_INTERVAL / 5).await;
+        }
+    }
+
+    async fn end_changelog_round(&mut self) {
+        if self.differences.leftover.is_some() && self.session.tables().is_withheld(self.table) {
+            let message = "may lack changes that its repair has withheld and could not write";
+            self.session
+                .apply(self.table, TableEvent::Drifted(DriftCause::ChangesMissed, message))
+                .await;
+        }
+        self.session.steps.send(ReaderEvent::RoundWritten(self.table)).await;
+        self.session.end_attempt().await;
+    }
+}

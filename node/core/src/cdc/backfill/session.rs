@@ -1,0 +1,284 @@
+//! What all reads share: attempts, the wait for open writers, rate limits, and the merger's replies.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidewire_shared::{DriftCause, Fault, FaultKind, Lsn, TableOid, TablePositions};
+
+use super::schedule::Schedule;
+use super::{Mode, POLL_INTERVAL, Settings, StatusUpdate, Steps, WRITER_REPORT_TIMEOUT};
+use crate::cdc::decode::Decoder;
+use crate::cdc::snapshot::{Chunk, ChunkLimits, ChunkReply, ReaderEvent, TaskTable};
+use crate::cdc::table_rules::TableRule;
+use crate::cdc::table_state::TableEvent;
+use crate::delivery::throttle::Throttle;
+
+/// The size of a chunk under [`Settings::has_small_inputs`]. Only a table of one page then counts as small.
+const SMALL_CHUNK_BYTES: usize = 8 << 10;
+/// A pipeline delivers this in about 30 ms. Half of it would make a snapshot a quarter slower.
+const MAX_CHUNK_BYTES: usize = 2 << 20;
+/// How long a table waits for open transactions before tables that had an error get another turn.
+const WRITER_YIELD_TIMEOUT: Duration = Duration::from_secs(60);
+/// How many attempts in a row may deliver nothing before the table waits.
+const MAX_FUTILE_ATTEMPTS: u32 = 10;
+
+pub(super) struct Session<'a, S> {
+    pub(super) settings: Settings<'a>,
+    pub(super) steps: S,
+    pub(super) schedule: Schedule,
+    throttle: Throttle,
+    attempt: u64,
+    /// The number of chunks that the attempt has sent.
+    sent: u64,
+    /// The highest fence of those chunks.
+    fence: Lsn,
+}
+
+impl<'a, S: Steps> Session<'a, S> {
+    pub(super) fn new(settings: Settings<'a>, steps: S) -> Self {
+        Self {
+            schedule: Schedule::new(settings.task),
+            throttle: Throttle::new(&settings.limits, 1),
+            settings,
+            steps,
+            attempt: 0,
+            sent: 0,
+            fence: Lsn::ZERO,
+        }
+    }
+
+    /// Returns the merger's state of the tables, which may not be durable yet.
+    pub(super) fn tables(&self) -> Arc<TablePositions> {
+        self.steps.view().tables
+    }
+
+    pub(super) fn rule(&self, table: TableOid) -> Option<&'a TableRule> {
+        self.settings.rules.rule(&self.steps.table(table)?.name)
+    }
+
+    /// Queues a transition of a table.
+    pub(super) async fn apply(&mut self, table: TableOid, event: TableEvent<'static>) {
+        self.steps.send(ReaderEvent::Table(table, event)).await;
+    }
+
+    /// Reports an error, and sets when the table is tried again.
+    pub(super) fn postpone(&mut self, table: TableOid, fault: Fault) {
+        if fault.kind == FaultKind::SourceUnreachable {
+            self.steps.disconnect();
+        }
+        self.steps.report(StatusUpdate::Waiting(table, Some(fault)));
+        self.schedule.postpone(table, self.steps.now());
+    }
+
+    pub(super) fn ready_snapshots(&self) -> Vec<TableOid> {
+        self.schedule.snapshots(&self.tables(), self.steps.now())
+    }
+
+    /// Returns up to `limit` tables that are due for a repair or a check.
+    pub(super) fn due_comparisons(&self, mode: Mode, limit: usize) -> Vec<TaskTable> {
+        let view = self.steps.view();
+        // Drift that is found during a round outdates it, so the first observation comes first.
+        if !view.is_observed {
+            return Vec::new();
+        }
+
+        let due = self.schedule.comparisons(mode, &view.tables, self.steps.now());
+        due.into_iter().filter_map(|table| self.steps.table(table)).take(limit).collect()
+    }
+
+    /// Whether a table that delivers nothing until its repair can have a round now.
+    pub(super) fn has_urgent_repair(&self) -> bool {
+        let view = self.steps.view();
+        view.is_observed
+            && view.tables.catalog.iter().any(|(table, entry)| {
+                entry.has_drift(DriftCause::ChangesWithheld)
+                    && self.schedule.is_due(Mode::Repair, &view.tables, *table, self.steps.now())
+                    && self.steps.table(*table).is_some()
+            })
+    }
+
+    /// Connects if necessary, and then estimates the pending tables.
+    pub(super) async fn connect(&mut self) -> Result<(), Fault> {
+        if !self.steps.connect().await? {
+            return Ok(());
+        }
+
+        let pending: Vec<_> = self.tables().pending.iter().copied().collect();
+        let estimates = self.steps.estimate_rows(&pending).await;
+        let estimates = estimates.inspect_err(|_| self.steps.disconnect())?;
+        if self.settings.task.format.debezium.debezium_version.is_some() {
+            self.schedule.set_sizes(estimates.clone());
+        }
+        self.steps.report(StatusUpdate::Estimates(estimates));
+        Ok(())
+    }
+
+    pub(super) async fn begin_attempt(&mut self, tables: &[TableOid]) {
+        self.attempt += 1;
+        self.sent = 0;
+        self.fence = Lsn::ZERO;
+
+        self.steps
+            .send(ReaderEvent::Begin { attempt: self.attempt, tables: tables.to_vec() })
+            .await;
+        while self.steps.view().attempt != self.attempt {
+            self.steps.wait_for_merger(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Ends the attempt, and waits until the merger has handled all earlier messages.
+    pub(super) async fn end_attempt(&mut self) {
+        self.begin_attempt(&[]).await;
+    }
+
+    /// Whether the merger still wants chunks of the attempt.
+    pub(super) fn is_in_attempt(&self) -> bool {
+        self.steps.view().emitted.is_some()
+    }
+
+    /// Waits until a new transaction sees every change of `table` that has been streamed so far. Fails if that
+    /// takes long and another table could be read instead. Comparisons go first only after `patience`.
+    pub(super) async fn wait_for_writers(
+        &mut self,
+        table: TableOid,
+        patience: Duration,
+    ) -> Result<(), Fault> {
+        let (writers, mut visibility) = self.steps.open_writers(&[table]).await?;
+        let since = self.steps.now();
+        loop {
+            let open = writers.iter().find(|writer| !visibility.sees(writer.xid));
+            self.steps.send(ReaderEvent::Visible(visibility)).await;
+            let waited = self.steps.now().saturating_sub(since);
+            let Some((writer, known)) = open.zip(self.steps.table(table)) else {
+                if waited >= WRITER_REPORT_TIMEOUT {
+                    self.steps.report(StatusUpdate::Waiting(table, None));
+                }
+                return Ok(());
+            };
+
+            if waited >= WRITER_REPORT_TIMEOUT {
+                let fault = writer.fault(&known.name);
+                if self.must_yield(table, waited, patience) {
+                    return Err(fault);
+                }
+                self.steps.report(StatusUpdate::Waiting(table, Some(fault)));
+            }
+
+            self.steps.sleep(POLL_INTERVAL).await;
+            visibility = self.steps.visibility().await?;
+        }
+    }
+
+    /// Whether `table`, which has `waited` for its writers, keeps another table from being read.
+    fn must_yield(&mut self, table: TableOid, waited: Duration, patience: Duration) -> bool {
+        let tables = self.tables();
+        let now = self.steps.now();
+        let mut others =
+            vec![self.schedule.snapshots(&tables, now), self.schedule.partial_rows(&tables, now)];
+        if waited >= patience {
+            others.push(self.schedule.uncounted(&tables, now));
+            others.extend(
+                [Mode::Repair, Mode::Check].map(|it| self.schedule.comparisons(it, &tables, now)),
+            );
+        }
+
+        let goes_first = |other: TableOid| {
+            other != table
+                && (!self.schedule.had_error(other) || waited > WRITER_YIELD_TIMEOUT)
+                && self.steps.table(other).is_some()
+        };
+        others.into_iter().flatten().any(goes_first)
+            || (self.has_urgent_repair() && !tables.is_withheld(table))
+    }
+
+    /// Waits for the rate limits, and returns the size of the next chunk.
+    pub(super) async fn next_limits(&mut self) -> ChunkLimits {
+        let pause = self.throttle.wait(self.steps.now());
+        if !pause.is_zero() {
+            self.steps.sleep(pause).await;
+        }
+        self.chunk_limits()
+    }
+
+    /// Changes wait behind the chunks in flight, so a chunk is no larger than a Kafka transaction, whose size
+    /// follows the target's speed. Under a rate limit, small chunks also keep the load even.
+    pub(super) fn chunk_limits(&self) -> ChunkLimits {
+        let cap = |most: usize, limit: Option<u64>| {
+            limit.and_then(|limit| usize::try_from(limit).ok()).map_or(most, |it| it.min(most))
+        };
+        let (rows, bytes) = self.throttle.batch_limits();
+        let most = if self.settings.has_small_inputs { SMALL_CHUNK_BYTES } else { MAX_CHUNK_BYTES };
+        let bytes = cap(cap(most, Some(self.steps.transaction_bytes())), bytes);
+        ChunkLimits { rows: cap(ChunkLimits::default().rows, rows), bytes }
+    }
+
+    /// Counts a chunk against the rate limit. Fails if decoding it would stop the other tables.
+    pub(super) fn accept(&mut self, chunk: &Chunk) -> Result<(), Fault> {
+        Decoder::check_shape(self.settings.rules, &self.tables().catalog, chunk).map_err(
+            |error| Fault { object: format!("table {}", chunk.shape.facts.name), ..error.into() },
+        )?;
+
+        self.schedule.forget_errors(chunk.table());
+        self.throttle.spend(
+            self.steps.now(),
+            chunk.rows.size() as u64,
+            chunk.rows.examined() as u64,
+        );
+        Ok(())
+    }
+
+    /// The number of chunks that the attempt has sent.
+    pub(super) fn sent(&self) -> u64 {
+        self.sent
+    }
+
+    /// Sends the chunks of one read. They are emitted while the next are read.
+    pub(super) async fn send_chunks(&mut self, chunks: Vec<Chunk>) {
+        self.sent += chunks.len() as u64;
+        self.fence = chunks.iter().map(|chunk| chunk.fence).fold(self.fence, Lsn::max);
+        self.steps.send(ReaderEvent::Chunks(chunks)).await;
+        self.steps.flush_wal(self.fence);
+    }
+
+    /// Sends one chunk, and waits for the merger's reply.
+    pub(super) async fn emit(&mut self, chunk: Chunk) -> ChunkReply {
+        self.send_chunks(vec![chunk]).await;
+        loop {
+            if let Some(reply) = self.steps.view().reply_to(self.sent) {
+                return reply;
+            }
+            self.wait_for_stream().await;
+        }
+    }
+
+    /// Waits until `count` chunks have been emitted, or the attempt has ended.
+    pub(super) async fn wait_for_emission(&mut self, count: u64) {
+        while self.steps.view().emitted.is_some_and(|emitted| emitted < count) {
+            self.wait_for_stream().await;
+        }
+    }
+
+    /// Gives the stream time to reach the chunks that were sent.
+    pub(super) async fn wait_for_stream(&mut self) {
+        self.steps.flush_wal(self.fence);
+        self.steps.wait_for_merger(POLL_INTERVAL).await;
+    }
+
+    /// Fails if too many attempts in a row have delivered nothing.
+    pub(super) fn check_progress(
+        &self,
+        table: TableOid,
+        futile_attempts: u32,
+    ) -> Result<(), Fault> {
+        if futile_attempts < MAX_FUTILE_ATTEMPTS {
+            return Ok(());
+        }
+        let Some(TaskTable { name, .. }) = self.steps.table(table) else { return Ok(()) };
+
+        let message = "concurrent changes keep invalidating the rows that its snapshot has read";
+        Err(Fault::new(FaultKind::SourceBusy, format!("table {name}"), message).remedy(
+            "give the table and all its partitions the same replica identity, without generated \
+             columns, or pause its bulk updates, truncates and schema changes",
+        ))
+    }
+}

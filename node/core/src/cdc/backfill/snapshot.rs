@@ -1,0 +1,162 @@
+//! Reads the pending tables. Many small ones share an attempt, and the others are scanned one at a time.
+
+use std::time::Duration;
+
+use tidewire_shared::{Fault, RetryClass, RowKey, TableOid, TablePositions};
+
+use super::session::Session;
+use super::{StatusUpdate, Steps};
+use crate::cdc::snapshot::{MergerView, PageOrder, ReaderEvent};
+use crate::cdc::table_state::TableEvent;
+
+/// The number of tables whose definitions are read at once.
+const MAX_CANDIDATES: usize = 500;
+
+#[derive(Debug, Default)]
+pub(super) struct Snapshots {
+    /// The number of attempts in a row that delivered nothing.
+    futile_attempts: u32,
+}
+
+impl Snapshots {
+    /// Runs one attempt for `table`, which is the next in the schedule.
+    pub(super) async fn read<S: Steps>(
+        &mut self,
+        session: &mut Session<'_, S>,
+        table: TableOid,
+    ) -> Result<(), Fault> {
+        session.connect().await?;
+        // The estimates of a new connection can change the order.
+        if session.ready_snapshots().first() != Some(&table) {
+            return Ok(());
+        }
+
+        session.steps.set_parallelism(session.settings.task.snapshot.readers());
+        let mut candidates =
+            session.schedule.untried_snapshots(&session.tables(), session.steps.now());
+        candidates.truncate(MAX_CANDIDATES);
+        if !candidates.is_empty() {
+            return read_small(session, &candidates).await;
+        }
+
+        session.begin_attempt(&[table]).await;
+        let before = session.tables();
+        let resume = before.scans.get(&table);
+        let page_order = page_order(session, table);
+        session.steps.start_scan(table, resume, page_order)?;
+        session.wait_for_writers(table, Duration::ZERO).await?;
+        scan(session, table, resume.is_some_and(|scan| scan.scanned)).await?;
+
+        let after = session.tables();
+        let rows = |state: &TablePositions| state.scans.get(&table).map_or(0, |scan| scan.rows);
+        let is_futile = after.pending.contains(&table) && rows(&after) <= rows(&before);
+        self.futile_attempts = if is_futile { self.futile_attempts + 1 } else { 0 };
+        session.check_progress(table, self.futile_attempts)
+    }
+}
+
+fn page_order<S: Steps>(session: &Session<'_, S>, table: TableOid) -> Option<PageOrder> {
+    let has_changelog = session.tables().changelog(table).is_some();
+    let conditions = PageOrder::of(session.settings.task, session.rule(table)?, has_changelog)?;
+    Some(PageOrder { is_forced: session.settings.has_small_inputs, ..conditions })
+}
+
+/// Sends chunks until the attempt ends.
+async fn scan<S: Steps>(
+    session: &mut Session<'_, S>,
+    table: TableOid,
+    mut is_scanned: bool,
+) -> Result<(), Fault> {
+    let mut sent_before_last_read = 0;
+    let mut sent_with_last_reread = 0;
+    while let MergerView { emitted: Some(emitted), tables, .. } = session.steps.view() {
+        if emitted > 1 && session.has_urgent_repair() {
+            break;
+        }
+
+        // Rereads alternate with the scan. Each waits for the previous one, which changes the list.
+        let may_reread = emitted >= sent_with_last_reread
+            && (session.sent() > sent_with_last_reread || is_scanned);
+        let keys: Vec<RowKey> = match tables.scans.get(&table) {
+            Some(scan) if may_reread => scan.reread.iter().cloned().collect(),
+            _ => Vec::new(),
+        };
+        if emitted < sent_before_last_read || (keys.is_empty() && is_scanned) {
+            session.wait_for_stream().await;
+            continue;
+        }
+
+        let limits = session.next_limits().await;
+        let read = session.steps.scan(&keys, limits).await?;
+        let Some(first) = read.chunks.first() else {
+            session.steps.report(StatusUpdate::Dropped(table));
+            session.apply(table, TableEvent::Dropped).await;
+            return Ok(());
+        };
+        read.chunks.iter().try_for_each(|chunk| session.accept(chunk))?;
+
+        if session.sent() == 0 && read.uses_page_order {
+            let line = format!("table {} is read in page order", first.shape.facts.name);
+            session.steps.report(StatusUpdate::Info(line));
+        }
+        session.steps.report(StatusUpdate::Reading(table));
+
+        is_scanned = read.is_scanned;
+        sent_before_last_read = session.sent();
+        session.send_chunks(read.chunks).await;
+        if !keys.is_empty() {
+            sent_with_last_reread = session.sent();
+        }
+    }
+    Ok(())
+}
+
+/// Gives the small tables among `candidates` one attempt. Whatever it does not finish is later read by itself.
+async fn read_small<S: Steps>(
+    session: &mut Session<'_, S>,
+    candidates: &[TableOid],
+) -> Result<(), Fault> {
+    let result = send_small(session, candidates).await;
+    session.end_attempt().await;
+
+    match result {
+        Err(fault) if fault.retry_class() == RetryClass::Connection => return Err(fault),
+        Err(fault) => {
+            session.steps.report(StatusUpdate::Warning(fault, "could not read tables together"))
+        }
+        Ok(()) => {}
+    }
+    session.schedule.read_alone(candidates);
+    Ok(())
+}
+
+/// Instead of waiting for open writers, this discards a chunk that does not see those of its table.
+async fn send_small<S: Steps>(
+    session: &mut Session<'_, S>,
+    candidates: &[TableOid],
+) -> Result<(), Fault> {
+    let limits = session.chunk_limits();
+    let tables = session.steps.find_small(candidates, limits).await?;
+    if tables.is_empty() {
+        return Ok(());
+    }
+
+    session.begin_attempt(&tables).await;
+    let (writers, visibility) = session.steps.open_writers(&tables).await?;
+    session.steps.send(ReaderEvent::Visible(visibility)).await;
+
+    loop {
+        let limits = session.next_limits().await;
+        let Some(mut chunks) = session.steps.read_small(limits).await? else { break };
+        chunks.retain(|chunk| {
+            !writers.iter().any(|writer| writer.is_missed_by(chunk))
+                && session.accept(chunk).is_ok()
+        });
+
+        let earlier = session.sent();
+        session.send_chunks(chunks).await;
+        session.wait_for_emission(earlier).await;
+    }
+    session.wait_for_emission(session.sent()).await;
+    Ok(())
+}

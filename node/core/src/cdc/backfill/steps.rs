@@ -1,0 +1,199 @@
+//! The steps that a backfill can ask for. None of them decides anything.
+
+#![allow(async_fn_in_trait, reason = "the executor's own type shows whether its futures are Send")]
+#![allow(clippy::missing_errors_doc, reason = "a step fails with the error of its server")]
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidewire_shared::spec::TableName;
+use tidewire_shared::{Fault, FaultKind, Lsn, RowKey, Scan, TableOid, TablePositions, Xid};
+
+use super::repair::{ComparisonRequest, KeyStore, Lookup, LookupResult, Mode, Outcomes};
+use crate::cdc::change::Address;
+use crate::cdc::snapshot::{Chunk, ChunkLimits, MergerView, PageOrder, ReaderEvent, TaskTable};
+use crate::cdc::visibility::Visibility;
+
+/// All steps.
+pub trait Steps: Pipeline + Source + Comparisons {}
+
+impl<S: Pipeline + Source + Comparisons> Steps for S {}
+
+/// The pipeline into which rows are merged, its status and its clocks.
+pub trait Pipeline {
+    /// Returns the latest state of the merger.
+    fn view(&self) -> MergerView;
+    /// Queues a message for the merger.
+    async fn send(&mut self, event: ReaderEvent);
+    /// Waits until the view changes, but no longer than `limit`.
+    async fn wait_for_merger(&mut self, limit: Duration);
+    /// Makes an idle stream advance to `fence`.
+    fn flush_wal(&self, fence: Lsn);
+    /// Returns the state of the tables as of the last commit.
+    fn durable(&self) -> Arc<TablePositions>;
+    /// Returns the number of committed dead letters.
+    fn dead_letters(&self) -> u64;
+    /// Returns the intended size of a Kafka transaction.
+    fn transaction_bytes(&self) -> u64;
+
+    /// Returns a published table, unless it has been dropped.
+    fn table(&self, table: TableOid) -> Option<TaskTable>;
+    /// Tells the user something.
+    fn report(&self, update: StatusUpdate);
+
+    /// Returns the time of a monotonic clock.
+    fn now(&self) -> Duration;
+    /// Returns the time in Unix milliseconds.
+    fn unix_ms(&self) -> i64;
+    /// Waits.
+    async fn sleep(&mut self, duration: Duration);
+}
+
+/// The source database. It reads one table at a time, and needs [`Self::connect`] first.
+pub trait Source {
+    /// Connects if necessary. Returns whether the connection is new.
+    async fn connect(&mut self) -> Result<bool, Fault>;
+    /// Closes all connections.
+    fn disconnect(&mut self);
+    /// Sets the number of connections that may read rows at the same time.
+    fn set_parallelism(&mut self, connections: usize);
+
+    /// Estimates the rows of those tables that have any.
+    async fn estimate_rows(
+        &mut self,
+        tables: &[TableOid],
+    ) -> Result<BTreeMap<TableOid, u64>, Fault>;
+    /// Counts a table's rows, up to `limit`.
+    async fn count_rows(&mut self, table: &TaskTable, limit: u64) -> Result<u64, Fault>;
+    /// Returns the open transactions that have written to `tables`, and then what a new one sees.
+    async fn open_writers(
+        &mut self,
+        tables: &[TableOid],
+    ) -> Result<(Vec<Writer>, Visibility), Fault>;
+    /// Returns what a new transaction sees.
+    async fn visibility(&mut self) -> Result<Visibility, Fault>;
+
+    /// Selects those of `tables` that fit into one chunk, and returns them.
+    async fn find_small(
+        &mut self,
+        tables: &[TableOid],
+        limits: ChunkLimits,
+    ) -> Result<Vec<TableOid>, Fault>;
+    /// Reads the next of the small tables. Returns `None` after the last.
+    async fn read_small(&mut self, limits: ChunkLimits) -> Result<Option<Vec<Chunk>>, Fault>;
+
+    /// Selects a table to scan, from its beginning or from where `resume` ended.
+    fn start_scan(
+        &mut self,
+        table: TableOid,
+        resume: Option<&Scan>,
+        page_order: Option<PageOrder>,
+    ) -> Result<(), Fault>;
+    /// Reads the scan's next rows, or else the rows that have some of the keys to `reread`.
+    async fn scan(&mut self, reread: &[RowKey], limits: ChunkLimits) -> Result<ScanChunks, Fault>;
+
+    /// Selects the table for [`Self::look_up`] and [`Self::addresses`].
+    fn start_lookups(&mut self, table: TableOid) -> Result<(), Fault>;
+    /// Reads the rows that have the first of some keys. Returns `None` if the table has been dropped.
+    async fn look_up(
+        &mut self,
+        lookup: Lookup<'_>,
+        limits: ChunkLimits,
+    ) -> Result<Option<LookupResult>, Fault>;
+    /// Returns where the task would write the rows of a chunk, by their indexes.
+    async fn addresses(&mut self, chunk: &Chunk) -> Result<Vec<(usize, Address)>, Fault>;
+
+    /// Reads rows by the `columns` of their replica identity. Returns `None` if the table has been dropped.
+    async fn look_up_values(
+        &mut self,
+        table: TableOid,
+        columns: &[String],
+        keys: &[RowKey],
+        bytes: usize,
+    ) -> Result<Option<Chunk>, Fault>;
+}
+
+/// Comparisons of tables with their topic. One can outlive the pipeline that started it.
+pub trait Comparisons {
+    /// Holds the keys that differ.
+    type Keys: KeyStore;
+
+    /// Returns the purpose and the tables of the comparison that has not been finished or discarded.
+    fn running_comparison(&self) -> Option<(Mode, Vec<TableOid>)>;
+    /// Whether a comparison could start without waiting for that of another task.
+    fn can_compare(&self) -> bool;
+    /// Starts a comparison.
+    async fn start_comparison(&mut self, request: ComparisonRequest) -> Result<(), Fault>;
+    /// Waits for the result of the running comparison.
+    async fn finish_comparison(&mut self) -> Result<Outcomes<Self::Keys>, Fault>;
+    /// Stops the running comparison, if any.
+    fn discard_comparison(&mut self);
+}
+
+/// The result of one read of a scan.
+#[derive(Debug)]
+pub struct ScanChunks {
+    /// Up to one chunk for each connection, or none if the table has been dropped.
+    pub chunks: Vec<Chunk>,
+    /// Whether the chunks so far cover the whole table.
+    pub is_scanned: bool,
+    /// Whether the scan follows the heap instead of an index.
+    pub uses_page_order: bool,
+}
+
+/// A change of the task's status, or a line for its log.
+#[derive(Debug)]
+pub enum StatusUpdate {
+    /// Why a table waits, or `None` once it continues.
+    Waiting(TableOid, Option<Fault>),
+    /// Rows of this table have just been read for its snapshot.
+    Reading(TableOid),
+    /// What a table's repair is doing, if anything.
+    Repairing(TableOid, Option<String>),
+    /// This table no longer exists.
+    Dropped(TableOid),
+    /// The estimated rows of the pending tables.
+    Estimates(BTreeMap<TableOid, u64>),
+    /// An ordinary event.
+    Info(String),
+    /// Something that the user may have to act on.
+    Notice(String),
+    /// An error that delays no table, and what it prevented.
+    Warning(Fault, &'static str),
+}
+
+/// An open transaction that has written to a table.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Writer {
+    /// The table.
+    pub table: TableOid,
+    /// The ID of the transaction or of one of its subtransactions.
+    pub xid: Xid,
+    /// Describes its session.
+    pub holder: String,
+}
+
+impl Writer {
+    /// Whether `chunk` belongs to the table, and was read before the transaction ended.
+    #[must_use]
+    pub fn is_missed_by(&self, chunk: &Chunk) -> bool {
+        self.table == chunk.table() && !chunk.visibility.sees(self.xid)
+    }
+
+    /// Returns the error of a table that waits for this transaction.
+    #[must_use]
+    pub fn fault(&self, table: &TableName) -> Fault {
+        let Self { xid, holder, .. } = self;
+        let message = format!("waits for transaction {xid} of {holder}, which has written to it");
+        Fault::new(FaultKind::SourceBusy, format!("table {table}"), message)
+            .remedy("commit or roll back that transaction; the table then continues by itself")
+    }
+}
+
+/// Returns the error that ends the repair of a dropped table.
+#[must_use]
+pub fn dropped() -> Fault {
+    Fault::new(FaultKind::SourceState, "the table", "was dropped")
+        .remedy("nothing is left to repair")
+}

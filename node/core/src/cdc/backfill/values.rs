@@ -1,0 +1,64 @@
+//! Reads the rows whose last record lacks a TOAST value.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use tidewire_shared::{Fault, PartialRows, RetryClass, TableOid};
+
+use super::session::Session;
+use super::{POLL_INTERVAL, StatusUpdate, Steps};
+use crate::cdc::snapshot::{ChunkKind, ReaderEvent};
+use crate::cdc::table_state::TableEvent;
+
+/// Gives each table one attempt. Returns `false` if none needs one.
+pub(super) async fn complete_rows<S: Steps>(session: &mut Session<'_, S>) -> bool {
+    let tables = session.schedule.partial_rows(&session.tables(), session.steps.now());
+    if tables.is_empty() {
+        return false;
+    }
+
+    for table in tables {
+        match Box::pin(send_rows(session, table)).await {
+            Ok(()) => session.steps.report(StatusUpdate::Waiting(table, None)),
+            Err(fault) if fault.retry_class() == RetryClass::Permanent => {
+                session.steps.report(StatusUpdate::Warning(fault, "could not read complete rows"));
+                session.steps.send(ReaderEvent::PartialRowsUnreadable(table)).await;
+            }
+            Err(fault) => session.postpone(table, fault),
+        }
+        session.end_attempt().await;
+    }
+
+    // Under a steady load, this makes for fewer and larger lookups.
+    session.steps.sleep(POLL_INTERVAL).await;
+    true
+}
+
+/// Sends the rows that are partial now, until the attempt ends.
+async fn send_rows<S: Steps>(session: &mut Session<'_, S>, table: TableOid) -> Result<(), Fault> {
+    session.connect().await?;
+    session.begin_attempt(&[table]).await;
+    session.wait_for_writers(table, Duration::ZERO).await?;
+
+    let listed = session.tables().partial_rows.get(&table).cloned();
+    let PartialRows { columns, keys } = listed.unwrap_or_default();
+    let mut keys: Vec<_> = keys.into_iter().collect();
+    while !keys.is_empty() && session.is_in_attempt() {
+        let limits = session.next_limits().await;
+        let first = &keys[..keys.len().min(limits.rows.max(1))];
+        let Some(chunk) =
+            session.steps.look_up_values(table, &columns, first, limits.bytes).await?
+        else {
+            session.apply(table, TableEvent::Dropped).await;
+            return Ok(());
+        };
+
+        session.accept(&chunk)?;
+        if let ChunkKind::Lookup(answered) = &chunk.kind {
+            let answered: BTreeSet<_> = answered.iter().collect();
+            keys.retain(|key| !answered.contains(key));
+        }
+        session.emit(chunk).await;
+    }
+    Ok(())
+}

@@ -1,0 +1,215 @@
+//! Keeps the catalog in step with one replication connection. It learns from the stream's rows, and from
+//! observations of the source once the stream has passed them.
+
+use std::collections::HashMap;
+
+use tidewire_shared::table_catalog::RecordLayout;
+use tidewire_shared::{CatalogEntry, Drift, DriftCause, Lsn, TableOid, Xid};
+
+use super::names::add_former_name;
+use super::{Observation, copies};
+use crate::cdc::data_type::money;
+use crate::cdc::facts::{POLARDB_ROWID, UniqueKey, record_key};
+use crate::cdc::relation::Relation;
+use crate::cdc::table_state::TableStates;
+
+/// The message for [`DriftCause::Replaced`].
+pub(crate) const REPLACED: &str =
+    "was recreated, renamed or left out for a time, and its topic has earlier rows under that name";
+
+/// The warnings that the caller has to raise.
+type NewDrift = Vec<(TableOid, Drift)>;
+
+/// The comparisons of the catalog with the source on one connection.
+#[derive(Debug, Default)]
+pub(crate) struct CatalogTracker {
+    waiting: Option<Observation>,
+    has_applied: bool,
+    /// The tables whose dead letters have a warning that no batch carries yet.
+    warned_tables: Vec<TableOid>,
+    /// The transaction with which the stream last changed each entry. An observation that does not
+    /// see it would undo that change.
+    changed_by: HashMap<TableOid, Xid>,
+}
+
+impl CatalogTracker {
+    /// Whether an observation has taken effect.
+    pub(crate) fn has_applied(&self) -> bool {
+        self.has_applied
+    }
+
+    /// Whether an observation waits for the stream, so that further ones are ignored.
+    pub(crate) fn is_waiting(&self) -> bool {
+        self.waiting.is_some()
+    }
+
+    pub(crate) fn take_warned_tables(&mut self) -> Vec<TableOid> {
+        std::mem::take(&mut self.warned_tables)
+    }
+
+    /// Makes an observation wait for the stream. An empty one need not, and is returned.
+    pub(crate) fn push(&mut self, observation: Observation) -> Option<Observation> {
+        if self.waiting.is_none() && observation.is_empty() {
+            return Some(observation);
+        }
+        self.waiting.get_or_insert(observation);
+        None
+    }
+
+    #[inline]
+    pub(crate) fn take_due(&mut self, lsn: Lsn) -> Option<Observation> {
+        self.waiting.take_if(|observation| observation.fence <= lsn)
+    }
+
+    /// Updates the entries of the tables that still exist.
+    pub(crate) fn apply(&mut self, observation: Observation, tables: &mut TableStates) -> NewDrift {
+        let Observation { visibility, changed, lost_records, rejected, .. } = observation;
+        self.has_applied = true;
+        self.changed_by.retain(|_, xid| !visibility.sees(*xid));
+
+        // The tables of a first observation are no copies of each other, so this precedes the updates.
+        let mut found = NewDrift::new();
+        for (table, observed) in changed.iter().filter(|(_, it)| it.rule.task_hides_any()) {
+            let copy = copies::find(&tables.catalog, *table, observed);
+            found.extend(copy.map(|message| (*table, drift(DriftCause::ColumnCopied, &message))));
+        }
+
+        let money_scale = tables.money_scale.unwrap_or(money::C_SCALE);
+        for (table, observed) in changed {
+            let Some(entry) = tables.catalog.get(&table) else { continue };
+            if self.changed_by.contains_key(&table) {
+                continue;
+            }
+
+            let mut drift = observed.drift(entry, money_scale);
+            // A snapshot that has delivered nothing yet reads the new file.
+            drift.retain(|it| !(tables.is_unread(table) && it.cause == DriftCause::Rewritten));
+            found.extend(drift.into_iter().map(|drift| (table, drift)));
+
+            let hidden = observed.hidden_columns(&tables.catalog, table);
+            tables.describe(table, |entry| observed.update(entry, hidden));
+        }
+
+        for table in lost_records {
+            let message = "its topic has lost records, as after an unclean leader election";
+            found.push((table, drift(DriftCause::RecordsLost, message)));
+        }
+        for table in rejected {
+            if tables.catalog.contains_key(&table) {
+                let message = "has changes that became dead letters";
+                found.push((table, drift(DriftCause::ChangesRejected, message)));
+            }
+            self.warned_tables.push(table);
+        }
+        found
+    }
+
+    /// Records that transaction `xid` has a row with this layout.
+    pub(crate) fn note_layout(
+        &mut self,
+        relation: &Relation,
+        layout: &RecordLayout,
+        xid: Xid,
+        tables: &mut TableStates,
+    ) -> NewDrift {
+        let table = relation.oid;
+        let before = tables.catalog.get(&table).cloned().unwrap_or_default();
+        let columns: Vec<_> =
+            relation.key.iter().map(|at| relation.columns[*at].name.clone()).collect();
+        if relation.key_known
+            && record_key(&before.keys).map_or(&[][..], |it| &it.columns) != columns
+        {
+            self.changed_by.insert(table, xid);
+            let key = UniqueKey { primary: true, not_null: true, columns, ..UniqueKey::default() };
+            let keys = if key.columns.is_empty() { Vec::new() } else { vec![key] };
+            tables.describe(table, |entry| entry.keys = keys);
+        }
+
+        tables.describe(table, |entry| {
+            if entry.definition.is_none() && !entry.has_records {
+                entry.first_xid = Some(xid);
+            }
+            entry.layout = Some(layout.clone());
+            entry.has_records = true;
+        });
+        if let Some(former) =
+            before.layout.as_ref().filter(|it| it.destination != layout.destination)
+        {
+            tables.depart(former.destination);
+            tables.describe(table, |entry| add_former_name(entry, former));
+        }
+
+        let mut found: NewDrift =
+            layout_drift(relation, &before, layout).into_iter().map(|it| (table, it)).collect();
+        // The stream can deliver rows of an earlier table after its successor has joined.
+        if tables.known.get(&table) != Some(&layout.destination)
+            && let Some((successor, _)) =
+                tables.known.iter().find(|(_, it)| **it == layout.destination)
+        {
+            found.push((*successor, drift(DriftCause::Replaced, REPLACED)));
+        }
+        found
+    }
+
+    /// Records that transaction `xid` has a row in this partition.
+    pub(crate) fn note_partition(
+        &mut self,
+        table: TableOid,
+        partition: TableOid,
+        xid: Xid,
+        tables: &mut TableStates,
+    ) {
+        if tables.catalog.get(&table).is_some_and(|entry| !entry.occupied.contains(&partition)) {
+            self.changed_by.insert(table, xid);
+            tables.describe(table, |entry| entry.occupied.extend([partition]));
+        }
+    }
+}
+
+fn drift(cause: DriftCause, message: &str) -> Drift {
+    Drift { cause, message: message.to_owned() }
+}
+
+/// Compares the layout of a table's next record with what its `entry` says about the earlier ones.
+fn layout_drift(relation: &Relation, entry: &CatalogEntry, layout: &RecordLayout) -> Vec<Drift> {
+    let mut found = Vec::new();
+    let key = layout.key.join(", ");
+    if !relation.key_known {
+        let delivered = if key.is_empty() {
+            "without a key".to_owned()
+        } else {
+            format!("with the key ({key})")
+        };
+        let message = format!(
+            "rows were delivered {delivered}, because DDL had removed the key that they were written with"
+        );
+        found.push(drift(DriftCause::KeyChanged, &message));
+    }
+
+    if let Some(before) = &entry.layout
+        && before.destination == layout.destination
+        && before.key != layout.key
+    {
+        let message = format!("its key changes from ({}) to ({key})", before.key.join(", "));
+        found.push(drift(DriftCause::KeyChanged, &message));
+    }
+
+    if has_replaced_unobserved_column(entry, layout) {
+        found.push(drift(DriftCause::ColumnChanged, "a new column may have been renamed"));
+    }
+    found
+}
+
+/// Whether `layout` has a new column in place of one that came and went between two observations.
+fn has_replaced_unobserved_column(entry: &CatalogEntry, layout: &RecordLayout) -> bool {
+    let Some((before, definition)) = entry.layout.as_ref().zip(entry.definition.as_ref()) else {
+        return false;
+    };
+    // The definition does not show whether records have the row ID.
+    let defined =
+        definition.columns.iter().filter(|it| it.is_delivered && it.name != POLARDB_ROWID);
+    let mut unobserved =
+        before.columns.iter().filter(|it| it.name != POLARDB_ROWID).skip(defined.count());
+    unobserved.any(|column| !layout.columns.contains(column))
+        && layout.columns.iter().any(|column| !before.columns.contains(column))
+}

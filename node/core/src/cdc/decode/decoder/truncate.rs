@@ -1,0 +1,185 @@
+//! Turns a truncate that is not delivered into deletes, at its place in the stream.
+//!
+//! Only the topic knows the rows, so the stream waits while that is read. The position stays before the truncate
+//! until all deletes are written. After a crash, the topic is read again, and no longer has the deleted rows.
+
+use std::sync::Arc;
+
+use tidewire_shared::spec::Operations;
+use tidewire_shared::table_catalog::PartitionOffsets;
+use tidewire_shared::table_position::TruncateDeletes;
+use tidewire_shared::{DriftCause, Lsn, TableOid, TablePositions};
+
+use super::super::relations::{IncludedTable, RelationEntry};
+use super::super::rows::Images;
+use super::super::{DecodeError, Options};
+use super::Decoder;
+use super::catalog::{Record, note};
+use super::changelog::set_old_row;
+use super::changes::append;
+use crate::cdc::batch::ChangeBatch;
+use crate::cdc::change::Operation;
+use crate::cdc::changelog::DeliveredRow;
+use crate::cdc::pgoutput::{self, Message, Rows};
+use crate::cdc::relation::{Purpose, Relation};
+use crate::cdc::table_state::TableEvent;
+
+/// A table whose rows have to be deleted from its topic.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TruncatedTable {
+    /// The table at the time of the truncate.
+    pub relation: Arc<Relation>,
+    /// The end of its topic at its previous truncate.
+    pub since: PartitionOffsets,
+}
+
+/// What has become of a [`TruncatedTable`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TruncateOutcome {
+    /// The end of its topic after the deletes, if that is known.
+    pub end: Option<PartitionOffsets>,
+    /// Why some of its rows may not have been deleted.
+    pub problem: Option<String>,
+}
+
+/// Whether a truncate of `table` should become deletes. A snapshot or a repair that folds the table's changes
+/// delivers its result instead.
+pub(super) fn needs_deletes(
+    table: &IncludedTable,
+    options: &Options,
+    tables: &TablePositions,
+) -> bool {
+    let Operations { insert, delete, truncate, .. } = table.operations;
+    let oid = table.relation.oid;
+    options.repairs_truncates
+        && (insert && delete && !truncate)
+        && table.relation.purpose == Purpose::Table
+        && tables.has_records(oid)
+        && !tables.is_folding(oid)
+        && !tables.is_withheld(oid)
+}
+
+impl Decoder {
+    /// Returns the tables whose deletes must precede the truncate message at `lsn`.
+    #[cold]
+    pub(super) fn tables_to_clear(&mut self, lsn: Lsn, payload: &[u8]) -> Vec<TruncatedTable> {
+        // Decoding the message reports any error in it.
+        let (Ok(Message::Truncate(truncate)), Some(open)) =
+            (pgoutput::parse(payload), &mut self.open)
+        else {
+            return Vec::new();
+        };
+        let is_durable = self.resume.is_some_and(|resume| open.sequence < resume.sequence);
+        let can_delete = self.options.truncate_deletes_after.is_some_and(|after| lsn > after);
+        if is_durable || !can_delete || !self.cleared_tables.is_empty() {
+            return Vec::new();
+        }
+
+        open.lsn = lsn;
+        open.is_replaying = false;
+        let state = self.merger.tables();
+        let mut tables = Vec::new();
+        for oid in truncate.relations().filter(|oid| self.chunks.table_of(*oid) == *oid) {
+            let Some(RelationEntry::IncludedTable(table)) = self.relations.get(oid) else {
+                continue;
+            };
+            let table =
+                table.variant_for_row(open.transaction.xid, Operation::Truncate, Rows::new(&[]));
+            // Another record key need not identify a row.
+            let has_own_key =
+                matches!(table.relation.rekeyed(&self.options.tables.format().debezium), Ok(None));
+            // The user has yet to confirm that rows of another database may be deleted.
+            if has_own_key
+                && needs_deletes(table, &self.options, state)
+                && !state.has_drift(oid, DriftCause::SourceReplaced)
+            {
+                let since = state.catalog[&oid].truncate_offsets.clone();
+                tables.push(TruncatedTable { relation: Arc::clone(&table.relation), since });
+            }
+        }
+
+        // The warning must be durable before the first delete, because a failover can still lose the truncate.
+        for TruncatedTable { relation, .. } in &tables {
+            self.merger.raise(
+                relation.oid,
+                DriftCause::Rewritten,
+                "was truncated, and `operations` omits truncate",
+            );
+        }
+        tables
+    }
+
+    /// Appends the delete of a row of a [truncated](super::FeedOutcome::truncated) table. It takes the next
+    /// sequence number. Returns whether the batch is full.
+    ///
+    /// # Errors
+    /// Fails if no truncate of the table is next, or the row does not fit into a batch.
+    pub fn delete_truncated(
+        &mut self,
+        oid: TableOid,
+        row: &DeliveredRow,
+        batch: &mut ChangeBatch,
+    ) -> Result<bool, DecodeError> {
+        let lsn = self.current_lsn();
+        let (Some(RelationEntry::IncludedTable(table)), Some(open)) =
+            (self.relations.get(oid), &mut self.open)
+        else {
+            return Err(DecodeError::malformed(lsn, "delete without a truncate of its table"));
+        };
+
+        let index = batch.changes.len();
+        open.truncate_deletes += 1;
+        append(Operation::Delete, Images::NONE, table.index_in(batch), open, batch);
+        let mut change = batch.changes[index];
+
+        let may_predate_masks =
+            self.merger.catalog().get(&oid).is_some_and(|it| it.has_unmasked_records);
+        let is_whole = set_old_row(&mut change, row, &table.relation, may_predate_masks, batch)
+            .map_err(|reason| DecodeError::configuration(lsn, &table.relation.name, reason))?;
+        batch.changes[index] = change;
+        batch.addresses.insert(change.old, row.address.clone());
+
+        note(
+            Record { xid: open.transaction.xid, lsn },
+            table,
+            &self.options,
+            &mut self.merger,
+            batch,
+        );
+        if !is_whole && table.relation.key.is_empty() {
+            let message =
+                "a truncate has left masked columns out of its deletes, which then match no row";
+            self.merger.raise(oid, DriftCause::DeletesUnknown, message);
+        } else if !is_whole && !self.merger.tables().has_drift(oid, DriftCause::ChangelogBroken) {
+            let reason = "a truncate has left masked columns out of its old rows";
+            self.merger.apply(oid, TableEvent::ChangelogBroken(reason));
+        }
+        Ok(self.is_full(batch))
+    }
+
+    /// Gives a batch of such deletes its position. Must precede its encoding.
+    pub fn end_batch(&mut self, batch: &mut ChangeBatch) {
+        if let Some(open) = &self.open {
+            self.merger.count_truncate_deletes(TruncateDeletes {
+                final_lsn: open.transaction.final_lsn,
+                count: open.truncate_deletes,
+            });
+        }
+        self.write_end(batch);
+    }
+
+    /// Lets the truncate of a table pass. If rows may remain, an ordinary repair follows.
+    pub fn finish_truncate(&mut self, table: TableOid, outcome: TruncateOutcome) {
+        self.cleared_tables.push(table);
+        if let Some(end) = outcome.end {
+            self.merger
+                .apply(table, TableEvent::Truncated { end, is_empty: outcome.problem.is_none() });
+        }
+        if let Some(problem) = outcome.problem {
+            let message = format!("may lack the deletes of a truncate, because {problem}");
+            self.merger.raise(table, DriftCause::ChangesMissed, &message);
+            self.merger
+                .apply(table, TableEvent::ChangelogBroken("a truncate could not become deletes"));
+        }
+    }
+}

@@ -1,0 +1,46 @@
+//! Tells whoever applies a document that topics will no longer hold what it asks for.
+
+use tidewire_shared::Remedy;
+use tidewire_shared::spec::{Delivery, ObjectRule, OnDrift};
+
+use super::{SourceInput, tables};
+use crate::cdc::catalog::has_other_effect;
+use crate::cdc::facts::{SourcePrecheck, TableFacts};
+use crate::cdc::identifier::qualified;
+use crate::cdc::table_rules::TaskTables;
+use crate::precheck::{Finding, listed};
+
+pub(super) fn check(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Option<Finding> {
+    let before =
+        input.before.filter(|it| input.started_before && it.objects != input.spec.objects)?;
+    // Other items report rules that cannot be resolved.
+    let resolve = |rules: &[ObjectRule]| {
+        TaskTables::resolve(rules, &input.spec.source.database, input.listed).ok()
+    };
+    let (old, new) = resolve(&before.objects).zip(resolve(&input.spec.objects))?;
+
+    let is_edited = |table: &&TableFacts| {
+        old.rule(&table.name)
+            .zip(new.rule(&table.name))
+            .is_some_and(|(old, new)| has_other_effect(old, new, table))
+    };
+    let edited = tables::present(input, facts).map(|(table, _)| table).filter(is_edited);
+    let edited: Vec<_> = edited.map(|table| qualified(&table.name)).collect();
+    if edited.is_empty() {
+        return None;
+    }
+
+    let repair = |text| {
+        Remedy::run(text, format!("tidewire task verify {} --repair --yes", input.spec.name))
+    };
+    let remedy = match (input.spec.delivery, input.spec.snapshot.on_drift) {
+        (Delivery::AtLeastOnce, _) => "load these tables into new topics".into(),
+        (_, OnDrift::Repair) => repair("if the task does not repair them by itself, request that"),
+        _ => repair("once the task runs, repair them"),
+    };
+    Some(Finding::warn(
+        format!("other rows or values for {}", listed(&edited, ", ")),
+        "their topics differ until a repair, and earlier values stay readable until compaction or retention removes them",
+        remedy,
+    ))
+}

@@ -1,0 +1,73 @@
+//! A row in which a topic differs from its table, and what would correct it.
+
+use super::report::Caveat;
+use crate::cdc::changelog::DeliveredRow;
+use crate::cdc::relation::Relation;
+
+/// A key that a repair must look at.
+#[derive(Clone)]
+pub struct Difference {
+    /// The table's index in the [`Collector`].
+    pub table: usize,
+    /// What would correct it.
+    pub correction: Correction,
+    /// The values of [`Relation::locating_columns`](crate::cdc::relation::Relation::locating_columns).
+    /// For a delete, they are in the terms of the format.
+    pub locator: Vec<Option<String>>,
+    /// The topic's row, if it is to be deleted, or is in a changelog.
+    pub delivered: Option<DeliveredRow>,
+    /// How often the topic has that row. Only a table without a key can have it more than once.
+    pub copies: u64,
+}
+
+impl Difference {
+    /// Returns the topic's row for a delete that takes no value from the source. Unless the comparison has kept
+    /// the whole row, it has the locating columns.
+    #[must_use]
+    pub fn into_old_row(self, relation: &Relation) -> Option<DeliveredRow> {
+        let mut row = self.delivered?;
+        if row.values.is_empty() && !self.locator.is_empty() {
+            let names =
+                relation.locating_columns().into_iter().map(|at| &relation.columns[at].name);
+            row.values = names
+                .zip(self.locator)
+                .filter_map(|(name, it)| Some((name.clone(), it?)))
+                .collect();
+            row.is_partial = true;
+        }
+        Some(row)
+    }
+}
+
+/// What a [`Difference`] needs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Correction {
+    /// Only the table has a row, which must be written.
+    Write,
+    /// The table's row must be written over that of the topic.
+    Overwrite,
+    /// Only the topic has a row.
+    Delete {
+        /// The partition of its records.
+        partition: u32,
+        /// The offset of its last record.
+        offset: i64,
+    },
+    /// Only the topic has a row, which must stay for this reason.
+    Keep(Caveat),
+}
+
+impl Correction {
+    /// Whether only the topic has a row.
+    #[must_use]
+    pub fn is_for_extra_row(&self) -> bool {
+        matches!(self, Self::Delete { .. } | Self::Keep(_))
+    }
+}
+
+impl std::fmt::Debug for Difference {
+    /// Omits the locator, which holds row values.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Difference").field("table", &self.table).finish_non_exhaustive()
+    }
+}

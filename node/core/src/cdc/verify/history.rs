@@ -1,0 +1,23 @@
+//! What the running task tells a comparison about a table's records.
+
+use crate::cdc::changelog::WithheldKeys;
+
+/// The facts that the records themselves do not show.
+#[derive(Clone, Debug, Default)]
+pub struct TableHistory {
+    /// Set if the table has a changelog.
+    pub changelog: Option<ChangelogScope>,
+    /// Whether the table [has a predecessor](crate::cdc::catalog::has_predecessor) in its topic.
+    pub has_predecessor: bool,
+    /// Whether its rule was edited, so that a record with a further column differs.
+    pub has_new_rule: bool,
+}
+
+/// What a comparison must know about a table that has a changelog.
+#[derive(Clone, Debug, Default)]
+pub struct ChangelogScope {
+    /// Whether its topic lacks the changes that were made during the comparison.
+    pub is_withheld: bool,
+    /// The keys that count as different in any case, in UTF-8.
+    pub listed: WithheldKeys,
+}

@@ -1,0 +1,337 @@
+//! Carries out the steps of a backfill on the pipeline, the source and the target.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::try_join;
+use tidewire_node_core::cdc::backfill::{
+    ComparisonRequest, Comparisons, Lookup, LookupResult, Mode, Outcomes, POLL_INTERVAL, Pipeline,
+    ScanChunks, Source, StatusUpdate, Writer, dropped,
+};
+use tidewire_node_core::cdc::change::Address;
+use tidewire_node_core::cdc::decode::encoding_state;
+use tidewire_node_core::cdc::snapshot::{
+    Chunk, ChunkLimits, MergerView, PageOrder, ReaderEvent, TaskTable,
+};
+use tidewire_node_core::cdc::visibility::Visibility;
+use tidewire_postgres::snapshot::{self, ScanOrder, SmallTables, TableReader, ValueLookup};
+use tidewire_shared::{Fault, FaultKind, Lsn, RowKey, Scan, TableOid, TablePositions};
+use tokio::time::{Instant, sleep};
+
+use super::{Backfills, MergerLink};
+use crate::cdc::verify::{KeyFile, RepairComparison, RepairInput, RowEncoder, RowFormat};
+use crate::clock::now_ms;
+
+pub(super) struct Executor<'a> {
+    backfills: &'a Backfills,
+    link: MergerLink,
+    started: Instant,
+    reader: Option<TableReader>,
+    /// The small tables that are still to be read.
+    small_tables: Option<SmallTables>,
+    /// Encodes the rows of the table whose keys are looked up.
+    encoder: Option<RowEncoder>,
+}
+
+impl<'a> Executor<'a> {
+    pub(super) fn new(backfills: &'a Backfills, link: MergerLink) -> Self {
+        Self {
+            backfills,
+            link,
+            started: Instant::now(),
+            reader: None,
+            small_tables: None,
+            encoder: None,
+        }
+    }
+
+    fn reader(&mut self) -> Result<&mut TableReader, Fault> {
+        self.reader.as_mut().ok_or_else(out_of_order)
+    }
+
+    fn log_refusal(&mut self) {
+        if let Some(fault) = self.reader.as_mut().and_then(TableReader::take_refusal) {
+            let context = "the snapshot continues with one reader instead of snapshot.parallelism";
+            self.report(StatusUpdate::Warning(fault, context));
+        }
+    }
+
+    /// Tells the running comparison how far the task has delivered. Returns its result at the end.
+    fn poll_comparison(&self) -> Option<Result<Outcomes<KeyFile>, Fault>> {
+        let Backfills { context, status, .. } = self.backfills;
+        let report = context.meter.report();
+        let idle_lsn = if report.caught_up { report.source_lsn } else { Lsn::ZERO };
+
+        let mut state = context.state.lock();
+        let Some(comparison) = &mut state.comparison else { return Some(Ok(Vec::new())) };
+        let (activity, result) = comparison.poll(report.durable_lsn.max(idle_lsn));
+        let tables = comparison.tables.clone();
+        drop(state);
+
+        status.set_repair_activity(&tables, Some(activity));
+        result
+    }
+}
+
+fn out_of_order() -> Fault {
+    Fault::new(FaultKind::Internal, "backfill", "asked for a step out of order")
+}
+
+impl Pipeline for Executor<'_> {
+    fn view(&self) -> MergerView {
+        self.link.view()
+    }
+
+    async fn send(&mut self, event: ReaderEvent) {
+        self.link.send(event).await;
+    }
+
+    async fn wait_for_merger(&mut self, limit: Duration) {
+        self.link.changed_within(limit).await;
+    }
+
+    fn flush_wal(&self, fence: Lsn) {
+        self.backfills.flush_wal(fence);
+    }
+
+    fn durable(&self) -> Arc<TablePositions> {
+        self.backfills.status.durable()
+    }
+
+    fn dead_letters(&self) -> u64 {
+        self.backfills.context.meter.report().counters.dead_letters
+    }
+
+    fn transaction_bytes(&self) -> u64 {
+        self.backfills.context.meter.size_limit().bytes()
+    }
+
+    fn table(&self, table: TableOid) -> Option<TaskTable> {
+        self.backfills.status.table(table)
+    }
+
+    fn report(&self, update: StatusUpdate) {
+        let status = &self.backfills.status;
+        let log = self.backfills.context.meter.log();
+        match update {
+            StatusUpdate::Waiting(table, fault) => status.set_fault(table, fault),
+            StatusUpdate::Reading(table) => status.set_reading(table),
+            StatusUpdate::Repairing(table, activity) => {
+                status.set_repair_activity(&[table], activity)
+            }
+            StatusUpdate::Dropped(table) => status.remove(|known| known.oid == table),
+            StatusUpdate::Estimates(estimates) => status.set_estimates(estimates),
+            StatusUpdate::Info(line) => log.info(line),
+            StatusUpdate::Notice(line) => log.notice(line),
+            StatusUpdate::Warning(fault, context) => log.warn(&fault, context),
+        }
+    }
+
+    fn now(&self) -> Duration {
+        self.started.elapsed()
+    }
+
+    fn unix_ms(&self) -> i64 {
+        now_ms()
+    }
+
+    async fn sleep(&mut self, duration: Duration) {
+        sleep(duration).await;
+    }
+}
+
+impl Source for Executor<'_> {
+    async fn connect(&mut self) -> Result<bool, Fault> {
+        if self.reader.as_ref().is_some_and(|reader| !reader.sql().is_closed()) {
+            return Ok(false);
+        }
+
+        self.disconnect();
+        let Backfills { source, objects, owner, .. } = self.backfills;
+        let reader = TableReader::open(source, &objects.publications.names()).await?;
+        snapshot::end_predecessor_reads(reader.sql(), owner).await?;
+        self.reader = Some(reader);
+        Ok(true)
+    }
+
+    fn disconnect(&mut self) {
+        self.reader = None;
+        self.encoder = None;
+    }
+
+    fn set_parallelism(&mut self, connections: usize) {
+        self.encoder = None;
+        if let Some(reader) = &mut self.reader {
+            reader.set_parallelism(connections);
+        }
+    }
+
+    async fn estimate_rows(
+        &mut self,
+        tables: &[TableOid],
+    ) -> Result<BTreeMap<TableOid, u64>, Fault> {
+        snapshot::estimate_rows(self.reader()?.sql(), tables).await
+    }
+
+    async fn count_rows(&mut self, table: &TaskTable, limit: u64) -> Result<u64, Fault> {
+        snapshot::count_rows(self.reader()?.sql(), table.oid, &table.name, limit).await
+    }
+
+    async fn open_writers(
+        &mut self,
+        tables: &[TableOid],
+    ) -> Result<(Vec<Writer>, Visibility), Fault> {
+        let sql = self.reader()?.sql();
+        try_join(snapshot::open_writers(sql, tables), snapshot::visibility(sql)).await
+    }
+
+    async fn visibility(&mut self) -> Result<Visibility, Fault> {
+        snapshot::visibility(self.reader()?.sql()).await
+    }
+
+    async fn find_small(
+        &mut self,
+        tables: &[TableOid],
+        limits: ChunkLimits,
+    ) -> Result<Vec<TableOid>, Fault> {
+        let found = self.reader()?.find_small(tables, limits).await?;
+        Ok(self.small_tables.insert(found).oids())
+    }
+
+    async fn read_small(&mut self, limits: ChunkLimits) -> Result<Option<Vec<Chunk>>, Fault> {
+        let mut tables = self.small_tables.take().ok_or_else(out_of_order)?;
+        if tables.is_empty() {
+            return Ok(None);
+        }
+
+        let chunks = Box::pin(self.reader()?.read_small(&mut tables, limits)).await?;
+        self.small_tables = Some(tables);
+        self.log_refusal();
+        Ok(Some(chunks))
+    }
+
+    fn start_scan(
+        &mut self,
+        table: TableOid,
+        resume: Option<&Scan>,
+        page_order: Option<PageOrder>,
+    ) -> Result<(), Fault> {
+        let rule = self.backfills.rule(table);
+        let reader = self.reader()?;
+        reader.configure(ScanOrder::Key, rule);
+        if let Some(conditions) = page_order {
+            reader.allow_page_order(conditions);
+        }
+        reader.start(table, resume);
+        Ok(())
+    }
+
+    async fn scan(&mut self, reread: &[RowKey], limits: ChunkLimits) -> Result<ScanChunks, Fault> {
+        let chunks = self.reader()?.read(reread, limits).await?;
+        self.log_refusal();
+
+        let reader = self.reader()?;
+        Ok(ScanChunks {
+            chunks,
+            is_scanned: reader.is_scanned(),
+            uses_page_order: reader.uses_page_order(),
+        })
+    }
+
+    fn start_lookups(&mut self, table: TableOid) -> Result<(), Fault> {
+        let backfills = self.backfills;
+        let topic = self.table(table).ok_or_else(dropped)?.topic;
+        let pin = backfills.topics.iter().find(|pin| pin.name == topic).ok_or_else(dropped)?;
+        let format = RowFormat {
+            task: &backfills.task,
+            tables: backfills.objects.tables(),
+            topic: &topic,
+            partitions: pin.partitions,
+            encoding: &encoding_state(&self.view().tables),
+            mode: Mode::Repair,
+        };
+
+        let reader = self.reader()?;
+        reader.configure(ScanOrder::Lookup, backfills.rule(table));
+        reader.start(table, None);
+        self.encoder = Some(RowEncoder::new(format, reader.charset().cloned())?);
+        Ok(())
+    }
+
+    async fn look_up(
+        &mut self,
+        lookup: Lookup<'_>,
+        limits: ChunkLimits,
+    ) -> Result<Option<LookupResult>, Fault> {
+        self.reader()?.look_up(lookup, limits).await
+    }
+
+    async fn addresses(&mut self, chunk: &Chunk) -> Result<Vec<(usize, Address)>, Fault> {
+        self.encoder.as_mut().ok_or_else(out_of_order)?.addresses(chunk).await
+    }
+
+    async fn look_up_values(
+        &mut self,
+        table: TableOid,
+        columns: &[String],
+        keys: &[RowKey],
+        bytes: usize,
+    ) -> Result<Option<Chunk>, Fault> {
+        let rule = self.backfills.rule(table);
+        let lookup = ValueLookup { table, key: columns, keys, columns: None };
+        self.reader()?.look_up_values(lookup, rule, bytes).await
+    }
+}
+
+impl Comparisons for Executor<'_> {
+    type Keys = KeyFile;
+
+    fn running_comparison(&self) -> Option<(Mode, Vec<TableOid>)> {
+        let state = self.backfills.context.state.lock();
+        state.comparison.as_ref().map(|running| (running.mode, running.tables.clone()))
+    }
+
+    fn can_compare(&self) -> bool {
+        RepairComparison::can_start()
+    }
+
+    async fn start_comparison(&mut self, request: ComparisonRequest) -> Result<(), Fault> {
+        let backfills = self.backfills;
+        let input = RepairInput {
+            task: backfills.task.clone(),
+            owner: backfills.owner.clone(),
+            source: backfills.source.clone(),
+            target: backfills.target.clone(),
+            objects: backfills.objects.clone(),
+            other_topics: backfills.neighbours.topics().await?,
+            encoding: encoding_state(&self.view().tables),
+            request,
+        };
+        let comparison = RepairComparison::start(input).await?;
+        backfills.context.state.lock().comparison = Some(comparison);
+        Ok(())
+    }
+
+    /// Fails if another task has begun to write to a topic during its comparison, which is then repeated.
+    async fn finish_comparison(&mut self) -> Result<Outcomes<KeyFile>, Fault> {
+        let result = loop {
+            match self.poll_comparison() {
+                Some(result) => break result,
+                None => sleep(POLL_INTERVAL).await,
+            }
+        };
+        let ended = self.backfills.context.state.lock().comparison.take();
+        let outcomes = result?;
+
+        let other_topics = self.backfills.neighbours.topics().await?;
+        if other_topics.iter().all(|topic| ended.iter().any(|it| it.other_topics.contains(topic))) {
+            return Ok(outcomes);
+        }
+        Err(Fault::new(FaultKind::TargetBusy, "comparison", "another task has new topics"))
+    }
+
+    fn discard_comparison(&mut self) {
+        self.backfills.context.state.lock().comparison = None;
+    }
+}

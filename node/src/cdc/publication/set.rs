@@ -1,0 +1,284 @@
+//! The publications of a shard: what they should contain, what they did contain when they were last read, and
+//! whether they have had a gap since the shard's position.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use futures::future::try_join_all;
+use tidewire_node_core::cdc::facts::{PublicationFacts, ServerFacts};
+use tidewire_node_core::cdc::objects::ListedTable;
+use tidewire_node_core::cdc::publication_mark::{Comparison, retain_absent_tables};
+use tidewire_node_core::cdc::publish::{PublicationPlan, PublicationPlans, PublishTable};
+use tidewire_node_core::cdc::reconnect::{DecodingOptions, ExpectedPublication, Fingerprint};
+use tidewire_node_core::cdc::table_rules::TaskTables;
+use tidewire_postgres::{Sql, catalog, publication, publication_mark, server};
+use tidewire_shared::spec::TableName;
+use tidewire_shared::{
+    Acknowledgement, Fault, FaultKind, Lsn, PgPosition, PublicationMark, TableOid,
+};
+
+use super::change::Change;
+use crate::cdc::selection::Selection;
+
+#[derive(Clone, Debug)]
+pub(crate) struct Publications {
+    pub(super) managed: bool,
+    /// The main publication, followed by the insert-only publication if there is one.
+    pub(super) list: Vec<Publication>,
+    /// The shard's stored position, including its publication marks. `None` at the first start.
+    pub(super) stored: Option<PgPosition>,
+    /// What the user has accepted by resuming the task.
+    pub(super) acknowledged: Vec<Acknowledgement>,
+    /// Whether the shard continues after a gap that the user has accepted.
+    pub(crate) has_accepted_gap: bool,
+    /// Pending task log lines about changes.
+    pub(super) log_lines: Vec<String>,
+}
+
+/// A publication of a shard.
+#[derive(Clone, Debug)]
+pub(super) struct Publication {
+    pub(super) name: String,
+    pub(super) plan: PublicationPlan,
+    /// Its last observed state, which the monitor uses as the baseline.
+    pub(super) observed: Option<PublicationFacts>,
+    /// Its catalog rows when it was last verified to have no gap.
+    pub(super) mark: Option<PublicationMark>,
+}
+
+impl Publications {
+    pub(super) fn new(selection: &Selection) -> Self {
+        let plan = PublicationPlans::existing(&TaskTables::default()).changes;
+        let unread = |name: &String| Publication {
+            name: name.clone(),
+            plan: plan.clone(),
+            observed: None,
+            mark: None,
+        };
+        Self {
+            managed: selection.is_managed(),
+            list: selection.publications.iter().map(unread).collect(),
+            stored: None,
+            acknowledged: Vec::new(),
+            has_accepted_gap: false,
+            log_lines: Vec::new(),
+        }
+    }
+
+    pub(super) fn set_plans(&mut self, plans: PublicationPlans) {
+        let plans = std::iter::once(plans.changes).chain(plans.inserts);
+        for (publication, plan) in self.list.iter_mut().zip(plans) {
+            publication.plan = plan;
+        }
+    }
+
+    /// The tables of all plans.
+    pub(super) fn planned(&self) -> impl Iterator<Item = &PublishTable> {
+        self.list.iter().flat_map(|publication| &publication.plan.tables)
+    }
+
+    pub(super) async fn read(&mut self, sql: &Sql) -> Result<(), Fault> {
+        let fetched =
+            try_join_all(self.list.iter().map(|it| publication::fetch(sql, &it.name))).await?;
+        for (publication, observed) in self.list.iter_mut().zip(fetched) {
+            publication.observed = observed;
+        }
+        Ok(())
+    }
+
+    /// Checks for gaps since this or the previous owner last checked.
+    pub(super) async fn check_gaps(&mut self, sql: &Sql) -> Result<(), Fault> {
+        for at in 0..self.list.len() {
+            self.update_mark(sql, at).await?;
+        }
+        Ok(())
+    }
+
+    /// Alters the server, and notes that for the task log.
+    pub(super) async fn apply(&mut self, sql: &Sql, changes: &[Change]) -> Result<(), Fault> {
+        for change in changes {
+            for table in change.added() {
+                tracing::info!(publication = change.name, table = %table.name, "adding a table to the publication");
+            }
+            for table in change.dropped() {
+                tracing::info!(publication = change.name, %table, "removing a table from the publication");
+            }
+        }
+        self.alter(sql, changes).await?;
+        let at = server::facts(sql).await?.flush_lsn;
+        self.log_lines.extend(changes.iter().flat_map(|change| change.log_lines(at)));
+        Ok(())
+    }
+
+    /// Sets the stored position, from which publication gaps are detected.
+    pub(crate) fn set_position(&mut self, position: &PgPosition) {
+        self.stored = Some(position.clone());
+    }
+
+    /// Returns the LSN from which the shard started, or zero at its first start.
+    pub(crate) fn start_lsn(&self) -> Lsn {
+        self.stored.as_ref().map_or(Lsn::ZERO, |stored| stored.lsn)
+    }
+
+    /// Returns the publication marks to store with the position.
+    pub(crate) fn marks(&self) -> Arc<Vec<PublicationMark>> {
+        Arc::new(self.list.iter().filter_map(|it| it.mark.clone()).collect())
+    }
+
+    /// Returns task log lines for the changes made since the last call.
+    pub(crate) fn take_log_lines(&mut self) -> Vec<String> {
+        std::mem::take(&mut self.log_lines)
+    }
+
+    async fn update_mark(&mut self, sql: &Sql, at: usize) -> Result<(), Fault> {
+        let Some(publication) = self.list.get(at) else { return Ok(()) };
+        let Publication { name, plan, observed: Some(observed), mark } = publication else {
+            return Ok(());
+        };
+        let snapshot = publication_mark::fetch(sql, observed, plan, self.managed).await?;
+        let Some(now) = snapshot else { return Ok(()) };
+        let stored = self.stored.as_ref().map_or(&[][..], |stored| stored.publications.as_slice());
+        let before = mark.as_ref().or_else(|| stored.iter().find(|it| it.oid == now.mark.oid));
+        let mut new_mark = now.mark.clone();
+        if self.managed
+            && let Some(before) = before
+        {
+            let absent =
+                plan.tables.iter().filter(|table| table.named && table.oid == TableOid::INVALID);
+            retain_absent_tables(&mut new_mark, before, absent.map(|table| &table.name));
+        }
+        let log_lines = match before {
+            Some(before) => {
+                let rows = Comparison { publication: name, before, now: &now };
+                let accepted = self.check_gap(sql, rows).await?;
+                self.has_accepted_gap |= accepted.is_some();
+                accepted
+            }
+            None => (self.stored.is_some() && stored.is_empty()).then(|| {
+                format!(
+                    "started tracking changes to publication {name}; earlier gaps, from while \
+                     the task was not running, cannot be detected"
+                )
+            }),
+        };
+        self.log_lines.extend(log_lines);
+        if let Some(publication) = self.list.get_mut(at) {
+            publication.mark = Some(new_mark);
+        }
+        Ok(())
+    }
+
+    /// Fails on a publication gap. If the user has acknowledged the gap by resuming the task,
+    /// returns a log line instead.
+    async fn check_gap(&self, sql: &Sql, rows: Comparison<'_>) -> Result<Option<String>, Fault> {
+        let Some(gap) = rows.gap() else { return Ok(None) };
+        if Acknowledgement::PublicationGap(gap.clone()).is_in(&self.acknowledged) {
+            return Ok(Some(format!(
+                "continuing after an acknowledged gap: publication {} {gap}",
+                rows.publication
+            )));
+        }
+        let server = server::facts(sql).await?;
+        // Catalog rows are expected to differ on another server. A later step reports the server
+        // change.
+        if self.stored.as_ref().is_some_and(|stored| stored.system_id != server.system_id) {
+            return Ok(None);
+        }
+        // A table that is still filtered needs a different remedy than one that has been restored.
+        for expected in self.expected() {
+            let tables = expected.actual.map_or(&[][..], |observed| &observed.tables);
+            if expected.plan.narrowed_in(tables).is_some_and(|it| rows.affects(it)) {
+                expected.verify(Some(self.start_lsn()))?;
+            }
+        }
+        let fault = rows.fault(&gap, self.start_lsn(), server.flush_lsn);
+        let named = self.list.iter().find(|it| it.name == rows.publication);
+        Err(self.with_ongoing_omissions(fault, named.and_then(|it| it.observed.as_ref())))
+    }
+
+    /// Tasks created by earlier releases may have no insert-only publication. Omits it until a
+    /// table needs it.
+    pub(super) fn omit_unused_publication(&mut self) {
+        if self.list.first().is_some_and(|first| first.observed.is_some()) {
+            self.list.retain(|it| it.observed.is_some() || !it.plan.tables.is_empty());
+        }
+    }
+
+    /// Returns whether a publication contained the table when it was last read.
+    pub(super) fn publishes(&self, table: &TableName) -> bool {
+        self.observed().flat_map(|observed| &observed.tables).any(|entry| entry.name == *table)
+    }
+
+    /// The publications that existed at the last refresh.
+    pub(super) fn observed(&self) -> impl Iterator<Item = &PublicationFacts> {
+        self.list.iter().filter_map(|it| it.observed.as_ref())
+    }
+
+    pub(crate) fn expected(&self) -> Vec<ExpectedPublication<'_>> {
+        let expected = self.list.iter().map(|publication| ExpectedPublication {
+            name: &publication.name,
+            managed: self.managed,
+            plan: &publication.plan,
+            actual: publication.observed.as_ref(),
+        });
+        expected.collect()
+    }
+
+    pub(crate) fn fingerprint(&self, server: &ServerFacts) -> Fingerprint {
+        self.fingerprint_on(server.version_num / 10_000)
+    }
+
+    /// Returns the fingerprint that the publications would have under this major version.
+    pub(crate) fn fingerprint_on(&self, server_major: u32) -> Fingerprint {
+        let mut oids = self
+            .list
+            .iter()
+            .map(|publication| publication.observed.as_ref().map(|observed| observed.oid));
+        DecodingOptions {
+            options: BTreeMap::from([("proto_version".to_owned(), "1".to_owned())]),
+            publication: oids.next().flatten(),
+            inserts: oids.next().flatten(),
+            server_major,
+        }
+        .fingerprint()
+    }
+
+    /// Names of the publications.
+    pub(crate) fn names(&self) -> Vec<&str> {
+        self.list.iter().map(|publication| publication.name.as_str()).collect()
+    }
+
+    /// Returns the names of the currently published tables, by OID.
+    pub(crate) fn published(&self) -> HashMap<TableOid, TableName> {
+        let tables = self.observed().flat_map(|observed| &observed.tables);
+        tables.map(|table| (table.oid, table.name.clone())).collect()
+    }
+
+    /// Runs the statements, which name their tables, unless a name now stands for another table. An
+    /// error that such DDL explains is retryable.
+    async fn alter(&self, sql: &Sql, changes: &[Change]) -> Result<(), Fault> {
+        let published: HashMap<_, _> =
+            self.published().into_iter().map(|(oid, name)| (name, oid)).collect();
+        let added = changes.iter().flat_map(Change::added).map(|table| (&table.name, table.oid));
+        let dropped = changes
+            .iter()
+            .flat_map(Change::dropped)
+            .filter_map(|name| Some((name, *published.get(name)?)));
+        let tables: Vec<_> =
+            added.chain(dropped).filter(|(_, oid)| *oid != TableOid::INVALID).collect();
+        let steps: Vec<_> = changes.iter().map(Change::step).collect();
+        let Err(fault) = publication::align(sql, &steps, &tables).await else { return Ok(()) };
+        let now = by_oid(catalog::list(sql).await?);
+        match tables.iter().find(|(name, oid)| now.get(oid).is_none_or(|it| it.name != **name)) {
+            Some((name, _)) => {
+                let message = "was dropped or renamed while the publication was being altered";
+                Err(Fault::new(FaultKind::SourceBusy, format!("table {name}"), message))
+            }
+            None => Err(fault),
+        }
+    }
+}
+
+pub(super) fn by_oid(tables: Vec<ListedTable>) -> HashMap<TableOid, ListedTable> {
+    tables.into_iter().map(|table| (table.oid, table)).collect()
+}

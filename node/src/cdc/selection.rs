@@ -1,0 +1,214 @@
+//! Which tables of the source a task selects, and what is wrong with them. Nothing here changes the server.
+
+mod left_out;
+
+use std::collections::BTreeMap;
+
+use tidewire_node_core::cdc::assess::{Assessor, ProblemKind, TableProblem};
+use tidewire_node_core::cdc::facts::{CHUNK_SCHEMA, PublicationFacts};
+use tidewire_node_core::cdc::objects::{self, ExcludedPartitions, ListedTable};
+use tidewire_node_core::cdc::snapshot::UnpublishedTable;
+use tidewire_postgres::{Sql, assessment, catalog, hypertables, publication, server};
+use tidewire_shared::spec::{
+    Managed, NamePattern, ObjectRule, PostgresTask, TableName, TablePattern, UnpublishableTables,
+    try_filter,
+};
+use tidewire_shared::{Fault, FaultKind, SecretRef, ShardId, TableOid};
+
+/// The part of a task that decides on its tables.
+#[derive(Debug)]
+pub(crate) struct Selection {
+    pub(crate) task: PostgresTask,
+    pub(crate) rules: Vec<ObjectRule>,
+    /// The names of the main publication and, if that is managed, of the insert-only one.
+    pub(crate) publications: Vec<String>,
+}
+
+/// The tables of the source.
+#[derive(Default)]
+pub(crate) struct Listing {
+    /// Those that patterns may match.
+    pub(crate) tables: Vec<ListedTable>,
+    pub(crate) excluded_partitions: ExcludedPartitions,
+    pub(crate) left_out: Vec<UnpublishedTable>,
+}
+
+/// The problems of some tables.
+#[derive(Default)]
+pub(crate) struct Problems(pub(crate) BTreeMap<TableName, Vec<TableProblem>>);
+
+impl Problems {
+    /// Returns an error for each table that has some of these kinds of problems.
+    pub(crate) fn faults(&self, kinds: &[ProblemKind]) -> Vec<(TableName, Fault)> {
+        let tables = self.0.iter();
+        tables
+            .filter_map(|(name, it)| Some((name.clone(), TableProblem::fault(it, kinds)?)))
+            .collect()
+    }
+}
+
+impl Selection {
+    /// Without a `shard`, the task has not been created, and has no managed publications.
+    pub(crate) fn new(task: &PostgresTask, shard: Option<&ShardId>) -> Self {
+        let publications = match (&task.source.publication, shard) {
+            (Managed::Existing(name), _) => vec![name.clone()],
+            (Managed::Managed, Some(shard)) => {
+                vec![shard.slot_name(), shard.inserts_publication_name()]
+            }
+            (Managed::Managed, None) => Vec::new(),
+        };
+        Self { task: task.clone(), rules: rules_without_chunks(task), publications }
+    }
+
+    pub(crate) fn is_managed(&self) -> bool {
+        self.task.source.publication == Managed::Managed
+    }
+
+    /// Lists the tables that patterns may match. With an unmanaged publication, only its tables qualify.
+    pub(crate) async fn list(&self, sql: &mut Sql) -> Result<Vec<ListedTable>, Fault> {
+        Ok(self.survey(sql, |_| false).await?.tables)
+    }
+
+    /// Like [`Self::list`], with the tables that it omits. It also omits each table that `waits`.
+    pub(crate) async fn survey(
+        &self,
+        sql: &mut Sql,
+        waits: impl Fn(&ListedTable) -> bool,
+    ) -> Result<Listing, Fault> {
+        // Debezium counts `spatial_ref_sys` of PostGIS among the system tables, and excludes a partition only by
+        // its own name.
+        let follows_debezium = self.task.format.debezium.debezium_version.is_some();
+        let mut listed = catalog::list(sql).await?;
+        let mut excluded_partitions = ExcludedPartitions::default();
+        if !follows_debezium {
+            excluded_partitions = ExcludedPartitions::find(&self.rules, &listed)?;
+        }
+
+        let heartbeat = self.task.source.heartbeat.target_table();
+        let is_named =
+            |table: &ListedTable| self.rules.iter().any(|rule| rule.tables.contains(&table.name));
+        let needs_name = |table: &ListedTable| {
+            (self.task.selects_leaves() && table.is_partitioned)
+                || (follows_debezium && table.name.table == "spatial_ref_sys")
+        };
+        listed.retain(|table| !excluded_partitions.contains(&table.name) && !waits(table));
+        listed.retain(|table| heartbeat.as_ref() != Some(&table.name));
+        listed.retain(|table| !needs_name(table) || is_named(table));
+
+        let leaves_out = self.task.unpublishable_tables == UnpublishableTables::LeaveOut;
+        let mut left_out = Vec::new();
+        if leaves_out || !self.is_managed() {
+            let publications = self.fetch_publications(sql).await?;
+            if !self.is_managed() && publications.iter().any(|it| !it.via_root) {
+                excluded_partitions.expect_in_stream();
+            }
+            if leaves_out {
+                left_out =
+                    Box::pin(left_out::remove(self, sql, &publications, &mut listed)).await?;
+            } else if let Some(published) = publications.first().map(PublicationFacts::by_name) {
+                listed.retain(|table| published.contains_key(&table.name));
+            }
+        }
+        Ok(Listing { tables: listed, excluded_partitions, left_out })
+    }
+
+    async fn fetch_publications(&self, sql: &Sql) -> Result<Vec<PublicationFacts>, Fault> {
+        let mut publications = Vec::new();
+        for name in &self.publications {
+            publications.extend(publication::fetch(sql, name).await?);
+        }
+        Ok(publications)
+    }
+
+    /// Assesses those of the named tables that exist. Describing a locked table can wait for the lock.
+    pub(crate) async fn assess(
+        &self,
+        sql: &mut Sql,
+        names: &[TableName],
+        publications: Vec<&PublicationFacts>,
+    ) -> Result<Problems, Fault> {
+        let mut problems = Problems::default();
+        if names.is_empty() {
+            return Ok(problems);
+        }
+
+        let role = server::role(sql).await?;
+        let tables = assessment::tables(sql, names).await?;
+        let assessor = Assessor::new(&self.task, &role, sql.version_num(), publications);
+        for table in tables {
+            if let Some(rule) = ObjectRule::find(&self.rules, &table.name)? {
+                problems.0.insert(table.name.clone(), assessor.assess(rule, &table));
+            }
+        }
+        Ok(problems)
+    }
+
+    /// Returns the tables that only patterns select.
+    pub(crate) fn matched_by_patterns<'a>(
+        &self,
+        listed: &'a [ListedTable],
+    ) -> Result<Vec<&'a ListedTable>, Fault> {
+        let by_name = BTreeMap::from_iter(listed.iter().map(|table| (&table.name, table)));
+        let mut matched = Vec::new();
+        for selected in objects::resolve(&self.rules, &self.task.source.database, listed)? {
+            let rule = &self.rules[selected.rule];
+            if !rule.tables.contains(&selected.name) {
+                matched.extend(by_name.get(&selected.name).copied());
+            }
+        }
+        Ok(matched)
+    }
+
+    /// Returns the OIDs of the tables that the task selects by a pattern right now.
+    pub(crate) async fn matching_oids(&self, sql: &mut Sql) -> Result<Vec<TableOid>, Fault> {
+        let listed = self.list(sql).await?;
+        Ok(self.matched_by_patterns(&listed)?.iter().map(|table| table.oid).collect())
+    }
+
+    /// Returns the rules with the values of their salts.
+    pub(crate) fn rules_with_salts(&self) -> Result<Vec<ObjectRule>, Fault> {
+        let mut rules = self.rules.clone();
+        let masks = rules.iter_mut().flat_map(|rule| &mut rule.masks);
+        for hash in masks.filter_map(|mask| mask.hash.as_mut()) {
+            hash.salt = SecretRef::Value(tidewire_secret::resolve(&hash.salt)?.expose().to_owned());
+        }
+        Ok(rules)
+    }
+
+    /// Fails while a selected hypertable has a chunk whose changes the stream lacks.
+    pub(crate) async fn check_chunks(&self, sql: &Sql) -> Result<(), Fault> {
+        if hypertables::list(sql).await?.is_empty() {
+            return Ok(());
+        }
+
+        for PublicationFacts { name, tables, .. } in self.fetch_publications(sql).await? {
+            let selected = try_filter(&tables, |it| {
+                Ok(ObjectRule::index_of(&self.rules, &it.name)?.is_some())
+            })?;
+            let selected = Vec::from_iter(selected.iter().map(|table| table.oid));
+            if let Some((_, chunk)) =
+                hypertables::unpublished_chunks(sql, &name, &selected).await?.first()
+            {
+                let object = format!("chunk {chunk}");
+                return Err(Fault::new(FaultKind::SourceBusy, object, "is not published yet"));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Keeps patterns from matching the chunks of a hypertable that the stream does not know, because it is
+/// new or has been dropped. Its exclusion and its masks would not apply to them.
+fn rules_without_chunks(task: &PostgresTask) -> Vec<ObjectRule> {
+    let mut rules = task.objects.clone();
+    for rule in &mut rules {
+        let may_match = rule.patterns.iter().any(|it| it.schema.matches(CHUNK_SCHEMA) != Ok(false));
+        if task.source.hypertables && may_match {
+            rule.exclude.push(TablePattern {
+                schema: NamePattern::Exact(CHUNK_SCHEMA.into()),
+                table: NamePattern::Glob("*_chunk".into()),
+            });
+        }
+    }
+    rules
+}

@@ -1,0 +1,46 @@
+//! Keeps repairs and truncates from deleting the rows of other writers.
+
+use std::collections::BTreeMap;
+
+use tidewire_kafka::Settings;
+use tidewire_node_core::cdc::holder::Owner;
+use tidewire_node_core::cdc::verify::{Caveat, Correction};
+use tidewire_node_core::delivery::writers::{ForeignRecords, Writers};
+use tidewire_shared::Fault;
+use tidewire_shared::spec::PostgresTask;
+
+use crate::runtime::writers;
+
+pub(super) struct DeleteCheck<'a> {
+    task: &'a PostgresTask,
+    owner: &'a Owner,
+    target: &'a Settings,
+    /// Read at the first delete. The topics have been read by then, so none of their writers is missed.
+    writers: Option<Writers>,
+    foreign: BTreeMap<String, ForeignRecords>,
+}
+
+impl<'a> DeleteCheck<'a> {
+    pub(super) fn new(task: &'a PostgresTask, owner: &'a Owner, target: &'a Settings) -> Self {
+        Self { task, owner, target, writers: None, foreign: BTreeMap::new() }
+    }
+
+    /// Withdraws a delete if the row's last record in `topic` may be another writer's.
+    pub(super) fn apply(&mut self, topic: &str, correction: &mut Correction) -> Result<(), Fault> {
+        let Correction::Delete { partition, offset } = *correction else { return Ok(()) };
+        if self.task.snapshot.delete_foreign_rows {
+            return Ok(());
+        }
+
+        let Owner { cluster, shard, .. } = self.owner;
+        let writers = match &self.writers {
+            Some(writers) => writers,
+            None => self.writers.insert(writers::read(self.target, cluster, &shard.task)?),
+        };
+        let find = || writers.foreign_records(topic, self.task.replaces_debezium());
+        if self.foreign.entry(topic.to_owned()).or_insert_with(find).contains(partition, offset) {
+            *correction = Correction::Keep(Caveat::ForeignRow);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,192 @@
+//! Reads the rows that truncated tables have in their topics. It compares the topics with empty tables, and so
+//! does not need the source. Everything here blocks.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+
+use tidewire_kafka::Settings;
+use tidewire_node_core::cdc::catalog::has_predecessor;
+use tidewire_node_core::cdc::changelog::DeliveredRow;
+use tidewire_node_core::cdc::decode::TruncatedTable;
+use tidewire_node_core::cdc::holder::Owner;
+use tidewire_node_core::cdc::objects::may_write_to;
+use tidewire_node_core::cdc::relation::Relation;
+use tidewire_node_core::cdc::table_rules::TaskTables;
+use tidewire_node_core::cdc::verify::{Caveat, Correction, Difference};
+use tidewire_shared::spec::{PostgresTask, TableName};
+use tidewire_shared::table_catalog::PartitionOffsets;
+use tidewire_shared::{Fault, FaultKind, TableOid, TablePositions};
+use tokio_util::sync::CancellationToken;
+
+use super::foreign::DeleteCheck;
+use super::item_file::{ItemFile, ItemWriter};
+use super::target::{Progress, Target, Window};
+use super::topic::TopicComparison;
+use super::{GROUP_TOPICS_MAX, output_name};
+
+/// The rows of some tables.
+pub(crate) struct TopicRows {
+    pub(crate) file: ItemFile<TopicRow>,
+    /// The tables that may have further rows, each with the reason.
+    pub(crate) caveats: BTreeMap<TableOid, Caveat>,
+}
+
+#[derive(bincode::Encode, bincode::Decode)]
+pub(crate) struct TopicRow {
+    /// The OID of its table.
+    pub(crate) table: u32,
+    pub(crate) row: DeliveredRow,
+    pub(crate) copies: u64,
+}
+
+#[derive(Default)]
+struct Found {
+    rows: ItemWriter<TopicRow>,
+    caveats: BTreeMap<TableOid, Caveat>,
+}
+
+pub(crate) struct TruncateReader {
+    pub(crate) task: PostgresTask,
+    pub(crate) rules: TaskTables,
+    /// The published tables.
+    pub(crate) names: HashMap<TableOid, TableName>,
+    pub(crate) owner: Owner,
+    pub(crate) target: Settings,
+}
+
+impl TruncateReader {
+    /// Returns the rows that can be deleted. All earlier records of `tables` must be durable.
+    pub(crate) fn rows(
+        &self,
+        tables: &[TruncatedTable],
+        state: &TablePositions,
+        other_topics: &[String],
+        abandoned: &CancellationToken,
+    ) -> Result<TopicRows, Fault> {
+        let mut found = Found::default();
+        let mut by_topic = BTreeMap::<&str, Vec<_>>::new();
+        for table @ TruncatedTable { relation, .. } in tables {
+            let topic = self.topic(relation.topic);
+            if may_write_to(other_topics, topic) || self.has_namesake(relation) {
+                found.caveats.insert(relation.oid, Caveat::SharedTopic);
+            } else {
+                by_topic.entry(topic).or_default().push(table);
+            }
+        }
+
+        let check = |_| {
+            if abandoned.is_cancelled() {
+                return Err(Fault::new(FaultKind::TargetBusy, "truncate", "no longer waits"));
+            }
+            Ok(())
+        };
+        let target = Target::new(&self.target)?;
+        let topics: Vec<_> = by_topic.keys().copied().collect();
+        for group in topics.chunks(GROUP_TOPICS_MAX) {
+            let begin =
+                |window: Window| self.begin(&by_topic[&*window.topic], window, state, group.len());
+            let mut comparisons: Vec<_> = target.open(group)?.into_iter().map(begin).collect();
+            TopicComparison::read_all(
+                comparisons.iter_mut().collect(),
+                &target,
+                &self.task,
+                &check,
+            )?;
+
+            let mut deletes = DeleteCheck::new(&self.task, &self.owner, &self.target);
+            for (topic, comparison) in group.iter().zip(comparisons) {
+                found.add(comparison, &by_topic[topic], &mut deletes, &check)?;
+            }
+        }
+        Ok(TopicRows { file: found.rows.finish()?, caveats: found.caveats })
+    }
+
+    /// Returns the end of each table's topic, by the index of that topic.
+    pub(crate) fn end_offsets(
+        &self,
+        tables: &[TruncatedTable],
+    ) -> Result<BTreeMap<u16, PartitionOffsets>, Fault> {
+        let indexes: BTreeSet<_> = tables.iter().map(|table| table.relation.topic).collect();
+        let topics: Vec<_> = indexes.iter().map(|index| self.topic(*index)).collect();
+        let windows = Target::new(&self.target)?.open(&topics)?;
+        Ok(indexes.into_iter().zip(windows.iter().map(Window::starts)).collect())
+    }
+
+    fn topic(&self, index: u16) -> &str {
+        &self.rules.topics()[usize::from(index)]
+    }
+
+    /// Whether another table's records have the same name in the same topic.
+    fn has_namesake(&self, relation: &Relation) -> bool {
+        self.rules.iter().any(|(name, rule)| {
+            rule.topic == relation.topic
+                && *name != relation.name
+                && output_name(name, rule) == relation.out_name
+        })
+    }
+
+    fn begin(
+        &self,
+        tables: &[&TruncatedTable],
+        mut window: Window,
+        state: &TablePositions,
+        group_size: usize,
+    ) -> TopicComparison {
+        let has_topic =
+            |name| self.rules.rule(name).is_some_and(|it| self.rules.topic_of(it) == window.topic);
+        let published = self.names.iter().filter(|(_, name)| has_topic(name)).map(|(oid, _)| *oid);
+        let in_topic: BTreeSet<_> =
+            published.chain(tables.iter().map(|it| it.relation.oid)).collect();
+
+        // Another table's earlier record may have the key of a row.
+        let is_exclusive = in_topic.len() == 1;
+        if is_exclusive {
+            window.skip_to(&tables[0].since);
+        }
+
+        let mut comparison =
+            TopicComparison::new(&self.task, &self.rules, window, is_exclusive, group_size);
+        comparison.collector = comparison.collector.for_repair();
+        for TruncatedTable { relation, .. } in tables {
+            let has_predecessor = has_predecessor(state, relation.oid, in_topic.iter().copied());
+            comparison.collector.add_truncated(
+                &self.task.source.database,
+                relation,
+                has_predecessor,
+            );
+        }
+        comparison
+    }
+}
+
+impl Found {
+    /// Adds the rows of one topic, whose `tables` are in the order in which they were added to `comparison`.
+    fn add(
+        &mut self,
+        comparison: TopicComparison,
+        tables: &[&TruncatedTable],
+        deletes: &mut DeleteCheck<'_>,
+        check: Progress<'_>,
+    ) -> Result<(), Fault> {
+        let topic = comparison.window.topic.clone();
+        let expiry = comparison.has_expired_records.then_some(Caveat::Retention);
+        let tallies = comparison.fold(check, &mut |mut difference: Difference| {
+            let relation = &tables[difference.table].relation;
+            let copies = difference.copies;
+            deletes.apply(&topic, &mut difference.correction)?;
+            if let Correction::Keep(caveat) = difference.correction {
+                self.caveats.insert(relation.oid, caveat);
+            } else if let Some(row) = difference.into_old_row(relation) {
+                self.rows.push(&TopicRow { table: relation.oid.0, row, copies })?;
+            }
+            Ok(())
+        })?;
+
+        for (table, tally) in tables.iter().zip(tallies) {
+            let mut unreadable = [Caveat::Unreadable, Caveat::KeyNotCarried].into_iter();
+            if let Some(caveat) = unreadable.find(|it| tally.caveats.contains(it)).or(expiry) {
+                self.caveats.insert(table.relation.oid, caveat);
+            }
+        }
+        Ok(())
+    }
+}
