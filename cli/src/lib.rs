@@ -20,6 +20,7 @@ mod parent_watchdog;
 mod private_file;
 mod process;
 mod profile;
+mod stderr;
 mod systemd;
 mod target;
 
@@ -32,11 +33,14 @@ pub fn main() -> ExitCode {
         .unwrap_or_else(|error| error.exit());
     let format = args.format();
     logs::start(args.log_format, args.command.is_server());
-    match command::run(args.command, &args.common) {
+
+    let code = match command::run(args.command, &args.common) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             output::error(format, &failure);
             ExitCode::from(failure.exit as u8)
         }
-    }
+    };
+    stderr::drain();
+    code
 }

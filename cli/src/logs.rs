@@ -10,6 +10,7 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
 use crate::args::LogFormat;
+use crate::stderr::{self, Stderr};
 use crate::systemd::{Journal, logs_to_journal};
 
 static IS_STRUCTURED: AtomicBool = AtomicBool::new(false);
@@ -42,7 +43,7 @@ pub(crate) fn start(format: LogFormat, server: bool) {
     let is_json = server && matches!(format, LogFormat::Json);
     IS_STRUCTURED.store(is_journal || is_json, Ordering::Relaxed);
     let writer =
-        if is_journal { BoxMakeWriter::new(Journal) } else { BoxMakeWriter::new(std::io::stderr) };
+        if is_journal { BoxMakeWriter::new(Journal) } else { BoxMakeWriter::new(|| Stderr) };
     let log = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(writer)
@@ -50,5 +51,9 @@ pub(crate) fn start(format: LogFormat, server: bool) {
     match format {
         LogFormat::Text => log.finish().with(libraries).init(),
         LogFormat::Json => log.json().finish().with(libraries).init(),
+    }
+
+    if server && let Err(error) = stderr::write_in_background() {
+        tracing::warn!(%error, "cannot start a thread for the log, so a slow log can delay this server");
     }
 }

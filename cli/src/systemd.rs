@@ -56,7 +56,7 @@ impl Write for WithPriority {
     fn write(&mut self, event: &[u8]) -> io::Result<usize> {
         let text = String::from_utf8_lossy(event);
         let lines = String::from_iter(text.lines().map(|line| format!("<{}>{line}\n", self.0)));
-        io::stderr().write_all(lines.as_bytes())?;
+        crate::stderr::write(lines.as_bytes());
         Ok(event.len())
     }
 

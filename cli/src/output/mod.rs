@@ -107,8 +107,7 @@ pub(crate) fn note(text: &str) {
 }
 
 fn write_stderr(text: &str) {
-    // A failure to write to stderr cannot be reported.
-    drop(writeln!(std::io::stderr().lock(), "{text}"));
+    crate::stderr::write(format!("{text}\n").as_bytes());
 }
 
 /// Prints a warning to stderr, as a single-line object if the format is JSON.

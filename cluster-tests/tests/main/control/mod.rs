@@ -14,6 +14,7 @@ mod precheck;
 mod restore;
 mod rolling_upgrade;
 mod size_limits;
+mod supervision;
 mod support;
 mod task_errors;
 mod task_logs;
