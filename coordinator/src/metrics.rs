@@ -8,6 +8,7 @@ use tidewire_coordinator_core::{ClusterState, NodeState, Now, node_state, phase_
 use tidewire_metrics::catalog::{coordinator, leader};
 use tidewire_metrics::{Listener, Scrape, Source};
 use tidewire_shared::{Fault, Phase};
+use tidewire_supervisor::Supervisor;
 use tidewire_tls::{Dialer, Role};
 use tokio::sync::watch;
 
@@ -22,12 +23,18 @@ use crate::startup::StartupState;
 pub(crate) async fn listen(
     config: &Config,
     dialer: &Dialer,
+    supervisor: &Supervisor,
     startup_state: watch::Receiver<StartupState>,
 ) -> Result<Option<Listener>, Fault> {
     let Some(address) = &config.http_listen else { return Ok(None) };
     let source = CoordinatorStatus(startup_state);
-    let routes =
-        tidewire_metrics::routes(Role::Coordinator, &config.name, dialer.credentials(), source);
+    let routes = tidewire_metrics::routes(
+        Role::Coordinator,
+        &config.name,
+        dialer.credentials(),
+        supervisor,
+        source,
+    );
     Listener::start(address, routes).await.map(Some)
 }
 

@@ -8,13 +8,14 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use tidewire_shared::{Fault, FaultKind, Predecessor, TaskSpec, version};
+use tidewire_supervisor::Supervisor;
 use tidewire_tls::{Dialer, Role};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::AbortOnDropHandle;
 
+use crate::api::task::recover::recover_lost_slots;
 use crate::auth::{import_initial_token, publish_revocations};
 use crate::config::Config;
 use crate::formation;
@@ -80,24 +81,37 @@ async fn serve(config: Config, hooks: Hooks<'_>, shutdown: BoxFuture<'_, ()>) ->
     let address = advertised(&config, &listener)?;
     tracing::info!(name = config.name, listen = config.listen, %address, "coordinator starting");
     let (startup_state, watcher) = watch::channel(StartupState::Opening);
-    let _http = crate::metrics::listen(&config, &dialer, startup_state.subscribe()).await?;
+    let supervisor = Supervisor::default();
+    let _http =
+        crate::metrics::listen(&config, &dialer, &supervisor, startup_state.subscribe()).await?;
     let stop = CancellationToken::new();
     let (mut server, health) =
         grpc::serve(listener, &config, &dialer, ApiContext::new(watcher), stop.clone())?;
-    let _health =
-        AbortOnDropHandle::new(tokio::spawn(report_health(startup_state.subscribe(), health)));
+    let mut tasks = JoinSet::new();
+    tasks.spawn(supervisor.watch("grpc-health", report_health(startup_state.subscribe(), health)));
+    if let Some(credentials) = dialer.credentials() {
+        tasks.spawn(supervisor.watch("tls-reload", credentials.clone().reload_stopped()));
+    }
+
+    let member =
+        Box::pin(run_member(&config, &dialer, &address, vault, hooks, &startup_state, &supervisor));
     let outcome = tokio::select! {
+        // Background tasks end when Raft fails, so Raft's error comes first.
+        biased;
         () = hand_over_after(shutdown, &startup_state) => Ok(()),
-        result = run_member(&config, &dialer, &address, vault, hooks, &startup_state) => result,
+        result = member => result,
+        fault = supervisor.failed() => Err(fault),
         result = &mut server => Err(server_stopped(result)),
     };
+
     let last = startup_state.borrow().clone();
     if let StartupState::Member(leader) = last {
         leader.handle().shut_down().await;
         leader.resign();
     }
     stop.cancel();
-    if tokio::time::timeout(SHUTDOWN_TIMEOUT, &mut server).await.is_err() {
+    // Awaiting a handle for the second time would panic.
+    if !server.is_finished() && tokio::time::timeout(SHUTDOWN_TIMEOUT, &mut server).await.is_err() {
         server.abort();
     }
     tracing::info!(name = config.name, "coordinator stopped");
@@ -193,6 +207,7 @@ async fn run_member(
     vault: Vault,
     hooks: Hooks<'_>,
     startup_state: &watch::Sender<StartupState>,
+    supervisor: &Supervisor,
 ) -> Result<(), Fault> {
     let (stores, identity, initial_version) =
         become_member(config, dialer, address, hooks, startup_state).await?;
@@ -207,27 +222,50 @@ async fn run_member(
     let leader = Leader::new(handle.clone(), config.timing.timing(), vault)
         .allowing_drills(config.allow_drills);
     startup_state.send_replace(StartupState::Member(Box::new(leader.clone())));
-    // Dropping the set aborts these tasks when this function ends.
-    let mut tasks = JoinSet::new();
-    tasks.spawn(handle.clone().maintain_membership(address.to_owned(), initial_version));
-    tasks.spawn(import_initial_token(handle.clone(), config.admin_token_hash.clone()));
-    tasks.spawn(publish_revocations(handle.clone()));
-    tasks.spawn(leader.clone().keep_certificate_renewed(AuthorityFiles::of(config)));
-    tasks.spawn(leader.clone().run());
-    tasks.spawn(leader.clone().monitor_idle_wal());
-    tasks.spawn(crate::api::task::recover::recover_lost_slots(leader.clone()));
-    tasks.spawn(leader.clone().translate_offsets_back());
-    tasks.spawn(leader.clone().record_indicators());
-    tasks.spawn(leader.clone().replicate_activity());
-    tasks.spawn(leader.clone().log_audit_entries());
-    tasks.spawn(leader.clone().run_drills());
-    tasks.spawn(leader.clone().watch_alerts());
-    tasks.spawn(leader.deliver_alerts());
+
+    // Dropping the set aborts the tasks when this function ends.
+    let _tasks = start_tasks(supervisor, &leader, config, address, initial_version);
     let seeds: Vec<&String> = config.join.iter().chain(config.peers.values()).collect();
     Err(tokio::select! {
         fault = handle.failed() => fault,
         fault = handle.stay_registered(address, &seeds) => fault,
     })
+}
+
+fn start_tasks(
+    supervisor: &Supervisor,
+    leader: &Leader,
+    config: &Config,
+    address: &str,
+    initial_version: u32,
+) -> JoinSet<()> {
+    let raft = || leader.handle().clone();
+    let leader = || leader.clone();
+    let heartbeat = config.timing.raft_heartbeat.duration();
+    let token = config.admin_token_hash.clone();
+    let authority = AuthorityFiles::of(config);
+
+    JoinSet::from_iter([
+        supervisor.watch("elections", raft().control_elections(heartbeat)),
+        supervisor
+            .watch("membership", raft().maintain_membership(address.to_owned(), initial_version)),
+        supervisor.watch_until_done("initial-token", import_initial_token(raft(), token)),
+        supervisor.watch_until_done("revocations", publish_revocations(raft())),
+        supervisor.watch_until_done(
+            "coordinator-certificate",
+            leader().keep_certificate_renewed(authority),
+        ),
+        supervisor.watch("reconcile", leader().run()),
+        supervisor.watch("idle-wal", leader().monitor_idle_wal()),
+        supervisor.watch("lost-slots", recover_lost_slots(leader())),
+        supervisor.watch("failback", leader().translate_offsets_back()),
+        supervisor.watch("indicators", leader().record_indicators()),
+        supervisor.watch("activity", leader().replicate_activity()),
+        supervisor.watch("audit-log", leader().log_audit_entries()),
+        supervisor.watch("drills", leader().run_drills()),
+        supervisor.watch("alert-rules", leader().watch_alerts()),
+        supervisor.watch("alert-delivery", leader().deliver_alerts()),
+    ])
 }
 
 fn server_stopped(

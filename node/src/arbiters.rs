@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use actix::prelude::{Arbiter, ArbiterHandle};
+use tidewire_supervisor::Supervisor;
 
 /// A fixed set of arbiters, assigned round-robin. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -18,9 +19,14 @@ struct Set {
 impl Arbiters {
     /// Starts two arbiters per core. Each shard uses two consecutive ones, so a busy shard can use
     /// two cores.
-    pub(crate) fn start() -> Self {
+    pub(crate) fn start(supervisor: &Supervisor) -> Self {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        let arbiters = (0..cores * 2).map(|_| Arbiter::new()).collect();
+        let arbiters: Vec<_> = (0..cores * 2).map(|_| Arbiter::new()).collect();
+
+        // A stage that blocks its thread also stops this task, like the stages of other shards.
+        for arbiter in &arbiters {
+            arbiter.spawn(supervisor.watch("pipeline-thread", std::future::pending()));
+        }
         Self(Arc::new(Set { arbiters, next: AtomicUsize::new(0) }))
     }
 

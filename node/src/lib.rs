@@ -18,7 +18,6 @@ mod clock;
 mod config;
 mod copy;
 mod drill;
-mod fault_point;
 mod leader;
 mod lease;
 mod metrics;

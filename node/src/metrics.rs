@@ -5,6 +5,7 @@ use std::time::Duration;
 use tidewire_metrics::catalog::node;
 use tidewire_metrics::{Listener, Scrape, Source};
 use tidewire_shared::{Fault, ShardPhase};
+use tidewire_supervisor::Supervisor;
 use tidewire_tls::{Dialer, Role};
 use tokio_util::sync::CancellationToken;
 
@@ -16,6 +17,7 @@ use crate::shard::ReportBoard;
 pub(crate) async fn listen(
     config: &NodeConfig,
     dialer: &Dialer,
+    supervisor: &Supervisor,
     board: &ReportBoard,
     lease: &Lease,
     leaving: &CancellationToken,
@@ -27,8 +29,13 @@ pub(crate) async fn listen(
         lease: lease.clone(),
         leaving: leaving.clone(),
     };
-    let routes =
-        tidewire_metrics::routes(Role::Node, config.name.as_str(), dialer.credentials(), source);
+    let routes = tidewire_metrics::routes(
+        Role::Node,
+        config.name.as_str(),
+        dialer.credentials(),
+        supervisor,
+        source,
+    );
     Listener::start(address, routes).await.map(Some)
 }
 

@@ -4,10 +4,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt;
 use futures::future::BoxFuture;
 use rand::Rng;
 use tidewire_secret::{AllowList, restrict_node};
 use tidewire_shared::{Fault, FaultKind};
+use tidewire_supervisor::Supervisor;
 use tidewire_tls::{Dialer, Role};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, watch};
@@ -59,7 +61,7 @@ impl Node {
     /// first polled once the node has started.
     ///
     /// # Errors
-    /// If the node cannot start, or its certificate is revoked.
+    /// If the node cannot start, a background task fails, or its certificate is revoked.
     pub fn run_blocking(self, shutdown: BoxFuture<'_, ()>) -> Result<(), Fault> {
         let system = actix_rt::System::with_tokio_rt(|| {
             let built = tokio::runtime::Builder::new_multi_thread()
@@ -69,7 +71,13 @@ impl Node {
             // The node cannot run without a runtime, and this Actix callback cannot return an error.
             built.unwrap_or_else(|error| panic!("cannot start the node's threads: {error}"))
         });
-        system.block_on(run(self.config, shutdown))
+
+        let outcome = system.block_on(run(self.config, shutdown));
+        if outcome.is_err() {
+            // Dropping the runtime would wait for every blocking call, and the process is about to exit.
+            std::mem::forget(system);
+        }
+        outcome
     }
 }
 
@@ -92,7 +100,14 @@ async fn run(config: NodeConfig, shutdown: BoxFuture<'_, ()>) -> Result<(), Faul
     let leader = Leader::new(dialer.clone());
     let instance = rand::rng().random();
     let lease = Lease::default();
-    let _http = crate::metrics::listen(&config, &dialer, &board, &lease, &leaving).await?;
+
+    let supervisor = Supervisor::default();
+    if let Some(credentials) = dialer.credentials() {
+        tokio::spawn(supervisor.watch("tls-reload", credentials.clone().reload_stopped()));
+    }
+    let _http =
+        crate::metrics::listen(&config, &dialer, &supervisor, &board, &lease, &leaving).await?;
+
     let log = TaskLog::new();
     let context = NodeContext {
         node: config.name.clone(),
@@ -101,7 +116,7 @@ async fn run(config: NodeConfig, shutdown: BoxFuture<'_, ()>) -> Result<(), Faul
         cluster: cluster_rx,
         leader: leader.clone(),
         board: board.clone(),
-        arbiters: Arbiters::start(),
+        arbiters: Arbiters::start(&supervisor),
         lineage: LineageChecker::default(),
         lease: lease.clone(),
         log: log.clone(),
@@ -119,14 +134,29 @@ async fn run(config: NodeConfig, shutdown: BoxFuture<'_, ()>) -> Result<(), Faul
         leaving: leaving.clone(),
         ended: ended.clone(),
     };
-    let agent = agent.start()?;
-    let manager = actix_rt::spawn(Manager::new(context, events).run(command_rx, ended.clone()));
+    let agent = agent.start(supervisor.clone())?;
+    let shards = Box::pin(Manager::new(context, events).run(command_rx, ended.clone()));
     tracing::info!(node = %config.name, "node started");
-    drain_on_signal(&config, &board, &leaving, &ended, shutdown).await?;
-    drop(manager.await);
+
+    let serve = futures::future::try_join(
+        drain_on_signal(&config, &board, &leaving, &ended, shutdown),
+        supervisor.run("shard-manager", shards).map(Ok),
+    );
+    // After a failure, the node exits as if it were killed, because it may be unable to hand shards over.
+    let outcome = tokio::select! {
+        biased;
+        fault = supervisor.failed() => Err(fault),
+        outcome = serve => outcome,
+    };
+    ended.cancel();
+    outcome?;
+
     let joined = tokio::task::spawn_blocking(move || agent.join()).await;
     tracing::info!(node = %config.name, "node stopped");
-    if let Ok(Ok(outcome)) = joined { outcome } else { Ok(()) }
+    match joined {
+        Ok(Ok(Some(fault))) => Err(fault),
+        _ => supervisor.failure().map_or(Ok(()), Err),
+    }
 }
 
 /// Waits for a signal or `shutdown`, then for all shards to be handed over.

@@ -6,7 +6,7 @@
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use crate::fault_point;
+use tidewire_supervisor::fault_point;
 
 /// The timers of this process.
 pub(crate) static TIMING: LazyLock<Timing> = LazyLock::new(Timing::new);

@@ -1,7 +1,7 @@
 //! Pauses a process at a named point in its code, so that a test can inject a failure exactly
 //! there.
 //!
-//! The binary must be built with the `fault-points` feature. See `node/src/fault_point.rs`.
+//! The binary must be built with the `fault-points` feature. See `shared/supervisor/src/fault_point.rs`.
 
 use std::fs;
 use std::path::PathBuf;
@@ -33,7 +33,7 @@ impl FaultPoints {
     }
 
     /// Returns the environment variable that sets the comma-separated flags of
-    /// `node/src/fault_point.rs`.
+    /// `shared/supervisor/src/fault_point.rs`.
     #[must_use]
     pub fn flags(names: &str) -> (String, String) {
         (Self::FLAGS.to_owned(), names.to_owned())

@@ -20,7 +20,7 @@ use super::types::{Member, MemberId};
 
 impl Handle {
     /// Enables and disables elections until Raft stops. `interval` is the time between checks.
-    pub(super) async fn control_elections(self, interval: Duration) {
+    pub(crate) async fn control_elections(self, interval: Duration) {
         let metrics = self.raft.metrics();
         let mut last_leader = None;
         while metrics.has_changed().is_ok() && metrics.borrow().running_state.is_ok() {

@@ -90,7 +90,7 @@ impl Stores {
         Ok(())
     }
 
-    /// Starts Raft as the given member.
+    /// Starts Raft as the given member. It campaigns only while [`Handle::control_elections`] runs.
     ///
     /// # Errors
     /// Fails if a file cannot be written, or this coordinator is already running at another address.
@@ -132,7 +132,7 @@ impl Stores {
             let members = std::collections::BTreeMap::from([(id, me)]);
             raft.initialize(members).await.map_err(stopped)?;
         }
-        let handle = Handle {
+        Ok(Handle {
             raft,
             identity: Arc::new(identity),
             state,
@@ -149,9 +149,7 @@ impl Stores {
             files,
             propose_timeout: timing.propose_timeout.duration(),
             health_timeout: timing.election_max.duration(),
-        };
-        tokio::spawn(handle.clone().control_elections(timing.raft_heartbeat.duration()));
-        Ok(handle)
+        })
     }
 }
 

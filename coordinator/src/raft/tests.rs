@@ -61,7 +61,9 @@ async fn start(directory: &Path, id: u64) -> Result<Handle, tidewire_shared::Fau
     };
     let mut stores = Stores::open(directory)?;
     stores.become_member(identity(id)).await?;
-    stores.start(identity(id), "127.0.0.1:0", &timing, &Dialer::plaintext()).await
+    let handle = stores.start(identity(id), "127.0.0.1:0", &timing, &Dialer::plaintext()).await?;
+    tokio::spawn(handle.clone().control_elections(timing.raft_heartbeat.duration()));
+    Ok(handle)
 }
 
 /// Starts the only member of a cluster at version 1.

@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 
 use tidewire_proto::node::v1 as pb;
 use tidewire_shared::{ClusterId, Fault, FaultKind};
+use tidewire_supervisor::Supervisor;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -55,30 +56,41 @@ pub(crate) struct Agent {
 }
 
 impl Agent {
-    /// Starts the agent's thread, which fails if the node's certificate is revoked.
-    pub(crate) fn start(self) -> Result<JoinHandle<Result<(), Fault>>, Fault> {
+    /// Starts the agent's thread, which returns a fault if the node's certificate is revoked.
+    pub(crate) fn start(self, supervisor: Supervisor) -> Result<JoinHandle<Option<Fault>>, Fault> {
         let internal = |error| Fault::new(FaultKind::Internal, "node agent", error);
         let runtime =
             tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(internal)?;
+        let work = async move {
+            self.start_tasks(&supervisor);
+            supervisor.run("agent", Box::pin(self.run())).await?.err()
+        };
         std::thread::Builder::new()
             .name("agent".to_owned())
-            .spawn(move || runtime.block_on(self.run()))
+            .spawn(move || runtime.block_on(work))
             .map_err(internal)
     }
 
-    async fn run(mut self) -> Result<(), Fault> {
-        let ended = self.ended.clone();
-        tokio::spawn(work::serve(
+    fn start_tasks(&self, supervisor: &Supervisor) {
+        let orders = work::serve(
             self.config.name.clone(),
             self.instance,
             self.leader.clone(),
             Arc::clone(&self.cluster),
             self.log.clone(),
             Arc::new(DrillRoles::new(self.config.allow_drills)),
-            ended.clone(),
-        ));
-        tokio::spawn(cluster_id::monitor(self.leader.clone(), self.config.coordinators.clone()));
-        tokio::spawn(certificate::keep_renewed(self.leader.clone(), self.config.name.clone()));
+            self.ended.clone(),
+        );
+        let cluster_id = cluster_id::monitor(self.leader.clone(), self.config.coordinators.clone());
+        let renewal = certificate::keep_renewed(self.leader.clone(), self.config.name.clone());
+
+        tokio::spawn(supervisor.watch_until_done("work-orders", orders));
+        tokio::spawn(supervisor.watch("cluster-id", cluster_id));
+        tokio::spawn(supervisor.watch_until_done("node-certificate", renewal));
+    }
+
+    async fn run(mut self) -> Result<(), Fault> {
+        let ended = self.ended.clone();
         let mut next = 0;
         let mut errors = LoggedErrors::default();
         while !ended.is_cancelled() {

@@ -11,7 +11,6 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::AbortOnDropHandle;
 
 use crate::drill::DrillRoles;
 use crate::leader::Leader;
@@ -60,12 +59,19 @@ async fn stream(
     }
     let mut orders = node_client(channel).work(ReceiverStream::new(outgoing)).await?.into_inner();
     let forwarder = forward_task_log(log.clone(), name.to_string(), instance, responses.clone());
-    let _forwarder = AbortOnDropHandle::new(tokio::spawn(forwarder));
+    tokio::pin!(forwarder);
+
     // Work orders are cancelled with the stream; the requester gets an error and retries.
     // Cancellation is safe at any point, like a node crash. Only a broker call that has started
     // runs to completion.
     let mut in_progress = JoinSet::new();
-    while let Some(order) = orders.message().await? {
+    loop {
+        let order = tokio::select! {
+            order = orders.message() => order?,
+            () = &mut forwarder => None,
+        };
+        let Some(order) = order else { return Ok(()) };
+
         while in_progress.try_join_next().is_some() {}
         let responses = responses.clone();
         let node = name.clone();
@@ -80,7 +86,6 @@ async fn stream(
             drop(responses.send(done).await);
         });
     }
-    Ok(())
 }
 
 /// Sends all buffered and future task log lines to the leader until the stream closes.
@@ -112,6 +117,7 @@ mod tests {
     use tokio::net::TcpListener;
     use tokio::time::timeout;
     use tokio_stream::wrappers::TcpListenerStream;
+    use tokio_util::task::AbortOnDropHandle;
     use tonic::transport::Server;
     use tonic::{Request, Response, Status, Streaming};
 

@@ -22,6 +22,7 @@ use tidewire_node_core::delivery::startup::TopicPin;
 use tidewire_postgres::{Feedback, Source};
 use tidewire_shared::spec::{Limits, PostgresTask};
 use tidewire_shared::{Lsn, TableOid};
+use tidewire_supervisor::fault_point::{self, SMALL_INPUTS};
 use tokio::sync::{Notify, watch};
 
 pub(crate) use status::TableStatus;
@@ -31,7 +32,6 @@ use super::pipeline::DecodeInput;
 use super::publication::SourceObjects;
 use super::state::{Neighbours, ShardContext};
 use crate::clock::now_ms;
-use crate::fault_point::{self, SMALL_INPUTS};
 use crate::runtime::stage::{Batch, forward};
 use crate::timing::TIMING;
 

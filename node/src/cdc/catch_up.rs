@@ -9,10 +9,10 @@ use tidewire_postgres::replication::catch_up::{CatchUp, Event};
 use tidewire_postgres::{ReplicationClient, Source, Sql, server};
 use tidewire_shared::spec::{CatchUpMode, PostgresTask};
 use tidewire_shared::{ByteSize, Fault};
+use tidewire_supervisor::fault_point;
 use tokio::time::Instant;
 
 use super::state::ShardContext;
-use crate::fault_point;
 
 /// The fault injection flag under which any backlog is read by SQL, also from a local server.
 const SMALL_BACKLOGS: &str = "small_backlogs";

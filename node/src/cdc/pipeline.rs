@@ -134,6 +134,7 @@ pub(crate) fn build_postgres(
 
 /// Sends an empty input at each `interval`, so that an idle stream still reaches the encoder.
 async fn tick(interval: Duration, decode: Recipient<Batch<DecodeInput>>, kill: KillSwitch) {
+    let _guard = kill.guard("tick");
     let ticks = async {
         let mut ticks = tokio::time::interval(interval);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);

@@ -17,11 +17,11 @@ use tidewire_node_core::facts::topic_ids_differ;
 use tidewire_proto::cutover::v1::{self as pb, Partition};
 use tidewire_proto::node::v1::{Cutover, CutoverFacts};
 use tidewire_shared::{ClusterId, Fault};
+use tidewire_supervisor::fault_point;
 
 use super::groups::lookup::{Clusters, Lookup};
 use super::inspection::{InspectedTask, Selection, TopicPositions, copied_offset};
 use super::maps::{Maps, identify};
-use crate::fault_point;
 use crate::runtime::target::REQUEST_TIMEOUT;
 use crate::timing::TIMING;
 use clients::ClientChecks;

@@ -4,7 +4,7 @@
 //! examine the shared subjects too, and read records only to find schemas of other topics' subjects.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::mpsc::{SyncSender, sync_channel};
+use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -159,8 +159,16 @@ impl MetadataSync for SchemaSync {
     }
 
     fn synchronize(&mut self) -> Result<(), Fault> {
-        if self.rounds.try_send(()).is_err() {
-            tracing::debug!("the previous round of copying schemas has not ended");
+        match self.rounds.try_send(()) {
+            Ok(()) => {}
+            Err(TrySendError::Full(())) => {
+                tracing::debug!("the previous round of copying schemas has not ended");
+            }
+            Err(TrySendError::Disconnected(())) => {
+                let fault =
+                    Fault::new(FaultKind::Internal, "thread that copies schemas", "has panicked");
+                return Err(fault.remedy("pause and resume the task, and report this as a bug"));
+            }
         }
         Ok(())
     }

@@ -15,6 +15,7 @@ use tidewire_node_core::delivery::startup::PositionEntry;
 use tidewire_node_core::delivery::throttle::Throttle;
 use tidewire_shared::report::PositionHint;
 use tidewire_shared::{Fault, FaultKind};
+use tidewire_supervisor::fault_point;
 use tokio::sync::mpsc;
 
 use super::kill::{KillSwitch, unexpected_exit};
@@ -22,7 +23,6 @@ use super::memory;
 use super::meter::Meter;
 use super::positions::StoredPosition;
 use super::sink::{Outgoing, Sink};
-use crate::fault_point;
 
 /// The pipeline fails if a full producer queue makes no progress for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(20);

@@ -1,8 +1,10 @@
 //! The kill switch, which stops all stages of a pipeline and keeps the first error.
 
+use std::panic::AssertUnwindSafe;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use futures::FutureExt;
 use tidewire_shared::{Fault, FaultKind};
 use tokio_util::sync::CancellationToken;
 
@@ -62,6 +64,13 @@ impl KillSwitch {
         self.first.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
+    /// Runs a task that may end before the pipeline does, and stops the pipeline if it panics.
+    pub(crate) async fn trip_on_panic(self, stage: &'static str, task: impl Future<Output = ()>) {
+        if AssertUnwindSafe(task).catch_unwind().await.is_err() {
+            self.trip(unexpected_exit(stage));
+        }
+    }
+
     /// Returns a guard that trips the switch if a stage exits without reporting an error, as in a
     /// panic.
     pub(crate) fn guard(&self, stage: &'static str) -> PanicGuard {
@@ -99,6 +108,16 @@ mod tests {
         switch.trip(Fault::new(FaultKind::Decode, "a", "first"));
         switch.trip(Fault::new(FaultKind::Encode, "b", "second"));
         assert_eq!(switch.fault().map(|f| f.object), Some("a".to_owned()));
+    }
+
+    #[tokio::test]
+    async fn auxiliary_task_stops_pipeline_only_if_it_panics() {
+        let switch = KillSwitch::new();
+        switch.clone().trip_on_panic("heartbeat", async {}).await;
+        assert!(!switch.is_tripped());
+
+        switch.clone().trip_on_panic("heartbeat", async { panic!("on purpose") }).await;
+        assert_eq!(switch.fault().map(|f| f.kind), Some(FaultKind::Internal));
     }
 
     #[test]

@@ -14,6 +14,7 @@ use tidewire_node_core::delivery::startup::{
 use tidewire_proto::node::v1::ConfirmOwnershipRequest;
 use tidewire_shared::spec::Delivery;
 use tidewire_shared::{Epoch, Fault, FaultKind, TaskSpec};
+use tidewire_supervisor::fault_point;
 
 use super::supervisor::{NodeContext, no_cluster};
 use crate::cdc::pipeline::{PostgresParts, build_postgres};
@@ -22,7 +23,6 @@ use crate::cdc::state::{CdcState, Neighbours};
 use crate::copy::pipeline::{CopyParts, build_copy};
 use crate::copy::startup::KafkaStartup;
 use crate::copy::state::CopyState;
-use crate::fault_point;
 use crate::lease::Lease;
 use crate::runtime::assignment::Assignment;
 use crate::runtime::data_path::PathChoice;

@@ -111,7 +111,7 @@ mod tests {
         let address = socket.local_addr().unwrap();
         tokio::spawn(accept(
             socket,
-            crate::routes(Role::Node, "n1", None, Starting),
+            crate::routes(Role::Node, "n1", None, &Default::default(), Starting),
             header_timeout,
         ));
         address

@@ -9,6 +9,7 @@ use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use tidewire_supervisor::Supervisor;
 use tidewire_tls::{Credentials, Role};
 use tokio::sync::Semaphore;
 
@@ -41,6 +42,7 @@ struct Server {
     name: String,
     credentials: Option<Credentials>,
     started: Option<Duration>,
+    supervisor: Supervisor,
     source: Box<dyn Source>,
     /// Scrapes are collected one at a time, which bounds their memory and CPU use.
     collecting: Arc<Semaphore>,
@@ -51,6 +53,7 @@ pub fn routes(
     role: Role,
     name: &str,
     credentials: Option<&Credentials>,
+    supervisor: &Supervisor,
     source: impl Source,
 ) -> Router {
     let server = Server {
@@ -58,16 +61,24 @@ pub fn routes(
         name: name.to_owned(),
         credentials: credentials.cloned(),
         started: UNIX_EPOCH.elapsed().ok(),
+        supervisor: supervisor.clone(),
         source: Box::new(source),
         collecting: Arc::new(Semaphore::new(1)),
     };
     Router::new()
         .route("/metrics", get(metrics))
-        .route("/healthz", get("ok\n"))
+        .route("/healthz", get(liveness))
         .route("/healthz/tasks", get(task_health))
         .route("/readyz", get(readiness))
         .fallback((StatusCode::NOT_FOUND, "not found: try /metrics, /healthz or /readyz\n"))
         .with_state(Arc::new(server))
+}
+
+async fn liveness(State(server): State<Arc<Server>>) -> (StatusCode, String) {
+    match server.supervisor.problems().as_slice() {
+        [] => (StatusCode::OK, "ok\n".to_owned()),
+        problems => (StatusCode::SERVICE_UNAVAILABLE, format!("{}\n", problems.join("\n"))),
+    }
 }
 
 async fn readiness(State(server): State<Arc<Server>>) -> (StatusCode, String) {

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use tidewire_shared::{Fault, FaultKind};
 use tokio::sync::watch::Sender;
+use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use crate::issue::MemberCertificate;
@@ -43,6 +44,7 @@ struct Shared {
     /// Locked while `current` is being replaced.
     renewal: Mutex<Renewal>,
     is_revoked: Sender<RevocationRule>,
+    reload_stopped: CancellationToken,
 }
 
 impl Credentials {
@@ -73,13 +75,24 @@ impl Credentials {
             current: RwLock::new(Arc::new(renewal.apply(&Files::read(config)?, role, name)?)),
             renewal: Mutex::new(renewal),
             is_revoked: Sender::new(Box::new(|_| false)),
+            reload_stopped: CancellationToken::new(),
         });
+
+        let running = shared.reload_stopped.clone().drop_guard();
         let weak = Arc::downgrade(&shared);
         std::thread::Builder::new()
             .name("tls-reload".to_owned())
-            .spawn(move || watch(&weak))
+            .spawn(move || {
+                watch(&weak);
+                drop(running);
+            })
             .map_err(|error| Fault::new(FaultKind::Internal, "certificate reload thread", error))?;
         Ok(Self(shared))
+    }
+
+    /// Waits until the thread that reloads the files has stopped, which only a panic causes.
+    pub async fn reload_stopped(self) {
+        self.0.reload_stopped.cancelled().await;
     }
 
     /// Returns the configured mode.

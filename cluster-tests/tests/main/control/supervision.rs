@@ -4,6 +4,7 @@ use std::process::Command;
 
 use tidewire_cluster_tests::prelude::*;
 use tidewire_testbed::process::Process;
+use tidewire_testbed::servers::http;
 
 #[test]
 fn node_with_a_full_log_disk_takes_a_task_over() -> Result<()> {
@@ -17,5 +18,47 @@ fn node_with_a_full_log_disk_takes_a_task_over() -> Result<()> {
     task.insert(1..=3);
     task.wait_for(|status| status["shards"][0]["node"] == "full");
     assert_eq!(task.ids(), [1, 2, 3]);
+    Ok(())
+}
+
+#[test]
+fn member_exits_with_the_cause_when_a_background_task_panics() -> Result<()> {
+    let of_coordinator = "grpc-health elections membership initial-token revocations
+        coordinator-certificate reconcile idle-wal lost-slots failback indicators activity audit-log
+        drills alert-rules alert-delivery";
+    let of_node = "agent work-orders cluster-id node-certificate shard-manager pipeline-thread";
+    let mut task = super::support::disruptable("panics", 1, 1).start();
+
+    for (member, names) in [("node-1", of_node), ("c1", of_coordinator)] {
+        let mut log = format!("data/{member}.log");
+        for name in names.split_whitespace() {
+            task.cluster.points.arm(&format!("panic-{name}"))?;
+            task.cluster.wait_for_exit(member)?;
+            let lines = std::fs::read_to_string(task.cluster.folder().join(log))?;
+            assert_mentions(&lines, &[&format!("background task {name}"), "panicked: a test"]);
+
+            task.cluster.restart(member)?;
+            log = format!("{member}.restarted.log");
+        }
+    }
+
+    task.insert(1..=3);
+    assert_eq!(task.ids(), [1, 2, 3]);
+    Ok(())
+}
+
+#[test]
+fn liveness_check_fails_while_a_background_task_is_blocked() -> Result<()> {
+    let cluster = TestCluster::with_timer("blocked_task=3s");
+    let url = format!("{}/healthz", cluster.member("node-1")?.http);
+    cluster.points.arm("block-agent")?;
+    cluster.points.wait_hit("block-agent")?;
+    until("the check names the task", || {
+        let output = cluster.output(&format!("health {url}"));
+        output.code != 0 && output.stdout.contains("background task agent: blocked")
+    });
+
+    cluster.points.release("block-agent")?;
+    until("the check passes", || http("GET", &url, "").map(Some));
     Ok(())
 }

@@ -15,13 +15,13 @@ use tidewire_node_core::delivery::memory::MemoryBudget;
 use tidewire_postgres::snapshot::{TableReader, ValueLookup};
 use tidewire_postgres::{ChangeReader, Feedback, RawBatch, Source, catalog};
 use tidewire_shared::{Fault, FaultKind, Lsn, TableOid};
+use tidewire_supervisor::fault_point::{self, SMALL_INPUTS};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::DecodeInput;
 use super::spool::{Spool, SpoolLimits};
 use crate::cdc::backfill::{MergerLink, flush_wal};
-use crate::fault_point::{self, SMALL_INPUTS};
 use crate::runtime::meter::Meter;
 use crate::runtime::stage::forward;
 

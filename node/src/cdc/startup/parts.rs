@@ -434,6 +434,7 @@ impl PipelineBuilder<'_> {
             stream.feedback.clone(),
             on_error,
         );
+        let heartbeats = self.context.kill.clone().trip_on_panic("heartbeat", Box::pin(heartbeats));
         Some((AbortOnDropHandle::new(actix_rt::spawn(heartbeats)), requested))
     }
 }

@@ -18,13 +18,13 @@ use tidewire_proto::node::v1 as pb;
 use tidewire_proto::task::v1 as wire;
 use tidewire_shared::spec::{Delivery, PostgresTask};
 use tidewire_shared::{ClusterId, Fault, FaultKind, Lsn, NodeName, PgPosition, WalRewindTarget};
+use tidewire_supervisor::fault_point;
 
 use super::primary::Primary;
 use super::recover::Course;
 use super::target;
 use crate::cdc::publication::SourceObjects;
 use crate::cdc::wal;
-use crate::fault_point;
 use crate::runtime::assignment::Assignment;
 use crate::runtime::monitor::SharedLogEnds;
 

@@ -11,8 +11,8 @@ use tidewire_node_core::delivery::startup::PositionEntry;
 use tidewire_node_core::delivery::transaction::{CallOutcome, EndKind, EndVerdict, TransactionEnd};
 use tidewire_shared::report::PositionHint;
 use tidewire_shared::{Fault, FaultKind};
+use tidewire_supervisor::fault_point;
 
-use crate::fault_point;
 use crate::runtime::meter::Meter;
 use crate::runtime::positions::{PositionWriter, StoredPosition};
 use crate::timing::TIMING;

@@ -10,8 +10,8 @@ use tidewire_kafka::PlainProducer;
 use tidewire_node_core::delivery::startup::PositionEntry;
 use tidewire_shared::report::PositionHint;
 use tidewire_shared::{Fault, FaultKind, NodeName, TaskName};
+use tidewire_supervisor::fault_point;
 
-use crate::fault_point;
 use crate::lease::Lease;
 use crate::runtime::kill::KillSwitch;
 use crate::runtime::meter::Meter;

@@ -6,43 +6,55 @@
 //! a known point in the code. `TIDEWIRE_FAULT_WISHES` is a comma-separated list of flags that force
 //! rare events to occur often.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use tidewire_shared::Period;
 
 /// The flag under which little data takes the paths for a lot: tables are read in small chunks and in page
 /// order, and the stream is read ahead into files.
-pub(crate) const SMALL_INPUTS: &str = "small_inputs";
+pub const SMALL_INPUTS: &str = "small_inputs";
 
 /// Blocks until released if a test has armed the point.
-#[cfg(feature = "fault-points")]
-pub(crate) fn reach(point: &str) {
-    let Some(dir) = std::env::var_os("TIDEWIRE_FAULT_DIR").map(std::path::PathBuf::from) else {
-        return;
-    };
-    let hit = dir.join(format!("{point}.hit.{}", std::process::id()));
-    if std::fs::rename(dir.join(format!("{point}.arm")), &hit).is_err() {
+pub fn reach(point: &str) {
+    let Some(directory) = directory() else { return };
+    if !take(point) {
         return;
     }
+
     tracing::warn!(point, "paused at a fault point");
-    let go = dir.join(format!("{point}.go"));
+    let go = directory.join(format!("{point}.go"));
     while !go.exists() {
         std::thread::sleep(Duration::from_millis(5));
     }
     tracing::warn!(point, "released from a fault point");
 }
 
-/// Does nothing without the `fault-points` feature.
-#[cfg(not(feature = "fault-points"))]
-pub(crate) fn reach(_point: &str) {}
+/// Returns whether a test has armed the point, and disarms it.
+pub(crate) fn take(point: &str) -> bool {
+    directory().is_some_and(|directory| {
+        let hit = directory.join(format!("{point}.hit.{}", std::process::id()));
+        std::fs::rename(directory.join(format!("{point}.arm")), hit).is_ok()
+    })
+}
+
+fn directory() -> Option<PathBuf> {
+    if cfg!(feature = "fault-points") {
+        std::env::var_os("TIDEWIRE_FAULT_DIR").map(PathBuf::from)
+    } else {
+        None
+    }
+}
 
 /// Returns whether a test has set the flag.
-pub(crate) fn is_enabled(flag: &str) -> bool {
+#[must_use]
+pub fn is_enabled(flag: &str) -> bool {
     flags().split(',').any(|it| it == flag)
 }
 
 /// Returns the duration in a test's flag `NAME=DURATION`.
-pub(crate) fn timer(name: &str) -> Option<Duration> {
+#[must_use]
+pub fn timer(name: &str) -> Option<Duration> {
     let flags = flags();
     let value = flags.split(',').find_map(|flag| flag.strip_prefix(name)?.strip_prefix('='))?;
     Some(value.parse::<Period>().expect("a test sets a valid duration").duration())
