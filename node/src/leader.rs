@@ -6,13 +6,15 @@ use std::time::Duration;
 use tidewire_proto::node::v1::{ConfirmOwnershipRequest, ConfirmOwnershipResponse};
 use tidewire_proto::transport::node_client;
 use tidewire_shared::{Fault, FaultKind, Remedy};
-use tidewire_tls::{Credentials, Dialer};
+use tidewire_tls::{Credentials, Dialer, dns_problem};
 use tokio::sync::watch;
 use tonic::transport::Channel;
 
 /// Allows for a busy host or a nearby data centre without delaying the attempt on the next
 /// coordinator.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// The additional time for resolving a name.
+const LOOKUP_TIMEOUT: Duration = Duration::from_millis(100);
 /// HTTP/2 keepalive interval and timeout, which detect an unresponsive coordinator.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 /// Timeout of an ownership request. The caller then retries, possibly against a new leader.
@@ -41,7 +43,15 @@ impl Leader {
 
     /// Opens a channel to any coordinator.
     pub(crate) async fn connect(&self, endpoint: &str) -> Result<Channel, String> {
-        self.dialer.connect(endpoint).await.map_err(|it| format!("{}; {}", it.message, it.remedy))
+        // A slow DNS lookup continues in the background, while the node tries the other coordinators.
+        match tokio::time::timeout(CONNECT_TIMEOUT + LOOKUP_TIMEOUT, self.dialer.connect(endpoint))
+            .await
+        {
+            Ok(connected) => connected.map_err(|it| format!("{}; {}", it.message, it.remedy)),
+            Err(_) => {
+                Err(dns_problem(endpoint).unwrap_or_else(|| "cannot connect: timed out".to_owned()))
+            }
+        }
     }
 
     /// Returns the node's credentials if it connects with TLS.

@@ -18,7 +18,7 @@ use tidewire_proto::raft::v1::Envelope;
 use tidewire_proto::raft::v1::raft_service_client::RaftServiceClient;
 use tidewire_proto::transport::raft_client;
 use tidewire_shared::{ClusterId, Fault};
-use tidewire_tls::Dialer;
+use tidewire_tls::{Dialer, dns_problem};
 use tonic::Code;
 use tonic::transport::Channel;
 
@@ -87,6 +87,7 @@ impl PeerContacts {
     pub(super) fn record_failure(&self, peer: MemberId, member: &Member, error: &str) {
         if let Some(failed_requests) = self.update(peer, |it| it.outage.fail(clock::mono_ms())) {
             let Member { name, address } = member;
+            let error = dns_problem(address).unwrap_or_else(|| error.to_owned());
             tracing::warn!(%address, failed_requests, error, "coordinator {name} is unreachable");
         }
     }

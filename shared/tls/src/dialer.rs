@@ -4,6 +4,7 @@
 //! redirect nor a failed handshake can downgrade a connection.
 
 use std::error::Error;
+use std::future::ready;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::sync::{Arc, Once};
@@ -11,6 +12,7 @@ use std::time::Duration;
 
 use http::Uri;
 use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::client::legacy::connect::dns::Name;
 use hyper_util::rt::TokioIo;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
@@ -19,6 +21,7 @@ use tokio::io::AsyncBufReadExt;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
+use tokio_util::either::Either;
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 use tower::util::BoxService;
@@ -26,15 +29,16 @@ use tower::{BoxError, ServiceExt, service_fn};
 
 use crate::issue::MemberCertificate;
 use crate::pem::PemFile;
+use crate::resolver::RESOLVER;
 use crate::verify::{Trust, explain};
 use crate::{Credentials, Role, TlsConfig, TlsMode, insecure_warning};
 
-/// Default time limit for the TCP and TLS handshakes together.
+/// Default time limit for the TCP and TLS handshakes together. It starts after the DNS lookup.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Default HTTP/2 keepalive interval and timeout. A dead host is detected after twice this time.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 
-type Stream = TokioIo<TlsStream<TcpStream>>;
+type Stream = TokioIo<Either<TcpStream, TlsStream<TcpStream>>>;
 type Connector = BoxService<Uri, Stream, BoxError>;
 
 /// Creates channels to coordinators. Cheap to clone.
@@ -140,10 +144,8 @@ impl Dialer {
     /// # Errors
     /// If `address` is neither `host:port` nor a URL that this dialer can connect to.
     pub fn channel(&self, address: &str) -> Result<Channel, Fault> {
-        Ok(match self.endpoint(address)? {
-            (endpoint, Some(connector)) => endpoint.connect_with_connector_lazy(connector),
-            (endpoint, None) => endpoint.connect_lazy(),
-        })
+        let (endpoint, connector) = self.endpoint(address)?;
+        Ok(endpoint.connect_with_connector_lazy(connector))
     }
 
     /// Returns a connected channel.
@@ -151,11 +153,8 @@ impl Dialer {
     /// # Errors
     /// If `address` is invalid, the coordinator is unreachable or the handshake fails.
     pub async fn connect(&self, address: &str) -> Result<Channel, Fault> {
-        let connected = match self.endpoint(address)? {
-            (endpoint, Some(connector)) => endpoint.connect_with_connector(connector).await,
-            (endpoint, None) => endpoint.connect().await,
-        };
-        connected.map_err(|error| {
+        let (endpoint, connector) = self.endpoint(address)?;
+        endpoint.connect_with_connector(connector).await.map_err(|error| {
             let cause = causes(&error).last().unwrap_or(&error);
             cause.downcast_ref().cloned().unwrap_or_else(|| {
                 let message = format!("cannot connect: {cause}");
@@ -165,7 +164,7 @@ impl Dialer {
         })
     }
 
-    fn endpoint(&self, address: &str) -> Result<(Endpoint, Option<Connector>), Fault> {
+    fn endpoint(&self, address: &str) -> Result<(Endpoint, Connector), Fault> {
         let fault = |message: &str| {
             Fault::new(FaultKind::Configuration, format!("endpoint {address}"), message)
         };
@@ -188,41 +187,64 @@ impl Dialer {
         // With an https URI, tonic would add its own TLS, whose certificates cannot be replaced.
         let mut endpoint = Endpoint::from_shared(format!("http://{rest}"))
             .map_err(|_| invalid())?
-            .connect_timeout(self.connect_timeout)
             .http2_keep_alive_interval(self.keepalive)
             .keep_alive_timeout(self.keepalive)
             .keep_alive_while_idle(true);
-        let Some(tls) = tls else { return Ok((endpoint, None)) };
-        let uri: Uri = format!("https://{rest}").parse().map_err(|_| invalid())?;
-        endpoint = endpoint.origin(uri.clone());
+        if tls.is_some() {
+            endpoint = endpoint.origin(format!("https://{rest}").parse().map_err(|_| invalid())?);
+        }
+
         let timeout = self.connect_timeout;
-        let connector = service_fn(move |_| tls.clone().connect(uri.clone(), timeout));
-        Ok((endpoint, Some(BoxService::new(connector))))
+        let connector = service_fn(move |uri| connect(uri, tls.clone(), timeout));
+        Ok((endpoint, BoxService::new(connector)))
     }
 }
 
+async fn connect(uri: Uri, tls: Option<ClientTls>, timeout: Duration) -> Result<Stream, BoxError> {
+    let addresses = RESOLVER.resolve(host_of(&uri)).await?;
+    let resolved = service_fn(move |_: Name| ready(io::Result::Ok(addresses.clone().into_iter())));
+    let mut connector = HttpConnector::new_with_resolver(resolved);
+    connector.set_nodelay(true);
+    // The connector divides this time among the addresses.
+    connector.set_connect_timeout(Some(timeout));
+
+    let handshakes = async {
+        let tcp = connector.oneshot(uri.clone()).await?.into_inner();
+        Ok(TokioIo::new(match tls {
+            None => Either::Left(tcp),
+            Some(tls) => Either::Right(tls.connect(&uri, tcp).await?),
+        }))
+    };
+    let timed_out = |_| io::Error::from(ErrorKind::TimedOut);
+    tokio::time::timeout(timeout, handshakes).await.map_err(timed_out)?
+}
+
+fn host_of(uri: &Uri) -> &str {
+    uri.host().unwrap_or_default().trim_matches(['[', ']'])
+}
+
+/// Describes the failed or pending DNS lookup that keeps a dialer from connecting to `address`, if any.
+#[must_use]
+pub fn dns_problem(address: &str) -> Option<String> {
+    RESOLVER.problem(host_of(&address.parse().ok()?))
+}
+
 impl ClientTls {
-    async fn connect(self, uri: Uri, timeout: Duration) -> Result<Stream, BoxError> {
+    async fn connect(self, uri: &Uri, tcp: TcpStream) -> Result<TlsStream<TcpStream>, BoxError> {
         let config = match &self {
             Self::Member(credentials) => Arc::clone(&credentials.current().client),
             Self::Fixed(config) => Arc::clone(config),
         };
-        let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
-        let host = ServerName::try_from(host.to_owned())?;
-        let mut connector = HttpConnector::new();
-        connector.enforce_http(false);
-        connector.set_nodelay(true);
-        connector.set_connect_timeout(Some(timeout));
-        let tcp = connector.oneshot(uri.clone()).await?.into_inner();
-        let stream = handshake(config, host, tcp).await.map_err(|error| describe(&uri, error))?;
+        let host = ServerName::try_from(host_of(uri).to_owned())?;
+        let stream = handshake(config, host, tcp).await.map_err(|error| describe(uri, error))?;
         if let Self::Member(credentials) = &self
             && let Some([leaf, ..]) = stream.get_ref().1.peer_certificates()
             && MemberCertificate::parse(leaf).is_some_and(|it| credentials.is_revoked(&it))
         {
             let remedy = "stop it, or give it a certificate that was issued after the revocation";
-            return Err(coordinator_fault(&uri, "its TLS certificate was revoked", remedy));
+            return Err(coordinator_fault(uri, "its TLS certificate was revoked", remedy));
         }
-        Ok(TokioIo::new(stream))
+        Ok(stream)
     }
 }
 

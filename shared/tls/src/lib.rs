@@ -16,6 +16,7 @@ pub mod issue;
 mod material;
 mod pem;
 mod renewal;
+mod resolver;
 pub mod roots;
 #[cfg(test)]
 mod tests;
@@ -24,7 +25,7 @@ mod verify;
 pub use accept::{ConnectionInfo, ServerStream, accept};
 pub use config::{TlsConfig, TlsMode, insecure_warning};
 pub use credentials::{Credentials, EXPIRY_WARNING};
-pub use dialer::{Dialer, handshake_fault};
+pub use dialer::{Dialer, dns_problem, handshake_fault};
 pub use https::HttpsAcceptor;
 pub use identity::{PeerIdentity, Role};
 pub use material::Expiry;

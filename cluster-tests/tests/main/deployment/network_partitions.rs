@@ -1,6 +1,7 @@
 //! Network partitions in a secure cluster whose members run on separate hosts.
 
 use std::collections::BTreeSet;
+use std::net::UdpSocket;
 
 use tidewire_cluster_tests::deployment::{Cli, forward_kafka, install_binary};
 use tidewire_cluster_tests::prelude::*;
@@ -103,6 +104,41 @@ fn copy_owner_without_a_route_to_source_or_target_is_replaced() {
     }
 }
 
+#[test]
+#[ignore = "needs root"]
+fn leader_is_replaced_although_every_lookup_is_slow() {
+    let (network, mut members) = start_members();
+    let cli = Cli(&|| network[ADMIN].command("tidewire"));
+    let before = cli.wait_for_secure_cluster(NODES.len()).unwrap();
+
+    // Each lookup waits 5 s for a silent name server, and then finds the name in /etc/hosts.
+    let address = network[ADMIN].address();
+    let name_server = network[ADMIN].enter_network(|| Ok(UdpSocket::bind((address, 53))?)).unwrap();
+    for name in COORDINATORS.into_iter().chain(NODES) {
+        let settings = format!("nameserver {address}\noptions timeout:5 attempts:1\n");
+        network[name].shell("rm -f /etc/resolv.conf").unwrap();
+        network[name].write("/etc/resolv.conf", &settings).unwrap();
+        network[name].write("/etc/nsswitch.conf", "hosts: dns files\n").unwrap();
+    }
+
+    let leader = COORDINATORS.iter().position(|name| before["leader"] == *name).unwrap();
+    drop(members.remove(leader));
+    wait_for_other_leader(&cli, COORDINATORS[leader]);
+    name_server.set_nonblocking(true).unwrap();
+    name_server.recv(&mut [0; 512]).expect("a member has asked the name server");
+}
+
+/// Waits until all nodes are connected to a leader other than `former`, and returns the cluster's status.
+fn wait_for_other_leader(cli: &Cli<'_>, former: &str) -> Value {
+    let is_connected =
+        |node: &Value| node["state"] == "ready" && !node["lastHeartbeatMs"].is_null();
+    let is_replaced = |status: &Value| {
+        status["leader"].as_str().is_some_and(|name| name != former)
+            && items(&status["nodes"]).all(is_connected)
+    };
+    cli.wait_for("cluster status", is_replaced).unwrap()
+}
+
 /// Blocks a port on the task's owner, and waits until another node streams.
 fn isolate_owner<'n>(
     network: &'n Network,
@@ -185,13 +221,7 @@ fn partition_leader(network: &Network, cli: &Cli<'_>, task: &str) {
     let others = COORDINATORS.into_iter().filter(|name| *name != leader);
     let partition = network[leader].partition(others.map(|name| &network[name])).unwrap();
 
-    let is_replaced = |status: &Value| {
-        let is_connected =
-            |node: &Value| node["state"] == "ready" && !node["lastHeartbeatMs"].is_null();
-        status["leader"].as_str().is_some_and(|name| name != leader)
-            && items(&status["nodes"]).all(is_connected)
-    };
-    let during = cli.wait_for("cluster status", is_replaced).unwrap();
+    let during = wait_for_other_leader(cli, leader);
     assert!(during["term"].as_u64() > before["term"].as_u64(), "{during}");
     wait_until_not_ready(network, leader);
     wait_for_more_records(task);

@@ -9,7 +9,7 @@ use tidewire_coordinator_core::{Rejection, RejectionCode};
 use tidewire_proto::raft::v1::IdentifyRequest;
 use tidewire_proto::raft::v1::member_service_client::MemberServiceClient;
 use tidewire_shared::version;
-use tidewire_tls::{TlsMode, handshake_fault};
+use tidewire_tls::{TlsMode, dns_problem, handshake_fault};
 use tonic::Code;
 
 use super::{GroupStatus, Handle, MemberStatus};
@@ -123,7 +123,8 @@ impl Handle {
             });
         }
         let result = tokio::time::timeout(PROBE_TIMEOUT, self.verify_identity(member)).await;
-        result.unwrap_or_else(|_| Err("timed out".to_owned()))
+        let result = result.unwrap_or_else(|_| Err("timed out".to_owned()));
+        result.map_err(|cause| dns_problem(&member.address).unwrap_or(cause))
     }
 
     async fn verify_identity(&self, member: &MemberStatus) -> Result<Capabilities, String> {
