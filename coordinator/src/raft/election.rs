@@ -1,11 +1,11 @@
-//! Pre-vote, which openraft 0.9 does not provide.
+//! Pre-vote and the resignation of a leader without a quorum, which openraft 0.9 does not provide.
 //!
 //! A candidate raises its term, and a higher term deposes the leader. A coordinator that is cut off
 //! must therefore not campaign. openraft's election timer is enabled only while a majority of the
 //! voters report that they have no leader.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -15,7 +15,7 @@ use tidewire_proto::peer::v1::peer_service_client::PeerServiceClient;
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
-use super::handle::Handle;
+use super::handle::{Handle, is_leader};
 use super::types::{Member, MemberId};
 
 impl Handle {
@@ -23,6 +23,7 @@ impl Handle {
     pub(crate) async fn control_elections(self, interval: Duration) {
         let metrics = self.raft.metrics();
         let mut last_leader = None;
+        let mut leads_minority_since = None;
         while metrics.has_changed().is_ok() && metrics.borrow().running_state.is_ok() {
             let leader = self.leader().map(|it| it.name);
             if leader != last_leader {
@@ -31,10 +32,35 @@ impl Handle {
                     None => tracing::warn!("lost contact with the leader or its quorum"),
                 }
             }
+
+            if !self.leads_minority() {
+                leads_minority_since = None;
+            } else if leads_minority_since.get_or_insert_with(Instant::now).elapsed()
+                >= self.health_timeout
+            {
+                self.step_down().await;
+            }
+
             let may_campaign = leader.is_none() && self.wins_pre_vote(interval).await;
             self.raft.runtime_config().elect(may_campaign);
             last_leader = leader;
             tokio::time::sleep(interval).await;
+        }
+    }
+
+    /// Whether this leader has no quorum, but still reaches a voter. That voter refuses all candidates
+    /// for as long as it gets heartbeats, and the other voters may need it for a majority.
+    fn leads_minority(&self) -> bool {
+        let leads = is_leader(&self.raft.metrics().borrow());
+        let follows = |voter| self.is_recent(self.contacts.acked_ms(voter));
+        leads && !self.has_live_leader() && self.membership().voter_ids().any(follows)
+    }
+
+    async fn step_down(&self) {
+        tracing::warn!("only a minority follows this leader; stepping down");
+        let term = self.raft.metrics().borrow().current_term;
+        if let Err(error) = self.end_term(term, false).await {
+            tracing::warn!(%error, "could not step down");
         }
     }
 

@@ -329,7 +329,7 @@ impl Handle {
         self.is_replicated_to() || self.is_recent(self.quorum_acked_ms())
     }
 
-    fn is_recent(&self, at_ms: Option<u64>) -> bool {
+    pub(super) fn is_recent(&self, at_ms: Option<u64>) -> bool {
         let age = |at_ms| Duration::from_millis(clock::mono_ms().saturating_sub(at_ms));
         at_ms.is_some_and(|at_ms| age(at_ms) < self.health_timeout)
     }

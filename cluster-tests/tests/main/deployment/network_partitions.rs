@@ -128,6 +128,25 @@ fn leader_is_replaced_although_every_lookup_is_slow() {
     name_server.recv(&mut [0; 512]).expect("a member has asked the name server");
 }
 
+#[test]
+#[ignore = "needs root"]
+fn leader_that_reaches_one_of_four_voters_is_replaced() {
+    let mut names = ["c1", "c2", "c3", "c4", "c5"];
+    let (network, _members) = start_members_with(&names);
+    let cli = Cli(&|| network[ADMIN].command("tidewire"));
+    let is_voter = |it: &Value| it["healthy"] == true && it["role"] != "learner";
+    let is_formed = |status: &Value| items(&status["members"]).map(is_voter).eq([true; 5]);
+    let before = cli.wait_for("cluster status", is_formed).unwrap();
+
+    names.sort_by_key(|name| before["leader"] != *name);
+    let [leader, follower, third, fourth, down] = names.map(|name| &network[name]);
+    let _down = down.partition([leader, follower, third, fourth]).unwrap();
+    let partition = leader.partition([third, fourth]).unwrap();
+
+    wait_for_other_leader(&cli, leader.name());
+    assert!(partition.heal().unwrap() > 0, "no packet was dropped");
+}
+
 /// Waits until all nodes are connected to a leader other than `former`, and returns the cluster's status.
 fn wait_for_other_leader(cli: &Cli<'_>, former: &str) -> Value {
     let is_connected =
@@ -173,12 +192,20 @@ fn assert_exactly_once(cli: &Cli<'_>, task: &mut CdcTask) {
 }
 
 fn start_members() -> (Network, Vec<Process>) {
-    let network = Network::new(&[&COORDINATORS[..], &NODES, &[ADMIN]].concat()).unwrap();
+    start_members_with(&COORDINATORS)
+}
+
+fn start_members_with(coordinators: &[&str]) -> (Network, Vec<Process>) {
+    let network = Network::new(&[coordinators, &NODES, &[ADMIN]].concat()).unwrap();
     install_binary(&network).unwrap();
-    let init = "tidewire cluster init --dir cluster --nodes n1,n2 \
-                    --coordinators c1=c1:7400,c2=c2:7400,c3=c3:7400
-                tidewire profile set test --from cluster/admin/profile.yaml";
-    network[ADMIN].shell(init).unwrap();
+    let addresses = Vec::from_iter(coordinators.iter().map(|name| format!("{name}={name}:7400")));
+    let init = format!(
+        "tidewire cluster init --dir cluster --nodes n1,n2 --coordinators {}
+         tidewire profile set test --from cluster/admin/profile.yaml",
+        addresses.join(",")
+    );
+    network[ADMIN].shell(&init).unwrap();
+
     let start = |role: &str, name: &str| {
         let host = &network[name];
         network[ADMIN].copy_to(&format!("cluster/{name}"), host).unwrap();
@@ -186,8 +213,8 @@ fn start_members() -> (Network, Vec<Process>) {
         host.spawn(host.command("tidewire").args([role, &config, "--http-listen=127.0.0.1:7480"]))
             .unwrap()
     };
-    let coordinators = COORDINATORS.map(|name| start("coordinator", name));
-    let members = coordinators.into_iter().chain(NODES.map(|name| start("node", name))).collect();
+    let mut members = Vec::from_iter(coordinators.iter().map(|name| start("coordinator", name)));
+    members.extend(NODES.map(|name| start("node", name)));
     (network, members)
 }
 
