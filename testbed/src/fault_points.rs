@@ -60,6 +60,11 @@ impl FaultPoints {
         Ok(pid)
     }
 
+    /// Delays every process that passes `point` by `duration`, such as `800ms`.
+    pub fn delay(&self, point: &str, duration: &str) -> Result<()> {
+        fs::write(self.file(&format!("{point}.delay")), duration).context("delay a fault point")
+    }
+
     /// Resumes the process paused at `point`.
     pub fn release(&self, point: &str) -> Result<()> {
         fs::write(self.file(&format!("{point}.go")), []).context("release a fault point")

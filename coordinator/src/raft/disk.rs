@@ -14,8 +14,8 @@ use std::time::{Duration, Instant};
 use redb::{
     Database, DatabaseError, Durability, ReadTransaction, ReadableDatabase, WriteTransaction,
 };
-use tidewire_metrics::Latency;
 use tidewire_shared::{Fault, FaultKind};
+use tidewire_supervisor::fault_point;
 use tokio::sync::{mpsc, oneshot};
 
 use super::codec::CodecError;
@@ -96,10 +96,10 @@ impl Disk {
         change: impl FnOnce(&WriteTransaction) -> Result<T, DiskError> + Send + 'static,
     ) -> Result<T, DiskError> {
         let (done, result) = oneshot::channel();
-        let fsyncs = self.health.fsyncs.clone();
+        let health = self.health();
         let job: Job = Box::new(move |database| {
             // The write takes effect even if the caller has stopped waiting.
-            drop(done.send(transact(database, durability, &fsyncs, change)));
+            drop(done.send(transact(database, durability, &health, change)));
         });
         let write = async {
             self.jobs.send(job).await.map_err(|_| "the database writer thread has stopped")?;
@@ -128,7 +128,7 @@ impl Disk {
 fn transact<T>(
     database: &Database,
     durability: Durability,
-    fsyncs: &Latency,
+    health: &DiskHealth,
     change: impl FnOnce(&WriteTransaction) -> Result<T, DiskError>,
 ) -> Result<T, DiskError> {
     let mut transaction = database.begin_write()?;
@@ -138,7 +138,8 @@ fn transact<T>(
     let start = Instant::now();
     transaction.commit()?;
     if matches!(durability, Durability::Immediate) {
-        fsyncs.observe(start.elapsed());
+        fault_point::delay("fsync");
+        health.record_commit(start.elapsed());
     }
     Ok(value)
 }

@@ -1,11 +1,11 @@
-//! Detects failed and hung writes to a database file.
+//! Detects slow, failed and hung writes to a database file.
 //!
 //! A failure is permanent. After a failed fsync the page cache no longer shows what is on the disk,
 //! so the coordinator stops, and its next start verifies the files.
 
 use std::path::Path;
-use std::sync::Arc;
-use std::time::Duration;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
 use tidewire_metrics::Latency;
 use tidewire_shared::{Fault, FaultKind};
@@ -18,6 +18,17 @@ use super::disk::DiskError;
 const STALLED_SECONDS: u32 = 5;
 /// Seconds after which a pending write counts as failed.
 const HUNG_SECONDS: u32 = 30;
+
+/// A disk whose commits take this long is slow.
+const SLOW_THRESHOLD: Duration = Duration::from_millis(250);
+/// How often a slow disk is logged.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+#[derive(Debug, Default)]
+struct RecentCommits {
+    durations: [Duration; 2],
+    warned_at: Option<Instant>,
+}
 
 #[derive(Debug)]
 enum Condition {
@@ -33,6 +44,7 @@ pub(super) struct DiskHealth {
     condition: watch::Sender<Condition>,
     /// Durations of durable commits.
     pub(super) fsyncs: Latency,
+    recent: Arc<Mutex<RecentCommits>>,
     /// Cancelled once the file is closed and nothing writes to it any more.
     pub(super) closed: CancellationToken,
 }
@@ -44,8 +56,35 @@ impl DiskHealth {
             path: path.into(),
             condition,
             fsyncs: Latency::default(),
+            recent: Arc::default(),
             closed: CancellationToken::new(),
         }
+    }
+
+    /// Records the duration of a durable commit, and warns of a slow disk.
+    pub(super) fn record_commit(&self, duration: Duration) {
+        self.fsyncs.observe(duration);
+        let [_, previous] = self.recent().durations;
+        self.recent().durations = [previous, duration];
+
+        let is_due = self.recent().warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL);
+        if is_due && self.slow_commit_time().is_some() {
+            self.recent().warned_at = Some(Instant::now());
+            tracing::warn!(
+                file = %self.path.display(),
+                commit_ms = duration.as_millis(),
+                "the disk is slow, which delays elections and failovers; move the data directory to a faster one"
+            );
+        }
+    }
+
+    /// Returns how long a commit takes if the disk is slow. One slow commit does not count.
+    pub(super) fn slow_commit_time(&self) -> Option<Duration> {
+        self.recent().durations.into_iter().min().filter(|it| *it >= SLOW_THRESHOLD)
+    }
+
+    fn recent(&self) -> MutexGuard<'_, RecentCommits> {
+        self.recent.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Waits for a write and records how it ends.

@@ -21,7 +21,8 @@ use super::types::{Member, MemberId};
 impl Handle {
     /// Enables and disables elections until Raft stops. `interval` is the time between checks.
     pub(crate) async fn control_elections(self, interval: Duration) {
-        let metrics = self.raft.metrics();
+        let mut metrics = self.raft.metrics();
+        let mut last_vote = metrics.borrow().vote;
         let mut last_leader = None;
         let mut leads_minority_since = None;
         while metrics.has_changed().is_ok() && metrics.borrow().running_state.is_ok() {
@@ -36,16 +37,37 @@ impl Handle {
             if !self.leads_minority() {
                 leads_minority_since = None;
             } else if leads_minority_since.get_or_insert_with(Instant::now).elapsed()
-                >= self.health_timeout
+                >= self.contact_timeout()
             {
                 self.step_down().await;
             }
 
-            let may_campaign = leader.is_none() && self.wins_pre_vote(interval).await;
-            self.raft.runtime_config().elect(may_campaign);
+            let campaign = async {
+                let may_campaign = leader.is_none() && self.wins_pre_vote(interval).await;
+                self.raft.runtime_config().elect(may_campaign);
+                tokio::time::sleep(interval).await;
+            };
+            tokio::select! {
+                () = campaign => {}
+                _ = metrics.wait_for(|it| it.vote != last_vote) => {}
+            }
             last_leader = leader;
-            tokio::time::sleep(interval).await;
+
+            let vote = metrics.borrow().vote;
+            if vote != last_vote {
+                last_vote = vote;
+                self.let_election_finish().await;
+            }
         }
+    }
+
+    /// Keeps this member from campaigning after a vote, for as long as an election takes on slow disks.
+    /// The voters' and the winner's commits can outlast the election timeout. The random part separates
+    /// competing candidates.
+    async fn let_election_finish(&self) {
+        self.raft.runtime_config().elect(false);
+        let commits = rand::random_range(4.0..9.0);
+        tokio::time::sleep(self.disk_delay().mul_f64(commits)).await;
     }
 
     /// Whether this leader has no quorum, but still reaches a voter. That voter refuses all candidates

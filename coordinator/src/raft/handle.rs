@@ -291,7 +291,7 @@ impl Handle {
                 () => MemberRole::Learner,
             },
             healthy: *id == metrics.id
-                || self.contacts.age(*id).is_some_and(|age| age < self.health_timeout),
+                || self.contacts.age(*id).is_some_and(|age| age < self.contact_timeout()),
             lag: matched(id).map_or(0, |index| last.saturating_sub(index)),
             supported_version: None,
             tls_mode: None,
@@ -331,7 +331,19 @@ impl Handle {
 
     pub(super) fn is_recent(&self, at_ms: Option<u64>) -> bool {
         let age = |at_ms| Duration::from_millis(clock::mono_ms().saturating_sub(at_ms));
-        at_ms.is_some_and(|at_ms| age(at_ms) < self.health_timeout)
+        at_ms.is_some_and(|at_ms| age(at_ms) < self.contact_timeout())
+    }
+
+    /// How long a member may be silent. openraft neither sends nor answers a heartbeat while it writes,
+    /// and the leader and a follower write one after the other.
+    pub(super) fn contact_timeout(&self) -> Duration {
+        self.health_timeout + 3 * self.disk_delay()
+    }
+
+    /// The time of a commit on a slow disk, and otherwise zero. The other members' disks are assumed to
+    /// be like this one.
+    pub(super) fn disk_delay(&self) -> Duration {
+        self.log_health.slow_commit_time().unwrap_or_default().min(self.health_timeout)
     }
 
     /// Handles a vote request from a candidate.

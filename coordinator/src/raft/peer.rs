@@ -148,7 +148,8 @@ impl RaftNetwork<TypeConfig> for Peer {
         request: VoteRequest<MemberId>,
         option: RPCOption,
     ) -> Result<VoteResponse<MemberId>, RpcError> {
-        self.control.call(RPCTypes::Vote, OLDEST_FORMAT, request, option.soft_ttl()).await
+        // The voter has to write its vote first, so it gets all the time that openraft allows.
+        self.control.call(RPCTypes::Vote, OLDEST_FORMAT, request, option.hard_ttl()).await
     }
 
     fn backoff(&self) -> Backoff {

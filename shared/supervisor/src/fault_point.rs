@@ -30,6 +30,16 @@ pub fn reach(point: &str) {
     tracing::warn!(point, "released from a fault point");
 }
 
+/// Blocks for the duration in the file `POINT.delay`, if a test has written one.
+pub fn delay(point: &str) {
+    if let Some(directory) = directory()
+        && let Ok(text) = std::fs::read_to_string(directory.join(format!("{point}.delay")))
+        && let Ok(period) = text.parse::<Period>()
+    {
+        std::thread::sleep(period.duration());
+    }
+}
+
 /// Returns whether a test has armed the point, and disarms it.
 pub(crate) fn take(point: &str) -> bool {
     directory().is_some_and(|directory| {

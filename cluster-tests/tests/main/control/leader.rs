@@ -26,6 +26,31 @@ fn task_survives_leader_failover() -> Result<()> {
 }
 
 #[test]
+fn leader_and_owner_are_replaced_on_slow_disks() -> Result<()> {
+    let mut task = super::support::disruptable("slow-disks", 3, 2).start();
+    let [leader, follower, _] = leader_first(&task.cluster)?;
+    let owner = task.settled_owner()?.name;
+
+    // A commit has two fsyncs.
+    task.cluster.points.delay("fsync", "800ms")?;
+    let log = task.cluster.folder().join(format!("data/{follower}.log"));
+    until("the disk is reported", || {
+        anyhow::Ok(fs::read_to_string(&log)?.contains("the disk is slow"))
+    });
+    task.cluster.kill(leader)?;
+    task.cluster.wait_for_leader(Some(leader))?;
+
+    task.cluster.poll("cluster status", |status| {
+        items(&status["nodes"]).all(|node| !node["lastHeartbeatMs"].is_null())
+    })?;
+    task.cluster.kill(&owner)?;
+    task.insert(1..=3);
+    task.wait_settled(Some(&owner))?;
+    assert_eq!(task.ids(), [1, 2, 3]);
+    Ok(())
+}
+
+#[test]
 fn task_keeps_running_without_coordinators() -> Result<()> {
     let two_leases = Duration::from_secs(9);
     let mut task = CdcTask::for_faults("headless", TestCluster::start(1, 1));
