@@ -256,6 +256,7 @@ fn start_tasks(
             leader().keep_certificate_renewed(authority),
         ),
         supervisor.watch("reconcile", leader().run()),
+        supervisor.watch("node-contact", leader().yield_to_reachable_follower()),
         supervisor.watch("idle-wal", leader().monitor_idle_wal()),
         supervisor.watch("lost-slots", recover_lost_slots(leader())),
         supervisor.watch("failback", leader().translate_offsets_back()),

@@ -23,6 +23,7 @@ mod idle_wal;
 mod indicators;
 mod limits;
 mod neighbours;
+mod node_contact;
 mod observation;
 mod reconcile_loop;
 mod session;
@@ -71,6 +72,8 @@ pub(crate) struct Leader {
     recent_accesses: Arc<audit::RecentAccesses>,
     /// Number of calls with an invalid token that this coordinator has refused.
     pub(crate) failed_logins: Arc<AtomicU64>,
+    /// When a node last called this coordinator, on the monotonic clock.
+    node_contact_ms: Arc<AtomicU64>,
     /// Whether a drill may kill this process.
     allow_drills: bool,
 }
@@ -90,6 +93,7 @@ impl Leader {
             caller: Arc::default(),
             recent_accesses: Arc::default(),
             failed_logins: Arc::default(),
+            node_contact_ms: Arc::default(),
             allow_drills: false,
         }
     }

@@ -147,6 +147,29 @@ fn leader_that_reaches_one_of_four_voters_is_replaced() {
     assert!(partition.heal().unwrap() > 0, "no packet was dropped");
 }
 
+#[test]
+#[ignore = "needs root"]
+fn owner_is_replaced_although_no_node_reaches_the_leader() {
+    const NAME: &str = "unreached-leader";
+    let (network, mut members) = start_members();
+    let cli = Cli(&|| network[ADMIN].command("tidewire"));
+    let mut task = start_task(&network, &cli, NAME);
+    let load = start_load(&task);
+    let shard = streaming_shard(&cli, NAME, None);
+    let status = cli.wait_for_secure_cluster(NODES.len()).unwrap();
+
+    let leader = &network[status["leader"].as_str().unwrap()];
+    let partition = leader.partition(NODES.map(|name| &network[name])).unwrap();
+    let owner = NODES.iter().position(|name| shard["node"] == *name).unwrap();
+    drop(members.remove(COORDINATORS.len() + owner));
+
+    streaming_shard(&cli, NAME, Some(NODES[owner]));
+    wait_for_more_records(NAME);
+    assert!(partition.heal().unwrap() > 0, "no packet was dropped");
+    load.stop().unwrap();
+    assert_exactly_once(&cli, &mut task);
+}
+
 /// Waits until all nodes are connected to a leader other than `former`, and returns the cluster's status.
 fn wait_for_other_leader(cli: &Cli<'_>, former: &str) -> Value {
     let is_connected =

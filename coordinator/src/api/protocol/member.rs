@@ -34,6 +34,7 @@ impl MemberService for Service {
             supported_version,
             tls_mode,
             release: tidewire_shared::version::RELEASE.to_owned(),
+            reached_by_nodes: leader.is_reached_by_nodes(),
         }))
     }
 

@@ -43,7 +43,10 @@ impl NodeService for Service {
         &self,
         request: Request<Streaming<FromNode>>,
     ) -> Result<Response<ToClient<ToNode>>, Status> {
-        let leader = require_leader(self.0.leader()?)?;
+        let local = self.0.leader()?;
+        local.record_node_contact();
+        let leader = require_leader(local)?;
+
         let supported = supported_version(request.metadata());
         let caller = Caller::of(&request);
         let mut messages = request.into_inner();
@@ -186,6 +189,7 @@ async fn listen(
     {
         match message.message {
             Some(Message::Heartbeat(heartbeat)) => {
+                leader.record_node_contact();
                 if !leader.heartbeat(key, heartbeat)? {
                     return Ok(());
                 }

@@ -5,6 +5,7 @@ use std::fmt;
 use std::time::Duration;
 
 use futures::future::join_all;
+use rand::seq::IteratorRandom;
 use tidewire_coordinator_core::{Rejection, RejectionCode};
 use tidewire_proto::raft::v1::IdentifyRequest;
 use tidewire_proto::raft::v1::member_service_client::MemberServiceClient;
@@ -12,7 +13,7 @@ use tidewire_shared::version;
 use tidewire_tls::{TlsMode, dns_problem, handshake_fault};
 use tonic::Code;
 
-use super::{GroupStatus, Handle, MemberStatus};
+use super::{GroupStatus, Handle, MemberRole, MemberStatus};
 use crate::raft::network::is_up;
 
 /// A coordinator that does not answer a probe within this time counts as down.
@@ -24,6 +25,8 @@ struct Capabilities {
     version: u32,
     tls_mode: Option<TlsMode>,
     release: String,
+    /// Whether another coordinator has said that nodes call it.
+    is_reached_by_nodes: bool,
 }
 
 /// Which voters answered a probe.
@@ -85,6 +88,18 @@ impl Handle {
         status
     }
 
+    /// Returns the name of a random follower that says that nodes call it.
+    pub(crate) async fn follower_reached_by_nodes(&self) -> Option<String> {
+        let followers =
+            self.status().members.into_iter().filter(|it| it.role == MemberRole::Follower);
+        let probes = followers.map(|member| async move {
+            let is_reached = self.probe(&member).await.is_ok_and(|it| it.is_reached_by_nodes);
+            is_reached.then_some(member.name)
+        });
+        let reached = join_all(probes).await;
+        reached.into_iter().flatten().choose(&mut rand::rng())
+    }
+
     /// Returns the cluster version that finalizes an upgrade to this release.
     ///
     /// # Errors
@@ -120,6 +135,7 @@ impl Handle {
                 version: version::NEWEST,
                 tls_mode: self.dialer().mode(),
                 release: version::RELEASE.to_owned(),
+                is_reached_by_nodes: false,
             });
         }
         let result = tokio::time::timeout(PROBE_TIMEOUT, self.verify_identity(member)).await;
@@ -140,6 +156,7 @@ impl Handle {
                         version: version::OLDEST,
                         tls_mode: None,
                         release: String::new(),
+                        is_reached_by_nodes: false,
                     })
                     .ok_or_else(|| "starting".to_owned());
             }
@@ -158,6 +175,11 @@ impl Handle {
             return Err("the address belongs to another member".to_owned());
         }
         let version = found.supported_version.max(version::OLDEST);
-        Ok(Capabilities { version, tls_mode: found.tls_mode.parse().ok(), release: found.release })
+        Ok(Capabilities {
+            version,
+            tls_mode: found.tls_mode.parse().ok(),
+            release: found.release,
+            is_reached_by_nodes: found.reached_by_nodes,
+        })
     }
 }

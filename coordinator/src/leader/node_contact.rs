@@ -1,0 +1,64 @@
+//! Transfers the leadership if the nodes reach only followers.
+//!
+//! Only the leader serves sessions, so such a cluster could replace no node. Nodes that find no leader
+//! keep calling all coordinators, which tells each coordinator whether nodes can reach it.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use super::Leader;
+use crate::clock;
+
+/// How long a node's call counts. A node that looks for the leader calls a follower within this time.
+const CONTACT_MS: u64 = 5_000;
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The pause after a failed transfer, which holds proposals back and adds an audit entry.
+const RETRY_INTERVAL: Duration = Duration::from_secs(30);
+
+impl Leader {
+    /// Records a heartbeat, or an attempt to open a session.
+    pub(crate) fn record_node_contact(&self) {
+        self.node_contact_ms.store(clock::mono_ms(), Ordering::Relaxed);
+    }
+
+    /// Whether any node has called this coordinator recently.
+    pub(crate) fn is_reached_by_nodes(&self) -> bool {
+        let age_ms = clock::mono_ms().saturating_sub(self.node_contact_ms.load(Ordering::Relaxed));
+        age_ms < self.contact_ms()
+    }
+
+    /// Runs until the coordinator stops. Idle while this coordinator is not the leader.
+    pub(crate) async fn yield_to_reachable_follower(self) {
+        loop {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            if self.better_leader().await.is_none() {
+                continue;
+            }
+
+            // The node that a follower has just redirected may be about to connect.
+            tokio::time::sleep(Duration::from_millis(self.contact_ms())).await;
+            let Some(follower) = self.better_leader().await else { continue };
+
+            tracing::warn!(follower, "the nodes reach only followers; transferring the leadership");
+            let transfer = async {
+                self.handle.begin_change("").await?.transfer_leadership(Some(&follower)).await
+            };
+            if let Err(error) = Box::pin(transfer).await {
+                tracing::warn!(%error, "could not transfer the leadership");
+                tokio::time::sleep(RETRY_INTERVAL).await;
+            }
+        }
+    }
+
+    /// Returns a follower that nodes reach, if none reaches this leader.
+    async fn better_leader(&self) -> Option<String> {
+        if !self.is_leader() || self.is_reached_by_nodes() {
+            return None;
+        }
+        self.handle.follower_reached_by_nodes().await
+    }
+
+    fn contact_ms(&self) -> u64 {
+        CONTACT_MS.max(3 * self.timing.heartbeat_ms)
+    }
+}
