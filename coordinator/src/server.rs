@@ -242,6 +242,7 @@ fn start_tasks(
     let raft = || leader.handle().clone();
     let leader = || leader.clone();
     let heartbeat = config.timing.raft_heartbeat.duration();
+    let election_timeout = config.timing.election_max.duration();
     let token = config.admin_token_hash.clone();
     let authority = AuthorityFiles::of(config);
 
@@ -266,6 +267,7 @@ fn start_tasks(
         supervisor.watch("drills", leader().run_drills()),
         supervisor.watch("alert-rules", leader().watch_alerts()),
         supervisor.watch("alert-delivery", leader().deliver_alerts()),
+        supervisor.watch("quorum-alert", leader().alert_on_quorum_loss(election_timeout)),
     ])
 }
 

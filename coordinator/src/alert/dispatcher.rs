@@ -147,7 +147,7 @@ impl Leader {
         send_to_channel(&channel, self.vault().allow_list().clone(), notification, pacer).await
     }
 
-    async fn send_alert(
+    pub(super) async fn send_alert(
         &self,
         name: &ChannelName,
         post: &Notification,

@@ -8,6 +8,7 @@
 //! |---|---|
 //! | `evaluate.rs` | evaluates all alert rules once per second |
 //! | `dispatcher.rs` | sends queued messages and records the results |
+//! | `quorum.rs` | the alert of a coordinator that has no leader |
 //! | `pacing.rs`, `retry.rs` | chat rate limits and merging; retry policy |
 //! | `notification.rs` | renders messages as text and JSON |
 //! | `send.rs`, `attempt.rs` | a single delivery attempt; its secrets and errors |
@@ -22,6 +23,7 @@ mod mail;
 mod notification;
 mod pacing;
 mod payload;
+mod quorum;
 mod retry;
 mod send;
 mod sign;

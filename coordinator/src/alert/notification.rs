@@ -8,6 +8,8 @@ use tidewire_coordinator_core::state::alert::{ResolveReason, TaskObservation};
 use tidewire_coordinator_core::{Message, MessageKind};
 use tidewire_shared::{ByteSize, ChannelName, ClusterId, Fault, Period, Remedy};
 
+use super::quorum::QuorumLoss;
+
 /// Maximum length of error text, in characters. `task get` shows the full error.
 const MAX_ERROR_CHARS: usize = 700;
 
@@ -72,6 +74,41 @@ impl Notification {
             "text": text,
         });
         Self { id, subject, text, fields, at_ms: message.at_ms }
+    }
+
+    /// Builds the notification that a coordinator has no leader, or has one again since `resolved_ms`.
+    pub(super) fn for_quorum_loss(
+        loss: &QuorumLoss,
+        cluster: &ClusterId,
+        resolved_ms: Option<i64>,
+    ) -> Self {
+        let QuorumLoss { coordinator, since_ms, fault } = loss;
+        let (kind, label, fault) = match resolved_ms {
+            None => (MessageKind::Fired, "FIRED", Some(fault)),
+            Some(_) => (MessageKind::Resolved(ResolveReason::Over), "RESOLVED", None),
+        };
+        let condition = format!("coordinator {coordinator} has no leader");
+        // The keyword filters of chat services look for `task` or `alert`.
+        let subject = format!("[{label}] alert for all tasks: no_quorum ({condition})");
+
+        let mut lines = vec![subject.clone(), format!("since: {}", time(*since_ms))];
+        if let Some(fault) = fault {
+            lines.push(format!("error: {}", truncate_line(&fault.message)));
+            lines.extend(remedy_lines(&fault.remedy));
+        }
+        lines.push(format!("cluster: {cluster}"));
+        let text = lines.join("\n");
+
+        let at_ms = resolved_ms.unwrap_or(*since_ms);
+        let id = format!("{cluster}-{coordinator}-{at_ms}");
+        let fields = json!({
+            "version": 1, "id": id, "kind": kind.as_str(), "cluster": cluster.as_str(),
+            "task": null, "taskId": null, "alert": "no_quorum", "condition": condition,
+            "at": time(at_ms), "since": time(*since_ms), "ending": ending_label(kind),
+            "phase": null, "delayMs": null, "walRetainedBytes": null,
+            "error": fault.map(error), "heldBack": 0, "text": text,
+        });
+        Self { id, subject, text, fields, at_ms }
     }
 
     /// Builds the notification that tests a channel.

@@ -250,3 +250,28 @@ async fn rejected_alert_does_not_fail_those_merged_with_it() {
     let alerts = receiver.posted().into_iter().map(|post| post.body.matches("[FIRED]").count());
     assert_eq!(alerts.collect::<Vec<_>>(), [3, 1, 1, 1]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn survivor_tells_the_channels_that_the_quorum_is_lost_and_back() {
+    let mut group = Group::ready(3).await;
+    let receiver = Receiver::http().await;
+    group.apply_channel("c1", "request-1", ops(&receiver)).await;
+    // The next write makes the commit index of the channel durable.
+    group.apply_failing("c1", "request-2").await.expect("applied");
+    let received = async |kind: &str| {
+        let mut messages = receiver.posted().into_iter().map(|it| it.json());
+        messages.find(|it| it["alert"] == "no_quorum" && it["kind"] == kind)
+    };
+
+    group.kill("c2");
+    group.kill("c3");
+    group.stop("c1").await;
+    group.start_electing("c1");
+    let fired = eventually("the alert fires", async || received("fired").await).await;
+    assert!(fired["error"]["message"].to_string().contains("1 of 3 coordinators"), "{fired}");
+    assert_is_signed(&receiver.last());
+
+    group.start_electing("c2");
+    let resolved = eventually("the alert resolves", async || received("resolved").await).await;
+    assert_eq!(resolved["since"], fired["since"]);
+}

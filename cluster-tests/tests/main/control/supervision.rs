@@ -25,7 +25,7 @@ fn node_with_a_full_log_disk_takes_a_task_over() -> Result<()> {
 fn member_exits_with_the_cause_when_a_background_task_panics() -> Result<()> {
     let of_coordinator = "grpc-health elections membership initial-token revocations
         coordinator-certificate reconcile idle-wal lost-slots failback indicators activity audit-log
-        drills alert-rules alert-delivery node-contact";
+        drills alert-rules alert-delivery node-contact quorum-alert";
     let of_node = "agent work-orders cluster-id node-certificate shard-manager pipeline-thread";
     let mut task = super::support::disruptable("panics", 1, 1).start();
 

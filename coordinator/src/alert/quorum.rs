@@ -1,0 +1,88 @@
+//! Tells every channel that the coordinators have no leader, and when they have one again.
+//!
+//! Without a quorum, nothing can be stored and the coordinators cannot agree on a sender. Each one that
+//! is running therefore sends its own messages, to the channels in its last state.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use tidewire_shared::{Fault, FaultKind, Remedy};
+use tokio::time::{sleep, timeout};
+
+use super::Notification;
+use super::pacing::Pacer;
+use crate::clock;
+use crate::leader::Leader;
+
+/// The alert fires after this many election timeouts without a leader.
+const ELECTION_TIMEOUTS: u32 = 15;
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// A period in which one coordinator has no leader.
+pub(super) struct QuorumLoss {
+    pub(super) coordinator: String,
+    pub(super) since_ms: i64,
+    pub(super) fault: Fault,
+}
+
+impl Leader {
+    /// Runs until the coordinator stops.
+    pub(crate) async fn alert_on_quorum_loss(self, election_timeout: Duration) {
+        let cluster = &self.handle().identity().cluster;
+        let clear_time = Duration::from_millis(self.timing().alert_clear_ms);
+        let pacer = Pacer::default();
+        loop {
+            self.wait_until_steady(false, election_timeout * ELECTION_TIMEOUTS).await;
+            let loss = self.describe_loss().await;
+            self.send_to_all(&Notification::for_quorum_loss(&loss, cluster, None), &pacer).await;
+
+            self.wait_until_steady(true, clear_time).await;
+            let resolved = Notification::for_quorum_loss(&loss, cluster, Some(clock::wall_ms()));
+            self.send_to_all(&resolved, &pacer).await;
+        }
+    }
+
+    /// Waits until this coordinator has been with or without a leader for all of `period`.
+    async fn wait_until_steady(&self, has_leader: bool, period: Duration) {
+        loop {
+            self.wait_until(has_leader).await;
+            if timeout(period, self.wait_until(!has_leader)).await.is_err() {
+                return;
+            }
+        }
+    }
+
+    async fn wait_until(&self, has_leader: bool) {
+        while self.handle().has_live_leader() != has_leader {
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    async fn describe_loss(&self) -> QuorumLoss {
+        let reachability = self.handle().reachability().await;
+        let remedy = Remedy::run(
+            "start or reconnect the coordinators, because no task can fail over without a majority",
+            "tidewire cluster status",
+        );
+        QuorumLoss {
+            coordinator: self.handle().identity().name.clone(),
+            since_ms: clock::wall_ms(),
+            fault: Fault::new(FaultKind::Coordination, "cluster", reachability).remedy(remedy),
+        }
+    }
+
+    async fn send_to_all(&self, notification: &Notification, pacer: &Pacer) {
+        let state = self.handle().state();
+        let channels =
+            Vec::from_iter(state.alerts().channels().map(|it| it.document().name.clone()));
+        drop(state);
+
+        let deliveries = channels.into_iter().map(|channel| async move {
+            let (_, result) = self.send_alert(&channel, notification, false, pacer).await;
+            if let Err(error) = result {
+                tracing::warn!(%channel, why = error.why, "alert delivery failed");
+            }
+        });
+        join_all(deliveries).await;
+    }
+}
