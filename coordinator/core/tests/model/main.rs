@@ -3,6 +3,7 @@
 
 mod acknowledgements;
 mod alerts;
+mod balance;
 mod checkpoints;
 mod commands;
 mod connections;

@@ -6,7 +6,7 @@
 
 use std::cmp::Reverse;
 
-use tidewire_shared::ShardId;
+use tidewire_shared::{NodeName, ShardId};
 
 use super::plan::Plan;
 use crate::leader::schedule::Candidate;
@@ -57,6 +57,14 @@ struct Movable<'s> {
     owner_load: u32,
 }
 
+impl Movable<'_> {
+    /// How many more shards of this task the owner has than `node`.
+    fn surplus_over(&self, node: &NodeName) -> usize {
+        let count = |node| self.task.shards().filter(|(_, shard)| shard.is_on(node)).count();
+        self.shard.assignment().map_or(0, |owner| count(&owner.node)).saturating_sub(count(node))
+    }
+}
+
 /// Returns the shards that may be moved: from the most loaded node first, then the longest-assigned.
 fn movable_shards<'s>(plan: &Plan<'s>) -> Vec<Movable<'s>> {
     let shards = plan.state.shards().filter(|(id, _, shard)| may_move(plan, id, shard));
@@ -70,13 +78,15 @@ fn movable_shards<'s>(plan: &Plan<'s>) -> Vec<Movable<'s>> {
     movable
 }
 
-/// Picks the first shard that `to` can run and whose move would reduce the imbalance.
+/// Picks a shard that `to` can run and whose move would reduce the imbalance. Among those of the most
+/// loaded nodes, it prefers the task that is spread least evenly, because one task may have all the work.
 fn shard_to_move(plan: &Plan<'_>, movable: &[Movable<'_>], to: &Candidate) -> Option<ShardId> {
     movable
         .iter()
         .take_while(|it| it.owner_load >= to.load.saturating_add(MIN_IMBALANCE))
         .filter(|it| plan.supports(&to.node, it.task.spec()))
-        .find(|it| !plan.avoided(&it.id, it.shard).contains(&to.node))
+        .filter(|it| !plan.avoided(&it.id, it.shard).contains(&to.node))
+        .min_by_key(|it| Reverse((it.owner_load, it.surplus_over(&to.node))))
         .map(|it| it.id.clone())
 }
 
