@@ -97,7 +97,15 @@ impl Module<'_, '_> {
             "oauth.caPassword",
         );
         let extensions = self.take(&["sasl.oauthbearer.extensions"]).unwrap_or_default();
-        for (name, value) in extensions.split(',').filter_map(|it| it.split_once('=')) {
+        for extension in extensions.split(',').filter(|it| !it.trim().is_empty()) {
+            let Some((name, value)) = extension.split_once('=') else {
+                self.it.refuse(
+                    &self.key,
+                    "has an entry without a value in sasl.oauthbearer.extensions".to_owned(),
+                    "write each extension as NAME=VALUE",
+                );
+                continue;
+            };
             self.options.insert(format!("extension_{}", name.trim()), value.trim().to_owned());
         }
         for name in Vec::from_iter(self.options.keys().cloned()) {

@@ -48,6 +48,9 @@ fn oauth_and_client_certificate_of_librdkafka_are_read() {
         },
     });
     assert_eq!(translate(text).unwrap().security, expected);
+
+    let without_value = translate(&text.replace("pool=b", "pool")).map(drop).unwrap_err();
+    assert!(format!("{without_value:?}").contains("NAME=VALUE"), "{without_value:?}");
 }
 
 #[test]
