@@ -105,7 +105,7 @@ fn client_address(request: &Request<()>) -> Option<AsciiMetadataValue> {
 /// If no connection was established, the call had no effect. If the connection broke during a
 /// write, the outcome is unknown.
 async fn relay_failed(raft: &Handle, address: &str, access: Access, status: Status) -> Status {
-    if detail_of(&status).is_some() || !is_transport(effective_code(&status)) {
+    if is_answer(&status, access) {
         return status;
     }
     if access == Access::Write && !never_connected(&status) {
@@ -114,8 +114,15 @@ async fn relay_failed(raft: &Handle, address: &str, access: Access, status: Stat
     error::leader_unresponsive(raft, address).await
 }
 
-fn is_transport(code: Code) -> bool {
-    matches!(code, Code::Unavailable | Code::Unknown | Code::Cancelled)
+/// Whether `status` is the leader's answer, and not a failure of the connection.
+fn is_answer(status: &Status, access: Access) -> bool {
+    match effective_code(status) {
+        _ if detail_of(status).is_some() => true,
+        Code::Unavailable | Code::Unknown | Code::Cancelled => false,
+        // tonic also gives a truncated response this code, and the write may then have succeeded.
+        Code::Internal => access == Access::Read,
+        _ => true,
+    }
 }
 
 /// Implements a gRPC service for `Service(ApiContext)` by passing every method to [`at_leader`].
@@ -173,3 +180,14 @@ macro_rules! leader_service {
 }
 
 pub(crate) use leader_service;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn truncated_response_to_a_write_is_no_answer() {
+        assert!(!is_answer(&Status::internal("Missing response message."), Access::Write));
+        assert!(is_answer(&error::unavailable("node n1", "is gone", ""), Access::Write));
+    }
+}
