@@ -122,10 +122,15 @@ impl Run<'_> {
     }
 
     /// Whether the task has reported that its rule did not fit the table.
-    fn has_skipped(&self, table: &Table) -> Result<bool> {
+    fn has_skipped(&mut self, table: &Table) -> Result<bool> {
         let line =
             format!("public.{} may not match its topic: changes were not replicated", table.name);
-        Ok(self.cluster.logged(&line)? > 0)
+        for task in self.started() {
+            if self.command(&task, "logs")?.stdout.contains(&line) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     fn count_records(&self, records: &Records, topic: &str) -> Result<BTreeMap<ChangeId, i64>> {

@@ -446,7 +446,7 @@ impl<'e> Run<'e> {
         self.read_tables().map(drop)
     }
 
-    fn started(&self) -> Vec<String> {
+    pub(super) fn started(&self) -> Vec<String> {
         self.tasks.values().filter(|task| task.is_started).map(|task| task.name.clone()).collect()
     }
 
@@ -459,7 +459,7 @@ impl<'e> Run<'e> {
     }
 
     /// A command may be refused, as `resume` is for a running task.
-    fn command(&mut self, task: &str, line: &str) -> Result<CliOutput> {
+    pub(super) fn command(&mut self, task: &str, line: &str) -> Result<CliOutput> {
         let (verb, flags) = line.split_once(' ').unwrap_or((line, ""));
         let line = format!("task {verb} {task} {flags} --timeout {}s", DELIVERY_TIMEOUT.as_secs());
         let output = self.cluster.cli(&Vec::from_iter(line.split_whitespace()))?;
