@@ -41,9 +41,13 @@ pub(super) fn find_published<'t>(
         }));
     }
 
+    let former = found.iter().copied().find(|table| table.has_left());
     found.retain(|table| !table.has_left());
     match found.as_slice() {
-        [] => Err(unknown_table(tables, text, task)),
+        [] => {
+            Err(former
+                .map_or_else(|| unknown_table(tables, text, task), |it| former_table(it, task)))
+        }
         [table] if table.published => Ok(*table),
         [table] => Err(unpublished_table(table, task)),
         several => {
@@ -69,6 +73,11 @@ fn unknown_table(tables: &[TableReport], text: &str, task: &TaskName) -> Status 
         format!("tidewire task get {task} -o json"),
     );
     error::not_found(&format!("table {text} in task {task}"), remedy)
+}
+
+fn former_table(table: &TableReport, task: &TaskName) -> Status {
+    let remedy = "the table has left the task; delete its topic to remove it from the status";
+    error::not_found(&format!("table {} in task {task}", table.name), remedy)
 }
 
 fn unpublished_table(table: &TableReport, task: &TaskName) -> Status {

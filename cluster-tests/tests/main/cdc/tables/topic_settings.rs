@@ -116,5 +116,6 @@ fn table_that_has_left_is_shown_with_its_topic() {
             &[&format!("topic former-tables.public.{name} keeps its rows")],
         );
     }
+    task.exits("dismiss --table public.log", 3, &["has left the task"]);
     task.wait_healthy();
 }
