@@ -39,6 +39,11 @@ impl Lease {
         self.node.until_ms.fetch_max(sent_ms.saturating_add(span_ms), Ordering::AcqRel);
     }
 
+    /// Returns whether a leader with a quorum has renewed the lease recently.
+    pub(crate) fn has_leader(&self) -> bool {
+        self.fresh_handle().is_valid()
+    }
+
     /// Returns whether the lease has been held continuously, so that no shard can have been
     /// reassigned.
     pub(crate) fn is_valid(&self) -> bool {

@@ -15,6 +15,7 @@ pub(crate) mod pipeline;
 pub(crate) mod pool;
 pub(crate) mod positions;
 pub(crate) mod sink;
+pub(crate) mod spare_producer;
 pub(crate) mod stage;
 pub(crate) mod startup;
 pub(crate) mod target;

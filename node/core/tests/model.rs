@@ -33,6 +33,7 @@ const NO_FAILURES: Budget = Budget {
     failovers: 0,
     foreign: false,
     keepalives: 0,
+    reconnects: 0,
 };
 
 fn run(rules: Rules, budget: &Budget, readers_only: bool) -> Exploration<Action> {
@@ -71,6 +72,11 @@ fn three_successive_owners_preserve_exactly_once() {
 #[ignore = "long"]
 fn delayed_end_txn_preserves_exactly_once() {
     assert_safe(&Budget { late: 1, ..NO_FAILURES });
+}
+
+#[test]
+fn reconnect_without_coordinators_is_safe() {
+    assert_safe(&Budget { epochs: 2, reconnects: 1, late: 1, ..NO_FAILURES });
 }
 
 #[test]

@@ -12,6 +12,7 @@ use tidewire_shared::{Fault, RetryClass};
 use super::clients::identify_confirmed;
 use super::metadata_sync::SyncRunner;
 use super::state::CopyState;
+use crate::lease::Lease;
 use crate::runtime::kill::KillSwitch;
 use crate::runtime::meter::Meter;
 use crate::runtime::monitor::topic_check_interval;
@@ -65,6 +66,8 @@ pub(crate) struct SourceTopicsMonitor {
     pub(crate) state: CopyState,
     pub(crate) meter: Meter,
     pub(crate) kill: KillSwitch,
+    /// Optional restarts wait for a leader, because a restart may need one.
+    pub(crate) lease: Lease,
     /// Closed when the pipeline has ended.
     pub(crate) ended: Receiver<()>,
 }
@@ -94,7 +97,7 @@ impl SourceTopicsMonitor {
     /// Restarts the shard with some of its blocked topics once they are due.
     fn retry_blocks(&self, running: Duration) {
         let has_worked = running >= CONFIRM_TIMEOUT || self.meter.is_pipeline_caught_up();
-        if !has_worked || self.kill.is_tripped() {
+        if !has_worked || self.kill.is_tripped() || !self.lease.has_leader() {
             return;
         }
         self.state.update(&self.meter, |state| {
@@ -115,7 +118,8 @@ impl SourceTopicsMonitor {
         let topics = &self.identity.topics;
         // Most polls find nothing, so try the cheap listing first. Confirm a change with the full
         // listing that startup uses.
-        if discovery_timer.tick()
+        if self.lease.has_leader()
+            && discovery_timer.tick()
             && self.needs_rebuild(&topics.list_basic(REQUEST_TIMEOUT)?.described())?
             && self.needs_rebuild(&topics.list(REQUEST_TIMEOUT)?.described())?
         {

@@ -319,6 +319,12 @@ impl<C: RouteWriter> DeliveryLoop<C> {
                 break Err(fault);
             }
         };
+
+        if result.is_ok() && self.writer.sink.is_needed_after(&kill) && self.commit_before_restart()
+        {
+            self.writer.sink.keep_producer();
+            return Ok(());
+        }
         if let Some(open) = &self.writer.open {
             self.writer.allowance.abandon(open.since.elapsed());
             self.route_writer.meter().set_size_limit(self.writer.allowance);
@@ -326,6 +332,18 @@ impl<C: RouteWriter> DeliveryLoop<C> {
         self.writer.sink.abandon();
         self.route_writer.abandoned(&self.writer.sink);
         result
+    }
+
+    /// Commits the open transaction, because a producer cannot be used after an abort. Returns whether
+    /// all output is durable.
+    fn commit_before_restart(&mut self) -> bool {
+        if !self.route_writer.in_atomic_transaction()
+            && let Err(fault) = self.commit()
+        {
+            tracing::debug!(%fault, "could not commit before the restart");
+            return false;
+        }
+        self.writer.is_committed()
     }
 
     /// Sleeps if the task's rate limits require it, and returns whether it did. Commits first so

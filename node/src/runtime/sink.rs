@@ -14,6 +14,7 @@ use tidewire_node_core::delivery::startup::PositionEntry;
 use tidewire_shared::report::PositionHint;
 use tidewire_shared::{Fault, FaultKind};
 
+use super::kill::KillSwitch;
 use super::positions::StoredPosition;
 
 pub(crate) use fenced::FencedSink;
@@ -29,8 +30,8 @@ pub(crate) struct Outgoing<'a> {
 
 /// A shard's producer and its commit protocol.
 pub(crate) enum Sink {
-    Fenced(FencedSink),
-    Leased(LeasedSink),
+    Fenced(Box<FencedSink>),
+    Leased(Box<LeasedSink>),
 }
 
 impl Sink {
@@ -142,6 +143,21 @@ impl Sink {
         match self {
             Self::Fenced(_) => Ok(()),
             Self::Leased(sink) => sink.check_writable(),
+        }
+    }
+
+    /// Whether the attempt after this stopped pipeline may need the producer.
+    pub(super) fn is_needed_after(&self, kill: &KillSwitch) -> bool {
+        match self {
+            Self::Fenced(sink) => sink.is_needed_after(kill),
+            Self::Leased(_) => false,
+        }
+    }
+
+    /// Leaves the producer to the next attempt. It must have no open transaction.
+    pub(super) fn keep_producer(self) {
+        if let Self::Fenced(sink) = self {
+            sink.spare.put(sink.producer, sink.origin);
         }
     }
 

@@ -34,6 +34,7 @@ use super::positions::{
     standalone_record, tables_of,
 };
 use super::sink::{FencedSink, LeasedSink, Sink};
+use super::spare_producer::{Origin, Spare, SpareProducer};
 use super::writers::written_topic;
 use crate::lease::Lease;
 
@@ -60,6 +61,9 @@ pub(crate) struct TargetSide {
     /// Work orders keep the default, librdkafka, which serves every cluster.
     pub(crate) path: PathChoice,
     producer: Option<Box<dyn Transactional>>,
+    /// Whether a later attempt may reuse `producer`, because its owner has been confirmed.
+    pub(crate) is_confirmed: bool,
+    pub(crate) spare: SpareProducer,
     /// Off for brokers before 0.11, which support neither idempotent producers nor headers.
     pub(crate) idempotence: Idempotence,
     pub(crate) positions: Option<Positions>,
@@ -97,6 +101,8 @@ impl TargetSide {
             task: assignment.spec.name().clone(),
             path: PathChoice::Librdkafka,
             producer: None,
+            is_confirmed: false,
+            spare: SpareProducer::default(),
             idempotence: Idempotence::On,
             positions: None,
             read: None,
@@ -111,7 +117,7 @@ impl TargetSide {
     pub(crate) async fn init_producer(&mut self) -> Result<(), Fault> {
         let settings = self.settings.clone();
         let id = self.transactional_id.clone();
-        let previous = self.producer.take();
+        let previous = (self.producer.take(), self.spare.take());
         let path = self.path.clone();
         // A stopped shard drops this future but cannot cancel the call. Without this guard, the call
         // would fence the next owner if the brokers became reachable again.
@@ -131,6 +137,24 @@ impl TargetSide {
         .await?;
         self.producer = Some(producer);
         Ok(())
+    }
+
+    /// Continues with the producer of the previous attempt. Returns `false` if there is none, or if
+    /// this attempt needs another data path or larger records.
+    pub(crate) fn reuse_producer(&mut self) -> bool {
+        let Some(Spare { producer, origin }) = self.spare.take() else { return false };
+        let fits = origin.path == self.path.kind()
+            && origin.settings.record_bytes() == self.settings.record_bytes();
+        if fits {
+            self.settings = origin.settings;
+            self.producer = Some(producer);
+            self.is_confirmed = true;
+        }
+        fits
+    }
+
+    fn producer_origin(&self) -> Origin {
+        Origin { settings: self.settings.clone(), path: self.path.kind() }
     }
 
     /// Sizes batches for the size limits of the topics that the shard writes to. Returns
@@ -350,7 +374,9 @@ impl TargetSide {
     ) -> Result<Sink, Fault> {
         meter.set_resumed_as_of(self.as_of);
         match delivery {
-            Delivery::ExactlyOnce => self.fenced_sink(serial, topics, meter).map(Sink::Fenced),
+            Delivery::ExactlyOnce => {
+                self.fenced_sink(serial, topics, meter, lease).map(Sink::Fenced)
+            }
             Delivery::AtLeastOnce => {
                 let producer = self.plain_producer(topics).await?;
                 let task = self.task.clone();
@@ -395,14 +421,23 @@ impl TargetSide {
         serial: u64,
         topics: &[SinkTopic],
         meter: &Meter,
-    ) -> Result<FencedSink, Fault> {
+        lease: Lease,
+    ) -> Result<Box<FencedSink>, Fault> {
         let mut producer = self.producer.take().ok_or_else(step_out_of_order)?;
         let mut positions = self.writer(&mut *producer)?;
         let claimed = positions.committed_hint(&*producer, serial);
         meter.update(|report| report.position = claimed.or(report.position));
         let topics =
             topics.iter().map(|it| producer.register_topic(&it.name, it.compression)).collect();
-        Ok(FencedSink { producer, topics, positions, meter: meter.clone() })
+        Ok(Box::new(FencedSink {
+            producer,
+            topics,
+            positions,
+            meter: meter.clone(),
+            lease,
+            origin: self.producer_origin(),
+            spare: self.spare.clone(),
+        }))
     }
 
     async fn plain_producer(&self, topics: &[SinkTopic]) -> Result<PlainProducer, Fault> {
@@ -413,6 +448,17 @@ impl TargetSide {
             producer.topic(&topic.name, topic.compression);
         }
         Ok(producer)
+    }
+}
+
+impl Drop for TargetSide {
+    /// Keeps the producer of a startup that has failed, for example because the source is still down.
+    fn drop(&mut self) {
+        if self.is_confirmed
+            && let Some(producer) = self.producer.take()
+        {
+            self.spare.put(producer, self.producer_origin());
+        }
     }
 }
 

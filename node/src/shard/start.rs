@@ -29,10 +29,36 @@ use crate::runtime::data_path::PathChoice;
 use crate::runtime::meter::Meter;
 use crate::runtime::pipeline::Pipeline;
 use crate::runtime::positions::StoredPosition;
+use crate::runtime::spare_producer::SpareProducer;
 use crate::runtime::startup::RouteStartup;
 
 /// Delay between ownership requests while the coordinators are unreachable.
 const CONFIRM_RETRY_INTERVAL: Duration = Duration::from_millis(300);
+
+/// What a shard keeps from one attempt to the next.
+pub(super) struct ShardState {
+    /// Stays empty unless this is a copy shard.
+    pub(super) copy: CopyState,
+    /// Stays empty unless this is a CDC shard.
+    cdc: CdcState,
+    neighbours: Neighbours,
+    spare: SpareProducer,
+}
+
+impl ShardState {
+    pub(super) fn new(assignment: &Assignment, context: &NodeContext) -> Self {
+        Self {
+            copy: CopyState::new(assignment),
+            cdc: CdcState::default(),
+            neighbours: Neighbours {
+                known_topics: tokio::sync::watch::Sender::new(None),
+                leader: context.leader.clone(),
+                request: ownership_request(assignment, context),
+            },
+            spare: SpareProducer::default(),
+        }
+    }
+}
 
 /// The reason why startup did not reach streaming.
 #[derive(Debug)]
@@ -55,31 +81,33 @@ pub(super) async fn start(
     assignment: &Assignment,
     context: &NodeContext,
     meter: &Meter,
-    (copy, cdc): (&CopyState, &CdcState),
+    state: &ShardState,
     path: &PathChoice,
     is_retry: bool,
 ) -> Result<Parts, StartError> {
     let cluster = context.cluster.borrow().clone().ok_or_else(no_cluster)?;
     let node = &context.node;
+    let ShardState { copy, cdc, neighbours, spare } = state;
     let lease = context.lease.fresh_handle();
     // Box the large startup future so that its memory is freed while the pipeline runs.
     match &assignment.spec {
         TaskSpec::PostgresToKafka(task) => {
-            let neighbours = Neighbours {
-                known_topics: tokio::sync::watch::Sender::new(None),
-                leader: context.leader.clone(),
-                request: ownership_request(assignment, context),
-            };
-            let route =
-                PostgresStartup::new(task, assignment, &cluster, node, cdc.clone(), neighbours)?;
+            let route = PostgresStartup::new(
+                task,
+                assignment,
+                &cluster,
+                node,
+                cdc.clone(),
+                neighbours.clone(),
+            )?;
             let driver = StartupDriver { assignment, context, lease, route };
-            Box::pin(driver.run(meter, path, is_retry)).await.map(Parts::Postgres)
+            Box::pin(driver.run(meter, path, spare, is_retry)).await.map(Parts::Postgres)
         }
         TaskSpec::KafkaToKafka(task) => {
             let route = KafkaStartup::new(task, assignment, &cluster, node, copy.clone())?
                 .in_rack(context.rack.as_deref());
             let driver = StartupDriver { assignment, context, lease, route };
-            Box::pin(driver.run(meter, path, is_retry)).await.map(Parts::Kafka)
+            Box::pin(driver.run(meter, path, spare, is_retry)).await.map(Parts::Kafka)
         }
     }
 }
@@ -133,9 +161,11 @@ impl<E: RouteStartup> StartupDriver<'_, E> {
         mut self,
         meter: &Meter,
         path: &PathChoice,
+        spare: &SpareProducer,
         is_retry: bool,
     ) -> Result<E::Parts, StartError> {
         self.route.target().path = path.clone();
+        self.route.target().spare = spare.clone();
         self.route.connect_ahead();
         let (mut sequence, mut step) = self.begin(meter, is_retry)?;
         loop {
@@ -214,9 +244,18 @@ impl<E: RouteStartup> StartupDriver<'_, E> {
             }
             Step::ConfirmOwnership => {
                 self.lease = self.context.lease.fresh_handle();
-                Ok(self.confirm().await)
+                self.route.target().is_confirmed = false;
+                let ownership = self.confirm().await;
+                if ownership == Ownership::Unreachable && self.route.target().reuse_producer() {
+                    meter.log().info("the coordinators are unavailable; reusing the producer");
+                    return Ok(Fact::ProducerReused);
+                }
+                Ok(Fact::Ownership(ownership))
             }
-            Step::VerifyTopics(stored) => self.route.verify_topics(stored).await,
+            Step::VerifyTopics(stored) => {
+                self.route.target().is_confirmed = true;
+                self.route.verify_topics(stored).await
+            }
             Step::PrepareSource => self.route.prepare_source().await,
             Step::FindStart => self.route.find_start(meter).await,
             Step::CommitClaim(entry) => {
@@ -241,8 +280,8 @@ impl<E: RouteStartup> StartupDriver<'_, E> {
         self.assignment.spec.delivery() == Delivery::AtLeastOnce
     }
 
-    async fn confirm(&self) -> Fact<E::Position> {
-        Fact::Ownership(match self.superseding_epoch(Epoch(0)).await {
+    async fn confirm(&self) -> Ownership {
+        match self.superseding_epoch(Epoch(0)).await {
             // The lease expired during the request, so the confirmation cannot be relied on.
             Ok(None) if self.is_leased() && !self.lease.is_valid() => {
                 tokio::time::sleep(CONFIRM_RETRY_INTERVAL).await;
@@ -255,7 +294,7 @@ impl<E: RouteStartup> StartupDriver<'_, E> {
                 tokio::time::sleep(CONFIRM_RETRY_INTERVAL).await;
                 Ownership::Unreachable
             }
-        })
+        }
     }
 
     /// Returns the shard's current epoch if this assignment has been superseded.

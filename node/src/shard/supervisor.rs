@@ -10,13 +10,11 @@ use tokio_util::sync::CancellationToken;
 
 use super::ReportBoard;
 use super::backoff::Backoff;
-use super::start::{self, Parts};
+use super::start::{self, Parts, ShardState};
 use crate::addresses;
 use crate::arbiters::Arbiters;
-use crate::cdc::state::CdcState;
 use crate::clock::{mono_ms, now_ms};
 use crate::copy::end_offsets;
-use crate::copy::state::CopyState;
 use crate::leader::Leader;
 use crate::lease::Lease;
 use crate::runtime::assignment::Assignment;
@@ -54,10 +52,7 @@ pub(crate) struct Supervisor {
     context: NodeContext,
     stop: CancellationToken,
     meter: Meter,
-    /// Stays empty unless this is a copy shard.
-    copy: CopyState,
-    /// Stays empty unless this is a CDC shard.
-    cdc: CdcState,
+    state: ShardState,
 }
 
 /// How one attempt ended.
@@ -84,8 +79,8 @@ impl Supervisor {
         let log = context.log.for_shard(&assignment.shard, assignment.epoch);
         let report = ShardReport::initial(assignment.shard.clone(), assignment.epoch);
         let meter = Meter::new(assignment.spec.name().clone(), report, log);
-        let copy = CopyState::new(&assignment);
-        Self { assignment, context, stop, meter, copy, cdc: CdcState::default() }
+        let state = ShardState::new(&assignment, &context);
+        Self { assignment, context, stop, meter, state }
     }
 
     pub(crate) fn meter(&self) -> &Meter {
@@ -95,7 +90,7 @@ impl Supervisor {
     pub(crate) async fn run(self) {
         tokio::select! {
             () = self.serve() => {}
-            () = end_offsets::monitor(&self.assignment.spec, &self.meter, &self.copy) => {}
+            () = end_offsets::monitor(&self.assignment.spec, &self.meter, &self.state.copy) => {}
         }
     }
 
@@ -126,7 +121,7 @@ impl Supervisor {
                 }
                 AttemptOutcome::Failed { fault, .. }
                     if fault.retry_class() == RetryClass::Permanent
-                        && self.copy.confine(&fault, &self.meter) =>
+                        && self.state.copy.confine(&fault, &self.meter) =>
                 {
                     backoff.reset()
                 }
@@ -184,14 +179,8 @@ impl Supervisor {
 
     /// Runs the startup sequence and then the pipeline, once.
     async fn attempt(&self, path: &PathChoice, is_retry: bool) -> AttemptOutcome {
-        let start = start::start(
-            &self.assignment,
-            &self.context,
-            &self.meter,
-            (&self.copy, &self.cdc),
-            path,
-            is_retry,
-        );
+        let start =
+            start::start(&self.assignment, &self.context, &self.meter, &self.state, path, is_retry);
         let started = tokio::select! {
             // A shard that was revoked before it started must not fence its next owner.
             biased;

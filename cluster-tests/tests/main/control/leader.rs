@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::{fs, thread};
 
 use tidewire_cluster_tests::prelude::*;
+use tidewire_cluster_tests::servers::allow_connections;
 
 use super::support::wait_for_failure;
 
@@ -55,6 +56,28 @@ fn task_keeps_running_without_coordinators() -> Result<()> {
     let two_leases = Duration::from_secs(9);
     let mut task = CdcTask::for_faults("headless", TestCluster::start(1, 1));
     task.prove_under_load(|task| faults::coordinator_outage(task, two_leases))?;
+    Ok(())
+}
+
+#[test]
+fn task_reconnects_to_its_source_without_coordinators() -> Result<()> {
+    let mut task = CdcTask::for_faults("reconnecting", TestCluster::start(1, 1));
+    task.prove_under_load(|task| {
+        task.cluster.kill("c1")?;
+
+        // The first restart fails, so the producer must also outlast a startup.
+        let first = task.walsender();
+        allow_connections(&task.name, false)?;
+        until("a connection is refused", || {
+            task.cluster.logged("retrying the shard").map(|count| count >= 2)
+        });
+        allow_connections(&task.name, true)?;
+
+        until("the task has reconnected", || task.walsender() != first);
+        let before = task.stable_records()?;
+        until("records arrive", || task.stable_records().map(|now| now > before));
+        task.cluster.restart("c1")
+    })?;
     Ok(())
 }
 

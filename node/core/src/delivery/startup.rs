@@ -10,6 +10,10 @@
 //! owner that has already confirmed its ownership is fenced by the new owner's InitProducerId. One
 //! that initializes its producer late fences the new owner instead, but then reads the claim's
 //! higher epoch and stops, while the new owner restarts the sequence (docs/concepts/delivery.md).
+//!
+//! A restart that reaches no coordinator can continue with the producer of the previous attempt.
+//! It runs `ReadPositions ► CommitClaim ► VerifyTopics`, and the commit replaces `ConfirmOwnership`:
+//! it succeeds only if no other owner has sent InitProducerId.
 
 mod entry;
 mod missing;
@@ -107,6 +111,10 @@ pub enum Fact<P: SourcePosition> {
     PositionsRead(Option<PositionEntry<P>>),
     /// The coordinators' response to the ownership check.
     Ownership(Ownership),
+    /// No quorum responded to the ownership check of a restart, but the driver has an earlier
+    /// producer. That producer has passed the check after its InitProducerId, and all of its
+    /// transactions have ended cleanly.
+    ProducerReused,
     /// Metadata of the target topics, with `None` for a topic that does not exist.
     TopicsFetched(Vec<(String, Option<TopicFacts>)>),
     /// Metadata of the target topics, and the position extended with new source partitions or moved
@@ -164,6 +172,10 @@ enum State<P> {
     Reentering,
     Initialising,
     Reading,
+    /// Reading the positions for a reused producer.
+    Rereading,
+    /// Committing the claim that shows that a reused producer has not been fenced.
+    Reclaiming(PositionEntry<P>),
     Confirming(Option<PositionEntry<P>>),
     VerifyingTopics(Option<PositionEntry<P>>),
     PreparingSource(Vec<TopicPin>),
@@ -215,6 +227,13 @@ impl<P: SourcePosition> FencedStartup<P> {
             (_, Fact::Failed(fault)) => (State::Stopped, Step::Stop(Stop::Fault(fault))),
             (_, Fact::ProducerLost) => (State::Reentering, Step::ConfirmOwnership),
             (State::Reentering, Fact::Ownership(answer)) => self.reenter(answer),
+            (State::Reentering, Fact::ProducerReused) => {
+                (State::Rereading, Step::ReadPositions { hint: self.hint() })
+            }
+            (State::Rereading, Fact::PositionsRead(newest)) => self.reclaim(newest),
+            (State::Reclaiming(entry), Fact::ClaimEnded(EndVerdict::Clean)) => {
+                confirm(Some(entry), Ownership::Current)
+            }
             (State::Initialising, Fact::ProducerInitialised) => {
                 (State::Reading, Step::ReadPositions { hint: self.hint() })
             }
@@ -241,9 +260,10 @@ impl<P: SourcePosition> FencedStartup<P> {
             (State::Claiming(entry), Fact::ClaimEnded(EndVerdict::Clean)) => {
                 (State::TakingSource(entry), Step::TakeSource)
             }
-            (State::Claiming(_), Fact::ClaimEnded(EndVerdict::DropProducer)) => {
-                (State::Reentering, Step::ConfirmOwnership)
-            }
+            (
+                State::Claiming(_) | State::Reclaiming(_),
+                Fact::ClaimEnded(EndVerdict::DropProducer),
+            ) => (State::Reentering, Step::ConfirmOwnership),
             (State::TakingSource(entry), Fact::SourceTaken) => {
                 let step = Step::VerifySource(entry.position.clone());
                 (State::VerifyingSource(entry), step)
@@ -273,14 +293,29 @@ impl<P: SourcePosition> FencedStartup<P> {
     }
 
     fn check_newest(&self, newest: Option<PositionEntry<P>>) -> (State<P>, Step<P>) {
-        if let Some(entry) = &newest
-            && entry.epoch > self.epoch
-        {
-            return (State::Stopped, Step::Stop(Stop::HigherEpoch(entry.epoch)));
-        }
-        match missing_record(&self.shard, self.prior, newest.as_ref()) {
-            Some(fault) => (State::Stopped, Step::Stop(Stop::Fault(fault))),
+        match self.reason_to_stop(newest.as_ref()) {
+            Some(stop) => (State::Stopped, Step::Stop(stop)),
             None => (State::Confirming(newest), Step::ConfirmOwnership),
+        }
+    }
+
+    fn reason_to_stop(&self, newest: Option<&PositionEntry<P>>) -> Option<Stop> {
+        match newest {
+            Some(entry) if entry.epoch > self.epoch => Some(Stop::HigherEpoch(entry.epoch)),
+            _ => missing_record(&self.shard, self.prior, newest).map(Stop::Fault),
+        }
+    }
+
+    /// Claims the unchanged position. A first start has none, so it waits for the coordinators.
+    fn reclaim(&self, newest: Option<PositionEntry<P>>) -> (State<P>, Step<P>) {
+        if let Some(stop) = self.reason_to_stop(newest.as_ref()) {
+            return (State::Stopped, Step::Stop(stop));
+        }
+        let Some(entry) = newest else { return (State::Reentering, Step::ConfirmOwnership) };
+
+        match self.claim(entry.serial, entry.position, entry.topics) {
+            (State::Claiming(claim), step) => (State::Reclaiming(claim), step),
+            stopped => stopped,
         }
     }
 

@@ -53,6 +53,7 @@ pub(crate) struct Budget {
     pub(crate) failovers: u8,
     pub(crate) foreign: bool,
     pub(crate) keepalives: u8,
+    pub(crate) reconnects: u8,
 }
 
 /// Network behaviour for an EndTxn request.
@@ -79,6 +80,8 @@ pub(crate) enum Action {
     Confirm(usize),
     /// The pipeline fails because the source failed over or the producer was fenced.
     LosePipeline(usize),
+    /// The pipeline restarts between two transactions and reaches no coordinator.
+    Reconnect(usize),
     Crash(usize),
     LateEndTxn,
     ForeignBegins,
@@ -378,6 +381,15 @@ fn lose_producer(state: &mut State, node: usize) -> Option<()> {
     Some(())
 }
 
+fn reconnect(state: &mut State, node: usize) -> Option<()> {
+    state.budget.reconnects -= 1;
+    let history = state.source.history;
+    let restarted = state.nodes[node].take()?.advance(Fact::ProducerLost, history)?;
+    close_session(state, node);
+    state.nodes[node] = restarted.advance(Fact::ProducerReused, history);
+    Some(())
+}
+
 /// Stores the run, or closes its replication session if it has stopped.
 fn store_run(state: &mut State, node: usize, run: Option<Run>) {
     if run.is_none() {
@@ -460,6 +472,7 @@ impl System for World {
             }
             Action::Step(node, network) => self.step(&mut next, node, network)?,
             Action::LosePipeline(node) => lose_producer(&mut next, node)?,
+            Action::Reconnect(node) => reconnect(&mut next, node)?,
             Action::LateEndTxn => next.broker.deliver_late(),
             Action::ForeignBegins => {
                 next.broker.foreign = ForeignTxn::Open(next.broker.positions.len());
@@ -557,6 +570,9 @@ fn stream_actions(
         if budget.late > 0 {
             into.push(Action::Abort(node, Network::Retried));
         }
+    }
+    if budget.reconnects > 0 && !stream.produced && !stream.sealed {
+        into.push(Action::Reconnect(node));
     }
     if budget.keepalives > 0 && stream.peek().is_none() {
         into.push(Action::Keepalive(node));

@@ -75,8 +75,9 @@ impl PipelineBuilder<'_> {
             topics.push(SinkTopic { name: name.clone(), compression });
         }
         let serial = self.start.claim.serial;
-        let sink =
-            target.sink(serial, &topics, self.task.delivery, (self.meter, lease, &kill)).await?;
+        let sink = target
+            .sink(serial, &topics, self.task.delivery, (self.meter, lease.clone(), &kill))
+            .await?;
         let slots = self.slots(&topics, &maps)?;
         let source = self.open(&target.path).await?;
         let identity = self.identity();
@@ -123,6 +124,7 @@ impl PipelineBuilder<'_> {
                 layout: self.layout,
                 state: self.state,
                 kill,
+                lease,
                 ended: source_ended,
             },
             map_keeper,

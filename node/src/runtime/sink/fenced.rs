@@ -13,8 +13,11 @@ use tidewire_shared::report::PositionHint;
 use tidewire_shared::{Fault, FaultKind};
 use tidewire_supervisor::fault_point;
 
+use crate::lease::Lease;
+use crate::runtime::kill::KillSwitch;
 use crate::runtime::meter::Meter;
 use crate::runtime::positions::{PositionWriter, StoredPosition};
+use crate::runtime::spare_producer::{Origin, SpareProducer};
 use crate::timing::TIMING;
 
 /// Short, because aborting only unblocks consumers earlier than the broker's timeout would.
@@ -27,6 +30,9 @@ pub(crate) struct FencedSink {
     pub(crate) topics: Vec<TopicHandle>,
     pub(crate) positions: PositionWriter,
     pub(crate) meter: Meter,
+    pub(crate) lease: Lease,
+    pub(in crate::runtime) origin: Origin,
+    pub(crate) spare: SpareProducer,
 }
 
 impl FencedSink {
@@ -53,6 +59,17 @@ impl FencedSink {
         fault_point::reach("after_end_txn");
         check_clean_end(&end)?;
         Ok(self.positions.committed_hint(&*self.producer, entry.serial))
+    }
+
+    /// Whether the pipeline has stopped for a reason that leaves its output valid, and its restart may
+    /// find no coordinator. A source can stay down for longer than the quorum lasts.
+    pub(super) fn is_needed_after(&self, kill: &KillSwitch) -> bool {
+        match kill.fault() {
+            Some(fault) => {
+                matches!(fault.kind, FaultKind::SourceUnreachable | FaultKind::SourceBusy)
+            }
+            None => kill.rebuild_requested() && !self.lease.has_leader(),
+        }
     }
 
     /// Gives a fault test its abort request. The batch path keeps a small transaction in memory until the

@@ -155,3 +155,21 @@ fn out_of_order_result_stops_the_startup() {
     let step = startup.step(Fact::ProducerInitialised);
     assert!(matches!(step, Step::Stop(Stop::Fault(_))));
 }
+
+#[test]
+fn reused_producer_changes_nothing_before_it_has_committed() {
+    let newest = entry(9, 5);
+    for (verdict, next) in [
+        (EndVerdict::Clean, Step::VerifyTopics(Some(newest.position.clone()))),
+        (EndVerdict::DropProducer, Step::ConfirmOwnership),
+    ] {
+        let (mut startup, _) =
+            FencedStartup::retry(shard(), Epoch(5), PriorProgress::Started, STOP, BROKERS.into());
+        assert_eq!(startup.step(Fact::ProducerReused), Step::ReadPositions { hint: None });
+
+        let claim = PositionEntry { claim: true, ..entry(10, 5) };
+        let step = startup.step(Fact::PositionsRead(Some(newest.clone())));
+        assert_eq!(step, Step::CommitClaim(claim));
+        assert_eq!(startup.step(Fact::ClaimEnded(verdict)), next);
+    }
+}
