@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use serde_json::json;
+use tidewire_testbed::process;
 
 /// Clock ticks per second of /proc/PID/stat; fixed at 100 on Linux.
 const TICKS: f64 = 100.0;
@@ -54,10 +55,8 @@ fn stat_seconds(pid: impl Display, fields: &[usize]) -> Result<f64> {
 
 /// Returns the peak resident set size in MiB.
 pub(crate) fn peak_mib(pid: u32) -> Result<f64> {
-    let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).context("no VmHWM")?;
-    let kib: f64 = line.trim().trim_end_matches(" kB").trim().parse()?;
-    Ok(kib / 1024.0)
+    let kib = u32::try_from(process::status_number(pid, "VmHWM")?)?;
+    Ok(f64::from(kib) / 1024.0)
 }
 
 /// Prints this process's throughput and resource use for copying `bytes`, as one JSON object.

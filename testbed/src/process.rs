@@ -215,6 +215,14 @@ pub fn run(command: &mut Command) -> Result<String> {
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
+/// Returns a number of `/proc/PID/status`, such as `Threads`, or `VmHWM` in KiB.
+pub fn status_number(pid: u32, name: &str) -> Result<u64> {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
+    let value = status.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
+    let value = value.with_context(|| format!("process {pid} has no {name}"))?;
+    Ok(value.trim_end_matches("kB").trim().parse()?)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -58,6 +58,7 @@ pub mod hash;
 pub mod holder;
 pub mod identifier;
 pub mod objects;
+pub mod oversized;
 pub mod pgoutput;
 pub mod precheck;
 pub mod progress;

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidewire_node_core::cdc::facts::{ServerFacts, TimelineEnd};
+use tidewire_node_core::cdc::oversized;
 use tidewire_shared::spec::{PostgresSource, TlsMode};
-use tidewire_shared::{Fault, FaultKind};
+use tidewire_shared::{ByteSize, Fault, FaultKind};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -33,6 +34,8 @@ pub struct Source {
     /// All hosts of the document.
     listed: Arc<[Host]>,
     accepts_standby: bool,
+    /// The size above which a row is shortened.
+    row_limit: usize,
 }
 
 /// A host of a source that accepts writes.
@@ -78,7 +81,15 @@ impl Source {
             listed: Arc::clone(&hosts),
             hosts,
             accepts_standby: false,
+            row_limit: usize::MAX,
         })
+    }
+
+    /// The same source, whose sessions leave out the values that are far [too large](oversized) for a
+    /// record of this size.
+    #[must_use]
+    pub fn for_records_of(self, record_bytes: ByteSize) -> Self {
+        Self { row_limit: oversized::row_limit(record_bytes), ..self }
     }
 
     /// The same source, restricted to the host with this `host:port`.
@@ -163,8 +174,10 @@ impl Source {
     /// # Errors
     /// As [`Source::connect`].
     pub async fn replicate(&self) -> Result<ReplicationClient, Fault> {
-        self.first_usable(|host, transport| ReplicationClient::open(&self.login, host, transport))
-            .await
+        let open = |host, transport| ReplicationClient::open(&self.login, host, transport);
+        let mut client = self.first_usable(open).await?;
+        client.wire.row_limit = self.row_limit;
+        Ok(client)
     }
 
     /// Returns the server's state and its timeline history, from a new replication connection.
@@ -196,7 +209,10 @@ impl Source {
 
     /// Opens an ordinary session on the first host that accepts writes.
     pub(crate) async fn open_wire(&self) -> Result<Wire, Fault> {
-        self.first_usable(|host, transport| Wire::open(&self.login, host, transport, false)).await
+        let open = |host, transport| Wire::open(&self.login, host, transport, false);
+        let mut wire = self.first_usable(open).await?;
+        wire.row_limit = self.row_limit;
+        Ok(wire)
     }
 
     async fn first_usable<'a, S, F>(

@@ -7,9 +7,10 @@ mod settings;
 use std::str;
 use std::time::Duration;
 
-use bytes::{Buf, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use postgres_protocol::message::backend::{DataRowBody, Header, Message};
 use tidewire_node_core::cdc::decode::Charset;
+use tidewire_node_core::cdc::oversized::{RowMessage, Shortener};
 use tidewire_shared::Fault;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
@@ -63,6 +64,12 @@ pub(crate) struct Wire {
     /// The backend's process ID.
     pub(crate) pid: i32,
     pub(crate) server: ServerState,
+    /// The size above which a row is shortened.
+    pub(crate) row_limit: usize,
+    /// What such a row contains.
+    pub(crate) row_kind: RowMessage,
+    /// Set while such a row arrives.
+    shortener: Option<Shortener>,
 }
 
 impl Session for Wire {
@@ -111,6 +118,9 @@ impl Wire {
             raw_text: false,
             pid: 0,
             server: ServerState::default(),
+            row_limit: usize::MAX,
+            row_kind: RowMessage::DataRow,
+            shortener: None,
         }
     }
 
@@ -182,6 +192,10 @@ impl Wire {
     }
 
     fn parse(&mut self) -> Result<Option<Received>, Fault> {
+        if let Some(shortener) = self.shortener.take() {
+            return self.shorten(shortener);
+        }
+
         let header =
             Header::parse(&self.inbox).map_err(|error| protocol_error(&self.host, error))?;
         let Some(header) = header else { return Ok(None) };
@@ -192,6 +206,9 @@ impl Wire {
                 format!("the server's response is too large ({length} bytes)"),
             ));
         }
+        if header.tag() == b'D' && length > self.row_limit {
+            return self.shorten(Shortener::new(self.row_kind, length + 1, self.row_limit));
+        }
         if header.tag() == b'W' {
             if self.inbox.len() <= length {
                 return Ok(None);
@@ -201,6 +218,19 @@ impl Wire {
         }
         let message = Message::parse(&mut self.inbox);
         message.map(|m| m.map(Received::Message)).map_err(|error| protocol_error(&self.host, error))
+    }
+
+    /// Consumes what has arrived of an oversized row, and returns the row once it is complete.
+    fn shorten(&mut self, mut shortener: Shortener) -> Result<Option<Received>, Fault> {
+        let consumed = shortener.push(&self.inbox);
+        self.inbox.advance(consumed.map_err(|error| protocol_error(&self.host, error))?);
+        let Some(row) = shortener.finish() else {
+            self.shortener = Some(shortener);
+            return Ok(None);
+        };
+
+        let message = Message::parse(&mut Bytes::from(row).into());
+        Ok(message.map_err(|error| protocol_error(&self.host, error))?.map(Received::Message))
     }
 
     /// Runs one command by the simple query protocol and returns the rows of its last result.

@@ -58,7 +58,8 @@ pub(crate) fn source(
     shard: &ShardId,
 ) -> Result<Source, Fault> {
     let owner = Owner { cluster: cluster.clone(), shard: shard.clone(), epoch: Epoch(0) };
-    Source::new(&spec.source, &owner.application_name())
+    let source = Source::new(&spec.source, &owner.application_name())?;
+    Ok(source.for_records_of(spec.limits.record_bytes))
 }
 
 /// What the coordinators know about the cluster's tasks.

@@ -120,6 +120,17 @@ pub(crate) enum RowDefect {
     /// The row filter cannot be evaluated because it reads a column with invalid UTF-8. Holds that
     /// column's output index, unless the column is excluded.
     FilterUndecidable(Option<u16>),
+    /// The first output column whose value was [left out](super::oversized).
+    Oversized(u16),
+    /// The row filter reads a value that was left out.
+    FilterOnOversized,
+}
+
+impl RowDefect {
+    /// Whether the row filter cannot be evaluated.
+    pub(crate) fn prevents_filtering(self) -> bool {
+        matches!(self, Self::FilterUndecidable(_) | Self::FilterOnOversized)
+    }
 }
 
 /// The state of a column in a row image.

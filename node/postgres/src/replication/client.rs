@@ -42,7 +42,7 @@ pub(super) struct Subscription {
 /// A replication connection before it streams.
 #[derive(Debug)]
 pub struct ReplicationClient {
-    wire: Wire,
+    pub(crate) wire: Wire,
     wal_level: String,
     /// `wal_sender_timeout` in milliseconds; 0 if disabled.
     sender_timeout_ms: u64,

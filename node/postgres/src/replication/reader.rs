@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 use postgres_protocol::message::backend::Message;
+use tidewire_node_core::cdc::oversized::{RowMessage, Shortener};
 use tidewire_shared::{Fault, Lsn};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
@@ -34,7 +35,7 @@ const FALLBACK_IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 /// Consecutive, complete CopyData frames, including tags, lengths and keepalives.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RawBatch {
-    /// Up to about 1 MiB of frames, or a single frame of up to 1 GiB.
+    /// Up to about 1 MiB of frames, or one larger frame.
     pub bytes: Bytes,
 }
 
@@ -45,6 +46,10 @@ pub struct StreamReader {
     buffer: Vec<u8>,
     /// Size estimate for the next batch, based on the previous one.
     size_hint: usize,
+    /// The size above which a frame is shortened.
+    row_limit: usize,
+    /// Set while such a frame arrives.
+    shortener: Option<Shortener>,
     pub(super) subscription: Arc<Subscription>,
     /// The position after the batches that were returned.
     pub(super) cursor: Cursor,
@@ -64,7 +69,7 @@ impl StreamReader {
         subscription: Arc<Subscription>,
         start: Lsn,
     ) -> Result<Self, Fault> {
-        let Wire { transport, inbox, host, session, pid, .. } = wire;
+        let Wire { transport, inbox, host, session, pid, row_limit, .. } = wire;
         let (read_half, write_half) = split(transport).map_err(|error| io_error(&error, &host))?;
         let progress = Arc::clone(&subscription.progress);
         let reporter = tokio::spawn(send_status_updates(write_half, progress, timeout_ms));
@@ -77,6 +82,8 @@ impl StreamReader {
             read_half,
             buffer,
             size_hint: 0,
+            row_limit,
+            shortener: None,
             subscription,
             cursor: Cursor { lsn: start, is_in_transaction: false },
             pid,
@@ -127,6 +134,7 @@ impl StreamReader {
 
     pub(super) async fn read(&mut self, until: Until) -> Result<RawBatch, Fault> {
         loop {
+            self.finish_oversized_frame().await?;
             let scan = scan_frames(&self.buffer, self.cursor, until)
                 .map_err(|error| protocol_error(&self.host, error.0))?;
             if scan.complete_bytes > 0 {
@@ -141,12 +149,36 @@ impl StreamReader {
                     self.handle_control_message(tag, control)?;
                     continue;
                 }
+                Some((b'd', length)) if length > self.row_limit => {
+                    self.shortener =
+                        Some(Shortener::new(RowMessage::WalData, length, self.row_limit));
+                    continue;
+                }
                 Some((_, length)) => length - self.buffer.len(),
                 None => MIN_BUFFER_BYTES,
             };
             self.reserve(missing);
             self.fill().await?;
         }
+    }
+
+    /// Receives the rest of an oversized frame, if one has begun, and puts its shortened form at the
+    /// start of the buffer.
+    async fn finish_oversized_frame(&mut self) -> Result<(), Fault> {
+        while let Some(shortener) = &mut self.shortener {
+            let consumed = shortener.push(&self.buffer);
+            self.buffer.drain(..consumed.map_err(|error| protocol_error(&self.host, error))?);
+
+            if let Some(mut frame) = shortener.finish() {
+                frame.append(&mut self.buffer);
+                self.buffer = frame;
+                self.shortener = None;
+            } else {
+                self.buffer.reserve(MAX_BATCH_BYTES);
+                self.fill().await?;
+            }
+        }
+        Ok(())
     }
 
     /// Returns the highest LSN received on this connection.

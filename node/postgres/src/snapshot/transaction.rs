@@ -7,6 +7,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use postgres_protocol::message::backend::{DataRowBody, Message};
+use tidewire_node_core::cdc::oversized::omitted_bytes;
 use tidewire_node_core::cdc::snapshot::{Chunk, ChunkKind, ChunkRows, TableShape};
 use tidewire_node_core::cdc::visibility::Visibility;
 use tidewire_shared::{Fault, Lsn, RowKey, Scan};
@@ -160,9 +161,8 @@ async fn receive(
                 return Ok(Some(responses));
             }
             (Message::DataRow(row), Some((query, response))) => {
-                bytes += row.buffer().len();
                 let pushed = response.push(&row, *query, &mut ranges);
-                pushed.map_err(|error| protocol_error(&wire.host, error))?;
+                bytes += pushed.map_err(|error| protocol_error(&wire.host, error))?;
             }
             (Message::ReadyForQuery(_), _) => return Ok(Some(responses)),
             _ => {}
@@ -224,13 +224,13 @@ impl Response {
         Ok(Some(parse().ok_or_else(|| unreadable(&wire.host, "snapshot"))?))
     }
 
-    /// Adds a row. `ranges` is a buffer for the locations of its values.
+    /// Adds a row, and returns the size in which it was sent. `ranges` is a buffer for the locations of its values.
     fn push(
         &mut self,
         row: &DataRowBody,
         query: Query<'_>,
         ranges: &mut Vec<Option<Range<usize>>>,
-    ) -> std::io::Result<()> {
+    ) -> std::io::Result<usize> {
         ranges.clear();
         let mut columns = row.ranges();
         while let Some(range) = columns.next()? {
@@ -240,7 +240,10 @@ impl Response {
         let location = ranges.pop_if(|_| query.has_location);
         let is_skipped =
             ranges.pop_if(|_| query.has_filter).is_some_and(|it| value(&it) != Some(b"t"));
-        self.bytes += row.buffer().len();
+        // Values that were left out count, so that a chunk of oversized rows ends before its timeout.
+        let omitted: usize = ranges.iter().filter_map(|it| omitted_bytes(value(it)?)).sum();
+        let bytes = row.buffer().len() + omitted;
+        self.bytes += bytes;
         self.rows.skipped += usize::from(is_skipped);
         self.last_skipped = is_skipped.then(ChunkRows::default);
         let rows = self.last_skipped.as_mut().unwrap_or(&mut self.rows);
@@ -248,7 +251,7 @@ impl Response {
         if let Some(location) = location {
             rows.push_location(value(&location).unwrap_or_default());
         }
-        Ok(())
+        Ok(bytes)
     }
 
     /// The values of the `key` columns of the last row received, or else its `ctid`.

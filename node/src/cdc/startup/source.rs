@@ -116,7 +116,8 @@ impl SourceSide {
             epoch: assignment.epoch,
         };
         let own = assignment.shard.slot_name();
-        let source = Source::new(&spec, &owner.application_name())?;
+        let source =
+            Source::new(&spec, &owner.application_name())?.for_records_of(task.limits.record_bytes);
         Ok(Self {
             objects: SourceObjects::new(task, &assignment.shard)
                 .acknowledged(&assignment.acknowledged),

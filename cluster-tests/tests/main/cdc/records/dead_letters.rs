@@ -2,6 +2,7 @@
 
 use tidewire_cluster_tests::cdc::CdcBuilder;
 use tidewire_cluster_tests::prelude::*;
+use tidewire_testbed::fault_points::FaultPoints;
 
 use crate::cdc::support::{DEBEZIUM, assert_apply_fails, json_values, keys, while_writing};
 
@@ -45,6 +46,44 @@ fn oversized_record_is_dead_lettered() {
     assert!(counters["deadLetters"] == 1 && counters["insert"] == 5, "{counters}");
     let line = "wrote 1 change to dead-letter topic records-dead: table public.t at ";
     task.wait_for_log(&[line, "is over the limit of 20480"]);
+}
+
+#[test]
+fn oversized_value_is_left_out_on_every_path() -> Result<()> {
+    const BYTES: u64 = 100_000_000;
+    let env = vec![FaultPoints::flags("short_intervals,small_backlogs")];
+    let cluster = TestCluster::with(ClusterOptions { env, ..ClusterOptions::of(1, 1) })?;
+    let settings =
+        "snapshot: {mode: initial}\nsource.unchangedValues: fetch\nsource.catchUp: stream";
+    let task = with_dead_letters("huge").with(DEBEZIUM).with(settings);
+    let mut task = task.cluster(cluster).create();
+    let insert = |id| format!("INSERT INTO t VALUES ({id}, repeat('0123456789', {BYTES} / 10))");
+    let node = task.cluster.member("node-1")?.pid;
+    let peak_bytes = || process::status_number(node, "VmHWM").map(|kib| kib << 10);
+    let peak_before = peak_bytes()?;
+
+    // The value arrives in a snapshot, in the stream, as a fetched value, and in a backlog.
+    task.sql(&insert(1));
+    launch(&mut task, "");
+    task.catch_up();
+    task.sql(&insert(2));
+    task.sql("UPDATE t SET id = 1 WHERE id = 1");
+    task.catch_up();
+    task.pause();
+    task.update("source.catchUp: auto");
+    task.sql("CREATE TABLE other AS SELECT generate_series(1, 100000)");
+    task.sql(&insert(3));
+    task.resume();
+    task.wait_for_log(&["of WAL by SQL"]);
+
+    let letters = json_values(&task, "huge-dead");
+    let row =
+        |id| format!(r#"{{"new":{{"id":"{id}","note":"__tidewire_omitted_{BYTES}_bytes"}}}}"#);
+    assert_eq!(Vec::from_iter(letters.iter().map(|it| it["row"].clone())), [1, 2, 1, 3].map(row));
+    assert_mentions(&letters[0]["reason"].to_string(), &["column note", "limits.recordBytes"]);
+    let growth = peak_bytes()? - peak_before;
+    assert!(growth < BYTES, "the node has grown by {growth} bytes");
+    Ok(())
 }
 
 /// Every tenth row is oversized. Each row and each dead-letter part must appear exactly once.

@@ -8,6 +8,7 @@ use super::selection::Selection;
 use crate::cdc::batch::ChangeBatch;
 use crate::cdc::change::{Column, ColumnKind, OldRow, Operation, RowDefect};
 use crate::cdc::facts::ReplicaIdentity;
+use crate::cdc::oversized::omitted_bytes;
 use crate::cdc::pgoutput::{Rows, TupleColumn, TupleKind};
 use crate::cdc::relation::RelationColumn;
 
@@ -80,7 +81,7 @@ pub(super) fn copy(
     let mut images = copy_tuples(operation, rows, table, &selection.sent, charset, batch)?;
     let effective = match images.defect {
         Some(RowDefect::NoOldRow) if selection.filter.is_some() => Err(no_old_row()),
-        Some(RowDefect::FilterUndecidable(_)) => {
+        Some(defect) if defect.prevents_filtering() => {
             Ok(keep_undecidable(operation, images, operations))
         }
         _ => apply_filter(operation, images, selection, operations, batch),
@@ -230,10 +231,7 @@ fn copy_tuples(
 
 /// Combines the defects of both images, preferring one that prevents filter evaluation.
 fn worst_defect(old: Option<RowDefect>, new: Option<RowDefect>) -> Option<RowDefect> {
-    match (old, new) {
-        (_, Some(RowDefect::FilterUndecidable(_))) | (None, _) => new,
-        (Some(_), _) => old,
-    }
+    if new.is_some_and(RowDefect::prevents_filtering) { new } else { old.or(new) }
 }
 
 pub(super) fn end_of(columns: &[Column]) -> Result<u32, String> {
@@ -283,7 +281,8 @@ fn copy_tuple(
     batch.bytes.extend_from_slice(rows.consumed_since(from));
     if !is_utf8 {
         let failed = convert(start, first, charset, batch)?;
-        images.defect = worst_defect(images.defect, encoding_defect(&failed, table));
+        images.defect = worst_defect(images.defect, oversize_defect(&failed.oversized, table));
+        images.defect = worst_defect(images.defect, encoding_defect(&failed.invalid, table));
     }
     Ok(())
 }
@@ -293,26 +292,35 @@ fn needs_no_conversion(text: &[u8], charset: Option<&Charset>) -> bool {
     if charset.is_some() { text.is_ascii() } else { std::str::from_utf8(text).is_ok() }
 }
 
-/// Converts the tuple that was just copied to the batch's columns from `first` on. Returns the
-/// indexes of the values that could not be converted.
+/// The indexes of the values that could not be converted.
+#[derive(Default)]
+struct Unconverted {
+    invalid: Vec<usize>,
+    oversized: Vec<usize>,
+}
+
+/// Converts the tuple that was just copied to the batch's columns from `first` on.
 #[inline(never)]
 fn convert(
     mut rows: Rows<'_>,
     first: usize,
     charset: Option<&Charset>,
     batch: &mut ChangeBatch,
-) -> Result<Vec<usize>, String> {
-    let mut failed = Vec::new();
+) -> Result<Unconverted, String> {
+    let mut failed = Unconverted::default();
     for (index, column) in batch.columns.iter_mut().skip(first).enumerate() {
         let TupleColumn::Text(text) = rows.column()? else { continue };
         if column.kind != ColumnKind::Text || needs_no_conversion(text, charset) {
             continue;
         }
         let offset = batch.bytes.len();
-        *column = if charset.is_some_and(|charset| charset.decode(text, &mut batch.bytes)) {
+        *column = if let Some(length) = omitted_bytes(text) {
+            failed.oversized.push(index);
+            append_placeholder(length, &mut batch.bytes)?
+        } else if charset.is_some_and(|charset| charset.decode(text, &mut batch.bytes)) {
             Column::text(offset, batch.bytes.len() - offset)?
         } else {
-            failed.push(index);
+            failed.invalid.push(index);
             append_hex(text, &mut batch.bytes)?
         };
     }
@@ -326,6 +334,22 @@ fn encoding_defect(indexes: &[usize], table: &IncludedTable) -> Option<RowDefect
             indexes.first().and_then(|first| u16::try_from(*first).ok()).map(RowDefect::InvalidUtf8)
         }
     }
+}
+
+/// A value that was left out affects the same rows as an invalid one.
+fn oversize_defect(indexes: &[usize], table: &IncludedTable) -> Option<RowDefect> {
+    encoding_defect(indexes, table).map(|defect| match defect {
+        RowDefect::InvalidUtf8(column) => RowDefect::Oversized(column),
+        _ => RowDefect::FilterOnOversized,
+    })
+}
+
+/// Appends what a dead letter shows for a value that was left out.
+#[cold]
+pub(super) fn append_placeholder(length: usize, arena: &mut Vec<u8>) -> Result<Column, String> {
+    let offset = arena.len();
+    arena.extend_from_slice(format!("__tidewire_omitted_{length}_bytes").as_bytes());
+    Column::text(offset, arena.len() - offset)
 }
 
 #[cold]

@@ -21,6 +21,8 @@ pub(crate) enum Rejection {
         size: usize,
         limit: usize,
     },
+    /// A value was left out when the row was received. `None` if the row filter reads it.
+    Oversized(Option<usize>),
     /// The topic is compacted.
     NoKey,
     /// A NOT NULL column has the described value, which its schema cannot hold.
@@ -133,6 +135,17 @@ impl Rejection {
             Self::NoKey => (
                 "the table has no key, which its compacted topic requires".to_owned(),
                 "give the table a key, or route it to another topic",
+            ),
+            Self::Oversized(index) => (
+                format!(
+                    "the row is over four times limits.recordBytes, so the value of {} was not kept",
+                    index.map_or_else(
+                        || "a column in `where`".to_owned(),
+                        |index| format!("column {}", column(index))
+                    )
+                ),
+                "exclude the column, raise limits.recordBytes and the nodes' memory, or set \
+                 onBadRecord: {deadLetterTopic: …} to send the rest of such rows there",
             ),
             Self::TooLarge { size, limit } => (
                 format!("record of {size} bytes is over the limit of {limit}, framing included"),

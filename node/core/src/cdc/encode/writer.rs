@@ -82,6 +82,10 @@ impl<F: RecordFormat> RecordWriter<F> {
         }
         let written = match (row.change.defect, row.operation) {
             (Some(RowDefect::InvalidUtf8(column)), _) => Err(Rejection::InvalidUtf8(column.into())),
+            (Some(RowDefect::Oversized(column)), _) => {
+                Err(Rejection::Oversized(Some(column.into())))
+            }
+            (Some(RowDefect::FilterOnOversized), _) => Err(Rejection::Oversized(None)),
             (Some(RowDefect::NoOldRow), _) => Err(Rejection::NoOldRow),
             (Some(RowDefect::FilterUndecidable(column)), _) => {
                 Err(Rejection::FilterUndecidable(column.map(usize::from)))

@@ -12,6 +12,7 @@ use postgres_protocol::IsNull;
 use postgres_protocol::message::backend::{DataRowBody, Message};
 use postgres_protocol::message::frontend;
 use tidewire_node_core::cdc::catch_up::{Range, RangeOutcome, SourceState};
+use tidewire_node_core::cdc::oversized::RowMessage;
 use tidewire_shared::{Fault, FaultKind, Lsn};
 use tokio::time::Instant;
 
@@ -79,6 +80,7 @@ impl SlotCopy {
         let real = quote::literal(&subscription.slot)?;
         let copy = quote::literal(&name)?;
         let mut wire = source.open_wire().await?;
+        wire.row_kind = RowMessage::DecodedChange;
         let object = format!("slot {name}");
         if subscription.charset.is_some() {
             wire.disable_conversion(subscription.charset.clone()).await?;

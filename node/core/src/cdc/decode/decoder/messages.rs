@@ -11,13 +11,15 @@ use super::super::rows::{self, Images};
 use super::changes::append;
 use super::{Decoder, OpenTransaction};
 use crate::cdc::batch::ChangeBatch;
-use crate::cdc::change::{Column, Operation, Transaction, TransactionKind};
+use crate::cdc::change::{Column, Operation, RowDefect, Transaction, TransactionKind};
 use crate::cdc::facts::ReplicaIdentity;
+use crate::cdc::oversized::omitted_bytes;
 use crate::cdc::pgoutput::LogicalMessage;
 use crate::cdc::relation::{ColumnDetail, Purpose, Relation, RelationColumn};
 
 const TEXT: u32 = 25;
 const BYTEA: u32 = 17;
+const CONTENT_COLUMN: u16 = 1;
 
 impl Decoder {
     pub(super) fn logical_message(
@@ -79,8 +81,14 @@ fn copy(message: LogicalMessage<'_>, batch: &mut ChangeBatch) -> Result<Images, 
     let start = rows::end_of(&batch.columns)?;
     batch.columns.push(Column::text(batch.bytes.len(), message.prefix.len())?);
     batch.bytes.extend_from_slice(message.prefix.as_bytes());
-    batch.columns.push(rows::append_hex(message.content, &mut batch.bytes)?);
-    Ok(Images { old: start, new: start, ..Images::NONE })
+
+    let omitted = omitted_bytes(message.content);
+    batch.columns.push(match omitted {
+        Some(length) => rows::append_placeholder(length, &mut batch.bytes)?,
+        None => rows::append_hex(message.content, &mut batch.bytes)?,
+    });
+    let defect = omitted.is_some().then_some(RowDefect::Oversized(CONTENT_COLUMN));
+    Ok(Images { old: start, new: start, defect, ..Images::NONE })
 }
 
 fn relation(topic: u16) -> Relation {
