@@ -25,6 +25,7 @@ pub(super) fn observation(report: ShardReport) -> core::ShardObservation {
             ShardPhase::Failed => core::ShardPhase::Failed,
         },
         fault: report.fault,
+        has_progressed: report.caught_up || report.counters.records > 0,
         delay_ms: report.delay_ms,
         wal_bytes: report.wal_retained_bytes,
         durable_lsn,

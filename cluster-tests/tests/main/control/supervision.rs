@@ -62,3 +62,27 @@ fn liveness_check_fails_while_a_background_task_is_blocked() -> Result<()> {
     until("the check passes", || http("GET", &url, "").map(Some));
     Ok(())
 }
+
+#[test]
+fn task_whose_owners_keep_dying_fails_until_it_is_resumed() -> Result<()> {
+    const POINT: &str = "before_init_producer";
+    let mut task = super::support::disruptable("fatal", 1, 1).start();
+    task.insert(1..=1);
+    task.wait_for(|status| status["caughtUp"] == true);
+
+    task.cluster.kill("node-1")?;
+    for _ in 0..3 {
+        task.cluster.points.arm(POINT)?;
+        task.cluster.restart("node-1")?;
+        task.cluster.points.wait_hit(POINT)?;
+        task.cluster.kill("node-1")?;
+        task.cluster.poll("cluster status", |status| status["nodes"][0]["state"] == "gone")?;
+    }
+    task.cluster.restart("node-1")?;
+    task.wait_for_error("Failed", &["owners died", "node-1", "memory"]);
+
+    task.insert(2..=2);
+    task.resume();
+    assert_eq!(task.ids(), [1, 2]);
+    Ok(())
+}

@@ -46,6 +46,8 @@ pub struct ShardObservation {
     pub phase: ShardPhase,
     /// Why the shard is retrying or has failed.
     pub fault: Option<Fault>,
+    /// Whether the shard is caught up, or has delivered records under this epoch.
+    pub has_progressed: bool,
     /// Delay of the last durable record in milliseconds, or 0 when caught up.
     pub delay_ms: u64,
     /// Bytes of WAL retained by the slot, as last measured while streaming.

@@ -9,6 +9,7 @@ mod commands;
 mod connections;
 mod convergence;
 mod drills;
+mod dying_owners;
 mod files;
 mod isolation;
 mod leases;

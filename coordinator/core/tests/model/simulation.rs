@@ -9,8 +9,8 @@ use std::sync::Arc;
 use tidewire_coordinator_core::leader::routes::{ProbeResult, RoundId};
 use tidewire_coordinator_core::{
     Action, ClusterState, Command, CommandKind, Directive, DrainCause, NodeRegistration, Now,
-    Observed, PositionHint, Shard, ShardObservation, ShardPhase, Timing, WorkKind, admit, apply,
-    check, check_step, reconcile,
+    Observed, PositionHint, Shard, ShardObservation, ShardPhase, TaskAction, Timing, WorkKind,
+    admit, apply, check, check_step, reconcile,
 };
 use tidewire_shared::precheck::PrecheckReport;
 use tidewire_shared::spec::Delivery;
@@ -54,6 +54,8 @@ impl Process {
     }
 }
 
+type AmendReport = dyn FnMut(&NodeName, &ShardId, &mut ShardObservation);
+
 pub(crate) struct Cluster {
     pub(crate) state: ClusterState,
     pub(crate) observed: Observed,
@@ -78,6 +80,8 @@ pub(crate) struct Cluster {
     pub(crate) obstacles: BTreeMap<TaskId, Fault>,
     /// If set, replaces the error of every failed shard.
     pub(crate) failure: Option<Fault>,
+    /// Changes every report of a heartbeat.
+    pub(crate) amend_report: Box<AmendReport>,
     /// The time and description of every action that the leader executed.
     pub(crate) actions: Vec<(u64, String)>,
     /// The owner of every epoch issued so far.
@@ -102,6 +106,7 @@ impl Cluster {
             rejected_logins: BTreeSet::new(),
             obstacles: BTreeMap::new(),
             failure: None,
+            amend_report: Box::new(|_, _, _| ()),
             actions: Vec::new(),
             owners: BTreeMap::new(),
         };
@@ -236,6 +241,14 @@ impl Cluster {
         self.propose(CommandKind::CreateTask { task: self.task(number), spec });
     }
 
+    pub(crate) fn start_with(&mut self, number: u64, spec: Arc<TaskSpec>) {
+        self.create_with(number, spec);
+        self.propose(CommandKind::SetDesired {
+            task: self.task(number),
+            action: TaskAction::Start,
+        });
+    }
+
     pub(crate) fn fail(&mut self, task: u64, kind: FaultKind) {
         let task = self.task(task);
         for process in self.processes.values_mut() {
@@ -350,7 +363,10 @@ impl Cluster {
                     };
                     let fault = report.fault.map(|it| self.failure.clone().unwrap_or(it));
                     let fault = fault.or_else(|| self.obstacles.get(&id.task).cloned());
-                    (id.clone(), ShardObservation { tables: self.tables.clone(), fault, ..report })
+                    let mut report =
+                        ShardObservation { tables: self.tables.clone(), fault, ..report };
+                    (self.amend_report)(name, id, &mut report);
+                    (id.clone(), report)
                 })
                 .collect();
             self.observed.heartbeat(name, instance, shards, now_ms);
@@ -468,6 +484,7 @@ fn report(epoch: Epoch, fault: Option<FaultKind>, serial: u64, delay_ms: u64) ->
         epoch,
         phase,
         fault: fault.map(|kind| Fault::new(kind, "shard", "was told to fail")),
+        has_progressed: true,
         delay_ms,
         wal_bytes: 0,
         durable_lsn: Lsn(serial),

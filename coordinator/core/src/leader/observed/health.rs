@@ -85,9 +85,14 @@ impl Observed {
         (report.phase == ShardPhase::Synchronizing).then_some(report)
     }
 
-    /// Explains why no node runs the shard, if it is stranded, or its owner is gone or does not start it.
+    /// Explains why no node runs the shard: its owners keep dying, its owner is gone or does not start
+    /// it, or it is stranded.
     #[must_use]
     pub fn outage(&self, id: &ShardId, shard: &Shard, now_ms: u64) -> Option<Fault> {
+        if let Some(fault) = self.suspicion(id) {
+            return Some(fault);
+        }
+
         let owner = shard.assignment().map(|owner| &owner.node);
         if let Some(node) = owner.filter(|node| self.liveness(node, now_ms) == NodeLiveness::Gone) {
             let message =

@@ -5,12 +5,14 @@
 //! milliseconds on a monotonic clock that includes suspended time.
 
 mod health;
+mod suspects;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidewire_shared::version::Feature;
 use tidewire_shared::{Epoch, Fault, NodeName, ShardId, TaskId};
 
+use self::suspects::OwnerHistory;
 use super::action::{Action, Directive, WorkKind};
 use super::delay::ShardHealth;
 use super::files::Files;
@@ -62,6 +64,7 @@ pub struct Observed {
     pub(crate) checkpointed_ms: u64,
     pub(crate) sessions: BTreeMap<NodeName, Session>,
     pub(crate) health: BTreeMap<ShardId, ShardHealth>,
+    owner_histories: BTreeMap<ShardId, OwnerHistory>,
     released: BTreeMap<ShardId, Release>,
     pub(crate) prepared: BTreeMap<ShardId, (NodeName, u64)>,
     pub(crate) work: BTreeMap<(TaskId, WorkKind), WorkAttempts>,
@@ -85,6 +88,7 @@ impl Observed {
             checkpointed_ms: now_ms,
             sessions: BTreeMap::new(),
             health: BTreeMap::new(),
+            owner_histories: BTreeMap::new(),
             released: BTreeMap::new(),
             prepared: BTreeMap::new(),
             work: BTreeMap::new(),
@@ -126,6 +130,7 @@ impl Observed {
         self.ticked_ms = now_ms;
         self.files.compare(state);
         self.update_health(state, now_ms);
+        self.update_suspects(state, now_ms);
         let longest_ms = self.timing.revoke_repeat_ms.max(self.timing.repeat_ms);
         self.recent_actions.retain(|_, at_ms| now_ms.saturating_sub(*at_ms) < longest_ms);
         self.released

@@ -26,17 +26,22 @@ pub(super) struct Plan<'r> {
     candidates: Vec<Candidate>,
     /// The stored load of each node, counted on first use.
     loads: OnceCell<BTreeMap<&'r NodeName, u32>>,
+    /// The nodes on which a shard is starting, or is assigned in this round.
+    starting_on: BTreeSet<NodeName>,
     actions: Vec<Action>,
 }
 
 impl<'r> Plan<'r> {
     pub(super) fn new(state: &'r ClusterState, observed: &'r Observed, now: Now) -> Self {
+        let starting = observed.starting_shards(now.mono_ms);
+        let owners = starting.filter_map(|id| state.shard(id)?.assignment());
         let mut plan = Self {
             state,
             observed,
             now,
             candidates: candidates(state, observed, now.mono_ms),
             loads: OnceCell::new(),
+            starting_on: owners.map(|owner| owner.node.clone()).collect(),
             actions: Vec::new(),
         };
         for (id, (node, _)) in &observed.prepared {
@@ -107,6 +112,7 @@ impl<'r> Plan<'r> {
     pub(super) fn assign(&mut self, id: &ShardId, shard: &Shard) -> bool {
         let Some(candidate) = self.choose_node(id, shard) else { return false };
         self.add_load(&candidate.node);
+        self.starting_on.insert(candidate.node.clone());
         self.propose(CommandKind::Assign {
             shard: id.clone(),
             node: candidate.node,
@@ -149,8 +155,12 @@ impl<'r> Plan<'r> {
     pub(super) fn choose_node(&self, id: &ShardId, shard: &Shard) -> Option<Candidate> {
         let spec = self.state.task(&id.task)?.spec();
         let feature = self.state.newest_feature(spec);
-        let capable =
-            || self.candidates.iter().filter(|it| self.observed.supports(&it.node, feature));
+        let starts_alone = self.observed.must_start_alone(id);
+        let can_start = |it: &&Candidate| {
+            self.observed.supports(&it.node, feature)
+                && !(starts_alone && self.starting_on.contains(&it.node))
+        };
+        let capable = || self.candidates.iter().filter(can_start);
         let avoided = &self.avoided(id, shard);
         let prepared = self.observed.prepared.get(id).map(|(node, _)| node);
         let prepared = prepared.filter(|node| !avoided.contains(*node));

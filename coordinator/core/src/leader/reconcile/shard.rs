@@ -3,6 +3,7 @@
 //! | Situation | Action |
 //! |---|---|
 //! | unassigned, or owner lost | assign under the next epoch |
+//! | its owners keep dying | assign where no other shard is starting; then fail the task |
 //! | reported in the owner's heartbeat | none |
 //! | failed | record the failure; move the shard if it crashed |
 //! | node is missing a secret | move the shard |
@@ -35,14 +36,18 @@ pub(super) fn reconcile(plan: &mut Plan<'_>) {
         if plan.observed.files().retries(task, plan.now.wall_ms) {
             plan.propose(CommandKind::ClearFault { task: task.id().clone() });
         }
-        for (id, shard) in task.shards() {
-            match shard.assignment() {
-                Some(owner) => OwnedShard { id, task, shard, owner }.reconcile(plan),
-                None if plan.observed.should_run(task) => {
-                    plan.assign(&id, shard);
-                }
-                None => {}
+    }
+
+    // Suspects come last, so that they wait for the shards that start in this round.
+    let (suspects, others): (Vec<_>, Vec<_>) =
+        plan.state.shards().partition(|(id, ..)| plan.observed.must_start_alone(id));
+    for (id, task, shard) in others.into_iter().chain(suspects) {
+        match shard.assignment() {
+            Some(owner) => OwnedShard { id, task, shard, owner }.reconcile(plan),
+            None if plan.observed.should_run(task) => {
+                plan.assign(&id, shard);
             }
+            None => {}
         }
     }
 }
@@ -67,13 +72,7 @@ impl OwnedShard<'_> {
     fn reconcile(&self, plan: &mut Plan<'_>) {
         let wanted = plan.observed.should_run(self.task);
         if plan.is_lost(self.task, self.owner) {
-            // If no node is eligible, keep the assignment so that a returning owner can continue.
-            if wanted {
-                plan.assign(&self.id, self.shard);
-            } else {
-                self.release(plan);
-            }
-            return;
+            return if wanted { self.replace_owner(plan) } else { self.release(plan) };
         }
         if plan.observed.release_of(&self.id, self.shard).is_some() {
             return self.relocate(plan);
@@ -90,6 +89,21 @@ impl OwnedShard<'_> {
             Some(_) => {}
             None => self.assign(plan),
         }
+    }
+
+    /// If no node is eligible, this keeps the assignment, so that a returning owner can continue.
+    fn replace_owner(&self, plan: &mut Plan<'_>) {
+        let Some(fault) = plan.observed.reason_to_quarantine(&self.id) else {
+            plan.assign(&self.id, self.shard);
+            return;
+        };
+        plan.propose(CommandKind::TaskFailed {
+            shard: self.id.clone(),
+            epoch: self.shard.epoch(),
+            node: self.owner.node.clone(),
+            fault,
+            last_node: true,
+        });
     }
 
     /// Reassigns a shard that its owner has stopped, or releases it if that is not possible.

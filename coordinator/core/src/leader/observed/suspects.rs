@@ -1,0 +1,148 @@
+//! Finds the shard that makes its owners die, for example by exhausting their memory.
+//!
+//! A process that is killed reports nothing, and its shards move together. A shard is a suspect if
+//! its owner died before the shard had made progress. Suspects start one at a time on each node, so
+//! that the others make progress, and only the cause is left.
+
+use std::collections::BTreeMap;
+
+use tidewire_shared::{Epoch, Fault, FaultKind, NodeName, ShardId};
+
+use super::Observed;
+use crate::leader::liveness::NodeLiveness;
+use crate::state::cluster::ClusterState;
+use crate::state::task::shard::{Assignment, Shard};
+
+/// After this many deaths in a row, a shard starts only where no other shard is starting.
+const DEATHS_TO_START_ALONE: usize = 2;
+/// After this many deaths as its node's only suspect, a shard's task fails.
+const DEATHS_TO_FAIL: u32 = 3;
+/// How long a shard without progress keeps a suspect from starting on its node.
+const START_MS: u64 = 20_000;
+/// An owner that has run a shard for this long clears it, even without progress.
+const CLEAR_MS: u64 = 300_000;
+
+/// What is known about a shard's owners.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct OwnerHistory {
+    /// The nodes that have died since the shard last made progress, in order.
+    deaths: Vec<NodeName>,
+    /// In how many of those deaths the shard was the only suspect.
+    sole_deaths: u32,
+    epoch: Option<Epoch>,
+    /// When the leader first saw that epoch.
+    since_ms: u64,
+    status: Status,
+}
+
+/// The status of a shard under its current epoch.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Status {
+    /// It has made no progress yet.
+    #[default]
+    Starting,
+    /// An error explains why it makes no progress.
+    Waiting,
+    /// It has made progress.
+    Cleared,
+    /// Its owner has died, and that has been counted.
+    Counted,
+}
+
+impl Observed {
+    pub(super) fn update_suspects(&mut self, state: &ClusterState, now_ms: u64) {
+        let mut histories = std::mem::take(&mut self.owner_histories);
+        histories.retain(|id, _| {
+            state.shard(id).is_some() && state.task(&id.task).is_some_and(|it| self.should_run(it))
+        });
+
+        let mut suspects_by_node = BTreeMap::<&NodeName, Vec<ShardId>>::new();
+        for (id, _, shard) in state.shards().filter(|(_, task, _)| self.should_run(task)) {
+            let Some(owner) = shard.assignment() else { continue };
+            let history = histories.entry(id.clone()).or_default();
+            self.follow_owner(history, &id, shard, now_ms);
+            if history.status == Status::Starting && self.has_died(state, owner, now_ms) {
+                history.status = Status::Counted;
+                history.deaths.push(owner.node.clone());
+                suspects_by_node.entry(&owner.node).or_default().push(id);
+            }
+        }
+
+        for suspects in suspects_by_node.values() {
+            if let [only] = &suspects[..]
+                && let Some(history) = histories.get_mut(only)
+            {
+                history.sole_deaths += 1;
+            }
+        }
+        self.owner_histories = histories;
+    }
+
+    fn follow_owner(&self, history: &mut OwnerHistory, id: &ShardId, shard: &Shard, now_ms: u64) {
+        if history.epoch != Some(shard.epoch()) {
+            history.epoch = Some(shard.epoch());
+            history.since_ms = now_ms;
+            history.status = Status::Starting;
+        }
+        if history.status == Status::Cleared {
+            return;
+        }
+        let Some(report) = self.owner_report(id, shard) else { return };
+
+        let has_lasted = now_ms.saturating_sub(history.since_ms) >= CLEAR_MS
+            && self.has_live_owner(shard, now_ms);
+        if report.has_progressed || has_lasted {
+            history.status = Status::Cleared;
+            history.deaths.clear();
+            history.sole_deaths = 0;
+        } else if history.status != Status::Counted {
+            history.status =
+                if report.fault.is_some() { Status::Waiting } else { Status::Starting };
+        }
+    }
+
+    /// Whether the owner's process has ended without notice. Silence alone may be a network fault.
+    fn has_died(&self, state: &ClusterState, owner: &Assignment, now_ms: u64) -> bool {
+        let Some(node) = state.node(&owner.node) else { return false };
+        let has_closed = self.session(&owner.node).is_some_and(|it| it.closed_ms.is_some())
+            && self.liveness(&owner.node, now_ms) == NodeLiveness::Gone;
+        node.instance() != owner.instance || (has_closed && !node.is_draining())
+    }
+
+    /// Whether the shard may start only on a node where no other shard is starting.
+    pub(crate) fn must_start_alone(&self, id: &ShardId) -> bool {
+        self.owner_histories.get(id).is_some_and(|it| it.deaths.len() >= DEATHS_TO_START_ALONE)
+    }
+
+    /// Returns the shards that were assigned recently and have made no progress yet.
+    pub(crate) fn starting_shards(&self, now_ms: u64) -> impl Iterator<Item = &ShardId> {
+        let is_starting = move |it: &OwnerHistory| {
+            it.status == Status::Starting && now_ms.saturating_sub(it.since_ms) < START_MS
+        };
+        self.owner_histories.iter().filter(move |(_, it)| is_starting(it)).map(|(id, _)| id)
+    }
+
+    /// Returns the error of a shard whose owners keep dying.
+    pub(super) fn suspicion(&self, id: &ShardId) -> Option<Fault> {
+        if !self.must_start_alone(id) {
+            return None;
+        }
+
+        let nodes = Vec::from_iter(self.owner_histories[id].deaths.iter().map(NodeName::as_str));
+        let message = format!(
+            "its last {} owners died before it made progress ({})",
+            nodes.len(),
+            nodes.join(", ")
+        );
+        Some(Fault::new(FaultKind::Internal, format!("shard {}", id.index), message).remedy(
+            "check the logs of those nodes and of their kernel; if they ran out of memory, give \
+             them more or lower limits.recordBytes",
+        ))
+    }
+
+    /// Like [`Self::suspicion`], once no other shard can be the cause.
+    pub(crate) fn reason_to_quarantine(&self, id: &ShardId) -> Option<Fault> {
+        let is_cause = self.owner_histories.get(id)?.sole_deaths >= DEATHS_TO_FAIL;
+        if is_cause { self.suspicion(id) } else { None }
+    }
+}
