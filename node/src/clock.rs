@@ -1,6 +1,29 @@
-//! Converts between wall-clock time and monotonic time.
+//! Converts between the node's wall clock, its monotonic clock, and the leader's wall clock.
+
+use std::sync::atomic::{AtomicI64, Ordering};
 
 pub(crate) use tidewire_metrics::clock::{mono_ms, wall_ms as now_ms, wall_us as now_us};
+
+/// A smaller difference from the leader's clock may be the delay of a heartbeat.
+const MIN_OFFSET_MS: u64 = 10_000;
+
+/// The leader's wall-clock time at the origin of this node's monotonic clock, or 0 if unknown. Unlike the
+/// difference of the wall clocks, it stays valid when this node's wall clock is set.
+static LEADER_ORIGIN_MS: AtomicI64 = AtomicI64::new(0);
+
+/// Records the time that the leader has just sent.
+pub(crate) fn set_leader_time(wall_ms: i64) {
+    LEADER_ORIGIN_MS
+        .store(wall_ms.saturating_sub(ClockReading::now().monotonic_ms), Ordering::Relaxed);
+}
+
+/// Returns the leader's wall-clock time, if it is known to differ from this node's.
+pub(crate) fn differing_leader_time() -> Option<i64> {
+    let origin_ms = LEADER_ORIGIN_MS.load(Ordering::Relaxed);
+    let now = ClockReading::now();
+    let leader_ms = origin_ms.saturating_add(now.monotonic_ms);
+    (origin_ms != 0 && leader_ms.abs_diff(now.wall_ms) >= MIN_OFFSET_MS).then_some(leader_ms)
+}
 
 /// A simultaneous reading of both clocks. Durations use the monotonic one, which cannot be
 /// adjusted.

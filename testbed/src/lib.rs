@@ -18,6 +18,7 @@
 //! * [`shards`]: shard placement and delivery gaps of copy tasks.
 //! * [`oracle`]: compares committed PostgreSQL changes with the records in Kafka.
 //! * [`fault_points`]: pauses the binary at named points.
+//! * [`host_faults`]: wrong clocks and slow disks.
 //! * [`postgres_proxy`]: makes PostgreSQL behave like a managed service or a connection pooler.
 //! * [`request_faults`]: records and fails the requests that pass through a proxy.
 //! * [`proxy`]: injects failures between a Kafka client and its brokers.
@@ -37,6 +38,7 @@ pub mod document;
 pub mod dts_reader;
 pub mod fault_points;
 pub mod format_reader;
+pub mod host_faults;
 pub mod live;
 pub mod oracle;
 pub mod postgres_proxy;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::Serialize;
+use tidewire_client::node::is_notable_clock_offset;
 use tidewire_proto::admin::v1 as pb;
 use tidewire_tls::{TlsMode, insecure_warning};
 
@@ -68,6 +69,8 @@ pub(crate) struct NodeView {
     #[serde(skip_serializing_if = "Option::is_none")]
     rack: Option<String>,
     ip_addresses: Vec<String>,
+    /// How far the node's clock is ahead of the leader's. Null if unknown.
+    clock_offset_ms: Option<i64>,
 }
 
 impl From<pb::Node> for NodeView {
@@ -84,6 +87,7 @@ impl From<pb::Node> for NodeView {
             supported_version: node.supported_version,
             rack: node.rack,
             ip_addresses: node.ip_addresses,
+            clock_offset_ms: node.clock_offset_ms,
         }
     }
 }
@@ -176,13 +180,22 @@ fn version(version: Option<u32>) -> String {
     version.map_or_else(|| "unknown".to_owned(), |it| it.to_string())
 }
 
+fn clock_offset(ms: i64) -> String {
+    format!("{} {}", duration(ms.unsigned_abs()), if ms > 0 { "ahead" } else { "behind" })
+}
+
 pub(crate) fn node_table(nodes: &[NodeView], wide: bool) -> String {
+    let clocks_differ =
+        nodes.iter().filter_map(|it| it.clock_offset_ms).any(is_notable_clock_offset);
     Table::of(nodes)
         .column("NODE", |it| &it.id)
         .column("ADDRESS", |it| &it.address)
         .column("STATE", |it| &it.state)
         .column("SHARDS", |it| format!("{}/{}", it.tasks, it.capacity))
         .column("HEARTBEAT", |it| or_dash(it.last_heartbeat_ms.map(|ms| duration(ms) + " ago")))
+        .column_if(wide || clocks_differ, "CLOCK", |it| {
+            or_dash(it.clock_offset_ms.map(clock_offset))
+        })
         .column_if(wide, "VERSION", |it| &it.version)
         .column_if(wide, "PID", |it| &it.pid)
         .column_if(wide, "SUPPORTS", |it| version(it.supported_version))

@@ -244,6 +244,7 @@ fn node(
         pid: node.pid(),
         rack: location.rack,
         ip_addresses: location.ip_addresses,
+        clock_offset_ms: observed.session(node.name()).and_then(|it| it.clock.offset_ms),
     }
 }
 

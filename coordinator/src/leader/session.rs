@@ -153,6 +153,7 @@ impl Leader {
             readings.push((report.shard.clone(), reading));
             observations.insert(report.shard.clone(), observation(report));
         }
+        let wall_ms = clock::wall_ms();
         let acked_ms = self.handle.quorum_acked_ms();
         let now_ms = clock::mono_ms();
         let mut term = self.lock();
@@ -163,13 +164,20 @@ impl Leader {
         let state = self.handle.state();
         if may_renew(acked_ms, &self.timing, now_ms) {
             let stored = stored_checkpoints(&state, key, &observations);
-            let lease = Message::Lease(Lease { sequence: heartbeat.sequence, kept: stored });
+            let lease = Message::Lease(Lease {
+                sequence: heartbeat.sequence,
+                kept: stored,
+                sent_at_ms: Some(wall_ms),
+            });
             // If the node's queue is full, its lease is not renewed.
             drop(outbox.sender.try_send(Ok(ToNode { message: Some(lease) })));
         }
         let changed = term.observed.session(&key.node).is_none_or(|session| {
             session.shards.as_ref().is_none_or(|previous| shards_changed(previous, &observations))
         });
+        if let Some(sent_at_ms) = heartbeat.sent_at_ms {
+            term.observed.set_clock_offset(&key.node, sent_at_ms.saturating_sub(wall_ms));
+        }
         term.observed.heartbeat(&key.node, key.instance, observations, now_ms);
         term.reports.insert(key.node.clone(), reports);
         for (shard, reading) in readings {

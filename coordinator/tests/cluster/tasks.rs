@@ -223,7 +223,11 @@ async fn heartbeat_over_4_mib_renews_the_lease() {
         partitions: (0..20_000).map(progress).collect(),
         ..ShardReport::default()
     };
-    let heartbeat = from_node::Message::Heartbeat(Heartbeat { sequence: 1, shards: vec![report] });
+    let heartbeat = from_node::Message::Heartbeat(Heartbeat {
+        sequence: 1,
+        shards: vec![report],
+        sent_at_ms: None,
+    });
     outbound.send(FromNode { message: Some(heartbeat) }).await.expect("sent");
     loop {
         let received =

@@ -87,7 +87,7 @@ impl KafkaError {
             }
             None => Fault::new(kind, object, normalize_message(&self.text)),
         };
-        fault.remedy(remedy)
+        Fault { is_invalid_timestamp: self.code == Code::InvalidTimestamp, ..fault.remedy(remedy) }
     }
 
     /// Like [`Self::fault_at`], for an error that a fetch of one partition met.

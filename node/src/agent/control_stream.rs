@@ -15,7 +15,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
 use super::{Agent, cluster_id};
-use crate::clock::mono_ms;
+use crate::clock::{mono_ms, now_ms, set_leader_time};
 use crate::shard::Command;
 
 /// The reason why a session ended without an error.
@@ -186,7 +186,8 @@ impl Session<'_> {
         self.heartbeats += 1;
         self.sent.push_back((self.heartbeats, mono_ms()));
         let shards = self.agent.board.reports().into_iter().map(Into::into).collect();
-        let heartbeat = pb::Heartbeat { sequence: self.heartbeats, shards };
+        let heartbeat =
+            pb::Heartbeat { sequence: self.heartbeats, shards, sent_at_ms: Some(now_ms()) };
         send(&self.out, pb::from_node::Message::Heartbeat(heartbeat)).await
     }
 
@@ -208,6 +209,9 @@ impl Session<'_> {
             Message::Registered(_) => return Ok(None),
             Message::Lease(lease) => {
                 self.on_ack(lease.sequence);
+                if let Some(sent_at_ms) = lease.sent_at_ms {
+                    set_leader_time(sent_at_ms);
+                }
                 for persisted in &lease.kept {
                     self.agent.board.mark_persisted(persisted);
                 }

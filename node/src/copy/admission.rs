@@ -16,6 +16,7 @@ use tidewire_shared::{ByteSize, Fault, FaultKind, RetryClass};
 
 use super::slot::PartitionSlot;
 use super::state::CopyState;
+use crate::clock::differing_leader_time;
 use crate::runtime::kill::KillSwitch;
 use crate::runtime::meter::Meter;
 
@@ -52,6 +53,19 @@ pub(super) struct TargetTopic {
     pub(super) fixed: BTreeSet<&'static str>,
     /// The arrival time of the batch for which `limits` were last read again.
     pub(super) read_at_ms: i64,
+}
+
+impl TargetTopic {
+    /// Fails if a record violates a limit only by this node's clock. The task must then neither skip
+    /// the record nor relax the limit.
+    fn check_clock(&self, shape: RecordShape) -> Result<(), Fault> {
+        match differing_leader_time() {
+            Some(leader_ms) if self.limits.check(shape, leader_ms).is_none() => {
+                Err(Fault::wrong_clock(&format!("topic {}", self.copied.target)))
+            }
+            _ => Ok(()),
+        }
+    }
 }
 
 /// Checks the records of one pipeline.
@@ -151,6 +165,7 @@ impl Admission {
             timestamp: if self.restamps(record) { now_ms } else { record.timestamp.millis() },
         };
         while let Some(violation) = self.topics[slot.target].limits.check(shape, now_ms) {
+            self.topics[slot.target].check_clock(shape)?;
             if self.refresh_limits(slot.target, now_ms)? || self.relax(slot.target, violation)? {
                 continue;
             }

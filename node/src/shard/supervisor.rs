@@ -148,7 +148,7 @@ impl Supervisor {
     ) -> bool {
         let shard = &self.assignment.shard;
         let task = self.assignment.spec.name();
-        let mut fault = self.with_names(fault);
+        let mut fault = self.explain(fault);
         if !self.assignment.stores_acknowledgements {
             fault = fault.in_legacy_wording();
         }
@@ -233,14 +233,19 @@ impl Supervisor {
         if let Some(fault) = first.clone()
             && !self.stop.is_cancelled()
         {
-            self.meter.set_retrying(self.with_names(fault));
+            self.meter.set_retrying(self.explain(fault));
         }
         let last = pipeline.join().await;
         first.or_else(|| last.map(|fault| self.meter.with_blocking_cause(fault)))
     }
 
-    /// Adds the node's name or addresses where they matter, and the task name to the commands in the remedy.
-    fn with_names(&self, fault: Fault) -> Fault {
+    /// Adds the node's name, clock or addresses where they matter, and the task name to the commands in the remedy.
+    fn explain(&self, mut fault: Fault) -> Fault {
+        // A copy keeps the timestamps of its source. All others come from the node's clock.
+        let is_cdc = self.assignment.spec.as_postgres().is_some();
+        if is_cdc && fault.is_invalid_timestamp && !fault.is_wrong_clock() {
+            fault = Fault::wrong_clock(&fault.object);
+        }
         addresses::add_to_fault(fault)
             .on_node(&self.context.node)
             .of_task(self.assignment.spec.name())

@@ -5,7 +5,7 @@ use tidewire_shared::{Acknowledgement, Fault, FaultKind, Remedy};
 use super::mapping::{map_message, map_value, non_empty};
 use crate::task::v1 as pb;
 
-map_message!(Fault => pb::Fault { kind, object, message where non_empty, remedy, acknowledgement });
+map_message!(Fault => pb::Fault { kind, object, message where non_empty, remedy, acknowledgement, is_invalid_timestamp });
 map_value!(Remedy => String, |remedy| remedy.text().to_owned(), |text, _| Some(Self::from_text(text)));
 map_value!(FaultKind => String,
     |kind| <&str>::from(kind).to_owned(),

@@ -7,3 +7,9 @@ use tidewire_proto::admin::v1 as pb;
 pub fn is_absent(node: &pb::Node) -> bool {
     matches!(node.state.as_str(), "gone" | "silent")
 }
+
+/// Whether a difference from the leader's clock is more than the usual delay of a heartbeat.
+#[must_use]
+pub fn is_notable_clock_offset(ms: i64) -> bool {
+    ms.unsigned_abs() >= 2_000
+}

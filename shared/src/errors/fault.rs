@@ -25,6 +25,9 @@ pub struct Fault {
     /// the stored layout: the leader moves it into its own field of a command.
     #[serde(skip)]
     pub acknowledgement: Option<Box<Acknowledgement>>,
+    /// Whether the target does not accept a timestamp. It travels in shard reports, but is not stored.
+    #[serde(skip)]
+    pub is_invalid_timestamp: bool,
 }
 
 impl Fault {
@@ -32,7 +35,35 @@ impl Fault {
     pub fn new(kind: FaultKind, object: impl Into<String>, message: impl fmt::Display) -> Self {
         let object = object.into();
         let message = message.to_string();
-        Self { kind, object, message, remedy: Remedy::default(), acknowledgement: None }
+        Self {
+            kind,
+            object,
+            message,
+            remedy: Remedy::default(),
+            acknowledgement: None,
+            is_invalid_timestamp: false,
+        }
+    }
+
+    /// Creates the error for a node whose clock disagrees with the limits on timestamps of `topic`, which
+    /// is described like the object of an error.
+    #[must_use]
+    pub fn wrong_clock(topic: &str) -> Self {
+        let message =
+            format!("differs from the brokers' clocks by more than the limits of {topic}");
+        let fault = Self::new(FaultKind::NodeState, "clock", message).remedy(
+            Remedy::run("find the wrong clock, and synchronize it", "tidewire nodes list").or(
+                "if all clocks are right, raise the topic's message.timestamp.before.max.ms and \
+                 message.timestamp.after.max.ms",
+            ),
+        );
+        Self { is_invalid_timestamp: true, ..fault }
+    }
+
+    /// Whether this is the error of [`Self::wrong_clock`].
+    #[must_use]
+    pub fn is_wrong_clock(&self) -> bool {
+        self.kind == FaultKind::NodeState && self.is_invalid_timestamp
     }
 
     /// Sets the remedy.
@@ -68,7 +99,7 @@ impl Fault {
     /// Returns the retry policy for this error.
     #[must_use]
     pub fn retry_class(&self) -> RetryClass {
-        self.kind.retry_class()
+        if self.is_wrong_clock() { RetryClass::Connection } else { self.kind.retry_class() }
     }
 }
 
@@ -158,8 +189,8 @@ pub enum FaultKind {
     /// The target rejected the password, mechanism or certificate.
     /// Fix: Correct the credentials.
     TargetLogin,
-    /// An environment variable or file is missing on the node.
-    /// Fix: Provide it on every node.
+    /// An environment variable or file is missing on the node, or its clock is wrong.
+    /// Fix: Provide it on every node. A [wrong clock](../concepts/failover.md#wrong-clocks) is retried for longer.
     NodeState,
 }
 

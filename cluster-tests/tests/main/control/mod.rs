@@ -3,6 +3,7 @@
 mod alerts;
 mod api_clients;
 mod api_documents;
+mod clocks;
 mod cluster_identity;
 mod connections;
 mod coordinator_data;

@@ -84,6 +84,7 @@ mod tests {
             instance: 1,
             supported_version: 1,
             location: Default::default(),
+            clock: Default::default(),
             opened_ms: 0,
             flapping_since_ms: 0,
             closed_ms,

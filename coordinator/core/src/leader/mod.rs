@@ -9,6 +9,7 @@ pub mod delay;
 pub mod drill;
 pub mod files;
 pub mod liveness;
+pub mod node_clock;
 pub mod node_state;
 pub mod observed;
 pub mod phase;

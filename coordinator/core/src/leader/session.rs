@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use tidewire_shared::{Epoch, Fault, Lsn, ShardId, TableReport, TopicProblem};
 
+use super::node_clock::NodeClock;
 use crate::state::task::shard::PositionHint;
 
 /// Where a node says that it is. Only for display.
@@ -24,6 +25,8 @@ pub struct Session {
     pub supported_version: u32,
     /// Where the node is.
     pub location: Location,
+    /// The node's wall clock.
+    pub clock: NodeClock,
     /// When the session opened.
     pub opened_ms: u64,
     /// Start of the node's current run of short-lived sessions. Equals `opened_ms` if the previous
@@ -62,6 +65,13 @@ pub struct ShardObservation {
     pub tables: Vec<TableReport>,
     /// Empty unless this is a copy shard.
     pub topic_problems: Vec<TopicProblem>,
+}
+
+impl ShardObservation {
+    /// Whether the shard cannot write because of its node's clock.
+    pub(crate) fn has_wrong_clock(&self) -> bool {
+        self.fault.as_ref().is_some_and(Fault::is_wrong_clock)
+    }
 }
 
 /// The phase of a shard on its node.

@@ -182,6 +182,9 @@ pub fn rejected_record(topic: &str, partition: u32, size: usize, error: &KafkaEr
     if is_unknown(error.code) {
         return metadata_not_propagated(Side::Target, object);
     }
+    if error.code == Code::InvalidTimestamp && topic == crate::positions::TOPIC {
+        return Fault::wrong_clock(&object);
+    }
     error.fault(object)
 }
 

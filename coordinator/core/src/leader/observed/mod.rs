@@ -17,6 +17,7 @@ use super::action::{Action, Directive, WorkKind};
 use super::delay::ShardHealth;
 use super::files::Files;
 use super::liveness::{NodeLiveness, lease_expired, node_liveness};
+use super::node_clock::NodeClock;
 use super::routes::{ProbeResult, RoundId, Routes};
 use super::session::{Location, Session, ShardObservation, ShardPhase};
 use super::timing::{STABLE_INTERVAL_MS, Timing};
@@ -185,6 +186,7 @@ impl Observed {
             instance,
             supported_version,
             location: Location::default(),
+            clock: NodeClock::default(),
             opened_ms: now_ms,
             flapping_since_ms,
             closed_ms: None,
@@ -200,6 +202,13 @@ impl Observed {
     pub fn set_location(&mut self, node: &NodeName, location: Location) {
         if let Some(session) = self.sessions.get_mut(node) {
             session.location = location;
+        }
+    }
+
+    /// Records how far a node's clock is ahead of the leader's. Call this before [`Self::heartbeat`].
+    pub fn set_clock_offset(&mut self, node: &NodeName, offset_ms: i64) {
+        if let Some(session) = self.sessions.get_mut(node) {
+            session.clock.offset_ms = Some(offset_ms);
         }
     }
 
@@ -221,6 +230,9 @@ impl Observed {
         let session = self.sessions.get_mut(node).filter(|session| session.instance == instance);
         let Some(session) = session else { return };
         session.last_heartbeat_ms = now_ms;
+        session
+            .clock
+            .record_heartbeat(shards.values().any(ShardObservation::has_wrong_clock), now_ms);
         self.routes.record_reports(node, session.shards.as_ref(), &shards, now_ms);
         let misses_resource = |report: &ShardObservation| {
             report.phase == ShardPhase::Failed

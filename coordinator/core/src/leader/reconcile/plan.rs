@@ -28,6 +28,8 @@ pub(super) struct Plan<'r> {
     loads: OnceCell<BTreeMap<&'r NodeName, u32>>,
     /// The nodes on which a shard is starting, or is assigned in this round.
     starting_on: BTreeSet<NodeName>,
+    /// The nodes whose clocks are wrong.
+    wrong_clocks: Vec<NodeName>,
     actions: Vec<Action>,
 }
 
@@ -35,6 +37,8 @@ impl<'r> Plan<'r> {
     pub(super) fn new(state: &'r ClusterState, observed: &'r Observed, now: Now) -> Self {
         let starting = observed.starting_shards(now.mono_ms);
         let owners = starting.filter_map(|id| state.shard(id)?.assignment());
+        let wrong_clocks =
+            observed.sessions.iter().filter(|(_, it)| it.clock.is_wrong(now.mono_ms));
         let mut plan = Self {
             state,
             observed,
@@ -42,6 +46,7 @@ impl<'r> Plan<'r> {
             candidates: candidates(state, observed, now.mono_ms),
             loads: OnceCell::new(),
             starting_on: owners.map(|owner| owner.node.clone()).collect(),
+            wrong_clocks: wrong_clocks.map(|(node, _)| node.clone()).collect(),
             actions: Vec::new(),
         };
         for (id, (node, _)) in &observed.prepared {
@@ -181,13 +186,14 @@ impl<'r> Plan<'r> {
         choose(capable(), id, avoided).or_else(fallback).cloned()
     }
 
-    /// Returns the nodes in [`Self::failed_on`], and those that cannot reach the shard's source or
-    /// target.
+    /// Returns the nodes in [`Self::failed_on`], those that cannot reach the shard's source or
+    /// target, and those whose clocks are wrong.
     pub(super) fn avoided(&self, id: &ShardId, shard: &Shard) -> BTreeSet<NodeName> {
         let task = self.state.task(&id.task);
         let probes = task.and_then(|task| self.observed.routes.probes_of(task.spec()));
         let mut avoided = self.failed_on(id, shard);
         avoided.extend(probes.into_iter().flat_map(Probes::isolated_nodes).cloned());
+        avoided.extend(self.wrong_clocks.iter().cloned());
         avoided
     }
 

@@ -6,7 +6,7 @@
 //! | its owners keep dying | assign where no other shard is starting; then fail the task |
 //! | reported in the owner's heartbeat | none |
 //! | failed | record the failure; move the shard if it crashed |
-//! | node is missing a secret | move the shard |
+//! | node is missing a secret, or its clock is wrong | move the shard |
 //! | owner is draining | prepare the next owner, then revoke |
 //! | moving off an isolated owner | the same, but assign at once if Kafka fences the owner |
 //! | spec or held topics changed, or snapshot requested | reassign to the same owner under the next epoch |
@@ -86,6 +86,7 @@ impl OwnedShard<'_> {
             _ if self.owner.given != plan.state.revisions_of(self.task) => {
                 self.reassign_to_owner(plan)
             }
+            Some(report) if report.has_wrong_clock() => self.leave_wrong_clock(plan),
             Some(_) => {}
             None => self.assign(plan),
         }
@@ -204,6 +205,16 @@ impl OwnedShard<'_> {
             }
             _ => CommandKind::TaskFailed { shard, epoch, node, fault, last_node },
         });
+    }
+
+    /// Moves the shard if a better node can take it. Otherwise its owner keeps retrying.
+    fn leave_wrong_clock(&self, plan: &mut Plan<'_>) {
+        let avoided = plan.avoided(&self.id, self.shard);
+        let next = plan.choose_node(&self.id, self.shard);
+        if avoided.contains(&self.owner.node) && next.is_some_and(|it| !avoided.contains(&it.node))
+        {
+            self.revoke(plan);
+        }
     }
 
     /// Moves the shard off a draining node or to a requested node. Returns `false` if it may stay.
