@@ -117,6 +117,7 @@ async fn run(config: NodeConfig, shutdown: BoxFuture<'_, ()>) -> Result<(), Faul
         leader: leader.clone(),
         board: board.clone(),
         arbiters: Arbiters::start(&supervisor),
+        listings: Default::default(),
         lineage: LineageChecker::default(),
         lease: lease.clone(),
         log: log.clone(),

@@ -125,6 +125,8 @@ impl Feature {
     pub const ESCAPE_NAMES: Self = Self { version: 6, name: "`escapeNames`" };
     /// The key of that name in a CDC task.
     pub const ORACLE_TYPES: Self = Self { version: 6, name: "`format.oracleTypes`" };
+    /// Moving a shard to a node whose capacity only empty shards fill.
+    pub const EMPTY_SHARDS: Self = Self { version: 6, name: "moves that ignore empty shards" };
 }
 
 impl fmt::Display for Feature {

@@ -60,6 +60,8 @@ pub(crate) struct NodeView {
     address: String,
     state: String,
     tasks: u32,
+    /// How many of `tasks` have no partitions, and use no capacity.
+    empty_shards: u32,
     capacity: u32,
     /// Null until the current leader receives a heartbeat.
     last_heartbeat_ms: Option<u64>,
@@ -80,6 +82,7 @@ impl From<pb::Node> for NodeView {
             address: node.address,
             state: node.state,
             tasks: node.tasks,
+            empty_shards: node.empty_shards,
             capacity: node.capacity,
             last_heartbeat_ms: node.last_heartbeat_ms,
             version: node.version,
@@ -191,7 +194,10 @@ pub(crate) fn node_table(nodes: &[NodeView], wide: bool) -> String {
         .column("NODE", |it| &it.id)
         .column("ADDRESS", |it| &it.address)
         .column("STATE", |it| &it.state)
-        .column("SHARDS", |it| format!("{}/{}", it.tasks, it.capacity))
+        .column("SHARDS", |it| {
+            format!("{}/{}", it.tasks.saturating_sub(it.empty_shards), it.capacity)
+        })
+        .column_if(nodes.iter().any(|it| it.empty_shards > 0), "EMPTY", |it| &it.empty_shards)
         .column("HEARTBEAT", |it| or_dash(it.last_heartbeat_ms.map(|ms| duration(ms) + " ago")))
         .column_if(wide || clocks_differ, "CLOCK", |it| {
             or_dash(it.clock_offset_ms.map(clock_offset))

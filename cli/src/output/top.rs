@@ -61,6 +61,7 @@ struct NodeRow {
     name: String,
     state: String,
     shards: u32,
+    empty_shards: u32,
     capacity: u32,
     records_per_second: Option<f64>,
 }
@@ -127,6 +128,7 @@ impl TopView {
                 name: node.name.clone(),
                 state: node.state.clone(),
                 shards: node.tasks,
+                empty_shards: node.empty_shards,
                 capacity: node.capacity,
                 records_per_second: is_live(&node).then_some(rate),
             }
@@ -200,7 +202,9 @@ fn node_table(nodes: &[NodeRow]) -> String {
     Table::of(nodes)
         .column("NODE", |it| &it.name)
         .column("STATE", |it| &it.state)
-        .column("SHARDS", |it| format!("{}/{}", it.shards, it.capacity))
+        .column("SHARDS", |it| {
+            format!("{}/{}", it.shards.saturating_sub(it.empty_shards), it.capacity)
+        })
         .column("RECORDS/S", |it| rounded(it.records_per_second))
         .render_unwrapped()
 }

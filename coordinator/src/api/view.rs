@@ -218,25 +218,23 @@ pub(crate) fn leftovers(id: &TaskId, left: &Leftovers) -> pb::Leftovers {
 
 /// Returns the API views of all nodes and their loads.
 pub(crate) fn nodes(state: &ClusterState, observed: &Observed, now_ms: u64) -> Vec<pb::Node> {
-    let loads = state.loads();
-    let load = |it: &Node| loads.get(it.name()).copied().unwrap_or_default();
-    state.nodes().map(|it| node(state, observed, it, load(it), now_ms)).collect()
+    let assigned = state.loads();
+    let empty = observed.empty_shards(state);
+    let view = |it: &Node| {
+        let [tasks, empty_shards] =
+            [&assigned, &empty].map(|of| of.get(it.name()).copied().unwrap_or(0));
+        pb::Node { tasks, empty_shards, ..node(state, observed, it, now_ms) }
+    };
+    state.nodes().map(view).collect()
 }
 
-fn node(
-    state: &ClusterState,
-    observed: &Observed,
-    node: &Node,
-    load: u32,
-    now_ms: u64,
-) -> pb::Node {
+fn node(state: &ClusterState, observed: &Observed, node: &Node, now_ms: u64) -> pb::Node {
     let last_seen_ms = observed.session(node.name()).map(|session| session.last_heartbeat_ms);
     let location = observed.session(node.name()).map(|it| it.location.clone()).unwrap_or_default();
     pb::Node {
         name: node.name().to_string(),
         address: node.host().to_owned(),
         state: node_state(state, observed, node, now_ms).as_str().to_owned(),
-        tasks: load,
         capacity: node.capacity(),
         last_heartbeat_ms: last_seen_ms.map(|last_seen_ms| now_ms.saturating_sub(last_seen_ms)),
         version: node.version().to_owned(),
@@ -245,6 +243,7 @@ fn node(
         rack: location.rack,
         ip_addresses: location.ip_addresses,
         clock_offset_ms: observed.session(node.name()).and_then(|it| it.clock.offset_ms),
+        ..pb::Node::default()
     }
 }
 

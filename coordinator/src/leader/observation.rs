@@ -33,6 +33,7 @@ pub(super) fn observation(report: ShardReport) -> core::ShardObservation {
         record: report.record,
         tables: report.tables,
         topic_problems: report.topic_problems,
+        empty_shards: report.empty_shards,
     }
 }
 

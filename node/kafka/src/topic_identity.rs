@@ -3,6 +3,7 @@
 //! librdkafka keeps writing to a recreated topic without an error, so only the topic ID reveals the
 //! change.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tidewire_node_core::delivery::startup::{PinPolicy, TopicDifference};
@@ -15,7 +16,7 @@ use crate::topics::{Identity, Topics};
 /// Compares topics with their pinned identities.
 #[derive(Debug)]
 pub struct TopicIdentity {
-    topics: Topics,
+    topics: Arc<Topics>,
 }
 
 impl TopicIdentity {
@@ -25,7 +26,13 @@ impl TopicIdentity {
     ///
     /// `Configuration`, naming the property that librdkafka rejects.
     pub fn new(settings: &Settings) -> Result<Self, Fault> {
-        Ok(Self { topics: Topics::new(settings)? })
+        Ok(Self::with(Arc::new(Topics::new(settings)?)))
+    }
+
+    /// Uses an existing client.
+    #[must_use]
+    pub fn with(topics: Arc<Topics>) -> Self {
+        Self { topics }
     }
 
     /// Returns the client, for other requests.

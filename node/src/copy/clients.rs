@@ -26,6 +26,19 @@ impl Clients {
     }
 }
 
+/// A client that is dropped on a separate thread. librdkafka joins threads that may be blocked in DNS
+/// resolution, which would stall the supervision of all shards.
+#[derive(Default)]
+pub(super) struct DetachedClient(pub(super) Option<Arc<Topics>>);
+
+impl Drop for DetachedClient {
+    fn drop(&mut self) {
+        if let Some(topics) = self.0.take() {
+            std::thread::spawn(move || drop(topics));
+        }
+    }
+}
+
 /// Client settings and admin clients for one cluster.
 #[derive(Clone)]
 pub(crate) struct ClusterClient {

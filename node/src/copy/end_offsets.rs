@@ -15,7 +15,7 @@ use tidewire_shared::report::{PartitionProgress, ShardReport};
 use tidewire_shared::spec::KafkaTask;
 use tidewire_shared::{Fault, FaultKind, TaskSpec};
 
-use super::clients::source_settings;
+use super::clients::{DetachedClient, source_settings};
 use super::state::CopyState;
 use crate::clock::ClockReading;
 use crate::runtime::meter::Meter;
@@ -31,7 +31,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) async fn monitor(task: &TaskSpec, meter: &Meter, state: &CopyState) {
     let TaskSpec::KafkaToKafka(task) = task else { return std::future::pending().await };
     let mut before = meter.report();
-    let mut client = Client(None);
+    let mut client = DetachedClient(None);
     let mut waiting = WaitingRecords::default();
     let brokers = task.source.brokers.join(",");
     loop {
@@ -51,7 +51,7 @@ pub(crate) async fn monitor(task: &TaskSpec, meter: &Meter, state: &CopyState) {
                 Err(fault) => tracing::debug!(%fault, "could not fetch the source end offsets"),
             }
         } else {
-            client = Client(None);
+            client = DetachedClient(None);
         }
         before = now;
     }
@@ -63,18 +63,6 @@ fn is_stalled(before: &ShardReport, now: &ShardReport) -> bool {
     let mut partitions = before.partitions.iter().zip(&now.partitions);
     (!now.caught_up && !now.partitions.is_empty() && before.position == now.position)
         || partitions.any(|(old, new)| old.source > old.durable && old.durable == new.durable)
-}
-
-/// A source client that is dropped on a separate thread. librdkafka joins threads that may be
-/// blocked in DNS resolution, which would stall the supervision of all shards.
-struct Client(Option<Arc<Topics>>);
-
-impl Drop for Client {
-    fn drop(&mut self) {
-        if let Some(topics) = self.0.take() {
-            std::thread::spawn(move || drop(topics));
-        }
-    }
 }
 
 /// The answer of the source brokers.
@@ -89,7 +77,7 @@ struct Poll {
 
 async fn poll(
     task: &KafkaTask,
-    client: &mut Client,
+    client: &mut DetachedClient,
     mut partitions: Vec<PartitionProgress>,
     cut_over_ids: BTreeMap<String, (i64, i64)>,
 ) -> Result<Poll, Fault> {

@@ -135,12 +135,11 @@ impl SourceTopicsMonitor {
         Ok(())
     }
 
-    /// Returns whether this topic list adds work for the shard or changes the number of active
-    /// shards.
+    /// Returns whether this topic list adds work for the shard or changes which shards are empty.
     fn needs_rebuild(&self, topics: &[SourceTopic]) -> Result<bool, Fault> {
         let current = self.layout.refreshed(topics)?;
-        // The number of active shards determines each shard's share of the rate limits.
-        Ok(current.active_shards() != self.layout.active_shards()
+        // The other shards share the rate limits, and the first of them synchronizes the metadata.
+        Ok(current.empty_shards() != self.layout.empty_shards()
             || current.has_more_than(&self.layout))
     }
 

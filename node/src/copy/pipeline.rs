@@ -3,12 +3,28 @@
 use tidewire_shared::Fault;
 
 use super::delivery::CopyWriter;
+use super::empty_shard::EmptyShard;
 use super::map_keeper::MapKeeper;
 use super::monitor::SourceTopicsMonitor;
 use super::read::{ReadAhead, Reader};
 use crate::runtime::delivery::DeliveryThread;
 use crate::runtime::monitor::TargetMonitor;
 use crate::runtime::pipeline::{Pipeline, spawn_delivery, spawn_thread};
+
+/// The result of a copy shard's startup.
+pub(crate) enum CopyShard {
+    Active(Box<CopyParts>),
+    Empty(Box<EmptyShard>),
+}
+
+impl CopyShard {
+    pub(crate) fn start(self) -> Result<Pipeline, Fault> {
+        match self {
+            Self::Active(parts) => build_copy(*parts),
+            Self::Empty(shard) => Ok(shard.start()),
+        }
+    }
+}
 
 /// The components of a copy pipeline.
 pub(crate) struct CopyParts {
@@ -23,7 +39,7 @@ pub(crate) struct CopyParts {
 
 /// Starts a copy pipeline, in which the reader feeds the delivery thread directly, without decoding
 /// or encoding. Both are threads because Kafka calls block.
-pub(crate) fn build_copy(parts: CopyParts) -> Result<Pipeline, Fault> {
+fn build_copy(parts: CopyParts) -> Result<Pipeline, Fault> {
     let kill = parts.delivery.kill.clone();
     let (sender, batches) = ReadAhead::channel();
     let delivery_done = spawn_delivery(parts.delivery, batches)?;

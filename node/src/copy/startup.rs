@@ -23,8 +23,10 @@ use tidewire_shared::{Clearing, ClusterId, Fault, FaultKind, KafkaPosition, Node
 
 use super::admission::producer_capacity;
 use super::clients::{Clients, source_settings, unless_refused};
+use super::empty_shard::EmptyShard;
+use super::listing::TopicListing;
 use super::monitor::SourceIdentity;
-use super::pipeline::CopyParts;
+use super::pipeline::CopyShard;
 use super::positions::final_positions;
 use super::state::CopyState;
 use crate::lease::Lease;
@@ -55,6 +57,7 @@ pub(crate) struct KafkaStartup<'a> {
     /// The target topics that have more than one replica.
     replicated: BTreeSet<String>,
     log_lines: Vec<String>,
+    listing: TopicListing,
     state: CopyState,
 }
 
@@ -81,6 +84,7 @@ impl<'a> KafkaStartup<'a> {
             facts: Vec::new(),
             replicated: BTreeSet::new(),
             log_lines: Vec::new(),
+            listing: TopicListing::default(),
             state,
         })
     }
@@ -91,6 +95,23 @@ impl<'a> KafkaStartup<'a> {
             self.source.default_to_rack(rack);
         }
         self
+    }
+
+    /// Shares a listing of the source's topics with the task's other shards.
+    pub(crate) fn sharing(self, listing: TopicListing) -> Self {
+        Self { listing, ..self }
+    }
+
+    /// Closes all clients of a shard that has nothing to copy. `serial` identifies its claim.
+    fn into_empty_shard(self, serial: u64, meter: &Meter) -> EmptyShard {
+        let Self { layout, source, listing, mut target, clients, .. } = self;
+        target.report_claim(serial, meter);
+        target.is_confirmed = false;
+        tokio::task::spawn_blocking(move || drop((target, clients)));
+        listing.close_own_client();
+
+        meter.log().info("waiting for partitions");
+        EmptyShard { layout, source, listing, meter: meter.clone() }
     }
 
     async fn clients(&mut self) -> Result<Clients, Fault> {
@@ -305,7 +326,7 @@ fn bounds(topics: &Topics, partitions: &[(&str, u32)]) -> Result<Vec<PartitionFa
 
 impl RouteStartup for KafkaStartup<'_> {
     type Position = KafkaPosition;
-    type Parts = Box<CopyParts>;
+    type Parts = CopyShard;
 
     fn target(&mut self) -> &mut TargetSide {
         &mut self.target
@@ -445,7 +466,17 @@ impl RouteStartup for KafkaStartup<'_> {
         meter: &Meter,
         lease: Lease,
     ) -> Result<Self::Parts, Fault> {
+        // The partitions of deleted and cut-over topics are only in the position.
+        let mut recorded = start.claim.position.topics.values();
+        if self.layout.is_shard_empty() && recorded.all(|topic| topic.partitions.is_empty()) {
+            return Ok(CopyShard::Empty(Box::new(
+                self.into_empty_shard(start.claim.serial, meter),
+            )));
+        }
+
         let clients = self.clients().await?;
+        self.listing.lend(&clients.source);
+        meter.update(|report| report.empty_shards = self.layout.other_empty_shards());
         let parts = parts::PipelineBuilder {
             task: self.task,
             ids: (self.cluster, self.task_id),
@@ -458,7 +489,7 @@ impl RouteStartup for KafkaStartup<'_> {
             meter,
             state: self.state,
         };
-        parts.build(self.target, lease).await.map(Box::new)
+        parts.build(self.target, lease).await.map(|parts| CopyShard::Active(Box::new(parts)))
     }
 }
 

@@ -364,6 +364,16 @@ impl TargetSide {
         })
     }
 
+    /// Reports the location of the committed claim with this serial, if there are transactions.
+    pub(crate) fn report_claim(&self, serial: u64, meter: &Meter) {
+        let offset = self.producer.as_ref().and_then(|producer| producer.marked_offset());
+        if let Some((offset, read)) = offset.zip(self.read.as_ref()) {
+            let hint =
+                PositionHint { topic_id: read.topic_id, partition: read.partition, offset, serial };
+            meter.update(|report| report.position = Some(hint));
+        }
+    }
+
     /// Creates the sink for these topics. `serial` identifies the shard's claim.
     pub(crate) async fn sink(
         &mut self,
@@ -383,7 +393,7 @@ impl TargetSide {
                 let node = self.node.clone();
                 let meter = meter.clone();
                 let kill = kill.clone();
-                Ok(Sink::Leased(LeasedSink { producer, task, node, meter, lease, kill }))
+                Ok(Sink::Leased(Box::new(LeasedSink { producer, task, node, meter, lease, kill })))
             }
         }
     }
@@ -392,11 +402,12 @@ impl TargetSide {
     /// that are no longer written to are excluded, so they may be deleted.
     pub(crate) fn monitor<P: SourcePosition>(
         &self,
+        client: TopicIdentity,
         claim: &PositionEntry<P>,
         written: &[SinkTopic],
         policy: PinPolicy,
         (meter, kill, ended): (&Meter, &KillSwitch, Receiver<()>),
-    ) -> Result<TargetMonitor, Fault> {
+    ) -> TargetMonitor {
         let written: BTreeSet<&str> = written.iter().map(|topic| topic.name.as_str()).collect();
         let pins = claim.topics.iter().filter(|pin| written.contains(pin.name.as_str()));
         let identity = |pin: &TopicPin| Identity {
@@ -405,15 +416,15 @@ impl TargetSide {
             partitions: pin.partitions,
             fully_replicated: true,
         };
-        Ok(TargetMonitor {
-            identity: TopicIdentity::new(&self.settings)?,
+        TargetMonitor {
+            identity: client,
             pins: pins.map(identity).collect(),
             policy,
             log_ends: self.log_ends.clone(),
             meter: meter.clone(),
             kill: kill.clone(),
             ended,
-        })
+        }
     }
 
     fn fenced_sink(
@@ -423,10 +434,9 @@ impl TargetSide {
         meter: &Meter,
         lease: Lease,
     ) -> Result<Box<FencedSink>, Fault> {
+        self.report_claim(serial, meter);
         let mut producer = self.producer.take().ok_or_else(step_out_of_order)?;
-        let mut positions = self.writer(&mut *producer)?;
-        let claimed = positions.committed_hint(&*producer, serial);
-        meter.update(|report| report.position = claimed.or(report.position));
+        let positions = self.writer(&mut *producer)?;
         let topics =
             topics.iter().map(|it| producer.register_topic(&it.name, it.compression)).collect();
         Ok(Box::new(FencedSink {

@@ -20,7 +20,8 @@ use super::supervisor::{NodeContext, no_cluster};
 use crate::cdc::pipeline::{PostgresParts, build_postgres};
 use crate::cdc::startup::{PostgresStartup, warm_up};
 use crate::cdc::state::{CdcState, Neighbours};
-use crate::copy::pipeline::{CopyParts, build_copy};
+use crate::copy::listing::TopicListing;
+use crate::copy::pipeline::CopyShard;
 use crate::copy::startup::KafkaStartup;
 use crate::copy::state::CopyState;
 use crate::lease::Lease;
@@ -39,6 +40,7 @@ const CONFIRM_RETRY_INTERVAL: Duration = Duration::from_millis(300);
 pub(super) struct ShardState {
     /// Stays empty unless this is a copy shard.
     pub(super) copy: CopyState,
+    listing: TopicListing,
     /// Stays empty unless this is a CDC shard.
     cdc: CdcState,
     neighbours: Neighbours,
@@ -49,6 +51,7 @@ impl ShardState {
     pub(super) fn new(assignment: &Assignment, context: &NodeContext) -> Self {
         Self {
             copy: CopyState::new(assignment),
+            listing: context.listings.of_task(&assignment.shard.task),
             cdc: CdcState::default(),
             neighbours: Neighbours {
                 known_topics: tokio::sync::watch::Sender::new(None),
@@ -87,7 +90,7 @@ pub(super) async fn start(
 ) -> Result<Parts, StartError> {
     let cluster = context.cluster.borrow().clone().ok_or_else(no_cluster)?;
     let node = &context.node;
-    let ShardState { copy, cdc, neighbours, spare } = state;
+    let ShardState { copy, listing, cdc, neighbours, spare } = state;
     let lease = context.lease.fresh_handle();
     // Box the large startup future so that its memory is freed while the pipeline runs.
     match &assignment.spec {
@@ -105,7 +108,8 @@ pub(super) async fn start(
         }
         TaskSpec::KafkaToKafka(task) => {
             let route = KafkaStartup::new(task, assignment, &cluster, node, copy.clone())?
-                .in_rack(context.rack.as_deref());
+                .in_rack(context.rack.as_deref())
+                .sharing(listing.clone());
             let driver = StartupDriver { assignment, context, lease, route };
             Box::pin(driver.run(meter, path, spare, is_retry)).await.map(Parts::Kafka)
         }
@@ -352,7 +356,7 @@ fn step_name<P: StoredPosition>(step: &Step<P>) -> &'static str {
 /// The components of a pipeline, created by the startup sequence.
 pub(crate) enum Parts {
     Postgres(Box<PostgresParts>),
-    Kafka(Box<CopyParts>),
+    Kafka(CopyShard),
 }
 
 /// Builds and starts a pipeline.
@@ -363,7 +367,7 @@ pub(crate) fn build(
 ) -> Result<Pipeline, Fault> {
     match parts {
         Parts::Postgres(parts) => build_postgres(*parts, source, codec),
-        Parts::Kafka(parts) => build_copy(*parts),
+        Parts::Kafka(shard) => shard.start(),
     }
 }
 

@@ -15,6 +15,7 @@ use crate::addresses;
 use crate::arbiters::Arbiters;
 use crate::clock::{mono_ms, now_ms};
 use crate::copy::end_offsets;
+use crate::copy::listing::TopicListings;
 use crate::leader::Leader;
 use crate::lease::Lease;
 use crate::runtime::assignment::Assignment;
@@ -37,6 +38,7 @@ pub(crate) struct NodeContext {
     pub(crate) lease: Lease,
     pub(crate) log: TaskLog,
     pub(crate) lineage: LineageChecker,
+    pub(crate) listings: TopicListings,
 }
 
 impl NodeContext {

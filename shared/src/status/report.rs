@@ -61,6 +61,8 @@ pub struct ShardReport {
     pub reads_by_sql: bool,
     /// Set once a streaming CDC shard has inspected the hosts of its source.
     pub source_failover: Option<SourceFailover>,
+    /// The shards of a copy task that have no partitions, counted from its first current shard.
+    pub empty_shards: Vec<u32>,
 }
 
 impl ShardReport {
@@ -92,6 +94,7 @@ impl ShardReport {
             data_path: DataPath::Auto,
             reads_by_sql: false,
             source_failover: None,
+            empty_shards: Vec::new(),
         }
     }
 }

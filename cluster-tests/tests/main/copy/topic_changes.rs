@@ -105,3 +105,29 @@ fn renaming_target_topic_requires_rewind() {
     task.prove_renamed(&["orders"], |topic| format!("dr.{topic}"));
     assert_eq!(task.prove(&["orders"]), 10, "the previous target topic must not change");
 }
+
+#[test]
+fn empty_shards_use_no_capacity_until_they_get_partitions() -> Result<()> {
+    let node_args = vec!["--capacity=1".to_owned()];
+    let cluster = TestCluster::with(ClusterOptions { node_args, ..ClusterOptions::of(1, 1) })?;
+    let task = CopyTask::between(Broker::lease(), Broker::lease(), cluster);
+    let wait_for_empty_shards = |count: u32| {
+        task.cluster.poll("cluster status", |status| status["nodes"][0]["emptyShards"] == count)
+    };
+    fill(&task.source, "orders", 1, 5);
+    task.start("shards: 4");
+    wait_for_empty_shards(3)?;
+
+    let node = task.cluster.member("node-1")?.pid;
+    until("only one shard has a delivery thread", || {
+        let threads = std::fs::read_dir(format!("/proc/{node}/task"))?.flatten();
+        let names = threads.flat_map(|thread| std::fs::read_to_string(thread.path().join("comm")));
+        anyhow::Ok(names.filter(|name| name.trim() == "deliver").count() == 1)
+    });
+
+    task.source.create_topic("clicks", 4, &[])?;
+    task.source.send("clicks", &[0, 1, 2, 3].map(|partition| super::record_in(partition, "click")));
+    wait_for_empty_shards(0)?;
+    assert_eq!(task.prove(&["orders", "clicks"]), 9);
+    Ok(())
+}

@@ -1,4 +1,5 @@
-//! Deterministic shard placement on the least loaded node with free capacity.
+//! Deterministic shard placement. Among the nodes with free capacity, a shard goes to the one with the
+//! fewest shards of its task, and then to the least loaded.
 //!
 //! Placement is sticky because shards with a live owner are not considered here. A rendezvous hash
 //! breaks ties between equally loaded nodes, so that shards do not all prefer the same node.
@@ -12,6 +13,9 @@ use super::liveness::NodeLiveness;
 use super::observed::Observed;
 use crate::state::cluster::ClusterState;
 
+/// How many empty shards may be starting on a full node. Each has connections until it has started.
+const EMPTY_SHARD_STARTS: u32 = 8;
+
 /// A node that accepts shards, with its planned load.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Candidate {
@@ -21,7 +25,7 @@ pub struct Candidate {
     pub instance: u64,
     /// Maximum number of shards.
     pub capacity: u32,
-    /// Number of shards assigned or about to be assigned.
+    /// Number of shards assigned or about to be assigned, without those that run empty.
     pub load: u32,
 }
 
@@ -38,7 +42,7 @@ impl Candidate {
 /// process. They are ordered by name.
 #[must_use]
 pub fn candidates(state: &ClusterState, observed: &Observed, now_ms: u64) -> Vec<Candidate> {
-    let loads = state.loads();
+    let loads = observed.loads(state);
     state
         .nodes()
         .filter(|node| !node.is_draining())
@@ -55,19 +59,47 @@ pub fn candidates(state: &ClusterState, observed: &Observed, now_ms: u64) -> Vec
         .collect()
 }
 
+/// A shard that needs a node.
+#[derive(Clone, Debug)]
+pub struct Placement<'a> {
+    /// The shard.
+    pub shard: &'a ShardId,
+    /// Whether it is known to have no partitions.
+    pub is_empty: bool,
+    /// The node of each other shard of its task that is not empty.
+    pub siblings: Vec<&'a NodeName>,
+}
+
+impl<'a> Placement<'a> {
+    /// Describes a shard that needs capacity, whatever the rest of its task does.
+    #[must_use]
+    pub fn of(shard: &'a ShardId) -> Self {
+        Self { shard, is_empty: false, siblings: Vec::new() }
+    }
+}
+
 /// Returns the best node for a shard, or `None` if all are full or in `avoid`.
 #[must_use]
 pub fn choose<'c>(
     candidates: impl IntoIterator<Item = &'c Candidate>,
-    shard: &ShardId,
+    placement: &Placement<'_>,
     avoid: &BTreeSet<NodeName>,
 ) -> Option<&'c Candidate> {
+    let extra = if placement.is_empty { EMPTY_SHARD_STARTS } else { 0 };
+    let siblings =
+        |it: &Candidate| placement.siblings.iter().filter(|node| ***node == it.node).count();
     candidates
         .into_iter()
-        .filter(|candidate| candidate.load < candidate.capacity && !avoid.contains(&candidate.node))
+        .filter(|candidate| {
+            candidate.load < candidate.capacity.saturating_add(extra)
+                && candidate.capacity > 0
+                && !avoid.contains(&candidate.node)
+        })
         .min_by(|a, b| {
-            let weight = |candidate: &Candidate| Reverse(weight(shard, &candidate.node));
-            a.cmp_utilization(b)
+            let weight = |candidate: &Candidate| Reverse(weight(placement.shard, &candidate.node));
+            siblings(a)
+                .cmp(&siblings(b))
+                .then_with(|| a.cmp_utilization(b))
                 .then_with(|| weight(a).cmp(&weight(b)))
                 .then_with(|| a.node.cmp(&b.node))
         })
@@ -100,7 +132,8 @@ mod tests {
     #[test]
     fn lowest_utilization_wins() {
         let nodes = [candidate("small", 2, 4), candidate("large", 10, 100)];
-        let chosen = choose(&nodes, &shard(0), &BTreeSet::new()).expect("an eligible node");
+        let chosen =
+            choose(&nodes, &Placement::of(&shard(0)), &BTreeSet::new()).expect("an eligible node");
         assert_eq!(chosen.node.as_str(), "large");
     }
 
@@ -108,8 +141,11 @@ mod tests {
     fn full_and_avoided_nodes_are_skipped() {
         let nodes = [candidate("full", 4, 4), candidate("crashed", 0, 4)];
         let avoid = BTreeSet::from(["crashed".parse().expect("name")]);
-        assert_eq!(choose(&nodes, &shard(0), &avoid), None);
-        assert_eq!(choose(&[candidate("none", 0, 0)], &shard(0), &BTreeSet::new()), None);
+        assert_eq!(choose(&nodes, &Placement::of(&shard(0)), &avoid), None);
+        assert_eq!(
+            choose(&[candidate("none", 0, 0)], &Placement::of(&shard(0)), &BTreeSet::new()),
+            None
+        );
     }
 
     #[test]
@@ -119,9 +155,10 @@ mod tests {
         reversed.reverse();
         let mut chosen = std::collections::BTreeMap::<NodeName, u32>::new();
         for index in 0..300 {
-            let first = choose(&nodes, &shard(index), &BTreeSet::new()).expect("an eligible node");
-            let again =
-                choose(&reversed, &shard(index), &BTreeSet::new()).expect("an eligible node");
+            let first = choose(&nodes, &Placement::of(&shard(index)), &BTreeSet::new())
+                .expect("an eligible node");
+            let again = choose(&reversed, &Placement::of(&shard(index)), &BTreeSet::new())
+                .expect("an eligible node");
             assert_eq!(first.node, again.node);
             *chosen.entry(first.node.clone()).or_default() += 1;
         }

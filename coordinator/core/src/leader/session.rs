@@ -65,6 +65,8 @@ pub struct ShardObservation {
     pub tables: Vec<TableReport>,
     /// Empty unless this is a copy shard.
     pub topic_problems: Vec<TopicProblem>,
+    /// The shards of a copy task that have no partitions, counted from its first current shard.
+    pub empty_shards: Vec<u32>,
 }
 
 impl ShardObservation {

@@ -94,6 +94,15 @@ impl Rejection {
         Self::new(RejectionCode::NotFound, format_args!("node {node}"), "no such node")
     }
 
+    pub(crate) fn full_node(node: &NodeName) -> Self {
+        Self::new(
+            RejectionCode::Refused,
+            format_args!("node {node}"),
+            "the node is at its shard capacity",
+        )
+        .with_remedy("choose another node")
+    }
+
     pub(crate) fn no_secret(name: &SecretName) -> Self {
         let object = format_args!("secret {name}").to_string();
         Self::new(RejectionCode::NotFound, object, "no such secret").with_remedy(format!(

@@ -492,5 +492,6 @@ fn report(epoch: Epoch, fault: Option<FaultKind>, serial: u64, delay_ms: u64) ->
         record: Vec::new(),
         tables: Vec::new(),
         topic_problems: Vec::new(),
+        empty_shards: Vec::new(),
     }
 }

@@ -86,8 +86,11 @@ pub(crate) async fn move_task(
         Some(index) => shard_of(task, index)?,
         None => only_shard(task)?,
     };
-    with_term(&leader, |term| term.observed.check_support(&state, task, &node))?
-        .map_err(|it| error::rejected(&it))?;
+    with_term(&leader, |term| {
+        term.observed.check_support(&state, task, &node)?;
+        term.observed.check_capacity(&state, &shard, &node)
+    })?
+    .map_err(|it| error::rejected(&it))?;
     propose(&leader, request_id, CommandKind::MoveShard { shard, node }, &object).await?;
     Ok(pb::TaskResponse { task: Some(view_task(&leader, task.id(), &object)?) })
 }

@@ -142,13 +142,37 @@ impl Layout {
     /// Returns the number of shards that have a partition to copy, or 1 if none has.
     #[must_use]
     pub fn active_shards(&self) -> u32 {
+        u32::try_from(self.active().len()).unwrap_or(u32::MAX)
+    }
+
+    /// Returns the numbers of the task's shards that have nothing to do.
+    #[must_use]
+    pub fn empty_shards(&self) -> Vec<u32> {
+        let active = self.active();
+        (0..self.shards).filter(|shard| !active.contains(shard)).collect()
+    }
+
+    /// Like [`Self::empty_shards`], without this shard.
+    #[must_use]
+    pub fn other_empty_shards(&self) -> Vec<u32> {
+        self.empty_shards().into_iter().filter(|shard| *shard != self.shard).collect()
+    }
+
+    /// Whether this shard has nothing to do.
+    #[must_use]
+    pub fn is_shard_empty(&self) -> bool {
+        !self.active().contains(&self.shard)
+    }
+
+    /// Returns the shards that have a partition. If none has, shard 0 performs the task-wide work.
+    fn active(&self) -> BTreeSet<u32> {
         let mut active = BTreeSet::new();
         for topic in self.topics.iter().map(|copied| &copied.source) {
             // Assignment is round-robin, so one round finds all of a topic's shards.
             let round = 0..topic.partitions.min(self.shards);
             active.extend(round.map(|partition| shard_of(&topic.name, partition, self.shards)));
         }
-        u32::try_from(active.len()).unwrap_or(u32::MAX).max(1)
+        if active.is_empty() { BTreeSet::from([0]) } else { active }
     }
 
     /// Whether the shard has a partition that it did not have in `before`.
@@ -225,10 +249,10 @@ impl Layout {
         Ok(())
     }
 
-    /// Whether this is shard 0, which performs task-wide work.
+    /// Whether this is the first shard that is not empty, which performs task-wide work.
     #[must_use]
     pub fn is_first(&self) -> bool {
-        self.shard == 0
+        self.active().first() == Some(&self.shard)
     }
 
     /// Whether the partition is assigned to this shard.

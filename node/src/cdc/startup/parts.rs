@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
-use tidewire_kafka::Idempotence;
+use tidewire_kafka::{Idempotence, TopicIdentity};
 use tidewire_node_core::cdc::catalog::compare_rule;
 use tidewire_node_core::cdc::changelog;
 use tidewire_node_core::cdc::decode::{Decoder, Options};
@@ -147,7 +147,14 @@ impl PipelineBuilder<'_> {
         let ShardContext { meter, kill, state } = &self.context;
         let claim = &self.start.claim;
         state.log_ends().lock().watch(&claim.topics);
-        target.monitor(claim, &self.sink_topics(), policy(self.task), (meter, kill, ended))
+        let client = TopicIdentity::new(&target.settings)?;
+        Ok(target.monitor(
+            client,
+            claim,
+            &self.sink_topics(),
+            policy(self.task),
+            (meter, kill, ended),
+        ))
     }
 
     /// Determines which tables have joined or need a snapshot, and starts reporting them.

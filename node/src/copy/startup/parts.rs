@@ -6,7 +6,7 @@ use std::sync::mpsc::Receiver;
 
 use tidewire_batch::Fetcher;
 use tidewire_kafka::topics::{Config, Topics};
-use tidewire_kafka::{Consumer, Idempotence, Settings, SourceLimits, codec};
+use tidewire_kafka::{Consumer, Idempotence, Settings, SourceLimits, TopicIdentity, codec};
 use tidewire_node_core::copy::offset_map::{MapRecorder, is_current};
 use tidewire_node_core::copy::{
     CopiedTopic, CopyProgress, Layout, PartitionFacts, TargetLimits, TombstoneWatch,
@@ -112,11 +112,12 @@ impl PipelineBuilder<'_> {
                 throttle: Throttle::new(&self.task.limits, self.layout.active_shards()),
             },
             target_monitor: target.monitor(
+                TopicIdentity::with(Arc::clone(&self.clients.target)),
                 &self.start.claim,
                 &topics,
                 PinPolicy::Mirrored,
                 (self.meter, &kill, target_ended),
-            )?,
+            ),
             source_monitor: SourceTopicsMonitor {
                 identity,
                 metadata_syncs: self.metadata_syncs(),

@@ -276,6 +276,7 @@ prop_compose! {
                 survives: tidewire_shared::Survival::No,
                 problems: vec![fault],
             }),
+            empty_shards: vec![index],
             phase, fault, retry,
             source_lsn: Lsn(source),
             durable_lsn: Lsn(durable),

@@ -1,5 +1,6 @@
 //! Applies commands that change a shard's owner or epoch.
 
+use tidewire_shared::version::Feature;
 use tidewire_shared::{Epoch, NodeName, ShardId};
 
 use super::refused;
@@ -93,7 +94,8 @@ pub(crate) fn move_shard(state: &mut ClusterState, id: &ShardId, to: &NodeName) 
         return Err(Rejection::new(RejectionCode::Refused, object, "the node is draining")
             .with_remedy(format!("run `tidewire nodes resume {to}`, or choose another node")));
     }
-    let full = state.load_of(to) >= node.capacity;
+    // Only the leader knows which shards are empty, so it has checked the capacity.
+    let full = !state.allows(Feature::EMPTY_SHARDS) && state.load_of(to) >= node.capacity;
     let task = state.tasks.get_mut(&id.task).ok_or_else(|| Rejection::no_task(&id.task))?;
     if !task.may_run() {
         let phase = settled_phase(task);
@@ -109,12 +111,7 @@ pub(crate) fn move_shard(state: &mut ClusterState, id: &ShardId, to: &NodeName) 
         return Ok(Outcome::Unchanged);
     }
     if full && destination.is_some() {
-        return Err(Rejection::new(
-            RejectionCode::Refused,
-            object,
-            "the node is at its shard capacity",
-        )
-        .with_remedy("choose another node"));
+        return Err(Rejection::full_node(to));
     }
     // An explicit move to a node where the shard crashed is a request to retry there.
     if destination.is_some() {

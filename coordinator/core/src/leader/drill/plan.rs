@@ -10,7 +10,7 @@ use tidewire_shared::{NodeName, Remedy};
 
 use super::view::LeaderView;
 use crate::leader::phase::phase_of;
-use crate::leader::schedule::{Candidate, candidates, choose};
+use crate::leader::schedule::{Candidate, Placement, candidates, choose};
 use crate::leader::timing::Timing;
 use crate::state::drill::{DrillPlan, Victim};
 use crate::state::node::Node;
@@ -135,10 +135,14 @@ fn place_shards(
     }
     for (id, task, shard) in state.shards().filter(|(_, task, it)| task.may_run() && it.is_on(name))
     {
+        if observed.runs_empty(task, &id, shard) {
+            continue;
+        }
         let feature = state.newest_feature(task.spec());
         let capable = survivors.iter().filter(|it| observed.supports(&it.node, feature));
         let avoid = shard.crashed_on().iter().chain(observed.nodes_missing_resource(task.id()));
-        let chosen = choose(capable, &id, &avoid.cloned().collect()).map(|it| it.node.clone());
+        let chosen = choose(capable, &Placement::of(&id), &avoid.cloned().collect())
+            .map(|it| it.node.clone());
         let Some(next) = survivors.iter_mut().find(|it| Some(&it.node) == chosen.as_ref()) else {
             let message = format!(
                 "no other live node has the capacity to take over shard {} of task {}",

@@ -5,6 +5,7 @@
 //! milliseconds on a monotonic clock that includes suspended time.
 
 mod health;
+mod load;
 mod suspects;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -59,15 +59,21 @@ struct Movable<'s> {
 
 impl Movable<'_> {
     /// How many more shards of this task the owner has than `node`.
-    fn surplus_over(&self, node: &NodeName) -> usize {
-        let count = |node| self.task.shards().filter(|(_, shard)| shard.is_on(node)).count();
-        self.shard.assignment().map_or(0, |owner| count(&owner.node)).saturating_sub(count(node))
+    fn surplus_over(&self, node: &NodeName, plan: &Plan<'_>) -> usize {
+        let siblings = plan.placement(self.task, &self.id).siblings;
+        let count = |node| siblings.iter().filter(|it| **it == node).count();
+        self.shard
+            .assignment()
+            .map_or(0, |owner| count(&owner.node) + 1)
+            .saturating_sub(count(node))
     }
 }
 
 /// Returns the shards that may be moved: from the most loaded node first, then the longest-assigned.
 fn movable_shards<'s>(plan: &Plan<'s>) -> Vec<Movable<'s>> {
-    let shards = plan.state.shards().filter(|(id, _, shard)| may_move(plan, id, shard));
+    let shards = plan.state.shards().filter(|(id, task, shard)| {
+        may_move(plan, id, shard) && !plan.observed.runs_empty(task, id, shard)
+    });
     let mut movable: Vec<_> = shards
         .filter_map(|(id, task, shard)| {
             let owner_load = plan.candidate(&shard.assignment()?.node)?.load;
@@ -86,7 +92,7 @@ fn shard_to_move(plan: &Plan<'_>, movable: &[Movable<'_>], to: &Candidate) -> Op
         .take_while(|it| it.owner_load >= to.load.saturating_add(MIN_IMBALANCE))
         .filter(|it| plan.supports(&to.node, it.task.spec()))
         .filter(|it| !plan.avoided(&it.id, it.shard).contains(&to.node))
-        .min_by_key(|it| Reverse((it.owner_load, it.surplus_over(&to.node))))
+        .min_by_key(|it| Reverse((it.owner_load, it.surplus_over(&to.node, plan))))
         .map(|it| it.id.clone())
 }
 

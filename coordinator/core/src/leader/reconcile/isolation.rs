@@ -108,7 +108,9 @@ fn move_shards(plan: &mut Plan<'_>, probes: &Probes, stalled: &[Stalled<'_>]) {
         let witnesses = probes.confirmed_witnesses(owner).into_iter();
         let capable = witnesses.filter(|node| plan.supports(node, task.spec()));
         let candidates = capable.filter_map(|node| plan.candidate(node));
-        if let Some(next) = choose(candidates, id, &plan.failed_on(id, shard)) {
+        if let Some(next) =
+            choose(candidates, &plan.placement(task, id), &plan.failed_on(id, shard))
+        {
             let node = next.node.clone();
             plan.add_load(&node);
             plan.propose(CommandKind::MoveShard { shard: (*id).clone(), node });

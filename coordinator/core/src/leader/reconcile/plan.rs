@@ -10,7 +10,7 @@ use crate::leader::action::{Action, Directive};
 use crate::leader::liveness::NodeLiveness;
 use crate::leader::observed::Observed;
 use crate::leader::routes::Probes;
-use crate::leader::schedule::{Candidate, candidates, choose};
+use crate::leader::schedule::{Candidate, Placement, candidates, choose};
 use crate::leader::timing::Now;
 use crate::state::cluster::ClusterState;
 use crate::state::command::{Command, CommandKind};
@@ -30,6 +30,8 @@ pub(super) struct Plan<'r> {
     starting_on: BTreeSet<NodeName>,
     /// The nodes whose clocks are wrong.
     wrong_clocks: Vec<NodeName>,
+    /// The next owners that this round has chosen.
+    assigned: BTreeMap<ShardId, NodeName>,
     actions: Vec<Action>,
 }
 
@@ -47,6 +49,7 @@ impl<'r> Plan<'r> {
             loads: OnceCell::new(),
             starting_on: owners.map(|owner| owner.node.clone()).collect(),
             wrong_clocks: wrong_clocks.map(|(node, _)| node.clone()).collect(),
+            assigned: BTreeMap::new(),
             actions: Vec::new(),
         };
         for (id, (node, _)) in &observed.prepared {
@@ -117,6 +120,7 @@ impl<'r> Plan<'r> {
     pub(super) fn assign(&mut self, id: &ShardId, shard: &Shard) -> bool {
         let Some(candidate) = self.choose_node(id, shard) else { return false };
         self.add_load(&candidate.node);
+        self.assigned.insert(id.clone(), candidate.node.clone());
         self.starting_on.insert(candidate.node.clone());
         self.propose(CommandKind::Assign {
             shard: id.clone(),
@@ -158,7 +162,8 @@ impl<'r> Plan<'r> {
     /// A node in [`Self::avoided`] is chosen only if the cluster has no other node or a user
     /// requested it.
     pub(super) fn choose_node(&self, id: &ShardId, shard: &Shard) -> Option<Candidate> {
-        let spec = self.state.task(&id.task)?.spec();
+        let task = self.state.task(&id.task)?;
+        let spec = task.spec();
         let feature = self.state.newest_feature(spec);
         let starts_alone = self.observed.must_start_alone(id);
         let can_start = |it: &&Candidate| {
@@ -176,14 +181,33 @@ impl<'r> Plan<'r> {
         if let Some(ready) = first {
             return Some(ready.clone());
         }
+
+        let placement = &self.placement(task, id);
         let fallback = || {
             let failed_on = self.failed_on(id, shard);
             let anywhere = BTreeSet::new();
-            let least_bad =
-                || choose(capable(), id, &failed_on).or_else(|| choose(capable(), id, &anywhere));
+            let least_bad = || {
+                choose(capable(), placement, &failed_on)
+                    .or_else(|| choose(capable(), placement, &anywhere))
+            };
             (!self.has_untried_node(spec, avoided)).then(least_bad).flatten()
         };
-        choose(capable(), id, avoided).or_else(fallback).cloned()
+        choose(capable(), placement, avoided).or_else(fallback).cloned()
+    }
+
+    /// Describes a shard, and where the rest of its task will run after this round.
+    pub(super) fn placement<'a>(&'a self, task: &'a Task, id: &'a ShardId) -> Placement<'a> {
+        let siblings = task
+            .shards()
+            .filter(|(other, shard)| other != id && !self.observed.runs_empty(task, other, shard))
+            .filter_map(|(other, shard)| {
+                self.assigned.get(&other).or_else(|| shard.assignment().map(|owner| &owner.node))
+            });
+        Placement {
+            shard: id,
+            is_empty: self.observed.is_empty(task, id),
+            siblings: siblings.collect(),
+        }
     }
 
     /// Returns the nodes in [`Self::failed_on`], those that cannot reach the shard's source or
@@ -268,6 +292,9 @@ impl<'r> Plan<'r> {
     /// Asks a shard's next owner to prepare, and counts the shard towards that node's load.
     pub(super) fn prepare(&mut self, next: &Candidate, directive: Directive) {
         self.add_load(&next.node);
+        if let Directive::Prepare { shard, .. } = &directive {
+            self.assigned.insert(shard.clone(), next.node.clone());
+        }
         self.send(&next.node, next.instance, directive);
     }
 

@@ -1,0 +1,83 @@
+//! Runs a copy shard that has no partitions. It has no thread and no connection of its own, and
+//! restarts once a new topic or partition belongs to it.
+
+use std::time::Duration;
+
+use tidewire_kafka::Settings;
+use tidewire_node_core::copy::Layout;
+use tidewire_node_core::delivery::obstacles::Side;
+use tidewire_shared::Fault;
+use tokio::sync::oneshot;
+
+use super::listing::TopicListing;
+use crate::clock::now_ms;
+use crate::runtime::kill::KillSwitch;
+use crate::runtime::meter::Meter;
+use crate::runtime::pipeline::Pipeline;
+
+/// How often the shard looks for a newer listing. Most of these polls send no request.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A shard that has committed its claim, and has nothing to copy.
+pub(crate) struct EmptyShard {
+    pub(super) layout: Layout,
+    pub(super) source: Settings,
+    pub(super) listing: TopicListing,
+    pub(super) meter: Meter,
+}
+
+impl EmptyShard {
+    pub(super) fn start(self) -> Pipeline {
+        let kill = KillSwitch::new();
+        let (done, delivery_done) = oneshot::channel();
+        let switch = kill.clone();
+        actix_rt::spawn(async move {
+            let _guard = switch.guard("watch-source");
+            tokio::select! {
+                waited = self.wait_for_partitions() => match waited {
+                    Ok(()) => switch.rebuild(),
+                    Err(fault) => switch.trip(fault),
+                },
+                () = switch.tripped() => {}
+            }
+            self.meter.update(|report| {
+                report.caught_up = false;
+                report.empty_shards.clear();
+            });
+            drop(done);
+        });
+
+        Pipeline {
+            kill,
+            delivery_done,
+            finish: Box::pin(async {}),
+            close: Box::pin(async {}),
+            _monitor_guards: Vec::new(),
+        }
+    }
+
+    /// An error restarts the shard, which reads its credentials again and applies the retry limits.
+    async fn wait_for_partitions(&self) -> Result<(), Fault> {
+        self.meter.set_source_responsive(true);
+        self.meter.set_obstacle(Side::Target, None);
+
+        let mut version = self.listing.version();
+        let mut layout = self.layout.clone();
+        while layout.is_shard_empty() {
+            self.report_caught_up(&layout);
+            tokio::time::sleep(POLL_INTERVAL).await;
+            if let Some(topics) = self.listing.newer_than(&mut version, &self.source) {
+                layout = layout.refreshed(&topics?)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn report_caught_up(&self, layout: &Layout) {
+        self.meter.complete_until(now_ms());
+        self.meter.update(|report| {
+            report.caught_up = true;
+            report.empty_shards = layout.empty_shards();
+        });
+    }
+}
