@@ -19,6 +19,7 @@ use tokio_postgres::{Client, Config, NoTls, Row, Transaction};
 use crate::fault::{connection_error, query_error};
 use crate::hypertables::Timescale;
 use crate::parameter::{Parameter, typed};
+use crate::prepared::{GENERIC_PLANS, PreparedStatements};
 use crate::session::{Host, Login, Session, SessionName};
 use crate::transport::Transport;
 use crate::wire::{Purpose, Wire};
@@ -32,6 +33,8 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(35);
 #[derive(Debug)]
 pub struct Sql {
     client: Client,
+    /// Set if the session keeps its plans.
+    prepared: Option<PreparedStatements>,
     host: String,
     session: SessionName,
     version_num: u32,
@@ -69,6 +72,7 @@ impl Sql {
         });
         let mut sql = Self {
             client,
+            prepared: None,
             host: object,
             session,
             version_num: server.version_num,
@@ -80,6 +84,18 @@ impl Sql {
             sql.timescale = Timescale::detect(&sql).await?;
         }
         Ok(sql)
+    }
+
+    /// Plans each further query only once. The plans suit arrays of up to about a hundred elements.
+    ///
+    /// # Errors
+    /// `SourceUnreachable` if the connection fails.
+    pub async fn keep_plans(&mut self) -> Result<(), Fault> {
+        if self.prepared.is_none() {
+            self.run(&self.host, GENERIC_PLANS).await?;
+            self.prepared = Some(PreparedStatements::default());
+        }
+        Ok(())
     }
 
     /// Returns the server's `host:port`.
@@ -116,7 +132,15 @@ impl Sql {
         statement: &str,
         parameters: &[&dyn Parameter],
     ) -> Result<Vec<Row>, Fault> {
-        match timeout(QUERY_TIMEOUT, self.client.query_typed(statement, &typed(parameters))).await {
+        let query = async {
+            match &self.prepared {
+                Some(prepared) => {
+                    Box::pin(prepared.query(&self.client, statement, parameters)).await
+                }
+                None => self.client.query_typed(statement, &typed(parameters)).await,
+            }
+        };
+        match timeout(QUERY_TIMEOUT, query).await {
             Ok(result) => result.map_err(|error| query_error(&error, object, &self.session)),
             Err(_) => Err(timeout_error(&self.host)),
         }

@@ -211,6 +211,7 @@ async fn run_while_idle(
         }
         let write = async {
             let sql = source.reconnect(&mut sql).await?;
+            sql.keep_plans().await?;
             match method {
                 HeartbeatMethod::Auto { slot } if has_other_readers(sql, slot).await? => {
                     commit_nothing(sql).await

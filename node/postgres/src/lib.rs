@@ -29,6 +29,7 @@ mod parameter;
 mod partitions;
 mod password;
 pub mod precheck;
+mod prepared;
 mod privilege;
 pub mod publication;
 pub mod publication_mark;

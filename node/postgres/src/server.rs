@@ -48,6 +48,14 @@ pub async fn facts(sql: &Sql) -> Result<ServerFacts, Fault> {
     })
 }
 
+/// Returns the end of the flushed WAL. Unlike [`facts`], this does not read the control file.
+///
+/// # Errors
+/// See [`facts`].
+pub async fn flush_lsn(sql: &Sql) -> Result<Lsn, Fault> {
+    sql.one("SELECT pg_current_wal_flush_lsn()::text", &[]).await?.lsn(0)
+}
+
 /// Returns the end of the WAL that the server can decode. On a standby, that is what it has replayed.
 ///
 /// # Errors

@@ -49,6 +49,19 @@ pub async fn fetch(sql: &Sql, name: &str) -> Result<Option<SlotFacts>, Fault> {
     rows.first().map(facts).transpose()
 }
 
+/// Like [`fetch`], but does not say which session holds the slot. For that, the server copies the status of
+/// all of its sessions.
+///
+/// # Errors
+/// As [`fetch`].
+pub async fn fetch_without_holder(sql: &Sql, name: &str) -> Result<Option<SlotFacts>, Fault> {
+    let columns = columns(sql.version_num(), "NULL::int4, NULL::text");
+    let statement =
+        format!("SELECT {columns} FROM pg_replication_slots s WHERE s.slot_name = $1::text::name");
+    let rows = sql.query_for(&object(name), &statement, &[&name]).await?;
+    rows.first().map(facts).transpose()
+}
+
 /// Counts the changes of `publications` that wait in an inactive slot, in the transactions that ended within
 /// `lsns`. The slot does not move.
 ///
@@ -131,8 +144,13 @@ pub async fn walsender(sql: &Sql, name: &str) -> Result<Walsender, Fault> {
     })
 }
 
-/// Builds the slot query, substituting constants for columns that the version does not have.
 fn fetch_statement(version_num: u32) -> String {
+    let holder = "coalesce(s.active_pid, c.active_pid), a.application_name";
+    format!("SELECT {} FROM {WITH_HOLDER}", columns(version_num, holder))
+}
+
+/// Lists the columns for [`facts`], with constants for those that the version does not have.
+fn columns(version_num: u32, holder: &str) -> String {
     let since = |version: u32, column: &'static str, absent: &'static str| {
         if version_num >= version { column } else { absent }
     };
@@ -146,10 +164,9 @@ fn fetch_statement(version_num: u32) -> String {
     let failover = since(170_000, "s.failover", "false");
     let synced = since(170_000, "s.synced", "false");
     format!(
-        "SELECT s.slot_name::text, s.plugin::text, s.database::text, \
+        "s.slot_name::text, s.plugin::text, s.database::text, \
          s.temporary, {two_phase}, s.restart_lsn::text, s.confirmed_flush_lsn::text, {wal_status}, \
-         {invalidation}, coalesce(s.active_pid, c.active_pid), a.application_name, {failover}, {synced} \
-         FROM {WITH_HOLDER}"
+         {invalidation}, {holder}, {failover}, {synced}"
     )
 }
 

@@ -37,6 +37,9 @@ use crate::timing::TIMING;
 const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long new tables wait for a stream that has not reached its start.
 const REBUILD_TIMEOUT: Duration = Duration::from_secs(60);
+/// With more tables, a plan for their number saves more than it costs.
+const MAX_TABLES_FOR_KEPT_PLANS: usize = 100;
+
 /// One reading of the end of the source's WAL.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct WalEnd {
@@ -141,12 +144,16 @@ impl SourceMonitor {
         catalog: &mut CatalogMonitor<'_>,
     ) -> Result<(), Fault> {
         let sql = self.source.reconnect(open).await?;
+        if self.objects.tables().names().count() <= MAX_TABLES_FOR_KEPT_PLANS {
+            sql.keep_plans().await?;
+        }
+
         // In this order, one repair covers the first rows of a new chunk.
         let chunk_faults = self.objects.publish_chunks(sql, &self.tables.durable().catalog).await?;
         catalog.poll(sql).await;
         let forgotten = catalog.forgotten();
 
-        let end = server::facts(sql).await?.flush_lsn;
+        let end = server::flush_lsn(sql).await?;
         let published: Vec<TableOid> = self.objects.publications.published().into_keys().collect();
         if let Some(fault) =
             self.objects.publications.detect_external_filter(sql, &published).await?

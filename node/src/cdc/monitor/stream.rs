@@ -6,7 +6,7 @@ use tidewire_node_core::cdc::facts::SlotFacts;
 use tidewire_node_core::cdc::reconnect::restart_on_disk;
 use tidewire_node_core::delivery::obstacles::Side;
 use tidewire_postgres::slot::Walsender;
-use tidewire_postgres::{SlotServer, Sql, server, slot};
+use tidewire_postgres::{SlotServer, Source, Sql, server, slot};
 use tidewire_shared::spec::WalState;
 use tidewire_shared::{Fault, FaultKind, Lsn, Remedy};
 
@@ -132,9 +132,9 @@ impl SourceMonitor {
         connections: &mut Connections,
         tracker: &mut WalTracker,
     ) -> Result<Option<Fault>, Fault> {
-        let primary = &*self.source.reconnect(&mut connections.primary).await?;
+        let primary = reconnect(&self.source, &mut connections.primary).await?;
         let at_ms = now_ms();
-        let end = server::facts(primary).await?.flush_lsn;
+        let end = server::flush_lsn(primary).await?;
         self.end.send_modify(|it| {
             it.lsn = end;
             it.at_ms = at_ms;
@@ -144,12 +144,17 @@ impl SourceMonitor {
 
         let (sql, decodable) = match &self.standby {
             Some(standby) => {
-                let sql = &*standby.reconnect(&mut connections.standby).await?;
+                let sql = reconnect(standby, &mut connections.standby).await?;
                 (sql, server::decodable_end(sql).await?)
             }
             None => (primary, end),
         };
-        if let Some(slot) = slot::fetch(sql, &self.slot).await? {
+        let slot = match &tracker.slot {
+            // A slot that has confirmed the end of the WAL stays as it is until the WAL grows.
+            Some(known) if known.confirmed_flush >= Some(decodable) => Some(known.clone()),
+            _ => slot::fetch_without_holder(sql, &self.slot).await?,
+        };
+        if let Some(slot) = slot {
             self.check_retention(&slot, decodable, tracker)?;
             let before = tracker.slot.replace(slot.clone());
             if let Some(restart) = before.and_then(|before| restart_on_disk(&before, &slot)) {
@@ -296,4 +301,10 @@ impl SourceMonitor {
             );
         }
     }
+}
+
+async fn reconnect<'a>(source: &Source, open: &'a mut Option<Sql>) -> Result<&'a Sql, Fault> {
+    let sql = source.reconnect(open).await?;
+    sql.keep_plans().await?;
+    Ok(sql)
 }

@@ -1,0 +1,54 @@
+//! Keeps the plans of a session that repeats its statements. For a small catalog query, parsing and planning
+//! cost the server about ten times as much as the execution.
+
+use std::collections::HashMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use futures::future::try_join;
+use tokio_postgres::{Client, Error, Row, Statement};
+
+use crate::parameter::{Parameter, typed};
+
+/// Without the first setting, the server would plan each execution for the length of its arrays. Generic
+/// plans have high estimates, which could start the JIT compiler.
+pub(crate) const GENERIC_PLANS: &str = "SELECT set_config(name, wanted.value, false) FROM pg_settings \
+    JOIN (VALUES ('plan_cache_mode', 'force_generic_plan'), ('jit', 'off')) AS wanted (name, value) \
+    USING (name)";
+
+/// Bounds the server's memory if the text of statements varies.
+const MAX_STATEMENTS: usize = 64;
+
+/// The prepared statements of one session, by their text.
+#[derive(Debug, Default)]
+pub(crate) struct PreparedStatements(Mutex<HashMap<String, Statement>>);
+
+impl PreparedStatements {
+    fn lock(&self) -> MutexGuard<'_, HashMap<String, Statement>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Runs a query. Its first execution does not wait until it is prepared, so that queries which are
+    /// awaited together keep their order.
+    pub(crate) async fn query(
+        &self,
+        client: &Client,
+        text: &str,
+        parameters: &[&dyn Parameter],
+    ) -> Result<Vec<Row>, Error> {
+        let parameters = typed(parameters);
+        let (values, types): (Vec<_>, Vec<_>) = parameters.iter().cloned().unzip();
+        let known = self.lock().get(text).cloned();
+        if let Some(statement) = known {
+            return client.query(&statement, &values).await;
+        }
+
+        let query = client.query_typed(text, &parameters);
+        let (rows, statement) = try_join(query, client.prepare_typed(text, &types)).await?;
+        let mut statements = self.lock();
+        if statements.len() == MAX_STATEMENTS {
+            statements.clear();
+        }
+        statements.insert(text.to_owned(), statement);
+        Ok(rows)
+    }
+}
