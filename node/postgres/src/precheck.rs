@@ -51,7 +51,7 @@ pub async fn precheck(source: &Source, objects: TaskObjects<'_>) -> Result<Sourc
     let (mut facts, sql) =
         within(PRECHECK_TIMEOUT, "the source", "precheck took longer than", of_primary).await?;
     if !is_too_old(&facts) {
-        Box::pin(add_other_hosts(source, &sql, objects.slot, &mut facts)).await?;
+        Box::pin(add_other_hosts(source, &sql, objects, &mut facts)).await?;
     }
     Ok(facts)
 }
@@ -60,7 +60,7 @@ pub async fn precheck(source: &Source, objects: TaskObjects<'_>) -> Result<Sourc
 async fn add_other_hosts(
     source: &Source,
     primary: &Sql,
-    slot: &str,
+    TaskObjects { slot, publication, .. }: TaskObjects<'_>,
     facts: &mut SourcePrecheck,
 ) -> Result<(), Fault> {
     let mut hosts = Hosts::new(source, slot);
@@ -71,6 +71,8 @@ async fn add_other_hosts(
         let (_, sql) = hosts.take(host).await?;
         let account = account(&sql).await?;
         facts.slot.clone_from(&host.slot);
+        facts.slot_predates_publication =
+            slot_predates_publication(&sql, (publication, slot)).await?;
         facts.slots = account.slots;
         facts.wal_senders = account.wal_senders;
     }

@@ -274,3 +274,21 @@ fn slot_moves_only_by_a_recovery() -> Result<()> {
     task.wait_for_log(&["dropped a stale copy"]);
     Ok(())
 }
+
+#[test]
+fn precheck_notices_that_a_slot_on_a_standby_predates_the_publication() -> Result<()> {
+    let pair = PostgresPair::start(V17)?;
+    let lines = "source.slot: {name: early}\nsource.publication: {name: late}";
+    let mut task = create("early-slot", &pair, lines);
+    let mut standby = pair.standby.address().connect_to(&task.name)?;
+    let mut primary = tolerant_writer(&task);
+    while_writing(slowly(|_| primary("SELECT pg_log_standby_snapshot()")), || {
+        let create = "SELECT pg_create_logical_replication_slot('early', 'pgoutput')";
+        standby.batch_execute(create).unwrap();
+    });
+
+    task.sql("CREATE PUBLICATION late FOR TABLE t");
+    pair.wait_replayed()?;
+    task.cluster.assert_precheck(&task.document, "publication", "warn", &["after slot early"]);
+    Ok(())
+}
