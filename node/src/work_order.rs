@@ -21,6 +21,7 @@ use tidewire_proto::verify::v1::VerifyTaskResponse;
 use tidewire_shared::precheck::PrecheckReport;
 use tidewire_shared::spec::{Delivery, TopicRule};
 use tidewire_shared::{ClusterId, Fault, FaultKind, NodeName, ShardId, TaskName, TaskSpec};
+use tidewire_supervisor::fault_point;
 use tokio::sync::Semaphore;
 
 use crate::cdc::work_order::clean_up::{Occasion, clean_source};
@@ -48,6 +49,7 @@ pub(crate) async fn run(
     drills: &DrillRoles,
     work: Option<Work>,
 ) -> Outcome {
+    fault_point::panic_if_armed("panic-work-order");
     let task = work.as_ref().and_then(task_of);
     let executor = Executor { node, cluster, log };
     let outcome = match work {

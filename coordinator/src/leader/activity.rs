@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tidewire_coordinator_core::state::activity::{ActivityUpdate, LogLine};
-use tidewire_coordinator_core::{Command, CommandKind, TableSummary};
+use tidewire_coordinator_core::{Command, CommandKind, TableSummary, Task};
 use tidewire_proto::node::v1 as pb;
 use tidewire_shared::version::Feature;
 use tidewire_shared::{Epoch, NodeName, ShardId};
@@ -31,6 +31,24 @@ impl Leader {
             term.activity.record_line(&state, line);
         }
         term.logs_appended.send_replace(());
+    }
+
+    /// Appends a warning of the leader itself to a task's log.
+    pub(super) fn log_warning(&self, task: &Task, text: String) {
+        let Some(((id, shard), author)) = task.shards().next().zip("leader".parse().ok()) else {
+            return;
+        };
+        let line = pb::LogLine {
+            serial: 1,
+            at_ms: clock::wall_ms(),
+            task_id: id.task.to_string(),
+            shard: id.index,
+            epoch: shard.epoch().0,
+            level: "warn".to_owned(),
+            text,
+        };
+        // With an instance of its own, the line is never taken for one that was resent.
+        self.append_logs(&author, rand::random(), vec![line]);
     }
 
     /// Replicates totals and log lines until the coordinator stops. Idle while this coordinator is

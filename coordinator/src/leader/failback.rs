@@ -14,17 +14,24 @@ use tidewire_shared::version::Feature;
 use tidewire_shared::{Desired, TaskId};
 use tokio::time::timeout;
 
-use super::Leader;
+use super::{Leader, WorkError};
 
 /// Pause between rounds.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// Timeout of one order. Its search of one cluster can take 30 s per group.
 const POLL_TIMEOUT: Duration = Duration::from_secs(600);
 
+/// What the log of a pair's reverse task already has.
+#[derive(Clone, Default)]
+struct Logged {
+    warnings: Vec<String>,
+    is_failing: bool,
+}
+
 impl Leader {
     /// Runs until the coordinator stops. Idle while this coordinator is not the leader.
     pub(crate) async fn translate_offsets_back(self) {
-        let mut warnings = BTreeMap::<(TaskId, TaskId), Vec<String>>::new();
+        let mut logged = BTreeMap::<(TaskId, TaskId), Logged>::new();
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
             let state = self.handle.state();
@@ -33,30 +40,44 @@ impl Leader {
             }
             let orders = opposite_tasks(&state).into_iter().map(async |(forward, reverse)| {
                 let pair = (forward.id().clone(), reverse.id().clone());
-                let logged = warnings.get(&pair).cloned().unwrap_or_default();
-                let current = self.order_failback(forward, reverse, logged.clone()).await;
-                (pair, current.unwrap_or(logged))
+                let before = logged.get(&pair).cloned().unwrap_or_default();
+                (pair, self.translate_pair(forward, reverse, before).await)
             });
-            warnings = join_all(orders).await.into_iter().collect();
+            logged = join_all(orders).await.into_iter().collect();
         }
     }
 
-    /// Returns the current warnings, or `None` if the order failed. The tasks report unreachable
-    /// clusters themselves.
+    /// Runs one round, and logs the first of consecutive failures.
+    async fn translate_pair(&self, forward: &Task, reverse: &Task, logged: Logged) -> Logged {
+        let order = self.order_failback(forward, reverse, logged.warnings.clone());
+        let cause = match timeout(POLL_TIMEOUT, order).await {
+            Ok(Ok(warnings)) => return Logged { warnings, is_failing: false },
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => format!("no result within {} s", POLL_TIMEOUT.as_secs()),
+        };
+
+        if !logged.is_failing {
+            let name = forward.name();
+            self.log_warning(
+                reverse,
+                format!(
+                    "cannot translate group offsets back for task {name}, and will retry: {cause}"
+                ),
+            );
+        }
+        Logged { is_failing: true, ..logged }
+    }
+
+    /// Returns the current warnings.
     async fn order_failback(
         &self,
         forward: &Task,
         reverse: &Task,
         warnings: Vec<String>,
-    ) -> Option<Vec<String>> {
-        let forward = self.copy_task(forward).ok()?;
-        let reverse = self.copy_task(reverse).ok()?;
-        let order = Failback { forward: Some(forward), reverse: Some(reverse), warnings };
-        let done = timeout(POLL_TIMEOUT, self.run_order(order)).await.ok()?;
-        if let Err(error) = &done {
-            tracing::debug!(%error, "could not translate consumer group offsets back");
-        }
-        Some(done.ok()?.warnings)
+    ) -> Result<Vec<String>, WorkError> {
+        let forward = Some(self.copy_task(forward)?);
+        let reverse = Some(self.copy_task(reverse)?);
+        Ok(self.run_order(Failback { forward, reverse, warnings }).await?.warnings)
     }
 }
 

@@ -1,12 +1,14 @@
 //! The work stream, which carries work orders such as prechecks and cleanups so that they cannot
 //! delay the control stream.
 
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use tidewire_proto::node::v1 as pb;
 use tidewire_proto::transport::node_client;
-use tidewire_shared::{ClusterId, NodeName};
+use tidewire_shared::{ClusterId, Fault, FaultKind, NodeName};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio_stream::wrappers::ReceiverStream;
@@ -79,13 +81,22 @@ async fn stream(
         let Some(cluster) = cluster.borrow().clone() else { continue };
         let drills = Arc::clone(drills);
         in_progress.spawn(async move {
-            let outcome =
-                Some(Box::pin(work_order::run(&node, &cluster, &log, &drills, order.work)).await);
+            let work = Box::pin(work_order::run(&node, &cluster, &log, &drills, order.work));
+            let outcome = Some(
+                AssertUnwindSafe(work).catch_unwind().await.unwrap_or_else(|_| panicked(&node)),
+            );
             let done = pb::WorkDone { id: order.id, node: node.into(), instance, outcome };
             // The result is discarded if the stream has closed.
             drop(responses.send(done).await);
         });
     }
+}
+
+/// The response to an order that has panicked. Its requester would otherwise wait for a timeout.
+fn panicked(node: &NodeName) -> pb::work_done::Outcome {
+    let fault = Fault::new(FaultKind::Internal, format!("work order on node {node}"), "panicked")
+        .remedy("check the node's log for the panic and report it as a bug");
+    pb::work_done::Outcome::Fault(fault.into())
 }
 
 /// Sends all buffered and future task log lines to the leader until the stream closes.

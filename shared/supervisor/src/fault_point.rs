@@ -40,8 +40,16 @@ pub fn delay(point: &str) {
     }
 }
 
+/// Lets a test cause a panic.
+///
+/// # Panics
+/// If a test has armed the point.
+pub fn panic_if_armed(point: &str) {
+    assert!(!take(point), "a test has armed this fault point");
+}
+
 /// Returns whether a test has armed the point, and disarms it.
-pub(crate) fn take(point: &str) -> bool {
+fn take(point: &str) -> bool {
     directory().is_some_and(|directory| {
         let hit = directory.join(format!("{point}.hit.{}", std::process::id()));
         std::fs::rename(directory.join(format!("{point}.arm")), hit).is_ok()

@@ -129,7 +129,7 @@ impl Task {
         let block_point = format!("block-{}", self.name);
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
-            assert!(!fault_point::take(&panic_point), "a test has armed this fault point");
+            fault_point::panic_if_armed(&panic_point);
             fault_point::reach(&block_point);
             *lock(&self.polled_at) = Instant::now();
         }

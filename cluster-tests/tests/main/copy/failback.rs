@@ -92,3 +92,17 @@ fn group_returns_from_restamped_records() {
     consume(b, "app", "a.orders", 6);
     wait_for_offset(a, "orders", 10);
 }
+
+#[test]
+fn work_order_that_panics_is_reported_in_the_log_of_the_task() {
+    let task = CopyTask::new(1);
+    fill(&task.source, "orders", 1, 5);
+    copy_both_ways(&task);
+
+    // The point affects one order, which may be of another kind.
+    until("the failure is logged", || {
+        task.cluster.points.arm("panic-work-order")?;
+        let log = (&task.cluster, "back").run("logs") + &task.run("logs");
+        anyhow::Ok(log.contains("cannot translate group offsets back") && log.contains("panicked"))
+    });
+}

@@ -3,25 +3,31 @@
 use tidewire_coordinator_core::{ClusterState, WorkKind};
 use tidewire_proto::node::v1::work_order::Work;
 use tidewire_proto::node::v1::{CleanUp, ShardPlace};
-use tidewire_shared::{Fault, TaskId};
+use tidewire_shared::{Fault, FaultKind, TaskId};
 
 use super::precheck::precheck_order;
 use crate::leader::neighbours::in_use;
 use crate::leader::term::Purpose;
 use crate::vault::Vault;
 
-/// Returns the order for a step, `None` if the step is no longer needed, or an error if a secret
-/// cannot be decrypted.
+/// Returns the order for a step, `None` if the step is no longer needed, or an error if a connection
+/// or a secret is missing or cannot be decrypted.
 pub(in crate::leader) fn step_order(
     state: &ClusterState,
     vault: &Vault,
     id: &TaskId,
     kind: WorkKind,
 ) -> Option<Result<(Work, Purpose), Fault>> {
+    let resolve = |spec| {
+        let spec = state.resolve(spec).map_err(|rejection| {
+            Fault::new(FaultKind::Configuration, rejection.object, rejection.message)
+                .remedy(rejection.advice)
+        })?;
+        vault.for_node(state, &spec).map(|for_node| (spec, for_node))
+    };
     let precheck = |spec, revision| {
         let task = state.task(id)?;
-        let spec = state.resolve(spec).ok()?;
-        Some(vault.for_node(state, &spec).map(|for_node| {
+        Some(resolve(spec).map(|(spec, for_node)| {
             let mut order = precheck_order(state, Some(task), &spec, for_node);
             if kind == WorkKind::Precheck {
                 // The spec is the current one, so there is no change to check.
@@ -32,8 +38,7 @@ pub(in crate::leader) fn step_order(
     };
     // `shards` has the index and positions-topic ordinal of every shard that the task has ever had.
     let clean_up = |spec, shards: &[(u32, u64)]| {
-        let spec = state.resolve(spec).ok()?;
-        Some(vault.for_node(state, &spec).map(|for_node| {
+        Some(resolve(spec).map(|(_, for_node)| {
             let order = CleanUp {
                 spec: Some(for_node),
                 task_id: id.to_string(),

@@ -3,6 +3,7 @@
 //! librdkafka presents the current credential whenever it connects or a broker demands reauthentication, so
 //! a renewal does not affect open connections or transactions.
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -61,7 +62,8 @@ fn repeat(
             if weak.strong_count() == 0 {
                 return;
             }
-            if let Err(fault) = renew(&weak) {
+            // The panic hook has logged a panic, and the next renewal may succeed.
+            if let Ok(Err(fault)) = catch_unwind(AssertUnwindSafe(|| renew(&weak))) {
                 tracing::debug!("no valid credential for Kafka: {fault}");
             }
         }
