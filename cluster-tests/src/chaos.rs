@@ -4,13 +4,15 @@
 mod account;
 mod companion;
 mod fault;
+mod hosts;
 mod kafka;
 mod postgres;
 mod round;
 mod snapshot;
 mod source;
 
-pub use fault::{Fault, Kind, Side, SourceAccess, SourceStop};
+pub use fault::{Fault, HostFault, Kind, Side, SourceAccess, SourceStop};
+pub use hosts::host_round;
 pub use kafka::KafkaRounds;
 pub use postgres::{Plan, PostgresRounds};
 pub use round::{Brokers, FaultOutcome, Round, Verdict};

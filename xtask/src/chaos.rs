@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail, ensure};
 use clap::{Args, ValueEnum};
 use tidewire_cluster_tests::chaos::{
-    Brokers, Fault, FaultOutcome, KafkaRounds, Kind, Plan, PostgresRounds, Round,
+    Brokers, Fault, FaultOutcome, KafkaRounds, Kind, Plan, PostgresRounds, Round, host_round,
 };
 use tidewire_testbed::oracle::Format;
 use tidewire_testbed::servers::kafka::{V2_5, V2_8, V3_9};
@@ -20,7 +20,7 @@ const KAFKA_RELEASES: [&str; 3] = [V2_5, V2_8, V3_9];
 
 #[derive(Args)]
 pub(crate) struct ChaosArguments {
-    /// Task kind to test: PostgreSQL CDC or Kafka copy
+    /// What to test: PostgreSQL CDC, a Kafka copy, or both under faults of their hosts (needs root)
     #[arg(long, value_enum, default_value = "postgres")]
     kind: KindName,
     /// Number of rounds
@@ -54,6 +54,7 @@ pub(crate) struct ChaosArguments {
 enum KindName {
     Postgres,
     Kafka,
+    Hosts,
 }
 
 impl KindName {
@@ -61,6 +62,7 @@ impl KindName {
         match self {
             Self::Postgres => Kind::Postgres,
             Self::Kafka => Kind::Kafka,
+            Self::Hosts => Kind::Hosts,
         }
     }
 }
@@ -71,7 +73,7 @@ fn names(kinds: &[Kind]) -> BTreeSet<String> {
 }
 
 fn fault(name: &str) -> Result<String, String> {
-    let known = names(&[Kind::Postgres, Kind::Kafka]);
+    let known = names(&[Kind::Postgres, Kind::Kafka, Kind::Hosts]);
     let found = known.contains(name).then(|| name.to_owned());
     found.ok_or_else(|| {
         format!("expected one of {}", known.into_iter().collect::<Vec<_>>().join(", "))
@@ -109,6 +111,10 @@ pub(crate) fn run(arguments: &ChaosArguments) -> Result<ExitCode> {
                 rounds.round(plan, print_fault)
             })
         }
+        KindName::Hosts => report(arguments, |seed| {
+            screen::note(&format!("── round with seed {seed}: five coordinators and three nodes"));
+            host_round(&binary, seed, faults(arguments), print_fault)
+        }),
         KindName::Kafka => {
             let rounds = KafkaRounds::new(binary, brokers);
             report(arguments, |seed| {
@@ -124,8 +130,15 @@ pub(crate) fn run(arguments: &ChaosArguments) -> Result<ExitCode> {
 /// Validates the combination of arguments.
 fn check(arguments: &ChaosArguments) -> Result<()> {
     let has_postgres_options = arguments.format.is_some() || arguments.postgres.is_some();
-    let kafka = arguments.kind == KindName::Kafka;
-    ensure!(!(kafka && has_postgres_options), "--format and --postgres require --kind postgres");
+    ensure!(
+        arguments.kind == KindName::Postgres || !has_postgres_options,
+        "--format and --postgres require --kind postgres"
+    );
+    let has_broker_options = arguments.kafka.is_some() || arguments.tls;
+    ensure!(
+        arguments.kind != KindName::Hosts || !has_broker_options,
+        "--kafka and --tls do not apply to --kind hosts"
+    );
     let known = names(&[arguments.kind.kind()]);
     match arguments.only.iter().find(|only| !known.contains(*only)) {
         Some(unknown) => bail!("fault {unknown} is not available for this --kind"),

@@ -12,6 +12,8 @@ pub enum Kind {
     Postgres,
     /// Topic copy from another Kafka cluster.
     Kafka,
+    /// Both, in a cluster whose members run on separate hosts.
+    Hosts,
 }
 
 /// The side of a task that a fault affects.
@@ -55,6 +57,61 @@ impl SourceAccess {
     const ALL: [Self; 4] = [Self::Replication, Self::Connect, Self::Sessions, Self::Walsenders];
 }
 
+/// A lasting fault of the hosts of a cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HostFault {
+    /// No member can write to its log.
+    FullLogDisks,
+    /// Each lookup waits 5 s for a name server that does not answer.
+    SilentNameServer,
+    /// Each `fsync` of a coordinator takes 400 ms.
+    SlowDisks,
+    /// The nodes reach only the followers.
+    UnreachedLeader,
+    /// The leader reaches one of its four followers.
+    MinorityLeader,
+    /// Three of five coordinators are down, and the source closes its connections.
+    NoQuorum,
+    /// The clock of the PostgreSQL task's owner is two hours ahead.
+    WrongClock,
+    /// A value of 300 MB is inserted.
+    OversizedRow,
+    /// The leader is down.
+    DeadLeader,
+    /// The owner of the PostgreSQL task is down.
+    DeadOwner,
+}
+
+impl HostFault {
+    const ALL: [Self; 10] = [
+        Self::FullLogDisks,
+        Self::SilentNameServer,
+        Self::SlowDisks,
+        Self::UnreachedLeader,
+        Self::MinorityLeader,
+        Self::NoQuorum,
+        Self::WrongClock,
+        Self::OversizedRow,
+        Self::DeadLeader,
+        Self::DeadOwner,
+    ];
+
+    fn name(self) -> &'static str {
+        match self {
+            Self::FullLogDisks => "full_log_disks",
+            Self::SilentNameServer => "silent_name_server",
+            Self::SlowDisks => "slow_disks",
+            Self::UnreachedLeader => "unreached_leader",
+            Self::MinorityLeader => "minority_leader",
+            Self::NoQuorum => "no_quorum",
+            Self::WrongClock => "wrong_clock",
+            Self::OversizedRow => "oversized_row",
+            Self::DeadLeader => "dead_leader",
+            Self::DeadOwner => "dead_owner",
+        }
+    }
+}
+
 /// A fault that a chaos round can inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
@@ -92,6 +149,8 @@ pub enum Fault {
     AddTable,
     /// Disrupts an EndTxn request of the given kind (commit or abort).
     End(EndTxnFault, Ending),
+    /// Affects the hosts of the cluster, together with another such fault.
+    Host(HostFault),
 }
 
 impl fmt::Display for Fault {
@@ -121,6 +180,7 @@ impl fmt::Display for Fault {
             Self::NarrowTopic => out.write_str("narrow_topic"),
             Self::Throttle => out.write_str("throttle"),
             Self::AddTable => out.write_str("add_table"),
+            Self::Host(fault) => out.write_str(fault.name()),
             Self::End(fault, ending) => {
                 let ending = if *ending == Ending::Commit { "commit" } else { "abort" };
                 let effect = match fault {
@@ -152,6 +212,7 @@ impl Fault {
             all.extend(end_txn_faults.map(|fault| Self::End(fault, ending)));
         }
         match kind {
+            Kind::Hosts => return HostFault::ALL.map(Self::Host).into(),
             Kind::Kafka => all.extend(Self::broker_faults(Side::Source)),
             Kind::Postgres => {
                 all.push(Self::Freeze("before_source_reply"));

@@ -169,6 +169,7 @@ pub(super) fn inject(task: &mut impl FaultTarget, proxy: &KafkaProxy, fault: Fau
         | Fault::Without(_)
         | Fault::NarrowTopic
         | Fault::Throttle
+        | Fault::Host(_)
         | Fault::AddTable => bail!("this fault does not apply to this kind of round"),
     }
 }
