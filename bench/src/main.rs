@@ -24,11 +24,13 @@ mod fetch;
 mod formats;
 mod groups;
 mod idle;
+mod idle_tasks;
 mod interruption;
 mod latency;
 mod peers;
 mod repair;
 mod report;
+mod restarts;
 mod scale;
 mod servers;
 mod shapes;
@@ -71,6 +73,10 @@ enum Measurement {
     Groups,
     /// Overhead of a copy task with a thousand idle topics and one busy topic.
     Idle,
+    /// Threads, connections and CPU of 100 idle tasks of each kind.
+    IdleTasks,
+    /// Memory, threads and descriptors over 500 restarts of a pipeline and 100 changes of leader.
+    Restarts,
     /// CPU and memory of the leader with 20 and with 200 simulated nodes.
     Scale,
     /// Time until console pages are usable, with 1,000 tasks and 10,000 tables.
@@ -99,7 +105,7 @@ struct Arguments {
     /// Shapes to measure (comma-separated) [default: all]
     #[arg(long, value_delimiter = ',')]
     shape: Vec<shapes::Shape>,
-    /// A release build of 0.4.0, which then runs the shapes too
+    /// A build of an earlier release, which then runs the shapes and the idle tasks too
     #[arg(long, value_name = "PATH")]
     baseline: Option<PathBuf>,
     /// Number of rows in the large transaction
@@ -226,6 +232,8 @@ fn run(measurement: Measurement, arguments: &Arguments) -> Result<()> {
         Measurement::CopyInterruption => print(copy_interruption::measure(rounds)),
         Measurement::Groups => print(groups::measure(arguments.topics_per_group, rounds)),
         Measurement::Idle => print(report::medians(rounds, || idle::measure(1_000))),
+        Measurement::IdleTasks => print(idle_tasks::measure(arguments.baseline.as_deref(), rounds)),
+        Measurement::Restarts => with_servers(&restarts::measure),
         Measurement::Scale => print(report::medians(rounds, scale::measure)),
         Measurement::Console => with_servers(&|it| console::measure(it, rounds)),
     }

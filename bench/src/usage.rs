@@ -1,8 +1,10 @@
 //! CPU time and memory of processes, from /proc.
 
+use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::fs;
 use std::io::Write as _;
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
@@ -57,6 +59,16 @@ fn stat_seconds(pid: impl Display, fields: &[usize]) -> Result<f64> {
 pub(crate) fn peak_mib(pid: u32) -> Result<f64> {
     let kib = u32::try_from(process::status_number(pid, "VmHWM")?)?;
     Ok(f64::from(kib) / 1024.0)
+}
+
+/// Returns the number of TCP sockets that a process has open.
+pub(crate) fn connections(pid: u32) -> Result<u32> {
+    let descriptors = fs::read_dir(format!("/proc/{pid}/fd"))?.flatten();
+    let files = BTreeSet::from_iter(descriptors.flat_map(|it| fs::read_link(it.path())));
+    let table = fs::read_to_string(format!("/proc/{pid}/net/tcp"))?;
+    let inodes = table.lines().filter_map(|line| line.split_whitespace().nth(9));
+    let own = inodes.filter(|inode| files.contains(Path::new(&format!("socket:[{inode}]"))));
+    Ok(own.count().try_into()?)
 }
 
 /// Prints this process's throughput and resource use for copying `bytes`, as one JSON object.
