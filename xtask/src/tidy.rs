@@ -20,7 +20,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("coordinator/core/src", "state apply leader"),
     (
         "node/core/src/cdc",
-        "identifier hash remedy visibility facts flavor data_type pgoutput change envelope \
+        "identifier hash remedy visibility facts flavor data_type pgoutput oversized change envelope \
          relation objects filter table_rules changelog table_state \
          holder catch_up publication_mark publish reconnect rewind topology progress \
          catalog recovery batch transform snapshot decode encode consumer \

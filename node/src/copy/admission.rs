@@ -165,8 +165,11 @@ impl Admission {
             timestamp: if self.restamps(record) { now_ms } else { record.timestamp.millis() },
         };
         while let Some(violation) = self.topics[slot.target].limits.check(shape, now_ms) {
+            if self.refresh_limits(slot.target, now_ms)? {
+                continue;
+            }
             self.topics[slot.target].check_clock(shape)?;
-            if self.refresh_limits(slot.target, now_ms)? || self.relax(slot.target, violation)? {
+            if self.relax(slot.target, violation)? {
                 continue;
             }
             let TargetTopic { copied, limits, .. } = &self.topics[slot.target];

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tidewire_kafka::Settings;
 use tidewire_node_core::copy::Layout;
 use tidewire_node_core::delivery::obstacles::Side;
-use tidewire_shared::Fault;
+use tidewire_shared::{Fault, FaultKind};
 use tokio::sync::oneshot;
 
 use super::listing::TopicListing;
@@ -56,9 +56,10 @@ impl EmptyShard {
         }
     }
 
-    /// An error restarts the shard, which reads its credentials again and applies the retry limits.
+    /// An outage of the source is only reported, so that the shard stays without connections. Any other
+    /// error restarts the shard, which then reads its credentials again.
     async fn wait_for_partitions(&self) -> Result<(), Fault> {
-        self.meter.set_source_responsive(true);
+        self.set_outage(None);
         self.meter.set_obstacle(Side::Target, None);
 
         let mut version = self.listing.version();
@@ -66,11 +67,28 @@ impl EmptyShard {
         while layout.is_shard_empty() {
             self.report_caught_up(&layout);
             tokio::time::sleep(POLL_INTERVAL).await;
-            if let Some(topics) = self.listing.newer_than(&mut version, &self.source) {
-                layout = layout.refreshed(&topics?)?;
+            match self.listing.newer_than(&mut version, &self.source) {
+                Some(Err(fault))
+                    if matches!(
+                        fault.kind,
+                        FaultKind::SourceUnreachable | FaultKind::SourceBusy
+                    ) =>
+                {
+                    self.set_outage(Some(fault));
+                }
+                Some(topics) => {
+                    self.set_outage(None);
+                    layout = layout.refreshed(&topics?)?;
+                }
+                None => {}
             }
         }
         Ok(())
+    }
+
+    fn set_outage(&self, fault: Option<Fault>) {
+        self.meter.set_source_responsive(fault.is_none());
+        self.meter.set_obstacle(Side::Source, fault);
     }
 
     fn report_caught_up(&self, layout: &Layout) {

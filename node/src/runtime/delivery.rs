@@ -320,7 +320,9 @@ impl<C: RouteWriter> DeliveryLoop<C> {
             }
         };
 
-        if result.is_ok() && self.writer.sink.is_needed_after(&kill) && self.commit_before_restart()
+        if result.is_ok()
+            && self.writer.sink.is_needed_after(&kill, self.writer.is_committed())
+            && self.commit_before_restart()
         {
             self.writer.sink.keep_producer();
             return Ok(());

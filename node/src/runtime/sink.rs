@@ -147,9 +147,9 @@ impl Sink {
     }
 
     /// Whether the attempt after this stopped pipeline may need the producer.
-    pub(super) fn is_needed_after(&self, kill: &KillSwitch) -> bool {
+    pub(super) fn is_needed_after(&self, kill: &KillSwitch, is_committed: bool) -> bool {
         match self {
-            Self::Fenced(sink) => sink.is_needed_after(kill),
+            Self::Fenced(sink) => sink.is_needed_after(kill, is_committed),
             Self::Leased(_) => false,
         }
     }

@@ -43,6 +43,13 @@ impl NodeClock {
         }
     }
 
+    /// Whether the two clocks are known to agree, so that the brokers would treat them alike.
+    pub(crate) fn agrees_with(&self, other: &Self) -> bool {
+        self.offset_ms
+            .zip(other.offset_ms)
+            .is_some_and(|(own, other)| own.abs_diff(other) < MIN_CORRECTION_MS)
+    }
+
     /// Whether the clock has caused an error recently, and has not been set since.
     pub(crate) fn is_wrong(&self, now_ms: u64) -> bool {
         self.error.zip(self.offset_ms).is_some_and(|(error, offset_ms)| {

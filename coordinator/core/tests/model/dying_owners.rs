@@ -18,7 +18,7 @@ fn with_tasks(nodes: u8, tasks: u64) -> Cluster {
 /// Kills and restarts each node a second after it has started `task`. Returns the number of kills.
 fn kill_owners(cluster: &mut Cluster, task: &TaskId) -> u32 {
     let mut kills = 0;
-    for _ in 0..600 {
+    for _ in 0..1_000 {
         cluster.step();
         let mut processes = cluster.processes.iter();
         let owner = processes.find(|(_, it)| it.shards.keys().any(|id| id.task == *task));
@@ -67,4 +67,16 @@ fn shard_that_makes_progress_or_waits_for_its_source_is_never_quarantined() {
         let task = cluster.task(0);
         assert_eq!(kill_owners(&mut cluster, &task), 12);
     }
+}
+
+#[test]
+fn slow_shard_is_not_blamed_for_a_neighbour_that_makes_some_progress() {
+    let mut cluster = with_tasks(1, 2);
+    let cause = cluster.task(0);
+    let progressing = cause.clone();
+    cluster.amend_report =
+        Box::new(move |_, id, report| report.has_progressed = id.task == progressing);
+
+    assert_eq!(kill_owners(&mut cluster, &cause), 12);
+    assert!(cluster.state.tasks().all(|task| task.failure().is_none()));
 }

@@ -63,12 +63,12 @@ impl FencedSink {
 
     /// Whether the pipeline has stopped for a reason that leaves its output valid, and its restart may
     /// find no coordinator. A source can stay down for longer than the quorum lasts.
-    pub(super) fn is_needed_after(&self, kill: &KillSwitch) -> bool {
+    pub(super) fn is_needed_after(&self, kill: &KillSwitch, is_committed: bool) -> bool {
         match kill.fault() {
             Some(fault) => {
                 matches!(fault.kind, FaultKind::SourceUnreachable | FaultKind::SourceBusy)
             }
-            None => kill.rebuild_requested() && !self.lease.has_leader(),
+            None => kill.rebuild_requested() && (is_committed || !self.lease.has_leader()),
         }
     }
 

@@ -89,7 +89,9 @@ impl Observed {
     /// it, or it is stranded.
     #[must_use]
     pub fn outage(&self, id: &ShardId, shard: &Shard, now_ms: u64) -> Option<Fault> {
-        if let Some(fault) = self.suspicion(id) {
+        if let Some(fault) = self.suspicion(id)
+            && self.has_live_node(now_ms)
+        {
             return Some(fault);
         }
 

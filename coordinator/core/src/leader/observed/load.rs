@@ -46,7 +46,7 @@ impl Observed {
     }
 
     /// Whether any shard of the task reports that this one has no partitions.
-    pub(crate) fn is_empty(&self, task: &Task, id: &ShardId) -> bool {
+    pub(crate) fn is_known_empty(&self, task: &Task, id: &ShardId) -> bool {
         let mut reports = task.shards().filter_map(|(id, shard)| self.owner_report(&id, shard));
         reports.any(|report| lists_as_empty(report, task, id))
     }
@@ -65,7 +65,8 @@ impl Observed {
         let is_full = state.node(node).is_some_and(|it| load >= it.capacity());
         let is_new =
             state.shard(id).is_some_and(|it| !it.is_on(node) && it.move_target() != Some(node));
-        if is_full && is_new { Err(Rejection::full_node(node)) } else { Ok(()) }
+        let is_empty = state.task(&id.task).is_some_and(|task| self.is_known_empty(task, id));
+        if is_full && is_new && !is_empty { Err(Rejection::full_node(node)) } else { Ok(()) }
     }
 }
 

@@ -3,8 +3,11 @@
 //! A process that is killed reports nothing, and its shards move together. A shard is a suspect if
 //! its owner died before the shard had made progress. Suspects start one at a time on each node, so
 //! that the others make progress, and only the cause is left.
+//!
+//! A shard that makes some progress each time can be the cause too. The last death therefore counts
+//! against a suspect only if no other shard has started on its node recently.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tidewire_shared::{Epoch, Fault, FaultKind, NodeName, ShardId};
 
@@ -17,7 +20,7 @@ use crate::state::task::shard::{Assignment, Shard};
 const DEATHS_TO_START_ALONE: usize = 2;
 /// After this many deaths as its node's only suspect, a shard's task fails.
 const DEATHS_TO_FAIL: u32 = 3;
-/// How long a shard without progress keeps a suspect from starting on its node.
+/// For how long after its assignment a shard counts as recently started.
 const START_MS: u64 = 20_000;
 /// An owner that has run a shard for this long clears it, even without progress.
 const CLEAR_MS: u64 = 300_000;
@@ -33,6 +36,12 @@ pub(super) struct OwnerHistory {
     /// When the leader first saw that epoch.
     since_ms: u64,
     status: Status,
+}
+
+impl OwnerHistory {
+    fn is_recent(&self, now_ms: u64) -> bool {
+        now_ms.saturating_sub(self.since_ms) < START_MS
+    }
 }
 
 /// The status of a shard under its current epoch.
@@ -68,14 +77,17 @@ impl Observed {
             }
         }
 
-        for suspects in suspects_by_node.values() {
+        self.owner_histories = histories;
+
+        for (node, suspects) in suspects_by_node {
             if let [only] = &suspects[..]
-                && let Some(history) = histories.get_mut(only)
+                && !(self.is_last_attempt(only)
+                    && self.busy_nodes(state, only, now_ms).contains(node))
+                && let Some(history) = self.owner_histories.get_mut(only)
             {
                 history.sole_deaths += 1;
             }
         }
-        self.owner_histories = histories;
     }
 
     fn follow_owner(&self, history: &mut OwnerHistory, id: &ShardId, shard: &Shard, now_ms: u64) {
@@ -114,17 +126,39 @@ impl Observed {
         self.owner_histories.get(id).is_some_and(|it| it.deaths.len() >= DEATHS_TO_START_ALONE)
     }
 
-    /// Returns the shards that were assigned recently and have made no progress yet.
-    pub(crate) fn starting_shards(&self, now_ms: u64) -> impl Iterator<Item = &ShardId> {
-        let is_starting = move |it: &OwnerHistory| {
-            it.status == Status::Starting && now_ms.saturating_sub(it.since_ms) < START_MS
-        };
-        self.owner_histories.iter().filter(move |(_, it)| is_starting(it)).map(|(id, _)| id)
+    fn is_last_attempt(&self, id: &ShardId) -> bool {
+        self.owner_histories.get(id).is_some_and(|it| it.sole_deaths + 1 >= DEATHS_TO_FAIL)
     }
 
-    /// Returns the error of a shard whose owners keep dying.
+    /// Returns the nodes on which another shard than this suspect could be the cause of a death.
+    pub(crate) fn busy_nodes<'s>(
+        &self,
+        state: &'s ClusterState,
+        suspect: &ShardId,
+        now_ms: u64,
+    ) -> BTreeSet<&'s NodeName> {
+        let is_last_attempt = self.is_last_attempt(suspect);
+        let others = self.owner_histories.iter().filter(|(id, history)| {
+            let may_be_cause = match history.status {
+                Status::Starting => true,
+                Status::Cleared | Status::Waiting => is_last_attempt,
+                Status::Counted => false,
+            };
+            *id != suspect && may_be_cause && history.is_recent(now_ms)
+        });
+        others.filter_map(|(id, _)| Some(&state.shard(id)?.assignment()?.node)).collect()
+    }
+
+    /// Whether a shard was assigned recently and has made no progress yet.
+    pub(crate) fn has_starting_shard(&self, now_ms: u64) -> bool {
+        self.owner_histories
+            .values()
+            .any(|it| it.status == Status::Starting && it.is_recent(now_ms))
+    }
+
+    /// Returns the error of a shard whose owners keep dying, unless it reports an error itself.
     pub(super) fn suspicion(&self, id: &ShardId) -> Option<Fault> {
-        if !self.must_start_alone(id) {
+        if !self.must_start_alone(id) || self.owner_histories[id].status == Status::Waiting {
             return None;
         }
 

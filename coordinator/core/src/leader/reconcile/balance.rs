@@ -6,6 +6,7 @@
 
 use std::cmp::Reverse;
 
+use tidewire_shared::version::Feature;
 use tidewire_shared::{NodeName, ShardId};
 
 use super::plan::Plan;
@@ -24,8 +25,13 @@ const MIN_IMBALANCE: u32 = 2;
 
 pub(super) fn reconcile(plan: &mut Plan<'_>) {
     let highest = plan.candidates().iter().map(|it| it.load).max().unwrap_or(0);
+    // Until the upgrade is finalized, a move is refused if empty shards fill the node.
+    let has_capacity = |it: &Candidate| {
+        it.load < it.capacity
+            && (plan.state.allows(Feature::EMPTY_SHARDS) || plan.load_of(&it.node) < it.capacity)
+    };
     let is_underloaded =
-        |it: &Candidate| it.load < it.capacity && it.load.saturating_add(MIN_IMBALANCE) <= highest;
+        |it: &Candidate| has_capacity(it) && it.load.saturating_add(MIN_IMBALANCE) <= highest;
     if !plan.candidates().iter().any(is_underloaded) || !is_stable(plan) {
         return;
     }
@@ -98,6 +104,10 @@ fn shard_to_move(plan: &Plan<'_>, movable: &[Movable<'_>], to: &Candidate) -> Op
 
 /// Returns whether no move is in progress and every runnable shard has a live owner.
 fn is_stable(plan: &Plan<'_>) -> bool {
+    // An empty shard counts as load until it has started.
+    if plan.observed.has_starting_shard(plan.now.mono_ms) {
+        return false;
+    }
     plan.state.shards().all(|(id, task, shard)| match shard.assignment() {
         Some(owner) => {
             task.may_run()

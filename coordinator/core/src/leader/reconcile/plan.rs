@@ -26,8 +26,6 @@ pub(super) struct Plan<'r> {
     candidates: Vec<Candidate>,
     /// The stored load of each node, counted on first use.
     loads: OnceCell<BTreeMap<&'r NodeName, u32>>,
-    /// The nodes on which a shard is starting, or is assigned in this round.
-    starting_on: BTreeSet<NodeName>,
     /// The nodes whose clocks are wrong.
     wrong_clocks: Vec<NodeName>,
     /// The next owners that this round has chosen.
@@ -37,8 +35,6 @@ pub(super) struct Plan<'r> {
 
 impl<'r> Plan<'r> {
     pub(super) fn new(state: &'r ClusterState, observed: &'r Observed, now: Now) -> Self {
-        let starting = observed.starting_shards(now.mono_ms);
-        let owners = starting.filter_map(|id| state.shard(id)?.assignment());
         let wrong_clocks =
             observed.sessions.iter().filter(|(_, it)| it.clock.is_wrong(now.mono_ms));
         let mut plan = Self {
@@ -47,7 +43,6 @@ impl<'r> Plan<'r> {
             now,
             candidates: candidates(state, observed, now.mono_ms),
             loads: OnceCell::new(),
-            starting_on: owners.map(|owner| owner.node.clone()).collect(),
             wrong_clocks: wrong_clocks.map(|(node, _)| node.clone()).collect(),
             assigned: BTreeMap::new(),
             actions: Vec::new(),
@@ -121,7 +116,6 @@ impl<'r> Plan<'r> {
         let Some(candidate) = self.choose_node(id, shard) else { return false };
         self.add_load(&candidate.node);
         self.assigned.insert(id.clone(), candidate.node.clone());
-        self.starting_on.insert(candidate.node.clone());
         self.propose(CommandKind::Assign {
             shard: id.clone(),
             node: candidate.node,
@@ -159,17 +153,19 @@ impl<'r> Plan<'r> {
     /// Chooses a node for a shard. Prefers the destination of a pending move, then the node that
     /// prepared for it, provided that it still accepts shards.
     ///
-    /// A node in [`Self::avoided`] is chosen only if the cluster has no other node or a user
+    /// A node in [`Self::unsuitable`] is chosen only if the cluster has no other node or a user
     /// requested it.
     pub(super) fn choose_node(&self, id: &ShardId, shard: &Shard) -> Option<Candidate> {
         let task = self.state.task(&id.task)?;
         let spec = task.spec();
         let feature = self.state.newest_feature(spec);
-        let starts_alone = self.observed.must_start_alone(id);
-        let can_start = |it: &&Candidate| {
-            self.observed.supports(&it.node, feature)
-                && !(starts_alone && self.starting_on.contains(&it.node))
-        };
+        let mut busy = BTreeSet::new();
+        if self.observed.must_start_alone(id) {
+            busy = self.observed.busy_nodes(self.state, id, self.now.mono_ms);
+            busy.extend(self.assigned.values());
+        }
+        let can_start =
+            |it: &&Candidate| self.observed.supports(&it.node, feature) && !busy.contains(&it.node);
         let capable = || self.candidates.iter().filter(can_start);
         let avoided = &self.avoided(id, shard);
         let prepared = self.observed.prepared.get(id).map(|(node, _)| node);
@@ -192,7 +188,9 @@ impl<'r> Plan<'r> {
             };
             (!self.has_untried_node(spec, avoided)).then(least_bad).flatten()
         };
-        choose(capable(), placement, avoided).or_else(fallback).cloned()
+        // Another target may accept the clock, so waiting for a full node would be worse.
+        let with_any_clock = || choose(capable(), placement, &self.unsuitable(id, shard));
+        choose(capable(), placement, avoided).or_else(with_any_clock).or_else(fallback).cloned()
     }
 
     /// Describes a shard, and where the rest of its task will run after this round.
@@ -205,19 +203,23 @@ impl<'r> Plan<'r> {
             });
         Placement {
             shard: id,
-            is_empty: self.observed.is_empty(task, id),
+            is_empty: self.observed.is_known_empty(task, id),
             siblings: siblings.collect(),
         }
     }
 
-    /// Returns the nodes in [`Self::failed_on`], those that cannot reach the shard's source or
-    /// target, and those whose clocks are wrong.
+    /// Returns the nodes in [`Self::unsuitable`], and those whose clocks are wrong.
     pub(super) fn avoided(&self, id: &ShardId, shard: &Shard) -> BTreeSet<NodeName> {
+        self.unsuitable(id, shard).into_iter().chain(self.wrong_clocks.iter().cloned()).collect()
+    }
+
+    /// Returns the nodes in [`Self::failed_on`], and those that cannot reach the shard's source or
+    /// target.
+    fn unsuitable(&self, id: &ShardId, shard: &Shard) -> BTreeSet<NodeName> {
         let task = self.state.task(&id.task);
         let probes = task.and_then(|task| self.observed.routes.probes_of(task.spec()));
         let mut avoided = self.failed_on(id, shard);
         avoided.extend(probes.into_iter().flat_map(Probes::isolated_nodes).cloned());
-        avoided.extend(self.wrong_clocks.iter().cloned());
         avoided
     }
 

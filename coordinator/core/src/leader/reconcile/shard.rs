@@ -209,6 +209,12 @@ impl OwnedShard<'_> {
 
     /// Moves the shard if a better node can take it. Otherwise its owner keeps retrying.
     fn leave_wrong_clock(&self, plan: &mut Plan<'_>) {
+        let clock_of = |node| plan.observed.session(node).map(|it| it.clock).unwrap_or_default();
+        let own = clock_of(&self.owner.node);
+        if plan.candidates().iter().all(|it| clock_of(&it.node).agrees_with(&own)) {
+            return;
+        }
+
         let avoided = plan.avoided(&self.id, self.shard);
         let next = plan.choose_node(&self.id, self.shard);
         if avoided.contains(&self.owner.node) && next.is_some_and(|it| !avoided.contains(&it.node))
