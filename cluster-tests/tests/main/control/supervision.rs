@@ -29,6 +29,7 @@ fn member_exits_with_the_cause_when_a_background_task_panics() -> Result<()> {
     let of_node = "agent work-orders cluster-id node-certificate shard-manager pipeline-thread";
     let mut task = super::support::disruptable("panics", 1, 1).start();
 
+    let mut rows = 0;
     for (member, names) in [("node-1", of_node), ("c1", of_coordinator)] {
         let mut log = format!("data/{member}.log");
         for name in names.split_whitespace() {
@@ -39,11 +40,17 @@ fn member_exits_with_the_cause_when_a_background_task_panics() -> Result<()> {
 
             task.cluster.restart(member)?;
             log = format!("{member}.restarted.log");
+
+            // A task that makes no progress between the deaths of its owners would be stopped.
+            rows += 1;
+            task.insert(rows..=rows);
+            if member == "node-1" {
+                task.catch_up();
+            }
         }
     }
 
-    task.insert(1..=3);
-    assert_eq!(task.ids(), [1, 2, 3]);
+    assert_eq!(task.ids(), Vec::from_iter(1..=rows));
     Ok(())
 }
 
@@ -71,7 +78,7 @@ fn task_whose_owners_keep_dying_fails_until_it_is_resumed() -> Result<()> {
     task.wait_for(|status| status["caughtUp"] == true);
 
     task.cluster.kill("node-1")?;
-    for _ in 0..3 {
+    for _ in 0..5 {
         task.cluster.points.arm(POINT)?;
         task.cluster.restart("node-1")?;
         task.cluster.points.wait_hit(POINT)?;

@@ -48,7 +48,7 @@ fn only_the_cause_is_quarantined_although_its_neighbours_start_slowly() {
         });
 
         let kills = kill_owners(&mut cluster, &cause);
-        assert!((4..=7).contains(&kills), "{kills} deaths of {nodes} nodes");
+        assert!((6..=9).contains(&kills), "{kills} deaths of {nodes} nodes");
         for task in cluster.state.tasks() {
             let expected = if *task.id() == cause { Health::Failed } else { Health::Healthy };
             assert_eq!(cluster.observed.task_health(task, cluster.now.mono_ms), expected);

@@ -18,8 +18,9 @@ use crate::state::task::shard::{Assignment, Shard};
 
 /// After this many deaths in a row, a shard starts only where no other shard is starting.
 const DEATHS_TO_START_ALONE: usize = 2;
-/// After this many deaths as its node's only suspect, a shard's task fails.
-const DEATHS_TO_FAIL: u32 = 3;
+/// After this many deaths as its node's only suspect, a shard's task fails. Fewer can have other
+/// causes, such as a host that restarts repeatedly.
+const DEATHS_TO_FAIL: u32 = 5;
 /// For how long after its assignment a shard counts as recently started.
 const START_MS: u64 = 20_000;
 /// An owner that has run a shard for this long clears it, even without progress.
