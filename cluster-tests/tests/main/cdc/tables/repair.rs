@@ -108,7 +108,7 @@ fn keys_of_an_earlier_type_are_reported_after_the_other_rows_are_written() {
     let mut task = CdcTask::named("repaired-retyped").with(DEBEZIUM).start();
     task.insert(1..=1);
     task.catch_up();
-    task.sql("ALTER TABLE t ALTER id TYPE uuid USING md5(id::text)::uuid");
+    task.sql("ALTER TABLE t ALTER id TYPE inet USING '192.0.2.0'::inet + id");
     assert_mentions(&task.exits("verify --repair --yes", 4, &[]).stdout, &["no longer accept"]);
     assert_eq!(json_values(&task, &task.name).len(), 2);
 }

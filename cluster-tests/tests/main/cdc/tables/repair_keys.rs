@@ -140,12 +140,11 @@ fn key_that_another_table_writes_during_the_repair_is_not_deleted() {
     let mut writer = task.address.connect().unwrap();
     task.sql("INSERT INTO t SELECT generate_series(1001, 1060)");
     task.exits("verify --repair --table t --yes --timeout 1s", 6, &["the repair continues"]);
-    let is_doing = |activity: &'static str| {
-        move |table: &Value| table["repair"].to_string().contains(activity)
-    };
-    wait_for_table(&task, "t", is_doing("reading table"));
+    wait_for_table(&task, "t", |table| table["repair"].to_string().contains("reading table"));
     writer.batch_execute("BEGIN; INSERT INTO t VALUES (0)").unwrap();
-    wait_for_table(&task, "t", is_doing("writing"));
+    wait_for_table(&task, "t", |table| {
+        table["error"].to_string().contains("waits for transaction")
+    });
     task.sql("INSERT INTO u SELECT generate_series(1, 100)");
     writer.batch_execute("ROLLBACK").unwrap();
     wait_for_table(&task, "t", |table| {
