@@ -121,7 +121,7 @@ pub async fn flushed_end(sql: &Sql) -> Result<Lsn, Fault> {
     let deadline = Instant::now() + flush_timeout;
     loop {
         let expired = Instant::now() >= deadline;
-        let flushed = facts(sql).await?.flush_lsn;
+        let flushed = flush_lsn(sql).await?;
         if flushed >= inserted || expired {
             return Ok(flushed.min(inserted));
         }

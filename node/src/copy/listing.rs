@@ -61,7 +61,7 @@ impl TopicListing {
         self.close_own_client();
     }
 
-    /// Makes the next request connect anew, because the task's settings may have changed.
+    /// Makes the next request use a new client, because the task's settings may have changed.
     pub(super) fn close_own_client(&self) {
         self.lock().own = DetachedClient::default();
     }

@@ -105,7 +105,7 @@ impl Publications {
             }
         }
         self.alter(sql, changes).await?;
-        let at = server::facts(sql).await?.flush_lsn;
+        let at = server::flush_lsn(sql).await?;
         self.log_lines.extend(changes.iter().flat_map(|change| change.log_lines(at)));
         Ok(())
     }
