@@ -12,26 +12,25 @@ const SHORT_TIMEOUT: (&str, &str) = ("wal_sender_timeout", "10s");
 
 fn freeze_idle_walsender(task: &mut CdcTask) -> Frozen {
     let pid = task.walsender();
-    freeze_while_idle(task, pid)
+    until("the walsender is frozen while it waits", || freeze_if_idle(task, pid))
 }
 
-/// Freezes the session on which the task polls its slot and the end of the WAL.
-fn freeze_wal_poll(task: &mut CdcTask) -> Frozen {
-    let polling = "SELECT pid FROM pg_stat_activity WHERE datname = current_database() \
-        AND application_name LIKE 'tidewire%' AND query LIKE '%active_pid%' \
-        ORDER BY query_start DESC LIMIT 1";
-    let row = until("the task polls its slot", || task.client.query_opt(polling, &[]).unwrap());
-    freeze_while_idle(task, row.get::<_, i32>(0).try_into().unwrap())
+/// Freezes all SQL sessions of the task. One of them polls the end of the WAL.
+fn freeze_idle_sessions(task: &mut CdcTask) -> Vec<Frozen> {
+    let sessions = "SELECT pid::text FROM pg_stat_activity WHERE datname = current_database() \
+        AND application_name LIKE 'tidewire%' AND backend_type = 'client backend'";
+    until("the sessions are frozen while they wait", || -> Option<Vec<_>> {
+        let pids = task.texts(sessions);
+        pids.iter().map(|pid| freeze_if_idle(task, pid.parse().unwrap())).collect()
+    })
 }
 
 /// A busy process may hold locks, and the task of a busy walsender does not time out.
-fn freeze_while_idle(task: &mut CdcTask, pid: u32) -> Frozen {
+fn freeze_if_idle(task: &mut CdcTask, pid: u32) -> Option<Frozen> {
     let idle =
         format!("SELECT FROM pg_stat_activity WHERE pid = {pid} AND wait_event_type = 'Client'");
-    until("the process is frozen while it waits", || {
-        let frozen = Frozen::new(pid).unwrap();
-        has_row(&mut task.client, &idle).then_some(frozen)
-    })
+    let frozen = Frozen::new(pid).ok()?;
+    has_row(&mut task.client, &idle).then_some(frozen)
 }
 
 /// The three tasks share the wait for the stall threshold.
@@ -77,11 +76,11 @@ fn frozen_walsender_and_broker_time_out_without_loss_or_duplicates() {
     let mut unwritten = CdcTask::named("unwritten").server(&server).kafka(&broker).start();
     deliver(&mut unsent, 1..=5);
     deliver(&mut unwritten, 1..=5);
-    let frozen = [
-        freeze_wal_poll(&mut unsent),
-        freeze_idle_walsender(&mut unsent),
-        Frozen::new(broker.broker_pid(0).unwrap()).unwrap(),
-    ];
+    // Only a task that polls the end of the WAL can be caught up.
+    unsent.catch_up();
+    let mut frozen = freeze_idle_sessions(&mut unsent);
+    frozen.push(freeze_idle_walsender(&mut unsent));
+    frozen.push(Frozen::new(broker.broker_pid(0).unwrap()).unwrap());
     unsent.insert(6..=9);
     unwritten.insert(6..=9);
     unsent.wait_for_error("Synchronizing", &["SourceUnreachable", "the end of the WAL"]);
