@@ -18,6 +18,9 @@ const SHORT_INTERVAL: Duration = Duration::from_millis(2_500);
 pub(crate) struct Timing {
     /// How often a publication and its tables are checked.
     pub(crate) objects_poll: Duration,
+    /// How often a source with one host is inspected. The task then has no copy of its slot to watch, and
+    /// each inspection makes the server list all its sessions.
+    pub(crate) single_host_inspection: Duration,
     /// The shortest pause between two automatic comparisons of a table. The pause is also at least as long
     /// as the last round, because a round reads the whole table.
     pub(crate) automatic_repair: Duration,
@@ -60,6 +63,7 @@ impl Timing {
         };
         Self {
             objects_poll: polling(10),
+            single_host_inspection: polling(60),
             automatic_repair: polling(60),
             cutover_watch: polling(6),
             group_listing: polling(60),

@@ -35,9 +35,8 @@ impl Leader {
 
     /// Appends a warning of the leader itself to a task's log.
     pub(super) fn log_warning(&self, task: &Task, text: String) {
-        let Some(((id, shard), author)) = task.shards().next().zip("leader".parse().ok()) else {
-            return;
-        };
+        let Some((id, shard)) = task.shards().next() else { return };
+        let author = "leader".parse().expect("the name is valid");
         let line = pb::LogLine {
             serial: 1,
             at_ms: clock::wall_ms(),

@@ -13,7 +13,7 @@ use crate::row::Columns;
 pub(super) const COMPOSITES_VERSION: &str = "SELECT sum(xmin::text::int8) FROM pg_attribute \
     WHERE attnum > 0 AND attrelid = ANY (ARRAY(SELECT coalesce(e.typrelid, t.typrelid) \
         FROM pg_depend d JOIN pg_type t ON t.oid = d.refobjid LEFT JOIN pg_type e ON e.oid = t.typelem \
-        WHERE d.refclassid = 'pg_type'::regclass AND d.deptype = 'n'))";
+        WHERE d.refclassid = 'pg_type'::regclass AND d.refobjid >= 16384 AND d.deptype = 'n'))";
 
 const COLUMNS: &str = "SELECT attrelid, attname::text, atttypid FROM pg_attribute \
     WHERE attrelid = ANY ($1::oid[]) AND atttypid >= 16384";

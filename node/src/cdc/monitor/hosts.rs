@@ -4,6 +4,8 @@
 //! The WAL poll reads the primary and passes that on, so the primary needs no further connection, and a host
 //! that does not answer delays nothing else.
 
+use std::time::Duration;
+
 use tidewire_node_core::cdc::facts::{HostFacts, Topology};
 use tidewire_node_core::cdc::topology::{CopyTracker, FailoverCheck};
 use tidewire_postgres::Sql;
@@ -23,6 +25,7 @@ const MAX_MISSED: u32 = 3;
 pub(super) struct HostsLink {
     primary: watch::Sender<HostFacts>,
     retained: watch::Receiver<u64>,
+    interval: Duration,
     due: Instant,
 }
 
@@ -34,7 +37,7 @@ impl HostsLink {
                 Ok(facts) => drop(self.primary.send_replace(facts)),
                 Err(fault) => tracing::warn!(%fault, "could not inspect the primary"),
             }
-            self.due = Instant::now() + TIMING.objects_poll;
+            self.due = Instant::now() + self.interval;
         }
     }
 
@@ -47,6 +50,7 @@ impl HostsLink {
 pub(super) struct HostMonitor<'a> {
     monitor: &'a SourceMonitor,
     hosts: Hosts,
+    interval: Duration,
     primary: watch::Receiver<HostFacts>,
     retained: watch::Sender<u64>,
     /// The problems that were logged and still apply.
@@ -55,18 +59,27 @@ pub(super) struct HostMonitor<'a> {
 
 impl<'a> HostMonitor<'a> {
     pub(super) fn new(monitor: &'a SourceMonitor) -> (Self, HostsLink) {
+        let interval = match monitor.task.source.hosts.len() {
+            1 => TIMING.single_host_inspection,
+            _ => TIMING.objects_poll,
+        };
+
         let (primary_sender, primary) = watch::channel(HostFacts::default());
         let (retained, retained_receiver) = watch::channel(0);
-        let link =
-            HostsLink { primary: primary_sender, retained: retained_receiver, due: Instant::now() };
+        let link = HostsLink {
+            primary: primary_sender,
+            retained: retained_receiver,
+            interval,
+            due: Instant::now(),
+        };
         let hosts = Hosts::new(&monitor.source, &monitor.slot);
-        (Self { monitor, hosts, primary, retained, logged: Vec::new() }, link)
+        (Self { monitor, hosts, interval, primary, retained, logged: Vec::new() }, link)
     }
 
     /// Runs until its link is dropped.
     pub(super) async fn run(mut self) {
         loop {
-            match timeout(TIMING.objects_poll * MAX_MISSED, self.primary.changed()).await {
+            match timeout(self.interval * MAX_MISSED, self.primary.changed()).await {
                 Ok(Ok(())) => self.inspect().await,
                 Ok(Err(_)) => return,
                 Err(_) => self.withdraw_verdict(),
@@ -79,11 +92,7 @@ impl<'a> HostMonitor<'a> {
         let spec = &task.source;
         let primary = self.primary.borrow_and_update().clone();
         let mut topology = self.hosts.inspect_others(primary).await;
-        context.state.lock().slot_copies.observe(
-            &topology,
-            TIMING.objects_poll,
-            TIMING.stale_slot_copy,
-        );
+        context.state.lock().slot_copies.observe(&topology, self.interval, TIMING.stale_slot_copy);
         let copies = context.state.lock().slot_copies.clone();
 
         for line in wal::drop_stale_copies(&mut self.hosts, &mut topology, &copies, spec).await {

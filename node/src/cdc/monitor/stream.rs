@@ -53,6 +53,8 @@ pub(super) struct WalTracker {
     since: Instant,
     /// The slot at the previous poll.
     slot: Option<SlotFacts>,
+    /// The end of the WAL on the slot's server at the previous poll.
+    decodable: Lsn,
     /// Whether restart_lsn can move backwards after a promotion that keeps the timeline, as on
     /// PolarDB. `None` until checked.
     restart_may_regress: Option<bool>,
@@ -68,6 +70,7 @@ impl WalTracker {
             reached: Lsn::ZERO,
             since: Instant::now(),
             slot: None,
+            decodable: Lsn::ZERO,
             restart_may_regress: None,
         }
     }
@@ -149,11 +152,15 @@ impl SourceMonitor {
             }
             None => (primary, end),
         };
+        // The slot changes only when the WAL grows, or when the server learns of a new position.
+        let is_current = |known: &SlotFacts| {
+            decodable == tracker.decodable && known.confirmed_flush >= Some(self.feedback.flushed())
+        };
         let slot = match &tracker.slot {
-            // A slot that has confirmed the end of the WAL stays as it is until the WAL grows.
-            Some(known) if known.confirmed_flush >= Some(decodable) => Some(known.clone()),
+            Some(known) if is_current(known) => Some(known.clone()),
             _ => slot::fetch_without_holder(sql, &self.slot).await?,
         };
+        tracker.decodable = decodable;
         if let Some(slot) = slot {
             self.check_retention(&slot, decodable, tracker)?;
             let before = tracker.slot.replace(slot.clone());
