@@ -292,7 +292,8 @@ impl History {
             // Without dead letters, such a row stops the task.
             Action::LargeRow if !self.settings.takes_large_rows() => {}
             Action::LargeRow => {
-                let bytes = self.choose(&[1_200_000, 2_200_000]);
+                // A node does not keep a value of the last size.
+                let bytes = self.choose(&[1_200_000, 2_200_000, 34_000_000]);
                 self.sql(&format!("INSERT INTO $t (doc) VALUES (repeat('l', {bytes}))"), &table);
             }
             Action::Ddl => {

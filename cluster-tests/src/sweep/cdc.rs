@@ -25,6 +25,7 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     Scenario::new("cdc-start-now", start_now),
     Scenario::new("cdc-start-lsn", start_at_lsn),
     Scenario::new("cdc-resume", resume),
+    Scenario::new("cdc-reconnect", reconnect),
     Scenario::new("cdc-catch-up", catch_up_by_sql).with_flags("short_intervals,small_backlogs"),
     Scenario::new("cdc-wait", wait_until_caught_up),
     Scenario::new("cdc-rewind", rewind),
@@ -235,6 +236,22 @@ fn resume(run: &Run<'_>) -> Result<()> {
         run.task("pause --wait")?;
         fixture.insert(Some('c'))?;
         run.step(|| run.resume())?;
+        fixture.finish()
+    })
+}
+
+/// The source ends the stream, and the owner restarts its pipeline.
+fn reconnect(run: &Run<'_>) -> Result<()> {
+    const END_STREAM: &str = "SELECT pg_terminate_backend(active_pid) FROM pg_replication_slots \
+        WHERE database = current_database() AND active";
+    let mut fixture = Fixture::running(run)?;
+    run.rounds(|| {
+        run.step(|| {
+            fixture.client.batch_execute(END_STREAM)?;
+            fixture.insert(Some('c'))?;
+            run.catch_up()?;
+            fixture.check()
+        })?;
         fixture.finish()
     })
 }

@@ -32,6 +32,7 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     Scenario::new("copy-cutover-unused", cutover_of_unused_topic),
     Scenario::new("copy-cutover-refused", migration::refused_cutover),
     Scenario::new("copy-settings", removed_setting),
+    Scenario::new("copy-empty-shard", empty_shard),
     Scenario::new("copy-takeover", takeover),
     Scenario::new("copy-schemas", migration::schemas),
     Scenario::new("copy-share-group", migration::share_group),
@@ -234,6 +235,27 @@ fn removed_setting(run: &Run<'_>) -> Result<()> {
         run.step(|| change(None))?;
         fixture.finish()
     })
+}
+
+/// The second shard has no partition until a topic with two appears.
+fn empty_shard(run: &Run<'_>) -> Result<()> {
+    let mut fixture = Fixture::running(run, "shards: 2")?;
+    let other = format!("{}-other", run.name);
+    let copied = || Reader::all(fixture.target, &[&other]).map(|records| records.len());
+
+    let mut is_created = false;
+    run.step(|| {
+        if !std::mem::replace(&mut is_created, true) {
+            let record = |partition| ProducerRecord { partition, ..ProducerRecord::value("0") };
+            fixture.source.create_topic(&other, 2, &[])?;
+            fixture.source.send(&other, &[0, 1].map(record));
+        }
+        let has_both = || anyhow::Ok(fixture.target.topics()?.contains(&other) && copied()? >= 2);
+        let followed = wait::within(COMMAND_TIMEOUT, "both partitions are copied", has_both);
+        ensure!(followed.is_ok(), NoAnswer("the new topic is not copied".to_owned()));
+        expect("the number of copies", &copied()?, &2)
+    })?;
+    fixture.finish()
 }
 
 /// One topic matches its copy, and the other does not.
