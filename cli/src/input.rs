@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 
 use tidewire_client::Failure;
 use tidewire_document::{
-    ChannelDocument, ConnectionDocument, Document, MAX_BYTES, Problems, Settings,
+    ApiVersion, ChannelDocument, ConnectionDocument, Document, MAX_BYTES, Problems, Settings,
+    api_version,
 };
 use tidewire_shared::{ByteSize, Channel, Connection, TaskSpec};
 
@@ -18,9 +19,14 @@ pub(crate) fn task(file: &Path, format: Format) -> Result<TaskSpec, Failure> {
     document(file, format, |text| Document::parse(text).map(|it| (it.spec, it.warnings)))
 }
 
-pub(crate) fn task_for_display(file: &Path, format: Format) -> Result<TaskSpec, Failure> {
+pub(crate) fn task_for_display(
+    file: &Path,
+    format: Format,
+) -> Result<(TaskSpec, ApiVersion), Failure> {
     document(file, format, |text| {
-        Document::parse_for_display(text).map(|it| (it.spec, it.warnings))
+        let Document { spec, warnings } = Document::parse_for_display(text)?;
+        let version = api_version(text).expect("a valid document has a version");
+        Ok(((spec, version), warnings))
     })
 }
 

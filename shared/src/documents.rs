@@ -9,6 +9,7 @@ pub mod key_path;
 pub mod schema;
 pub mod secret;
 mod secret_fields;
+pub mod service_topics;
 pub mod spec;
 pub mod spelling;
 pub mod topic_name;

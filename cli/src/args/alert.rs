@@ -59,7 +59,7 @@ const CHANNEL_EXAMPLE: &str = "Example:
   tidewire alert apply -f ops.yaml
 
 A webhook channel, which task alerts reference with `to: [ops]`:
-  apiVersion: tidewire/v1
+  apiVersion: tidewire/v2
   kind: webhook_channel
   name: ops
   url: {env: OPS_HOOK}         # https://…; read by the leading coordinator
@@ -67,7 +67,7 @@ A webhook channel, which task alerts reference with `to: [ops]`:
   sign: {env: OPS_SIGN}        # for dingtalk, feishu and plain
 
 An email channel:
-  apiVersion: tidewire/v1
+  apiVersion: tidewire/v2
   kind: mail_channel
   name: ops-mail
   server: smtp.example.com:587

@@ -57,7 +57,7 @@ const CONNECTION_EXAMPLE: &str = "Example:
   tidewire connection apply -f shop-db.yaml
 
 A PostgreSQL connection, which tasks reference with `source: {connection: shop-db}`:
-  apiVersion: tidewire/v1
+  apiVersion: tidewire/v2
   kind: postgres_connection
   name: shop-db
   hosts: [db1:5432, db2:5432]
@@ -69,7 +69,7 @@ A PostgreSQL connection, which tasks reference with `source: {connection: shop-d
     ca: {file: /etc/ssl/shop.pem}
 
 A Kafka connection, for `target: {connection: bus}`:
-  apiVersion: tidewire/v1
+  apiVersion: tidewire/v2
   kind: kafka_connection
   name: bus
   brokers: [k1:9092, k2:9092]";

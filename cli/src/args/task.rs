@@ -184,7 +184,7 @@ pub(crate) enum TaskCommand {
     /// Show the state of tasks.
     #[command(after_help = "Examples:
   tidewire task get orders -o json
-  tidewire task get orders --document > orders.yaml")]
+  tidewire task get orders --document --short > orders.yaml")]
     Get {
         /// Task names.
         #[arg(required = true, value_name = "NAME")]
@@ -193,6 +193,9 @@ pub(crate) enum TaskCommand {
         /// which keeps its value.
         #[arg(long)]
         document: bool,
+        /// Write the document in tidewire/v2, without the keys that have their defaults.
+        #[arg(long, requires = "document")]
+        short: bool,
     },
     /// Show the state of tasks with all their tables, their history and their document.
     #[command(after_help = "Example:
@@ -228,6 +231,9 @@ pub(crate) enum TaskCommand {
         /// Task document; `-` reads stdin.
         #[arg(short, long, value_name = "FILE")]
         file: PathBuf,
+        /// Print the shortest document of tidewire/v2 that defines the same task instead.
+        #[arg(long)]
+        short: bool,
     },
 }
 
@@ -235,7 +241,7 @@ const EXPLAIN_EXAMPLE: &str = "Example:
   tidewire task explain -f orders.yaml
 
 A document:
-  apiVersion: tidewire/v1
+  apiVersion: tidewire/v2
   kind: postgres_to_kafka
   name: orders
   source:
@@ -248,11 +254,9 @@ A document:
   objects:
     - tables: [public.orders]
       topic: orders
-  format: {type: dts_avro}
-  partition: by_primary_key
 
 A copy of topics:
-  apiVersion: tidewire/v1
+  apiVersion: tidewire/v2
   kind: kafka_to_kafka
   name: mirror
   source: {brokers: [a1:9092]}

@@ -1,24 +1,22 @@
 //! Implements `tidewire init`, which needs no cluster.
 
+mod document;
 mod script;
 mod selection;
-mod template;
 
-use std::collections::BTreeMap;
 use std::path::Path;
 
 use serde_json::{Value, json};
 use tidewire_client::Failure;
-use tidewire_document::Document;
+use tidewire_document::edit::Document;
 use tidewire_node::standalone;
-use tidewire_node_core::service_topics;
 use tidewire_shared::precheck::{CheckItem, CheckResult};
-use tidewire_shared::spec::SnapshotMode;
-use tidewire_shared::{Fault, SecretRef, TaskSpec, topic_name};
+use tidewire_shared::spec::PostgresTask;
+use tidewire_shared::{Fault, TaskName, TaskSpec, service_topics, topic_name};
 
+use self::document::{CDC, COPY, Objects};
 use self::script::Script;
 use self::selection::Selection;
-use self::template::{Cluster, Objects, Template};
 use super::run::node_name;
 use super::{import, wait};
 use crate::args::init::{InitArgs, RecordFormat};
@@ -29,20 +27,13 @@ use crate::target::variable;
 
 pub(super) async fn run(args: InitArgs, format: Format) -> Result<(), Failure> {
     let target = cluster(&args.brokers, args.target_config.as_deref(), format)?;
-    let name = args.name.as_ref().map(ToString::to_string);
-    let template = Template {
-        name: name.clone().unwrap_or_else(|| "copy".to_owned()),
-        target,
-        topic_prefix: topic_prefix(args.topic_prefix.as_deref())?,
-        format: args.format.unwrap_or_default(),
-        release: None,
-    };
-    let (text, script) = if args.source.starts_with("postgres") && args.source.contains("://") {
+    let prefix = topic_prefix(args.topic_prefix.as_deref())?;
+    let (document, script) = if args.source.starts_with("postgres") && args.source.contains("://") {
         if args.source_config.is_some() {
             return Err(Failure::invalid("--source-config", "applies only to a Kafka source")
                 .remedy("put sslmode and the certificates into the URL"));
         }
-        postgres(&args, name, template, format).await?
+        postgres(&args, target, &prefix, format).await?
     } else {
         if !args.tables.is_empty() || !args.exclude.is_empty() || args.publication.is_some() {
             let flags = "--tables, --exclude and --publication";
@@ -53,10 +44,11 @@ pub(super) async fn run(args: InitArgs, format: Format) -> Result<(), Failure> {
             return Err(Failure::invalid("--format", "applies only to a PostgreSQL source")
                 .remedy("omit it; a copy keeps its records as they are"));
         }
-        let source = cluster(&args.source, args.source_config.as_deref(), format)?;
-        (copy(template, &source, format).await?, Script::default())
+        (copy(&args, target, &prefix, format).await?, Script::default())
     };
-    let spec = parse(&text)?;
+
+    let text = document::text(&document);
+    let spec = parse(&document)?;
     let object = format!("task {}", spec.name());
     if spec != spec.clone().redacted() {
         warn(
@@ -71,15 +63,18 @@ pub(super) async fn run(args: InitArgs, format: Format) -> Result<(), Failure> {
         && let Ok(Some(_)) = standalone::predecessor(&spec, &node_name()).await
     {
         item.result = CheckResult::Warn;
+        item.remedy = "to start anew, choose other topics with --topic-prefix".into();
         item.found = format!("{object} already has a position in the target");
         item.message =
             "`tidewire run` continues that task, unless it still runs or its output has changed"
                 .into();
     }
-    for CheckItem { name, found, message, .. } in
+    for CheckItem { name, found, message, remedy, .. } in
         report.items.iter().filter(|it| it.result == CheckResult::Warn)
     {
-        warn(format, &format!("{name}: {found}: {message}"));
+        // A required script comes first, and may remove the warning.
+        let fix = if script.required.is_empty() { format!("; {remedy}") } else { String::new() };
+        warn(format, &format!("{name}: {found}: {message}{fix}"));
     }
     match format {
         Format::Json => {
@@ -126,103 +121,98 @@ fn topic_prefix(given: Option<&str>) -> Result<String, Failure> {
 }
 
 /// Returns the document for the topics of a cluster.
-async fn copy(mut template: Template, source: &Cluster, format: Format) -> Result<String, Failure> {
-    let text = template.copy(source, &BTreeMap::new());
-    let spec = parse(&text)?;
-    let TaskSpec::KafkaToKafka(task) = &spec else {
-        unreachable!("the template names its kind");
+async fn copy(
+    args: &InitArgs,
+    target: Value,
+    prefix: &str,
+    format: Format,
+) -> Result<Document, Failure> {
+    let source = cluster(&args.source, args.source_config.as_deref(), format)?;
+    let name = args.name.as_ref().map_or("copy", TaskName::as_str);
+    let mut document = document::begin(COPY, name, source, target);
+    document::set_topics(&mut document, &[], prefix);
+
+    let TaskSpec::KafkaToKafka(task) = parse(&document)? else {
+        unreachable!("the document names its kind");
     };
     // The precheck explains why a source cannot be read.
-    let Ok(topics) = standalone::source_topics(task).await else { return Ok(text) };
-    fit_to_target(&mut template, &spec, format).await;
+    let Ok(topics) = standalone::source_topics(&task).await else { return Ok(document) };
+    fit_to_target(&mut document, format).await?;
 
-    let services = service_topics::find(&topics);
-    for (topic, service) in &services {
+    for (topic, service) in service_topics::find(&topics) {
         warn(format, &format!("left out: {topic} belongs to {service}"));
     }
-    Ok(template.copy(source, &services))
+    document::set_topics(&mut document, &topics, prefix);
+    Ok(document)
 }
 
 /// Limits the document to what the target's brokers support, and says what that gives up.
-async fn fit_to_target(template: &mut Template, spec: &TaskSpec, format: Format) {
+async fn fit_to_target(document: &mut Document, format: Format) -> Result<(), Failure> {
     // The precheck explains why a target cannot be read, and refuses one that is too old.
-    let Ok(Some(release)) = standalone::target_release(spec).await else { return };
-    template.release = Some(release);
-    if template.is_exactly_once() {
-        return;
+    if let Ok(Some(release)) = standalone::target_release(&parse(document)?).await {
+        document::fit_to_release(document, release).iter().for_each(|line| warn(format, line));
     }
-
-    let cause =
-        format!("the target's version is {}, and exactly_once needs Kafka 2.5", release.as_str());
-    warn(format, &format!("{cause}; with delivery: at_least_once, a failure can repeat records"));
-    if spec.as_postgres().is_some() {
-        warn(
-            format,
-            "existing rows are not delivered, because snapshots and repairs need exactly_once",
-        );
-        warn(format, "an update omits its unchanged large values, so topics are not compacted");
-        if !template.has_headers() {
-            warn(
-                format,
-                "a row above 800 KiB stops the task, because dead letters need Kafka 0.11",
-            );
-        }
-    }
+    Ok(())
 }
 
-fn cluster(brokers: &str, properties: Option<&Path>, format: Format) -> Result<Cluster, Failure> {
-    let security = match properties {
-        None => Value::Null,
-        Some(file) => {
-            let name = file.display().to_string();
-            let client =
-                tidewire_import::client_security(&read_text(file)?, brokers, &import::resolve)
-                    .map_err(|problems| import::failure(&name, &problems))?;
-            for warning in client.warnings {
-                warn(format, &format!("{name}: {warning}"));
-            }
-            client.security
-        }
-    };
-    let brokers =
-        brokers.split([',', ' ']).filter(|it| !it.is_empty()).map(str::to_owned).collect();
-    Ok(Cluster { brokers, security })
+/// Returns the section for a Kafka cluster.
+fn cluster(brokers: &str, properties: Option<&Path>, format: Format) -> Result<Value, Failure> {
+    let addresses = Vec::from_iter(brokers.split([',', ' ']).filter(|it| !it.is_empty()));
+    let mut section = json!({"brokers": addresses});
+    let Some(file) = properties else { return Ok(section) };
+
+    let name = file.display().to_string();
+    let client = tidewire_import::client_security(&read_text(file)?, brokers, &import::resolve)
+        .map_err(|problems| import::failure(&name, &problems))?;
+    for warning in client.warnings {
+        warn(format, &format!("{name}: {warning}"));
+    }
+    if !client.security.is_null() {
+        section["security"] = client.security;
+    }
+    Ok(section)
 }
 
 /// Returns the document for the tables of a database, and the script that it needs.
 async fn postgres(
     args: &InitArgs,
-    name: Option<String>,
-    mut template: Template,
+    target: Value,
+    prefix: &str,
     format: Format,
-) -> Result<(String, Script), Failure> {
-    let url = &args.source;
+) -> Result<(Document, Script), Failure> {
+    let trimmed = |names: &[String]| names.iter().map(|name| name.trim().to_owned()).collect();
     let requested = Objects {
-        tables: args.tables.iter().map(|it| it.trim().to_owned()).collect(),
-        exclude: args.exclude.iter().map(|it| (it.trim().to_owned(), "--exclude".into())).collect(),
+        tables: trimmed(&args.tables),
+        exclude: trimmed(&args.exclude),
         publication: args.publication.clone(),
-        ..Objects::default()
     };
-    let spec = parse(&template.postgres(url, None, &requested))?;
-    let TaskSpec::PostgresToKafka(task) = &spec else {
-        unreachable!("the template names its kind");
+    let mut document = document::begin(CDC, "unnamed", json!({"url": args.source}), target);
+    requested.write(&mut document, prefix);
+    document::set_format(&mut document, args.format.unwrap_or_default());
+
+    let in_url = parse_postgres(&document)?.source;
+    if in_url.password.is_none() && variable("PGPASSWORD").is_some() {
+        document.set("source.password.env", "PGPASSWORD");
+    }
+    let name = match &args.name {
+        Some(name) => name.to_string(),
+        None => document::task_name(&in_url.database),
     };
-    let mut source = task.source.clone();
-    let password =
-        Some("PGPASSWORD").filter(|it| source.password.is_none() && variable(it).is_some());
-    source.password = source.password.or_else(|| password.map(|it| SecretRef::Env(it.to_owned())));
+    document.set("name", name.as_str());
+    if !in_url.database.is_ascii() {
+        document.set("displayName", in_url.database);
+    }
+
+    let source = parse_postgres(&document)?.source;
     progress(format, &format!("listing the tables of database {}", source.database));
-    template.name = name.unwrap_or_else(|| template::task_name(&source.database));
     // A name has at most 63 bytes.
-    let proposed = format!("{:.50}_for_tidewire", template.name.replace('-', "_"));
+    let proposed = format!("{:.50}_for_tidewire", name.replace('-', "_"));
     let inventory = standalone::inventory(&source, &source.publication.name(&proposed)).await?;
 
-    fit_to_target(&mut template, &spec, format).await;
-    let mut task = task.clone();
-    if !template.is_exactly_once() {
-        task.snapshot.mode = SnapshotMode::Never;
-    }
+    fit_to_target(&mut document, format).await?;
+    let task = parse_postgres(&document)?;
     let selection = Selection::new(&inventory, requested, &task, proposed).map_err(Fault::from)?;
+    selection.objects.write(&mut document, prefix);
     describe(&selection, format);
 
     let script = Script {
@@ -233,13 +223,16 @@ async fn postgres(
             Some(_) => "select fewer tables with --tables or --exclude",
         },
     };
-    Ok((template.postgres(url, password, &selection.objects), script))
+    Ok((document, script))
 }
 
 fn describe(selection: &Selection<'_>, format: Format) {
     let included = selection.plan.included.len();
     let total = included + selection.plan.left_out.len();
     progress(format, &format!("selected {included} of {total} tables"));
+    for (tables, extension) in &selection.of_extensions {
+        progress(format, &format!("excluded: {tables} belongs to extension {extension}"));
+    }
     for problem in &selection.plan.left_out {
         let mut line = format!("left out: {} {}", problem.table, problem.message);
         if selection.plan.unsolved.contains(problem) {
@@ -256,17 +249,26 @@ fn describe(selection: &Selection<'_>, format: Format) {
 }
 
 /// Parses a generated document. Only the flags can make it invalid.
-fn parse(text: &str) -> Result<TaskSpec, Failure> {
-    Document::parse(text).map(|it| it.spec).map_err(|problems| {
-        let problem = problems.first();
-        let flag = match problem.path.as_str() {
-            path if path.starts_with("target") => "--brokers",
-            path if path.starts_with("source.publication") => "--publication",
-            path if path.contains(".exclude") => "--exclude",
-            path if path.starts_with("objects") => "--tables",
-            _ => "--source",
-        };
-        Failure::invalid(format!("{flag} ({})", problem.path), &problem.problem)
-            .remedy(&problem.remedy)
-    })
+fn parse(document: &Document) -> Result<TaskSpec, Failure> {
+    tidewire_document::Document::parse(&document::text(document)).map(|it| it.spec).map_err(
+        |problems| {
+            let problem = problems.first();
+            let flag = match problem.path.as_str() {
+                path if path.starts_with("target") => "--brokers",
+                path if path.starts_with("source.publication") => "--publication",
+                path if path.contains(".exclude") => "--exclude",
+                path if path.starts_with("objects") => "--tables",
+                _ => "--source",
+            };
+            Failure::invalid(format!("{flag} ({})", problem.path), &problem.problem)
+                .remedy(&problem.remedy)
+        },
+    )
+}
+
+fn parse_postgres(document: &Document) -> Result<PostgresTask, Failure> {
+    match parse(document)? {
+        TaskSpec::PostgresToKafka(task) => Ok(task),
+        TaskSpec::KafkaToKafka(_) => unreachable!("the document names its kind"),
+    }
 }

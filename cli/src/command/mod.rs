@@ -60,7 +60,7 @@ pub(crate) fn run(command: Command, common: &Common) -> Result<(), Failure> {
         Command::Import(args) => block_on(import::run(args, common)),
         Command::Schema { kind } => schema(kind.as_deref(), format),
         // Works offline, so it must not fail on an invalid endpoint.
-        Command::Task(TaskCommand::Explain { file }) => task::explain(&file, format),
+        Command::Task(TaskCommand::Explain { file, short }) => task::explain(&file, short, format),
         Command::Task(args) => with_client(task::run, args, common),
         Command::Connection(args) => with_client(connection::run, args, common),
         Command::Alert(args) => with_client(alert::run, args, common),

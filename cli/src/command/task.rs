@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use tidewire_client::{Admin, Client, Failure, request_id};
 use tidewire_document::Explained;
+use tidewire_document::edit::Document;
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::admin::v1::precheck_task_request::Subject;
 use tidewire_proto::convert::{each, required};
@@ -97,11 +98,12 @@ pub(super) async fn run(
         TaskCommand::Compare { name, period } => compare::run(client, &name, period, format).await,
         TaskCommand::Cutover(args) => cutover::run(client, args, format).await,
         TaskCommand::Translate(args) => translate::run(client, args, format).await,
-        TaskCommand::Get { names, document: true } => {
+        TaskCommand::Get { names, document: true, short } => {
             let format = if format == Format::Json { format } else { Format::Yaml };
-            for_each(&names, format, async |it| show_document(client, it, format).await).await
+            for_each(&names, format, async |it| show_document(client, it, short, format).await)
+                .await
         }
-        TaskCommand::Get { names, document: false } => {
+        TaskCommand::Get { names, document: false, .. } => {
             for_each(&names, format, async |it| show(wait::get(client, it).await?, format)).await
         }
         TaskCommand::Describe { names } => {
@@ -114,7 +116,7 @@ pub(super) async fn run(
                 async |name: &_| show(wait::until(client, name, goal, format).await?, format);
             for_each(&names, format, wait).await
         }
-        TaskCommand::Explain { file } => explain(&file, format),
+        TaskCommand::Explain { file, short } => explain(&file, short, format),
     }
 }
 
@@ -202,9 +204,22 @@ async fn history(client: &Client, name: &TaskName) -> Result<HistoryView, Failur
     Ok(HistoryView::new(name.as_str(), response))
 }
 
-async fn show_document(client: &Client, name: &TaskName, format: Format) -> Result<(), Failure> {
+async fn show_document(
+    client: &Client,
+    name: &TaskName,
+    short: bool,
+    format: Format,
+) -> Result<(), Failure> {
     let spec: TaskSpec = required("spec", wait::get(client, name).await?.spec)?;
+    if short {
+        return show_shortest(&spec, format);
+    }
     print(format, &Explained::new(&spec), |_| String::new())
+}
+
+fn show_shortest(spec: &TaskSpec, format: Format) -> Result<(), Failure> {
+    let format = if format == Format::Json { format } else { Format::Yaml };
+    print(format, &Document::shortest(spec), |_| String::new())
 }
 
 async fn describe(client: &Client, name: &TaskName, format: Format) -> Result<(), Failure> {
@@ -227,7 +242,8 @@ async fn describe(client: &Client, name: &TaskName, format: Format) -> Result<()
 
 async fn delete_all(client: &Client, mut args: DeleteArgs, format: Format) -> Result<(), Failure> {
     if let Some(file) = &args.file {
-        args.names.push(input::task_for_display(file, format)?.name().clone());
+        let (spec, _) = input::task_for_display(file, format)?;
+        args.names.push(spec.name().clone());
     }
     for_each(&args.names, format, async |name| match args.forget {
         true => forget(client, name, format).await,
@@ -288,9 +304,13 @@ async fn list(client: &Client, leftovers: bool, format: Format) -> Result<(), Fa
     print(format, &tasks, |wide| task_list(&tasks, wide))
 }
 
-pub(super) fn explain(file: &Path, format: Format) -> Result<(), Failure> {
-    let spec = input::task_for_display(file, format)?;
-    let explained = Explained::new(&spec);
+pub(super) fn explain(file: &Path, short: bool, format: Format) -> Result<(), Failure> {
+    let (spec, version) = input::task_for_display(file, format)?;
+    if short {
+        return show_shortest(&spec, format);
+    }
+
+    let explained = Explained::in_version(&spec, version);
     match format {
         Format::Json => print_json(&explained),
         _ => write(

@@ -20,7 +20,7 @@ pub(super) const STORED: &str = "secret";
 pub(super) const OFFSETS: &str = "offsets";
 
 /// The state of a field's controls.
-#[derive(Default, PartialEq, Eq)]
+#[derive(Default, PartialEq, Eq, Hash)]
 pub(super) struct Input {
     /// The selected options.
     pub(super) chosen: Vec<String>,
@@ -34,6 +34,18 @@ impl Field {
             Control::Select | Control::Secret | Control::Pem => format!("{}:value", self.path),
             _ => self.path.clone(),
         }
+    }
+
+    /// Returns the name of the hidden input that identifies the default which the page shows.
+    pub(super) fn default_name(&self) -> String {
+        format!("{}:default", self.path)
+    }
+
+    /// Whether the selected option is only the key's default.
+    pub(super) fn shows_default(&self, document: &Document) -> bool {
+        matches!(self.control, Control::Checkbox | Control::Select | Control::Cards)
+            && !self.required
+            && document.get(&self.path).is_none()
     }
 
     pub(super) fn is_secret(&self) -> bool {

@@ -14,7 +14,7 @@ use tidewire_shared::key_path::is_within;
 use self::input::Input;
 pub(crate) use self::input::NEW_SECRET;
 pub(crate) use self::view::Form;
-use crate::document::Document;
+use crate::document::{Document, digest};
 use crate::params::Params;
 
 /// How a key is edited.
@@ -83,6 +83,11 @@ impl Field {
 
     fn apply(&self, document: &mut Document, params: &Params) {
         let input = Input::submitted(self, params);
+        // Another field may have changed the default since the page showed it.
+        if self.shows_default(document) && params.get(&self.default_name()) == digest(&input) {
+            return;
+        }
+
         let shown = Input::shown(self, document);
         let is_missing = self.required && document.get(&self.path).is_none();
         // The hidden fields of a token source would overwrite the password.
@@ -104,15 +109,12 @@ impl Field {
         {
             return;
         }
-        let key = document.key(&self.path);
-        // Typed text is always stored, because the default of some keys depends on others.
-        let default = match &key {
-            Some(key) if self.has_options() => key.default(),
-            _ => None,
-        };
-        match input.value(self, key.as_ref()) {
-            Some(value) if Some(&value) != default.as_ref() => document.set(&self.path, value),
-            _ => document.remove(&self.path),
+
+        match input.value(self, document.key(&self.path).as_ref()) {
+            Some(value) if self.has_options() => document.choose(&self.path, value),
+            // Typed text is always stored, because the default of some keys depends on others.
+            Some(value) => document.set(&self.path, value),
+            None => document.remove(&self.path),
         }
     }
 }

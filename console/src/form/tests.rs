@@ -21,10 +21,26 @@ fn keys_that_do_not_apply_are_hidden_but_return_with_their_choice() {
     document.set("atomic", true);
     let fields = [field("format.type", "", Cards), field("atomic", "", Checkbox)];
     submit(&mut document, &fields, &[("format.type", "dts_avro")]);
-    assert_eq!(document.pruned().get("format"), Some(&json!({"key": "none"})));
+    assert_eq!(document.pruned().get("format"), Some(&json!({"type": "dts_avro", "key": "none"})));
     assert_eq!(document.get("atomic"), None);
     submit(&mut document, &fields, &[("format.type", "debezium_json")]);
     assert_eq!(document.pruned().text("format.decimal"), "string");
+}
+
+#[test]
+fn untouched_field_follows_its_default_even_from_an_outdated_page() {
+    let mut document = Document::new("postgres_to_kafka");
+    let fields = [field("delivery", "", Select), field("snapshot.mode", "", Cards)];
+    let shown = digest(Input::shown(&fields[1], &document));
+    let form = [
+        ("delivery", "at_least_once"),
+        ("snapshot.mode", "initial"),
+        ("snapshot.mode:default", &shown),
+    ];
+    for _ in 0..2 {
+        submit(&mut document, &fields, &form);
+        assert_eq!(document.effective("snapshot.mode"), Some(json!("never")));
+    }
 }
 
 #[test]

@@ -8,7 +8,7 @@ use tidewire_shared::key_path::is_within;
 
 use super::input::{INLINE, Input, NEW_SECRET, NO_SECRET, OFFSETS, STORED};
 use super::{Control, Field, Group};
-use crate::document::{Document, TOKEN_SOURCES};
+use crate::document::{Document, TOKEN_SOURCES, digest};
 use crate::format::Text;
 use crate::params::Params;
 
@@ -61,6 +61,8 @@ struct FieldView {
     help: String,
     options: Vec<OptionView>,
     is_checked: bool,
+    /// The value of the input [`Field::default_name`].
+    shown_default: Option<String>,
     /// The field on which this one depends, and the values for which it is shown.
     only_with: Option<(String, String)>,
     applies: bool,
@@ -103,13 +105,15 @@ impl Form {
 
 impl FieldView {
     fn new(field: Field, document: &Document, submitted: &Params) -> Self {
-        let Input { mut chosen, text } = Input::shown(&field, document);
+        let shown = Input::shown(&field, document);
+        let shown_default = field.shows_default(document).then(|| digest(&shown));
+        let Input { mut chosen, text } = shown;
         if field.is_secret() && submitted.has(&field.path) {
             chosen = submitted.all(&field.path);
         }
         let key = document.key(&field.path);
         let key = key.as_ref();
-        let hint = match key.and_then(Key::default) {
+        let hint = match document.default(&field.path) {
             _ if field.is_secret() && document.get(&field.path).is_some() => "Unchanged".to_owned(),
             _ if field.control == Control::Map => "name=value".to_owned(),
             _ if field.control == Control::Select => String::new(),
@@ -140,6 +144,7 @@ impl FieldView {
             help,
             options,
             is_checked: !chosen.is_empty(),
+            shown_default,
             only_with: document.condition(&field.path).map(|(path, on)| (path, on.join(" "))),
             applies: document.applies(&field.path),
             errors: Vec::new(),

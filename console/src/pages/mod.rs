@@ -33,7 +33,7 @@ fn download(document: &Document) -> Page {
     let file =
         format!("attachment; filename=\"{}.yaml\"", name.as_ref().map_or("task", |it| it.as_str()));
     let headers = [(CONTENT_TYPE, "application/yaml; charset=utf-8"), (CONTENT_DISPOSITION, &file)];
-    Ok((headers, document.yaml()?).into_response())
+    Ok((headers, document.yaml()).into_response())
 }
 
 /// Turns the absence of an object into `None`.

@@ -21,5 +21,4 @@ pub mod record_batch;
 pub mod record_key;
 pub mod record_merge;
 pub mod rehearsal;
-pub mod service_topics;
 mod varint;

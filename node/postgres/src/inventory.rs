@@ -1,6 +1,6 @@
 //! Describes a whole database for `tidewire init`.
 
-use tidewire_node_core::cdc::setup::{Inventory, oracle_type_names};
+use tidewire_node_core::cdc::setup::Inventory;
 use tidewire_shared::Fault;
 
 use crate::hypertables::Timescale;
@@ -13,8 +13,6 @@ const DESCRIBED_TABLES: usize = 500;
 
 const ACCOUNT: &str = "SELECT current_database()::text, current_user::text, \
     has_database_privilege(current_database(), 'CREATE')";
-
-const HAS_TYPE: &str = "SELECT EXISTS (SELECT FROM pg_type WHERE typtype = 'b' AND typname = ANY ($1::text[]::name[]))";
 
 /// Each table, and the extension that it or its schema belongs to.
 const TABLES: &str = "SELECT c.oid, (SELECT min(e.extname::text) FROM pg_depend d \
@@ -48,9 +46,6 @@ pub async fn read(source: &Source, publication: &str) -> Result<Inventory, Fault
     }
 
     sql.timescale = Timescale::detect(&sql).await?;
-    inventory.has_hypertables = sql.timescale.is_used;
-    inventory.has_oracle_types = sql.one(HAS_TYPE, &[&oracle_type_names()]).await?.value(0)?;
-
     let tables = format!("{TABLES} AND NOT {}", sql.timescale.is_chunk("c.oid"));
     let mut names = Vec::new();
     for row in sql.all(&tables, &[]).await? {

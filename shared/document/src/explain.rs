@@ -4,12 +4,13 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use tidewire_shared::channel::ChannelTransport;
 use tidewire_shared::connection::Endpoint;
+use tidewire_shared::schema::NONE;
 use tidewire_shared::{Channel, Connection, TaskSpec};
 
-use crate::kind::{self, API_VERSION, Kind};
+use crate::kind::{self, ApiVersion, Kind};
 use crate::node::{Data, Node};
-use crate::rules;
 use crate::schema::{applies, keys, referenced};
+use crate::{defaults, rules};
 
 /// Other keys are omitted while they have an empty default.
 const SHOWN_WHEN_EMPTY: [&str; 3] = ["displayName", "properties", "alerts"];
@@ -32,6 +33,25 @@ impl Explained {
         spec.into()
     }
 
+    /// Like [`Self::new`], which writes `tidewire/v1`, for a task in any version.
+    #[must_use]
+    pub fn in_version(spec: &TaskSpec, version: ApiVersion) -> Self {
+        let Self(mut root) = spec.into();
+        if version == ApiVersion::V1 {
+            return Self(root);
+        }
+
+        root.set("apiVersion", Node::of(version.as_str()));
+        if let Some(Node { data: Data::List(topics), .. }) = root.get_mut("topics") {
+            topics.iter_mut().for_each(rules::summarize_service_topics);
+        }
+        // A key that is still absent is optional and unset, but would now get a default.
+        for key in defaults::Defaults::of(&json!(root)).absent_keys() {
+            root.set(key, Node::of(NONE));
+        }
+        Self(root)
+    }
+
     /// Renders the document as YAML.
     ///
     /// # Errors
@@ -42,7 +62,7 @@ impl Explained {
 
     fn of(kind: &Kind, mut stored: Node) -> Self {
         stored.prepend("kind", kind.name);
-        stored.prepend("apiVersion", API_VERSION);
+        stored.prepend("apiVersion", ApiVersion::V1.as_str());
         Self(render(stored, &kind.schema()))
     }
 

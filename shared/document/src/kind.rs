@@ -11,11 +11,33 @@ use tidewire_shared::{ChannelName, ConnectionName};
 
 use crate::Resource;
 use crate::cursor::Cursor;
+use crate::defaults::Defaults;
 use crate::read::read;
 use crate::registry::{Registry, Steps};
 
-/// The value of a document's `apiVersion`.
-pub const API_VERSION: &str = "tidewire/v1";
+/// The value of a document's `apiVersion`. The versions have the same keys, and differ in their defaults.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ApiVersion {
+    /// Has the defaults of the spec types.
+    V1,
+    /// Has the defaults for a production task.
+    V2,
+}
+
+impl ApiVersion {
+    /// Returns the keyword in documents.
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::V1 => "tidewire/v1",
+            Self::V2 => "tidewire/v2",
+        }
+    }
+
+    pub(crate) fn named(keyword: &str) -> Option<Self> {
+        [Self::V1, Self::V2].into_iter().find(|it| it.as_str().eq_ignore_ascii_case(keyword))
+    }
+}
 
 /// The values of a document's `kind`.
 pub const KINDS: [&str; 6] =
@@ -51,12 +73,18 @@ impl Kind {
         Self { name, family, type_name: T::schema_name, steps: Registry::of::<T> }
     }
 
+    pub(crate) fn named(name: &str) -> Option<&'static Self> {
+        ALL.iter().find(|kind| kind.name.eq_ignore_ascii_case(name))
+    }
+
     pub(crate) fn schema(&self) -> Value {
         json!({"$ref": format!("#/$defs/{}", (self.type_name)())})
     }
 
     fn read(&self, at: &Cursor<'_>) -> Option<Resource> {
-        let body = read(at, &self.schema())?;
+        let filled = Defaults::of(&json!(at.node)).fill(at.node.clone());
+        let body = read(&Cursor { node: &filled, ..at.clone() }, &self.schema())?;
+
         // `postgres_connection` is stored as the variant `postgres`.
         let variant = self.name.trim_end_matches(&format!("_{}", self.family));
         let named = |field: &str| {
@@ -92,12 +120,17 @@ pub(crate) fn register(types: &mut Registry) {
             root = root.require("name").key::<String>("displayName", "Free text.");
             root.schema()["properties"]["displayName"]["minLength"] = 0.into();
         }
-        for (key, value, description) in [
-            ("kind", kind.name, "What the document defines."),
-            ("apiVersion", API_VERSION, "Version of the document format."),
+        let versions = keywords([ApiVersion::V2, ApiVersion::V1].map(ApiVersion::as_str));
+        for (key, values, description) in [
+            ("kind", keywords([kind.name]), "What the document defines."),
+            (
+                "apiVersion",
+                versions,
+                "Selects the defaults of a task. Both versions have the same keys.",
+            ),
         ] {
             root = root.key::<String>(key, description).require(key);
-            root.schema()["properties"][key]["oneOf"] = keywords([value]);
+            root.schema()["properties"][key]["oneOf"] = values;
         }
     }
 }
@@ -105,7 +138,7 @@ pub(crate) fn register(types: &mut Registry) {
 /// Reads a document of the `expected` family, or of any.
 pub(crate) fn read_document(at: &Cursor<'_>, expected: Option<Family>) -> Option<Resource> {
     let name = at.key("kind");
-    match (ALL.iter().find(|kind| kind.name.eq_ignore_ascii_case(name.text())), expected) {
+    match (Kind::named(name.text()), expected) {
         (Some(Kind { family, .. }), Some(expected)) if *family != expected => {
             let command = if *family == Family::Channel { "alert" } else { family.into() };
             let remedy = format!("use `tidewire {command} apply`");

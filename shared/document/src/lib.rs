@@ -2,23 +2,28 @@
 //! Schema.
 //!
 //! A key is declared by a field of a spec type in `tidewire-shared`. `yaml` parses text into a
-//! tree, `read` checks the tree against the schema of those types and converts it to their stored
-//! JSON, and serde builds the spec. `explain` converts in the other direction. `rules` holds what
+//! tree, `defaults` completes a tree of `tidewire/v2`, `read` checks the tree against the schema of
+//! those types and converts it to their stored JSON, and serde builds the spec. `explain` converts in
+//! the other direction, and `shorten` then removes the defaults. `rules` holds what
 //! a schema cannot express. A spec from another source is validated by explaining it and reading
 //! the result, so both paths apply the same rules. `settings` reads server configuration and CLI
 //! profiles with the same parser.
 
 mod cursor;
+mod defaults;
+pub mod edit;
 mod explain;
 mod key;
 mod kind;
 mod node;
+pub mod path;
 mod problem;
 mod read;
 mod registry;
 mod rules;
 mod schema;
 mod settings;
+mod shorten;
 mod yaml;
 
 #[cfg(test)]
@@ -33,7 +38,7 @@ use tidewire_shared::{Channel, Connection, SecretRef, TaskSpec};
 use cursor::{Cursor, Report};
 pub use explain::{Explained, ExplainedChannel, ExplainedConnection};
 pub use key::{Key, Variant};
-pub use kind::{API_VERSION, KINDS};
+pub use kind::{ApiVersion, KINDS};
 use kind::{Family, read_document};
 pub use problem::{Problem, Problems};
 pub use rules::{parse_table_reference, quote_identifier};
@@ -197,6 +202,12 @@ impl Document {
         }
         Ok(document)
     }
+}
+
+/// Returns the version of the first document in a text, if it has a valid one.
+#[must_use]
+pub fn api_version(text: &str) -> Option<ApiVersion> {
+    ApiVersion::named(yaml::parse(text).ok()?.first()?.get("apiVersion")?.text()?)
 }
 
 /// Validates a task that was not parsed from text, before its connections are filled in.

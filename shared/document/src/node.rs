@@ -82,6 +82,11 @@ impl Node {
         (!value.is_null()).then_some(value)
     }
 
+    pub(crate) fn get_mut(&mut self, key: &str) -> Option<&mut Self> {
+        let Data::Map(entries) = &mut self.data else { return None };
+        entries.iter_mut().find(|(name, _)| name == key).map(|(_, value)| value)
+    }
+
     /// Replaces the entry `key` of a mapping with `new`, or appends `new` if there is none.
     pub(crate) fn splice(&mut self, key: &str, new: impl IntoIterator<Item = (String, Self)>) {
         let Data::Map(entries) = &mut self.data else { return };

@@ -7,7 +7,7 @@ use std::collections::HashSet;
 
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
-use tidewire_shared::schema::{NEEDS, ONLY_WITH, RANGE};
+use tidewire_shared::schema::{NEEDS, NONE, ONLY_WITH, OR_NONE, RANGE};
 use tidewire_shared::{ByteSize, Period, spelling};
 
 use crate::cursor::{Cursor, likely_cause};
@@ -140,6 +140,7 @@ fn section(at: &Cursor<'_>, schema: &Value) -> Option<Value> {
             continue;
         }
         match (at.has(name), applies(key, schema, at.node)) {
+            (true, true) if is_turned_off(&at.key(name), key) => {}
             (true, true) => {
                 let value = read(&at.key(name), key);
                 complete &= value.is_some();
@@ -162,6 +163,10 @@ fn section(at: &Cursor<'_>, schema: &Value) -> Option<Value> {
         }
     }
     complete.then(|| values.into())
+}
+
+fn is_turned_off(at: &Cursor<'_>, key: &Value) -> bool {
+    key.get(OR_NONE).is_some() && at.text().eq_ignore_ascii_case(NONE)
 }
 
 fn inapplicable(at: &Cursor<'_>, only_with: &Value) {

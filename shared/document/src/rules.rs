@@ -30,7 +30,8 @@ use crate::Problem;
 use crate::cursor::Cursor;
 use crate::registry::Registry;
 
-pub(crate) use copy::check_unwritable;
+pub(crate) use address::database_in_url;
+pub(crate) use copy::{check_unwritable, summarize_service_topics};
 pub use table_name::{parse_table_reference, quote_identifier};
 
 fn check_data_path(task: &Cursor<'_>, path: DataPath, delivery: Delivery) {

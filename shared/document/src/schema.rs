@@ -3,12 +3,13 @@
 use schemars::Schema;
 use schemars::transform::{RecursiveTransform, Transform};
 use serde_json::{Map, Value, json};
-use tidewire_shared::schema::{INLINE_ONLY, ONLY_WITH};
+use tidewire_shared::schema::{INLINE_ONLY, NONE, ONLY_WITH, OR_NONE};
 
 use crate::explain::render;
 use crate::kind::{self, Kind};
 use crate::node::Node;
 use crate::registry::{TYPES, Type};
+use crate::{defaults, path};
 
 /// Returns the name of the type that `schema` refers to.
 pub(crate) fn type_name(schema: &Value) -> Option<&str> {
@@ -99,10 +100,32 @@ fn publish(mut root: Value) -> Value {
     root["$schema"] = schemars::consts::meta_schemas::DRAFT2020_12.into();
     root["title"] = "Tidewire document".into();
     root["$defs"] = TYPES.iter().map(|(name, of)| (name, of.schema.clone())).collect();
+    for kind in &kind::ALL {
+        describe_v2_defaults(&mut root["$defs"], kind);
+    }
+
     let mut root = Schema::try_from(root).unwrap_or_default();
     RecursiveTransform(publish_section).transform(&mut root);
     RecursiveTransform(publish_keywords).transform(&mut root);
     root.to_value()
+}
+
+/// The keyword `default` cannot express a condition, so it has the value of `tidewire/v1`.
+fn describe_v2_defaults(types: &mut Value, kind: &Kind) {
+    for entry in defaults::entries(kind) {
+        let mut pointer = String::new();
+        let mut key = kind.schema();
+        for name in path::segments(entry.path) {
+            let section = type_name(key.get("items").unwrap_or(&key)).expect("sections are types");
+            pointer = format!("/{section}/properties/{name}/description");
+            key = types[section]["properties"][name].clone();
+        }
+
+        if let Some(Value::String(description)) = types.pointer_mut(&pointer) {
+            *description +=
+                &format!(" Default in tidewire/v2 ({}): `{}`.", entry.condition, entry.value);
+        }
+    }
 }
 
 /// States what the reader does for every section: it rejects unknown keys and ignores null ones.
@@ -122,7 +145,11 @@ fn publish_section(schema: &mut Schema) {
             key.remove("default");
             optional.extend(key.remove_entry("description"));
         }
-        optional.insert("anyOf".to_owned(), json!([key, {"type": "null"}]));
+        let mut forms = vec![key.clone(), json!({"type": "null"})];
+        if key.get(OR_NONE).is_some() {
+            forms.push(json!({"type": "string", "const": NONE}));
+        }
+        optional.insert("anyOf".to_owned(), forms.into());
         *key = optional.into();
     }
     schema.insert("properties".to_owned(), published.into());

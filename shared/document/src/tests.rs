@@ -19,6 +19,7 @@ mod reference;
 mod refusals;
 mod settings;
 mod specs;
+mod versions;
 
 const PLAIN: &str = "\
 apiVersion: tidewire/v1

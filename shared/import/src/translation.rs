@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use serde::Serialize;
 use serde_json::{Value, json};
-use tidewire_document::{API_VERSION, Document};
+use tidewire_document::{ApiVersion, Document};
 use tidewire_shared::spec::{InvalidRegex, MatchError, NameRegex, glob_matches};
 use tidewire_shared::{Secret, spelling};
 
@@ -57,7 +57,8 @@ impl<'a> Translation<'a> {
         let mut names = std::iter::once(format!("{stem}{suffix}")).chain(numbered);
         let name =
             names.find(|name| self.import.tasks.iter().all(|it| it.document.get("name") != name));
-        self.document.set("apiVersion", API_VERSION);
+        // The task reproduces another tool, so it must not get features that the tool lacks.
+        self.document.set("apiVersion", ApiVersion::V1.as_str());
         self.document.set("kind", kind);
         self.document.set("name", name);
     }

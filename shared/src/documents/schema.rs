@@ -25,6 +25,10 @@ pub const ONLY_WITH: &str = "x-only-with";
 pub const INLINE_ONLY: &str = "x-inline-only";
 /// Schema keyword: a sibling key that must be set together with this one.
 pub const NEEDS: &str = "x-needs";
+/// Schema keyword: present if the keyword [`NONE`] leaves the key unset.
+pub const OR_NONE: &str = "x-or-none";
+/// The value that turns off the default of an optional key.
+pub const NONE: &str = "none";
 
 fn annotate(keyword: &'static str, value: Value) -> impl Transform {
     move |schema: &mut Schema| drop(schema.insert(keyword.to_owned(), value.clone()))
@@ -53,6 +57,11 @@ pub(crate) fn inline_only() -> impl Transform {
 /// Requires the sibling `key` whenever this key is set.
 pub(crate) fn needs(key: &'static str) -> impl Transform {
     annotate(NEEDS, json!(key))
+}
+
+/// Also accepts [`NONE`].
+pub(crate) fn or_none() -> impl Transform {
+    annotate(OR_NONE, json!(true))
 }
 
 /// Rejects an empty list.

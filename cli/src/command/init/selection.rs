@@ -1,13 +1,13 @@
 //! Decides which tables of a database go into the document of `tidewire init`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tidewire_document::quote_identifier;
 use tidewire_node_core::cdc::facts::TableFacts;
 use tidewire_node_core::cdc::setup::{Inventory, Plan};
 use tidewire_shared::spec::{Managed, MatchError, ObjectRule, PostgresTask};
 
-use super::template::Objects;
+use super::document::Objects;
 
 /// Parts of the names of columns that consumers should probably not get.
 const SECRET_WORDS: [&str; 6] = ["password", "passwd", "secret", "token", "apikey", "privatekey"];
@@ -16,6 +16,8 @@ const SECRET_WORDS: [&str; 6] = ["password", "passwd", "secret", "token", "apike
 pub(super) struct Selection<'a> {
     pub(super) plan: Plan<'a>,
     pub(super) objects: Objects,
+    /// The exclusions that were added, each with its extension.
+    pub(super) of_extensions: BTreeMap<String, &'a str>,
 }
 
 impl<'a> Selection<'a> {
@@ -39,21 +41,18 @@ impl<'a> Selection<'a> {
             }
         }
 
-        objects.database.clone_from(&inventory.database);
-        objects.has_hypertables = inventory.has_hypertables;
-        objects.has_oracle_types = inventory.has_oracle_types;
-
         // An extension adds further tables to a schema that it has to itself.
         let used: BTreeSet<_> =
             tables.iter().map(|(_, it)| it.name.schema.as_str()).chain(["public"]).collect();
+        let mut excluded = BTreeMap::new();
         for (table, extension) in of_extensions {
             let schema = table.name.schema.as_str();
             let is_own = objects.tables.is_empty() && !used.contains(schema);
             let name =
                 if is_own { format!("{}.*", quote_identifier(schema)) } else { qualified(table) };
-            objects.exclude.push((name, format!("belongs to extension {extension}")));
+            excluded.insert(name, extension.as_str());
         }
-        objects.exclude.dedup_by(|(name, _), (previous, _)| name == previous);
+        objects.exclude.extend(excluded.keys().cloned());
 
         let mut plan = inventory.plan(task, &tables, objects.publication.is_some());
         if objects.publication.is_none()
@@ -64,7 +63,7 @@ impl<'a> Selection<'a> {
             plan = inventory.plan(&task, &tables, false);
             objects.publication = Some(proposed);
         }
-        Ok(Self { plan, objects })
+        Ok(Self { plan, objects, of_extensions: excluded })
     }
 
     /// Returns the columns whose names suggest passwords or tokens.

@@ -23,9 +23,9 @@ fn create_task(browser: &Browser) -> Result<()> {
     browser.wait_for("#phase", "Synchronizing")
 }
 
-/// Of the two tasks, only `json` has a format that Flink reads.
+/// Of the two tasks, only `first` has a format that Flink reads.
 fn show_definitions(browser: &Browser, cluster: &TestCluster) -> Result<()> {
-    for (task, expected) in [("first", "only for debezium_json"), ("json", "`after` ROW<")] {
+    for (task, expected) in [("avro", "only for debezium_json"), ("first", "`after` ROW<")] {
         open(browser, cluster, &format!("/tasks/{task}/records"))?;
         browser.select("Get a definition for", "public.orders")?;
         browser.click("Flink")?;
@@ -77,9 +77,9 @@ fn default_task_on_one_broker_shows_its_rows_as_text() -> Result<()> {
     browser.wait_for(".record", "7")?;
     assert!(!browser.text("#delivered")?.contains("orders"));
 
-    let json = Document::cdc("json", &address, &broker.bootstrap()).tables(&["orders"], "json");
-    broker.create_topic("json", 1, &[])?;
-    cluster.apply(json.format("debezium_json"), "--start --wait");
+    let avro = Document::cdc("avro", &address, &broker.bootstrap()).tables(&["orders"], "avro");
+    broker.create_topic("avro", 1, &[])?;
+    cluster.apply(avro.format("dts_avro"), "--start --wait");
     show_definitions(browser, cluster)?;
 
     cluster.kill("node-1")?;

@@ -57,7 +57,6 @@ fn choose_cdc_settings(browser: &Browser, odd_table: &str) -> Result<()> {
     browser.click("Next")?;
 
     browser.click(&format!("Customize {odd_table}"))?;
-    assert_mentions(&browser.value("Target topic")?, &["_u8ba2_u5355"]);
     browser.fill("Target topic", "console-cdc")?;
     browser.click("Done")?;
     browser.fill("Target topic", "not a topic")?;
@@ -121,7 +120,7 @@ fn after_images(cluster: &TestCluster, topic: &str) -> Vec<(Value, Value)> {
 
 /// Adds a table, while the task has a setting that no form shows.
 fn modify_objects(cluster: &TestCluster, browser: &Browser) -> Result<()> {
-    let download = "return (await fetch('/tasks/shop/download')).text()";
+    let download = "return (await fetch('/tasks/shop/download?complete=true')).text()";
     let yaml = || anyhow::Ok(browser.run(download, &[])?.as_str().unwrap().to_owned());
     let hidden = yaml()?.replace("marker: auto", "marker: insert");
     browser.click("Modify")?;

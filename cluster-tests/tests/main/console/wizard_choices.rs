@@ -157,7 +157,7 @@ fn every_choice_of_the_copy_wizard_leads_to_a_running_task() -> Result<()> {
         route(
             "",
             &["All topics", "Remove all", "Refresh", "Add orders", "Next"],
-            "target.compression=lz4 syncAcls=false syncConfigs.enabled=false",
+            "target.compression=lz4 syncAcls=true syncConfigs.enabled=false",
         ),
         route("", &["All topics", "Customize", "Done"], &schemas),
     ];
@@ -184,9 +184,9 @@ fn every_choice_of_the_postgres_wizard_leads_to_a_running_task() -> Result<()> {
     )?;
     let slot = "SELECT lsn::text FROM pg_create_logical_replication_slot('own', 'pgoutput')";
     let existing = format!(
-        "format.type=canal_json partition=by_table target.compression=snappy snapshot.mode=never
+        "format.type=canal_json partition=by_table target.compression=snappy snapshot.marker=init
          source.slot.name=own source.publication.name=own start=lsn start:value={}
-         snapshot.onDrift=warn source.unchangedValues=placeholder delivery=at_least_once
+         delivery=at_least_once
          dataPath=librdkafka source.heartbeat.mode=off target.onTopicChange=accept",
         client.query_one(slot, &[])?.get::<_, String>(0)
     );
@@ -203,7 +203,7 @@ fn every_choice_of_the_postgres_wizard_leads_to_a_running_task() -> Result<()> {
     let routes = [
         route("", &["Add all", "Next"], ""),
         Route {
-            mapping: "target.createTopics.raiseSizeLimit=false target.createTopics.enabled=false",
+            mapping: "target.createTopics.enabled=false",
             ..route("public.*", &["Add pattern", "Next"],
                 "format.type=shareplex_json partition=all_to_partition_0 target.compression=none
                  snapshot.mode=new_tables snapshot.method=upsert snapshot.deleteForeignRows=true
@@ -216,12 +216,13 @@ fn every_choice_of_the_postgres_wizard_leads_to_a_running_task() -> Result<()> {
         route("", &["Add public.orders", "Customize public.orders", "Done"],
             "format.type=debezium_json partition=by_record_key target.compression=lz4 format.lsn=commit
              format.extensionTypes=false format.fieldNames=none format.schemaNames=none
-             partitionedTables=leaves format.oracleTypes=false"),
+             partitionedTables=leaves format.oracleTypes=false format.decimal=precise"),
         route("*.ord*", &["Add pattern", "Customize *.ord*", "Done"],
             "format.type=debezium_json format.fieldNames=avro_unicode format.schemaNames=avro_unicode
-             source.readFrom=standby"),
+             source.readFrom=standby format.decimal=double"),
         route("", &["Add all", "Remove all", "Refresh", "Add public.orders", "Next"], &registering),
         route("", &["Add public.orders", "Next"], &registered),
+        route("", &["Add all", "Next"], "format.type=dts_avro"),
     ];
 
     let address = pair.address();

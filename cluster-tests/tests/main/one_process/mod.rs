@@ -87,7 +87,7 @@ fn each_change_arrives_once_across_kills_a_lost_data_directory_and_growth() -> R
     machine.variables.push(("PGPASSWORD", database.password.clone()));
     let init = format!("init --source {} --brokers {}", url(&database), kafka.bootstrap());
     let [document, notes] = machine.exits(&init, 0);
-    assert_mentions(&document, &["{env: PGPASSWORD}", "escapeNames: true"]);
+    assert_mentions(&document, &["{env: PGPASSWORD}", "tidewire/v2"]);
     assert_mentions(&notes, &[r#"ALTER TABLE "public"."log" REPLICA IDENTITY FULL"#]);
     machine.write("tasks.yaml", &document);
 
@@ -119,7 +119,7 @@ fn each_change_arrives_once_across_kills_a_lost_data_directory_and_growth() -> R
     let is_idle =
         "SELECT FROM pg_replication_slots WHERE database = current_database() AND NOT active";
     until("the slot is free", || anyhow::Ok(database.connect()?.query(is_idle, &[])?.len() == 1));
-    second.write("tasks.yaml", document.replace("decimal: string", "decimal: double"));
+    second.write("tasks.yaml", format!("{document}format: {{decimal: double}}"));
     second.assert_refused(2, &["cannot change"]);
     run = machine.run("");
     wait_for_more(&kafka, topic);
@@ -158,7 +158,7 @@ fn copy_is_reloaded_stays_paused_and_continues_without_its_data_directory() -> R
     machine.exits(&format!("run -f tasks.yaml --listen {}", machine.address), 5);
     machine.exits("run -f tasks.yaml --listen 0.0.0.0:7400", 2);
 
-    let document = document.replace("- all: true", "- match: [orders]\n    rename: copied");
+    let document = document.replace("- all: true", "- {match: [orders], rename: copied}");
     machine.write("tasks.yaml", format!("{document}shards: 1"));
     let mut run = machine.run("");
     wait_for_more(&kafka, "copied");
@@ -410,7 +410,7 @@ fn init_reads_client_properties_and_names_a_listener_without_sasl() {
     let init =
         format!("init --source {brokers} --brokers {brokers} --target-config client.properties");
     let [document, error] = machine.exits(&init, 5);
-    assert_mentions(&document, &["sasl_plaintext", r#"password: {"value":"p"}"#]);
+    assert_mentions(&document, &["sasl_plaintext", "password: {value: p}"]);
     assert_mentions(&error, &["this listener has no SASL"]);
 }
 

@@ -187,13 +187,20 @@ pub(crate) async fn precheck(cx: Arc<Context>) -> Page {
 struct Yaml<'a> {
     page: &'a Header<'a>,
     yaml: String,
+    is_complete: bool,
 }
 
 pub(crate) async fn yaml(cx: Arc<Context>) -> Page {
     let page = &Header::fetch(&cx).await?;
-    page.render(&Yaml { page, yaml: Document::of(&page.task.spec()?).yaml()? })
+    let is_complete = cx.params.has("complete");
+    page.render(&Yaml { page, yaml: document(&page.task, is_complete)?.yaml(), is_complete })
 }
 
 pub(crate) async fn download(cx: Arc<Context>) -> Page {
-    super::download(&Document::of(&Status::fetch(&cx, &cx.name()).await?.spec()?))
+    super::download(&document(&Status::fetch(&cx, &cx.name()).await?, cx.params.has("complete"))?)
+}
+
+fn document(task: &Status, is_complete: bool) -> Result<Document, Failure> {
+    let spec = task.spec()?;
+    Ok(if is_complete { Document::of(&spec) } else { Document::shortest(&spec) })
 }

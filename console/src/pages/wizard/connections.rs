@@ -67,7 +67,7 @@ pub(super) async fn show(cx: &Context, draft: &mut Draft) -> Page {
     let registered = connections::fetch(cx).await?;
     let node_addresses = node_addresses(cx).await?;
     let tests = std::mem::take(&mut draft.tests);
-    let wizard = &Frame::new(cx, draft, Step::Connections)?;
+    let wizard = &Frame::new(cx, draft, Step::Connections);
     let form = |groups, side: Option<&str>| {
         let mut problems = wizard.problems.clone();
         problems.retain(|it| SIDES.into_iter().find(|side| it.path.starts_with(side)) == side);

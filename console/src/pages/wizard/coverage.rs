@@ -31,9 +31,14 @@ pub(super) struct Patterns(Vec<(usize, TaskSpec)>);
 impl Patterns {
     /// Parses each rule alone, because the rest of a draft may be invalid. `list` is the key of a task's
     /// rules.
-    pub(super) fn new(kind: &str, list: &str, rules: impl Iterator<Item = (usize, Value)>) -> Self {
+    pub(super) fn new(
+        draft: &Document,
+        list: &str,
+        rules: impl Iterator<Item = (usize, Value)>,
+    ) -> Self {
         let parse = |(index, rule)| {
-            let mut task = Document::new(kind);
+            let mut task = Document::new(draft.kind());
+            task.set("apiVersion", draft.text("apiVersion"));
             for path in ["name", "source.connection", "target.connection"] {
                 task.set(path, "any");
             }

@@ -77,6 +77,8 @@ fn rule_fields(draft: &Draft, rule: usize, entries: &[String], lists_columns: bo
         entries.iter().any(|it| is_pattern(it)).then(|| key("exclude", "Exclude", Control::List));
     let mut groups = vec![group("", [topic_field(draft, rule)].into_iter().chain(exclude))];
     if draft.is_copy() {
+        let label = "Leave out the topics of other services";
+        groups[0].fields.push(key("excludeServiceTopics", label, Control::Checkbox));
         return groups;
     }
     groups.push(group(
@@ -175,14 +177,14 @@ pub(super) async fn show(cx: &Context, draft: &mut Draft) -> Page {
     let topics = existing.clone().map(|topic| &*topic.name).take(SUGGESTIONS_MAX).collect();
     if let Some((rule, entries)) = rule_in_path(cx, draft)? {
         let columns = columns::list(cx, draft, rule, &entries).await;
-        let mut wizard = Frame::new(cx, draft, Step::Mapping)?;
+        let mut wizard = Frame::new(cx, draft, Step::Mapping);
         wizard.problems.retain(|problem| is_on_page(cx, problem));
         let groups = rule_fields(draft, rule, &entries, !columns.is_empty());
         let form = Form::new(groups, &draft.document, &cx.params, &wizard.problems);
         let masks = draft.document.list(&format!("objects[{rule}].masks")).len();
         return wizard.render(&RulePage { wizard: &wizard, entries, form, columns, masks, topics });
     }
-    let wizard = &Frame::new(cx, draft, Step::Mapping)?;
+    let wizard = &Frame::new(cx, draft, Step::Mapping);
     let document = &draft.document;
     let selection = Selection::of(document);
     let form = |groups, section: &str| {

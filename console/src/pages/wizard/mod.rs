@@ -6,7 +6,6 @@
 mod columns;
 mod connections;
 mod coverage;
-mod defaults;
 mod draft;
 mod mapping;
 mod objects;
@@ -17,9 +16,8 @@ mod selection;
 use std::sync::Arc;
 
 use askama::Template;
-use tidewire_client::{Admin, Failure};
+use tidewire_client::Failure;
 use tidewire_document::Problem;
-use tidewire_proto::admin::v1 as pb;
 use tokio::sync::Mutex;
 
 pub(crate) use self::draft::Draft;
@@ -49,10 +47,10 @@ struct Frame<'a> {
 }
 
 impl<'a> Frame<'a> {
-    fn new(cx: &'a Context, draft: &'a Draft, step: Step) -> Result<Self, Failure> {
+    fn new(cx: &'a Context, draft: &'a Draft, step: Step) -> Self {
         let problems =
             if draft.validated.contains(&step) { draft.problems(step) } else { Vec::new() };
-        Ok(Self { cx, draft, step, problems, yaml: draft.document.yaml()? })
+        Self { cx, draft, step, problems, yaml: draft.document.yaml() }
     }
 
     fn render(&self, step: &impl Template) -> Page {
@@ -66,16 +64,14 @@ pub(crate) async fn create(cx: Arc<Context>) -> Page {
     if !cx.is_post || !KINDS.contains(&kind) {
         return cx.render("New task", &Start);
     }
-    let request = pb::ClusterStatusRequest {};
-    let status = cx.reader().call("cluster", request, Admin::cluster_status).await?;
-    let document = defaults::document(kind, status.cluster_version);
-    open(&cx, Draft::new(document, None), Step::Connections)
+    open(&cx, Draft::new(Document::new(kind), None), Step::Connections)
 }
 
 pub(crate) async fn modify(cx: Arc<Context>) -> Page {
     cx.require("ApplyTask")?;
     let task = Status::fetch(&cx, &cx.name()).await?;
     let base = Some((task.id.clone(), task.revision));
+    // In the complete document, an edit of one key does not change the default of another.
     let mut draft = Draft::new(Document::of(&task.spec()?), base);
     draft.immutable = task.0.immutable_keys;
     open(&cx, draft, Step::Objects)
@@ -135,7 +131,6 @@ pub(crate) async fn step(cx: Arc<Context>) -> Page {
             Step::Precheck => precheck::show(&cx, draft),
         };
     }
-    let before = draft.document.clone();
     let elsewhere = match step {
         Step::Connections => connections::submit(&cx, draft).await?,
         Step::Objects => objects::submit(&cx, draft).await,
@@ -143,9 +138,6 @@ pub(crate) async fn step(cx: Arc<Context>) -> Page {
         Step::Options => options::submit(&cx, draft),
         Step::Precheck => precheck::submit(&cx, draft).await?,
     };
-    if draft.base.is_none() {
-        defaults::follow_edit(&mut draft.document, &before);
-    }
     redirect(&elsewhere.unwrap_or_else(|| destination(&cx, draft, step)))
 }
 

@@ -70,7 +70,7 @@ fn matching(found: &Discovery, search: &str) -> Vec<Object> {
 
 pub(super) async fn show(cx: &Context, draft: &mut Draft) -> Page {
     let found = draft.discover(cx, "source").await;
-    let wizard = &Frame::new(cx, draft, Step::Objects)?;
+    let wizard = &Frame::new(cx, draft, Step::Objects);
     let mut selected = Selection::of(&draft.document).entries(&draft.document).concat();
     let entries = selected.iter().copied().collect();
     let search = Search::new(&draft.search);
@@ -109,6 +109,9 @@ pub(super) async fn submit(cx: &Context, draft: &mut Draft) -> Option<String> {
         let names = matching(&found, &draft.search).into_iter().map(|object| object.entry);
         added.extend(names.filter(|name| patterns.coverage(name) == Coverage::Unmatched));
     }
+    if draft.is_copy() && added.iter().any(|entry| entry == ALL_TOPICS) {
+        add_all_topics(cx, draft).await;
+    }
     selection.add(&mut draft.document, added);
     let mut removed = BTreeSet::from_iter(params.all("remove"));
     if params.has("remove-matches") {
@@ -118,4 +121,15 @@ pub(super) async fn submit(cx: &Context, draft: &mut Draft) -> Option<String> {
     }
     selection.remove(&mut draft.document, &removed);
     mapping::customize(cx, draft)
+}
+
+async fn add_all_topics(cx: &Context, draft: &mut Draft) {
+    if Selection::of(&draft.document).entries(&draft.document).concat().contains(&ALL_TOPICS) {
+        return;
+    }
+
+    // The page shows why a source cannot be listed.
+    let found = draft.discover(cx, "source").await;
+    let topics = found.iter().flat_map(|found| &found.topics).map(|topic| topic.name.clone());
+    draft.document.add_all_topics(&Vec::from_iter(topics));
 }

@@ -101,6 +101,8 @@ fn record_details() -> Group {
         field("format.key", "Record key", Select),
         field("keyChange", "Updates that change the key", Select),
         field("format.headers", "Headers", Select),
+        field("format.decimal", "Values of numeric columns", Select),
+        field("snapshot.marker", "Operation of snapshot records", Select),
         field("format.lsn", "Value of source.lsn", Select),
         field("format.extensionTypes", "Encode PostGIS and pgvector types", Checkbox),
         field("format.oracleTypes", "Encode the Oracle types of IvorySQL and orafce", Checkbox),
@@ -147,7 +149,7 @@ fn copy() -> (Vec<Group>, Group) {
 }
 
 pub(super) fn show(cx: &Context, draft: &Draft) -> Page {
-    let wizard = &Frame::new(cx, draft, Step::Options)?;
+    let wizard = &Frame::new(cx, draft, Step::Options);
     let form = Form::new(groups(draft), &draft.document, &cx.params, &wizard.problems);
     wizard.render(&View { wizard, form })
 }

@@ -36,13 +36,13 @@ impl View<'_> {
 
 pub(super) fn show(cx: &Context, draft: &mut Draft) -> Page {
     draft.validated.extend(Step::ALL);
-    let wizard = &Frame::new(cx, draft, Step::Precheck)?;
+    let wizard = &Frame::new(cx, draft, Step::Precheck);
     let current = draft.precheck.as_ref().filter(|(checked, _)| *checked == draft.document);
     let current = current.map(|(_, result)| result);
     let report = current
         .cloned()
         .map(|result| result.map(|it| Report::new(it, Waivers::Reversible(draft.waive.clone()))));
-    let changes = changed_lines(&draft.original.yaml()?, &wizard.yaml);
+    let changes = changed_lines(&draft.original.yaml(), &wizard.yaml);
     wizard.render(&View { wizard, report, changes })
 }
 

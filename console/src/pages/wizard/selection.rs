@@ -52,7 +52,7 @@ impl Selection {
         let path = self.path(rule);
         let keys = document.get(&path).and_then(Value::as_object).into_iter().flatten();
         let is_set = |(key, value): &(&String, &Value)| {
-            let default = || document.key(&format!("{path}.{key}"))?.default();
+            let default = || document.default(&format!("{path}.{key}"));
             ![self.entries, self.topic, "all"].contains(&key.as_str())
                 && default().as_ref() != Some(value)
         };
@@ -62,11 +62,12 @@ impl Selection {
     pub(super) fn patterns(self, document: &Document) -> Patterns {
         let rules = document.list(self.rules).iter().enumerate().filter_map(|(index, rule)| {
             let mut rule = self.restricted(rule, is_pattern)?;
-            rule.as_object_mut()?
-                .retain(|key, _| [self.entries, "all", "exclude"].contains(&key.as_str()));
+            rule.as_object_mut()?.retain(|key, _| {
+                [self.entries, "all", "exclude", "excludeServiceTopics"].contains(&key.as_str())
+            });
             Some((index, rule))
         });
-        Patterns::new(document.kind(), self.rules, rules)
+        Patterns::new(document, self.rules, rules)
     }
 
     /// Adds entries without changing how anything already selected is delivered. A name takes
@@ -79,7 +80,9 @@ impl Selection {
         for entry in new.into_iter().filter(|it| !it.is_empty() && known.insert(it.clone())) {
             match patterns.coverage(&entry) {
                 _ if is_pattern(&entry) => self.append(document, vec![entry]),
-                Coverage::Unmatched | Coverage::Undecided => match self.proposed_topic(&entry) {
+                Coverage::Unmatched | Coverage::Undecided => match self
+                    .proposed_topic(document, &entry)
+                {
                     Some(topic) => {
                         document.extend(self.rules, [json!({"tables": [entry], "topic": topic})]);
                     }
@@ -93,8 +96,11 @@ impl Selection {
     }
 
     /// Returns a topic for a table whose default topic would not tell it from others.
-    fn proposed_topic(self, entry: &str) -> Option<String> {
-        if self.rules != "objects" {
+    fn proposed_topic(self, document: &Document, entry: &str) -> Option<String> {
+        if self.rules != "objects"
+            || entry.is_ascii()
+            || document.default("objects[0].escapeNames") == Some(true.into())
+        {
             return None;
         }
         let (schema, table) = parse_table_reference(entry).ok()?;

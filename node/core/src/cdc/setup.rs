@@ -7,7 +7,6 @@ use tidewire_shared::TableOid;
 use tidewire_shared::spec::{Managed, ObjectRule, PostgresTask};
 
 use super::assess::{Assessor, ProblemKind, TableProblem};
-use super::data_type::oracle;
 use super::facts::{PublicationFacts, TableFacts};
 use super::identifier::identifier;
 use super::precheck::grant_replication;
@@ -27,22 +26,12 @@ pub struct Inventory {
     pub is_rds: bool,
     /// Whether the role may create a publication.
     pub may_create: bool,
-    /// Whether the database has TimescaleDB.
-    pub has_hypertables: bool,
-    /// Whether the database has one of [`oracle_type_names`], even if no table uses it yet.
-    pub has_oracle_types: bool,
     /// The tables by name, without partitions.
     pub tables: Vec<TableFacts>,
     /// The extension of each table that belongs to one.
     pub extensions: BTreeMap<TableOid, String>,
     /// The publication that an administrator would create, if it exists.
     pub publication: Option<PublicationFacts>,
-}
-
-/// Returns the names of the base types that `format.oracleTypes` applies to.
-#[must_use]
-pub fn oracle_type_names() -> Vec<&'static str> {
-    oracle::COUNTERPARTS.map(|(name, _)| name).into()
 }
 
 /// What a task is going to replicate, and what an administrator has to run for that.

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use tidewire_shared::service_topics;
 use tidewire_shared::spec::{ExistingData, KafkaStart};
 use tidewire_shared::{
     Clearing, Fault, FaultKind, KafkaPosition, OffsetMap, PartitionPosition, Remedy,
@@ -11,7 +12,6 @@ use tidewire_shared::{
 use super::layout::{CopiedPartition, CopiedTopic, Layout};
 use super::predecessors::PredecessorPositions;
 use super::resume::PartitionFacts;
-use crate::service_topics;
 
 /// One partition of a target topic.
 #[derive(Clone, Debug, PartialEq, Eq)]

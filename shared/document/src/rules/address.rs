@@ -120,6 +120,11 @@ pub(super) fn expand_url(at: &Cursor<'_>) -> Option<Node> {
     Some(section)
 }
 
+/// Returns `None` for an invalid URL, which [`expand_url`] reports.
+pub(crate) fn database_in_url(url: &str) -> Option<String> {
+    url_keys(url).ok()?.into_iter().find(|(key, _)| *key == "database").map(|(_, name)| name)
+}
+
 /// Parses a libpq connection URI. Generic URL parsers reject its list of hosts.
 fn url_keys(url: &str) -> Result<Vec<(&'static str, String)>, Problem> {
     let Some(("postgres" | "postgresql", rest)) = url.split_once("://") else {

@@ -4,16 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use tidewire_shared::TaskSpec;
 use tidewire_shared::schema::{Offsets, Timestamp};
 use tidewire_shared::spec::{
     KafkaStart, KafkaTask, NamePattern, Schemas, Shards, StartOffset, SyncGroups, TopicRule,
 };
 use tidewire_shared::topic_name::MAX_LENGTH;
+use tidewire_shared::{TaskSpec, service_topics};
 
 use super::alert;
 use crate::Problem;
 use crate::cursor::Cursor;
+use crate::defaults::EXCLUDE_SERVICE_TOPICS;
 use crate::node::Node;
 use crate::registry::Registry;
 
@@ -60,6 +61,11 @@ pub(super) fn register(types: &mut Registry) {
             at.fail(format!("`{name}` is a name, not a rule"), format!("use `- match: [{name}]`"))
         })
         .key::<bool>("all", "Selects all topics except internal ones, in place of `match`.")
+        .key::<bool>(
+            EXCLUDE_SERVICE_TOPICS,
+            "Adds the usual topics of schema registries, Kafka Connect, MirrorMaker and the \
+             platform to `exclude`.",
+        )
         .explain(|rule| {
             if rule.get("match").is_none_or(Node::is_empty) {
                 rule.prepend("all", true);
@@ -116,12 +122,35 @@ fn topic_rule(at: &Cursor<'_>, rule: &mut TopicRule) {
     if at.key("all").node.to().unwrap_or(false) == at.has("match") {
         at.error("must have exactly one topic selector", "set either `match` or `all: true`");
     }
+    if at.key(EXCLUDE_SERVICE_TOPICS).node.to() == Some(true) {
+        rule.exclude.extend(service_globs(at.node).into_iter().map(NamePattern::parse_topic));
+    }
     // A variable other than `{topic}` has been reported already.
     if !rule.rename.contains('{') && !matches!(rule.topics.as_slice(), [NamePattern::Exact(_)]) {
         at.key("rename").error(
             "maps several topics to the same name",
             "use a template with `{topic}`, or a separate rule for each topic",
         );
+    }
+}
+
+fn texts<'a>(rule: &'a Node, key: &str) -> Vec<&'a str> {
+    rule.get(key).into_iter().flat_map(Node::items).filter_map(Node::text).collect()
+}
+
+/// A topic that the rule names is copied even if it belongs to a service.
+fn service_globs(rule: &Node) -> Vec<&'static str> {
+    service_topics::globs_without(&texts(rule, "match"))
+}
+
+/// Writes `excludeServiceTopics` into a rule, in place of the exclusions that it stands for.
+pub(crate) fn summarize_service_topics(rule: &mut Node) {
+    let own = texts(rule, "exclude").strip_suffix(service_globs(rule).as_slice()).map(Node::of);
+    rule.set(EXCLUDE_SERVICE_TOPICS, Node::of(own.is_some()));
+    match own {
+        Some(own) if own.is_empty() => rule.splice("exclude", []),
+        Some(own) => rule.set("exclude", own),
+        None => {}
     }
 }
 

@@ -7,7 +7,7 @@ use tidewire_shared::schema::{INLINE_ONLY, NEEDS, ONLY_WITH, RANGE};
 
 use crate::registry::TYPES;
 use crate::schema::{default, keys, leaves, strings, type_name};
-use crate::{KINDS, kind, schema, schema_of};
+use crate::{KINDS, Key, defaults, kind, schema, schema_of};
 
 const INTRODUCTION: &str = "\
 <!-- Generated from the spec types in shared/src by shared/document/src/tests/reference.rs. -->
@@ -16,7 +16,37 @@ const INTRODUCTION: &str = "\
 [Documents](documents.md) describes the syntax of values. `tidewire schema` prints the same keys as a JSON Schema.
 A secret is `{secret: NAME}`, `{env: NAME}`, `{file: PATH}` or `{value: TEXT}`.
 A required key is needed only if its section is present and the key applies.
+The defaults are those of `tidewire/v2`. † marks one that [differs in `tidewire/v1`](#defaults-by-version), and may depend on other keys.
 ";
+
+const HEADER: &str = "| Key | Value | Default | Description |\n|---|---|---|---|";
+
+const COMMON_CDC_KEYS: &[&str] = &[
+    "name",
+    "source.url",
+    "source.password",
+    "target.brokers",
+    "target.security",
+    "target.createTopics.partitions",
+    "objects[].tables",
+    "objects[].exclude",
+    "objects[].topic",
+    "objects[].columns",
+    "objects[].where",
+    "objects[].masks",
+    "format.type",
+    "snapshot.mode",
+    "alerts",
+];
+const COMMON_COPY_KEYS: &[&str] = &[
+    "source.brokers",
+    "target.brokers",
+    "topics[].all",
+    "topics[].match",
+    "topics[].rename",
+    "start",
+    "syncGroups.match",
+];
 
 fn text(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), |text| text.replace('\n', " "))
@@ -83,6 +113,7 @@ fn constraints(key: &Value) -> String {
 struct Page {
     lines: Vec<String>,
     kind: &'static str,
+    defaults: &'static [defaults::Entry],
     /// Where each section's schema was first described.
     described: BTreeMap<String, String>,
 }
@@ -99,7 +130,9 @@ impl Page {
             let description = &if is_variant { section } else { key }["description"];
             assert!(description.is_string(), "{path} has no doc comment");
             let mut description = text(description) + &constraints(key);
+            let in_v2 = self.defaults.iter().find(|entry| entry.path == path);
             let default = match default(key) {
+                _ if let Some(entry) = in_v2 => format!("`{}` †", entry.value),
                 Some(default) => format!("`{}`", text(&json!(default))),
                 None if required.contains(&name) && !is_variant => "required".to_owned(),
                 None => String::new(),
@@ -123,20 +156,54 @@ impl Page {
     }
 }
 
+fn defaults_by_version() -> Vec<String> {
+    let mut lines = vec![
+        "\n## Defaults by version\n".to_owned(),
+        "Where a condition does not hold, `tidewire/v2` has the default of `tidewire/v1`.\n"
+            .to_owned(),
+        "| Key | `tidewire/v1` | `tidewire/v2` | Applies |\n|---|---|---|---|".to_owned(),
+    ];
+    for kind in &kind::ALL {
+        for defaults::Entry { path, value, condition } in defaults::entries(kind) {
+            let in_v1 = match Key::of(kind.name, path).expect("a key").default() {
+                Some(default) => text(&default),
+                None if *value == "true" => "false".to_owned(),
+                None => "none".to_owned(),
+            };
+            lines.push(format!("| `{path}` | `{in_v1}` | `{value}` | {condition} |"));
+        }
+    }
+    lines
+}
+
 #[test]
 fn key_reference_is_current() {
+    let mut common = vec!["\n## Common keys".to_owned()];
+    let mut common_keys = [COMMON_CDC_KEYS, COMMON_COPY_KEYS].into_iter();
     let mut page = Page::default();
     for kind in kind::ALL {
         let schema = kind.schema();
         let root = leaves(&schema)[0];
         page.kind = kind.name;
-        page.lines.push(format!("\n## {}\n\n{}\n", kind.name, text(&root["description"])));
-        page.lines.push("| Key | Value | Default | Description |\n|---|---|---|---|".to_owned());
+        page.defaults = defaults::entries(&kind);
+        page.lines.push(format!(
+            "\n## {}\n\n{}\n\n{HEADER}",
+            kind.name,
+            text(&root["description"])
+        ));
         page.section("", root, false);
+
+        let Some(paths) = common_keys.next() else { continue };
+        common.push(format!("\nOf [{0}](#{0}):\n\n{HEADER}", kind.name));
+        for path in paths {
+            let row = page.lines.iter().rfind(|line| line.starts_with(&format!("| `{path}` |")));
+            common.push(row.unwrap_or_else(|| panic!("{path} has no row")).clone());
+        }
     }
+
+    let lines = [common, defaults_by_version(), page.lines].concat();
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/document-keys.md");
-    expect_test::expect_file![path]
-        .assert_eq(&format!("{INTRODUCTION}{}\n", page.lines.join("\n")));
+    expect_test::expect_file![path].assert_eq(&format!("{INTRODUCTION}{}\n", lines.join("\n")));
 }
 
 #[test]
@@ -159,6 +226,9 @@ fn published_schema_describes_the_document_form() {
     assert_eq!(types["KafkaSecurity"]["required"], json!([]));
     assert_eq!(types["Slot"]["additionalProperties"], false);
     assert_eq!(types["TimestampUnit"]["anyOf"][2]["pattern"], "^([mM][sS]|[sS])$");
+    let limit = &types["Snapshot"]["properties"]["maxRepairRows"];
+    assert_eq!(limit["anyOf"][2]["const"], "none");
+    assert!(text(&limit["description"]).ends_with("`1000000`."), "{limit}");
     for kind in KINDS {
         let root = schema_of(kind).expect("a kind");
         let root = &types[type_name(&root).expect("a reference")];

@@ -11,8 +11,8 @@ const CASES: &[(&str, &str, &str)] = &[
     ),
     (
         "tidewire/v1",
-        "tidewire/v2",
-        "1:13: apiVersion: unknown value `tidewire/v2`; did you mean `tidewire/v1`?",
+        "tidewire/2",
+        "1:13: apiVersion: unknown value `tidewire/2`; did you mean `tidewire/v2`?",
     ),
     (
         "kind: postgres_to_kafka",

@@ -3,6 +3,8 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::schema::or_none;
+
 /// Settings for delivering the rows that a table already has.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
@@ -18,9 +20,9 @@ pub struct Snapshot {
     #[serde(skip_serializing_if = "OnDrift::is_default")]
     #[schemars(!skip_serializing_if)]
     pub on_drift: OnDrift,
-    /// With `onDrift: repair`, a table that has more rows only gets a warning. By default, there is no limit.
+    /// With `onDrift: repair`, a table that has more rows only gets a warning. `none` sets no limit.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(range(min = 1, max = 1_000_000_000))]
+    #[schemars(range(min = 1, max = 1_000_000_000), transform = or_none())]
     pub max_repair_rows: Option<u64>,
     /// Whether a repair also deletes extra rows that another writer may have left in the topic.
     #[serde(skip_serializing_if = "std::ops::Not::not")]

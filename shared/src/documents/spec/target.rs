@@ -10,7 +10,7 @@ use crate::Period;
 use crate::id::ConnectionName;
 use crate::schema::{
     Brokers, Pem, Property, Replicas, TopicCreation, allowed, between, inline_only, needs,
-    only_with,
+    only_with, or_none,
 };
 use crate::secret::SecretRef;
 
@@ -37,7 +37,7 @@ pub struct KafkaTarget {
     #[schemars(with = "BTreeMap<String, Property>")]
     #[schemars(transform = allowed(KafkaTarget::ALLOWED_PROPERTIES))]
     pub properties: BTreeMap<String, String>,
-    /// Creation of missing topics. By default, they must already exist.
+    /// Creation of missing topics. With `false`, they must already exist.
     #[serde(default)]
     #[schemars(with = "TopicCreation")]
     pub create_topics: Option<CreateTopics>,
@@ -227,9 +227,10 @@ pub struct CreateTopics {
     #[schemars(with = "BTreeMap<String, Property>")]
     pub configs: BTreeMap<String, String>,
     /// The age at which the records in the new topic of a keyed table are compacted. Such a topic keeps
-    /// each row's last record. By default, topics have the brokers' cleanup policy.
+    /// each row's last record. With `none`, topics have the brokers' cleanup policy.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(transform = between((Period::from_secs(1), Period::from_mins(525_600))))]
+    #[schemars(transform = or_none())]
     pub compact_after: Option<Period>,
     /// Whether the task raises `max.message.bytes` of its topics to fit `limits.recordBytes`. Where the
     /// brokers refuse that, `onBadRecord` applies at the topic's own limit.

@@ -37,7 +37,9 @@ fn init(database: &PostgresAddress, kafka: &Broker, format: Format) -> (Machine,
         format.name()
     );
     let [document, notes] = machine.exits(&line, 0);
-    machine.write("tasks.yaml", document.replace("format:\n", "format:\n  headers: identity\n"));
+    let mut document: Value = serde_saphyr::from_str(&document).unwrap();
+    document["format"]["headers"] = "identity".into();
+    machine.write("tasks.yaml", document);
     (machine, notes)
 }
 

@@ -205,14 +205,21 @@ fn exist(input: &TargetInput<'_>) -> Finding {
             }
         });
     }
-    let finding = Finding::fail(
-        lines(&failures),
-        "the task does not create topics unless target.createTopics.enabled is true",
-        combined(&remedies),
-    );
+
+    if let BadRecord::DeadLetter(topic) = &spec.on_bad_record
+        && matches!(by_name.get(topic.as_str()), Some(Err(_)))
+    {
+        remedies.push(
+            format!("{topic} is for dead letters, and onBadRecord can name another topic").into(),
+        );
+    }
+    let failure = |message| Finding::fail(lines(&failures), message, combined(&remedies));
     match spec.target.create_topics {
-        Some(_) => finding,
-        None => finding.fixed_by("target.createTopics.enabled", true),
+        Some(_) => failure("the task cannot describe these topics"),
+        None => {
+            failure("the task does not create topics unless target.createTopics.enabled is true")
+                .fixed_by("target.createTopics.enabled", true)
+        }
     }
 }
 
@@ -429,9 +436,12 @@ fn compaction_problem(
         return (!is_takeover).then(|| Problem::warn(what, end_compaction));
     };
     let what = format!("{what} and refuses records without a key: {reason}");
+    // Dead letters keep one table without a key from stopping the others.
+    let has_dead_letters =
+        compacts_topics(input.spec) && input.spec.on_bad_record != BadRecord::Stop;
     Some(match is_certain {
         _ if is_takeover => Problem::warn(what, remedy),
-        true if compacts_topics(input.spec) && input.spec.on_bad_record != BadRecord::Stop => {
+        true if has_dead_letters && input.spec.format.key != RecordKey::None => {
             Problem::warn(what, Remedy::from(remedy).or(end_compaction))
         }
         true => Problem::fail(what, Remedy::from(remedy).or(end_compaction)),

@@ -99,7 +99,8 @@ pub(super) fn partitions(spec: &PostgresTask, facts: &TargetPrecheck) -> Finding
         return Finding::warn(
             lines(&mismatches),
             "target.createTopics does not change topics that exist",
-            "correct target.createTopics, or delete these topics if they are empty",
+            "set target.createTopics.partitions to their count, or delete these topics if they are \
+             empty",
         );
     }
     Finding::pass(if counts.is_empty() { "no topic yet".to_owned() } else { listed(&counts, ", ") })

@@ -3,6 +3,7 @@
 use tidewire_shared::Remedy;
 use tidewire_shared::precheck::CheckResult;
 use tidewire_shared::remedy::delete_topic_command;
+use tidewire_shared::service_topics::exclusion;
 use tidewire_shared::spec::ExistingData;
 
 use super::{CopyContext, Finding, listed, loops};
@@ -10,7 +11,6 @@ use crate::copy::CopiedTopic;
 use crate::copy::facts::CopyTopicFacts;
 use crate::facts::Release;
 use crate::precheck::{MAX_LISTED, combined, counted};
-use crate::service_topics::exclusion;
 
 /// A target topic that contains records.
 pub(super) struct NonEmptyTopic<'a> {

@@ -6,11 +6,11 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use tidewire_shared::remedy::delete_topic_command;
+use tidewire_shared::service_topics;
 use tidewire_shared::spec::TopicChange;
 use tidewire_shared::{Fault, FaultKind, Remedy};
 
 use crate::facts::{TopicFacts, topic_ids_differ};
-use crate::service_topics;
 
 /// The identity of a target topic, recorded when the shard first wrote to it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -3,12 +3,13 @@
 
 use std::collections::BTreeMap;
 
-use tidewire_shared::Remedy;
-use tidewire_shared::spec::glob_matches;
+use crate::Remedy;
+use crate::spec::glob_matches;
 
 /// Each service, with globs for the default names of its topics. They also hide later topics from a copy,
-/// so none may match a name that an application would choose.
-pub const SERVICES: &[(&str, &[&str])] = &[
+/// so none may match a name that an application would choose. `tidewire/v2` stores the globs in tasks, so a
+/// change to them changes the meaning of existing documents.
+const SERVICES: &[(&str, &[&str])] = &[
     (
         "a schema registry",
         &[
@@ -41,9 +42,21 @@ const CONNECT: &str = "Kafka Connect";
 const MIRROR_MAKER: &str = "MirrorMaker";
 const SEPARATORS: [char; 3] = ['-', '_', '.'];
 
-/// Returns the service to which a topic of this name usually belongs.
+/// Returns the globs for the default names of all services, except those that match one of `wanted`.
 #[must_use]
-pub fn service_of(topic: &str) -> Option<&'static str> {
+pub fn globs_without(wanted: &[&str]) -> Vec<&'static str> {
+    let globs = SERVICES.iter().flat_map(|(_, globs)| *globs).copied();
+    globs.filter(|glob| !wanted.iter().any(|name| glob_matches(glob, name))).collect()
+}
+
+/// Returns those of a cluster's `topics` that belong to a service, but do not have a default name.
+#[must_use]
+pub fn renamed(topics: &[String]) -> Vec<&str> {
+    find(topics).into_keys().filter(|topic| service_of(topic).is_none()).collect()
+}
+
+/// Returns the service to which a topic of this name usually belongs.
+fn service_of(topic: &str) -> Option<&'static str> {
     let found = SERVICES.iter().find(|(_, globs)| globs.iter().any(|it| glob_matches(it, topic)));
     found.map(|(service, _)| *service)
 }
@@ -78,7 +91,8 @@ fn connect_prefix(topic: &str) -> Option<&str> {
 }
 
 /// Returns what to advise instead of appending to a target topic or deleting it, if it belongs to a service.
-pub(crate) fn exclusion(topic: &str) -> Option<Remedy> {
+#[must_use]
+pub fn exclusion(topic: &str) -> Option<Remedy> {
     let service = match connect_prefix(topic) {
         Some(_) => CONNECT,
         None => service_of(topic)?,

@@ -1,0 +1,95 @@
+//! Removes the keys that have their default values from a complete document.
+
+use serde_json::{Value, json};
+use tidewire_shared::schema::{NONE, OR_NONE};
+use tidewire_shared::spec::WalBudget;
+
+use crate::cursor::{Cursor, Report};
+use crate::defaults::Defaults;
+use crate::explain::render;
+use crate::kind::Kind;
+use crate::node::Node;
+use crate::path;
+use crate::read::read;
+use crate::schema::{keys, leaves};
+
+/// Returns the shortest document that has the same spec and version.
+pub(crate) fn shorten(complete: &Value) -> Value {
+    let mut short = complete.clone();
+    if let Some(kind) = complete["kind"].as_str().and_then(Kind::named) {
+        Shortener { complete }.value(&mut short, &kind.schema(), "");
+    }
+    short
+}
+
+struct Shortener<'a> {
+    complete: &'a Value,
+}
+
+impl Shortener<'_> {
+    fn value(&self, value: &mut Value, schema: &Value, at: &str) {
+        let forms = leaves(schema);
+        match value {
+            Value::Array(items) => {
+                let Some(schema) = forms.iter().find_map(|form| form.get("items")) else { return };
+                for (index, item) in items.iter_mut().enumerate() {
+                    self.value(item, schema, &format!("{at}[{index}]"));
+                }
+            }
+            Value::Object(section) => {
+                for (name, key) in forms.into_iter().flat_map(keys) {
+                    if let Some(value) = section.get_mut(name)
+                        && !self.is_needed(value, key, &path::join(at, name))
+                    {
+                        section.remove(name);
+                    }
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Shortens the value of a key, and returns whether the document needs the rest.
+    fn is_needed(&self, value: &mut Value, key: &Value, at: &str) -> bool {
+        let default = self.default(key, at);
+        let is_section = matches!(leaves(key)[..], [only] if only.get("properties").is_some());
+        if !is_section && default.as_ref() == Some(value) {
+            return false;
+        }
+
+        self.value(value, key, at);
+        // An empty section that has no default, such as `outbox: {}`, turns a feature on.
+        !(is_section && *value == json!({}) && default.is_some())
+    }
+
+    /// Returns a key's default, written as in the complete document.
+    fn default(&self, key: &Value, at: &str) -> Option<Value> {
+        let written = |stored: &Value| json!(render(Node::of(stored), key));
+        if let Some(default) = Defaults::of(self.complete).get(at) {
+            let stored = read(&Cursor::root(&Node::of(default), &Report::default()), key)?;
+            return Some(written(&stored));
+        }
+        if key.get(OR_NONE).is_some() {
+            return Some(NONE.into());
+        }
+        self.default_of_rule(at)
+            .or_else(|| key.get("default").map(written))
+            .filter(|it| !it.is_null())
+    }
+
+    /// Returns the defaults that are not in the schema, because a function of `rules` supplies them.
+    fn default_of_rule(&self, at: &str) -> Option<Value> {
+        let section = self.complete.pointer(&path::pointer(path::parent(at)))?;
+        match path::without_indexes(at).as_str() {
+            "format.topicPrefix" => Some(self.complete["name"].clone()),
+            "source.slot.mode" | "source.publication.mode" => Some(section["mode"].clone()),
+            "source.walBudget.warn" => {
+                Some(json!(WalBudget::default_warn(Node::of(&section["limit"]).to()?)))
+            }
+            "objects[].operations" if section.get("outbox").is_some() => Some(json!(["insert"])),
+            "topics[].excludeServiceTopics" => Some(false.into()),
+            "partitions" => Some("keep".into()),
+            _ => None,
+        }
+    }
+}
