@@ -28,13 +28,13 @@ pub(super) async fn run(client: &Client, args: ApplyArgs, format: Format) -> Res
     };
     let result = if args.diff || args.dry_run {
         undeclared.iter_mut().for_each(|view| view.outcome = "to delete".into());
-        for entry in &mut entries {
-            entry.view.outcome = "valid".into();
-            if args.diff {
-                diff::compare(client, entry).await?;
-            }
+        if args.diff {
+            let refusals = diff::compare_all(client, &mut entries, format).await?;
+            Failure::all(refusals).map_or(Ok(()), Err)
+        } else {
+            entries.iter_mut().for_each(|entry| entry.view.outcome = "valid".into());
+            Ok(())
         }
-        Ok(())
     } else {
         if !args.yes {
             prune::confirm(&undeclared)?;

@@ -33,6 +33,8 @@ leader_service! {
     unary {
         Write apply_documents(pb::ApplyDocumentsRequest) -> pb::ApplyDocumentsResponse =
             document::apply;
+        Read check_documents(pb::CheckDocumentsRequest) -> pb::CheckDocumentsResponse = document::check;
+        Read get_task_document(pb::GetTaskRequest) -> pb::GetTaskDocumentResponse = document::of_task;
         Read import_configuration(pb::ImportConfigurationRequest) -> pb::ImportConfigurationResponse =
             document::import;
         Write apply_task(pb::ApplyTaskRequest) -> pb::ApplyTaskResponse = control::apply;

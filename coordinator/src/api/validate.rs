@@ -124,7 +124,7 @@ async fn validated<W: Message + 'static, T: Mapped<W> + Send + 'static>(
 }
 
 /// Runs `check` on the blocking pool, so that a large document does not delay Raft heartbeats.
-async fn in_background<T: Send + 'static>(
+pub(crate) async fn in_background<T: Send + 'static>(
     check: impl FnOnce() -> Result<T, Vec<pb::Problem>> + Send + 'static,
 ) -> Result<T, Status> {
     let checked = tokio::task::spawn_blocking(|| check().map_err(invalid_spec)).await;

@@ -25,7 +25,7 @@ const POLICY: &[(Requirement, &str, &[&str])] = &[
     (VIEWER, ADMIN_SERVICE, &[
         "GetTask", "ListTasks", "GetSourceEnd", "TaskHistory", "TaskIndicators", "TaskLogs",
         "GetConnection", "ListConnections", "ListSecrets", "GetChannel", "ListAlerts",
-        "AlertHistory", "ListNodes", "ClusterStatus", "WaitTask",
+        "AlertHistory", "ListNodes", "ClusterStatus", "WaitTask", "GetTaskDocument",
     ]),
     (VIEWER, "tidewire.caller.v1.CallerService", &["GetCaller"]),
     (VIEWER, "tidewire.drill.v1.DrillService", &["GetDrill", "ListDrills"]),
@@ -38,7 +38,7 @@ const POLICY: &[(Requirement, &str, &[&str])] = &[
         "DeleteTask", "RewindTask", "SnapshotTask", "RepairTask", "MoveTask", "ForgetLeftovers",
         "ApplyConnection", "DeleteConnection", "SetSecret", "DeleteSecret", "ApplyChannel",
         "DeleteChannel", "DrainNode", "ResumeNode", "PauseTopics", "ResumeTopics", "CutOverTask",
-        "ImportConfiguration", "CatchUpAndReleaseSlot",
+        "ImportConfiguration", "CatchUpAndReleaseSlot", "CheckDocuments",
         // These return rows, or send secrets to a host that the caller chooses.
         "TailTask", "PrecheckTask", "TestConnection", "DiscoverConnection", "TestChannel",
         "VerifyTask", "CompareTask", "TranslateOffsets", "DiscoverColumns", "GetConsumerDefinitions",

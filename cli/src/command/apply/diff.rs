@@ -1,16 +1,69 @@
 //! Compares documents with those that the cluster stores.
 
+use serde_json::json;
 use similar::TextDiff;
 use tidewire_client::{Admin, Client, Exit, Failure};
+use tidewire_document::edit::Document;
 use tidewire_document::{Explained, Resource};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::required;
 
 use super::Entry;
+use super::documents::references;
 use crate::command::{connection, wait};
+use crate::output::{Format, warn};
 
-/// Sets the entry's outcome and diff to what applying it would do.
-pub(super) async fn compare(client: &Client, entry: &mut Entry) -> Result<(), Failure> {
+/// Sets each entry's outcome and diff to what applying it would do. Returns the errors with which the
+/// cluster would refuse documents.
+pub(super) async fn compare_all(
+    client: &Client,
+    entries: &mut [Entry],
+    format: Format,
+) -> Result<Vec<Failure>, Failure> {
+    let mut changed = Vec::new();
+    for (index, entry) in entries.iter_mut().enumerate() {
+        compare(client, entry).await?;
+        if entry.view.diff.is_some() {
+            changed.push(index);
+        }
+    }
+
+    let mut refusals = Vec::new();
+    for index in changed {
+        let Err(failure) = check(client, &entries[index], entries).await else { continue };
+        if !matches!(failure.exit, Exit::Refused | Exit::Usage | Exit::NotFound) {
+            // A viewer may not ask, and a coordinator before release 0.6.0 cannot answer.
+            warn(
+                format,
+                &format!(
+                    "cannot tell whether the cluster would accept the changes: {}",
+                    failure.message
+                ),
+            );
+            break;
+        }
+        entries[index].view.outcome = "refused".into();
+        refusals.push(failure);
+    }
+    Ok(refusals)
+}
+
+/// Asks whether the cluster would accept a document after those of `all` that it uses.
+async fn check(client: &Client, entry: &Entry, all: &[Entry]) -> Result<(), Failure> {
+    let used = references(&entry.resource);
+    let before = all.iter().filter(|other| used.contains(&(other.view.kind, &other.view.name)));
+    let texts = before.chain([entry]).map(|it| match &it.resource {
+        // With all its defaults, a large task could exceed the size limit.
+        Resource::Task(spec) => json!(Document::shortest(spec)).to_string(),
+        other => json!(explained(other)).to_string(),
+    });
+
+    let request = pb::CheckDocumentsRequest { text: Vec::from_iter(texts).join("\n---\n") };
+    let object = format!("{} {}", entry.view.kind, entry.view.name);
+    client.call(&object, request, Admin::check_documents).await.map(drop)
+}
+
+async fn compare(client: &Client, entry: &mut Entry) -> Result<(), Failure> {
     let stored = match stored(client, &entry.resource).await {
         Err(failure) if failure.exit == Exit::NotFound => None,
         stored => Some(stored?),

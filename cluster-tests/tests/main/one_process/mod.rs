@@ -10,6 +10,8 @@ use std::process::Command;
 
 use tidewire_cluster_tests::deployment::repository_path;
 use tidewire_cluster_tests::prelude::*;
+use tidewire_proto::admin::v1::GetTaskRequest;
+use tidewire_proto::transport::admin_client;
 use tidewire_testbed::cluster::binary;
 use tidewire_testbed::copy_load::CopyLoad;
 use tidewire_testbed::oracle::CopyProof;
@@ -19,6 +21,7 @@ use tidewire_testbed::servers::free_port;
 use tidewire_testbed::servers::old_kafka::{OldKafka, V0_10, V1_0};
 use tidewire_testbed::servers::postgres::PostgresAddress;
 use tidewire_testbed::wait::TIMEOUT;
+use tonic::transport::Channel;
 
 fn url(PostgresAddress { host, port, user, database, .. }: &PostgresAddress) -> String {
     format!("postgres://{user}@{host}:{port}/{database}")
@@ -412,6 +415,30 @@ fn init_reads_client_properties_and_names_a_listener_without_sasl() {
     let [document, error] = machine.exits(&init, 5);
     assert_mentions(&document, &["sasl_plaintext", "password: {value: p}"]);
     assert_mentions(&error, &["this listener has no SASL"]);
+}
+
+#[test]
+fn v1_task_moves_to_v2_only_with_its_shortest_document() -> Result<()> {
+    let task = CdcTask::named("relabelled").start();
+    let cluster = &task.cluster;
+    let relabelled = cluster.file(task.document.clone().with("apiVersion: tidewire/v2"));
+    for flags in ["--diff", ""] {
+        cluster.exits(&format!("apply -f {relabelled} {flags}"), 4, &["cannot change"]);
+    }
+
+    let short = cluster.run("task get relabelled --document --short");
+    assert!(short.contains("tidewire/v2") && !short.contains("retry"), "{short}");
+    let from_api = tokio::runtime::Runtime::new()?.block_on(async {
+        let channel = Channel::from_shared(cluster.endpoints[0].clone())?.connect_lazy();
+        let request = GetTaskRequest { name: task.name.clone() };
+        anyhow::Ok(admin_client(channel).get_task_document(request).await?.into_inner().text)
+    })?;
+    assert_mentions(&short, &[from_api.trim()]);
+    assert_eq!(
+        cluster.query(&format!("apply -f {}", cluster.file(short)))[0]["outcome"],
+        "unchanged"
+    );
+    Ok(())
 }
 
 #[test]

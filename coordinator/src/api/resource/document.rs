@@ -8,11 +8,12 @@ use std::sync::Arc;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use sha2::{Digest, Sha256};
 use tidewire_coordinator_core::{ClusterState, Command, CommandKind, Outcome, RequestId};
+use tidewire_document::edit::Document;
 use tidewire_document::{Parsed, Resource};
 use tidewire_proto::admin::v1 as pb;
 use tonic::Status;
 
-use crate::api::context::{propose, request_id};
+use crate::api::context::{find_task, propose, request_id};
 use crate::api::task::control;
 use crate::api::{validate, view};
 use crate::leader::Leader;
@@ -32,7 +33,10 @@ pub(crate) async fn apply(
 ) -> Result<pb::ApplyDocumentsResponse, Status> {
     let batch_id = request_id(request.request_id)?;
     let parsed = validate::documents(request.text).await?;
-    let steps = plan(Arc::unwrap_or_clone(leader.handle().state()), &batch_id, parsed)?;
+    // A single command is atomic, and proposing it also records a rejection in the audit log.
+    let needs_trial = parsed.len() > 1;
+    let steps =
+        plan(Arc::unwrap_or_clone(leader.handle().state()), &batch_id, parsed, needs_trial)?;
     let mut documents = Vec::new();
     for Step { document, object, request_id, kind } in steps {
         let outcome = propose(&leader, request_id, kind, &object).await?;
@@ -41,6 +45,28 @@ pub(crate) async fn apply(
         documents.push(applied.ok_or_else(|| error::not_found(&object, remedy))?);
     }
     Ok(pb::ApplyDocumentsResponse { documents })
+}
+
+pub(crate) async fn check(
+    leader: Leader,
+    request: pb::CheckDocumentsRequest,
+) -> Result<pb::CheckDocumentsResponse, Status> {
+    let parsed = validate::documents(request.text).await?;
+    // A command with a known ID would get its earlier outcome.
+    let unused_id = request_id(rand::random::<u64>().to_string())?;
+    plan(Arc::unwrap_or_clone(leader.handle().state()), &unused_id, parsed, true)?;
+    Ok(pb::CheckDocumentsResponse {})
+}
+
+pub(crate) async fn of_task(
+    leader: Leader,
+    request: pb::GetTaskRequest,
+) -> Result<pb::GetTaskDocumentResponse, Status> {
+    let state = leader.handle().state();
+    let (task, _) = find_task(&state, &request.name)?;
+    let spec = task.spec().as_ref().clone().redacted();
+    let text = validate::in_background(move || Ok(Document::shortest(&spec).yaml())).await?;
+    Ok(pb::GetTaskDocumentResponse { text })
 }
 
 pub(crate) async fn import(
@@ -60,14 +86,13 @@ pub(crate) async fn import(
     })
 }
 
-/// Builds the commands and tries them on `state`.
+/// Builds the commands and, with `needs_trial`, tries them on `state`.
 fn plan(
     mut state: ClusterState,
     batch_id: &RequestId,
     documents: Vec<Parsed>,
+    needs_trial: bool,
 ) -> Result<Vec<Step>, Status> {
-    // A single command is atomic, and proposing it also records a rejection in the audit log.
-    let needs_trial = documents.len() > 1;
     let step = |document: Parsed| {
         let object = format!("{} {}", document.resource.noun(), document.resource.name());
         // A retry derives the same IDs, and so skips the documents that are already applied.
