@@ -1,10 +1,12 @@
 //! The transactional producer of the batch path.
 //!
-//! The caller's thread builds, compresses and numbers the batches. On the I/O thread, the router finds
-//! their leaders and one link per broker sends them. The producer never repeats a Produce or EndTxn
-//! request that got no response. It fails instead, and the shard's startup sequence finds the outcome.
+//! The caller's thread builds and numbers the batches, and has other threads compress the large ones.
+//! On the I/O thread, the router finds their leaders and one link per broker sends them. The producer never
+//! repeats a Produce or EndTxn request that got no response. It fails instead, and the shard's startup
+//! sequence finds the outcome.
 
 mod accumulator;
+mod compression;
 mod coordinator;
 mod link;
 mod router;
@@ -22,7 +24,7 @@ use tidewire_kafka::{
 };
 use tidewire_node_core::delivery::send_queue::{Destination, Sequences};
 use tidewire_node_core::delivery::transaction::EndKind;
-use tidewire_node_core::record_batch::{Codec, OutgoingBatch};
+use tidewire_node_core::record_batch::Codec;
 use tidewire_shared::Fault;
 use tidewire_shared::spec::Compression;
 use tokio::sync::Mutex;
@@ -31,6 +33,7 @@ use crate::Fallback;
 use crate::connection::Connector;
 use crate::io_thread::IoThread;
 use accumulator::{Accumulator, Label, OpenBatch};
+use compression::{ClosedBatch, CompressionQueue};
 use coordinator::{Coordinator, Session};
 use state::{QueuedBatch, Shared, State};
 
@@ -55,6 +58,7 @@ pub struct BatchProducer {
     /// The name and codec of each topic.
     topics: Vec<(String, Codec)>,
     accumulator: Accumulator,
+    compression: CompressionQueue,
     /// The partitions that the open transaction has queued a batch for.
     partitions: BTreeSet<Destination>,
     bytes_since_wake: usize,
@@ -75,6 +79,7 @@ impl BatchProducer {
         let io = IoThread::start("kafka-write")?;
         io.handle.spawn(router::run(Arc::clone(&shared), Arc::clone(&coordinator)));
         Ok(Self {
+            compression: CompressionQueue::new(io.handle.clone()),
             io,
             shared,
             coordinator,
@@ -97,20 +102,28 @@ impl BatchProducer {
         Ok(Destination { topic, partition })
     }
 
-    fn close(&mut self, batches: impl IntoIterator<Item = OpenBatch>) -> Result<(), Fault> {
-        for OpenBatch { to, builder, label, largest_record, codec } in batches {
-            let batch = builder.finish(codec.unwrap_or(self.topics[to.topic].1));
-            let batch = batch.map_err(|error| {
-                self.lifecycle.misuse(format_args!("built a batch that {error}"))
-            })?;
-            self.push(to, batch, label, largest_record);
+    /// Begins to compress a batch, and queues the batches that are ready.
+    fn compress(&mut self, batch: OpenBatch) -> Result<(), Fault> {
+        let codec = batch.codec.unwrap_or(self.topics[batch.to.topic].1);
+        self.compression.push(batch, codec);
+        while let Some(closed) = self.compression.pop_ready()? {
+            self.push(closed);
         }
         Ok(())
     }
 
-    fn push(&mut self, to: Destination, batch: OutgoingBatch, label: Label, largest_record: usize) {
-        let count = batch.count();
-        let bytes = batch.seal(self.session.producer, self.sequences.assign(to, count));
+    /// Returns once these batches, and all that were being compressed, are queued.
+    fn close(&mut self, batches: impl IntoIterator<Item = OpenBatch>) -> Result<(), Fault> {
+        batches.into_iter().try_for_each(|batch| self.compress(batch))?;
+        while let Some(closed) = self.compression.pop()? {
+            self.push(closed);
+        }
+        Ok(())
+    }
+
+    fn push(&mut self, ClosedBatch { to, records, label, largest_record }: ClosedBatch) {
+        let count = records.count();
+        let bytes = records.seal(self.session.producer, self.sequences.assign(to, count));
         self.bytes_since_wake += bytes.len();
         self.partitions.insert(to);
         self.shared.push(to, QueuedBatch { bytes, count, label, largest_record });
@@ -227,7 +240,7 @@ impl Transactional for BatchProducer {
             return Ok(Sent::Full);
         }
         while let Some(full) = self.accumulator.append(to, record, is_marked) {
-            self.close([full])?;
+            self.compress(full)?;
         }
         Ok(Sent::Queued)
     }
@@ -236,7 +249,8 @@ impl Transactional for BatchProducer {
         let to = self.destination(*topic, batch.partition)?;
         let earlier = self.accumulator.take(to);
         self.close(earlier)?;
-        self.push(to, batch.records, Label { tag: Some(batch.tag), marked: None }, 0);
+        let label = Label { tag: Some(batch.tag), marked: None };
+        self.push(ClosedBatch { to, records: batch.records, label, largest_record: 0 });
         Ok(())
     }
 
@@ -245,6 +259,10 @@ impl Transactional for BatchProducer {
     }
 
     fn wait_for_capacity(&mut self, timeout: Duration) -> Result<bool, Fault> {
+        if let Some(closed) = self.compression.pop()? {
+            self.push(closed);
+            return self.shared.check().map(|()| true);
+        }
         if self.accumulator.memory() > self.shared.queued_bytes() {
             let largest = self.accumulator.take_largest();
             self.close(largest)?;
@@ -320,11 +338,11 @@ impl QueueStatus for BatchProducer {
     }
 
     fn outstanding(&self) -> u32 {
-        self.accumulator.records() + self.shared.lock().queue.records()
+        self.accumulator.records() + self.compression.records() + self.shared.lock().queue.records()
     }
 
     fn bytes(&self) -> u64 {
-        self.accumulator.memory() + self.shared.queued_bytes()
+        self.accumulator.memory() + self.compression.memory() + self.shared.queued_bytes()
     }
 
     fn partitions(&self) -> usize {

@@ -1,5 +1,6 @@
 //! Encodes records into a batch.
 
+use super::codec::Effort;
 use super::{BatchError, Codec, HEADER_BYTES, Header, MAGIC, OutgoingBatch, field, write};
 use crate::varint;
 
@@ -91,9 +92,12 @@ impl BatchBuilder {
     /// # Errors
     /// Fails if the batch is too large for its length field.
     pub fn finish(self, codec: Codec) -> Result<OutgoingBatch, BatchError> {
+        // A record above the batch size may fit its topic only if it is compressed as well as at its source.
+        let effort =
+            if self.bytes.len() > self.max_bytes { Effort::Standard } else { Effort::Fast };
         let mut compressed = vec![0; HEADER_BYTES];
         let is_smaller = codec != Codec::None
-            && codec.compress(&self.bytes[HEADER_BYTES..], &mut compressed).is_ok()
+            && codec.compress(&self.bytes[HEADER_BYTES..], effort, &mut compressed).is_ok()
             && compressed.len() < self.bytes.len();
         let (mut bytes, codec) =
             if is_smaller { (compressed, codec) } else { (self.bytes, Codec::None) };

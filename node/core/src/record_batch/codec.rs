@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::io::{self, Read, Write as _};
 
+use libdeflater::{CompressionLvl, Compressor};
 use lz4_flex::frame::{BlockSize, FrameDecoder, FrameEncoder, FrameInfo};
 use tidewire_shared::spec::Compression;
 
@@ -34,6 +35,14 @@ pub enum Codec {
     Zstd = 4,
 }
 
+/// The level of gzip. The other codecs are fast at their default levels, which they always use.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Effort {
+    Fast = 1,
+    /// The level of Kafka's own clients.
+    Standard = 6,
+}
+
 impl From<Codec> for Compression {
     fn from(codec: Codec) -> Self {
         match codec {
@@ -60,16 +69,11 @@ impl Codec {
         }
     }
 
-    /// Appends the compressed `body` to `out`, with the codec's default level.
-    pub(super) fn compress(self, body: &[u8], out: &mut Vec<u8>) -> io::Result<()> {
+    /// Appends the compressed `body` to `out`.
+    pub(super) fn compress(self, body: &[u8], effort: Effort, out: &mut Vec<u8>) -> io::Result<()> {
         match self {
             Self::None => out.write_all(body),
-            Self::Gzip => {
-                let mut encoder =
-                    flate2::write::GzEncoder::new(out, flate2::Compression::default());
-                encoder.write_all(body)?;
-                encoder.try_finish()
-            }
+            Self::Gzip => gzip(body, effort, out),
             Self::Snappy => out.write_all(&snap::raw::Encoder::new().compress_vec(body)?),
             Self::Lz4 => {
                 // Brokers and consumers allocate one block for each batch that they read.
@@ -115,6 +119,17 @@ impl Codec {
         }
         Ok(Cow::Owned(out))
     }
+}
+
+fn gzip(body: &[u8], effort: Effort, out: &mut Vec<u8>) -> io::Result<()> {
+    let mut compressor =
+        Compressor::new(CompressionLvl::new(effort as i32).expect("a valid level"));
+    let start = out.len();
+    out.resize(start + compressor.gzip_compress_bound(body.len()), 0);
+
+    let written = compressor.gzip_compress(body, &mut out[start..]).map_err(io::Error::other)?;
+    out.truncate(start + written);
+    Ok(())
 }
 
 fn read_bounded(decoder: impl Read, out: &mut Vec<u8>) -> Result<(), BatchError> {

@@ -260,7 +260,7 @@ fn large_response_is_divided_between_batches() {
 fn gzip_has_any_number_of_members_and_may_be_padded() {
     let mut body = Vec::new();
     for member in [b"one", b"two"] {
-        Codec::Gzip.compress(member, &mut body).unwrap();
+        Codec::Gzip.compress(member, super::codec::Effort::Fast, &mut body).unwrap();
     }
     assert_eq!(Codec::Gzip.decompress(&body[..body.len() - 1]), Err(BatchError::Malformed));
     body.extend([0; 20]);
