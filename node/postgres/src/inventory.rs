@@ -4,7 +4,7 @@ use tidewire_node_core::cdc::setup::Inventory;
 use tidewire_shared::Fault;
 
 use crate::hypertables::Timescale;
-use crate::privilege::probe_replication;
+use crate::privilege::{lacks_temp_file_limit, probe_replication};
 use crate::row::Columns;
 use crate::{Source, assessment, publication};
 
@@ -39,6 +39,7 @@ pub async fn read(source: &Source, publication: &str) -> Result<Inventory, Fault
         version_num: sql.version_num(),
         lacks_replication: probe.granted == Some(false),
         is_rds: probe.rds,
+        lacks_temp_file_limit: lacks_temp_file_limit(&sql).await?,
         ..Inventory::default()
     };
     if inventory.version_num < 110_000 {

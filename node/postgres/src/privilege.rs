@@ -59,3 +59,10 @@ fn with_cause(fault: Fault) -> Fault {
         format!("accepts SQL connections but not replication connections: {}", fault.message);
     Fault { message, ..fault }.remedy(CONNECT_DIRECTLY)
 }
+
+/// Whether the role has no `temp_file_limit`. A superuser's sessions set one themselves.
+pub(crate) async fn lacks_temp_file_limit(sql: &Sql) -> Result<bool, Fault> {
+    let query = "SELECT current_setting('temp_file_limit') = '-1' \
+        AND NOT current_setting('is_superuser')::bool";
+    sql.one(query, &[]).await?.value(0)
+}

@@ -328,8 +328,12 @@ fn start_as_new_role(name: &str, owner: &str, flags: &str) -> Result<String> {
     let [document, error] = machine.exits(&init, 5);
     let is_statement = |line: &&str| line.starts_with(' ') && line.ends_with(';');
     let script = error.lines().filter(is_statement).collect::<Vec<_>>().join("\n");
+    // An administrator who may not set the limit gets no error.
+    let limit = script.lines().find(|line| line.contains("temp_file_limit")).unwrap();
+    client.batch_execute(&format!("SET ROLE {name}; {limit} RESET ROLE"))?;
     client.batch_execute(&script)?;
     let [again, notes] = machine.exits(&init, 0);
+    assert!(error.contains("has no temp_file_limit") && !notes.contains("temp_file_limit"));
     assert_eq!(again, document);
     assert_mentions(&notes, &["contains a password", "selected 7 of 8 tables", "app.t6.api_key"]);
 

@@ -190,6 +190,8 @@ pub struct SourceEnvironment {
     pub synchronous_standby_names: String,
     /// Whether the database contains large objects.
     pub large_objects: bool,
+    /// Whether the role has no `temp_file_limit`, and may not set one.
+    pub lacks_temp_file_limit: bool,
     /// The other logical slots in the same database, sorted by name.
     pub other_slots: Vec<String>,
     /// Those of them from which a client streams.

@@ -21,6 +21,7 @@ pub use child_tables::child_table_warning;
 pub use earlier_position::CdcSuccessor;
 pub use environment::MANAGED_SLOT_PREFIX;
 pub use publication::SHIFTED_COLUMNS_WARNING;
+pub(crate) use source::limit_temp_files;
 pub use source::{
     SourceInput, check_source, enable_logical_wal, grant_replication, is_too_old, unusable_slot,
 };

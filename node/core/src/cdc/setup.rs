@@ -9,7 +9,7 @@ use tidewire_shared::spec::{Managed, ObjectRule, PostgresTask};
 use super::assess::{Assessor, ProblemKind, TableProblem};
 use super::facts::{PublicationFacts, TableFacts};
 use super::identifier::identifier;
-use super::precheck::grant_replication;
+use super::precheck::{grant_replication, limit_temp_files};
 
 /// A database as the task's role sees it.
 #[derive(Clone, Debug, Default)]
@@ -26,6 +26,8 @@ pub struct Inventory {
     pub is_rds: bool,
     /// Whether the role may create a publication.
     pub may_create: bool,
+    /// Whether the role has no `temp_file_limit`, and may not set one.
+    pub lacks_temp_file_limit: bool,
     /// The tables by name, without partitions.
     pub tables: Vec<TableFacts>,
     /// The extension of each table that belongs to one.
@@ -43,7 +45,7 @@ pub struct Plan<'a> {
     pub left_out: Vec<TableProblem>,
     /// The problems among those that no statement of `optional` solves.
     pub unsolved: Vec<TableProblem>,
-    /// The statements without which it cannot start.
+    /// The statements without which it cannot start. If there are any, they also set `temp_file_limit`.
     pub required: Vec<Statement>,
     /// The statements with which a table that is left out joins.
     pub optional: Vec<Statement>,
@@ -142,8 +144,28 @@ impl Inventory {
         plan.required.extend(preparations);
         plan.required.extend(self.create_publication(task).map(Statement::plain));
         plan.required.extend(additions);
+        if self.lacks_temp_file_limit && !plan.required.is_empty() {
+            plan.required.push(self.temp_file_limit());
+        }
         plan.optional.sort();
         plan
+    }
+
+    /// Only a superuser may set the limit, and the administrator of a managed service often is none.
+    fn temp_file_limit(&self) -> Statement {
+        let body = format!(
+            "BEGIN {} EXCEPTION WHEN insufficient_privilege THEN \
+             RAISE NOTICE 'temp_file_limit is not set'; END",
+            limit_temp_files(&identifier(&self.role))
+        );
+        let mut quote = "$$".to_owned();
+        while body.contains(&quote) {
+            quote.insert(1, 'q');
+        }
+
+        let cost =
+            "the limit, which allows a faster catch-up, applies to every session of the role";
+        Statement { cost: Some(cost.to_owned()), sql: format!("DO {quote} {body} {quote};") }
     }
 
     fn account_grants(&self, is_managed: bool) -> Vec<String> {

@@ -11,7 +11,7 @@ use tidewire_shared::Fault;
 
 use super::TaskObjects;
 use crate::row::Columns;
-use crate::{Sql, inheritance, server};
+use crate::{Sql, inheritance, privilege, server};
 
 /// Settings that the server version does not have are read as unset.
 const ENVIRONMENT: &str = "SELECT EXISTS (SELECT 1 FROM pg_largeobject_metadata), \
@@ -71,6 +71,7 @@ pub(super) async fn fetch(
         uncaptured_children,
         synchronous_standby_names,
         large_objects: row.value(0)?,
+        lacks_temp_file_limit: privilege::lacks_temp_file_limit(sql).await?,
         other_slots: row.value(1)?,
         active_slots: row.value(10)?,
         topology: Topology::default(),

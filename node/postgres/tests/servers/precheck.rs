@@ -105,6 +105,7 @@ async fn assert_and_repair(
 }
 
 const ROLE: &str = "CREATE ROLE tide LOGIN REPLICATION PASSWORD 't';
+    ALTER ROLE tide SET temp_file_limit = '2GB';
     DO $$ BEGIN EXECUTE format('GRANT CREATE ON DATABASE %I TO tide', current_database()); END $$;
     GRANT CREATE ON SCHEMA public TO tide";
 

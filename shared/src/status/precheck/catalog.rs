@@ -66,6 +66,7 @@ const RULES: &[ItemRule] = &[
     mandatory("heartbeat_rights", HARMS_SOURCE),
     overridable("slots_on_database"),
     overridable("clock_skew"),
+    overridable("catch_up"),
     mandatory("target_connect", REQUIRED).titled(TARGET),
     mandatory("target_auth", REQUIRED).titled(TARGET),
     mandatory("target_version", LOSES_DATA),

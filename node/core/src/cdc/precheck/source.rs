@@ -8,6 +8,7 @@ use super::environment::{self, MANAGED_SLOT_PREFIX};
 use super::{
     RELOAD, child_tables, columns, hosts, publication, snapshot, synchronous_standby, tables,
 };
+use crate::cdc::catch_up;
 use crate::cdc::facts::{
     Capacity, POLARDB_RESERVED_SENDERS, POLARDB_RESERVED_SLOTS, SlotFacts, SlotOwner,
     SourcePrecheck,
@@ -114,6 +115,7 @@ pub fn check_source(input: &SourceInput<'_>) -> Vec<CheckItem> {
         environment::heartbeat_privileges(input.spec, facts).item("heartbeat_rights"),
         environment::slots_on_database(input, facts).item("slots_on_database"),
         environment::clock_skew(facts).item("clock_skew"),
+        catch_up(input.spec, facts).item("catch_up"),
     ];
     if input.spec.source.read_from == ReadFrom::Standby {
         items.push(hosts::standby(input, &facts.environment.topology).item("standby"));
@@ -199,6 +201,33 @@ fn account(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding {
         );
     }
     Finding::pass(format!("role {user} may replicate"))
+}
+
+/// Warns if only the lack of a `temp_file_limit` keeps the task from reading a backlog by SQL.
+fn catch_up(spec: &PostgresTask, facts: &SourcePrecheck) -> Finding {
+    let source = &spec.source;
+    if !(source.catch_up.is_default()
+        && source.read_from.is_default()
+        && catch_up::is_supported(&facts.server))
+    {
+        return Finding::pass("a backlog is streamed");
+    }
+    if !facts.environment.lacks_temp_file_limit {
+        return Finding::pass("the role's temporary files are limited");
+    }
+
+    let user = identifier(&source.user);
+    Finding::warn(
+        format!("role {user} has no temp_file_limit"),
+        "a large backlog is streamed instead of read by SQL, which can take twice as long",
+        Remedy::run("set a limit as a superuser", limit_temp_files(&user))
+            .or("set source.catchUp: stream"),
+    )
+}
+
+/// Returns the statement that lets `role`, a quoted identifier, read a backlog by SQL.
+pub(crate) fn limit_temp_files(role: &str) -> String {
+    format!("ALTER ROLE {role} SET temp_file_limit = '2GB';")
 }
 
 /// How to allow `role`, a quoted identifier, to replicate.

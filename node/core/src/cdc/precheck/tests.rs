@@ -299,6 +299,7 @@ fn valid_task_passes_all_checks_in_rule_order() {
         "heartbeat_rights",
         "slots_on_database",
         "clock_skew",
+        "catch_up",
     ];
     assert_eq!(names[..expected.len()], expected);
     let rules = item_rules().iter().map(|rule| rule.name);
