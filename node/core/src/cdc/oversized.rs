@@ -25,7 +25,7 @@ const WAL_DATA_PREFIX: usize = 25;
 const DECODED_PREFIX: usize = 18;
 
 /// Returns the size above which a message is shortened. An update has two versions of its row, and the
-/// text of a `bytea` has twice its size, so no value that fits in `record_bytes` is left out.
+/// text of a `bytea` has twice its size, so a row whose values together fit in `record_bytes` stays whole.
 #[must_use]
 pub fn row_limit(record_bytes: ByteSize) -> usize {
     usize::try_from(record_bytes.0).unwrap_or(usize::MAX).saturating_mul(4).max(MIN_ROW_LIMIT)

@@ -138,7 +138,8 @@ impl Rejection {
             ),
             Self::Oversized(index) => (
                 format!(
-                    "the row is over four times limits.recordBytes, so the value of {} was not kept",
+                    "the row is over 32MiB and over four times limits.recordBytes, so the value of \
+                     {} was not kept",
                     index.map_or_else(
                         || "a column in `where`".to_owned(),
                         |index| format!("column {}", column(index))
