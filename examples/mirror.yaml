@@ -1,5 +1,5 @@
 # Copies topics and consumer group offsets to a standby Kafka cluster.
-apiVersion: tidewire/v1
+apiVersion: tidewire/v2
 kind: kafka_to_kafka
 name: mirror
 source:

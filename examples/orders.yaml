@@ -1,17 +1,9 @@
-# A small task: the rows and changes of one table, as JSON.
-apiVersion: tidewire/v1
+# The rows and changes of each table, as JSON, in topics such as shop.public.orders.
+# The node that runs the task reads PGPASSWORD.
+apiVersion: tidewire/v2
 kind: postgres_to_kafka
 name: orders
-source:
-  hosts: [db1.example.com:5432]
-  database: shop
-  user: tidewire
-  password: {env: PGPASSWORD} # read by the node that runs the task
-target:
-  brokers: [kafka1.example.com:9092]
-  createTopics: true
+source: {url: postgres://tidewire@db1.example.com/shop, password: {env: PGPASSWORD}}
+target: {brokers: [kafka1.example.com:9092]}
 objects:
-  - tables: [public.orders]
-    topic: orders
-format: {type: debezium_json}
-snapshot: {mode: initial}
+  - tables: [public.*]

@@ -1,5 +1,5 @@
 # Replicates the table of shop.sql between the servers of compose.yaml.
-apiVersion: tidewire/v1
+apiVersion: tidewire/v2
 kind: postgres_to_kafka
 name: orders
 source:
@@ -9,7 +9,6 @@ source:
   password: {file: /run/postgres-password/password}
 target:
   brokers: [kafka:9092]
-  createTopics: {enabled: true, partitions: 3, replicationFactor: 1}
 objects:
   - tables: [public.orders]
     topic: shop.orders

@@ -106,6 +106,13 @@ node:
 
 tasks:
   # Task, connection and channel documents, which a Job applies after each installation and upgrade.
+  # For example:
+  #   - apiVersion: tidewire/v2
+  #     kind: postgres_to_kafka
+  #     name: shop
+  #     source: {url: "postgres://tidewire@db1/shop", password: {file: /etc/tidewire/secrets/password}}
+  #     target: {brokers: ["kafka1:9092"]}
+  #     objects: [{tables: [public.*]}]
   documents: []
   # Also deletes every task, connection and channel of the cluster that is not among them.
   prune: false

@@ -29,20 +29,26 @@ OPTIONS = [
 Response = TypeVar("Response")
 
 
-def variable(name: str) -> str:
-    return os.environ.get(name) or sys.exit(f"set {name}")
+def connect(url: str) -> grpc.Channel:
+    """Only a secure cluster has a CA and tokens. `tidewire dev` needs neither."""
+    address = url.removeprefix("https://").removeprefix("http://")
+    ca, token = os.environ.get("TIDEWIRE_CA"), os.environ.get("TIDEWIRE_TOKEN")
+    if not (ca or token or url.startswith("https://")):
+        return grpc.insecure_channel(address, OPTIONS)
+    if not (ca and token):
+        sys.exit("a secure cluster needs TIDEWIRE_CA and TIDEWIRE_TOKEN")
+
+    credentials = grpc.composite_channel_credentials(
+        grpc.ssl_channel_credentials(Path(ca).read_bytes()),
+        grpc.access_token_call_credentials(token),
+    )
+    return grpc.secure_channel(address, credentials, OPTIONS)
 
 
 class Cluster:
     def __init__(self) -> None:
-        credentials = grpc.composite_channel_credentials(
-            grpc.ssl_channel_credentials(Path(variable("TIDEWIRE_CA")).read_bytes()),
-            grpc.access_token_call_credentials(variable("TIDEWIRE_TOKEN")),
-        )
-        self.coordinators = deque(
-            grpc.secure_channel(url.removeprefix("https://"), credentials, OPTIONS)
-            for url in variable("TIDEWIRE_ENDPOINT").split(",")
-        )
+        endpoints = os.environ.get("TIDEWIRE_ENDPOINT") or "127.0.0.1:7400"
+        self.coordinators = deque(connect(url) for url in endpoints.split(","))
 
     def call(self, send: Callable[[grpc.Channel], Response]) -> Response:
         """Tries the coordinators in turn. A request with an ID takes effect once."""

@@ -24,25 +24,36 @@ const RETRIED: [Code; 4] = [Code::Unavailable, Code::Unknown, Code::Internal, Co
 
 struct Cluster {
     coordinators: Vec<Channel>,
-    authorization: AsciiMetadataValue,
+    authorization: Option<AsciiMetadataValue>,
 }
 
 impl Cluster {
+    /// Only a secure cluster has a CA and tokens. `tidewire dev` needs neither.
     fn from_env() -> Result<Self> {
-        let variable = |name| env::var(name).with_context(|| format!("set {name}"));
-        let ca = fs::read(variable("TIDEWIRE_CA")?).context("read TIDEWIRE_CA")?;
-        let tls = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(ca));
+        let variable = |name| env::var(name).ok().filter(|value| !value.is_empty());
+        let endpoints = variable("TIDEWIRE_ENDPOINT").unwrap_or_else(|| "127.0.0.1:7400".into());
+        let (tls, authorization) = match (variable("TIDEWIRE_CA"), variable("TIDEWIRE_TOKEN")) {
+            (Some(ca), Some(token)) => {
+                let ca = Certificate::from_pem(fs::read(ca).context("read TIDEWIRE_CA")?);
+                let tls = ClientTlsConfig::new().ca_certificate(ca);
+                (Some(tls), Some(format!("Bearer {token}").parse()?))
+            }
+            (None, None) if !endpoints.contains("https://") => (None, None),
+            _ => bail!("a secure cluster needs TIDEWIRE_CA and TIDEWIRE_TOKEN"),
+        };
 
         let mut coordinators = Vec::new();
-        for endpoint in variable("TIDEWIRE_ENDPOINT")?.split(',') {
-            let url = format!("https://{}", endpoint.trim_start_matches("https://"));
-            let endpoint = Channel::from_shared(url)?
-                .tls_config(tls.clone())?
+        for url in endpoints.split(',') {
+            let address = url.trim_start_matches("https://").trim_start_matches("http://");
+            let endpoint = match tls.clone() {
+                Some(tls) => Channel::from_shared(format!("https://{address}"))?.tls_config(tls)?,
+                None => Channel::from_shared(format!("http://{address}"))?,
+            };
+            let endpoint = endpoint
                 .connect_timeout(Duration::from_secs(5))
                 .http2_keep_alive_interval(Duration::from_secs(10));
             coordinators.push(endpoint.connect_lazy());
         }
-        let authorization = format!("Bearer {}", variable("TIDEWIRE_TOKEN")?).parse()?;
         Ok(Self { coordinators, authorization })
     }
 
@@ -54,7 +65,9 @@ impl Cluster {
     ) -> Result<R> {
         for _ in 0..ATTEMPTS {
             let mut request = Request::new(message.clone());
-            request.metadata_mut().insert("authorization", self.authorization.clone());
+            if let Some(authorization) = &self.authorization {
+                request.metadata_mut().insert("authorization", authorization.clone());
+            }
             match send(self.coordinators[0].clone(), request).await {
                 Ok(response) => return Ok(response.into_inner()),
                 Err(status) if RETRIED.contains(&status.code()) => {

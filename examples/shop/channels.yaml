@@ -1,5 +1,5 @@
 # Where alerts go. The leading coordinator reads the URL.
-apiVersion: tidewire/v1
+apiVersion: tidewire/v2
 kind: webhook_channel
 name: ops
 url: {env: SLACK_WEBHOOK_URL}

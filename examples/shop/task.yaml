@@ -1,22 +1,22 @@
 # One topic per table in Debezium's format, with a column filter and alerts.
 # It uses the other files of this directory: tidewire apply -f examples/shop
-apiVersion: tidewire/v1
+apiVersion: tidewire/v2
 kind: postgres_to_kafka
 name: shop
 source:
   connection: shop-db
+  database: shop
   walBudget: {warn: 5GiB, limit: 20GiB}
 target:
   connection: events
-  createTopics: {enabled: true, partitions: 6, replicationFactor: 3}
+  createTopics: {partitions: 6, replicationFactor: 3}
 objects:
   - tables: [public.orders, "public.order_*"]
     topic: "shop.{schema}.{table}"
   - tables: [public.customers]
     columns: {include: [id, country, created_at]}
     topic: shop.public.customers
-format: {type: debezium_json}
-snapshot: {mode: initial, rowsPerSecond: 50000}
+snapshot: {rowsPerSecond: 50000}
 alerts:
   - name: lagging
     when: {delayAbove: 30s, for: 2m}

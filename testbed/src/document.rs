@@ -38,6 +38,12 @@ impl Document {
         document.brokers("source", source).brokers("target", target)
     }
 
+    /// Gives the document the defaults of `tidewire/v2`. Without this, a task has only the features that it names.
+    #[must_use]
+    pub fn v2(self) -> Self {
+        self.with("apiVersion: tidewire/v2")
+    }
+
     /// Sets keys from lines such as `source.heartbeat: {mode: table}` or `objects.0.topic: orders`.
     /// Each value is in YAML's flow style, and replaces everything at and below its path.
     ///

@@ -47,7 +47,7 @@ impl Demo for CopyDemo {
         screen::step("create topic and task", || {
             source.create_topic(TOPIC, PARTITIONS, &[])?;
             let document = Document::copy(COPY, &source.bootstrap(), &target.bootstrap());
-            cluster.apply_and_start(document.with("topics: [{match: [clicks]}]"))
+            cluster.apply_and_start(document.v2().with("topics: [{match: [clicks]}]"))
         })?;
         // The consumer reads the partitions that exist at its start.
         wait::until("the task has created its topic", || {

@@ -59,7 +59,8 @@ impl Demo for CdcDemo {
             kafka.create_topic(TOPIC, PARTITIONS, &[])?;
             let document = Document::cdc(TASK, postgres.address(), &kafka.bootstrap());
             let document = document.tables(&TABLES, TOPIC).format("dts_avro");
-            cluster.apply_and_start(document.with("snapshot: {mode: initial}"))?;
+            // The check tells existing rows from inserts by their marker.
+            cluster.apply_and_start(document.v2().with("snapshot.marker: init"))?;
             Ok(expected)
         })?;
         screen::step(&format!("deliver {EXISTING_ROWS} existing rows"), || {

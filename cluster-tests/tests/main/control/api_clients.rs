@@ -22,10 +22,11 @@ const STARTUP: &str = "before_init_producer";
 
 fn assert_survives_the_leader(
     name: &str,
+    cluster: TestCluster,
     client: impl FnOnce(&TestCluster) -> Command,
 ) -> Result<()> {
-    let task = CdcTask::named(name).kafka(&Broker::lease()).with("snapshot.mode: initial");
-    let mut task = task.cluster(TestCluster::secure(3, 2)).create();
+    let task = CdcTask::named(name).kafka(&Broker::lease()).with("apiVersion: tidewire/v2");
+    let mut task = task.cluster(cluster).create();
     task.insert(1..=3);
     let cluster = &task.cluster;
     let log = cluster.folder().join("client.log");
@@ -56,12 +57,28 @@ fn assert_survives_the_leader(
 #[test]
 fn rust_example_finishes_after_the_leader_is_killed() -> Result<()> {
     let program = built_program("admin-client")?;
-    assert_survives_the_leader("rust-client", |cluster| cluster.command_with(&program))
+    assert_survives_the_leader("rust-client", TestCluster::secure(3, 2), |cluster| {
+        cluster.command_with(&program)
+    })
 }
 
 #[test]
 #[ignore = "needs pip"]
 fn python_example_finishes_after_the_leader_is_killed() -> Result<()> {
+    assert_python_example_finishes("python-client", TestCluster::secure(3, 2))
+}
+
+#[test]
+#[ignore = "needs pip"]
+fn examples_work_without_certificates() -> Result<()> {
+    let program = built_program("admin-client")?;
+    assert_survives_the_leader("rust-plain", TestCluster::start(3, 2), |cluster| {
+        cluster.command_with(&program)
+    })?;
+    assert_python_example_finishes("python-plain", TestCluster::start(3, 2))
+}
+
+fn assert_python_example_finishes(name: &str, cluster: TestCluster) -> Result<()> {
     let generated = tempfile::tempdir()?;
     let packages = python_packages(&[("grpcio-tools", GRPCIO_TOOLS)])?;
     let path = std::env::join_paths([&packages, generated.path()])?;
@@ -70,7 +87,7 @@ fn python_example_finishes_after_the_leader_is_killed() -> Result<()> {
     shell.current_dir(repository_path("proto")).env("PYTHONPATH", &path);
     process::run(shell.args(["-c", protoc]).arg(generated.path()))?;
 
-    assert_survives_the_leader("python-client", |cluster| {
+    assert_survives_the_leader(name, cluster, |cluster| {
         let mut python = cluster.command_with(Path::new("python3"));
         python.env("PYTHONPATH", path).env("no_grpc_proxy", "127.0.0.1,localhost");
         python.arg("-u").arg(repository_path("examples/admin-client/client.py"));

@@ -9,6 +9,7 @@ use std::process::Command;
 use tidewire_cluster_tests::deployment::repository_path;
 use tidewire_cluster_tests::prelude::*;
 use tidewire_testbed::cluster::{binary, isolated_command};
+use tidewire_testbed::fault_points::FaultPoints;
 use tidewire_testbed::servers::{free_port, shell_exports};
 
 const PAGE: &str = include_str!("../../../../docs/getting-started.md");
@@ -49,22 +50,36 @@ fn task_of_the_readme_equals_the_example() {
 }
 
 #[test]
-fn task_of_the_readme_creates_its_topic_and_writes_json() -> Result<()> {
+fn task_of_the_readme_delivers_decimals_large_values_and_new_columns() -> Result<()> {
     let (kafka, database) = (Broker::lease(), postgres().create_database("readme")?);
-    let table = "CREATE TABLE orders (id int PRIMARY KEY); INSERT INTO orders VALUES (1)";
-    database.connect()?.batch_execute(table)?;
+    let mut client = database.connect()?;
+    client.batch_execute(
+        "CREATE TABLE orders (id int PRIMARY KEY, amount numeric(10, 2), note text);
+         INSERT INTO orders VALUES (1, 19.90, repeat('n', 1200000))",
+    )?;
     let source = format!("{}@{}:{}/readme", database.user, database.host, database.port);
     let document = blocks(README, "yaml")[0]
-        .replace("tidewire@db1.example.com:5432/shop", &source)
+        .replace("tidewire@db1.example.com/shop", &source)
         .replace("kafka1.example.com:9092", &kafka.bootstrap());
 
     let mut machine = Machine::default();
     machine.variables.push(("PGPASSWORD", database.password));
+    machine.variables.push((FaultPoints::FLAGS, "short_intervals".to_owned()));
     machine.write("tasks.yaml", document);
     let _run = machine.run("");
     machine.catch_up("orders");
-    let record = until("the row is committed", || kafka.records("orders").pop());
-    assert_eq!(record.json()["after"]["id"], 1);
+    let mut row = json!({"id": 1, "amount": "19.90", "note": "n".repeat(1_200_000)});
+    for (statement, column, value) in [
+        ("", "amount", "19.90"),
+        ("UPDATE orders SET amount = 5", "amount", "5.00"),
+        ("ALTER TABLE orders ADD state text DEFAULT 'open'", "state", "open"),
+    ] {
+        client.batch_execute(statement)?;
+        row[column] = value.into();
+        until(&format!("the last record is the whole row, with {column} {value}"), || {
+            kafka.records("readme.public.orders").last().is_some_and(|it| it.json()["after"] == row)
+        });
+    }
     machine.exits("task delete orders --yes", 0);
     Ok(())
 }

@@ -423,14 +423,14 @@ fn init_reads_client_properties_and_names_a_listener_without_sasl() {
 
 #[test]
 fn v1_task_moves_to_v2_only_with_its_shortest_document() -> Result<()> {
-    let task = CdcTask::named("relabelled").start();
+    let task = CdcTask::named("moved-to-v2").start();
     let cluster = &task.cluster;
-    let relabelled = cluster.file(task.document.clone().with("apiVersion: tidewire/v2"));
+    let relabelled = cluster.file(task.document.clone().v2());
     for flags in ["--diff", ""] {
         cluster.exits(&format!("apply -f {relabelled} {flags}"), 4, &["cannot change"]);
     }
 
-    let short = cluster.run("task get relabelled --document --short");
+    let short = cluster.run("task get moved-to-v2 --document --short");
     assert!(short.contains("tidewire/v2") && !short.contains("retry"), "{short}");
     let from_api = tokio::runtime::Runtime::new()?.block_on(async {
         let channel = Channel::from_shared(cluster.endpoints[0].clone())?.connect_lazy();

@@ -23,7 +23,7 @@ node: *pod
 backup: {<<: *pod, enabled: true}
 tasks:
   <<: *pod
-  documents: [{apiVersion: tidewire/v1, kind: kafka_connection, name: bus, brokers: "k1:9092"}]
+  documents: [{apiVersion: tidewire/v2, kind: kafka_connection, name: bus, brokers: "k1:9092"}]
 console:
   <<: *pod
   allowHttp: true

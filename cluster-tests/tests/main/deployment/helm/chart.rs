@@ -198,7 +198,7 @@ fn node_pod_waits_only_for_older_coordinators_that_answer() {
 #[test]
 #[ignore = "needs Helm"]
 fn job_applies_the_declared_documents() -> Result<()> {
-    let keys = "apiVersion=tidewire/v1 kind=kafka_connection name=bus brokers=k1:9092";
+    let keys = "apiVersion=tidewire/v2 kind=kafka_connection name=bus brokers=k1:9092";
     let values = keys.split(' ').map(|it| format!("tasks.documents[0].{it},")).collect::<String>();
     let release = Release::render(&format!("{values}tasks.prune=true"));
     let directory = tempfile::tempdir()?;
