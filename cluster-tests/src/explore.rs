@@ -74,6 +74,9 @@ pub enum Invariant {
     /// Outside a first snapshot or a reported gap, each committed change has exactly one record or dead letter.
     #[strum(to_string = "13: each committed change has one record")]
     OneRecord,
+    /// Applying the shortest document of a task changes nothing.
+    #[strum(to_string = "14: the shortest document defines the same task")]
+    SameTask,
 }
 
 /// A broken invariant.

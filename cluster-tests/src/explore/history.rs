@@ -272,6 +272,7 @@ impl History {
     /// A repair must leave each key where later changes find it.
     fn end(&mut self, side: Side) {
         self.side = side;
+        self.step(Verb::Shorten);
         self.step(Verb::Repair);
         for table in self.tables().iter().take(3) {
             self.sql(DELETE, table);

@@ -199,6 +199,7 @@ impl<'e> Run<'e> {
             }
             Verb::Compact => self.compact(side, argument)?,
             Verb::Apply => self.apply(side, argument)?,
+            Verb::Shorten => self.apply_shortest(&name)?,
             Verb::Kill => {
                 let node =
                     self.cluster.owner(&name).unwrap_or_else(|_| self.cluster.nodes()[0].clone());
@@ -252,6 +253,15 @@ impl<'e> Run<'e> {
         ])?;
         if output.code == 0 {
             self.settings = edited;
+        }
+        Ok(())
+    }
+
+    fn apply_shortest(&mut self, task: &str) -> Result<()> {
+        let document = self.command(task, "get --document --short")?.stdout;
+        let output = self.cluster.cli(&["apply", "-f", &self.cluster.file(&document)])?;
+        if !output.stdout.contains("unchanged") {
+            return Err(Invariant::SameTask.broken(format!("{document}{}", output.stderr)));
         }
         Ok(())
     }

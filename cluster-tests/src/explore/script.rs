@@ -63,6 +63,8 @@ pub(super) enum Verb {
     Compact,
     /// Sets a key of the only task's document, unless the precheck refuses that.
     Apply,
+    /// Applies the task's shortest document of `tidewire/v2`.
+    Shorten,
     /// Kills a node that owns a task, or `tidewire run`.
     Kill,
     /// Leaves the tasks time to notice DDL.

@@ -23,6 +23,7 @@ use crate::servers::{Broker, wait_for_markers};
 
 pub(super) const SCENARIOS: &[Scenario] = &[
     Scenario::new("cdc-start-now", start_now),
+    Scenario::new("cdc-start-v2", start_with_v2_defaults),
     Scenario::new("cdc-start-lsn", start_at_lsn),
     Scenario::new("cdc-resume", resume),
     Scenario::new("cdc-reconnect", reconnect),
@@ -210,6 +211,16 @@ fn start_now(run: &Run<'_>) -> Result<()> {
     let mut fixture = Fixture::new(run)?;
     fixture.insert(Some('r'))?;
     run.step_of(StepKind::CdcStart, || run.start(fixture.document("snapshot.mode: initial")?))?;
+    run.repeat(|| run.catch_up())?;
+    fixture.finish()
+}
+
+fn start_with_v2_defaults(run: &Run<'_>) -> Result<()> {
+    let mut fixture = Fixture::new(run)?;
+    fixture.insert(Some('r'))?;
+    // By default, the runs of a lane would share the topic.
+    let dead_letters = format!("onBadRecord.deadLetterTopic: {}.dead-letters", run.name);
+    run.step_of(StepKind::CdcStart, || run.start(fixture.document(&dead_letters)?.v2()))?;
     run.repeat(|| run.catch_up())?;
     fixture.finish()
 }

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use tidewire_browser::Browser;
 use tidewire_cluster_tests::prelude::*;
 use tidewire_testbed::servers::mock_registry::MockRegistry;
+use tidewire_testbed::servers::postgres::PostgresAddress;
 
 use super::open;
 
@@ -55,8 +56,8 @@ impl Wizard {
         Ok(Self { browser: Browser::start()?, cluster, kind, offered: [].into(), taken: [].into() })
     }
 
-    /// Creates and starts a task. `topic` sets its target topic.
-    fn start(&mut self, name: &str, topic: &str, route: &Route<'_>) -> Result<()> {
+    /// Completes the first two steps.
+    fn select(&self, name: &str, route: &Route<'_>) -> Result<()> {
         let browser = &self.browser;
         open(browser, &self.cluster, "/new")?;
         browser.click(self.kind)?;
@@ -66,7 +67,12 @@ impl Wizard {
         browser.click("Next")?;
 
         browser.fill("Add by name or pattern", route.pattern)?;
-        route.buttons.iter().try_for_each(|button| browser.click(button))?;
+        route.buttons.iter().try_for_each(|button| browser.click(button))
+    }
+
+    /// Creates and starts a task. `topic` sets its target topic.
+    fn start(&mut self, name: &str, topic: &str, route: &Route<'_>) -> Result<()> {
+        self.select(name, route)?;
         self.complete("Mapping", &format!("{topic} {}", route.mapping))?;
         self.complete("Options", route.options)?;
 
@@ -120,6 +126,16 @@ impl Wizard {
 
 fn kafka_connection(name: &str, broker: &Broker) -> Document {
     Document::new("kafka_connection", name).with(&format!("brokers: ['{}']", broker.bootstrap()))
+}
+
+fn postgres_connection(address: &PostgresAddress) -> Document {
+    Document::new("postgres_connection", "from").with(&format!(
+        "hosts: [{}]\ndatabase: {}\nuser: {}\npassword.value: {}",
+        address.hosts(),
+        address.database,
+        address.user,
+        address.password
+    ))
 }
 
 fn route<'a>(pattern: &'a str, buttons: &'a [&'a str], options: &'a str) -> Route<'a> {
@@ -225,14 +241,7 @@ fn every_choice_of_the_postgres_wizard_leads_to_a_running_task() -> Result<()> {
         route("", &["Add all", "Next"], "format.type=dts_avro"),
     ];
 
-    let address = pair.address();
-    let source = Document::new("postgres_connection", "from").with(&format!(
-        "hosts: [{}]\ndatabase: {}\nuser: {}\npassword.value: {}",
-        address.hosts(),
-        address.database,
-        address.user,
-        address.password
-    ));
+    let source = postgres_connection(&pair.address());
     let mut wizard = Wizard::new("PostgreSQL → Kafka", &source, &target)?;
     target.create_topic("cdc1", 1, &[])?;
     for (number, route) in routes.iter().enumerate() {
@@ -248,5 +257,44 @@ fn every_choice_of_the_postgres_wizard_leads_to_a_running_task() -> Result<()> {
         wizard.expect_record(&name, &target, &name, &note);
     }
     wizard.assert_all_taken();
+    Ok(())
+}
+
+/// The wizard names registered connections where `init` writes addresses.
+fn without_addresses(yaml: &str) -> Result<Value> {
+    let mut document: Value = serde_saphyr::from_str(yaml)?;
+    for side in ["source", "target"] {
+        let keys = document[side].as_object_mut().unwrap();
+        keys.retain(|key, _| !["connection", "url", "brokers"].contains(&key.as_str()));
+    }
+    Ok(document)
+}
+
+#[test]
+#[ignore = "needs a browser"]
+fn wizard_and_init_write_the_same_document() -> Result<()> {
+    let [source, target] = [Broker::lease(), Broker::lease()];
+    for topic in ["orders", "a-connect-configs", "a-connect-offsets", "a-connect-status"] {
+        source.create_topic(topic, 1, &[])?;
+    }
+    let address = postgres().create_database("same")?;
+    address.connect()?.batch_execute(TABLE)?;
+    let url =
+        format!("postgres://{}:{}@127.0.0.1:{}/same", address.user, address.password, address.port);
+
+    for (kind, connection, source, pattern) in [
+        ("PostgreSQL → Kafka", postgres_connection(&address), url, "*.*"),
+        ("Kafka → Kafka", kafka_connection("from", &source), source.bootstrap(), "*"),
+    ] {
+        let init = format!("init --name same --source {source} --brokers {}", target.bootstrap());
+        let [of_init, _] = Machine::default().exits(&init, 0);
+
+        let wizard = Wizard::new(kind, &connection, &target)?;
+        wizard.select("same", &route(pattern, &["Next"; 3], ""))?;
+        wizard.browser.wait_for("main", "Precheck passed")?;
+        let of_wizard =
+            wizard.browser.run("return document.querySelector('#yaml pre').textContent", &[])?;
+        assert_eq!(without_addresses(of_wizard.as_str().unwrap())?, without_addresses(&of_init)?);
+    }
     Ok(())
 }
