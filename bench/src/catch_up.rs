@@ -15,7 +15,7 @@ use tidewire_testbed::document::Document;
 use crate::backlog::{self, Backlog, Run, rate};
 use crate::peers::{self, Baseline};
 use crate::report::{ResultTable, step};
-use crate::task::{self, DEBEZIUM_JSON, Task};
+use crate::task::{self, DEFAULT, Task};
 use crate::{Servers, usage};
 
 /// Name of the baseline's slot and publication.
@@ -80,8 +80,8 @@ pub(crate) fn by_delivery(
 ) -> Result<ResultTable> {
     let mut readers = vec![
         Reader::Recvlogical,
-        Reader::task(servers, DEBEZIUM_JSON),
-        Reader::task(servers, Task { delivery: "at_least_once", ..DEBEZIUM_JSON }),
+        Reader::task(servers, DEFAULT),
+        Reader::task(servers, Task { delivery: "at_least_once", ..DEFAULT }),
     ];
     if peers {
         let reader = |baseline| Reader::Debezium { baseline, properties: String::new() };
@@ -99,8 +99,8 @@ pub(crate) fn by_sql_and_streaming(
 ) -> Result<ResultTable> {
     let mut readers = vec![
         Reader::Recvlogical,
-        Reader::task(servers, DEBEZIUM_JSON),
-        Reader::task(servers, Task { catch_up: "stream", ..DEBEZIUM_JSON }),
+        Reader::task(servers, DEFAULT),
+        Reader::task(servers, Task { catch_up: "stream", ..DEFAULT }),
     ];
     let debezium = Reader::Debezium { baseline: peers::DEBEZIUM, properties: String::new() };
     readers.extend(peers.then_some(debezium));

@@ -1,11 +1,11 @@
-//! Measures `source.unchangedValues: fetch` against the default, on the same kind of backlog.
+//! Measures the same kind of backlog with and without `source.unchangedValues: fetch`.
 
 use anyhow::Result;
 use postgres::Client;
 
 use crate::backlog::Backlog;
 use crate::report::{ResultTable, step};
-use crate::task::{self, DEBEZIUM_JSON};
+use crate::task::{self, DEFAULT};
 use crate::{Servers, backlog};
 
 /// Measures a backlog of inserts, which omit nothing.
@@ -50,7 +50,7 @@ fn measure(
     fill: impl Fn(&mut Client) -> Result<()>,
     write: impl Fn(&mut Client) -> Result<()>,
 ) -> Result<ResultTable> {
-    let (cluster, task) = (task::start(servers, &[])?, &DEBEZIUM_JSON);
+    let (cluster, task) = (task::start(servers, &[])?, &DEFAULT);
     let sql = &mut servers.postgres.connect()?;
     sql.batch_execute("ALTER TABLE orders SET (autovacuum_enabled = off)")?;
     servers.kafka.create_topic(&task.topic(), 4, &[])?;

@@ -67,7 +67,7 @@ pub(crate) fn measure(data_path: &str, rounds: usize, peers: bool) -> Result<Res
 impl Tool {
     fn title(self) -> String {
         match self {
-            Self::Tidewire => task::DEBEZIUM_JSON.title(),
+            Self::Tidewire => task::DEFAULT.title(),
             Self::Debezium => DEBEZIUM.title.to_owned(),
         }
     }
@@ -76,8 +76,8 @@ impl Tool {
     fn start(self, servers: &Servers) -> Result<(Running, String)> {
         match self {
             Self::Tidewire => {
-                let cluster = task::start(servers, &[task::DEBEZIUM_JSON])?;
-                Ok((Running::Tidewire(Box::new(cluster)), task::DEBEZIUM_JSON.topic()))
+                let cluster = task::start(servers, &[task::DEFAULT])?;
+                Ok((Running::Tidewire(Box::new(cluster)), task::DEFAULT.topic()))
             }
             Self::Debezium => {
                 servers.postgres.connect()?.batch_execute(task::TABLE)?;

@@ -7,7 +7,7 @@ use tidewire_testbed::cluster::{Cluster, ClusterOptions};
 
 use crate::report::{ResultTable, row_of_medians, step};
 use crate::snapshot::{Key, load};
-use crate::task::{self, DEBEZIUM_JSON, DEFAULT, Task};
+use crate::task::{self, DEFAULT, Task};
 use crate::{Servers, usage};
 
 const DIFFERENCES: u64 = 1_000;
@@ -30,7 +30,7 @@ pub(crate) fn measure(servers: &Servers, rows: u64, rounds: usize) -> Result<Res
             "repair s",
             "peak RSS MiB",
         ],
-        rows: vec![row(DEFAULT)?, row(DEBEZIUM_JSON)?],
+        rows: vec![row(Task { format: "dts_avro", ..DEFAULT })?, row(DEFAULT)?],
     })
 }
 
@@ -39,7 +39,7 @@ fn round(servers: &Servers, task: Task, number: usize, rows: u64) -> Result<[f64
     let (name, topic) = (task.name(), format!("{}-{number}", task.topic()));
     let cluster = Cluster::start(ClusterOptions::default())?;
     servers.kafka.create_topic(&topic, 4, &[])?;
-    let lines = format!("objects.0.topic: {topic}\nsnapshot: {{mode: initial}}");
+    let lines = format!("objects.0.topic: {topic}\nsnapshot: {{mode: initial, onDrift: warn}}");
     let file = cluster.document(task::document(servers, &task).with(&lines))?;
     let mut sql = servers.postgres.connect()?;
     cluster.cli_ok(&["task", "apply", "-f", &file, "--start"])?;

@@ -6,7 +6,7 @@ use tidewire_testbed::network::Network;
 use tidewire_testbed::servers::cache::Cache;
 use tidewire_testbed::servers::kafka::Kafka;
 use tidewire_testbed::servers::maven;
-use tidewire_testbed::servers::postgres::{DEBIAN_15, Postgres, PostgresOptions};
+use tidewire_testbed::servers::postgres::{DEBIAN_15, Postgres, PostgresAddress, PostgresOptions};
 
 use crate::broker::{self, Distance};
 use crate::report::step;
@@ -17,6 +17,27 @@ pub(crate) struct Servers {
     pub(crate) kafka: Kafka,
     /// The `dataPath` of the tasks that use them.
     pub(crate) data_path: String,
+}
+
+/// The role of a task, as the script of `tidewire init` leaves it. The tables belong to another role.
+const ROLES: &str = "
+    CREATE ROLE shop_owner;
+    CREATE ROLE tidewire LOGIN REPLICATION PASSWORD 'bench' IN ROLE shop_owner;
+    CREATE ROLE baseline LOGIN REPLICATION PASSWORD 'bench' IN ROLE shop_owner;
+    GRANT CREATE ON DATABASE shop TO tidewire, baseline;
+    ALTER ROLE tidewire SET temp_file_limit = '2GB';
+
+    CREATE FUNCTION set_owner() RETURNS event_trigger LANGUAGE plpgsql AS $$ BEGIN
+      EXECUTE format('ALTER TABLE %s OWNER TO shop_owner',
+        (SELECT min(object_identity) FROM pg_event_trigger_ddl_commands() WHERE object_type = 'table'));
+    END $$;
+    CREATE EVENT TRIGGER set_owner ON ddl_command_end WHEN TAG IN ('CREATE TABLE')
+      EXECUTE FUNCTION set_owner()";
+
+/// Returns the address with the login of a task. The role `baseline` has the same password, and lacks the
+/// `temp_file_limit`, as after the script of release 0.5.0.
+pub(crate) fn as_task(address: &PostgresAddress) -> PostgresAddress {
+    PostgresAddress { user: "tidewire".into(), password: "bench".into(), ..address.clone() }
 }
 
 /// How the tools under measurement reach the servers.
@@ -42,6 +63,7 @@ impl Topology {
     ) -> Result<T> {
         step("starting PostgreSQL and Kafka");
         let run = |postgres: Postgres| {
+            postgres.connect()?.batch_execute(ROLES)?;
             if matches!(self, Self::Tls | Self::NamespaceTls) {
                 let authority = Authority::new("bench")?;
                 postgres.enable_tls(&authority, &authority.server(&[&postgres.address().host])?)?;

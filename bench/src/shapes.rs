@@ -1,4 +1,4 @@
-//! Measures databases of several shapes, with the settings that `tidewire init` writes and lz4.
+//! Measures databases of several shapes, with the document and the role of `tidewire init`.
 
 mod shape;
 mod topics;
@@ -19,10 +19,26 @@ pub(crate) use self::shape::Shape;
 use self::shape::{Database, Work};
 use self::topics::{Arrival, Topics};
 use crate::report::{ResultTable, row_of_medians, step};
+use crate::servers::as_task;
 use crate::{Servers, peers, usage};
 
 /// The name of the task and of the connector, and the prefix of their topics.
 const NAME: &str = "shape";
+
+/// What `tidewire init` of release 0.5.0 sets up.
+const BASELINE_KEYS: &str = "
+    apiVersion: tidewire/v1
+    source.user: baseline
+    source.unchangedValues: fetch
+    target.compression: gzip
+    target.createTopics: {enabled: true, compactAfter: 7d, raiseSizeLimit: true}
+    limits.recordBytes: 8MB
+    onBadRecord.deadLetterTopic: shop.dead-letters
+    format: {type: debezium_json, decimal: string, extensionTypes: true, lsn: rising}
+    snapshot.method: auto
+    snapshot.onDrift: repair
+    snapshot.maxRepairRows: 1000000
+    unpublishableTables: leave_out";
 
 /// A tool under measurement.
 #[derive(Clone, Copy, Debug)]
@@ -31,7 +47,7 @@ pub(crate) enum Reader<'a> {
         /// A document key that differs from the common ones.
         setting: Option<&'static str>,
     },
-    /// The binary of release 0.4.0.
+    /// The binary of release 0.5.0.
     Baseline(&'a Path),
     Debezium,
 }
@@ -41,7 +57,7 @@ impl Reader<'_> {
         match self {
             Self::Tidewire { setting: None } => "tidewire".to_owned(),
             Self::Tidewire { setting: Some(setting) } => format!("tidewire, {setting}"),
-            Self::Baseline(_) => "tidewire 0.4.0".to_owned(),
+            Self::Baseline(_) => "tidewire 0.5.0".to_owned(),
             Self::Debezium => peers::DEBEZIUM.title.to_owned(),
         }
     }
@@ -78,7 +94,7 @@ pub(crate) fn measure(
             runs.push(figures);
         }
     }
-    let places = [2, 2, 1, 0, 0, 0];
+    let places = [2, 2, 1, 0, 1, 0, 0];
     Ok(ResultTable {
         title: format!("{shape:?}, medians of {rounds}"),
         headers: vec![
@@ -87,6 +103,7 @@ pub(crate) fn measure(
             "total s",
             "visits per page",
             "offsets",
+            "MB on the broker",
             "peak RSS MiB",
             "busiest thread %",
         ],
@@ -112,22 +129,15 @@ struct Run {
 }
 
 impl Bench<'_> {
-    fn run(&mut self, reader: Reader<'_>) -> Result<[f64; 6]> {
+    fn run(&mut self, reader: Reader<'_>) -> Result<[f64; 7]> {
         for statement in ["VACUUM", "CHECKPOINT"] {
             self.write(&[statement])?;
         }
         self.topics.mark_start()?;
+        let stored_before = self.topics.stored_megabytes(&self.servers.kafka)?;
         let Run { started, arrival, peak_mib, busiest_thread } = match reader {
-            Reader::Tidewire { setting } => {
-                let setting = setting.unwrap_or_default();
-                let keys = format!(
-                    "snapshot.method: auto
-                     format: {{type: debezium_json, decimal: string, lsn: rising}}
-                     {setting}"
-                );
-                self.tidewire(None, &keys)?
-            }
-            Reader::Baseline(binary) => self.tidewire(Some(binary), "")?,
+            Reader::Tidewire { setting } => self.tidewire(None, setting.unwrap_or_default())?,
+            Reader::Baseline(binary) => self.tidewire(Some(binary), BASELINE_KEYS)?,
             Reader::Debezium => self.debezium()?,
         };
         Ok([
@@ -135,6 +145,7 @@ impl Bench<'_> {
             (arrival.last - started).as_secs_f64(),
             self.visits_per_page()?,
             arrival.offsets.into(),
+            self.topics.stored_megabytes(&self.servers.kafka)? - stored_before,
             peak_mib,
             busiest_thread * 100.0,
         ])
@@ -143,16 +154,13 @@ impl Bench<'_> {
     fn tidewire(&mut self, binary: Option<&Path>, keys: &str) -> Result<Run> {
         let binary = binary.map(Path::to_owned);
         let cluster = Cluster::start(ClusterOptions { binary, ..ClusterOptions::of(1, 1) })?;
-        let mode = if self.database.work == Work::Snapshot { "initial" } else { "never" };
-        let document = Document::cdc(NAME, self.source, &self.servers.kafka.bootstrap())
+        let mode = if self.database.work == Work::Snapshot { "initial" } else { "new_tables" };
+        let document = Document::cdc(NAME, &as_task(self.source), &self.servers.kafka.bootstrap())
             .without("source.tls")
-            .format("debezium_json, decimal: string")
+            .v2()
             .with(&format!(
                 "objects: [{{tables: ['public.*'], topic: '{NAME}.{{schema}}.{{table}}'}}]
-                 source.unchangedValues: fetch
-                 target.compression: lz4
                  snapshot.mode: {mode}
-                 snapshot.onDrift: repair
                  {keys}"
             ));
         let node = cluster.member("node-1")?.pid;

@@ -11,7 +11,7 @@ use tidewire_testbed::servers::connect::{Connect, DebeziumConnector};
 
 use crate::backlog::rate;
 use crate::report::{ResultTable, quantile, row_of_medians, step};
-use crate::task::{self, DEBEZIUM_JSON};
+use crate::task::{self, DEFAULT};
 use crate::{Servers, latency, peers, usage};
 
 /// The interval between the commits to another table while a snapshot runs.
@@ -132,15 +132,16 @@ fn tidewire(servers: &Servers, rows: u64, run: &str, with_changes: bool) -> Resu
     }
     let mut live =
         with_changes.then(|| Reader::follow(&servers.kafka, &[&live_topic])).transpose()?;
-    let document = task::document(servers, &DEBEZIUM_JSON).tables(&["public.live"], &live_topic);
-    let document = document.with(&format!("objects.0.topic: {topic}\nsnapshot: {{mode: never}}"));
+    let document = task::document(servers, &DEFAULT).tables(&["public.live"], &live_topic);
+    let document = document
+        .with(&format!("objects.0.topic: {topic}\nsnapshot: {{mode: never, method: auto}}"));
     cluster.apply_and_start(document)?;
     if let Some(reader) = &mut live {
         // The startup of the task and of the consumer is not a part of the snapshot.
         let started = Instant::now();
         live_delays(servers, reader, || started.elapsed() > LIVE_WARM_UP)?;
     }
-    cluster.cli_ok(&["task", "snapshot", &DEBEZIUM_JSON.name(), "--table", "public.orders"])?;
+    cluster.cli_ok(&["task", "snapshot", &DEFAULT.name(), "--table", "public.orders"])?;
     let (started, stop) = (Instant::now(), &AtomicBool::new(false));
     let run = std::thread::scope(|scope| {
         let age = scope.spawn(|| longest_transaction(&mut sql, stop));
@@ -152,12 +153,12 @@ fn tidewire(servers: &Servers, rows: u64, run: &str, with_changes: bool) -> Resu
         let delays = live.map(|it| it.join().map_err(panicked)?).transpose()?;
         Ok(Run {
             rows_per_second: rate(rows, ended? - started),
-            peak_mib: Some(usage::peak_mib(cluster.owner(&DEBEZIUM_JSON.name())?.pid)?),
+            peak_mib: Some(usage::peak_mib(cluster.owner(&DEFAULT.name())?.pid)?),
             longest_transaction: Some(age.join().map_err(panicked)??),
             live_p99_ms: delays.map(|delays| quantile(&delays, 0.99)),
         })
     });
-    cluster.cli_ok(&["task", "delete", &DEBEZIUM_JSON.name(), "--yes"])?;
+    cluster.cli_ok(&["task", "delete", &DEFAULT.name(), "--yes"])?;
     run
 }
 

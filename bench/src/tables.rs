@@ -40,7 +40,7 @@ pub(crate) fn measure(servers: &Servers, load: Load, peers: bool) -> Result<Resu
         sql.batch_execute(&task::TABLE.replace("orders", table).replace("bigint", "bigserial"))?;
         servers.kafka.create_topic(&format!("{NAME}.{table}"), PARTITIONS, &[])?;
     }
-    let task = task::DEBEZIUM_JSON;
+    let task = task::DEFAULT;
     let cluster = Cluster::start(ClusterOptions::of(1, 1))?;
     let objects = format!(
         "objects: [{{tables: ['public.*'], topic: '{NAME}.{{schema}}.{{table}}'}}]\nsnapshot.mode: never"

@@ -8,6 +8,7 @@ use tidewire_testbed::document::Document;
 use tidewire_testbed::servers::kafka::Kafka;
 
 use crate::Servers;
+use crate::servers::as_task;
 
 /// Format and delivery mode of a benchmark task.
 #[derive(Clone, Copy, Debug)]
@@ -19,15 +20,12 @@ pub(crate) struct Task {
 
 /// A task with the default format and delivery mode.
 pub(crate) const DEFAULT: Task =
-    Task { format: "dts_avro", delivery: "exactly_once", catch_up: "auto" };
-
-/// The task that is compared with Debezium.
-pub(crate) const DEBEZIUM_JSON: Task = Task { format: "debezium_json", ..DEFAULT };
+    Task { format: "debezium_json", delivery: "exactly_once", catch_up: "auto" };
 
 impl Task {
     /// Returns the task's label in result tables.
     pub(crate) fn title(&self) -> String {
-        format!("tidewire, {}, {}, lz4, catchUp: {}", self.delivery, self.format, self.catch_up)
+        format!("tidewire, {}, {}, catchUp: {}", self.delivery, self.format, self.catch_up)
     }
 
     pub(crate) fn topic(&self) -> String {
@@ -63,18 +61,20 @@ pub(crate) fn pause(cluster: &Cluster, task: &Task) -> Result<()> {
     cluster.wait(&task.name(), "Paused", Duration::from_secs(30))
 }
 
+/// Has the defaults of `tidewire/v2`, except for the snapshot. The repairs that come with one would write
+/// records whenever a benchmark empties its table.
 pub(crate) fn document(servers: &Servers, task: &Task) -> Document {
     let Task { format, delivery, catch_up } = task;
-    // Earlier releases, which can be measured too, do not have the key.
-    let catch_up =
-        if *catch_up == "auto" { String::new() } else { format!("source.catchUp: {catch_up}") };
-    Document::cdc(&task.name(), servers.postgres.address(), &servers.kafka.bootstrap())
+    Document::cdc(&task.name(), &as_task(servers.postgres.address()), &servers.kafka.bootstrap())
+        .v2()
         .tables(&["public.orders"], &task.topic())
         .format(format)
         .without("source.tls")
-        .with(&catch_up)
         .with(&format!(
-            "target.compression: lz4\ndelivery: {delivery}\ndataPath: {}",
+            "snapshot.mode: never
+             source.catchUp: {catch_up}
+             delivery: {delivery}
+             dataPath: {}",
             servers.data_path
         ))
 }

@@ -16,6 +16,14 @@ const DOCUMENTS: &str = "UPDATE orders SET payload = (SELECT jsonb_agg(jsonb_bui
 const DOCUMENT_UPDATES: &str = "DO $$ BEGIN FOR t IN 0..999 LOOP \
     UPDATE orders SET amount = t WHERE id BETWEEN t % 50 * 100 + 1 AND t % 50 * 100 + 100; \
     COMMIT; END LOOP; END $$";
+/// Their values do not fit the cache of fetched values. Every round updates the same rows.
+const SCATTERED_UPDATES: &str = "DO $$ BEGIN FOR t IN 1..100000 LOOP SET LOCAL synchronous_commit = off; \
+    UPDATE orders SET amount = t WHERE id = abs(hashint4(t) % 25000) + 1; \
+    COMMIT; END LOOP; END $$";
+/// Repeats the first 100 rows in each transaction.
+const INSERTS: &str = "DO $$ BEGIN FOR t IN 1..10000 LOOP SET LOCAL synchronous_commit = off; \
+    INSERT INTO orders SELECT nextval('ids'), customer_id, amount, status, note, payload FROM first_rows; \
+    COMMIT; END LOOP; END $$";
 
 /// A kind of database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -38,6 +46,10 @@ pub(crate) enum Shape {
     FarTable,
     /// A backlog of 100,000 updates to 5,000 rows, each of which omits 8 kB of JSON.
     Documents,
+    /// A backlog of 100,000 such updates to 25,000 rows in random order, each in its own transaction.
+    Scattered,
+    /// A backlog of 1,000,000 inserts, in transactions of 100.
+    Inserts,
     /// A live transaction of 1,000,000 updates, and then a change to another table.
     Transaction,
 }
@@ -95,7 +107,7 @@ impl Shape {
             Self::Tables500 => Database { tables: small(500), ..serial },
             Self::Tables1000 => Database { tables: small(1_000), ..serial },
             Self::Tables5000 => Database { tables: small(5_000), ..serial },
-            Self::Serial => Database { settings: &["target.compression: gzip"], ..serial },
+            Self::Serial => Database { settings: &["target.compression: lz4"], ..serial },
             Self::Uuid => Database { key: Key::Uuid, ..serial },
             Self::Text => Database { key: Key::Text, ..serial },
             Self::FarTable => {
@@ -105,6 +117,18 @@ impl Shape {
                 tables: vec![Table { records: 100_000, ..Table::new("orders", 5_000) }],
                 preparation: DOCUMENTS,
                 work: Work::Backlog(&[DOCUMENT_UPDATES]),
+                ..serial
+            },
+            Self::Scattered => Database {
+                tables: vec![Table { records: 100_000, ..Table::new("orders", 25_000) }],
+                preparation: DOCUMENTS,
+                work: Work::Backlog(&[SCATTERED_UPDATES]),
+                ..serial
+            },
+            Self::Inserts => Database {
+                tables: vec![Table { records: MILLION, ..Table::new("orders", 100) }],
+                preparation: "CREATE SEQUENCE ids START 101; CREATE TEMP TABLE first_rows AS TABLE orders",
+                work: Work::Backlog(&[INSERTS]),
                 ..serial
             },
             Self::Transaction => Database {

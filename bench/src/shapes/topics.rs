@@ -1,5 +1,6 @@
 //! Creates a topic for each table, and times the arrival of committed records by their offsets.
 
+use std::fs;
 use std::ops::Range;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -45,6 +46,20 @@ impl Topics {
             self.starts = self.ends(Isolation::Committed, 0..self.topics.len())?;
             anyhow::Ok(true)
         })
+    }
+
+    /// Returns the size of the topics' log segments.
+    pub(super) fn stored_megabytes(&self, kafka: &Kafka) -> Result<f64> {
+        let mut bytes = 0;
+        for (topic, _) in &self.topics {
+            for file in fs::read_dir(kafka.log_file(topic, 0).with_file_name(""))? {
+                let path = file?.path();
+                if path.extension().is_some_and(|it| it == "log") {
+                    bytes += path.metadata()?.len();
+                }
+            }
+        }
+        Ok(bytes as f64 / 1e6)
     }
 
     /// Waits for the records of a run. Polling thousands of topics would slow the broker, so this polls one
