@@ -120,7 +120,7 @@ pub(crate) fn register(types: &mut Registry) {
             root = root.require("name").key::<String>("displayName", "Free text.");
             root.schema()["properties"]["displayName"]["minLength"] = 0.into();
         }
-        let versions = keywords([ApiVersion::V2, ApiVersion::V1].map(ApiVersion::as_str));
+        let versions = keywords([ApiVersion::V1, ApiVersion::V2].map(ApiVersion::as_str));
         for (key, values, description) in [
             ("kind", keywords([kind.name]), "What the document defines."),
             (

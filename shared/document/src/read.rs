@@ -76,6 +76,7 @@ fn choices(schema: &Value) -> Vec<String> {
         (Some(keyword), _) => keyword.to_owned(),
         (_, Some((key, _))) if leaves.len() > 1 => format!("{{{key}: …}}"),
         _ if leaf["type"] == "boolean" => "true or false".to_owned(),
+        _ if leaf["type"] == json!(["object", "boolean"]) => "true, false or a mapping".to_owned(),
         _ if leaf["type"] == "integer" => "an integer".to_owned(),
         _ => describe(leaf["type"].as_str().unwrap_or_default()).to_owned(),
     };
@@ -88,6 +89,7 @@ fn wrong_type(at: &Cursor<'_>, schema: &Value) -> Option<Value> {
         several => format!("one of {}", several.join(", ")),
     };
     let found = at.node.json_type();
+    let main_key = ["type", "mode"].into_iter().find(|key| schema["properties"][key].is_object());
     let remedy = match found {
         "boolean" if schema["properties"].get("enabled").is_some() => {
             format!("use {}: {{enabled: {}}}", at.path, json!(at.node))
@@ -95,6 +97,7 @@ fn wrong_type(at: &Cursor<'_>, schema: &Value) -> Option<Value> {
         "boolean" | "integer" | "number" if schema["type"] == "string" => {
             "put it in quotes".to_owned()
         }
+        _ if let Some(main) = main_key => format!("use a mapping, such as {{{main}: …}}"),
         _ => format!("use {expected}"),
     };
     at.fail(format!("expected {expected}, found {}", describe(found)), remedy)
@@ -142,7 +145,7 @@ fn section(at: &Cursor<'_>, schema: &Value) -> Option<Value> {
         match (at.has(name), applies(key, schema, at.node)) {
             (true, true) if is_turned_off(&at.key(name), key) => {}
             (true, true) => {
-                let value = read(&at.key(name), key);
+                let value = read_key(&at.key(name), key);
                 complete &= value.is_some();
                 values.extend(value.map(|value| (name.to_owned(), value)));
                 if let Some(other) = key[NEEDS].as_str().filter(|other| !at.has(other)) {
@@ -163,6 +166,18 @@ fn section(at: &Cursor<'_>, schema: &Value) -> Option<Value> {
         }
     }
     complete.then(|| values.into())
+}
+
+/// Reads the value of a key. If that can be turned off, each remedy says how.
+fn read_key(at: &Cursor<'_>, key: &Value) -> Option<Value> {
+    let earlier = at.report.count();
+    let value = read(at, key);
+    if key.get(OR_NONE).is_some() {
+        for problem in &mut at.report.problems.borrow_mut()[earlier..] {
+            problem.remedy += &format!(", or {NONE}");
+        }
+    }
+    value
 }
 
 fn is_turned_off(at: &Cursor<'_>, key: &Value) -> bool {

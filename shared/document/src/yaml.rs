@@ -65,6 +65,8 @@ fn syntax_problem(text: &str, error: &Error) -> Problem {
         .fold(message.as_str(), |message, cut| message.split(cut).next().unwrap_or(message));
     let remedy = if message.contains("escape") {
         "use single quotes, in which a backslash is an ordinary character"
+    } else if message.contains("unknown anchor") {
+        "put a pattern that begins with * in quotes, as in '*.*'"
     } else {
         "fix the YAML syntax: indent with spaces, and put a space after the colon in `key: value`"
     };

@@ -11,8 +11,8 @@ const CASES: &[(&str, &str, &str)] = &[
     ),
     (
         "tidewire/v1",
-        "tidewire/2",
-        "1:13: apiVersion: unknown value `tidewire/2`; did you mean `tidewire/v2`?",
+        "tidewire/v3",
+        "1:13: apiVersion: unknown value `tidewire/v3`; did you mean `tidewire/v2`?",
     ),
     (
         "kind: postgres_to_kafka",
@@ -539,7 +539,7 @@ const CASES: &[(&str, &str, &str)] = &[
     (
         "format: {type: dts_avro}",
         "format: dts_avro",
-        "14:9: format: expected a mapping, found a string; use a mapping",
+        "14:9: format: expected a mapping, found a string; use a mapping, such as {type: …}",
     ),
     (
         "format: {type: dts_avro}",

@@ -115,6 +115,19 @@ fn defaults_change_no_error() {
 }
 
 #[test]
+fn remedies_lead_to_the_form_that_changes_a_default() {
+    for (old, new, remedy) in [
+        ("9092]", "9092], createTopics: no", "true, false or a mapping"),
+        ("9092]", "9092], createTopics: {compactAfter: never}", "or none"),
+        ("name: shop", "name: shop\nsnapshot: false", "{mode: …}"),
+        ("public.*", "*.*", "in quotes"),
+    ] {
+        let problems = crate::Document::parse(&SHOP.replace(old, new)).unwrap_err();
+        assert!(problems.first().remedy.contains(remedy), "{problems}");
+    }
+}
+
+#[test]
 fn copy_of_all_topics_leaves_out_those_of_services() {
     for (rule, expected) in [
         (json!({"all": true}), [true, false, false]),

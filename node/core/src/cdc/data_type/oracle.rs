@@ -8,7 +8,7 @@ const POLARDB_DATE_ARRAY: u32 = 9008;
 const TIMESTAMP_DIGITS: i32 = 6;
 
 /// The `typname` of each base type of orafce and IvorySQL, and that of its built-in counterpart.
-pub(crate) const COUNTERPARTS: [(&str, &str); 15] = [
+const COUNTERPARTS: [(&str, &str); 15] = [
     ("varchar2", "varchar"),
     ("nvarchar2", "varchar"),
     ("oravarcharbyte", "varchar"),

@@ -2,7 +2,7 @@
 
 use tidewire_shared::Remedy;
 use tidewire_shared::spec::{
-    ObjectRule, PartitionPolicy, PostgresTask, RecordKey, UnchangedValues,
+    Delivery, ObjectRule, PartitionPolicy, PostgresTask, RecordKey, UnchangedValues,
 };
 
 use super::{SourceInput, tables};
@@ -58,7 +58,10 @@ pub(super) fn completeness(input: &SourceInput<'_>, facts: &SourcePrecheck) -> F
                 format!("ALTER TABLE {name} REPLICA IDENTITY FULL;"),
             )
         };
-        remedies.push(Remedy::from("set source.unchangedValues: fetch").or(other));
+        remedies.push(match input.spec.delivery {
+            Delivery::ExactlyOnce => Remedy::from("set source.unchangedValues: fetch").or(other),
+            Delivery::AtLeastOnce => other,
+        });
     }
     if found.is_empty() {
         return Finding::pass("every table has a replica identity");

@@ -117,6 +117,12 @@ fn compacted_topic_fails_with_keyless_records(check: &Check) {
     };
     check.only("topic_policy", Warn, compact);
     compacted(Fail, |it| it.spec.format.key = RecordKey::None).finds("format.key");
+    // Every record would become a dead letter.
+    compacted(Fail, |it| {
+        it.spec.format.key = RecordKey::None;
+        it.spec.on_bad_record = BadRecord::DeadLetter("dead".into());
+        it.spec.target.create_topics.get_or_insert_default().compact_after = "7d".parse().ok();
+    });
     compacted(Overridable, |it| it.rule().operations.truncate = true).finds("TRUNCATE");
     compacted(Fail, |it| it.table().unique_keys.clear()).finds("Orders");
     compacted(Overridable, |it| {
