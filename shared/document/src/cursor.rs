@@ -5,6 +5,7 @@ use std::cell::RefCell;
 use tidewire_shared::spec::RegexBudget;
 
 use crate::node::{Data, Node};
+use crate::path::join;
 use crate::problem::{MAX_PROBLEMS, Problem, Problems};
 
 /// What reading has found so far.
@@ -61,12 +62,8 @@ impl<'a> Cursor<'a> {
         Self { node: node.unwrap_or(&ABSENT), path, report: self.report, position }
     }
 
-    fn path_of(&self, key: &str) -> String {
-        if self.path.is_empty() { key.to_owned() } else { format!("{}.{key}", self.path) }
-    }
-
     pub(crate) fn key(&self, key: &str) -> Self {
-        self.child(self.path_of(key), self.node.get(key))
+        self.child(join(&self.path, key), self.node.get(key))
     }
 
     pub(crate) fn has(&self, key: &str) -> bool {
@@ -90,7 +87,7 @@ impl<'a> Cursor<'a> {
         self.node.entries().iter().map(|(key, node)| {
             let is_plain = |c: char| c.is_alphanumeric() || "._- ".contains(c);
             let shown = key.len() < 256 && key.chars().all(is_plain) && !node.is_null();
-            let path = if shown { self.path_of(key) } else { self.path.clone() };
+            let path = if shown { join(&self.path, key) } else { self.path.clone() };
             (key.as_str(), self.child(path, Some(node)))
         })
     }

@@ -16,7 +16,7 @@ mod explain;
 mod key;
 mod kind;
 mod node;
-pub mod path;
+mod path;
 mod problem;
 mod read;
 mod registry;

@@ -1,8 +1,7 @@
 //! Paths of keys, such as `objects[0].topic`.
 
 /// Returns the path of a key in a section. That of the document itself is empty.
-#[must_use]
-pub fn join(section: &str, key: &str) -> String {
+pub(crate) fn join(section: &str, key: &str) -> String {
     if section.is_empty() { key.to_owned() } else { format!("{section}.{key}") }
 }
 
