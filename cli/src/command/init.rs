@@ -63,7 +63,7 @@ pub(super) async fn run(args: InitArgs, format: Format) -> Result<(), Failure> {
         && let Ok(Some(_)) = standalone::predecessor(&spec, &node_name()).await
     {
         item.result = CheckResult::Warn;
-        item.remedy = "to start anew, choose other topics with --topic-prefix".into();
+        item.remedy = "for a separate task, choose other topics with --topic-prefix".into();
         item.found = format!("{object} already has a position in the target");
         item.message =
             "`tidewire run` continues that task, unless it still runs or its output has changed"

@@ -1,4 +1,5 @@
-//! Writes what `tidewire init` has found or was told into a document. All else is a default of `tidewire/v2`.
+//! Builds the document of `tidewire init` from its flags and the servers. Other keys have the defaults
+//! of `tidewire/v2`.
 
 use clap::ValueEnum as _;
 use serde_json::Value;
