@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use clap::ValueEnum;
 use serde::Serialize;
 use tidewire_client::problem::Problems;
-use tidewire_client::task::{delay_ms, totals, wal_retained_bytes};
+use tidewire_client::task::{delay_ms, is_copy, totals, wal_retained_bytes};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::ConvertError;
 use tidewire_proto::task::v1::ShardReport;
@@ -73,7 +73,7 @@ struct NodeRow {
 
 impl TaskRow {
     fn new(task: &pb::Task, live_nodes: &BTreeSet<&str>) -> Result<Self, ConvertError> {
-        let is_copy = task.kind == "kafka_to_kafka";
+        let is_copy = is_copy(task);
         let live = task.shards.iter().filter(|shard| live_nodes.contains(shard.node.as_str()));
         let totals = totals(task);
         Ok(Self {

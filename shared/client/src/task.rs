@@ -8,6 +8,12 @@ use tidewire_shared::{ByteSize, Counters, Phase, SourceFailover, TableReport, To
 
 use crate::{Admin, Client};
 
+/// Returns whether the task copies Kafka topics.
+#[must_use]
+pub fn is_copy(task: &pb::Task) -> bool {
+    task.kind == "kafka_to_kafka"
+}
+
 /// Returns the reports of the shards that have one.
 pub fn reports(task: &pb::Task) -> impl Iterator<Item = &wire::ShardReport> {
     task.shards.iter().flat_map(|shard| &shard.report)

@@ -4,7 +4,7 @@ use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressFinish};
-use tidewire_client::task::{reports, tables};
+use tidewire_client::task::{is_copy, reports, tables};
 use tidewire_client::wait::Condition;
 use tidewire_client::{Admin, Client, Exit, Failure, request_id};
 use tidewire_proto::admin::v1 as pb;
@@ -56,7 +56,7 @@ pub(super) async fn dismiss(
     let response = request(client, &name, tables, true).await?;
     match response.task {
         // The coordinators apply the dismissal of a copy themselves, so no node has a request to take.
-        Some(task) if task.snapshot_request == 0 => Ok(task),
+        Some(task) if is_copy(&task) => Ok(task),
         _ => wait::until(client, &name, Condition::RequestsApplied, format).await,
     }
 }

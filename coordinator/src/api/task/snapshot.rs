@@ -26,6 +26,12 @@ struct TableRequest {
 }
 
 impl TableRequest {
+    /// A copy has no tables, so a dismissal applies to the records that its target has rejected.
+    fn dismisses_rejected_records(&self, task: &Task) -> bool {
+        let is_dismissal = matches!(self.work, TableWork::Repair) && self.cancel;
+        is_dismissal && self.tables.is_empty() && task.spec().as_copy().is_some()
+    }
+
     fn command(&self, task: &Task, tables: BTreeMap<u32, String>) -> CommandKind {
         let task = task.id().clone();
         let cancel = self.cancel;
@@ -51,27 +57,8 @@ pub(crate) async fn repair(
 ) -> Result<pb::RepairTaskResponse, Status> {
     let pb::RepairTaskRequest { request_id, name, tables, dismiss: cancel } = request;
     let request = TableRequest { request_id, name, work: TableWork::Repair, tables, cancel };
-
-    let state = leader.handle().state();
-    let (task, object) = find_task(&state, &request.name)?;
-    if task.spec().as_copy().is_some() && request.cancel && request.tables.is_empty() {
-        let task = dismiss_rejected_records(&leader, request.request_id, task, &object).await?;
-        return Ok(pb::RepairTaskResponse { task: Some(task), tables: Vec::new() });
-    }
-
     let (task, tables) = record(&leader, request).await?;
     Ok(pb::RepairTaskResponse { task: Some(task), tables })
-}
-
-async fn dismiss_rejected_records(
-    leader: &Leader,
-    id: String,
-    task: &Task,
-    object: &str,
-) -> Result<pb::Task, Status> {
-    let command = CommandKind::DismissRejectedRecords { task: task.id().clone() };
-    propose(leader, request_id(id)?, command, object).await?;
-    view_task(leader, task.id(), object)
 }
 
 /// Stores a request. Returns the task, and the OIDs of the tables that the request names.
@@ -79,6 +66,13 @@ async fn record(leader: &Leader, request: TableRequest) -> Result<(pb::Task, Vec
     let request_id = request_id(request.request_id.clone())?;
     let state = leader.handle().state();
     let (task, object) = find_task(&state, &request.name)?;
+
+    if request.dismisses_rejected_records(task) {
+        let command = CommandKind::DismissRejectedRecords { task: task.id().clone() };
+        propose(leader, request_id, command, &object).await?;
+        return Ok((view_task(leader, task.id(), &object)?, Vec::new()));
+    }
+
     // A retry must not look the tables up again: the first attempt has restarted the shard.
     let tables = match state.outcome_of(&request_id) {
         Some(Ok(Outcome::Done)) if state.last_snapshot_request(task.name()) > 0 => state
