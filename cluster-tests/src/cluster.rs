@@ -4,6 +4,7 @@
 
 use std::fmt::Display;
 use std::ops::{Deref, DerefMut};
+use std::path::Path;
 use std::process::Stdio;
 use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 
@@ -217,6 +218,12 @@ impl TestCluster {
     pub fn stop(&self, name: &str) -> Result<()> {
         process::signal(self.member(name)?.pid, Signal::TERM)?;
         self.wait_for_exit(name)
+    }
+
+    /// Stops a member gracefully, and starts it again with another release.
+    pub fn replace_binary(&mut self, name: &str, binary: &Path) -> Result<()> {
+        self.stop(name)?;
+        self.restart_with(name, binary)
     }
 
     /// Like [`Cluster::leader`], but waits for the end of an election.

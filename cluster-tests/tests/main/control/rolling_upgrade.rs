@@ -91,8 +91,7 @@ impl Upgrade<'_> {
 
     fn check_that_rollback_is_refused(&mut self) -> Result<()> {
         let cluster = &mut self.task.cluster;
-        cluster.stop("c3")?;
-        cluster.restart_with("c3", &self.old)?;
+        cluster.replace_binary("c3", &self.old)?;
         cluster.wait_for_exit("c3")?;
         let log = process::tail(&cluster.folder().join("c3.restarted.log"), 2_000);
         ensure!(log.contains("written in format 12"), "{log}");
@@ -125,8 +124,7 @@ impl Upgrade<'_> {
 
     fn replace(&mut self, name: &str, binary: &Path) -> Result<()> {
         eprintln!("restarting {name} with {}", binary.display());
-        self.task.cluster.stop(name)?;
-        self.task.cluster.restart_with(name, binary)?;
+        self.task.cluster.replace_binary(name, binary)?;
         self.settle()
     }
 

@@ -146,8 +146,7 @@ fn groups_translate_on_both_sides_of_an_upgrade() -> Result<()> {
     task.catch_up();
 
     for member in ["node-1", "c1"] {
-        task.cluster.stop(member)?;
-        task.cluster.restart_with(member, &binary()?)?;
+        task.cluster.replace_binary(member, &binary()?)?;
     }
     task.cluster.wait_for_members()?;
     let CopyTask { source, target, .. } = &task;

@@ -104,8 +104,7 @@ fn scan_that_starts_over_continues_as_a_repair_across_kills() {
 /// Restarts these members with `binary`, one at a time.
 fn roll(task: &mut CdcTask, members: &[&str], binary: &Path) {
     for member in members {
-        task.cluster.stop(member).unwrap();
-        task.cluster.restart_with(member, binary).unwrap();
+        task.cluster.replace_binary(member, binary).unwrap();
         task.cluster.wait_for_members().unwrap();
     }
 }
