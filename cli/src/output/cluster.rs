@@ -125,7 +125,7 @@ impl From<pb::ClusterStatusResponse> for ClusterView {
     }
 }
 
-/// Names the reachable coordinators that accept plaintext connections.
+/// Returns warnings about the reachable coordinators that accept plaintext connections.
 fn security_warnings(members: &[MemberView]) -> Vec<String> {
     let mut affected: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for member in members.iter().filter(|member| member.healthy) {
