@@ -52,7 +52,7 @@ impl ConnectApi {
         Ok(Self { agent: config.build().new_agent(), url })
     }
 
-    /// Names the worker without the credentials.
+    /// Returns the worker's name for messages. It omits any credentials that the URL contains.
     #[must_use]
     pub fn object(&self) -> String {
         let address = self.url.split_once("://").map_or(&*self.url, |(_, rest)| rest);
