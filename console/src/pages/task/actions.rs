@@ -111,7 +111,8 @@ pub(crate) async fn snapshot(cx: Arc<Context>) -> Page {
     recorded(&format!("{}/tables", page.url))
 }
 
-/// Repairs one table or all, or dismisses their warnings or the rejected records of a copy.
+/// Repairs one table or all tables. With the parameter `dismiss`, removes the tables' warnings
+/// instead or, for a copy task, the problem that reports rejected records.
 pub(crate) async fn repair(cx: Arc<Context>) -> Page {
     cx.require("RepairTask")?;
     let page = Header::fetch(&cx).await?;
