@@ -263,7 +263,8 @@ pub(crate) fn task_alerts(state: &ClusterState, task: &Task, term: &Term) -> Vec
     task.spec().alerts().iter().map(view).collect()
 }
 
-/// Names the result of applying a document that now has the given revision.
+/// Returns `unchanged`, `created` or `changed` for an applied document. `revision` is the
+/// document's revision after it was applied.
 pub(crate) fn apply_outcome(outcome: &Outcome, revision: u64) -> &'static str {
     match outcome {
         Outcome::Unchanged | Outcome::Exists(_) => "unchanged",

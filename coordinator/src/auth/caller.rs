@@ -35,8 +35,8 @@ impl Caller {
         request.extensions().get().cloned().unwrap_or_default()
     }
 
-    /// Returns the name to record in the audit log and in task histories. `mode` is this
-    /// coordinator's.
+    /// Returns the name to record in the audit log and in task histories. `mode` is the TLS mode of
+    /// this coordinator.
     pub(crate) fn audit_name(&self, request: &Request<()>, mode: Option<TlsMode>) -> String {
         match self {
             Self::Bearer(bearer) => format!("token:{}", bearer.token.name),

@@ -60,8 +60,8 @@ const POLICY: &[(Requirement, &str, &[&str])] = &[
     (COORDINATOR, "tidewire.token.v1.TokenLookupService", &["LookupToken"]),
 ];
 
-/// Returns the client methods that a token with `role` may call. `None` stands for a caller without
-/// a token on a coordinator that accepts one.
+/// Returns the client methods that a token with `role` may call. `None` stands for an anonymous
+/// caller on a coordinator that does not require tokens.
 pub(crate) fn permitted_methods(role: Option<Role>) -> impl Iterator<Item = &'static str> {
     let permits = move |required: Requirement| match role {
         Some(role) => required.accepts_token(role),
