@@ -1,8 +1,8 @@
 //! The leader's decisions about failover drills.
 //!
-//! [`plan`] chooses the victim or refuses, [`Recovery`] follows the takeover, and `verdict` turns
-//! the observer's findings into a result. The leader commits each stage before it acts, so a
-//! successor can finish a drill and never repeats its fault.
+//! [`plan`] chooses the victim or refuses the drill, [`Recovery`] follows the takeover, and
+//! `verdict` turns the observer's findings into a result. The leader commits each stage before it
+//! acts, so the next leader can finish a drill without injecting the failure a second time.
 
 mod plan;
 mod recovery;
