@@ -3,7 +3,7 @@
 use tidewire_shared::precheck::{CheckItem, CheckResult};
 use tidewire_shared::{Fault, FaultKind, Remedy};
 
-/// Bounds the list on a host with an interface for each container.
+/// Maximum number of addresses to list. A container host can have an address for each container.
 const LISTED_MAX: usize = 8;
 
 /// Returns the addresses that other hosts can reach, IPv4 first. Empty if they cannot be read.
@@ -15,7 +15,8 @@ pub(crate) fn local() -> Vec<String> {
     addresses.iter().take(LISTED_MAX).map(ToString::to_string).collect()
 }
 
-/// Names the addresses in an error that a firewall or `pg_hba.conf` can cause.
+/// Appends the node's IP addresses to the remedy of an error that a firewall or `pg_hba.conf` can
+/// cause.
 pub(crate) fn add_to_fault(mut fault: Fault) -> Fault {
     use FaultKind::{SourceLogin, SourceUnreachable, TargetUnreachable};
     if matches!(fault.kind, SourceUnreachable | TargetUnreachable | SourceLogin) {
@@ -24,7 +25,7 @@ pub(crate) fn add_to_fault(mut fault: Fault) -> Fault {
     fault
 }
 
-/// Names the addresses in a failed check of a connection.
+/// Appends the node's IP addresses to the remedy of a failed connection check.
 pub(crate) fn add_to_item(item: &mut CheckItem) {
     let is_connection = ["source_connect", "target_connect"].contains(&item.name.as_str());
     if is_connection && item.result == CheckResult::Fail {
@@ -33,7 +34,8 @@ pub(crate) fn add_to_item(item: &mut CheckItem) {
 }
 
 fn extend(remedy: &mut Remedy, addresses: &[String]) {
-    // Text after a command would become part of it.
+    // Leave a remedy with commands unchanged, because the appended addresses would become part of a
+    // command.
     if !addresses.is_empty() && !remedy.is_empty() && remedy.all_commands().is_empty() {
         let list = addresses.join(", ");
         *remedy =

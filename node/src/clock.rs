@@ -4,7 +4,8 @@ use std::sync::atomic::{AtomicI64, Ordering};
 
 pub(crate) use tidewire_metrics::clock::{mono_ms, wall_ms as now_ms, wall_us as now_us};
 
-/// The smallest difference from the leader's clock that counts. A smaller one may be the delay of a heartbeat.
+/// The node ignores a smaller difference from the leader's clock, because a delayed heartbeat could
+/// explain it.
 const MIN_OFFSET_MS: u64 = 10_000;
 
 /// The leader's wall-clock time at the origin of this node's monotonic clock, or 0 if unknown. Unlike the

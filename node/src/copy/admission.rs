@@ -228,7 +228,8 @@ impl Admission {
         Ok(true)
     }
 
-    /// Changes a target topic so that a violation disappears. Returns `false` if it may not.
+    /// Changes the settings of a target topic so that the topic accepts records with `violation`.
+    /// Returns `false` if the task is not allowed to make such a change.
     fn relax(&mut self, index: usize, violation: Violation) -> Result<bool, Fault> {
         let topic = &self.topics[index];
         let settings = topic.limits.relaxed(violation);

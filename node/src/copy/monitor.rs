@@ -66,7 +66,8 @@ pub(crate) struct SourceTopicsMonitor {
     pub(crate) state: CopyState,
     pub(crate) meter: Meter,
     pub(crate) kill: KillSwitch,
-    /// Optional restarts wait for a leader, because a restart may need one.
+    /// Tells whether the coordinators have a leader. Without a leader, the monitor postpones
+    /// optional restarts of the shard, because the shard might be unable to start again.
     pub(crate) lease: Lease,
     /// Closed when the pipeline has ended.
     pub(crate) ended: Receiver<()>,

@@ -1,4 +1,5 @@
-//! Finds the slots of tasks that were in a lost data directory, and whose documents were removed.
+//! Finds replication slots that were left behind when a data directory was lost. If a task's
+//! document was removed too, no task continues from its slot or drops it.
 
 use std::collections::BTreeSet;
 
@@ -19,14 +20,17 @@ use crate::runtime::writers::{SCAN_TIMEOUT, Scan};
 pub struct AbandonedSlot {
     /// The slot, its task and the remedy.
     pub fault: Fault,
-    /// Whether the slot was seen, and its task belonged to this cluster.
+    /// True if the slot was found on a server and its task belonged to this cluster. Otherwise the
+    /// slot may no longer exist, or another cluster may still need it.
     pub is_certain: bool,
 }
 
-/// Searches the targets and the servers of `specs`. `task_ids` are those of the cluster's tasks.
+/// Finds former tasks in the position records of the Kafka targets of `specs`, and looks for their
+/// slots on the PostgreSQL servers of `specs`. Skips the cluster's current tasks, whose IDs are in
+/// `task_ids`.
 ///
 /// # Errors
-/// If one of those cannot be read.
+/// If a Kafka target or a PostgreSQL server of `specs` cannot be read.
 pub async fn abandoned_slots(
     specs: &[TaskSpec],
     cluster: &ClusterId,

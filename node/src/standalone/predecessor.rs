@@ -1,4 +1,5 @@
-//! Finds the task that a document continues, after its cluster has lost its data.
+//! After a cluster has lost its data, searches the position records in Kafka for the task that ran
+//! a document before, so that the new task can continue from its position.
 
 use prost::Message;
 use tidewire_kafka::Settings;
@@ -29,7 +30,7 @@ impl FoundTask {
     /// Checks that the document's source is not a restored copy of the task's.
     ///
     /// # Errors
-    /// If it may be, or cannot be inspected.
+    /// If the source may be a restored copy, or cannot be inspected.
     pub async fn check_same_server(&self) -> Result<(), Fault> {
         let Some(task) = self.spec.as_postgres() else { return Ok(()) };
         Box::pin(cdc::succession::check_same_server(task, &self.earlier, &self.record)).await
@@ -78,7 +79,8 @@ async fn search(spec: &TaskSpec, node: &NodeName) -> Result<Option<FoundTask>, F
     let Some(earlier) = succession::predecessor(&shards, topic.id, topic.partitions, node) else {
         return Ok(None);
     };
-    // Only the coordinators knew which topics must no longer be copied.
+    // Do not continue a task that has cut over a topic. Such a topic must no longer be copied, but
+    // the list of topics to leave out was lost with the coordinators' data.
     if copy::succession::has_cut_over(&earlier, &scan.records) {
         return Ok(None);
     }

@@ -1,4 +1,5 @@
-//! Translates the offsets of many groups, and reads from the partitions where their maps need it.
+//! Translates the offsets of many consumer groups from one cluster to another. Reads a partition's
+//! records only if its offset map alone does not determine the result.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -21,12 +22,14 @@ const THREADS: usize = 4;
 
 /// The offsets to translate in one partition, and their results.
 pub(in crate::copy) struct Lookup<'a, T> {
-    /// The partition from which the map leads.
+    /// The partition that `offsets` belong to. `map` translates them to the partition with the same
+    /// number in `to_topic`.
     pub(in crate::copy) from: PartitionKey,
     pub(in crate::copy) to_topic: &'a str,
     pub(in crate::copy) map: &'a OffsetMap,
     pub(in crate::copy) offsets: BTreeSet<i64>,
-    /// The start and end offsets on both sides, once known.
+    /// The start and end offsets of `from`, then those of the partition in `to_topic`.
+    /// [`Clusters::fetch_bounds`] fills them in.
     pub(in crate::copy) bounds: [Option<Range<i64>>; 2],
     pub(in crate::copy) results: Result<BTreeMap<i64, T>, Fault>,
 }
@@ -44,7 +47,8 @@ impl<'a, T> Lookup<'a, T> {
     }
 }
 
-/// The cluster whose offsets are translated, unless it is lost, and the other one.
+/// The two clusters of a translation: offsets in `from` become offsets in `to`. `from` is `None` if
+/// that cluster is lost.
 #[derive(Clone, Copy)]
 pub(in crate::copy) struct Clusters<'a> {
     pub(in crate::copy) from: Option<&'a ClusterClient>,
@@ -122,7 +126,8 @@ impl Clusters<'_> {
     }
 }
 
-/// One partition at a time of a cluster. Connects only when it has to read.
+/// Reads records from the currently selected partition of a cluster. Connects only when it has to
+/// read.
 pub(in crate::copy) struct ClusterLog<'a> {
     cluster: &'a ClusterClient,
     reader: ClusterReader<'a>,
@@ -203,8 +208,10 @@ pub(in crate::copy) fn distribute<T>(
             if let Some(result) = offsets.source.as_ref().and_then(|it| results.get(&it.offset)) {
                 accept(offsets, result);
             }
-            // Kafka deletes a group's offsets together with their topic. Offsets that vanish in this way do not
-            // mean that the group wants to read the target topic again.
+            // Skip the partition if the group's source offset has vanished and the source now ends
+            // before the offset that was last translated. That suggests a recreated source topic:
+            // Kafka deletes a group's offsets together with their topic, so the missing offset does
+            // not mean that the group wants to read the target topic again.
             let source_end = bounds[0].as_ref().map(|it| it.end);
             !offsets.is_orphaned() || offsets.own_commit().map(|it| it.source_offset) <= source_end
         });

@@ -11,7 +11,8 @@ use super::Polled;
 use crate::copy::delivery::CopyBatch;
 use crate::runtime::memory;
 
-/// Bounds the queue when batches are small, for example under a rate limit.
+/// Maximum number of queued batches. Small batches, as under a rate limit, reach this limit before
+/// the queue's memory limit.
 const MAX_BATCHES: usize = 32;
 
 /// The sending half of the queue.
