@@ -48,9 +48,9 @@ pub enum DifferenceKind {
     Missing,
     /// Only the rehearsal has it.
     Extra,
-    /// It is in another topic.
+    /// Production and the rehearsal have the change in different topics.
     Topic,
-    /// It is in another partition.
+    /// Production and the rehearsal have the change in different partitions.
     Partition,
     /// The key has other bytes.
     Key,

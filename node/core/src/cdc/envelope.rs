@@ -50,7 +50,7 @@ pub enum Provenance {
     IncrementalSnapshot,
     /// A connector with another topic prefix.
     OtherConnector,
-    /// It does not say, like a flattened row or an outbox event.
+    /// The record does not state its origin. Flattened rows and outbox events are examples.
     Unknown,
 }
 

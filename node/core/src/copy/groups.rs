@@ -259,7 +259,7 @@ impl PartitionOffsets {
 /// What a cluster's list of groups says about one of them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Membership {
-    /// It is not listed, or only ever had offsets committed for it.
+    /// The group is not listed, or it has committed offsets but no consumer has ever joined it.
     #[default]
     Never,
     /// Consumers have joined it, but none is known to be a member now.

@@ -123,7 +123,7 @@ impl<B: SealedBatch> SendQueue<B> {
         &self.unrouted
     }
 
-    /// Names the leader of an unrouted partition.
+    /// Records `leader` as the broker to which an unrouted partition's batches are sent.
     pub fn route(&mut self, to: Destination, leader: i32) {
         if let Some(window) = self.windows.get_mut(&to)
             && self.unrouted.remove(&to)

@@ -31,7 +31,8 @@ use crate::cdc::verify::{ChangelogScope, TableHistory};
 const MAX_TABLES: usize = 64;
 /// The rounds after which a table whose repairs do not show any effect is given up.
 const MAX_ROUNDS: u32 = 4;
-/// The rounds for a changelog, which leaves each key that changes during a round to the next one.
+/// Maximum number of rounds for a table with a changelog. Such a table can need several, because a
+/// key that changes during one round is left to the next.
 const MAX_CHANGELOG_ROUNDS: u32 = 8;
 
 /// The running repairs of one pipeline.

@@ -13,7 +13,8 @@ use crate::cdc::table_rules::TableRule;
 #[derive(Clone, Debug)]
 pub(crate) struct NumberedColumn<'a> {
     pub(crate) name: &'a str,
-    /// The attribute numbers that it may have. After later DDL, there can be several.
+    /// The candidates for the column's attribute number. If DDL has changed the table since that
+    /// moment, there can be several.
     pub(crate) numbers: Vec<u32>,
 }
 

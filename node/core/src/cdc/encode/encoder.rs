@@ -44,7 +44,8 @@ pub struct EncodeConfig {
 /// The surroundings of an [`Encoder`].
 #[derive(Clone, Debug, Default)]
 pub struct EncodeContext {
-    /// The task's topics, for records that are not bound to their table's.
+    /// The task's tables and topics. The encoder uses them to route records that do not go to a
+    /// table's own topic, such as transaction boundaries.
     pub tables: TaskTables,
     /// What each topic accepts, by its index. May be empty.
     pub topic_limits: Vec<TopicLimits>,
@@ -65,7 +66,7 @@ pub struct EncodeContext {
 /// The records that a topic would reject.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TopicLimits {
-    /// Its size limit, if that is below the task's.
+    /// The topic's limit on the size of a record, if it is below the task's limit.
     pub record_bytes: Option<usize>,
     /// Whether it is compacted.
     pub needs_key: bool,

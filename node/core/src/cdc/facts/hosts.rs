@@ -24,7 +24,7 @@ pub struct HostFacts {
     /// Whether this host has replayed WAL that the primary lacks, and so can never follow the primary. Only
     /// determined under `readFrom: standby`.
     pub has_diverged: bool,
-    /// Its slot with the name of the task's.
+    /// The slot on this host that has the same name as the task's slot.
     pub slot: Option<SlotFacts>,
     /// Whether Patroni has a session on it.
     pub has_patroni: bool,

@@ -1,4 +1,5 @@
-//! Names the types that `debezium_json` sends as bytes, because it has no encoding for them.
+//! Reports the column types that `debezium_json` sends as bytes, because it has no encoding for
+//! them.
 
 use std::collections::BTreeMap;
 
@@ -57,7 +58,8 @@ fn has_bytes(column: &ColumnFacts, format: &Format) -> bool {
     is_sent_as_bytes(&delivered_column(column, format.oracle_types), &format.debezium)
 }
 
-/// Names the keys that would give one of `columns` an encoding.
+/// Advises decoding the bytes in consumers, or setting a `format` key that would give one of
+/// `columns` an encoding.
 fn remedy(columns: &[&ColumnFacts], format: &Format) -> Remedy {
     let with_oracle = Format { oracle_types: true, ..format.clone() };
     let mut with_extensions = format.clone();

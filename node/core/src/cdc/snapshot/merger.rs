@@ -103,7 +103,7 @@ pub enum ChunkReply {
         /// Whether a repair's keys were left to another round, because the stream may have written them.
         has_deferred_keys: bool,
     },
-    /// It could not be brought up to date, or was no longer wanted.
+    /// The chunk could not be brought up to date, or the merger no longer needed it.
     Discarded,
 }
 

@@ -15,13 +15,13 @@ use crate::cdc::facts::{HostFacts, SlotFacts, Topology};
 /// What is known about the progress of a copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Motion {
-    /// It has been neither seen to advance nor watched for long enough.
+    /// The copy has not been seen to advance, but has not yet lagged for longer than the timeout.
     Unknown,
-    /// It follows the task's slot.
+    /// The copy advances with the task's slot.
     Following,
-    /// It has followed the task's slot, but no longer does.
+    /// The copy advanced earlier, but has since stayed behind for longer than the timeout.
     Stopped,
-    /// It has never moved.
+    /// The copy has never been seen to advance, and has lagged for longer than the timeout.
     Abandoned,
 }
 

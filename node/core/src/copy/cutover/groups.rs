@@ -342,7 +342,8 @@ fn late_commit(group: &Group, offsets: &Offsets<'_>) -> Option<Finding> {
     Some(finding("late_commit", group, message, remedy))
 }
 
-/// Names the partitions whose offsets satisfy `has`, if there are any.
+/// Formats the partitions whose offsets satisfy `has` as a list for a message. Returns `None` if
+/// there are none.
 fn select(offsets: &Offsets<'_>, has: impl Fn(&PartitionOffsets) -> bool) -> Option<String> {
     let names = offsets
         .iter()

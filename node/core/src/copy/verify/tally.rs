@@ -47,7 +47,8 @@ pub struct Difference {
 /// A record that only one side has.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Unmatched {
-    /// The number of matches before it, which orders the records of both sides.
+    /// The number of matched records before this one. Unlike an offset, this number is comparable
+    /// between the source and the target.
     gap: u64,
     offset: i64,
 }
