@@ -144,8 +144,8 @@ pub(crate) fn get_ticket(
 /// Makes GSSAPI calls on the current thread use the tickets in `cache`.
 pub(super) fn use_cache_on_this_thread(cache: &CStr) {
     let mut minor = 0;
-    // SAFETY: the library copies the name, and the previous one is not requested. The call fails only without
-    // memory.
+    // SAFETY: the library copies the name, and the previous name is not requested. The result is
+    // ignored, because the call fails only if it cannot allocate memory.
     unsafe { gss_krb5_ccache_name(&raw mut minor, cache.as_ptr(), null_mut()) };
 }
 

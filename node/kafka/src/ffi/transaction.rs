@@ -292,10 +292,10 @@ pub(super) fn check(error: *mut sys::rd_kafka_error_t) -> Result<(), CallError> 
 /// Records the first failed delivery and the offsets of marked and tagged records. Called during polls and
 /// flushes.
 ///
-/// If a broker rejects a batch and accepts the next, librdkafka reports both as delivered, the
-/// first without offsets. Brokers do that when they have no sequence number of the producer for the
-/// partition, and librdkafka sends the next batch early if a batch has fewer than five records.
-/// Such a record counts as failed.
+/// A record that is reported as delivered without an offset counts as failed. If a broker rejects a
+/// batch and accepts the next, librdkafka reports both as delivered, the first without offsets. A
+/// broker can accept the second batch if it has no sequence number of the producer for the
+/// partition. librdkafka sends the next batch early if a batch has fewer than five records.
 pub(super) unsafe extern "C" fn on_delivery(
     _rk: *mut sys::rd_kafka_t,
     message: *const sys::rd_kafka_message_t,

@@ -159,7 +159,8 @@ impl TransactionalProducer {
         self.lifecycle.object.clone()
     }
 
-    /// Names the topics of the open transaction, for errors that do not identify one.
+    /// Formats the topics of the open transaction as the object of an error that does not identify
+    /// its topic.
     fn written_topics(&self) -> String {
         const MAX_NAMES: usize = 10;
         let touched = self.queue.topics().zip(&self.touched).filter(|(_, touched)| **touched);
