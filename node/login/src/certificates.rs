@@ -28,7 +28,8 @@ enum Part {
     Key,
 }
 
-/// Declares a constructor for settings that have all five keys.
+/// Declares a constructor for a settings type with the fields `ca`, `cert`, `key`, `ca_password`
+/// and `key_password`.
 macro_rules! constructor {
     ($name:ident, $settings:ty) => {
         /// Reads the certificates of the document section `section`.
