@@ -87,8 +87,8 @@ impl Source {
         })
     }
 
-    /// The same source, whose sessions leave out the values that are far [too large](oversized) for a
-    /// record of this size.
+    /// Makes this source's sessions leave out values that are far [too large](oversized) for a
+    /// record of `record_bytes`.
     #[must_use]
     pub fn for_records_of(self, record_bytes: ByteSize) -> Self {
         Self { row_limit: oversized::row_limit(record_bytes), ..self }
