@@ -48,7 +48,7 @@ impl<'a> Reference<'a> {
 /// out `Outer$Inner`, an escaped `\$`, and the user `$ConnectionString` of Event Hubs.
 pub(crate) fn has_bare_variable(text: &str) -> bool {
     let syntax = r"(?<![A-Za-z0-9\\])\$([A-Z_][A-Z0-9_]*|[a-z_][a-z0-9_]*)\b";
-    // The search is slow, and few values need it.
+    // Look for `$` first, because the regular expression is slow and few values contain a `$`.
     text.contains('$') && crate::script::regex(syntax).is_match(text).unwrap_or(true)
 }
 
