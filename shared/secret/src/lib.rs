@@ -123,7 +123,7 @@ pub fn check_keytab(path: &str) -> Result<PathBuf, Fault> {
 /// Checks that documents may log in with this machine's own cloud identity.
 ///
 /// # Errors
-/// `NodeState` if they may not.
+/// `NodeState` if the node's configuration does not set `allowCloudIdentity`.
 pub fn check_cloud_identity() -> Result<(), Fault> {
     if node_allow_list().allows_cloud_identity() {
         return Ok(());
