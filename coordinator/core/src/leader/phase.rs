@@ -82,8 +82,8 @@ pub(crate) fn reported_phase(report: &ShardObservation) -> Phase {
     }
 }
 
-/// Returns the error of a shard report, unless it is a failure that the Raft log does not have yet. That failure is
-/// shown later, together with the phase `Failed`.
+/// Returns the error of a shard report, unless it is a failure that the Raft log has not recorded
+/// yet. Such a failure is shown later, together with the phase `Failed`.
 pub(crate) fn shown_fault(report: &ShardObservation) -> Option<&Fault> {
     if report.phase == ShardPhase::Failed && reported_phase(report) != Phase::Retrying {
         return None;

@@ -18,7 +18,8 @@ const ROUND_TIMEOUT_MS: u64 = 7_000;
 const RESULT_LIFETIME_MS: u64 = 15_000;
 /// A node is avoided for this long after its last failed probe, in case its route is flapping.
 const ISOLATION_HOLD_MS: u64 = 60_000;
-/// A route that is no longer probed keeps its place in the queue for this long.
+/// How long a route's probe state is kept after its last round. The time of that round decides the
+/// order in which routes are probed.
 const ROUTE_LIFETIME_MS: u64 = 600_000;
 
 /// Identifies the pair of a source and a target.
@@ -93,8 +94,8 @@ struct RunningRound {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct IsolatedNode {
-    /// The other node's result that proved the isolation. The isolated node recovers once it reaches as
-    /// much.
+    /// The probe result of the node that proved the isolation. The isolated node recovers once it
+    /// reaches every server that this result shows as reachable.
     witness: ProbeResult,
     obstacle: String,
     /// The end of the last round in which the node failed.
@@ -257,7 +258,7 @@ impl Routes {
 }
 
 /// Returns whether the network may be holding a shard up. Dropped packets cause no error for 20 s
-/// or more, so a shard that is behind and commits nothing counts too.
+/// or more, so a shard that is behind and commits nothing also counts as stalled.
 fn is_stalled(before: &ShardObservation, report: &ShardObservation) -> bool {
     let is_blocked = match (report.phase, &report.fault) {
         _ if report.epoch != before.epoch => false,

@@ -13,7 +13,8 @@ use super::liveness::NodeLiveness;
 use super::observed::Observed;
 use crate::state::cluster::ClusterState;
 
-/// How many empty shards may be starting on a full node. Each has connections until it has started.
+/// How many shards without partitions may be starting on a node beyond its capacity. The number is
+/// limited because such a shard holds connections until it has started.
 const EMPTY_SHARD_STARTS: u32 = 8;
 
 /// A node that accepts shards, with its planned load.
@@ -25,7 +26,8 @@ pub struct Candidate {
     pub instance: u64,
     /// Maximum number of shards.
     pub capacity: u32,
-    /// Number of shards assigned or about to be assigned, without those that run empty.
+    /// Number of shards assigned or about to be assigned, excluding shards that the node reports as
+    /// having no partitions.
     pub load: u32,
 }
 
@@ -64,14 +66,14 @@ pub fn candidates(state: &ClusterState, observed: &Observed, now_ms: u64) -> Vec
 pub struct Placement<'a> {
     /// The shard.
     pub shard: &'a ShardId,
-    /// Whether it is known to have no partitions.
+    /// Whether the shard is known to have no partitions.
     pub is_empty: bool,
-    /// The node of each other shard of its task that is not empty.
+    /// The nodes of the same task's other non-empty shards, with one entry per shard.
     pub siblings: Vec<&'a NodeName>,
 }
 
 impl<'a> Placement<'a> {
-    /// Describes a shard that needs capacity, whatever the rest of its task does.
+    /// Creates the placement of a non-empty shard, ignoring where the task's other shards run.
     #[must_use]
     pub fn of(shard: &'a ShardId) -> Self {
         Self { shard, is_empty: false, siblings: Vec::new() }

@@ -67,7 +67,8 @@ pub struct ShardObservation {
     pub tables: Vec<TableReport>,
     /// The problems of single topics. Empty unless this is a copy shard.
     pub topic_problems: Vec<TopicProblem>,
-    /// The shards of a copy task that have no partitions, counted from its first current shard.
+    /// The shards of a copy task that have no partitions. Their numbers are relative to the first
+    /// shard of the task's current generation.
     pub empty_shards: Vec<u32>,
     /// What the node has found out for the task's list of problems.
     pub diagnosis: Box<Diagnosis>,
@@ -76,7 +77,7 @@ pub struct ShardObservation {
 /// The parts of a report that explain problems, and on which no decision depends.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Diagnosis {
-    /// Why the shard is behind, while it is.
+    /// Why the shard is behind. `None` while the shard keeps up.
     pub delay_cause: Option<DelayCause>,
     /// The open transaction that keeps the slot from releasing WAL.
     pub wal_holder: Option<Fault>,

@@ -16,9 +16,10 @@ use crate::state::task::Task;
 /// The error of a table or topic, which makes its task degraded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ObjectFault {
-    /// The error of one table or topic. It names that object and counts the others with errors.
+    /// The error of one table or topic. If several have errors, its message says how many.
     pub fault: Fault,
-    /// Whether alerts on the phase `Failed` apply, because release 0.1.0 failed the task for it.
+    /// Whether this error fires the alerts on the phase `Failed`. That holds for the errors that
+    /// failed the whole task in release 0.1.0.
     pub counts_as_failure: bool,
 }
 
@@ -82,7 +83,8 @@ impl Observed {
         self.table_fault(task, now_ms).or_else(|| self.topic_fault(task, now_ms))
     }
 
-    /// Returns the warning of one table, and counts the others that have one.
+    /// Returns the warning of the first table that has one. If several tables have warnings, the
+    /// message says how many.
     #[must_use]
     pub fn table_warning(&self, task: &Task, now_ms: u64) -> Option<Fault> {
         let mut tables = self.tables(task, now_ms).iter().filter(|table| !table.drift.is_empty());

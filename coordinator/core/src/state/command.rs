@@ -148,7 +148,7 @@ pub enum CommandKind {
     },
     /// Records a batch of shard checkpoints. Stale ones are counted and skipped.
     Checkpoints {
-        /// At most one per shard.
+        /// The checkpoints, at most one per shard.
         reports: Vec<CheckpointReport>,
     },
     /// Records that a shard failed permanently on its node.
@@ -261,7 +261,7 @@ pub enum CommandKind {
     },
     /// Fires, repeats or resolves alerts.
     MoveAlerts {
-        /// At most one per alert.
+        /// The transitions, at most one per alert.
         moves: Vec<AlertTransition>,
     },
     /// Records the delivery result of an alert message on one channel.
@@ -282,7 +282,7 @@ pub enum CommandKind {
     },
     /// Records task metrics for the last full minute.
     RecordIndicators {
-        /// At most one per task.
+        /// The metrics of that minute, with at most one entry per task.
         minutes: Vec<(TaskId, Indicators)>,
     },
     /// Replaces a task's released shards with a new generation sized by its spec.
@@ -331,7 +331,7 @@ pub enum CommandKind {
     },
     /// Replaces the ciphertexts of stored secrets during a key rotation.
     ResealSecrets {
-        /// At most one per secret.
+        /// The new ciphertexts, at most one per secret.
         secrets: Vec<Resealed>,
     },
     /// Starts a drill, or moves the running one to a later stage.
@@ -384,7 +384,7 @@ pub enum CommandKind {
         fault: Fault,
         /// No other node is left to try.
         last_node: bool,
-        /// What resuming accepts.
+        /// The problem that the user accepts by resuming the task.
         acknowledgement: Acknowledgement,
     },
     /// Repairs tables of a running CDC task, or dismisses their warnings.

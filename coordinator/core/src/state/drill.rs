@@ -25,7 +25,7 @@ pub(crate) struct StoredDrill(#[serde(with = "crate::state::spec_text")] pub(cra
 /// A running drill, or the report of a finished one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Drill {
-    /// Numbered from 1.
+    /// The drill's sequence number, starting at 1.
     pub id: u64,
     /// The request that started it.
     pub request_id: RequestId,
@@ -33,7 +33,7 @@ pub struct Drill {
     pub by: String,
     /// The fault and the participants.
     pub plan: DrillPlan,
-    /// The longest interruption that passes.
+    /// The longest interruption of delivery with which the drill still passes.
     pub max_interruption_ms: u64,
     /// Start time, in Unix milliseconds.
     pub started_at_ms: i64,
@@ -166,11 +166,12 @@ pub struct Takeover {
 pub struct Interruption {
     /// The length.
     pub ms: u64,
-    /// Whether it is a pause between records at the target, rather than the time of the takeover.
+    /// Whether `ms` measures a pause between records at the target, rather than the duration of the
+    /// takeover.
     pub between_records: bool,
 }
 
-/// One condition for passing.
+/// The result of one condition that a drill must meet to pass.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DrillCheck {
     /// The stable name.

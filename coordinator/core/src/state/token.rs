@@ -122,7 +122,7 @@ impl fmt::Display for TokenHash {
 /// What is stored about a token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Token {
-    /// Unique among the stored tokens.
+    /// The token's name, which is unique among the stored tokens.
     pub name: TokenName,
     /// What the holder may do.
     pub role: Role,

@@ -21,7 +21,8 @@ pub struct Sealed {
 pub struct Resealed {
     /// The secret name.
     pub name: SecretName,
-    /// The revision that was decrypted. The secret is left unchanged if it has another one.
+    /// The revision that was decrypted. The secret is left unchanged if its current revision
+    /// differs.
     pub revision: u64,
     /// The new ciphertext.
     #[serde(with = "crate::state::spec_text")]

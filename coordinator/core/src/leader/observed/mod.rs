@@ -209,7 +209,7 @@ impl Observed {
         self.sessions.insert(node, session);
     }
 
-    /// Records the location that a node has named when it opened its session.
+    /// Records the rack and IP addresses that a node reported when it opened its session.
     pub fn set_location(&mut self, node: &NodeName, location: Location) {
         if let Some(session) = self.sessions.get_mut(node) {
             session.location = location;
@@ -381,7 +381,7 @@ impl Observed {
         })
     }
 
-    /// Returns whether a node is known to support the feature, if there is one.
+    /// Returns whether a node is known to support `feature`. Always `true` if `feature` is `None`.
     #[must_use]
     pub fn supports(&self, node: &NodeName, feature: Option<Feature>) -> bool {
         let supported = || self.session(node).map(|session| session.supported_version);

@@ -2,7 +2,7 @@
 //!
 //! A process that is killed reports nothing, and its shards move together. A shard is a suspect if
 //! its owner died before the shard had made progress. Suspects start one at a time on each node, so
-//! that the others make progress, and only the cause is left.
+//! that harmless shards make progress and only the shard that causes the deaths stays a suspect.
 //!
 //! A shard that makes some progress each time can be the cause too. The last death therefore counts
 //! against a suspect only if no other shard has started on its node recently.
@@ -32,7 +32,7 @@ const CLEAR_MS: u64 = 300_000;
 pub(super) struct OwnerHistory {
     /// The nodes that have died since the shard last made progress, in order.
     deaths: Vec<NodeName>,
-    /// In how many of those deaths the shard was the only suspect.
+    /// The number of entries in `deaths` for which this shard was the only suspect on the node.
     sole_deaths: u32,
     epoch: Option<Epoch>,
     /// When the leader first saw the shard's current epoch.

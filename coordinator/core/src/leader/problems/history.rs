@@ -17,7 +17,8 @@ pub struct ProblemHistory {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct TaskHistory {
-    /// Whether this leader has once known all problems of the task, so that any other problem is new.
+    /// Whether this leader has seen the task's complete list of problems at least once. If so, a
+    /// problem that appears later is known to be new.
     was_known: bool,
     /// The kind of the most harmful problem.
     worst: Option<ProblemKind>,
@@ -29,7 +30,8 @@ struct TaskHistory {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Key {
     kind: ProblemKind,
-    /// Absent for a delay and for retained WAL, whose cause is found only later and can change.
+    /// The problem's cause. `None` for a delay and for retained WAL, whose cause is found only
+    /// later and can change.
     cause: Option<String>,
     /// The table or topic.
     name: Option<String>,

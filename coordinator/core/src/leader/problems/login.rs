@@ -1,4 +1,5 @@
-//! Says where a rejected password comes from. Nodes receive stored secrets by value, so only the leader knows.
+//! Builds the remedy for a rejected password, which says where that password is configured. Nodes
+//! receive stored secrets by value, so only the leader knows a password's origin.
 
 use tidewire_shared::spec::{KafkaSecurity, Sasl};
 use tidewire_shared::{FaultKind, Remedy, SecretRef, TaskSpec};

@@ -33,7 +33,7 @@ pub struct Evidence<'a> {
     pub observed: &'a Observed,
     /// The error in the task's status.
     pub error: Option<Fault>,
-    /// The last known size of the WAL that its slot retains.
+    /// The last known size of the WAL that the task's slot retains.
     pub wal_bytes: Option<u64>,
     /// Why the retained WAL cannot be measured now.
     pub wal_error: Option<&'a str>,
@@ -119,7 +119,8 @@ impl Evidence<'_> {
     fn explain(&self, fault: &Fault) -> Problem {
         let failed_at_ms = self.task.failure().map(|failure| failure.at_ms);
         let report = self.reports().find(|report| report.fault.as_ref() == Some(fault));
-        // A copy keeps streaming despite such an error only if it is about a paused or cut-over topic.
+        // If a copy keeps streaming despite a `SourceState` error, that error is about a paused or
+        // cut-over topic.
         let is_held_topic = fault.kind == FaultKind::SourceState
             && self.task.spec().as_copy().is_some()
             && report.is_some_and(|report| report.phase == ShardPhase::Synchronizing);

@@ -25,7 +25,8 @@ const MIN_IMBALANCE: u32 = 2;
 
 pub(super) fn reconcile(plan: &mut Plan<'_>) {
     let highest = plan.candidates().iter().map(|it| it.load).max().unwrap_or(0);
-    // Until the upgrade is finalized, a move is refused if empty shards fill the node.
+    // Until the upgrade is finalized, shards without partitions also count against a node's
+    // capacity, and a move to a full node is refused.
     let has_capacity = |candidate: &Candidate| {
         candidate.load < candidate.capacity
             && (plan.state.allows(Feature::EMPTY_SHARDS)
@@ -114,7 +115,8 @@ fn shard_to_move(plan: &Plan<'_>, movable: &[Movable<'_>], to: &Candidate) -> Op
 
 /// Returns whether no move is in progress and every runnable shard has a live owner.
 fn is_stable(plan: &Plan<'_>) -> bool {
-    // An empty shard counts as load until it has started.
+    // Wait for starting shards, because a shard without partitions counts as load until it has
+    // started.
     if plan.observed.has_starting_shard(plan.now.mono_ms) {
         return false;
     }

@@ -4,7 +4,7 @@
 //! one second, because their positions are stored only here and must be durable before they are
 //! confirmed to the source.
 //!
-//! Between those, a batch holds only the shards that cannot wait:
+//! Between these periodic batches, a batch holds only the shards that cannot wait:
 //!
 //! * A shard reports its first position or loses its owner. A later leader estimates the delay
 //!   from the checkpoint's time.

@@ -91,8 +91,8 @@ fn owners<'r>(stalled: &[Stalled<'r>]) -> BTreeSet<&'r NodeName> {
     stalled.iter().map(|it| it.owner).collect()
 }
 
-/// Returns the nodes that connected where a stalled shard's owner failed in the last round, for the
-/// owners whose isolation a second round has not confirmed yet.
+/// Returns the nodes that connected in the last round of probes while a stalled shard's owner could
+/// not. Skips the owners whose isolation two rounds have already confirmed.
 fn unconfirmed<'p>(probes: &'p Probes, stalled: &[Stalled<'_>]) -> BTreeSet<&'p NodeName> {
     let suspects = owners(stalled).into_iter();
     let suspects = suspects.filter(|owner| probes.confirmed_witnesses(owner).is_empty());
@@ -119,7 +119,8 @@ fn move_shards(plan: &mut Plan<'_>, probes: &Probes, stalled: &[Stalled<'_>]) {
     }
 }
 
-/// Returns the next round of a route, unless no result could change anything.
+/// Returns the action that starts a route's next round of probes, or `None` if no result could move
+/// a shard or show that an isolated node has recovered.
 fn next_round(plan: &Plan<'_>, route: Route, stalled: &[Stalled<'_>]) -> Option<Action> {
     let probes = plan.observed.routes.probes.get(&route);
     let number = probes.map_or(0, |it| it.rounds) + 1;

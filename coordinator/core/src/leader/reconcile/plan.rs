@@ -28,7 +28,7 @@ pub(super) struct Plan<'r> {
     loads: OnceCell<BTreeMap<&'r NodeName, u32>>,
     /// The nodes whose clocks are wrong.
     wrong_clocks: Vec<NodeName>,
-    /// The next owners that this round has chosen.
+    /// The new owner of each shard that this round assigns or prepares to move.
     assigned: BTreeMap<ShardId, NodeName>,
     actions: Vec<Action>,
 }
@@ -194,7 +194,8 @@ impl<'r> Plan<'r> {
         choose(capable(), placement, avoided).or_else(with_any_clock).or_else(fallback).cloned()
     }
 
-    /// Describes a shard, and where the rest of its task will run after this round.
+    /// Returns the scheduler's input for a shard: whether the shard is empty, and the nodes on
+    /// which the task's other non-empty shards will run after this round.
     pub(super) fn placement<'a>(&'a self, task: &'a Task, id: &'a ShardId) -> Placement<'a> {
         let siblings = task
             .shards()

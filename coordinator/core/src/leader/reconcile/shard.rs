@@ -212,7 +212,8 @@ impl OwnedShard<'_> {
         });
     }
 
-    /// Moves the shard if a better node can take it. Otherwise its owner keeps retrying.
+    /// Revokes the shard from an owner whose clock is wrong, if a suitable node can take it.
+    /// Otherwise the owner keeps retrying.
     fn leave_wrong_clock(&self, plan: &mut Plan<'_>) {
         let clock_of = |node| plan.observed.session(node).map(|it| it.clock).unwrap_or_default();
         let own = clock_of(&self.owner.node);

@@ -54,7 +54,8 @@ type Entry = (u64, Arc<LogLine>);
 pub(super) struct Logs {
     last_sequence: u64,
     tasks: BTreeMap<TaskId, Arc<TaskLog>>,
-    /// Each node's last line. Nodes resend their recent lines whenever they reconnect.
+    /// Identifies the last line received from each node, to detect duplicates. Nodes resend their
+    /// recent lines whenever they reconnect.
     received: BTreeMap<NodeName, Received>,
 }
 
@@ -98,7 +99,8 @@ impl Logs {
         self.insert(self.last_sequence + 1, Arc::new(line));
     }
 
-    /// Adds a numbered line, unless that number has been passed, and evicts old lines.
+    /// Adds a line and evicts old lines. Does nothing unless `sequence` is above the last sequence
+    /// number.
     pub(super) fn insert(&mut self, sequence: u64, line: Arc<LogLine>) {
         if sequence <= self.last_sequence {
             return;

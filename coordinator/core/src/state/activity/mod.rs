@@ -21,7 +21,7 @@ use self::totals::ShardTotals;
 pub use self::logs::LogLine;
 pub use self::totals::{Reading, Totals};
 
-/// Maximum number of shards in one update. Further shards take turns.
+/// Maximum number of shards in one update. Further shards follow in later updates, round-robin.
 const UPDATE_SHARDS_MAX: usize = 200;
 
 /// The totals and recent log lines of all tasks. Clones share their memory until they change.

@@ -84,7 +84,8 @@ impl ShardTotals {
                     known.released |= reading.released;
                 }
             }
-            // This epoch may already be part of `closed`.
+            // Ignore a reading from before the open epochs, because `closed` may already include
+            // it.
             Err(0) if self.open.len() == OPEN_EPOCHS => {}
             Err(index) => {
                 let is_failover = self.open.last().is_some_and(|last| {

@@ -30,8 +30,8 @@ pub struct AlertState {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FiringAlert {
     pub(crate) since_ms: i64,
-    /// The task name and condition are copied because the task or rule may be deleted before the
-    /// alert resolves.
+    /// The task's name. It is copied here, like `condition`, because the task or rule may be
+    /// deleted before the alert resolves.
     pub(crate) task: TaskName,
     pub(crate) condition: String,
     /// Time of the last message. `None` if the rate limit suppressed the first one.

@@ -13,8 +13,8 @@ use crate::state::command::CommandKind;
 use crate::state::outcome::{Rejection, RejectionCode};
 
 impl CommandKind {
-    /// Returns the newest feature that the command stores. The match has no wildcard, so that a new
-    /// variant has to name its feature.
+    /// Returns the newest feature that the command stores. The match has no wildcard arm, so that a
+    /// new variant does not compile until its feature is listed here.
     fn newest_feature(&self) -> Option<Feature> {
         match self {
             Self::CreateTask { spec, .. } | Self::ModifyTask { spec, .. } => spec.newest_feature(),

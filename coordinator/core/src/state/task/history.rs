@@ -15,7 +15,7 @@ pub struct TaskHistoryEntry {
     pub by: String,
     /// The action as shown to users, such as `start`, `pause` or `rewind to 0/16B3748`.
     pub what: String,
-    /// Set if later decisions depend on the action.
+    /// The action in machine-readable form. Set only if later decisions depend on the action.
     pub event: Option<TaskEvent>,
 }
 

@@ -59,8 +59,8 @@ pub fn is_missing_resource(fault: &Fault) -> bool {
 }
 
 impl Task {
-    /// Returns what a user has accepted, newest first. Resuming or starting a task acknowledges
-    /// the failures that came before.
+    /// Returns the failures that a user has acknowledged, newest first. Resuming or starting a task
+    /// acknowledges the failures that came before.
     #[must_use]
     pub fn acknowledgements(&self) -> Vec<Acknowledgement> {
         let events = self.history().rev().filter_map(|entry| entry.event.as_ref());

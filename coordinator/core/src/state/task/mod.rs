@@ -237,7 +237,8 @@ impl Failure {
     /// The node name recorded in a failure that a restore has set, because no real node is involved.
     pub(crate) const RESTORE_NODE: &str = "restore";
 
-    /// Whether a restore has stopped the task for a reason that no node would find again.
+    /// Whether a restore from a backup recorded this failure. Nodes cannot detect the cause of such
+    /// a failure, so it would not recur once cleared.
     pub(crate) fn is_restore_hold(&self) -> bool {
         self.node.as_str() == Self::RESTORE_NODE
     }

@@ -1,13 +1,15 @@
 //! Completes the remedy of a failed task, for the API and for alerts.
 //!
-//! A node describes only the repair, because it reports the same errors while it is still retrying.
+//! A node's remedy says how to fix the cause, but not to resume the task, because the node reports
+//! the same errors while it is still retrying.
 
 use tidewire_shared::{Fault, FaultKind, Remedy};
 
 use super::Task;
 
 impl Task {
-    /// Returns a failed task's error, with the step that follows the repair.
+    /// Returns a failed task's error. If the task has to be resumed once the cause is fixed, the
+    /// remedy includes that step.
     #[must_use]
     pub fn explained_fault(&self) -> Option<Fault> {
         let fault = self.fault()?;
