@@ -94,7 +94,8 @@ fn collect_raft(scrape: &mut Scrape, handle: &Handle) {
     scrape.add(coordinator::RAFT_APPLIED_INDEX, [], raft.last_applied.map(|it| it.index));
     scrape.add_histogram(coordinator::RAFT_FSYNC_DURATION, [], handle.fsync_latency());
     let state = handle.state();
-    // A new member knows neither value until it has received the start of the log.
+    // A new member knows neither the voters nor the cluster version until it has received the start
+    // of the Raft log.
     if state.cluster_id().is_some() {
         scrape.add(coordinator::RAFT_VOTERS, [], raft.membership_config.voter_ids().count());
         scrape.add(coordinator::CLUSTER_VERSION, [], u64::from(state.cluster_version()));

@@ -92,7 +92,8 @@ pub async fn restore(
 
     let has_tokens = state.tokens().iter().next().is_some() || target.admin_token_hash.is_some();
     let replaces_tokens = has_tokens && !options.keep_tokens;
-    // The lost cluster may have imported and revoked this hash after the backup.
+    // Block the import of the configured admin token, because the lost cluster may have imported
+    // and revoked that token after the backup.
     if replaces_tokens && let Some(hash) = target.admin_token_hash.as_ref() {
         state.block_token_import(hash);
     }
@@ -165,7 +166,8 @@ async fn write_directory(
 
 fn open_backup(path: &Path) -> Result<File, Fault> {
     File::open(path).map_err(|error| match error.kind() {
-        // Restoring as the file's owner would create data that the coordinator cannot open.
+        // Suggest a redirect rather than another user, because restoring as the file's owner would
+        // create data that the coordinator cannot open.
         io::ErrorKind::PermissionDenied => fault(path, error).remedy(Remedy::run(
             "keep running the command as the coordinator's user, and redirect the file to it \
              from the shell of a user who can read the file",

@@ -41,11 +41,11 @@ pub async fn run(config: Config, shutdown: impl Future<Output = ()> + Send) -> R
     run_with(config, Hooks::default(), Box::pin(shutdown)).await
 }
 
-/// What the process around a coordinator adds to its startup.
+/// Startup callbacks, supplied by the program that runs the coordinator.
 #[expect(missing_debug_implementations, reason = "a future does not implement Debug")]
 pub struct Hooks<'a> {
-    /// Finds the tasks that a new cluster continues, in place of the cluster that ran them. It is awaited
-    /// only before a cluster is created.
+    /// Finds the tasks of an earlier cluster that a new cluster should continue. This future is
+    /// awaited only when this coordinator is about to create a cluster.
     pub predecessors: BoxFuture<'a, Result<Vec<(TaskSpec, Predecessor)>, Fault>>,
     /// Is called once the coordinator listens and has read its data directory.
     pub on_started: fn(),

@@ -1,4 +1,5 @@
-//! What a delivery attempt has in every transport: its secrets, its time limit and its errors.
+//! The parts of a delivery attempt that webhooks and mail share: secrets, the time limit and
+//! errors.
 
 use std::time::Duration;
 

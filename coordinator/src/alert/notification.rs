@@ -12,9 +12,10 @@ use super::quorum::QuorumLoss;
 
 /// Maximum length of error text, in characters. `task get` shows the full error.
 const MAX_ERROR_CHARS: usize = 700;
-/// The number of problems in the text, of which chat services accept only about 2,000 bytes.
+/// Maximum number of problems listed in a notification's text. Chat services accept only about
+/// 2,000 bytes of text.
 const MAX_TEXT_PROBLEMS: usize = 5;
-/// The number of problems, and of the names in each, in the JSON payload.
+/// Maximum number of problems in the JSON payload, and of table or topic names per problem.
 const MAX_JSON_PROBLEMS: usize = 100;
 /// The number of commands in each step of a problem's remedy.
 const MAX_COMMANDS: usize = 3;
@@ -22,7 +23,7 @@ const MAX_COMMANDS: usize = 3;
 /// A rendered alert message.
 #[derive(Clone, Debug)]
 pub(crate) struct Notification {
-    /// Stable across retries, so receivers can deduplicate.
+    /// The notification's ID. It is stable across retries, so receivers can deduplicate.
     pub(super) id: String,
     /// One-line summary.
     pub(super) subject: String,
@@ -203,7 +204,8 @@ fn task_status_lines(status: &TaskObservation, problems: &[Problem]) -> Vec<Stri
     lines
 }
 
-/// Lists the problems besides the error that the text shows. The most harmful problem has its remedy.
+/// Formats one line per problem, omitting `error`, which the text already shows. Only the task's
+/// most harmful problem is followed by its remedy.
 fn problem_lines(problems: &[Problem], error: Option<&Fault>) -> Vec<String> {
     let is_shown = |problem: &Problem| error.is_some_and(|error| describes(problem, error));
     let others: Vec<_> = problems.iter().filter(|problem| !is_shown(problem)).collect();
@@ -233,7 +235,8 @@ fn problem(problem: &Problem) -> Value {
     })
 }
 
-/// Gives each step and command its own line. The leader has already limited their length.
+/// Formats a remedy with one line per step and command. The lines are not truncated here, because
+/// the leader has already limited their length.
 fn remedy_lines(remedy: &Remedy) -> Vec<String> {
     let lines: Vec<_> = remedy.text().lines().map(printable).collect();
     match lines.as_slice() {

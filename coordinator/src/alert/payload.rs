@@ -132,7 +132,7 @@ fn check_result_code(shape: Shape, body: &str) -> Result<(), DeliveryError> {
     let reason = format!("rejected the message: {code} {}", message.unwrap_or_default());
     match code {
         0 => Ok(()),
-        // Feishu, WeCom (two codes) and DingTalk (three codes).
+        // The rate limit codes of Feishu (one code), WeCom (two) and DingTalk (three).
         11_232 | 45_009 | 45_033 | 130_101 | 410_100 | 660_026 => {
             Err(DeliveryError::rate_limited(reason))
         }

@@ -6,7 +6,8 @@ use tokio::time::Instant;
 
 use super::attempt::{DeliveryError, RetryClass};
 
-/// Seconds between attempts. Only rate-limited attempts go beyond the list, at its last interval.
+/// Seconds to wait before each retry. When the list is used up, only rate-limited attempts are
+/// retried, at its last interval.
 const BACKOFF_SECONDS: [u64; 4] = [1, 5, 25, 60];
 /// Age after which a notification is not retried after a transient error, so that a backlog drains.
 const TRANSIENT_TIMEOUT: Duration = Duration::from_secs(600);

@@ -22,9 +22,9 @@ pub(crate) fn request_id(mut text: String) -> Result<RequestId, Status> {
 
 /// Returns a state that includes every write acknowledged before this call.
 ///
-/// It costs a round of heartbeats. [`super::relay::at_leader`] has made one before a handler runs,
-/// and the handler's own proposals are applied locally before they return, so handlers normally use
-/// the local state.
+/// This read costs a round of Raft heartbeats, so handlers normally use the local state. That state
+/// is current enough: [`super::relay::at_leader`] does this read before a handler runs, and the
+/// handler's own proposals are applied locally before they return.
 pub(crate) async fn read(leader: &Leader) -> Result<Arc<ClusterState>, Status> {
     match leader.handle().read_linearizable().await {
         Ok(state) => Ok(state),

@@ -68,7 +68,8 @@ async fn route(context: &ApiContext, mut head: Request<()>) -> Result<Route, Sta
     let raft = local.handle();
     if local.is_leader() {
         let caller = Caller::of(&head);
-        // The token was verified against the local state, which may have been out of date.
+        // Check the token again, because the authorization layer verified it against the local
+        // state, which may have been out of date.
         let state = read(&local).await?;
         if let Caller::Bearer(bearer) = &caller {
             bearer.check(&state)?;

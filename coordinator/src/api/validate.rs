@@ -18,8 +18,9 @@ use tonic::Status;
 use crate::error;
 use crate::leader::{Leader, SizeError};
 
-/// The largest request that release 0.1.0 accepted. `leader::limits` has a lower limit for specs that
-/// grow, so a larger spec could never be stored and is not worth validating.
+/// Maximum encoded size of a spec that is validated: the largest request that release 0.1.0
+/// accepted. A larger spec could never be stored, because `leader::limits` has a lower limit for
+/// specs that are new or grow.
 const SPEC_BYTES_MAX: ByteSize = ByteSize(4 << 20);
 
 pub(crate) async fn task(

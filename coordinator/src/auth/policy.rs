@@ -14,7 +14,8 @@ const NODE: Requirement = Requirement::Certificate(MemberRole::Node);
 
 const ADMIN_SERVICE: &str = "tidewire.admin.v1.AdminService";
 
-/// Requirement, service and methods.
+/// The access policy. Each row has the required credentials, a gRPC service, and the methods of
+/// that service that require them.
 #[rustfmt::skip]
 const POLICY: &[(Requirement, &str, &[&str])] = &[
     (Requirement::Nothing, "grpc.health.v1.Health", &["Check", "Watch"]),
@@ -79,11 +80,12 @@ pub(super) enum Requirement {
     JoinToken,
     /// Any API token, or the certificate of any member.
     ViewerOrMember,
-    /// The certificate of any member, also on an open cluster.
+    /// The certificate of any member, required even if the coordinator accepts plaintext.
     Member,
     /// An API token with at least this role.
     Token(Role),
-    /// An admin token even on an open cluster, because the call decides who has access later.
+    /// An admin token, required even if the coordinator accepts plaintext, because the call decides
+    /// who has access later.
     AdminInEveryMode,
     /// A client certificate with this role.
     Certificate(MemberRole),

@@ -25,7 +25,8 @@ fn revocation_of<'a>(
     (certificate.first_issued_ms <= revocation.issued_until_ms).then_some(revocation)
 }
 
-/// Refuses a revoked certificate. `is_relayed` marks a call that its holder makes for a client.
+/// Refuses a revoked certificate. `is_relayed` is set if the certificate belongs to a follower that
+/// forwards a client's call.
 pub(super) fn check(
     raft: &Handle,
     certificate: &MemberCertificate,
@@ -37,7 +38,7 @@ pub(super) fn check(
     let object = certificate.identity.to_string();
     let message = format!("its certificate was revoked at {at:.0}");
     if is_relayed {
-        // The client is not at fault, and tries its next endpoint.
+        // Return `UNAVAILABLE`, so that the client, which is not at fault, tries its next endpoint.
         return Err(error::unavailable(&object, &message, "remove it from the endpoints"));
     }
     let data = match certificate.identity.role {

@@ -22,7 +22,8 @@ use super::listener::{LogThrottle, Origin};
 use super::slots::Pool;
 use crate::auth::{Caller, RELAYED_METADATA};
 
-/// Runs one of the two checks that surround authorization.
+/// A tower layer that checks either TLS, before authorization, or the connection limits, after
+/// authorization.
 #[derive(Clone, Debug)]
 pub(super) struct AdmissionLayer {
     check: fn(&Self, &mut Parts, &Origin) -> Result<(), Status>,
@@ -80,7 +81,8 @@ impl AdmissionLayer {
         call.extensions.remove::<Origin>();
         match slot.admit(self.pool(call, info)) {
             Ok(()) => Ok(()),
-            // In plaintext, a member's probe looks like a client's. The connection stays pending.
+            // Serve a plaintext `MemberService` call even at the limit, because it may be a
+            // member's probe, which looks like a client's call. The connection stays pending.
             Err(_) if service(call) == MEMBER_SERVICE && !info.tls => Ok(()),
             Err(limit) => Err(refusal(
                 Code::ResourceExhausted,

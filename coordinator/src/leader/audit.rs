@@ -60,7 +60,9 @@ impl Access {
         (!access.secrets.is_empty()).then_some(access)
     }
 
-    /// Describes a work order. The match has no wildcard, so that a new order has to name its spec.
+    /// Returns the access that a work order makes, or `None` if the order needs no audit entry. The
+    /// match has no wildcard arm, so that a new type of order does not compile until it is listed
+    /// here.
     fn of_work(work: &Work) -> Option<Self> {
         let (verb, spec) = match work {
             Work::Test(order) | Work::Discover(order) => {
@@ -83,12 +85,12 @@ impl Access {
             Work::Tail(order) => ("tail", &order.spec),
             Work::DefineConsumer(order) => ("describe tables", &order.spec),
             Work::Compare(order) => ("compare", &order.spec),
-            // The later orders of a verification only poll it.
+            // Only a verification's first order is audited. Later orders poll or cancel it.
             Work::Verify(order) => ("verify", &order.start.as_ref()?.spec),
             Work::Cutover(order) => ("inspect for cutover", &order.task.as_ref()?.spec),
             Work::Translate(order) => ("look up offsets", &order.task.as_ref()?.spec),
             Work::Failback(order) => ("translate offsets", &order.reverse.as_ref()?.spec),
-            // The command that starts a drill is audited, and the leader runs it from there.
+            // A drill's orders need no entry, because the command that starts the drill is audited.
             Work::Drill(_) => return None,
             Work::ProbeRoute(order) => ("probe", &order.spec),
         };

@@ -1,5 +1,5 @@
-//! The leader's knowledge of member certificates: it collects reports, renews what is due, and warns
-//! about the rest.
+//! Collects the members' certificate reports on the leader, renews the certificates that are due,
+//! and warns about expiring certificates that need an operator.
 //!
 //! Every member reports every few seconds, so a new leader soon knows all that are running.
 
@@ -41,7 +41,7 @@ impl AuthorityFiles {
         Self(config.tls.as_ref().map(|tls| tls.ca.clone()).zip(config.ca_key_file.clone()))
     }
 
-    /// Returns `None` if this coordinator has no CA key.
+    /// Loads the CA from its files. Returns `None` if this coordinator has no CA key.
     pub(crate) fn load(&self) -> Option<Result<Authority, Fault>> {
         self.0.as_ref().map(|(ca, key)| Authority::load(ca, key))
     }
@@ -52,9 +52,11 @@ impl AuthorityFiles {
 #[strum(serialize_all = "snake_case")]
 pub(crate) enum Renewal {
     Automatic,
-    /// The leader lacks the key of the certificate's CA, or that CA expires no later.
+    /// An operator has to renew the certificate: the leader lacks the key of its CA, or the CA
+    /// expires no later than the certificate.
     Manual,
-    /// The member runs with a renewed certificate, but its configured file is still needed.
+    /// The member runs with a renewed certificate, but its configured file still holds an older
+    /// certificate, which an operator has to replace.
     NotStored,
 }
 

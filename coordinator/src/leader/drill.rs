@@ -41,7 +41,7 @@ static INSTANCE: LazyLock<u64> = LazyLock::new(rand::random);
 /// Why a stage did not complete.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DrillError {
-    /// The next leader continues from the stored stage.
+    /// This coordinator is not the leader. The next leader continues from the stored stage.
     #[error("a leader change is in progress")]
     NotLeader,
     #[error(transparent)]
@@ -79,7 +79,7 @@ impl Leader {
         Self { allow_drills, ..self }
     }
 
-    /// Probes the voters.
+    /// Probes the Raft voters, and returns how many there are and how many are healthy.
     pub(crate) async fn count_coordinators(&self) -> Coordinators {
         let mut voters = self.handle.probed_status().await.members;
         voters.retain(|member| member.role.is_voter());
@@ -371,7 +371,8 @@ fn task_stopped() -> DrillError {
     refused("the task", "failed, or was paused or deleted", remedy)
 }
 
-/// Locates the positions of the measured shards.
+/// Returns where the observer finds each measured shard's position. Fails if an `at_least_once`
+/// shard has no checkpoint yet.
 fn watched_shards(plan: &DrillPlan, view: LeaderView<'_>) -> Result<Vec<pb::WatchedShard>, String> {
     let locate = |id: ShardId| {
         let shard = view.state.shard(&id)?;

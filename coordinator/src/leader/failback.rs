@@ -29,7 +29,8 @@ struct Logged {
 }
 
 impl Leader {
-    /// Runs until the coordinator stops. Idle while this coordinator is not the leader.
+    /// Periodically translates group offsets back for each pair of opposite copy tasks, until the
+    /// coordinator stops. Idle while this coordinator is not the leader.
     pub(crate) async fn translate_offsets_back(self) {
         let mut logged = BTreeMap::<(TaskId, TaskId), Logged>::new();
         loop {

@@ -21,8 +21,8 @@ impl LatestFiles {
 }
 
 impl Leader {
-    /// Replaces the declaration. After this call, no reconcile round assigns a task that the files
-    /// hold.
+    /// Replaces what the files of `tidewire run` declare. After this call, no reconcile round
+    /// assigns a task that the new declaration keeps from running.
     pub(crate) fn declare(&self, mut files: Files) {
         // Compare before taking the lock, so that large documents do not hold up heartbeats.
         files.compare(&self.handle.state());

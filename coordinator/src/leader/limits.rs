@@ -44,7 +44,8 @@ impl SizeError {
 /// An upper bound of the total size, so that most requests need not measure every document.
 #[derive(Debug, Default)]
 pub(crate) struct UsedSpace {
-    /// The Raft term in which the total was last measured. Other leaders may have added to it since.
+    /// The Raft term in which the total was last measured. In a later term the total is measured
+    /// again, because other leaders may have stored more documents.
     term: Option<u64>,
     bytes_max: u64,
 }

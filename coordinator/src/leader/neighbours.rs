@@ -97,7 +97,7 @@ fn resolved_topics<'s>(state: &'s ClusterState, task: &Task) -> Option<&'s BTree
 enum Unresolved {
     /// Patterns that match every possible result, and may match the topics of other tasks.
     Cover,
-    /// The result for a sample name, which may miss topics.
+    /// The topic that the rewrites produce for a sample table name. This may miss real topics.
     Estimate,
 }
 
@@ -286,7 +286,8 @@ fn topics(
 }
 
 fn rule_topics(rule: &ObjectRule, database: &str) -> Result<Vec<String>, MatchError> {
-    // See `Unresolved::Estimate`.
+    // Estimate the rewritten pattern: replace each `*` with a sample name, apply the rewrites, and
+    // turn that name back into `*`.
     let rewritten = |glob: String| {
         TopicRewrite::apply_all(&rule.topic_rewrites, glob.replace('*', "anyname"))
             .map(|topic| topic.replace("anyname", "*"))

@@ -9,8 +9,8 @@ use std::time::Duration;
 use super::Leader;
 use crate::clock;
 
-/// How long a call from a node shows that nodes reach this coordinator. A node that looks for the
-/// leader calls a follower within this time.
+/// For how long after a node's call this coordinator counts as reachable by nodes. A node that
+/// looks for the leader calls a follower within this time.
 const CONTACT_MS: u64 = 5_000;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause after a failed leadership transfer. Each attempt holds proposals back and adds an audit

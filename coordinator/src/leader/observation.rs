@@ -50,8 +50,9 @@ fn progress(report: &ShardReport) -> Lsn {
     if report.partitions.is_empty() { report.durable_lsn } else { Lsn(report.counters.records) }
 }
 
-/// Returns a shard's lag in source offsets or WAL bytes. A copy follows the end of its source while
-/// it retries; a CDC shard does so only while it streams.
+/// Returns a shard's lag in source offsets or WAL bytes, if known. A copy keeps reading its
+/// source's end offsets while it retries; a CDC shard knows the end of the WAL only while it
+/// streams.
 pub(super) fn lag(report: &wire::ShardReport) -> Option<u64> {
     if !report.partitions.is_empty() {
         return Some(offset_lag(report));

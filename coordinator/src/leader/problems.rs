@@ -17,7 +17,8 @@ impl Term {
                 })
                 .find_map(|(id, _)| self.withheld.get(&id).cloned())
         };
-        // A running task detects a lost slot itself, and may be waiting for a standby that has the slot.
+        // Show a lost slot only for a paused task. A running task detects the loss itself, and may
+        // be waiting for a standby that has the slot.
         let lost_slot = || match task.desired() {
             Desired::Paused => self.lost.get(task.id()).cloned(),
             _ => None,

@@ -59,7 +59,7 @@ pub(super) struct Outbox<T> {
     pub(super) serial: u64,
     /// Identifies the node process.
     pub(super) instance: u64,
-    /// Bounded, so sends fail if the node stops reading.
+    /// The stream's send queue. It is bounded, so sends fail if the node stops reading.
     pub(super) sender: mpsc::Sender<Result<T, tonic::Status>>,
 }
 

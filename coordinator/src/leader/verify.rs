@@ -87,7 +87,8 @@ impl Verification {
     pub(crate) async fn poll(&self) -> Result<VerifyTaskResponse, WorkError> {
         let state = self.leader.handle().state();
         let task = state.task(&self.task).filter(|task| task.revision() == self.revision);
-        // A copy is compared up to the positions that it had at the beginning.
+        // A copy's poll carries no position, because a copy is compared up to the positions that it
+        // had when the verification started.
         if task.is_some_and(|task| task.spec().as_copy().is_some()) {
             return self.send(Verify::default()).await;
         }

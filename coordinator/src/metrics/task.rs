@@ -96,7 +96,8 @@ fn collect_tables(scrape: &mut Scrape, task: &str, tables: &[TableReport]) {
         let count = tables.iter().filter(|table| table.state == state).count();
         scrape.add(leader::TASK_TABLES, [task, state.as_str()], count);
     }
-    // Names with dots can collide, and Prometheus rejects a repeated series.
+    // Export each table name only once. Two tables can have the same `schema.table` text if their
+    // names contain dots, and Prometheus rejects a repeated series.
     let mut names = BTreeSet::new();
     let is_notable = |table: &&TableReport| table.snapshot.is_some() || !table.drift.is_empty();
     for table in tables.iter().filter(is_notable).filter(|table| names.insert(&table.name)) {

@@ -36,7 +36,8 @@ pub(crate) type DiskError = Box<dyn std::error::Error + Send + Sync>;
 /// A shared handle to an open file. The writer thread closes it after the last clone is dropped.
 #[derive(Clone)]
 pub(crate) struct Disk {
-    /// Declared before `jobs`, so that the writer thread holds the last reference.
+    /// The open database. This field is dropped before `jobs`, so that the writer thread holds the
+    /// last reference.
     database: Arc<Database>,
     jobs: mpsc::Sender<Job>,
     health: DiskHealth,
@@ -196,7 +197,7 @@ fn open_private(path: &Path) -> std::io::Result<File> {
         .truncate(false)
         .mode(MODE)
         .open(path)?;
-    // Earlier releases created the file under the umask.
+    // Restrict an existing file too, because earlier releases left its permissions to the umask.
     if let Err(error) = file.set_permissions(Permissions::from_mode(MODE)) {
         let file = path.display();
         tracing::warn!(%file, %error, "cannot make the file private; make this user its owner");

@@ -61,9 +61,9 @@ impl Handle {
         }
     }
 
-    /// Keeps this member from campaigning after a vote, for as long as an election takes on slow disks.
-    /// The voters' and the winner's commits can outlast the election timeout. The random part separates
-    /// competing candidates.
+    /// Keeps this member from campaigning after a vote, for as long as an election takes on slow
+    /// disks. The disk writes of the voters and the winner can outlast the election timeout. The
+    /// pause is random, so that competing candidates do not campaign at the same time.
     async fn let_election_finish(&self) {
         self.raft.runtime_config().elect(false);
         let commits = rand::random_range(4.0..9.0);

@@ -342,8 +342,9 @@ impl Handle {
         at_ms.is_some_and(|at_ms| age(at_ms) < self.contact_timeout())
     }
 
-    /// How long a member may be silent. openraft neither sends nor answers a heartbeat while it writes,
-    /// and the leader and a follower write one after the other.
+    /// Returns how long a member may be silent before it counts as unreachable. A slow disk extends
+    /// this time, because openraft neither sends nor answers a heartbeat while it writes, and the
+    /// leader and a follower write one after the other.
     pub(super) fn contact_timeout(&self) -> Duration {
         self.health_timeout + 3 * self.disk_delay()
     }

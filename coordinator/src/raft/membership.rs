@@ -141,8 +141,8 @@ impl Handle {
 impl Change<'_> {
     /// Registers a coordinator that has yet to start. Returns false if it is already registered.
     ///
-    /// The learner reserves the name and address. The process replaces it when it joins, so that no
-    /// member ID is ever given out twice.
+    /// It is added as a learner, which reserves its name and address. When the coordinator joins,
+    /// it replaces that learner under a new member ID, so that no ID is ever given out twice.
     pub(crate) async fn add(&self, member: Member) -> Result<bool, ChangeError> {
         let membership = self.handle.membership();
         match membership.nodes().filter(|(_, other)| other.name == member.name).last() {

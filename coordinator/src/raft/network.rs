@@ -27,8 +27,8 @@ use super::outage::Outage;
 use super::types::{Member, MemberId, TypeConfig};
 use crate::clock;
 
-/// A channel that is younger than this survives a failed request, because its TCP and TLS handshakes
-/// may take longer than one heartbeat.
+/// Minimum age at which a channel is replaced after a failed request. A younger channel is kept,
+/// because its TCP and TLS handshakes may take longer than one heartbeat.
 const REDIAL_INTERVAL: Duration = Duration::from_secs(1);
 /// The slowest transfer that timeouts allow for: 250 kB/s.
 const SLOW_LINK_BYTES_PER_MS: u64 = 250;

@@ -87,7 +87,8 @@ async fn interim_heartbeat(
     option: &RPCOption,
 ) -> AppendResult {
     let previous = heartbeat.prev_log_id;
-    // Most transfers finish during this pause, which leaves the heartbeat its usual timeout.
+    // Pause first, because most transfers finish during the pause and then need no heartbeat. The
+    // pause is short enough to leave the heartbeat its usual timeout.
     tokio::time::sleep(option.hard_ttl().saturating_sub(option.soft_ttl()) / 2).await;
     let (response, ()) = tokio::join!(
         connection.append(heartbeat, option.soft_ttl()),

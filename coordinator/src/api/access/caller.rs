@@ -28,7 +28,7 @@ impl CallerService for Service {
             role: bearer.token.role.to_string(),
             methods: permitted_methods(Some(bearer.token.role)).map(str::to_owned).collect(),
         };
-        // Only the leader knows that the token has not been revoked.
+        // Answer on the leader, because only the leader knows that the token has not been revoked.
         let handle = |_, _| async { Ok(caller) };
         at_leader(&self.0, Access::Read, request, handle, |channel, request| async move {
             CallerServiceClient::new(channel).get_caller(request).await

@@ -65,7 +65,8 @@ pub(crate) fn newest_issue_ms(leader: &Leader, member: &MemberName) -> Result<i6
     };
     let mut reports = leader.certificate_reports();
     let reported = reports.remove(member).map(|it| it.certificate);
-    // Without a report, the certificates of other members show how the cluster was set up.
+    // If the member has not reported its certificate, infer whether that certificate is shared from
+    // this coordinator's certificate and from those of members with the same role.
     let peers = reports.into_iter().filter(|(it, _)| discriminant(it) == discriminant(member));
     let mut samples = peers.map(|(_, report)| report.certificate).chain([own.certificate()]);
     let is_shared = match &reported {
@@ -79,6 +80,7 @@ pub(crate) fn newest_issue_ms(leader: &Leader, member: &MemberName) -> Result<i6
             "replace the CA instead: see docs/guides/tls.md",
         ));
     }
-    // The issuer's clock may have been ahead of this one.
+    // Use the certificate's issue time if it is in the future, because the issuer's clock may have
+    // been ahead of this coordinator's.
     Ok(clock::wall_ms().max(reported.map_or(0, |it| it.first_issued_ms)))
 }

@@ -1,4 +1,5 @@
-//! `EnrollmentService`: creates join tokens, exchanges them for member certificates, and renews those.
+//! `EnrollmentService`: creates join tokens, exchanges them for member certificates, and renews
+//! certificates.
 //!
 //! The leader signs, because only it knows which nodes are running. It reads the key files for each
 //! request, so they can be replaced without a restart.

@@ -83,10 +83,12 @@ async fn revoke(
     let issued_until_ms = certificate::newest_issue_ms(&leader, &member)?;
     let kind = CommandKind::RevokeMember { member: member.clone(), issued_until_ms };
     state.check_version(&kind).map_err(|rejection| error::rejected(&rejection))?;
-    // Held until the revocation is committed, so that a coordinator cannot join again before it.
+    // Hold the membership lock until the revocation is committed, so that the coordinator cannot
+    // rejoin in the meantime.
     let change = begin(&leader).await?;
     let was_member = is_member(leader.handle(), &member);
-    // A voter whose calls are refused would count against the quorum.
+    // Remove a coordinator from the Raft group first, because a voter whose calls are refused would
+    // count against the quorum.
     if let MemberName::Coordinator(name) = &member
         && was_member
         && state.outcome_of(&id).is_none()

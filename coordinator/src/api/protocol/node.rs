@@ -101,7 +101,8 @@ impl NodeService for Service {
                         leader.work_done(done).await.map_err(Status::from)
                     }
                     Ok(None) => break,
-                    // The session shares the connection, and reports its loss.
+                    // Do not log a lost connection here. The node's session uses the same
+                    // connection and logs the loss.
                     Err(status) if effective_code(&status) == Code::Unknown => break,
                     Err(status) => Err(status),
                 };

@@ -97,7 +97,8 @@ impl RaftService for Service {
         let supported = supported_version(request.metadata());
         let caller = Caller::of(&request);
         let JoinRequest { address, name } = request.into_inner();
-        // Under another name, a member would stay in the group after its revocation.
+        // Require the name in the certificate. A member that joined under another name would stay
+        // in the Raft group after its revocation.
         if let Caller::Member(peer) = caller
             && !peer.may_act_as(&name)
         {

@@ -33,7 +33,8 @@ pub(crate) async fn apply(
 ) -> Result<pb::ApplyDocumentsResponse, Status> {
     let batch_id = request_id(request.request_id)?;
     let parsed = validate::documents(request.text).await?;
-    // A single command is atomic, and proposing it also records a rejection in the audit log.
+    // Skip the trial run for a single document. One command is atomic, and proposing it also
+    // records a rejection in the audit log.
     let needs_trial = parsed.len() > 1;
     let steps =
         plan(Arc::unwrap_or_clone(leader.handle().state()), &batch_id, parsed, needs_trial)?;
@@ -87,7 +88,8 @@ pub(crate) async fn import(
     })
 }
 
-/// Builds the commands and, with `needs_trial`, tries them on `state`.
+/// Builds one command per document. With `needs_trial`, also applies the commands to `state`, a
+/// copy of the replicated state, and fails at the first rejection.
 fn plan(
     mut state: ClusterState,
     batch_id: &RequestId,

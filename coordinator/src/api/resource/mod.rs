@@ -1,4 +1,4 @@
-//! Calls about what tasks refer to, and about documents of any kind.
+//! Admin API handlers for alert channels, connections and secrets, and for documents of any kind.
 
 pub(super) mod alert;
 pub(super) mod connection;

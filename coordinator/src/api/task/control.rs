@@ -114,7 +114,7 @@ pub(crate) async fn rename(
 ) -> Result<pb::TaskResponse, Status> {
     let request_id = request_id(request.request_id)?;
     let name = parsed("new_name", &request.new_name)?;
-    // A retry no longer finds the old name.
+    // If this is a retry of a rename that has succeeded, look the task up by its new name.
     let is_done = matches!(leader.handle().state().outcome_of(&request_id), Some(Ok(_)));
     let (id, object) = resolve(&leader, if is_done { &request.new_name } else { &request.name })?;
     let kind = CommandKind::RenameTask { task: id.clone(), name };

@@ -94,7 +94,8 @@ pub(crate) async fn step(
     })
 }
 
-/// Waits briefly until the task's shards follow its held topics.
+/// Waits up to `RESTART_TIMEOUT` until all of the task's running shards have restarted with the
+/// current set of paused and cut-over topics.
 async fn wait_for_restart(leader: &Leader, id: &TaskId) -> Result<(), Status> {
     let deadline = Instant::now() + RESTART_TIMEOUT;
     while let Some(task) = leader.handle().state().task(id)

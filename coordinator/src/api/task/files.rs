@@ -28,7 +28,8 @@ fn declared(state: &ClusterState, task: pb::DeclaredTask) -> Result<DeclaredTask
     keep_earlier_replication_default(state, &mut spec);
     let spec = Arc::new(spec);
     Ok(DeclaredTask {
-        // Applying the document reports a secret that cannot be restored.
+        // If a redacted secret cannot be restored, keep the spec as it is. The error is reported
+        // when the document is applied.
         spec: state.with_restored_secrets(&spec).unwrap_or(spec),
         location: task.location,
         error: optional("error", task.error)?,

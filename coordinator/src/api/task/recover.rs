@@ -103,8 +103,8 @@ async fn reposition(
         leader.run_order(order(dry_run)).await.map_err(|it| work_failed(object, it))
     };
 
-    // Start with a dry run. Most failed tasks still have their slot, and only a dry run leaves their
-    // producer alone.
+    // Start an automatic recovery with a dry run, which does not fence the task's Kafka producer.
+    // Most failed tasks still have their slot and need no recovery.
     if mode == Mode::Automatic {
         run(true).await?;
     }

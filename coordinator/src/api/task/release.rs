@@ -25,7 +25,8 @@ pub(crate) async fn count_backlog(
     let state = wait_until_stopped(&leader, &id).await;
     let task = postgres_task(&state, &id, &object)?;
     let stopped = StoppedTask::new(&leader, task, &object, "count")?;
-    // A rewind does not update the checkpoint, so the slot's own position applies after one.
+    // After a rewind, send 0 so that the node uses the slot's own position. A rewind does not
+    // update the checkpoint.
     let durable_lsn = match task.shards().find_map(|(_, shard)| shard.checkpoint()) {
         Some(checkpoint) if !task.is_rewound() => checkpoint.lsn.0,
         _ => 0,

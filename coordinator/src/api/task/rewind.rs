@@ -38,7 +38,7 @@ pub(crate) async fn rewind(
     if request.places.is_empty() || !request.places.iter().all(|it| idle.contains(&it.topic)) {
         return rewind_stopped(leader, request).await;
     }
-    // The task must be resumed even if the client disconnects.
+    // Rewind in a spawned future, so that the task is resumed even if the client disconnects.
     let rewound = tokio::spawn(rewind_between_pause_and_resume(
         leader,
         request,

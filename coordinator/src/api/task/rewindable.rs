@@ -26,7 +26,8 @@ pub(crate) fn is_owned(task: &Task) -> bool {
 }
 
 pub(crate) fn should_stop(task: &Task) -> bool {
-    // A start ends in this phase if its precheck finds that source data has been lost.
+    // `PrecheckFailed` counts as stopped, because a start ends in that phase if its precheck finds
+    // that source data has been lost.
     let precheck_failed = settled_phase(task) == Phase::PrecheckFailed;
     task.desired() == Desired::Paused || task.failure().is_some() || precheck_failed
 }

@@ -26,7 +26,8 @@ struct TableRequest {
 }
 
 impl TableRequest {
-    /// A copy has no tables, so a dismissal applies to the records that its target has rejected.
+    /// Whether this request dismisses the records that a copy's target has rejected. A copy has no
+    /// tables, so that is the only dismissal that applies to it.
     fn dismisses_rejected_records(&self, task: &Task) -> bool {
         let is_dismissal = matches!(self.work, TableWork::Repair) && self.cancel;
         is_dismissal && self.tables.is_empty() && task.spec().as_copy().is_some()
@@ -112,7 +113,8 @@ fn select(
         .map_err(|it| error::rejected(&it))?;
     match task.check_table_request(work, cancel) {
         Ok(()) => with_term(leader, |term| check_owner(&term.observed, task, feature))??,
-        // The state machine refuses it too, and writes the refusal to the audit log.
+        // Let the request through, so that the state machine refuses it and writes the refusal to
+        // the audit log.
         Err(_) if names.is_empty() => {}
         Err(rejection) => return Err(error::rejected(&rejection)),
     }

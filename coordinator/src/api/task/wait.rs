@@ -15,7 +15,7 @@ use crate::api::context::{read, resolve, view_task};
 use crate::error;
 use crate::leader::Leader;
 
-/// The time between updates while the same thing is pending.
+/// Interval between progress updates while their `pending` text stays the same.
 const UPDATE_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) type Updates = BoxStream<'static, Result<WaitTaskResponse, Status>>;
@@ -32,7 +32,8 @@ pub(crate) async fn run(leader: Leader, request: WaitTaskRequest) -> Result<Upda
     Ok(updates)
 }
 
-/// Reports to the client of a call about one task. Its methods fail once the client has left.
+/// Streams progress updates about one task to a client. Waiting and reporting fail once the client
+/// has disconnected.
 pub(super) struct Progress {
     pub(super) leader: Leader,
     pub(super) task: TaskId,
@@ -43,7 +44,8 @@ pub(super) struct Progress {
 impl Progress {
     pub(super) fn new(leader: Leader, name: &str) -> Result<(Self, Updates), Status> {
         let (task, object) = resolve(&leader, name)?;
-        // An update lists every table, so a slow client holds back the next one.
+        // Buffer only one update, because each lists every table. A slow client delays the next
+        // update.
         let (sender, receiver) = mpsc::channel(1);
         Ok((Self { leader, task, object, sender }, Box::pin(ReceiverStream::new(receiver))))
     }

@@ -26,7 +26,8 @@ pub(crate) trait Order {
     /// Wraps the order for the work stream.
     fn into_work(self) -> Work;
 
-    /// Returns `None` if the outcome belongs to another type of order.
+    /// Extracts this order's response. Returns `None` if the outcome belongs to another type of
+    /// order.
     fn response(outcome: Outcome) -> Option<Self::Response>;
 }
 

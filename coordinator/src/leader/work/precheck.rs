@@ -1,4 +1,5 @@
-//! Builds precheck orders, and completes their reports with what only the coordinators know.
+//! Builds precheck orders, and applies the cluster ID check and the task's waivers to their
+//! reports.
 
 use std::sync::Arc;
 
@@ -15,8 +16,9 @@ use crate::leader::neighbours::{neighbours, slot_owners};
 use crate::leader::observation::wire_hint;
 use crate::leader::{Leader, cluster_id_check};
 
-/// Builds the order that checks `spec`, which nodes receive as `for_node`, as the next revision of
-/// `task`. Without a task, the spec is identified by its name.
+/// Builds the order that prechecks `spec` as the next revision of `task`. `for_node` is the same
+/// spec with its connections and secrets resolved. If `task` is `None`, the spec's name
+/// distinguishes it from the other tasks.
 pub(super) fn precheck_order(
     state: &ClusterState,
     task: Option<&Task>,

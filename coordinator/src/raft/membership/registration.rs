@@ -60,9 +60,9 @@ async fn answers_as(dialer: &Dialer, address: &str, cluster: &ClusterId, id: Mem
 }
 
 impl Handle {
-    /// Keeps `address` registered. Returns the reason to stop once this coordinator was removed or
-    /// revoked, or the address belongs to another one. `seeds` are addresses to try besides the
-    /// known members.
+    /// Keeps `address` registered with the leader. Returns the reason to stop once this coordinator
+    /// was removed or revoked, or the address belongs to another coordinator. `seeds` are addresses
+    /// to try besides the known members.
     pub(crate) async fn stay_registered(&self, address: &str, seeds: &[&String]) -> Fault {
         let Identity { id, name, cluster } = &*self.identity;
         let fault =

@@ -152,10 +152,10 @@ impl Handle {
     /// Moves on to the term after `term`, and starts an election if `campaign` is set. Does nothing
     /// if this coordinator has already voted in a later term.
     ///
-    /// An openraft voter ignores candidates for one election timeout after a heartbeat, unless it has
-    /// seen a later term. The only way to show it one is a message, so this delivers an
-    /// `AppendEntries` request that has no sender and matches no log. Raft allows a member to raise
-    /// its term at any time.
+    /// An openraft voter ignores candidates for one election timeout after a heartbeat, unless it
+    /// has seen a later term. It learns of a term only from a message, so this function passes the
+    /// local Raft instance an `AppendEntries` request for the next term that has no sender and
+    /// matches no log. Raft allows a member to raise its term at any time.
     pub(crate) async fn end_term(
         &self,
         term: u64,

@@ -40,7 +40,7 @@ pub(super) struct Step {
     pub(super) stage: Stage,
     pub(super) activity: String,
     pub(super) obstacles: Vec<Fault>,
-    /// Topics and their new hold.
+    /// The topics whose hold this step changes, and their new hold. A hold of `None` resumes them.
     pub(super) change: Option<(BTreeSet<String>, Option<TopicHold>)>,
 }
 
