@@ -25,11 +25,11 @@ pub const HEADER_BYTES: usize = 61;
 /// The positions of the header's fields.
 mod field {
     pub(super) const BASE_OFFSET: usize = 0;
-    /// Counts the bytes from the next field on.
+    /// The batch length, which counts the bytes after this field.
     pub(super) const LENGTH: usize = 8;
     pub(super) const LEADER_EPOCH: usize = 12;
     pub(super) const MAGIC: usize = 16;
-    /// Covers the bytes from the next field on.
+    /// The CRC-32C of the bytes after this field.
     pub(super) const CRC: usize = 17;
     pub(super) const ATTRIBUTES: usize = 21;
     pub(super) const LAST_OFFSET_DELTA: usize = 23;
@@ -47,7 +47,8 @@ const LOG_APPEND_TIME: u16 = 0x08;
 const TRANSACTIONAL: u16 = 0x10;
 const CONTROL: u16 = 0x20;
 
-/// Why a batch cannot be read or built. Each message continues "the batch".
+/// Why a batch cannot be read or built. Each message completes a sentence that begins with "the
+/// batch".
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BatchError {
     /// Message format 0 or 1, of Kafka before 0.11.
@@ -200,7 +201,8 @@ impl RecordBatch {
     }
 }
 
-/// A batch that lacks only its producer's fields.
+/// A batch that is ready to produce, except for its producer ID, epoch, sequence number and
+/// checksum.
 #[derive(Clone, Debug)]
 pub struct OutgoingBatch(Vec<u8>);
 

@@ -10,7 +10,7 @@ pub struct WantedKey {
 }
 
 impl WantedKey {
-    /// `text` is a whole key, or the value of one column of a JSON key.
+    /// Parses `text`, which is either a whole key or the value of one column of a JSON key.
     #[must_use]
     pub fn new(text: &str) -> Self {
         Self { text: text.to_owned(), json: serde_json::from_str(text).ok() }

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A record with the attributes that order and limit it.
+/// A record with the fields that determine its order, and with its size.
 #[derive(Debug)]
 pub struct Entry<T> {
     /// The caller's index for the partition.

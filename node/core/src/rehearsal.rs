@@ -16,7 +16,8 @@ const LAG_MAX_MS: i64 = 20_000;
 /// A record, with hashes in place of its contents.
 #[derive(Clone, Debug, Default)]
 pub struct Sample {
-    /// Identifies the topic in production, also for a record of the rehearsal.
+    /// The index of the production topic. A rehearsal record has the index of the corresponding
+    /// production topic.
     pub topic: usize,
     /// The record's partition.
     pub partition: u32,
@@ -24,11 +25,12 @@ pub struct Sample {
     pub offset: i64,
     /// The record's timestamp.
     pub timestamp: i64,
-    /// Its partition in production's topic. `None` if the tools may choose any.
+    /// The partition that the record would have in the production topic, or `None` if any partition
+    /// is acceptable.
     pub placement: Option<u32>,
     /// The LSN of its change, if the record names one.
     pub lsn: Option<u64>,
-    /// The end of the commit before that change.
+    /// The end LSN of the commit that precedes the record's change.
     pub previous_commit: Option<u64>,
     /// The hash of the key.
     pub key: u64,
@@ -36,7 +38,8 @@ pub struct Sample {
     pub headers: u64,
     /// The hash of the value. `None` for a tombstone.
     pub value: Option<u64>,
-    /// Whether it was written some time before the sides were read.
+    /// Whether the record is settled, meaning that it was written some time before the topics were
+    /// read.
     pub is_settled: bool,
 }
 
@@ -46,13 +49,13 @@ pub struct Sample {
 pub enum DifferenceKind {
     /// Only production has the change.
     Missing,
-    /// Only the rehearsal has it.
+    /// Only the rehearsal has the change.
     Extra,
     /// Production and the rehearsal have the change in different topics.
     Topic,
     /// Production and the rehearsal have the change in different partitions.
     Partition,
-    /// The key has other bytes.
+    /// The keys differ.
     Key,
     /// The headers differ.
     Headers,
@@ -74,11 +77,12 @@ pub struct Difference {
 /// The result of [`compare`].
 #[derive(Clone, Debug, Default)]
 pub struct Outcome {
-    /// The number of pairs.
+    /// The number of pairs, each of a production record and a rehearsal record of the same change.
     pub common: u64,
     /// The number of pairs without a difference.
     pub equal: u64,
-    /// The records that precede or follow the pairs.
+    /// The number of unpaired records that do not count as differences, for example because they
+    /// precede or follow all pairs.
     pub uncompared: u64,
     /// The differences.
     pub differences: Vec<Difference>,
@@ -88,7 +92,7 @@ pub struct Outcome {
     pub overdue_topics: BTreeSet<usize>,
 }
 
-/// Samples that are ordered among each other.
+/// A group of samples whose positions can be compared with each other.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 enum Sequence {
     /// All samples that have an LSN, in the order of their commits.
@@ -100,7 +104,8 @@ enum Sequence {
 /// What two samples must have in common to form a pair.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Criterion {
-    /// Key and value, which no other sample has. Only such a pair locates samples without an LSN.
+    /// The key and the value, if no other sample of either side has the same combination. For
+    /// samples without an LSN, only these pairs determine the `Extent`.
     Unique,
     Content,
     Value,
@@ -113,7 +118,8 @@ impl Criterion {
         [Self::Unique, Self::Content, Self::Value, Self::Key, Self::Lsn];
 }
 
-/// Where a sample's counterpart must be: at the same LSN, or without one, in the same topic.
+/// Where a sample's counterpart must be: at the same LSN or, if the sample has no LSN, in the same
+/// topic.
 #[derive(PartialEq, Eq, Hash)]
 enum Scope {
     Lsn(Lsn),
@@ -137,7 +143,8 @@ struct Pair {
 }
 
 impl Sample {
-    /// Returns `None` if the sample lacks what `criterion` compares.
+    /// Returns the parts of the sample that `criterion` compares, or `None` if the sample lacks one
+    /// of them.
     fn signature(&self, criterion: Criterion) -> Option<Signature> {
         let scope = match self.lsn {
             Some(lsn) => Scope::Lsn(Lsn(lsn)),

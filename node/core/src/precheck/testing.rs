@@ -28,7 +28,8 @@ pub(crate) enum Outcome {
     Overridable,
 }
 
-/// Asserts the items of changed inputs, and keeps their text.
+/// Runs the precheck on modified inputs, asserts the outcomes of its items, and collects their text
+/// for `wording.txt`.
 #[derive(Default)]
 pub(crate) struct Checker<P> {
     wording: RefCell<Vec<String>>,

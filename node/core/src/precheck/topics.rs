@@ -9,8 +9,8 @@ use tidewire_shared::{Remedy, counted};
 use super::{Finding, combined, lines, listed};
 use crate::facts::{OtherTask, PartitionHealth};
 
-/// The remedy for a collision. It does not suggest deleting the other task, which would lose the changes that it
-/// has not delivered.
+/// The remedy if another task writes to the same topics. It does not suggest deleting the other
+/// task, which would lose the changes that it has not delivered.
 pub(crate) const RENAME_REMEDY: &str = "if this is that task under a new name, keep its position with \
     `tidewire task rename OLD_NAME <task>`";
 
@@ -56,7 +56,8 @@ fn shared_topics(ours: &BTreeSet<&str>, other_task: &OtherTask) -> Vec<String> {
         other_task.topics.iter().partition(|topic| NamePattern::is_topic_pattern(topic));
     let exact: BTreeSet<&str> = exact.into_iter().map(String::as_str).collect();
     let globs: Vec<_> = globs.into_iter().map(|it| NamePattern::parse_topic(it)).collect();
-    // The other task stops at a name for which its expression fails, and must not stop this one.
+    // A pattern that fails to evaluate counts as no match. That error stops the other task, and
+    // must not stop the task that is being checked.
     let shared = ours.iter().filter(|topic| {
         exact.contains(*topic) || globs.iter().any(|it| it.matches(topic) == Ok(true))
     });

@@ -16,7 +16,8 @@ pub struct BatchBuilder {
 }
 
 impl BatchBuilder {
-    /// Begins a batch that grows to `max_bytes` before compression, or to its first record.
+    /// Creates an empty batch that holds up to `max_bytes` before compression. The first record is
+    /// accepted even if it exceeds that limit.
     #[must_use]
     pub fn new(max_bytes: usize) -> Self {
         Self {

@@ -9,13 +9,14 @@ use tidewire_shared::spec::Compression;
 
 use super::BatchError;
 
-/// Bounds decompression. It leaves room for the largest record that a task may write.
+/// The maximum size of a decompressed body. It leaves room for the largest record that a task may
+/// write.
 pub(super) const MAX_BODY_BYTES: usize = 272 << 20;
 
 /// The start of each member of a gzip stream.
 const GZIP_MAGIC: &[u8] = b"\x1f\x8b";
-/// The Java client writes Snappy in blocks, after this text and two version numbers. librdkafka writes a
-/// single block without framing.
+/// The start of the Java client's Snappy framing, which continues with two version numbers and the
+/// blocks. librdkafka writes a single block without framing.
 const SNAPPY_JAVA_MAGIC: &[u8] = b"\x82SNAPPY\0";
 const SNAPPY_JAVA_HEADER_BYTES: usize = 16;
 
@@ -56,7 +57,7 @@ impl From<Codec> for Compression {
 }
 
 impl Codec {
-    /// Returns the codec that a task's setting names, if it names one.
+    /// Converts a task's `compression` setting to a codec. Returns `None` for `keep`.
     #[must_use]
     pub fn named(compression: Compression) -> Option<Self> {
         match compression {
@@ -76,7 +77,8 @@ impl Codec {
             Self::Gzip => gzip(body, effort, out),
             Self::Snappy => out.write_all(&snap::raw::Encoder::new().compress_vec(body)?),
             Self::Lz4 => {
-                // Brokers and consumers allocate one block for each batch that they read.
+                // Use small blocks, because brokers and consumers allocate a whole block for each
+                // batch that they read.
                 let frame = FrameInfo::new().block_size(BlockSize::Max64KB);
                 let mut encoder = FrameEncoder::with_frame_info(frame, out);
                 encoder.write_all(body)?;

@@ -20,13 +20,14 @@ pub struct AbortedTransaction {
 /// Filters the batches of one partition in one fetch response.
 #[derive(Debug)]
 pub struct CommittedFilter {
-    /// Transactions that have not begun yet, the earliest last.
+    /// The aborted transactions that begin after the batches seen so far, in descending order of
+    /// their first offset.
     upcoming: Vec<AbortedTransaction>,
     aborting_producers: BTreeSet<i64>,
 }
 
 impl CommittedFilter {
-    /// Creates a filter from the response's list, which may have any order.
+    /// Creates a filter from the aborted transactions of a fetch response, in any order.
     #[must_use]
     pub fn new(mut aborted: Vec<AbortedTransaction>) -> Self {
         aborted.sort_by_key(|it| Reverse(it.first_offset));

@@ -23,7 +23,7 @@ pub struct BatchRecord<'a> {
     pub timestamp: i64,
     /// The key. A null key differs from an empty one.
     pub key: Option<&'a [u8]>,
-    /// `None` is a tombstone.
+    /// The value, or `None` for a tombstone.
     pub value: Option<&'a [u8]>,
     /// The headers.
     pub headers: RecordHeaders<'a>,
@@ -104,7 +104,7 @@ fn header<'a>(rest: &mut &'a [u8]) -> Option<Header<'a>> {
     Some((nullable(rest)??, nullable(rest)?))
 }
 
-/// Reads bytes after their length. A negative length is null.
+/// Reads a byte string with a varint length prefix. A negative length means null.
 fn nullable<'a>(rest: &mut &'a [u8]) -> Option<Option<&'a [u8]>> {
     let Ok(length) = usize::try_from(varint(rest)?) else { return Some(None) };
     rest.split_off(..length).map(Some)
