@@ -47,14 +47,14 @@ pub struct Settings {
     brokers: String,
     compression: Compression,
     record_bytes: u64,
-    /// `batch.size` unless the task sets it.
+    /// The `batch.size` to use if the task does not set that property.
     default_batch_bytes: u64,
     /// Upper bound of `batch.size`, whatever the task sets.
     max_batch_bytes: u64,
     properties: BTreeMap<String, String>,
     security: Secrets,
     sasl: Option<Sasl>,
-    /// The name under which ACLs know the user, if the login reveals it.
+    /// The user's ACL principal, if it can be derived from the login settings.
     principal: Option<String>,
     /// Where the clients with these settings record that a quota has throttled them.
     pub throttling: Throttling,
@@ -172,7 +172,7 @@ impl Settings {
         matches!(self.sasl, Some(Sasl::Token(_) | Sasl::Kerberos(_)))
     }
 
-    /// Returns the login, if the listener needs one.
+    /// Returns the SASL settings, if SASL is configured.
     #[must_use]
     pub fn sasl(&self) -> Option<&Sasl> {
         self.sasl.as_ref()
@@ -190,7 +190,8 @@ impl Settings {
         TlsSettings::of(&self.security)
     }
 
-    /// Returns a property if the task sets it. Creating a librdkafka client reports an invalid value.
+    /// Returns a property that the task sets, or `None` if it is unset or cannot be parsed. An
+    /// invalid value is reported when a librdkafka client is created.
     #[must_use]
     pub fn property<T: FromStr>(&self, key: &str) -> Option<T> {
         self.properties.get(key)?.parse().ok()

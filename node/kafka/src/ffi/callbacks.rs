@@ -31,7 +31,8 @@ pub(super) struct CallbackState {
     throttling: Throttling,
     pub(super) requests: RequestTracker,
     pub(super) connections: Mutex<Connections>,
-    /// Offset of the last delivered marked record, or -1 if there is none.
+    /// The offset of the last delivered record that was produced with `marked` set, or -1 if there
+    /// is none.
     pub(super) marked_offset: AtomicI64,
     /// The offsets of delivered records that have a tag, in the order of their reports.
     pub(super) acknowledged: Mutex<Vec<(usize, Range<i64>)>>,

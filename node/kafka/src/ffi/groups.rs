@@ -10,14 +10,15 @@ use super::request::{Options, Owned, Queue, admin_request_with_options, error_of
 use super::{array, c_string, code_error, millis, sys, text_from, text_of};
 use crate::fault::KafkaError;
 
-/// librdkafka's own timeout for requests to a group coordinator, the longest that it accepts.
+/// The timeout that librdkafka gets for requests to a group coordinator. It is the longest that
+/// librdkafka accepts.
 ///
 /// If it expires while the coordinator is down, librdkafka 2.12 keeps the request, and aborts the
 /// process when the coordinator returns. Callers use their own timeout instead, and must drop the
 /// client after an error.
 const COORDINATOR_TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// The name of a group, and its description or the reason why it has none.
+/// The name of a group, with its description or the error from describing it.
 type GroupState = (String, Result<ClassicGroup, KafkaError>);
 
 /// A group as the classic protocol describes it.

@@ -83,7 +83,8 @@ impl Error {
     }
 }
 
-/// The objects of one request. Each is null until it has been created.
+/// The libkrb5 handles of one ticket request, which are freed on drop. Each handle is null until it
+/// has been created.
 #[derive(Default)]
 struct Request {
     context: Handle,

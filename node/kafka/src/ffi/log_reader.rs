@@ -37,7 +37,8 @@ impl PartitionReader {
         Err(code_error(unsafe { sys::rd_kafka_last_error() }))
     }
 
-    /// Returns the next message, or `None` if `timeout` expires. It must not outlive the client.
+    /// Returns the next message, or `None` if `timeout` expires. The message must not outlive the
+    /// client.
     pub(crate) fn next(&self, timeout: Duration) -> Option<Message> {
         // SAFETY: the topic is live and was started.
         let message =

@@ -21,7 +21,8 @@ pub(crate) enum Login {
 }
 
 impl Login {
-    /// Runs at the start of each of the client's threads.
+    /// Selects the client's Kerberos ticket cache, if any, for the current thread. Runs at the
+    /// start of each of the client's threads.
     pub(super) fn enter_thread(&self) {
         #[cfg(feature = "kerberos")]
         if let Self::TicketCache(name) = self {

@@ -134,7 +134,7 @@ fn bytes<'a>(start: *mut c_void, length: usize) -> Option<&'a [u8]> {
 /// The unmodified headers of a consumed record, in order. They are parsed on first access.
 #[derive(Clone, Copy, Debug)]
 pub struct HeaderList<'a> {
-    /// The message of librdkafka, if the record is not part of a whole batch.
+    /// The librdkafka message that holds the headers, or `None` if they are in `encoded`.
     message: Option<&'a Message>,
     encoded: RecordHeaders<'a>,
 }

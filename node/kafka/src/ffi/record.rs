@@ -11,7 +11,7 @@ pub struct Record<'a> {
     pub partition: u32,
     /// The key. A null key differs from an empty one.
     pub key: Option<&'a [u8]>,
-    /// `None` is a tombstone.
+    /// The value, or `None` for a tombstone.
     pub value: Option<&'a [u8]>,
     /// The headers, in order.
     pub headers: Headers<'a>,
@@ -47,8 +47,8 @@ pub enum Headers<'a> {
 }
 
 impl Headers<'_> {
-    /// Estimates the memory that librdkafka allocates for pairs. Consumed headers count as zero,
-    /// because parsing them is slow.
+    /// Estimates the memory that librdkafka allocates for `Pairs`. The headers of a consumed record
+    /// count as zero, because parsing them is slow.
     pub(crate) fn memory(&self) -> u64 {
         const LIST_BYTES: usize = 112;
         const HEADER_BYTES: usize = 56;

@@ -32,7 +32,8 @@ pub(super) struct RequestTracker {
     end_requests: AtomicU32,
     metadata_requests: AtomicU64,
     unanswered_group_requests: AtomicU64,
-    /// Keyed by broker thread, because broker IDs are initially unknown and can change.
+    /// The request state of each broker. The key is the broker's thread, because broker IDs are
+    /// initially unknown and can change.
     brokers: Mutex<HashMap<ThreadId, Broker>>,
 }
 
@@ -45,7 +46,8 @@ struct Broker {
     /// later.
     awaited_since: Option<Instant>,
     last_response: Option<Instant>,
-    /// The shortest response time of a request that had no later one in flight.
+    /// The shortest response time so far. A response is measured only if no other request is in
+    /// flight.
     round_trip: Option<Duration>,
     /// The kernel's round-trip time when the latest Metadata request was sent.
     tcp_round_trip: Option<Duration>,

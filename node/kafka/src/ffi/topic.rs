@@ -46,7 +46,7 @@ impl TopicOptions {
 #[derive(Debug)]
 pub(crate) struct Topic {
     native: NonNull<sys::rd_kafka_topic_t>,
-    /// Held so that the handle outlives its topics.
+    /// Keeps the client alive until this topic handle is destroyed.
     pub(super) client: Arc<Client>,
 }
 

@@ -27,7 +27,8 @@ pub fn catalog_key(shard: &str, table: TableOid) -> String {
     format!("{shard}{SEPARATOR}{table}")
 }
 
-/// Returns the key of the position, if `key` is that of a catalog record.
+/// Returns the position key of the shard to which the catalog record `key` belongs, or `None` for
+/// any other kind of key.
 pub(super) fn shard_of(key: &str) -> Option<&str> {
     key.split_once(SEPARATOR).map(|(shard, _)| shard)
 }
@@ -42,7 +43,8 @@ pub fn add_catalog_range(ranges: &mut Vec<OffsetRange>, start: i64) {
     }
 }
 
-/// Ends the range that reaches up to the position record at `offset`.
+/// Sets the end of any open range to `offset`, the offset of the position record. An open range has
+/// the end 0.
 pub fn close_catalog_ranges(ranges: &mut [OffsetRange], offset: i64) {
     ranges.iter_mut().filter(|range| range.end == 0).for_each(|range| range.end = offset);
 }

@@ -36,7 +36,8 @@ use crate::topics::KafkaAdmin;
 /// Default partition count of the positions topic.
 pub const PARTITIONS: u32 = 64;
 
-/// The key prefix of the record that names the topics of a deleted shard. The shard's position key follows it.
+/// The key prefix of the record that lists the topics of a deleted shard. The rest of the key is
+/// the shard's position key.
 pub const FORMER_PREFIX: &str = "former/";
 /// Longest useful timeout for [`Positions::read`]. Another shard's transaction ends within the
 /// transaction timeout, and brokers check for expired transactions every 10 seconds.

@@ -42,7 +42,8 @@ impl Positions {
     ) -> Result<Vec<ScannedPosition>, Fault> {
         let client = &client(&self.settings, isolation)?;
 
-        // If another task has just created the topic, a busy broker can take many seconds to lead it.
+        // Wait for the partition leaders. If another task has just created the topic, a busy broker
+        // can take many seconds to become a leader.
         let topics = KafkaAdmin::new(&self.settings)?.waiting_for_leaders();
         let requested: Vec<_> = partitions.iter().map(|partition| (TOPIC, *partition)).collect();
         let offsets = |at| -> Result<Vec<i64>, Fault> {

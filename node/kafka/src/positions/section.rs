@@ -32,12 +32,13 @@ pub struct Section {
     /// The keys whose last record cannot be decoded.
     undecodable: BTreeSet<String>,
     reader: Option<Arc<Client>>,
-    /// Absent at first and after an error.
+    /// The producer, which is created by the first write and dropped after an error.
     producer: Option<PlainProducer>,
 }
 
 impl Positions {
-    /// Returns the section that holds offset maps. Its partition is the last that is assigned to a shard.
+    /// Returns the section that holds offset maps. By default it uses the last partition, which
+    /// shards are assigned only after all other partitions.
     #[must_use]
     pub fn maps(&self) -> Section {
         self.section(PARTITIONS - 1)
@@ -49,7 +50,7 @@ impl Positions {
         Section { read_limits: SMALL_RECORD_LIMITS, ..self.section(PARTITIONS - 2) }
     }
 
-    /// Returns the section in which each `tidewire run` shows that it is alive.
+    /// Returns the section to which each `tidewire run` process writes its heartbeats.
     #[must_use]
     pub fn heartbeats(&self) -> Section {
         self.section(PARTITIONS - 3)

@@ -1,5 +1,5 @@
 //! Gathers precheck facts about the source and target of a copy task. Requests are batched, so a
-//! thousand topics need about as many as one.
+//! thousand topics need about as many requests as a single topic.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::thread;
@@ -82,7 +82,7 @@ fn panicked() -> Fault {
 struct Source {
     facts: EndpointFacts,
     listed: Result<Vec<SourceTopic>, Fault>,
-    /// Fetched only if the task synchronizes ACLs.
+    /// The source's ACLs, which are fetched only if the task synchronizes ACLs.
     acls: Result<Vec<Acl>, Fault>,
     groups: Result<Vec<String>, Fault>,
 }

@@ -22,7 +22,8 @@ impl Destination {
         Self { name: name.to_owned(), compression, topic: None }
     }
 
-    /// Returns the topic handle, creating it on first use. `compression` then overrides the topic's codec.
+    /// Returns the topic handle, creating it on first use. `compression` overrides the topic's
+    /// codec, but only in the call that creates the handle.
     ///
     /// # Errors
     ///

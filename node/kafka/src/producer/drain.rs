@@ -80,7 +80,8 @@ impl Drain {
         client.queued_bytes() < before.max(1)
     }
 
-    /// Whether a partition may have a second batch, which would have to wait for the first.
+    /// Whether a flush could make librdkafka busy-poll. That happens if a partition has a second
+    /// batch, which must wait until the first batch is acknowledged.
     fn may_spin(&self, queued_bytes: u64) -> bool {
         queued_bytes.min(self.largest) >= self.batch_bytes
     }

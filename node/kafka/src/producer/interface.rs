@@ -29,7 +29,8 @@ pub struct EndReport {
     /// The result of the commit or abort. If it is `Ok` but `clean` is false, the transaction ended
     /// as requested but the producer must be dropped.
     pub outcome: Result<(), Fault>,
-    /// EndTxn requests sent since the transaction began. The batch path does not count refused ones.
+    /// The number of EndTxn requests sent since the transaction began. The batch path does not
+    /// count requests that the broker refused.
     pub end_requests: u32,
 }
 
@@ -40,7 +41,7 @@ pub struct Batch {
     pub partition: u32,
     /// The encoded records.
     pub records: OutgoingBatch,
-    /// A number under which [`QueueStatus::take_acknowledged`] reports their offsets.
+    /// A number under which [`QueueStatus::take_acknowledged`] reports the records' offsets.
     pub tag: usize,
 }
 
@@ -168,8 +169,8 @@ pub trait Transactional: Debug + Send + Sync {
         self.enqueue(topic, &record(partition, key, Some(value), &[]), true)
     }
 
-    /// Returns the offset of the last acknowledged marked record. After a commit, that is the last
-    /// one sent.
+    /// Returns the offset of the last acknowledged record that was sent with `send_marked`. After a
+    /// commit, all such records have been acknowledged.
     fn marked_offset(&self) -> Option<i64>;
 
     /// Queues a record, as [`Self::send_record`] or [`Self::send_marked`] does.

@@ -76,7 +76,8 @@ impl Queue {
         true
     }
 
-    /// Queues a copy of a record. The client remembers the delivered offset of a `marked` one.
+    /// Queues a copy of a record. If `marked` is set, the client stores the record's offset on
+    /// delivery.
     pub(super) fn send(
         &mut self,
         topic: usize,

@@ -14,7 +14,8 @@ use super::{kerberos, token};
 use crate::ffi::{Client, Login};
 use crate::side::Side;
 
-/// How often a client checks for a newer credential. The cache decides when one is requested.
+/// How often a client checks the cache for a newer credential. The cache decides when to request a
+/// new credential from its issuer.
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Obtains the first credential and then calls `create`, so that a failure is reported as an error of the

@@ -41,7 +41,8 @@ pub struct Consumer {
     error: Option<Fault>,
     /// The next unused slot number.
     next_slot: usize,
-    /// Present in a consumer [for copying](Self::for_copying).
+    /// The leader epochs and refused fetches of the partitions. Only a consumer
+    /// [for copying](Self::for_copying) tracks them.
     watch: Option<PartitionWatch>,
 }
 

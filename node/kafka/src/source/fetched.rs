@@ -70,7 +70,7 @@ pub struct SourceRecord<'a> {
     pub timestamp: Timestamp,
     /// The key. A null key differs from an empty one.
     pub key: Option<&'a [u8]>,
-    /// `None` is a tombstone.
+    /// The value, or `None` for a tombstone.
     pub value: Option<&'a [u8]>,
     /// The record's headers.
     pub headers: HeaderList<'a>,

@@ -11,7 +11,7 @@ use crate::topics::{KafkaAdmin, OffsetSpec};
 
 const METADATA_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Some offsets of a partition.
+/// A range of offsets in one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PartitionRange {
     /// The topic.
@@ -23,7 +23,7 @@ pub struct PartitionRange {
 }
 
 impl PartitionRange {
-    /// Returns the part from `offset` on.
+    /// Returns this range without the offsets below `offset`.
     #[must_use]
     pub fn from(&self, offset: i64) -> Self {
         Self { offsets: offset.max(self.offsets.start)..self.offsets.end, ..self.clone() }

@@ -85,7 +85,8 @@ impl Slots {
         }
     }
 
-    /// Removes a slot, unless its partition has since been given another.
+    /// Unassigns a slot and returns its topic and partition. Returns `None` if the partition no
+    /// longer has this slot.
     pub(super) fn remove(&mut self, slot: usize) -> Option<(&Topic, i32)> {
         let Slot { topic, partition } = *self.slots.get(&slot)?;
         let entry = self.topics.get_mut(topic)?;

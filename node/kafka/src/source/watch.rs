@@ -23,14 +23,15 @@ pub(super) struct PartitionWatch {
 }
 
 impl PartitionWatch {
-    /// Whether an error is a broker's transient answer, after which librdkafka fetches the same offset again.
-    /// Lower codes are librdkafka's own.
+    /// Whether an error is a transient broker error, after which librdkafka fetches the same offset
+    /// again. Codes below `Unknown` come from librdkafka itself.
     pub(super) fn is_refusal(code: Code) -> bool {
         code as i32 >= Code::Unknown as i32 && source_kind_of(code) == FaultKind::SourceBusy
     }
 
-    /// Notes a record or a start position. Returns `false` if its epoch is below the previous one. Epochs
-    /// never fall within a log, so the previous record came from a log that has been replaced.
+    /// Stores the leader epoch of a record or start position, and clears the slot's refusal.
+    /// Returns `false` if the epoch is lower than the previous epoch. Epochs never decrease within
+    /// a log, so the previous record then came from a log that has been replaced.
     pub(super) fn advance(&mut self, slot: usize, epoch: Option<i32>) -> bool {
         self.refusals.remove(&slot);
         if self.epochs.len() <= slot {

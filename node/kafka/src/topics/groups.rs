@@ -114,7 +114,7 @@ impl KafkaAdmin {
         self.fetch_offsets(group, None, timeout)
     }
 
-    /// Returns the committed offsets of a group in some partitions, of which there must be at least one.
+    /// Returns the committed offsets of a group in `partitions`, which must not be empty.
     ///
     /// # Errors
     ///

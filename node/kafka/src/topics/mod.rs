@@ -398,7 +398,8 @@ impl KafkaAdmin {
                 "grant the task's user Describe, DescribeConfigs and any other required ACLs \
                      on the topic",
             ),
-            // The same request would be refused again.
+            // Report a denial, which is not retried, because the brokers would refuse the same
+            // request again.
             Code::InvalidRequest => Fault { kind: self.settings.side().denied(), ..fault },
             _ => fault,
         }

@@ -35,7 +35,8 @@ const MARKER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const NO_RECORD: i64 = -1;
 
 impl KafkaAdmin {
-    /// Explains why a partition cannot be fetched at `offset`, with its current offsets where they matter.
+    /// Returns the error for a fetch that failed at `offset`. If the offset is out of range or the
+    /// log was truncated, the error includes the partition's current start and end offsets.
     #[must_use]
     pub fn diagnose_fetch(
         &self,
