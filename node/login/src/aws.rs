@@ -46,7 +46,8 @@ pub fn msk_token(settings: &AwsIam) -> Result<Token, Fault> {
     })
 }
 
-/// Whether renewed credentials have another session name. The session name of an assumed role is fixed.
+/// Whether the AWS session name changes with each renewal of the credentials. It does with EKS Pod
+/// Identity, unless the settings specify an access key or a role, whose session name is fixed.
 fn changes_principal(settings: &AwsIam, has_pod_identity: bool) -> bool {
     has_pod_identity && settings.role.is_none() && settings.access_key_id.is_none()
 }

@@ -69,7 +69,8 @@ impl Part {
     ) -> Result<Option<Secret>, Fault> {
         let Some(reference) = reference else { return Ok(None) };
         let bytes = resolve_bytes(reference)?;
-        // Variables and stored secrets are text, so they hold a store in Base64.
+        // Try Base64 first. Environment variables and stored secrets are text, so they hold a key
+        // store in that encoding.
         let compact: Vec<u8> =
             bytes.iter().copied().filter(|it| !it.is_ascii_whitespace()).collect();
         let decoded = STANDARD.decode(compact);

@@ -73,7 +73,8 @@ impl<'a> KeyStore<'a> {
             Self::Pkcs12(bytes) => {
                 let Pkcs12Archive { certs, keys, .. } =
                     Pkcs12Archive::from_pkcs12(bytes, password)?;
-                // OpenSSL does not mark the certificates of a trust store.
+                // Trust all certificates of a store without keys, because OpenSSL does not mark the
+                // certificates of a trust store as trusted.
                 let trusted = certs
                     .iter()
                     .filter(|it| it.trusted || it.local_key_id.is_some() || keys.is_empty());
