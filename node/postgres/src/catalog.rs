@@ -42,8 +42,9 @@ const BY_NAME: &str = "(n.nspname, c.relname) IN \
 
 const BY_OID: &str = "c.oid = ANY ($1::oid[])";
 
-/// The primary key, and the unique indexes without the column named `$2`. System columns are skipped:
-/// PolarDB adds `tableoid` to global indexes.
+/// Selects the primary keys of the tables `$1`, and their unique indexes that do not include the
+/// column named `$2`. System columns are skipped, because PolarDB adds `tableoid` to global
+/// indexes.
 ///
 /// The transaction that created a key is read from the `pg_depend` rows that tie the key to its columns. Unlike
 /// `pg_index`, those rows are not updated by renames, CLUSTER or a new replica identity. The transaction is

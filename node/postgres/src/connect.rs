@@ -218,7 +218,8 @@ const LOGIN_ACCEPTED: &[u8] = b"R\0\0\0\x08\0\0\0\0Z\0\0\0\x05I";
 /// library's startup message and replies in place of the server.
 struct LoggedIn {
     transport: Transport,
-    /// The unread part of the local answer, followed by what the server has sent since the real login.
+    /// The unread part of `LOGIN_ACCEPTED`, followed by what the server has sent since the real
+    /// login.
     greeting: Bytes,
     /// Whether `tokio-postgres` has begun to read, which it does after its startup message.
     is_greeted: bool,

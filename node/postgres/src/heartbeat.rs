@@ -82,8 +82,8 @@ pub(crate) async fn commit_nothing(sql: &Sql) -> Result<(), Fault> {
     sql.run(sql.host(), "SELECT txid_current()").await
 }
 
-/// Whether the database has a slot of another tool, or may have one on a standby. A standby with logical
-/// slots reports a `catalog_xmin` to its physical slot.
+/// Whether another tool has a logical slot in this database, or a standby may have logical slots.
+/// Such a standby reports a `catalog_xmin` to its physical slot.
 async fn has_other_readers(sql: &Sql, own_slot: &str) -> Result<bool, Fault> {
     let query = "SELECT EXISTS (SELECT FROM pg_replication_slots WHERE CASE slot_type \
          WHEN 'physical' THEN catalog_xmin IS NOT NULL \
@@ -113,7 +113,8 @@ pub async fn ensure_table(sql: &Sql, table: &TableName) -> Result<(), Fault> {
     // CREATE SCHEMA IF NOT EXISTS requires CREATE on the database even if the schema exists.
     let schema =
         if exists(1)? { String::new() } else { format!("CREATE SCHEMA IF NOT EXISTS {schema};") };
-    // One implicit transaction; the lock keeps two tasks from creating it at the same moment.
+    // The statements run in one implicit transaction. The lock keeps two tasks from creating the
+    // table at the same time.
     let statement = format!(
         "SELECT pg_advisory_xact_lock(hashtext('tidewire heartbeat table')); {schema} \
          CREATE TABLE IF NOT EXISTS {quoted} (slot_name varchar(64) NOT NULL PRIMARY KEY, \

@@ -81,7 +81,8 @@ struct Link {
 }
 
 impl Hosts {
-    /// Prepares to inspect the hosts of the document, and their slots with this name.
+    /// Creates an inspector for every host in `source.hosts`, without connecting. `slot` is the
+    /// name of the slot to look for on each host.
     #[must_use]
     pub fn new(source: &Source, slot: &str) -> Self {
         let links = source.each_host().map(|(address, source)| Link { address, source, sql: None });

@@ -11,7 +11,8 @@ use tokio_postgres::Row;
 use crate::row::Columns;
 use crate::{Sql, quote};
 
-/// TimescaleDB's entry `hyper` for each table `root`.
+/// A `FROM` clause that joins each hypertable's TimescaleDB catalog row, `hyper`, with its
+/// `pg_class` row, `root`.
 const HYPERTABLES: &str = "_timescaledb_catalog.hypertable hyper \
     JOIN pg_namespace space ON space.nspname = hyper.schema_name \
     JOIN pg_class root ON root.relnamespace = space.oid AND root.relname = hyper.table_name";

@@ -32,7 +32,8 @@ pub(crate) async fn probe_replication(
     let row = sql.one(ROLE, &[]).await?;
     let has_attribute: bool = row.value(0)?;
     let rds: bool = row.value(1)?;
-    // The errors of standbys in the host list would hide the primary's answer.
+    // Connect only to the primary, because errors from standbys in the host list would hide its
+    // answer.
     let primary = source.only_at(sql.host());
     let attempt = || async { primary.replicate().await?.server().await };
     let mut outcome = attempt().await;
@@ -60,7 +61,8 @@ fn with_cause(fault: Fault) -> Fault {
     Fault { message, ..fault }.remedy(CONNECT_DIRECTLY)
 }
 
-/// Whether the role has no `temp_file_limit`. A superuser's sessions set one themselves.
+/// Whether the role has no `temp_file_limit`. Returns `false` for a superuser, because Tidewire can
+/// then set the limit in its own sessions.
 pub(crate) async fn lacks_temp_file_limit(sql: &Sql) -> Result<bool, Fault> {
     let query = "SELECT current_setting('temp_file_limit') = '-1' \
         AND NOT current_setting('is_superuser')::bool";

@@ -26,7 +26,8 @@ use crate::{ReplicationClient, Source, Sql, quote};
 /// How long to wait for the previous walsender to exit.
 const EVICTION_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Joins each slot `s` with the session `a` of its holder. `$2` is the name of the copy.
+/// Joins the slot `s`, named `$1`, with the session `a` that holds the slot or its temporary copy,
+/// named `$2`.
 const WITH_HOLDER: &str = "pg_replication_slots s \
     LEFT JOIN pg_replication_slots c ON c.slot_name = $2::text::name AND c.temporary \
     LEFT JOIN pg_stat_activity a ON a.pid = coalesce(s.active_pid, c.active_pid) \
@@ -259,7 +260,7 @@ async fn create_with(
         );
 
         if !keep_waiting(&fault) {
-            // Otherwise the backend would keep waiting and hold the slot name.
+            // Terminate the backend, which would otherwise keep waiting and hold the slot name.
             sql.all("SELECT pg_terminate_backend($1)", &[&pid]).await?;
             return Err(fault);
         }

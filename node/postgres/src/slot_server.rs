@@ -19,7 +19,7 @@ const ACTIVITY_INTERVAL: Duration = Duration::from_secs(1);
 /// The server that has a task's slot: the primary, or a standby under `readFrom: standby`.
 #[derive(Debug)]
 pub struct SlotServer {
-    /// Connects to this server.
+    /// The source from which to open connections to this server.
     pub source: Source,
     /// An open connection, if the server is a standby.
     standby: Option<Sql>,
@@ -36,7 +36,7 @@ impl SlotServer {
         Self::select(source, primary, slot, |hosts| Ok(hosts.slot_host(ReadFrom::Standby))).await
     }
 
-    /// Returns the server on which a new slot belongs.
+    /// Returns the server on which to create a new slot.
     ///
     /// # Errors
     /// If the task reads from a standby, and none is suitable.

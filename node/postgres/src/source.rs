@@ -34,7 +34,7 @@ pub struct Source {
     /// All hosts of the document.
     listed: Arc<[Host]>,
     accepts_standby: bool,
-    /// The size above which a row is shortened.
+    /// The row size above which oversized values are left out.
     row_limit: usize,
 }
 

@@ -113,7 +113,7 @@ async fn connect(host: &Host) -> Result<TcpStream, Fault> {
 fn tune(socket: &TcpStream) -> io::Result<()> {
     socket.set_nodelay(true)?;
     let socket = SockRef::from(socket);
-    // Slot creation can leave the connection idle for hours.
+    // Enable keepalives, because slot creation can leave the connection idle for hours.
     socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE))?;
     #[cfg(target_os = "linux")]
     socket.set_tcp_user_timeout(Some(TCP_USER_TIMEOUT))?;

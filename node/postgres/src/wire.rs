@@ -64,11 +64,12 @@ pub(crate) struct Wire {
     /// The backend's process ID.
     pub(crate) pid: i32,
     pub(crate) server: ServerState,
-    /// The size above which a row is shortened.
+    /// The row size above which oversized values are left out.
     pub(crate) row_limit: usize,
     /// The kind of message that a row above `row_limit` contains.
     pub(crate) row_kind: RowMessage,
-    /// Set while a row above `row_limit` arrives.
+    /// Removes the oversized values of a row above `row_limit`. It is set only while such a row is
+    /// being received.
     shortener: Option<Shortener>,
 }
 

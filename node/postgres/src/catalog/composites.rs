@@ -9,7 +9,8 @@ use tidewire_shared::{Fault, TableOid};
 use crate::Sql;
 use crate::row::Columns;
 
-/// A number that changes with the fields of any composite type in use, which may be a table's row type.
+/// Selects a number that changes whenever the fields of a composite type in use change. The row
+/// types of tables count as composite types.
 pub(super) const COMPOSITES_VERSION: &str = "SELECT sum(xmin::text::int8) FROM pg_attribute \
     WHERE attnum > 0 AND attrelid = ANY (ARRAY(SELECT coalesce(e.typrelid, t.typrelid) \
         FROM pg_depend d JOIN pg_type t ON t.oid = d.refobjid LEFT JOIN pg_type e ON e.oid = t.typelem \
@@ -60,7 +61,8 @@ pub(super) async fn add_composite_columns(
     Ok(())
 }
 
-/// Lists the types of the fields at every depth. A hash of the text is stored, so it must not change.
+/// Formats the field types of a composite type, including nested types. Returns `None` if the type
+/// contains no composite type. A hash of the text is stored, so the format must not change.
 fn fields(oid: u32, types: &HashMap<u32, TypeNode>) -> Option<String> {
     let TypeNode { is_composite, parts } = types.get(&oid)?;
     if !is_composite {

@@ -25,8 +25,9 @@ const LATER_LABELS: &str = "pg_attribute a JOIN pg_type t ON t.oid = atttypid \
     JOIN pg_type enum ON enum.oid = enumtypid \
     WHERE attrelid = c.oid AND c.oid = w.id AND atttypid >= 16384 AND NOT e.xmin = enum.xmin";
 
-/// Returns a text for each of the `tables` that exists and is logged. It changes with the table's
-/// definition, its partitions and their files, and with any enum label or composite type.
+/// Returns a version string for each of the `tables` that exists and is logged. The string changes
+/// with the table's definition, its partitions and their files, and with any enum label or
+/// composite type.
 ///
 /// # Errors
 /// `SourceUnreachable` if the connection fails.

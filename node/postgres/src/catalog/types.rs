@@ -11,8 +11,9 @@ use super::char_column;
 use crate::Sql;
 use crate::row::{Columns, oid_array};
 
-/// The given types and all that they are built on. A type is an array if its element type names it
-/// as its array, which excludes `int2vector`, `point` and the like.
+/// Selects the given types and, recursively, their base and element types. A type counts as an
+/// array only if it is the `typarray` of its element type, which excludes `int2vector`, `point` and
+/// the like.
 pub(super) const TYPES: &str = "WITH RECURSIVE needed(id) AS (SELECT unnest($1::oid[]) UNION \
        SELECT (SELECT CASE t.typtype WHEN 'd' THEN t.typbasetype ELSE t.typelem END \
          FROM pg_type t WHERE t.oid = needed.id) FROM needed) \

@@ -30,7 +30,7 @@ const DURABLE_TIMEOUT: Duration = Duration::from_secs(1);
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// What a reader tells its owner.
+/// An event of a catch-up attempt, which the reader reports to the observer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     /// The reader keeps streaming, for this reason.
@@ -45,10 +45,10 @@ pub enum Event {
     Failed(Fault),
 }
 
-/// Permits a reader to catch up by SQL.
+/// The settings with which a reader catches up by SQL.
 #[derive(Clone)]
 pub struct CatchUp {
-    /// The server of the stream.
+    /// The server from which the reader streams.
     pub source: Source,
     /// The sizes of backlogs and ranges.
     pub limits: Limits,
@@ -64,7 +64,8 @@ impl fmt::Debug for CatchUp {
     }
 }
 
-/// The stream that follows the batches of an attempt.
+/// The result of a catch-up attempt: the stream to read after the queued batches, and the earliest
+/// time of the next attempt.
 #[derive(Debug)]
 pub(super) struct Resumed {
     pub(super) stream: StreamReader,
@@ -72,7 +73,8 @@ pub(super) struct Resumed {
 }
 
 impl CatchUp {
-    /// Makes one attempt. `stream` must be between two transactions.
+    /// Tries to read the backlog by SQL into `queue`, and returns the stream with which to
+    /// continue. `stream` must be between two transactions.
     pub(super) async fn run(self, stream: StreamReader, queue: Sender) -> Result<Resumed, Fault> {
         let resumed = |stream, pause| Resumed { stream, next_attempt: Instant::now() + pause };
         let subscription = Arc::clone(&stream.subscription);
@@ -142,7 +144,7 @@ struct Backlog {
 }
 
 impl Backlog {
-    /// Reads ranges until there is a reason to stream.
+    /// Reads ranges of WAL until the reader should return to streaming, and returns the reason.
     async fn read(&mut self, mut planner: Planner) -> Result<StreamReason, Fault> {
         let mut advanced_at = Instant::now();
         loop {
@@ -194,12 +196,14 @@ impl Backlog {
         while progress.flush() < self.position && Instant::now() < deadline {
             sleep(POLL_INTERVAL).await;
         }
-        // One call moves `restart_lsn` only to the first new candidate, and the next call to the last.
+        // Advance the slot twice. The first call moves `restart_lsn` only to the server's first new
+        // restart candidate, and the second call moves it to the last candidate.
         for _ in 0..2 {
             self.copy.advance_real_slot(progress.flush()).await?;
         }
         let client = source.replicate().await?;
-        // A stream confirms the position at once, which must not happen on a promoted standby.
+        // Check that the new connection has reached the same server. A stream confirms the position
+        // at once, which must not happen on a promoted standby.
         if !self.copy.has_walsender(client.pid()).await? {
             return Err(changed(&self.subscription, "two connections reached different servers"));
         }

@@ -26,7 +26,8 @@ pub struct ChangeReader {
     held: Option<AbortOnDropHandle<Result<(TimelineGuard, RawBatch), Fault>>>,
 }
 
-/// A task that reads the backlog, or finds that it should not.
+/// A running catch-up attempt. Its task either reads the backlog by SQL or decides to keep
+/// streaming.
 #[derive(Debug)]
 struct Attempt {
     batches: Receiver,

@@ -28,7 +28,7 @@ pub enum NewSlot {
     Temporary,
 }
 
-/// What is read from a slot, on any connection.
+/// The slot, publications and options that the stream and the catch-up by SQL share.
 #[derive(Debug)]
 pub(super) struct Subscription {
     pub(super) slot: String,
@@ -176,7 +176,8 @@ impl ReplicationClient {
         self.wire.command(&format!("slot {name}"), &command).await.map(|_| ())
     }
 
-    /// Makes the stream have text in the database's encoding, which `charset` describes.
+    /// Makes the server stream text unconverted, in the database's encoding, which `charset`
+    /// describes.
     pub fn disable_conversion(&mut self, charset: Charset) {
         self.charset = Some(charset);
     }
@@ -258,7 +259,8 @@ fn number<T: std::str::FromStr>(text: &str, object: &str) -> Result<T, Fault> {
     })
 }
 
-/// A timeline history file: lines of timeline, switch position and reason; `#` begins a comment.
+/// Parses a timeline history file. Each line has a timeline, its switch position and a reason; `#`
+/// begins a comment.
 fn parse_history(content: &str) -> Option<Vec<TimelineEnd>> {
     let lines = content.lines().map(str::trim).filter(|l| !l.is_empty() && !l.starts_with('#'));
     let end = |line: &str| {

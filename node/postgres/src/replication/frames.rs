@@ -11,7 +11,8 @@ use tidewire_shared::Lsn;
 /// The longest frame that is accepted: PostgreSQL builds messages below 1 GiB.
 const MAX_FRAME_BYTES: usize = 1 << 30;
 
-/// The length of WAL data before its message.
+/// The length of the header that precedes the message in a WAL data frame: two LSNs and a
+/// timestamp.
 const WAL_HEADER_BYTES: usize = 24;
 
 /// How far a stream has been read.
@@ -74,7 +75,8 @@ pub(super) fn scan_frames(
     }
 }
 
-/// Appends the frame in which a walsender sends `message`, without its clock.
+/// Appends `message` in a WAL data frame, as a walsender would send it but with a timestamp of
+/// zero.
 pub(super) fn put_message(out: &mut Vec<u8>, lsn: Lsn, message: &[u8]) {
     out.put_u8(b'd');
     // A message is shorter than 1 GiB.

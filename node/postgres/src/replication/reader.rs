@@ -46,9 +46,10 @@ pub struct StreamReader {
     buffer: Vec<u8>,
     /// Size estimate for the next batch, based on the previous one.
     size_hint: usize,
-    /// The size above which a frame is shortened.
+    /// The frame size above which oversized values are left out of a row.
     row_limit: usize,
-    /// Set while a frame above `row_limit` arrives.
+    /// Removes the oversized values of a frame above `row_limit`. It is set only while such a frame
+    /// is being received.
     shortener: Option<Shortener>,
     pub(super) subscription: Arc<Subscription>,
     /// The position after the batches that were returned.

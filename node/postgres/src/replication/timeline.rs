@@ -26,7 +26,8 @@ impl TimelineGuard {
         Self { standby, timeline, client: None, verified: Lsn::ZERO }
     }
 
-    /// Fails unless the standby is still on the timeline, after it has sent `received`.
+    /// Checks that the standby is still on the timeline, and marks the WAL up to at least
+    /// `received` as verified. The standby must already have sent that WAL.
     pub(super) async fn verify(&mut self, received: Lsn) -> Result<(), Fault> {
         // Try twice, because the server may have ended the idle session.
         let (replayed, timeline) = match self.position().await {

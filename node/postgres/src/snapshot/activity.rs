@@ -22,7 +22,8 @@ const HOLDER: &str = "CASE WHEN l.pid IS NULL THEN 'a prepared transaction' \
        || CASE WHEN length(a.application_name) > 0 THEN ' (' || a.application_name || ')' \
           ELSE ' (no application name)' END END";
 
-/// The granted locks `l` on the tables `w.id` of `$1` and their partitions.
+/// Returns a `FROM` clause for the granted locks `l` on the tables in `$1` and on their partitions.
+/// `w.id` is the table's OID, and `a` is the holder's session.
 fn locks(sql: &Sql) -> String {
     let leaves = partitions::leaves(sql.timescale, "w.id");
     format!(
@@ -58,7 +59,8 @@ pub async fn open_writers(sql: &Sql, tables: &[TableOid]) -> Result<Vec<Writer>,
 }
 
 /// Returns an error that names the lock holder for each of `tables` that cannot be added to a
-/// publication right now. Autovacuum, whose session has no role, yields to a waiting statement.
+/// publication right now. Ignores the locks of autovacuum, whose session has no role, because it
+/// yields to a waiting statement.
 ///
 /// # Errors
 /// `SourceUnreachable` if the connection fails.

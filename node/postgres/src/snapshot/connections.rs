@@ -65,7 +65,8 @@ impl Connections {
             }
         }
         let Some(fault) = refusal else { return Ok(()) };
-        // Simultaneous logins can all be refused although the server has room for one.
+        // If all logins were refused, try a single login. The server can refuse all simultaneous
+        // logins although it has room for one connection.
         if self.idle.is_empty() {
             if count == 1 {
                 return Err(fault);
@@ -73,7 +74,8 @@ impl Connections {
             self.idle.push(Box::pin(self.open()).await?);
         }
 
-        // Use only one connection from now on. The server may have none left, and other clients need them more.
+        // Use only one connection from now on. The server may have run out of connections, and its
+        // other clients take priority.
         self.refusal = Some(fault);
         self.was_refused = true;
         self.set_limit(1);

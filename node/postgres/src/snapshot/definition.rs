@@ -15,8 +15,9 @@ use tidewire_shared::{Fault, TableOid};
 use crate::row::{Columns, oid_array};
 use crate::{Sql, catalog, quote};
 
-/// The version of the relation `c` in the schema `n`. Any DDL writes new versions of some of these rows.
-/// Without the cast, `enable_sort = off` makes PostgreSQL 16 read all of `pg_index` in that order.
+/// An SQL expression for the version of the relation `c` in the schema `n`. It combines the `xmin`
+/// of the relation's catalog rows, some of which any DDL updates. Without the cast of `indexrelid`,
+/// `enable_sort = off` makes PostgreSQL 16 read all of `pg_index` in the order of that column.
 const VERSION: &str = "concat_ws('/', c.xmin, c.relfilenode, n.xmin, \
      (SELECT string_agg(xmin::text, ',' ORDER BY attnum) FROM pg_attribute \
       WHERE attrelid = c.oid AND attnum > 0), \

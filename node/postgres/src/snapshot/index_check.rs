@@ -14,7 +14,8 @@ use super::transaction::{Failure, Query, run};
 use crate::wire::Wire;
 use crate::{Sql, partitions};
 
-/// Checks some pages from `start` on, in every partition. Returns the next page, or [`Scan::CHECKED`].
+/// Checks that `index` finds the rows in one range of heap pages from `start` on, in every
+/// partition. Returns the next page to check, or [`Scan::CHECKED`] after the last page.
 pub(super) async fn check_pages(
     wire: &mut Wire,
     plan: &ScanPlan,

@@ -25,7 +25,8 @@ pub struct KeyOrder {
 }
 
 impl KeyOrder {
-    /// `raw_text` is whether the stream is in the server's encoding rather than UTF-8.
+    /// Creates a comparer with no cached keys. `raw_text` is whether the stream is in the server's
+    /// encoding rather than UTF-8.
     #[must_use]
     pub fn new(raw_text: bool) -> Self {
         Self { raw_text, keys: HashMap::new() }

@@ -9,7 +9,7 @@ use tidewire_shared::RowKey;
 /// One column of the index, as fragments of SQL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct KeyColumn {
-    /// The column's value.
+    /// The quoted column name, qualified with the table alias `t`.
     pub(super) column: String,
     /// The column as an operand: with the index's collation, and without a domain.
     pub(super) operand: String,
@@ -68,7 +68,8 @@ impl KeyRange<'_> {
         format!("SELECT * FROM ({}) AS chunk LIMIT {limit}", queries.join(" UNION ALL "))
     }
 
-    /// Selects the keys that end the next `count` runs of `rows` rows in a range.
+    /// Selects the keys that split the start of `range` into up to `count` parts of `rows` rows.
+    /// Each key is the last of its part.
     pub(super) fn split_keys(
         &self,
         range: (Option<&RowKey>, &RowKey),
@@ -142,7 +143,8 @@ impl KeyRange<'_> {
         self.key.iter().map(equal).collect::<Vec<_>>().join(" AND ")
     }
 
-    /// The conditions for the rows after `key`, nearest first.
+    /// Returns the conditions that together select the rows after `key`, one per key column, in
+    /// scan order.
     fn after(&self, key: &RowKey) -> impl Iterator<Item = String> {
         (0..self.key.len()).rev().map(move |last| {
             let mut terms = self.equal(key, last);

@@ -104,7 +104,8 @@ fn positions(plan: &ScanPlan, columns: &[String]) -> Result<Vec<usize>, Fault> {
     Err(Fault::new(FaultKind::SourceBusy, object, "was altered during the repair"))
 }
 
-/// Has the server read values as the types of `columns` and print them, as the stream would.
+/// Returns `rows` in the text form that the stream would use. The server parses each value as the
+/// type of its column and prints it again.
 async fn print(
     wire: &mut Wire,
     plan: &ScanPlan,

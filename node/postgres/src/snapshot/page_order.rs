@@ -30,7 +30,8 @@ pub(super) async fn is_better(
     let is_possible = !plan.key.is_empty()
         && begun.is_none_or(|scan| scan.range.key.is_empty())
         && has_replica_identity(facts)
-        // Compression moves rows without a change in the stream.
+        // Hypertables are excluded, because compression moves their rows without a change in the
+        // stream.
         && facts.kind != RelationKind::Hypertable
         && may_read_heap(sql, facts).await?;
     if !is_possible {
@@ -51,7 +52,8 @@ pub(super) async fn is_better(
             by_key.first_pages(SAMPLE_ROWS)
         )
     };
-    // A value that is stored out of line from now on arrives in the stream.
+    // Unless TOASTed values are allowed, the table must have none yet. A value that is TOASTed from
+    // now on arrives in the stream.
     let is_correct = if conditions.allows_toast {
         "true"
     } else {

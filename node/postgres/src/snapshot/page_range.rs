@@ -29,17 +29,17 @@ impl PageRange {
         Some(Self { start, end: pages.min(start.0 + (count as u64).clamp(1, MAX_PAGES)) })
     }
 
-    /// The number of pages from the first one to `cursor`.
+    /// Returns the number of pages from the start of this range to `cursor`.
     pub(super) fn pages_until(self, cursor: &RowKey) -> Option<usize> {
         parse(cursor)?.0.checked_sub(self.start.0)?.try_into().ok()
     }
 
-    /// As many pages from `start` on as one query may read.
+    /// Returns the largest range from page `start` on that one query may read.
     pub(super) fn starting_at(start: u64) -> Self {
         Self { start: (start, 0), end: start + MAX_PAGES }
     }
 
-    /// The first page after these.
+    /// Returns the number of the first page after this range.
     pub(super) fn end_page(self) -> u64 {
         self.end
     }

@@ -169,13 +169,14 @@ impl ScanPlan {
 
         let (key, order) = match (index, scan_key(facts, has_values)) {
             (Some(index), _) => key_columns(sql, facts, index).await?,
-            // As in key order, the scan starts over if the rows get another key.
+            // Include the key's columns, so that the scan starts over if the table gets another
+            // key, as it does in key order.
             (None, Some(key)) => (Vec::new(), format!("file {file} {}", key.columns.join(" "))),
             (None, None) => (Vec::new(), format!("file {file}")),
         };
 
         let is_checked = (scope.order == ScanOrder::Heap || key.iter().any(|column| column.is_collated))
-            // Compressed rows have no `ctid`.
+            // Skip the index check if there are compressed rows, which have no `ctid`.
             && !hypertables::has_compressed_chunks(sql, table).await?;
         let target = match facts.kind {
             kind if kind.has_partitions() && index.is_some() => quote::table(&version.name)?,

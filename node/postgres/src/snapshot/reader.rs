@@ -66,7 +66,8 @@ pub struct TableReader {
     sql: Sql,
     connections: Connections,
     scope: Scope,
-    /// Set until the scan has chosen between key order and page order.
+    /// The conditions under which the scan may use page order. They are cleared once the scan has
+    /// chosen its order.
     page_order: Option<PageOrder>,
     /// The definitions that [`Self::find_small`] has read for larger tables. Each is used once.
     definitions: HashMap<TableOid, Definition>,
@@ -83,7 +84,8 @@ pub struct TableReader {
 }
 
 impl TableReader {
-    /// Connects. Tables are read as far as `publications` publish them.
+    /// Connects to the source. The reader returns only the rows and columns that `publications`
+    /// publish.
     ///
     /// # Errors
     /// See [`Source::connect`].
@@ -143,12 +145,14 @@ impl TableReader {
         self.scope.order == ScanOrder::Heap
     }
 
-    /// Sets the number of connections that may read rows at the same time, and closes further ones.
+    /// Sets the number of connections that may read rows at the same time, and closes any idle
+    /// connections above that number.
     pub fn set_parallelism(&mut self, connections: usize) {
         self.connections.set_limit(connections);
     }
 
-    /// Takes the error because of which the reader has gone back to one connection.
+    /// Returns and clears the connection error that made the reader fall back to a single
+    /// connection.
     pub fn take_refusal(&mut self) -> Option<Fault> {
         self.connections.refusal.take()
     }
@@ -320,7 +324,8 @@ impl TableReader {
         }
     }
 
-    /// Runs the transaction that follows the chunks returned so far, and advances the cursor.
+    /// Reads the next chunk with `plan`, and advances the cursor. Also returns whether the
+    /// connection has unread rows.
     async fn read_planned(
         &mut self,
         wire: &mut Wire,
@@ -447,7 +452,8 @@ impl TableReader {
 
         let fault = error.fault(&object, session);
         let role = &session.role;
-        // Without `ctid`, an index must be checked in a single statement.
+        // A timeout can also be due to a missing privilege: if the role may not read `ctid`, the
+        // whole index must be checked in a single statement.
         let needs_ctid = error.code == QUERY_CANCELED && !facts.may_read("ctid");
         if !(error.code == INSUFFICIENT_PRIVILEGE || needs_ctid) || !facts.reachable {
             return fault;

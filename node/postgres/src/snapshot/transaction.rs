@@ -32,7 +32,7 @@ pub(super) struct Query<'a> {
 }
 
 impl<'a> Query<'a> {
-    /// A query that selects only values.
+    /// Creates a query without extra columns for the row filter or the row's location.
     pub(super) fn plain(text: &'a str, bytes: usize) -> Self {
         Self { text, has_filter: false, has_location: false, bytes }
     }

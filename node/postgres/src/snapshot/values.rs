@@ -11,7 +11,7 @@ use super::transaction::{Failure, Query, Response, run};
 use crate::quote;
 use crate::wire::Wire;
 
-/// Rows of one table, as the stream identifies them.
+/// A request for rows of one table, identified by their replica identity.
 #[derive(Clone, Copy, Debug)]
 pub struct ValueLookup<'a> {
     /// The table's OID.

@@ -33,7 +33,8 @@ impl Sender {
     pub(super) async fn push(&mut self, mut frames: Vec<u8>) {
         frames.shrink_to_fit();
         self.sent += frames.len() as u64;
-        // The receiver's owner aborts the sending task when it is dropped.
+        // A closed channel needs no handling, because dropping the receiver's owner aborts this
+        // task.
         drop(self.batches.send(RawBatch { bytes: frames.into() }).await);
         let has_room = |taken: &u64| {
             self.memory.resize(self.sent - taken);
@@ -56,7 +57,7 @@ pub(in crate::replication) struct Receiver {
 }
 
 impl Receiver {
-    /// Returns `None` after the sender's last batch. Cancel safe.
+    /// Returns the next batch, or `None` after the sender's last batch. Cancel safe.
     pub(in crate::replication) async fn next(&mut self) -> Option<RawBatch> {
         let batch = self.batches.recv().await?;
         self.taken.send_modify(|taken| *taken += batch.bytes.len() as u64);

@@ -28,12 +28,13 @@ use crate::{Source, quote, slot};
 
 /// The client waits this much longer than the server, so that the server's error comes first.
 const TIMEOUT_MARGIN: Duration = Duration::from_secs(5);
-/// An SQL expression for the LSN up to which extensions allow reading. Before PostgreSQL 17, extensions can make
-/// walsenders wait for standbys. It is `0/0` if one is configured to do so, and otherwise NULL.
+/// An SQL expression for the LSN up to which extensions allow reading. Before PostgreSQL 17,
+/// extensions can make walsenders wait for standbys. The value is `0/0` if an extension is
+/// configured to do so, and otherwise NULL.
 const EXTENSIONS_END: &str = "CASE WHEN concat(\
     current_setting('pg_failover_slots.standby_slot_names', true), \
     current_setting('spock.pg_standby_slot_names', true)) <> '' THEN '0/0'::pg_lsn END";
-/// The name of the portal that has the result of a call.
+/// The name of the portal that holds the decoded changes of a range.
 const PORTAL: &str = "changes";
 const BINARY: i16 = 1;
 const BATCH_BYTES: usize = 512 << 10;
@@ -45,14 +46,14 @@ pub(super) struct SlotPosition {
     pub(super) confirmed: Lsn,
 }
 
-/// The server's slots, as far as they concern the backlog.
+/// The state of the task's real slot and of its temporary copy.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Slots {
     pub(super) real: SlotPosition,
     /// The backend that uses the real slot.
     pub(super) active_pid: Option<i32>,
     pub(super) copy: Option<SlotPosition>,
-    /// What the planner needs, for the real slot.
+    /// The planner's input, with the `restart_lsn` of the real slot.
     pub(super) source: SourceState,
 }
 
@@ -71,7 +72,7 @@ pub(super) struct SlotCopy {
 }
 
 impl SlotCopy {
-    /// Opens a session that writes values as the subscription's walsender does.
+    /// Opens a session that formats and encodes values as the subscription's walsender does.
     pub(super) async fn connect(
         source: &Source,
         subscription: &Subscription,
@@ -89,7 +90,8 @@ impl SlotCopy {
         wire.command(&object, &limits_statement(step_timeout)).await?;
         let publications = wire.encode(&quote::identifiers(&subscription.publications)?)?;
         let messages = if subscription.wants_messages { ", 'messages', 'true'" } else { "" };
-        // With a later protocol's `streaming`, each call would repeat the open transactions.
+        // Use protocol version 1. With the `streaming` option of later versions, each call would
+        // repeat the open transactions.
         let call = format!(
             "SELECT lsn, data FROM pg_logical_slot_get_binary_changes({copy}, $1, $2, \
              'proto_version', '1', 'publication_names', $3{messages})"
@@ -135,7 +137,7 @@ impl SlotCopy {
         Ok(Slots { real, active_pid: column(&row, 2)?, copy: position(&row, 3)?, source })
     }
 
-    /// Whether the session's server has a walsender of the same owner with this PID.
+    /// Whether the server has a walsender with this PID and with this session's `application_name`.
     pub(super) async fn has_walsender(&mut self, pid: i32) -> Result<bool, Fault> {
         let query = format!(
             "SELECT 1 FROM pg_stat_replication \
@@ -291,8 +293,9 @@ impl Deadline {
     }
 }
 
-/// Bounds what the session holds on the server, also after this node has frozen or vanished. Settings
-/// that the release lacks, or that the role may not change, are skipped. A lower `temp_file_limit` stays.
+/// Returns the statement that sets the session's memory limit, temporary file limit and timeouts,
+/// which also apply after this node has frozen or vanished. It skips settings that the release
+/// lacks or that the role may not change, and keeps a lower `temp_file_limit`.
 fn limits_statement(step_timeout: Duration) -> String {
     let ms = step_timeout.as_millis();
     format!(

@@ -124,7 +124,7 @@ impl TableReader {
         Ok(chunks)
     }
 
-    /// Returns the number of rows that a range should have, and limits that leave room for half as many more.
+    /// Returns the target number of rows in a range, and limits that allow 50% more rows.
     fn range_size(&self, limits: ChunkLimits) -> (usize, ChunkLimits) {
         let most = (self.rows_per_chunk * 3 / 2 + 1).min(limits.rows).max(1);
         ((most * 2 / 3).max(1), ChunkLimits { rows: most, ..limits })

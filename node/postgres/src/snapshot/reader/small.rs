@@ -19,9 +19,10 @@ use crate::{Sql, quote};
 
 /// The largest size of a small table, including its TOAST table.
 const MAX_TABLE_BYTES: usize = 256 << 10;
-/// A row takes at least this much of a page.
+/// The minimum number of bytes that a row occupies in a heap page.
 const MIN_ROW_BYTES: usize = 28;
-/// A table must have fewer rows than this, because all its records are in one batch.
+/// A small table must have fewer rows than this, because all its records are delivered in one
+/// batch.
 const MAX_ROWS: usize = 2_000;
 /// The most tables in a transaction, which locks each of them and their indexes.
 const MAX_GROUP_TABLES: usize = 50;
