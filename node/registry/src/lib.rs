@@ -84,7 +84,8 @@ impl Registry {
     /// `TargetUnreachable` or `TargetLogin`; `TargetState` if the URL is not that of a registry.
     pub fn check(&self) -> Result<(), Fault> {
         let response = self.http.send("/subjects?limit=1", None)?;
-        // An account may be allowed to use only its own subjects.
+        // Status 403 counts as success, because an account may be allowed to use only its own
+        // subjects.
         if response.status == 403 || response.json::<Vec<String>>().is_some() {
             Ok(())
         } else {

@@ -87,7 +87,7 @@ impl Registry {
             let page: Vec<String> = response.json().ok_or_else(|| self.unexpected(&response))?;
             let is_full = page.len() >= PAGE_LENGTH;
             subjects.extend(page);
-            // Some registries ignore the offset.
+            // Also stop if a page adds no subject, because some registries ignore the offset.
             if !is_full || subjects.len() == known {
                 return Ok(subjects);
             }
@@ -193,7 +193,8 @@ impl Registry {
     fn optional<T: DeserializeOwned>(&self, response: &Response) -> Result<Option<T>, Fault> {
         match response.json() {
             Some(found) => Ok(Some(found)),
-            // Without an error code, the answer comes from a proxy or another server.
+            // A 404 means "not found" only if it has an error code. Otherwise it comes from a proxy
+            // or another server.
             None if response.status == 404 && response.error_code().is_some() => Ok(None),
             None => Err(self.unexpected(response)),
         }

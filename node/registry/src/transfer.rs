@@ -28,7 +28,7 @@ const OTHER_REGISTRY: &str = "use a target registry with an import mode, such as
 /// Receives a description of the current work. Returning an error ends the work.
 pub type Progress<'a> = &'a dyn Fn(String) -> Result<(), Fault>;
 
-/// Chooses the schemas of one examination.
+/// Adds the schemas to compare or copy to a collector.
 type Selection<'a> = &'a dyn Fn(&mut Collector<'_>) -> Result<(), Fault>;
 
 /// What to do about a schema that the target's registry lacks.
@@ -70,7 +70,7 @@ pub struct Registries {
     deleted: Vec<Version>,
 }
 
-/// What the target has of a schema.
+/// The result of looking up a source schema in the target's registry.
 struct Found {
     /// Whether the target's schema with the same ID or GUID is equal, or `None` if the target has no such schema.
     is_equal: Option<bool>,
@@ -78,13 +78,15 @@ struct Found {
     version_id: Option<u32>,
 }
 
-/// The state of one examination.
+/// The state of one pass that compares or copies the selected schemas.
 struct Examination {
     report: SchemaReport,
     referenced: BTreeSet<Version>,
-    /// The versions to which no imported schema may refer.
+    /// The versions that are missing or different on the target, so that no imported schema may
+    /// refer to them.
     unusable: BTreeSet<Version>,
-    /// The subjects that take no further version after a refusal.
+    /// The subjects for which an import was refused. Their later versions are not imported in this
+    /// pass.
     refused: BTreeSet<String>,
 }
 
@@ -208,7 +210,8 @@ impl Registries {
         let examined: BTreeSet<_> = self.confirmed.keys().map(|it| &it.subject).collect();
         subjects
             .retain(|subject| examined.contains(subject) || topics.contains(&topic_of(subject)));
-        // An interrupted import may have left a mode, but no version.
+        // Also check each topic's default subjects. An interrupted import may have set the mode of
+        // a subject that has no version yet.
         let usual =
             topics.iter().flat_map(|topic| [format!("{topic}-key"), format!("{topic}-value")]);
         subjects.extend(usual);
@@ -258,7 +261,7 @@ impl Registries {
             state.report.levels.extend(self.examine_level(subject, copy, action)?);
         }
 
-        // A schema that records name by its GUID is copied under its ID.
+        // Do not report a GUID as missing if an equal schema is due to be copied under its ID.
         let mut report = state.report;
         for entry in entries.iter().filter(|entry| entry.id().is_none()) {
             let is_same = |other: &Entry| {
@@ -453,8 +456,8 @@ fn is_in_default_context(subject: &str) -> bool {
     !subject.starts_with(":.")
 }
 
-/// Returns the topic after which a subject is named. The rest is `key`, `value` or the name of a record,
-/// and has no hyphen.
+/// Returns the topic after which a subject is named: the part before the last hyphen. The suffix is
+/// `key`, `value` or a record name, none of which contains a hyphen.
 fn topic_of(subject: &str) -> &str {
     subject.rsplit_once('-').map_or("", |(topic, _)| topic)
 }

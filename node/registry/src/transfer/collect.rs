@@ -13,7 +13,8 @@ use crate::subjects::{Schema, Version};
 pub(super) struct Entry {
     pub(super) name: SchemaName,
     pub(super) schema: Schema,
-    /// Its version on the target. Absent if only records are known to use it.
+    /// The subject and version that the schema should have on the target, or `None` if the schema
+    /// was found only through the ID or GUID in a record.
     pub(super) version: Option<Version>,
     pub(super) is_deleted: bool,
 }

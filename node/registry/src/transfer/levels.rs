@@ -6,7 +6,8 @@ use super::{Action, Registries};
 use crate::subjects::Version;
 
 impl Registries {
-    /// Describes what remains wrong with the level of `copy`, which is the target's name for `subject`.
+    /// Compares the compatibility levels of `subject` and of `copy`, its name on the target, and
+    /// copies the level if that is allowed. Returns a description of any remaining problem.
     pub(super) fn examine_level(
         &self,
         subject: &str,
