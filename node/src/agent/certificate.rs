@@ -21,7 +21,8 @@ async fn report(
     expiry: Expiry,
 ) -> Result<Option<String>, Status> {
     let endpoint = leader.endpoint().ok_or_else(|| Status::unavailable("no leader is known"))?;
-    // The session's connection may have been opened with an earlier certificate.
+    // Open a new connection, because the control stream's connection may have been opened with an
+    // earlier certificate.
     let channel = leader.connect(&endpoint).await.map_err(Status::unavailable)?;
     let Expiry { certificate: expires_at_s, ca: ca_expires_at_s } = expiry;
     let request = RenewCertificateRequest { name: name.to_string(), expires_at_s, ca_expires_at_s };

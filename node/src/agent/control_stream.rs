@@ -33,7 +33,7 @@ pub(crate) enum SessionEnd {
 const OUTGOING_CAPACITY: usize = 64;
 /// A coordinator that acknowledges no heartbeat for this long is no longer treated as the leader.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(3);
-/// Applies until the leader sets the interval in its registration response.
+/// The heartbeat interval until the leader sets another in its registration response.
 const DEFAULT_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Registers with a coordinator and runs the session until it ends or fails.
@@ -163,7 +163,8 @@ impl Session<'_> {
         channel: tonic::transport::Channel,
     ) -> Result<(), String> {
         let cluster = registered.cluster_id.parse().map_err(|error| format!("{error}"))?;
-        // Coordinators of release 0.1.0 ignore the cluster ID in the request.
+        // Check the cluster ID here too, because coordinators of release 0.1.0 ignore the ID in the
+        // request.
         if self.expected_cluster.as_ref().is_some_and(|known| *known != cluster) {
             return Err(format!("the coordinator belongs to another cluster, {cluster}"));
         }
