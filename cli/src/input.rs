@@ -110,7 +110,8 @@ pub(crate) fn read_text(file: &Path) -> Result<String, Failure> {
     decode(&bytes).map_err(|reason| invalid(file, &reason).remedy("save the file as UTF-8"))
 }
 
-/// Returns `None` if the input is too large. Pipes have no size, so the read is limited too.
+/// Reads `file` or stdin, and returns `None` if it exceeds `MAX_SIZE`. The read itself is limited
+/// too, because a pipe has no size to check beforehand.
 fn read_bounded(file: &Path) -> io::Result<Option<Vec<u8>>> {
     let source: Box<dyn Read> = if is_stdin(file) {
         Box::new(io::stdin())

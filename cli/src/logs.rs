@@ -25,16 +25,18 @@ pub(crate) fn is_structured() -> bool {
 pub(crate) fn start(format: LogFormat, server: bool) {
     let default = if server { "info" } else { "warn" };
     let mut filter = EnvFilter::try_from_env("TIDEWIRE_LOG").unwrap_or_else(|_| default.into());
-    // openraft logs its internal steps, and routine failures as errors. The coordinator reports
-    // leader changes, unreachable members and storage errors itself.
+    // Silence openraft by default, because it logs its internal steps, and routine failures as
+    // errors. The coordinator reports leader changes, unreachable members and storage errors
+    // itself.
     if filter.max_level_hint() <= Some(LevelFilter::INFO)
         && !filter.to_string().contains("openraft")
         && let Ok(silence) = "openraft=off".parse()
     {
         filter = filter.add_directive(silence);
     }
-    // At trace level, libraries log what they send, including secret webhook URLs. AWS's crates quote the
-    // responses of STS, which can repeat a session token, at any level.
+    // Cap libraries at debug level, because at trace level they log what they send, including
+    // secret webhook URLs. Silence AWS's crates, because at any level they quote STS responses,
+    // which can repeat a session token.
     let libraries = Targets::new()
         .with_default(LevelFilter::DEBUG)
         .with_target("tidewire", LevelFilter::TRACE)

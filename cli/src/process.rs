@@ -30,7 +30,7 @@ pub(crate) fn disable_core_dumps() {
     }
 }
 
-/// SIGINT and SIGTERM.
+/// Listeners for the shutdown signals SIGINT and SIGTERM.
 pub(crate) struct Signals {
     interrupt: Signal,
     terminate: Signal,

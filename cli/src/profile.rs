@@ -16,7 +16,7 @@ use crate::{input, private_file};
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Profiles {
-    /// The profile of commands that name none.
+    /// The profile to use if a command does not select one.
     pub(crate) current: Option<String>,
     pub(crate) profiles: BTreeMap<String, Target>,
 }

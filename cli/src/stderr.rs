@@ -119,7 +119,8 @@ impl Queue {
     fn write(&self, bytes: &[u8]) {
         let timed_out_at = || self.timed_out_at.lock().unwrap_or_else(PoisonError::into_inner);
         let is_slow = timed_out_at().is_some_and(|at| at.elapsed() < SLOW_INTERVAL);
-        // The thread logs the number of dropped messages, and cannot wait for itself.
+        // The writer thread also gets here, when it logs the number of dropped messages. It must
+        // not wait for itself.
         if is_slow || std::thread::current().name() == Some(THREAD_NAME) {
             self.send(bytes, Duration::ZERO);
         } else if !self.send(bytes, WRITE_TIMEOUT) {

@@ -8,7 +8,7 @@ use tracing_subscriber::fmt::MakeWriter;
 
 use crate::target::variable;
 
-/// Ends the start or the reload of a unit with `Type=notify`.
+/// Tells systemd that a `Type=notify` unit has finished starting or reloading.
 pub(crate) fn notify_ready() {
     notify(NotifyState::Ready);
 }
@@ -23,7 +23,8 @@ fn notify(state: NotifyState<'_>) {
     }
 }
 
-/// Whether stderr is the journal. A child process inherits the variable even if its stderr is another file.
+/// Whether stderr is the journal. Compares its device and inode with `JOURNAL_STREAM`, because a
+/// child process inherits that variable even if its stderr is another file.
 pub(crate) fn logs_to_journal() -> bool {
     let Ok(stderr) = rustix::fs::fstat(io::stderr()) else { return false };
     variable("JOURNAL_STREAM") == Some(format!("{}:{}", stderr.st_dev, stderr.st_ino))

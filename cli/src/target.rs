@@ -12,7 +12,8 @@ use crate::input;
 pub(crate) const DEFAULT_ENDPOINT: &str = "127.0.0.1:7400";
 pub(crate) const HELP_HEADING: &str = "Client options";
 
-// The variables are not declared to clap, because `--profile` takes precedence over them.
+// `from_env` reads the environment variables instead of clap, because `--profile` takes precedence
+// over them.
 #[derive(Clone, Debug, Default, clap::Args, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub(crate) struct Target {

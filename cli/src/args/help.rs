@@ -5,7 +5,8 @@ use clap::{Command, CommandFactory};
 use super::Args;
 use crate::target::HELP_HEADING;
 
-/// A command, a heading, and the subcommands under it.
+/// The sections of the help. Each entry has a command, a heading, and the subcommands listed under
+/// that heading.
 #[rustfmt::skip]
 const GROUPS: &[(&str, &str, &[&str])] = &[
     ("tidewire", "Get started", &["init", "run", "import", "dev"]),
@@ -82,7 +83,8 @@ fn lay_out(mut command: Command) -> Command {
             .mut_subcommands(|subcommand| subcommand.hide(true));
     }
 
-    // clap wraps `{after-help}`, which would split commands, but not the text of a template.
+    // Put the examples into the template, which clap does not wrap. It wraps `{after-help}`, which
+    // would split an example command across lines.
     let examples = command.get_after_help().map(ToString::to_string).unwrap_or_default();
     let template = format!(
         "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{groups}{{all-args}}\n\n{examples}"
@@ -90,7 +92,8 @@ fn lay_out(mut command: Command) -> Command {
     command.help_template(template).mut_subcommands(lay_out)
 }
 
-/// Renders some subcommands under a heading, which clap does only for all of them.
+/// Renders the subcommands in `names` under `heading`. clap itself supports only one heading for
+/// all subcommands.
 fn group(parent: &Command, heading: &'static str, names: &[&'static str]) -> String {
     let entries = names.iter().map(|&name| {
         let about = parent.find_subcommand(name).and_then(Command::get_about);

@@ -7,10 +7,12 @@ use clap::{Error, Parser, Subcommand};
 
 use super::{Args, NodesCommand, help};
 
-/// Other tools' names for what `apply` and `set` do. By spelling, `create` would suggest `terminate`.
+/// Other tools' verbs for which the error message suggests `apply` or `set`. clap suggests by
+/// spelling, so it would offer `terminate` for `create`.
 const WRITE_VERBS: [&str; 6] = ["create", "add", "new", "update", "edit", "modify"];
 
-/// Arranging the help takes time, so it is done only for a command line that shows it.
+/// Parses `words` without correcting them. Lays out the help only if it is to be shown, because
+/// that takes time.
 fn parse_exactly(words: &[OsString]) -> Result<Args, Error> {
     Args::try_parse_from(words).map_err(|error| match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
@@ -32,7 +34,8 @@ pub(crate) fn parse(words: &[OsString]) -> Result<Args, Error> {
         parse_exactly(&words)
     };
 
-    // `node` cannot be an alias of `nodes`, because it runs a server.
+    // Treat `node SUBCOMMAND` as `nodes SUBCOMMAND`. A clap alias cannot do this, because `node` is
+    // the command that runs a server.
     let manages_nodes = |pair: &[OsString]| {
         pair[0] == "node" && pair[1].to_str().is_some_and(NodesCommand::has_subcommand)
     };

@@ -48,7 +48,8 @@ async fn show_status(client: &Client, format: Format) -> Result<(), Failure> {
 pub(super) async fn view(client: &Client) -> Result<ClusterView, Failure> {
     tokio::select! {
         status = status(client) => Ok(status?.into()),
-        // An explicit timeout is how scripts wait for a cluster to come back.
+        // Do not fail early if `--timeout` is given, because scripts use it to wait for a cluster
+        // to come back.
         failure = client.quorum_lost(), if !client.timeout_is_explicit => Err(failure),
     }
 }

@@ -46,7 +46,8 @@ pub(super) fn run(args: &HealthArgs, common: &Common) -> Result<(), Failure> {
         })?;
         match get(&agent, &url) {
             Ok(response) => responses.push(response),
-            // The image sets both variables, but a container may run only one of the two servers.
+            // Skip an address on which nothing listens. The container image sets both
+            // `LISTEN_VARIABLES`, but a container may run only one of the two servers.
             Err(ureq::Error::Io(error)) if error.kind() == ErrorKind::ConnectionRefused => {}
             Err(error) => return Err(unreachable(&url, &error.to_string())),
         }
@@ -90,7 +91,8 @@ fn url_of(address: &str, asks_for_tasks: bool) -> Option<String> {
 
 fn get(agent: &Agent, url: &str) -> Result<Response, ureq::Error> {
     let mut response = agent.get(url).call()?;
-    // The metrics of a large cluster exceed the default limit of 10 MB.
+    // Read the body without a size limit, because the metrics of a large cluster exceed ureq's
+    // default of 10 MB.
     let body = response.body_mut().with_config().lossy_utf8(true).read_to_string()?;
     Ok(Response { url: url.to_owned(), status: response.status().as_u16(), body })
 }

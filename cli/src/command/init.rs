@@ -72,7 +72,8 @@ pub(super) async fn run(args: InitArgs, format: Format) -> Result<(), Failure> {
     for CheckItem { name, found, message, remedy, .. } in
         report.items.iter().filter(|it| it.result == CheckResult::Warn)
     {
-        // A required script comes first, and may remove the warning.
+        // Omit the remedy if there is a required SQL script. The user has to run the script first,
+        // which may remove the warning.
         let fix = if script.required.is_empty() { format!("; {remedy}") } else { String::new() };
         warn(format, &format!("{name}: {found}: {message}{fix}"));
     }
@@ -110,7 +111,7 @@ pub(super) async fn run(args: InitArgs, format: Format) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Adds a separator, unless the prefix ends with one.
+/// Validates `--topic-prefix`, and appends `.` unless the prefix already ends with a separator.
 fn topic_prefix(given: Option<&str>) -> Result<String, Failure> {
     let Some(prefix) = given else { return Ok(String::new()) };
     topic_name::check(prefix).map_err(|error| {
@@ -136,7 +137,7 @@ async fn copy(
     let TaskSpec::KafkaToKafka(task) = parse(&document)? else {
         unreachable!("the document names its kind");
     };
-    // The precheck explains why a source cannot be read.
+    // Ignore an unreadable source here, because the precheck reports it.
     let Ok(topics) = standalone::source_topics(&task).await else { return Ok(document) };
     fit_to_target(&mut document, format).await?;
 
@@ -147,16 +148,18 @@ async fn copy(
     Ok(document)
 }
 
-/// Limits the document to what the target's brokers support, and says what that gives up.
+/// Limits the document to what the target's brokers support, and warns about each feature that the
+/// task loses.
 async fn fit_to_target(document: &mut Document, format: Format) -> Result<(), Failure> {
-    // The precheck explains why a target cannot be read, and refuses one that is too old.
+    // Ignore an unreadable target here. The precheck reports it, and also refuses brokers that are
+    // too old.
     if let Ok(Some(release)) = standalone::target_release(&parse(document)?).await {
         document::fit_to_release(document, release).iter().for_each(|line| warn(format, line));
     }
     Ok(())
 }
 
-/// Returns the section for a Kafka cluster.
+/// Builds the document's `source` or `target` section for a Kafka cluster.
 fn cluster(brokers: &str, properties: Option<&Path>, format: Format) -> Result<Value, Failure> {
     let addresses: Vec<_> = brokers.split([',', ' ']).filter(|it| !it.is_empty()).collect();
     let mut section = json!({"brokers": addresses});
@@ -206,7 +209,7 @@ async fn postgres(
 
     let source = parse_postgres(&document)?.source;
     progress(format, &format!("listing the tables of database {}", source.database));
-    // A name has at most 63 bytes.
+    // Truncate the task name so that the publication name fits PostgreSQL's limit of 63 bytes.
     let proposed = format!("{:.50}_for_tidewire", name.replace('-', "_"));
     let inventory = standalone::inventory(&source, &source.publication.name(&proposed)).await?;
 

@@ -59,7 +59,8 @@ pub(crate) fn run(command: Command, common: &Common) -> Result<(), Failure> {
         Command::Delete(args) => with_client(apply::delete, args, common),
         Command::Import(args) => block_on(import::run(args, common)),
         Command::Schema { kind } => schema(kind.as_deref(), format),
-        // Works offline, so it must not fail on an invalid endpoint.
+        // `task explain` works offline, so create no client, which could fail on an invalid
+        // endpoint.
         Command::Task(TaskCommand::Explain { file, short }) => task::explain(&file, short, format),
         Command::Task(args) => with_client(task::run, args, common),
         Command::Connection(args) => with_client(connection::run, args, common),
@@ -89,7 +90,7 @@ fn with_client<A>(
     block_on(async { command(&connect::client(common)?, args, common.output).await })
 }
 
-/// Runs `command` for each object. A failure does not stop the others, and the first decides the exit code.
+/// Runs `command` for every object, even after a failure. The first failure decides the exit code.
 async fn for_each<T>(
     objects: &[T],
     format: Format,

@@ -66,7 +66,8 @@ fn load(args: &RunArgs, format: Format) -> Result<Vec<Entry>, Failure> {
     Ok(entries)
 }
 
-/// With `--wait-for-stop`, waits for the address and the data directory first.
+/// Checks that the coordinator's address is free, and runs the servers. With `--wait-for-stop`,
+/// first waits until no other process holds the address or the data directory.
 async fn start(
     members: Members,
     mut entries: Vec<Entry>,
@@ -119,9 +120,11 @@ async fn serve(
             |error| Failure::failed("coordinator", error).remedy("see the log, and restart");
         (&mut coordinator).await.map_err(crashed)?.map_err(|it| remedies::with_own_flags(it.into()))
     });
-    // The leader must know the files before the node can run an earlier revision of a task.
+    // Declare the documents to the leader before starting the node. Otherwise the node could run a
+    // task revision that is older than its file.
     let prepare = async {
-        // A new cluster first looks for predecessors, which can take a while.
+        // This can take a while, because a new cluster first searches the targets for its tasks'
+        // position records.
         let cluster = wait_for_leader(&client).await?;
         Reconciler::prepare(&client, &cluster, name, entries, args, format).await
     };

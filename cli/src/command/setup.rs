@@ -79,7 +79,8 @@ fn renew(file: &Path, ca_dir: &Path, args: CertificateArgs, format: Format) -> R
     let renewed =
         cert_dir::load_authority(ca_dir)?.renew(&certificate, args.valid_for.duration())?;
     let unwritable = |error| private_file::unwritable(file, &error);
-    // The server may read its certificate through group permissions.
+    // Keep the file's permissions, because the server may read its certificate as a member of the
+    // file's group.
     let permissions = fs::metadata(file).map_err(unwritable)?.permissions();
     private_file::replace(file, renewed)?;
     fs::set_permissions(file, permissions).map_err(unwritable)?;

@@ -22,7 +22,8 @@ use crate::output::{Format, warn};
 /// Default of `--timeout` for waits.
 pub(super) const WAIT_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// A precheck takes up to 10 s for source and target, and up to 60 s to search for an earlier position.
+/// How long to wait for the precheck of a start. It takes up to 10 s for source and target, and up
+/// to 60 s to search for an earlier position.
 const PRECHECK_TIMEOUT: Duration = Duration::from_secs(75);
 
 /// Fetches a task.
@@ -165,7 +166,8 @@ fn check_applied(name: &TaskName, revision: u64, task: pb::Task) -> Result<pb::T
     Err(Failure::refused(format!("task {name}"), reason).remedy(inspect(name, "history")))
 }
 
-/// Explains why a precheck cannot begin. The wait continues, because a node may be starting.
+/// Warns if no node is connected to run a precheck. This is not an error, because a node may be
+/// starting.
 async fn warn_if_no_node(client: &Client, format: Format) {
     let response = client.call("nodes", pb::ListNodesRequest {}, Admin::list_nodes).await;
     if response.is_ok_and(|response| response.nodes.iter().all(is_absent)) {

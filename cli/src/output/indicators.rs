@@ -39,7 +39,7 @@ impl IndicatorsView {
     }
 }
 
-/// One line per minute.
+/// Renders the metrics with one row per minute.
 pub(crate) fn indicators_table(view: &IndicatorsView) -> String {
     Table::of(&view.minutes)
         .column("MINUTE", |it| it.at.as_deref().unwrap_or_default())

@@ -56,7 +56,7 @@ struct TaskRow {
     wal_retained_bytes: Option<u64>,
     failovers: Option<u64>,
     error: Option<String>,
-    /// The most harmful problem, with the number of the others.
+    /// The task's most harmful problem, with a count of its other problems.
     problem: Option<String>,
 }
 

@@ -41,7 +41,8 @@ pub(super) async fn undeclared(
     Ok(undeclared.map(|(kind, name)| AppliedView::skipped(kind, name)).collect())
 }
 
-/// Refuses to prune the predecessor of a new task, which would skip or repeat its pending changes.
+/// Refuses to prune `task` if a new document appears to be the same task under another name. The
+/// new task would lack the position, and so skip or repeat changes.
 fn check_not_renamed(
     task: &pb::Task,
     tasks: &[pb::Task],

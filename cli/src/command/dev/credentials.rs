@@ -12,7 +12,8 @@ use crate::cert_dir::{self, ADMIN_DIR, ADMIN_TOKEN, CA_CERT, CA_KEY};
 use crate::private_file;
 use crate::target::Token;
 
-/// What a client needs. Kept in `DIR/admin`, so it stays valid across restarts.
+/// The CA and the admin token of a development cluster. They are stored in `DIR/admin`, so they
+/// stay valid across restarts.
 #[derive(Debug, Serialize)]
 pub(super) struct Credentials {
     pub(super) ca: PathBuf,

@@ -29,7 +29,7 @@ const GROUPS_HINT: &str = "\
 pub(super) struct Objects {
     /// Names and patterns. Empty selects every schema.
     pub(super) tables: Vec<String>,
-    /// Names and patterns.
+    /// Names and patterns of the tables to leave out.
     pub(super) exclude: Vec<String>,
     /// The publication, unless the task manages its own.
     pub(super) publication: Option<String>,
@@ -66,14 +66,15 @@ pub(super) fn set_format(document: &mut Document, format: RecordFormat) {
     document.choose("format.type", keyword.get_name());
 }
 
-/// Selects all topics of a copy, given those that the source has now.
+/// Makes a copy select all topics. `topics` lists the topics that the source has now.
 pub(super) fn set_topics(document: &mut Document, topics: &[String], prefix: &str) {
     document.remove("topics");
     document.add_all_topics(topics);
     document.choose("topics[0].rename", format!("{prefix}{{topic}}"));
 }
 
-/// Limits the document to what the target's brokers support. Returns a line for each thing that this gives up.
+/// Limits the document to what the target's brokers support. Returns a warning for each feature
+/// that the task loses.
 pub(super) fn fit_to_release(document: &mut Document, release: Release) -> Vec<String> {
     if release >= Release::V2_5 {
         return Vec::new();

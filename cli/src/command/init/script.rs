@@ -14,7 +14,7 @@ const ITEMS: [&str; 3] = ["source_account", "tables_exist", "publication"];
 pub(super) struct Script {
     pub(super) required: Vec<Statement>,
     pub(super) optional: Vec<Statement>,
-    /// The text of the other way to prepare the database.
+    /// The advice that the precheck's remedy offers as an alternative to running the script.
     pub(super) alternative: &'static str,
 }
 

@@ -12,18 +12,20 @@ use super::document::Objects;
 /// Parts of the names of columns that consumers should probably not get.
 const SECRET_WORDS: [&str; 6] = ["password", "passwd", "secret", "token", "apikey", "privatekey"];
 
-/// The tables that a task will replicate, and the others.
+/// The tables that a task will replicate, and the tables that it leaves out.
 pub(super) struct Selection<'a> {
     pub(super) plan: Plan<'a>,
     pub(super) objects: Objects,
-    /// The exclusions that were added, each with its extension.
+    /// Maps each automatically excluded table or schema pattern to the PostgreSQL extension that
+    /// owns it.
     pub(super) of_extensions: BTreeMap<String, &'a str>,
 }
 
 impl<'a> Selection<'a> {
-    /// Selects the tables from `inventory`. `objects` has the flags, and `task` their parsed form. An administrator
-    /// creates the `proposed` publication if the role could publish the tables only by becoming a superuser, or
-    /// their new owner.
+    /// Selects the tables from `inventory`. `objects` holds the values of the flags, and `task` is
+    /// the document built from them. If no publication is given and the role would have to become a
+    /// superuser or the tables' owner to publish them, the task uses a publication named
+    /// `proposed`, which an administrator creates.
     pub(super) fn new(
         inventory: &'a Inventory,
         mut objects: Objects,

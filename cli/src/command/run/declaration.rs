@@ -1,4 +1,5 @@
-//! Tells the leader what the files declare, and repeats that, because a new leader does not know it.
+//! Sends the documents of `tidewire run` to the leader. The request is repeated periodically,
+//! because a new leader does not know them.
 
 use std::time::Duration;
 
@@ -12,7 +13,8 @@ const REPEAT_INTERVAL: Duration = Duration::from_secs(2);
 /// The leader's answer to the request with this `read_at_ms`.
 type Answer = Option<(i64, Result<(), Failure>)>;
 
-/// One background task sends all requests, so that an older one never overtakes a newer one.
+/// A handle to the background task that sends the `DeclareFiles` requests. With a single sender, an
+/// older request never overtakes a newer one.
 pub(super) struct Declaration {
     request: watch::Sender<Option<DeclareFilesRequest>>,
     answer: watch::Receiver<Answer>,
@@ -46,7 +48,8 @@ impl Declaration {
     }
 }
 
-/// Runs until the declaration is dropped.
+/// Sends the latest request whenever it changes and after each `REPEAT_INTERVAL`, until the
+/// `Declaration` is dropped.
 async fn repeat(
     client: Client,
     mut requests: watch::Receiver<Option<DeclareFilesRequest>>,

@@ -77,7 +77,8 @@ impl Document {
         }
     }
 
-    /// Reacts to what a user has done with the task. Returns whether its revision has changed.
+    /// Updates the document's state if its task was changed or deleted through the API. Returns
+    /// whether that happened.
     pub(super) fn observe(&mut self, task: Option<&pb::Task>) -> bool {
         if matches!(self.state, State::Due) || self.seen == task.map(identity) {
             return false;
@@ -98,7 +99,8 @@ impl Document {
     pub(super) fn is_due(&self, task: Option<&pb::Task>) -> bool {
         let is_due = match &self.state {
             State::Due => true,
-            // The precheck of the task's start may have ended after this process stopped waiting for it.
+            // Try again if the task has not started. Its precheck may have ended after this process
+            // stopped waiting for the result.
             State::Applied => task.is_some_and(is_unstarted),
             State::Failed { retry_at, .. } => *retry_at <= Instant::now(),
             State::Changed | State::Deleted => false,
@@ -151,7 +153,8 @@ impl Document {
         let entry = &mut self.entry;
         apply::apply(client, entry, waive, format).await?;
         tracing::info!("{} {} {}", entry.view.kind, entry.view.name, entry.view.outcome);
-        // The leader tries a failed task again, and a paused one was paused on purpose.
+        // Start only a task that has not started yet. The leader retries a failed task, and a
+        // paused task was paused on purpose.
         if let Some((spec, task)) = entry.spec().zip(entry.task.as_ref())
             && is_unstarted(task)
         {
@@ -190,7 +193,7 @@ async fn precheck(client: &Client, spec: &TaskSpec, waive: &WaiveArgs) -> Result
     if report.passed() { Ok(()) } else { Err(wait::precheck_failed(&object, &report)) }
 }
 
-/// Describes a document that is not in force.
+/// Builds the error that says why the document at `location` is not applied.
 pub(super) fn unapplied(location: &str, failure: &Failure) -> Fault {
     let (message, remedy) = match failure.details.causes.as_slice() {
         [] => (failure.message.clone(), failure.remedy.clone()),

@@ -8,7 +8,8 @@ use tidewire_shared::{ClusterId, NodeName, TaskSpec};
 pub(super) struct Heartbeats(Vec<(KafkaTarget, Heartbeat)>);
 
 impl Heartbeats {
-    /// Keeps the heartbeats of other targets, because a task keeps running without its document.
+    /// Starts a heartbeat for each target of the `exactly_once` tasks in `specs`. Heartbeats to
+    /// other targets continue, because a task keeps running after its document is removed.
     pub(super) fn add(&mut self, specs: &[TaskSpec], cluster: &ClusterId, node: &NodeName) {
         for spec in specs.iter().filter(|spec| spec.delivery() == Delivery::ExactlyOnce) {
             let target = spec.target();

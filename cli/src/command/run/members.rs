@@ -33,7 +33,8 @@ pub(super) struct Members {
     pub(super) node: NodeConfig,
     /// How the process reaches its own coordinator.
     pub(super) target: Target,
-    /// The files of the coordinator and the client, which the node could otherwise read for a document.
+    /// The private files of the coordinator and the client. The node refuses to read them for a
+    /// document's `{file: PATH}`.
     pub(super) private_files: Vec<PathBuf>,
 }
 
@@ -134,7 +135,8 @@ fn coordinator(args: &RunArgs) -> Result<Config, Failure> {
     enroll::coordinator(&mut config, None)?;
     if config.tls.as_ref().is_none_or(|tls| tls.mode != TlsMode::Require) {
         check_loopback(&config.listen)?;
-        // No other machine can have a member at this address.
+        // Do not wait for an existing cluster, because no other machine can reach a loopback
+        // address.
         config.bootstrap_wait.get_or_insert(Period(0));
     }
     if config.secret_key_file.is_none() {

@@ -82,7 +82,8 @@ impl<'a> Reconciler<'a> {
         Ok(this)
     }
 
-    /// Reads the files again after each SIGHUP. Ends only at the start, if no task can run at all.
+    /// Keeps the documents applied, and reads the files again after each SIGHUP. Returns only if no
+    /// task can run after the first attempt to apply them.
     pub(super) async fn run(&mut self, mut hangups: Signal, console_url: &str) -> Failure {
         loop {
             tokio::select! {
@@ -93,7 +94,8 @@ impl<'a> Reconciler<'a> {
         }
     }
 
-    /// Lets another process continue the tasks. The node must have stopped.
+    /// Stops the heartbeats, so that another process can continue the tasks. The node must have
+    /// stopped.
     pub(super) async fn stop(self) {
         self.heartbeats.stop().await;
     }
@@ -202,7 +204,7 @@ impl<'a> Reconciler<'a> {
         listed.is_ok_and(|listed| listed.nodes.iter().any(is_connected))
     }
 
-    /// Waits until the cluster answers.
+    /// Lists the tasks, retrying until the cluster answers.
     async fn list(&self) -> pb::ListTasksResponse {
         let mut is_reported = false;
         loop {
@@ -244,11 +246,12 @@ impl<'a> Reconciler<'a> {
         }
     }
 
-    /// Returns the document of a task if a user has edited its file and applied that without a reload.
+    /// Reads the files again, and returns the document that equals the task's current spec. Such a
+    /// document exists if a user has edited the file and applied it without a reload.
     fn saved_document(&self, task: &pb::Task) -> Option<Entry> {
         let is_current =
             |entry: &Entry| entry.spec().map(|it| it.clone().redacted().into()) == task.spec;
-        // The next reload reports an invalid file.
+        // Ignore an invalid file here, because the next reload reports it.
         load(self.args, self.format).ok()?.into_iter().find(is_current)
     }
 
@@ -256,7 +259,8 @@ impl<'a> Reconciler<'a> {
     /// has passed its precheck.
     fn report_first_round(&self, tasks: &[pb::Task]) -> Option<Failure> {
         let mut failures: Vec<_> = self.documents.iter().filter_map(Document::failure).collect();
-        // A missing secret can only be stored while the process runs.
+        // Keep running if a secret is missing, because the user can store it only while the process
+        // runs.
         let awaits_secret = failures.iter().any(|failure| failure.exit == Exit::NotFound);
         let is_idle = tasks.iter().all(is_unstarted) && !awaits_secret;
         let last = if is_idle { failures.pop() } else { None };
@@ -270,7 +274,7 @@ impl<'a> Reconciler<'a> {
         self.declare();
     }
 
-    /// Points out a task whose state the documents do not explain.
+    /// Logs a warning if the task has no document, or has a document but is paused or terminated.
     fn warn_about(&self, task: &pb::Task) {
         let pb::Task { name, phase, .. } = task;
         let mut specs = self.documents.iter().filter_map(|document| document.entry.spec());

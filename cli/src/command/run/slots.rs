@@ -8,7 +8,8 @@ use tidewire_shared::{ClusterId, Fault, TaskSpec};
 
 const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
 
-/// A search that is repeated while it fails, or finds a slot of this cluster.
+/// The search for abandoned replication slots. It is repeated for as long as it fails or finds an
+/// abandoned slot of this cluster.
 #[derive(Default)]
 pub(super) struct SlotSearch {
     specs: Vec<TaskSpec>,

@@ -139,7 +139,8 @@ impl Applicant<'_> {
     }
 
     fn expiry(&self, tls: &TlsConfig) -> Result<SystemTime, Failure> {
-        // Only loading finds the renewal of a read-only certificate, but it fails after the expiry.
+        // Prefer `load_in`, which also finds the renewed copy of a read-only certificate. It fails
+        // for an expired certificate, so fall back to reading the file.
         Ok(match Credentials::load_in(self.data_dir, tls, self.role, self.name) {
             Ok(credentials) => credentials.certificate().expires,
             Err(_) => MemberCertificate::read(&tls.cert)?.expires,

@@ -19,7 +19,8 @@ use crate::output::{Format, print, warn};
 use crate::target::Target;
 use crate::{input, private_file, profile};
 
-/// Written last, so it marks a complete directory.
+/// The file name of the administrator's profile. The file is written last, so it marks a complete
+/// directory.
 const PROFILE: &str = "profile.yaml";
 
 /// The files of a cluster, which is also the command's output.

@@ -41,7 +41,8 @@ pub(crate) async fn apply(
     format: Format,
 ) -> Result<(pb::Task, &'static str), Failure> {
     let name = spec.name().clone();
-    // The response of ApplyTask does not say whether the task changed.
+    // Read the current revision first, because the response of `ApplyTask` does not say whether the
+    // task changed.
     let before = match wait::get(client, &name).await {
         Err(failure) if failure.exit == Exit::NotFound => None,
         task => Some(task?.revision),
@@ -81,7 +82,8 @@ pub(crate) async fn start_if_requested(
     if options.start {
         use Phase::{Failed, NotStarted, Paused, PrecheckFailed, Ready, Terminated};
         task = match Phase::ALL.into_iter().find(|phase| phase.as_str() == task.phase) {
-            // For a terminated task, the coordinator's refusal lists the allowed actions.
+            // Send the start request even for a terminated task, because the coordinator's refusal
+            // lists the allowed actions.
             Some(NotStarted | PrecheckFailed | Ready | Failed | Terminated) => {
                 start(client, name, WaiveArgs::default(), format).await?
             }

@@ -47,7 +47,7 @@ pub(super) fn check_repaired(name: &TaskName, report: &RepairView) -> Result<(),
     }
 }
 
-/// Dismisses warnings, and returns the task once it has applied that.
+/// Dismisses warnings, and returns the task once the dismissal has taken effect.
 pub(super) async fn dismiss(
     client: &Client,
     DismissArgs { name, tables }: DismissArgs,
@@ -55,7 +55,8 @@ pub(super) async fn dismiss(
 ) -> Result<pb::Task, Failure> {
     let response = request(client, &name, tables, true).await?;
     match response.task {
-        // The coordinators apply the dismissal of a copy themselves, so no node has a request to take.
+        // For a copy, the coordinators apply the dismissal themselves, so there is no node to wait
+        // for.
         Some(task) if is_copy(&task) => Ok(task),
         _ => wait::until(client, &name, Condition::RequestsApplied, format).await,
     }
@@ -72,7 +73,8 @@ async fn request(
     client.call(&format!("task {name}"), request, Admin::repair_task).await
 }
 
-/// Shows the progress until the repairs of these tables, or of all, have ended. Returns those tables.
+/// Shows progress until the repairs of the tables in `oids` have ended, and returns the reports of
+/// these tables. An empty `oids` selects all tables.
 pub(super) async fn follow(
     client: &Client,
     name: &TaskName,

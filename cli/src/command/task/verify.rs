@@ -1,4 +1,5 @@
-//! Implements `tidewire task verify`. A node compares for as long as this command listens.
+//! Implements `tidewire task verify`. A node runs the comparison, and stops if this command
+//! disconnects.
 
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};

@@ -11,7 +11,8 @@ use tidewire_shared::TaskName;
 use tokio::time::{sleep, timeout_at};
 use tonic::{Response, Status};
 
-/// Returns the last update, as [`Client::follow`] does.
+/// Polls the task until it meets `condition` or the timeout expires. Returns the last update, as
+/// [`Client::follow`] does.
 pub(super) async fn until(
     client: &Client,
     name: &TaskName,

@@ -14,13 +14,14 @@ use crate::output::{Format, progress, warn};
 
 /// Time between progress lines if stderr is not a terminal.
 const LINE_INTERVAL: Duration = Duration::from_secs(10);
-/// One missing privilege can affect thousands of tables, so further errors are not printed.
+/// The maximum number of table errors to print. One missing privilege can affect thousands of
+/// tables.
 const WARNINGS_MAX: usize = 20;
 
 /// The display of one wait.
 pub(super) struct Progress {
     format: Format,
-    /// indicatif draws only on a terminal.
+    /// The spinner or progress bar. It is hidden unless stderr is a terminal.
     bar: ProgressBar,
     last_line: Option<Instant>,
     /// The expected rows of each snapshot seen so far, by OID. Reports omit finished snapshots.

@@ -19,7 +19,7 @@ const SHOWN_MAX: usize = 10;
 pub(super) struct TableView {
     name: String,
     topic: Option<String>,
-    /// The counts and the last change are those of the task's current owner.
+    /// The number of inserts. Like the next three fields, it covers only the task's current owner.
     inserts: Option<u64>,
     updates: Option<u64>,
     deletes: Option<u64>,

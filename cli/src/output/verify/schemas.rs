@@ -37,7 +37,8 @@ pub(super) fn report(topics: &[SchemasView]) -> String {
         .column("DIFFERENT", |it| it.different);
     let mut reasons: Vec<_> =
         topics.iter().flat_map(|it| &it.reasons).map(ReasonView::lines).collect();
-    // A registry that is unreachable is the reason for every topic.
+    // Remove repeated reasons, because an unreachable registry yields the same reason for every
+    // topic.
     reasons.dedup();
     [table.render()].into_iter().chain(reasons).collect::<Vec<_>>().join("\n\n")
 }
