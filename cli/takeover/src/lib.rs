@@ -25,26 +25,27 @@ pub struct Options<'a> {
     /// The worker's REST API, which has the connector's state and offsets. Without the API, they are read from the
     /// worker's topics.
     pub api: Option<&'a ConnectApi>,
-    /// Whether the old tool may still run. The position is then outdated at once.
+    /// Whether this is a dry run, in which the old tool may still be running. The position found is
+    /// then immediately outdated.
     pub is_dry_run: bool,
-    /// Whether the worker itself has named the connector's release, and not the user.
+    /// Whether the connector's version comes from the worker's REST API rather than from the user.
     pub is_version_known: bool,
 }
 
 /// Receives what a takeover reports.
 pub trait Report {
-    /// A step begins.
+    /// Reports that a step of the takeover begins.
     fn progress(&mut self, text: &str);
-    /// Something may repeat, or needs attention.
+    /// Reports a warning, for example that records may be delivered twice.
     fn warn(&mut self, text: String);
 }
 
-/// What the takeovers from both tools work with.
+/// The inputs and outputs that the takeovers from Debezium and from MirrorMaker 2 share.
 struct Takeover<'a> {
     /// The connector's source partitions, each with its stored offset.
     offsets: Vec<(Value, Value)>,
     is_dry_run: bool,
-    /// Whether the worker itself has named the connector's release.
+    /// Whether the connector's version comes from the worker's REST API.
     is_version_known: bool,
     document: &'a mut TaskDocument,
     report: &'a mut dyn Report,

@@ -20,7 +20,7 @@ use crate::{Report, Takeover};
 
 /// How many of the target's last records are searched for.
 const WINDOW: usize = 32;
-/// How many offsets are read to find that many records among transaction markers.
+/// How many offsets are read to find `WINDOW` records among transaction markers.
 const WINDOW_OFFSETS: i64 = 1_000;
 /// How many records before the position are checked for a copy. MirrorMaker fails soon after a rejection.
 const UNCONFIRMED_MAX: usize = 200_000;
@@ -78,11 +78,12 @@ impl Window {
 /// The search in one source partition.
 #[derive(Debug, Default)]
 struct Search {
-    /// The offset after the stored one.
+    /// The source offset that follows MirrorMaker's stored offset.
     stored_next: Option<i64>,
     copies: Window,
     originals: Window,
-    /// How many more records the target can have received.
+    /// How many more source records to examine. It starts at the target's end offset, because the
+    /// target cannot have received more records than that.
     remaining: i64,
     found_next: Option<i64>,
     /// The last originals after the stored offset, with their offsets.
@@ -94,7 +95,8 @@ struct Search {
 }
 
 impl Search {
-    /// Returns whether more records are needed.
+    /// Adds the next source record, and sets `found_next` if the source records so far end with the
+    /// target's last records. Returns whether more records are needed.
     fn examine(&mut self, offset: i64, record: Fingerprint) -> bool {
         self.originals.push(record);
         if Some(offset + 1) < self.stored_next {
@@ -106,7 +108,9 @@ impl Search {
             }
             self.unconfirmed.push_back((offset, record));
         }
-        // Retention may have removed the first originals, but a part of the window proves little.
+        // Retention may have removed the first originals, so that only part of the window can be
+        // compared. Such a match proves little, so accept it only if the record has a producer's
+        // timestamp.
         let is_complete =
             self.originals.0.len() >= self.copies.0.len() || record.timestamp.is_some();
         if is_complete && self.originals.ends_like(&self.copies, 0) {
@@ -243,7 +247,8 @@ fn find_records_while_running(
     Ok(())
 }
 
-/// Checks that each original up to the position has a copy. `owners` has the search for each of `copies`.
+/// Checks that each original up to the found position has a copy. `owners[i]` is the index in
+/// `searches` for the target partition `copies[i]`.
 fn find_gaps(
     target: &KafkaAdmin,
     copies: &[PartitionRange],
@@ -275,13 +280,14 @@ fn find_gaps(
 }
 
 impl Search {
-    /// Returns the offset at which the task starts in `log`, or `None` for its first.
+    /// Returns the offset at which the task starts in `log`, or `None` to start at the earliest
+    /// offset.
     fn start(&self, log: &PartitionRange, is_latest: bool, report: &mut dyn Report) -> Option<i64> {
         let PartitionRange { topic, partition, offsets } = log;
         let mut warn =
             |text: String| report.warn(format!("topic {topic}, partition {partition}: {text}"));
 
-        // As `auto.offset.reset` decides for MirrorMaker.
+        // Without a usable offset, start where `auto.offset.reset` would make MirrorMaker start.
         let reset = is_latest.then_some(offsets.end);
         let next = match self.gap.or(self.found_next).or(self.stored_next) {
             Some(next) if !(offsets.start..=offsets.end).contains(&next) => {

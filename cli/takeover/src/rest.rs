@@ -11,10 +11,10 @@ use ureq::Agent;
 const RESPONSE_BYTES_MAX: u64 = 16 << 20;
 const IMPORTED_CLASSES: [&str; 2] = ["Postgres", "MirrorSource"];
 
-/// A worker's REST API. It is only read.
+/// A read-only client for the REST API of a Kafka Connect worker.
 pub struct ConnectApi {
     agent: Agent,
-    /// May have a user and a password.
+    /// The base URL, which may contain a user and a password.
     url: String,
 }
 

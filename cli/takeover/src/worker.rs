@@ -92,7 +92,8 @@ fn read_offsets(
 
 /// Returns the error that says why a connector with these states counts as running, if it does.
 fn activity(name: &str, connector: &Value, tasks: &[Value]) -> Option<Fault> {
-    // A paused connector can be resumed by anyone, and keeps its connections. The tasks of a failed one run on.
+    // A paused connector counts as running, because anyone can resume it and it keeps its
+    // connections. Check the tasks too, because they keep running when their connector fails.
     let evidence = match tasks.iter().find(|state| *state != "FAILED" && *state != "UNASSIGNED") {
         _ if !connector.is_null() && connector != "STOPPED" && connector != "FAILED" => {
             format!("its state is {connector}")
@@ -103,7 +104,9 @@ fn activity(name: &str, connector: &Value, tasks: &[Value]) -> Option<Fault> {
     Some(fault.remedy(format!("stop it with PUT /connectors/{name}/stop")))
 }
 
-/// Waits briefly for the tasks of a stopped connector, because the request to stop returns before they end.
+/// Asks the REST API whether the connector runs, and returns the error to report if it does. Waits
+/// briefly for the tasks of a stopped connector, because the request to stop returns before they
+/// end.
 fn activity_in_api(name: &str, api: &ConnectApi) -> Result<Option<Fault>, Fault> {
     let started = Instant::now();
     loop {

@@ -25,7 +25,8 @@ impl Offset {
                 || offset["last_snapshot_record"] == true);
         let mut delivered =
             Delivered { before: lsn(&offset["lsn_commit"]), ..Delivered::default() };
-        // After other messages, `lsn` and `txId` do not belong to the same change.
+        // Use `lsn` and `txId` only if the offset was stored for a data change. For other message
+        // types, they do not belong to the same change.
         let is_change = ["INSERT", "UPDATE", "DELETE", "TRUNCATE"]
             .iter()
             .any(|it| offset["messageType"] == *it);
@@ -86,9 +87,10 @@ impl Start {
 /// What the last records of a partition show.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Tail {
-    /// The first record that the task may get from the slot too.
+    /// The Kafka offset of the first record whose change the slot may send again.
     pub(super) first_offset: Option<i64>,
-    /// Whether no earlier record is of interest.
+    /// Whether the partition has been read far enough back, so that earlier records need not be
+    /// read.
     pub(super) is_complete: bool,
     /// Whether the last record is a change that the slot has.
     pub(super) ends_in_stream: bool,

@@ -19,7 +19,7 @@ pub(crate) struct Shape {
 }
 
 impl Shape {
-    /// `payload` is the record's decoded value.
+    /// Determines the shape of `record`. `payload` is its decoded value.
     pub(super) fn of(record: &SourceRecord<'_>, payload: &Value) -> Self {
         Self {
             timestamp: record.timestamp.millis(),
