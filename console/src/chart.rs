@@ -12,7 +12,7 @@ use plotters::prelude::{
 use crate::format::Quantity;
 
 const SIZE: (u32, u32) = (400, 200);
-/// Points that are further apart are not connected.
+/// The largest distance between two points that are still connected by a line.
 const GAP_MINUTES: f64 = 1.5;
 /// The width in pixels within which only the highest point shows its value on hover.
 const HOVER_STEP: i32 = 4;
@@ -61,7 +61,8 @@ impl Chart {
         format!("{}{suffix} · {age} ago", (value / scale * 10.0).round() / 10.0)
     }
 
-    /// Returns the points that show their value on hover, from left to right.
+    /// Draws the chart into `svg`. Returns the points that show their value on hover, from left to
+    /// right.
     fn draw(&self, svg: &mut String) -> Result<Vec<Hover>, Box<dyn Error>> {
         let segments = self.segments();
         let max = segments.iter().flatten().fold(4.0, |max, (_, y)| y.max(max));
@@ -115,7 +116,8 @@ impl fmt::Display for Chart {
         let mut previous = 0;
         let (width, height) = SIZE;
         for Hover { x, y, label } in hovers {
-            // Each area covers the end of the one before, from halfway between their points.
+            // Each hover rectangle overlaps the previous rectangle, starting no earlier than
+            // halfway between their points.
             let left = std::mem::replace(&mut previous, x).midpoint(x).max(x - 30);
             write!(
                 f,

@@ -51,7 +51,8 @@ pub(crate) struct App {
 pub(crate) struct Context {
     pub(crate) app: Arc<App>,
     pub(crate) session: Arc<Session>,
-    /// Has no methods if the user is not signed in or the cluster did not answer.
+    /// The user's identity and permitted RPCs. No RPC is permitted if the user is not signed in or
+    /// the cluster did not answer.
     pub(crate) caller: Caller,
     pub(crate) uri: Uri,
     pub(crate) headers: HeaderMap,

@@ -1,4 +1,5 @@
-//! What forms need beyond the [`Document`] that they edit.
+//! Helpers for forms that edit a [`Document`]: additional validation problems, and the detection of
+//! concurrent edits.
 //!
 //! Forms change only the keys that they show, so all other settings survive an edit.
 
@@ -16,7 +17,7 @@ pub(crate) fn problem(path: &str, problem: &str, remedy: &str) -> Problem {
     Problem { line: 0, column: 0, path, problem, remedy }
 }
 
-/// Returns a short value with which a form detects that what it shows has changed since.
+/// Hashes the data that a form shows, so that its submission can detect a concurrent change.
 pub(crate) fn digest(shown: impl Hash) -> String {
     BuildHasherDefault::<DefaultHasher>::new().hash_one(shown).to_string()
 }

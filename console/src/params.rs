@@ -40,7 +40,8 @@ impl Params {
         self.get(name).parse().ok()
     }
 
-    /// Replaces `old` with `new` at the start of every name.
+    /// Returns only the parameters whose names start with `old`, with that prefix replaced by
+    /// `new`.
     pub(crate) fn renamed(&self, old: &str, new: &str) -> Self {
         let rename = |(name, value): &(String, String)| {
             Some((format!("{new}{}", name.strip_prefix(old)?), value.clone()))

@@ -23,7 +23,7 @@ impl Fix for String {
     }
 }
 
-/// Renders nothing if there are no steps.
+/// The steps of a remedy as HTML. Renders nothing if there are no steps.
 #[derive(Template)]
 #[template(path = "remedy.html")]
 pub(crate) struct Steps {

@@ -192,7 +192,8 @@ async fn identify(cx: &Context) -> Result<Caller, Failure> {
 }
 
 fn to_sign_in(cx: &Context) -> Response {
-    // Polling with a revoked token would count towards the coordinator's limit of failed logins.
+    // End the session, because polling with a revoked token would count towards the coordinator's
+    // limit of failed logins.
     cx.app.sessions.close(&cx.headers);
     let next = match cx.uri.path_and_query() {
         Some(page) if !cx.is_post => page.as_str(),

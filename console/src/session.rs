@@ -86,7 +86,8 @@ impl Sessions {
     }
 
     fn cookie(&self, headers: &HeaderMap, id: String) -> Cookie<'_> {
-        // The origin also reveals HTTPS that a proxy has terminated.
+        // Detect HTTPS from the `Origin` header, which also works behind a proxy that terminates
+        // TLS.
         let secure = header(headers, "origin").is_some_and(|origin| origin.starts_with("https:"));
         let cookie = Cookie::build((&self.cookie_name, id)).path("/").http_only(true);
         // `Lax` keeps links from chats and mail working. No GET request changes anything.

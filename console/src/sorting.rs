@@ -138,7 +138,8 @@ fn absent_last<K>(key: Option<K>) -> (bool, Option<K>) {
     (key.is_none(), key)
 }
 
-/// Ignores case, and pads numbers with zeros so that `node-2` precedes `node-10`.
+/// Returns the sort key of `text`, or `None` if it is empty. The key ignores case, and pads numbers
+/// with zeros so that `node-2` precedes `node-10`.
 fn text_key(text: &str) -> Option<Vec<u8>> {
     let text = text.to_lowercase();
     let mut key = Vec::new();

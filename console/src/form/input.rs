@@ -14,7 +14,7 @@ pub(crate) const NEW_SECRET: &str = "new";
 pub(super) const NO_SECRET: &str = "none";
 /// The variant of a secret that holds its value inline.
 pub(super) const INLINE: &str = "value";
-/// The variant of a secret that names a stored one.
+/// The variant of a secret that refers to a stored secret by name.
 pub(super) const STORED: &str = "secret";
 /// The variant of a start position that is written as one `TOPIC/PARTITION=OFFSET` per line.
 pub(super) const OFFSETS: &str = "offsets";

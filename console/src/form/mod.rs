@@ -83,14 +83,16 @@ impl Field {
 
     fn apply(&self, document: &mut Document, params: &Params) {
         let input = Input::submitted(self, params);
-        // Another field may have changed the default since the page showed it.
+        // Leave the key unset if the user kept the default that the page showed. Another field may
+        // have changed the default since.
         if self.shows_default(document) && params.get(&self.default_name()) == digest(&input) {
             return;
         }
 
         let shown = Input::shown(self, document);
         let is_missing = self.required && document.get(&self.path).is_none();
-        // The hidden fields of a token source would overwrite the password.
+        // Skip the OAuth or AWS IAM fields unless that login is selected, because they would
+        // overwrite the password.
         let is_hidden = document
             .condition(&self.path)
             .is_some_and(|(on, values)| on == "password" && values != params.all(&on));

@@ -161,7 +161,7 @@ impl FieldView {
         let text = value.and_then(Value::as_str);
         self.errors.push(match self.field.control {
             _ if text == Some("") => "Provide a value.".to_owned(),
-            // The text may be a password that was typed in the place of a name.
+            // Clear the text, because it may be a password that was typed in the place of a name.
             _ if self.field.is_secret() && self.input_type() == "text" => {
                 self.text.clear();
                 "This is not a valid name or path. To enter the value itself, choose the first option.".to_owned()

@@ -28,7 +28,7 @@ impl HtmlSafe for Report {}
 /// What the user can do about a finding.
 pub(super) enum Waivers {
     None,
-    /// A task stores its waivers for good.
+    /// The user can add waivers, which the task stores permanently.
     Permanent,
     /// A draft can withdraw these waivers, which it has not stored yet.
     Reversible(Waive),
@@ -60,7 +60,7 @@ impl Report {
         }
     }
 
-    /// Only a draft can be changed from its report.
+    /// Whether the report belongs to a wizard's draft. Only a draft can be changed from its report.
     fn is_of_draft(&self) -> bool {
         matches!(self.waivers, Waivers::Reversible(_))
     }

@@ -12,8 +12,8 @@ use crate::format::{Moment, Text};
 use crate::remedy::Fix;
 use crate::sorting::{Columns, Headings};
 
-/// The most characters of its owner's name that a secret's name gets. This leaves space for a key and a number
-/// within the 64 characters of a name.
+/// The maximum number of characters that a generated secret name takes from its connection or
+/// channel. This leaves space for a key and a number within the 64 characters of a name.
 const OWNER_CHARS_MAX: usize = 48;
 
 #[derive(Template)]

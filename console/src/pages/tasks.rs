@@ -23,7 +23,7 @@ struct List<'a> {
     cx: &'a Context,
     tasks: Paged<Status>,
     headings: Headings,
-    /// The counts and the rate cover all tasks, whatever the filter.
+    /// The number of tasks. Like the next three fields, it ignores the filters.
     total: usize,
     synchronizing: usize,
     needing_attention: usize,
@@ -34,7 +34,7 @@ struct List<'a> {
     file_problems: Vec<Fault>,
     /// The names of the nodes that send no heartbeats.
     dead_nodes: Vec<String>,
-    /// ID and title.
+    /// The ID and the title of each unfinished wizard draft.
     drafts: Vec<(String, String)>,
 }
 

@@ -24,7 +24,8 @@ struct List<'a> {
 
 pub(crate) async fn list(cx: Arc<Context>) -> Page {
     cx.require(if cx.is_post { "CreateToken" } else { "ListTokens" })?;
-    // Listed first, so that a failure cannot hide the secret of a token that was created.
+    // List the tokens before creating one, so that a failed listing cannot hide the new token's
+    // secret.
     let mut tokens =
         cx.reader().call("tokens", pb::ListTokensRequest {}, Tokens::list_tokens).await?.tokens;
     let mut created = None;

@@ -154,7 +154,8 @@ async fn submit(
                 return Ok(Some(failed));
             }
 
-            // The API would replace the existing object.
+            // Save a new object only if its name is free, because the API would replace an existing
+            // object.
             if stored.is_some() || found(fetch(cx, is_connection, name.to_owned()).await)?.is_none()
             {
                 return save(cx, groups, document.clone()).await.map(|()| None);

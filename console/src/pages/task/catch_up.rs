@@ -1,5 +1,5 @@
-//! Waits until a task has caught up, optionally to release its slot. Each request waits for a while, and
-//! the page submits the next.
+//! Waits until a task has caught up, optionally to release its slot. Each request waits for a
+//! limited time, after which the page sends another request.
 
 use std::sync::Arc;
 use std::time::Duration;

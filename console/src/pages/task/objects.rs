@@ -23,7 +23,8 @@ struct Tables<'a> {
     headings: Headings,
 }
 
-/// Returns a table's position in a list, or `None` if it is simply streaming.
+/// Returns a table's sort key, lowest first, or `None` if it is streaming with no problem or
+/// pending work.
 pub(super) fn rank(table: &TableReport) -> Option<u8> {
     match table.state {
         TableState::LeftOut => Some(4),

@@ -22,9 +22,9 @@ use crate::remedy::Fix;
 const RECORDS_SHOWN: u32 = 25;
 /// How many records of a shared topic are searched to find the records of one table.
 const RECORDS_SEARCHED: u32 = 1_000;
-/// Values with more characters are cut. `task tail` prints them whole.
+/// The number of characters after which a value is cut. `task tail` prints values whole.
 const VALUE_CHARS_MAX: usize = 2_000;
-/// Longer values show only this much until they are unfolded.
+/// The number of characters that a long value shows until it is unfolded.
 const FOLDED_CHARS: usize = 120;
 
 #[derive(Template)]
@@ -95,7 +95,8 @@ fn preview(record: &Record) -> String {
     folded(&text).unwrap_or(text)
 }
 
-/// Lists the changed columns first, because a row has space for only a few.
+/// Summarizes a change in one line. The changed columns come first, because a table row has space
+/// for only a few columns.
 fn describe_change(change: &RowChange) -> String {
     if let Some(statement) = &change.statement {
         return statement.clone();

@@ -91,7 +91,8 @@ impl Status {
         !self.problems().is_empty() || has_unlisted_problem || self.has_firing_alert()
     }
 
-    /// Puts the tasks that need attention first, ordered by their most harmful problems.
+    /// Returns a sort key that puts the tasks that need attention first, ordered by their most
+    /// harmful problems.
     pub(crate) fn rank(&self) -> (bool, ProblemKind) {
         let kind = self.problems().first().map_or(ProblemKind::Warning, |problem| problem.kind);
         (!self.needs_attention(), kind)

@@ -24,7 +24,8 @@ pub(super) struct ColumnList {
 
 /// One row of the table.
 pub(super) struct Column {
-    /// The type is empty for a column that the rule names but the source does not have.
+    /// The column at the source. Its type is empty if the rule names a column that the source does
+    /// not have.
     pub(super) source: ColumnRow,
     pub(super) is_replicated: bool,
     pub(super) alias: String,

@@ -95,7 +95,8 @@ pub(super) async fn submit(cx: &Context, draft: &mut Draft) -> Result<Option<Str
     let sides = SIDES.into_iter().filter_map(|side| side_fields(draft, side, &[])).flatten();
     let groups: Vec<_> = name_fields(draft).into_iter().chain(sides).collect();
     form::apply(&groups, &mut draft.document, &cx.params);
-    // The user may have repaired a connection, or created a table or topic.
+    // Discard the cached lists of tables and topics, because the user may have repaired a
+    // connection, or created a table or topic.
     draft.forget_discoveries();
 
     if let Some(side) = SIDES.into_iter().find(|side| *side == cx.params.get("create")) {

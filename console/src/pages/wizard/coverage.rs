@@ -11,11 +11,11 @@ use crate::document::Document;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Coverage {
     Unmatched,
-    /// This rule is the first that selects it.
+    /// The rule with this index is the first that selects the name.
     Selected(usize),
-    /// This rule matches but excludes it, and no other selects it.
+    /// The rule with this index matches the name but excludes it, and no other rule selects it.
     Excluded(usize),
-    /// An expression cannot be evaluated for it.
+    /// A regular expression cannot be evaluated for the name.
     Undecided,
 }
 

@@ -151,8 +151,9 @@ fn remove_empty_masks(document: &mut Document, rule: usize) {
     if masks.is_empty() { document.remove(&path) } else { document.set(&path, masks) }
 }
 
-/// Whether a group is an empty mask that the submitted page showed as new, or not at all. Another tab
-/// may have put a mask in its place.
+/// Whether `group` is a mask whose submitted fields are empty, and which did not exist when the
+/// page was rendered. Applying the group could erase a mask that another browser tab has added
+/// since.
 fn is_unseen_mask(group: &Group, params: &Params) -> bool {
     let mask = |field: &Field| field.path.split_once(".masks[")?.1.split_once(']')?.0.parse().ok();
     let shown = params.number("masks").unwrap_or_default();

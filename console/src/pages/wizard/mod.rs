@@ -71,7 +71,8 @@ pub(crate) async fn modify(cx: Arc<Context>) -> Page {
     cx.require("ApplyTask")?;
     let task = Status::fetch(&cx, &cx.name()).await?;
     let base = Some((task.id.clone(), task.revision));
-    // In the complete document, an edit of one key does not change the default of another.
+    // Edit the document with all defaults filled in, so that changing one key does not change the
+    // default of another key.
     let mut draft = Draft::new(Document::of(&task.spec()?), base);
     draft.immutable = task.reported.immutable_keys;
     open(&cx, draft, Step::Objects)
@@ -97,7 +98,8 @@ fn find(cx: &Context) -> Result<Arc<Mutex<Draft>>, Failure> {
 /// Returns the ID and the title of each draft that has been edited.
 pub(super) fn unfinished(cx: &Context) -> Vec<(String, String)> {
     let entry = |(id, draft): (String, Arc<Mutex<Draft>>)| {
-        // A draft is locked during its precheck.
+        // Use a generic title instead of waiting for the lock, which is held throughout a draft's
+        // precheck.
         let Ok(draft) = draft.try_lock() else { return Some((id, "Draft".to_owned())) };
         let title = match draft.document.text("name") {
             name if name.is_empty() || draft.base.is_some() => draft.title(),

@@ -45,7 +45,7 @@ fn groups(draft: &Draft) -> Vec<Group> {
     form::lock(groups, &draft.immutable)
 }
 
-/// Returns the main groups and the advanced one.
+/// Returns the main field groups of a CDC task, and its group of advanced fields.
 fn cdc(is_new: bool) -> (Vec<Group>, Group) {
     let records = [
         field("format.type", "Format", Cards),

@@ -82,7 +82,8 @@ pub(super) async fn submit(cx: &Context, draft: &mut Draft) -> Result<Option<Str
     let response = cx.worker().call(&object, request, Admin::precheck_task).await;
     let report = response.and_then(|it| Ok(required("report", it.report)?));
     draft.precheck = Some((draft.document.clone(), report));
-    // The user may be about to create a missing table or topic.
+    // Discard the cached lists of tables and topics, because the user may be about to create a
+    // missing table or topic.
     draft.forget_discoveries();
     Ok(None)
 }

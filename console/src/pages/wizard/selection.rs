@@ -95,7 +95,8 @@ impl Selection {
         self.append(document, unmatched);
     }
 
-    /// Returns a topic for a table whose default topic would not tell it from others.
+    /// Proposes a topic for a table with a non-ASCII name, whose default topic name would not
+    /// distinguish it from other tables.
     fn proposed_topic(self, document: &Document, entry: &str) -> Option<String> {
         if self.rules != "objects"
             || entry.is_ascii()
@@ -137,7 +138,7 @@ impl Selection {
         }
     }
 
-    /// Appends a rule for one name with the settings of another rule, and returns it.
+    /// Appends a rule for `name` with the settings of `rule`, and returns the new rule's index.
     fn copy_rule(self, document: &mut Document, rule: usize, name: &str) -> usize {
         let rules = document.list(self.rules);
         let index = rules.len();
