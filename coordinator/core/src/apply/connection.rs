@@ -37,8 +37,8 @@ pub(super) fn apply(state: &mut ClusterState, requested: &Connection, at_ms: i64
     }
 
     state.connections = connections;
-    // The affected tasks may now point to other clusters. The next precheck records their IDs
-    // again.
+    // Forget the source and target cluster IDs of the affected tasks, which may now point to other
+    // clusters. The next precheck records the IDs again.
     let affected = state
         .tasks
         .values()

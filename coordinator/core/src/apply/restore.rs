@@ -119,7 +119,8 @@ fn restore_task(
         let shard = task.shards().next()?.0;
         let node = Failure::RESTORE_NODE.parse().ok()?;
         let mut fault = fault.clone();
-        // One resume acknowledges both errors, so the operator has to see both.
+        // Keep an earlier error in the message. One resume acknowledges both that error and the
+        // restore, so the operator has to see both.
         match task.fault() {
             Some(held) if held.message.starts_with(message) => fault = held.clone(),
             Some(earlier) => fault.message = format!("{message}; it had also failed: {earlier}"),

@@ -70,7 +70,8 @@ pub(super) fn restore_task_secrets(
     Ok(Arc::new(spec))
 }
 
-/// Rejection reasons for a changed source and a changed target.
+/// The rejection reasons for a change of the source, the target, the schema registries and the
+/// masks, in that order.
 const ENDPOINT_CHANGED: [&str; 4] = [
     "the stored value cannot be reused because the source's servers, account or encryption \
      changed",
@@ -79,7 +80,8 @@ const ENDPOINT_CHANGED: [&str; 4] = [
     "the stored salt cannot be reused because the masks changed",
 ];
 
-/// Returns whether the source and the target connection settings are unchanged, ignoring secrets.
+/// Returns whether the source, the target, the schema registries and the masks are each unchanged,
+/// ignoring secrets.
 fn endpoints_unchanged(requested: &TaskSpec, current: &TaskSpec) -> [bool; 4] {
     let a = requested.clone().redacted();
     let b = current.clone().redacted();

@@ -1,5 +1,5 @@
-//! Builds the initial state of a cluster that continues the tasks of one that has lost its data
-//! (docs/adr/0046-continue-from-position-records.md).
+//! Builds the initial state of a new cluster that continues the tasks of a cluster whose data was
+//! lost (docs/adr/0046-continue-from-position-records.md).
 //!
 //! The result is that of a restore from a backup that has exactly these tasks, so each shard checks its
 //! position records before its first claim.

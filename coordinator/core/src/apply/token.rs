@@ -7,7 +7,7 @@ use tidewire_shared::TokenName;
 use crate::state::outcome::{ApplyResult, Outcome, Rejection, RejectionCode};
 use crate::state::token::{MAX_IMPORTS, MAX_TOKENS, Token, TokenCommand, TokenHash, Tokens};
 
-/// An expired token is kept this long, so that its holder learns why it is refused.
+/// How long an expired token is kept, so that its holder learns why it is refused.
 const EXPIRED_RETENTION_MS: i64 = 30 * 24 * 3_600_000;
 
 pub(super) fn apply(tokens: &mut Tokens, command: &TokenCommand, at_ms: i64) -> ApplyResult {

@@ -44,7 +44,8 @@ pub struct Files {
     problems: Vec<Fault>,
     /// When the files were read, in Unix milliseconds.
     read_at_ms: i64,
-    /// The last result for each task, with its revision. A comparison is too slow for every round.
+    /// Caches each task's last comparison with the revision that was compared, because comparing is
+    /// too slow to repeat in every reconciliation round.
     compared: BTreeMap<TaskId, (u64, Option<FileStatus>)>,
 }
 

@@ -14,8 +14,8 @@ use crate::state::alert::{
 };
 use crate::state::cluster::ClusterState;
 
-/// A longer gap between evaluations means that the leader was stalled, and is not counted as
-/// observed time.
+/// The longest gap between evaluations that counts as observed time. A longer gap means that the
+/// leader was stalled.
 const MAX_EVALUATION_GAP_MS: u64 = 5_000;
 
 /// Maximum number of characters kept from each field of an error.
@@ -88,7 +88,8 @@ pub struct AlertEvaluator {
     evaluated_ms: Option<u64>,
     /// How long each condition has continuously disagreed with the alert's firing state.
     timers: BTreeMap<(TaskId, AlertName), TransitionTimer>,
-    /// Has an entry for each firing alert on problems.
+    /// For each firing alert with a `problem` condition, tracks whether the task's problems have
+    /// become more harmful.
     escalations: BTreeMap<(TaskId, AlertName), Escalation>,
 }
 

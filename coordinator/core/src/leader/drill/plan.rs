@@ -186,7 +186,7 @@ fn observer(
 }
 
 impl DrillPlan {
-    /// Returns the limit that applies if the caller sets none.
+    /// Returns the longest interruption with which the drill passes, if the caller sets no limit.
     #[must_use]
     pub fn default_max_interruption_ms(&self, timing: &Timing) -> u64 {
         match self.fault {

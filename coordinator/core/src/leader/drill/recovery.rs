@@ -61,7 +61,7 @@ impl Recovery {
             return Err(format!("shard {shard} is behind its source and commits nothing"));
         }
 
-        // An operator may pause or delete another task meanwhile.
+        // Skip the other tasks that an operator has paused or deleted during the drill.
         let is_wanted = |task: &Task| task.may_run() || task.failure().is_some();
         let others = plan.other_shards.iter();
         for id in others.filter(|id| view.state.task(&id.task).is_some_and(is_wanted)) {

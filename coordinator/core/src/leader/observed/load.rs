@@ -45,7 +45,7 @@ impl Observed {
         self.owner_report(id, shard).is_some_and(|report| lists_as_empty(report, task, id))
     }
 
-    /// Whether any shard of the task reports that this one has no partitions.
+    /// Whether any shard of the task reports that shard `id` has no partitions.
     pub(crate) fn is_known_empty(&self, task: &Task, id: &ShardId) -> bool {
         let mut reports = task.shards().filter_map(|(id, shard)| self.owner_report(&id, shard));
         reports.any(|report| lists_as_empty(report, task, id))
