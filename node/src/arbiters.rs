@@ -23,7 +23,8 @@ impl Arbiters {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let arbiters: Vec<_> = (0..cores * 2).map(|_| Arbiter::new()).collect();
 
-        // A stage that blocks its thread also stops this task, like the stages of other shards.
+        // Run a supervised idle task on each arbiter to detect a blocked thread. A stage that
+        // blocks its thread stalls this task, and also the stages of other shards on that thread.
         for arbiter in &arbiters {
             arbiter.spawn(supervisor.watch("pipeline-thread", std::future::pending()));
         }

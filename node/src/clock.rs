@@ -4,8 +4,8 @@ use std::sync::atomic::{AtomicI64, Ordering};
 
 pub(crate) use tidewire_metrics::clock::{mono_ms, wall_ms as now_ms, wall_us as now_us};
 
-/// The node ignores a smaller difference from the leader's clock, because a delayed heartbeat could
-/// explain it.
+/// The smallest difference between this node's clock and the leader's that counts as clock skew. A
+/// delayed heartbeat could explain a smaller difference.
 const MIN_OFFSET_MS: u64 = 10_000;
 
 /// The leader's wall-clock time at the origin of this node's monotonic clock, or 0 if unknown. Unlike the

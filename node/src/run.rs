@@ -74,7 +74,8 @@ impl Node {
 
         let outcome = system.block_on(run(self.config, shutdown));
         if outcome.is_err() {
-            // Dropping the runtime would wait for every blocking call, and the process is about to exit.
+            // Leak the runtime, because dropping it would wait for every blocking call, and the
+            // process is about to exit.
             std::mem::forget(system);
         }
         outcome

@@ -1,4 +1,5 @@
-//! Inspects a task's source and target without a cluster. The specs must name no connection.
+//! Inspects a task's source and target without a Tidewire cluster. The specs must not refer to a
+//! named connection.
 
 mod abandoned;
 mod heartbeat;

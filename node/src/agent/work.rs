@@ -92,7 +92,8 @@ async fn stream(
     }
 }
 
-/// The response to an order that has panicked. Its requester would otherwise wait for a timeout.
+/// Returns the error response to a work order that has panicked. Without a response, the requester
+/// would wait for a timeout.
 fn panicked(node: &NodeName) -> pb::work_done::Outcome {
     let fault = Fault::new(FaultKind::Internal, format!("work order on node {node}"), "panicked")
         .remedy("check the node's log for the panic and report it as a bug");

@@ -78,7 +78,7 @@ impl MergerLink {
     }
 
     async fn changed_within(&mut self, limit: Duration) {
-        // Without a sender, the pipeline is stopping.
+        // The sender has been dropped, so the pipeline is stopping. Wait to be cancelled.
         if let Ok(Err(_)) = tokio::time::timeout(limit, self.view.changed()).await {
             std::future::pending().await
         }
@@ -86,7 +86,7 @@ impl MergerLink {
 }
 
 impl Backfills {
-    /// Works until the pipeline stops.
+    /// Runs the task's snapshots, repairs and scheduled comparisons until the pipeline stops.
     pub(crate) async fn run(self, link: MergerLink) {
         let kill = &self.context.kill;
         let _guard = kill.guard("snapshot");
@@ -117,8 +117,8 @@ impl Backfills {
         }
     }
 
-    /// Fetches the topics of other tasks while there is a leader, because a truncate may need those topics when
-    /// there is none.
+    /// Fetches the topics of other tasks from the leader in advance, if the task repairs truncates.
+    /// A truncate may need those topics at a time when the cluster has no leader.
     async fn ask_leader(&self) {
         while repairs_truncates(&self.task) && self.other_tasks.topics().await.is_err() {
             tokio::time::sleep(backfill::RETRY_INTERVAL).await;

@@ -1,4 +1,5 @@
-//! Permits a shard to read its backlog by SQL, and reports what its reader does about that.
+//! Decides whether a shard may read its backlog by SQL, and reports when the reader switches
+//! between SQL and streaming.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -82,7 +83,8 @@ impl Reporter {
             }
         }
 
-        // Startup finds out whether the source or the task's ownership has a problem too.
+        // Rebuild the pipeline after a failed read, so that startup checks whether the source or
+        // the task's ownership has a problem too.
         if matches!(event, Event::Failed(_)) {
             kill.rebuild();
         }

@@ -96,7 +96,7 @@ pub(crate) struct PostgresWriterParts {
     pub(crate) schema_topic: Option<usize>,
     /// The names of the sink's topics.
     pub(crate) topics: Vec<String>,
-    /// Notified once for each awaited batch, when that is durable.
+    /// Notified when a batch that the decode stage waits for has become durable.
     pub(crate) awaited_commit: Arc<Notify>,
 }
 
@@ -184,7 +184,8 @@ impl PostgresWriter {
                 report.counters.transactions += end.transactions;
                 report.counters.filtered += end.filtered;
             });
-            // A batch that only repeats the time, as after a catalog comparison, is no progress.
+            // Count only a newer commit time as progress. A batch can repeat the previous time, for
+            // example after a catalog comparison.
             if end.last_commit_time_us > self.complete_until_us && !self.progress.has_unsealed() {
                 self.complete_until_us = end.last_commit_time_us;
                 self.context.meter.complete_until(end.last_commit_time_us / 1_000);
@@ -329,7 +330,8 @@ impl RouteWriter for PostgresWriter {
     }
 
     fn backlog(&self) -> Backlog {
-        // Changes must not wait for the large transactions of a snapshot.
+        // Use catch-up mode for a snapshot only while no streamed changes are pending, so that
+        // changes do not wait for that mode's large transactions.
         if self.pending.has_snapshot_rows && !self.pending.has_changes {
             return Backlog::CatchUp;
         }

@@ -36,7 +36,8 @@ use crate::timing::TIMING;
 
 /// The timeout of a search for missing topics.
 const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long new tables wait for a stream that has not reached its start.
+/// How long a rebuild, for example for new tables, is postponed while the stream has not reached
+/// its start LSN.
 const REBUILD_TIMEOUT: Duration = Duration::from_secs(60);
 /// The most tables for which query plans are kept. With more tables, planning for their actual number saves more
 /// than it costs.
@@ -115,7 +116,9 @@ impl SourceMonitor {
                 return;
             }
             tokio::time::sleep(TIMING.objects_poll).await;
-            // A job that keeps replacing tables must leave the stream time to advance.
+            // Allow a rebuild only once the stream has reached its start LSN, or after a timeout.
+            // Otherwise a job that keeps replacing tables would leave the stream no time to
+            // advance.
             let start = self.objects.publications.start_lsn();
             tracker.may_rebuild |= self.feedback.flushed() > start
                 || self.feedback.waits_at().is_some_and(|at| at >= start)
@@ -205,7 +208,8 @@ impl SourceMonitor {
             return Ok(());
         };
 
-        // A startup needs the leader, whereas the running pipeline continues without one.
+        // Postpone an optional rebuild while there is no leader. A startup needs the leader,
+        // whereas the running pipeline does not.
         if is_urgent || self.other_tasks.topics().await.is_ok() {
             tracing::info!(?tables, "{reason}");
             self.context.kill.rebuild();

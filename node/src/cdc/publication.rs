@@ -51,7 +51,7 @@ pub(crate) struct SourceObjects {
     keys: HashMap<TableOid, Vec<UniqueKey>>,
 }
 
-/// A topic whose tables wait.
+/// A target topic that is missing or unusable. The tables that are routed to it wait.
 #[derive(Clone, Debug)]
 pub(crate) struct MissingTopic {
     pub(crate) fault: Fault,
@@ -305,7 +305,8 @@ impl SourceObjects {
             if plan.publish.update {
                 let unsafe_tables = self.unsafe_tables(sql, change.added()).await?;
 
-                // A table that came in with its parent was never checked, so it counts as new.
+                // A child table that was published implicitly with its parent was never checked, so
+                // it counts as new.
                 let inherited = |table: &TableName| {
                     current.as_ref().is_some_and(|it| it.inherited.contains(table))
                 };

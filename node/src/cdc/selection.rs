@@ -15,7 +15,7 @@ use tidewire_shared::spec::{
 };
 use tidewire_shared::{Fault, FaultKind, SecretRef, ShardId, TableOid};
 
-/// The part of a task that decides on its tables.
+/// The settings of a task that determine which tables it replicates.
 #[derive(Debug)]
 pub(crate) struct Selection {
     pub(crate) task: PostgresTask,
@@ -48,7 +48,8 @@ impl Problems {
 }
 
 impl Selection {
-    /// Without a `shard`, the task has not been created, and has no managed publications.
+    /// Creates the table selection of a task. `shard` is `None` for a task that has not been
+    /// created yet, and so has no managed publications.
     pub(crate) fn new(task: &PostgresTask, shard: Option<&ShardId>) -> Self {
         let publications = match (&task.source.publication, shard) {
             (Managed::Existing(name), _) => vec![name.clone()],
@@ -198,8 +199,10 @@ impl Selection {
     }
 }
 
-/// Returns rules whose patterns do not match the chunks of a hypertable that the stream does not know, because it
-/// is new or has been dropped. The hypertable's exclusion and masks would not apply to such chunks.
+/// Returns the task's rules, with hypertable chunks excluded from their patterns if
+/// `source.hypertables` is set. Otherwise a pattern could match the chunks of a new or dropped
+/// hypertable that the stream does not know, and the hypertable's exclusion and masks would not
+/// apply to those chunks.
 fn rules_without_chunks(task: &PostgresTask) -> Vec<ObjectRule> {
     let mut rules = task.objects.clone();
     for rule in &mut rules {

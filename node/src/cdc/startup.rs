@@ -89,7 +89,7 @@ fn target(
     node: &NodeName,
     log_ends: SharedLogEnds,
 ) -> Result<TargetSide, Fault> {
-    // A dead letter can exceed a very small record size limit.
+    // Leave room for dead letters, which can exceed a very small record size limit.
     let max_record_bytes = match task.on_bad_record {
         BadRecord::DeadLetter(_) => {
             task.limits.record_bytes.max(ByteSize(DeadLetterTopic::MIN_RECORD_BYTES))
@@ -159,7 +159,8 @@ impl RouteStartup for PostgresStartup<'_> {
             self.owner_check.clone(),
         )
         .await?;
-        // A pinned topic is used if it exists, and may be deleted once no table needs it.
+        // Stop requiring the streamed topics that are pinned and not missing. A pinned topic is
+        // used anyway if it exists, and may be deleted once no table needs it.
         let is_pinned = |topic: &String| self.target.pins.iter().any(|pin| pin.name == *topic);
         self.state
             .lock()

@@ -28,7 +28,7 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct ShardContext {
     /// The shard's report and its task log.
     pub(crate) meter: Meter,
-    /// Stops this pipeline. The next one has its own.
+    /// Stops this pipeline. Each pipeline of the shard has its own kill switch.
     pub(crate) kill: KillSwitch,
     pub(crate) state: CdcState,
 }
@@ -41,7 +41,7 @@ pub(crate) struct CdcState(Arc<Mutex<State>>);
 #[derive(Default)]
 pub(super) struct State {
     /// The topics of tables that the stream has changes for, although the catalog may no longer
-    /// have those tables. Each has the table that last needed it.
+    /// have those tables. Each topic maps to the table that last needed it.
     pub(super) streamed_topics: BTreeMap<String, TableName>,
     /// The last table in the stream that caused a rebuild of the pipeline.
     last_unresolved: Option<TableName>,

@@ -26,7 +26,8 @@ pub(crate) async fn are_related(
     let listed = Selection::new(task, None).list(&mut sql).await?;
     let tables = objects::resolve(&task.objects, &task.source.database, &listed)?;
     let mut topics = topics(task, &tables);
-    // Unrelated tasks often share a topic for dead letters or heartbeats.
+    // Compare only the tables' topics, because unrelated tasks often share a topic for dead letters
+    // or heartbeats.
     if tables.iter().any(|table| table.has_topic()) {
         topics.retain(|topic| tables.iter().any(|table| table.topic == *topic));
     }

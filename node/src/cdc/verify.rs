@@ -301,7 +301,8 @@ impl Run<'_> {
         if uncaptured_children(sql, &names).await?.iter().all(is_compared) {
             return Ok(());
         }
-        // A child is listed only under one of its ancestors.
+        // Query each table separately, because a query for several tables lists a child under only
+        // one of its ancestors.
         for table in topics.values_mut().flatten() {
             let children = uncaptured_children(sql, std::slice::from_ref(&table.name)).await?;
             table.caveats.extend((!children.iter().all(is_compared)).then_some(Caveat::ChildRows));

@@ -133,7 +133,7 @@ pub(crate) async fn drop_stale_copies(
     lines
 }
 
-/// A shard owns only the slot that is named after its task ID.
+/// Fails unless the shard owns `slot`. A shard owns only the slot that is named after its task ID.
 fn check_ownership(slot: &str, shard: &ShardId) -> Result<(), Fault> {
     if slot == shard.slot_name() {
         return Ok(());

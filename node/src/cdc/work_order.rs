@@ -68,7 +68,7 @@ pub(crate) struct ClusterContext<'a> {
     pub(crate) slot_owners: &'a [SlotOwner],
     /// Whether the task itself is paused or has failed.
     pub(crate) is_stopped: bool,
-    /// Whether it was rebuilt from its position records.
+    /// Whether the task was rebuilt from its position records.
     pub(crate) is_continued: bool,
 }
 
@@ -156,7 +156,8 @@ pub(crate) async fn precheck(
     items.extend(check_target(&target));
     items.extend(check_registry(spec).await);
 
-    // A stopped task can take a revision without a precheck.
+    // Assume that the rules of a stopped task have changed, because it can get a new revision
+    // without a precheck.
     let has_new_rules = context.is_continued
         || context.is_stopped
         || previous.is_some_and(|it| it.objects != spec.objects);

@@ -117,7 +117,8 @@ impl Admission {
         self.restamps_zero && record.timestamp.millis() == 0
     }
 
-    /// Decides on a record. Fails if the pipeline has to be rebuilt first.
+    /// Decides whether a record is sent, is rejected or blocks its partition. Fails if the pipeline
+    /// has to be rebuilt first.
     pub(super) fn check(
         &mut self,
         slot: &PartitionSlot,
@@ -133,7 +134,8 @@ impl Admission {
         };
 
         if !self.supports_headers && !record.headers.is_empty() {
-            // The broker version is a guess: a newer broker may just have reported no settings.
+            // Block the partition instead of rejecting the record, because the broker version is a
+            // guess: a newer broker may just have reported no settings.
             let reason = "has headers, which target brokers before 0.11 do not support";
             return Ok(Decision::Block(bad_record(slot, record.offset, reason).remedy(
                 "upgrade the target brokers, or, if they already support headers, grant the \

@@ -10,7 +10,8 @@ use crate::runtime::delivery::Writer;
 use crate::runtime::meter::Meter;
 use crate::runtime::sink::Outgoing;
 
-/// After this many records, the log names only those whose count is a power of two.
+/// The number of bad records that are all logged. After that, a bad record is logged only when the
+/// total reaches a power of two.
 const LOGGED_MAX: u64 = 100;
 
 /// Skips bad records, or writes their dead letters.
@@ -23,7 +24,7 @@ pub(super) struct BadRecords {
 }
 
 impl BadRecords {
-    /// Returns whether the partition may continue after the record.
+    /// Applies the policy to a bad record. Returns whether its partition may continue after it.
     pub(super) fn handle(
         &mut self,
         (slot, record): (&PartitionSlot, &SourceRecord<'_>),

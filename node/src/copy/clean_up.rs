@@ -17,7 +17,8 @@ pub(crate) fn erase(spec: &KafkaTask, cluster: &ClusterId, task: &TaskId) -> Res
     erase_histories(&mut CommitLog::read_all(&store)?, &target)
 }
 
-/// Removes the histories in deleted topics, and those of the task that no longer explain the group's offset.
+/// Removes the commit histories of deleted target topics. Also removes each of this task's
+/// histories that no longer accounts for the group's current offset on the target.
 fn erase_histories(log: &mut CommitLog, target: &ClusterClient) -> Result<(), Fault> {
     let topics = CurrentTopics::read(&target.topics, log.partitions().iter().map(|at| &*at.0))?;
     let has_own = |name: &str| log.of(name).any(|(_, history)| !history.is_of_other_task);
@@ -27,7 +28,7 @@ fn erase_histories(log: &mut CommitLog, target: &ClusterClient) -> Result<(), Fa
     for (name, has_own) in groups {
         let offsets = has_own.then(|| target.offsets(&listed.group(&name))).transpose()?;
         let offsets = offsets.unwrap_or_default();
-        // Another task may have taken the group over meanwhile.
+        // Read the histories again, because another task may have taken the group over meanwhile.
         if has_own {
             log.refresh()?;
         }

@@ -60,7 +60,8 @@ impl ClusterClient {
     }
 }
 
-/// What some topics are now: `None` for one that does not exist, or why it cannot be described.
+/// The current identities of some topics, by name. A topic that does not exist has `None`, and a
+/// topic that cannot be described has the error.
 pub(super) struct CurrentTopics(BTreeMap<String, Result<Option<Identity>, Fault>>);
 
 impl CurrentTopics {

@@ -1,4 +1,5 @@
-//! Chooses the codec of the records that librdkafka has fetched, because they do not show their own.
+//! Chooses the compression codec for records that librdkafka has fetched, because those records do
+//! not reveal the codec of their source batch.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

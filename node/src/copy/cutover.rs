@@ -103,7 +103,8 @@ pub(crate) fn inspect(cluster: &ClusterId, order: Cutover) -> Result<CutoverFact
     Ok(CutoverFacts { findings: findings.into_iter().map(to_wire).collect(), ..facts })
 }
 
-/// Adds the source's partitions with their ends, which were read before and after it was watched.
+/// Adds the source's partitions to `partitions`, with their end offsets. A partition has an active
+/// producer if its end moved between `before` and `after`, or a transaction is open in it.
 fn add_ends(
     task: &InspectedTask,
     copied: &TopicPositions,
@@ -135,7 +136,8 @@ fn to_wire(Finding { name, fault, records }: Finding) -> pb::Finding {
     pb::Finding { name, fault: Some(fault.into()), records, is_accepted: false }
 }
 
-/// Returns a finding for each topic that a copy back does not return completely.
+/// Returns a finding for each topic that is being copied back to its original cluster, and has
+/// records that this reverse copy does not deliver there.
 fn unreturned(
     task: &InspectedTask,
     maps: &Maps,

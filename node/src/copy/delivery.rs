@@ -29,7 +29,8 @@ const CATCH_UP_THRESHOLD: Duration = Duration::from_millis(250);
 /// Minimum interval between reports of per-partition progress.
 const REPORT_INTERVAL: Duration = Duration::from_millis(400);
 
-/// The components that decide on records, watch for lost ones and keep their offsets.
+/// The components with which the writer checks records, detects lost records, and maps source
+/// offsets to target offsets.
 pub(super) struct Checks {
     pub(super) source: SourceIdentity,
     pub(super) admission: Admission,
@@ -175,7 +176,8 @@ impl CopyWriter {
         outcome
     }
 
-    /// Waits for the end of the transaction, because unacknowledged records could fill a truncated log again.
+    /// Requests a rebuild if a target partition may have been truncated. Does so only between
+    /// transactions, because unacknowledged records could fill the truncated log again.
     fn restart_if_in_doubt(&self, writer: &Writer) {
         if writer.is_committed() && self.checks.maps.is_in_doubt() {
             self.checks.admission.kill.rebuild();
@@ -342,8 +344,8 @@ impl RouteWriter for CopyWriter {
         }
     }
 
-    /// Also commits offsets that produced no records, so that aborted or compacted ranges are not
-    /// read again after every restart.
+    /// Updates the reports, and requests a commit if the position has changed without any records.
+    /// Otherwise aborted or compacted ranges would be read again after every restart.
     fn idle(&mut self, writer: &Writer) -> Result<bool, Fault> {
         self.watch_tombstones();
         self.report_partitions_if_due();

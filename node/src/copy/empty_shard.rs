@@ -56,8 +56,9 @@ impl EmptyShard {
         }
     }
 
-    /// An outage of the source is only reported, so that the shard stays without connections. Any other
-    /// error restarts the shard, which then reads its credentials again.
+    /// Polls the source's topic listing until a partition belongs to the shard. An outage of the
+    /// source is only reported, so that the shard stays without connections. Any other error
+    /// restarts the shard, which then reads its credentials again.
     async fn wait_for_partitions(&self) -> Result<(), Fault> {
         self.set_outage(None);
         self.meter.set_obstacle(Side::Target, None);

@@ -1,6 +1,7 @@
-//! Polls the source's end offsets while records may be waiting that the pipeline does not see: it is
-//! stalled, leaves out partitions, has stopped at an open transaction, or is idle at a follower. Reports
-//! their lag, their age and the obstacle.
+//! Polls the source's end offsets while records may be waiting that the pipeline does not see. That
+//! is the case if the pipeline is stalled, leaves out partitions, has stopped at an open
+//! transaction, or is idle while it fetches from a follower replica. Reports the lag and the age of
+//! the waiting records, and the obstacle.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -112,7 +112,8 @@ impl InspectedTask {
 
     /// Lists the source, and returns all partitions of the task's selected topics.
     pub(super) fn layout(&self, selection: &Selection) -> Result<Layout, Fault> {
-        // An unreachable source shows sooner this way than by the timeout of a large listing.
+        // Send a small request first, which detects an unreachable source sooner than the timeout
+        // of a large listing would.
         self.source.topics.count_brokers(PROBE_TIMEOUT)?;
         let mut listed: Vec<SourceTopic> =
             self.source.topics.list(REQUEST_TIMEOUT)?.with_all_of(&self.spec.topics)?;

@@ -70,8 +70,8 @@ impl TopicListing {
         self.lock().version
     }
 
-    /// Returns the latest listing unless it has this `version`, which is then updated. Starts the next
-    /// request if one is due.
+    /// Returns the latest listing if it is newer than `version`, and updates `version`. Starts the
+    /// next request if one is due.
     pub(super) fn newer_than(&self, version: &mut u64, source: &Settings) -> Option<Listed> {
         let mut state = self.lock();
         let age = state.requested_at.get_or_insert_with(Instant::now).elapsed();

@@ -76,7 +76,7 @@ pub(crate) struct MapKeeper {
 struct Stored {
     /// Present once the stored details are loaded.
     store: Option<MapStore>,
-    /// The last point of each map that needs no saving.
+    /// The last point of each map when it was last saved, or else when the pipeline started.
     saved: BTreeMap<PartitionKey, MapPoint>,
 }
 
@@ -110,8 +110,8 @@ impl MapKeeper {
         }
     }
 
-    /// Requests a restart if a target partition ends before its last copy, which an idle partition shows in
-    /// no other way. The startup confirms and reports the loss.
+    /// Requests a restart if a target partition ends before its last copied record. Nothing else
+    /// reveals the truncation of an idle partition. The startup confirms and reports the loss.
     fn check_target_ends(&self) -> Result<(), Fault> {
         let ends = target_ends(&self.target.topics, &self.maps)?;
         if ends.iter().any(|(at, end)| *end < self.maps[at].target_end()) {
@@ -163,7 +163,8 @@ impl MapKeeper {
         Ok(stored.store.insert(store))
     }
 
-    /// Saves the maps that have changed enough, or at the end, at all.
+    /// Saves the maps that have changed enough to be worth saving. If `is_last` is set, saves every
+    /// map that has changed.
     fn save(&mut self, stored: &mut Stored, is_last: bool) -> Result<(), Fault> {
         self.catch_up();
         let changed = self.maps.iter().filter_map(|(at, partition)| {

@@ -18,7 +18,8 @@ use super::clients::{CurrentTopics, unless_refused};
 use crate::runtime::target::REQUEST_TIMEOUT;
 
 const DETAILS: &str = "map/";
-/// A cutover stores each map once more, complete, and under a key that no shard writes.
+/// The key prefix under which a cutover stores a complete copy of each map. No shard writes these
+/// keys.
 pub(super) const CUTOVER: &str = "cutover/";
 
 /// The offset map of a source partition, and the name of its target topic.
@@ -57,7 +58,8 @@ pub(super) struct Resumed {
     pub(super) stored: Option<OffsetMap>,
 }
 
-/// Continues the stored maps, and starts the others at the end of their target partitions.
+/// Returns the offset map of each partition. Continues its stored map if that map is current, and
+/// otherwise starts mapping at the end of the target partition.
 pub(super) fn open_maps(target: &KafkaAdmin, partitions: Vec<Resumed>) -> Result<Maps, Fault> {
     let needs_end = |it: &Resumed| !is_current(it.stored.as_ref(), it.next);
     let names: Vec<_> = partitions

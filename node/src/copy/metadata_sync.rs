@@ -20,7 +20,8 @@ use crate::runtime::meter::Meter;
 
 /// Timeout of one admin request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
-/// With a longer delay, records without a key may still be waiting to be copied.
+/// The delay above which the shard counts as having a backlog. Enabling compaction on a target
+/// topic is then deferred, because records without a key may still be waiting to be copied.
 const BACKLOG_DELAY_MS: u64 = 60_000;
 
 /// The topics of a copy task, with admin clients for both clusters.
@@ -142,8 +143,9 @@ impl MetadataSync for ConfigSync {
         "topic configurations are not being synchronized to the target"
     }
 
-    /// Leaves target settings that the source topic does not override unchanged, unless the source
-    /// had the same value at the previous poll.
+    /// Copies the source topics' configuration overrides to their target topics. Leaves a target
+    /// setting that the source topic does not override unchanged, unless the source had the same
+    /// value at the previous poll.
     fn synchronize(&mut self) -> Result<(), Fault> {
         let CopiedTopics { source, target, topics } = &self.copied;
         let source_names: Vec<&str> = topics.iter().map(|it| it.source.name.as_str()).collect();

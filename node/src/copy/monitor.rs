@@ -139,7 +139,8 @@ impl SourceTopicsMonitor {
     /// Returns whether this topic list adds work for the shard or changes which shards are empty.
     fn needs_rebuild(&self, topics: &[SourceTopic]) -> Result<bool, Fault> {
         let current = self.layout.refreshed(topics)?;
-        // The other shards share the rate limits, and the first of them synchronizes the metadata.
+        // The set of empty shards matters because the non-empty shards share the rate limits, and
+        // the first non-empty shard synchronizes the metadata.
         Ok(current.empty_shards() != self.layout.empty_shards()
             || current.has_more_than(&self.layout))
     }

@@ -45,7 +45,8 @@ pub(super) struct PartitionLog<'r, 'a> {
     pub(super) ignores_timestamps: bool,
     /// The sorted ranges of offsets that hold other producers' records.
     pub(super) foreign: Vec<Range<i64>>,
-    /// Collects the schemas that the records at these offsets name, except for foreign ones.
+    /// A sample that collects the schemas referenced by the records at these offsets. Other
+    /// producers' records are skipped.
     pub(super) schemas: Option<(&'r RefCell<Sample>, Range<i64>)>,
     fetched: VecDeque<LogRecord>,
 }

@@ -35,9 +35,9 @@ const PAUSE_THRESHOLD: Duration = Duration::from_secs(5);
 const REFUSAL_THRESHOLD: Duration = Duration::from_secs(5);
 /// How often end offsets are reported while records arrive.
 const END_OFFSETS_INTERVAL: Duration = Duration::from_secs(1);
-/// How often end offsets are reported while no records arrive. Only they reveal data behind an open
-/// transaction. The interval grows with the partition count, because each lookup in librdkafka
-/// scans all topics.
+/// How often end offsets are reported while no records arrive. Only the end offsets reveal data
+/// behind an open transaction. The interval grows with the partition count, because each lookup in
+/// librdkafka scans all topics.
 const IDLE_END_OFFSETS_INTERVAL: Duration = Duration::from_secs(5);
 const PER_PARTITION_INTERVAL: Duration = Duration::from_millis(50);
 

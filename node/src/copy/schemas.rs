@@ -62,7 +62,8 @@ impl SchemaCheck {
     }
 }
 
-/// Returns the warning for a task without `schemas`, if its records may need that key.
+/// Returns a warning for a task without the `schemas` setting, if its records appear to refer to a
+/// schema registry or cannot be sampled.
 pub(super) fn unchecked_warning(source: &KafkaAdmin, topics: &[CopiedTopic]) -> Option<String> {
     match sample(source, topics, Depth::Latest) {
         Ok(topics) => {
@@ -73,7 +74,7 @@ pub(super) fn unchecked_warning(source: &KafkaAdmin, topics: &[CopiedTopic]) -> 
     }
 }
 
-/// Returns the topics after which subjects can be named.
+/// Returns the names of all source topics, from which registry subjects can take their names.
 pub(super) fn topic_names(source: &KafkaAdmin) -> Result<BTreeSet<String>, Fault> {
     Ok(source.list_basic(READ_TIMEOUT)?.names())
 }

@@ -91,7 +91,8 @@ impl<'a> KafkaStartup<'a> {
         })
     }
 
-    /// Reads the source in the node's rack, if it has one and the task names none.
+    /// Sets the source's `client.rack` to the node's rack, unless the node has no rack or the task
+    /// sets that property.
     pub(crate) fn in_rack(mut self, rack: Option<&str>) -> Self {
         if let Some(rack) = rack {
             self.source.default_to_rack(rack);
@@ -296,8 +297,9 @@ impl<'a> KafkaStartup<'a> {
     }
 }
 
-/// Applies the topic rules to the source's current topic list. The first start needs all selected
-/// topics, because `start` does not apply to one that is found later.
+/// Applies the topic rules to the source's current topic list. `needs_all` requires every selected
+/// topic to be described. The first start sets it, because `start` does not apply to a topic that
+/// is found later.
 fn layout(
     rules: &[TopicRule],
     source: &KafkaAdmin,
@@ -380,7 +382,7 @@ impl RouteStartup for KafkaStartup<'_> {
             None => Some(self.predecessor_positions().await?),
         };
         let pins = self.target.pins.clone();
-        // The precheck has seen the topics of the first start.
+        // Skip the owner check at the first start, whose topics the precheck has covered.
         let owner_check = if known.is_some() { self.owner_check.clone() } else { None };
         let position = known.clone();
 
@@ -464,7 +466,8 @@ impl RouteStartup for KafkaStartup<'_> {
         &mut self,
         position: &KafkaPosition,
     ) -> Result<Fact<KafkaPosition>, Fault> {
-        // The shard has a position now, also on its first start.
+        // Topics can be blocked from here on, because the shard now has a position, even on its
+        // first start.
         let layout = self.state.lock().blocks.apply(std::mem::take(&mut self.layout));
         self.state.lock().layout = Some(layout.clone());
         self.layout = layout;
@@ -490,7 +493,8 @@ impl RouteStartup for KafkaStartup<'_> {
         meter: &Meter,
         lease: Lease,
     ) -> Result<Self::Parts, Fault> {
-        // The partitions of deleted and cut-over topics are only in the position.
+        // Check the position as well as the layout, because the partitions of deleted and cut-over
+        // topics are only in the position.
         let mut recorded = start.claim.position.topics.values();
         if self.layout.is_shard_empty() && recorded.all(|topic| topic.partitions.is_empty()) {
             return Ok(CopyShard::Empty(Box::new(

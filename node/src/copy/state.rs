@@ -31,7 +31,8 @@ pub(crate) struct State {
     pub(super) layout: Option<Layout>,
     pub(super) tombstone_warnings: Vec<TopicProblem>,
     pub(super) setting_warnings: Vec<TopicProblem>,
-    /// Whether the consumer may take a follower's end for that of the partition, as librdkafka does.
+    /// Whether the consumer may mistake a follower replica's end offset for the end of the
+    /// partition, as librdkafka does.
     pub(super) trusts_followers: bool,
     /// The size of a record that was too large for an earlier producer.
     pub(super) largest_record: u64,
@@ -58,7 +59,8 @@ impl State {
             }
         }
         let has_truncations = !self.truncated_maps.is_empty();
-        // The map of a partition that continues is about to grow.
+        // Forget the truncated maps of the partitions that are copied again, because their maps are
+        // about to grow.
         self.truncated_maps.retain(|at, _| !layout.copies(&at.0, at.1));
         self.blocks.mark_diverged(position) || has_truncations
     }
@@ -88,7 +90,8 @@ impl CopyState {
         is_confined
     }
 
-    /// Blocks what several errors name, so that one restart is enough for all of them.
+    /// Blocks the topics and partitions that `faults` refer to, so that one restart handles all of
+    /// these errors.
     pub(super) fn block_all(&self, faults: &[Fault]) {
         let State { blocks, layout, .. } = &mut *self.lock();
         if let Some(layout) = layout {
@@ -115,7 +118,8 @@ impl CopyState {
     }
 }
 
-/// Completes the commands of a problem. An error about a target topic does not know the name of its source topic.
+/// Fills the task name and the source topic into the commands of a problem's remedy. An error about
+/// a target topic is created without the name of its source topic.
 fn with_names(problem: &TopicProblem, task: &TaskName) -> TopicProblem {
     let remedy = problem.fault.remedy.of_task(task).of_topic(&problem.topic);
     TopicProblem { fault: problem.fault.clone().remedy(remedy), ..problem.clone() }

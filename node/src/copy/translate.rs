@@ -15,7 +15,7 @@ use super::groups::{READ_TIMEOUT, REQUEST_TIMEOUT};
 use super::inspection::{InspectedTask, PROBE_TIMEOUT, TopicPositions};
 use super::maps::{MappedPartition, Maps};
 
-/// An offset in the other cluster, and why it is not exact.
+/// A translated offset, with the reason if the translation is not exact.
 type Assessment = (i64, Option<String>);
 
 /// Translates the offsets that `order` names. Blocks.
@@ -74,7 +74,8 @@ fn key(offset: &PartitionOffset) -> PartitionKey {
     (offset.topic.clone(), offset.partition)
 }
 
-/// Returns the maps that lead from the `named` topics to the other cluster.
+/// Returns the offset maps that translate offsets in the `named` topics to the other cluster. With
+/// `reverse`, the named topics are target topics, and the maps are inverted.
 fn maps(
     task: &InspectedTask,
     copied: &TopicPositions,

@@ -63,7 +63,8 @@ struct Run<'a> {
     source: ClusterReader<'a>,
     target: ClusterReader<'a>,
     verification: &'a Verification,
-    /// The schemas that the current topic's records name. Both of its logs add to it.
+    /// The schemas that the current topic's records refer to, collected from both the source and
+    /// the target.
     sample: RefCell<Sample>,
     read: ReadTopics,
 }
@@ -120,7 +121,8 @@ impl Run<'_> {
             self.verification.check()?;
             self.verification.report(match result {
                 Ok(evidence) => evidence.evaluate(subject, &self.task.spec),
-                // Every further partition would wait for the same timeout.
+                // Fail the whole verification, because every further partition would wait for the
+                // same timeout.
                 Err(fault) if fault.retry_class() == RetryClass::Connection => return Err(fault),
                 Err(fault) => {
                     let fault = fault.of_task(&self.task.spec.name);
@@ -170,7 +172,8 @@ impl Run<'_> {
         let may_start_late = spec.start != KafkaStart::Earliest && !is_target_trimmed;
 
         let allowed = Allowances {
-            // Nothing will copy the records that reach the source after a cutover.
+            // After a cutover, expect the target to have all source records, because nothing will
+            // copy those that reach the source later.
             copied: if is_cut_over { source_end } else { copied },
             target_starts_earlier: source_low > 0 || spec.existing_data == ExistingData::Append,
             start: first.map_or(if may_start_late { i64::MAX } else { 0 }, |first| first.source),
@@ -196,7 +199,8 @@ impl Run<'_> {
 
         if spec.schemas.is_some() {
             source.schemas = Some((&self.sample, source_low..source_end));
-            // The target may have copies that the source has deleted.
+            // Also collect the schemas of the copied records on the target, whose originals the
+            // source may have deleted.
             target.schemas = map.and_then(copied_range).map(|offsets| (&self.sample, offsets));
         }
 

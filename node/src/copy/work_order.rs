@@ -79,7 +79,7 @@ pub(crate) async fn with_unskipped_topics(
         )?;
         returned_maps(&source.settings, target.topics.cluster_id().as_ref(), &topics)
     });
-    // The precheck's items explain the permanent errors.
+    // Ignore a permanent error here, because the precheck's items explain it.
     let maps = unless_refused(maps.await)?.unwrap_or_default();
 
     for (other, rules) in other_tasks.iter_mut().zip(cut_over) {

@@ -10,7 +10,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use super::watch::Watch;
 use crate::runtime::target::blocking;
 
-/// Ends a watch that no leader has stopped. It is longer than any drill.
+/// The time after which a watch ends if no leader has stopped it. It is longer than any drill.
 const WATCH_TIMEOUT: Duration = Duration::from_secs(900);
 
 #[derive(Debug)]

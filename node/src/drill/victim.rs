@@ -12,8 +12,9 @@ use tokio::sync::watch;
 
 use crate::clock::mono_ms;
 
-/// A stopped process cannot continue itself, so a child sends both signals. The child ignores
-/// termination signals, which would otherwise leave the node stopped forever.
+/// The shell script with which a child process stops this process and later continues it, because a
+/// stopped process cannot continue itself. The child ignores termination signals, which would
+/// otherwise leave the node stopped forever.
 const FREEZE_SCRIPT: &str = "trap '' HUP INT TERM; kill -STOP $PPID; sleep $0; kill -CONT $PPID";
 const SHELL: &str = "/bin/sh";
 /// Resolution of the measured length of a freeze.

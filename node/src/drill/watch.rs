@@ -45,7 +45,7 @@ pub(super) struct Watch {
     spec: TaskSpec,
     topics: KafkaAdmin,
     reader: PartitionReader,
-    /// In the order of the reader's slots.
+    /// The partitions that are read, in the order of the reader's slots.
     slots: Vec<Slot>,
     shards: Vec<WatchedShard>,
     started: ClockReading,
@@ -199,7 +199,8 @@ impl Watch {
         reported: &pb::ReportedPositions,
     ) -> Result<Vec<pb::ShardFindings>, Fault> {
         self.adopt(reported)?;
-        // This also ends a pause that an open transaction is causing.
+        // Read to the end before taking the pauses, so that a pause that an open transaction is
+        // causing has ended.
         self.read_to_end()?;
         let pauses: Vec<_> = self.shards.iter().map(|shard| shard.pauses).collect();
         let ends: Vec<_> = self.shards.iter().map(|shard| shard.chain.last.clone()).collect();
@@ -235,8 +236,8 @@ impl Watch {
         Ok(findings)
     }
 
-    /// Takes the positions of at_least_once shards. They form no chain, because a takeover may move
-    /// them back.
+    /// Takes the reported positions of `at_least_once` shards. Each position starts a new
+    /// `PositionChain`, because a takeover may move such a shard's position back.
     fn adopt(&mut self, reported: &pb::ReportedPositions) -> Result<(), Fault> {
         for shard in &mut self.shards {
             if let Some(record) = reported.records.get(&shard.number) {

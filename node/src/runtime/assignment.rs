@@ -46,7 +46,7 @@ pub(crate) struct Assignment {
     pub(crate) lineage: Option<Lineage>,
     /// The time of the last change in the backup that the cluster was restored from, or 0.
     pub(crate) backup_at_ms: i64,
-    /// Tasks that this backup contains without a position, and that have not run since the restore.
+    /// The tasks that have no position in the restored backup, and have not run since the restore.
     pub(crate) unstarted_tasks: Vec<TaskId>,
 }
 

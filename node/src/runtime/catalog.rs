@@ -33,7 +33,7 @@ impl CatalogLog {
     }
 
     /// Returns the records that turn the stored catalog into `catalog`, by table. `None` is a
-    /// tombstone. The log must be discarded unless they are committed.
+    /// tombstone. If the records are not committed, this `CatalogLog` must be discarded.
     pub(crate) fn update(
         &mut self,
         catalog: &Arc<Catalog>,

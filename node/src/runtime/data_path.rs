@@ -25,8 +25,8 @@ impl PathChoice {
         }
     }
 
-    /// Changes to librdkafka if the last attempt has found a reason and the task allows it. Returns that
-    /// reason.
+    /// Switches to librdkafka if the last attempt met something that the batch path does not
+    /// support, and the task has `dataPath: auto`. Returns the reason for the switch.
     pub(crate) fn fall_back(&mut self, spec: &TaskSpec) -> Option<Fault> {
         let Self::Batch(fallback) = self else { return None };
         if spec.data_path() != DataPath::Auto {

@@ -407,8 +407,8 @@ impl<C: RouteWriter> DeliveryLoop<C> {
     }
 
     fn write_batch(&mut self, batch: C::Batch) -> Result<(), Fault> {
-        // With slow commits, batches can arrive without an idle period for longer than the lease
-        // lasts.
+        // Check the lease for each batch, not only when idle. With slow commits, batches can arrive
+        // without an idle period for longer than the lease lasts.
         self.writer.sink.check_writable()?;
 
         let _busy = self.writer.timer.busy(Bottleneck::Processing);

@@ -42,7 +42,8 @@ pub(crate) struct Search<'a, S> {
 }
 
 impl<P: StoredPosition, S: Successor<Position = P>> Search<'_, S> {
-    /// Adds the item `earlier_position` for a successor, and completes `topic_collision`.
+    /// Runs the search, and merges its result into the precheck item `topic_collision`. Also adds
+    /// the item `earlier_position` if `successor` is set.
     pub(crate) async fn add_to(self, items: &mut Vec<CheckItem>) {
         match self.check(items).await {
             Ok(()) => {}

@@ -41,7 +41,7 @@ pub(crate) struct LineageChecker {
 }
 
 impl LineageChecker {
-    /// Checks a shard whose own record `target` has just read.
+    /// Checks the lineage of a shard. `target` must have just read the shard's position record.
     pub(crate) async fn check(
         &self,
         assignment: &Assignment,

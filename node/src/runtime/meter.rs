@@ -217,7 +217,7 @@ impl Meter {
         self.state().has_unread_partitions
     }
 
-    /// Returns whether everything that the pipeline reads is durable, whatever is blocked.
+    /// Returns whether everything that the pipeline reads is durable. Ignores blocked partitions.
     pub(crate) fn is_pipeline_caught_up(&self) -> bool {
         self.state().report.caught_up
     }
@@ -345,7 +345,8 @@ impl Meter {
     /// Counts the changes of a commit, by the OID of their table.
     pub(crate) fn add_table_activity(&self, committed: BTreeMap<TableOid, TableActivity>) {
         let State { table_activity: totals, report, .. } = &mut *self.state();
-        // Dropped tables would otherwise accumulate.
+        // Prune the totals of tables that have left the report. Dropped tables would otherwise
+        // accumulate.
         if totals.len() > 2 * report.tables.len() {
             *totals = report
                 .tables

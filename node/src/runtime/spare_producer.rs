@@ -1,7 +1,8 @@
 //! Passes a shard's transactional producer from one attempt to the next.
 //!
-//! A new producer fences all others, so it needs the coordinators' confirmation. The existing
-//! producer needs none, which lets a shard reconnect to its source while they have no quorum.
+//! A new producer fences all others, so it needs the coordinators to confirm the shard's ownership.
+//! The existing producer needs no confirmation, which lets a shard reconnect to its source while
+//! the coordinators have no quorum.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -25,7 +26,8 @@ pub(super) struct Origin {
 pub(crate) struct SpareProducer(Arc<Mutex<Option<Spare>>>);
 
 impl SpareProducer {
-    /// Keeps a producer that has no open transaction, unless its last one did not end cleanly.
+    /// Keeps a producer that has no open transaction, unless its last transaction did not end
+    /// cleanly.
     pub(super) fn put(&self, producer: Box<dyn Transactional>, origin: Origin) {
         if !producer.is_unusable() {
             *self.0.lock().unwrap_or_else(PoisonError::into_inner) =

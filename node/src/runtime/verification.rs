@@ -57,7 +57,8 @@ pub(crate) fn start(
     Ok(VerifyTaskResponse::default())
 }
 
-/// Runs `compare` on a new thread that holds `permit`, for as long as the result is kept alive.
+/// Runs `compare` on a new thread that holds `permit`. The comparison stops unless the caller
+/// regularly calls `keep_alive` on the returned handle.
 pub(crate) fn spawn(
     permit: SemaphorePermit<'static>,
     compare: impl AsyncFnOnce(&Verification) -> Result<(), Fault> + Send + 'static,

@@ -27,7 +27,8 @@ pub(crate) struct Scan {
 impl Scan {
     /// Reads the target's positions topic. Returns `None` if there is none. Blocks.
     ///
-    /// The scan includes aborted records, so that no open transaction causes a wait. They name their task as well.
+    /// The scan includes uncommitted and aborted records, so that no open transaction causes a
+    /// wait. Such records identify their task just as committed records do.
     pub(crate) fn read(settings: &Settings, timeout: Duration) -> Result<Option<Self>, Fault> {
         let deadline = Instant::now() + timeout;
         let Some(positions) = Positions::existing(settings, REQUEST_TIMEOUT)? else {
@@ -62,7 +63,8 @@ pub(crate) struct OwnerCheck {
 }
 
 impl OwnerCheck {
-    /// Returns `None` if the task may share topics, or does not use the positions topic.
+    /// Creates the check. Returns `None` if the task may share topics, or does not use the
+    /// positions topic.
     pub(crate) fn new(assignment: &Assignment, cluster: &ClusterId) -> Option<Self> {
         let applies =
             assignment.needs_own_topics && assignment.spec.delivery() == Delivery::ExactlyOnce;

@@ -100,7 +100,8 @@ impl Manager {
         actix_rt::spawn(async move {
             if let Some(previous) = previous {
                 previous.ended.cancelled().await;
-                // Only the totals depend on this message, so a full queue must not delay the start.
+                // Send the previous epoch's final report only if the queue has room. Only the
+                // task's totals depend on it, so it must not delay the start.
                 drop(outbox.try_send(released(&id, previous.epoch, Some(&previous.meter))));
             }
             supervisor.run().await;

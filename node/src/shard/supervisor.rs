@@ -222,7 +222,8 @@ impl Supervisor {
                 AttemptOutcome::Rebuild
             }
             None => AttemptOutcome::Stopped,
-            // A pipeline that is finishing can be fenced by the shard's next owner.
+            // Ignore an error during a requested stop, because the shard's next owner can fence a
+            // pipeline that is finishing.
             Some(_) if self.stop.is_cancelled() => AttemptOutcome::Stopped,
             // The next startup asks the coordinators whether this node still owns the shard.
             Some(fault) => AttemptOutcome::Failed { fault, made_progress },
@@ -252,7 +253,8 @@ impl Supervisor {
 
     /// Adds the node's name, clock or addresses where they matter, and the task name to the commands in the remedy.
     fn explain(&self, mut fault: Fault) -> Fault {
-        // A copy keeps the timestamps of its source. All others come from the node's clock.
+        // Blame the node's clock for an invalid timestamp only in a CDC task, whose timestamps come
+        // from that clock. A copy keeps the timestamps of its source.
         let is_cdc = self.assignment.spec.as_postgres().is_some();
         if is_cdc && fault.is_invalid_timestamp && !fault.is_wrong_clock() {
             fault = Fault::wrong_clock(&fault.object);

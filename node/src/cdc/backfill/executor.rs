@@ -57,7 +57,8 @@ impl<'a> Executor<'a> {
         }
     }
 
-    /// Tells the running comparison how far the task has delivered. Returns its result at the end.
+    /// Tells the running comparison how far the task has delivered. Returns the comparison's result
+    /// once it has finished.
     fn poll_comparison(&self) -> Option<Result<Outcomes<KeyFile>, Fault>> {
         let Backfills { context, status, .. } = self.backfills;
         let report = context.meter.report();
@@ -306,7 +307,8 @@ impl Comparisons for Executor<'_> {
         Ok(())
     }
 
-    /// Fails if another task has begun to write to a topic during its comparison, which is then repeated.
+    /// Waits for the running comparison and returns its outcomes. Fails if another task has begun
+    /// to write to a topic in the meantime; the comparison is then repeated.
     async fn finish_comparison(&mut self) -> Result<Outcomes<KeyFile>, Fault> {
         let result = loop {
             match self.poll_comparison() {

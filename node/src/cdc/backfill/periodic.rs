@@ -122,7 +122,8 @@ impl Runner<'_> {
         attempt.poll(now(), is_busy, observations)
     }
 
-    /// Returns why another task may have begun to write to a table's topic during the comparison.
+    /// Checks whether another task may have begun to write to a table's topic during the
+    /// comparison. If so, or if the check fails, returns the reason to report.
     async fn other_writer(&self, table: TableOid) -> Option<String> {
         let topic = self.backfills.status.table(table)?.topic;
         match self.backfills.other_tasks.last_known_topics().await {

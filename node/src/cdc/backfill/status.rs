@@ -158,7 +158,7 @@ impl TableStatus {
         self.update(|board| board.tables.extract_if(.., |table| is_dropped(table)).count() > 0);
     }
 
-    /// Takes over the state of a position that has become durable.
+    /// Updates the tables' status from a position that has become durable, and logs what changed.
     pub(crate) fn committed(&self, position: &PgPosition) {
         self.state().rejected.clone_from(&position.rejected_tables);
         let Some(now) = &position.tables else { return };

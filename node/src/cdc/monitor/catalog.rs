@@ -196,7 +196,7 @@ impl<'a> CatalogMonitor<'a> {
                 catalog::storage(sql, oids, &self.monitor.objects.publications.names()).await?;
             for table in tables {
                 if self.has_gained_changelog(&table) {
-                    // Only a startup begins a changelog.
+                    // Rebuild the pipeline, because only startup can begin a table's changelog.
                     self.monitor.context.kill.rebuild();
                 }
 

@@ -18,7 +18,8 @@ use super::SourceMonitor;
 use crate::cdc::wal;
 use crate::timing::TIMING;
 
-/// The number of missed inspections after which the verdict is withdrawn.
+/// The number of missed inspections after which the failover verdict is removed from the shard's
+/// report.
 const MAX_MISSED: u32 = 3;
 
 /// The WAL poll's side of a [`HostMonitor`].
@@ -76,7 +77,8 @@ impl<'a> HostMonitor<'a> {
         (Self { monitor, hosts, interval, primary, retained, logged: Vec::new() }, link)
     }
 
-    /// Runs until its link is dropped.
+    /// Inspects the other hosts whenever the WAL poll sends the primary's state. Returns when the
+    /// `HostsLink` is dropped.
     pub(super) async fn run(mut self) {
         loop {
             match timeout(self.interval * MAX_MISSED, self.primary.changed()).await {

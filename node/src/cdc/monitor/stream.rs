@@ -89,7 +89,8 @@ impl SourceMonitor {
                     self.context.meter.set_obstacle(Side::Source, obstacle.clone());
                 }
                 Err(fault) if polled_at.elapsed() >= POLL_FAILURE_THRESHOLD => {
-                    // A standby keeps streaming after its primary is gone, and only startup finds the next primary.
+                    // Fail the pipeline if it reads from a standby. The standby keeps streaming
+                    // after its primary is gone, and only startup finds the next primary.
                     if self.standby.is_some() {
                         return self.context.kill.trip(fault.clone());
                     }
@@ -98,8 +99,9 @@ impl SourceMonitor {
                 Err(_) => {}
             }
 
-            // A server that shuts down ends the other sessions, and then waits until the stream has
-            // been read and confirmed, which a rate limit or the target can delay indefinitely.
+            // Fail the pipeline if the server is shutting down. The server ends the other sessions,
+            // and then waits until the stream has been read and confirmed, which a rate limit or
+            // the target can delay indefinitely.
             if result.is_err()
                 && let Err(fault) = self.slot_source().check_not_stopping().await
             {
@@ -153,7 +155,8 @@ impl SourceMonitor {
             }
             None => (primary, end),
         };
-        // The slot changes only when the WAL grows, or when the server learns of a new position.
+        // Reuse the slot's state from the previous poll if possible. The slot changes only when the
+        // WAL grows, or when the server learns of a new position.
         let is_current = |known: &SlotFacts| {
             decodable == tracker.decodable && known.confirmed_flush >= Some(self.feedback.flushed())
         };

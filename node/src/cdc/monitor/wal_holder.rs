@@ -9,8 +9,9 @@ use tidewire_shared::spec::WalBudget;
 use tidewire_shared::{Fault, FaultKind, Lsn, Period, Problem, ProblemKind, Remedy};
 
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(3);
-/// The retained WAL from which open transactions are looked up, unless the budget is lower. It is well below a
-/// usual budget, so that a transaction's age is roughly known without privileges.
+/// The monitor looks for open transactions once the slot retains this much WAL, or reaches a lower
+/// WAL budget. The value is well below a usual budget, so that a transaction is observed early, and
+/// its age is roughly known without privileges.
 const WATCHED_BYTES: u64 = 64 << 20;
 /// A slot that nothing holds back advances within this time, because the server logs its running transactions
 /// every 15 s.
@@ -92,7 +93,8 @@ impl WalHolder {
         self.error = None;
     }
 
-    /// Describes the transaction that holds the WAL, if one is known to.
+    /// Describes the transaction that holds back the slot, once it has been seen to do so for
+    /// `RELEASE_TIMEOUT`.
     pub(super) fn fault(&self) -> Option<Fault> {
         let Suspect { transaction, since, .. } = self.oldest.as_ref()?;
         let observed = self.looked_at? - *since;

@@ -1,4 +1,5 @@
-//! Reads the stream through a [`Lookahead`], and looks up the TOAST values that it asks for.
+//! Reads the stream through a [`Lookahead`], and looks up the TOAST values that the lookahead asks
+//! for.
 //!
 //! A failed lookup never stops the pipeline. The changes pass on without their values, and the decoder then
 //! requests that their rows be read again.
@@ -32,19 +33,21 @@ const FENCE_TIMEOUT: Duration = Duration::from_millis(250);
 /// How long a response may wait for its fence while the stream has a backlog, which must be read in any case.
 const BACKLOG_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// How long no values are looked up in a table after an error, so that it does not keep delaying other tables.
+/// How long lookups in a table are suspended after an error, so that the failing table does not
+/// keep delaying other tables.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How far the stream is read ahead.
 const SPOOL_LIMITS: SpoolLimits = SpoolLimits { memory: 16 << 20, files: 512 << 20 };
 
-/// The cached values of all tasks in this process. A single task gets half of it.
+/// The memory budget for the cached values of all tasks in this process. A single task gets half of
+/// the budget.
 static CACHE_BUDGET: MemoryBudget = MemoryBudget::new(96 << 20);
 
 /// Fills in the TOAST values that the changes of one replication connection omit.
 pub(crate) struct Fetcher {
     lookahead: Lookahead,
-    /// The batches that the lookahead has only observed.
+    /// The batches that have been read ahead and observed, but not yet pushed into the lookahead.
     spool: Spool,
     /// When the last message arrived.
     received_at: Instant,
@@ -194,7 +197,9 @@ impl Fetcher {
         Ok(chunk)
     }
 
-    /// Applies a response, and reads further ahead if that can prove more values.
+    /// Passes the response to a lookup to the lookahead. If the stream is still behind the
+    /// response's fence, reads further ahead so that more values can be validated. Gives the
+    /// request up after a timeout, or when the buffers are full.
     async fn settle(
         &mut self,
         request: &ValueRequest,

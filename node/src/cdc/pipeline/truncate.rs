@@ -34,7 +34,8 @@ pub(crate) struct Truncates {
 }
 
 impl Truncates {
-    /// Returns the rows that `tables` have in their topics, or why those are not known.
+    /// Returns the rows that `tables` have in their topics, or the reason why the topics could not
+    /// be read.
     pub(super) async fn read_rows(
         &mut self,
         tables: &[TruncatedTable],

@@ -33,7 +33,8 @@ impl SourceObjects {
             return Ok(());
         }
         let now = by_oid(catalog::list(sql).await?);
-        // Under FOR ALL TABLES, only DDL can hide a table, even if it has been undone since.
+        // A FOR ALL TABLES publication can lack a listed table only because of concurrent DDL.
+        // Forget such a table even if that DDL has been undone since.
         let has_all = self.publications.observed().any(|observed| observed.all_tables);
         let is_gone = |_: &TableName, table: &mut ListedTable| {
             !published.contains_key(&table.oid) && (has_all || now.get(&table.oid) != Some(table))

@@ -13,7 +13,7 @@ use super::missing_oids;
 pub(super) struct CurrentPublication<'a> {
     facts: &'a PublicationFacts,
     comment: Option<PublicationComment>,
-    /// OIDs of tables that it once held and that no longer exist.
+    /// The OIDs of tables that the publication once contained and that no longer exist.
     dropped: Vec<TableOid>,
     pub(super) inherited: InheritedTables,
 }
@@ -35,7 +35,7 @@ impl<'a> CurrentPublication<'a> {
         Ok(Some(Self { facts, comment, dropped, inherited }))
     }
 
-    /// The changes after which the publication holds `plan`.
+    /// Returns the changes that make the publication match `plan`.
     pub(super) fn align(
         &self,
         plan: &PublicationPlan,

@@ -62,7 +62,8 @@ impl Publications {
             before.tables.retain(|entry| {
                 let has =
                     snapshot.as_ref().is_some_and(|it| it.mark.tables.contains_key(&entry.oid.0));
-                // Under FOR ALL TABLES, nothing else can hide a table that exists.
+                // A FOR ALL TABLES publication omits an existing table only if the table has been
+                // attached as a partition.
                 let is_covered = all_tables && !tables.names_explicitly(&entry.name);
                 let hidden = (has || is_covered) && !listed.contains_key(&entry.oid);
                 if hidden {

@@ -94,7 +94,7 @@ impl Publications {
         Ok(())
     }
 
-    /// Alters the server, and notes that for the task log.
+    /// Applies `changes` to the publications on the server, and queues task log lines about them.
     pub(super) async fn apply(&mut self, sql: &Sql, changes: &[Change]) -> Result<(), Fault> {
         for change in changes {
             for table in change.added() {
@@ -199,8 +199,8 @@ impl Publications {
         Err(self.with_ongoing_omissions(fault, named.and_then(|it| it.observed.as_ref())))
     }
 
-    /// Tasks created by earlier releases may have no insert-only publication. Omits it until a
-    /// table needs it.
+    /// Omits an insert-only publication that does not exist, until a table needs it. Tasks created
+    /// by earlier releases may lack that publication.
     pub(super) fn omit_unused_publication(&mut self) {
         if self.list.first().is_some_and(|first| first.observed.is_some()) {
             self.list.retain(|it| it.observed.is_some() || !it.plan.tables.is_empty());

@@ -29,12 +29,13 @@ pub(super) async fn remove(
     if !selection.is_managed() && !publications.is_empty() {
         obstacles.push(ProblemKind::NotPublished);
 
-        // The publication may contain partitions instead of their root.
+        // Ignore an unpublished root table if the publication contains its partitions instead.
         let partitions = listed.iter().filter(|it| published.contains(&it.oid));
         let roots: BTreeSet<_> = partitions.flat_map(|it| &it.ancestors).copied().collect();
         listed.retain(|it| published.contains(&it.oid) || !roots.contains(&it.oid));
     }
 
+    // Ignore unpublished tables in the schema of an extension, unless a rule names that schema.
     // pg_repack, for example, keeps unmasked copies of tables in its schema.
     let mut schemas = assessment::extension_schemas(sql).await?;
     schemas.retain(|schema| !selection.rules.iter().any(|rule| names_schema(rule, schema)));

@@ -212,8 +212,8 @@ impl PipelineBuilder<'_> {
         let waiting = [stream.objects.deferred(), stream.objects.without_topic()].concat();
         let mut board = StatusBoard::new(roster, waiting, Arc::clone(&positions));
         board.left_out.clone_from(&stream.objects.left_out);
-        // Only with `leave_out`, because the users of other documents expect every listed table to be on its way to
-        // streaming.
+        // List the former tables of the task's topics as left out only with `leave_out`. Without
+        // that setting, users expect every listed table to be on its way to streaming.
         if self.task.unpublishable_tables == UnpublishableTables::LeaveOut {
             board.listed_topics = self.tables.topics().to_vec();
         }
@@ -322,8 +322,9 @@ impl PipelineBuilder<'_> {
         options.fetches_values = self.task.source.unchanged_values == UnchangedValues::Fetch;
         options.repairs_truncates = changelog::repairs_truncates(self.task);
 
-        // The deletes of a truncate need Kafka commits within their source transaction, and a replay could not
-        // count them.
+        // Write no deletes for a truncate if the task is atomic or writes transaction metadata. The
+        // deletes need Kafka commits within their source transaction, and a replay could not count
+        // them.
         let can_delete = !self.task.atomic && self.task.format.debezium.transactions.is_none();
         let bounds = self.task.already_delivered.iter().filter_map(|it| it.before.max(it.lsn));
         options.truncate_deletes_after = can_delete.then(|| bounds.fold(Lsn::ZERO, Lsn::max));
@@ -404,7 +405,8 @@ impl PipelineBuilder<'_> {
             context: EncodeContext {
                 tables: self.tables.clone(),
                 topic_limits: self.tables.topics().iter().map(limits).collect::<Result<_, _>>()?,
-                // After a rewind, the user expects changes again, and LSNs may repeat.
+                // Ignore `alreadyDelivered` after a rewind: the user expects the changes again, and
+                // LSNs may repeat.
                 already_delivered: if self.start.claim.position.incarnation == 0 {
                     task.already_delivered.clone()
                 } else {

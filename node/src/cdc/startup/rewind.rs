@@ -31,11 +31,12 @@ use crate::runtime::monitor::SharedLogEnds;
 /// How long slot creation may wait for open transactions. The rewind request blocks for this time.
 const SLOT_CREATION_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// What a new position is for.
+/// The operation that moves the position of a stopped task.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Goal {
     Rewind(WalRewindTarget),
-    /// A recovery. One that the user has not confirmed is limited to a lost slot.
+    /// A recovery. An automatic recovery, which the user has not confirmed, is allowed only for a
+    /// lost slot.
     Recover {
         is_automatic: bool,
     },

@@ -213,7 +213,8 @@ impl SourceSide {
     ) -> Result<PgPosition, Fault> {
         let sql = self.sql.as_mut().ok_or_else(step_out_of_order)?;
         let refusal = || other_server(position, server);
-        // Someone may have dropped an existing slot for the upgrade, and created it again too late.
+        // Follow an upgrade only with a managed slot. Someone may have dropped an unmanaged slot
+        // for the upgrade, and created it again too late.
         if self.spec.slot != Managed::Managed {
             return Err(refusal());
         }
@@ -307,7 +308,8 @@ impl SourceSide {
         let slot_server = self.slot_server.as_ref().ok_or_else(step_out_of_order)?;
         let mut client = slot_server.source.replicate().await?;
         let decoder = client.server().await?;
-        // The minor release of the server that decodes decides which bugs apply.
+        // Use the version of the server that decodes the WAL, which may be a standby, because its
+        // minor release determines which bugs apply.
         let facts = ServerFacts { version_num: decoder.version_num, ..server::facts(sql).await? };
         check_same_history(&facts, &decoder, client.host())?;
         let history = match facts.timeline {

@@ -24,7 +24,8 @@ use crate::runtime::writers::OwnerCheck;
 
 /// The topics of a task at startup.
 pub(super) struct TargetTopics {
-    /// The topics that the task writes to. `None` stops the task.
+    /// The topics that the task writes to, with their descriptions. `None` means that the topic
+    /// does not exist, which stops the task.
     pub(super) described: Vec<(String, Option<TopicFacts>)>,
     /// The topics that are missing or unusable, so that their tables wait.
     pub(super) missing: BTreeMap<String, MissingTopic>,
@@ -241,7 +242,7 @@ impl TopicRequest {
             Delivery::ExactlyOnce => existing::end_offsets(&topics, &new)?,
             Delivery::AtLeastOnce => BTreeMap::new(),
         };
-        // A precheck has seen the other topics.
+        // Check the owners of optional topics only. A precheck has covered the other topics.
         let unchecked = adopted.iter().filter(|(name, _)| self.optional.contains(*name));
         let unchecked: Vec<_> = unchecked.map(|(name, topic)| (name.as_str(), topic.id)).collect();
         let auxiliary: Vec<_> = self.task.auxiliary_topics().collect();
@@ -276,7 +277,8 @@ impl TopicRequest {
                 topics.describe_or_create(names, wanted, form, &configs, REQUEST_TIMEOUT)
             };
             match create_for(&self.task.limits) {
-                // The brokers may have refused the size limit.
+                // Retry with the default size limit, because the brokers may have refused the
+                // raised limit.
                 Err(fault) if form.raise_size_limit && is_permanent(&fault) => {
                     create_for(&Limits::default())
                 }
@@ -289,7 +291,8 @@ impl TopicRequest {
             result => return result,
         }
 
-        // The refusal may concern a topic that the task can do without.
+        // The refusal may concern only an optional topic. Create the required topics first, and
+        // then each optional topic separately.
         let required: Vec<_> =
             creatable.iter().copied().filter(|it| !self.optional.contains(*it)).collect();
         let mut responses = create(names, &required)?;

@@ -1,4 +1,4 @@
-//! Encodes the rows of a table as the task would, apart from its stream.
+//! Encodes the rows of a table as the task would, but outside the task's pipeline.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ use tidewire_shared::{Fault, Lsn, TablePositions};
 use super::Mode;
 use crate::runtime::target::blocking;
 
-/// What decides the records of a table.
+/// The settings and state that determine how a table's rows are encoded as records.
 #[derive(Clone, Copy)]
 pub(crate) struct RowFormat<'a> {
     pub(crate) task: &'a PostgresTask,

@@ -35,7 +35,8 @@ struct Place {
 }
 
 impl Run<'_> {
-    /// Gives the `tables` of each window a tally or an obstacle.
+    /// Compares the topic of each window with its `tables`. Stores in each table either its
+    /// `tally`, or the `obstacle` that prevented its comparison.
     pub(super) async fn compare<'a>(
         &mut self,
         target: &Target<'_>,

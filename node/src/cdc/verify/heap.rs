@@ -19,7 +19,7 @@ pub(super) struct Heap {
     pub(super) rule: Option<TableRule>,
 }
 
-/// The result of one transaction.
+/// The rows of a table that one transaction has read.
 pub(super) struct HeapChunk {
     /// `None` if the table is gone.
     pub(super) chunk: Option<Chunk>,
@@ -31,7 +31,7 @@ pub(super) struct HeapChunk {
 type Sender = mpsc::Sender<Result<HeapChunk, Fault>>;
 pub(super) type Chunks = mpsc::Receiver<Result<HeapChunk, Fault>>;
 
-/// Returns a table that has already been read.
+/// Wraps a table that has already been read as a single chunk in a channel of chunks.
 pub(super) fn whole(chunk: Chunk, charset: Option<&Charset>) -> Chunks {
     let (sender, chunks) = mpsc::channel(1);
     drop(sender.try_send(Ok(HeapChunk {

@@ -17,7 +17,8 @@ use super::repair::{RepairInput, ended, too_large, try_result};
 use super::{Run, Table, Target, is_comparable};
 use crate::runtime::verification::{self, Verification};
 
-/// The rows or records between two pauses, which take a few milliseconds.
+/// The rows or records that a check processes between two pauses. One such slice takes a few
+/// milliseconds.
 pub(super) const SLICE: ChunkLimits = ChunkLimits { rows: 500, bytes: 256 << 10 };
 
 /// Lets a node run one scheduled comparison at a time. Repairs and `task verify` have their own permits.
@@ -51,7 +52,8 @@ impl PeriodicCheck {
         Ok(Self { verification, result })
     }
 
-    /// Passes on how far the task has delivered, and whether to pause. Returns the result at the end.
+    /// Tells the check how far the task has delivered, and whether to pause. Returns the check's
+    /// result once it has finished.
     pub(crate) fn poll(
         &mut self,
         delivered: Lsn,
@@ -116,7 +118,8 @@ impl Check<'_> {
         Ok(findings)
     }
 
-    /// Gives each table a tally or an obstacle.
+    /// Compares `tables` with their topic, and returns the evidence about each table's differences.
+    /// Stores in each table either its `tally`, or the `obstacle` that prevented its comparison.
     async fn compare(
         &self,
         run: &mut Run<'_>,

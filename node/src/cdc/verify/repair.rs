@@ -95,7 +95,8 @@ impl RepairComparison {
         Ok(Self { tables, mode, other_topics, verification, result })
     }
 
-    /// Passes on how far the task has delivered. Returns the activity, and the result at the end.
+    /// Tells the comparison how far the task has delivered. Returns the comparison's current
+    /// activity, and its result once it has finished.
     pub(crate) fn poll(
         &mut self,
         delivered: Lsn,
@@ -143,13 +144,13 @@ impl KeyStore for KeyFile {
     }
 }
 
-/// The differences of one table while they are found.
+/// Accumulates the differences of one table during a comparison.
 #[derive(Default)]
 struct Collected {
     keys: ItemWriter<(Pass, LookupKey)>,
     extra: u64,
     missing: u64,
-    /// Why an extra row was left out, and the remedy.
+    /// Why an extra row in the topic is not deleted, and the remedy.
     kept_extra: Option<(&'static str, Remedy)>,
 }
 
@@ -296,7 +297,8 @@ async fn compare(verification: &Verification, input: RepairInput) -> Result<Repa
         let mut deletes = DeleteCheck::new(task, &input.owner, target);
         let only_values = |table| requested.get(&table).is_some_and(|it| it.only_values);
         let mut accept = |table: &Table, mut difference: Difference| {
-            // A topic without deletes is meant to keep the rows that its table has lost.
+            // If the table's rule omits deletes, the topic is meant to keep rows that the table no
+            // longer has.
             let is_meant = difference.correction.is_for_extra_row()
                 && rules.rule(&table.name).is_some_and(|it| !it.operations.delete);
             let is_ignored =

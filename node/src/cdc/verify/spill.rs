@@ -28,7 +28,8 @@ impl Spill {
         Self::one_of(1)
     }
 
-    /// Returns a spill that shares the number of buckets, and thus of files, with others.
+    /// Creates one of `spills` spills that are used at the same time. They divide `BUCKETS` among
+    /// them, which limits the total number of files.
     pub(super) fn one_of(spills: usize) -> Self {
         let bucket =
             |_| BufWriter::with_capacity(BUFFER_BYTES, tempfile::spooled_tempfile(IN_MEMORY_BYTES));

@@ -38,9 +38,11 @@ pub(super) struct Target<'a> {
 pub(super) struct Window {
     pub(super) topic: String,
     starts: Vec<i64>,
-    /// Where reading begins, unless at the start of a partition.
+    /// The offset at which reading begins in each partition. A partition without an entry is read
+    /// from its start.
     first_offsets: PartitionOffsets,
-    /// The number of offsets before the window, which is at least that of the records.
+    /// The number of offsets before the window, which is an upper bound on the number of records
+    /// there.
     pub(super) offsets: u64,
 }
 
@@ -192,7 +194,8 @@ impl<'a> Target<'a> {
 
         let named: Vec<_> =
             partitions.iter().map(|(topic, partition)| (topics[*topic], *partition)).collect();
-        // The last stable offset can still be before a transaction that has just committed.
+        // Use the high watermark, because the last stable offset can still be before a transaction
+        // that has just committed.
         let ends = self.topics.all_offsets(&named, OffsetSpec::Latest(Isolation::Uncommitted))?;
         let lows = self.topics.all_offsets(&named, OffsetSpec::Earliest)?;
         let offsets = lows.into_iter().zip(ends).map(|(low, end)| low..end);

@@ -25,7 +25,8 @@ pub(super) struct TopicComparison {
     pub(super) spill: Spill,
     /// Whether retention has removed records that should have been read.
     pub(super) has_expired_records: bool,
-    /// The database and the name in the records of each table that has the topic.
+    /// The database name and table name, as records show them, of each table that is routed to the
+    /// topic.
     neighbours: Vec<(String, TableName)>,
 }
 

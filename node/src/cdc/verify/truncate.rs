@@ -23,7 +23,7 @@ use super::target::{Progress, Target, Window};
 use super::topic::TopicComparison;
 use super::{GROUP_TOPICS_MAX, output_name};
 
-/// The rows of some tables.
+/// The rows that truncated tables still have in their topics.
 pub(crate) struct TopicRows {
     pub(crate) file: ItemFile<TopicRow>,
     /// The tables that may have further rows, each with the reason.

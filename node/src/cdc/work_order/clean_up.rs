@@ -16,9 +16,10 @@ use crate::cdc::wal::drop_now;
 /// Why the objects are dropped.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Occasion {
-    /// The task is gone, so a host that does not answer has to be asked again.
+    /// The task has been deleted. An unreachable host is an error, so that the cleanup is retried.
     Deletion,
-    /// The task remains, and drops a stale copy of its slot when that host returns.
+    /// The task remains, and only releases its slot. If an unreachable host returns with a stale
+    /// copy of the slot, the task drops that copy.
     Release,
 }
 
@@ -74,7 +75,8 @@ pub(crate) async fn clean_source(
         if let Err(fault) = dropped {
             let drop_statement = object.drop_statement();
             leftovers.push(format!("{object} in database {database}: {fault}; {drop_statement}"));
-            // A task that keeps its slot can resume, unless its publications are gone.
+            // Stop a release at the first error, so that a task that still has its slot also keeps
+            // its publications, and can resume.
             if occasion == Occasion::Release {
                 break;
             }

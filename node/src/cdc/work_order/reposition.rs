@@ -53,7 +53,8 @@ impl Executor<'_> {
     }
 }
 
-/// Returns the objects that remain in the source.
+/// Drops the managed slot, publications and heartbeat row of a stopped task. Returns the objects
+/// that could not be dropped.
 pub(crate) async fn release_slot(
     cluster: &ClusterId,
     order: pb::ReleaseSlot,

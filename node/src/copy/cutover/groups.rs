@@ -49,7 +49,8 @@ pub(super) struct GroupInspection<'a> {
     pub(super) has_source: bool,
     /// The offsets at the beginning of the step, if it watches the source.
     pub(super) earlier: SourceOffsets,
-    /// The stopped topics, whose offsets are committed.
+    /// The topics that the cutover has stopped. The step commits the groups' translated offsets for
+    /// these topics on the target.
     pub(super) translate: BTreeSet<String>,
     pub(super) cut_over: BTreeSet<String>,
 }
@@ -98,7 +99,8 @@ impl GroupInspection<'_> {
             offsets
                 .commit(&mut groups, CommitMode::Cutover, |topic| self.translate.contains(topic))?;
         }
-        // A permanent error of another group is a finding.
+        // Skip the permanent errors of groups that are not synchronized, because those errors are
+        // reported as findings.
         let fault = groups.iter().find_map(|group| {
             group
                 .fault
@@ -109,7 +111,8 @@ impl GroupInspection<'_> {
         let ends =
             facts.partitions.iter().map(|at| ((at.topic.clone(), at.partition), at.end_offset));
         let ends: BTreeMap<_, _> = ends.filter(|(at, _)| !self.cut_over.contains(&at.0)).collect();
-        // A consumer that has read everything may stay before the last transaction marker.
+        // Allow a lag of one offset, because a consumer that has read everything may stay before
+        // the last transaction marker.
         let is_behind = |(at, offsets): (&PartitionKey, &PartitionOffsets)| {
             offsets
                 .source
@@ -175,7 +178,8 @@ impl GroupInspection<'_> {
         Ok(findings.into_values().collect())
     }
 
-    /// Translates the offsets and counts their losses. Returns the error of a partition, if any.
+    /// Translates the groups' offsets, and counts the records that each group would miss on the
+    /// target. Returns the first error of a partition, if any.
     fn prove(&self, groups: &mut [Group]) -> Result<Option<Fault>, Fault> {
         let clusters =
             Clusters { from: self.has_source.then_some(&self.task.source), to: &self.task.target };

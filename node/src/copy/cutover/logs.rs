@@ -40,7 +40,8 @@ fn new_losses(
     maps: &Maps,
 ) -> Result<Vec<Finding>, Fault> {
     let mut cuts = target_ends(&clusters.to.topics, maps)?;
-    // Without its commit marker, the last transaction is invisible to consumers.
+    // Also treat a log that has lost only its final commit marker as truncated. Without the marker,
+    // the last transaction is invisible to consumers.
     cuts.retain(|at, end| {
         *end < maps[at].target_end() + i64::from(maps[at].map.has_pending_marker)
     });

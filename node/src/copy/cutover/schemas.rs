@@ -34,7 +34,8 @@ pub(super) struct SchemaInspection<'a> {
 impl SchemaInspection<'_> {
     pub(super) fn run(&self, warnings: &mut Vec<String>) -> Vec<Finding> {
         let Some(settings) = &self.task.spec.schemas else {
-            // Users see only the warnings of the last step.
+            // Sample the records only in a dry run or once topics are stopped, because users see
+            // only the warnings of the last step.
             if self.is_dry_run || !self.stopped.is_empty() {
                 warnings.extend(unchecked_warning(&self.task.source.topics, self.topics));
             }
@@ -88,7 +89,8 @@ impl SchemaInspection<'_> {
             unread = records::read_all(self.task, self.maps, &mut topics)?;
         }
 
-        // The shared subjects come first, because records that name a GUID do not lead to its subject.
+        // Examine the shared subjects first, because a schema GUID in a record does not reveal
+        // which subject has the schema.
         let mut shared = registries.examine_shared(&names, action, &progress);
         let check = SchemaCheck::run(registries, topics, action, &progress)?;
         warnings.extend(check.warnings);

@@ -199,7 +199,8 @@ impl CopyWriter {
         Ok(())
     }
 
-    /// Counts the records at consecutive offsets. `timestamp` is their latest.
+    /// Counts the records that were sent for these consecutive source offsets. `timestamp` is the
+    /// latest of their timestamps.
     fn on_sent(&mut self, slot: usize, offsets: Range<i64>, bytes: u64, timestamp: i64) {
         if timestamp <= self.batch_ms + MAX_CLOCK_SKEW_MS {
             self.pending.newest_ms = self.pending.newest_ms.max(timestamp);

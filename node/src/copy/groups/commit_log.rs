@@ -59,7 +59,8 @@ impl CommitLog {
         self.section.is_some()
     }
 
-    /// Reads what has been recorded since the last call. Returns the groups whose history it changes.
+    /// Reads the histories that have been stored since the last call. Returns the groups whose
+    /// history has changed.
     pub(in crate::copy) fn refresh(&mut self) -> Result<BTreeSet<String>, Fault> {
         let Self { section, task, partitions, histories } = self;
         let Some(section) = section else { return Ok(BTreeSet::new()) };

@@ -83,7 +83,7 @@ fn round(forward: &InspectedTask, reverse: &KafkaTask) -> Result<Vec<String>, Fa
         .flat_map(|group| group.partitions.values())
         .any(|offsets| offsets.consumed().is_some())
     {
-        // The maps must be newer than the offsets.
+        // Read the maps again, because they must be newer than the groups' offsets.
         let maps = forward.maps(&forward.copied()?, |topic| !is_copied_back(topic))?;
         translations = translate(forward, &groups, &maps.partitions)?;
     }

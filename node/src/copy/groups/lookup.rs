@@ -56,7 +56,8 @@ pub(in crate::copy) struct Clusters<'a> {
 }
 
 impl Clusters<'_> {
-    /// Fills in the bounds. A partition that reports none gets an error as its result.
+    /// Fetches the start and end offsets of each lookup's two partitions into `bounds`. If a
+    /// partition's offsets cannot be fetched, the error becomes the lookup's result.
     pub(in crate::copy) fn fetch_bounds<T>(
         self,
         lookups: &mut [Lookup<'_, T>],
@@ -83,7 +84,8 @@ impl Clusters<'_> {
         Ok(())
     }
 
-    /// Adds the result of `translate` for each offset that has none yet.
+    /// Runs `translate` for each offset that has no result yet, and stores the result in its
+    /// lookup.
     pub(in crate::copy) fn run<T: Send>(
         self,
         lookups: &mut [Lookup<'_, T>],
@@ -133,7 +135,8 @@ pub(in crate::copy) struct ClusterLog<'a> {
     reader: ClusterReader<'a>,
     at: PartitionKey,
     bounds: Option<Range<i64>>,
-    /// The last read of more than one record. Several groups are often in the same span.
+    /// Caches the last read that returned more than one record, because the offsets of several
+    /// groups often lie between the same two points of the offset map.
     last_read: Option<(Range<i64>, usize, Vec<LogRecord>)>,
 }
 

@@ -46,7 +46,7 @@ pub(in crate::copy) enum CommitMode {
 /// The changes to one group on the target.
 struct Update<'g> {
     group: &'g mut Group,
-    /// By source partition. `None` removes the offset.
+    /// The new offset for each source partition that changes. `None` removes the offset.
     changes: Vec<(PartitionKey, Option<(TranslatedOffset, Commit)>)>,
 }
 
@@ -102,7 +102,8 @@ impl GroupOffsets {
         for_each(groups, |group| self.read_source(source, group));
     }
 
-    /// Whether the task has committed the exact translations of just the source offsets that were read.
+    /// Returns whether the group needs no update: the task has committed an exact translation of
+    /// each source offset that was read, and has no history in any other partition.
     pub(super) fn is_current(&self, group: &Group) -> bool {
         let is_current = |(at, offsets): (&PartitionKey, &PartitionOffsets)| {
             let history = self.log.get(&group.name, &self.targets[at]);
@@ -113,7 +114,8 @@ impl GroupOffsets {
             && group.partitions.iter().all(is_current)
     }
 
-    /// Adds the target's offsets and members and the histories to groups that have their source offsets.
+    /// Completes groups whose source offsets have been read. Adds their offsets and membership on
+    /// the target, and their commit histories.
     pub(super) fn read_targets(&mut self, mut groups: Vec<Group>) -> Result<Vec<Group>, Fault> {
         self.log.refresh()?;
         let on_target = self.target.membership(&groups)?;
@@ -129,8 +131,8 @@ impl GroupOffsets {
         self.complete(groups)
     }
 
-    /// Reads the synchronized groups that the target lists. Without `source`, their offsets there are
-    /// those that were last translated.
+    /// Reads the synchronized groups that the target lists. If `source` is `None`, each group gets
+    /// the source offsets that were last translated for it.
     pub(in crate::copy) fn read_from_target(
         &mut self,
         source: Option<&ClusterClient>,
@@ -201,8 +203,9 @@ impl GroupOffsets {
         Ok(())
     }
 
-    /// Adds the histories and the target's members. A group whose history another writer has changed
-    /// meanwhile is read again, because its commit would look like a consumer's.
+    /// Adds each group's commit histories and its membership on the target. If another writer has
+    /// changed a group's history meanwhile, reads the group again, because that writer's commit
+    /// would look like a consumer's.
     fn complete(&mut self, mut groups: Vec<Group>) -> Result<Vec<Group>, Fault> {
         if groups.is_empty() {
             return Ok(groups);
@@ -269,12 +272,15 @@ impl GroupOffsets {
         mode: CommitMode,
         includes: impl Fn(&str) -> bool,
     ) -> Update<'g> {
-        // The offsets of a share group can be removed only by topic, and shards divide a topic.
+        // Never remove the offsets of a share group. They can be removed only for a whole topic,
+        // whose partitions may belong to several shards.
         let may_remove = mode != CommitMode::Cutover && !group.has_used_target() && !group.is_share;
         let marks_commits = !self.log.is_durable() && !group.is_share;
-        // A start offset does not expire, and setting it discards the acknowledgements after it.
+        // Never renew a share group's start offset. It does not expire, and setting it discards the
+        // acknowledgements after it.
         let renews = mode == CommitMode::Renewal && !group.is_share;
-        // A group of unknown type may be a share group, whose offsets were then not read.
+        // Keep the history of a group of unknown type. It may be a share group, in which case its
+        // offsets were not read.
         let keeps_history = group.on_source == Membership::Unknown;
 
         let mut changes = Vec::new();
@@ -390,7 +396,7 @@ pub(super) fn outage_of(group: &Group) -> Option<Fault> {
     group.fault.clone().filter(|it| it.retry_class() == RetryClass::Connection)
 }
 
-/// Returns the offsets of the listed groups. One that cannot be read has none.
+/// Returns the offsets of the listed groups. A group that cannot be read gets an empty map.
 pub(in crate::copy) fn read_all(
     cluster: &ClusterClient,
     listed: &Listing,

@@ -1,4 +1,5 @@
-//! Sends the requests about a group that its type needs.
+//! Lists groups, and reads and sets their offsets. Consumer groups and share groups need different
+//! requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +20,7 @@ pub(in crate::copy) struct Listing {
 }
 
 impl Listing {
-    /// Returns a group without offsets. It need not be listed.
+    /// Returns a `Group` with this name and no offsets. The name need not be in the listing.
     pub(in crate::copy) fn group(&self, name: &str) -> Group {
         Group { name: name.to_owned(), is_share: self.shares.contains(name), ..Group::default() }
     }
@@ -35,7 +36,8 @@ impl ClusterClient {
         Ok(Listing { members, shares: shares.into_keys().collect() })
     }
 
-    /// Lists the groups of those types that `groups` have.
+    /// Returns the membership of the cluster's consumer groups, and also of its share groups if
+    /// `groups` contains a share group.
     pub(super) fn membership(
         &self,
         groups: &[Group],
@@ -85,7 +87,7 @@ impl ClusterClient {
         Ok(offsets.collect())
     }
 
-    /// Returns at least the offsets of a group in some partitions.
+    /// Returns a group's offsets in `partitions`, and possibly in other partitions too.
     pub(super) fn offsets_in<'p>(
         &self,
         group: &Group,
@@ -95,7 +97,8 @@ impl ClusterClient {
             return self.offsets(group);
         }
         let offsets = self.topics.group_offsets_in(&group.name, partitions, REQUEST_TIMEOUT);
-        // One topic that is deleted or denied must not stop the others.
+        // If the request is refused, fetch all offsets of the group instead, so that a deleted or
+        // denied topic does not stop the other topics.
         unless_refused(offsets)?.map_or_else(|| self.offsets(group), |it| Ok(by_partition(it)))
     }
 

@@ -25,18 +25,20 @@ use crate::timing::TIMING;
 /// How often unchanged offsets are committed again. Brokers expire the offsets of an empty group
 /// after `offsets.retention.minutes`, usually a week.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(3600);
-/// The number of offsets from which groups are translated and committed together.
+/// The size of a batch. Groups are collected until they have this many offsets, and are then
+/// translated and committed together.
 const BATCH_OFFSETS: usize = 2_000;
 /// How many groups a round checks on the target even if they have not changed on the source.
 const GROUPS_PER_TURN: usize = 32;
 /// How many translations a round keeps for the next.
 const KEPT_TRANSLATIONS: usize = 10_000;
 
-/// What a translation behind the end of a map depends on: the map's first point, its last pass, and the
-/// start of the target.
+/// The values that must stay the same for a cached translation to be reused: the offset map's first
+/// point, the `pass` of its last point, and the start offset of the target partition.
 type Basis = (Option<MapPoint>, Option<i64>, Option<i64>);
 type Translations = BTreeMap<PartitionKey, (Basis, BTreeMap<i64, Translation>)>;
-/// The message about each group, and under `None` the error that concerns all.
+/// The task log message about each group, by group name. The key `None` holds an error that is not
+/// specific to a group.
 type Messages = BTreeMap<Option<String>, String>;
 
 /// The state between rounds.
@@ -48,12 +50,15 @@ pub(in crate::copy) struct GroupSync {
     offsets: Option<GroupOffsets>,
     /// The source's groups that only a full listing shows, and the time of that listing.
     other_types: Option<(Instant, Listing)>,
-    /// The last group that has had its turn, or `None` if the turns start again.
+    /// The last group that the rotating check of unchanged groups has covered, or `None` if the
+    /// next round starts a new rotation.
     last_turn: Option<String>,
-    /// Whether unchanged offsets are committed again until the turns start again.
+    /// Whether unchanged offsets are committed again during the current rotation through the
+    /// groups.
     renews: bool,
     renewed: Option<Instant>,
-    /// The last round's translations, so that a group that stays in a thinned span causes no more reads.
+    /// The last round's translations. They are cached so that records are not read again for a
+    /// group whose offset stays in a range where the offset map lacks detail.
     translated: Translations,
     logged: Messages,
 }
@@ -63,7 +68,7 @@ pub(in crate::copy) struct GroupSync {
 #[derive(Default)]
 pub(in crate::copy) struct Round {
     unread: std::vec::IntoIter<Group>,
-    /// The groups whose turn it is.
+    /// The groups that this round checks on the target even if they have not changed on the source.
     turn: BTreeSet<String>,
     is_last_turn: bool,
     /// The groups that wait for a full batch.
@@ -131,7 +136,8 @@ impl GroupSync {
         Ok(listed)
     }
 
-    /// Reads some more groups. Returns a batch, which is empty until enough have changed, or `None` at the end.
+    /// Reads the offsets of the round's next few groups. Returns a batch of groups to translate,
+    /// which is empty until enough groups have changed, or `None` once all groups have been read.
     pub(in crate::copy) fn read(
         &mut self,
         round: &mut Round,
@@ -292,7 +298,8 @@ fn basis<T>(lookup: &Lookup<'_, T>) -> Basis {
     )
 }
 
-/// Returns the line for the task log, if any. Transient errors are retried without one.
+/// Returns the task log line for a permanent error. Returns `None` for a transient error, which is
+/// just retried.
 pub(super) fn error_text(fault: &Fault) -> Option<String> {
     tracing::debug!(%fault, "could not synchronize consumer groups");
     let context = "consumer group offsets are not being synchronized";

@@ -72,7 +72,8 @@ impl PipelineBuilder<'_> {
         let checks = self.checks(&topics, &target, &kill, recent.clone()).await?;
 
         if let BadCopyRecord::DeadLetterTopic(name) = &self.task.on_bad_record {
-            // Dead letters have no codec to keep.
+            // With `compression: keep`, write dead letters uncompressed, because they have no
+            // source codec.
             let compression =
                 (self.task.target.compression == Compression::Keep).then_some(Compression::None);
             topics.push(SinkTopic { name: name.clone(), compression });

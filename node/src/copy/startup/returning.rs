@@ -1,4 +1,5 @@
-//! Starts a copy back to the original cluster after the records that came from there.
+//! Makes a task that copies topics back to their original cluster skip the records that came from
+//! that cluster.
 
 use tidewire_node_core::copy::offset_map::{Detail, append, move_source};
 use tidewire_shared::spec::ExistingData;
@@ -9,8 +10,10 @@ use crate::copy::maps::{MapStore, identify, returned_maps};
 use crate::runtime::target::blocking;
 
 impl KafkaStartup<'_> {
-    /// Gives each new partition that was cut over from the target the inverted map of that copy, so that
-    /// offsets among the original records translate too, and moves its start to the end of that map.
+    /// Skips the records that an earlier task copied in the opposite direction before its cutover.
+    /// Each new partition with such records gets the inverse of that task's offset map, so that
+    /// offsets among the original records translate too, and starts no earlier than the end of that
+    /// map.
     pub(super) async fn skip_returned(
         &mut self,
         mut position: KafkaPosition,
@@ -43,7 +46,8 @@ impl KafkaStartup<'_> {
         });
 
         let mut maps = match maps.await {
-            // Most tasks do not copy topics back, and so need no access to the source's positions topic.
+            // Only log a denial. Most tasks do not copy topics back, and so need no access to the
+            // source's positions topic.
             Err(fault) if fault.kind == FaultKind::SourceDenied => {
                 self.log_lines.push(format!(
                     "cannot tell whether a topic was cut over from the target, so such records would be \

@@ -162,8 +162,8 @@ impl KafkaStartup<'_> {
     }
 }
 
-/// Returns the error for a shard without a position, which takes it from the task document when it
-/// starts.
+/// Returns the error for rewinding a shard that has no position yet. Such a shard takes its
+/// position from the task document when it starts.
 fn not_started(task: &KafkaTask, shard: &ShardId) -> Fault {
     let name = &task.name;
     let object = format!("shard {name}/{}", shard.index);

@@ -14,7 +14,8 @@ use crate::copy::maps::{MapStore, MappedPartition, Maps};
 use crate::copy::truncation::{TargetOffsets, remaining_maps, target_ends};
 use crate::runtime::target::blocking;
 
-/// Before Kafka 2.2, a new leader reports an earlier high watermark until its followers have fetched.
+/// How long to wait before checking an apparent truncation again. Before Kafka 2.2, a new leader
+/// reports an earlier high watermark until its followers have fetched.
 const CONFIRMATION_DELAY: Duration = Duration::from_secs(2);
 
 impl KafkaStartup<'_> {

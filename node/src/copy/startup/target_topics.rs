@@ -166,7 +166,8 @@ impl TargetTopics<'_> {
         for ((name, created), (wanted, plan)) in
             outcomes.into_iter().zip(wanted.into_iter().zip(plans))
         {
-            // The brokers refuse this topic, which need not stop the others.
+            // Report a configuration error as a denial of this one topic, so that the other topics
+            // can continue.
             let refused = |fault: Fault| match fault.kind {
                 FaultKind::Configuration => Fault { kind: FaultKind::TargetDenied, ..fault },
                 _ => fault,

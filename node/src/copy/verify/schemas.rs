@@ -44,7 +44,8 @@ impl ReadTopics {
         };
 
         let progress = |activity| verification.progress(activity);
-        // A plan shows why missing schemas are not being copied.
+        // If the task copies schemas, plan that copy, which shows why missing schemas are not being
+        // copied.
         let action = if settings.sync { Action::Plan } else { Action::Compare };
         let check = Registries::new(settings)
             .and_then(|mut it| SchemaCheck::run(&mut it, self.topics, action, &progress));

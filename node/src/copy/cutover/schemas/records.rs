@@ -11,7 +11,8 @@ use tidewire_shared::Fault;
 use crate::copy::inspection::InspectedTask;
 use crate::copy::maps::{Maps, copied_range};
 
-/// The offsets that one step reads in both clusters together. The clients are stopped meanwhile.
+/// The most offsets that one step reads in both clusters together. The number is limited because
+/// the user's clients are stopped during the step.
 const OFFSETS_MAX: i64 = 400_000;
 /// The time for reading the records of one cluster.
 const READ_TIMEOUT: Duration = Duration::from_secs(15);
@@ -26,7 +27,8 @@ pub(super) fn read_all(
     topics: &mut [SampledTopic],
 ) -> Result<Vec<String>, Fault> {
     let originals = retained(&task.source.topics, topics.iter().map(|it| it.source.as_str()))?;
-    // The target may have copies that the source has deleted, and records of other producers around them.
+    // Also read the target, which may have copies of records that the source has deleted. Read only
+    // the copied range, because other producers may have written before or after it.
     let mut copies = retained(&task.target.topics, topics.iter().map(|it| it.target.as_str()))?;
     for (topic, PartitionRange { partition, offsets, .. }) in &mut copies {
         let mapped = maps.get(&(topics[*topic].source.clone(), *partition));
