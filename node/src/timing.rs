@@ -31,8 +31,8 @@ pub(crate) struct Timing {
     pub(crate) group_listing: Duration,
     /// The interval between the rounds that maintain offset maps.
     pub(crate) offset_map_round: Duration,
-    /// The minimum interval between searches for new topics and partitions. Like the next two, they run
-    /// with the next topic check.
+    /// The minimum interval between searches for new topics and partitions. A search that is due
+    /// runs with the next topic check, as does the work of `metadata_sync` and `end_offsets_poll`.
     pub(crate) topic_discovery: Duration,
     /// The minimum interval between synchronizations of topic settings and ACLs.
     pub(crate) metadata_sync: Duration,
@@ -45,7 +45,7 @@ pub(crate) struct Timing {
     pub(crate) stale_slot_copy: Duration,
     /// How long the standby with the slot may be unreachable before `onSlotLoss: repair` replaces it.
     pub(crate) lost_standby: Duration,
-    /// How long the changes of a table may be folded into a repair.
+    /// How long the changes of a table may be withheld while its changelog is being repaired.
     pub(crate) withholding: Duration,
     /// How long the stream may wait while topics are read for the deletes of one truncate.
     pub(crate) truncate_read: Duration,

@@ -177,8 +177,9 @@ pub(crate) async fn precheck(
         order.neighbours.iter().map(|it| known_rules(it.cut_over_rules.clone())).collect();
     let mut other_tasks: Vec<_> = order.neighbours.into_iter().map(other_task).collect();
     if order.is_continued {
-        // A continued task has lost its overrides, and only its position record shows which topics it already
-        // shares.
+        // Ignore the topics of other tasks. A task that continues after the cluster lost its data
+        // no longer has its precheck overrides, and only its position record shows which topics it
+        // already shares.
         other_tasks.iter_mut().for_each(|other| other.topics.clear());
     }
 
@@ -244,7 +245,8 @@ fn other_task(other: pb::Neighbour) -> OtherTask {
     }
 }
 
-/// Skips rules from a later release that cannot be parsed. The rest can still be checked.
+/// Converts topic rules from protobuf. Skips rules from a later release that cannot be parsed, so
+/// that the other rules can still be checked.
 fn known_rules(rules: Vec<tidewire_proto::task::v1::TopicRule>) -> Vec<TopicRule> {
     rules.into_iter().filter_map(|rule| rule.try_into().ok()).collect()
 }

@@ -1,5 +1,6 @@
-//! The record by which a `tidewire run` shows in a target that it is alive, also while its tasks are idle
-//! or paused. A second process therefore does not take those tasks over.
+//! The heartbeat record, which a `tidewire run` process writes to a target to show that it is
+//! alive, even while its tasks are idle or paused. It keeps a second process from taking those
+//! tasks over.
 
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::time::Duration;
@@ -24,8 +25,8 @@ const SILENCE: Duration = Duration::from_secs(10);
 const LONG_SILENCE: Duration = Duration::from_secs(45);
 /// The pause while the target refuses the record, or still has no positions topic.
 const LONG_PAUSE: Duration = Duration::from_secs(60);
-/// The age from which a record's process counts as dead without being observed, whatever the difference between the
-/// two clocks.
+/// If a heartbeat record is older than this, its process counts as dead without waiting for the
+/// record to change. The limit allows for a difference between the clocks of the two processes.
 const MAX_AGE_MS: i64 = 15 * 60_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -50,7 +51,8 @@ pub struct Heartbeat {
 }
 
 impl Heartbeat {
-    /// Starts a thread, because a runtime would wait at its shutdown for brokers that are down.
+    /// Starts writing the heartbeat record on a dedicated thread. A blocking Tokio task would delay
+    /// the runtime's shutdown while the brokers are down.
     #[must_use]
     pub fn start(target: KafkaTarget, cluster: &ClusterId, node: &NodeName) -> Self {
         let key = key(cluster, node);
@@ -91,7 +93,8 @@ fn write_until_stopped(target: &KafkaTarget, key: &str, stopped: &Receiver<()>) 
             Ok(true) => INTERVAL,
             Ok(false) if started.elapsed() < LONG_PAUSE => POLL_INTERVAL,
             Ok(false) => LONG_PAUSE,
-            // The tasks report the problems of their target.
+            // Log only at debug level, because the tasks already report the problems of their
+            // target.
             Err(fault) => {
                 tracing::debug!(%fault, "could not write the heartbeat");
                 if fault.kind == FaultKind::TargetDenied { LONG_PAUSE } else { INTERVAL }

@@ -27,7 +27,8 @@ pub struct FoundTask {
 }
 
 impl FoundTask {
-    /// Checks that the document's source is not a restored copy of the task's.
+    /// Checks that the document's source server is not a restored copy of the earlier task's
+    /// source.
     ///
     /// # Errors
     /// If the source may be a restored copy, or cannot be inspected.

@@ -25,7 +25,7 @@ use crate::clock::now_ms;
 use crate::runtime::work_order::{parse, parse_rules};
 use content::{Content, ContentReader};
 
-/// The offsets that are read on each side.
+/// The maximum number of offsets in the compared period, for each side (production and rehearsal).
 const OFFSETS_MAX: i64 = 100_000;
 /// How many differences of each kind are listed.
 const LISTED_MAX: u64 = 3;
@@ -64,7 +64,8 @@ impl<'a> Comparison<'a> {
         let topics = KafkaAdmin::new(&Settings::new(spec.target(), spec.limits().record_bytes)?)?;
         let task = spec.as_postgres();
 
-        // Heartbeats and transaction boundaries depend on what each tool receives.
+        // Ignore the auxiliary topics, except the topic for logical decoding messages. Heartbeats
+        // and transaction boundaries depend on what each tool receives.
         let messages = task
             .and_then(|task| task.format.debezium.messages.as_ref())
             .map(|messages| &messages.topic);
@@ -74,7 +75,8 @@ impl<'a> Comparison<'a> {
             .filter_map(|topic| topic.strip_prefix(REHEARSAL_PREFIX))
             .collect();
 
-        // The rehearsal may have no topic for a table that it omits.
+        // Also find production's topics by the topic prefix, because the rehearsal may have no
+        // topic for a table that it omits.
         let prefix = task.map(|task| format!("{}.", task.topic_prefix()));
         let mut names = BTreeSet::new();
         let mut is_rehearsal = false;
@@ -161,7 +163,8 @@ impl<'a> Comparison<'a> {
         Ok(response)
     }
 
-    /// Drops the offsets before the period, which is halved until they are few enough. Returns its length.
+    /// Limits each partition's range to the last `period_ms`. Halves the period until neither side
+    /// has more than `OFFSETS_MAX` offsets, and returns the resulting period.
     fn limit_to(&mut self, mut period_ms: u64) -> Result<u64, Fault> {
         let now = now_ms();
         while period_ms > 0 {
@@ -192,7 +195,8 @@ impl<'a> Comparison<'a> {
         self.sides[side].iter().filter(|it| it.topic == topic).count()
     }
 
-    /// Reads one side up to the `later` ends of its partitions.
+    /// Reads the records of one side (0 for production, 1 for the rehearsal) up to the end offsets
+    /// in `later`.
     fn read(&mut self, side: usize, later: &[PartitionRange]) -> Result<Vec<Sample>, Fault> {
         let ends: BTreeMap<_, _> =
             later.iter().map(|it| ((&it.topic, it.partition), it.offsets.end)).collect();
@@ -311,7 +315,7 @@ impl<'a> Comparison<'a> {
     }
 }
 
-/// Counts a difference, and returns the number of its kind.
+/// Counts a difference, and returns how many differences of its kind have been counted.
 fn count(response: &mut pb::CompareTaskResponse, kind: DifferenceKind) -> u64 {
     let count = response.counts.entry(<&str>::from(kind).to_owned()).or_default();
     *count += 1;

@@ -20,7 +20,8 @@ use crate::runtime::work_order::parse;
 /// The timeout of one login. A failover waits for two logins, so this is shorter than the timeouts of a running
 /// shard.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(4);
-/// Expires before [`LOGIN_TIMEOUT`], because librdkafka's error names the cause.
+/// The timeout of the metadata request. It is shorter than [`LOGIN_TIMEOUT`], so that the probe
+/// reports librdkafka's error, which names the cause.
 const METADATA_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout for opening a TCP connection to one broker.
 const BROKER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -41,7 +42,7 @@ pub(super) async fn run(order: ProbeRoute) -> Result<RouteProbed, Fault> {
         (Ok(source), Ok(target)) => {
             Ok(RouteProbed { unreachable_brokers: [source, target].concat() })
         }
-        // Another error of the source must not hide a lost route to the target.
+        // Report an unreachable target even if the source has failed too.
         (_, Err(fault)) if fault.kind == FaultKind::TargetUnreachable => Err(fault),
         (Err(fault), _) | (_, Err(fault)) => Err(fault),
     }

@@ -10,7 +10,7 @@ use crate::runtime::target::blocking;
 /// How long a request waits for a free reader.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The concurrent requests of one command.
+/// Limits how many requests of one command run concurrently.
 pub(super) struct Readers {
     pub(super) command: &'static str,
     pub(super) permits: Semaphore,

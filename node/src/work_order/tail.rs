@@ -45,7 +45,8 @@ fn read_page(order: Tail) -> Result<pb::TailTaskResponse, Fault> {
     let listed = topics.list_basic(METADATA_TIMEOUT)?.with_all_of(&rules)?;
     let mut listed = try_filter(listed, |topic| try_any(&rules, |rule| rule.selects(&topic.name)))?;
 
-    // Heartbeats would displace all other records.
+    // Leave out the heartbeat topic unless the request has a topic filter. Its records would
+    // displace all other records from the page.
     let heartbeats = spec.as_postgres().and_then(|task| task.format.debezium.heartbeats.as_ref());
     listed.retain(|topic| {
         !request.topic.is_empty() || heartbeats.is_none_or(|it| it.topic != topic.name)

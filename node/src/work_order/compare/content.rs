@@ -29,7 +29,8 @@ pub(super) struct Content {
 }
 
 pub(super) struct ContentReader<'a> {
-    /// `None` for a copy, whose records are compared as they are.
+    /// The CDC task and its Avro decoder. `None` for a copy, whose records are compared as they
+    /// are.
     cdc: Option<(&'a PostgresTask, AvroDecoder)>,
 }
 

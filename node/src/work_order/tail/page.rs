@@ -14,7 +14,7 @@ use tidewire_proto::tail::v1::{self as pb, record::Value, search::Start};
 use tidewire_shared::{ByteSize, Fault, FaultKind};
 
 const PAGE_BYTES_MAX: usize = 16 << 20;
-/// The contents of a larger record are omitted.
+/// The size above which a record is listed without its key, value and headers.
 const RECORD_BYTES_MAX: usize = 4 << 20;
 const PAGE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The factor by which each step of the backward search is longer than the previous one.
@@ -26,7 +26,7 @@ pub(super) struct PageReader<'a> {
     topics: &'a KafkaAdmin,
     partitions: &'a [(&'a str, u32)],
     limit: usize,
-    /// Records with another key are skipped.
+    /// The key to search for, if any. Records with another key are skipped.
     key: Option<WantedKey>,
     deadline: Instant,
 }
@@ -70,7 +70,8 @@ impl<'a> PageReader<'a> {
         let mut unread = self.retained(&ends)?;
         let mut merge = RecordMerge::default();
         let mut exceeded_bytes = false;
-        // One step is enough even if a marker follows every record.
+        // Start with twice the page size, which fills the page even if a transaction marker follows
+        // every record.
         let mut step = i64::try_from(2 * (self.limit + 1)).unwrap_or(i64::MAX);
         let mut is_on_time = true;
 
@@ -110,7 +111,8 @@ impl<'a> PageReader<'a> {
 
     /// Returns the first records after `cursor`.
     pub(super) fn after(&self, cursor: &pb::Cursor) -> Result<pb::TailTaskResponse, Fault> {
-        // Entries of other partitions are kept, because a broker may briefly omit a topic.
+        // Keep the cursor's offsets for partitions that are not read now, because a broker may
+        // briefly omit a topic from its metadata.
         let entries = cursor.partitions.iter();
         let mut next: BTreeMap<_, _> =
             entries.map(|at| ((at.topic.as_str(), at.partition), at.offset)).collect();
