@@ -16,7 +16,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let descriptors = protox::compile(files, ["."])?;
     let out = PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("tidewire.bin"), descriptors.encode_to_vec())?;
-    // These fields are large and rarely set, and would add kilobytes to every request that holds a task.
+    // Box these fields. They are large and rarely set, and would otherwise add kilobytes to every
+    // request that holds a task.
     let boxed = [
         "Sasl.oauth",
         "Sasl.aws_iam",

@@ -32,7 +32,8 @@ pub struct Decoder {
 }
 
 impl Decoder {
-    /// Decodes the field `name`. If there are errors, the value is only fit for finding more.
+    /// Decodes the field `name`. After an error, the result may contain fallback values, and must
+    /// be used only to find further errors.
     pub fn field<W, T: Mapped<W>>(&mut self, name: impl Display, wire: W) -> Option<T> {
         let earlier = self.errors.len();
         let value = T::decode(wire, self);

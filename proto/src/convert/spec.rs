@@ -165,7 +165,8 @@ map_value!(AwsIam => Box<pb::AwsIam>,
 map_message!(OAuth => pb::OAuth {
     token_url, client_id, client_secret, scope, token, extensions, ca, ca_password,
 });
-// A map field would cost the released messages that contain it their `Eq` and `Hash`.
+// Encode the map as `NAME=VALUE` strings. With a protobuf map field, the generated types of already
+// released messages that contain it would lose `Eq` and `Hash`.
 map_value!(BTreeMap<String, String> => Vec<String>,
     |map| map.iter().map(|(name, value)| format!("{name}={value}")).collect(),
     |wire, decoder| {
@@ -318,7 +319,8 @@ map_value!(DecimalMode, TimeMode, IntervalMode, BinaryMode, HstoreMode, LsnMode 
     |text, decoder| Some(keyword(&text, Self::WORDS, decoder))
 );
 
-/// The default format would silently ignore Debezium options.
+/// Rejects Debezium options without a format kind, because the default format would silently ignore
+/// them.
 fn require_kind_with_options(wire: pb::Format, decoder: &mut Decoder) -> pb::Format {
     if wire.debezium.is_some() && is_omitted(&wire.kind) {
         decoder.report("has debezium options, which need kind FORMAT_KIND_DEBEZIUM_JSON");
@@ -326,8 +328,9 @@ fn require_kind_with_options(wire: pb::Format, decoder: &mut Decoder) -> pb::For
     wire
 }
 
-/// `unknown_types` and `tombstones` default to true, but protobuf encodes false like an omitted
-/// field. A wrong guess would silently change records, so false needs a message that omits no mode.
+/// Rejects a false `unknown_types` or `tombstones` unless the message sets all five handling modes.
+/// Both flags default to true, but protobuf encodes false like an omitted field, and a wrong guess
+/// would silently change records.
 fn reject_ambiguous_flags(wire: pb::DebeziumOptions, decoder: &mut Decoder) -> pb::DebeziumOptions {
     let modes = [&wire.decimal, &wire.time, &wire.interval, &wire.binary, &wire.hstore];
     if modes.into_iter().any(is_omitted) && !(wire.unknown_types && wire.tombstones) {
