@@ -39,7 +39,8 @@ enum CallKind {
 pub struct Client {
     /// Each endpoint with its channel.
     coordinators: Vec<(String, Channel)>,
-    /// Determined by the first call, and again after a call that no coordinator answered.
+    /// The cluster ID and the order in which endpoints are tried. The first call determines both.
+    /// The order is determined again after a call that no coordinator answered.
     routing: Arc<Mutex<Option<probe::Routing>>>,
     /// Whether to query the endpoints' cluster IDs, which a join token may not do.
     checks_endpoints: bool,

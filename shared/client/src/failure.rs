@@ -54,7 +54,8 @@ pub struct Failure {
 /// The parts of a [`Failure`] that most errors leave empty.
 #[derive(Clone, Debug, Default)]
 pub struct Details {
-    /// Replace the message and the remedy in the text form.
+    /// The separate causes of the failure. If there are any, the text form shows them instead of
+    /// the failure's own message and remedy.
     pub causes: Vec<Cause>,
     /// All problems found in the input. The failure itself repeats the first.
     problems: Vec<Failure>,

@@ -43,7 +43,7 @@ pub fn bytes_text(bytes: &[u8]) -> String {
         .map_or_else(|| format!("base64:{}", BASE64_STANDARD.encode(bytes)), str::to_owned)
 }
 
-/// Returns `None` for binary data: invalid UTF-8, or anything with a NUL byte.
+/// Returns the bytes as text, or `None` if they are invalid UTF-8 or contain a NUL byte.
 #[must_use]
 pub fn as_text(bytes: &[u8]) -> Option<&str> {
     std::str::from_utf8(bytes).ok().filter(|text| !text.contains('\0'))

@@ -4,7 +4,7 @@ use tidewire_proto::compare::v1::Location;
 use tidewire_proto::cutover::v1::{CutOverTaskResponse, Group, GroupState, Partition};
 use tidewire_proto::verify::v1::RecordDifference;
 
-/// Names a record as `TOPIC/PARTITION@OFFSET`, or a topic.
+/// Formats a location as `TOPIC/PARTITION@OFFSET`, or as `TOPIC` if it refers to a whole topic.
 #[must_use]
 pub fn describe_location(location: &Location) -> String {
     match location.partition.zip(location.offset) {

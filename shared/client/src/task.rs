@@ -47,8 +47,8 @@ pub fn delay_ms(task: &pb::Task) -> Option<u64> {
     reports(task).map(|report| report.delay_ms).max().max(task.delay_ms)
 }
 
-/// Returns the WAL that a task's slot retains. While the task is not streaming, its reports are
-/// outdated, so the separate measurement wins.
+/// Returns the bytes of WAL that a task's slot retains. Prefers `idle_wal_bytes`, which is measured
+/// while the task is not streaming, because the shard reports are outdated then.
 pub fn wal_retained_bytes(task: &pb::Task) -> u64 {
     match task.idle_wal_bytes {
         0 => reports(task).map(|report| report.wal_retained_bytes).sum(),

@@ -30,7 +30,8 @@ pub enum Condition {
     CaughtUp,
     /// No snapshot of a published table is pending.
     SnapshotsDone,
-    /// The task has taken its latest snapshot or repair request.
+    /// The task has applied its latest snapshot or repair request, although the work may not be
+    /// finished.
     RequestsApplied,
 }
 

@@ -24,7 +24,7 @@ pub(super) struct Attempts<'a> {
     object: &'a str,
     routing: Routing,
     pub(super) deadline: Instant,
-    /// The latest error that a coordinator explained.
+    /// The latest error that carried a coordinator's `ErrorDetail`.
     explained: Option<Status>,
     round: Round,
 }
@@ -61,7 +61,8 @@ impl<'a> Attempts<'a> {
     pub(super) async fn next(&mut self) -> Result<(Channel, Request<()>), Failure> {
         if self.round.attempts == self.routing.channels.len() {
             let round = std::mem::take(&mut self.round);
-            // Without any connection, there is no election to wait for.
+            // Fail at once if no coordinator accepted a connection, because there is then no
+            // election to wait for.
             if !round.has_reached_a_coordinator || self.is_last_round() {
                 return self.fail(self.final_error(round.error)).await;
             }
@@ -114,7 +115,8 @@ impl<'a> Attempts<'a> {
     }
 
     async fn fail<T>(&self, failure: Failure) -> Result<T, Failure> {
-        // The first endpoint may have frozen, and would time out every later call too.
+        // Make the next call order the endpoints again. The first endpoint may have frozen, and
+        // would time out every later call too.
         if failure.exit == Exit::Unreachable
             && let Some(routing) = self.client.routing.lock().await.as_mut()
         {

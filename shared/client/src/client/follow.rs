@@ -40,7 +40,8 @@ impl Client {
                         return Err(Failure::from_status(&status, object));
                     }
                     Err(status) => {
-                        // If the error persists, it explains the timeout.
+                        // Store the error in the last update, so that it explains the timeout if no
+                        // further update arrives.
                         if let Some(WaitTaskResponse { pending, .. }) = &mut last {
                             status.message().clone_into(pending);
                         }

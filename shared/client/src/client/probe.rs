@@ -19,7 +19,7 @@ use crate::{Exit, Failure};
 
 /// An endpoint that does not report its cluster ID within this time is tried last.
 const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(1);
-/// The wait before each quorum check. With [`QUORUM_TIMEOUT`] it stays under three seconds.
+/// The wait before each quorum check. This wait plus [`QUORUM_TIMEOUT`] is under three seconds.
 const QUORUM_INTERVAL: Duration = Duration::from_secs(1);
 /// The timeout of a quorum check. It includes the half second in which a coordinator probes its peers.
 const QUORUM_TIMEOUT: Duration = Duration::from_millis(1_500);
@@ -27,7 +27,8 @@ const QUORUM_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// Where a client sends its calls.
 #[derive(Clone, Debug)]
 pub(super) struct Routing {
-    /// Sent with each call, because an endpoint that missed the comparison may be in another cluster.
+    /// The cluster ID that the endpoints reported. It is sent with each call, because an endpoint
+    /// that did not report its ID in time may be in another cluster.
     pub(super) cluster: Option<ClusterId>,
     /// Endpoints that answered come first, so that a frozen one does not delay every call.
     pub(super) channels: Vec<Channel>,
