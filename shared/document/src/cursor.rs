@@ -8,13 +8,13 @@ use crate::node::{Data, Node};
 use crate::path::join;
 use crate::problem::{MAX_PROBLEMS, Problem, Problems};
 
-/// What reading has found so far.
+/// The problems and warnings that have been found while reading a text.
 #[derive(Default)]
 pub(crate) struct Report {
     /// Whether the tree was rendered from a spec. That spec is used as it is, so it must not depend
     /// on shorthands being expanded.
     pub(crate) from_spec: bool,
-    /// Shared by all documents of a text.
+    /// The size budget for regular expressions, which all documents of a text share.
     pub(crate) expressions: RefCell<RegexBudget>,
     pub(crate) problems: RefCell<Vec<Problem>>,
     pub(crate) warnings: RefCell<Vec<String>>,

@@ -22,9 +22,9 @@ const CREATE_TOPICS: &str = "target.createTopics";
 
 /// The default of one key.
 pub(crate) struct Entry {
-    /// `[]` stands for each entry of a list.
+    /// The path of the key. `[]` stands for each entry of a list.
     pub(crate) path: &'static str,
-    /// As a document would write it.
+    /// The default value, as a document would write it.
     pub(crate) value: &'static str,
     pub(crate) condition: Condition,
 }
@@ -78,8 +78,8 @@ pub(crate) enum Condition {
     ExactlyOnce,
     #[strum(to_string = "with `exactly_once` and a managed slot")]
     ManagedSlot,
-    /// A task with an existing slot continues where another reader has stopped, so its topics have the existing
-    /// rows.
+    /// The task has `exactly_once` and an existing slot. It continues where another reader has
+    /// stopped, so its topics already have the existing rows.
     #[strum(to_string = "with `exactly_once` and an existing slot")]
     ExistingSlot,
     /// The task takes snapshots. Without a snapshot, a repair would deliver existing rows that the user does not

@@ -71,7 +71,8 @@ impl Document {
         self.get(path).and_then(Value::as_array).map_or(&[], Vec::as_slice)
     }
 
-    /// Sets a key, creating the mappings that lead to it. The index after a list's last appends.
+    /// Sets a key, creating any missing parent mappings. An index past the end of a list appends an
+    /// entry.
     pub fn set(&mut self, path: &str, value: impl Into<Value>) {
         *segments(path).fold(&mut self.0, child) = value.into();
     }
@@ -86,8 +87,9 @@ impl Document {
         }
     }
 
-    /// Adds a rule for all topics to a copy. The default exclusions know only the usual names of services,
-    /// so the rule lists the others among the source's `topics`.
+    /// Adds a rule for all topics to a copy. `topics` are the topics of the source. The rule
+    /// explicitly excludes service topics with custom names, because `excludeServiceTopics` covers
+    /// only the default names.
     pub fn add_all_topics(&mut self, topics: &[String]) {
         let mut rule = json!({"all": true});
         let renamed = service_topics::renamed(topics);
@@ -99,7 +101,8 @@ impl Document {
         self.choose(&join(&path, EXCLUDE_SERVICE_TOPICS), true);
     }
 
-    /// Removes a key or a list entry, and the mappings that become empty. Lists keep their entries.
+    /// Removes a key or a list entry, and the mappings that become empty. A mapping that is itself
+    /// a list entry stays even if it becomes empty.
     pub fn remove(&mut self, path: &str) {
         let (parent, last) = path.rsplit_once(['.', '[']).unwrap_or(("", path));
         match (self.0.pointer_mut(&pointer(parent)), last.trim_end_matches(']').parse::<usize>()) {

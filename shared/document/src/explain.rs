@@ -12,7 +12,8 @@ use crate::node::{Data, Node};
 use crate::schema::{applies, keys, referenced};
 use crate::{defaults, rules};
 
-/// The keys that are shown even with an empty default. Other keys are omitted then.
+/// The keys that are shown even if they have their default value and that value is empty. Any other
+/// such key is omitted.
 const SHOWN_WHEN_EMPTY: [&str; 3] = ["displayName", "properties", "alerts"];
 
 /// A document with all defaults filled in, which parses back to the same task, connection or
@@ -33,7 +34,8 @@ impl Explained {
         spec.into()
     }
 
-    /// Like [`Self::new`], which writes `tidewire/v1`, for a task in any version.
+    /// Builds the document of a task in the given version. [`Self::new`] always writes
+    /// `tidewire/v1`.
     #[must_use]
     pub fn in_version(spec: &TaskSpec, version: ApiVersion) -> Self {
         let Self(mut root) = spec.into();
@@ -45,7 +47,8 @@ impl Explained {
         if let Some(Node { data: Data::List(topics), .. }) = root.get_mut("topics") {
             topics.iter_mut().for_each(rules::summarize_service_topics);
         }
-        // A key that is still absent is optional and unset, but would now get a default.
+        // Write `none` for each unset optional key that would otherwise get a default of
+        // `tidewire/v2`.
         for key in defaults::Defaults::of(&json!(root)).absent_keys() {
             root.set(key, Node::of(NONE));
         }

@@ -52,7 +52,8 @@ pub(crate) const KAFKA: Kind = Kind::new::<KafkaEndpoint>("kafka_connection", Fa
 pub(crate) const WEBHOOK: Kind = Kind::new::<Webhook>("webhook_channel", Family::Channel);
 pub(crate) const MAIL: Kind = Kind::new::<Mail>("mail_channel", Family::Channel);
 
-/// What a kind defines. Each family may refer to those before it.
+/// The type of resource that a kind of document defines. A resource may refer to resources of the
+/// families that are declared before its own.
 #[derive(Clone, Copy, PartialEq, Eq, strum::Display, strum::IntoStaticStr)]
 #[strum(serialize_all = "lowercase")]
 pub(crate) enum Family {

@@ -1,6 +1,6 @@
 //! Paths of keys, such as `objects[0].topic`.
 
-/// Returns the path of a key in a section. That of the document itself is empty.
+/// Returns the path of a key in a section. `section` is empty for a top-level key.
 pub(crate) fn join(section: &str, key: &str) -> String {
     if section.is_empty() { key.to_owned() } else { format!("{section}.{key}") }
 }

@@ -260,7 +260,8 @@ fn scalar(at: &Cursor<'_>, schema: &Value) -> Option<Value> {
     if !is_free_text && text.contains(char::is_control) {
         return at.fail("contains control characters", "remove them");
     }
-    // A role or a password may really be written like this, so it is not an error.
+    // Only warn about an unexpanded variable or surrounding spaces, because a role or a password
+    // may really contain them.
     if let Some(cause) = likely_cause(text) {
         at.warn(cause.to_string());
     }

@@ -78,14 +78,15 @@ impl Steps<'_> {
         self
     }
 
-    /// Runs before the value is read. `expand` may return a replacement for it. If it reports a
-    /// problem, the value is not read.
+    /// Sets a function that runs before the value is read, and may return a replacement for the
+    /// value. If the function reports a problem, the value is not read.
     pub(crate) fn expand(self, expand: Expand) -> Self {
         self.of.expand = Some(expand);
         self
     }
 
-    /// Adds a conversion for reading. `read` returns `None` only after reporting a problem.
+    /// Adds a step that converts the document form towards the stored form. `read` returns `None`
+    /// only after reporting a problem.
     pub(crate) fn read<D: DeserializeOwned, S: Serialize>(
         self,
         read: impl Fn(&Cursor<'_>, D) -> Option<S> + Send + Sync + 'static,
@@ -96,13 +97,13 @@ impl Steps<'_> {
         self
     }
 
-    /// Adds an edit for explaining.
+    /// Adds a step that edits the tree when a stored value is rendered as a document.
     pub(crate) fn explain(self, edit: impl Fn(&mut Node) + Send + Sync + 'static) -> Self {
         self.of.explain.push(Box::new(edit));
         self
     }
 
-    /// Adds a conversion for explaining.
+    /// Adds a step that converts a stored `S` to a `D` when it is rendered as a document.
     pub(crate) fn write<S: DeserializeOwned, D: Serialize>(
         self,
         write: impl Fn(S) -> D + Send + Sync + 'static,
@@ -184,7 +185,8 @@ impl Steps<'_> {
         })
     }
 
-    /// Stores a key whose type reads as a pair in the fields `key` and `second`.
+    /// Declares that reading `key` yields a pair, whose parts are stored in the fields `key` and
+    /// `second`.
     pub(crate) fn split(self, key: &'static str, second: &'static str) -> Self {
         self.read(move |_, mut keys: Value| {
             if let Some(mut pair) = keys.get_mut(key).map(Value::take) {

@@ -129,7 +129,8 @@ fn describe_v2_defaults(types: &mut Value, kind: &Kind) {
     }
 }
 
-/// States what the reader does for every section: it rejects unknown keys and ignores null ones.
+/// Adjusts the published schema of a section to match the reader, which rejects unknown keys and
+/// ignores null values.
 fn publish_section(schema: &mut Schema) {
     let section = schema.as_value().clone();
     let Some(keys) = section["properties"].as_object() else { return };

@@ -15,18 +15,19 @@ use crate::cursor::{Cursor, Report};
 use crate::node::{Data, Node};
 use crate::{Problem, Problems, yaml};
 
-/// Maximum number of comments that get their missing space. Each takes another pass over the text.
+/// The maximum number of YAML comments before which a missing space is inserted. The text is parsed
+/// again after each insertion.
 const MAX_REPAIRS: usize = 64;
 
 /// A mapping of settings. Keys are addressed by dotted paths, such as `tls.ca`.
 pub struct Settings {
     root: Node,
     text: String,
-    /// Parts of the text that have no effect.
+    /// Warnings about parts of the text that have no effect.
     pub warnings: Vec<Problem>,
 }
 
-/// Settings do not fit their type.
+/// The settings cannot be deserialized into the requested type.
 #[derive(Debug, PartialEq, Eq)]
 pub enum SettingsError {
     /// A required key has no value.
@@ -61,7 +62,8 @@ impl Settings {
         repeated::remove(&mut root, None)?;
         let mut warnings = Vec::from_iter(repeated);
         warn_of_joined_values(&root, &mut warnings);
-        // A value without a position takes that of its section, which would be the first line.
+        // Clear the root's position. A value that does not come from the text inherits the position
+        // of its section, so its errors would otherwise point at the first line.
         Ok(Self { root: Node { position: (0, 0), ..root }, text, warnings })
     }
 

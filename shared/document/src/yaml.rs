@@ -86,7 +86,8 @@ fn has_too_many_brackets(error: &Error) -> bool {
     matches!(error.kind(), ErrorKind::RecursionLimitExceeded)
 }
 
-/// Finds what copying from a web page leaves behind. The parser may fail one line after the cause.
+/// Looks for a Markdown code fence or a no-break space, which are left by copying from a web page.
+/// Checks the line before the error too, because the parser may fail one line after the cause.
 fn pasted_markup(text: &str, error_line: u64) -> Option<Problem> {
     let mut near = (1..=error_line).zip(text.lines()).filter(|(line, _)| line + 1 >= error_line);
     near.find_map(|(number, line)| {

@@ -27,7 +27,7 @@ const FIRST_KEYS: &[&str] = &[
     "mode",
 ];
 
-/// A longer list has one line for each entry.
+/// The maximum size of a list or mapping that is written on one line, measured as JSON.
 const MAX_LINE_BYTES: usize = 72;
 
 /// A value of a document. A short list takes one line, and so does a mapping such as `{env: NAME}`.

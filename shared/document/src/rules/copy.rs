@@ -167,7 +167,7 @@ fn timestamp(text: &str) -> Result<i64, Problem> {
 fn offsets(at: &Cursor<'_>, _: ByPartition<String>) -> Option<Vec<StartOffset>> {
     let mut starts = Vec::new();
     for (topic, partitions) in at.entries() {
-        // The name is copied for every partition.
+        // Limit the length of the topic name first, because the name is cloned for every partition.
         if topic.len() > MAX_LENGTH {
             let remedy = format!("use at most {MAX_LENGTH} characters");
             return partitions.fail("has too long a topic name", remedy);

@@ -41,7 +41,8 @@ fn compile(at: &Cursor<'_>, regex: &NameRegex) -> Option<()> {
 
 /// Tries the rewrites of a rule on one table. The precheck applies them to every table.
 pub(super) fn check_rewrites(at: &Cursor<'_>, rule: &ObjectRule, database: &str) {
-    // An invalid template, or a database name that PostgreSQL cannot have, could expand to any length.
+    // Skip the check after an earlier problem or with an overlong database name, because the topic
+    // template could then expand to any length.
     if rule.topic_rewrites.is_empty() || at.report.count() > 0 || database.len() > MAX_LENGTH {
         return;
     }

@@ -58,7 +58,7 @@ fn oauth(at: &Cursor<'_>, oauth: &mut OAuth) {
             .error("is not encrypted, so it would expose the client secret", "use https://"),
         _ => {}
     }
-    // RFC 7628, section 3.1.
+    // Check the syntax of the SASL extensions (RFC 7628, section 3.1).
     for (name, value) in &oauth.extensions {
         if name == "auth"
             || !name.bytes().all(|byte| byte.is_ascii_alphabetic())

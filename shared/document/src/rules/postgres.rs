@@ -83,7 +83,7 @@ fn source(at: &Cursor<'_>, source: &mut PostgresSource) {
             "set atLimit: alert, or set source.slot.mode: managed",
         );
     } else if source.wal_budget.at_limit == AtLimit::DropSlot && source.wal_budget.limit.0 == 0 {
-        // After a rollback, release 0.1.0 would drop the slot at once.
+        // Reject a zero limit, because release 0.1.0 would drop the slot at once after a rollback.
         at.key("walBudget").error(
             "atLimit: drop_slot requires a limit above zero",
             "set `limit`, or set atLimit: alert",
@@ -123,7 +123,8 @@ fn slot(at: &Cursor<'_>, slot: Slot) -> Option<(Managed, SlotFailover)> {
 }
 
 fn wal_budget(at: &Cursor<'_>, WalBudget { warn, limit, .. }: &mut WalBudget) {
-    // A forgotten unit would drop the slot at the first lag.
+    // Require a unit for a limit below 1 MiB. With a forgotten unit, `drop_slot` would drop the
+    // slot as soon as the task lags.
     let written = at.key("limit");
     if (1..1 << 20).contains(&limit.0) && !written.text().contains(char::is_alphabetic) {
         written.error("has no unit", format!("add one, such as {}GiB", limit.0));

@@ -90,7 +90,8 @@ impl<'a> Reader<'a> {
         if let Data::Scalar(value) = &self.at.node.data { Some(value) } else { None }
     }
 
-    /// Names the type that was found, but not the value, which may be a token.
+    /// Returns the error for a value of the wrong type. The error omits the value, which may be a
+    /// token.
     fn expected(&self, expected: &str) -> Stop {
         let found = describe(self.at.node.json_type());
         Problem::new(format!("expected {expected}, found {found}"), format!("use {expected}"))
@@ -122,7 +123,8 @@ macro_rules! forward {
 impl<'de> Deserializer<'de> for Reader<'_> {
     type Error = Stop;
 
-    /// Reads text, from which the types of settings that have no method here are parsed.
+    /// Reads the value as a string. Types without their own `deserialize_*` method here are parsed
+    /// from that string.
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Stop> {
         visitor.visit_str(self.text().ok_or_else(|| self.expected("a string"))?)
     }
@@ -145,7 +147,7 @@ impl<'de> Deserializer<'de> for Reader<'_> {
         if self.at.node.is_null() { visitor.visit_none() } else { visitor.visit_some(self) }
     }
 
-    /// Also reads items separated by commas, as flags have them.
+    /// Reads a list, or a string of comma-separated items as in a command-line flag.
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Stop> {
         if let Data::List(_) = self.at.node.data {
             let rest = self.at.items();
