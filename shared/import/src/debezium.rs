@@ -18,7 +18,8 @@ use crate::{Connector, Purpose, client, worker};
 /// The major and minor number of a release.
 type Release = (u16, u16);
 
-/// The additions to the envelope before the oldest release that is reproduced exactly.
+/// The additions to Debezium's envelope, by release, up to 2.7. That is the oldest release whose
+/// envelope a task reproduces exactly.
 const ENVELOPE_CHANGES: [(Release, &str); 4] = [
     ((1, 1), "the field `transaction`"),
     ((1, 5), "the field `source.sequence`"),
@@ -204,7 +205,8 @@ fn target(translation: &mut Translation<'_>) {
         );
     }
 
-    // Without these properties, the brokers create a topic when it is first written to.
+    // Default to the brokers' settings. Without `topic.creation.*` properties, the brokers create a
+    // connector's topic when it is first written to.
     let mut counts = [CreateTopics::BROKER_DEFAULT; 2];
     let mut configs = BTreeMap::new();
     if translation.flag("worker.topic.creation.enable") == Some(false) {

@@ -33,7 +33,8 @@ pub(crate) fn worker(document: &Value) -> Result<Option<Properties>, Problem> {
         workers.push((name, properties(variables)?));
     }
 
-    // The workers of one group differ in their addresses.
+    // Compare the workers' settings without their own addresses, which differ even within one
+    // group.
     let shared = |settings: &Properties| {
         let is_address = |name: &str| {
             ["rest.", "advertised.", "listeners"].iter().any(|it| name.starts_with(it))
@@ -85,7 +86,8 @@ fn variables(container: &Value) -> Properties {
     }
 }
 
-/// Renames variables as container images do, and keeps the names of properties.
+/// Converts environment variables to properties as container images do: `CONNECT_GROUP_ID` becomes
+/// `group.id`. A name with a lowercase letter is already a property, and stays unchanged.
 pub(crate) fn properties(variables: Properties) -> Result<Properties, Problem> {
     let mut properties = Properties::new();
     for (variable, value) in variables {

@@ -16,7 +16,7 @@ pub(crate) enum Configuration {
     /// A connector that a Kubernetes operator manages.
     Resource(Properties),
     Worker(Properties),
-    /// A resource of this kind, which decides no record.
+    /// The kind of a Kubernetes resource that has no effect on the records.
     Other(String),
     /// Clusters and flows, named as in `mm2.properties`.
     Mirrors(Properties, Deployment),
@@ -38,7 +38,8 @@ fn values(text: &str) -> Result<Vec<Value>, Problem> {
     let first_line = lines().map(str::trim).find(|line| !line.is_empty());
     if first_line.is_some_and(|line| line.starts_with(['{', '['])) {
         let json = lines().collect::<Vec<_>>().join("\n");
-        // YAML accepts trailing commas, but not repeated keys, of which Kafka Connect takes the last.
+        // Parse as JSON first, which keeps the last of repeated keys as Kafka Connect does. Fall
+        // back to YAML, which rejects repeated keys but accepts trailing commas.
         return serde_json::from_str(&json).map(|value| vec![value]).or_else(|error| {
             let invalid = problem("", "is not valid JSON", "correct the syntax there; if this is a script, save the JSON that it sends in a file of its own");
             let line = error.line() as u64;
@@ -59,7 +60,7 @@ fn values(text: &str) -> Result<Vec<Value>, Problem> {
 
     let mut properties = serde_json::Map::new();
     let mut reader = PropertiesIter::new_with_encoding(text.as_bytes(), encoding_rs::UTF_8);
-    // The parser's message may quote the line.
+    // Discard the parser's message, because it may quote the line.
     reader.read_into(|name, value| drop(properties.insert(name, value.into()))).map_err(
         |error| Problem {
             line: error.line_number().unwrap_or_default() as u64,

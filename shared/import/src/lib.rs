@@ -137,14 +137,15 @@ pub struct Worker {
     pub offset_file: Option<String>,
     /// The group of distributed workers.
     pub group: Option<String>,
-    /// The topic with the states of connectors. Without it, a running worker runs the connector.
+    /// The topic with the states of connectors. If it is unknown, the connector is assumed to run
+    /// whenever its worker does.
     pub status_topic: Option<String>,
 }
 
 /// A secret that must be stored before a document is applied.
 #[derive(Clone, Debug, Serialize)]
 pub struct NewSecret {
-    /// The property that had it.
+    /// The property that contained the secret.
     pub property: String,
     /// Its value, if the configuration or the resolver has it.
     #[serde(skip)]

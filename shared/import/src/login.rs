@@ -195,7 +195,8 @@ impl Module<'_, '_> {
         self.copy(&["sasl.kerberos.service.name", "serviceName"], "kerberos.serviceName");
     }
 
-    /// Reads the first of several settings. Names that start with `sasl.` are properties of the client.
+    /// Consumes all settings in `names`, and returns the first value that is not empty. Names that
+    /// start with `sasl.` are client properties, and the others are options of the login module.
     fn take(&mut self, names: &[&str]) -> Option<String> {
         let values = names.iter().filter_map(|name| {
             if name.starts_with("sasl.") {

@@ -286,7 +286,8 @@ fn topics(translation: &mut Translation<'_>, source: &str, target: &str) {
 
     let mut exclude: Vec<_> =
         list_or(translation, "topics.exclude", r".*\.replica").iter().map(pattern).collect();
-    // MirrorMaker never copies these, whatever the lists say.
+    // Exclude the internal topics that MirrorMaker never copies, whatever its topic lists say.
+    // Their names depend on the release of Kafka.
     let declared = translation.text("strimzi.version");
     let version = translation.request.version.or(declared.as_deref());
     if version.is_none() && selected.iter().any(|entry| entry.starts_with('/')) {
@@ -298,7 +299,7 @@ fn topics(translation: &mut Translation<'_>, source: &str, target: &str) {
     }
 
     if !prefix.is_empty() && !separator.is_empty() && !target.is_empty() {
-        // Topics that came from the target would go round in a circle.
+        // Exclude topics that were mirrored from the target, to prevent a replication loop.
         exclude
             .extend([format!("{target}{separator}*"), format!("*{separator}{target}{separator}*")]);
     }

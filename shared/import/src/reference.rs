@@ -56,7 +56,7 @@ pub(crate) fn has_bare_variable(text: &str) -> bool {
 pub(crate) fn resolve(mut text: &str, resolver: Option<Resolver<'_>>) -> Option<String> {
     let mut resolved = String::new();
     while let Some((before, reference, after)) = Reference::find(text) {
-        // The outbox router's own variable.
+        // Leave `${routedByValue}` unresolved, because it is a variable of the outbox router.
         let is_route = reference == Reference::Variable("routedByValue");
         let value = if is_route { "${routedByValue}".to_owned() } else { resolver?(&reference)? };
         resolved.extend([before, &value]);

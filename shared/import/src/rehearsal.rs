@@ -23,11 +23,13 @@ pub(crate) fn separate(document: &mut TaskDocument) {
 }
 
 fn cdc(document: &mut TaskDocument) {
-    // Debezium would deliver a heartbeat as a message, and block if that topic does not exist.
+    // Turn heartbeats off. Debezium would deliver them as logical decoding messages, and block if
+    // its topic for messages does not exist.
     document.set("source.heartbeat.mode", "off");
     document.set("snapshot.mode", "never");
     if document.get("format.schemaRegistry").is_object() {
-        // The rehearsal's topics have subjects of their own.
+        // Restore the default of registering schemas, because the rehearsal's topics have their own
+        // subjects.
         document.set("format.schemaRegistry.register", Value::Null);
     }
     let rewrite = json!({"from": "(.*)", "to": format!("{REHEARSAL_PREFIX}{{1}}")});

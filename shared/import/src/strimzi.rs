@@ -6,7 +6,8 @@ use crate::file::{Configuration, flat, scalar};
 use crate::mirror::Deployment;
 use crate::translation::Properties;
 
-/// Reads a Strimzi resource. Returns `None` for a resource that does not decide any record, such as a `KafkaTopic`.
+/// Reads a Strimzi resource. Returns `None` for a resource that has no effect on the records, such
+/// as a `KafkaTopic`.
 pub(crate) fn resource(kind: &str, resource: &Value) -> Option<Configuration> {
     let spec = &resource["spec"];
     Some(match kind {

@@ -31,7 +31,8 @@ pub(crate) struct Translation<'a> {
     unread: Properties,
     /// The names in the user's files of the properties that are read under another name.
     written: BTreeMap<String, String>,
-    /// The properties that were asked for, which an unknown one may misspell.
+    /// The property names that the translation has looked up. They are the spelling suggestions for
+    /// an unknown property.
     known: Vec<String>,
     /// The property that each path of the document comes from.
     origins: Vec<(String, String)>,
@@ -58,7 +59,8 @@ impl<'a> Translation<'a> {
         let mut names = std::iter::once(format!("{stem}{suffix}")).chain(numbered);
         let name =
             names.find(|name| self.import.tasks.iter().all(|it| it.document.get("name") != name));
-        // The task reproduces another tool, so it must not get features that the tool lacks.
+        // Use `tidewire/v1`, because the defaults of v2 turn on features that the replaced tool
+        // lacks.
         self.document.set("apiVersion", ApiVersion::V1.as_str());
         self.document.set("kind", kind);
         self.document.set("name", name);
@@ -72,7 +74,8 @@ impl<'a> Translation<'a> {
         self.written.insert(key.to_owned(), written.to_owned());
     }
 
-    /// Lets the properties that start with `from` override those that start with `to`.
+    /// Replaces the prefix `from` with `to` in the names of unread properties. A renamed property
+    /// overrides an existing property of the same name.
     pub(crate) fn rename(&mut self, from: &str, to: &str) {
         for key in self.keys(from) {
             if let Some(value) = self.unread.remove(&key) {
@@ -94,7 +97,7 @@ impl<'a> Translation<'a> {
         self.unread.contains_key(key)
     }
 
-    /// Reads a property with its references.
+    /// Marks a property as read, and returns its value without resolving `${…}` references.
     pub(crate) fn raw(&mut self, key: &str) -> Option<String> {
         self.known.extend((!key.contains("salt")).then(|| key.to_owned()));
         self.unread.remove(key)
@@ -234,7 +237,8 @@ impl<'a> Translation<'a> {
         json!({"secret": name})
     }
 
-    /// Sets a key of the document from a property, which is named if the value is invalid.
+    /// Sets the document key at `path`, unless `value` is null. Validation errors for that path are
+    /// reported against the property `key`.
     pub(crate) fn set(&mut self, path: &str, value: impl Serialize, key: &str) {
         let value = json!(value);
         if !value.is_null() {
@@ -277,7 +281,8 @@ impl<'a> Translation<'a> {
     /// Returns a property's name for messages.
     pub(crate) fn name_of(&self, key: &str) -> String {
         let name = self.written.get(key).map_or(key, String::as_str);
-        // Even in a misspelled name, whatever follows the algorithm may be a salt.
+        // Redact the salt, which is part of the name of a hash mask property. Even in a misspelled
+        // name, whatever follows the algorithm may be a salt.
         let salt_start = match name.find("salt") {
             Some(at) => Some(at + "salt".len()),
             None if name.contains("hash") => name.find(".with."),

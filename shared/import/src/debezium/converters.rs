@@ -8,7 +8,8 @@ const BINARY_CONVERTERS: [&str; 3] =
     ["BinaryDataConverter", "ByteBufferConverter", "ByteArrayConverter"];
 const SAME_SCHEMAS: &str = "remove it if consumers accept the default schemas and subjects";
 
-/// Whether Debezium 1 would find Avro among the converters.
+/// Whether the connector itself sets an Avro converter. Debezium 1 does not see the converters that
+/// a connector inherits from its worker.
 pub(super) fn connector_names_avro(translation: &Translation<'_>) -> bool {
     ["key.converter", "value.converter"].iter().any(|key| {
         translation.peek(key).is_some_and(|class| class.ends_with("AvroConverter"))
@@ -23,7 +24,7 @@ pub(super) fn translate(translation: &mut Translation<'_>) -> bool {
     });
     if is_binary {
         translation.raw("value.converter");
-        // The delegate gets all other values.
+        // Translate the delegate converter instead, which writes all values that are not bytes.
         translation.rename("value.converter.delegate.converter.type", "value.converter");
     }
 
@@ -62,7 +63,7 @@ pub(super) fn translate(translation: &mut Translation<'_>) -> bool {
         if side == "value" && !null_as_default {
             translation.document.set("format.nullAsDefault", false);
         }
-        // These belong to another converter, or size its caches.
+        // Ignore properties that belong to another converter class or only size a cache.
         for name in [
             "schemas.",
             "schema.registry.url",

@@ -150,7 +150,8 @@ pub(super) fn adopt_old_names(translation: &mut Translation<'_>, release: Releas
         names.push((format!("{object}.whitelist"), format!("{object}.include.list")));
         names.push((format!("{object}.blacklist"), format!("{object}.exclude.list")));
     }
-    // Without `topic.prefix`, no later release would have started.
+    // Warn that the stated version may be wrong: Debezium 2 and later do not start without
+    // `topic.prefix`.
     if release >= (2, 0)
         && !translation.has("topic.prefix")
         && translation.has("database.server.name")

@@ -11,8 +11,8 @@ use super::fields::Fields;
 use super::transforms::{Chain, Router};
 use crate::translation::Translation;
 
-/// The most patterns for the named tables. Further names share patterns, because each pattern is tried for each
-/// table.
+/// The maximum number of patterns that are generated for tables listed by name. With more tables,
+/// each pattern matches several names, because every pattern is tried for every table.
 const PATTERNS_MAX: usize = 100;
 
 /// The entries of `tables` and `exclude`.
@@ -91,7 +91,8 @@ pub(super) fn translate(translation: &mut Translation<'_>, prefix: &str, chain: 
 
 /// Returns the keys of a rule that select, mask and rename columns.
 fn columns(translation: &mut Translation<'_>, fields: &Fields) -> Value {
-    // A transform replaces the value that Debezium has masked.
+    // Put the masks of transforms first, so that they take precedence. In Kafka Connect, a
+    // transform overwrites the value that Debezium has masked.
     let masks = [fields.masks.clone(), masks(translation)].concat();
     let mut rule = json!({"masks": Some(masks).filter(|it| !it.is_empty())});
     for (key, field, more) in [
@@ -246,7 +247,8 @@ fn is_plain(name: &str) -> bool {
 /// Reads a list of regular expressions.
 fn checked(translation: &mut Translation<'_>, key: &str) -> Vec<String> {
     let entries = translation.list(key);
-    // Plain names are valid, and a connector may list more of them than the budget allows.
+    // Do not compile plain table names. They are always valid, and a connector may list more of
+    // them than the budget for regular expressions allows.
     for entry in entries.iter().filter(|entry| table_name(entry).is_none()) {
         translation.regex(key, entry.clone());
     }
