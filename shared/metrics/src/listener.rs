@@ -14,7 +14,8 @@ use tokio::task::{AbortHandle, JoinSet};
 const CONNECTIONS_MAX: usize = 64;
 const HEADER_BYTES_MAX: usize = 16 << 10;
 const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
-/// Ends the connection of a client that stops reading. A connection carries one request.
+/// The time limit of a connection, which carries one request. It disconnects a client that stops
+/// reading.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(30);
 /// Pause after a failed `accept`, which usually means that no file descriptor is free.
 const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_secs(1);

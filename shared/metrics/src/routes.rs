@@ -25,10 +25,10 @@ pub trait Source: Send + Sync + 'static {
     /// The reason why it is not.
     fn readiness(&self) -> Result<String, String>;
 
-    /// Says that no task needs attention.
+    /// Returns a summary for `/healthz/tasks` if no task needs attention.
     ///
     /// # Errors
-    /// A line for each one that does, or why the server cannot tell.
+    /// A line for each task that needs attention, or the reason why the server cannot tell.
     fn task_health(&self) -> Result<String, String> {
         Err("unknown: only the leading coordinator knows the health of tasks".to_owned())
     }
