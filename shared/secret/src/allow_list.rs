@@ -17,7 +17,8 @@ const OWN_VARIABLES: [&str; 2] = ["TIDEWIRE_TOKEN", "TIDEWIRE_JOIN_TOKEN"];
 #[derive(Clone, Debug, Default)]
 pub struct AllowList {
     restricted: bool,
-    /// Whether documents come from other people, who must not act as this machine.
+    /// Whether this process is a server. Its documents come from other people, who must not use
+    /// this machine's cloud identity or keytabs without permission.
     is_server: bool,
     has_cloud_identity: bool,
     files: Vec<PathBuf>,
@@ -137,8 +138,9 @@ impl AllowList {
         Ok(path)
     }
 
-    /// Resolves symbolic links on both sides and at every read, because Kubernetes updates a mounted
-    /// secret by repointing a link.
+    /// Returns the canonical form of `path` if the list allows it. Symbolic links in `path` and in
+    /// the list are resolved at every read, because Kubernetes updates a mounted secret by
+    /// repointing a link.
     fn resolve_listed(&self, path: &Path) -> Result<PathBuf, Refusal> {
         if !is_plain(path) {
             return Err(Refusal::NotListed);
