@@ -23,7 +23,8 @@ pub const METADATA_KEY: &str = "tidewire-supported-version";
 
 /// Something that members of earlier releases reject or silently ignore.
 ///
-/// Features are ordered by version, so the maximum of several is the one that decides.
+/// Features are ordered by version, so the maximum of several features has the cluster version that
+/// they need together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Feature {
     /// The cluster version that introduced it.
@@ -126,7 +127,8 @@ impl Feature {
     pub const ESCAPE_NAMES: Self = Self { version: 6, name: "`escapeNames`" };
     /// The key `format.oracleTypes` of a CDC task.
     pub const ORACLE_TYPES: Self = Self { version: 6, name: "`format.oracleTypes`" };
-    /// Moving a shard to a node whose capacity only empty shards fill.
+    /// Moving a shard to a node that is at capacity only if its shards without partitions are
+    /// counted.
     pub const EMPTY_SHARDS: Self = Self { version: 6, name: "moves that ignore empty shards" };
     /// The `problem` condition of an alert rule.
     pub const PROBLEM_ALERTS: Self = Self { version: 6, name: "alerting on problems" };

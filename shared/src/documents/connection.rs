@@ -207,8 +207,9 @@ impl KafkaEndpoint {
         Self::SOURCE.contains(&property) || Self::TARGET.contains(&property)
     }
 
-    /// Skips properties that apply only to the other side. Copies unknown ones, so that they are
-    /// later rejected by name.
+    /// Adds the connection's properties that `properties` does not set. `known` lists those allowed
+    /// on this side (source or target). Skips properties that apply only to the other side, but
+    /// copies unknown properties, so that they are later rejected by name.
     fn fill_properties(&self, properties: &mut BTreeMap<String, String>, known: &[&str]) {
         let applies = |name: &str| known.contains(&name) || !Self::may_set(name);
         for (name, value) in self.properties.iter().filter(|(name, _)| applies(name)) {

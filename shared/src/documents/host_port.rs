@@ -3,7 +3,7 @@
 /// The parts of a `host:port` address.
 ///
 /// The host may be empty and the port may be 0, because some addresses are for listening. A caller
-/// that connects to the address has to refuse those.
+/// that connects to the address must reject an empty host and port 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HostPort<'a> {
     /// The host as it was written, including the brackets of an IPv6 address.

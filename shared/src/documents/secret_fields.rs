@@ -150,7 +150,8 @@ impl TaskSpec {
         }
     }
 
-    /// Names the credentials of a node that the task uses without a secret reference.
+    /// Describes the node's own credentials that the task uses without a secret reference: its AWS
+    /// identity and its keytabs.
     #[must_use]
     pub fn node_credentials(&self) -> Vec<String> {
         let source = match self {

@@ -1,14 +1,15 @@
-//! The topics in which other services keep their own state. Each Kafka cluster has its own, so appending
-//! to one or deleting it damages that service.
+//! The topics in which other services keep their own state. That state is specific to one Kafka
+//! cluster, so appending to such a topic or deleting it damages the service.
 
 use std::collections::BTreeMap;
 
 use crate::Remedy;
 use crate::spec::glob_matches;
 
-/// Each service, with globs for the default names of its topics. They also hide later topics from a copy,
-/// so none may match a name that an application would choose. `tidewire/v2` stores the globs in tasks, so a
-/// change to them changes the meaning of existing documents.
+/// Each service, with globs for the default names of its topics. The globs also exclude topics that
+/// are created later from a copy, so no glob may match a name that an application would choose.
+/// `tidewire/v2` stores the globs in tasks, so changing them changes the meaning of existing
+/// documents.
 const SERVICES: &[(&str, &[&str])] = &[
     (
         "a schema registry",
@@ -61,8 +62,9 @@ fn service_of(topic: &str) -> Option<&'static str> {
     found.map(|(service, _)| *service)
 }
 
-/// Returns the service of each of a cluster's `topics` that has one. A name that an application could use
-/// too counts only beside the service's other topics.
+/// Maps each of a cluster's `topics` that belongs to a service to that service. A name that an
+/// application could use too, such as `heartbeats`, counts only if the service's other topics
+/// exist.
 #[must_use]
 pub fn find(topics: &[String]) -> BTreeMap<&str, &'static str> {
     let has_mirror = topics.iter().any(|it| service_of(it) == Some(MIRROR_MAKER));
@@ -80,7 +82,8 @@ pub fn find(topics: &[String]) -> BTreeMap<&str, &'static str> {
     topics.iter().filter_map(|topic| Some((topic.as_str(), service(topic)?))).collect()
 }
 
-/// Returns what the three topics of a Connect cluster have in common, if this may be one of them.
+/// If `topic` is named like the config, offset or status topic of a Kafka Connect cluster, returns
+/// the prefix that those three topics share.
 fn connect_prefix(topic: &str) -> Option<&str> {
     let (prefix, role) = topic.rsplit_once(SEPARATORS)?;
     let has_role =

@@ -194,7 +194,7 @@ impl TaskSpec {
     #[must_use]
     pub fn shards(&self) -> u32 {
         match self {
-            // One replication slot.
+            // A CDC task reads one replication slot, so it has one shard.
             Self::PostgresToKafka(_) => 1,
             Self::KafkaToKafka(task) => task.shards.count(),
         }

@@ -48,14 +48,15 @@ pub fn escape(name: &str) -> String {
     name.chars().map(spell).collect()
 }
 
-/// Returns the name in Kafka's metrics. Kafka refuses to create a topic if another has the same one.
+/// Returns a topic's name as it appears in Kafka's metrics. Kafka refuses to create a topic whose
+/// metric name equals that of an existing topic.
 #[must_use]
 pub fn metric_name(topic: &str) -> String {
     topic.replace('.', "_")
 }
 
-/// Proposes a topic template for a table whose name has characters outside ASCII, of which the default
-/// topic keeps only the number.
+/// Proposes a topic template with escaped characters for a table whose name is not ASCII. The
+/// default topic would replace each such character with `_`.
 #[must_use]
 pub fn propose(schema: &str, table: &str) -> Option<String> {
     let name = format!("{schema}.{table}");

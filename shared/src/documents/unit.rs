@@ -20,7 +20,8 @@ pub struct InvalidQuantity {
     pub example: &'static str,
 }
 
-/// Reads the formatted form over the whole range of `u64`, which the libraries do not cover.
+/// Parses an integer with one unit, as `Display` writes it. Unlike `bytesize` and `jiff`, this
+/// covers the whole range of `u64`.
 fn parse_exact(text: &str, units: &[(&str, u64)]) -> Option<u64> {
     let scaled =
         |(unit, scale): &(&str, u64)| scale.checked_mul(text.strip_suffix(unit)?.parse().ok()?);

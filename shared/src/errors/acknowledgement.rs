@@ -67,7 +67,8 @@ pub struct ProposedKey {
     pub columns: Vec<String>,
     /// The table's OID.
     pub table: u32,
-    /// The transaction that created the key's index, or 0. Later DDL changes this or the next field.
+    /// The transaction that created the key's index, or 0. Later DDL changes this field or
+    /// `dropped_columns`.
     pub created_by: Xid,
     /// The number of columns that have been dropped from the table.
     pub dropped_columns: usize,

@@ -91,7 +91,8 @@ impl Remedy {
         Self::from_steps(&steps)
     }
 
-    /// Offers the first step of `other` instead of the last step, and appends any further ones.
+    /// Adds the first step of `other` as an alternative to the last step, and appends the remaining
+    /// steps of `other`.
     #[must_use]
     pub fn or(self, other: impl Into<Self>) -> Self {
         let mut steps = self.steps();
@@ -178,7 +179,8 @@ impl Remedy {
         Self::from_steps(&merged)
     }
 
-    /// Keeps the first `limit` commands of each choice, and says in its text how many it has.
+    /// Keeps the first `limit` commands of each choice. The text of a shortened choice states the
+    /// original number of commands.
     #[must_use]
     pub fn abridged(&self, limit: usize) -> Self {
         let mut steps = self.steps();

@@ -46,7 +46,7 @@ pub struct PgPosition {
     pub tables: Option<Arc<TablePositions>>,
     /// The tables that have dead letters, for which `tables` has no warning yet.
     #[serde(skip)]
-    /// Each has the reason for its first dead letter, if that was stored.
+    /// Each table maps to the reason for its first dead letter, if the reason was stored.
     pub rejected_tables: BTreeMap<TableOid, Option<String>>,
     /// The highest `source.lsn` that `format.lsn: rising` has given a record, or 0.
     #[serde(skip)]

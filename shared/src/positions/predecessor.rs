@@ -15,12 +15,14 @@ pub struct Predecessor {
     pub created_at_ms: i64,
     /// The last revision of its document that has run.
     pub revision: u64,
-    /// The hash of the keys that decided its format and partitions, or 0 if unknown.
+    /// The hash of the document keys that determined its record format and partitioning, or 0 if
+    /// unknown.
     pub output_digest: u32,
-    /// The shards of its last generation, by number. A hint has serial 0 if no record is known to be
-    /// committed.
+    /// The location of the position record of each shard in the task's latest set of shards, by
+    /// shard number. A hint has serial 0 if no record is known to be committed.
     pub shards: BTreeMap<u32, PositionHint>,
-    /// The partition of the positions topic for each shard of an earlier generation.
+    /// The partition of the positions topic for each shard that a later set of shards has replaced,
+    /// by shard number.
     pub retired: BTreeMap<u32, u32>,
     /// The number of partitions of the positions topic.
     pub partitions: u32,

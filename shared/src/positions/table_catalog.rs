@@ -27,7 +27,7 @@ pub struct CatalogEntry {
     pub has_records: bool,
     /// The transaction of the first record, while there is no `definition`.
     pub first_xid: Option<Xid>,
-    /// The partitions that may have rows.
+    /// The table's PostgreSQL partitions that may have rows.
     pub occupied: BTreeSet<TableOid>,
     /// The names of dropped columns, which earlier records carry.
     pub dropped_columns: BTreeSet<String>,
@@ -54,7 +54,8 @@ pub struct CatalogEntry {
     pub accepts_placeholders: bool,
     /// Whether the user has dismissed [`DriftCause::TopicShared`], which is then not raised again.
     pub accepts_shared_topic: bool,
-    /// Set if each record must continue the previous one of its key.
+    /// The state of the table's changelog. Set if each record's old row must equal the previous new
+    /// row of its key.
     pub changelog: Option<Changelog>,
     /// The latest names under which the table has had records before its present one, oldest first.
     pub former_names: Vec<FormerName>,
@@ -76,11 +77,12 @@ pub struct CatalogEntry {
 /// The scheduled comparisons of a table with its topic. Times are in Unix milliseconds.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct ComparisonState {
-    /// When the last attempt ended, or else began. `None` makes the table due at once.
+    /// When the last attempt ended, or when it began if it has not ended. `None` makes a comparison
+    /// due at once.
     pub attempted_at_ms: Option<i64>,
     /// When the topic was last found to match.
     pub matched_at_ms: Option<i64>,
-    /// Why the last attempt had no verdict.
+    /// Why the last attempt could not tell whether the topic matches.
     pub obstacle: Option<String>,
     /// The number of attempts in a row that have failed or have not ended.
     pub unfinished_attempts: u32,
@@ -126,7 +128,8 @@ pub struct FormerName {
 /// The state of a table's changelog (docs/development/changelogs.md).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Changelog {
-    /// Whether the changes of unread rows are folded into the table's pending snapshot.
+    /// Whether changes to rows that the pending snapshot has not read yet get no record of their
+    /// own, because the snapshot delivers their result.
     pub is_folding: bool,
     /// Whether the table's running repair takes the place of a snapshot.
     pub replaces_snapshot: bool,
@@ -146,8 +149,8 @@ impl CatalogEntry {
     }
 }
 
-/// A masked or excluded column. Whatever it is called later, it stays hidden while the document hides the
-/// names here.
+/// A masked or excluded column. It stays hidden after a rename, as long as the document hides the
+/// column `name` of `table`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct HiddenColumn {
     /// `pg_attribute.attnum`.

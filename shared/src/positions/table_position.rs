@@ -31,8 +31,8 @@ pub struct TablePositions {
     pub last_request: u64,
     /// What the task remembers about each table.
     pub catalog: Arc<Catalog>,
-    /// The latest hashes of a table name and a topic that have records, but that no table uses any more. Oldest
-    /// first.
+    /// Hashes of the most recent pairs of table name and topic under which records were written,
+    /// but which no table uses any more. Oldest first.
     pub departed: Vec<u32>,
     /// The decimal places of delivered `money` values. `None` for a task from release 0.2.0 or
     /// earlier, which delivers two.
@@ -119,13 +119,14 @@ impl TablePositions {
             && !self.drift(table).any(DriftCause::implies_difference)
     }
 
-    /// Whether the changes of a table's unread rows are folded into its snapshot.
+    /// Whether changes to a table's unread rows get no record of their own, because its snapshot
+    /// delivers their result.
     #[must_use]
     pub fn is_folding(&self, table: TableOid) -> bool {
         self.changelog(table).is_some_and(|it| it.is_folding)
     }
 
-    /// Whether a table's changes are folded into its repair.
+    /// Whether a table's changes get no records, because its changelog is being repaired.
     #[must_use]
     pub fn is_withheld(&self, table: TableOid) -> bool {
         self.has_drift(table, DriftCause::ChangesWithheld)
@@ -184,7 +185,7 @@ pub enum Gap {
     OtherDatabase,
 }
 
-/// Some rows of one table.
+/// The keys of one table's rows whose last record lacks a TOASTed value.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct PartialRows {
     /// The columns of the replica identity.

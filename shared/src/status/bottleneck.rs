@@ -2,7 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The delay from which a task counts as behind. A failover causes less.
+/// The delay from which a task counts as behind. It is longer than the delay that a failover
+/// causes.
 pub const BEHIND_THRESHOLD_MS: u64 = 10_000;
 
 /// What a pipeline can wait for, in the order of its stages.
@@ -22,7 +23,8 @@ pub const BEHIND_THRESHOLD_MS: u64 = 10_000;
 )]
 #[strum(serialize_all = "snake_case")]
 pub enum Bottleneck {
-    /// Nothing was measured, or a later release has named something else.
+    /// Nothing was measured, or a later release has reported a bottleneck that this release does
+    /// not know.
     #[default]
     Unknown,
     /// The source, or the network to it.

@@ -75,13 +75,14 @@ pub enum DriftCause {
     SourceReplaced,
     /// The topic may have missed deletes of rows whose records have expired.
     DeletesUnknown,
-    /// A column was delivered because an earlier pattern takes the table from the rule that hides it.
+    /// A hidden column was delivered, because an earlier rule's pattern matches its table and takes
+    /// precedence over the rule that hides the column.
     ColumnExposed,
     /// A hypertable has a newly compressed chunk, whose changes the stream does not carry.
     ChunkCompressed,
-    /// The changes of a table with a changelog are folded into a repair, instead of being delivered.
+    /// The table's changes get no records, because its changelog is being repaired.
     ChangesWithheld,
-    /// A changelog may have a record that does not continue the previous one of its key.
+    /// A changelog may have a record whose old row differs from the previous new row of its key.
     ChangelogBroken,
     /// Another table has the same topic, although the document does not ask for that.
     TopicShared,
@@ -95,12 +96,12 @@ pub enum DriftCause {
     Unexplained,
 }
 
-/// What follows from a [`DriftCause`].
+/// How a warning with a given [`DriftCause`] is handled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DriftPolicy {
-    /// The least that removes the warning.
+    /// The weakest action that removes the warning.
     pub resolution: Resolution,
-    /// The most that the task does without a request.
+    /// The strongest action that the task takes without a user's request.
     pub automation: Automation,
     /// Whether the task is degraded, because changes are known to be missing.
     pub degrades_task: bool,
@@ -166,7 +167,8 @@ impl DriftCause {
             Self::ChangesSkipped | Self::Recovery | Self::SourceReplaced => {
                 DriftPolicy { degrades_task: true, ..repairable }
             }
-            // Changes are withheld only for a repair, so this warning needs no further one.
+            // No automatic repair starts, because changes are withheld only when the table already
+            // has a repair.
             Self::ChangesWithheld => {
                 DriftPolicy { degrades_task: true, ..warns(Resolution::Repair, Automation::Manual) }
             }

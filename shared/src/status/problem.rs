@@ -90,7 +90,8 @@ impl ProblemKind {
 pub struct Problem {
     /// What it means for the task's data.
     pub kind: ProblemKind,
-    /// Names the cause for programs, such as `SourceLogin`, `changes_rejected` or `target_quota`.
+    /// A machine-readable name of the cause, such as `SourceLogin`, `changes_rejected` or
+    /// `target_quota`.
     pub cause: String,
     /// What has the problem, such as `table public.orders` or `each of 10 tables`.
     pub object: String,

@@ -56,17 +56,18 @@ pub struct ShardReport {
     pub tables: Vec<TableReport>,
     /// ID of the last snapshot request that `tables` reflects, or 0.
     pub snapshot_request: u64,
-    /// Empty unless this is a copy shard.
+    /// The errors and warnings of single topics. Empty unless this is a copy shard.
     pub topic_problems: Vec<TopicProblem>,
     /// The path in use, which is `Auto` until the shard first streams.
     pub data_path: DataPath,
     /// Whether a CDC shard is reading a backlog by SQL instead of streaming.
     pub reads_by_sql: bool,
-    /// Set once a streaming CDC shard has inspected the hosts of its source.
+    /// Whether the task would survive a failover of its source. Set once a streaming CDC shard has
+    /// inspected the hosts of its source.
     pub source_failover: Option<SourceFailover>,
     /// The shards of a copy task that have no partitions, counted from its first current shard.
     pub empty_shards: Vec<u32>,
-    /// Set while a streaming shard is behind.
+    /// Why the shard is behind its source. Set only while it streams and is behind.
     pub delay_cause: Option<DelayCause>,
     /// The open transaction that keeps the slot of a CDC shard from releasing delivered WAL, and how to end it.
     pub wal_holder: Option<Fault>,
@@ -114,7 +115,7 @@ impl ShardReport {
 /// Whether a CDC task would continue without a gap if a standby of its source were promoted now.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SourceFailover {
-    /// The answer.
+    /// Whether the task would survive the failover.
     pub survives: Survival,
     /// The reasons for `no` or `unknown`, each with its fix.
     pub problems: Vec<Fault>,
@@ -152,7 +153,7 @@ pub struct PartitionProgress {
 pub struct TopicProblem {
     /// Source topic.
     pub topic: String,
-    /// Set if the topic's other partitions are not affected.
+    /// The affected partition, or `None` if the problem concerns the whole topic.
     pub partition: Option<u32>,
     /// Whether copying has stopped. Otherwise this is a warning.
     pub blocked: bool,

@@ -45,7 +45,8 @@ pub struct TableReport {
     pub fault: Option<Fault>,
     /// The table joined with rows that were not delivered, or its snapshot was cancelled.
     pub incomplete: bool,
-    /// Set while a snapshot is queued or running, also for an unpublished table that will get one.
+    /// The progress of the table's queued or running snapshot. Also set for an unpublished table
+    /// that will get a snapshot.
     pub snapshot: Option<SnapshotProgress>,
     /// Why the topic may not match the table.
     pub drift: Vec<Drift>,
@@ -57,13 +58,13 @@ pub struct TableReport {
     pub repair_activity: String,
     /// The target topic, with `{route}` for an outbox table. Empty until the table is published.
     pub topic: String,
-    /// `None` if the node runs a release before 0.3.0.
+    /// The counts of the table's delivered changes. `None` if the node runs a release before 0.3.0.
     pub activity: Option<TableActivity>,
     /// Whether its records are not a valid changelog, even if that warning was dismissed.
     pub has_broken_changelog: bool,
     /// Whether the task is going to repair the table without a request.
     pub will_be_repaired: bool,
-    /// `None` unless the task compares its tables on a schedule.
+    /// The results of the table's scheduled comparisons. `None` if the task has no such schedule.
     pub comparison: Option<ComparisonStatus>,
 }
 
@@ -72,7 +73,8 @@ pub struct TableReport {
 pub struct ComparisonStatus {
     /// When the topic was last found to match the table, in Unix milliseconds.
     pub matched_at_ms: Option<i64>,
-    /// Why the last attempt could not compare them, as a sentence without a full stop.
+    /// Why the last attempt could not compare the table with its topic, as a sentence without a
+    /// full stop.
     pub obstacle: Option<String>,
     /// Whether a comparison is running.
     pub is_running: bool,
@@ -102,7 +104,7 @@ impl std::ops::AddAssign for TableActivity {
 }
 
 impl TableReport {
-    /// The report of a published table with nothing to tell.
+    /// Returns the report of a published, streaming table without errors, warnings or a snapshot.
     #[must_use]
     pub fn streaming(oid: u32, name: String) -> Self {
         Self {
@@ -167,7 +169,8 @@ pub struct SnapshotRequest {
     pub id: u64,
     /// OIDs of the tables. Empty selects all.
     pub tables: Vec<u32>,
-    /// Whether to cancel them instead of starting them. Cancelling a repair dismisses the warnings.
+    /// Whether to cancel the snapshots or repairs instead of starting them. Cancelling a repair
+    /// dismisses the warnings.
     pub cancel: bool,
 }
 

@@ -29,7 +29,8 @@ impl TableReport {
         Some(fault.remedy(Advice { table: self, task, flags }.remedy()))
     }
 
-    /// Returns all that the warning depends on, except the table's name.
+    /// Returns a key for grouping tables. Tables with equal keys have the same warning and remedy,
+    /// apart from their names.
     pub(crate) fn warning_key(&self) -> impl Eq + Hash {
         let topic = self.has_drift(DriftCause::TopicExpires).then_some(&self.topic);
         let repair = [self.repairable, self.will_be_repaired, self.is_being_repaired()];
@@ -48,7 +49,8 @@ impl TableReport {
         self.drift.iter().any(|drift| drift.cause.is_resolved_by(Resolution::Repair))
     }
 
-    /// Returns why the last repair has failed, unless a warning gives the same reason, as that of a dead letter does.
+    /// Returns why the last repair failed, unless one of the table's warnings already gives that
+    /// reason. The warning about a dead letter is such a case.
     fn repair_failure(&self) -> Option<&RepairFailure> {
         let repair =
             self.repair.as_ref().filter(|repair| self.needs_repair() && !repair.running)?;
@@ -72,7 +74,8 @@ struct Advice<'a> {
 }
 
 impl Advice<'_> {
-    /// Puts the steps that prevent further drift before those that correct the topic.
+    /// Returns the remedy for the table's warnings. Steps that prevent further drift come before
+    /// steps that correct the topic.
     fn remedy(&self) -> Remedy {
         let table = self.table;
         let mut remedy = self.correction();

@@ -55,7 +55,7 @@ fn is_covered(own: &PostgresTask, other: &PostgresTask) -> bool {
 fn covers_table(wider: &[ObjectRule], rules: &[ObjectRule], table: &TableName) -> bool {
     match (ObjectRule::find(rules, table), ObjectRule::find(wider, table)) {
         (Ok(Some(rule)), Ok(Some(other))) => has_same_output(rule, other),
-        // A pattern may select the partitions of the added table.
+        // Only `wider` selects this table, but a pattern in `rules` may select its partitions.
         (Ok(None), Ok(Some(other))) => with_patterns(rules).all(|it| has_same_output(it, other)),
         _ => false,
     }
@@ -86,7 +86,8 @@ fn selects_all_of(wider: &ObjectRule, rule: &ObjectRule) -> bool {
 }
 
 fn has_same_output(rule: &ObjectRule, other: &ObjectRule) -> bool {
-    // A new key has to be listed here.
+    // Destructure every field, so that a new field does not compile until it is compared or ignored
+    // here.
     let ObjectRule {
         columns,
         filter,

@@ -284,8 +284,9 @@ impl TopicRule {
         Ok(selected && !matches(&self.exclude)?)
     }
 
-    /// Whether the rule selects the topic or cannot be evaluated for it. This decides what to keep, such as
-    /// the topic's offsets or its hold, and never what to copy.
+    /// Whether the rule selects the topic or cannot be evaluated for it. Use this to decide whether
+    /// to keep a topic's state, such as its offsets or its `TopicHold`, and never whether to copy
+    /// the topic.
     #[must_use]
     pub fn may_select(&self, topic: &str) -> bool {
         self.selects(topic) != Ok(false)

@@ -120,7 +120,8 @@ impl NameRegex {
         let literals: Vec<_> =
             template.split(TopicRule::SAME_NAME).map(regex_syntax::escape).collect();
         match literals.as_slice() {
-            // Repeating the expression would multiply its size, and duplicate the names of its groups.
+            // Use the expression only for the first `{topic}`, and `.+` for the others. Repeating
+            // the expression would multiply its size, and duplicate the names of its groups.
             [first, rest @ ..] if !rest.is_empty() => {
                 format!("{first}(?:{text}){}", rest.join(".+"))
             }
@@ -142,7 +143,7 @@ impl NameRegex {
 /// Returns the first item that passes a test which can fail.
 ///
 /// # Errors
-/// The error of an item before that one.
+/// The first error that `test` returns before an item has passed.
 pub fn try_find<T: Copy>(
     items: impl IntoIterator<Item = T>,
     test: impl Fn(T) -> Result<bool, MatchError>,

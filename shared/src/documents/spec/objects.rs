@@ -112,7 +112,8 @@ impl ObjectRule {
             return Ok(topic);
         }
 
-        // An escaped name can have three times the bytes of the original.
+        // Truncate to Kafka's limit, because an escaped name can have three times the bytes of the
+        // original.
         if self.escape_names {
             topic = topic.chars().take(topic_name::MAX_LENGTH).collect();
         }
@@ -209,7 +210,7 @@ pub enum NamePattern {
     Exact(String),
     /// `*` matches any number of characters, and `?` matches one.
     Glob(String),
-    /// For topics and tables. It is written between slashes.
+    /// A regular expression, written between slashes. Allowed only for topics and tables.
     Regex(NameRegex),
 }
 

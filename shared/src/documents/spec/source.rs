@@ -410,7 +410,8 @@ pub enum TlsMode {
 }
 
 impl TlsMode {
-    /// As in libpq, `require` verifies the certificate if a CA is given.
+    /// The modes that can verify the server's certificate. As in libpq, `require` does so if a CA
+    /// is given.
     const VERIFYING: [Self; 3] = [Self::VerifyFull, Self::VerifyCa, Self::Require];
     const ENCRYPTING: [Self; 4] = [Self::VerifyFull, Self::VerifyCa, Self::Require, Self::Prefer];
 }

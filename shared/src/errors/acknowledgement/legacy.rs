@@ -21,7 +21,8 @@ impl Acknowledgement {
 
     pub(super) fn matches_legacy_text(&self, text: &str) -> bool {
         match self {
-            // The rest of this error names one change, but the key applies to all of them.
+            // Match only the proposed key. The rest of the error text names one change, but the
+            // accepted key applies to all affected changes.
             Self::ProposedKey(key) => text.contains(&proposal(key)),
             _ => text == self.legacy_text(),
         }

@@ -1,4 +1,5 @@
-//! The problems of single tables and topics. Equal problems of several become one entry.
+//! The problems of single tables and topics. If several tables or topics have the same problem,
+//! they share one entry.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -73,7 +74,8 @@ pub fn of_tables(kind: ProblemKind, faults: impl Iterator<Item = (String, Fault)
     merge_equal(problems.collect(), "table")
 }
 
-/// Makes sure that the problem names its table or topic, also if the error is about a server.
+/// Creates the problem of a table or topic from an error. The problem names the table or topic even
+/// if the error is about a server.
 fn of_object(kind: ProblemKind, noun: &str, name: &str, mut fault: Fault) -> Problem {
     if !fault.object.contains(name) {
         fault.message = fault.to_string();

@@ -60,7 +60,8 @@ pub struct MatchError {
 /// The cause of a [`MatchError`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MatchFailure {
-    /// The expression was stored before the rule that it breaks.
+    /// The expression does not compile, because it was stored before the validation rule that it
+    /// breaks existed.
     #[error(transparent)]
     Invalid(InvalidRegex),
     /// The search reached its limit.

@@ -17,8 +17,8 @@ const UNICODE_CLASS: usize = 500;
 const BACKTRACKING: usize = 500;
 /// The extra size of a wide class that ignores case, for which the engine visits every character of the class.
 const WIDE_CASE_FOLDING: usize = 20_000;
-/// The number of capturing groups that add the expression's size once more. Groups need a second automaton, and a
-/// search keeps their positions for each state.
+/// An expression's size is counted once more for every this many capturing groups, rounded up.
+/// Groups need a second automaton, and a search keeps their positions for each state.
 const GROUPS_PER_UNIT: usize = 8;
 
 /// Limits the total size of the expressions that are compiled for one input.
