@@ -45,7 +45,8 @@ impl Supervisor {
         self.watch_boxed(name, work.boxed())
     }
 
-    /// The box keeps this function from being compiled again for each task.
+    /// Implements `watch`. It takes a boxed future, so that it is compiled once instead of for each
+    /// task.
     fn watch_boxed(
         &self,
         name: &'static str,
