@@ -159,7 +159,8 @@ impl Credentials {
                     );
                     REPORT_INTERVAL
                 }
-                // The warning about the expiry covers a lasting failure.
+                // Log only at debug level. If reports keep failing, the warning about the
+                // certificate's expiry alerts the operator.
                 failure => {
                     tracing::debug!(?failure, "could not report the certificate to the leader");
                     REPORT_RETRY_INTERVAL
@@ -234,7 +235,8 @@ fn watch(shared: &Weak<Shared>) {
     let mut expiring = Warning::default();
     while let Some(credentials) = shared.upgrade().map(Credentials) {
         let files = Files::read(&credentials.0.config);
-        // Files that changed since the previous poll may still be being written.
+        // Load the files only if they are unchanged since the previous poll. Otherwise they may
+        // still be being written.
         if previous.as_ref() == Some(&files) {
             let error = files.and_then(|files| credentials.replace(&files)).err();
             rejected.update(error.map(|fault| {

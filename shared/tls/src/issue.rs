@@ -306,7 +306,8 @@ impl MemberCertificate {
 fn params(common_name: &str, expires: SystemTime) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name.push(DnType::CommonName, common_name);
-    // rcgen would derive the serial number from the key, which a renewal keeps.
+    // Use a random serial number. rcgen would derive it from the key, so a renewed certificate
+    // would repeat the old number.
     params.serial_number = Some(rand::random::<[u8; 16]>().to_vec().into());
     params.not_before = (SystemTime::now().min(expires) - CLOCK_SKEW).into();
     params.not_after = expires.into();

@@ -94,7 +94,8 @@ impl Files {
             client: Trust::Ca(roots).client_config(Some(own)),
             certificate,
             expiry,
-            // Encoded again, because the file could also hold a private key.
+            // Encode the parsed certificates instead of copying the CA file, which could also hold
+            // a private key.
             ca_pem: authorities.iter().map(to_pem).collect(),
             ca_fingerprint: verify::fingerprint(issuer),
         })
@@ -136,7 +137,8 @@ fn verify_chain(
     }
 }
 
-/// Returns the CA that `chain` leads to. A renewed CA matches twice; the later expiry wins.
+/// Returns the trusted CA at the root of `chain`. If a CA was renewed and both of its certificates
+/// match, returns the certificate that expires later.
 fn find_issuer<'a>(
     authorities: &'a [CertificateDer<'static>],
     chain: &[CertificateDer<'_>],
@@ -149,7 +151,8 @@ fn find_issuer<'a>(
         .ok_or(Error::InvalidCertificate(CertificateError::UnknownIssuer))
 }
 
-/// A client certificate is optional, because API clients authenticate with tokens.
+/// Builds the verifier of client certificates. It also accepts clients without a certificate,
+/// because API clients authenticate with tokens.
 fn client_verifier(roots: &Arc<RootCertStore>) -> Result<Arc<dyn ClientCertVerifier>, Error> {
     WebPkiClientVerifier::builder_with_provider(Arc::clone(roots), Arc::clone(&PROVIDER))
         .allow_unauthenticated()

@@ -45,8 +45,8 @@ impl Renewal {
         let Some(Ok(mut material)) = cert.map(|it| files.with_cert(it).validate(role, name)) else {
             return files.validate(role, name);
         };
-        // A restart would use the configured certificate, and so would each new member that gets a shared
-        // certificate.
+        // Report the expiry of the configured certificate if it is still needed: after a restart if
+        // the renewal is not stored, or by new members if the certificate is shared.
         if !self.is_stored || material.certificate.identity.name.is_none() {
             material.expiry.certificate = files.certificate_expiry();
         }

@@ -63,7 +63,7 @@ impl Resolver {
         self.hosts().get(name)?.borrow().problem(name)
     }
 
-    /// Starts a lookup, unless one of this host is in progress.
+    /// Starts a lookup, unless this host is already being looked up.
     fn start_lookup(&self, name: &str) -> watch::Receiver<Host> {
         let host = self.hosts().entry(name.to_owned()).or_default().clone();
         if host.send_if_modified(|it| !std::mem::replace(&mut it.is_resolving, true)) {
