@@ -31,7 +31,8 @@ pub struct TopicFacts {
 /// The `max.message.bytes` assumed for a topic that reports none. No release defaults to less.
 pub const ASSUMED_MESSAGE_BYTES: u64 = 1_000_000;
 
-/// Returns the largest batch that a topic with these settings accepts. `u64::MAX` is unknown.
+/// Returns the size of the largest batch that a topic with these settings accepts. A setting of
+/// `u64::MAX` means that its value is unknown.
 pub(crate) fn max_batch_bytes(max_message_bytes: u64, segment_bytes: u64) -> u64 {
     let is_known = max_message_bytes != u64::MAX;
     segment_bytes.min(if is_known { max_message_bytes } else { ASSUMED_MESSAGE_BYTES })
@@ -89,7 +90,8 @@ pub struct ClusterFacts {
     pub id: Option<String>,
     /// The advertised `host:port` of each broker.
     pub addresses: Vec<String>,
-    /// Present if the brokers are far enough away for their socket buffers to matter.
+    /// The network link to the brokers, if they are far enough away for their socket buffers to
+    /// matter.
     pub link: Option<DistantLink>,
 }
 

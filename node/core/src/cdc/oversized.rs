@@ -80,7 +80,8 @@ pub struct Shortener {
 }
 
 impl Shortener {
-    /// Begins a message of `length` bytes, counted from its tag. `limit` is that of [`row_limit`].
+    /// Begins a message of `length` bytes, counted from its tag. `limit` is the result of
+    /// [`row_limit`].
     #[must_use]
     pub fn new(kind: RowMessage, length: usize, limit: usize) -> Self {
         let (field, bytes) = match kind {
@@ -155,7 +156,8 @@ impl Shortener {
         })
     }
 
-    /// Decides on the value whose length has just arrived.
+    /// Decides whether to keep the value whose length has just arrived, or to write a marker
+    /// instead.
     fn begin_value(&mut self) -> Result<(Field, usize), Malformed> {
         let declared: [u8; 4] = *self.output.last_chunk().ok_or("value has no length")?;
         // NULL has the length -1.

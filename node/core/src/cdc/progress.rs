@@ -143,7 +143,8 @@ impl Progress {
         self
     }
 
-    /// Sets the state of the tables for the next position record, which a change also makes due.
+    /// Sets the state of the tables for the next position record. A new state makes that record due
+    /// immediately.
     #[must_use]
     pub fn with_tables(mut self, tables: Arc<TablePositions>) -> Self {
         self.tables = Some(tables);
@@ -156,8 +157,9 @@ impl Progress {
         self.slot_restart = self.slot_restart.max(restart);
     }
 
-    /// Updates [`PgPosition::rejected_tables`] for the next output, which has the warnings of the tables
-    /// in `warned` and then dead letters of those in `rejected`.
+    /// Updates [`PgPosition::rejected_tables`] for the next output. First removes the tables in
+    /// `warned`, whose warning that output carries, and then adds the tables in `rejected`, for
+    /// which it has dead letters.
     pub fn note_rejections(&mut self, warned: &[TableOid], rejected: &BTreeMap<TableOid, String>) {
         /// The number of tables whose reason is stored. It is limited because each reason is part of every position
         /// record.

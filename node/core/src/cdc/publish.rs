@@ -69,7 +69,7 @@ pub fn operation_names(sets: &[Operations]) -> Vec<&'static str> {
 }
 
 impl PublicationPlan {
-    /// Indexes its tables.
+    /// Returns the planned tables, keyed by name.
     #[must_use]
     pub fn by_name(&self) -> BTreeMap<&TableName, &PublishTable> {
         self.tables.iter().map(|table| (&table.name, table)).collect()
@@ -77,13 +77,13 @@ impl PublicationPlan {
 }
 
 impl PublicationFacts {
-    /// Indexes its tables.
+    /// Returns the published tables, keyed by name.
     #[must_use]
     pub fn by_name(&self) -> BTreeMap<&TableName, &PublishedTable> {
         self.tables.iter().map(|table| (&table.name, table)).collect()
     }
 
-    /// Indexes its tables.
+    /// Returns the published tables, keyed by OID.
     #[must_use]
     pub fn by_oid(&self) -> BTreeMap<TableOid, &PublishedTable> {
         self.tables.iter().map(|table| (table.oid, table)).collect()

@@ -69,8 +69,8 @@ pub struct Situation<'a> {
 }
 
 impl Situation<'_> {
-    /// Whether this is another server, or has none of the task's tables under their OIDs, as after a
-    /// restore from a dump.
+    /// Whether the server has another system identifier, or has none of the task's tables under
+    /// their known OIDs, as after a restore from a dump.
     #[must_use]
     pub fn is_other_database(&self) -> bool {
         self.lineage() == Lineage::Foreign || self.has_other_tables()
@@ -131,8 +131,8 @@ impl Situation<'_> {
         }
     }
 
-    /// Fails if the task has delivered rows, and another database has none. `rows` has the number in each
-    /// of the tables, if it is known.
+    /// Fails if the task has delivered rows, but all its tables are empty in the new database.
+    /// `rows` has the row count of each table, if it is known.
     ///
     /// # Errors
     /// [`FaultKind::SourceState`].

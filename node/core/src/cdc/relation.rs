@@ -23,7 +23,7 @@ pub struct Relation {
     pub out_database: Option<String>,
     /// Index of its topic in [`super::table_rules::TaskTables::topics`].
     pub topic: u16,
-    /// What its rows are.
+    /// Whether its rows are table rows, outbox events or logical decoding messages.
     pub purpose: Purpose,
     /// `pg_class.relreplident`.
     pub identity: ReplicaIdentity,
@@ -49,7 +49,8 @@ impl Relation {
     pub(crate) const REKEY_REMEDY: &str =
         "correct format.keyColumns or the masks, or add a primary key";
 
-    /// Returns the table with the record key that `options` give it, unless that is its own key.
+    /// Returns the table with the record key that `options` configure, or `None` if the table keeps
+    /// its own key.
     ///
     /// # Errors
     /// `Configuration` if an expression cannot be evaluated, or a column of that key is masked.
@@ -181,7 +182,7 @@ pub struct ColumnDetail {
     pub type_modifier: i32,
     /// The type was dropped before it could be looked up. If it was a domain, its modifier is lost.
     pub type_dropped: bool,
-    /// NOT NULL.
+    /// Whether the column is declared NOT NULL.
     pub not_null: bool,
     /// The element type's OID for an array; otherwise 0.
     pub element: u32,

@@ -70,7 +70,8 @@ pub struct Rewind<'a> {
     pub carried: Option<TablePositions>,
     /// The OIDs of the outbox tables.
     pub outboxes: &'a [TableOid],
-    /// What the tables need if changes are left out.
+    /// The kind of gap to record if changes are skipped, which decides whether the tables get a
+    /// warning or also a repair.
     pub gap: Gap,
 }
 
@@ -145,7 +146,8 @@ impl Rewind<'_> {
         Ok(RewindPlan { entry, summary })
     }
 
-    /// Returns the task's position, at which it now repairs its tables.
+    /// Returns the task's position with its LSN unchanged, and with a gap recorded so that the next
+    /// startup repairs the tables.
     fn kept(&self) -> PgPosition {
         let before = &self.newest.position;
         let with_gap = |tables: &TablePositions| {

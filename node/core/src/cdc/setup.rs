@@ -41,11 +41,12 @@ pub struct Inventory {
 pub struct Plan<'a> {
     /// The tables that the task replicates once `required` has run.
     pub included: Vec<&'a TableFacts>,
-    /// The first problem of each other table.
+    /// The first problem of each table that is not included.
     pub left_out: Vec<TableProblem>,
     /// The problems in `left_out` that no statement of `optional` solves.
     pub unsolved: Vec<TableProblem>,
-    /// The statements without which it cannot start. If there are any, they also set `temp_file_limit`.
+    /// The statements without which the task cannot start. If there are any, they also set a
+    /// missing `temp_file_limit`.
     pub required: Vec<Statement>,
     /// The statements with which a table that is left out joins.
     pub optional: Vec<Statement>,
@@ -54,9 +55,9 @@ pub struct Plan<'a> {
 /// One line of a script.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Statement {
-    /// What an administrator should weigh, if anything.
+    /// The side effects that an administrator should consider before running `sql`, if any.
     pub cost: Option<String>,
-    /// Statements that belong together.
+    /// One SQL statement, or several that must run together.
     pub sql: String,
 }
 
@@ -65,13 +66,15 @@ impl Statement {
         Self { cost: None, sql }
     }
 
-    /// Returns `None` unless a script may solve all these problems of `table`.
+    /// Returns the statement that solves all these `problems` of `table`, or `None` if a script may
+    /// not solve one of them.
     fn solving(table: &TableFacts, problems: &[TableProblem]) -> Option<Self> {
         let mut commands = Vec::new();
         for problem in problems {
             let is_allowed = match problem.kind {
                 ProblemKind::Ownership => !table.superuser_owned,
-                // Someone has chosen which columns the role may read.
+                // Do not widen column-level grants: someone has chosen which columns the role may
+                // read.
                 ProblemKind::Select => table.readable_columns.is_empty(),
                 _ => true,
             };
@@ -94,8 +97,8 @@ impl Statement {
 }
 
 impl Inventory {
-    /// Plans `task` for the selected `tables`. If its publication `is_given`, the task gets only the tables that
-    /// this already has.
+    /// Plans `task` for the selected `tables`. If the publication `is_given` and exists, the plan
+    /// includes only the tables that are already published.
     #[must_use]
     pub fn plan<'a>(
         &self,

@@ -37,14 +37,15 @@ pub struct TableRule {
     pub(crate) filter_text: String,
     /// The masks. The first that selects a column applies.
     pub masks: Vec<Mask>,
-    /// What its rows are.
+    /// Whether its rows are table rows, outbox events or logical decoding messages.
     pub purpose: Purpose,
-    /// All entries of `objects`, because another one may have selected the table under an earlier name.
+    /// All entries of `objects`, because another entry may have selected the table under an earlier
+    /// name.
     objects: Arc<[ObjectRule]>,
 }
 
 impl TableRule {
-    /// Stands for the topic of a table whose rows choose their own.
+    /// The topic index of an outbox table whose route column decides the topic of each row.
     pub const NO_TOPIC: u16 = u16::MAX;
 
     fn new(
@@ -287,8 +288,8 @@ impl TaskTables {
         Self { excluded_partitions, ..self }
     }
 
-    /// Whether `table` was created after the rules were resolved, below a table that they exclude.
-    /// Returns `None` if only resolving them again can tell.
+    /// Whether `table` is a partition of an excluded table, and was created after the rules were
+    /// resolved. Returns `None` if the rules must be resolved again to tell.
     pub(crate) fn excludes_new_partition(
         &self,
         table: &TableName,
@@ -362,7 +363,8 @@ impl TaskTables {
         &self.missing_topics
     }
 
-    /// Returns the topic of a resolved table, which is empty if its rows choose their own.
+    /// Returns the topic of a resolved table, or an empty string if a route column decides the
+    /// topic of each row.
     #[must_use]
     pub fn topic_of(&self, rule: &TableRule) -> &str {
         self.topics.get(usize::from(rule.topic)).map_or("", String::as_str)

@@ -69,9 +69,9 @@ pub enum TableEvent<'a> {
     },
     /// A change was delivered without a TOAST value.
     PlaceholderDelivered,
-    /// Another table has its topic by accident. The text is that of the warning.
+    /// Another table unintentionally maps to this table's topic. The text is the warning's message.
     TopicShared(&'a str),
-    /// No other table has its topic by accident.
+    /// No other table unintentionally maps to this table's topic.
     TopicExclusive,
     /// The settings of its topic have been read.
     TopicDescribed {
@@ -80,7 +80,7 @@ pub enum TableEvent<'a> {
     },
     /// The user has dismissed its warnings.
     Dismissed,
-    /// A comparison begins that can only remove its warnings.
+    /// A check begins: a comparison that writes nothing, and can only remove the table's warnings.
     CheckBegun,
     /// The comparison of [`Self::CheckBegun`] has ended.
     Checked {
@@ -102,7 +102,8 @@ pub enum TableEvent<'a> {
     },
     /// A comparison for its repair begins.
     RepairBegun {
-        /// Whether the repair only restores TOAST values, unless one is already queued.
+        /// Whether the repair only restores TOAST values. Ignored if a repair is already queued or
+        /// running.
         only_values: bool,
     },
     /// The table's repair has written further records.
@@ -117,7 +118,8 @@ pub enum TableEvent<'a> {
 
     /// The table gets a changelog from this startup on.
     ChangelogEnabled,
-    /// The startup knows whether the topic of its changelog has records, which decides on its snapshot.
+    /// The startup has determined whether the topic of the table's changelog has records, so the
+    /// method of a pending snapshot can be chosen.
     SnapshotPlanned {
         /// Whether the task may delete extra rows without a request.
         repairs_drift: bool,
@@ -182,7 +184,8 @@ impl TableStates {
         std::mem::take(&mut self.new_warnings)
     }
 
-    /// Makes a transition.
+    /// Applies `event` to the state of `table`, and invalidates a scheduled comparison that the
+    /// event interrupts.
     pub fn apply(&mut self, table: TableOid, event: TableEvent<'_>) {
         let interrupts = matches!(
             event,
@@ -284,7 +287,8 @@ impl TableStates {
         }
     }
 
-    /// Changes or creates the description in a table's entry. Its warnings and its repair must stay.
+    /// Edits a table's catalog entry, which is created if necessary. `change` must not modify the
+    /// entry's warnings, its repair or `is_checked`.
     pub(crate) fn describe(&mut self, table: TableOid, change: impl FnOnce(&mut CatalogEntry)) {
         let state = |it: &CatalogEntry| (it.drift.clone(), it.repair.clone(), it.is_checked);
         self.edit(table, |entry| {
@@ -409,7 +413,8 @@ impl TableStates {
         }
     }
 
-    /// Whether `range` is that of another partition, and continues a snapshot. Any other range begins it.
+    /// Whether `range` continues the table's snapshot in another partition. Any other range starts
+    /// the snapshot from the beginning.
     pub(crate) fn continues_scan(&self, table: TableOid, range: &ScanRange) -> bool {
         let before = self.scans.get(&table).map(|scan| &scan.range);
         before.is_some_and(|it| it.relation != range.relation && it.key == range.key)
@@ -417,7 +422,8 @@ impl TableStates {
 
     fn begin_scan(&mut self, table: TableOid, range: ScanRange) {
         let rows = if self.continues_scan(table, &range) { self.scans[&table].rows } else { 0 };
-        // Page order relies on the updates of moved rows, which may be what the warning is about.
+        // A scan in page order keeps a `ValueMissing` warning. Such a scan relies on streamed
+        // updates for the rows that move, and those updates may have caused the warning.
         let has_key = self.catalog.get(&table).is_some_and(|it| record_key(&it.keys).is_some());
         let kept = (has_key && range.key.is_empty()).then_some(DriftCause::ValueMissing);
         self.stored_mut().scans.insert(table, Scan { range, rows, ..Scan::default() });
@@ -437,7 +443,7 @@ impl TableStates {
         self.edit_changelog(table, |it| it.is_folding = false);
     }
 
-    /// Changes or creates a table's entry. One that stays the same is not written again.
+    /// Changes or creates a table's entry. An unchanged entry is not written again.
     fn edit(&mut self, table: TableOid, change: impl FnOnce(&mut CatalogEntry)) {
         let before = self.catalog.get(&table).map(|entry| &**entry);
         let mut entry = before.cloned().unwrap_or_default();

@@ -26,7 +26,7 @@ pub fn compactable_topics(
         by_topic.entry(tables.topic_of(rule)).or_default().push(rule);
     }
 
-    // Two tables can have equal keys.
+    // Only a topic with a single table is compactable, because two tables can have equal keys.
     by_topic.retain(|_, rules| {
         let [rule] = rules[..] else { return false };
         let key = keys.get(&rule.table).and_then(|keys| record_key(keys));
@@ -63,8 +63,9 @@ pub fn new_topic_configs(
         configs.insert("cleanup.policy".to_owned(), "compact".to_owned());
         configs.insert("min.compaction.lag.ms".to_owned(), age.0.to_string());
 
-        // Without a maximum, the cleaner leaves a quiet topic alone, or the brokers' own is below the minimum. An
-        // equal one would make it rewrite the whole log for each segment.
+        // Set a maximum lag too. With the brokers' default, the cleaner may never compact a quiet
+        // topic, or the maximum may be below the minimum. A maximum equal to the minimum would make
+        // the cleaner rewrite the whole log for each segment.
         if !options.configs.contains_key("min.compaction.lag.ms") {
             let max_lag = age.0.saturating_mul(2).clamp(1, i64::MAX.unsigned_abs());
             configs.insert("max.compaction.lag.ms".to_owned(), max_lag.to_string());
@@ -94,7 +95,8 @@ pub fn needs_higher_limit(task: &PostgresTask, topic: &TopicFacts) -> bool {
         && topic.max_message_bytes < task.limits.record_bytes.0
 }
 
-/// Returns what the encoder enforces for `topic`. Without the corresponding keys, the brokers decide.
+/// Returns the limits that the encoder enforces for `topic`. Without `createTopics.raiseSizeLimit`
+/// and `createTopics.compactAfter`, only the brokers enforce the topic's limits.
 #[must_use]
 pub fn limits_of(task: &PostgresTask, topic: &TopicFacts) -> TopicLimits {
     let is_lower = topic.max_batch_bytes() < task.limits.record_bytes.0;

@@ -43,7 +43,8 @@ impl Topology {
         self.others.iter().filter(|host| host.in_recovery)
     }
 
-    /// Whether a standby streams from one of the hosts. Without a physical slot, that cannot be seen.
+    /// Whether a standby streams from one of the hosts. Returns `false` for a standby without a
+    /// physical slot, because the connection is recognized by its slot.
     #[must_use]
     pub fn is_attached(&self, standby: &HostFacts) -> bool {
         let mut slots = self.hosts().flat_map(|host| &host.connected_standbys).flatten();
@@ -128,9 +129,10 @@ impl Topology {
         Err(Fault::new(FaultKind::SourceUnreachable, object.clone(), message).remedy(remedy))
     }
 
-    /// Whether a standby has a copy of the primary's slot that Patroni seems to maintain. Patroni would
-    /// create such a slot again if it were dropped. What a former primary has kept ends before
-    /// `timeline_start`, which is zero if unknown, and before the slot that has replaced it.
+    /// Whether a standby has a copy of the primary's slot that Patroni seems to maintain. Patroni
+    /// would create such a slot again if it were dropped. A slot that is left over on a former
+    /// primary does not count: it has confirmed nothing after `timeline_start`, which is zero if
+    /// unknown, and is behind the `restart_lsn` of the primary's slot.
     #[must_use]
     pub fn has_permanent_slot(&self, timeline_start: Lsn) -> bool {
         let Some(own) = self.primary.slot.as_ref().filter(|slot| !slot.failover) else {

@@ -89,8 +89,8 @@ pub fn release_response(steps: &mut Steps, response_bytes: usize) {
     }
 }
 
-/// Divides steps into groups, because a task can commit or be throttled only between them. The limits are
-/// for one group, and count the bytes of keys and values.
+/// Divides steps into groups, because a task can commit or be throttled only between two groups.
+/// The limits apply to each group, and `max_bytes` counts keys and values.
 #[must_use]
 pub fn divide(steps: Steps, max_records: Option<u64>, max_bytes: Option<u64>) -> Vec<Steps> {
     let mut groups = Vec::new();
@@ -108,7 +108,7 @@ pub fn divide(steps: Steps, max_records: Option<u64>, max_bytes: Option<u64>) ->
         }
         stored += step.size();
 
-        // The delivery thread reports a batch that cannot be read.
+        // A batch that cannot be read stays undivided. The delivery thread reports its error.
         if max_records.or(max_bytes).is_some()
             && let Step::Records(BatchPart { batch, offsets, .. }) = &mut step
             && let Ok(body) = batch.records()

@@ -13,7 +13,8 @@ use super::layout::Layout;
 
 /// With more blocks than this, the cause is not confined to some topics, and the task fails.
 const BLOCKS_MAX: usize = 1_000;
-/// Each block that is still necessary costs a restart, so a round retries only this many.
+/// The maximum number of blocks that one round retries. Each retried block that is still necessary
+/// costs a restart.
 const RETRIES_PER_ROUND: usize = 8;
 const MIN_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(120);
@@ -21,13 +22,15 @@ const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(120);
 /// The blocked topics and partitions of one shard.
 #[derive(Debug, Default)]
 pub struct Blocks {
-    /// Topics that an operator has paused. They are left out like blocked ones, but are no problem.
+    /// Topics that an operator has paused. They are left out like blocked topics, but are not
+    /// reported as problems.
     paused: Vec<String>,
     /// The blocks that are in force, oldest first.
     active: Vec<TopicProblem>,
     /// Blocks that are being retried. They are reported until the retry has succeeded.
     retrying: Vec<TopicProblem>,
-    /// The objects of errors that have had their one restart without a block.
+    /// The `Fault::object` of each error for which the shard has already restarted once without
+    /// adding a block.
     rechecked: BTreeSet<String>,
     /// The record at which the pipeline has stopped, until its error ends the attempt.
     bad_record: Option<TopicProblem>,
@@ -61,7 +64,8 @@ impl Blocks {
             self.insert(bad_record);
             return std::mem::take(&mut self.is_changed);
         }
-        // The next startup reads the topics' limits and ACLs again, which may avoid or explain these.
+        // These errors get one restart without a block. The next startup reads the topics' limits
+        // and ACLs again, which may avoid or explain the error.
         let needs_recheck = match fault.kind {
             FaultKind::Encode => true,
             FaultKind::TargetDenied => subject(fault, layout).is_none(),
@@ -144,7 +148,8 @@ impl Blocks {
                 (FaultKind::SourceHistory | FaultKind::TargetHistory, Some(partition)) => {
                     vec![partition]
                 }
-                // Without topic IDs, a recreated topic cannot be recognized later.
+                // Mark all partitions, because without topic IDs a recreated topic cannot be
+                // recognized later.
                 (FaultKind::SourceHistory | FaultKind::SourceState, None)
                     if !topic.id.is_known() =>
                 {

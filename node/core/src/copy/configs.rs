@@ -15,8 +15,9 @@ pub(super) const AFTER: &str = "message.timestamp.after.max.ms";
 pub(super) const BEFORE: &str = "message.timestamp.before.max.ms";
 pub(super) const DIFFERENCE: &str = "message.timestamp.difference.max.ms";
 
-/// Besides the retention limits, the settings in which a target topic allows no less than its source, with
-/// Kafka's defaults. Kafka rejects a maximum compaction lag below the minimum.
+/// The settings, besides the retention limits, that must be at least as high on a target topic as
+/// on its source, each with Kafka's default. The maximum compaction lag is included because Kafka
+/// rejects a maximum below the minimum.
 const CAPACITIES: [(&str, i64); 2] = [(MAX_BYTES, 1_048_588), (MAX_COMPACTION_LAG, i64::MAX)];
 
 /// Returns the overrides of a new target topic: those of its source, and whatever else it needs under
@@ -67,7 +68,8 @@ pub fn inherited_configs(
         let value = if needed > default.unwrap_or(kafka_default) {
             source.get(name).map(|it| it.value.clone())
         } else {
-            // The unreported default may be shorter than Kafka's.
+            // If the brokers do not report their default retention, set Kafka's default explicitly,
+            // because theirs may be shorter.
             (name == RETENTION && default.is_none()).then(|| kafka_default.to_string())
         };
         if let Some(value) = value {
@@ -110,7 +112,8 @@ pub fn compacts(policy: &str) -> bool {
 }
 
 /// Removes the changes that would enable compaction again on a target topic that was relaxed for
-/// records without a key. Until then, the topic retains everything that compaction would.
+/// records without a key. While compaction is off, the topic retains every record that compaction
+/// would keep.
 pub fn defer_compaction(
     changes: &mut BTreeMap<String, Option<String>>,
     present: &BTreeMap<String, String>,

@@ -16,7 +16,7 @@ pub struct RejectedRecord<'a> {
     pub partition: u32,
     /// Source offset.
     pub offset: i64,
-    /// Unix milliseconds, or -1.
+    /// The record's timestamp in Unix milliseconds, or -1 if it has none.
     pub timestamp: i64,
     /// The key, unless it is null.
     pub key: Option<&'a [u8]>,

@@ -20,7 +20,8 @@ pub fn recorded_divergence(
         .or_else(|| Some(diverged_source(topic, partition, next)))
 }
 
-/// Returns an error if the map of the copies that a target still has ends before the position `next`.
+/// Returns an error if the target has lost copied records. That is the case if `map`, which covers
+/// the records that the target still has, ends before the source offset `next`.
 #[must_use]
 pub fn lost_copies(
     topic: &str,

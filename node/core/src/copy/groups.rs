@@ -9,10 +9,11 @@ use tidewire_shared::Fault;
 
 use super::offset_map::{Losses, Precision, Translation};
 
-/// Release 0.2.0 and earlier marked their commits with this and the source offset, after a `+` if the translation was
-/// not exact. A task that has no positions topic still marks its commits in that way.
+/// The prefix of the commit metadata by which release 0.2.0 and earlier recognized their own
+/// commits. The source offset follows, after a `+` if the translation was not exact. A task that
+/// has no positions topic still marks its commits in that way.
 const MARK: &str = "tidewire ";
-/// The commit metadata with which those releases marked [`CommitHistory::superseded`].
+/// The commit metadata with which release 0.2.0 and earlier marked [`CommitHistory::superseded`].
 const SUPERSEDED_MARK: &str = "tidewire superseded";
 
 /// A source topic and a partition number.
@@ -30,8 +31,9 @@ pub struct Commit {
 }
 
 impl Commit {
-    /// Returns the progress of a share group. `end` is an end offset of the partition from before `lag` was read.
-    /// Kafka advances a start offset late, so without lag, the end takes its place.
+    /// Returns the progress of a share group. `end` is an end offset of the partition from before
+    /// `lag` was read. If the lag is zero, `end` replaces the start offset, which Kafka advances
+    /// late.
     #[must_use]
     pub fn of_share_group(start_offset: i64, lag: Option<i64>, end: Option<i64>) -> Self {
         let offset = match end {
@@ -167,7 +169,8 @@ impl PartitionOffsets {
     /// Whether consumers have committed an offset among the task's copies.
     #[must_use]
     pub fn has_moved(&self) -> bool {
-        // Once the task has committed, no other offset can be from before the copy.
+        // `replaces_until` applies only until the task's first commit. Any other offset found after
+        // that commit cannot predate the copy.
         let has_committed = self.history.written.is_some() && !self.history.is_of_other_task;
         let replaces_until =
             if has_committed { None } else { self.translation.and_then(|it| it.replaces_until) };
@@ -196,13 +199,15 @@ impl PartitionOffsets {
             || (has_continued && on_target == Membership::Active)
     }
 
-    /// Whether the task wrote the target offset, and the source no longer has one.
+    /// Whether the task wrote the target offset, and the group no longer has an offset on the
+    /// source.
     #[must_use]
     pub fn is_orphaned(&self) -> bool {
         self.source.is_none() && self.own_commit().is_some() && !self.history.is_of_other_task
     }
 
-    /// Returns what the target should have, unless the group has moved.
+    /// Returns the translation and the commit that the group should have on the target, or `None`
+    /// if the group has moved or has no translated offset.
     #[must_use]
     pub fn wanted(&self) -> Option<(TranslatedOffset, Commit)> {
         if self.has_moved() {
@@ -232,7 +237,8 @@ impl PartitionOffsets {
         ))
     }
 
-    /// Returns `None` if the group has no offset that concerns the task.
+    /// Returns where the group would start in the target partition, or `None` if the group has no
+    /// offset that concerns the task.
     #[must_use]
     pub fn state(&self, is_synchronized: bool) -> Option<OffsetState> {
         let precision = self.translation.map(|it| it.precision);
@@ -256,7 +262,7 @@ impl PartitionOffsets {
     }
 }
 
-/// What a cluster's list of groups says about one of them.
+/// Whether a group has members, according to a cluster's list of groups.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Membership {
     /// The group is not listed, or it has committed offsets but no consumer has ever joined it.
@@ -293,7 +299,7 @@ pub struct Group {
 }
 
 impl Group {
-    /// Returns the name of its type.
+    /// Returns the group's type: `share` or `consumer`.
     #[must_use]
     pub fn kind(&self) -> &'static str {
         if self.is_share { "share" } else { "consumer" }

@@ -80,7 +80,8 @@ impl Histories {
         if written.is_none() && history != CommitHistory::default() {
             self.others.insert(index, history);
         } else if self.others.remove(&index).is_some() && self.others.is_empty() {
-            // An empty tree would keep its root.
+            // Replace the map to free its memory, because an emptied `BTreeMap` keeps its root
+            // node.
             self.others = BTreeMap::new();
         }
     }

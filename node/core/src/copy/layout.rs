@@ -42,7 +42,7 @@ pub struct CopiedPartition<'l> {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Layout {
     rules: Vec<TopicRule>,
-    /// Sorted by source name.
+    /// All topics of the task, sorted by source name.
     topics: Vec<CopiedTopic>,
     /// Indexes into `topics`, by target name.
     by_target: BTreeMap<String, usize>,

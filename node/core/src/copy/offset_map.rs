@@ -90,8 +90,8 @@ pub fn open(stored: Option<&OffsetMap>, source: i64, target: i64) -> OffsetMap {
     }
 }
 
-/// Records that the copy continues at another source offset. In a recreated topic, no offset continues
-/// the earlier ones.
+/// Records that the copy continues at another source offset. Moving backward, or into a recreated
+/// topic, begins a new pass. Moving forward counts the offsets in between as skipped.
 pub fn move_source(map: &mut OffsetMap, source: i64, is_recreated: bool) {
     let Some(&last) = map.points.last() else { return };
     let moved = if is_recreated || source < last.source {
@@ -148,7 +148,8 @@ pub fn invert(map: &OffsetMap) -> OffsetMap {
     }
 }
 
-/// Returns the ranges of target offsets that lie between copies and hold none, in ascending order.
+/// Returns the ranges of target offsets that other producers have used between copied records, and
+/// that contain no copied record, in ascending order.
 #[must_use]
 pub fn foreign_ranges(map: &OffsetMap) -> Vec<Range<i64>> {
     let spans = Span::all(&map.points).filter(|span| span.foreign() > 0 && span.copied() == 0);

@@ -1,10 +1,12 @@
-//! Decides which batches a copy writes with their stored body. It encodes the records of all others again.
+//! Decides which batches a copy forwards without re-encoding them. The records of all other batches
+//! are decoded and encoded again.
 
 use super::batch_read::BatchPart;
 use super::target_limits::{RecordShape, TargetLimits};
 use crate::record_batch::{BatchError, Codec, OutgoingBatch};
 
-/// A batch waits for the followers of a replicated partition, which makes it this much more costly.
+/// The factor by which a request to a replicated partition is more costly, because it waits for the
+/// followers.
 const REPLICATION_COST: usize = 5;
 /// The byte counter measures a partition's first batches up to this stored size, so that it is exact for
 /// small topics.

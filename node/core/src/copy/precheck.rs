@@ -39,7 +39,8 @@ pub struct CopyInput<'a> {
     /// The positions topic's ID, if the task has stored positions. Its start position and existing
     /// target data were then checked before its first start.
     pub positions_in: Option<TopicId>,
-    /// Topics that the task has already copied from; `None` if the leader has not named its shards.
+    /// Topics that the task has already copied from; `None` if the Raft leader has not
+    /// supplied the task's shards.
     pub previous_targets: Result<Option<&'a PreviousTargets>, &'a Fault>,
     /// The other tasks of the cluster.
     pub other_tasks: &'a [OtherTask],

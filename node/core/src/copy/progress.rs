@@ -58,7 +58,8 @@ impl CopyProgress {
         // Pending deletions complete before copying starts.
         durable.clearing.retain(|clearing| layout.defers(clearing));
         let cleared = durable.clearing.len() < claim.position.clearing.len();
-        // Earlier releases did not record the target name.
+        // A position record is due if the claim lacks a target name, which earlier releases did not
+        // record, or the current cluster ID.
         let unrecorded =
             starts.iter().any(|start| {
                 durable.topics.get(&start.topic).is_some_and(|known| known.target.is_none())

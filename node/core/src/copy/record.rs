@@ -25,8 +25,8 @@ impl RecordFingerprint {
         Self { millis, content: hasher.finish() }
     }
 
-    /// Returns the fingerprint of a source record that matches this one whatever its timestamp.
-    /// librdkafka replaces the timestamp 0 with the current time.
+    /// Returns this fingerprint with the timestamp 0. A source record with that timestamp matches a
+    /// copy with any timestamp, because librdkafka replaces 0 with the current time.
     #[must_use]
     pub fn without_timestamp(self) -> Self {
         Self { millis: 0, ..self }

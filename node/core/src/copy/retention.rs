@@ -20,7 +20,8 @@ enum Cleanup {
     Compact,
 }
 
-/// A setting up to whose value one kind of cleanup must retain records.
+/// A topic setting that limits which records deletion or compaction may remove. A higher value
+/// retains more.
 pub(super) struct Limit {
     pub(super) name: &'static str,
     pub(super) kafka_default: i64,

@@ -1,4 +1,5 @@
-//! Finds the schemas that records name, and judges what two registries have under those names.
+//! Finds the schema IDs and GUIDs that records refer to, and reports those that the target's
+//! registry does not resolve like the source's.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -10,21 +11,23 @@ use crate::precheck::listed;
 
 /// The headers in which newer serializers name the schemas of the key and of the value.
 const HEADERS: [&[u8]; 2] = [b"__key_schema_id", b"__value_schema_id"];
-/// Bounds the lookups for a topic whose binary keys or values only look framed. The lowest names are kept,
-/// because registries count upwards, and other bytes mostly make large numbers.
+/// The most schema names kept for the keys or the values of a topic. It bounds the registry lookups
+/// if binary data only resembles schema IDs. The lowest names are kept, because registries assign
+/// IDs in ascending order, and arbitrary bytes mostly parse as large numbers.
 const NAMES_MAX: usize = 1_000;
 
-/// What a record names its schema by.
+/// The identifier by which a record refers to its schema.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum SchemaName {
-    /// The number that one registry has given it.
+    /// The ID that a registry has assigned to the schema.
     Id(u32),
-    /// The hash of its content.
+    /// The schema's GUID, which is a hash of its content.
     Guid(u128),
 }
 
 impl SchemaName {
-    /// Parses the beginning of a key or value. No registry uses the ID 0, with which small numbers begin.
+    /// Parses the schema ID at the beginning of a key or value. Rejects the ID 0, which no registry
+    /// assigns, but which the leading zero bytes of a small integer would produce.
     fn in_payload(bytes: &[u8]) -> Option<Self> {
         let id = i32::from_be_bytes(*bytes.strip_prefix(&[0])?.first_chunk()?);
         (id > 0).then(|| Self::Id(id.unsigned_abs()))
@@ -80,7 +83,8 @@ impl Names {
         }
     }
 
-    /// Whether real schema names may have been dropped from the sample, because the highest remaining name is real.
+    /// Whether real schema names may have been dropped from the sample: it was truncated, and the
+    /// source's registry has even the highest name that was kept.
     fn is_incomplete(&self, unknown: &BTreeSet<SchemaName>) -> bool {
         self.is_truncated
             && self.has_non_number
@@ -164,7 +168,8 @@ pub struct SchemaReport {
     pub different: BTreeSet<SchemaName>,
     /// The used schemas that the target's registry lacks, but that a cutover will copy.
     pub pending: BTreeSet<SchemaName>,
-    /// What sampled records seem to name, and the source's registry does not have.
+    /// The schema names that sampled records seem to contain, but that the source's registry does
+    /// not have.
     pub unknown: BTreeSet<SchemaName>,
     /// Why missing schemas cannot be copied.
     pub refusal: Option<Fault>,
@@ -278,7 +283,8 @@ impl Finding {
     }
 }
 
-/// Returns the warning for a task without `schemas`, whose records in `topics` look framed.
+/// Returns the warning for a task without `schemas`, whose records in `topics` seem to carry schema
+/// IDs.
 #[must_use]
 pub fn framing_warning(topics: &[String]) -> Option<String> {
     (!topics.is_empty()).then(|| {

@@ -15,14 +15,14 @@ pub struct RecordShape {
     pub bytes: u64,
     /// Whether the key is not null.
     pub has_key: bool,
-    /// Unix milliseconds. Brokers do not validate -1.
+    /// The timestamp in Unix milliseconds. Brokers do not validate -1.
     pub timestamp: i64,
 }
 
 /// Why a topic rejects a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Violation {
-    /// The topic is compacted.
+    /// The record has no key, and the topic is compacted.
     NoKey,
     /// The timestamp is too far in the future.
     TooNew,
@@ -32,14 +32,16 @@ pub enum Violation {
     TooLarge(u64),
 }
 
-/// The settings of a target topic that decide which records it accepts. Unreported ones allow all.
+/// The settings of a target topic that decide which records it accepts. A setting that the brokers
+/// do not report imposes no limit.
 #[derive(Clone, Debug)]
 pub struct TargetLimits {
     message_bytes: u64,
     segment_bytes: u64,
     policy: String,
     is_compacted: bool,
-    /// The limits for future and past timestamps, and the one for both of Kafka before 4.0.
+    /// The limit for future timestamps. `before_ms` limits past timestamps, and before Kafka 4.0,
+    /// `difference_ms` limits both.
     after_ms: i64,
     before_ms: i64,
     difference_ms: i64,
@@ -135,10 +137,12 @@ impl TargetLimits {
             }
             Violation::TooNew => unlimited((AFTER, self.after_ms)),
             Violation::TooOld => unlimited((BEFORE, self.before_ms)),
-            // Compression can enlarge a record, and the next one may be a little larger.
+            // Leave a margin, because compression can enlarge a record, and the next record may be
+            // a little larger.
             Violation::TooLarge(bytes) => {
                 let needed = bytes + bytes / 8 + BATCH_OVERHEAD;
-                // One at a time, because the task may be allowed to change only one of them.
+                // Raise one setting at a time, because the task may be allowed to change only one
+                // of the two.
                 self.exceeded_by(bytes)
                     .take(1)
                     .map(|(name, _)| (name, needed.to_string()))

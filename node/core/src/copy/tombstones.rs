@@ -13,8 +13,8 @@ use super::configs::compacts;
 use super::layout::Layout;
 use super::resume::SourcePartition;
 
-/// An idle shard renews the recorded time of a compacted topic after this part of the retention,
-/// but no more often than [`MIN_RENEWAL_MS`].
+/// How many times per `delete.retention.ms` an idle shard renews the recorded time of a compacted
+/// topic. Renewals are at least [`MIN_RENEWAL_MS`] apart.
 const RENEWALS_PER_RETENTION: i64 = 4;
 const MIN_RENEWAL_MS: i64 = 10_000;
 
@@ -22,7 +22,7 @@ const MIN_RENEWAL_MS: i64 = 10_000;
 #[derive(Debug)]
 pub struct TombstoneWatch {
     topics: Vec<WatchedTopic>,
-    /// By slot.
+    /// The state of each partition, indexed by its slot in the shard.
     partitions: Vec<Completeness>,
 }
 
@@ -32,7 +32,7 @@ struct WatchedTopic {
     slots: Range<usize>,
     /// `delete.retention.ms`, if the topic is compacted.
     retention_ms: Option<i64>,
-    /// The recorded time must not advance while a partition is blocked.
+    /// Whether a partition of the topic is blocked. The recorded time must then not advance.
     has_blocked_partition: bool,
     recorded_ms: i64,
     is_missed: bool,

@@ -31,7 +31,8 @@ const WINDOW_RECORDS: usize = 100_000;
 pub struct Allowances {
     /// All source records below this offset have been copied. Later ones may be in the target too.
     pub copied: i64,
-    /// Records before the source's first may have been deleted, or were in the target before the copy.
+    /// Whether the target may have records that precede the source's first record, because the
+    /// source has deleted them or they were in the target before the copy.
     pub target_starts_earlier: bool,
     /// The source offset at which the task started.
     pub start: i64,
@@ -99,7 +100,8 @@ impl<S: Log, T: Log> Comparison<S, T> {
         }
         self.tally.reach_last_gap();
         self.tally_gap(self.copied, i64::MAX)?;
-        // Records above the copied offset may have caused compaction too.
+        // Read the rest of the source, because a record above the copied offset can also explain
+        // why compaction removed an earlier record.
         while self.tally.has_pending_keys()
             && let Some(record) = self.source.peek()?
         {

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 
 use tidewire_shared::{Fault, FaultKind, Remedy, TopicHold, counted};
 
-/// A partition that is read may stay at one offset for this long, as it does during an ordinary
-/// transaction.
+/// How long a partition that is being read may stay at one offset before it is overdue. An ordinary
+/// open transaction causes shorter pauses.
 const PATIENCE_MS: i64 = 20_000;
 
 /// The offsets of a source partition at one poll.

@@ -54,7 +54,8 @@ pub struct LineageCheck<'a> {
     pub unstarted_tasks: &'a [TaskId],
     /// The shard numbers of the current generation and of those that the shard inherits from.
     pub generations: Vec<Range<u32>>,
-    /// The number and the positions partition of each shard whose record this one reads.
+    /// The shard number and the partition of the positions topic for each shard whose position
+    /// record this shard reads.
     pub partitions: Vec<(u32, u32)>,
     /// What the user has accepted by resuming the task.
     pub acknowledged: &'a [Acknowledgement],
@@ -197,7 +198,8 @@ impl LineageCheck<'_> {
     }
 }
 
-/// The API adds this command to most remedies, but not to those of `TargetHistory` errors.
+/// The command that resumes a task. The API adds it to most remedies, but not to those of
+/// `TargetHistory` errors.
 const RESUME_COMMAND: &str = "tidewire task resume <task>";
 
 fn delete_task() -> Remedy {

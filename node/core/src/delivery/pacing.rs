@@ -85,8 +85,8 @@ impl TransactionSizeLimit {
         (self.0 < INITIAL_BYTES).then_some(self.0)
     }
 
-    /// Adjusts the limit after a transaction that was given up at this age. If it was too slow, the target's
-    /// rate is unknown, so the limit starts again from its lower bound.
+    /// Adjusts the limit after a transaction that was abandoned at this age. If the transaction was
+    /// too slow, the target's rate is unknown, so the limit starts again from its lower bound.
     pub fn abandon(&mut self, age: Duration) {
         if age > MAX_COMMIT_INTERVAL {
             self.0 = MIN_BYTES;

@@ -133,7 +133,8 @@ impl<B: SealedBatch> SendQueue<B> {
         }
     }
 
-    /// Takes back the partitions of a broker that cannot be reached and has no request in flight.
+    /// Marks the ready partitions of `broker` as needing a leader again. The broker must be
+    /// unreachable and have no request in flight.
     pub fn unroute(&mut self, broker: i32) {
         for to in self.ready.get(&broker).cloned().unwrap_or_default() {
             self.rewind(to);

@@ -307,7 +307,8 @@ impl<P: SourcePosition> FencedStartup<P> {
         }
     }
 
-    /// Claims the unchanged position. A first start has none, so it waits for the coordinators.
+    /// Claims the unchanged position. A first start has no position, so it waits for the
+    /// coordinators instead.
     fn reclaim(&self, newest: Option<PositionEntry<P>>) -> (State<P>, Step<P>) {
         if let Some(stop) = self.reason_to_stop(newest.as_ref()) {
             return (State::Stopped, Step::Stop(stop));

@@ -20,7 +20,7 @@ pub struct ShardRecord {
     pub lineage: Lineage,
     /// See [`Predecessor::output_digest`].
     pub output_digest: u32,
-    /// Whether its task has the name of the new one.
+    /// Whether its task has the same name as the new task.
     pub has_same_name: bool,
     /// The partition of the positions topic that holds it.
     pub partition: u32,

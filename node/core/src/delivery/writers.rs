@@ -23,7 +23,8 @@ pub enum SourceIdentity {
 }
 
 impl SourceIdentity {
-    /// Whether the two are known to be different sources. Addresses can change, and prove nothing.
+    /// Whether the two are known to be different sources. Host addresses are ignored, because they
+    /// can change.
     #[must_use]
     pub fn differs_from(&self, other: &Self) -> bool {
         let differ = |a: &str, b: &str| !a.is_empty() && !b.is_empty() && a != b;
@@ -66,9 +67,10 @@ impl fmt::Display for SourceIdentity {
 /// A topic that a shard has pinned.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WrittenTopic {
-    /// Its ID at that time.
+    /// The topic's ID when it was pinned.
     pub id: TopicId,
-    /// The end offsets of the partitions that had records at that time. Release 0.4.0 recorded none.
+    /// The end offsets of the partitions that had records when the topic was pinned. Release 0.4.0
+    /// did not record these offsets.
     pub first_offsets: BTreeMap<u32, i64>,
     /// When `first_offsets` were read, in Unix milliseconds, or 0.
     pub first_offsets_at_ms: i64,
@@ -148,8 +150,8 @@ impl Writers {
         Self { cluster: cluster.clone(), own, others }
     }
 
-    /// Whether a shard of another cluster may still write. The coordinators already know that about their own
-    /// tasks.
+    /// Whether `writer` belongs to another cluster and may still write. Shards of this cluster do
+    /// not count, because the coordinators already know which of their own tasks write to a topic.
     pub(crate) fn is_owner(&self, writer: &Writer) -> bool {
         writer.cluster != self.cluster && !writer.is_deleted
     }

@@ -45,7 +45,7 @@ fn parse<T: std::str::FromStr>(text: &[u8]) -> Option<T> {
 /// The records read so far, at about one bit each.
 #[derive(Clone, Debug, Default)]
 pub struct ChangeLedger {
-    /// Lower ordinals were delivered before the reading started.
+    /// The first ordinal that the reading expects. Lower ordinals were delivered before it started.
     first_ordinal: u64,
     /// A sparse bitmap of the ordinals read.
     ordinals: BTreeMap<u64, u64>,

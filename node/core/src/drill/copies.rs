@@ -8,7 +8,8 @@ use tidewire_shared::drill::RecordTally;
 /// A hash of a record's contents. It is short because a drill keeps one for every record.
 pub type Fingerprint = [u8; 4];
 
-/// Hashes what a copy always preserves. Brokers may replace the timestamp.
+/// Hashes a record's key, value and headers. The timestamp is left out, because brokers may replace
+/// it.
 #[must_use]
 pub fn fingerprint<'r>(
     key: Option<&[u8]>,

@@ -68,7 +68,8 @@ impl ExactlyOnceFacts<'_> {
     }
 }
 
-/// Fails if the brokers are too old. `settings` are those that `at_least_once` also requires of the task.
+/// Fails if the brokers are too old for exactly-once delivery. `settings` are the further changes
+/// that the task's document needs in order to use `at_least_once`.
 pub(crate) fn check_release(release: Option<Release>, settings: &[&str]) -> Option<Finding> {
     let release = release.filter(|release| *release < Release::V2_5)?;
     let settings = [&["delivery: at_least_once"], settings].concat().join(", ");

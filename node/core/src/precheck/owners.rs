@@ -1,4 +1,5 @@
-//! Adds the writers that only position records show to the item `topic_collision`.
+//! Extends the precheck item `topic_collision` with the other writers of a task's topics that are
+//! known only from their position records.
 
 use tidewire_shared::precheck::{CheckItem, CheckResult};
 use tidewire_shared::{Fault, Remedy, ShardId, TopicId};
@@ -21,8 +22,9 @@ pub struct Output {
 }
 
 impl Output {
-    /// Checks the topics that the task has not written to yet. The item `earlier_position` judges its
-    /// `predecessors`, unless they read from another copy of the database.
+    /// Checks for other writers of the topics that the task has not written to yet. The task's
+    /// `predecessors` are left to the item `earlier_position`, unless they read from another copy
+    /// of the database.
     #[must_use]
     pub fn check(&self, writers: &Writers, predecessors: &[ShardId]) -> CheckItem {
         let mut owners = Vec::new();
@@ -46,7 +48,7 @@ impl Output {
                 owners.push(format!("{other} writes to {}", listed(&shared, ", ")));
             }
         }
-        // The shards of a copy have the same topics.
+        // Remove duplicates, because the shards of one copy task have the same topics.
         owners.sort();
         owners.dedup();
         former.sort();

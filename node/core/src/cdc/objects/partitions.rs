@@ -51,7 +51,7 @@ impl ExcludedPartitions {
         Ok(found)
     }
 
-    /// States that the stream can have the changes of any partition under that partition's name.
+    /// Records that the stream may send a partition's changes under the partition's own name.
     pub fn expect_in_stream(&mut self) {
         self.is_in_stream = true;
     }
@@ -84,7 +84,8 @@ impl ExcludedPartitions {
     }
 }
 
-/// Whether a rule names one of these tables, or matches one and excludes none.
+/// Whether a rule names a table of `hierarchy`, or has a pattern that matches one of these tables
+/// and no exclusion that matches any.
 fn selects_any(rules: &[ObjectRule], hierarchy: &[TableName]) -> Result<bool, MatchError> {
     let matches = |patterns: &[TablePattern]| {
         try_any(patterns, |pattern| try_any(hierarchy, |name| pattern.matches(name)))

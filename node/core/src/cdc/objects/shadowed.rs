@@ -1,4 +1,5 @@
-//! Finds the columns that a rule would hide, if earlier patterns did not take all its tables.
+//! Finds the columns that are delivered although a rule hides them, because the patterns of earlier
+//! rules select all of that rule's tables first.
 
 use tidewire_shared::spec::{
     ColumnChoice, MatchError, ObjectRule, TableName, TablePattern, try_any,
@@ -6,7 +7,8 @@ use tidewire_shared::spec::{
 
 use super::ResolvedTable;
 
-/// The patterns that give their rule no table although it hides columns, each with the rule's index.
+/// The patterns that belong to a rule that hides columns, but through which no table resolves to
+/// that rule. Each comes with the rule's index.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ShadowedPatterns(Vec<(usize, TablePattern)>);
 

@@ -14,7 +14,7 @@ use crate::cdc::facts::{ColumnFacts, SourcePrecheck};
 use crate::cdc::identifier::{identifier, qualified};
 use crate::precheck::Finding;
 
-/// Lists each such type with its first column.
+/// Warns about each type that is sent as bytes, with its first column as an example.
 pub(super) fn check(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Option<Finding> {
     let format = &input.spec.format;
     if format.kind != FormatKind::DebeziumJson {

@@ -88,7 +88,7 @@ fn join_warnings(first: Finding, second: Finding) -> Finding {
     )
 }
 
-/// Warns about the expressions for columns that match none.
+/// Warns about the column expressions that match no column.
 fn unused_expressions(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Option<Finding> {
     let unused = selection::without_effect(input, facts);
     if unused.is_empty() {
@@ -102,7 +102,8 @@ fn unused_expressions(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Option
     ))
 }
 
-/// Refuses new rules whose order exposes a column. A task that already has them gets a table warning.
+/// Refuses new rules whose order exposes a column. A task that already runs with such rules gets a
+/// table warning instead.
 fn exposed(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Option<Finding> {
     let is_unchanged = input.before.is_none_or(|it| it.objects == input.spec.objects);
     if input.started_before && is_unchanged && !input.is_continued {
@@ -159,7 +160,8 @@ fn renamed_keys(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Vec<String> 
     let Some(before) = input.before else { return Vec::new() };
     let mut renamed = Vec::new();
     for (table, rule) in tables::present(input, facts) {
-        // If an old expression fails, the table was not delivered, and the correction must be possible.
+        // Skip a table for which an old expression fails. The table was not delivered, and this
+        // check must not refuse the update that corrects the expression.
         let old = ObjectRule::find(&before.objects, &table.name);
         let (Ok(Some(old)), Some(new)) = (old, rule) else { continue };
         for column in tables::key(table) {

@@ -1,4 +1,4 @@
-//! Tells whoever applies a document that topics will no longer hold what it asks for.
+//! Warns if an edit of `objects` selects other rows or values than the topics already hold.
 
 use tidewire_shared::Remedy;
 use tidewire_shared::spec::{Delivery, ObjectRule, OnDrift};

@@ -97,7 +97,7 @@ pub(super) fn wal_retention(spec: &PostgresTask, facts: &SourcePrecheck) -> Find
     )
 }
 
-/// Whether the task can write its heartbeat.
+/// Checks that the task can write its heartbeat.
 pub(super) fn heartbeat_privileges(spec: &PostgresTask, facts: &SourcePrecheck) -> Finding {
     let heartbeat = &spec.source.heartbeat;
     let role = identifier(&spec.source.user);

@@ -28,7 +28,8 @@ pub(super) fn standby(input: &SourceInput<'_>, topology: &Topology) -> Finding {
     }
 }
 
-/// Refuses to change `readFrom` under a running task whose slot would stay on the other kind of server.
+/// Refuses a change of `readFrom` that would need the slot to move between the primary and a
+/// standby. A stopped task gets only a warning.
 pub(super) fn unmoved_slot(input: &SourceInput<'_>, topology: &Topology) -> Option<Finding> {
     let wanted = input.spec.source.read_from;
     let before = input.before?.source.read_from;

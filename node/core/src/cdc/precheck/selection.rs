@@ -125,7 +125,7 @@ fn unmatched_columns(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Vec<Str
     problems
 }
 
-/// Describes the expressions for columns that match none in the tables of their rule.
+/// Describes the column expressions that match no column in the tables of their rule.
 pub(super) fn without_effect(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Vec<String> {
     let present: Vec<_> = tables::present(input, facts).collect();
     let mut found = Vec::new();

@@ -39,8 +39,8 @@ pub struct SourceInput<'a> {
     pub before: Option<&'a PostgresTask>,
     /// Whether the task is paused or has failed.
     pub is_stopped: bool,
-    /// Whether the task was rebuilt from its position records, so that `spec` may be an update of
-    /// an unknown one.
+    /// Whether the task was rebuilt from its position records. Its previous spec is then unknown,
+    /// and may differ from `spec`.
     pub is_continued: bool,
     /// The slots of the other tasks of the cluster.
     pub slot_owners: &'a [SlotOwner],
@@ -358,7 +358,8 @@ fn slot(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding {
     }
 }
 
-/// Raises `max_slot_wal_keep_size` to the task's WAL budget, or to the default if it has none.
+/// Returns the remedy that raises `max_slot_wal_keep_size` to the task's WAL budget, or to the
+/// default budget if the task has none.
 fn keep_more_wal(spec: &PostgresTask) -> Remedy {
     let budget = match spec.source.wal_budget.limit {
         ByteSize(0) => WalBudget::default().limit,

@@ -202,8 +202,9 @@ fn unmatched_patterns(input: &SourceInput<'_>) -> Result<Option<Finding>, MatchE
         .then(|| Finding::warn(found.join("; "), consequences.join("; "), correct)))
 }
 
-/// Whether the task reads Debezium's publication, which already keeps the table from having updates and
-/// deletes.
+/// Whether the task reads Debezium's publication, and that publication already includes `table`
+/// although the table has no replica identity. The task then breaks no UPDATE or DELETE that works
+/// today.
 fn is_published_without_identity(
     input: &SourceInput<'_>,
     observed: &SourcePrecheck,

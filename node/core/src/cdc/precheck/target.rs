@@ -252,7 +252,8 @@ fn write_access(spec: &PostgresTask, observed: &TargetPrecheck) -> Finding {
     Finding::fail(lines(&found), "the task is not authorized to write to these topics", remedy)
 }
 
-/// The result of `topic_rights` once no topic is known to be unwritable. A task delivers its changes without Read.
+/// Warns about missing Read ACLs, as the result of `topic_rights` once no topic is known to be
+/// unwritable. The check does not fail, because a task delivers its changes without Read.
 fn read_access(spec: &PostgresTask, observed: &TargetPrecheck) -> Finding {
     let reads = spec.snapshot.on_drift == OnDrift::Repair
         || spec.snapshot.method == SnapshotMethod::Auto
@@ -313,7 +314,7 @@ fn meant_to_be_compacted(input: &TargetInput<'_>) -> BTreeSet<String> {
     let listed: Vec<_> = listed.collect();
     match TaskTables::resolve(&spec.objects, &spec.source.database, &listed) {
         Ok(tables) => compactable_topics(spec, &tables, &keys),
-        // Another item reports this.
+        // `tables_exist` reports rules that cannot be resolved.
         Err(_) => BTreeSet::new(),
     }
 }
@@ -321,7 +322,7 @@ fn meant_to_be_compacted(input: &TargetInput<'_>) -> BTreeSet<String> {
 /// Why a topic may receive records without a key, which a compacted topic rejects.
 struct Keyless {
     reason: String,
-    /// `false` if only a TRUNCATE or a dead letter would cause this.
+    /// `false` if only a TRUNCATE or a dead letter would produce a record without a key.
     is_certain: bool,
     remedy: &'static str,
 }
@@ -392,7 +393,8 @@ fn topic_problems(
     }
 
     if topic.max_message_bytes < largest && !raises_size_limits(spec) {
-        // Debezium would have failed on the same record.
+        // A task that replaces Debezium gets only a warning, because Debezium would have failed on
+        // the same record.
         let problem = if spec.replaces_debezium() { Problem::warn } else { Problem::overridable };
         problems.push(problem(
             format!(

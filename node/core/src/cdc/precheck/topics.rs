@@ -44,7 +44,7 @@ pub(super) fn collision(input: &TargetInput<'_>) -> Finding {
     collision_finding(&problems, remedy)
 }
 
-/// Describes the tables that do not get the topic of their template.
+/// Describes the tables whose topic name got a suffix to avoid a collision.
 fn suffixed_topics(TargetInput { spec, tables, .. }: &TargetInput<'_>) -> Vec<String> {
     let suffixed = tables.iter().filter(|table| {
         let plain = spec.objects[table.rule].topic_of(&spec.source.database, &table.name);

@@ -21,7 +21,8 @@ pub struct Candidate<'a> {
 }
 
 impl Candidate<'_> {
-    /// Returns why the server may be a copy of the one that led to `position`.
+    /// Returns why the server may be a restored copy of the server from which the task read up to
+    /// `position`.
     #[must_use]
     pub fn sign_of_copy(&self, position: &PgPosition) -> Option<&'static str> {
         let lineage = Lineage::of(position, self.server, self.history);
@@ -32,7 +33,8 @@ impl Candidate<'_> {
         }
         match (self.slot, self.has_same_host) {
             (None, Some(true)) if self.expects_slot_loss => None,
-            // A name such as localhost can be the same for two servers.
+            // A missing slot counts even at the same address, because a name such as localhost can
+            // stand for two servers.
             (None, _) => Some("lacks the task's slot"),
             (Some(slot), Some(false)) if slot.confirmed_flush < Some(position.delivered) => {
                 Some("has another address, and an older state of the task's slot")

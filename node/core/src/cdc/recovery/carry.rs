@@ -86,14 +86,15 @@ fn carried_entry(before: &CatalogEntry, table: &SourceTable) -> CatalogEntry {
         first_xid: None,
         occupied: BTreeSet::new(),
         former_partitions: Vec::new(),
-        // The copy may have its columns in another order.
+        // The table in the new database may have its columns in another order.
         sent_columns: Vec::new(),
         ..before.clone()
     }
 }
 
-/// A table without a predecessor may be one of the `orphans` under a new name, so the table's entry hides every
-/// column that an orphan hid.
+/// Returns the catalog entry of a table without a predecessor, or `None` if it would hide no
+/// column. The entry hides every column that one of the `orphans` hid, because the table may be
+/// that orphan under a new name.
 fn entry_of_new_table(orphans: &[&CatalogEntry], table: &SourceTable) -> Option<CatalogEntry> {
     let columns = numbered_columns(table);
     let mut hidden = Vec::new();

@@ -18,8 +18,8 @@ pub struct Upgrade<'a> {
     pub position: &'a PgPosition,
     /// The server.
     pub server: &'a ServerFacts,
-    /// The task's slot, which the server already had at its start and is unused since. One that
-    /// was created later would lack the changes before that.
+    /// The task's slot, which existed when the server started and has not been used since. A slot
+    /// that was created later would lack the changes from before its creation.
     pub untouched_slot: &'a SlotFacts,
     /// The OIDs of the published tables, which an upgrade preserves and a dump does not.
     pub published: BTreeSet<TableOid>,
@@ -28,8 +28,9 @@ pub struct Upgrade<'a> {
 }
 
 impl Upgrade<'_> {
-    /// Returns the task's position on this server, if it is an upgrade. `fingerprint` computes that of the
-    /// publications on a server with a given major version.
+    /// Returns the task's position on this server, if the server results from an upgrade.
+    /// `fingerprint` computes the decoding fingerprint of the current publications for a given
+    /// major version.
     pub fn position(self, fingerprint: impl Fn(u32) -> Fingerprint) -> Option<PgPosition> {
         let before = self.position;
         let major = self.server.version_num / 10_000;

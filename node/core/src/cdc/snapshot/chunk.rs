@@ -137,8 +137,9 @@ impl Chunk {
         positions(key.map_or(&[], |key| &key.columns))
     }
 
-    /// Withdraws a repair's deletes at the addresses of the chunk's rows, which are given by index. Returns
-    /// whether one of those rows is still deleted at another address.
+    /// Cancels the deletes of a repair that would remove a row of this chunk. `rows` has the index
+    /// and the address (partition and record key) of each row. Returns whether the key of such a
+    /// row still has a delete at another address.
     pub fn spare(&mut self, rows: impl IntoIterator<Item = (usize, Address)>) -> bool {
         let columns = self.key_columns();
         let ChunkKind::Repair(keys) = &mut self.kind else { return false };

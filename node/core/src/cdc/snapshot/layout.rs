@@ -14,7 +14,7 @@ pub(crate) fn layout_hash(message: &RelationMessage<'_>) -> u64 {
     hasher.finish()
 }
 
-/// Which columns of a read the stream has.
+/// Which columns of a row that was read by SQL are also sent in the stream.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) enum SentColumns {
     #[default]

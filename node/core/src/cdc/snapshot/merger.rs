@@ -38,7 +38,7 @@ use crate::cdc::visibility::Visibility;
 /// position record.
 const MAX_REREAD_BYTES: usize = 64 << 10;
 
-/// A message from the readers of the source. Each one's messages must arrive in order.
+/// A message from a reader of the source. The messages of each reader must arrive in order.
 #[derive(Debug)]
 pub enum ReaderEvent {
     /// Ends the current attempt and begins another.
@@ -52,7 +52,8 @@ pub enum ReaderEvent {
     Visible(Visibility),
     /// The attempt's next chunks, all of which were read after the earlier ones.
     Chunks(Vec<Chunk>),
-    /// A reader has found out something about this table, or begins or ends a comparison of it.
+    /// An event that a reader reports for this table, such as a drop, or the start or end of a
+    /// comparison.
     Table(TableOid, TableEvent<'static>),
     /// A comparison of the catalog with the source.
     Observed(Box<Observation>),
@@ -179,7 +180,8 @@ impl Merger {
         }
     }
 
-    /// Makes a transition, and ends the table's attempt if its chunks are no longer wanted.
+    /// Applies `event` to a table's state, and removes the table from the attempt if its chunks are
+    /// no longer wanted.
     pub(crate) fn apply(&mut self, table: TableOid, event: TableEvent<'_>) {
         use TableEvent::{Dropped, Forgotten, RepairEnded, ScanDiscarded, SnapshotFinished};
         match event {
@@ -227,7 +229,8 @@ impl Merger {
         self.attempt.is_some() || !self.tables.scans.is_empty()
     }
 
-    /// Takes note of a streamed change.
+    /// Retains a streamed change for the waiting chunks. If the change introduces a key without all
+    /// its TOAST values, also lists that key to be read again.
     pub(crate) fn observe(&mut self, change: &StreamedChange<'_>) {
         if let Some(attempt) = &mut self.attempt
             && !attempt.observe(change)
@@ -340,7 +343,8 @@ impl Merger {
         Ok(())
     }
 
-    /// Indexes the tail for the oldest chunk, or ends the attempt if it does not apply to the chunk.
+    /// Indexes the tail for the oldest chunk. If the tail cannot be applied to the chunk, removes
+    /// the chunk's table from the attempt.
     fn start_emission(&mut self) {
         let Some(attempt) = self.attempt.as_mut().filter(|it| it.emission.is_none()) else {
             return;

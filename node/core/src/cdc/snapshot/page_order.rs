@@ -18,7 +18,8 @@ pub struct PageOrder {
 }
 
 impl PageOrder {
-    /// Returns `None` if the table must be read in key order.
+    /// Returns the conditions for reading a table in page order, or `None` if it must be read in
+    /// key order.
     #[must_use]
     pub fn of(task: &PostgresTask, rule: &TableRule, has_changelog: bool) -> Option<Self> {
         let is_allowed = task.snapshot.method == SnapshotMethod::Auto

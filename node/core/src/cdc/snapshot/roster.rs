@@ -26,7 +26,7 @@ pub fn loses_changes_of_open_writers(server: &ServerFacts) -> bool {
     !server.includes_fix(OPEN_WRITER_FIX_RELEASES)
 }
 
-/// Whether a joining table needs only a stream that starts at this position.
+/// Whether a joining table would finish joining if the stream reconnected at `position`.
 #[must_use]
 pub fn awaits_reconnect(position: &PgPosition) -> bool {
     let mut joining = position.tables.iter().flat_map(|tables| tables.joining.values());
@@ -166,7 +166,8 @@ impl Roster<'_> {
         }
     }
 
-    /// Gives every table an entry, and warns about those that take the place of another.
+    /// Gives every published table a catalog entry, and warns about each new table that has the
+    /// name and the topic of an earlier table.
     fn add_published(&self, before: &TablePositions, state: &mut TableStates) {
         let stays = |table: &TaskTable| before.known.get(&table.oid) == Some(&table.destination());
         let new: Vec<_> = self.tables.iter().filter(|table| !stays(table)).collect();
@@ -197,8 +198,9 @@ impl Roster<'_> {
         }
     }
 
-    /// Release 0.1.0 stored no tables, but its publication marks list them, unless the publication
-    /// covers whole schemas.
+    /// Reconstructs the state of the tables for a position of release 0.1.0, which did not store
+    /// that state. The publication marks list the tables, unless the publication covers whole
+    /// schemas.
     fn for_earlier_release(&self, position: &PgPosition) -> TablePositions {
         let marks = position.publications.as_slice();
         let is_listed = |oid: TableOid| marks.iter().any(|mark| mark.tables.contains_key(&oid.0));

@@ -37,7 +37,7 @@ pub struct AutomaticRepairs {
 }
 
 impl AutomaticRepairs {
-    /// Reads the document of a task.
+    /// Derives the settings from a task's document.
     #[must_use]
     pub fn of(task: &PostgresTask) -> Self {
         Self {
@@ -46,7 +46,8 @@ impl AutomaticRepairs {
         }
     }
 
-    /// Whether a warning starts a repair. The limit is `snapshot.maxRepairRows`.
+    /// Whether a warning with this `cause` starts a repair. `is_within_limit` is whether the table
+    /// has at most `snapshot.maxRepairRows` rows.
     pub(crate) fn covers(self, cause: DriftCause, is_within_limit: bool) -> bool {
         (self.repairs_drift && is_within_limit && cause.policy().automation == Automation::Full)
             || (self.fetches_values && cause.is_resolved_by(Resolution::Values))

@@ -113,7 +113,8 @@ impl Tail {
         self.bytes <= MAX_BYTES
     }
 
-    /// Drops the changes that no read after `horizon` needs, and those of other tables than these.
+    /// Drops the changes that no read after `horizon` needs, and the changes of tables that are not
+    /// in `tables`.
     pub(super) fn prune(&mut self, tables: &BTreeSet<TableOid>, horizon: Option<&Visibility>) {
         self.entries.retain(|entry| tables.contains(&entry.table));
         if let Some(mut replay) = horizon.map(Replay::new) {
@@ -129,7 +130,8 @@ impl Tail {
         entries.filter(move |(_, it)| it.table == chunk.table() && replay.includes(it.xid))
     }
 
-    /// Returns the columns of `chunk` that the changes have, or `None` if one of them has other columns.
+    /// Returns which columns of `chunk` its unseen changes carry, or `None` if the columns of such
+    /// a change do not match the chunk's.
     fn sent_columns(&self, chunk: &Chunk) -> Option<SentColumns> {
         let mut layouts = self.unseen(chunk).map(|(_, entry)| entry.layout);
         let Some(first) = layouts.next() else { return Some(SentColumns::All) };
@@ -170,8 +172,8 @@ impl Tail {
         Some(patches)
     }
 
-    /// Returns the rows that got their key from an insert or a key change, as they are after all changes.
-    /// One that lacks a TOAST value is left out, and is in [`Patches::reread`].
+    /// Returns the rows that got their key from an insert or a key change, as they are after all
+    /// changes. A row that lacks a TOAST value is left out, and its key is in [`Patches::reread`].
     pub(super) fn new_rows(&self, chunk: &Chunk, patches: &Patches) -> BTreeMap<RowKey, Vec<u8>> {
         let key = &chunk.key_columns();
         let mut rows = BTreeMap::<RowKey, Vec<u8>>::new();

@@ -8,7 +8,7 @@ use crate::cdc::pgoutput::{Rows, TupleColumn, TupleKind};
 /// contain a NUL byte.
 const NULL: &[u8] = b"\0";
 
-/// The tuples of a row message. One that the message does not have is empty.
+/// The old and the new tuple of a row message. A tuple that the message lacks is empty.
 #[derive(Debug, Default)]
 pub(crate) struct RowImages<'a> {
     old: Vec<TupleColumn<'a>>,
@@ -18,7 +18,7 @@ pub(crate) struct RowImages<'a> {
 }
 
 impl<'a> RowImages<'a> {
-    /// Returns `None` if the tuples are malformed.
+    /// Parses the tuples of a row message, or returns `None` if they are malformed.
     pub(crate) fn parse(tuples: &'a [u8]) -> Option<Self> {
         let mut rows = Rows::new(tuples);
         let mut images = Self::default();

@@ -120,7 +120,8 @@ impl TableStates {
         self.break_changelog(table, reason);
     }
 
-    /// Delivers changes again. If the repair took the place of a snapshot, an ordinary one follows.
+    /// Stops withholding changes after a repair that did not finish. If the repair took the place
+    /// of a snapshot, requests an ordinary snapshot.
     pub(super) fn give_up_repair(&mut self, table: TableOid) {
         const REASON: &str = "its repair did not finish";
         self.stop_withholding(table, REASON);

@@ -37,7 +37,8 @@ impl TableStates {
         }
 
         self.edit(table, |entry| {
-            // A topic that differed before still does.
+            // If a check has already found that the topic differs, the new warning needs no further
+            // check.
             entry.is_checked &= entry.drift.iter().any(|it| is_checkable(it.cause));
             entry.repair.take_if(|repair| is_new && repair.failure.is_some());
             if let Some(repair) = &mut entry.repair {
@@ -104,7 +105,8 @@ impl TableStates {
     }
 
     pub(super) fn dismiss(&mut self, table: TableOid) {
-        // Release 0.5.0 stored only the warning.
+        // Set `is_broken` before the warning is removed, because release 0.5.0 stored only the
+        // warning.
         if self.has_drift(table, DriftCause::ChangelogBroken) {
             self.edit_changelog(table, |changelog| changelog.is_broken = true);
         }

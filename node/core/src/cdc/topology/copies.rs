@@ -28,7 +28,7 @@ pub(super) enum Motion {
 #[derive(Clone, Copy, Debug)]
 struct Observation {
     confirmed: Option<Lsn>,
-    /// How long it has stayed there although it could have advanced.
+    /// How long the copy has stayed at `confirmed` although it could have advanced.
     behind_for: Duration,
     motion: Motion,
 }
@@ -85,7 +85,9 @@ impl CopyTracker {
             } else if home.in_recovery {
                 is_older
             } else if copy.failover {
-                // A primary that restarts in recovery has such a slot too, but follows no other server.
+                // An up-to-date slot is stale only if its host streams from the primary. A primary
+                // that restarts in recovery also has an unsynchronized failover slot, but follows
+                // no other server.
                 is_older || home.connected_standbys.contains(&Some(host.upstream_slot.clone()))
             } else {
                 let blocks_synchronization = own.failover && host.syncs_slots;

@@ -17,13 +17,13 @@ pub struct FailoverCheck<'a> {
     pub slot: &'a str,
     /// The hosts.
     pub topology: &'a Topology,
-    /// The history of the slot's copies. Without it, as in a precheck, only the set-up is judged, and
-    /// not what a running task changes within seconds.
+    /// The history of the slot's copies. If it is `None`, as in a precheck, the check judges only
+    /// the configuration, and ignores the progress of the standbys and their copies.
     pub copies: Option<&'a CopyTracker>,
 }
 
 impl FailoverCheck<'_> {
-    /// Returns the answer and its reasons.
+    /// Returns whether the task would survive a failover, with the reasons against it.
     #[must_use]
     pub fn verdict(&self) -> SourceFailover {
         let obstacles = self.obstacles();
@@ -55,7 +55,8 @@ impl FailoverCheck<'_> {
         primary.slot.as_ref().is_some_and(|slot| slot.failover)
     }
 
-    /// Returns the reasons for `no`. Standbys with the same reason share an entry.
+    /// Returns the reasons why the task would not survive a failover. Standbys with the same reason
+    /// share an entry.
     fn obstacles(&self) -> Vec<Fault> {
         if let Some(standby) = self.decoding_standby() {
             return Vec::from_iter(feedback_obstacle(standby));
@@ -158,7 +159,8 @@ impl FailoverCheck<'_> {
         if self.topology.primary.slot.is_some() {
             return remedies::add_permanent_slot(self.slot, &self.source.database);
         }
-        // Patroni would create the slot before its publication, and the name may still change.
+        // The task must start first. Otherwise Patroni would create the slot before the publication
+        // exists, and the slot's name may still change.
         Remedy::from(
             "start the task, so that `tidewire task get` shows the following command with the \
              name of the task's slot",
@@ -166,7 +168,7 @@ impl FailoverCheck<'_> {
         .then(remedies::add_permanent_slot("SLOT", &self.source.database))
     }
 
-    /// Returns the reasons for `unknown`.
+    /// Returns the reasons why it is unknown whether the task would survive a failover.
     fn doubts(&self) -> Vec<Fault> {
         let unreachable = self.topology.unreachable.iter().map(|fault| Fault {
             message: format!("could not be inspected: {}", fault.message),

@@ -1,5 +1,5 @@
-//! The settings that protect a slot. Patroni owns the configuration of its servers, so they get other
-//! commands.
+//! Remedies that change the server settings which protect a slot. Patroni owns the configuration of
+//! its servers, so the remedies for those servers change Patroni's configuration instead.
 
 use tidewire_shared::Remedy;
 use tidewire_shared::remedy::shell_word;

@@ -109,8 +109,10 @@ impl ColumnMask {
         }
     }
 
-    /// Whether `value` has evidently been masked, given the masked value that its row has `now`. A short
-    /// digest cannot be told from a number, and no digest from a hexadecimal value that `may_predate_mask`.
+    /// Whether `value` is evidently a result of this mask. `now` is the current masked value of the
+    /// same row and column. A digest other than `now` is not recognized if it is short, because it
+    /// could be a number, or if the value `may_predate_mask`, because it could be unmasked
+    /// hexadecimal text.
     pub(crate) fn has_produced(
         &self,
         column: &RelationColumn,
@@ -141,7 +143,8 @@ fn digest<D: Digest>(salt: &Secret, value: &[u8], out: &mut Vec<u8>) {
     out.extend(digest.iter().flat_map(|byte| [digit(byte >> 4), digit(*byte)]));
 }
 
-/// Counts UTF-16 code units, as Debezium does, but never splits a character.
+/// Returns the first `length` bytes of a `bytea`, or the first `length` UTF-16 code units of text,
+/// as Debezium does. Never splits a character.
 fn truncated<'v>(column: &RelationColumn, value: &'v [u8], length: usize) -> &'v [u8] {
     if column.logical_type() == LogicalType::Bytea {
         return &value[..value.len().min(length.saturating_mul(2).saturating_add(2))];
@@ -158,7 +161,8 @@ fn truncated<'v>(column: &RelationColumn, value: &'v [u8], length: usize) -> &'v
     &value[..end.unwrap_or(value.len())]
 }
 
-/// Source: "Object Serialization Stream Protocol" and `java.io.DataInput`, modified UTF-8.
+/// Serializes `value` as a Java string. Source: "Object Serialization Stream Protocol" and
+/// `java.io.DataInput`, modified UTF-8.
 fn java_serialization(value: &[u8]) -> Vec<u8> {
     let mut text = Vec::new();
     for unit in String::from_utf8_lossy(value).encode_utf16() {

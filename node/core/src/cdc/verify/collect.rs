@@ -20,7 +20,7 @@ use crate::cdc::envelope::payload;
 use crate::cdc::facts::ReplicaIdentity;
 use crate::cdc::relation::Relation;
 
-/// A longer key is cut, so that the memory per key is bounded.
+/// The maximum length of a key's text in a report, which bounds the memory per key.
 const LABEL_BYTES_MAX: usize = 200;
 const UNPARSABLE: &str = "its record cannot be read back, as with a value over 16 MiB";
 const CLOCK_SKEW_MS: i64 = 2_000;
@@ -163,7 +163,8 @@ pub struct Collector {
     /// The partitions whose last record is a delete that a tombstone may repeat.
     after_delete: HashSet<u32>,
     pub(super) has_unreadable: bool,
-    /// The inserts that lack columns. Those that are half of a key change inherit the rest.
+    /// The positions of the inserts that lack columns. If such an insert is half of a key change,
+    /// it inherits the missing columns from the old row.
     pub(super) partial_inserts: PositionFilter,
 }
 
@@ -195,7 +196,7 @@ impl Collector {
         Self { threads, ..self }
     }
 
-    /// Makes the tallies list some keys.
+    /// Makes the tallies list sample keys of the rows that do not match.
     #[must_use]
     pub fn showing_keys(self) -> Self {
         Self { show_keys: true, ..self }
@@ -448,7 +449,8 @@ impl Collector {
             return true;
         }
 
-        // Release 0.5.0 did not record renames, so a record may be the only evidence of one.
+        // Look for signs of another table's key in the record itself, because release 0.5.0 did not
+        // store that a table was renamed.
         let mut others =
             self.tables.iter().filter(|it| !it.key.is_empty() && it.key != own.key).peekable();
         if others.peek().is_none() {

@@ -12,7 +12,8 @@ pub struct Continuity {
 }
 
 impl Continuity {
-    /// Checks a record that has the row `old`, and follows the row `previous`.
+    /// Checks that the `old` row of a record equals `previous`, the row that the earlier records of
+    /// its key have left. Stores the record's timestamp if the record is invalid.
     pub(super) fn check(&mut self, event: Event, old: &[Cell], previous: Option<&[Cell]>) {
         // Consumers read a column that was added after the previous record as NULL.
         let differs = |(old, new): (&Cell, &Cell)| *old != NOT_CARRIED && *old != NULL.max(*new);

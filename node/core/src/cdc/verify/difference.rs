@@ -23,8 +23,8 @@ pub struct Difference {
 }
 
 impl Difference {
-    /// Returns the topic's row for a delete that takes no value from the source. Unless the comparison has kept
-    /// the whole row, it has the locating columns.
+    /// Returns the topic's row for a delete that takes no value from the source. If the comparison
+    /// has not kept the whole row, the result has only the key and partitioning columns.
     #[must_use]
     pub fn into_old_row(self, relation: &Relation) -> Option<DeliveredRow> {
         let mut row = self.delivered?;
@@ -41,7 +41,7 @@ impl Difference {
     }
 }
 
-/// What a [`Difference`] needs.
+/// The action that corrects a [`Difference`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Correction {
     /// Only the table has a row, which must be written.

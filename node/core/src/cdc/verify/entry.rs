@@ -21,9 +21,9 @@ pub struct Entry {
     pub(super) table: usize,
     /// The hash of the [`super::RowIdentity`], or of the table and the whole row if the table has no key.
     pub(super) key: u128,
-    /// `None` for a source row.
+    /// The record's effect and location, or `None` for a source row.
     pub(super) event: Option<Event>,
-    /// Empty for a delete, and if the table has no key.
+    /// The hash of each column. Empty for a delete, and if the table has no key.
     pub(super) cells: Vec<Cell>,
     /// In a changelog, the old row of an update or a delete that has one.
     pub(super) old_cells: Vec<Cell>,
@@ -64,8 +64,8 @@ pub(super) struct Event {
     pub(super) position: Option<Position>,
     /// Whether the record has the whole old row, so that its new row may list only what changed.
     pub(super) has_old_row: bool,
-    /// Whether it may be a record of a table with another key, which once had this table's name.
-    /// For a table without a key, whether the record has any key.
+    /// Whether the record may belong to an earlier table that had this table's name and other key
+    /// columns. For a table without a key, whether the record has any key.
     pub(super) has_foreign_key: bool,
     /// Whether it has a column that an edit of the rule may have excluded.
     pub(super) has_other_column: bool,

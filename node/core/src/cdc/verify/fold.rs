@@ -20,7 +20,8 @@ use crate::cdc::encode::reader::Position;
 
 /// The approximate memory that a key, a partition or an old row takes, without cells and label.
 const OVERHEAD_BYTES: usize = 160;
-/// Limits the old rows of key changes. Beyond it, inherited columns count as unverified.
+/// The memory limit for the old rows of key changes. Beyond this limit, inherited columns count as
+/// unverified.
 const OLD_ROWS_BYTES_MAX: usize = 32 << 20;
 
 /// Compares one bucket at a time. In each pass, the caller adds every bucket's entries in the order
@@ -47,7 +48,8 @@ struct FoldedRow {
     inserted_at: Option<Position>,
 }
 
-/// `None` is a match. A mismatch comes with the index of the first column that causes it.
+/// The result of comparing one row: `None` for a match, or the mismatch with the index of the first
+/// column that causes it.
 type Outcome = Option<(Mismatch, Option<usize>)>;
 
 /// Orders the states of a key in different partitions. At one position, a row follows its absence,
@@ -266,7 +268,8 @@ impl Fold {
 
         let Some((mismatch, column)) = outcome else { return };
         let may_have_moved = state.moved || changelog.is_some_and(|it| it.is_withheld);
-        // No record can tell rows apart whose keys the format writes alike.
+        // Rows whose different keys the format writes alike are counted instead of repaired,
+        // because no record can tell them apart.
         if self.collected.repairs && (!state.ambiguous || may_have_moved) {
             let is_in_source = state.source.is_some();
             let correction = match state.latest() {

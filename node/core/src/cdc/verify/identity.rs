@@ -1,4 +1,4 @@
-//! Decides by what a consumer of a task's topics knows that two records concern the same row.
+//! Decides how a consumer of a task's topics recognizes that two records concern the same row.
 
 use tidewire_shared::spec::{Format, FormatKind, KeyChange, PartitionPolicy, RecordKey};
 
@@ -15,7 +15,8 @@ pub enum RowIdentity {
 }
 
 impl RowIdentity {
-    /// `has_partition_by` is whether any table of the topic has `partitionBy` columns.
+    /// Returns the identity that follows from a task's settings. `has_partition_by` is whether any
+    /// table of the topic has `partitionBy` columns.
     #[must_use]
     pub fn of(
         format: &Format,

@@ -195,7 +195,8 @@ fn needed_retention(
 }
 
 /// Returns a warning with the command that gives a target topic the settings of its source, if they
-/// differ. The cutover does not run it, because a shorter retention could delete unread copies.
+/// differ. The cutover does not run the command, because a shorter retention could delete copied
+/// records that consumers have not read.
 #[must_use]
 pub fn setting_differences(
     task: &KafkaTask,

@@ -22,7 +22,8 @@ const STREAMS_SUFFIXES: [&str; 4] = [
 /// kafka-go's default client ID is `PROGRAM@HOST`, followed by this.
 const KAFKA_GO: &str = "(github.com/segmentio/kafka-go)";
 
-/// Bounds the size of a remedy. The next cutover lists the partitions that remain.
+/// The maximum number of offset resets that one remedy lists. The next cutover lists the partitions
+/// that remain.
 const RESETS_MAX: usize = 20;
 
 /// The circumstances under which groups are checked.
@@ -156,7 +157,8 @@ impl GroupChecks<'_> {
             .then(|| finding("uncopied", group, message, remedy))
     }
 
-    /// Whether a topic is internal to the application `group`, and not to one with a longer name.
+    /// Whether a topic is internal to the Kafka Streams application `group`, and not to another
+    /// application whose name begins with `group`.
     fn is_streams_topic(&self, topic: &str, group: &str) -> bool {
         let has_prefix =
             |name: &str| topic.strip_prefix(name).is_some_and(|rest| rest.starts_with('-'));
@@ -210,7 +212,8 @@ impl GroupChecks<'_> {
         Some(finding("moved", group, message, remedy))
     }
 
-    /// Returns the command that changes a group's offsets in the copy of a topic. It ends with the topic.
+    /// Returns the command that changes a group's offsets in the copy of a topic. The topic's name
+    /// comes last, so that the caller can append `:PARTITION`.
     fn command(&self, group: &Group, action: &str, topic: &str) -> String {
         let copy = self.copy_of(topic).unwrap_or_default();
         let brokers = self.task.target.brokers.join(",");
@@ -222,7 +225,8 @@ impl GroupChecks<'_> {
     }
 }
 
-/// Says what a share group that moves may receive again. `ends` has the source's end offsets, where known.
+/// Returns a warning about the records that a share group may receive again after it moves to the
+/// target. `ends` has the source's end offsets, where known.
 #[must_use]
 pub fn share_warning(group: &Group, ends: &BTreeMap<PartitionKey, Option<i64>>) -> Option<String> {
     if !group.is_share || !group.is_synchronized {
@@ -352,7 +356,8 @@ fn select(offsets: &Offsets<'_>, has: impl Fn(&PartitionOffsets) -> bool) -> Opt
     Some(listed(&names.collect::<Vec<_>>(), ", ")).filter(|names| !names.is_empty())
 }
 
-/// Adds up a count, and names the partitions that contribute to it.
+/// Sums `count` over the partitions, and lists the partitions that contribute to the sum. Returns
+/// `None` if the sum is zero.
 fn total(
     offsets: &Offsets<'_>,
     count: impl Fn(&PartitionOffsets) -> Count,

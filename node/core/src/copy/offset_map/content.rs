@@ -29,7 +29,9 @@ impl<L: RangeLog> Translator<'_, L> {
         let target = read(&mut self.target, span.target(), READ_LIMIT)?;
         let logs = Alignment::new(&source, &target, offset);
         let rest = &logs.target[logs.first_unread..];
-        // A consumed record that the source has removed can be identical to an unread one.
+        // The result is inexact if the target has the next record more often than the unread
+        // records do. The target's record may then be the copy of a consumed record that the source
+        // has removed.
         let is_unique =
             rest.first().is_none_or(|next| count(rest, next) <= count(&logs.unread, next));
         let is_source_complete = i64::try_from(source.len()) == Ok(span.copied() + span.skipped());
@@ -117,7 +119,8 @@ struct Alignment {
     target: Vec<RecordFingerprint>,
     /// The index in `target` after the last record that equals a consumed one, or 0.
     after_consumed: usize,
-    /// The index in `target` of the first record that equals an unread one, or its length.
+    /// The index in `target` of the first record that equals an unread record, or the length of
+    /// `target` if there is none.
     first_unread: usize,
 }
 

@@ -11,7 +11,8 @@ use super::translate::{READ_LIMIT, available, read};
 use super::{Precision, RangeLog, Span, Translation, Translator};
 use crate::copy::LogRecord;
 
-/// Longer ranges are counted by their offsets.
+/// The most records that are read to count a range. For a longer range, the number of offsets
+/// serves as an upper bound.
 const COUNT_LIMIT: usize = 10_000;
 /// The most offsets that are read to count other producers' records among copies.
 const SPAN_COUNT_LIMIT: i64 = 5_000_000;
@@ -108,7 +109,8 @@ impl<L: RangeLog> Translator<'_, L> {
         Ok((translation, losses))
     }
 
-    /// Translates the offset of a reader that is no group. Also returns why it would miss or repeat records.
+    /// Translates the offset of a consumer that does not use a consumer group. Also returns why the
+    /// consumer would miss or repeat records, if it would.
     ///
     /// # Errors
     /// If a log cannot be read.
@@ -153,7 +155,8 @@ impl<L: RangeLog> Translator<'_, L> {
         Ok((translation.offset, doubt))
     }
 
-    /// In a copy back, counts the source records that lie between those that came from the target.
+    /// For a task that copies a topic back to its original cluster, counts the source records that
+    /// are not copied back because they lie among the records that came from that cluster.
     ///
     /// # Errors
     /// If the source cannot be read.
@@ -172,8 +175,9 @@ impl<L: RangeLog> Translator<'_, L> {
         Ok(total)
     }
 
-    /// Counts the records at target offsets that hold no recorded copy, and returns the first one's offset.
-    /// Without transactions, some are copies that were written before a failure, and again after it.
+    /// Counts other producers' records at target offsets where the map has no copy, and returns the
+    /// first such record's offset. Without transactions, the range can also hold copies that were
+    /// written before a failure and repeated after it. Those copies are left out of an exact count.
     fn count_foreign(&mut self, offsets: Range<i64>) -> Result<(Count, i64), Fault> {
         let end = self.last().target;
         let mut records = read(&mut self.target, offsets.clone(), COUNT_LIMIT)?;

@@ -13,9 +13,11 @@ const SPAN_BYTES: i64 = 32 << 20;
 /// How many points a map keeps.
 #[derive(Clone, Copy, Debug)]
 pub struct Detail {
-    /// The number to which merging reduces a map, as far as that costs only longer reads.
+    /// The number of points to which a map is reduced, as long as merging spans only makes
+    /// translations read more records.
     pub(super) wanted: usize,
-    /// The number above which spans are merged even if their offsets may then be untranslatable.
+    /// The number of points above which spans are merged even if their offsets may then be
+    /// untranslatable.
     pub(super) limit: usize,
 }
 
@@ -35,8 +37,9 @@ impl Detail {
         Self { limit: self.wanted * 2, ..self }
     }
 
-    /// Returns whether the records since `saved` are more than a quarter of a span, or anything that a
-    /// later reader could not reconstruct by counting.
+    /// Whether the map has advanced enough from `saved` to `last` to be stored again: by more than
+    /// a quarter of a span's size limit, or by a skip, a rewind or another producer's records,
+    /// which a later reader could not reconstruct by counting.
     #[must_use]
     pub fn is_worth_saving(saved: MapPoint, last: MapPoint) -> bool {
         let span = Span { start: saved, end: last };

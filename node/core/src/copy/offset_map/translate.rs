@@ -64,11 +64,12 @@ pub struct Translator<'m, L> {
     pub(super) map: &'m OffsetMap,
     pub(super) source: L,
     pub(super) target: L,
-    /// The numbers of other producers' records in ranges of the target, and the offsets of the first.
+    /// Caches, for each counted range of the target, the number of other producers' records and the
+    /// offset at which those records begin.
     pub(super) foreign: HashMap<Range<i64>, (Count, i64)>,
 }
 
-/// A target offset that skips nothing.
+/// A target offset from which a consumer misses no unread record.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Boundary {
     pub(super) offset: i64,
@@ -145,7 +146,8 @@ impl<'m, L: RangeLog> Translator<'m, L> {
         self.map.points.last().copied().unwrap_or_default()
     }
 
-    /// Returns the points of the latest pass that began at or before a source offset, or of the first.
+    /// Returns the points of the latest pass that began at or before a source offset, or of the
+    /// first pass if none did. A pass is the part of a map between two backward rewinds.
     pub(super) fn pass_of(&self, offset: i64) -> &'m [MapPoint] {
         let mut passes = self.map.points.chunk_by(|one, next| one.pass == next.pass);
         let first = passes.next().unwrap_or_default();
@@ -189,8 +191,9 @@ impl<'m, L: RangeLog> Translator<'m, L> {
     }
 }
 
-/// Translates an offset for which the same records are copied as for `pass[index]`. The result is before
-/// what other producers wrote after the last of them. Also returns the offset of the next copy.
+/// Translates an offset that has the same copied records before it as the point `pass[index]`. The
+/// result precedes any records that other producers wrote after the last of those copies. Also
+/// returns the target offset of the next copy.
 fn between_copies(pass: &[MapPoint], index: usize) -> (Boundary, i64) {
     let copied = pass.get(index).map_or(0, |point| point.copied);
     let equal = || pass.iter().filter(|point| point.copied == copied);

@@ -12,8 +12,9 @@ use crate::copy::LogRecord;
 const SEARCH_OFFSETS: i64 = 10_000;
 
 impl<L: RangeLog> Translator<'_, L> {
-    /// Returns the map of the copies that remain below the target offset `cut`, which must not exceed the
-    /// last stable offset. A copy that continues at its last point misses nothing, but may repeat records.
+    /// Returns the map of the copies that remain below the target offset `cut`, which must not
+    /// exceed the last stable offset. A task that continues at the new map's last point misses
+    /// nothing, but may repeat records.
     ///
     /// # Errors
     /// If a log cannot be read.
@@ -33,8 +34,9 @@ impl<L: RangeLog> Translator<'_, L> {
             }
         }
         points.dedup();
-        // The first point identifies a map, and only differences of `bytes` have a meaning. With a new
-        // identity, the stored details of the lost records are never added again.
+        // Give the map a new identity, so that the stored points of the lost records are never
+        // added again. The first point identifies a map, and shifting `bytes` is harmless because
+        // only its differences matter.
         points.iter_mut().for_each(|point| point.bytes += 1);
 
         let last = points[points.len() - 1];

@@ -95,7 +95,7 @@ fn unknown(context: &CopyContext<'_>) -> Option<Problem> {
     let always = SyncConfigs::default().exclude;
     let excluded = context.task.sync_configs.exclude.iter();
     let unknown: Vec<&str> = excluded
-        // Kafka 4 has removed this one, which MirrorMaker 2 excludes by default.
+        // Kafka 4 has removed the `DIFFERENCE` setting, but MirrorMaker 2 excludes it by default.
         .filter(|it| !known.contains(it) && !always.contains(it) && *it != DIFFERENCE)
         .map(String::as_str)
         .collect();

@@ -15,7 +15,8 @@ use crate::precheck::{MAX_LISTED, combined, counted};
 /// A target topic that contains records.
 pub(super) struct NonEmptyTopic<'a> {
     pub(super) topic: String,
-    /// An upper bound, because transaction markers and compacted records also use offsets.
+    /// The number of records. It is an upper bound, because transaction markers and compacted
+    /// records also use offsets.
     records: i64,
     copy: &'a CopyTopicFacts,
 }
@@ -44,7 +45,7 @@ fn filter_non_empty<'a>(
 /// Checks records that predate the task against `existingData`.
 pub(super) fn existing(context: &CopyContext<'_>) -> Finding {
     if let (Some(_), Err(fault)) = (context.positions_in, context.previous_targets) {
-        // The task checks a new topic again before it writes to it.
+        // A warning is enough, because the task checks a new topic again before it writes to it.
         let found = format!("cannot tell which topics are new to the task: {}", fault.object);
         return Finding { result: CheckResult::Warn, found, ..Finding::from_fault(fault) };
     }

@@ -1,5 +1,6 @@
 //! Detects replication loops, in which a copy task reads its own output, directly or through other
-//! tasks. A task stops at a topic for which one of its expressions fails, so no loop passes through that.
+//! tasks. A task stops at a topic for which one of its expressions fails, so no loop passes through
+//! such a topic.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -15,7 +16,7 @@ const MAX_HOPS: usize = 16;
 
 /// A copy task, as an edge between two clusters.
 struct Edge<'a> {
-    /// `None` for the task being checked.
+    /// The name of the task, or `None` for the task being checked.
     task: Option<&'a str>,
     from: usize,
     to: usize,

@@ -31,7 +31,8 @@ pub struct Outcome {
     pub first_difference: Option<Difference>,
     /// Whether the compaction of the two sides differs in too many keys to check them all.
     pub is_incomplete: bool,
-    /// Whether each side begins with records that the other is missing. Retention explains only one.
+    /// Whether each side begins with records that the other is missing. Retention can explain that
+    /// for only one side.
     pub has_distinct_starts: bool,
 }
 
@@ -111,6 +112,7 @@ pub(super) struct Tally {
 
 impl Tally {
     pub(super) fn new(mut allowed: Allowances) -> Self {
+        // Compaction of the target explains a missing record only if the source is compacted too.
         // In an uncompacted source, a later record does not replace an earlier one.
         allowed.target_is_compacted &= allowed.source_is_compacted;
         let side = |other_is_compacted| Side { other_is_compacted, ..Side::default() };
@@ -130,8 +132,9 @@ impl Tally {
         self.outcome.matched += 1;
     }
 
-    /// Whether retention can have removed a record from the other side. It may cut a run of identical
-    /// records, of which the first ones are then matched.
+    /// Whether `record` is at the start of the logs, where retention can have removed it from the
+    /// other side. The start includes a leading run of identical records, because retention may
+    /// have cut that run, and the comparison pairs its first records.
     fn is_at_start(&self, record: &LogRecord) -> bool {
         self.outcome.matched == 0
             || self.first_match.is_some_and(|it| source_forms(record).contains(&it))

@@ -8,7 +8,7 @@ use crate::cdc::snapshot::tail::{Patches, Tail};
 use crate::cdc::snapshot::{Chunk, StreamedChange};
 use crate::cdc::visibility::Visibility;
 
-/// An attempt at one table, or at many small ones.
+/// An attempt to read one table, or many small tables.
 #[derive(Debug, Default)]
 pub(super) struct Attempt {
     /// The tables whose chunks are still wanted.
@@ -16,7 +16,7 @@ pub(super) struct Attempt {
     pub(super) tail: Tail,
     /// The position of the stream when the attempt began.
     pub(super) begun_at: Option<Lsn>,
-    /// What every chunk that is still to be emitted sees.
+    /// The transactions that are visible to every chunk that is still to be emitted.
     horizon: Option<Visibility>,
     pub(super) chunks: VecDeque<Chunk>,
     received: u64,
@@ -33,7 +33,7 @@ pub(super) struct Emission<'a> {
 }
 
 impl Attempt {
-    /// Returns `None` without tables.
+    /// Begins an attempt to read `tables`, or returns `None` if there are no tables.
     pub(super) fn new(tables: BTreeSet<TableOid>) -> Option<Self> {
         (!tables.is_empty()).then(|| Self { tables, ..Self::default() })
     }
@@ -43,7 +43,8 @@ impl Attempt {
         self.received - self.chunks.len() as u64
     }
 
-    /// Returns `None` until [`super::Merger::start_emission`] has indexed the tail.
+    /// Returns the oldest chunk with the changes to apply to it, or `None` until
+    /// [`super::Merger::start_emission`] has indexed the tail.
     pub(super) fn emission(&mut self) -> Option<Emission<'_>> {
         let (_, patches) = self.emission.as_mut()?;
         let chunk = self.chunks.front()?;
@@ -94,7 +95,7 @@ impl Attempt {
             let others = waiting.filter(|it| *it != oldest);
             self.horizon = Some(others.fold(oldest.clone(), Visibility::intersection));
         }
-        // Patches refer to the tail by index.
+        // Do not prune during an emission, whose patches refer to the tail by index.
         if self.emission.is_none() {
             self.tail.prune(&self.tables, self.horizon.as_ref());
         }

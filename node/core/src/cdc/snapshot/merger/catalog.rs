@@ -1,4 +1,5 @@
-//! Passes what the stream shows of a table to the catalog, and restarts the reads that new drift outdates.
+//! Records in the catalog what the stream reveals about a table, and restarts a snapshot whose rows
+//! a new warning makes outdated.
 
 use tidewire_shared::spec::Operations;
 use tidewire_shared::table_catalog::{HiddenColumn, RecordLayout};
@@ -83,7 +84,8 @@ impl Merger {
         self.observations.note_partition(table, partition, xid, &mut self.tables);
     }
 
-    /// Records a truncate in the stream. Even a delivered one can conceal a rewrite of the new file.
+    /// Records a truncate in the stream. Even a truncate that is delivered raises a warning,
+    /// because it can conceal a rewrite of the table's new file.
     pub(crate) fn note_truncate(&mut self, table: TableOid, operations: Operations) {
         self.rounds.remove(&table);
         if self.tables.is_folding(table) {

@@ -27,7 +27,8 @@ impl Merger {
         self.tables.is_withheld(table)
     }
 
-    /// Decides on a change of a table that [has a changelog](Self::has_changelog).
+    /// Decides how much to deliver of a change to a table that [has a
+    /// changelog](Self::has_changelog).
     pub(crate) fn admit(&mut self, change: &StreamedChange<'_>) -> Admission {
         let table = change.table;
         if change.operation != Operation::Insert && !change.columns.iter().all(|it| it.in_identity)

@@ -13,7 +13,7 @@ use crate::cdc::table_state::TableEvent;
 
 type RowsByKey = BTreeMap<RowKey, Vec<u8>>;
 
-/// The keys that follow one key, up to and including another.
+/// A range of keys with an exclusive lower bound and an inclusive upper bound.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyInterval {
     /// The key before the first, or `None` for no lower bound.
@@ -22,7 +22,7 @@ pub struct KeyInterval {
     pub last: RowKey,
 }
 
-/// Asks which of some keys are in an interval.
+/// Asks the server which of `keys` are in `interval`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OrderRequest {
     /// The scan whose order applies.
@@ -40,7 +40,7 @@ pub(super) struct OrderResponse {
     inside: BTreeSet<RowKey>,
 }
 
-/// Some keys of a table.
+/// A subset of a table's key space.
 enum Region {
     Nothing,
     All,
@@ -151,7 +151,7 @@ impl Merger {
         if emission.is_some() || !self.tables.is_folding(table) || chunk.range.key.is_empty() {
             return None;
         }
-        // Otherwise the emission ends the attempt.
+        // If the tail cannot be applied, `start_emission` removes the table from the attempt.
         let patches = tail.patches(chunk)?;
         Some((
             chunk,
@@ -206,7 +206,7 @@ impl Merger {
 }
 
 impl OrderRequest {
-    /// Adds the keys of a later change, if that belongs to the same table.
+    /// Adds the keys of a later change, if the change belongs to the request's table.
     pub(crate) fn add(&mut self, change: &StreamedChange<'_>) {
         if change.table == self.range.relation {
             self.keys.extend(change.keys(&self.range.key).into_iter().flatten());

@@ -8,7 +8,7 @@ use tidewire_shared::TableOid;
 use crate::cdc::batch::ChangeBatch;
 use crate::cdc::change::{Operation, Value};
 
-/// The number of keys beyond which no delete is known to be safe.
+/// The maximum number of keys to track. Beyond this limit, no delete is known to be safe.
 const MAX_KEYS: usize = 1 << 20;
 
 /// The keys that the tables of one topic have written. By default, any key may be among them.
@@ -20,7 +20,7 @@ pub struct NeighbourKeys {
 }
 
 impl NeighbourKeys {
-    /// Begins to follow the tables of a topic.
+    /// Begins to track the keys that are written by `tables`, which share a topic.
     #[must_use]
     pub fn of(mut tables: BTreeSet<TableOid>) -> Self {
         if tables.len() == 1 {
@@ -29,7 +29,7 @@ impl NeighbourKeys {
         Self { tables, keys: Some(HashMap::new()) }
     }
 
-    /// Takes note of the batch's last change, which is a streamed one of `table`.
+    /// Records the key of the batch's last change, which must be a streamed change of `table`.
     #[inline]
     pub(crate) fn note(&mut self, table: TableOid, batch: &ChangeBatch) {
         if !self.tables.contains(&table) {

@@ -28,7 +28,8 @@ struct Output<W> {
 }
 
 impl<E, W: FnMut(RepairRecord<'_>) -> Result<bool, E>> Output<W> {
-    /// Returns whether there is a row, and it has passed the task's filter.
+    /// Writes `row`, if there is one and it passes the task's filter. Returns whether it was
+    /// written.
     fn row(&mut self, row: Option<&[u8]>, replaced: Option<&StaleRow>) -> Result<bool, E> {
         let Some(row) = row else { return Ok(false) };
         let is_written = (self.write)(RepairRecord::Row(row, replaced))?;
@@ -133,7 +134,7 @@ impl Merger {
                 let lists = self.tables.is_withheld(table) && round.listed_keys().is_none();
                 output.changelog(keys, emission, round, lists)?;
             }
-            // A truncate or another key has outdated the comparison.
+            // A truncate or a change of the table's key columns has outdated the comparison.
             None if self.tables.changelog(table).is_some() => output.deferred += 1,
             None => output.upsert(keys, emission)?,
         }

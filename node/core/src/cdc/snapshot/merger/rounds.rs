@@ -21,7 +21,7 @@ const MAX_BYTES: usize = 32 << 20;
 const KEY_OVERHEAD_BYTES: usize = 48;
 pub(super) const TOO_MANY_KEYS: &str = "too many rows changed during its repair";
 
-/// The keys of one table since its comparison began.
+/// Tracks which keys of one table have changed or been written since its comparison began.
 #[derive(Default)]
 pub(super) struct Round {
     pub(super) columns: Vec<String>,
@@ -38,7 +38,8 @@ pub(super) struct Round {
 pub(super) enum KeyState {
     Unchanged,
     Changed,
-    /// Its row may have changed, but it has had no record.
+    /// The key's changes are withheld until this round writes it, so its row may have changed
+    /// without a record.
     Listed,
     Released,
 }

@@ -10,8 +10,8 @@ use crate::cdc::change::Operation;
 use crate::cdc::snapshot::tuple::RowImages;
 use crate::cdc::snapshot::{ChunkKind, StreamedChange};
 
-/// The size of the keys beyond which a comparison has to find the rows. They are part of every position
-/// record.
+/// The maximum total size of the keys of partial rows, which are part of every position record.
+/// Beyond this size, a table's keys are dropped, and a comparison has to find the rows.
 const MAX_KEY_BYTES: usize = 64 << 10;
 
 impl Merger {
