@@ -107,8 +107,8 @@ impl Vault {
         Ok(listed)
     }
 
-    /// Returns the key for new secrets and backups: the first listed one that existing secrets use,
-    /// or else the first.
+    /// Returns the key for new secrets and backups: the first key in the file that decrypts an
+    /// existing secret, or else the file's first key.
     pub(crate) fn key_in_use(&self, state: &ClusterState) -> Option<SealKey> {
         let listed = self.reload().unwrap_or_else(|fault| {
             tracing::warn!(%fault, "could not reread the key file; using the keys in memory");

@@ -17,7 +17,7 @@ use tidewire_shared::{Fault, FaultKind, Remedy};
 /// Key length in bytes.
 const KEY_LEN: usize = 32;
 
-/// Returns the steps that give a cluster its first key. `text` introduces the first one.
+/// Returns the steps that give a cluster its first key. `text` describes the first step.
 pub(super) fn generate_key(text: &str) -> Remedy {
     Remedy::run(text, "head -c 32 /dev/urandom | base64 > secret.key")
         .then("copy it to every coordinator, and make it readable only by the coordinator's user")
