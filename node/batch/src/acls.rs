@@ -1,4 +1,5 @@
-//! Lists ACLs. librdkafka drops the error code of this response, so a refusal looks like an empty list there.
+//! Lists ACLs. librdkafka drops the error code of a DescribeAcls response, and therefore reports a
+//! refusal as an empty list.
 
 use std::time::Duration;
 

@@ -34,7 +34,7 @@ struct Topic {
     leaders: BTreeMap<i32, Leader>,
 }
 
-/// What the brokers have reported.
+/// The broker addresses, topic IDs and partition leaders from Metadata responses.
 #[derive(Debug, Default)]
 pub(crate) struct Metadata {
     pub(crate) brokers: BTreeMap<i32, Address>,

@@ -22,7 +22,8 @@ impl Fallback {
         fault
     }
 
-    /// Notes a missing feature, and returns its error.
+    /// Records a feature that the batch path lacks as a reason to use librdkafka, and returns the
+    /// error that describes the feature.
     pub(crate) fn unsupported(&self, object: impl Into<String>, message: impl Display) -> Fault {
         let message = format!("{message}, which the batch path does not support");
         self.note(

@@ -45,7 +45,7 @@ const FRESHNESS_TIMEOUT: Duration = Duration::from_millis(500);
 /// A request that has ended.
 enum Completion {
     Metadata(Cluster, Result<Metadata, Fault>),
-    /// `late` is how long the response was overdue.
+    /// A request to one broker. `late` is how long the response was overdue.
     Broker {
         id: LinkId,
         outcome: Result<(Connection, Response), Fault>,
@@ -83,7 +83,7 @@ pub struct Fetcher {
     io: IoThread,
     connector: Arc<Connector>,
     limits: FetchLimits,
-    /// Absent during a Metadata request.
+    /// The client for Metadata requests. `None` while a request in flight owns the client.
     cluster: Option<Cluster>,
     next_lookup: Instant,
     /// When the leaders of all partitions were last looked up.
@@ -127,7 +127,8 @@ impl Fetcher {
         })
     }
 
-    /// Returns the steps of the next response that has any, or none after `timeout`.
+    /// Waits for the next response that yields steps, such as record batches or the end of a
+    /// partition, and returns those steps. Returns an empty list after `timeout`.
     ///
     /// # Errors
     /// The errors of `tidewire_kafka::Consumer::next`. An error ends the fetcher. The steps that precede it are

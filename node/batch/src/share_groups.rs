@@ -25,7 +25,8 @@ use crate::connection::{Address, Api, Connection, Connector};
 use crate::io_thread::IoThread;
 use describe::{DescribeRequest, SharePartition};
 
-/// The share groups of one cluster. It connects at its first request, and sends one at a time.
+/// A client for the share groups of one cluster. It connects at its first request, and sends one
+/// request at a time.
 #[derive(Debug)]
 pub struct ShareGroups {
     settings: Settings,

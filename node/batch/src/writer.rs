@@ -39,7 +39,8 @@ use state::{QueuedBatch, Shared, State};
 
 /// The size at which the queue accepts no more records. A node's memory budget is usually the lower limit.
 const MAX_QUEUE_BYTES: u64 = 32 << 20;
-/// The I/O thread is woken once this much is queued, so that a request can hold several partitions.
+/// The number of newly queued bytes at which the I/O thread is woken. Waiting for this many bytes
+/// lets one request hold batches of several partitions.
 const WAKE_BYTES: usize = 256 << 10;
 /// Timeout for aborting a transaction that cannot be committed.
 const ABORT_TIMEOUT: Duration = Duration::from_secs(2);

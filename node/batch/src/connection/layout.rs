@@ -10,7 +10,7 @@ const MAX_ELEMENTS: usize = 1 << 20;
 /// A part of a response.
 #[derive(Debug)]
 pub(crate) enum Field {
-    /// Numbers with this total size.
+    /// One or more fixed-width fields with this total size in bytes.
     Fixed(usize),
     Text,
     Bytes,

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 /// How long a follower may take to offer an offset that its leader has. A healthy follower learns the high
 /// watermark within `replica.fetch.wait.max.ms`, by default 500 ms.
 const LAG_TIMEOUT: Duration = Duration::from_secs(5);
-/// How many checks a follower may fail before it counts as lagging. Time alone proves nothing, because the caller
-/// may have paused the fetcher.
+/// How many checks a follower may fail before it counts as lagging. Elapsed time alone does not
+/// show a lag, because the caller may have paused the fetcher.
 const LAG_CHECKS: u32 = 3;
 /// How long a follower is used before the leader chooses again, because replicas move between brokers.
 const LEASE: Duration = Duration::from_secs(300);

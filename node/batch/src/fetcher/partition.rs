@@ -103,14 +103,15 @@ impl Partition {
         if self.follower.is_some() { self.leader } else { None }
     }
 
-    /// Continues at the leader, which must first confirm the position.
+    /// Switches reading to the leader. If the position has a leader epoch and is past offset 0, the
+    /// leader must first confirm that its log contains the position.
     pub(super) fn read_from_leader(&mut self) {
         let has_history = self.position.leader_epoch.is_some() && self.position.next > 0;
         self.phase = if has_history { Phase::Unvalidated } else { Phase::Ready };
         self.follower = None;
     }
 
-    /// Continues at the follower that the leader has named instead of returning records.
+    /// Switches reading to the follower that the leader has returned as the preferred read replica.
     pub(super) fn read_from_follower(&mut self, broker: i32) {
         self.follower = Some(Follower::new(broker, Instant::now()));
         self.phase = Phase::Ready;

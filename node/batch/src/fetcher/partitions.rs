@@ -277,7 +277,8 @@ impl Partitions {
         let partition = &mut self.all[slot];
         match (data.error_code, &partition.follower) {
             (0, _) => {}
-            // The follower knows of a new leader.
+            // `FENCED_LEADER` from a follower means that the partition has a newer leader epoch, so
+            // the error is handled like an error of the leader.
             (FENCED_LEADER, _) | (_, None) => {
                 return partition.refuse(&self.topics, data.error_code);
             }

@@ -59,12 +59,13 @@ pub(super) struct Session {
     /// The offset and leader epoch that the broker knows for each slot.
     known: BTreeMap<usize, (i64, i32)>,
     full_requests: usize,
-    /// Whether a quota has emptied the latest response.
+    /// Whether the latest response was empty because a quota throttles the client.
     pub(super) is_withheld: bool,
 }
 
 impl Session {
-    /// Returns the next request. `wanted` is sorted by slot. `rack` lets a leader name a follower.
+    /// Returns the next request. `wanted` is sorted by slot. With a `rack`, the leader may redirect
+    /// the client to a follower.
     pub(super) fn request(
         &mut self,
         mut wanted: Vec<Wanted<'_>>,

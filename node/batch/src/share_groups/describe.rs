@@ -16,7 +16,7 @@ pub(crate) struct DescribeRequest(pub(super) DescribeShareGroupOffsetsRequest);
 #[derive(Default)]
 pub(crate) struct DescribeResponse {
     pub(crate) throttle_time_ms: i32,
-    /// Absent if the response has no group.
+    /// The group's error code, or `None` if the response has no group.
     pub(super) error_code: Option<i16>,
     /// The group's partitions, each with its error code.
     pub(super) partitions: Vec<(SharePartition, i16)>,

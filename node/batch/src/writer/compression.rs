@@ -65,7 +65,7 @@ impl CompressionQueue {
                 label,
                 largest_record,
             });
-            // The producer may have been dropped.
+            // Ignore a failed send, which means that the producer has been dropped.
             drop(sender.send(closed));
         };
         if matches!(codec, Codec::Gzip | Codec::Zstd) && memory >= MIN_HANDOVER_BYTES {

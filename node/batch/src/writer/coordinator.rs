@@ -47,7 +47,8 @@ impl From<Fault> for AttemptError {
 pub(super) struct Coordinator {
     shared: Arc<Shared>,
     pub(super) cluster: Cluster,
-    /// Absent after an error that may mean that the coordinator has moved.
+    /// The connection to the transaction coordinator. It is dropped after an error that may mean
+    /// that the coordinator has moved.
     connection: Option<Connection>,
 }
 
@@ -104,7 +105,8 @@ impl Coordinator {
                 (result.partition_error_code, &topic.name, result.partition_index)
             })
         });
-        // If one partition is refused, the others are not attempted.
+        // If the coordinator refuses one partition, it answers `OperationNotAttempted` for the
+        // other partitions. Report the error of the refused partition.
         let cause = results
             .filter(|(code, ..)| *code != 0)
             .min_by_key(|(code, ..)| *code == Code::OperationNotAttempted as i16);

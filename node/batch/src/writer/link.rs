@@ -167,7 +167,8 @@ impl<'a> Link<'a> {
             if throttle_time > Duration::ZERO {
                 self.throttled_until.send_replace(Instant::now() + throttle_time);
             }
-            // After a failure, the remaining responses only tell when it is safe to abort.
+            // After a failure, responses are not applied. They are still counted, because an abort
+            // under transactions v1 must wait until every request is answered.
             if let Err(fault) = self.shared.check().and_then(|()| self.apply(&batches, &response)) {
                 self.shared.fail(fault);
             }

@@ -48,7 +48,8 @@ pub(super) async fn run(shared: Arc<Shared>, coordinator: Arc<Mutex<Coordinator>
 
 impl Router {
     async fn route(&mut self, coordinator: &mut Coordinator) -> Result<(), AttemptError> {
-        // After an abort, adding a partition would begin another transaction.
+        // Stop if the producer has failed or aborted. After an abort, adding a partition would
+        // begin another transaction.
         self.shared.check().map_err(AttemptError::Fail)?;
         self.refresh_metadata(coordinator).await?;
         let leaders = self.leaders().map_err(AttemptError::Fail)?;
