@@ -1,5 +1,5 @@
-//! Decides what keeps a table from being replicated. `tidewire init`, the precheck and the running task all ask
-//! here, and choose only how much each kind of problem matters to them.
+//! Decides what keeps a table from being replicated. `tidewire init`, the precheck and the running
+//! task all use this module, and differ only in the severity that they give each kind of problem.
 
 mod access;
 mod identity;
@@ -165,8 +165,8 @@ impl<'a> Assessor<'a> {
     }
 }
 
-/// Returns how a publication names a table. The chunks of a hypertable are its children, so `ONLY` would leave
-/// its rows out.
+/// Returns the SQL for a table in a publication's table list. A hypertable gets no `ONLY`, which
+/// would leave out its rows, because its chunks are child tables.
 pub(crate) fn publication_entry(table: &TableFacts) -> String {
     let only = if table.kind == RelationKind::Hypertable { "" } else { "ONLY " };
     format!("{only}{}", qualified(&table.name))

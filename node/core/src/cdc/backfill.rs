@@ -48,7 +48,7 @@ pub const WRITER_REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often a task without snapshots checks whether a repair is due.
 pub const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What stays the same while a pipeline runs.
+/// The settings of a backfill, which do not change while its pipeline runs.
 #[derive(Clone, Copy, Debug)]
 pub struct Settings<'a> {
     /// The task's document.
@@ -67,8 +67,9 @@ pub struct Settings<'a> {
     pub has_small_inputs: bool,
 }
 
-/// Reads for one pipeline, and never returns. Snapshots go before repairs, unless a repair withholds changes.
-/// Partial rows are read in between. An error only makes its table wait.
+/// Runs the snapshots, repairs and value lookups of one pipeline, and never returns. Snapshots go
+/// before repairs, unless a repair withholds changes. Rows that were delivered without a TOAST
+/// value are read in between. An error postpones only the table that had the error.
 pub async fn run<S: Steps>(settings: Settings<'_>, steps: S) {
     let mut session = Session::new(settings, steps);
     let mut snapshots = Snapshots::default();

@@ -25,15 +25,16 @@ pub struct ChangeBatch {
     pub(crate) changes: Vec<Change>,
     pub(crate) relations: Vec<Arc<Relation>>,
     pub(crate) transactions: Vec<Transaction>,
-    /// Where the rows are that a repair deletes or replaces, by [`Change::old`].
+    /// The partition and record key of each row that a repair deletes or replaces, by
+    /// [`Change::old`].
     pub(crate) addresses: BTreeMap<u32, Address>,
     /// The tables that have just been given a warning for their earlier dead letters.
     pub(crate) warned_tables: Vec<TableOid>,
     /// The shard's position once the whole batch is durable.
     pub end: BatchEnd,
-    /// The state of the tables at that position, if the batch changed it.
+    /// The state of the tables at `end`, if the batch changed that state.
     pub tables: Option<Arc<TablePositions>>,
-    /// The announcements of the layouts that this batch is the first to use.
+    /// The `schemaChanges` records for the table layouts that this batch is the first to use.
     pub schema_changes: Vec<SchemaChange>,
 }
 

@@ -28,7 +28,7 @@ pub fn is_supported(server: &ServerFacts) -> bool {
     server.includes_fix(SAFE_ADVANCE_VERSIONS)
 }
 
-/// Sizes in bytes of WAL, and times.
+/// The size and time limits for reading a backlog by SQL. Sizes are in bytes of WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// The smallest backlog that is read by SQL.
@@ -37,7 +37,8 @@ pub struct Limits {
     pub weighs_overlap: bool,
     /// The length of a range, unless the overlap is longer.
     pub range: u64,
-    /// The most that one call may decode, including the overlap. This keeps out huge transactions.
+    /// The most WAL that one call may decode, including the overlap. The limit keeps huge
+    /// transactions from being read by SQL.
     pub call: u64,
     /// How long the task streams before it considers SQL again.
     pub retry_interval: Duration,
@@ -82,7 +83,7 @@ pub struct SourceState {
     pub restart: Lsn,
     /// The end of the WAL that may be delivered.
     pub end: Lsn,
-    /// The number of slots that others can still create beside the copy.
+    /// The number of replication slots that stay free beside the temporary copy of the task's slot.
     pub free_slots: i64,
     /// Whether the session has a `temp_file_limit`. Nothing else bounds a result, because compressed
     /// values expand and a transaction is never split.
@@ -106,7 +107,7 @@ pub struct Range {
 /// What a call has returned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RangeOutcome {
-    /// Where it stopped. This can be on either side of [`Range::upto`].
+    /// The LSN at which the call stopped. It can be on either side of [`Range::upto`].
     pub end: Lsn,
     /// The number of messages.
     pub messages: u64,
@@ -116,13 +117,13 @@ pub struct RangeOutcome {
     pub delivery: Duration,
 }
 
-/// Why a task streams instead.
+/// Why a task streams a backlog instead of reading it by SQL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::Display)]
 pub enum StreamReason {
     /// The backlog is too short to pay for the switch.
     #[strum(to_string = "little of the backlog remains")]
     Near,
-    /// A copy would take the last free slot.
+    /// A temporary copy of the task's slot would take the last free replication slot.
     #[strum(to_string = "max_replication_slots leaves no slot free beside a temporary copy")]
     NoSpareSlot,
     /// A result could fill the server's disk.
@@ -130,7 +131,7 @@ pub enum StreamReason {
         to_string = "the role has no temp_file_limit; for a faster catch-up, run ALTER ROLE … SET temp_file_limit = '2GB'"
     )]
     NoTempFileLimit,
-    /// The real slot has to stay active.
+    /// Patroni may drop the task's slot while that slot is inactive.
     #[strum(to_string = "Patroni may drop a slot that is inactive")]
     Patroni,
     /// The overlap leaves no room for a range.
@@ -158,7 +159,8 @@ impl Planner {
         Self { limits, messages: FIRST_MESSAGES, target: Lsn::ZERO, is_slow: false }
     }
 
-    /// Returns the first range. It needs room for the overlap to grow.
+    /// Returns the first range. The overlap may be at most a quarter of `Limits::call`, so that it
+    /// has room to grow.
     ///
     /// # Errors
     /// The reason to keep streaming.

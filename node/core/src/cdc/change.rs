@@ -63,7 +63,7 @@ pub struct Change {
     pub sequence: u64,
     /// The LSN of its WAL record, which the rows of a `COPY` can share.
     pub lsn: Lsn,
-    /// For a snapshot row, its place among the others.
+    /// For a snapshot row, whether it is the first or last row of its table or of the snapshot.
     pub place: SnapshotPlace,
     /// Whether it was delivered before a restart, and is decoded again only to be counted.
     pub is_replayed: bool,
@@ -180,7 +180,7 @@ pub enum Value<'a> {
 /// A source transaction with changes in a batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Transaction {
-    /// Whether it is a real transaction.
+    /// Whether this is a committed transaction, a read of snapshot rows, or a standalone message.
     pub kind: TransactionKind,
     /// `Begin.final_lsn`: the start of the commit record. It is part of each change's [`Identity`].
     pub final_lsn: Lsn,
@@ -192,7 +192,7 @@ pub struct Transaction {
     pub size: u64,
     /// The LSN of its Begin message.
     pub begin_lsn: Lsn,
-    /// The end of its commit record, if its batch reaches that.
+    /// The end LSN of the commit record, if the batch includes the commit.
     pub end_lsn: Option<Lsn>,
     /// The end of the commit before it in the stream, if there was one.
     pub previous_commit: Option<Lsn>,

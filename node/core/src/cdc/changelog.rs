@@ -1,5 +1,5 @@
-//! Which tables get a changelog, and what their repairs exchange with the stream
-//! (docs/development/changelogs.md).
+//! Decides which tables get a changelog, and defines the old rows and withheld keys that their
+//! repairs use (docs/development/changelogs.md).
 
 use std::collections::HashSet;
 use std::fmt;
@@ -56,12 +56,12 @@ fn has_own_key(task: &PostgresTask, table: &TableFacts) -> bool {
 /// The last record of a key in a topic.
 #[derive(Clone, Default, PartialEq, Eq, bincode::Encode, bincode::Decode)]
 pub struct DeliveredRow {
-    /// Where it is.
+    /// The record's partition and key.
     pub address: Address,
     /// The source name of each column that is not NULL, and its value as the format's reader returns it. The list is
     /// empty unless these values become the old row of another record.
     pub values: Vec<(String, String)>,
-    /// Whether the other columns are unknown instead of NULL.
+    /// Whether the columns that `values` lacks are unknown instead of NULL.
     pub is_partial: bool,
 }
 

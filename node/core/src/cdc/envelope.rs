@@ -1,4 +1,5 @@
-//! The position in the WAL that a record of Debezium names, or one of a task with `debeziumVersion`.
+//! Reads the WAL position from a record that Debezium, or a task with `debeziumVersion`, has
+//! written.
 
 use serde_json::Value;
 use tidewire_shared::{Lsn, Xid};
@@ -31,11 +32,12 @@ pub fn xid(value: &Value) -> Option<Xid> {
 /// The position of a change, a message or a transaction boundary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RecordPosition {
-    /// Its own LSN. The rows of a `COPY` share one, and so do the records of a key change.
+    /// The LSN of the change, message or boundary itself. The rows of a `COPY` share an LSN, and so
+    /// do the records of a key change.
     pub lsn: Lsn,
     /// The transaction that contains this position, if any.
     pub xid: Option<Xid>,
-    /// The end of the last commit that the tool had received.
+    /// The end LSN of the last commit that the record's producer had received.
     pub previous_commit: Option<Lsn>,
 }
 

@@ -149,7 +149,7 @@ pub struct SourcePrecheck {
     pub slot_predates_publication: bool,
     /// The tables of the task that exist.
     pub tables: Vec<TableFacts>,
-    /// The tables of the database, if one of the task does not exist.
+    /// All tables of the database. Collected only if one of the task's tables does not exist.
     pub all_tables: Vec<TableName>,
     /// Partitions whose attribute numbers differ from their root's. Collected only on releases that
     /// may decode them incorrectly.
@@ -167,7 +167,8 @@ pub struct Capacity {
     pub limit: u32,
     /// The number in use.
     pub used: u32,
-    /// The number of free ones that the role may not take, because PolarDB keeps them for superusers.
+    /// The number of free slots or WAL senders that the role may not use, because PolarDB keeps
+    /// them for superusers.
     pub reserved: u32,
 }
 

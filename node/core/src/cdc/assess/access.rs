@@ -24,7 +24,8 @@ pub(super) fn problems(
         problems.push(TableProblem::new(ProblemKind::SchemaUsage, table, message, grant));
     }
 
-    // A column for which an expression fails counts as needed. The precheck and the decoder report the failure.
+    // A column counts as needed if a regular expression of the rule cannot be evaluated for its
+    // name. The precheck and the decoder report that failure.
     let listed = assessor.given_entry(table).and_then(|entry| entry.columns.as_ref());
     let in_filter = filter_column_names(rule);
     let is_needed = |column: &str| {
@@ -82,7 +83,8 @@ fn hidden_rows(table: &TableFacts, role: &str) -> Option<TableProblem> {
         .then(|| problem("has a key whose type is in a schema that the role may not use"))
 }
 
-/// Returns the statement that lets the quoted role read the columns that a task needs, unless it can.
+/// Returns the GRANT that lets `role` read the columns that a task needs, or `None` if the role can
+/// already read them. `role` must be quoted.
 #[must_use]
 pub fn select_grant(
     table: &TableFacts,

@@ -41,7 +41,8 @@ impl<'a> Advice<'a> {
         let allows_full = allows_full(table, version_num);
         let has_primary_key =
             !table.deferrable_key.is_empty() || table.unique_keys.iter().any(|it| it.primary);
-        // A later partition inherits a primary key, but not FULL.
+        // Prefer a primary key for a partitioned table, because a partition that is created later
+        // inherits a primary key, but not REPLICA IDENTITY FULL.
         let prefers_key = !allows_full || table.kind == RelationKind::Partitioned;
         match usable().filter(|key| key.not_null).min_by_key(|key| &key.name) {
             Some(key) if prefers_key && !has_primary_key => Self::PrimaryKey(key),
@@ -225,7 +226,8 @@ fn published_generated_columns(
     if has_list { list } else { Vec::new() }
 }
 
-/// Returns the rule's row filter. The precheck and the startup refuse one that cannot be parsed.
+/// Returns the rule's row filter, or `None` if the filter is absent or cannot be parsed. The
+/// precheck and the task's startup refuse a filter that cannot be parsed.
 fn condition(rule: &ObjectRule) -> Option<Condition> {
     if rule.filter.is_empty() { None } else { Condition::parse(&rule.filter).ok() }
 }
@@ -269,7 +271,7 @@ fn outside_identity(
     table: &TableFacts,
     identity: &[String],
 ) -> Vec<(ProblemKind, String)> {
-    // No replica identity can fix an invalid filter.
+    // Ignore the columns of an invalid filter, because no replica identity can fix that filter.
     let is_valid = condition(rule).is_some_and(|it| it.bind(&filter_columns(table)).is_ok());
     let filtering = if is_valid { filter_column_names(rule) } else { Vec::new() };
 

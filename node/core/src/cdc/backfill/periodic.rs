@@ -18,12 +18,13 @@ use crate::cdc::snapshot::TaskTable;
 use crate::cdc::table_state::Finding;
 use crate::cdc::verify::{Caveat, Correction, Difference, Mismatch, TableHistory, Tally, Verdict};
 
-/// The rows of the largest table that is compared.
+/// The maximum number of rows in a table that is compared.
 pub const MAX_ROWS: u64 = 2_000_000;
-/// The records of the largest topic that is compared.
+/// The maximum number of records in a topic that is compared.
 pub const MAX_RECORDS: u64 = 5_000_000;
 
-/// The tables for which a topic is read once. Their catalog entries are written together.
+/// The maximum number of tables in one comparison, which reads their topic once. The catalog
+/// entries of these tables are written together.
 const MAX_TABLES: usize = 1_000;
 /// The pause after a comparison, which limits the connections and commits that many small tables cause.
 const MAX_PAUSE: Duration = Duration::from_secs(5);
@@ -119,16 +120,16 @@ impl Plan<'_> {
 #[derive(Debug)]
 pub struct Attempt {
     tables: BTreeSet<TableOid>,
-    /// When it was last free to work.
+    /// When the comparison was last seen running while the task was not busy.
     worked_at: Duration,
     findings: Option<Findings>,
-    /// The pipeline's count of observations at the last call.
+    /// The pipeline's count of catalog observations at the last call of `poll` or `finish`.
     observations: u64,
     awaited_observations: u32,
 }
 
 impl Attempt {
-    /// Begins to follow a comparison.
+    /// Creates the state of a comparison that starts at `now`.
     #[must_use]
     pub fn new(request: &ComparisonRequest, now: Duration) -> Self {
         let tables = request.tables.keys().copied().collect();

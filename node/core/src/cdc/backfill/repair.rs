@@ -27,9 +27,10 @@ use crate::cdc::snapshot::{MergerView, NeighbourKeys, ReaderEvent};
 use crate::cdc::table_state::TableEvent;
 use crate::cdc::verify::{ChangelogScope, TableHistory};
 
-/// The tables of one comparison, each of which can keep a temporary file open.
+/// The maximum number of tables in one comparison. Each table can keep a temporary file open.
 const MAX_TABLES: usize = 64;
-/// The rounds after which a table whose repairs do not show any effect is given up.
+/// The maximum number of rounds in one repair. The repair fails if rows may still differ after the
+/// last round.
 const MAX_ROUNDS: u32 = 4;
 /// Maximum number of rounds for a table with a changelog. Such a table can need several, because a
 /// key that changes during one round is left to the next.
@@ -38,9 +39,10 @@ const MAX_CHANGELOG_ROUNDS: u32 = 8;
 /// The running repairs of one pipeline.
 #[derive(Debug, Default)]
 pub(super) struct Repairs {
-    /// The number of rounds that each has completed, if any.
+    /// The number of completed rounds of each table's repair. A table has no entry in its first
+    /// round.
     rounds: BTreeMap<TableOid, u32>,
-    /// The repairs that this pipeline has begun by itself.
+    /// The tables whose repairs this pipeline has started without a request.
     automatic: BTreeSet<TableOid>,
 }
 
@@ -57,7 +59,7 @@ impl Repairs {
         Self::default()
     }
 
-    /// Runs one round. Returns `false` if no table needs one.
+    /// Runs one round of a repair or a check. Returns `false` if no table is due for either.
     pub(super) async fn run_round<S: Steps>(&mut self, session: &mut Session<'_, S>) -> bool {
         count_rows(session).await;
         let resumed = session.steps.running_comparison();
@@ -85,7 +87,8 @@ impl Repairs {
         for (table, outcome) in result.unwrap_or_else(failed) {
             self.handle_outcome(session, mode, table, outcome).await;
 
-            // A round reads the whole table, so the pause is at least as long.
+            // A round reads the whole table, so the pause before the table's next automatic
+            // comparison is at least as long as this round took.
             let now = session.steps.now();
             let pause = session.settings.repair_pause.max(now.saturating_sub(started));
             session.schedule.pause(table, now, pause);
@@ -320,7 +323,8 @@ fn tables_in_topic(settings: &Settings<'_>, tables: &[TableOid]) -> BTreeSet<Tab
     all.iter().filter(|table| Some(&table.topic) == topic).map(|table| table.oid).collect()
 }
 
-/// Lets this round delete the keys that no other table writes from now on.
+/// Allows this round to write deletes. The merger starts to track the keys that the topic's tables
+/// write, so that the round does not delete a key that another table writes meanwhile.
 async fn allow_deletes<S: Steps>(session: &mut Session<'_, S>, tables: &[TableOid]) {
     let keys = NeighbourKeys::of(tables_in_topic(&session.settings, tables));
     session.steps.send(ReaderEvent::Neighbours(Box::new(keys))).await;

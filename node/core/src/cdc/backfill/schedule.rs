@@ -50,7 +50,8 @@ impl Schedule {
         }
     }
 
-    /// Makes a table wait after an error, twice as long as after its previous one.
+    /// Delays the next read of a table after an error. The delay doubles with each further error,
+    /// up to `MAX_RETRY_INTERVAL`.
     pub(super) fn postpone(&mut self, table: TableOid, now: Duration) {
         let before = self.retries.get(&table).map_or(Duration::ZERO, |retry| retry.last_wait);
         let wait = (before * 2).clamp(RETRY_INTERVAL, MAX_RETRY_INTERVAL);
@@ -116,7 +117,8 @@ impl Schedule {
         ready.iter().copied().take_while(is_untried).collect()
     }
 
-    /// Returns the tables whose partial rows can be read.
+    /// Returns the tables that can be read now, and have rows that were delivered without a TOAST
+    /// value.
     pub(super) fn partial_rows(&self, tables: &TablePositions, now: Duration) -> Vec<TableOid> {
         let listed = tables.partial_rows.keys().copied();
         listed.filter(|table| self.is_readable(tables, *table, now)).collect()

@@ -31,7 +31,7 @@ pub(super) struct Session<'a, S> {
     attempt: u64,
     /// The number of chunks that the attempt has sent.
     sent: u64,
-    /// The highest fence of those chunks.
+    /// The highest fence of the chunks that the attempt has sent.
     fence: Lsn,
 }
 
@@ -57,7 +57,7 @@ impl<'a, S: Steps> Session<'a, S> {
         self.settings.rules.rule(&self.steps.table(table)?.name)
     }
 
-    /// Queues a transition of a table.
+    /// Sends the merger an event that changes a table's state.
     pub(super) async fn apply(&mut self, table: TableOid, event: TableEvent<'static>) {
         self.steps.send(ReaderEvent::Table(table, event)).await;
     }
@@ -100,7 +100,7 @@ impl<'a, S: Steps> Session<'a, S> {
         due.into_iter().filter_map(|table| self.steps.table(table)).take(limit).collect()
     }
 
-    /// Whether a table that delivers nothing until its repair can have a round now.
+    /// Whether a table whose changes are withheld is due for a repair round.
     pub(super) fn has_urgent_repair(&self) -> bool {
         let view = self.steps.view();
         view.observations > 0
@@ -111,7 +111,8 @@ impl<'a, S: Steps> Session<'a, S> {
             })
     }
 
-    /// Connects if necessary, and then estimates the pending tables.
+    /// Connects if necessary. On a new connection, estimates the row counts of the tables whose
+    /// snapshots are pending.
     pub(super) async fn connect(&mut self) -> Result<(), Fault> {
         if !self.steps.connect().await? {
             return Ok(());
@@ -247,7 +248,8 @@ impl<'a, S: Steps> Session<'a, S> {
         self.sent
     }
 
-    /// Sends the chunks of one read. They are emitted while the next are read.
+    /// Sends the chunks of one read to the merger without waiting for a reply, so that the merger
+    /// emits them during the next read.
     pub(super) async fn send_chunks(&mut self, chunks: Vec<Chunk>) {
         self.sent += chunks.len() as u64;
         self.fence = chunks.iter().map(|chunk| chunk.fence).fold(self.fence, Lsn::max);

@@ -26,7 +26,7 @@ impl Snapshots {
         table: TableOid,
     ) -> Result<(), Fault> {
         session.connect().await?;
-        // The estimates of a new connection can change the order.
+        // Start over if the row estimates of a new connection have put another table first.
         if session.ready_snapshots().first() != Some(&table) {
             return Ok(());
         }
@@ -74,7 +74,8 @@ async fn scan<S: Steps>(
             break;
         }
 
-        // Rereads alternate with the scan. Each waits for the previous one, which changes the list.
+        // Reads of the keys in `scan.reread` alternate with reads of the scan's next rows. A reread
+        // waits until the previous reread has been emitted, because that changes `scan.reread`.
         let may_reread = emitted >= sent_with_last_reread
             && (session.sent() > sent_with_last_reread || is_scanned);
         let keys: Vec<RowKey> = match tables.scans.get(&table) {

@@ -1,4 +1,5 @@
-//! The steps that a backfill can ask for. None of them decides anything.
+//! The traits through which a backfill does I/O and reads the time. Their implementations make no
+//! decisions.
 
 #![allow(async_fn_in_trait, reason = "the executor's own type shows whether its futures are Send")]
 #![allow(clippy::missing_errors_doc, reason = "a step fails with the error of its server")]
@@ -39,7 +40,7 @@ pub trait Pipeline {
 
     /// Returns a published table, unless it has been dropped.
     fn table(&self, table: TableOid) -> Option<TaskTable>;
-    /// Tells the user something.
+    /// Updates the task's status, or writes a line to its log.
     fn report(&self, update: StatusUpdate);
 
     /// Returns the time of a monotonic clock.
@@ -66,7 +67,8 @@ pub trait Source {
     ) -> Result<BTreeMap<TableOid, u64>, Fault>;
     /// Counts a table's rows, up to `limit`.
     async fn count_rows(&mut self, table: &TaskTable, limit: u64) -> Result<u64, Fault>;
-    /// Returns the open transactions that have written to `tables`, and then what a new one sees.
+    /// Returns the open transactions that have written to `tables`, and the visibility of a
+    /// transaction that starts after they were listed.
     async fn open_writers(
         &mut self,
         tables: &[TableOid],
@@ -90,18 +92,21 @@ pub trait Source {
         resume: Option<&Scan>,
         page_order: Option<PageOrder>,
     ) -> Result<(), Fault>;
-    /// Reads the scan's next rows, or else the rows that have some of the keys to `reread`.
+    /// Reads the scan's next rows if `reread` is empty. Otherwise reads the rows for some of the
+    /// keys in `reread`.
     async fn scan(&mut self, reread: &[RowKey], limits: ChunkLimits) -> Result<ScanChunks, Fault>;
 
     /// Selects the table for [`Self::look_up`] and [`Self::addresses`].
     fn start_lookups(&mut self, table: TableOid) -> Result<(), Fault>;
-    /// Reads the rows that have the first of some keys. Returns `None` if the table has been dropped.
+    /// Reads the rows for a prefix of the keys in `lookup`. Returns `None` if the table has been
+    /// dropped.
     async fn look_up(
         &mut self,
         lookup: Lookup<'_>,
         limits: ChunkLimits,
     ) -> Result<Option<LookupResult>, Fault>;
-    /// Returns where the task would write the rows of a chunk, by their indexes.
+    /// Returns the partition and record key that each row of a chunk would get, together with the
+    /// row's index.
     async fn addresses(&mut self, chunk: &Chunk) -> Result<Vec<(usize, Address)>, Fault>;
 
     /// Reads rows by the `columns` of their replica identity. Returns `None` if the table has been dropped.
@@ -114,7 +119,7 @@ pub trait Source {
     ) -> Result<Option<Chunk>, Fault>;
 }
 
-/// Comparisons of tables with their topic. One can outlive the pipeline that started it.
+/// Compares tables with their topic. A comparison can outlive the pipeline that started it.
 pub trait Comparisons {
     /// Holds the keys that differ.
     type Keys: KeyStore;
@@ -177,7 +182,7 @@ pub struct Writer {
     pub table: TableOid,
     /// The ID of the transaction or of one of its subtransactions.
     pub xid: Xid,
-    /// Describes its session.
+    /// A description of the session that runs the transaction.
     pub holder: String,
 }
 

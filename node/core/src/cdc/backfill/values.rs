@@ -10,7 +10,8 @@ use super::{POLL_INTERVAL, StatusUpdate, Steps};
 use crate::cdc::snapshot::{ChunkKind, ReaderEvent};
 use crate::cdc::table_state::TableEvent;
 
-/// Gives each table one attempt. Returns `false` if none needs one.
+/// Makes one attempt per table to read and deliver the rows whose last record lacks a TOAST value.
+/// Returns `false` if no table is due.
 pub(super) async fn complete_rows<S: Steps>(session: &mut Session<'_, S>) -> bool {
     let tables = session.schedule.partial_rows(&session.tables(), session.steps.now());
     if tables.is_empty() {
@@ -34,7 +35,8 @@ pub(super) async fn complete_rows<S: Steps>(session: &mut Session<'_, S>) -> boo
     true
 }
 
-/// Sends the rows that are partial now, until the attempt ends.
+/// Reads the table's rows whose last record lacks a TOAST value, and sends them to the merger.
+/// Stops early if the attempt ends.
 async fn send_rows<S: Steps>(session: &mut Session<'_, S>, table: TableOid) -> Result<(), Fault> {
     session.connect().await?;
     session.begin_attempt(&[table]).await;

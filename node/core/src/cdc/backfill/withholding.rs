@@ -6,8 +6,9 @@ use tidewire_shared::{TableOid, TablePositions};
 
 use crate::cdc::table_state::TableEvent;
 
-/// Returns the transitions that are due at `now_ms`. The start of the wait is stored, so that a restart does not
-/// extend it.
+/// Returns the events that are due at `now_ms` for tables with withheld changes. One event stores
+/// the start of the wait, so that a restart does not extend the wait. The other ends the
+/// withholding after `limit`.
 #[must_use]
 pub fn withholding_events(
     tables: &TablePositions,

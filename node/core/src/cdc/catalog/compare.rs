@@ -115,7 +115,8 @@ impl ObservedTable {
             return Some("was altered or truncated before the task had first read its definition");
         }
         let before = &entry.definition.as_ref()?.files;
-        // The first file of a relation has its OID.
+        // A relation's first `relfilenode` equals its OID, so the OID stands in for the earlier
+        // file of a relation that `entry` does not know.
         let has_new_file = |(relation, file): (&TableOid, &u32)| {
             before.get(relation).unwrap_or(&relation.0) != file
                 && !self.storage.compressed.contains(relation)
@@ -223,7 +224,8 @@ impl ObservedTable {
 fn has_other_type(old: &ColumnDefinition, new: &ColumnDefinition) -> bool {
     let types =
         [old, new].map(|column| column.base.as_ref().map_or(column.type_oid, |base| base.oid));
-    // The modifier of a time selects its unit. That of a numeric has the scale in its lower half.
+    // Compare the part of the type modifier that affects the encoding. The modifier of a time type
+    // selects the unit. The modifier of a numeric has the scale in its lower 16 bits.
     let encoding = |modifier: i32| if types[1] == NUMERIC { modifier & 0xFFFF } else { modifier };
     let modifiers = old.type_modifier.map(encoding).zip(new.type_modifier.map(encoding));
     (types[0] != types[1] || modifiers.is_some_and(|(old, new)| old != new))

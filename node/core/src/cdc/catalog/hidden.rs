@@ -83,7 +83,8 @@ impl<'a> HiddenColumns<'a> {
     }
 }
 
-/// Whether the document still hides the names of a stored column.
+/// Whether the document still hides a column under the table name and column name that the catalog
+/// has stored for it.
 pub(super) fn is_hidden(column: &HiddenColumn, rule: &TableRule) -> bool {
     let (schema, table) = column.table.split_once('.').unwrap_or(("", &column.table));
     rule.hides_in(&TableName { schema: schema.to_owned(), table: table.to_owned() }, &column.name)
@@ -105,8 +106,9 @@ fn had_partition(entry: &CatalogEntry, partition: TableOid) -> bool {
         || entry.former_partitions.contains(&partition)
 }
 
-/// Returns the columns of an entry that the document hides under their stored names. The definition
-/// counts too, because the document may have changed since, and release 0.3.0 stored nothing else.
+/// Returns the columns of an entry that the document hides under their stored names. Searches
+/// `entry.definition` as well as `entry.hidden`, because the document may have changed since the
+/// entry was written, and release 0.3.0 stored only the definition.
 pub(crate) fn still_hidden(entry: &CatalogEntry, rule: &TableRule) -> Vec<HiddenColumn> {
     let defined = entry.definition.iter().flat_map(|table| {
         table.columns.iter().map(|column| HiddenColumn {
@@ -154,7 +156,8 @@ fn renamed_in(
     let mut renamed = Vec::new();
     for hidden in still_hidden(sibling, rule) {
         let Some(known) = defined.iter().find(|it| it.number == hidden.number) else { continue };
-        // The sibling's definition may precede the rename.
+        // The sibling's stored definition may be older than the rename. If the partition lacks the
+        // stored name, every column that the definition lacks is a candidate.
         let is_gone = columns.iter().all(|it| it.name != known.name);
         let candidates = columns.iter().filter(|column| {
             if is_gone {

@@ -33,7 +33,8 @@ pub struct SchemaChange {
 }
 
 impl SchemaChange {
-    /// `lsn` is the commit LSN of the first row with the layout `after`, which goes to `topic`.
+    /// Creates the record that announces the layout `after` of a table in `topic`. `lsn` is the
+    /// commit LSN of the first row with that layout.
     pub(crate) fn new(
         topic: &str,
         before: Option<&RecordLayout>,

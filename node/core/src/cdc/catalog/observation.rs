@@ -28,7 +28,7 @@ pub struct Observation {
     pub gone: Vec<TableOid>,
     /// The tables whose topics have lost records.
     pub lost_records: Vec<TableOid>,
-    /// The tables that have dead letters, each with the reason for its first if that is known.
+    /// The tables that have dead letters, each with the reason for its first dead letter, if known.
     pub rejected: BTreeMap<TableOid, Option<String>>,
 }
 
@@ -58,7 +58,8 @@ pub struct ObservedTable {
 }
 
 impl ObservedTable {
-    /// `money_scale` is the number of decimal places that `money` has in the database.
+    /// Creates the observation of one table. `money_scale` is the number of decimal places that
+    /// `money` has in the database.
     #[must_use]
     pub fn new(
         table: TableFacts,
@@ -66,7 +67,8 @@ impl ObservedTable {
         rule: Arc<TableRule>,
         money_scale: u32,
     ) -> Self {
-        // No row is delivered while an expression fails for one of its columns.
+        // A column counts as not delivered if a regular expression of the rule cannot be evaluated
+        // for its name, because the table then delivers no rows.
         let is_delivered = |column: &ColumnFacts| {
             !column.generated && rule.includes_column(&column.name) == Ok(true)
         };
@@ -97,7 +99,8 @@ impl ObservedTable {
                 money_scale: has_money.then_some(money_scale),
             },
             defaulted_columns: defaulted.map(|column| column.name.clone()).collect(),
-            // A stored key precedes every change that is still to be decoded.
+            // Clear `created_by`, because a key in the task's catalog is older than every change
+            // that is still to be decoded.
             keys: table
                 .unique_keys
                 .into_iter()

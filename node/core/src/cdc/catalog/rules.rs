@@ -13,7 +13,8 @@ use crate::cdc::relation::Purpose;
 use crate::cdc::table_rules::TableRule;
 use crate::cdc::table_state::{TableEvent, TableStates};
 
-/// Stores a table's present `rule`, and warns if its records were written under one with another effect.
+/// Stores the digest of a table's present `rule`. Gives the table a warning if its records were
+/// written under a rule that produces other rows or values.
 pub fn compare_rule(table: TableOid, rule: &TableRule, tables: &mut TableStates) {
     let Some(entry) = tables.catalog.get(&table).cloned() else { return };
     let now = digest(rule);
@@ -66,7 +67,7 @@ fn value_change(entry: &CatalogEntry, rule: &TableRule, now: RuleDigest) -> Opti
     }
 
     let columns = entry.definition.as_ref().map_or(&[][..], |definition| &definition.columns);
-    // The next observation reports a column that is newly selected.
+    // Ignore newly selected columns, which the next observation of the catalog reports.
     let delivered = || columns.iter().filter(|column| column.is_delivered);
     let has_changed =
         |column: &&ColumnDefinition| column.treatment != Some(treatment(rule, &column.name));
@@ -103,7 +104,8 @@ pub(super) fn treatment(rule: &TableRule, column: &str) -> u32 {
     match (rule.includes_column(column), rule.mask(column), rule.rename.columns.get(column)) {
         (Ok(true), Ok(None), None) => 0,
         (Ok(true), Ok(mask), name) => hash(&json!([mask.map(effect), name])),
-        // No row is delivered while an expression fails for one of its columns.
+        // A column also counts as excluded if a regular expression of the rule cannot be evaluated
+        // for its name, because the table then delivers no rows.
         _ => hash(&json!("excluded")),
     }
 }

@@ -27,8 +27,8 @@ pub(crate) struct CatalogTracker {
     applied: u64,
     /// The tables whose dead letters have a warning that no batch carries yet.
     warned_tables: Vec<TableOid>,
-    /// The transaction with which the stream last changed each entry. An observation that does not
-    /// see it would undo that change.
+    /// The transaction with which the stream last changed each catalog entry. An observation that
+    /// does not see that transaction skips the entry, because it would undo the change.
     changed_by: HashMap<TableOid, Xid>,
 }
 
@@ -84,7 +84,8 @@ impl CatalogTracker {
             }
 
             let mut drift = observed.drift(entry, money_scale);
-            // A snapshot that has delivered nothing yet reads the new file.
+            // A rewrite needs no warning if the table's snapshot has delivered nothing yet, because
+            // the snapshot reads the rewritten table.
             drift.retain(|it| !(tables.is_unread(table) && it.cause == DriftCause::Rewritten));
             found.extend(drift.into_iter().map(|drift| (table, drift)));
 
@@ -209,7 +210,8 @@ fn has_replaced_unobserved_column(entry: &CatalogEntry, layout: &RecordLayout) -
     let Some((before, definition)) = entry.layout.as_ref().zip(entry.definition.as_ref()) else {
         return false;
     };
-    // The definition does not show whether records have the row ID.
+    // Ignore PolarDB's row ID, because the definition does not show whether records have that
+    // column.
     let defined =
         definition.columns.iter().filter(|it| it.is_delivered && it.name != POLARDB_ROWID);
     let mut unobserved =

@@ -1,4 +1,5 @@
-//! The settings of a consumer's Kafka client. Credentials are placeholders: those of the task can write.
+//! The settings of a consumer's Kafka client. The user must fill in the credentials, because the
+//! task's own credentials allow writing.
 
 use tidewire_shared::spec::{KafkaTarget, Sasl, SaslMechanism, SecurityProtocol};
 

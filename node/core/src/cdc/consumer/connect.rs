@@ -34,7 +34,8 @@ pub(super) fn definition(table: &TableTopic<'_>) -> String {
     text
 }
 
-/// Returns a converter's properties, each with the end of its name.
+/// Returns a converter's properties. Each name is the suffix that follows `key.converter` or
+/// `value.converter`.
 fn converter(encoding: Encoding, registry: Option<&SchemaRegistry>) -> Vec<(&'static str, &str)> {
     match encoding {
         Encoding::Json => vec![("", JSON_CONVERTER), (".schemas.enable", "false")],

@@ -8,7 +8,8 @@ use super::rows::{Rows, list, micros, null_outside_range};
 use crate::cdc::encode::fields::FieldType;
 
 pub(super) fn definition(rows: &Rows<'_>) -> Result<String, Fault> {
-    // Spark substitutes variables before it parses a statement.
+    // Refuse `${` even in a quoted name, because Spark substitutes variables before it parses a
+    // statement.
     rows.check_names("`${`", |name| name.contains("${"))?;
 
     let mut options = vec![format!("'subscribe' = {}", literal(rows.table.topic))];

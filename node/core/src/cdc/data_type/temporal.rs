@@ -169,7 +169,7 @@ pub(crate) fn interval(text: &[u8]) -> Option<Interval> {
                 return None;
             }
             let rest = time.micros();
-            // The hours lose their sign if they are zero.
+            // Take the sign from the text, because `-00` hours parse as 0.
             let rest = if hours.starts_with('-') { -rest } else { rest };
             micros = hours.parse::<i64>().ok()?.checked_mul(3_600_000_000)?.checked_add(rest)?;
             continue;

@@ -69,7 +69,7 @@ impl Charset {
 
     /// Rewrites a Relation, Type or Origin message with its names in UTF-8. Returns `None` for
     /// other messages and malformed ones. A name that cannot be converted is escaped, so that a
-    /// table outside the task does not stop it.
+    /// table outside the task does not stop the task.
     pub(super) fn convert_names(&self, payload: &[u8]) -> Option<Vec<u8>> {
         // The number of other bytes before each name. The last number repeats for further names.
         let gaps: &[usize] = match payload.first()? {

@@ -80,7 +80,7 @@ const MAX_TABLES_AHEAD: usize = 500;
 #[derive(Debug)]
 pub struct Decoder {
     options: Options,
-    /// The size at which a batch is full. At most that of the options.
+    /// The size at which a batch is full. It never exceeds `options.batch_bytes`.
     batch_bytes: usize,
     relations: Relations,
     chunks: DescribedChunks,
@@ -121,7 +121,8 @@ struct OpenTransaction {
     transaction: Transaction,
     /// Row messages so far.
     sequence: u64,
-    /// The deletes that its truncates have become so far. They have sequence numbers, but no messages.
+    /// The number of deletes generated for this transaction's truncates so far. These deletes have
+    /// sequence numbers, but no row messages.
     truncate_deletes: u64,
     /// The LSN of the latest message.
     lsn: Lsn,
@@ -429,7 +430,8 @@ impl Decoder {
             }
             Message::Origin { lsn, name } => {
                 if let Some(OpenTransaction { transaction, .. }) = &mut self.open {
-                    // The server sends the Begin message before it without an LSN.
+                    // A Begin message that precedes an Origin message has no LSN, so use the LSN of
+                    // the Origin message.
                     transaction.begin_lsn = transaction.begin_lsn.max(start);
                     transaction.origin = Some(Arc::new(Origin { name: name.to_owned(), lsn }));
                 }

@@ -3,7 +3,7 @@
 use tidewire_shared::spec::TableName;
 use tidewire_shared::{Fault, FaultKind, Lsn, Remedy};
 
-/// Applies a document that names columns which no longer exist.
+/// The command that applies a document which names columns that no longer exist.
 pub(super) const APPLY_WITH_OLD_COLUMNS: &str =
     "tidewire task apply -f FILE --override column_types";
 

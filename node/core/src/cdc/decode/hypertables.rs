@@ -24,8 +24,9 @@ impl DescribedChunks {
     ) -> Option<RelationMessage<'a>> {
         let Hypertable { oid, name, .. } = hypertables.iter().find(|it| has_chunk(it, message))?;
 
-        // The rows of a chunk must never be read with the columns of another. After DDL, the server
-        // describes each again.
+        // If the columns have changed, forget the hypertable's other chunks, so that no chunk's
+        // rows are read with another chunk's columns. After DDL, the server sends a new Relation
+        // message for each chunk.
         let columns: Vec<_> = message.columns.iter().map(|it| it.name.to_owned()).collect();
         if self.columns.get(oid) != Some(&columns) {
             self.hypertables.retain(|_, hypertable| hypertable != oid);

@@ -32,11 +32,11 @@ use crate::cdc::snapshot::{Chunk, ChunkKind, RowImages, SentColumns};
 use crate::cdc::table_rules::TableRule;
 use crate::delivery::memory::MemoryShare;
 
-/// The size of the pushed frames beyond which no more are wanted.
+/// The size of the queued frames at which `wants_batch` returns `false`.
 const MAX_QUEUE_BYTES: u64 = 1 << 20;
 /// The most writes and commits that are remembered, at about 40 bytes each. Reading ahead stops at this limit.
 const MAX_HISTORY_ENTRIES: usize = 400_000;
-/// The size at which output ends.
+/// The size at which `pop` stops adding frames to its result.
 const OUTPUT_BYTES: usize = 1 << 20;
 /// The most changes that one request serves, and the intended size of their values.
 const MAX_REQUEST_CHANGES: usize = 1_000;
@@ -84,14 +84,15 @@ enum Segment {
 pub struct ValueRequest {
     /// The table's OID.
     pub table: TableOid,
-    /// The keys whose values are not cached. The lookup is needed even without any, for its snapshot.
+    /// The keys whose values are not cached. The lookup must run even if this list is empty,
+    /// because a cached value is used only if the lookup's snapshot sees the change's transaction.
     pub keys: Vec<RowKey>,
     /// The columns whose values are needed.
     pub columns: BTreeSet<String>,
     /// The intended size of the response.
     pub bytes: usize,
     layout: Arc<Layout>,
-    /// The last change that the request is for.
+    /// The stream offset of the last change that the request is for.
     last_offset: u64,
 }
 
@@ -137,8 +138,8 @@ impl Lookahead {
         }
     }
 
-    /// Takes note of a batch of complete frames that has just arrived. Returns whether it has more than
-    /// keepalives.
+    /// Adds a batch of complete frames that has just arrived to the history. Returns whether the
+    /// batch has any frame other than a keepalive.
     pub fn observe(&mut self, batch: &[u8]) -> bool {
         let mut has_messages = false;
         let open = self.history.open;
@@ -172,7 +173,8 @@ impl Lookahead {
         self.pushed_bytes - self.popped_bytes < MAX_QUEUE_BYTES
     }
 
-    /// Appends the oldest batch that has only been observed.
+    /// Queues a batch for delivery. It must be the oldest batch that has been observed and not
+    /// pushed.
     pub fn push(&mut self, batch: &Bytes) {
         let mut queued = 0;
         if let Some(ObservedBatch { mut open, has_partial_changes: true }) =
@@ -199,7 +201,8 @@ impl Lookahead {
         self.pushed_bytes += batch.len() as u64;
     }
 
-    /// Returns the frame's change, without the frame, if it is partial. Follows the `open` transaction.
+    /// Returns the change in `frame` if it lacks TOAST values. The caller fills in the change's
+    /// `frame` field. For a Begin message, sets `open` to the transaction's ID.
     fn partial_change(
         &self,
         frame: Frame<'_>,
@@ -323,8 +326,9 @@ impl Lookahead {
         self.history.cache.remove_table(table);
     }
 
-    /// Settles the changes of `request` as far as its `response` and the stream so far allow. No DDL may
-    /// have changed the table's values since those changes, or since [`Self::forget_values`].
+    /// Decides for each change of `request` whether it gets its missing values, from `response` and
+    /// the stream so far. Returns why some changes must still wait. The caller must ensure that no
+    /// DDL has changed the table's values since those changes, or since [`Self::forget_values`].
     pub fn supply(&mut self, request: &ValueRequest, response: &Chunk) -> Option<Shortfall> {
         let sent = SentColumns::of(&response.shape, request.layout.hash);
         let (Some(sent), ChunkKind::Lookup(answered)) = (sent, &response.kind) else {
@@ -347,7 +351,8 @@ impl Lookahead {
         shortfall
     }
 
-    /// Lets the pushed changes pass without their values, because the end of their transaction is out of reach.
+    /// Releases all queued changes that still wait, without their missing values. Used when the
+    /// stream cannot be read ahead to the end of their transaction.
     pub fn give_up_transaction(&mut self) {
         for change in partial_changes(&mut self.queue).filter(|it| it.outcome.is_pending()) {
             change.outcome = Outcome::Unknown;

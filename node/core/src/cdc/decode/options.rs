@@ -21,7 +21,8 @@ pub struct Options {
     /// Table names at the start of the stream, by OID. A renamed table keeps this name until the
     /// task handles the rename.
     pub names: HashMap<TableOid, TableName>,
-    /// The tables whose chunks are delivered under their names.
+    /// The TimescaleDB hypertables. The changes of a chunk are delivered under its hypertable's
+    /// name.
     pub hypertables: Vec<Hypertable>,
     /// Unique keys at the start of the stream, by table OID, for tables that are dropped before
     /// their rows are decoded.
@@ -43,8 +44,8 @@ pub struct Options {
     pub announces_schemas: bool,
     /// The logical decoding messages to deliver, and the index of their topic.
     pub messages: Option<(MessageRecords, u16)>,
-    /// Whether the encoder counts the changes of a transaction. It then also gets those in `resume`, and
-    /// each commit.
+    /// Whether the encoder counts the changes of a transaction. Batches then also include the
+    /// changes that `resume` marks as durable, and the end LSN of each commit.
     pub counts_changes: bool,
     /// The end of the last commit before `start`, if it is known.
     pub previous_commit: Option<Lsn>,
@@ -54,7 +55,7 @@ pub struct Options {
     pub start: Lsn,
     /// The durable part of the first transaction, if its delivery was interrupted.
     pub resume: Option<InTransaction>,
-    /// The state of the tables and their snapshots at that position.
+    /// The state of the tables and their snapshots at `start`.
     pub table_positions: Arc<TablePositions>,
     /// Keeps each transaction of up to 1,000 row messages in a single batch, so that its size is
     /// known. A transaction that spans batches is the last one in its final batch.

@@ -44,7 +44,7 @@ pub(super) enum RelationEntry {
 #[derive(Debug)]
 pub(super) struct SkippedTable {
     pub(super) name: TableName,
-    /// Why, as a fragment that follows the name.
+    /// Why the changes are left out, as a sentence fragment that follows the table's name.
     pub(super) message: String,
     /// Whether the table has a topic, which now misses those changes.
     pub(super) has_topic: bool,

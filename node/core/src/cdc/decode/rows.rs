@@ -179,7 +179,7 @@ pub(super) fn has_default_identity(
             let not_null = column.in_identity || column.detail.not_null;
             matches!(rows.column(), Ok(TupleColumn::Null)) && not_null
         }),
-        // Copying the row reports this error.
+        // Ignore a malformed header here, because copying the row reports the error.
         Err(_) => false,
     }
 }

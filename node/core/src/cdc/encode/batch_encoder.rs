@@ -1,4 +1,5 @@
-//! Walks a batch in one format: its changes, the markers around them, and what was already delivered.
+//! Encodes a batch in one format. Adds heartbeats and transaction boundaries, and leaves out the
+//! records that were already delivered.
 
 mod pool;
 
@@ -59,7 +60,7 @@ pub(super) struct BatchEncoder<F: RecordFormat> {
     helpers: Vec<pool::Helper<F>>,
 }
 
-/// What a batch changes only if all of it can be encoded.
+/// The encoder's state between batches. It is rolled back if a batch cannot be encoded.
 #[derive(Clone, Debug, Default)]
 struct State {
     next_ordinal: u64,
@@ -345,7 +346,8 @@ impl<F: RecordFormat> BatchEncoder<F> {
     ) -> Result<(), EncodeError> {
         let Some(topic) = self.transaction_topic else { return Ok(()) };
         self.marker(&Marker::Boundary { transaction, lsn, counts }, topic, out)?;
-        // The end of a transaction has the LSN after its commit.
+        // Limit the LSN to `final_lsn`, because the record that ends a transaction has the LSN
+        // after the commit record.
         if !self.delivered.reaches(lsn.min(transaction.final_lsn)) {
             return Ok(());
         }

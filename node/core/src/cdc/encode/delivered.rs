@@ -16,7 +16,7 @@ use crate::cdc::change::Transaction;
 /// A topic's index and a partition, or `None` for all partitions.
 type Scope = Option<(u16, i32)>;
 
-/// What the filter has been offered so far.
+/// The filter's progress through the changes and records that it has examined.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Seen {
     /// The number of changes or records at the LSN of each bound.
@@ -29,7 +29,7 @@ pub(super) struct Seen {
 pub(super) struct Written<'a> {
     pub(super) at: (&'a Transaction, Lsn),
     pub(super) subject: Subject,
-    /// The index of the first one.
+    /// The index of the first of these records in the batch.
     pub(super) first: usize,
     /// Whether all of them are already known to be delivered.
     pub(super) is_delivered: bool,

@@ -41,7 +41,8 @@ pub struct EncodeConfig {
     pub context: EncodeContext,
 }
 
-/// The surroundings of an [`Encoder`].
+/// The topics, earlier deliveries and run-time settings that an [`Encoder`] needs for some formats
+/// and options.
 #[derive(Clone, Debug, Default)]
 pub struct EncodeContext {
     /// The task's tables and topics. The encoder uses them to route records that do not go to a
@@ -63,12 +64,12 @@ pub struct EncodeContext {
     pub helper_threads: usize,
 }
 
-/// The records that a topic would reject.
+/// The limits that a topic imposes on its records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TopicLimits {
     /// The topic's limit on the size of a record, if it is below the task's limit.
     pub record_bytes: Option<usize>,
-    /// Whether it is compacted.
+    /// Whether the topic is compacted, and therefore requires a key in each record.
     pub needs_key: bool,
 }
 

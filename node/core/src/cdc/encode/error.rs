@@ -21,7 +21,7 @@ pub struct EncodeError {
     pub message: String,
     /// How to fix the error.
     pub remedy: &'static str,
-    /// Set if the batch can be encoded once the caller has supplied this.
+    /// What the caller must supply before it encodes the batch again, if that resolves the error.
     pub need: Option<Box<Need>>,
 }
 
@@ -35,7 +35,8 @@ pub enum Need {
 }
 
 impl EncodeError {
-    /// Adds the table and the change to the rejection of a schema that they need.
+    /// Adds this change's table and position to `fault`, if `fault` is the rejection of a schema
+    /// that the change needs.
     #[must_use]
     pub fn explain(&self, fault: Fault) -> Fault {
         if fault.kind != FaultKind::Encode || self.table.table.is_empty() {

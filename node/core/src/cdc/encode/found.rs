@@ -55,7 +55,7 @@ pub(super) struct FoundInTopic {
     earlier: Writes,
 }
 
-/// What one pipeline has done in a topic.
+/// The records that one pipeline has written or matched in a topic.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Progress {
     writes: Writes,

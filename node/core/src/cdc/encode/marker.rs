@@ -18,7 +18,8 @@ pub(crate) enum Marker<'a> {
 }
 
 impl Marker<'_> {
-    /// Returns an identity that orders the markers of one topic. `position` is that of the stream.
+    /// Returns an identity that orders the markers of one topic. `position` is the stream's
+    /// position.
     pub(super) fn identity(&self, position: Lsn) -> Identity {
         match self {
             Self::Heartbeat => Identity { commit_lsn: position, sequence: 0, xid: Xid::INVALID },

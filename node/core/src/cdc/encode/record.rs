@@ -26,9 +26,9 @@ pub struct EncodedBatch {
     pub records: Vec<Record>,
     /// The shard's position once all records are durable.
     pub end: BatchEnd,
-    /// The state of the tables at that position, if the batch changed it.
+    /// The state of the tables at `end`, if the batch changed that state.
     pub tables: Option<Arc<TablePositions>>,
-    /// The announcements of the layouts that this batch is the first to use.
+    /// The `schemaChanges` records for the table layouts that this batch is the first to use.
     pub schema_changes: Vec<SchemaChange>,
     /// Ordinal of the next record of the task.
     pub next_ordinal: u64,
@@ -37,11 +37,12 @@ pub struct EncodedBatch {
     /// Counters for this batch. An operation counts once per row message and table, even if it
     /// produces several records.
     pub counters: Counters,
-    /// The changes of each run of rows of one table, with its OID.
+    /// The table OID and the change counts for each run of consecutive changes of one table.
     pub activity: Vec<(TableOid, TableActivity)>,
     /// The error that caused the batch's first dead letter, if any.
     pub first_rejection: Option<Box<EncodeError>>,
-    /// The tables that have a dead letter in this batch, each with the reason for its first.
+    /// The tables that have a dead letter in this batch, each with the reason for its first dead
+    /// letter.
     pub rejected_tables: BTreeMap<TableOid, String>,
     /// The tables that `tables` warns about for their dead letters in earlier batches.
     pub warned_tables: Vec<TableOid>,
@@ -72,7 +73,7 @@ pub struct Record {
     pub dead_letter: bool,
     /// Whether this is a tombstone, whose value is null instead of empty.
     pub tombstone: bool,
-    /// Selects its [`EncodedBatch::headers`].
+    /// The index range of this record's headers in [`EncodedBatch::headers`].
     pub(crate) headers: Range<usize>,
 }
 
@@ -102,7 +103,7 @@ impl Headers {
         self.push_entry(name, Some(start));
     }
 
-    /// Adds a header whose value `write` appends. It returns `false` for null.
+    /// Adds a header whose value `write` appends. `write` returns `false` for a null value.
     pub(crate) fn push_with<E>(
         &mut self,
         name: &str,

@@ -21,9 +21,10 @@ pub(crate) enum Rejection {
         size: usize,
         limit: usize,
     },
-    /// A value was left out when the row was received. `None` if the row filter reads it.
+    /// An oversized value was left out when the row was received. Holds the column's index, or
+    /// `None` if the row filter reads the value.
     Oversized(Option<usize>),
-    /// The topic is compacted.
+    /// The record has no key, but its topic is compacted.
     NoKey,
     /// A NOT NULL column has the described value, which its schema cannot hold.
     Unrepresentable(usize, &'static str),

@@ -52,13 +52,14 @@ pub(super) struct RecordWriter<F> {
     pub(super) dead_letters: Option<DeadLetterWriter>,
     /// The records of the open transaction, if the task writes transaction boundaries.
     pub(super) counts: Option<EventCounts>,
-    /// Whether they include logical decoding messages, as from Debezium 3.
+    /// Whether `counts` includes logical decoding messages, as Debezium does from release 3 on.
     pub(super) counts_messages: bool,
     /// Whether a truncate is one record and heartbeats are in partition 0, as Debezium writes them.
     pub(super) reproduces_debezium: bool,
 }
 
-/// The place of a record whose key is already in the batch.
+/// The partition of a record, and the byte range of its key, which is already in the batch's
+/// buffer.
 #[derive(Clone)]
 struct Keyed {
     partition: i32,
@@ -165,7 +166,8 @@ impl<F: RecordFormat> RecordWriter<F> {
         )?;
         let insert = Change { sequence: out.next_ordinal, ..insert };
         let inserted = self.insert_after_delete(plan, &Row { change: &insert, ..*row }, out);
-        // A row that becomes a dead letter keeps its earlier record.
+        // If the insert is rejected, remove the delete too, so that a row that becomes a dead
+        // letter keeps its earlier record.
         inserted.inspect_err(|_| out.remove_from(first, |_| true))
     }
 

@@ -50,7 +50,7 @@ fn digest(text: &str) -> u64 {
     Sha256::digest(text).iter().take(8).fold(0, |sum, byte| sum << 8 | u64::from(*byte))
 }
 
-/// What a document selects a topic by.
+/// What determines a table's topic in an entry of `objects`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Selector {
     /// The entry has one topic for all its tables.
@@ -154,7 +154,8 @@ impl Candidate {
         destination(&self.plain, &self.table)
     }
 
-    /// Whether the plain topic does not tell the table's name.
+    /// Whether the plain topic differs from its unaltered name, so that a table with another name
+    /// could map to the same topic.
     fn is_ambiguous(&self) -> bool {
         self.claim.origin != digest(&self.plain)
     }
@@ -174,7 +175,7 @@ impl Candidate {
 pub struct TopicNames {
     /// The topics that the task has used or assigned, by [`metric_name`].
     taken: BTreeMap<String, BTreeSet<String>>,
-    /// The topics for other records than those of tables.
+    /// The task's topics that hold other records than the changes of tables.
     auxiliary: BTreeSet<String>,
     /// The origin of each taken topic, unless it is the digest of the topic's own name.
     origins: BTreeMap<String, u64>,
@@ -199,7 +200,8 @@ impl TopicNames {
         let mut names = Self::reported(pinned);
         names.auxiliary = task.auxiliary_topics().map(str::to_owned).collect();
         task.auxiliary_topics().for_each(|topic| names.take(topic));
-        // Debezium and release 0.1.0 have delivered tables without leaving a list of them.
+        // Add no suffixes after Debezium or release 0.1.0, because neither has left a list of the
+        // tables that it delivered.
         names.keeps_topics = match position {
             Some(position) => position.tables.is_none(),
             None => task.format.debezium.debezium_version.is_some(),
@@ -218,7 +220,8 @@ impl TopicNames {
         names
     }
 
-    /// Repeats the decisions of a running task, which has reported these topics for its tables.
+    /// Creates a state that reproduces the topic assignments of a running task, which has reported
+    /// `topics` for its tables.
     #[must_use]
     pub fn reported<'a>(topics: impl IntoIterator<Item = &'a String>) -> Self {
         let mut names = Self { keeps_topics: true, ..Self::default() };
@@ -232,7 +235,7 @@ impl TopicNames {
         &self.origins
     }
 
-    /// Replaces the plain topics of those `tables` that cannot have them.
+    /// Gives a suffixed topic to each of `tables` that cannot have its plain topic.
     pub fn assign(
         &mut self,
         rules: &[ObjectRule],
@@ -307,7 +310,8 @@ impl TopicNames {
         }
     }
 
-    /// Whether the plain topic is for other records, or cannot exist beside a topic that is.
+    /// Whether the candidate's plain topic is reserved for other records, or has the same metric
+    /// name as such a topic, so that both cannot exist.
     fn is_contested(&self, candidate: &Candidate) -> bool {
         let Candidate { table, plain, claim } = candidate;
         let was_own = |topic: &String| {

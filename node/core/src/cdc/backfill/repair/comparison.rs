@@ -1,4 +1,5 @@
-//! What a repair asks of a comparison, and what follows from the result before anything is written.
+//! The request and the result of a repair's comparison, and the checks of that result before the
+//! repair writes any record.
 
 use std::collections::BTreeMap;
 
@@ -12,11 +13,12 @@ use crate::cdc::verify::{Continuity, TableHistory};
 /// What a comparison is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
-    /// A report.
+    /// Reporting the differences.
     Verify,
-    /// The keys that a repair writes.
+    /// Finding the keys that a repair must write.
     Repair,
-    /// Whether a repair would change a small table, either to clear its warnings or on a schedule.
+    /// Finding out whether a repair would change a small table, either to clear its warnings or on
+    /// a schedule.
     Check,
 }
 
@@ -27,7 +29,7 @@ pub struct ComparisonRequest {
     pub mode: Mode,
     /// The tables whose differences are wanted.
     pub tables: BTreeMap<TableOid, ComparedTable>,
-    /// Further tables of that topic, whose records may not show which keys they have.
+    /// Other tables of the same topic that may have rows which the topic lacks.
     pub doubtful_tables: Vec<TableOid>,
     /// The records before these offsets need not be read.
     pub first_offsets: PartitionOffsets,
@@ -42,7 +44,7 @@ pub struct ComparedTable {
     pub history: TableHistory,
 }
 
-/// The result for each table. A permanent error ends its repair.
+/// The result of a comparison for each table. A permanent error ends that table's repair.
 pub type Outcomes<K> = Vec<(TableOid, Result<Differences<K>, Fault>)>;
 
 /// The keys under which a topic differs from one table.
@@ -58,11 +60,11 @@ pub struct Differences<K> {
     pub extra: u64,
     /// The number of rows that only the table has.
     pub missing: u64,
-    /// The number of keys that both have.
+    /// The number of keys that both the table and the topic have.
     pub shared: u64,
     /// Whether missing and extra rows were left out.
     pub only_values: bool,
-    /// Whether these are all differences, because no truncate interfered.
+    /// Whether `keys` covers all differences. `false` if a truncate interfered with the comparison.
     pub is_complete: bool,
     /// Whether retention may have removed the records of extra rows.
     pub has_expired_records: bool,

@@ -42,7 +42,7 @@ pub trait KeyStore {
 pub struct Lookup<'a> {
     /// The columns of the record key, followed by any others that a delete needs.
     pub columns: &'a [String],
-    /// The keys. Only some of the first may be read.
+    /// The keys. One lookup may read only a prefix of this list.
     pub keys: &'a [LookupKey],
 }
 
@@ -53,7 +53,7 @@ pub struct LookupKey {
     pub values: Vec<Option<String>>,
     /// The topic's row, if the repair needs it.
     pub delivered: Option<DeliveredRow>,
-    /// Whether the table did not have that row.
+    /// Whether the comparison found this key only in the topic.
     pub is_extra: bool,
 }
 
@@ -117,7 +117,8 @@ impl LookupKey {
     }
 }
 
-/// Whether a delivered value is certainly not one of the column's type. The server judges the other types.
+/// Whether a delivered value is certainly invalid for the column's type. Only integers and UUIDs
+/// are checked here. PostgreSQL validates the values of other types.
 fn cannot_hold(column: &RelationColumn, text: &str) -> bool {
     match column.logical_type() {
         LogicalType::Int2 => text.parse::<i16>().is_err(),

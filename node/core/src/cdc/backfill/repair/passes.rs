@@ -24,7 +24,7 @@ const WRITER_PATIENCE: Duration = Duration::from_secs(20);
 pub(super) enum RoundResult {
     /// Every difference is corrected.
     Corrected,
-    /// Only another comparison can tell.
+    /// Differences may remain. Only another comparison can show whether the topic matches.
     Uncertain,
 }
 
@@ -91,10 +91,12 @@ impl<'s, 'a, S: Steps> Passes<'s, 'a, S> {
         }
     }
 
-    /// Returns whether every difference that can have a record has one.
+    /// Runs the passes in order. Returns whether a record was written for every difference that can
+    /// be repaired.
     async fn write_all(&mut self) -> Result<bool, Fault> {
         match self.write(Pass::Extra).await {
-            // The columns may no longer accept the values of an extra key.
+            // Remember a permanent error and continue with the other passes. The cause may be that
+            // the columns no longer accept the values of an extra key.
             Err(fault) if fault.retry_class() == RetryClass::Permanent => {
                 self.differences.leftover.get_or_insert(fault);
             }
@@ -141,7 +143,8 @@ impl<'s, 'a, S: Steps> Passes<'s, 'a, S> {
         Ok(())
     }
 
-    /// Tops up `keys` with those of a pass. Returns whether it has any.
+    /// Fills the buffer `keys` with the next keys of `pass`. Returns `false` if the buffer is
+    /// empty.
     fn fill(&mut self, keys: &mut Vec<LookupKey>, pass: Pass) -> Result<bool, Fault> {
         let size = |key: &LookupKey| key.delivered.as_ref().map_or(0, DeliveredRow::size);
         let mut bytes: usize = keys.iter().map(size).sum();

@@ -12,15 +12,16 @@ use crate::cdc::relation::Purpose;
 use crate::cdc::snapshot::{Merger, StreamedChange};
 use crate::cdc::table_state::TableEvent;
 
-/// The circumstances of a batch's last change.
+/// The transaction ID and the LSN of a batch's last change.
 #[derive(Clone, Copy)]
 pub(super) struct Record {
     pub(super) xid: Xid,
     pub(super) lsn: Lsn,
 }
 
-/// Takes note of the last change in `batch`, which the stream has delivered. `sent` has its operation and
-/// tuples if TOAST values may be concerned.
+/// Tells the merger about the key, the layout and the missing TOAST values of the last change in
+/// `batch`, which came from the stream. `sent` has the change's operation and tuples if this change
+/// or an earlier record lacks a TOAST value.
 #[inline]
 pub(super) fn note_change(
     record: Record,
@@ -42,7 +43,8 @@ pub(super) fn note_change(
     }
 }
 
-/// Takes note of the layout of the last change in `batch`.
+/// Stores the table's layout and hidden columns in the catalog, at the first record with this
+/// definition. Adds a schema change to `batch` if the layout is new and the task announces layouts.
 #[inline(never)]
 pub(super) fn note(
     record: Record,
@@ -72,7 +74,8 @@ pub(super) fn note(
     }
 }
 
-/// Takes note of the TOAST values of the last change in `batch`, which the server sent as `streamed`.
+/// Tells the merger whether the last change in `batch` lacks a TOAST value, and whether its row
+/// must be read again. `streamed` is that change as the server sent it.
 #[inline(never)]
 fn note_values(
     streamed: &StreamedChange<'_>,
@@ -84,7 +87,8 @@ fn note_values(
     let mut values = batch.changes.last().into_iter().flat_map(|it| batch.new_image(it).values());
     let is_partial =
         table.relation.purpose == Purpose::Table && values.any(|value| value == Value::Missing);
-    // A complete row is delivered as an insert.
+    // Fetching requires inserts among the table's operations, because the fetched row is delivered
+    // as an insert.
     let is_fetched = options.fetches_values && table.operations.insert;
     merger.track_partial_row(streamed, is_partial && is_fetched);
     if is_partial && !is_fetched {

@@ -16,17 +16,19 @@ use crate::cdc::pgoutput::{self, Message};
 use crate::cdc::relation::Relation;
 use crate::cdc::snapshot::{OrderRequest, StreamedChange};
 
-/// The number of keys at which an [`OrderRequest`] stops looking ahead. The next chunk outdates the response.
+/// The number of keys at which an [`OrderRequest`] stops collecting keys from later frames. The
+/// response is valid only until the next snapshot chunk.
 const MAX_KEYS_AHEAD: usize = 4_000;
 
 impl Decoder {
-    /// Returns the request that the first frame needs, with the keys of the frames after it.
+    /// Returns a request for the server's sort order of keys, if the change in the first frame
+    /// needs that order. The request also includes the keys of the following frames.
     #[inline(never)]
     pub(super) fn order_request(&mut self, mut bytes: &[u8]) -> Option<OrderRequest> {
         let mut request: Option<OrderRequest> = None;
         while let Next::Frame(frame, length) = frames::next(bytes) {
             bytes = &bytes[length..];
-            // The rows after a Relation message may have other columns.
+            // Stop at a Relation message, because the rows after it may have other columns.
             if matches!(frame, Frame::XLogData { payload: [b'R', ..], .. }) {
                 break;
             }

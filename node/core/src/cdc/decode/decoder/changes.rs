@@ -171,7 +171,8 @@ impl Decoder {
         }
 
         let at = self.current_lsn();
-        // As with a partition, only its new file shows that a chunk was truncated.
+        // Skip TimescaleDB chunks. The truncate of a chunk, like that of a partition, is detected
+        // only by its new `relfilenode`.
         for oid in truncate.relations().filter(|oid| self.chunks.table_of(*oid) == *oid) {
             let (Some(entry), Some(open)) = (self.relations.get(oid), &mut self.open) else {
                 return Err(unknown_relation(at));

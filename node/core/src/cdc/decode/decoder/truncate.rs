@@ -29,21 +29,21 @@ use crate::cdc::table_state::TableEvent;
 pub struct TruncatedTable {
     /// The table at the time of the truncate.
     pub relation: Arc<Relation>,
-    /// The end of its topic at its previous truncate.
+    /// The end offsets of the table's topic at the table's previous truncate.
     pub since: PartitionOffsets,
 }
 
 /// What has become of a [`TruncatedTable`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TruncateOutcome {
-    /// The end of its topic after the deletes, if that is known.
+    /// The end offsets of the table's topic after the deletes, if known.
     pub end: Option<PartitionOffsets>,
     /// Why some of its rows may not have been deleted.
     pub problem: Option<String>,
 }
 
-/// Whether a truncate of `table` should become deletes. A snapshot or a repair that folds the table's changes
-/// delivers its result instead.
+/// Whether a truncate of `table` should become deletes. No deletes are needed while the table's
+/// changes are left to a snapshot or a repair, which delivers the resulting rows instead.
 pub(super) fn needs_deletes(
     table: &IncludedTable,
     options: &Options,
@@ -63,7 +63,8 @@ impl Decoder {
     /// Returns the tables whose deletes must precede the truncate message at `lsn`.
     #[cold]
     pub(super) fn tables_to_clear(&mut self, lsn: Lsn, payload: &[u8]) -> Vec<TruncatedTable> {
-        // Decoding the message reports any error in it.
+        // Ignore a malformed message here, because the caller decodes it next and reports the
+        // error.
         let (Ok(Message::Truncate(truncate)), Some(open)) =
             (pgoutput::parse(payload), &mut self.open)
         else {
@@ -85,10 +86,12 @@ impl Decoder {
             };
             let table =
                 table.variant_for_row(open.transaction.xid, Operation::Truncate, Rows::new(&[]));
-            // Another record key need not identify a row.
+            // Skip a table whose records have Debezium's key instead of the table's own key,
+            // because Debezium's key need not identify a row.
             let has_own_key =
                 matches!(table.relation.rekeyed(&self.options.tables.format().debezium), Ok(None));
-            // The user has yet to confirm that rows of another database may be deleted.
+            // Also skip a table whose source database was replaced, because the user has yet to
+            // confirm that the rows of the earlier database may be deleted.
             if has_own_key
                 && needs_deletes(table, &self.options, state)
                 && !state.has_drift(oid, DriftCause::SourceReplaced)
@@ -169,7 +172,8 @@ impl Decoder {
         self.write_end(batch);
     }
 
-    /// Lets the truncate of a table pass. If rows may remain, an ordinary repair follows.
+    /// Records the outcome of a table's deletes, so that decoding can continue past the truncate
+    /// message. If rows may remain in the topic, an ordinary repair follows.
     pub fn finish_truncate(&mut self, table: TableOid, outcome: TruncateOutcome) {
         self.cleared_tables.push(table);
         if let Some(end) = outcome.end {

@@ -22,7 +22,8 @@ use crate::cdc::pgoutput::{self, Message, RelationMessage, Rows, TupleColumn};
 use crate::cdc::snapshot::RowImages;
 use crate::cdc::table_rules::{TableMatch, TaskTables};
 
-/// What the stream has shown. An *offset* is the number of bytes before a frame.
+/// The table layouts, writes and commits in the stream received so far. An *offset* is the number
+/// of bytes before a frame.
 #[derive(Debug)]
 pub(super) struct History {
     rules: TaskTables,
@@ -82,7 +83,7 @@ impl History {
         self.writes.len() + self.commits.len()
     }
 
-    /// Forgets what only the changes before `offset` needed.
+    /// Forgets the writes and commits before `offset`, whose frames have left the lookahead.
     pub(super) fn release(&mut self, offset: u64) {
         self.released = offset;
         self.writes.expire(offset);
@@ -191,7 +192,8 @@ impl History {
     fn describe(&mut self, message: &RelationMessage<'_>, offset: u64) {
         let hypertable = self.chunks.describe(message, &self.hypertables);
         let message = hypertable.as_ref().unwrap_or(message);
-        // The table may have been out of the publication.
+        // Discard the table's cached values, because the table may have changed while it was out of
+        // the publication.
         self.cache.remove_table(message.oid);
 
         let name = self.names.get(&message.oid).cloned().unwrap_or_else(|| message.table_name());

@@ -28,7 +28,8 @@ pub(super) struct PartialChange {
 /// What is known about the missing values of a change.
 pub(super) enum Outcome {
     Pending,
-    /// The values cannot be proved, so the change passes as it is.
+    /// The values at the time of the change cannot be determined, so the change is delivered
+    /// without them.
     Unknown,
     /// The missing values, in the order of their columns.
     Found(Vec<Bytes>),
@@ -49,7 +50,8 @@ impl PartialChange {
         row: usize,
     ) -> Option<Vec<Bytes>> {
         let found = RowImages::parse(lookup.rows.tuple(row)?)?;
-        // A TOAST value is never NULL, but a column that the role may not read is.
+        // Treat NULL as not found. A TOAST value is never NULL, but a lookup returns NULL for a
+        // column that the role may not read.
         let value = |column: &usize| match found.new_value(sent.read_index(*column))? {
             TupleColumn::Text(value) => Some(Bytes::copy_from_slice(value)),
             _ => None,

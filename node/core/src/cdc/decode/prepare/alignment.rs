@@ -52,7 +52,9 @@ impl<'a> Alignment<'a> {
             if table.has_column_list { Vec::new() } else { alignment.pairs(Assumption::Ordinary) };
         if pairs.is_empty() {
             pairs = alignment.pairs(Assumption::ColumnsOmitted);
-            // A column list may have been removed since, but is of little use under FULL.
+            // The message may stem from a column list that has since been removed from the
+            // publication. Assume that this is possible, except under REPLICA IDENTITY FULL, where
+            // a column list is of little use.
             let listed = table.has_column_list || message.identity != ReplicaIdentity::Full;
             if pairs.is_empty() || !listed {
                 pairs.extend(alignment.pairs(Assumption::NamesReused));

@@ -33,7 +33,8 @@ impl ColumnPolicy<'_> {
             || (column.in_identity && message.identity != ReplicaIdentity::Full)
             || rule.table.has_match(POLARDB_ROWID, &self.format.debezium.key_columns) != Ok(false);
 
-        // A list of included columns decides by itself.
+        // If the rule lists the columns to include, that list alone decides whether the row ID is
+        // delivered.
         let is_requested = !rule.columns.include.is_empty()
             || !rule.columns.include_matching.is_empty()
             || rule.rename.columns.contains_key(POLARDB_ROWID);

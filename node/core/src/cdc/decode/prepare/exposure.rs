@@ -15,7 +15,7 @@ use crate::cdc::table_rules::TableRule;
 pub(in crate::cdc::decode) struct Exposure<'a> {
     pub(in crate::cdc::decode) message: &'a RelationMessage<'a>,
     pub(in crate::cdc::decode) rule: &'a TableRule,
-    /// Absent if the table has been dropped.
+    /// The table's current definition in the source, or `None` if the table has been dropped.
     pub(in crate::cdc::decode) facts: Option<&'a TableFacts>,
     pub(in crate::cdc::decode) catalog: &'a Catalog,
 }
@@ -47,7 +47,8 @@ impl<'a> Exposure<'a> {
         }
     }
 
-    /// Fails if the document has followed the rename of a hidden column, but these changes precede it.
+    /// Fails if the document hides a renamed column only under its new name, while the Relation
+    /// message still has the old name.
     fn check_earlier_names(
         &self,
         columns: &[NumberedColumn<'_>],
@@ -126,7 +127,8 @@ fn renamed_by_position<'a>(
     rule: &TableRule,
 ) -> Option<(String, &'a str)> {
     let is_new = |name: &str| !sent.iter().any(|column| column == name);
-    // No row is delivered while an expression fails for one of its columns.
+    // A column is not exposed if a regular expression of the rule cannot be evaluated for its name,
+    // because the table then delivers no rows.
     let is_exposed =
         |name: &str| rule.includes_column(name) == Ok(true) && rule.mask(name) == Ok(None);
     let mut missing = sent.iter().filter(|it| !is_exposed(it) && message.position(it).is_none());

@@ -47,7 +47,8 @@ impl KeyEvidence<'_> {
             .filter(|keys| keys.record.is_some());
 
         let Some(table) = self.table else {
-            // The flags give the primary key's columns, but not their order.
+            // The replica identity flags give the primary key's columns, but not their order, so
+            // only a key of one column is certain.
             let is_key = self.message.identity == ReplicaIdentity::Default && flagged.len() == 1;
             return earlier.next().unwrap_or_else(|| Keys { is_guess: !is_key, ..self.guess() });
         };
@@ -56,7 +57,8 @@ impl KeyEvidence<'_> {
         let current =
             self.choose(&table.unique_keys, &flagged, xid, |name| alignment.position(name));
         let known = match current.record.as_deref() {
-            // Dropping a column drops its indexes, and FULL does not flag key columns.
+            // The table may have lost its key with a dropped column, whose indexes are dropped too.
+            // Under FULL the message does not flag key columns, so search the earlier keys.
             Some([])
                 if self.message.identity == ReplicaIdentity::Full
                     && alignment.has_dropped_column() =>

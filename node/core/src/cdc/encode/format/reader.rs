@@ -56,7 +56,7 @@ pub trait RecordReader: Debug + Sync {
 }
 
 /// Column names and values, without the columns that the record does not carry. A value is `None`
-/// for NULL. Text is borrowed from the record if it is there as such.
+/// for NULL. Text is borrowed from the record if it needs no conversion.
 pub type Row<'a> = Vec<(Cow<'a, str>, Option<Cow<'a, str>>)>;
 
 /// The commit LSN of a change and its number in the transaction.

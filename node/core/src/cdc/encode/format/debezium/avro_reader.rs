@@ -106,7 +106,8 @@ fn text(value: &Value) -> Option<String> {
     })
 }
 
-/// An entry of a map whose keys are not strings is a record in Avro, and a pair in JSON.
+/// Converts an array item to JSON. An entry of a map whose keys are not strings is a record in
+/// Avro, and becomes a pair in JSON.
 fn item(value: &Value) -> Option<String> {
     match value {
         Value::Record(fields) if fields.iter().map(|(name, _)| name).eq(["key", "value"]) => {

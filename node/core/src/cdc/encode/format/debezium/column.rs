@@ -39,9 +39,10 @@ pub(super) struct Column {
     has_substitutes: bool,
     reproduces_debezium: bool,
     replacements: &'static [deviation::Replacement],
-    /// It has a geometric type that Debezium does not know.
+    /// Whether the column has a geometric type that the reproduced Debezium release does not know.
     is_shape: bool,
-    /// Its type was dropped and `unknownTypes` is off: composite and range values are left out.
+    /// Whether values that look like a composite or a range are left out. Set if the column's type
+    /// was dropped and `unknownTypes` is off.
     omit_unknown: bool,
     /// `SCHEMA.TABLE.COLUMN`, and whether a lost value has been reported.
     loss: (String, AtomicBool),

@@ -1,4 +1,5 @@
-//! Describes the JSON of a table's columns for those who read it.
+//! Describes the JSON types of a table's columns, from which the definitions for consumers are
+//! generated.
 
 use tidewire_shared::spec::{BinaryMode, DebeziumOptions, DecimalMode, IntervalMode};
 
@@ -18,7 +19,7 @@ pub(crate) struct RowField {
     /// The index of its column in the relation.
     pub(crate) column: usize,
     pub(crate) name: String,
-    /// `None` for a decimal in base64, which only Kafka Connect decodes.
+    /// The field's type, or `None` for a decimal in base64, which only Kafka Connect decodes.
     pub(crate) value: Option<FieldType>,
 }
 

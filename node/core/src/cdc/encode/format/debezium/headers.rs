@@ -91,7 +91,8 @@ impl DebeziumJson {
         Ok(())
     }
 
-    /// Adds the key of the update's other record.
+    /// Adds a header to one half of a split update: the new key to the delete, or the old key to
+    /// the insert.
     fn other_key(
         &mut self,
         out: &mut Headers,

@@ -33,10 +33,11 @@ pub(super) enum Kind {
     Bytes(BinaryMode),
     /// The text of a type that Debezium does not know, as bytes.
     Unknown(BinaryMode),
-    /// A dropped type of which only the name is known. Text that cannot be an array, composite or
-    /// range is written as a string, like an enum label; other values are refused.
+    /// A dropped type of which only the name is known. Values are written as strings. Without
+    /// `unknownTypes`, values that look like a composite or a range are left out of rows.
     Dropped,
-    /// A dropped domain whose encoding depends on its lost type modifier. Values are refused.
+    /// A dropped domain whose encoding depends on its lost type modifier. Values are written as
+    /// strings.
     Undetermined,
     /// `bit(1)`.
     Bit,
@@ -106,7 +107,8 @@ impl Kind {
         if profile.reproduces_debezium() {
             kind = kind.in_release(column, logical_type, profile);
         } else if options.extension_types && logical_type == LogicalType::Other && levels <= 1 {
-            // A composite type may have such a name too, and Debezium's sparse vectors end at 32,767
+            // Do not use an extension's encoding for a composite type, which may have the same name
+            // as an extension's type, or for a sparse vector, which Debezium limits to 32,767
             // dimensions.
             let is_base_type = column.type_kind != 'c' && column.detail.element_kind != 'c';
             let known = Self::of_extension(column, profile);
@@ -142,7 +144,8 @@ impl Kind {
             if profile.keeps_values { like } else { Self::Lost { like: Box::new(like), json } }
         };
         let name = if is_array { &column.detail.element_name } else { &column.type_name };
-        // The catalog reports the base type of the elements.
+        // Recognize an array of a domain by the array type's name, because the catalog reports only
+        // the base type of the elements.
         let declared = column.type_name.trim_start_matches('_').trim_end_matches("[]");
         let has_domain_elements = is_array
             && column.type_oid >= FIRST_USER_OID

@@ -63,7 +63,7 @@ pub(crate) struct DebeziumJson {
     context: Vec<(String, String)>,
     values: Values,
     serializers: Serializers,
-    /// A value before it becomes a header.
+    /// A buffer for the JSON of a header or an outbox event, before it is converted.
     json: Vec<u8>,
 }
 
@@ -294,7 +294,7 @@ impl DebeziumJson {
             self.envelope.write(out, *field, &plan.names, row);
         }
 
-        // A table may have no columns.
+        // If the table has no columns, remove the comma before the first added field.
         if plan.columns.is_empty() && out.len() > start {
             out.remove(start);
         }

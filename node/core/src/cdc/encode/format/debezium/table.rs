@@ -132,7 +132,8 @@ fn message(columns: &[Column], profile: &Profile) -> Schema {
     Schema::structure(fields).named(&message_name("Value")).version(1)
 }
 
-/// Resolves added fields. Like Debezium, it leaves out those that the release does not have.
+/// Returns the name, source and schema of each field that `flatten` adds. Like Debezium, leaves out
+/// the fields that the reproduced release does not have.
 fn added<'a>(
     fields: &'a [AddedField],
     profile: &'a Profile,

@@ -233,7 +233,8 @@ fn decimal(
     };
 
     match (mode, numeric) {
-        // Only Debezium's reading of a negative scale is that large.
+        // A scale of 1,024 or more occurs only if a negative scale is read as unsigned, as Debezium
+        // does. Pad the value with zeros to that scale.
         (DecimalMode::String, Numeric::Fixed { scale: 1_024.., .. }) => {
             json::string(out, numeric.scaled(str::from_utf8(text).ok()?).as_bytes())
         }

@@ -17,8 +17,8 @@ use crate::cdc::encode::format::reader::{self, PrintableChange, RecordReader, Ro
 /// with a larger column is unreadable.
 const ALLOCATION_BYTES_MAX: usize = 16 << 20;
 
-/// One of this many records is also parsed by the library. It is prime, so that it does not keep falling on
-/// the same rows of a regular workload.
+/// The interval, in records, at which `apache_avro` also parses a record. The interval is prime, so
+/// that a regular workload does not always have the same rows sampled.
 const SAMPLE_INTERVAL: u64 = 251;
 
 /// The published schema: a union of named types, the last of which is `Record`.
@@ -47,7 +47,8 @@ impl RecordReader for Reader {
         [database, &name.schema, &name.table].map(|part| part.replace('.', "\\u002E")).join(".")
     }
 
-    /// A record starts with the version 0, followed by its ID as a zigzag varint.
+    /// Reads the record's ID, a zigzag varint that follows the version 0 at the start of the
+    /// record.
     fn ordinal(&self, value: &[u8]) -> Option<u64> {
         let id = value.strip_prefix(&[0])?;
         let last = id.iter().take(10).position(|byte| byte & 0x80 == 0)?;

@@ -12,10 +12,11 @@ use crate::cdc::encode::error::Need;
 use crate::cdc::encode::json;
 use crate::cdc::encode::rejection::Rejection;
 
-/// The schema IDs that are remembered. Expanded outbox payloads can have any number of schemas.
+/// The maximum number of cached schema IDs. The cache needs a limit because expanded outbox
+/// payloads can have any number of schemas.
 const IDS_MAX: usize = 200_000;
 
-/// The keys or the values of one topic, which a registry keeps the schemas of.
+/// A schema registry subject: the keys or the values of one topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Subject {
     /// Index of the topic in [`crate::cdc::table_rules::TaskTables::topics`].
