@@ -163,9 +163,8 @@ impl Situation<'_> {
         let entries = self.position.tables.iter().flat_map(|tables| tables.catalog.values());
         let names = entries.filter_map(|entry| Some(&entry.definition.as_ref()?.name));
         let is_selected = |name: &str| {
-            let (schema, table) = name.split_once('.').unwrap_or(("", name));
-            let name = TableName { schema: schema.to_owned(), table: table.to_owned() };
-            !matches!(rules.match_table(&name), Ok(TableMatch::Excluded))
+            TableName::displayed_as(name)
+                .any(|table| !matches!(rules.match_table(&table), Ok(TableMatch::Excluded)))
         };
         names.filter(|name| !present.contains(*name) && is_selected(name)).cloned().collect()
     }

@@ -158,6 +158,16 @@ impl TableName {
     /// The schema of a table name that has none.
     pub const DEFAULT_SCHEMA: &str = "public";
 
+    /// Returns every table name that is displayed as `text`. There are several if the schema or the
+    /// table has a dot in its name: `a.b.c` can be `a."b.c"` or `"a.b".c`.
+    pub fn displayed_as(text: &str) -> impl Iterator<Item = Self> {
+        text.match_indices('.').map(move |(dot, _)| {
+            let (schema, _) = text.split_at(dot);
+            let (_, table) = text.split_at(dot + 1);
+            Self { schema: schema.to_owned(), table: table.to_owned() }
+        })
+    }
+
     /// Whether one of `expressions` matches `SCHEMA.TABLE.COLUMN`.
     ///
     /// # Errors

@@ -1,5 +1,6 @@
 //! Recognizes by their names the copies that migration tools make of masked and excluded columns.
 
+use tidewire_shared::spec::TableName;
 use tidewire_shared::table_catalog::TableDefinition;
 use tidewire_shared::{Catalog, TableOid};
 
@@ -44,9 +45,8 @@ pub(super) fn find(catalog: &Catalog, table: TableOid, observed: &ObservedTable)
 }
 
 fn looks_like_copy(table: &TableDefinition, original: &TableDefinition) -> bool {
-    let unqualified = original.name.split_once('.').map_or(&*original.name, |(_, name)| name);
     let has_column = |name: &String| table.columns.iter().any(|column| column.name == *name);
-    has_word(&table.name, unqualified)
+    TableName::displayed_as(&original.name).any(|name| has_word(&table.name, &name.table))
         || (original.columns.len() >= MIN_COMMON_COLUMNS
             && original.columns.iter().all(|it| has_column(&it.name)))
 }

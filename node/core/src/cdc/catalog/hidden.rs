@@ -86,8 +86,10 @@ impl<'a> HiddenColumns<'a> {
 /// Whether the document still hides a column under the table name and column name that the catalog
 /// has stored for it.
 pub(super) fn is_hidden(column: &HiddenColumn, rule: &TableRule) -> bool {
-    let (schema, table) = column.table.split_once('.').unwrap_or(("", &column.table));
-    rule.hides_in(&TableName { schema: schema.to_owned(), table: table.to_owned() }, &column.name)
+    if column.table == rule.table.to_string() {
+        return rule.hides_in(&rule.table, &column.name);
+    }
+    TableName::displayed_as(&column.table).any(|table| rule.hides_in(&table, &column.name))
 }
 
 /// Adds columns to a sorted list, in place of those with the same number.
@@ -170,4 +172,43 @@ fn renamed_in(
         renamed.extend(numbers.map(|number| HiddenColumn { number: *number, ..hidden.clone() }));
     }
     renamed
+}
+
+#[cfg(test)]
+mod tests {
+    use tidewire_shared::spec::ObjectRule;
+
+    use super::*;
+    use crate::cdc::table_rules::TaskTables;
+
+    /// Whether `email` of the table `former` counts as hidden once the table is called `present`,
+    /// if only the rule of `hiding` excludes that column.
+    fn stays_hidden(hiding: &TableName, former: &TableName, present: &TableName) -> bool {
+        let mut rules = [hiding, present].map(|table| ObjectRule {
+            tables: vec![table.clone()],
+            topic: "t".into(),
+            ..ObjectRule::default()
+        });
+        rules[0].columns.exclude = vec!["email".into()];
+
+        let column = HiddenColumn { number: 1, table: former.to_string(), name: "email".into() };
+        is_hidden(&column, TaskTables::new(&rules).unwrap().rule(present).unwrap())
+    }
+
+    fn name(schema: &str, table: &str) -> TableName {
+        TableName { schema: schema.into(), table: table.into() }
+    }
+
+    #[test]
+    fn column_stays_hidden_after_a_table_with_dots_in_its_name_is_renamed() {
+        for former in [name("eu", "shop.users"), name("eu.shop", "users"), name("a.b", "c.d")] {
+            assert!(stays_hidden(&former, &former, &name("public", "members")), "{former:?}");
+        }
+    }
+
+    #[test]
+    fn table_that_keeps_its_name_ignores_the_rule_of_a_similar_name() {
+        let table = name("eu.shop", "users");
+        assert!(!stays_hidden(&name("eu", "shop.users"), &table, &table));
+    }
 }
