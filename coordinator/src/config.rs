@@ -162,8 +162,19 @@ impl TimingConfig {
             forget_ms: self.forget.0,
             checkpoint_ms: self.fold.0,
             alert_clear_ms: self.alert_clear.0,
+            reassign_ms: self.reassign_ms(),
             ..Timing::default()
         }
+    }
+
+    /// Returns how long the leader waits before it reassigns the `at_least_once` shard of a silent
+    /// owner. A deposed leader can renew that owner's lease for up to `quorum`, so the wait grows
+    /// with both `lease` and `quorum`.
+    fn reassign_ms(&self) -> u64 {
+        let default = Timing::default();
+        let longest_lease_ms = self.lease.0.saturating_add(self.quorum.0);
+        let increase_ms = longest_lease_ms.saturating_sub(default.lease_ms + default.quorum_ms);
+        default.reassign_ms.saturating_add(increase_ms)
     }
 }
 
@@ -285,6 +296,14 @@ mod tests {
             short_election.validate().expect_err("election timeout too short").object,
             "timing"
         );
+    }
+
+    #[test]
+    fn shard_is_not_reassigned_before_a_longer_lease_has_expired() {
+        assert_eq!(TimingConfig::default().timing().reassign_ms, 7_000);
+        let longer =
+            TimingConfig { lease: Period(30_000), quorum: Period(5_000), ..Default::default() };
+        assert!(longer.timing().reassign_ms > 35_000);
     }
 
     #[test]
