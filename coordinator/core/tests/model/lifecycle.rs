@@ -489,3 +489,25 @@ fn newest_task_is_responsible_for_reused_slot() {
         assert_eq!(terminate(2), [true, true, false], "the newest task stays responsible");
     }
 }
+
+#[test]
+fn slot_of_the_same_name_on_another_server_is_not_taken_over() {
+    let name = sample::shard(0).slot_name();
+    let is_taken_over = |first: Managed| {
+        let mut state = ClusterState::default();
+        let mut command = |kind| apply(&mut state, &Command::internal(1, kind)).expect("taken");
+        command(CommandKind::Bootstrap { cluster: "c1".parse().expect("an identity") });
+        for (number, slot) in (0..).zip([first, Managed::Existing(name.clone())]) {
+            let mut spec = sample::postgres(&sample::spec(&format!("task-{number}")));
+            spec.source.slot = slot;
+            spec.source.hosts = vec![format!("db{number}:5432")];
+            let task = sample::task(number);
+            command(CommandKind::CreateTask { task, spec: Arc::new(spec.into()) });
+        }
+        command(CommandKind::SetDesired { task: sample::task(0), action: TaskAction::Terminate });
+        state.is_slot_taken_over(state.task(&sample::task(0)).expect("created"))
+    };
+
+    assert!(!is_taken_over(Managed::Existing(name.clone())));
+    assert!(is_taken_over(Managed::Managed), "a managed slot is the same under any address");
+}

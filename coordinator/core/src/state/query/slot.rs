@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use tidewire_shared::spec::AtLimit;
+use tidewire_shared::spec::{AtLimit, Managed};
 use tidewire_shared::{Desired, TaskSpec};
 
 use crate::state::cluster::ClusterState;
@@ -42,7 +42,30 @@ impl ClusterState {
                 Desired::Terminated => other.created_at_ms > task.created_at_ms,
                 Desired::Deleted => false,
             };
-            takes_over && other.slot().as_ref() == Some(&slot)
+            takes_over && other.slot().as_ref() == Some(&slot) && self.is_same_slot(task, other)
+        })
+    }
+
+    /// Returns whether two tasks whose slots have the same name use the same slot.
+    ///
+    /// The name of a managed slot is unique, but many servers have a slot such as `debezium`, so
+    /// the tasks must then have a host in common. A server can have several addresses, so a task
+    /// that could drop its slot assumes that the other task uses it.
+    fn is_same_slot(&self, task: &Task, other: &Task) -> bool {
+        let name_decides = task.spec.as_postgres().is_some_and(|spec| {
+            spec.source.slot == Managed::Managed
+                || spec.source.wal_budget.at_limit == AtLimit::DropSlot
+        });
+        if name_decides {
+            return true;
+        }
+
+        // If the hosts are unknown, both tasks keep measuring their slots, which does no harm.
+        let (Ok(spec), Ok(other)) = (self.resolve(&task.spec), self.resolve(&other.spec)) else {
+            return false;
+        };
+        spec.as_postgres().zip(other.as_postgres()).is_some_and(|(spec, other)| {
+            spec.source.hosts.iter().any(|host| other.source.hosts.contains(host))
         })
     }
 }
