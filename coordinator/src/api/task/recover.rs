@@ -3,9 +3,11 @@
 //! A node stores the new position together with the pending repairs, and the task is resumed last. Every
 //! step can be repeated, so a recovery that a failover interrupts is simply run again.
 
-use std::collections::HashMap;
+use std::collections::HashSet;
 use std::time::Duration;
 
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt as _, StreamExt as _};
 use tidewire_coordinator_core::{ClusterState, CommandKind, Task, TaskAction, settled_phase};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::node::v1::Recover;
@@ -123,24 +125,56 @@ async fn reposition(
 
 /// Recovers the tasks that have `onSlotLoss: repair`, until the coordinator stops.
 pub(crate) async fn recover_lost_slots(leader: Leader) {
-    let mut retries = HashMap::<TaskId, (Instant, Duration)>::new();
-    loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
+    let due_tasks = || {
         let state = leader.handle().state();
-        let is_due = |task: &&Task| leader.is_leader() && task.awaits_recovery(clock::wall_ms());
-        let due: Vec<_> = state.tasks().filter(is_due).collect();
-        retries.retain(|id, _| due.iter().any(|task| task.id() == id));
-        for task in due {
-            let (at, wait) =
-                retries.entry(task.id().clone()).or_insert_with(|| (Instant::now(), POLL_INTERVAL));
-            if *at <= Instant::now()
-                && let Err(status) = recover_by_itself(&leader, task).await
-            {
-                tracing::info!(task = %task.name(), reason = status.message(), "not recovering the task");
-                *wait = (*wait * 2).min(MAX_RETRY_INTERVAL);
-                *at = Instant::now() + *wait;
+        state.tasks().filter(|task| is_due(&leader, task)).map(|task| task.id().clone()).collect()
+    };
+    run_concurrently(due_tasks, |id| recover_with_retries(&leader, id)).await;
+}
+
+fn is_due(leader: &Leader, task: &Task) -> bool {
+    leader.is_leader() && task.awaits_recovery(clock::wall_ms())
+}
+
+/// Keeps one recovery running for each due task. No recovery waits for another, because creating a
+/// slot waits for the open transactions of its source.
+async fn run_concurrently<F: Future<Output = ()>>(
+    due_tasks: impl Fn() -> Vec<TaskId>,
+    recover: impl Fn(TaskId) -> F,
+) {
+    let mut running = HashSet::new();
+    let mut recoveries = FuturesUnordered::new();
+    loop {
+        tokio::select! {
+            Some(id) = recoveries.next() => {
+                running.remove(&id);
+            }
+            () = tokio::time::sleep(POLL_INTERVAL) => {
+                for id in due_tasks() {
+                    if running.insert(id.clone()) {
+                        recoveries.push(recover(id.clone()).map(|()| id));
+                    }
+                }
             }
         }
+    }
+}
+
+/// Tries to recover a task at growing intervals, until that succeeds or the task is no longer due.
+async fn recover_with_retries(leader: &Leader, id: TaskId) {
+    let mut interval = POLL_INTERVAL;
+    let mut next_attempt = Instant::now();
+    loop {
+        let state = leader.handle().state();
+        let Some(task) = state.task(&id).filter(|task| is_due(leader, task)) else { return };
+
+        if next_attempt <= Instant::now() {
+            let Err(status) = recover_by_itself(leader, task).await else { return };
+            tracing::info!(task = %task.name(), reason = status.message(), "not recovering the task");
+            interval = (interval * 2).min(MAX_RETRY_INTERVAL);
+            next_attempt = Instant::now() + interval;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -152,4 +186,30 @@ async fn recover_by_itself(leader: &Leader, task: &Task) -> Result<(), Status> {
     // behalf.
     let kind = CommandKind::ClearFault { task: task.id().clone() };
     propose(leader, request_id(String::new())?, kind, &object).await.map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::RefCell;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn recovery_that_never_ends_is_not_repeated_and_holds_up_no_other() {
+        let [stuck, quick] = ["t1", "t2"].map(|id| id.parse::<TaskId>().expect("an ID"));
+        let started = RefCell::new(Vec::new());
+        let recover = |id: TaskId| {
+            let is_stuck = id == stuck;
+            started.borrow_mut().push(id);
+            async move {
+                if is_stuck {
+                    std::future::pending::<()>().await;
+                }
+            }
+        };
+
+        let recoveries = run_concurrently(|| vec![stuck.clone(), quick.clone()], recover);
+        tokio::time::timeout(POLL_INTERVAL * 5 / 2, recoveries).await.expect_err("never ends");
+        assert_eq!(started.into_inner(), [stuck, quick.clone(), quick]);
+    }
 }
