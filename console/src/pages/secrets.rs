@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use askama::Template;
+use heck::ToKebabCase;
 use tidewire_client::{Admin, Failure, request_id, secret_users};
 use tidewire_proto::admin::v1 as pb;
 
@@ -12,9 +13,8 @@ use crate::format::{Moment, Text};
 use crate::remedy::Fix;
 use crate::sorting::{Columns, Headings};
 
-/// The maximum number of characters that a generated secret name takes from its connection or
-/// channel. This leaves space for a key and a number within the 64 characters of a name.
-const OWNER_CHARS_MAX: usize = 48;
+/// The maximum length of a generated secret name without its number. A name has up to 64 characters.
+const STEM_CHARS_MAX: usize = 57;
 
 #[derive(Template)]
 #[template(path = "secrets.html")]
@@ -43,10 +43,17 @@ pub(super) async fn remove(cx: &Context, name: String) -> Result<(), Failure> {
 /// Returns a name such as `shop-db-password` that no secret has yet.
 pub(super) async fn unused_name(cx: &Context, owner: &str, key: &str) -> Result<String, Failure> {
     let existing = fetch(cx).await?;
-    let stem = format!("{owner:.OWNER_CHARS_MAX$}-{key}");
+    let stem = name_stem(owner, key);
     let mut names =
         std::iter::once(stem.clone()).chain((2..).map(|number| format!("{stem}-{number}")));
     Ok(names.find(|name| existing.iter().all(|secret| secret.name != *name)).unwrap_or_default())
+}
+
+/// Joins the name of a connection or channel and one of its keys into a valid secret name.
+fn name_stem(owner: &str, key: &str) -> String {
+    let suffix = format!("-{}", key.to_kebab_case());
+    let owner_chars = STEM_CHARS_MAX.saturating_sub(suffix.len());
+    format!("{owner:.owner_chars$}{suffix}")
 }
 
 pub(crate) async fn list(cx: Arc<Context>) -> Page {
@@ -81,4 +88,18 @@ pub(crate) async fn delete(cx: Arc<Context>) -> Page {
     }
     remove(&cx, cx.name()).await?;
     redirect("/secrets?done=deleted")
+}
+
+#[cfg(test)]
+mod tests {
+    use tidewire_shared::SecretName;
+
+    use super::*;
+
+    #[test]
+    fn generated_secret_name_is_valid_for_any_key() {
+        assert_eq!(name_stem("bus", "clientSecret"), "bus-client-secret");
+        let longest = format!("{}-999", name_stem(&"a".repeat(64), "secretAccessKey"));
+        longest.parse::<SecretName>().expect("valid");
+    }
 }
