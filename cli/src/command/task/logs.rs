@@ -1,6 +1,6 @@
 //! Implements `tidewire task logs`.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tidewire_client::{Admin, Client, Failure};
@@ -16,7 +16,7 @@ const RECONNECT_INTERVAL: Duration = Duration::from_millis(200);
 /// printing any twice.
 pub(super) async fn run(client: &Client, args: LogArgs, format: Format) -> Result<(), Failure> {
     let object = format!("task {}", args.name);
-    let mut printed = BTreeSet::new();
+    let mut printed = PrintedLines::default();
     loop {
         let request = pb::TaskLogsRequest { name: args.name.to_string(), follow: args.follow };
         let mut lines = client.stream(&object, request, Admin::task_logs).await?;
@@ -26,7 +26,7 @@ pub(super) async fn run(client: &Client, args: LogArgs, format: Format) -> Resul
                 Err(status) if !args.follow => return Err(Failure::from_status(&status, &object)),
                 Ok(None) | Err(_) => break,
             };
-            if printed.insert((line.node.clone(), line.instance, line.serial)) {
+            if printed.insert(&line.node, line.instance, line.serial) {
                 let view = LogView::from(line);
                 let text = match format {
                     Format::Json | Format::Yaml => json_line(&view)?,
@@ -41,5 +41,35 @@ pub(super) async fn run(client: &Client, args: LogArgs, format: Format) -> Resul
             return Ok(());
         }
         tokio::time::sleep(RECONNECT_INTERVAL).await;
+    }
+}
+
+/// The serial of the last printed line of each node process. A process's lines arrive in order.
+#[derive(Default)]
+struct PrintedLines(BTreeMap<(String, u64), u64>);
+
+impl PrintedLines {
+    /// Records a line, and returns whether it is new.
+    fn insert(&mut self, node: &str, instance: u64, serial: u64) -> bool {
+        let process = (node.to_owned(), instance);
+        let is_new = self.0.get(&process).is_none_or(|last| serial > *last);
+        if is_new {
+            self.0.insert(process, serial);
+        }
+        is_new
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn repeated_lines_are_recognized_from_one_entry_per_process() {
+        let mut printed = PrintedLines::default();
+        assert!((1..=100).all(|serial| printed.insert("n1", 7, serial)));
+        assert!(!(1..=100).any(|serial| printed.insert("n1", 7, serial)));
+        assert!(printed.insert("n1", 8, 1), "a restarted node counts from 1 again");
+        assert_eq!(printed.0.len(), 2);
     }
 }

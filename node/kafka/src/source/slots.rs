@@ -88,7 +88,7 @@ impl Slots {
     /// Unassigns a slot and returns its topic and partition. Returns `None` if the partition no
     /// longer has this slot.
     pub(super) fn remove(&mut self, slot: usize) -> Option<(&Topic, i32)> {
-        let Slot { topic, partition } = *self.slots.get(&slot)?;
+        let Slot { topic, partition } = self.slots.remove(&slot)?;
         let entry = self.topics.get_mut(topic)?;
         let cell = entry.slots.get_mut(usize::try_from(partition).ok()?)?;
         cell.take_if(|current| *current as usize == slot)?;
