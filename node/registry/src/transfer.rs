@@ -68,6 +68,9 @@ pub struct Registries {
     /// The imported versions that still have to be soft-deleted. Each version follows the versions to which it
     /// refers.
     deleted: Vec<Version>,
+    /// The versions that the source has soft-deleted, and whose import has an unknown outcome.
+    /// Each moves to `deleted` once the target returns it.
+    deleted_if_imported: BTreeSet<Version>,
 }
 
 /// The result of looking up a source schema in the target's registry.
@@ -103,6 +106,7 @@ impl Registries {
             ignores_ids: None,
             switched: BTreeSet::new(),
             deleted: Vec::new(),
+            deleted_if_imported: BTreeSet::new(),
         })
     }
 
@@ -368,11 +372,16 @@ impl Registries {
         found: &Found,
         action: Action,
     ) -> Result<bool, Fault> {
+        if found.version_id == Some(id) {
+            if action == Action::Copy {
+                self.deleted.extend(self.deleted_if_imported.take(version));
+            }
+            return Ok(false);
+        }
         // Importing a schema that the subject has under another version number could delete that version
         // permanently.
-        if found.version_id == Some(id)
-            || (found.is_equal.is_some()
-                && self.target.look_up(&version.subject, &entry.schema)? == Some(id))
+        if found.is_equal.is_some()
+            && self.target.look_up(&version.subject, &entry.schema)? == Some(id)
         {
             return Ok(false);
         }
@@ -413,14 +422,15 @@ impl Registries {
             switched?;
         }
 
+        if entry.is_deleted {
+            self.deleted_if_imported.insert(version.clone());
+        }
         if self.target.import(version, id, &entry.schema)? != id || self.read_back(version)? != id {
             let fault =
                 refusal(format!("has ignored the ID {id} of an import into subject {subject}"));
             return Err(self.ignores_ids.insert(fault.remedy(OTHER_REGISTRY)).clone());
         }
-        if entry.is_deleted {
-            self.deleted.push(version.clone());
-        }
+        self.deleted.extend(self.deleted_if_imported.take(version));
         Ok(true)
     }
 

@@ -112,6 +112,18 @@ fn next_round_finishes_a_failed_one() {
 }
 
 #[test]
+fn version_whose_import_lost_its_reply_is_still_soft_deleted() {
+    let mut pair = Pair::new();
+    pair.target.put("dr.orders-value", 1, 11, json!({"schema": "one"}));
+    let injector = pair.target.injector.clone();
+    injector.failing(&["POST"], Failure::LostReply, || pair.examine(Action::Copy)).unwrap_err();
+    assert_eq!(pair.target.state().subjects["dr.orders-value"].get(&2), Some(&12));
+
+    pair.examine(Action::Copy).unwrap();
+    assert_eq!(pair.target.state().deleted, [("dr.orders-value".to_owned(), 2)].into());
+}
+
+#[test]
 fn read_only_subject_keeps_its_mode() {
     let mut pair = Pair::new();
     pair.target.state().modes.insert("shop.Refund".to_owned(), "READONLY".to_owned());
