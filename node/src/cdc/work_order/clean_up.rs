@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::fmt;
 
 use tidewire_node_core::cdc::holder::Owner;
-use tidewire_node_core::cdc::identifier::identifier;
+use tidewire_node_core::cdc::identifier::{identifier, qualified};
 use tidewire_postgres::hosts::Hosts;
 use tidewire_postgres::{Source, Sql, heartbeat, publication};
 use tidewire_shared::spec::{Managed, PostgresTask, ReadFrom, TableName};
@@ -118,7 +118,7 @@ impl ManagedObject {
         match self {
             Self::Slot(name) => format!("SELECT pg_drop_replication_slot('{name}');"),
             Self::HeartbeatRow { table, slot } => {
-                format!("DELETE FROM {table} WHERE slot_name = '{slot}';")
+                format!("DELETE FROM {} WHERE slot_name = '{slot}';", qualified(table))
             }
             Self::Publication(name) => format!("DROP PUBLICATION {};", identifier(name)),
         }
@@ -196,6 +196,13 @@ impl Cleaner {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn drop_statement_quotes_the_heartbeat_table() {
+        let table = TableName { schema: "public".into(), table: "Beat".into() };
+        let row = ManagedObject::HeartbeatRow { table, slot: "s".into() };
+        assert_eq!(row.drop_statement(), r#"DELETE FROM "public"."Beat" WHERE slot_name = 's';"#);
+    }
 
     #[test]
     fn in_use_message_omits_drop_statement() {
