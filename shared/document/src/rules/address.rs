@@ -56,8 +56,11 @@ fn address(text: &str, default_port: u16) -> Result<String, Problem> {
     if host.is_empty() || host.contains(is_invalid) {
         return Err(Problem::new("is not a valid address", "use HOST:PORT"));
     }
-    match port.strip_prefix(':').map_or(Ok(default_port), str::parse) {
-        Ok(port @ 1..) => Ok(format!("{host}:{port}")),
+    if port.is_empty() {
+        return Ok(format!("{host}:{default_port}"));
+    }
+    match port.strip_prefix(':').map(str::parse::<u16>) {
+        Some(Ok(port @ 1..)) => Ok(format!("{host}:{port}")),
         _ => Err(Problem::new("has an invalid port", "use HOST:PORT with a port from 1 to 65535")),
     }
 }

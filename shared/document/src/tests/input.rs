@@ -86,6 +86,7 @@ fn invalid_urls_are_refused_without_their_password() {
         ("postgres://u:1?hunter2@h/d", "percent-encoded"),
         ("postgres://u:%hunter2@h/d", "percent-encoded"),
         ("postgres://u:hunter2/d", "5:8: source.hosts: has an invalid port"),
+        ("postgres://u@[::1]5433/d", "has an invalid port"),
         ("postgres://u@h/d?password=a&hunter=2", "unsupported parameter"),
         ("postgres://u@h/d?sslmode=allow", "source.tls.mode: unknown value"),
         ("postgres://u@h/d?sslmode=require\n  tls: {mode: disable}", "tls.mode, which is already"),
