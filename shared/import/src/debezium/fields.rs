@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use fancy_regex::escape;
 use serde_json::{Value, json};
-use tidewire_document::quote_identifier;
 
 use crate::translation::Translation;
 
@@ -48,7 +47,7 @@ impl Fields {
         for entry in translation.list(&key("renames")) {
             match entry.split_once(':').filter(|(old, _)| !is_added(translation, old)) {
                 Some((old, new)) => {
-                    drop(self.renames.insert(quote_identifier(old), new.to_owned()))
+                    self.renames.insert(old.to_owned(), new.to_owned());
                 }
                 None => translation.refuse(
                     &key("renames"),

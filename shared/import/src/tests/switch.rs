@@ -87,7 +87,7 @@ fn field_transforms_become_masks_and_column_lists() {
          transforms.m.fields=ssn
          transforms.r.type=org.apache.kafka.connect.transforms.ReplaceField$Value
          transforms.r.blacklist=card,__table
-         transforms.r.renames=note:Remark"
+         transforms.r.renames=note:Remark,userId:uid"
     );
     let rule = &key(&properties, "3.7", "objects")[0];
     assert_eq!(rule["masks"], json!([{"matching": [r".*\.ssn"], "replace": "", "keepNull": true}]));
@@ -98,7 +98,8 @@ fn field_transforms_become_masks_and_column_lists() {
     );
     let import = run(&format!("{CONNECTOR}{properties}"), "3.7").unwrap();
     let spec = import.tasks[0].document.spec(&import.secrets).unwrap();
-    assert_eq!(spec.as_postgres().unwrap().objects[0].rename.columns["note"], "Remark");
+    let renames = &spec.as_postgres().unwrap().objects[0].rename.columns;
+    assert_eq!(json!(renames), json!({"note": "Remark", "userId": "uid"}));
 }
 
 #[test]
