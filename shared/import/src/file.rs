@@ -22,13 +22,24 @@ pub(crate) enum Configuration {
     Mirrors(Properties, Deployment),
 }
 
+/// Where a text was found.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Origin {
+    File,
+    ConfigMap,
+}
+
 pub(crate) fn read(text: &str) -> Result<Vec<Configuration>, Problem> {
+    read_from(Origin::File, text)
+}
+
+fn read_from(origin: Origin, text: &str) -> Result<Vec<Configuration>, Problem> {
     if text.len() > MAX_BYTES {
         return Err(problem("", "is larger than 1MiB", "check that this is the right file"));
     }
     let mut found = Vec::new();
     for value in values(&script::unwrap(text)?)? {
-        collect(&value, &mut found)?;
+        collect(&value, origin, &mut found)?;
     }
     Ok(found)
 }
@@ -71,10 +82,16 @@ fn values(text: &str) -> Result<Vec<Value>, Problem> {
     Ok(vec![properties.into()])
 }
 
-fn collect(value: &Value, found: &mut Vec<Configuration>) -> Result<(), Problem> {
+fn collect(value: &Value, origin: Origin, found: &mut Vec<Configuration>) -> Result<(), Problem> {
     if let Some(items) = value.as_array().or_else(|| value["items"].as_array()) {
-        items.iter().try_for_each(|item| collect(item, found))?;
+        items.iter().try_for_each(|item| collect(item, origin, found))?;
     } else if value["kind"] == "ConfigMap" {
+        // With YAML aliases, each level of nesting could double the amount of text to parse.
+        if origin == Origin::ConfigMap {
+            let remedy = "save the inner ConfigMap in a file of its own";
+            return Err(problem("", "has a ConfigMap inside a ConfigMap", remedy));
+        }
+
         let files =
             value["data"].as_object().into_iter().flatten().filter_map(|(_, it)| it.as_str());
         let is_connect = |text: &&str| {
@@ -82,7 +99,7 @@ fn collect(value: &Value, found: &mut Vec<Configuration>) -> Result<(), Problem>
         };
         found.push(Configuration::Other("ConfigMap".to_owned()));
         for text in files.filter(is_connect) {
-            found.extend(read(text)?);
+            found.extend(read_from(Origin::ConfigMap, text)?);
         }
     } else if let Some(resource) =
         value["kind"].as_str().and_then(|kind| strimzi::resource(kind, value))
@@ -104,7 +121,7 @@ fn collect(value: &Value, found: &mut Vec<Configuration>) -> Result<(), Problem>
         if described.is_empty() {
             found.push(Configuration::Worker(environment::properties(flat("", value))?));
         }
-        described.into_iter().try_for_each(|it| collect(it, found))?;
+        described.into_iter().try_for_each(|it| collect(it, origin, found))?;
     }
     Ok(())
 }

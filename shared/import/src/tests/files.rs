@@ -58,6 +58,13 @@ fn text_that_another_tool_must_evaluate_is_refused_by_name() {
 }
 
 #[test]
+fn nested_config_map_is_refused() {
+    let wrap = |text: String| json!({"kind": "ConfigMap", "data": {"file": text}}).to_string();
+    let error = refused(&wrap(wrap(connector_json())));
+    assert!(error.contains("inside a ConfigMap"), "{error}");
+}
+
+#[test]
 fn variable_without_braces_is_refused() {
     for list in ["$HIDDEN", "public.t.a,$hidden", "public.$TABLE.ssn"] {
         assert!(
