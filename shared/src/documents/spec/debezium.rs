@@ -175,7 +175,9 @@ pub enum FlattenedDelete {
     Tombstone,
     /// The old row with `__deleted: "true"`. Other rows get `__deleted: "false"`.
     Rewrite,
-    /// With `json`, the text `null`. With `json_with_schema`, a null `payload`. Otherwise a tombstone.
+    /// A record whose row is null. With the value encoding `json`, the value is the text `null`.
+    /// With `json_with_schema`, the value has a schema and a null `payload`. With `avro` or
+    /// `string`, the record is a tombstone.
     NullRow,
     /// Nothing.
     Drop,
