@@ -108,9 +108,10 @@ pub struct TimingConfig {
     /// Time that a new leader allows for nodes to reconnect.
     pub leader_grace: Period,
     /// How long a node's assignments stay valid, measured from when it sent its last acknowledged
-    /// heartbeat.
+    /// heartbeat. Must be the same on all coordinators.
     pub lease: Period,
     /// The leader renews leases only if a quorum has acknowledged it within this time.
+    /// Must be the same on all coordinators.
     pub quorum: Period,
     /// Time allowed for a shard's next owner to prepare before the current owner is stopped.
     pub prepare: Period,

@@ -20,7 +20,9 @@ use super::truncation::target_ends;
 use crate::runtime::kill::KillSwitch;
 use crate::timing::TIMING;
 
-/// The latest points of a shard's maps, by slot. The delivery thread adds those of each commit.
+/// The newest points of each partition's offset map, indexed by slot (the partition's index in the
+/// shard). A point pairs a source offset with a target offset. The delivery thread adds the points
+/// of each commit.
 #[derive(Clone)]
 pub(crate) struct RecentMaps {
     maps: Arc<Mutex<Vec<OffsetMap>>>,
@@ -63,7 +65,8 @@ pub(crate) struct MapKeeper {
     pub(super) spec: KafkaTask,
     pub(super) ids: (ClusterId, TaskId),
     pub(super) target: ClusterClient,
-    /// The maps at the start of the pipeline. Their order is that of the slots.
+    /// The offset map of each partition, initially as of the start of the pipeline. The partitions
+    /// have the same order as in `recent`.
     pub(super) maps: Maps,
     pub(super) recent: RecentMaps,
     pub(super) groups: Option<GroupSync>,
@@ -74,7 +77,7 @@ pub(crate) struct MapKeeper {
 
 /// What the thread has read and written so far.
 struct Stored {
-    /// Present once the stored details are loaded.
+    /// `None` until the saved points of the offset maps have been loaded from the store.
     store: Option<MapStore>,
     /// The last point of each map when it was last saved, or else when the pipeline started.
     saved: BTreeMap<PartitionKey, MapPoint>,
@@ -125,7 +128,8 @@ impl MapKeeper {
         let mut round = sync.begin(self.store(stored)?, &self.maps)?;
         while let Some(mut groups) = sync.read(&mut round, &self.maps)? {
             if !groups.is_empty() {
-                // The maps must be newer than the offsets, or groups would be ahead of them.
+                // Update the maps after reading the groups' offsets. Otherwise, a group's offset
+                // could lie beyond the end of its map although the records have been copied.
                 self.catch_up();
                 let kill = &self.kill;
                 sync.translate(&mut round, &mut groups, &self.maps, &|| kill.is_tripped())?;
@@ -183,7 +187,8 @@ impl MapKeeper {
         let names: Vec<_> = due.iter().map(|(at, it)| (it.target_topic.as_str(), at.1)).collect();
         let starts = self.target.topics.offsets(&names, OffsetSpec::Earliest, REQUEST_TIMEOUT)?;
         for ((_, partition), start) in due.iter_mut().zip(starts) {
-            // If the start is unknown, no point counts as expired.
+            // Drop the points of records that the target has deleted. If the target's log start
+            // offset is unknown, keep all points.
             trim(&mut partition.map, start.unwrap_or(0));
         }
         store.save(due.iter().map(|(at, partition)| (*at, &partition.map)))?;

@@ -20,8 +20,9 @@ pub enum EndKind {
 pub enum CallOutcome {
     /// Success.
     Success,
-    /// Retriable `_TIMED_OUT`: the outcome is unknown. The same call may be retried before the
-    /// verdict; librdkafka rejects any other call.
+    /// Retriable `_TIMED_OUT`: the outcome is unknown. The caller may repeat the same commit or
+    /// abort before it calls [`TransactionEnd::verdict`]. librdkafka rejects any other call on the
+    /// producer.
     TimedOut,
     /// Any other error.
     Failed,

@@ -1,4 +1,4 @@
-//! Runs the precheck cases of both routes, and records their wording.
+//! Runs the precheck test cases of the `cdc` and `copy` routes, and records their wording.
 //!
 //! A case asserts items, outcomes and the names of objects. The full text of every item that a case
 //! looks at goes into the route's `wording.txt`, which `UPDATE_EXPECT=1` rewrites.

@@ -14,8 +14,9 @@ use crate::row::Columns;
 use crate::{Sql, hypertables, partitions, quote};
 
 /// For each column of index `$2` on table `$1`: its name, whether it is descending, whether NULLs
-/// come first, its collation, the operators `<`, `<=`, `=`, `>=`, `>`, the collation's OID, and whether
-/// the column's value lacks that collation.
+/// come first, its collation, the operators `<`, `<=`, `=`, `>=`, `>`, the collation's OID, and
+/// whether queries need an explicit `COLLATE`. They need one if the table's column has a different
+/// collation from the index, or its type is a domain.
 const INDEX_COLUMNS: &str = "SELECT a.attname::text, k.flags & 1 <> 0, k.flags & 2 <> 0, \
        (SELECT format('%I.%I', n.nspname, c.collname) FROM pg_collation c \
           JOIN pg_namespace n ON n.oid = c.collnamespace \
@@ -262,7 +263,8 @@ async fn key_columns(
 
         let [less, at_most, equal, at_least, greater] =
             if table.unordered_keys.contains(&index.name) {
-                // An index that does not order all rows is only searched for equal values.
+                // This index is not a B-tree, or a column's `NOT NULL` is not validated. It is used
+                // only for lookups and never for range scans, so `=` stands in for every operator.
                 ["="; 5].map(str::to_owned)
             } else {
                 <[String; 5]>::try_from(row.value::<Vec<String>>(4)?).map_err(|_| changed())?

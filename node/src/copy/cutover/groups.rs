@@ -41,7 +41,7 @@ pub(super) fn source_offsets(task: &InspectedTask) -> Result<SourceOffsets, Faul
     Ok(read_all(&task.source, &listed))
 }
 
-/// The inputs of one step.
+/// The inputs for inspecting the consumer groups in one step of a cutover.
 pub(super) struct GroupInspection<'a> {
     pub(super) task: &'a InspectedTask,
     pub(super) maps: &'a Maps,

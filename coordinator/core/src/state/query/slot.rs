@@ -52,6 +52,7 @@ impl ClusterState {
     /// the tasks must then have a host in common. A server can have several addresses, so a task
     /// that could drop its slot assumes that the other task uses it.
     fn is_same_slot(&self, task: &Task, other: &Task) -> bool {
+        // Documents cannot combine `drop_slot` with an existing slot, but a stored spec may.
         let name_decides = task.spec.as_postgres().is_some_and(|spec| {
             spec.source.slot == Managed::Managed
                 || spec.source.wal_budget.at_limit == AtLimit::DropSlot

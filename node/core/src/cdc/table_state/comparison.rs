@@ -1,5 +1,6 @@
-//! The transitions of a table's scheduled comparisons. A difference becomes a warning only if the topic should
-//! match, and the table has been settled since the comparison began.
+//! Records the start and the result of a table's scheduled comparison with its topic. A difference
+//! becomes a warning only if it has no known cause, and no restart, truncate, repair or other
+//! warning has interrupted the comparison.
 
 use tidewire_shared::table_catalog::ComparisonState;
 use tidewire_shared::{DriftCause, TableOid};

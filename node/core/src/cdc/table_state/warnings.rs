@@ -37,7 +37,7 @@ impl TableStates {
         }
 
         self.edit(table, |entry| {
-            // If a check has already found that the topic differs, the new warning needs no further
+            // If an earlier check has left a warning in place, the new warning gets no further
             // check.
             entry.is_checked &= entry.drift.iter().any(|it| is_checkable(it.cause));
             entry.repair.take_if(|repair| is_new && repair.failure.is_some());

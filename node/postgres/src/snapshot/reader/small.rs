@@ -135,8 +135,9 @@ impl TableReader {
             {
                 small.0.push_back(SmallTable { definition, bytes });
             } else if definition.row_filter.is_none() && !definition.shape.facts.has_column_list {
-                // A definition's version covers neither a row filter nor a column list, so only definitions without
-                // them are kept.
+                // Cache the definition for the table's own scan. A definition with a row filter or
+                // a column list is not cached, because its `version` would not reveal a change of
+                // either.
                 self.definitions.insert(*oid, definition);
             }
         }
