@@ -1,9 +1,12 @@
-# Publishes a draft release for a tag such as v0.4.0. A manual run only builds the files.
+# Publishes a draft release for a tag such as v0.4.0. A manual or scheduled run only builds the files.
 name: release
 
 on:
   push:
     tags: ["v*"]
+  # No test compiles with Zig, so only this build shows whether a new C dependency breaks the packages.
+  schedule:
+    - cron: '47 2 * * *'
   workflow_dispatch:
 
 permissions:

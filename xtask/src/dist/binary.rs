@@ -15,6 +15,9 @@ use crate::cargo;
 const OLDEST_GLIBC: u32 = 28;
 const GLIBC_LIBRARIES: [&str; 6] =
     ["ld-linux", "libc.so", "libdl.so", "libm.so", "libpthread.so", "librt.so"];
+/// Leaves out libdeflate's AVX-512 checksums, which Zig cannot compile for a baseline processor.
+const X86_64_CFLAGS: &str = "-DLIBDEFLATE_ASSEMBLER_DOES_NOT_SUPPORT_AVX512VNNI \
+    -DLIBDEFLATE_ASSEMBLER_DOES_NOT_SUPPORT_VPCLMULQDQ";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum Architecture {
@@ -72,6 +75,7 @@ impl Binary {
             ("CC", concat!(env!("CARGO_MANIFEST_DIR"), "/src/dist/zig-cc.sh")),
             ("ZIG_TARGET", &zig_target),
             ("HOST_CC", "cc"),
+            ("CFLAGS_x86_64_unknown_linux_gnu", X86_64_CFLAGS),
             // Leaves out librdkafka's C++ library, and a version script that Zig's linker refuses.
             ("GNUMAKEFLAGS", "LIBSUBDIRS=src WITH_LDS=n"),
         ];
