@@ -195,7 +195,7 @@ fn faults(arguments: &ChaosArguments) -> Vec<Fault> {
 
 /// Builds the plan for the round with this seed.
 fn plan(arguments: &ChaosArguments, seed: u64) -> Plan {
-    // Seven versions and four formats are coprime, so task faults eventually target every
+    // Nine versions and four formats are coprime, so task faults eventually target every
     // combination.
     let turn = usize::try_from(seed).unwrap_or_default();
     let requested = |version: &&&str| arguments.postgres.as_deref() == Some(**version);

@@ -30,8 +30,9 @@ use crate::scratch::Scratch;
 /// The default server version.
 pub const POSTGRES_VERSION: &str = "17.6.0";
 /// One version of each supported major.
-pub const VERSIONS: [&str; 8] =
-    ["11.22.1", "12.22.0", "13.22.0", "14.19.0", "15.14.0", "16.10.0", "17.6.0", "18.0.0"];
+pub const VERSIONS: [&str; 9] = [
+    "11.22.1", "12.22.0", "13.22.0", "14.19.0", "15.14.0", "16.10.0", "17.6.0", "18.0.0", "19.0.0",
+];
 /// The version that stands for conda-forge's build, with PostGIS and pgvector.
 pub const WITH_EXTENSIONS: &str = "17.extensions";
 /// Ends a version such as `17.conda`, which stands for conda-forge's build with all its programs.
