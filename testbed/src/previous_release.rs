@@ -9,8 +9,8 @@ use anyhow::{Context, Result, ensure};
 use crate::process;
 use crate::servers::cache::Cache;
 
-/// The commit of release 0.5.0.
-const COMMIT: &str = "f8e7c56844977b84c0aa9a5df066820fcc7c222a";
+/// The commit of release 0.6.0.
+const COMMIT: &str = "e1bcf41e724eb782a9a05388d8df0a945d98d620";
 const OVERRIDE: &str = "TIDEWIRE_PREVIOUS_BIN";
 
 /// Returns `TIDEWIRE_PREVIOUS_BIN` if set, and otherwise a cached build of the previous release.

@@ -195,6 +195,7 @@ mod tests {
             (CommandKind::RaiseClusterVersion { version: 4 }, 10),
             (CommandKind::RaiseClusterVersion { version: 5 }, 11),
             (CommandKind::RaiseClusterVersion { version: 6 }, 12),
+            (CommandKind::RaiseClusterVersion { version: 7 }, 13),
         ] {
             apply(&mut state, &Command::internal(0, kind)).expect("done");
             let bytes = encode_state(&state).expect("encode");

@@ -26,7 +26,8 @@ use crate::raft::types::{
 use crate::raft::{Addressed, Identity, Member, codec};
 
 /// The fixture directory of each release, oldest first.
-pub(super) const RELEASES: [&str; 6] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"];
+pub(super) const RELEASES: [&str; 7] =
+    ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0"];
 const HEADER_BYTES: usize = 14;
 
 fn path(release: &str, name: &str) -> PathBuf {
@@ -145,6 +146,9 @@ fn writable_state_formats_are_written_unchanged() {
     let task = "t1".parse().expect("an ID");
     assert_eq!((v11.undismissed_records(&task), v12.undismissed_records(&task)), (74, 0));
     assert_eq!(v12, replay("0.6.0"));
+    let (v13, bytes) = read_state("0.7.0", 13);
+    assert!(codec::encode_state(&v13).expect("encode") == bytes);
+    assert_eq!(v13, replay("0.7.0"));
 }
 
 #[test]
