@@ -68,6 +68,20 @@ impl KafkaOptions {
         Self { release: Some(release), ..Self::default() }
     }
 
+    /// Compacts every topic that has no `cleanup.policy` of its own. A segment ends at the first write after
+    /// 100 ms, and the cleaner compacts it at once.
+    #[must_use]
+    pub fn compacting() -> Self {
+        let settings = [
+            ("log.cleanup.policy", "compact"),
+            ("log.roll.ms", "100"),
+            ("log.cleaner.backoff.ms", "100"),
+            ("log.cleaner.min.cleanable.ratio", "0.001"),
+        ];
+        let settings = settings.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
+        Self { settings, ..Self::default() }
+    }
+
     /// Enforces ACLs on resources that have them, and allows all access to other resources.
     #[must_use]
     pub fn authorizing() -> Self {
