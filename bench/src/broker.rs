@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use tidewire_kafka::Settings;
-use tidewire_kafka::topics::{KafkaAdmin, NewTopic};
+use tidewire_kafka::topics::{KafkaAdmin, NewTopic, NewTopicConfigs};
 use tidewire_testbed::delay_proxy::DelayProxy;
 use tidewire_testbed::servers::kafka::{Kafka, KafkaOptions};
 use tidewire_testbed::wait;
@@ -60,7 +60,7 @@ pub(crate) fn create_topics(
         name,
         partitions,
         replicas: None,
-        configs: [].into(),
+        configs: NewTopicConfigs::default(),
     }));
     for (topic, created) in client.create(&plans, TIMEOUT)? {
         created.with_context(|| topic)?;

@@ -7,6 +7,7 @@
 //! * [`copy`]: the route from Kafka to Kafka.
 //! * [`delivery`]: the startup sequence, Kafka commits and rate limits.
 //! * [`facts`]: observed state of Kafka clusters, as plain values.
+//! * [`new_topic`]: the settings of a topic that is to be created.
 //! * [`precheck`]: findings, and the target checks that both routes run.
 //! * [`record_batch`]: the format in which Kafka stores and transfers records.
 //! * [`record_merge`]: ordering of records read back from the target.
@@ -16,6 +17,7 @@ pub mod copy;
 pub mod delivery;
 pub mod drill;
 pub mod facts;
+pub mod new_topic;
 pub mod precheck;
 pub mod record_batch;
 pub mod record_key;

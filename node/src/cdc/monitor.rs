@@ -16,7 +16,6 @@ use tidewire_kafka::Settings;
 use tidewire_kafka::topics::KafkaAdmin;
 use tidewire_node_core::cdc::holder::Owner;
 use tidewire_node_core::cdc::snapshot::UnpublishedTable;
-use tidewire_node_core::cdc::topic_settings::compacts_topics;
 use tidewire_postgres::{Feedback, Source, Sql, server};
 use tidewire_shared::spec::{PostgresTask, TableName};
 use tidewire_shared::{Fault, Lsn, RetryClass, TableOid};
@@ -68,6 +67,8 @@ pub(crate) struct SourceMonitor {
     pub(crate) feedback: Feedback,
     pub(crate) objects: SourceObjects,
     pub(crate) target: Settings,
+    /// All topics that the task writes to.
+    pub(crate) topics: BTreeSet<String>,
     pub(crate) tables: TableStatus,
     pub(crate) end: watch::Sender<WalEnd>,
     /// Requests an immediate heartbeat, if heartbeats are enabled.
@@ -87,7 +88,7 @@ impl SourceMonitor {
         tokio::select! {
             () = self.monitor_wal(&mut tracker) => {}
             () = self.monitor_objects(link.clone()) => {}
-            () = compaction::watch(&self, &link), if compacts_topics(&self.task) => {}
+            () = compaction::watch(&self, &link) => {}
             () = Box::pin(hosts.run()) => {}
             () = kill.tripped() => {}
         }

@@ -112,7 +112,7 @@ pub(crate) struct ConfigSync {
 
 impl ConfigSync {
     /// Replaces the removal of an override by the value that the source topic now inherits, if the target
-    /// brokers' default would retain or accept less.
+    /// brokers' default would retain or accept less. The cleanup policy is never removed.
     fn keep_inherited(&self, topic: &CopiedTopic, changes: &mut Changes) -> Result<(), Fault> {
         if changes.values().all(Option::is_some) {
             return Ok(());

@@ -112,7 +112,9 @@ fn rejected_record_blocks_partition_until_target_is_repaired() {
     kafka().create_topic(name, 1, &[]).unwrap();
     let task = start_shared(name, shared_document(name, target));
     target.alter_topic_config(name, &[("cleanup.policy", Some("compact"))]).unwrap();
-    until("the target is compacted", || !target.config_overrides(name).unwrap().is_empty());
+    until("the target is compacted", || {
+        target.config_overrides(name).unwrap()["cleanup.policy"] == "compact"
+    });
     let written = kafka().write(name, "no key", 0..1);
     let blocked = task.wait_for_problem("the record at offset 0 has no key");
     assert_mentions(&blocked.to_string(), &["set cleanup.policy=delete"]);

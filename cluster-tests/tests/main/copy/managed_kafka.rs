@@ -63,7 +63,7 @@ fn rejected_tuning_does_not_block_a_copy_or_its_other_settings() {
     let configs = [("segment.bytes", "2000000"), ("min.compaction.lag.ms", "7")];
     let task = copy_one_record("tuned", &configs, like_confluent_cloud());
     let configs = || json!(like_confluent_cloud().config_overrides("tuned").unwrap());
-    assert_eq!(configs(), json!({"min.compaction.lag.ms": "7"}));
+    assert_eq!(configs(), json!({"cleanup.policy": "delete", "min.compaction.lag.ms": "7"}));
     for value in [Some("12345"), None] {
         kafka().alter_topic_config("tuned", &[("delete.retention.ms", value)]).unwrap();
         until("the setting is synchronized", || configs()["delete.retention.ms"] == json!(value));

@@ -2,7 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidewire_shared::spec::{FormatKind, Limits, PostgresTask, TableName, UnchangedValues};
+use tidewire_shared::spec::{
+    Delivery, FormatKind, Limits, PostgresTask, TableName, UnchangedValues,
+};
+use tidewire_shared::{Fault, FaultKind, Remedy, TopicProblem};
 
 use super::encode::TopicLimits;
 use super::facts::{UniqueKey, record_key};
@@ -10,6 +13,8 @@ use super::relation::Purpose;
 use super::table_rules::{TableRule, TaskTables};
 use super::verify::RowIdentity;
 use crate::facts::TopicFacts;
+use crate::new_topic::{CLEANUP_POLICY, NewTopicConfigs};
+use crate::precheck::topics::alter_config_command;
 
 /// The setting that limits the size of a record batch.
 pub const SIZE_LIMIT: &str = "max.message.bytes";
@@ -53,14 +58,14 @@ pub fn new_topic_configs(
     task: &PostgresTask,
     limits: &Limits,
     is_compactable: bool,
-) -> BTreeMap<String, String> {
+) -> NewTopicConfigs {
+    let Some(options) = &task.target.create_topics else { return NewTopicConfigs::default() };
     let mut configs = BTreeMap::new();
-    let Some(options) = &task.target.create_topics else { return configs };
     if limits.record_bytes > Limits::default().record_bytes {
         configs.insert(SIZE_LIMIT.to_owned(), limits.message_bytes().to_string());
     }
     if is_compactable && let Some(age) = options.compact_after {
-        configs.insert("cleanup.policy".to_owned(), "compact".to_owned());
+        configs.insert(CLEANUP_POLICY.to_owned(), "compact".to_owned());
         configs.insert("min.compaction.lag.ms".to_owned(), age.0.to_string());
 
         // Set a maximum lag too. With the brokers' default, the cleaner may never compact a quiet
@@ -72,7 +77,51 @@ pub fn new_topic_configs(
         }
     }
     configs.extend(options.configs.clone());
-    configs
+    configs.into()
+}
+
+/// Returns the problem of a topic that inherits `policy` from the brokers, if that policy removes records that
+/// consumers need. A policy that is set on the topic itself is the user's choice.
+#[must_use]
+pub fn inherited_policy_problem(
+    task: &PostgresTask,
+    topic: &str,
+    policy: &str,
+    compactable: &BTreeSet<String>,
+) -> Option<TopicProblem> {
+    let has_policy = |name: &str| policy.split(',').any(|word| word.trim() == name);
+    let heartbeats = task.format.debezium.heartbeats.as_ref();
+    let needs_only_last_records = compactable.contains(topic)
+        || heartbeats.is_some_and(|heartbeats| heartbeats.topic == topic);
+    if !has_policy("compact") || needs_only_last_records {
+        return None;
+    }
+
+    // Retention has not applied to a topic that is only compacted, and would delete its older records at once.
+    let keep_all = if has_policy("delete") {
+        "cleanup.policy=delete"
+    } else {
+        "cleanup.policy=delete,retention.ms=-1,retention.bytes=-1"
+    };
+    let alter = |settings: &str| alter_config_command(&task.target.brokers, topic, settings);
+    let mut remedy = Remedy::run("end the compaction", alter(keep_all)).or(Remedy::run(
+        "if consumers need only the last record of each key, set that policy on the topic",
+        alter(&format!("'cleanup.policy=[{policy}]'")),
+    ));
+    if task.delivery == Delivery::ExactlyOnce && task.auxiliary_topics().all(|name| name != topic) {
+        remedy = remedy.then(Remedy::run(
+            "deliver the rows that compaction has removed",
+            "tidewire task verify <task> --repair --yes",
+        ));
+    }
+
+    let message = format!(
+        "inherits cleanup.policy={policy} from the brokers, so Kafka removes each record whose key occurs again, \
+         although the later record may not replace it"
+    );
+    let fault = Fault::new(FaultKind::TargetState, format!("topic {topic}"), message)
+        .remedy(remedy.of_task(&task.name));
+    Some(TopicProblem { topic: topic.to_owned(), partition: None, blocked: false, fault })
 }
 
 /// Whether the task has `createTopics.compactAfter`.
@@ -143,5 +192,18 @@ mod tests {
             |task| task.key_change = KeyChange::Keep,
         ];
         assert_eq!(obstacles.map(is_compactable), [false; 8]);
+    }
+
+    #[test]
+    fn inherited_compaction_is_a_problem_whose_fix_deletes_no_record() {
+        let task = tidewire_samples::postgres_task();
+        let compactable = BTreeSet::from(["keyed".to_owned()]);
+        let fix = |topic, policy| {
+            let problem = inherited_policy_problem(&task, topic, policy, &compactable)?;
+            Some(problem.fault.remedy.all_commands().remove(0))
+        };
+        assert_eq!([fix("keyed", "compact"), fix("shared", "delete")], [None, None]);
+        assert!(fix("shared", "compact").unwrap().contains("=delete,retention.ms=-1"));
+        assert!(fix("shared", "compact,delete").unwrap().ends_with("cleanup.policy=delete"));
     }
 }

@@ -7,8 +7,9 @@ use tidewire_shared::spec::{KafkaTask, SyncConfigs};
 use super::facts::TopicSettings;
 use super::layout::SourceTopic;
 use super::retention::{LIMITS, MAX_COMPACTION_LAG, MIN_COMPACTION_LAG, RETENTION};
+use crate::new_topic::{CLEANUP_POLICY, NewTopicConfigs};
 
-pub(super) const POLICY: &str = "cleanup.policy";
+pub(super) const POLICY: &str = CLEANUP_POLICY;
 pub(super) const MAX_BYTES: &str = "max.message.bytes";
 pub(super) const SEGMENT_BYTES: &str = "segment.bytes";
 pub(super) const AFTER: &str = "message.timestamp.after.max.ms";
@@ -27,7 +28,7 @@ pub fn new_topic_configs(
     task: &KafkaTask,
     source: &TopicSettings,
     defaults: &TopicSettings,
-) -> BTreeMap<String, String> {
+) -> NewTopicConfigs {
     let sync = task.effective_sync();
     let overrides = source.iter().filter(|(_, it)| it.is_override);
     let overrides = overrides.map(|(name, it)| (name.clone(), it.value.clone())).collect();
@@ -43,11 +44,11 @@ pub fn new_topic_configs(
         configs.insert(MIN_COMPACTION_LAG.to_owned(), maximum.to_string());
     }
     configs.extend(task.new_topics.configs.clone());
-    configs
+    configs.into()
 }
 
 /// Returns the source's effective settings without which a topic would retain or accept less under the
-/// target brokers' `defaults`.
+/// target brokers' `defaults`. They always include the cleanup policy, because the brokers' default is often unknown.
 #[must_use]
 pub fn inherited_configs(
     sync: &SyncConfigs,
@@ -77,11 +78,8 @@ pub fn inherited_configs(
         }
     }
 
-    let default_policy = defaults.get(POLICY).map_or("delete", |it| &it.value);
-    let policy = source
-        .get(POLICY)
-        .filter(|it| it.value != default_policy && is_synced_config(POLICY, sync));
-    configs.extend(policy.map(|it| (POLICY.to_owned(), it.value.clone())));
+    let policy = if is_synced_config(POLICY, sync) { source.get(POLICY) } else { None };
+    configs.insert(POLICY.to_owned(), policy.map_or("delete", |policy| &policy.value).to_owned());
     configs
 }
 

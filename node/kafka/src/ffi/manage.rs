@@ -4,12 +4,13 @@ use std::ptr;
 use std::time::Duration;
 
 use rdkafka::types::RDKafkaErrorCode as Code;
+use tidewire_node_core::new_topic::NewTopicConfigs;
 
 use super::client::Client;
 use super::configs::Altered;
 use super::partitions::{Element, Partitions, elements};
 use super::request::{Options, Owned, Queue, admin_request_with_options};
-use super::{Config, c_string, code_error, main_thread, sys, text_from};
+use super::{c_string, code_error, main_thread, sys, text_from};
 use crate::config::Isolation;
 use crate::fault::KafkaError;
 
@@ -23,7 +24,7 @@ pub struct NewTopic {
     /// The replication factor. `None` uses the broker default (Kafka 2.4 or later).
     pub replicas: Option<u32>,
     /// Topic-level configuration overrides.
-    pub configs: Config,
+    pub configs: NewTopicConfigs,
 }
 
 /// Whether an admin request is applied or only validated.
@@ -197,7 +198,7 @@ fn new_topic(plan: &NewTopic) -> Result<Owned<sys::rd_kafka_NewTopic_t>, KafkaEr
     let error_text = "invalid topic name, partition count or replication factor";
     // SAFETY: the object was just created and has no other owner.
     let topic = unsafe { Owned::new(native, sys::rd_kafka_NewTopic_destroy, error_text) }?;
-    for (key, value) in &plan.configs {
+    for (key, value) in plan.configs.iter() {
         let key = c_string(key)?;
         let value = c_string(value)?;
         // SAFETY: the topic is live; both strings are copied.

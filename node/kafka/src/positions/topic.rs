@@ -114,7 +114,8 @@ fn plan(partitions: u32, replicas: u32) -> NewTopic {
         name: TOPIC.to_owned(),
         partitions,
         replicas: Some(replicas),
-        configs: configs.map(|(key, value)| (key.to_owned(), value.to_owned())).into(),
+        configs: Config::from(configs.map(|(key, value)| (key.to_owned(), value.to_owned())))
+            .into(),
     }
 }
 

@@ -248,6 +248,20 @@ impl KafkaAdmin {
         self.map_settings(names, std::convert::identity, timeout)
     }
 
+    /// Returns one setting of each topic, if the brokers report it.
+    ///
+    /// # Errors
+    ///
+    /// See [`Self::config_overrides`].
+    pub fn setting_of(
+        &self,
+        names: &[&str],
+        key: &str,
+        timeout: Duration,
+    ) -> Result<TopicResults<Option<Setting>>, Fault> {
+        self.map_settings(names, |mut settings| settings.remove(key), timeout)
+    }
+
     /// Fetches the topics' settings in batches, and applies `convert` to each response before it sends the next
     /// request.
     fn map_settings<T>(

@@ -149,8 +149,7 @@ impl KafkaAdmin {
                 if !tuning::is_rejected(&outcome.1) {
                     continue;
                 }
-                let omitted: Vec<_> =
-                    plan.configs.extract_if(.., |key, value| is_optional(key, value)).collect();
+                let omitted = plan.configs.remove_optional(is_optional);
                 if omitted.is_empty() {
                     continue;
                 }

@@ -21,6 +21,7 @@ use std::time::{Duration, Instant};
 
 use rdkafka::types::RDKafkaErrorCode as Code;
 use tidewire_node_core::facts::{ClusterFacts, DistantLink, PartitionHealth, Release, TopicFacts};
+pub use tidewire_node_core::new_topic::NewTopicConfigs;
 use tidewire_shared::spec::CreateTopics;
 use tidewire_shared::{Fault, FaultKind, TopicId};
 
@@ -274,7 +275,7 @@ impl KafkaAdmin {
         names: &[&str],
         wanted: &[&str],
         options: &CreateTopics,
-        configs: &dyn Fn(&str) -> Config,
+        configs: &dyn Fn(&str) -> NewTopicConfigs,
         timeout: Duration,
     ) -> Result<TopicResults<TopicFacts>, Fault> {
         let fetched = self.describe(names, timeout)?;

@@ -394,7 +394,7 @@ fn time_precheck(number: u32) {
         name: format!("many_{number}"),
         partitions: 3,
         replicas: None,
-        configs: Config::new(),
+        configs: Config::new().into(),
     });
     let created = topics.create(&many.collect::<Vec<_>>(), SETUP_TIMEOUT).expect("request");
     assert!(created.iter().all(|(_, outcome)| *outcome == Ok(true)));

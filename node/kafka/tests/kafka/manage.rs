@@ -39,7 +39,7 @@ fn creates_matching_topic_and_alters_it() {
         name: unique_name("copy"),
         partitions: model.partitions,
         replicas: None,
-        configs: config(&overrides),
+        configs: config(&overrides).into(),
     };
     let created = target.create(std::slice::from_ref(&copy), REQUEST_TIMEOUT).expect("request");
     assert_eq!(created, [(copy.name.clone(), Ok(true))]);
@@ -78,7 +78,7 @@ fn validate_only_requests_change_nothing() {
         name: name.clone(),
         partitions: 1,
         replicas: Some(replicas),
-        configs: config(&[]),
+        configs: config(&[]).into(),
     };
     assert_eq!(
         target.validate_create(&[topic(1)], REQUEST_TIMEOUT).expect("request")[0].1,
@@ -104,7 +104,7 @@ fn rejected_requests_report_the_reason() {
         name: unique_name("refused"),
         partitions: 1,
         replicas,
-        configs: config(configs),
+        configs: config(configs).into(),
     };
     let plans = [topic(Some(3), &[]), topic(None, &[("cleanup.policy", "never")])];
     let results = target.create(&plans, REQUEST_TIMEOUT).expect("request");

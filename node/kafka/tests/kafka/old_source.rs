@@ -88,7 +88,7 @@ fn check_create(topics: &KafkaAdmin) {
         name: "made".to_owned(),
         partitions: 2,
         replicas: Some(1),
-        configs: BTreeMap::from([("retention.ms".to_owned(), "77000".to_owned())]),
+        configs: BTreeMap::from([("retention.ms".to_owned(), "77000".to_owned())]).into(),
     };
     assert_eq!(topics.create(&[topic], REQUEST_TIMEOUT).expect("request")[0].1, Ok(true));
 }
@@ -122,14 +122,18 @@ fn check_alter(topics: &KafkaAdmin) {
     };
     assert_eq!(
         overrides(topics),
-        BTreeMap::from([("retention.ms".to_owned(), "77000".to_owned())])
+        BTreeMap::from([
+            ("cleanup.policy".to_owned(), "delete".to_owned()),
+            ("retention.ms".to_owned(), "77000".to_owned()),
+        ])
     );
     let changes = BTreeMap::from([("segment.ms".to_owned(), Some("60000".to_owned()))]);
     assert_eq!(
         topics.alter_configs(&[("made", changes)], REQUEST_TIMEOUT).expect("request")[0].1,
         Ok(())
     );
-    let expected = [("retention.ms", "77000"), ("segment.ms", "60000")];
+    let expected =
+        [("cleanup.policy", "delete"), ("retention.ms", "77000"), ("segment.ms", "60000")];
     let expected: BTreeMap<String, String> =
         expected.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
     wait_until("the altered settings", || overrides(topics) == expected);

@@ -81,7 +81,7 @@ fn read_and_describe_suffice_and_missing_acls_are_named() {
         name: "new".to_owned(),
         partitions: 1,
         replicas: None,
-        configs: BTreeMap::new(),
+        configs: BTreeMap::new().into(),
     };
     let fault =
         topics.create(&[new], REQUEST_TIMEOUT).expect("request").remove(0).1.expect_err("topic");

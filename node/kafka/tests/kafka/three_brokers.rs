@@ -44,7 +44,7 @@ fn lists_offsets_of_new_partitions(kafka: &Kafka) {
     let topics = KafkaAdmin::new(&settings(kafka)).expect("topics");
     for _ in 0..8 {
         let name = unique_name("new");
-        let (replicas, configs) = (Some(3), Config::new());
+        let (replicas, configs) = (Some(3), Config::new().into());
         let new = NewTopic { name: name.clone(), partitions: 6, replicas, configs };
         assert_eq!(topics.create(&[new], REQUEST_TIMEOUT).expect("request")[0].1, Ok(true));
         let partitions: Vec<_> = (0..6).map(|number| (name.as_str(), number)).collect();

@@ -1,7 +1,7 @@
 //! Broker error codes that librdkafka has no name for are reported by number.
 
 use tidewire_kafka::Transactional as _;
-use tidewire_kafka::topics::{KafkaAdmin, NewTopic};
+use tidewire_kafka::topics::{KafkaAdmin, NewTopic, NewTopicConfigs};
 use tidewire_shared::FaultKind;
 
 use crate::broker::{REQUEST_TIMEOUT, fresh_topic, producer, proxied_broker, settings};
@@ -23,7 +23,12 @@ fn unknown_error_codes_are_reported_by_number() {
         };
         let name = format!("code-{code}");
         inject(CREATE_TOPICS, &name, &[]);
-        let plan = NewTopic { name, partitions: 1, replicas: Some(1), configs: [].into() };
+        let plan = NewTopic {
+            name,
+            partitions: 1,
+            replicas: Some(1),
+            configs: NewTopicConfigs::default(),
+        };
         let create = topics.create(&[plan], REQUEST_TIMEOUT).unwrap().remove(0).1.unwrap_err();
 
         let topic = fresh_topic(kafka, 1);

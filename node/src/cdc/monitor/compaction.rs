@@ -1,4 +1,5 @@
-//! Notices that a table's topic is no longer compacted, so that its rows expire.
+//! Notices a topic that is no longer compacted, so that its rows expire, and one that the brokers compact although
+//! consumers need all of its records.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,44 +7,69 @@ use tidewire_kafka::Settings;
 use tidewire_kafka::topics::KafkaAdmin;
 use tidewire_node_core::cdc::snapshot::ReaderEvent;
 use tidewire_node_core::cdc::table_state::TableEvent;
-use tidewire_shared::Fault;
+use tidewire_node_core::cdc::topic_settings::{
+    compactable_topics, compacts_topics, inherited_policy_problem,
+};
+use tidewire_node_core::new_topic::CLEANUP_POLICY;
+use tidewire_shared::{Fault, problem};
 
 use super::{DESCRIBE_TIMEOUT, SourceMonitor};
 use crate::cdc::backfill::MergerLink;
 use crate::runtime::target::blocking;
 use crate::timing::TIMING;
 
-/// Polls the cleanup policies of the tables' topics. Never returns. The monitor of the target reports a broker that
-/// cannot be reached.
-pub(super) async fn watch(monitor: &SourceMonitor, link: &MergerLink) {
-    let tables = monitor.objects.task_tables();
-    loop {
-        let topics = tables
-            .iter()
-            .filter(|table| !table.is_outbox)
-            .map(|table| table.topic.clone())
-            .collect();
-        match cleanup_policies(monitor.target.clone(), topics).await {
-            Ok(policies) => {
-                let state = link.view().tables;
-                for table in &tables {
-                    let Some((policy, entry)) =
-                        policies.get(&table.topic).zip(state.catalog.get(&table.oid))
-                    else {
-                        continue;
-                    };
+/// A topic's `cleanup.policy`.
+pub(crate) struct CleanupPolicy {
+    pub(crate) value: String,
+    /// Whether the value is the brokers' default, and not set on the topic.
+    is_inherited: bool,
+}
 
-                    let is_compacted = policy == "compact";
-                    if entry.is_topic_compacted != is_compacted {
-                        link.send(ReaderEvent::Table(
-                            table.oid,
-                            TableEvent::TopicDescribed { is_compacted },
-                        ))
-                        .await;
-                    }
+/// Polls the cleanup policies of the task's topics. Never returns. A topic that cannot be described keeps its last
+/// known policy, and the monitor of the target reports the error.
+pub(super) async fn watch(monitor: &SourceMonitor, link: &MergerLink) {
+    let SourceMonitor { task, objects, topics, .. } = monitor;
+    let tables = objects.task_tables();
+    let keys = tables.iter().map(|table| (table.name.clone(), table.keys.clone())).collect();
+    let compactable = compactable_topics(task, objects.tables(), &keys);
+
+    let mut policies = BTreeMap::new();
+    loop {
+        match cleanup_policies(monitor.target.clone(), topics.clone()).await {
+            Ok(described) => policies.extend(described),
+            Err(fault) => {
+                tracing::debug!(%fault, "could not read the cleanup policies");
+                tokio::time::sleep(TIMING.metadata_sync).await;
+                continue;
+            }
+        }
+
+        let inherited = policies.iter().filter(|(_, policy)| policy.is_inherited);
+        let problems: Vec<_> = inherited
+            .filter_map(|(topic, policy)| {
+                inherited_policy_problem(task, topic, &policy.value, &compactable)
+            })
+            .collect();
+        monitor
+            .context
+            .meter
+            .set_problems("inherited_compaction", problem::topic_problems(&problems));
+
+        if compacts_topics(task) {
+            let state = link.view().tables;
+            for table in tables.iter().filter(|table| !table.is_outbox) {
+                let Some((policy, entry)) =
+                    policies.get(&table.topic).zip(state.catalog.get(&table.oid))
+                else {
+                    continue;
+                };
+
+                let is_compacted = policy.value == "compact";
+                if entry.is_topic_compacted != is_compacted {
+                    let event = TableEvent::TopicDescribed { is_compacted };
+                    link.send(ReaderEvent::Table(table.oid, event)).await;
                 }
             }
-            Err(fault) => tracing::debug!(%fault, "could not read the cleanup policies"),
         }
 
         tokio::time::sleep(TIMING.metadata_sync).await;
@@ -54,14 +80,14 @@ pub(super) async fn watch(monitor: &SourceMonitor, link: &MergerLink) {
 pub(crate) async fn cleanup_policies(
     settings: Settings,
     topics: BTreeSet<String>,
-) -> Result<BTreeMap<String, String>, Fault> {
+) -> Result<BTreeMap<String, CleanupPolicy>, Fault> {
     let described = blocking(move || {
         let names: Vec<_> = topics.iter().map(String::as_str).collect();
-        KafkaAdmin::new(&settings)?.describe(&names, DESCRIBE_TIMEOUT)
+        KafkaAdmin::new(&settings)?.setting_of(&names, CLEANUP_POLICY, DESCRIBE_TIMEOUT)
     });
-    let known = described.await?.into_iter().flat_map(|(_, topic)| topic).flatten();
-    Ok(known
-        .filter(|topic| !topic.cleanup_policy.is_empty())
-        .map(|topic| (topic.name, topic.cleanup_policy))
-        .collect())
+    let policies = described.await?.into_iter().filter_map(|(topic, setting)| {
+        let setting = setting.ok()???;
+        Some((topic, CleanupPolicy { value: setting.value, is_inherited: !setting.is_override }))
+    });
+    Ok(policies.collect())
 }

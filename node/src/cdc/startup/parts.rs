@@ -129,6 +129,7 @@ impl PipelineBuilder<'_> {
                 changelogs: stream.changelogs,
                 feedback: stream.feedback,
                 target: target.settings.clone(),
+                topics: self.tables.topics().iter().cloned().collect(),
                 objects: stream.objects,
                 tables,
                 end: source_end,

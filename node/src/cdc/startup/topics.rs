@@ -191,11 +191,7 @@ fn deleted(
     is_recreated: bool,
     is_compactable: bool,
 ) -> MissingTopic {
-    let mut create = create_command(task, &pin.name, &pin.partitions.to_string());
-    for (name, value) in new_topic_configs(task, &task.limits, is_compactable) {
-        create += &format!(" --config {}", shell_word(&format!("{name}={value}")));
-    }
-
+    let create = create_command(task, &pin.name, &pin.partitions.to_string(), is_compactable);
     let create = (!is_recreated).then(|| Remedy::run("recreate the topic", create));
     let accept = (task.target.on_topic_change != TopicChange::Accept)
         .then(|| Remedy::apply("set target.onTopicChange: accept"));
@@ -311,16 +307,22 @@ fn is_permanent(fault: &Fault) -> bool {
     fault.retry_class() == RetryClass::Permanent
 }
 
-fn create_command(task: &PostgresTask, topic: &str, partitions: &str) -> String {
+fn create_command(
+    task: &PostgresTask,
+    topic: &str,
+    partitions: &str,
+    is_compactable: bool,
+) -> String {
     format!(
-        "kafka-topics.sh --bootstrap-server {} --create --topic {} --partitions {partitions}",
+        "kafka-topics.sh --bootstrap-server {} --create --topic {} --partitions {partitions} {}",
         shell_word(&task.target.brokers.join(",")),
-        shell_word(topic)
+        shell_word(topic),
+        new_topic_configs(task, &task.limits, is_compactable).command_options()
     )
 }
 
 fn not_found(task: &PostgresTask, topic: &str) -> Fault {
-    let remedy = Remedy::run("create the topic", create_command(task, topic, "N"))
+    let remedy = Remedy::run("create the topic", create_command(task, topic, "N", false))
         .or("set target.createTopics")
         .or("exclude the table in objects");
     Fault::new(FaultKind::TargetState, format!("topic {topic}"), "does not exist").remedy(remedy)

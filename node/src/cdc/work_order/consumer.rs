@@ -72,7 +72,7 @@ pub(crate) async fn define(
             is_shared: is_shared(topic, task, tables, &order.other_topics),
             is_changelog: changelog::applies(task, rule, &chunk.shape.facts)
                 && task.snapshot.mode == SnapshotMode::Initial
-                && policies.get(topic).is_some_and(|policy| !policy.contains("compact"))
+                && policies.get(topic).is_some_and(|policy| !policy.value.contains("compact"))
                 && !order.invalid_changelogs.contains(&oid.0),
         };
         let (text, fault) = match consumer.definition(&table) {

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use tidewire_kafka::topics::{KafkaAdmin, NewTopic};
+use tidewire_kafka::topics::{KafkaAdmin, NewTopic, NewTopicConfigs};
 use tidewire_node_core::copy::{CopiedTopic, Layout, new_topic_configs, replication_factor};
 use tidewire_node_core::delivery::startup::TopicPin;
 use tidewire_node_core::facts::TopicFacts;
@@ -175,8 +175,9 @@ impl TargetTopics<'_> {
             if created.map_err(refused)? {
                 let omitted: Vec<_> = wanted
                     .configs
-                    .into_keys()
-                    .filter(|key| !plan.configs.contains_key(key))
+                    .keys()
+                    .filter(|key| !plan.configs.contains_key(*key))
+                    .map(String::as_str)
                     .collect();
                 log_lines.push(match omitted.as_slice() {
                     [] => format!("created target topic {name}"),
@@ -203,8 +204,12 @@ impl TargetTopics<'_> {
         }
         let default = self.target.default_replicas([], REQUEST_TIMEOUT)?;
         let replicas = Some(self.task.new_topics.replication_factor.map_or(default, u32::from));
-        let plan =
-            NewTopic { name: name.clone(), partitions: 1, replicas, configs: BTreeMap::new() };
+        let plan = NewTopic {
+            name: name.clone(),
+            partitions: 1,
+            replicas,
+            configs: NewTopicConfigs::default(),
+        };
         self.target
             .create(&[plan], REQUEST_TIMEOUT)?
             .into_iter()

@@ -2,8 +2,11 @@
 
 use tidewire_cluster_tests::prelude::*;
 use tidewire_cluster_tests::servers::like_confluent_cloud;
+use tidewire_testbed::servers::KafkaOptions;
 
-use super::{assert_topic_equals, first_difference, wait_for_drift, wait_for_table};
+use super::{
+    assert_matches, assert_topic_equals, first_difference, wait_for_drift, wait_for_table,
+};
 use crate::cdc::support::DEBEZIUM;
 
 /// Inserts 1.3 MB that LZ4 cannot compress.
@@ -61,7 +64,7 @@ fn topic_of_a_keyed_table_is_compacted_and_outlasts_its_key() {
             "max.compaction.lag.ms": "1209600000",
         })
     );
-    assert_eq!(configs("log"), json!({}));
+    assert_eq!(configs("log"), json!({"cleanup.policy": "delete"}));
     cluster().assert_precheck(&task.document, "topic_policy", "pass", &[]);
     let partial_rows = task.document.clone().without("source.unchangedValues");
     cluster().assert_precheck(&partial_rows, "topic_policy", "warn", &["is compacted"]);
@@ -74,7 +77,7 @@ fn topic_of_a_keyed_table_is_compacted_and_outlasts_its_key() {
 
 #[test]
 fn topic_is_created_despite_a_short_maximum_lag_of_the_brokers() {
-    let mut options = tidewire_testbed::servers::KafkaOptions::default();
+    let mut options = KafkaOptions::default();
     options.settings.push(("log.cleaner.max.compaction.lag.ms".into(), "86400000".into()));
     let mut task = start("short-lag", &Broker::start(options), "");
     task.insert(1..=1);
@@ -100,6 +103,39 @@ fn topic_that_ceases_to_be_compacted_is_reported_and_recreated_as_compacted() {
         &table.to_string(),
         &["--config", "cleanup.policy=compact", "min.compaction.lag.ms"],
     );
+}
+
+/// Two tables share a topic that the task creates, and two share one without a policy, as releases up to 0.6.0
+/// created it.
+#[test]
+fn shared_topic_keeps_all_records_on_brokers_that_compact() {
+    let tables = ["a", "b", "c", "d"];
+    let schema = tables.map(|table| format!("CREATE TABLE {table} (id int PRIMARY KEY);")).concat();
+    let document = "objects: [{tables: [public.a, public.b], topic: created}, {tables: [public.c, public.d], topic: inherited}]
+         source.unchangedValues: fetch
+         target.createTopics: {enabled: true, partitions: 1}";
+    let kafka = Broker::start(KafkaOptions::compacting());
+    let builder = CdcTask::named("inherited").schema(&schema).kafka(&kafka);
+    let mut task = builder.with(DEBEZIUM).with(document).start();
+
+    let mut rounds = 0;
+    until("the brokers have compacted the topic without a policy", || {
+        rounds += 1;
+        task.sql(&tables.map(|table| format!("INSERT INTO {table} VALUES ({rounds});")).concat());
+        task.catch_up();
+        kafka.records("inherited").len() < 2 * rounds
+    });
+    assert_eq!(kafka.config_overrides("created").unwrap()["cleanup.policy"], "delete");
+    assert_eq!(kafka.records("created").len(), 2 * rounds);
+
+    let status = task.wait_for(|status| status["problems"][0]["cause"] == "inherited_compaction");
+    let problem = &status["problems"][0];
+    assert_eq!(problem["object"], "topic inherited", "{status}");
+    let [end_compaction, _, repair] = commands(problem)[..] else { panic!("{problem}") };
+    kafka.configs_tool(end_compaction.trim_start_matches("kafka-configs.sh")).unwrap();
+    task.wait_for(|status| status["problemCount"] == 0);
+    task.cluster.run(repair.trim_start_matches("tidewire "));
+    assert_matches(&task, "");
 }
 
 #[test]

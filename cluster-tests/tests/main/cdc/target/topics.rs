@@ -48,7 +48,8 @@ fn recreated_topic_receives_backlog_once_accepted() {
     assert_eq!(
         commands(&status["error"])[0],
         format!(
-            "kafka-topics.sh --bootstrap-server {brokers} --create --topic made-again --partitions 1"
+            "kafka-topics.sh --bootstrap-server {brokers} --create --topic made-again --partitions 1 \
+             --config cleanup.policy=delete"
         )
     );
     task.insert(6..=9);

@@ -16,7 +16,7 @@ use crate::copy::{
 use crate::precheck::topics::{Problem, alter_config};
 
 /// Kafka's default retention: records are deleted after one week.
-const DEFAULTS: [(&str, &str); 2] = [("cleanup.policy", "delete"), ("retention.ms", "604800000")];
+const DEFAULT_RETENTION_MS: &str = "604800000";
 
 /// Checks that existing and planned target topics preserve the copied records.
 pub(super) fn check(context: &CopyContext<'_>) -> Finding {
@@ -344,10 +344,10 @@ fn check_planned(
 
     // Overrides take precedence over the target brokers' defaults, and those over Kafka's.
     let setting = |value: String| Setting { value, is_override: false };
-    let mut predicted: TopicSettings =
-        DEFAULTS.map(|(name, value)| (name.to_owned(), setting(value.to_owned()))).into();
+    let mut predicted =
+        TopicSettings::from([(RETENTION.to_owned(), setting(DEFAULT_RETENTION_MS.to_owned()))]);
     predicted.extend(defaults.clone());
-    predicted.extend(given.into_iter().map(|(name, value)| (name, setting(value))));
+    predicted.extend(given.iter().map(|(name, value)| (name.clone(), setting(value.clone()))));
     let predicted = CopyTopicFacts::with_settings(Ok(predicted));
 
     problems.extend(record_problems(task, name, Some(original), &predicted).into_iter().map(

@@ -11,6 +11,7 @@ use tidewire_shared::spec::TopicChange;
 use tidewire_shared::{Fault, FaultKind, Remedy, TopicId};
 
 use crate::facts::TopicFacts;
+use crate::new_topic::NewTopicConfigs;
 
 /// The identity of a target topic, recorded when the shard first wrote to it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -166,7 +167,8 @@ fn copy_again(reason: &str, topic: &str, brokers: &str) -> Remedy {
 fn create_command(topic: &str, partitions: Option<u32>, brokers: &str) -> String {
     let count = partitions.map_or_else(|| "N".to_owned(), |count| count.to_string());
     format!(
-        "kafka-topics.sh --bootstrap-server {brokers} --create --topic {topic} --partitions {count}"
+        "kafka-topics.sh --bootstrap-server {brokers} --create --topic {topic} --partitions {count} {}",
+        NewTopicConfigs::default().command_options()
     )
 }
 
@@ -351,7 +353,7 @@ mod tests {
         let create = "kafka-topics.sh --bootstrap-server kafka1:9092 --create --topic orders";
         assert_eq!(
             never.remedy.steps()[0].choices[0].commands,
-            [format!("{create} --partitions N")]
+            [format!("{create} --partitions N --config cleanup.policy=delete")]
         );
         let pins = check(&[], &observed(Some(topic(TopicId(1, 2), 3)))).expect("pinned");
         let deleted = check(&pins, &observed(None)).expect_err("gone");
@@ -360,7 +362,10 @@ mod tests {
             "does not exist any more: it was deleted along with its records"
         );
         let steps = deleted.remedy.steps();
-        assert_eq!(steps[0].choices[0].commands, [format!("{create} --partitions 3")]);
+        assert_eq!(
+            steps[0].choices[0].commands,
+            [format!("{create} --partitions 3 --config cleanup.policy=delete")]
+        );
         assert_eq!(steps[1].choices[0].commands, ["tidewire task apply -f FILE"]);
     }
 

@@ -97,7 +97,9 @@ fn new_topic_retains_as_much_as_its_source(check: &Check) {
     };
     let created = |task: &KafkaTask, name, source, default: Option<&str>| {
         let defaults = default.map(|value| broker_wide(name, value)).unwrap_or_default();
-        crate::copy::new_topic_configs(task, &broker_wide(name, source), &defaults).remove(name)
+        crate::copy::new_topic_configs(task, &broker_wide(name, source), &defaults)
+            .get(name)
+            .cloned()
     };
     for (name, source, default, expected) in [
         ("retention.ms", "7776000000", Some("604800000"), Some("7776000000")),
@@ -112,6 +114,8 @@ fn new_topic_retains_as_much_as_its_source(check: &Check) {
         ("delete.retention.ms", "604800000", None, Some("604800000")),
         ("max.message.bytes", "8000000", None, Some("8000000")),
         ("cleanup.policy", "delete", Some("compact"), Some("delete")),
+        ("cleanup.policy", "delete", None, Some("delete")),
+        ("cleanup.policy", "compact", Some("compact"), Some("compact")),
     ] {
         assert_eq!(
             created(&kafka_task(), name, source, default).as_deref(),
