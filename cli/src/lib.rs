@@ -23,14 +23,16 @@ mod profile;
 mod stderr;
 mod systemd;
 mod target;
+mod terminal;
 
+use std::ffi::OsString;
 use std::process::ExitCode;
 
 /// Parses the process arguments and runs the command.
 #[must_use]
 pub fn main() -> ExitCode {
     let words: Vec<_> = std::env::args_os().collect();
-    let args = args::parse::parse(&words).unwrap_or_else(|error| error.exit());
+    let args = args::parse::parse(&words).unwrap_or_else(|error| exit_with_usage(&error, &words));
     let format = args.format();
     logs::start(args.log_format, args.command.is_server());
 
@@ -43,4 +45,16 @@ pub fn main() -> ExitCode {
     };
     stderr::drain();
     code
+}
+
+/// Prints clap's message and exits. An error quotes the arguments between its own colours, so it is printed without
+/// colours if an argument has control characters.
+fn exit_with_usage(error: &clap::Error, words: &[OsString]) -> ! {
+    if error.use_stderr()
+        && words.iter().any(|word| word.to_string_lossy().contains(char::is_control))
+    {
+        stderr::write(&error.to_string());
+        std::process::exit(error.exit_code());
+    }
+    error.exit()
 }

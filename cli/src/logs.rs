@@ -12,6 +12,7 @@ use tracing_subscriber::util::SubscriberInitExt;
 use crate::args::LogFormat;
 use crate::stderr::{self, Stderr};
 use crate::systemd::{Journal, logs_to_journal};
+use crate::terminal::EscapedFields;
 
 static IS_STRUCTURED: AtomicBool = AtomicBool::new(false);
 
@@ -44,14 +45,19 @@ pub(crate) fn start(format: LogFormat, server: bool) {
     let is_journal = server && logs_to_journal();
     let is_json = server && matches!(format, LogFormat::Json);
     IS_STRUCTURED.store(is_journal || is_json, Ordering::Relaxed);
+    let has_colours =
+        matches!(format, LogFormat::Text) && !is_journal && std::io::stderr().is_terminal();
+    let stderr = if has_colours { Stderr::Coloured } else { Stderr::Plain };
     let writer =
-        if is_journal { BoxMakeWriter::new(Journal) } else { BoxMakeWriter::new(|| Stderr) };
+        if is_journal { BoxMakeWriter::new(Journal) } else { BoxMakeWriter::new(move || stderr) };
     let log = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(writer)
-        .with_ansi(std::io::stderr().is_terminal());
+        .with_ansi(has_colours);
     match format {
-        LogFormat::Text => log.finish().with(libraries).init(),
+        // The journal also gets the errors of the command, which have several lines.
+        LogFormat::Text if is_journal => log.finish().with(libraries).init(),
+        LogFormat::Text => log.fmt_fields(EscapedFields).finish().with(libraries).init(),
         LogFormat::Json => log.json().finish().with(libraries).init(),
     }
 

@@ -12,6 +12,8 @@ use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
+use crate::terminal;
+
 /// How many messages may wait for a slow output.
 const QUEUE_CAPACITY: usize = 4_096;
 /// How long a caller waits for its message to be written.
@@ -29,12 +31,16 @@ pub(crate) fn write_in_background() -> io::Result<()> {
     let report = |messages| tracing::warn!(messages, "log messages could not be written");
     let queue = Queue::start(io::stderr(), report)?;
     QUEUE.get_or_init(|| queue);
-    std::panic::set_hook(Box::new(|panic| write(describe(panic).as_bytes())));
+    std::panic::set_hook(Box::new(|panic| write(&describe(panic))));
     Ok(())
 }
 
-/// Writes whole lines.
-pub(crate) fn write(message: &[u8]) {
+/// Writes whole lines, with their control characters as text.
+pub(crate) fn write(message: &str) {
+    write_escaped(terminal::escape(message).as_bytes());
+}
+
+fn write_escaped(message: &[u8]) {
     match QUEUE.get() {
         Some(queue) => queue.write(message),
         // A failure to write to stderr cannot be reported.
@@ -60,12 +66,21 @@ fn describe(panic: &PanicHookInfo<'_>) -> String {
     text
 }
 
-/// Passes each log event to [`write()`].
-pub(crate) struct Stderr;
+/// Writes each log event to stderr.
+#[derive(Clone, Copy)]
+pub(crate) enum Stderr {
+    /// Escapes the event.
+    Plain,
+    /// Keeps the colours of an event whose fields [`terminal::EscapedFields`] has escaped.
+    Coloured,
+}
 
 impl Write for Stderr {
     fn write(&mut self, event: &[u8]) -> io::Result<usize> {
-        write(event);
+        match self {
+            Self::Plain => write(&String::from_utf8_lossy(event)),
+            Self::Coloured => write_escaped(event),
+        }
         Ok(event.len())
     }
 

@@ -57,7 +57,7 @@ impl Write for WithPriority {
     fn write(&mut self, event: &[u8]) -> io::Result<usize> {
         let text = String::from_utf8_lossy(event);
         let lines: String = text.lines().map(|line| format!("<{}>{line}\n", self.0)).collect();
-        crate::stderr::write(lines.as_bytes());
+        crate::stderr::write(&lines);
         Ok(event.len())
     }
 

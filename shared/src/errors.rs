@@ -3,4 +3,5 @@
 pub mod acknowledgement;
 pub mod fault;
 pub mod plural;
+pub mod printable;
 pub mod remedy;

@@ -6,6 +6,7 @@ use tidewire_client::{Client, Failure};
 use tidewire_shared::{Desired, TaskName};
 
 use super::wait;
+use crate::terminal::escape_line;
 
 /// On a terminal, asks for confirmation before deleting a task whose desired state is running.
 ///
@@ -81,7 +82,7 @@ pub(super) fn unconfirmed(name: &TaskName, effects: &str) -> Failure {
 /// Prompts and returns whether the answer is yes. Empty input means no.
 fn confirm(question: &str, answers: &mut impl BufRead, screen: &mut impl Write) -> bool {
     let mut answer = String::new();
-    let prompted = screen.write_all(question.as_bytes()).and_then(|()| screen.flush());
+    let prompted = screen.write_all(escape_line(question).as_bytes()).and_then(|()| screen.flush());
     let read = prompted.and_then(|()| answers.read_line(&mut answer));
     read.is_ok() && matches!(answer.trim().to_lowercase().as_str(), "y" | "yes")
 }

@@ -6,8 +6,8 @@ use console::Term;
 use tidewire_client::{Client, Exit, Failure};
 
 use crate::args::top::TopArgs;
-use crate::output::top::{Sort, TopView, frame};
-use crate::output::{Format, print, write};
+use crate::output::top::{Sort, TopView};
+use crate::output::{Format, print, redraw};
 use crate::process::Signals;
 
 /// How long an outdated sample stays on the screen before the error replaces it.
@@ -34,16 +34,15 @@ async fn refresh(client: &Client, args: &TopArgs, first: TopView) -> Result<(), 
         let (height, width) = Term::stdout().size();
         // The cursor occupies the last row.
         let height = usize::from(height).saturating_sub(1);
-        let screen = match latest {
-            Ok(view) => frame(&view.render(height), width.into(), height),
+        match latest {
+            Ok(view) => redraw(&view.render(height), width.into(), height)?,
             Err(failure) if failure.exit == Exit::Unreachable => {
                 let text = format!("{}\n\nretrying; press Ctrl-C to quit", failure.lines());
                 // Long lines wrap, so that the whole remedy is visible.
-                frame(&text, usize::MAX, height)
+                redraw(&text, usize::MAX, height)?;
             }
             Err(failure) => return Err(failure),
-        };
-        write(&screen)?;
+        }
         tokio::time::sleep(args.interval.duration()).await;
         latest = sample(&client.with_default_timeout(REFRESH_TIMEOUT), args.sort).await;
     }

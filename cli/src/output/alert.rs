@@ -226,9 +226,7 @@ pub(crate) fn history_table(views: &[MessageView], wide: bool) -> String {
         .column("TASK", |it| &it.task)
         .column("ALERT", |it| &it.alert)
         .column("PHASE", |it| it.phase.as_deref().unwrap_or_default())
-        .column("DELIVERY", |message| {
-            message.pushes.iter().map(PushView::cell).collect::<Vec<_>>().join("\n")
-        })
+        .column_of_lines("DELIVERY", |message| message.pushes.iter().map(PushView::cell).collect())
         .column_if(wide, "CONDITION", |it| &it.condition)
         .column_if(wide, "SINCE", |it| it.since.as_deref().unwrap_or_default())
         .column_if(wide, "SUPPRESSED", |it| &it.held_back)

@@ -38,7 +38,7 @@ use tidewire_client::Failure;
 use tidewire_shared::Remedy;
 
 use self::table::Table;
-use crate::logs;
+use crate::{logs, terminal};
 
 /// Output format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -79,13 +79,22 @@ fn unprintable(error: impl std::fmt::Display) -> Failure {
     Failure::failed("output", error).remedy("try another -o")
 }
 
-/// Writes `text` to stdout with a final newline. Ignores a broken pipe.
+/// Writes `text` to stdout with a final newline, and with its control characters as text. Ignores a broken pipe.
 pub(crate) fn write(text: &str) -> Result<(), Failure> {
     try_write(text).map(drop)
 }
 
 /// Like [`write()`], but returns `false` if the reader has closed the pipe.
 pub(crate) fn try_write(text: &str) -> Result<bool, Failure> {
+    write_escaped(&terminal::escape(text))
+}
+
+/// Replaces the screen with `text`, cut to the given size.
+pub(crate) fn redraw(text: &str, width: usize, height: usize) -> Result<(), Failure> {
+    write_escaped(&top::frame(text, width, height)).map(drop)
+}
+
+fn write_escaped(text: &str) -> Result<bool, Failure> {
     let mut stdout = std::io::stdout().lock();
     let end = if text.ends_with('\n') { "" } else { "\n" };
     let written = write!(stdout, "{text}{end}").and_then(|()| stdout.flush());
@@ -107,7 +116,7 @@ pub(crate) fn note(text: &str) {
 }
 
 fn write_stderr(text: &str) {
-    crate::stderr::write(format!("{text}\n").as_bytes());
+    crate::stderr::write(&format!("{text}\n"));
 }
 
 /// Prints a warning to stderr, as a single-line object if the format is JSON.

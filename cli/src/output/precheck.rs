@@ -84,7 +84,7 @@ pub(crate) fn precheck_table(view: &PrecheckView, wide: bool) -> String {
         .column("ITEM", |it| &it.name)
         .column_if(wide, "TITLE", |it| it.title.unwrap_or_default())
         .column("RESULT", ItemView::label)
-        .column("FOUND", |it| &it.found)
+        .column_of_lines("FOUND", |item| item.found.lines().map(str::to_owned).collect())
         .render();
     let findings = view.items.iter().filter(|it| it.result != CheckResult::Pass);
     let advice: String = findings.map(|it| format!("\n{}\n", it.advice())).collect();

@@ -2,6 +2,8 @@
 
 use comfy_table::{ContentArrangement, presets};
 
+use crate::terminal::escape_line;
+
 /// A table with one row per item.
 pub(super) struct Table<'a, T> {
     items: &'a [T],
@@ -15,13 +17,23 @@ impl<'a, T> Table<'a, T> {
     }
 
     pub(super) fn column<C: ToString>(
-        mut self,
+        self,
         title: &'static str,
         cell: impl Fn(&'a T) -> C,
     ) -> Self {
+        self.column_of_lines(title, |item| vec![cell(item).to_string()])
+    }
+
+    /// Adds a column whose cells have several lines. They are escaped here, because that changes their width.
+    pub(super) fn column_of_lines(
+        mut self,
+        title: &'static str,
+        cell: impl Fn(&'a T) -> Vec<String>,
+    ) -> Self {
         self.header.push(title);
         for (row, item) in self.rows.iter_mut().zip(self.items) {
-            row.push(cell(item).to_string());
+            let lines = cell(item);
+            row.push(lines.iter().map(|line| escape_line(line)).collect::<Vec<_>>().join("\n"));
         }
         self
     }

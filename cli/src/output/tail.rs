@@ -7,6 +7,7 @@ use tidewire_proto::tail::v1::record::Value;
 use tidewire_proto::tail::v1::{ColumnValue, Record, RowChange};
 
 use super::{Format, time};
+use crate::terminal::escape_line;
 
 /// Renders a record. Control characters become JSON escapes in every format, so that a value can
 /// neither break the line nor control the terminal.
@@ -16,17 +17,7 @@ pub(crate) fn line(record: &Record, format: Format) -> String {
         Format::Table => record_text(record, false),
         Format::Wide => record_text(record, true),
     };
-    let mut escaped = String::with_capacity(line.len());
-    for c in line.chars() {
-        match c {
-            '\n' => escaped.push_str("\\n"),
-            '\r' => escaped.push_str("\\r"),
-            '\t' => escaped.push_str("\\t"),
-            c if c.is_control() => escaped.push_str(&format!("\\u{:04x}", u32::from(c))),
-            c => escaped.push(c),
-        }
-    }
-    escaped
+    escape_line(&line).into_owned()
 }
 
 fn record_text(record: &Record, wide: bool) -> String {

@@ -13,6 +13,7 @@ use tidewire_proto::task::v1::ShardReport;
 
 use super::task::problems::headline;
 use super::{Table, duration, or_dash, size, time};
+use crate::terminal::escape_line;
 
 /// Rows of the summary, the two table headers and the gaps before them.
 const FIXED_ROWS: usize = 6;
@@ -224,13 +225,11 @@ fn rounded(rate: Option<f64>) -> String {
 
 /// Returns the ANSI sequence that replaces the screen with `text`, cut to the given size. It
 /// overwrites line by line, because clearing the screen first would flicker.
-pub(crate) fn frame(text: &str, width: usize, height: usize) -> String {
+pub(super) fn frame(text: &str, width: usize, height: usize) -> String {
     const HOME: &str = "\x1b[H";
     const ERASE_LINE_END: &str = "\x1b[K";
     const ERASE_SCREEN_END: &str = "\x1b[J";
-    let cut = |line: &str| {
-        line.chars().filter(|it| !it.is_control()).take(width.saturating_sub(1)).collect()
-    };
+    let cut = |line: &str| escape_line(line).chars().take(width.saturating_sub(1)).collect();
     let lines: Vec<String> = text.lines().take(height).map(cut).collect();
     format!("{HOME}{}{ERASE_SCREEN_END}", lines.join(&format!("{ERASE_LINE_END}\n")))
 }

@@ -18,9 +18,10 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::TaskName;
+use crate::printable::{dollar_quoted, printable_sql};
 
 const COMMAND_INDENT: &str = "     ";
-/// Starts each further line of a command. A command has several lines if a quoted name contains a line break.
+/// Starts each further line of a command that has several.
 const CONTINUATION: &str = "\n       ";
 /// Starts a step that has to follow `tidewire task resume`.
 const AFTERWARDS: &str = "afterwards, ";
@@ -69,7 +70,8 @@ impl Remedy {
             .or("restore the name in the document")
     }
 
-    /// Adds commands to the last choice of the last step.
+    /// Adds commands to the last choice of the last step. Control characters in quoted SQL become escapes, and
+    /// [`shell_word`] does the same for a shell.
     #[must_use]
     pub fn commands(self, commands: impl IntoIterator<Item = impl Into<String>>) -> Self {
         let mut steps = self.steps();
@@ -77,7 +79,10 @@ impl Remedy {
             steps.push(Step::new("run"));
         }
         if let Some(choice) = last_choice(&mut steps) {
-            choice.commands.extend(commands.into_iter().map(Into::into));
+            for command in commands {
+                let command: String = command.into();
+                choice.commands.push(printable_sql(&command).into_owned());
+            }
         }
         Self::from_steps(&steps)
     }
@@ -367,6 +372,9 @@ pub fn shell_word(text: &str) -> String {
     if text.chars().all(|c| c.is_ascii_alphanumeric() || "_.-:=/".contains(c)) && !text.is_empty() {
         return text.to_owned();
     }
+    if text.contains(char::is_control) {
+        return dollar_quoted(text);
+    }
     format!("'{}'", text.replace('\'', r"'\''"))
 }
 
@@ -428,7 +436,7 @@ mod tests {
         for name in ["a\n     rm x", "a\n2. b:\n     rm x", "a\nor b", "`rm x`", "a\n\n       b:"] {
             let statement = format!("DROP TABLE \"{name}\";");
             let remedy = Remedy::run(format!("drop {name}"), &statement).then(name);
-            assert_eq!(remedy.all_commands(), [statement], "{name:?}");
+            assert_eq!(remedy.all_commands(), [printable_sql(&statement)], "{name:?}");
             assert_eq!(
                 remedy.steps().iter().map(|it| it.choices.len()).collect::<Vec<_>>(),
                 [1, 1]

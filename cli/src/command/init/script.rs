@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 use tidewire_node_core::cdc::setup::Statement;
 use tidewire_shared::Remedy;
 use tidewire_shared::precheck::{CheckResult, PrecheckReport};
+use tidewire_shared::printable::printable_sql;
 
 const RUN: &str = "run this script in the database as an administrator";
 /// The precheck items whose abridged remedies are replaced by the script.
@@ -45,7 +46,9 @@ impl Script {
         let is_in_script = |remedy: &Remedy| {
             let commands = remedy.all_commands();
             !commands.is_empty()
-                && commands.iter().all(|sql| self.required.iter().any(|it| it.sql == *sql))
+                && commands.iter().all(|sql| {
+                    self.required.iter().any(|statement| printable_sql(&statement.sql) == *sql)
+                })
         };
         report.items.retain(|item| {
             item.name == account
@@ -71,9 +74,9 @@ impl Script {
     }
 }
 
-/// Comments out a statement, including the further lines that a line break in a name would start.
+/// Comments out each line of a statement.
 fn comment(sql: &str) -> String {
-    format!("-- {}", sql.replace(['\r', '\n'], "\n-- "))
+    format!("-- {}", sql.replace('\n', "\n-- "))
 }
 
 /// Puts a comment before each run of statements that have the same cost.
@@ -81,7 +84,7 @@ fn with_costs(statements: &[Statement], write: fn(&str) -> String) -> Vec<String
     let mut lines = Vec::new();
     for run in statements.chunk_by(|a, b| a.cost == b.cost) {
         lines.extend(run[0].cost.as_ref().map(|cost| format!("-- Cost: {cost}.")));
-        lines.extend(run.iter().map(|statement| write(&statement.sql)));
+        lines.extend(run.iter().map(|statement| write(&printable_sql(&statement.sql))));
     }
     lines
 }

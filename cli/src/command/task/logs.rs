@@ -9,6 +9,7 @@ use tidewire_proto::admin::v1 as pb;
 use crate::args::task::LogArgs;
 use crate::output::history::{LogView, log_line};
 use crate::output::{Format, json_line, try_write};
+use crate::terminal::escape_line;
 
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -30,7 +31,7 @@ pub(super) async fn run(client: &Client, args: LogArgs, format: Format) -> Resul
                 let view = LogView::from(line);
                 let text = match format {
                     Format::Json | Format::Yaml => json_line(&view)?,
-                    Format::Table | Format::Wide => log_line(&view),
+                    Format::Table | Format::Wide => escape_line(&log_line(&view)).into_owned(),
                 };
                 if !try_write(&text)? {
                     return Ok(());

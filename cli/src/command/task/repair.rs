@@ -14,6 +14,7 @@ use crate::args::verify::{DismissArgs, VerifyArgs};
 use crate::command::{confirm, wait};
 use crate::output::repair::RepairView;
 use crate::output::{Format, print, progress};
+use crate::terminal::show_progress;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How often progress is printed if stderr is not a terminal.
@@ -118,8 +119,7 @@ pub(super) async fn follow(
             progress(format, &line);
             printed_at = Instant::now();
         }
-        spinner.set_message(line);
-        spinner.tick();
+        show_progress(&spinner, &line);
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

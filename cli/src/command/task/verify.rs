@@ -13,6 +13,7 @@ use tidewire_shared::remedy::shell_word;
 use crate::args::verify::VerifyArgs;
 use crate::output::verify::{Verdict, VerificationView};
 use crate::output::{Format, print, progress, warn};
+use crate::terminal::show_progress;
 
 /// How often progress is printed if stderr is not a terminal.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
@@ -100,8 +101,7 @@ async fn compare(
             progress(format, &line);
             printed_at = Instant::now();
         }
-        spinner.set_message(line);
-        spinner.tick();
+        show_progress(&spinner, &line);
     }
 
     let reason = "the coordinator ended the verification early";

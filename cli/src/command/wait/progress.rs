@@ -11,6 +11,7 @@ use tidewire_shared::{FaultKind, TableReport, TableState, counted};
 
 use crate::output::task::tables::describe_progress;
 use crate::output::{Format, progress, warn};
+use crate::terminal::show_progress;
 
 /// Time between progress lines if stderr is not a terminal.
 const LINE_INTERVAL: Duration = Duration::from_secs(10);
@@ -45,13 +46,9 @@ impl Progress {
         let Some(current) = running.or_else(|| pending.first()) else {
             let records = totals(task).records;
             self.bar.set_style(ProgressStyle::default_spinner());
-            self.bar.set_message(format!(
-                "task {}: {}, {}",
-                task.name,
-                task.phase,
-                counted(records, "record")
-            ));
-            return self.bar.tick();
+            let message =
+                format!("task {}: {}, {}", task.name, task.phase, counted(records, "record"));
+            return show_progress(&self.bar, &message);
         };
 
         let (done, total) = self.count_rows(&pending);
@@ -68,8 +65,7 @@ impl Progress {
             self.bar.set_style(style.expect("a valid template").progress_chars("=> "));
             self.bar.set_length(total.max(1));
             self.bar.set_position(done);
-            self.bar.set_message(message);
-            self.bar.tick();
+            show_progress(&self.bar, &message);
         } else if self.last_line.is_none_or(|at| at.elapsed() >= LINE_INTERVAL) {
             self.last_line = Some(Instant::now());
             progress(self.format, &message);
