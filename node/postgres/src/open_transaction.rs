@@ -1,21 +1,28 @@
-//! Finds the oldest open transaction that has written. No logical slot can release the WAL since its first write.
+//! Lists the open transactions that may keep a logical slot from releasing WAL.
+//!
+//! A slot retains the WAL since the first record of the oldest open transaction. A transaction that has an ID but
+//! has written no WAL holds back only `catalog_xmin`. No view says which transactions have written, but most writers
+//! keep a lock until they end.
 
 use std::time::Duration;
 
 use tidewire_node_core::cdc::remedy::terminate_remedy;
 use tidewire_shared::{Fault, Remedy, Xid};
+use tokio_postgres::Row;
 
 use crate::row::Columns;
 use crate::{Sql, quote};
 
-/// Selects the oldest transaction that has an ID. It never selects a session's query, which may contain row values.
-const OLDEST: &str = "SELECT id::text::oid, pid, role, database, name, \
-      (extract(epoch FROM clock_timestamp() - began) * 1000)::int8 \
-    FROM (SELECT backend_xid, pid, usename::text, datname::text, application_name, xact_start \
-          FROM pg_stat_activity WHERE backend_xid IS NOT NULL \
-      UNION ALL SELECT p.transaction, NULL, p.owner::text, p.database::text, p.gid, p.prepared \
-          FROM pg_prepared_xacts p) AS t (id, pid, role, database, name, began) \
-    ORDER BY age(id) DESC LIMIT 1";
+/// Selects the IDs of the transactions that have a lock of a kind that is taken for writing WAL. `RowShareLock` is
+/// among them, because `SELECT FOR UPDATE` writes WAL. Temporary and unlogged tables are recognized only in the
+/// current database.
+pub(crate) const WRITERS: &str = "WITH locks AS (SELECT * FROM pg_locks WHERE granted) \
+    SELECT own.transactionid::text FROM locks own \
+    WHERE own.locktype = 'transactionid' AND own.mode = 'ExclusiveLock' AND own.virtualtransaction IN ( \
+      SELECT l.virtualtransaction FROM locks l \
+      WHERE l.locktype IN ('relation', 'object') AND l.mode NOT IN ('AccessShareLock', 'ShareLock') \
+        AND NOT EXISTS (SELECT FROM pg_class c, pg_database d WHERE c.oid = l.relation \
+          AND c.relpersistence <> 'p' AND d.oid = l.database AND d.datname = current_database()))";
 
 /// A running or prepared transaction, in any database of the server.
 #[derive(Clone, Debug)]
@@ -27,18 +34,32 @@ pub struct OpenTransaction {
     /// How long the transaction has been open. The server shows this for another role's transaction only to members
     /// of `pg_read_all_stats`.
     pub age: Option<Duration>,
+    /// Whether it has a lock that shows that it has written. Some writes leave none, such as a logical decoding
+    /// message, `CREATE FUNCTION`, and a subtransaction that was rolled back.
+    pub has_write_lock: bool,
     /// How to end it.
     pub remedy: Remedy,
 }
 
-/// Returns the oldest open transaction that has an ID.
+/// Returns the open transactions that have an ID, oldest first. It never reads a session's query, which may contain
+/// row values.
 ///
 /// # Errors
 /// If the query fails.
-pub async fn oldest(sql: &Sql) -> Result<Option<OpenTransaction>, Fault> {
-    let rows = sql.all(OLDEST, &[]).await?;
-    let Some(row) = rows.first() else { return Ok(None) };
+pub async fn list(sql: &Sql) -> Result<Vec<OpenTransaction>, Fault> {
+    let query = format!(
+        "SELECT id::text::oid, pid, role, database, name, \
+           (extract(epoch FROM clock_timestamp() - began) * 1000)::int8, id::text IN ({WRITERS}) \
+         FROM (SELECT backend_xid, pid, usename::text, datname::text, application_name, xact_start \
+               FROM pg_stat_activity WHERE backend_xid IS NOT NULL \
+           UNION ALL SELECT p.transaction, NULL, p.owner::text, p.database::text, p.gid, p.prepared \
+               FROM pg_prepared_xacts p) AS t (id, pid, role, database, name, began) \
+         ORDER BY age(id) DESC"
+    );
+    sql.all(&query, &[]).await?.iter().map(transaction).collect()
+}
 
+fn transaction(row: &Row) -> Result<OpenTransaction, Fault> {
     let database = row.text(3)?;
     let login = format!("user {}, database {database}", row.text(2)?);
     let name = row.text(4)?;
@@ -62,5 +83,11 @@ pub async fn oldest(sql: &Sql) -> Result<Option<OpenTransaction>, Fault> {
 
     let age =
         row.value::<Option<i64>>(5)?.map(|ms| Duration::from_millis(ms.max(0).cast_unsigned()));
-    Ok(Some(OpenTransaction { xid: Xid(row.value(0)?), description, age, remedy }))
+    Ok(OpenTransaction {
+        xid: Xid(row.value(0)?),
+        description,
+        age,
+        has_write_lock: row.value(6)?,
+        remedy,
+    })
 }

@@ -56,13 +56,23 @@ fn raise_quota(kafka: &Broker, problem: &Value) {
     kafka.configs_tool(command.trim_start_matches("kafka-configs.sh")).unwrap();
 }
 
-fn quota_is_named(name: &str, data_path: &str) {
+/// Removes the quota that [`raise_quota`] has set.
+fn remove_raised_quota(kafka: &Broker, problem: &Value) {
+    let command = printed(problem, "kafka-configs.sh").replace("=BYTES", "");
+    let command = command.replace("--add-config", "--delete-config");
+    kafka.configs_tool(command.trim_start_matches("kafka-configs.sh")).unwrap();
+}
+
+/// Throttles a task with a quota of `entity`, in the options of `kafka-configs.sh`.
+fn quota_is_named(name: &str, data_path: &str, entity: &str) {
     let lines = format!(
         "dataPath: {data_path}\ntarget.compression: none\ntarget.properties: {{client.id: {name}}}"
     );
     let mut task = CdcTask::named(name).kafka(&Broker::lease()).with(&lines).start();
-    task.kafka.set_quota(name, Some(300_000)).unwrap();
-    insert_large_rows(&mut task, 3_000);
+    let alter = format!("--bootstrap-server {} --alter {entity}", task.kafka.bootstrap());
+    task.kafka.configs_tool(&format!("{alter} --add-config producer_byte_rate=100000")).unwrap();
+    // At that rate, these rows would take longer than the test waits for them.
+    insert_large_rows(&mut task, 4_000);
 
     let problem = diagnose(&task, "behind", "target_quota", &["a quota of the target brokers"]);
     task.cluster.wait_for_sample(&format!(
@@ -71,17 +81,18 @@ fn quota_is_named(name: &str, data_path: &str) {
 
     raise_quota(&task.kafka, &problem);
     wait_until_solved(&task);
-    task.kafka.set_quota(name, None).unwrap();
+    remove_raised_quota(&task.kafka, &problem);
+    task.kafka.configs_tool(&format!("{alter} --delete-config producer_byte_rate")).unwrap();
 }
 
 #[test]
 fn quota_is_named_as_the_cause_of_a_delay() {
-    quota_is_named("incident-quota", "batch");
+    quota_is_named("incident-quota", "batch", "--user-defaults");
 }
 
 #[test]
 fn quota_is_also_named_with_librdkafka() {
-    quota_is_named("incident-quota-librdkafka", "librdkafka");
+    quota_is_named("incident-quota-librdkafka", "librdkafka", "--client incident-quota-librdkafka");
 }
 
 #[test]
@@ -162,8 +173,10 @@ fn quota_of_the_source_is_named_for_a_copy() {
     task.source.configs_tool(&format!("{alter} --add-config consumer_byte_rate=200000")).unwrap();
     write_large_records(&task, 100);
 
-    raise_quota(&task.source, &diagnose(&task, "behind", "source_quota", &["consumer_byte_rate"]));
+    let problem = diagnose(&task, "behind", "source_quota", &["consumer_byte_rate"]);
+    raise_quota(&task.source, &problem);
     wait_until_solved(&task);
+    remove_raised_quota(&task.source, &problem);
     task.source.configs_tool(&format!("{alter} --delete-config consumer_byte_rate")).unwrap();
 }
 
@@ -179,6 +192,10 @@ fn open_transaction_that_holds_wal_is_named_without_its_query() {
          GRANT CREATE ON DATABASE walholder TO reader",
     );
     task.launch("");
+
+    // This older transaction has an ID, but has written nothing.
+    let mut bystander = task.address.connect().unwrap();
+    bystander.batch_execute("BEGIN; TABLE t; SELECT txid_current()").unwrap();
 
     let mut session = task.address.connect().unwrap();
     let pid: i32 = session.query_one("SELECT pg_backend_pid()", &[]).unwrap().get(0);
@@ -206,6 +223,7 @@ fn open_transaction_that_holds_wal_is_named_without_its_query() {
         task.insert(id..=id);
         task.status()["problemCount"] == 0
     });
+    bystander.batch_execute("COMMIT").unwrap();
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Finds out whether an open transaction keeps a slot from releasing WAL that the task has delivered.
 
+use std::collections::HashSet;
 use std::time::{Duration, Instant};
 
 use tidewire_node_core::cdc::facts::SlotFacts;
@@ -17,20 +18,69 @@ const WATCHED_BYTES: u64 = 64 << 20;
 /// every 15 s.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Follows the oldest open transaction while the slot retains much delivered WAL.
+/// A round lasts at least this long, so that a busy server logs its running transactions in each.
+const ROUND: Duration = Duration::from_secs(20);
+/// After this many rounds, only an open transaction can explain why the slot has not advanced. The server needs two
+/// for its next list of running transactions, and the task two more to confirm that list.
+const CONCLUSIVE_ROUNDS: u32 = 4;
+
+/// Follows the open transactions while the slot retains much delivered WAL.
 #[derive(Default)]
 pub(super) struct WalHolder {
     looked_at: Option<Instant>,
-    oldest: Option<Suspect>,
+    stall: Option<Stall>,
     /// Why the last lookup has failed.
     error: Option<Fault>,
 }
 
-struct Suspect {
-    transaction: OpenTransaction,
+/// The positions of the slot and of the end of the WAL at one lookup.
+#[derive(Clone, Copy)]
+struct SlotReading {
     restart_lsn: Option<Lsn>,
-    /// Since when the transaction has been the oldest while the slot has stayed at `restart_lsn`.
-    since: Instant,
+    confirmed: Lsn,
+    end: Lsn,
+    at: Instant,
+}
+
+/// A period in which the slot's `restart_lsn` has not moved.
+struct Stall {
+    first: SlotReading,
+    /// The transactions that have been open since the first round, oldest first. A later one cannot be the cause.
+    suspects: Vec<OpenTransaction>,
+    /// The start of the current round, which ends once the task has confirmed WAL that was written in it.
+    round: SlotReading,
+    rounds: u32,
+}
+
+impl Stall {
+    fn new(suspects: Vec<OpenTransaction>, first: SlotReading) -> Self {
+        Self { first, suspects, round: first, rounds: 0 }
+    }
+
+    fn update(&mut self, open: &[OpenTransaction], reading: SlotReading) {
+        let known: HashSet<_> = self.suspects.iter().map(|suspect| suspect.xid).collect();
+        let is_first_round = reading.at - self.first.at < ROUND;
+        let suspects =
+            open.iter().filter(|transaction| is_first_round || known.contains(&transaction.xid));
+        self.suspects = suspects.cloned().collect();
+
+        if self.suspects.len() < known.len() {
+            // The slot needs time to advance if the transaction that has ended was the cause.
+            self.round = reading;
+            self.rounds = 0;
+        } else if reading.at - self.round.at >= ROUND && reading.confirmed > self.round.end {
+            self.round = reading;
+            self.rounds += 1;
+        }
+    }
+
+    /// Returns the oldest suspect that is known to have written, or else the only one if the stall needs a cause.
+    fn holder(&self) -> Option<&OpenTransaction> {
+        match self.suspects.as_slice() {
+            [only] if self.rounds >= CONCLUSIVE_ROUNDS => Some(only),
+            suspects => suspects.iter().find(|suspect| suspect.has_write_lock),
+        }
+    }
 }
 
 impl WalHolder {
@@ -56,13 +106,15 @@ impl WalHolder {
             return;
         }
 
-        match open_transaction::oldest(primary).await {
-            Ok(found) => self.record(found, slot.restart_lsn, Instant::now()),
-            // The error must not stop the stream.
-            Err(fault) => {
-                self.record(None, None, Instant::now());
-                self.error = Some(fault);
+        let found = open_transaction::list(primary).await;
+        let at = Instant::now();
+        let confirmed = slot.confirmed_flush.unwrap_or_default();
+        match found {
+            Ok(open) => {
+                self.record(open, SlotReading { restart_lsn: slot.restart_lsn, confirmed, end, at })
             }
+            // The error must not stop the stream.
+            Err(fault) => *self = Self { looked_at: Some(at), stall: None, error: Some(fault) },
         }
     }
 
@@ -80,28 +132,31 @@ impl WalHolder {
         Some(Problem::new(ProblemKind::Warning, fault))
     }
 
-    fn record(&mut self, found: Option<OpenTransaction>, restart_lsn: Option<Lsn>, now: Instant) {
-        let earlier = self.oldest.take();
-        self.oldest = found.map(|transaction| {
-            let is_same = |known: &Suspect| {
-                known.transaction.xid == transaction.xid && known.restart_lsn == restart_lsn
-            };
-            let since = earlier.filter(is_same).map_or(now, |known| known.since);
-            Suspect { transaction, restart_lsn, since }
-        });
-        self.looked_at = Some(now);
+    fn record(&mut self, open: Vec<OpenTransaction>, reading: SlotReading) {
+        self.looked_at = Some(reading.at);
         self.error = None;
+
+        if let Some(stall) = &mut self.stall
+            && stall.first.restart_lsn == reading.restart_lsn
+        {
+            stall.update(&open, reading);
+            if !stall.suspects.is_empty() {
+                return;
+            }
+        }
+        self.stall = Some(Stall::new(open, reading));
     }
 
     /// Describes the transaction that holds back the slot, once it has been seen to do so for
     /// `RELEASE_TIMEOUT`.
     pub(super) fn fault(&self) -> Option<Fault> {
-        let Suspect { transaction, since, .. } = self.oldest.as_ref()?;
-        let observed = self.looked_at? - *since;
+        let stall = self.stall.as_ref()?;
+        let observed = self.looked_at? - stall.first.at;
         if observed < RELEASE_TIMEOUT {
             return None;
         }
 
+        let transaction = stall.holder()?;
         let (bound, age) = transaction.age.map_or(("at least ", observed), |age| ("", age));
         let message =
             format!("has been open for {bound}{}", Period::from_secs(age.as_secs()).rounded());
@@ -118,24 +173,66 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn transaction_is_named_only_while_the_slot_stands_still() {
+    const WRITER: bool = true;
+    const NO_LOCK: bool = false;
+
+    /// Returns a function that records a lookup at a second, and returns the transaction that is named.
+    fn observer(wal_per_second: u64) -> impl FnMut(&[(u32, bool)], u64, u64) -> Option<String> {
         let start = Instant::now();
         let mut holder = WalHolder::default();
-        let mut see = |xid, restart, second| {
-            let description = format!("transaction {xid}");
-            let found = OpenTransaction {
+        move |open, restart, second| {
+            let open = open.iter().map(|&(xid, has_write_lock)| OpenTransaction {
                 xid: Xid(xid),
-                description,
+                description: xid.to_string(),
                 age: None,
+                has_write_lock,
                 remedy: Remedy::default(),
-            };
-            holder.record(Some(found), Some(Lsn(restart)), start + Duration::from_secs(second));
+            });
+            let end = Lsn(100 + wal_per_second * second);
+            let at = start + Duration::from_secs(second);
+            holder.record(
+                open.collect(),
+                SlotReading { restart_lsn: Some(Lsn(restart)), confirmed: end, end, at },
+            );
             holder.fault().map(|fault| fault.to_string())
-        };
+        }
+    }
 
-        assert_eq!([see(1, 10, 0), see(1, 10, 29), see(1, 20, 31)], [None, None, None]);
-        assert_eq!(see(1, 20, 61).unwrap(), "transaction 1: has been open for at least 30s");
-        assert_eq!(see(2, 20, 64), None);
+    #[test]
+    fn writer_is_named_only_while_the_slot_stands_still() {
+        let mut see = observer(0);
+        let open = [(1, NO_LOCK), (2, WRITER), (3, WRITER)];
+        assert_eq!([see(&open, 10, 0), see(&open, 10, 29), see(&open, 20, 31)], [None, None, None]);
+        assert_eq!(see(&open, 20, 61).unwrap(), "2: has been open for at least 30s");
+        assert_eq!(see(&[(1, NO_LOCK), (4, WRITER)], 20, 64), None);
+    }
+
+    #[test]
+    fn writer_that_begins_soon_after_the_slot_has_stopped_is_named() {
+        let mut see = observer(1);
+        see(&[(1, NO_LOCK)], 10, 0);
+        let named =
+            [10, 30, 50, 70, 90].map(|second| see(&[(1, NO_LOCK), (2, WRITER)], 10, second));
+        assert!(
+            named[1..].iter().all(|fault| fault.as_ref().unwrap().starts_with("2:")),
+            "{named:?}"
+        );
+    }
+
+    #[test]
+    fn transaction_without_a_lock_is_named_only_if_nothing_else_explains_the_stall() {
+        let after_rounds = |wal_per_second, first: &[(u32, bool)], later: &[(u32, bool)]| {
+            let mut see = observer(wal_per_second);
+            see(first, 10, 0);
+            [20, 40, 60, 80].map(|second| see(later, 10, second).is_some())
+        };
+        let [one, two] = [(1, NO_LOCK), (2, NO_LOCK)];
+        assert_eq!(after_rounds(1, &[one], &[one, (3, WRITER)]), [false, false, false, true]);
+        assert_eq!(
+            after_rounds(0, &[one], &[one]),
+            [false; 4],
+            "an idle server does not advance a slot"
+        );
+        assert_eq!(after_rounds(1, &[one, two], &[one, two]), [false; 4]);
     }
 }

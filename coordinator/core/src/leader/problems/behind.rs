@@ -1,6 +1,7 @@
 //! Describes why a task is behind, and how to make it faster.
 
 use tidewire_shared::remedy::shell_word;
+use tidewire_shared::spec::KafkaSecurity;
 use tidewire_shared::{
     Bottleneck, DelayCause, Fault, FaultKind, Period, Problem, ProblemKind, Remedy, TaskSpec,
 };
@@ -50,7 +51,7 @@ pub(super) fn remedy(bottleneck: Bottleneck, spec: &TaskSpec) -> Remedy {
         }
         (Bottleneck::Source, Some(_)) => "check the load of the source brokers, and the network to them".into(),
         (Bottleneck::SourceQuota, Some(copy)) => {
-            raise_quota("consumer_byte_rate", &copy.source.brokers, copy.source.properties.get("client.id"))
+            raise_quota("consumer_byte_rate", &copy.source.brokers, &copy.source.security, copy.source.properties.get("client.id"))
         }
         (Bottleneck::ValueLookups, _) => {
             "set REPLICA IDENTITY FULL on the often updated tables that have large values, so \
@@ -65,7 +66,7 @@ pub(super) fn remedy(bottleneck: Bottleneck, spec: &TaskSpec) -> Remedy {
         }
         (Bottleneck::TargetQuota, _) => {
             let target = spec.target();
-            raise_quota("producer_byte_rate", &target.brokers, target.properties.get("client.id"))
+            raise_quota("producer_byte_rate", &target.brokers, &target.security, target.properties.get("client.id"))
         }
         (Bottleneck::RateLimit, _) => {
             let limits = spec.limits();
@@ -79,16 +80,30 @@ pub(super) fn remedy(bottleneck: Bottleneck, spec: &TaskSpec) -> Remedy {
     }
 }
 
-/// Returns the remedy for a throttled Kafka client. It names every quota that may apply, because a
-/// response does not say which quota has throttled it. The brokers apply the most specific quota.
-fn raise_quota(quota: &str, brokers: &[String], client_id: Option<&String>) -> Remedy {
-    let brokers = shell_word(&brokers.join(","));
-    let client = shell_word(client_id.map_or("tidewire", String::as_str));
-    let command = format!(
-        "kafka-configs.sh --bootstrap-server {brokers} --alter --entity-type clients --entity-name {client} \
-         --add-config {quota}=BYTES"
+/// Returns the remedy for a throttled Kafka client. A response does not say which quota has throttled it, so the
+/// command sets the quota of the user and client ID together, which the brokers rank above all others.
+fn raise_quota(
+    quota: &str,
+    brokers: &[String],
+    security: &KafkaSecurity,
+    client_id: Option<&String>,
+) -> Remedy {
+    let principal = security.principal();
+    let (text, user) = match principal.as_deref().and_then(|name| name.strip_prefix("User:")) {
+        Some(user) => ("give the task's user and client ID a higher quota", shell_word(user)),
+        None => (
+            "give the task's user and client ID a higher quota, where USER is the task's principal without `User:`",
+            "USER".to_owned(),
+        ),
+    };
+    let alter = format!(
+        "kafka-configs.sh --bootstrap-server {} --alter --entity-type users --entity-name {user} \
+         --entity-type clients --entity-name {} --add-config",
+        shell_word(&brokers.join(",")),
+        shell_word(client_id.map_or("tidewire", String::as_str))
     );
-    Remedy::run("raise the quota of the task's client ID", command).or(format!(
-        "if the task's user has its own {quota}, or a request_percentage applies, raise that"
+    Remedy::run(text, format!("{alter} {quota}=BYTES")).or(Remedy::run(
+        "if the brokers limit the time of requests, raise that quota",
+        format!("{alter} request_percentage=PERCENT"),
     ))
 }

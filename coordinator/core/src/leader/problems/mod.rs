@@ -231,6 +231,11 @@ impl Evidence<'_> {
                 "look again in a minute. By then the slot has released the delivered WAL, or this entry \
                  names the open transaction that holds it",
             )
+            .then(Remedy::run("if the server is idle, let the slot advance", "CHECKPOINT;"))
+            .then(Remedy::run(
+                "otherwise look for an old transaction, which holds WAL only if it has written",
+                "SELECT pid, usename, xact_start FROM pg_stat_activity WHERE backend_xid IS NOT NULL ORDER BY xact_start;",
+            ))
             .then(Remedy::run(
                 "otherwise check on each host whether the slot, or its copy on a standby, advances",
                 "SELECT slot_name, restart_lsn, confirmed_flush_lsn FROM pg_replication_slots;",
