@@ -1,5 +1,6 @@
 //! `tidewire init` and `tidewire run`.
 
+mod advice;
 mod client_libraries;
 mod files;
 mod installations;

@@ -114,7 +114,8 @@ pub enum OnDrift {
     /// The table gets a warning until it is repaired or the warning is dismissed.
     #[default]
     Warn,
-    /// The task also repairs a table that has a key. Requires `exactly_once`.
+    /// The task also repairs a table that has a key. That deletes the rows of a truncated table or a removed partition
+    /// from the topic, unless `operations` lacks `delete`. Requires `exactly_once`.
     Repair,
 }
 

@@ -1,10 +1,13 @@
-//! Reports child tables whose rows appear in a task's table but whose changes are not captured.
+//! Reports child tables whose rows appear in a task's table but whose changes are not captured, and what
+//! happens to the rows of a partition that leaves its table.
 
+use tidewire_shared::spec::OnDrift;
 use tidewire_shared::{Problem, ProblemKind, Remedy};
 
+use super::{SourceInput, tables};
 use crate::cdc::facts::{ChildTable, RelationKind, SourcePrecheck};
 use crate::cdc::identifier::qualified;
-use crate::precheck::{Finding, combined, lines};
+use crate::precheck::{Finding, combined, lines, listed};
 
 /// Returns the problem of a running task whose tables have children that are not captured. Chunks are omitted,
 /// because their hypertable has an error of its own.
@@ -29,6 +32,46 @@ pub(super) fn check(facts: &SourcePrecheck) -> Finding {
          repair. A repair needs a key, and is automatic only up to snapshot.maxRepairRows",
         "create the chunks of a large or keyless hypertable ahead of their rows",
     )
+}
+
+/// Says what becomes of the rows of a partition or chunk that is removed, for which PostgreSQL streams nothing.
+pub(super) fn removed_partitions(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding {
+    let partitioned: Vec<_> =
+        tables::present(input, facts).filter(|(table, _)| table.kind.has_partitions()).collect();
+    if partitioned.is_empty() {
+        return Finding::pass("no table is partitioned");
+    }
+
+    let with_deletes: Vec<_> = partitioned
+        .iter()
+        .filter(|(_, rule)| {
+            rule.is_none_or(|rule| rule.operations.insert && rule.operations.delete)
+        })
+        .map(|(table, _)| qualified(&table.name))
+        .collect();
+    if with_deletes.is_empty() {
+        return Finding::pass("the rows of a removed partition are not deleted from the topics");
+    }
+
+    let found = format!("partitioned: {}", listed(&with_deletes, ", "));
+    let event =
+        "when a partition is detached, dropped or truncated, or drop_chunks removes a chunk";
+    let keep_history = Remedy::from(
+        "to keep that history, set operations: [insert, update] in the table's entry of objects, which also \
+         leaves out its DELETE statements",
+    );
+    match input.spec.snapshot.on_drift {
+        OnDrift::Repair => Finding::warn(
+            found,
+            format!("{event}, the automatic repair deletes its rows from the topic, and so from consumers"),
+            keep_history.or("set snapshot.onDrift: warn, and dismiss each warning instead of repairing the table"),
+        ),
+        OnDrift::Warn => Finding::warn(
+            found,
+            format!("{event}, its rows stay in the topic and the table gets a warning. A repair deletes them"),
+            keep_history.or("dismiss each warning instead of repairing the table"),
+        ),
+    }
 }
 
 fn uncaptured(children: &[ChildTable]) -> Finding {

@@ -6,7 +6,7 @@ use tidewire_shared::spec::{Managed, Operations, PostgresTask, TableName};
 use tidewire_shared::{Fault, FaultKind, Problem, Remedy, problem};
 
 use super::environment::MANAGED_SLOT_PREFIX;
-use super::{SourceInput, tables};
+use super::{SourceInput, child_tables, tables};
 use crate::cdc::assess::{ProblemKind, TableProblem, publication_entry};
 use crate::cdc::facts::{PublicationFacts, RelationKind, SourcePrecheck};
 use crate::cdc::identifier::{identifier, qualified};
@@ -199,7 +199,7 @@ pub(super) fn partition_roots(input: &SourceInput<'_>, facts: &SourcePrecheck) -
         .map(|(table, _)| qualified(&table.name))
         .collect();
     if roots.is_empty() {
-        return Finding::pass("no table is partitioned");
+        return child_tables::removed_partitions(input, facts);
     }
 
     let found = format!("partitioned: {}", listed(&roots, ", "));
@@ -220,10 +220,5 @@ pub(super) fn partition_roots(input: &SourceInput<'_>, facts: &SourcePrecheck) -
         );
     }
 
-    Finding::warn(
-        found,
-        "truncating, attaching or detaching a single partition produces no records",
-        "if consumers need these changes, TRUNCATE the root instead, and DELETE rows before \
-         DETACH PARTITION",
-    )
+    child_tables::removed_partitions(input, facts)
 }

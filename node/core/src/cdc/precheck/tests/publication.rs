@@ -86,6 +86,17 @@ fn partitioned_table_warns_and_fails_before_13(check: &Check) {
     check
         .only("partition_roots", Warn, |it| it.table().kind = RelationKind::Partitioned)
         .finds("Orders");
+    for kind in [RelationKind::Partitioned, RelationKind::Hypertable] {
+        let repaired = check.item("partition_roots", Warn, |it| {
+            it.table().kind = kind;
+            it.spec.snapshot.on_drift = tidewire_shared::spec::OnDrift::Repair;
+        });
+        repaired.finds("Orders");
+        check.item("partition_roots", Pass, |it| {
+            it.table().kind = kind;
+            it.spec.objects[0].operations.delete = false;
+        });
+    }
     check.item("partition_roots", Fail, |it| {
         it.table().kind = RelationKind::Partitioned;
         it.source.server.version_num = 120_022;
