@@ -172,6 +172,7 @@ fn time(ms: i64) -> Option<String> {
 
 /// Renders the cause of a problem and the steps that fix it, for the lines below its heading.
 fn why_and_do(message: &str, remedy: &Remedy) -> String {
+    let message = terminal::escape_line(message);
     if remedy.is_empty() {
         return format!("  why: {message}");
     }

@@ -337,7 +337,7 @@ fn task_rows(tasks: &[TaskView], wide: bool, describe: fn(&Problems) -> Option<S
         .column_if(wide, "WAL KEPT", TaskView::wal_retained)
         .column_if(wide, "CREATED", |it| it.created_at.as_deref().unwrap_or_default())
         .column_if(tasks.iter().any(|task| !task.display_name.is_empty()), "DISPLAY NAME", |task| {
-            task.display_name.replace(char::is_control, " ")
+            &task.display_name
         })
         .column_if(tasks.iter().any(|task| !task.problems.entries.is_empty()), "PROBLEMS", |task| {
             or_dash(describe(&task.problems))

@@ -5,6 +5,7 @@ use tidewire_client::problem::{Problems, age};
 use tidewire_shared::{Problem, Remedy};
 
 use crate::output::{time, why_and_do};
+use crate::terminal::escape_line;
 
 /// The number of problems, and of the names and commands in each, that text output has without `-o wide`.
 const SHOWN_MAX: usize = 10;
@@ -52,7 +53,7 @@ pub(super) fn summary(problems: &Problems) -> Option<String> {
 /// Gives the first problem in one line, and counts the others.
 pub(crate) fn headline(problems: &Problems) -> Option<String> {
     let first = problems.entries.first()?;
-    let whole = format!("{}: {first}", first.kind.label()).replace(char::is_control, " ");
+    let whole = escape_line(&format!("{}: {first}", first.kind.label())).into_owned();
 
     let mut line: String = whole.chars().take(HEADLINE_CHARS).collect();
     if line.len() < whole.len() {
@@ -82,13 +83,14 @@ pub(super) fn paragraphs(problems: &[Problem], task: &str, wide: bool) -> Vec<St
 
 fn paragraph(problem: &Problem, limit: usize, now_ms: i64) -> String {
     let age = age(problem, now_ms).map_or_else(String::new, |age| format!(" ({age})"));
-    let mut lines = vec![format!("{}{age}: {}", problem.kind.label(), problem.object)];
+    let mut lines =
+        vec![format!("{}{age}: {}", problem.kind.label(), escape_line(&problem.object))];
 
     if problem.names.len() > 1 {
         let (shown, omitted) = problem.names.split_at(limit.min(problem.names.len()));
         let more =
             if omitted.is_empty() { String::new() } else { format!(" and {} more", omitted.len()) };
-        lines.push(format!("       {}{more}", shown.join(", ")));
+        lines.push(format!("       {}{more}", escape_line(&shown.join(", "))));
     }
     lines.push(why_and_do(&problem.message, &problem.remedy.abridged(limit)));
     lines.join("\n")

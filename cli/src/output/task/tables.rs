@@ -9,6 +9,7 @@ use tidewire_shared::{Drift, Fault, SnapshotProgress, TableReport, TableState};
 
 use super::TaskView;
 use crate::output::{Table, duration, or_dash, time};
+use crate::terminal::escape_line;
 
 /// Number of tables in text output. JSON output has all.
 const SHOWN_MAX: usize = 10;
@@ -189,6 +190,7 @@ pub(super) fn paragraphs(tables: &[TableView], task: &str) -> Vec<String> {
     let repairs = tables.iter().filter_map(|table| Some((&table.name, table.repair.as_ref()?)));
     for (name, RepairProgress { written, deleted, activity }) in repairs.take(SHOWN_MAX) {
         let activity = if activity.is_empty() { "queued" } else { activity };
+        let name = escape_line(name);
         paragraphs.push(format!(
             "repair of table {name}: {activity}; {written} written, {deleted} deleted"
         ));
