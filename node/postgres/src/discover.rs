@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use tidewire_node_core::cdc::identifier::identifier;
 use tidewire_node_core::cdc::precheck::{enable_logical_wal, grant_replication};
+use tidewire_node_core::cdc::topology::allows_logical_slots;
 use tidewire_shared::Fault;
 use tidewire_shared::connection::{
     AccountPrivilege, ColumnRow, DatabaseRow, Discovery, HostTest, TableRow, Verdict,
@@ -115,7 +116,12 @@ pub async fn privileges(source: &Source) -> Result<Vec<AccountPrivilege>, Fault>
             &grant_replication.to_string(),
         ),
         privilege("CREATE", create, "a managed publication", &grant_create),
-        privilege("wal_level", wal_level == "logical", "every task", &set_wal_level),
+        privilege(
+            "wal_level",
+            allows_logical_slots(&wal_level, sql.version_num()),
+            "every task",
+            &set_wal_level,
+        ),
     ];
 
     if probe.granted != Some(false) {

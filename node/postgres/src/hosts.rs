@@ -34,7 +34,8 @@ pub async fn facts(sql: &Sql, slot: &str) -> Result<HostFacts, Fault> {
     let query = format!(
         "SELECT system_identifier, pg_postmaster_start_time()::text, pg_is_in_recovery(), \
          greatest({DECODABLE_END}, CASE WHEN pg_is_in_recovery() THEN pg_last_wal_receive_lsn() END)::text, \
-         {DECODABLE_END}::text, {HAS_PATRONI}, current_setting('wal_level') = 'logical', \
+         {DECODABLE_END}::text, {HAS_PATRONI}, \
+         coalesce(current_setting('effective_wal_level', true), current_setting('wal_level')) = 'logical', \
          current_setting('hot_standby_feedback')::bool, \
          current_setting('sync_replication_slots', true)::bool IS TRUE, \
          current_setting('primary_slot_name', true), ARRAY(SELECT name FROM {STANDBY_SLOTS}), \

@@ -13,6 +13,7 @@ pub(super) const V15: &str = "15.14.0";
 pub(super) const V16: &str = "16.10.0";
 pub(super) const V17: &str = "17.6.0";
 pub(super) const V18: &str = "18.0.0";
+pub(super) const V19: &str = "19.0.0";
 
 pub(super) const AT_LEAST_ONCE: &str = "delivery: at_least_once";
 /// Debezium's format without schemas, whose values are the plain change events.

@@ -169,6 +169,13 @@ impl HostFacts {
     }
 }
 
+/// Whether a primary with this `wal_level` can create a logical slot. From PostgreSQL 19, `replica` is enough: the
+/// server raises `effective_wal_level` for as long as it has such a slot.
+#[must_use]
+pub fn allows_logical_slots(wal_level: &str, version_num: u32) -> bool {
+    wal_level == "logical" || (wal_level == "replica" && version_num >= 190_000)
+}
+
 /// Returns why a standby cannot have a logical slot, or would soon lose it.
 pub(crate) fn decoding_obstacle(standby: &HostFacts) -> Option<Fault> {
     if standby.version_num < 160_000 {
@@ -181,13 +188,19 @@ pub(crate) fn decoding_obstacle(standby: &HostFacts) -> Option<Fault> {
             "rewind the standby with pg_rewind, or create it again",
         ));
     }
+    if !standby.is_logical && standby.version_num >= 190_000 {
+        let remedy = Remedy::from("set wal_level = logical on the primary, and restart it")
+            .or("set source.readFrom: primary");
+        return Some(standby.problem("has an effective_wal_level below logical", remedy));
+    }
     feedback_obstacle(standby)
 }
 
 /// Returns why a logical slot on a standby would not stay usable.
 fn feedback_obstacle(standby: &HostFacts) -> Option<Fault> {
     const EFFECT: &str = "so vacuum on the primary can remove rows that a slot needs";
-    if !standby.is_logical {
+    // From PostgreSQL 19, the task's slot on the primary raises the level of its standbys too.
+    if !standby.is_logical && standby.version_num < 190_000 {
         let remedy = "set wal_level = logical on that standby, and restart it";
         return Some(standby.problem("has a wal_level below logical", remedy));
     }

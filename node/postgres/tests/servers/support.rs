@@ -12,7 +12,7 @@ use tidewire_shared::{Epoch, Fault, Lsn, SecretRef, ShardId, TableOid};
 use tidewire_testbed::servers::postgres::{Postgres, PostgresOptions};
 
 /// The oldest and the newest major, and one between.
-pub(crate) const VERSIONS: [&str; 3] = ["11.22.1", "15.14.0", "18.0.0"];
+pub(crate) const VERSIONS: [&str; 4] = ["11.22.1", "15.14.0", "18.0.0", "19.0.0"];
 
 pub(crate) fn server(version: &str, settings: &[(&str, &str)]) -> Postgres {
     let settings = settings.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();

@@ -1,6 +1,6 @@
 //! PostgreSQL's built-in types, whose OIDs are fixed.
 //!
-//! Source: `pg_type` of PostgreSQL 18.
+//! Source: `pg_type` of PostgreSQL 19.
 
 use super::LogicalType as Type;
 
@@ -90,6 +90,8 @@ const BUILT_IN: &[BuiltIn] = &[
     (5017, 0, "pg_mcv_list", Type::Other),
     (5038, 5039, "pg_snapshot", Type::Other),
     (5069, 271, "xid8", Type::Other),
+    (6437, 6442, "oid8", Type::Other),
+    (6490, 6491, "regdatabase", Type::Other),
 ];
 
 fn find(type_oid: u32) -> Option<&'static BuiltIn> {

@@ -28,7 +28,8 @@ pub struct HostFacts {
     pub slot: Option<SlotFacts>,
     /// Whether Patroni has a session on it.
     pub has_patroni: bool,
-    /// Whether `wal_level` is `logical`.
+    /// Whether `wal_level` is `logical` or, from PostgreSQL 19, `effective_wal_level`, which a standby takes from
+    /// its primary.
     pub is_logical: bool,
     /// `hot_standby_feedback`.
     pub sends_feedback: bool,

@@ -17,6 +17,7 @@ use crate::cdc::identifier::identifier;
 use crate::cdc::objects::{ListedTable, ResolvedTable};
 use crate::cdc::reconnect::{ExpectedSlot, confirmed_lsn};
 use crate::cdc::remedy::terminate_remedy;
+use crate::cdc::topology::allows_logical_slots;
 use crate::precheck::Finding;
 
 /// Input to the source precheck.
@@ -153,10 +154,10 @@ fn version(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding {
 
     let found = format!("PostgreSQL {}", facts.version);
     match facts.server.version_num / 10_000 {
-        MIN_MAJOR_VERSION..=18 if facts.server.includes_fix(DECODING_FIX_RELEASES) => {
+        MIN_MAJOR_VERSION..=19 if facts.server.includes_fix(DECODING_FIX_RELEASES) => {
             Finding::pass(found)
         }
-        MIN_MAJOR_VERSION..=18 => Finding::warn(
+        MIN_MAJOR_VERSION..=19 => Finding::warn(
             found,
             "this release may lose changes from transactions that are open while a table is \
              added to the publication, or run out of memory while decoding. Both bugs are \
@@ -166,11 +167,11 @@ fn version(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding {
         0..MIN_MAJOR_VERSION => Finding::fail(
             found,
             "Tidewire requires PostgreSQL 11 or later",
-            "upgrade the server to a supported version, 11 to 18",
+            "upgrade the server to a supported version, 11 to 19",
         ),
         _ => Finding::warn(
             found,
-            "Tidewire is tested only with PostgreSQL 11 to 18",
+            "Tidewire is tested only with PostgreSQL 11 to 19",
             "monitor the task closely for the first few hours",
         ),
     }
@@ -261,7 +262,7 @@ pub fn enable_logical_wal(rds: bool) -> Remedy {
 
 fn wal_level(facts: &SourcePrecheck) -> Finding {
     let found = facts.server.wal_level.as_str();
-    if found == "logical" {
+    if allows_logical_slots(found, facts.server.version_num) {
         return Finding::pass(found);
     }
     Finding::fail(

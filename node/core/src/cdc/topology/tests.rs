@@ -190,3 +190,12 @@ fn slot_of_a_former_primary_is_not_taken_for_a_permanent_one() {
     topology.primary.has_patroni = true;
     assert_eq!([200, 400].map(|start| topology.has_permanent_slot(Lsn(start))), [true, false]);
 }
+
+#[test]
+fn standby_of_19_needs_logical_wal_only_to_decode() {
+    let replica = |version_num| HostFacts { is_logical: false, ..standby("b", version_num, None) };
+    assert!(feedback_obstacle(&replica(180_000)).is_some());
+    assert_eq!(feedback_obstacle(&replica(190_000)), None);
+    let fault = decoding_obstacle(&replica(190_000)).unwrap();
+    assert!(fault.remedy.text().contains("on the primary"), "{fault}");
+}

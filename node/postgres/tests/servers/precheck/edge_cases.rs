@@ -75,7 +75,7 @@ async fn unsupported_server_fails_version_check() {
     assert_eq!(reported, expected, "{items:#?}");
     let version = item(&items, "source_version");
     assert!(version.found.starts_with("PostgreSQL 10.") && !version.overridable, "{version:?}");
-    assert_eq!(version.remedy.text(), "upgrade the server to a supported version, 11 to 18");
+    assert_eq!(version.remedy.text(), "upgrade the server to a supported version, 11 to 19");
 }
 
 /// Dropped and reordered columns both change a partition's attribute numbers.

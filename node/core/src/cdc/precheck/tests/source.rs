@@ -21,6 +21,10 @@ fn each_server_problem_fails_its_own_item(check: &Check) {
     check.only("source_account", Fail, |it| it.source.may_replicate = Some(false));
     check.only("source_account", Fail, |it| it.source.may_create = false);
     check.only("wal_level", Fail, |it| it.source.server.wal_level = "replica".into());
+    check.passes(|it| {
+        it.source.server.wal_level = "replica".into();
+        it.source.server.version_num = 190_000;
+    });
     check.only("replication_slots", Fail, |it| it.source.slots.limit = 3);
     check.only("wal_senders", Fail, |it| it.source.wal_senders.limit = 3);
     check.only("replication_slots", Fail, |it| it.source.slots.reserved = 7);
@@ -36,10 +40,10 @@ fn server_version_is_checked(check: &Check) {
         }
     };
     check.only("source_version", Fail, version(10, 23));
-    for (major, minor) in [(19, 0), (11, 22), (12, 22), (17, 5)] {
+    for (major, minor) in [(20, 0), (11, 22), (12, 22), (17, 5)] {
         check.only("source_version", Warn, version(major, minor));
     }
-    for (major, minor) in [(13, 22), (17, 6), (18, 0)] {
+    for (major, minor) in [(13, 22), (17, 6), (18, 0), (19, 0)] {
         check.passes(version(major, minor));
     }
 }
