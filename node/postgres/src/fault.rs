@@ -26,28 +26,54 @@ pub(crate) const CONNECT_DIRECTLY: &str = "set source.hosts to the primary's own
 pub(crate) struct ServerError {
     pub(crate) code: String,
     message: String,
+    /// Whether the error arose while pgoutput was writing a row change.
+    is_in_change: bool,
 }
 
 impl ServerError {
     pub(crate) fn new(code: &str, message: &str) -> Self {
         let is_safe = !code.starts_with("22") && !code.starts_with("23");
         let message = if is_safe { message } else { "the server rejected a value" };
-        Self { code: code.to_owned(), message: message.to_owned() }
+        Self { code: code.to_owned(), message: message.to_owned(), is_in_change: false }
     }
 
     pub(crate) fn from_response(body: &ErrorResponseBody) -> Self {
         let mut code = String::new();
         let mut message = String::new();
+        let mut is_in_change = false;
         let mut fields = body.fields();
         while let Ok(Some(field)) = fields.next() {
             let text = || String::from_utf8_lossy(field.value_bytes()).into_owned();
             match field.type_() {
                 b'C' => code = text(),
                 b'M' => message = text(),
+                // The names of the plugin and of its callback are the same in every locale.
+                b'W' => {
+                    let context = text();
+                    let after_plugin = context.rsplit_once("pgoutput").map(|(_, rest)| rest);
+                    is_in_change = after_plugin.is_some_and(|rest| rest.contains("change"));
+                }
                 _ => {}
             }
         }
-        Self::new(&code, &message)
+        Self { is_in_change, ..Self::new(&code, &message) }
+    }
+
+    /// Whether a value or a message would exceed 1 GiB, which is the most that the server allocates.
+    pub(crate) fn exceeds_allocation_limit(&self) -> bool {
+        self.code == "54000"
+            || (self.code == "XX000"
+                && self.message.starts_with("invalid memory alloc request size"))
+    }
+
+    /// Whether decoding has met a row whose text is too large to send. Every attempt fails at that row.
+    pub(crate) fn is_unsendable_change(&self) -> bool {
+        self.is_in_change && self.exceeds_allocation_limit()
+    }
+
+    /// Whether `output_plugin_libraries` lacks pgoutput.
+    fn refuses_plugin(&self) -> bool {
+        self.code == "42501" && self.message.contains("pgoutput")
     }
 
     /// Whether a server (17+) ended the stream at shutdown because a synchronized standby is
@@ -96,6 +122,9 @@ impl ServerError {
             let remedy =
                 "reconnect the standby, or remove its slot from synchronized_standby_slots";
             (FaultKind::SourceBusy, remedy.into())
+        } else if self.refuses_plugin() {
+            let remedy = "add pgoutput to output_plugin_libraries, and reload the server";
+            (FaultKind::SourceDenied, remedy.into())
         } else if self.is_from_pooler() {
             (FaultKind::SourceUnreachable, CONNECT_DIRECTLY.into())
         } else {
@@ -235,6 +264,8 @@ pub(crate) fn protocol_error(host: &str, message: impl std::fmt::Display) -> Fau
 
 #[cfg(test)]
 mod tests {
+    use postgres_protocol::message::backend::Message;
+
     use super::*;
 
     fn session() -> SessionName {
@@ -263,6 +294,36 @@ mod tests {
             assert_eq!(remedy(refused).steps()[0].choices[0].commands, [grant]);
         }
         assert!(remedy("must be owner of table t").text().contains("ownership of the tables"));
+    }
+
+    #[test]
+    fn refused_plugin_names_the_setting() {
+        let message = r#"library "pgoutput" may not be used as an output plugin"#;
+        let fault = ServerError::new("42501", message).fault("slot s", &session());
+        assert!(fault.remedy.text().contains("output_plugin_libraries"), "{fault}");
+    }
+
+    #[test]
+    fn only_a_failed_change_is_unsendable() {
+        let is_unsendable = |code: &str, message: &str, context: &str| {
+            let fields = format!("C{code}\0M{message}\0W{context}\0\0");
+            let length = u32::try_from(fields.len() + 4).unwrap().to_be_bytes();
+            let bytes = [b"E", &length[..], fields.as_bytes()].concat();
+            let Ok(Some(Message::ErrorResponse(body))) = Message::parse(&mut bytes[..].into())
+            else {
+                panic!("not an error response");
+            };
+            ServerError::from_response(&body).is_unsendable_change()
+        };
+        let context = |callback: &str| {
+            format!(r#"slot "changes", output plugin "pgoutput", in the {callback} callback"#)
+        };
+        let allocation = "invalid memory alloc request size 1080000003";
+        assert!(is_unsendable("XX000", allocation, &context("change")));
+        assert!(is_unsendable("54000", "out of memory", &context("change")));
+        assert!(!is_unsendable("XX000", allocation, &context("commit")));
+        assert!(!is_unsendable("XX000", allocation, ""));
+        assert!(!is_unsendable("53200", "out of memory", &context("change")));
     }
 
     fn kind(code: &str) -> FaultKind {

@@ -35,7 +35,7 @@ pub struct Source {
     listed: Arc<[Host]>,
     accepts_standby: bool,
     /// The row size above which oversized values are left out.
-    row_limit: usize,
+    pub(crate) row_limit: usize,
 }
 
 /// A host of a source that accepts writes.

@@ -4,10 +4,14 @@
 //! copy. A [`Shortener`] replaces each value that cannot fit in a record with a short marker. The
 //! marker passes through the pipeline like any other value, until the decoder rejects the row. A
 //! row is still delivered if the task excludes the column.
+//!
+//! PostgreSQL cannot send a larger row at all. A query has the server replace a large `bytea`, whose text has twice
+//! its size. The stream offers no such choice, and stops until the row's transaction is skipped.
 
-use tidewire_shared::ByteSize;
+use tidewire_shared::{ByteSize, Fault, FaultKind, Lsn, WalRewindTarget};
 
 use super::pgoutput::Malformed;
+use super::remedy::{rewind_remedy, then_repair};
 
 /// A message of up to this size is always kept whole, so that its dead letter has every value.
 const MIN_ROW_LIMIT: usize = 32 << 20;
@@ -16,6 +20,11 @@ const SMALL_VALUE_BYTES: usize = 64 << 10;
 /// Precedes the length of a value that was left out. No text from the server has a NUL byte. The
 /// second byte is not UTF-8, so the decoder finds a marker without a further check of each value.
 const MARKER: &[u8] = b"\0\xFFtidewire: oversized value";
+/// The hexadecimal digits of the `bytea` that a query returns for a value that it leaves out. The value's length
+/// follows. The digits are random, so that no stored value has them by accident.
+const SUBSTITUTE_DIGITS: &str = "c1f07a5e93d2486bb7e0359ad84c6f12";
+/// The longest text of a value that the server can send, with room for the rest of its row.
+const MAX_SENDABLE_BYTES: usize = 1_000_000_000;
 /// The tag and the length of a message.
 const HEADER_BYTES: usize = 5;
 /// The rest of an XLogData message before its payload: a tag, two LSNs and a time.
@@ -36,6 +45,41 @@ pub fn row_limit(record_bytes: ByteSize) -> usize {
 pub fn omitted_bytes(value: &[u8]) -> Option<usize> {
     let length = value.strip_prefix(MARKER)?.try_into().ok()?;
     Some(u32::from_be_bytes(length) as usize)
+}
+
+/// Returns an SQL expression for the `bytea` in `column`, which the server replaces if its text exceeds `row_limit`.
+/// The server then does not read the value.
+#[must_use]
+pub fn bounded_bytea(column: &str, row_limit: usize) -> String {
+    let limit = row_limit.clamp(MIN_ROW_LIMIT, MAX_SENDABLE_BYTES) / 2;
+    format!(
+        "CASE WHEN octet_length({column}) > {limit} \
+         THEN decode('{SUBSTITUTE_DIGITS}', 'hex') || int4send(octet_length({column})) \
+         ELSE {column} END"
+    )
+}
+
+/// Returns the marker for `text`, if [`bounded_bytea`] has put that text in place of a value.
+#[must_use]
+pub fn marker_for_substitute(text: &[u8]) -> Option<Vec<u8>> {
+    let digits = text.strip_prefix(b"\\x")?.strip_prefix(SUBSTITUTE_DIGITS.as_bytes())?;
+    let bytes = u32::from_str_radix(str::from_utf8(digits).ok()?, 16).ok()?;
+    let text_length = bytes.checked_mul(2)?.checked_add(2)?;
+    Some([MARKER, &text_length.to_be_bytes()].concat())
+}
+
+/// Returns the error of a stream from `host` that has ended at a row of over 1 GiB. The commit record of the row's
+/// transaction starts at `commit`.
+#[must_use]
+pub fn unsendable_change(host: &str, commit: Lsn) -> Fault {
+    let message = format!(
+        "cannot send a row of the transaction that commits at {commit}, because its text exceeds \
+         1 GiB, as that of a bytea of 512 MiB does. The changes of all tables wait behind it"
+    );
+    // The server skips each transaction whose commit record starts before the stream does.
+    let after = WalRewindTarget::Lsn(Lsn(commit.0 + 1));
+    let skip = rewind_remedy("skip that transaction, whose other rows the repair restores", after);
+    Fault::new(FaultKind::SourceState, host, message).remedy(then_repair(skip))
 }
 
 /// The kinds of protocol message that carry rows.
@@ -250,6 +294,13 @@ mod tests {
             }
         }
         assert_eq!(omitted_bytes(&marker(70_000)), Some(70_000));
+    }
+
+    #[test]
+    fn substitute_of_a_bytea_becomes_a_marker_with_the_length_of_its_text() {
+        let text = format!("\\x{SUBSTITUTE_DIGITS}{:08x}", 540_000_000);
+        assert_eq!(marker_for_substitute(text.as_bytes()), Some(marker(1_080_000_002)));
+        assert_eq!(marker_for_substitute(b"\\x202fbf00"), None);
     }
 
     #[test]

@@ -22,6 +22,17 @@ pub(super) struct Cursor {
     pub(super) lsn: Lsn,
     /// Whether a part of the next transaction has been read too.
     pub(super) is_in_transaction: bool,
+    /// The start of the commit record of the last transaction that has begun.
+    pub(super) commit: Lsn,
+    /// The same for the transaction before it.
+    pub(super) previous_commit: Lsn,
+}
+
+impl Cursor {
+    /// Returns the cursor of a stream that starts at `lsn`, and so follows every commit before it.
+    pub(super) fn at(lsn: Lsn) -> Self {
+        Self { lsn, commit: Lsn(lsn.0.saturating_sub(1)), ..Self::default() }
+    }
 }
 
 /// Where a scan stops at the latest.
@@ -112,7 +123,11 @@ fn peek(content: &[u8], scan: &mut FrameScan) -> Result<(), InvalidFrame> {
         Some((b'w', wal)) if wal.len() >= WAL_HEADER_BYTES => {
             // The LSN of a commit or a logical decoding message is the end of its WAL record.
             match wal.get(WAL_HEADER_BYTES) {
-                Some(b'B') => scan.cursor.is_in_transaction = true,
+                Some(b'B') => {
+                    scan.cursor.is_in_transaction = true;
+                    scan.cursor.previous_commit = scan.cursor.commit;
+                    scan.cursor.commit = lsn(wal, WAL_HEADER_BYTES + 1);
+                }
                 Some(b'C') => scan.cursor.is_in_transaction = false,
                 _ => {}
             }
@@ -188,11 +203,19 @@ mod tests {
     fn cursor_moves_only_between_transactions() {
         let open = [keepalive(5, 0), wal(3, b"B"), wal(7, b"I"), keepalive(8, 0)].concat();
         let cursor = scan_frames(&open).expect("frames").cursor;
-        assert_eq!(cursor, Cursor { lsn: Lsn(5), is_in_transaction: true });
+        assert_eq!(cursor, Cursor { lsn: Lsn(5), is_in_transaction: true, ..Cursor::default() });
         let rest = [wal(9, b"C"), wal(6, b"B")].concat();
         let scan = super::scan_frames(&rest, cursor, Until::EndOfTransaction).expect("frames");
-        assert_eq!(scan.cursor, Cursor { lsn: Lsn(9), is_in_transaction: false });
+        assert_eq!(scan.cursor, Cursor { lsn: Lsn(9), ..Cursor::default() });
         assert_eq!(scan.complete_bytes, wal(9, b"C").len());
+    }
+
+    #[test]
+    fn cursor_knows_where_the_open_transaction_commits() {
+        let begin = |commit: u64| wal(1, &[b"B", &commit.to_be_bytes()[..]].concat());
+        let bytes = [begin(20), wal(28, b"C"), begin(40)].concat();
+        let cursor = scan_frames(&bytes).expect("frames").cursor;
+        assert_eq!((cursor.previous_commit, cursor.commit), (Lsn(20), Lsn(40)));
     }
 
     #[test]

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 use postgres_protocol::message::backend::Message;
-use tidewire_node_core::cdc::oversized::{RowMessage, Shortener};
+use tidewire_node_core::cdc::oversized::{RowMessage, Shortener, unsendable_change};
 use tidewire_shared::{Fault, Lsn};
 use tokio::task::JoinHandle;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::cipher::Cipher;
 use super::client::Subscription;
@@ -31,6 +31,10 @@ const MIN_IDLE_TIMEOUT: Duration = Duration::from_secs(25);
 /// Idle timeout if `wal_sender_timeout` is disabled. The server may then decode for a long time
 /// without sending anything.
 const FALLBACK_IDLE_TIMEOUT: Duration = Duration::from_secs(600);
+/// How long the transactions before a row that the server cannot send may take to become durable. It is longer than
+/// a Kafka transaction waits for the end of a source transaction.
+const DURABLE_TIMEOUT: Duration = Duration::from_secs(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Consecutive, complete CopyData frames, including tags, lengths and keepalives.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -61,6 +65,8 @@ pub struct StreamReader {
     session: SessionName,
     /// Maximum time without any data from the server.
     idle_timeout: Duration,
+    /// When the server ended the stream at a row that it cannot send.
+    unsendable_since: Option<Instant>,
 }
 
 impl StreamReader {
@@ -87,12 +93,13 @@ impl StreamReader {
             row_limit,
             shortener: None,
             subscription,
-            cursor: Cursor { lsn: start, is_in_transaction: false },
+            cursor: Cursor::at(start),
             pid,
             reporter,
             host,
             session,
             idle_timeout,
+            unsendable_since: None,
         })
     }
 
@@ -136,6 +143,10 @@ impl StreamReader {
 
     pub(super) async fn read(&mut self, until: Until) -> Result<RawBatch, Fault> {
         loop {
+            if let Some(since) = self.unsendable_since {
+                self.await_earlier_transactions(since + DURABLE_TIMEOUT).await;
+                return Err(unsendable_change(&self.host, self.cursor.commit));
+            }
             self.finish_oversized_frame().await?;
             let scan = scan_frames(&self.buffer, self.cursor, until)
                 .map_err(|error| protocol_error(&self.host, error.0))?;
@@ -161,6 +172,14 @@ impl StreamReader {
             };
             self.reserve(missing);
             self.fill().await?;
+        }
+    }
+
+    /// Waits until the transactions before the open one are durable, so that a rewind past it skips no other.
+    async fn await_earlier_transactions(&self, deadline: Instant) {
+        let previous = self.cursor.previous_commit;
+        while self.progress().flush() <= previous && Instant::now() < deadline {
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -208,7 +227,7 @@ impl StreamReader {
     }
 
     /// Handles a message other than CopyData.
-    fn handle_control_message(&self, tag: u8, bytes: Bytes) -> Result<(), Fault> {
+    fn handle_control_message(&mut self, tag: u8, bytes: Bytes) -> Result<(), Fault> {
         match tag {
             b'N' | b'S' | b'A' => Ok(()),
             b'E' => {
@@ -219,7 +238,12 @@ impl StreamReader {
                         "cannot parse the server's error response",
                     ));
                 };
-                Err(ServerError::from_response(&body).fault(&self.host, &self.session))
+                let error = ServerError::from_response(&body);
+                if error.is_unsendable_change() && self.cursor.is_in_transaction {
+                    self.unsendable_since = Some(Instant::now());
+                    return Ok(());
+                }
+                Err(error.fault(&self.host, &self.session))
             }
             b'c' | b'C' | b'Z' => Err(connection_error(&self.host, "the server ended the stream")),
             _ => Err(protocol_error(&self.host, "an unexpected message in the stream")),

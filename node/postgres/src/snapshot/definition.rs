@@ -8,9 +8,11 @@ use std::sync::Arc;
 
 use futures::future::try_join;
 use tidewire_node_core::cdc::facts::ColumnFacts;
+use tidewire_node_core::cdc::oversized::bounded_bytea;
 use tidewire_node_core::cdc::snapshot::TableShape;
 use tidewire_shared::spec::TableName;
 use tidewire_shared::{Fault, TableOid};
+use tokio_postgres::types::Type;
 
 use crate::row::{Columns, oid_array};
 use crate::{Sql, catalog, quote};
@@ -97,16 +99,27 @@ impl Definition {
     }
 
     /// Returns the select list for the table `t`, with NULL for the columns that are not read.
-    pub(super) fn select_list(&self, is_read: impl Fn(&str) -> bool) -> Result<String, Fault> {
+    pub(super) fn select_list(
+        &self,
+        is_read: impl Fn(&str) -> bool,
+        row_limit: usize,
+    ) -> Result<String, Fault> {
         let list = self.shape.columns.iter().map(|column| {
             if is_read(&column.name) {
-                Ok(format!("t.{}", quote::identifier(&column.name)?))
+                select_item(column, row_limit)
             } else {
                 Ok("NULL::text".to_owned())
             }
         });
         Ok(list.collect::<Result<Vec<_>, Fault>>()?.join(", "))
     }
+}
+
+/// Returns the expression that reads `column` of the table `t`, without a `bytea` that exceeds `row_limit`.
+pub(super) fn select_item(column: &ColumnFacts, row_limit: usize) -> Result<String, Fault> {
+    let name = format!("t.{}", quote::identifier(&column.name)?);
+    let is_bytea = column.base.oid == Type::BYTEA.oid();
+    Ok(if is_bytea { bounded_bytea(&name, row_limit) } else { name })
 }
 
 impl Version {

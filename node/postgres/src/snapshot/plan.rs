@@ -58,6 +58,8 @@ pub(super) struct Scope {
     pub(super) order: ScanOrder,
     /// The rule that says which columns are needed. Without a rule, every published column is needed.
     pub(super) rule: Option<TableRule>,
+    /// The row size above which oversized values are left out.
+    pub(super) row_limit: usize,
 }
 
 impl Scope {
@@ -82,6 +84,8 @@ pub(super) struct ScanPlan {
     pub(super) row_filter: Option<String>,
     /// The select list.
     pub(super) columns: String,
+    /// See [`Scope::row_limit`].
+    pub(super) row_limit: usize,
     /// The scan's key, or nothing for `ctid` order.
     pub(super) key: Vec<KeyColumn>,
     /// The names of the key columns, and their indexes in the select list.
@@ -193,7 +197,8 @@ impl ScanPlan {
             source: format!("FROM {target} t WHERE true"),
             row_filter: definition.row_filter.clone(),
             target,
-            columns: definition.select_list(is_read)?,
+            columns: definition.select_list(is_read, scope.row_limit)?,
+            row_limit: scope.row_limit,
             key,
             key_names,
             key_indexes,

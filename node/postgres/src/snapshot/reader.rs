@@ -100,7 +100,7 @@ impl TableReader {
             sql,
             page_order: None,
             definitions: HashMap::new(),
-            scope: Scope::default(),
+            scope: Scope { row_limit: source.row_limit, ..Scope::default() },
             plan: None,
             value_plans: HashMap::new(),
             scan: None,
@@ -448,6 +448,13 @@ impl TableReader {
             && let Some((_, fault)) = locks.pop()
         {
             return fault;
+        }
+
+        if error.exceeds_allocation_limit() {
+            let message = "has a row that PostgreSQL cannot send, because its text exceeds 1 GiB";
+            let remedy = Remedy::from("delete the row, or shorten its largest values")
+                .or("exclude the table in objects");
+            return Fault::new(FaultKind::SourceState, object, message).remedy(remedy);
         }
 
         let fault = error.fault(&object, session);

@@ -7,7 +7,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use postgres_protocol::message::backend::{DataRowBody, Message};
-use tidewire_node_core::cdc::oversized::omitted_bytes;
+use tidewire_node_core::cdc::oversized::{marker_for_substitute, omitted_bytes};
 use tidewire_node_core::cdc::snapshot::{Chunk, ChunkKind, ChunkRows, TableShape};
 use tidewire_node_core::cdc::visibility::Visibility;
 use tidewire_shared::{Fault, Lsn, RowKey, Scan};
@@ -251,7 +251,14 @@ impl Response {
         self.rows.skipped += usize::from(is_skipped);
         self.last_skipped = is_skipped.then(ChunkRows::default);
         let rows = self.last_skipped.as_mut().unwrap_or(&mut self.rows);
-        rows.push(ranges.iter().map(value));
+        let marker = |range: &Option<Range<usize>>| marker_for_substitute(value(range)?);
+        if ranges.iter().any(|range| marker(range).is_some()) {
+            let markers: Vec<_> = ranges.iter().map(marker).collect();
+            let columns = ranges.iter().zip(&markers);
+            rows.push(columns.map(|(range, marker)| marker.as_deref().or_else(|| value(range))));
+        } else {
+            rows.push(ranges.iter().map(value));
+        }
         if let Some(location) = location {
             rows.push_location(value(&location).unwrap_or_default());
         }

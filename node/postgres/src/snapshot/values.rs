@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use tidewire_node_core::cdc::snapshot::{Chunk, ChunkKind};
 use tidewire_shared::{Fault, FaultKind, RowKey, Scan, ScanRange, TableOid};
 
+use super::definition::select_item;
 use super::key_range::KeyRange;
 use super::plan::ScanPlan;
 use super::transaction::{Failure, Query, Response, run};
-use crate::quote;
 use crate::wire::Wire;
 
 /// A request for rows of one table, identified by their replica identity.
@@ -66,7 +66,7 @@ fn select_list(plan: &ScanPlan, lookup: ValueLookup<'_>) -> Result<String, Fault
     let Some(wanted) = lookup.columns else { return Ok(plan.columns.clone()) };
     let items = plan.shape.columns.iter().map(|column| {
         if wanted.contains(&column.name) || lookup.key.contains(&column.name) {
-            Ok(format!("t.{}", quote::identifier(&column.name)?))
+            select_item(column, plan.row_limit)
         } else {
             Ok("NULL".to_owned())
         }

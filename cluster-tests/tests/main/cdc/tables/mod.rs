@@ -8,6 +8,7 @@ mod drift;
 mod hypertables;
 mod objects;
 mod polardb;
+mod postgres_19;
 mod recovery;
 mod repair;
 mod repair_keys;
@@ -24,6 +25,7 @@ mod snapshots;
 mod topic_names;
 mod topic_settings;
 mod truncates;
+mod unsendable_rows;
 mod values;
 mod verify;
 

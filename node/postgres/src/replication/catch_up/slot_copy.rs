@@ -263,7 +263,14 @@ impl SlotCopy {
                 Received::Message(Message::ReadyForQuery(_)) => return Ok(None),
                 Received::Message(Message::ErrorResponse(body)) => {
                     let error = ServerError::from_response(&body);
-                    return Err(error.fault(&self.object, &self.wire.session));
+                    let fault = error.fault(&self.object, &self.wire.session);
+                    // Only the stream tells which transaction has the row, so the task continues there.
+                    let kind = if error.is_unsendable_change() {
+                        FaultKind::SourceBusy
+                    } else {
+                        fault.kind
+                    };
+                    return Err(Fault { kind, ..fault });
                 }
                 _ => {}
             }

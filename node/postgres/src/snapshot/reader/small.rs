@@ -85,10 +85,12 @@ impl SmallTable {
 
     /// Builds the query that reads the heap and sorts it by the key. Sampling keeps the planner from using an index
     /// instead.
-    fn query(&self) -> Result<String, Fault> {
+    fn query(&self, row_limit: usize) -> Result<String, Fault> {
         let definition = &self.definition;
-        let columns =
-            with_filter(&definition.select_list(|_| true)?, definition.row_filter.as_deref());
+        let columns = with_filter(
+            &definition.select_list(|_| true, row_limit)?,
+            definition.row_filter.as_deref(),
+        );
         let table = quote::only(&definition.version.name)?;
         let rows =
             format!("SELECT {columns} FROM {table} t TABLESAMPLE SYSTEM (100) LIMIT {MAX_ROWS}");
@@ -206,7 +208,8 @@ async fn read_group(
     let names = versions.iter().map(|it| quote::only(&it.name)).collect::<Result<Vec<_>, _>>()?;
     let lock = format!("{LOCK_TIMEOUT}; LOCK TABLE {} IN ACCESS SHARE MODE", names.join(", "));
 
-    let texts = group.iter().map(SmallTable::query).collect::<Result<Vec<_>, _>>()?;
+    let texts = group.iter().map(|table| table.query(wire.row_limit));
+    let texts = texts.collect::<Result<Vec<_>, _>>()?;
     let queries: Vec<_> = group
         .iter()
         .zip(&texts)
