@@ -9,12 +9,14 @@ pub(crate) mod wal;
 use std::collections::{BTreeSet, HashMap};
 
 use tidewire_kafka::Settings;
+use tidewire_kafka::precheck::CONNECT_TIMEOUT;
+use tidewire_kafka::topics::KafkaAdmin;
 use tidewire_node_core::cdc::facts::{SlotOwner, SourcePrecheck, TableFacts, TargetPrecheck};
 use tidewire_node_core::cdc::holder::Owner;
 use tidewire_node_core::cdc::objects::{self, ListedTable, ResolvedTable, TopicNames};
 use tidewire_node_core::cdc::precheck::{
     CdcSuccessor, SourceInput, TargetInput, check_schema_registry, check_source, check_target,
-    unresolved_tables,
+    needs_all_topics, unresolved_tables,
 };
 use tidewire_node_core::cdc::publish::has_replica_identity;
 use tidewire_node_core::delivery::writers::SourceIdentity;
@@ -145,6 +147,12 @@ pub(crate) async fn precheck(
 
     tables.retain(|table| !undecided.contains(&table.name));
     retain_topics(&mut target_facts, spec, &tables);
+    let is_reachable = target_facts.brokers.is_ok();
+    let all_topics = if is_reachable && positions_in.is_none() && needs_all_topics(spec, &tables) {
+        list_topics(spec.clone()).await
+    } else {
+        Ok(Vec::new())
+    };
     let target = TargetInput {
         spec,
         tables: &tables,
@@ -152,6 +160,7 @@ pub(crate) async fn precheck(
         other_tasks: context.other_tasks,
         source: source_facts.as_ref().ok(),
         observed: &target_facts,
+        all_topics: all_topics.as_deref(),
     };
     items.extend(check_target(&target));
     items.extend(check_registry(spec).await);
@@ -213,6 +222,15 @@ async fn list_tables(
         listed.retain(|it| !it.ancestors.iter().chain([&it.oid]).any(|oid| waiting.contains(oid)));
     }
     Ok(listed)
+}
+
+/// Lists the topics of a task's target.
+async fn list_topics(spec: PostgresTask) -> Result<Vec<String>, Fault> {
+    blocking(move || {
+        let topics = KafkaAdmin::new(&Settings::new(&spec.target, spec.limits.record_bytes)?)?;
+        Ok(topics.list_basic(CONNECT_TIMEOUT)?.names().into_iter().collect())
+    })
+    .await
 }
 
 /// Omits the matched tables that were dropped during the precheck, and those that the `running` spec

@@ -14,8 +14,8 @@ use tidewire_testbed::wait;
 use super::{block, follow, follow_when_stopped};
 
 /// The first rows are in the snapshot, and each transaction updates some of them.
-const TABLES: &str =
-    "CREATE TABLE orders (id serial PRIMARY KEY, version int NOT NULL DEFAULT 0, note text);
+const TABLES: &str = "CREATE TABLE orders (id serial PRIMARY KEY, version int NOT NULL DEFAULT 0,
+      note text, aggregatetype text DEFAULT 'orders');
     INSERT INTO orders SELECT FROM generate_series(1, 20); CREATE TABLE keyless (id int)";
 const TRANSACTION: &str = "INSERT INTO orders SELECT FROM generate_series(1, 3);
     UPDATE orders SET version = version + 1 WHERE id IN (1 + currval('orders_id_seq') % 20, 7);
@@ -363,6 +363,38 @@ fn imported_task_is_checked_against_the_connector_and_its_publication() -> Resul
     (cluster(), "checked").catch_up();
     assert_eq!(kafka().records(&connector.topic).len(), 22);
     (cluster(), "checked").run("delete --yes");
+    Ok(())
+}
+
+#[test]
+fn imported_outbox_repeats_no_event_beside_its_connector() -> Result<()> {
+    let connect = start_worker("outbox")?;
+    let router = [
+        ("transforms", "outbox"),
+        ("transforms.outbox.type", "io.debezium.transforms.outbox.EventRouter"),
+        ("transforms.outbox.table.field.event.key", "id"),
+        ("transforms.outbox.table.field.event.payload", "aggregatetype"),
+        ("transforms.outbox.route.topic.replacement", "takeover-outbox.public.${routedByValue}"),
+    ];
+    let connector = Connector::start("outbox", &connect, &router)?;
+    let mut client = connector.address.connect()?;
+    let streams = "SELECT FROM pg_replication_slots WHERE database = current_database() AND active";
+    until("the connector streams", || !client.query(streams, &[]).unwrap().is_empty());
+
+    let beside = cluster().run(&connector.import("--store-secrets"));
+    cluster().exits(&format!("task apply -f {} --start --wait", cluster().file(&beside)), 5, &[]);
+    cluster().assert_precheck_fails(&beside, "topic_collision", &[&connector.topic, "twice"]);
+    (cluster(), "outbox").run("delete --yes");
+
+    let rehearsal = cluster().run(&connector.import("--rehearse --store-secrets"));
+    cluster().assert_precheck(&rehearsal, "topic_collision", "pass", &[]);
+    cluster().apply(&rehearsal, "--start --wait");
+    client.batch_execute("INSERT INTO orders DEFAULT VALUES")?;
+    (cluster(), "outbox-rehearsal").catch_up();
+    connector.wait_for_records(21);
+    assert_eq!(kafka().records(&format!("rehearsal.{}", connector.topic)).len(), 1);
+    assert_eq!(kafka().records(&connector.topic).len(), 21);
+    (cluster(), "outbox-rehearsal").run("delete --yes");
     Ok(())
 }
 

@@ -3,6 +3,7 @@
 mod byte_types;
 mod child_tables;
 mod columns;
+mod connector;
 mod earlier_position;
 mod edits;
 mod environment;
@@ -18,6 +19,7 @@ mod target;
 mod topics;
 
 pub use child_tables::child_table_problem;
+pub use connector::needs_all_topics;
 pub use earlier_position::CdcSuccessor;
 pub use environment::MANAGED_SLOT_PREFIX;
 pub use publication::shifted_partition_problems;

@@ -51,6 +51,7 @@ fn run_precheck(spec: &PostgresTask) -> Vec<CheckItem> {
         other_tasks: &[],
         source: None,
         observed: &facts,
+        all_topics: Ok(&[]),
     })
 }
 

@@ -2,13 +2,12 @@
 //! privileges and clock skew.
 
 use tidewire_shared::spec::{HeartbeatMode, Managed, PostgresTask, TableName};
-use tidewire_shared::topic_name::REHEARSAL_PREFIX;
 use tidewire_shared::{ByteSize, Period, Remedy};
 
+use super::connector::{IMPORT_REMEDY, repeats_connector};
 use super::{RELOAD, SourceInput};
 use crate::cdc::facts::{PublicationFacts, SourcePrecheck};
 use crate::cdc::identifier::{identifier, qualified};
-use crate::cdc::objects::ResolvedTable;
 use crate::precheck::{Finding, MAX_LISTED, listed};
 
 /// Transaction age at which to warn that slot creation will be delayed.
@@ -19,8 +18,6 @@ const EXISTING_SLOT_MAX_AGE_MS: u64 = 600_000;
 const MAX_SKEW_MS: u64 = 1_000;
 /// Name prefix of the slots that Tidewire creates.
 pub const MANAGED_SLOT_PREFIX: &str = "tidewire_";
-pub(super) const IMPORT_REMEDY: &str =
-    "import the connector with --rehearse to run beside it, or with --take-over to replace it";
 
 /// Warns about long transactions, which block slot creation and force existing slots to retain WAL.
 pub(super) fn long_transactions(facts: &SourcePrecheck) -> Finding {
@@ -212,13 +209,6 @@ fn unpublished(
         }
     };
     Some(Finding::fail(found, "heartbeats would be written but never replicated", remedy))
-}
-
-/// Whether a task writes the records and topics of a Debezium connector from a slot of its own.
-pub(super) fn repeats_connector(spec: &PostgresTask, tables: &[ResolvedTable]) -> bool {
-    spec.format.debezium.debezium_version.is_some()
-        && spec.source.slot == Managed::Managed
-        && !tables.iter().all(|table| table.topic.starts_with(REHEARSAL_PREFIX))
 }
 
 /// Warns about other tasks on the database, because each slot decodes all of its WAL.

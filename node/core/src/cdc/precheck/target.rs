@@ -37,6 +37,8 @@ pub struct TargetInput<'a> {
     pub source: Option<&'a SourcePrecheck>,
     /// Facts about the target.
     pub observed: &'a TargetPrecheck,
+    /// The names of the target's topics if a new task [needs them](super::needs_all_topics), and otherwise none.
+    pub all_topics: Result<&'a [String], &'a Fault>,
 }
 
 /// Checks the target and returns the items in a fixed order. Stops after `target_connect` if the

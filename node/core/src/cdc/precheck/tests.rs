@@ -34,6 +34,7 @@ struct Setup {
     /// Replaces the facts about the source.
     source_fault: Option<Fault>,
     target: TargetPrecheck,
+    all_topics: Result<Vec<String>, Fault>,
 }
 
 impl Default for Setup {
@@ -47,6 +48,7 @@ impl Default for Setup {
             source: source(),
             source_fault: None,
             target: target(),
+            all_topics: Ok(Vec::new()),
         }
     }
 }
@@ -81,6 +83,7 @@ impl Precheck for Setup {
             other_tasks: &self.other_tasks,
             source: facts.ok(),
             observed: &self.target,
+            all_topics: self.all_topics.as_deref(),
         }));
         items
     }

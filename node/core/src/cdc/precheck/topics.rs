@@ -4,7 +4,7 @@ use tidewire_shared::spec::PostgresTask;
 use tidewire_shared::{Remedy, counted};
 
 use super::TargetInput;
-use super::environment::{IMPORT_REMEDY, MANAGED_SLOT_PREFIX, repeats_connector};
+use super::connector::{IMPORT_REMEDY, running_connector};
 use crate::cdc::facts::TargetPrecheck;
 use crate::cdc::identifier::qualified;
 use crate::cdc::objects;
@@ -51,21 +51,6 @@ fn suffixed_topics(TargetInput { spec, tables, .. }: &TargetInput<'_>) -> Vec<St
         plain.is_ok_and(|plain| plain != table.topic)
     });
     suffixed.map(|table| format!("{} gets {}", qualified(&table.name), table.topic)).collect()
-}
-
-/// Describes a connector that appears to write the topics of the task that was imported from it.
-fn running_connector(input: &TargetInput<'_>) -> Option<String> {
-    if input.positions_in.is_some() || !repeats_connector(input.spec, input.tables) {
-        return None;
-    }
-    let mut slots = input.source?.environment.active_slots.iter();
-    let slot = slots.find(|name| !name.starts_with(MANAGED_SLOT_PREFIX))?;
-    let mut topics = input.observed.existing_topics();
-    let topic = topics.find(|topic| input.tables.iter().any(|table| table.topic == topic.name))?;
-    Some(format!(
-        "{} exists and a client streams from slot {slot}; if that is Debezium, every row would arrive twice",
-        topic.name
-    ))
 }
 
 /// Describes tables that a topic template unintentionally maps to the same topic.

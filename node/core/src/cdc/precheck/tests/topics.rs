@@ -1,6 +1,8 @@
 //! Tests for the target prechecks of CDC tasks.
 
-use tidewire_shared::spec::{BadRecord, CreateTopics, RecordKey, SaslMechanism, SecurityProtocol};
+use tidewire_shared::spec::{
+    BadRecord, CreateTopics, RecordKey, SaslMechanism, SecurityProtocol, TopicRewrite,
+};
 use tidewire_shared::{PgPosition, ShardId, TopicId};
 
 use super::*;
@@ -12,6 +14,8 @@ cases![
     each_target_problem_has_its_own_item,
     shared_topic_is_overridable_failure,
     imported_task_beside_its_running_connector_fails,
+    imported_outbox_is_checked_against_the_topics_of_its_routes,
+    topic_of_transactions_reveals_a_running_connector,
     topic_template_collisions_are_reported,
     unwritable_partitions_fail,
     compacted_topic_fails_with_keyless_records,
@@ -79,6 +83,48 @@ fn imported_task_beside_its_running_connector_fails(check: &Check) {
             it.environment().active_slots = vec![active.into()];
         });
     }
+}
+
+/// Makes the task an imported outbox beside a connector that streams.
+fn import_outbox(setup: &mut Setup, rewrite: Option<(&str, &str)>) {
+    setup.spec.format.debezium.debezium_version = "3.7".parse().ok();
+    setup.environment().active_slots = vec!["debezium".into()];
+    setup.rule().topic = "event.{route}".into();
+    setup.rule().outbox = Some(Box::default());
+    let rewrite =
+        rewrite.map(|(from, to)| TopicRewrite { from: from.to_owned().into(), to: to.into() });
+    setup.rule().topic_rewrites = rewrite.into_iter().collect();
+}
+
+fn imported_outbox_is_checked_against_the_topics_of_its_routes(check: &Check) {
+    let renamed = Some((r"event\.(order|user)", "{1}-events"));
+    for (rewrite, existing, outcome) in [
+        (None, "event.order", Overridable),
+        (None, "clicks", Pass),
+        (renamed, "order-events", Overridable),
+        (renamed, "event.invoice", Overridable),
+        (renamed, "event.order", Pass),
+        (Some(("(.*)", "staging.{1}")), "event.order", Pass),
+        (Some(("(.*)", "rehearsal.{1}")), "rehearsal.event.order", Pass),
+    ] {
+        check.item("topic_collision", outcome, |setup| {
+            import_outbox(setup, rewrite);
+            setup.all_topics = Ok(vec![existing.to_owned()]);
+        });
+    }
+    check.item("topic_collision", Overridable, |setup| {
+        import_outbox(setup, None);
+        setup.all_topics = Err(Fault::new(FaultKind::TargetUnreachable, "brokers k:9092", "away"));
+    });
+}
+
+fn topic_of_transactions_reveals_a_running_connector(check: &Check) {
+    check.item("topic_collision", Overridable, |setup| {
+        import_outbox(setup, None);
+        setup.topic().name = "shop.transaction".into();
+        let transactions = serde_json::json!({"topic": "shop.transaction"});
+        setup.spec.format.debezium.transactions = serde_json::from_value(transactions).unwrap();
+    });
 }
 
 fn topic_template_collisions_are_reported(check: &Check) {
