@@ -9,12 +9,15 @@ mod documents;
 mod files;
 mod history;
 mod names;
+mod restrictions;
 mod run;
 mod script;
 mod selection;
+mod servers;
 mod settings;
 mod shrink;
 mod source;
+mod task;
 mod topic;
 
 use std::fmt;
@@ -22,16 +25,13 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use anyhow::Result;
-use tidewire_testbed::servers::KafkaOptions;
-use tidewire_testbed::wait;
 
 pub use self::documents::unexplored_keys;
 use self::files::Installation;
 use self::run::Run;
 pub use self::script::Script;
 use self::script::Verb;
-use crate::copy::QUICK_CLEANER;
-use crate::servers::{Broker, postgres};
+use self::servers::SharedServers;
 
 /// What must hold in every run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, strum::Display)]
@@ -84,6 +84,15 @@ pub enum Invariant {
     /// A task that is failed or degraded lists a problem.
     #[strum(to_string = "16: an unhealthy task has a problem")]
     HasProblem,
+    /// No record has a row or value that the document hid when the table got its name or type.
+    #[strum(to_string = "17: DDL reveals no hidden row or value")]
+    StaysHidden,
+    /// A table that is built under an excluded name and then replaces a delivered one is delivered without an alarm.
+    #[strum(to_string = "18: a table that replaces a delivered one is delivered")]
+    Replaced,
+    /// No topic that a task has created is compacted only because that is the brokers' default.
+    #[strum(to_string = "19: no topic inherits compaction")]
+    OwnCleanupPolicy,
 }
 
 /// A broken invariant.
@@ -124,18 +133,16 @@ pub enum Outcome {
 #[derive(Debug)]
 pub struct Explorer {
     binary: PathBuf,
-    kafka: Broker,
+    servers: SharedServers,
     matched_tables: AtomicUsize,
 }
 
 impl Explorer {
-    /// Starts the servers for runs of `binary`.
+    /// Prepares for runs of `binary`.
     #[must_use]
     pub fn start(binary: PathBuf) -> Self {
         tidewire_testbed::admission::Fixture::Heavy.declare();
-        let mut options = KafkaOptions::default();
-        options.settings.push((QUICK_CLEANER.0.into(), QUICK_CLEANER.1.into()));
-        Self { binary, kafka: Broker::start(options), matched_tables: AtomicUsize::new(0) }
+        Self { binary, servers: SharedServers::default(), matched_tables: AtomicUsize::new(0) }
     }
 
     /// The number of tables that a scheduled comparison has found to match at the end of their runs.
@@ -158,37 +165,19 @@ impl Explorer {
     fn try_run(&self, script: &Script, done: &mut Script) -> Result<()> {
         static NEXT: AtomicUsize = AtomicUsize::new(0);
         let name = format!("explore{:05}", NEXT.fetch_add(1, Ordering::Relaxed));
+        let servers = self.servers.for_script(script);
         let mut steps = script.steps.iter().inspect(|&step| done.steps.push(step.clone()));
-        let result = if script.steps.iter().any(|step| step.verb == Verb::Install) {
-            let mut installation = Installation::create(self, &name)?;
+        let result = if script.has(Verb::Install) {
+            let mut installation = Installation::create(&self.binary, servers.kafka, &name)?;
             steps.try_for_each(|step| installation.step(step))
         } else {
-            let mut run = Run::start(self, name.clone(), script)?;
+            let mut run = Run::start(&self.binary, servers, name.clone(), script)?;
             steps.try_for_each(|step| run.step(step)).and_then(|()| {
                 self.matched_tables.fetch_add(run.wait_for_comparisons()?, Ordering::Relaxed);
                 Ok(())
             })
         };
-        let removed = self.remove(&name);
+        let removed = servers.remove(&name);
         result.and(removed)
-    }
-
-    /// Removes the topics, slots and databases of a run whose processes have stopped.
-    fn remove(&self, run: &str) -> Result<()> {
-        for topic in self.kafka.topics()?.iter().filter(|topic| topic.starts_with(run)) {
-            self.kafka.delete_topic(topic)?;
-        }
-        let mut server = postgres().connect()?;
-        for side in script::SIDES {
-            let statement = format!("DROP DATABASE IF EXISTS {run}{side}");
-            let terminate = format!(
-                "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = '{run}{side}'"
-            );
-            wait::until("the database is dropped", || {
-                server.batch_execute(&terminate)?;
-                anyhow::Ok(server.batch_execute(&statement).map(|()| true)?)
-            })?;
-        }
-        Ok(())
     }
 }

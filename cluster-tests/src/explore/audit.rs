@@ -12,12 +12,13 @@ use super::source::Table;
 use super::{Invariant, topic};
 use crate::items;
 
-/// A change of one of these makes a table leave the task, or join it with a first snapshot.
+/// A change of one of these makes a table wait or leave the task, or join it with a first snapshot.
 #[derive(Debug, PartialEq, Eq)]
 struct Membership {
     name: String,
     is_selected: bool,
     has_identity: bool,
+    masked_type: Option<u32>,
 }
 
 /// Which tables are outside a first snapshot and a gap. They are identified by OID.
@@ -32,11 +33,14 @@ pub(super) struct Audit {
 
 impl Audit {
     pub(super) fn observe(&mut self, tables: &[&Table]) {
+        // A table that has moved to another schema may come back under the same name.
+        self.members.retain(|oid, _| tables.iter().any(|table| table.oid == *oid));
         for table in tables {
             let now = Membership {
                 name: table.name.clone(),
                 is_selected: table.is_selected,
                 has_identity: table.has_key || table.has_full_identity,
+                masked_type: table.masked_type,
             };
             if self.members.get(&table.oid) != Some(&now) {
                 self.members.insert(table.oid, now);

@@ -9,6 +9,7 @@ use tidewire_testbed::reader::{Reader, Record};
 use super::Invariant;
 use super::audit::Audit;
 use super::names::ChosenTopics;
+use super::restrictions::Visibility;
 use super::run::Run;
 use super::selection::Selection;
 use super::source::{self, Expected, Table};
@@ -31,6 +32,7 @@ pub(super) struct Past {
     /// The topics that tables have had, or would have had if they were selected.
     pub(super) topics: BTreeSet<String>,
     pub(super) selection: Selection,
+    pub(super) visibility: Visibility,
     pub(super) audit: Audit,
     pub(super) names: ChosenTopics,
     /// For each name, whether its tables have always had a key and `REPLICA IDENTITY FULL`.
@@ -57,7 +59,13 @@ impl Run<'_> {
         let now = jiff::Timestamp::now().as_millisecond();
         let mut tables = Vec::new();
         for task in self.tasks.values_mut().filter(|task| task.is_started) {
-            for table in source::tables(&mut task.client, &self.settings)? {
+            task.restrictions.observe(
+                &mut task.client,
+                &self.settings,
+                &mut self.past.visibility,
+            )?;
+            for mut table in source::tables(&mut task.client, &self.settings)? {
+                table.is_selected &= !task.restrictions.is_excluded(table.oid);
                 tables
                     .push((self.past.names.topic(&self.settings, &task.name, &table.name), table));
             }
@@ -205,7 +213,8 @@ impl Run<'_> {
             })
         };
         let differences = self.differences(records)?;
-        match differences.iter().find(|difference| !difference.tables.iter().any(is_warned)) {
+        let is_excused = |name: &String| is_warned(name) || self.stays_out(name, &tables);
+        match differences.iter().find(|difference| !difference.tables.iter().any(is_excused)) {
             Some(difference) => Err(Invariant::Equal.broken(&difference.description)),
             None => Ok(()),
         }
@@ -228,18 +237,28 @@ impl Run<'_> {
 
     pub(super) fn check_hidden(&self, records: &Records) -> Result<()> {
         for value in self.settings.hidden_values() {
-            let has_value = |record: &&Record| {
-                let headers = record.headers.iter().map(|(_, bytes)| bytes);
-                let mut parts = [&record.key, &record.value].into_iter().chain(headers).flatten();
-                parts.any(|bytes| String::from_utf8_lossy(bytes).contains(&value))
-            };
-            let place = match records.values().flatten().find(has_value) {
-                Some(record) => &record.topic,
+            let place = match topic_with(records, &value) {
+                Some(topic) => topic,
                 None if self.replies.contains(&value) => "a reply",
                 None if self.cluster.logged(&value)? > 0 => "a node's log",
                 None => continue,
             };
             return Err(Invariant::Hidden.broken(format!("{value} is in {place}")));
+        }
+        Ok(())
+    }
+
+    /// Under inherited compaction, Kafka rejects records without a key, and deletes all but the last of each key.
+    pub(super) fn check_cleanup_policies(&self) -> Result<()> {
+        if !self.compacts_by_default {
+            return Ok(());
+        }
+        for topic in self.topics()? {
+            if !self.kafka.config_overrides(&topic)?.contains_key("cleanup.policy") {
+                return Err(
+                    Invariant::OwnCleanupPolicy.broken(format!("{topic} has no cleanup.policy"))
+                );
+            }
         }
         Ok(())
     }
@@ -263,6 +282,16 @@ impl Run<'_> {
         }
         Ok(())
     }
+}
+
+/// Returns a topic in which a key, a value or a header contains `text`.
+pub(super) fn topic_with<'r>(records: &'r Records, text: &str) -> Option<&'r str> {
+    let found = records.values().flatten().find(|record| {
+        let headers = record.headers.iter().map(|(_, bytes)| bytes);
+        let mut parts = [&record.key, &record.value].into_iter().chain(headers).flatten();
+        parts.any(|bytes| String::from_utf8_lossy(bytes).contains(text))
+    });
+    found.map(|record| record.topic.as_str())
 }
 
 /// Returns the first field in which a row is not as expected.

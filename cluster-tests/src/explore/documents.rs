@@ -213,6 +213,27 @@ const OUTBOXES: &[Choice] = &[
 const SHADOWED_RULE: &str =
     "{tables: ['public.t_*'], topic: $run-shadowed, masks: [{columns: [pin], replace: '*'}]}";
 
+/// The entries for the schema `vault`. `$kept` and `$rest` stand for their places in the document.
+const VAULT: &str =
+    "$kept.tables: ['vault.kept_*'] & $kept.topic: '$run-vault.{database}.{table}' &
+    $rest: {tables: ['vault.*'], exclude: ['vault.secret_*', 'vault.tmp_*'],
+            topic: '$run-vault.{database}.{table}'}";
+
+/// The restrictions of the first of those entries.
+const VAULT_RESTRICTIONS: &[Choice] = &[
+    (60, &["$kept.where: 'id < 0'"]),
+    (40, &["$kept.columns: {exclude: [secret]}", "$kept.columns: {include: [id, n, card]}"]),
+    (
+        70,
+        &[
+            "$kept.masks: [{columns: [card], truncate: 2}]",
+            "$kept.masks: [{columns: [card], truncate: 2}]",
+            "$kept.masks: [{columns: [card], replace: '*'}]",
+            "$kept.masks: [{columns: [card], hash: {salt: {value: s}, algorithm: sha256}}]",
+        ],
+    ),
+];
+
 /// The keys that are not drawn, with everything below them, and why.
 const UNDRAWN: &[(&str, &str)] = &[
     ("apiVersion kind name source.database", "each run sets its own"),
@@ -246,6 +267,21 @@ pub(super) fn draw(random: &mut StdRng, script: &mut Script) -> Result<()> {
     if random.random_ratio(1, 5) {
         let index = 2 + usize::from(Settings::of(script, "")?.has_outbox());
         set(script, Some(&format!("objects.{index}: {SHADOWED_RULE}")));
+    }
+    if random.random_ratio(2, 3) {
+        draw_vault(random, script)?;
+    }
+    Ok(())
+}
+
+fn draw_vault(random: &mut StdRng, script: &mut Script) -> Result<()> {
+    let index = crate::items(&Settings::of(script, "")?.json()["objects"]).count();
+    let first_step = script.steps.len();
+    set(script, Some(VAULT));
+    draw_from(VAULT_RESTRICTIONS, random, script);
+    for step in &mut script.steps[first_step..] {
+        let line = step.argument.replace("$kept", &format!("objects.{index}"));
+        step.argument = line.replace("$rest", &format!("objects.{}", index + 1));
     }
     Ok(())
 }

@@ -5,6 +5,7 @@
 mod declared;
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
@@ -19,8 +20,8 @@ use tidewire_testbed::reader::{Reader, Record};
 use tidewire_testbed::wait::{self, TIMEOUT};
 
 use self::declared::{Declared, TABLES};
+use super::Invariant;
 use super::script::{SIDES, Script, Side, Step, Verb};
-use super::{Explorer, Invariant};
 use crate::machine::{DATA_DIRECTORY, IN_FORCE, Machine};
 use crate::servers::{Broker, allow_connections, postgres};
 
@@ -82,8 +83,7 @@ pub(super) struct Installation<'e> {
 }
 
 impl<'e> Installation<'e> {
-    pub(super) fn create(explorer: &'e Explorer, run: &str) -> Result<Self> {
-        let kafka = &explorer.kafka;
+    pub(super) fn create(binary: &Path, kafka: &'e Broker, run: &str) -> Result<Self> {
         let proxy = KafkaProxy::in_front_of(kafka)?;
         let mut sources = BTreeMap::new();
         for side in SIDES {
@@ -98,7 +98,7 @@ impl<'e> Installation<'e> {
         }
         Ok(Self {
             process: None,
-            machine: Machine::with_binary(explorer.binary.clone()),
+            machine: Machine::with_binary(binary.to_owned()),
             kafka,
             proxy,
             sources,

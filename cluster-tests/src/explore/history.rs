@@ -1,17 +1,20 @@
 //! Draws a history. A statement that does not apply to its table fails, and so has no effect.
 
+mod vault;
+
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};
 use tidewire_testbed::servers::postgres::{POSTGRES_VERSION, major};
 
+pub(super) use self::vault::REPLACED_TABLES;
 use super::documents;
 use super::script::{SIDES, Script, Side, Verb};
 use super::settings::Settings;
 use super::source::first_id;
 
 /// The number of draws in a history.
-const LENGTH: u32 = 36;
+const LENGTH: u32 = 42;
 
 // `$t` and `$u` are tables, `$p` is the partitioned one, `$leaf` its first or its default partition,
 // and `$c` and `$d` are columns. `$n` is unique, `$rows` selects some rows, and `$lo` and `$hi` bound IDs.
@@ -74,6 +77,8 @@ const DDL: &[&str] = &[
     "ALTER TABLE $t ALTER n TYPE text",
     "ALTER TABLE $t ALTER id TYPE text",
     "ALTER TABLE $t ALTER at TYPE timestamp(6)",
+    "ALTER TABLE $t $retype & UPDATE $t SET n = $n WHERE $rows",
+    "ALTER TABLE $t $retype & UPDATE $t SET n = $n WHERE $rows",
     "ALTER TABLE $t ADD c$n int NOT NULL DEFAULT $n",
     "ALTER TABLE $t ADD c$n int",
     "ALTER TABLE $t ADD c$n int & UPDATE $t SET c$n = 1 WHERE $rows &
@@ -114,6 +119,13 @@ const AFTER_NEW_TYPE: &[&str] = &[
     "ALTER TYPE e$n RENAME VALUE 'x' TO 'y'",
     "ALTER TYPE e$n RENAME TO f$n",
 ];
+/// The new types of the column that masks select.
+const CARD_TYPES: &[&str] = &[
+    "text[] USING ARRAY[card::text]",
+    "jsonb USING to_jsonb(card)",
+    "bytea USING convert_to(card::text, 'UTF8')",
+    "text USING card::text",
+];
 const RULE_EDITS: &[&str] = &[
     "objects.0.masks: [{columns: [note], replace: '*'}]",
     "objects.0.where: 'id NOT BETWEEN 2 AND 9'",
@@ -127,6 +139,8 @@ const ACTIONS: &[(Action, u32)] = &[
     (Action::Write, 30),
     (Action::LargeRow, 2),
     (Action::Ddl, 30),
+    (Action::VaultDdl, 14),
+    (Action::Replacement, 3),
     (Action::Step(Verb::Begin), 3),
     (Action::Step(Verb::Commit), 4),
     (Action::Step(Verb::Pause), 5),
@@ -153,6 +167,8 @@ enum Action {
     Write,
     LargeRow,
     Ddl,
+    VaultDdl,
+    Replacement,
     Reloads,
     Step(Verb),
 }
@@ -185,6 +201,13 @@ impl Script {
         }
         documents::draw(&mut random, &mut script).unwrap();
         documents::fit_to_server(&mut script, major);
+        // Another server than the default is one that the developer has chosen.
+        if random.random_ratio(1, 3) && major == self::major(POSTGRES_VERSION) {
+            script.push(Verb::NewestPostgres, None, "");
+        }
+        if random.random_ratio(1, 4) {
+            script.push(Verb::CompactingBrokers, None, "");
+        }
         let sides = &SIDES[..random.random_range(1..=2)];
         let settings = Settings::of(&script, "").unwrap();
         let has_chinese_names = random.random();
@@ -218,6 +241,9 @@ impl History {
         for (table, definition) in [(&t, "$create"), (&u, second), (&p, PARTITIONED)] {
             self.sql(&format!("{definition}; {MARK}"), table);
         }
+        if self.settings.has_vault() {
+            self.create_vault();
+        }
         let has_changelogs = self.settings.has_changelogs();
         if self.settings.has_partition_by() || (has_changelogs && self.random.random()) {
             for table in [&t, &u, &p, "$p_1", "$p_2"] {
@@ -230,6 +256,9 @@ impl History {
         }
         for table in [&t, &u, &p, &p] {
             self.sql(INSERT, table);
+        }
+        if self.settings.has_vault() {
+            self.sql(vault::WRITE, "");
         }
         if has_snapshot {
             self.events(&EVENTS.replace("30", "400"));
@@ -302,6 +331,9 @@ impl History {
                 let ddl = self.choose(DDL);
                 self.sql(ddl, &table);
             }
+            Action::VaultDdl | Action::Replacement if !self.settings.has_vault() => {}
+            Action::VaultDdl => self.change_vault(&table),
+            Action::Replacement => self.replace_table(),
             Action::Reloads => {
                 self.sql("TRUNCATE $t; $insert & $insert; TRUNCATE $t, $u; $insert", &table)
             }
@@ -373,6 +405,10 @@ impl History {
             ("$create", if is_changelog { CHANGELOG } else { self.choose(DEFINITIONS) }.to_owned()),
             ("$key", self.choose(CHANGELOG_KEYS).to_owned()),
             ("$afterwards", self.choose(AFTER_NEW_TYPE).to_owned()),
+            (
+                "$retype",
+                format!("ALTER card DROP DEFAULT, ALTER card TYPE {}", self.choose(CARD_TYPES)),
+            ),
             ("$insert", INSERT.to_owned()),
             ("$columns", "LIKE other.template INCLUDING ALL".to_owned()),
             ("$rows", format!("id::int % 3 = {}", self.random.random_range(0..3))),

@@ -1,41 +1,44 @@
 //! Performs the steps of a script on its own cluster.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use postgres::Client;
 use serde_json::Value;
 use tidewire_testbed::cluster::{CliOutput, ClusterOptions};
 use tidewire_testbed::document::Document;
 use tidewire_testbed::fault_points::FaultPoints;
 use tidewire_testbed::reader::Reader;
-use tidewire_testbed::servers::postgres::{POSTGRES_VERSION, PostgresAddress};
 use tidewire_testbed::wait;
 
 use super::check::Past;
 use super::script::{SIDES, Script, Side, Step, Verb};
+use super::servers::RunServers;
 use super::settings::Settings;
-use super::{Explorer, Invariant, Violation, comparisons, source};
+use super::task::{SLOTS, Task};
+use super::{Invariant, Violation, comparisons, source};
 use crate::cluster::TestCluster;
 use crate::items;
-use crate::servers::{Broker, PostgresPair, postgres};
+use crate::servers::{Broker, PostgresPair};
 
-/// Longer than the interval at which a task of a test cluster looks for DDL.
+/// A pause in which a task may notice DDL. A task of a test cluster looks for it every 2.5 s.
 const NOTICE_TIME: Duration = Duration::from_millis(1_500);
+/// After this long, a task that has since caught up has seen a table under its name.
+const SEEN_TIME: Duration = Duration::from_secs(8);
 /// How long a task may take to deliver a row, or to finish a command.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(90);
 /// How long a topic may differ before its table has a warning.
 const WARNING_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a task with `onSlotLoss: repair` is left to itself.
 const RECOVERY_TIME: Duration = Duration::from_secs(15);
-const SLOTS: &str = "pg_replication_slots WHERE database = current_database()";
 
 pub(super) struct Run<'e> {
     name: String,
     pub(super) cluster: TestCluster,
     pub(super) kafka: &'e Broker,
+    pub(super) compacts_by_default: bool,
     pub(super) settings: Settings,
     pub(super) tasks: BTreeMap<Side, Task>,
     pub(super) past: Past,
@@ -45,77 +48,17 @@ pub(super) struct Run<'e> {
     _pair: Option<PostgresPair>,
 }
 
-pub(super) struct Task {
-    /// Also the name of its database.
-    pub(super) name: String,
-    address: PostgresAddress,
-    pub(super) client: Client,
-    second_session: Client,
-    /// A session on the server with the slot.
-    slot_server: Client,
-    pub(super) is_started: bool,
-    pub(super) is_rewound: bool,
-    lacks_slot: bool,
-}
-
-impl Task {
-    fn create(
-        name: String,
-        side: Side,
-        settings: &Settings,
-        pair: Option<&PostgresPair>,
-    ) -> Result<Self> {
-        let server = if let Some(pair) = pair { &pair.primary } else { postgres() };
-        let mut address = server.create_database(&name)?;
-        let mut slot_address = address.clone();
-        if let Some(pair) = pair {
-            pair.wait_replayed()?;
-            slot_address.port = pair.standby.address().port;
-            address.standby = Some(slot_address.port);
-        }
-
-        let (mut client, mut second_session) = (address.connect()?, address.connect()?);
-        source::prepare(&mut client, side)?;
-        if settings.has_oracle_types() {
-            source::add_oracle_types(&mut client)?;
-        }
-        for session in [&mut client, &mut second_session] {
-            session.batch_execute("SET lock_timeout = '500ms'")?;
-        }
-        Ok(Self {
-            name,
-            address,
-            client,
-            second_session,
-            slot_server: slot_address.connect()?,
-            is_started: false,
-            is_rewound: false,
-            lacks_slot: false,
-        })
-    }
-
-    fn drop_slot(&mut self) -> Result<()> {
-        self.is_rewound = true;
-        self.lacks_slot = true;
-        let drop = format!(
-            "SELECT pg_terminate_backend(active_pid) FROM {SLOTS};
-             DO $$ BEGIN FOR attempt IN 1..100 LOOP
-               EXIT WHEN NOT EXISTS (SELECT FROM {SLOTS} AND active); PERFORM pg_sleep(0.01);
-             END LOOP; END $$;
-             SELECT pg_drop_replication_slot(slot_name) FROM {SLOTS}"
-        );
-        wait::until("the slot is dropped", || {
-            anyhow::Ok(Some(self.slot_server.batch_execute(&drop)?))
-        })
-    }
-}
-
 impl<'e> Run<'e> {
-    pub(super) fn start(explorer: &'e Explorer, name: String, script: &Script) -> Result<Self> {
+    pub(super) fn start(
+        binary: &Path,
+        servers: RunServers<'e>,
+        name: String,
+        script: &Script,
+    ) -> Result<Self> {
         let settings = Settings::of(script, &name)?;
         let pair = settings
             .reads_from_standby()
-            .then(|| PostgresPair::start(POSTGRES_VERSION))
+            .then(|| PostgresPair::start(servers.pair_version))
             .transpose()?;
 
         let mut tasks = BTreeMap::new();
@@ -123,13 +66,19 @@ impl<'e> Run<'e> {
             if script.steps.iter().any(|step| step.side == Some(side)) {
                 tasks.insert(
                     side,
-                    Task::create(format!("{name}{side}"), side, &settings, pair.as_ref())?,
+                    Task::create(
+                        format!("{name}{side}"),
+                        side,
+                        &settings,
+                        servers.postgres,
+                        pair.as_ref(),
+                    )?,
                 );
             }
         }
 
-        let nodes = 1 + usize::from(script.steps.iter().any(|step| step.verb == Verb::Kill));
-        let binary = Some(explorer.binary.clone());
+        let nodes = 1 + usize::from(script.has(Verb::Kill));
+        let binary = Some(binary.to_owned());
         let env = vec![FaultPoints::flags("short_intervals,small_backlogs,small_inputs")];
         Ok(Self {
             cluster: TestCluster::with(ClusterOptions {
@@ -137,7 +86,8 @@ impl<'e> Run<'e> {
                 env,
                 ..ClusterOptions::of(1, nodes)
             })?,
-            kafka: &explorer.kafka,
+            kafka: servers.kafka,
+            compacts_by_default: servers.compacts_by_default,
             settings,
             _pair: pair,
             name,
@@ -149,7 +99,7 @@ impl<'e> Run<'e> {
 
     pub(super) fn step(&mut self, step: &Step) -> Result<()> {
         match (step.verb, step.side) {
-            (Verb::Set | Verb::Assume, _) => {}
+            (Verb::Set | Verb::Assume | Verb::NewestPostgres | Verb::CompactingBrokers, _) => {}
             (Verb::Wait, _) => thread::sleep(NOTICE_TIME),
             (Verb::Check, _) => self.check()?,
             (verb, side) => {
@@ -230,7 +180,9 @@ impl<'e> Run<'e> {
         thread::sleep(NOTICE_TIME);
         self.read_tables()?;
         let status = self.cluster.task(&self.tasks[&side].name)?;
-        self.begin_audits(&[status], true)
+        let statuses = [status];
+        self.confirm_restrictions(&statuses, Duration::ZERO);
+        self.begin_audits(&statuses, true)
     }
 
     /// Both tasks have the same settings, so a run with two has no edits.
@@ -272,9 +224,7 @@ impl<'e> Run<'e> {
     /// A write closes the open segments, and the cleaner then takes them without its usual lag.
     fn compact(&mut self, side: Side, table: &str) -> Result<()> {
         let topic = self.past.names.topic(&self.settings, &self.tasks[&side].name, table);
-        if !self.topics()?.contains(&topic)
-            || !self.kafka.config_overrides(&topic)?.contains_key("cleanup.policy")
-        {
+        if !self.topics()?.contains(&topic) || !self.is_compacted(&topic)? {
             return Ok(());
         }
 
@@ -299,6 +249,11 @@ impl<'e> Run<'e> {
         )?;
         thread::sleep(NOTICE_TIME);
         self.kafka.alter_topic_config(&topic, &[(lag, before.as_deref())])
+    }
+
+    fn is_compacted(&self, topic: &str) -> Result<bool> {
+        let policy = self.kafka.config_overrides(topic)?.remove("cleanup.policy");
+        Ok(policy.map_or(self.compacts_by_default, |policy| policy.contains("compact")))
     }
 
     /// Skips a degraded task, which would wait until the command's timeout.
@@ -327,9 +282,7 @@ impl<'e> Run<'e> {
             self.kafka.delete_topic(&topic)?;
             self.past.expired.remove(&topic);
         }
-        if verb == Verb::Expire
-            && !self.kafka.config_overrides(&topic)?.contains_key("cleanup.policy")
-        {
+        if verb == Verb::Expire && !self.is_compacted(&topic)? {
             let records = Reader::all(self.kafka, &[&topic])?;
             let last: BTreeMap<_, _> = records.iter().map(|it| (it.partition, it.offset)).collect();
             for (partition, offset) in last {
@@ -351,6 +304,8 @@ impl<'e> Run<'e> {
 
     fn check(&mut self) -> Result<()> {
         thread::sleep(NOTICE_TIME);
+        // Inherited compaction can also stop a task, which would hide the cause.
+        self.check_cleanup_policies()?;
         self.settle()?;
         for task in self.started() {
             for line in ["logs", "tail --records 20"] {
@@ -362,8 +317,11 @@ impl<'e> Run<'e> {
             let mut statuses = run.statuses()?;
             let records = run.consumed_records()?;
             statuses.extend(run.statuses()?);
+            run.check_restrictions(&records)?;
             run.check_hidden(&records)?;
             run.check_selection(&records)?;
+            run.check_cleanup_policies()?;
+            run.check_replacements(&records, &statuses)?;
             run.check_events(&records)?;
             run.check_versions(&records)?;
             run.check_changelogs(&records, &statuses)?;
@@ -372,6 +330,7 @@ impl<'e> Run<'e> {
         })?;
 
         let statuses = self.statuses()?;
+        self.confirm_restrictions(&statuses, SEEN_TIME);
         self.begin_audits(&statuses, false)
     }
 
@@ -388,6 +347,8 @@ impl<'e> Run<'e> {
                 matches!(
                     violation.invariant,
                     Invariant::Hidden
+                        | Invariant::StaysHidden
+                        | Invariant::OwnCleanupPolicy
                         | Invariant::RisingVersion
                         | Invariant::Unselected
                         | Invariant::NoLiveKeyDeleted

@@ -35,6 +35,10 @@ pub(super) enum Verb {
     Set,
     /// Expects the effect of a key without setting it, to show that an invariant can break.
     Assume,
+    /// Puts the run's databases on the newest PostgreSQL that the tests have.
+    NewestPostgres,
+    /// Puts the run's topics on a broker with `log.cleanup.policy=compact`.
+    CompactingBrokers,
     /// Makes the database imitate PolarDB: its snapshots list no transactions, and new tables have a row ID.
     Polardb,
     /// Runs statements in one transaction. They may fail, for example if their table is gone.
@@ -88,6 +92,10 @@ pub(super) enum Verb {
 }
 
 impl Script {
+    pub(super) fn has(&self, verb: Verb) -> bool {
+        self.steps.iter().any(|step| step.verb == verb)
+    }
+
     pub(super) fn push(&mut self, verb: Verb, side: Option<Side>, argument: &str) {
         let argument = argument.split_whitespace().collect::<Vec<_>>().join(" ");
         self.steps.push(Step { verb, side, argument });

@@ -1,5 +1,7 @@
 //! What a script's document promises, according to the manual.
 
+use std::collections::BTreeSet;
+
 use anyhow::Result;
 use serde_json::Value;
 use tidewire_testbed::document::Document;
@@ -13,6 +15,18 @@ use crate::items;
 const INCLUDED: [&str; 9] = ["id", "code", "uid", "label", "at", "grp", "n", "doc", "card"];
 /// The tables whose `card` and `secret` have recognizable values.
 const MARKED_TABLES: [&str; 6] = ["t_1", "u_1", "p_1", "t_2", "u_2", "p_2"];
+
+/// What the document says about the name of a table.
+#[derive(Debug)]
+pub(super) enum TableChoice {
+    Unselected,
+    Excluded,
+    Entry {
+        filter: Option<String>,
+        /// Those of `card` and `secret` that are masked or left out.
+        hidden_columns: BTreeSet<String>,
+    },
+}
 
 #[derive(Debug)]
 pub(super) struct Settings {
@@ -158,8 +172,42 @@ impl Settings {
     pub(super) fn excludes(&self, table: &str, root: Option<&str>) -> bool {
         let is_listed =
             |table| items(&self.rule()["exclude"]).any(|name| *name == format!("public.{table}"));
-        let follows_root = self.document["format"]["debeziumVersion"].is_null();
-        is_listed(table) || (follows_root && root.is_some_and(is_listed))
+        is_listed(table) || (self.excludes_partitions_with_root() && root.is_some_and(is_listed))
+    }
+
+    pub(super) fn excludes_partitions_with_root(&self) -> bool {
+        self.document["format"]["debeziumVersion"].is_null()
+    }
+
+    /// Finds the first entry that selects `table`, which may be a partition of `root`. Both have their schema.
+    pub(super) fn choose(&self, table: &str, root: Option<&str>) -> TableChoice {
+        let root = root.filter(|_| self.excludes_partitions_with_root());
+        let mut choice = TableChoice::Unselected;
+        for entry in items(&self.document["objects"]).filter(|entry| lists(&entry["tables"], table))
+        {
+            if [table].into_iter().chain(root).any(|name| lists(&entry["exclude"], name)) {
+                choice = TableChoice::Excluded;
+                continue;
+            }
+            let masks = entry["masks"].to_string();
+            let masks_card =
+                masks.contains("card") && (!masks.contains("p_1") || table == "public.p_1");
+            let columns = [("card", masks_card), ("secret", entry["columns"].is_object())];
+            let hidden = columns.into_iter().filter(|(_, is_hidden)| *is_hidden);
+            return TableChoice::Entry {
+                filter: entry["where"].as_str().map(str::to_owned),
+                hidden_columns: hidden.map(|(name, _)| name.to_owned()).collect(),
+            };
+        }
+        choice
+    }
+
+    pub(super) fn has_filter(&self, filter: &str) -> bool {
+        items(&self.document["objects"]).any(|entry| entry["where"] == filter)
+    }
+
+    pub(super) fn has_vault(&self) -> bool {
+        !matches!(self.choose("vault.any", None), TableChoice::Unselected)
     }
 
     pub(super) fn filter(&self) -> &str {
@@ -246,4 +294,12 @@ impl Settings {
         let excluded = self.rule()["columns"].is_object().then(|| "secret-of-".to_owned());
         masked.map(|table| format!("card-of-{table}")).chain(excluded).collect()
     }
+}
+
+/// Whether `patterns` has a name, or a beginning of it that `*` follows.
+fn lists(patterns: &Value, name: &str) -> bool {
+    items(patterns).filter_map(Value::as_str).any(|pattern| match pattern.strip_suffix('*') {
+        Some(start) => name.starts_with(start),
+        None => name == pattern,
+    })
 }

@@ -14,11 +14,11 @@ pub(super) fn first_id(side: Side) -> u32 {
     side as u32 * 100_000
 }
 
-/// Creates the schema `other`, which the tasks' pattern does not match.
+/// Creates the schema `other`, which the tasks' patterns do not match, and the schemas to which tables move.
 pub(super) fn prepare(client: &mut Client, side: Side) -> Result<()> {
     let first = first_id(side) + 1;
     Ok(client.batch_execute(&format!(
-        "CREATE SCHEMA other;
+        "CREATE SCHEMA other; CREATE SCHEMA vault; CREATE SCHEMA parked;
          CREATE SEQUENCE other.ids START {first};
          CREATE SEQUENCE other.codes START {first};
          CREATE SEQUENCE other.labels START {first};
@@ -44,6 +44,13 @@ pub(super) fn prepare(client: &mut Client, side: Side) -> Result<()> {
            INSERT INTO other.changes VALUES (TG_ARGV[0]::oid, txid_current() % (1::int8 << 32),
              (coalesce(to_json(NEW), to_json(OLD)) ->> 'id')::int, TG_OP = 'DELETE');
            RETURN NULL;
+         END $$;
+         CREATE PROCEDURE other.write_vault() LANGUAGE plpgsql AS $$ DECLARE t regclass; BEGIN
+           FOR t IN SELECT oid FROM pg_class WHERE relkind IN ('r', 'p') AND NOT relispartition
+             AND relnamespace::regnamespace::text IN ('vault', 'parked') ORDER BY relname
+           LOOP BEGIN
+             EXECUTE format('INSERT INTO %s (id) VALUES (%2$s), (-%2$s)', t, 'nextval(''other.ids'')');
+           EXCEPTION WHEN check_violation OR not_null_violation THEN NULL; END; END LOOP;
          END $$;
          CREATE PROCEDURE other.rekey(t regclass, key text) LANGUAGE plpgsql AS $$ BEGIN
            EXECUTE format('ALTER TABLE %s DROP CONSTRAINT %I, ADD PRIMARY KEY (%I)', t,
@@ -89,6 +96,8 @@ pub(super) struct Table {
     pub(super) is_excluded: bool,
     pub(super) has_key: bool,
     pub(super) has_full_identity: bool,
+    /// The type of a masked column that is no longer text. The table waits if its mask does not fit that type.
+    pub(super) masked_type: Option<u32>,
     /// The delivered fields of each row, by `id`. `None` if the task's filter does not fit.
     pub(super) rows: Option<BTreeMap<String, BTreeMap<String, Expected>>>,
 }
@@ -102,11 +111,13 @@ pub(super) fn tables(client: &mut Client, settings: &Settings) -> Result<Vec<Tab
            ARRAY(SELECT attname::text FROM pg_attribute JOIN pg_type t ON t.oid = atttypid
                  WHERE attrelid = c.oid AND (typtype = 'c' OR typelem <> 0)),
            (SELECT inhparent::regclass::text FROM pg_inherits WHERE inhrelid = c.oid AND relispartition),
-           oid, relreplident = 'f'
+           oid, relreplident = 'f',
+           (SELECT nullif(atttypid, 'text'::regtype::oid) FROM pg_attribute
+            WHERE attrelid = c.oid AND attname = 'card' AND $2)
          FROM pg_class c WHERE relnamespace = 'public'::regnamespace AND relkind IN ('r', 'p')";
 
     let mut tables = Vec::new();
-    for table in client.query(query, &[&settings.selects_leaves()])? {
+    for table in client.query(query, &[&settings.selects_leaves(), &settings.masks("card")])? {
         let (name, literal, unknown): (String, Vec<String>, Vec<String>) =
             (table.get(0), table.get(3), table.get(4));
         let omits_unknown = settings.json()["format"]["unknownTypes"] == false;
@@ -136,6 +147,7 @@ pub(super) fn tables(client: &mut Client, settings: &Settings) -> Result<Vec<Tab
             is_excluded,
             has_key: table.get(2),
             has_full_identity: table.get(7),
+            masked_type: table.get(8),
             rows: rows.ok().map(|rows| rows.into_iter().filter_map(row).collect()),
             name,
         });

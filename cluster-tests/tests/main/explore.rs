@@ -88,6 +88,34 @@ fn table_that_loses_its_key_keeps_its_warning_although_its_rows_match() -> Resul
     }
 }
 
+#[test]
+fn ddl_reveals_nothing_and_no_topic_inherits_compaction() -> Result<()> {
+    let scripts = [
+        include_str!("explore/rename-excluded.txt"),
+        include_str!("explore/rename-filtered.txt"),
+        include_str!("explore/move.txt"),
+        include_str!("explore/detach-filtered.txt"),
+        include_str!("explore/detach-excluded.txt"),
+        include_str!("explore/retype.txt"),
+        include_str!("explore/replace.txt"),
+        include_str!("explore/compacting.txt"),
+    ];
+    let scripts = scripts.into_iter().map(str::parse).collect::<Result<Vec<Script>>>()?;
+    let explorer = &Explorer::start(binary()?);
+    for scripts in scripts.chunks(4) {
+        thread::scope(|scope| {
+            for script in scripts {
+                scope.spawn(move || match explorer.run(script) {
+                    Outcome::Clean => {}
+                    Outcome::Broken(violation, script) => panic!("{violation}\n{script}"),
+                    Outcome::Aborted(reason) => panic!("{reason}\n{script}"),
+                });
+            }
+        });
+    }
+    Ok(())
+}
+
 fn explore(seeds: impl IntoIterator<Item = u64>) -> Result<()> {
     let explorer = &Explorer::start(binary()?);
     thread::scope(|scope| {
