@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use tidewire_client::Failure;
 use tidewire_document::edit::Document;
 use tidewire_node::standalone;
+use tidewire_node_core::cdc::publish::publishes_roots;
 use tidewire_shared::precheck::{CheckItem, CheckResult};
 use tidewire_shared::spec::PostgresTask;
 use tidewire_shared::{Fault, TaskName, TaskSpec, service_topics, topic_name};
@@ -212,6 +213,10 @@ async fn postgres(
     // Truncate the task name so that the publication name fits PostgreSQL's limit of 63 bytes.
     let proposed = format!("{:.50}_for_tidewire", name.replace('-', "_"));
     let inventory = standalone::inventory(&source, &source.publication.name(&proposed)).await?;
+    // With the default, the rows would move to other topics after an upgrade of the server.
+    if !publishes_roots(inventory.version_num) {
+        document.set("partitionedTables", "leaves");
+    }
 
     fit_to_target(&mut document, format).await?;
     let task = parse_postgres(&document)?;

@@ -135,6 +135,16 @@ impl Sql {
         statement: &str,
         parameters: &[&dyn Parameter],
     ) -> Result<Vec<Row>, Fault> {
+        let response = self.try_query(statement, parameters).await?;
+        response.map_err(|error| query_error(&error, object, &self.session))
+    }
+
+    /// Returns the rows of a query, or an error whose SQLSTATE the caller can inspect. Fails only on a timeout.
+    pub(crate) async fn try_query(
+        &self,
+        statement: &str,
+        parameters: &[&dyn Parameter],
+    ) -> Result<Result<Vec<Row>, tokio_postgres::Error>, Fault> {
         let query = async {
             match &self.prepared {
                 Some(prepared) => {
@@ -143,10 +153,7 @@ impl Sql {
                 None => self.client.query_typed(statement, &typed(parameters)).await,
             }
         };
-        match timeout(QUERY_TIMEOUT, query).await {
-            Ok(result) => result.map_err(|error| query_error(&error, object, &self.session)),
-            Err(_) => Err(timeout_error(&self.host)),
-        }
+        timeout(QUERY_TIMEOUT, query).await.map_err(|_| timeout_error(&self.host))
     }
 
     /// The rows of a statement that takes the schemas of `tables` as `$1` and their names as `$2`.

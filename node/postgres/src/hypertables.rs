@@ -71,10 +71,12 @@ pub(crate) fn published_by(sql: &Sql, publications: &[&str]) -> Result<String, F
         }
         _ => "",
     };
+    // The entries of a `FOR ALL TABLES` publication are its `EXCEPT` list.
+    let entry = "FROM pg_publication_rel WHERE prpubid = pub.oid AND prrelid = i.inhrelid";
     Ok(format!(
-        "(SELECT xid FROM pg_publication pub, LATERAL (SELECT i.xmin WHERE pub.puballtables \
-           UNION ALL SELECT xmin FROM pg_publication_rel \
-           WHERE prpubid = pub.oid AND prrelid = i.inhrelid {by_schema}) AS since (xid) \
+        "(SELECT xid FROM pg_publication pub, LATERAL ( \
+           SELECT i.xmin WHERE pub.puballtables AND NOT EXISTS (SELECT {entry}) \
+           UNION ALL SELECT xmin {entry} AND NOT pub.puballtables {by_schema}) AS since (xid) \
          WHERE pubname = ANY (ARRAY[{}]::name[]) AND {} ORDER BY age(xid) DESC LIMIT 1)",
         names.join(", "),
         sql.timescale.is_hypertable("i.inhparent")

@@ -1,12 +1,13 @@
 //! Describes a whole database for `tidewire init`.
 
+use tidewire_node_core::cdc::publish::publishes_roots;
 use tidewire_node_core::cdc::setup::Inventory;
 use tidewire_shared::Fault;
 
 use crate::hypertables::Timescale;
 use crate::privilege::{lacks_temp_file_limit, probe_replication};
 use crate::row::Columns;
-use crate::{Source, assessment, publication};
+use crate::{Source, assessment, catalog, publication};
 
 /// The number of tables that one statement describes.
 const DESCRIBED_TABLES: usize = 500;
@@ -14,12 +15,12 @@ const DESCRIBED_TABLES: usize = 500;
 const ACCOUNT: &str = "SELECT current_database()::text, current_user::text, \
     has_database_privilege(current_database(), 'CREATE')";
 
-/// Each table, and the extension that it or its schema belongs to.
+/// Each relation, and the extension that it or its schema belongs to.
 const TABLES: &str = "SELECT c.oid, (SELECT min(e.extname::text) FROM pg_depend d \
       JOIN pg_extension e ON e.oid = d.refobjid WHERE d.deptype = 'e' AND (d.classid, d.objid) IN \
         (('pg_class'::regclass, c.oid), ('pg_namespace'::regclass, n.oid))), n.nspname::text, c.relname::text \
     FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
-    WHERE c.relkind IN ('r', 'p') AND NOT c.relispartition AND c.oid >= 16384 \
+    WHERE c.oid >= 16384 \
       AND n.nspname !~ '^pg_' AND n.nspname <> 'information_schema' \
       AND c.relname <> 'dts_postgres_heartbeat'";
 
@@ -47,7 +48,12 @@ pub async fn read(source: &Source, publication: &str) -> Result<Inventory, Fault
     }
 
     sql.timescale = Timescale::detect(&sql).await?;
-    let tables = format!("{TABLES} AND NOT {}", sql.timescale.is_chunk("c.oid"));
+    let kinds = if publishes_roots(inventory.version_num) {
+        "c.relkind IN ('r', 'p') AND NOT c.relispartition"
+    } else {
+        "c.relkind = 'r'"
+    };
+    let tables = format!("{TABLES} AND {kinds} AND NOT {}", sql.timescale.is_chunk("c.oid"));
     let mut names = Vec::new();
     for row in sql.all(&tables, &[]).await? {
         let oid = row.table_oid(0)?;
@@ -58,6 +64,7 @@ pub async fn read(source: &Source, publication: &str) -> Result<Inventory, Fault
         inventory.tables.extend(assessment::tables(&mut sql, names).await?);
     }
     inventory.tables.sort_by(|a, b| a.name.cmp(&b.name));
+    inventory.listed = catalog::list(&sql).await?;
     inventory.publication = publication::fetch(&sql, publication).await?;
     Ok(inventory)
 }

@@ -1,139 +1,19 @@
 //! Reads, creates, alters and drops publications, and detects incompatible changes to them.
 
+mod contents;
+
+pub use contents::{fetch, filtered_tables};
+
 use tidewire_node_core::cdc::facts::{PublicationFacts, PublishedTable};
 use tidewire_node_core::cdc::publish::{
     self, PublicationComment, PublicationDiff, PublicationPlan, PublishTable,
 };
+use tidewire_node_core::cdc::remedy::then_repair;
 use tidewire_shared::spec::TableName;
 use tidewire_shared::{Fault, FaultKind, Remedy, TableOid, Xid};
-use tokio_postgres::Row;
 
 use crate::row::{Columns, oid_array};
 use crate::{Sql, hypertables, quote};
-
-/// Returns the publication, or `None` if it does not exist.
-///
-/// Tables are listed under the names that the stream uses: the root with `via_root`, otherwise the
-/// partitions.
-///
-/// # Errors
-/// `SourceUnreachable` if the connection fails.
-pub async fn fetch(sql: &Sql, name: &str) -> Result<Option<PublicationFacts>, Fault> {
-    let rows = sql.query_for(&object(name), &fetch_statement(sql), &[&name]).await?;
-    let Some(first) = rows.first() else { return Ok(None) };
-    Ok(Some(PublicationFacts {
-        oid: first.value(0)?,
-        name: first.value(1)?,
-        all_tables: first.value(2)?,
-        insert: first.value(3)?,
-        update: first.value(4)?,
-        delete: first.value(5)?,
-        truncate: first.value(6)?,
-        via_root: first.value(7)?,
-        tables: rows.iter().filter_map(|row| table(row).transpose()).collect::<Result<_, _>>()?,
-    }))
-}
-
-/// SQL for the column list of table `c` in `pg_publication_rel` row `r`. NULL if all columns are
-/// published.
-const LISTED_COLUMNS: &str = "CASE WHEN EXISTS (SELECT 1 FROM pg_attribute a WHERE a.attrelid = c.oid \
-     AND a.attnum > 0 AND NOT a.attisdropped AND a.attgenerated NOT IN ('s', 'v') \
-     AND a.attnum <> ALL (r.prattrs)) THEN (SELECT array_agg(a.attname::text ORDER BY a.attnum) \
-     FROM pg_attribute a WHERE a.attrelid = c.oid AND a.attnum = ANY (r.prattrs)) END";
-
-/// Returns the `tables` that have a row filter or column list (15+) in one of `publications`, each
-/// with the publication's name. Skips tables whose whole schema is also published, because the
-/// server then ignores both.
-///
-/// Queries the catalogs directly, since `pg_publication_tables` waits for a lock on every table.
-///
-/// # Errors
-/// `SourceUnreachable` if the connection fails.
-pub async fn filtered_tables(
-    sql: &Sql,
-    publications: &[&str],
-    tables: &[TableOid],
-) -> Result<Vec<(String, PublishedTable)>, Fault> {
-    if sql.version_num() < 150_000 || tables.is_empty() {
-        return Ok(Vec::new());
-    }
-
-    let statement = format!(
-        "SELECT p.pubname::text, n.nspname::text, c.relname::text, c.oid, r.prqual IS NOT NULL, \
-         {LISTED_COLUMNS} FROM pg_publication_rel r JOIN pg_publication p ON p.oid = r.prpubid \
-         JOIN pg_class c ON c.oid = r.prrelid JOIN pg_namespace n ON n.oid = c.relnamespace \
-         WHERE p.pubname = ANY ($1::text[]) AND c.oid = ANY ($2::oid[]) \
-           AND (r.prqual IS NOT NULL OR r.prattrs IS NOT NULL) \
-           AND NOT EXISTS (SELECT FROM pg_publication_namespace s \
-             WHERE s.pnpubid = p.oid AND s.pnnspid = c.relnamespace) ORDER BY 2, 3"
-    );
-
-    let rows = sql.all(&statement, &[&publications, &oid_array(tables)]).await?;
-    let entry = |row: &Row| {
-        let table = PublishedTable {
-            name: row.table_name(1)?,
-            oid: row.table_oid(3)?,
-            row_filter: row.value::<bool>(4)?.then(String::new),
-            columns: row.value(5)?,
-            generated: Vec::new(),
-        };
-        Ok((row.value(0)?, table))
-    };
-    rows.iter().map(entry).collect()
-}
-
-/// Builds the query of [`fetch`]. A single statement gives a consistent result if the publication is recreated
-/// concurrently. It computes what `pg_publication_tables` lists, without waiting for a lock on each table.
-fn fetch_statement(sql: &Sql) -> String {
-    let version_num = sql.version_num();
-    let is_chunk = sql.timescale.is_chunk("c.oid");
-    let via_root = if version_num >= 130_000 { "p.pubviaroot" } else { "false" };
-    let (in_schema, row_filter, columns) = if version_num >= 150_000 {
-        let schemas = "c.relnamespace IN (SELECT pnnspid FROM pg_publication_namespace WHERE pnpubid = p.oid)";
-        (schemas, "r.prqual::text", LISTED_COLUMNS)
-    } else {
-        ("false", "NULL::text", "NULL::text[]")
-    };
-    let generated = if version_num >= 180_000 {
-        "ARRAY(SELECT a.attname::text FROM pg_attribute a WHERE a.attrelid = c.oid \
-         AND NOT a.attisdropped AND a.attgenerated = 's' \
-         AND coalesce(a.attnum = ANY (r.prattrs), p.pubgencols = 's'))"
-    } else {
-        "'{}'::text[]"
-    };
-
-    format!(
-        "WITH RECURSIVE member (id) AS (SELECT r.prrelid FROM pg_publication p \
-         JOIN pg_publication_rel r ON r.prpubid = p.oid WHERE p.pubname = $1::text::name \
-         UNION SELECT c.oid FROM pg_publication p JOIN pg_class c ON p.puballtables OR {in_schema} \
-         WHERE p.pubname = $1::text::name AND c.relkind IN ('r', 'p') AND c.relpersistence = 'p' \
-         AND c.oid >= 16384), \
-         below (id) AS (SELECT inhrelid FROM member JOIN pg_partitioned_table ON partrelid = id \
-         JOIN pg_inherits ON inhparent = id \
-         UNION SELECT inhrelid FROM below JOIN pg_inherits ON inhparent = id), \
-         tree (id, is_below) AS (SELECT id, bool_or(is_below) FROM (SELECT id, false AS is_below FROM member \
-         UNION ALL SELECT id, true FROM below) AS both_kinds GROUP BY id) \
-         SELECT p.oid, p.pubname::text, p.puballtables, p.pubinsert, p.pubupdate, p.pubdelete, \
-         p.pubtruncate, {via_root}, n.nspname::text, c.relname::text, c.oid, \
-         CASE WHEN NOT {in_schema} THEN {row_filter} END, {columns}, {generated} FROM pg_publication p \
-         LEFT JOIN (tree JOIN pg_class c ON c.oid = tree.id JOIN pg_namespace n ON n.oid = c.relnamespace) \
-         ON CASE WHEN {via_root} THEN NOT tree.is_below ELSE c.relkind <> 'p' END AND NOT {is_chunk} \
-         LEFT JOIN pg_publication_rel r ON r.prpubid = p.oid AND r.prrelid = c.oid \
-         WHERE p.pubname = $1::text::name ORDER BY 9, 10"
-    )
-}
-
-/// Converts a row of the publication query. Returns `None` for the only row of an empty publication.
-fn table(row: &Row) -> Result<Option<PublishedTable>, Fault> {
-    let Some(oid) = row.value::<Option<u32>>(10)?.map(TableOid) else { return Ok(None) };
-    Ok(Some(PublishedTable {
-        name: row.table_name(8)?,
-        oid,
-        row_filter: row.value(11)?,
-        columns: row.value(12)?,
-        generated: row.value(13)?,
-    }))
-}
 
 fn object(name: &str) -> String {
     format!("publication {name}")
@@ -261,7 +141,7 @@ fn publish(plan: &PublicationPlan) -> String {
 
 /// Returns the `publish_via_partition_root` option on versions that support it (13+).
 fn via_root(version_num: u32) -> &'static str {
-    if version_num >= 130_000 { ", publish_via_partition_root = true" } else { "" }
+    if publish::publishes_roots(version_num) { ", publish_via_partition_root = true" } else { "" }
 }
 
 fn comment(quoted: &str, note: &str) -> Result<String, Fault> {
@@ -381,6 +261,10 @@ fn compare_table(
         |message: String| Fault::new(FaultKind::SourceState, object(&current.name), message);
 
     let Some(table) = table else {
+        if let Some(excepted) = current.exception(name) {
+            let remedy = then_repair(excepted.remedy(&current.name));
+            return Err(state(format!("no longer includes table {name}")).remedy(remedy));
+        }
         let add = quote::only(name).unwrap_or_default();
         return Err(state(format!("no longer includes table {name}")).remedy(Remedy::run(
             "add the table back; its changes until then are lost to this task",
@@ -451,6 +335,7 @@ mod tests {
             truncate: false,
             via_root: true,
             tables: vec![published("a"), published("b")],
+            excepted: Vec::new(),
         }
     }
 

@@ -49,7 +49,8 @@ pub async fn fetch(
 }
 
 /// Builds a query with one row per relevant table, or a single row without a table if there are
-/// none. Ancestors are included because publishing one also publishes its partitions.
+/// none. Ancestors are included because publishing one also publishes its partitions. The rows of a `FOR ALL TABLES`
+/// publication in `pg_publication_rel` are its `EXCEPT` list, and publish nothing.
 fn statement(version_num: u32) -> String {
     let (schema, of_schema) = if version_num >= 150_000 {
         (
@@ -73,6 +74,7 @@ fn statement(version_num: u32) -> String {
            FROM decisive d JOIN pg_class c ON c.oid = d.oid \
            JOIN pg_namespace n ON n.oid = c.relnamespace) c ON true \
          LEFT JOIN pg_publication_rel r ON r.prpubid = p.oid AND r.prrelid = c.oid \
+           AND NOT p.puballtables \
          {of_schema} WHERE p.pubname = $1::text::name"
     )
 }

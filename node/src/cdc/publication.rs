@@ -222,7 +222,7 @@ impl SourceObjects {
         let hidden = self
             .publications
             .observed()
-            .filter(|observed| !observed.via_root && sql.version_num() >= 130_000);
+            .filter(|observed| !observed.via_root && publish::publishes_roots(sql.version_num()));
         let names: Vec<_> = hidden.map(|observed| observed.name.clone()).collect();
         if names.is_empty() || !self.publications.managed {
             return Ok(false);

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use tidewire_node_core::cdc::assess::{Assessor, ProblemKind, TableProblem};
 use tidewire_node_core::cdc::facts::{CHUNK_SCHEMA, PublicationFacts};
 use tidewire_node_core::cdc::objects::{self, ExcludedPartitions, ListedTable};
+use tidewire_node_core::cdc::publish::publishes_roots;
 use tidewire_node_core::cdc::snapshot::UnpublishedTable;
 use tidewire_postgres::{Sql, assessment, catalog, hypertables, publication, server};
 use tidewire_shared::spec::{
@@ -89,8 +90,9 @@ impl Selection {
         let heartbeat = self.task.source.heartbeat.target_table();
         let is_named =
             |table: &ListedTable| self.rules.iter().any(|rule| rule.tables.contains(&table.name));
+        let selects_leaves = self.task.selects_leaves(publishes_roots(sql.version_num()));
         let needs_name = |table: &ListedTable| {
-            (self.task.selects_leaves() && table.is_partitioned)
+            (selects_leaves && table.is_partitioned)
                 || (follows_debezium && table.name.table == "spatial_ref_sys")
         };
         listed.retain(|table| !excluded_partitions.contains(&table.name) && !waits(table));

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tidewire_document::quote_identifier;
 use tidewire_node_core::cdc::facts::TableFacts;
+use tidewire_node_core::cdc::objects::ExcludedPartitions;
 use tidewire_node_core::cdc::setup::{Inventory, Plan};
 use tidewire_shared::spec::{Managed, MatchError, ObjectRule, PostgresTask};
 
@@ -34,7 +35,11 @@ impl<'a> Selection<'a> {
     ) -> Result<Self, MatchError> {
         let mut tables = Vec::new();
         let mut of_extensions = Vec::new();
+        let excluded_partitions = ExcludedPartitions::find(&task.objects, &inventory.listed)?;
         for table in &inventory.tables {
+            if excluded_partitions.contains(&table.name) {
+                continue;
+            }
             let Some(rule) = ObjectRule::find(&task.objects, &table.name)? else { continue };
             match inventory.extensions.get(&table.oid) {
                 Some(extension) if !rule.tables.contains(&table.name) => {

@@ -13,6 +13,7 @@ pub use self::access::{read_remedy, select_grant};
 pub(crate) use self::identity::key;
 use super::facts::{PublicationFacts, PublishedTable, RelationKind, TableFacts};
 use super::identifier::{identifier, qualified};
+use super::publish::publishes_roots;
 use crate::precheck::combined;
 
 /// The kinds of [`TableProblem`].
@@ -22,6 +23,8 @@ pub enum ProblemKind {
     NotATable,
     /// The table's changes are not in the WAL.
     NotLogged,
+    /// The table is partitioned, and the server can publish only its partitions.
+    UnpublishableRoot,
     /// The role may not use the table's schema.
     SchemaUsage,
     /// The role may not publish the table.
@@ -106,6 +109,7 @@ pub struct Assessor<'a> {
     role: &'a str,
     version_num: u32,
     published: BTreeMap<&'a TableName, &'a PublishedTable>,
+    publications: Vec<&'a PublicationFacts>,
 }
 
 impl<'a> Assessor<'a> {
@@ -116,8 +120,9 @@ impl<'a> Assessor<'a> {
         version_num: u32,
         publications: impl IntoIterator<Item = &'a PublicationFacts>,
     ) -> Self {
-        let published = publications.into_iter().flat_map(PublicationFacts::by_name).collect();
-        Self { task, role, version_num, published }
+        let publications = Vec::from_iter(publications);
+        let published = publications.iter().copied().flat_map(PublicationFacts::by_name).collect();
+        Self { task, role, version_num, published, publications }
     }
 
     /// Returns the problems of a table that `rule` selects, in the order in which they have to be solved.
@@ -132,26 +137,40 @@ impl<'a> Assessor<'a> {
         if table.persistence == 'u' {
             problems.push(unlogged(&table.name));
         }
+        if table.kind == RelationKind::Partitioned && !publishes_roots(self.version_num) {
+            problems.push(TableProblem::new(
+                ProblemKind::UnpublishableRoot,
+                table,
+                "is partitioned, and PostgreSQL 11 and 12 can publish only its partitions",
+                "exclude the table in objects, and list its partitions by name",
+            ));
+        }
         problems.extend(access::problems(self, rule, table));
         problems.extend(identity::problems(self, rule, table));
 
         if let Managed::Existing(publication) = &self.task.source.publication
             && !self.published.contains_key(&table.name)
         {
-            let add = format!(
-                "ALTER PUBLICATION {} ADD TABLE {};",
-                identifier(publication),
-                publication_entry(table)
-            );
             let message = format!("is not in publication {publication}");
-            problems.push(TableProblem::new(
-                ProblemKind::NotPublished,
-                table,
-                message,
-                Remedy::run("publish the table", add),
-            ));
+            let remedy = self.publish_remedy(publication, table);
+            problems.push(TableProblem::new(ProblemKind::NotPublished, table, message, remedy));
         }
         problems
+    }
+
+    /// Returns the step that makes an existing publication include a table.
+    fn publish_remedy(&self, publication: &str, table: &TableFacts) -> Remedy {
+        match self.publications.iter().find_map(|facts| facts.exception(&table.name)) {
+            Some(excepted) => excepted.remedy(publication),
+            None => {
+                let name = identifier(publication);
+                let entry = publication_entry(table);
+                Remedy::run(
+                    "publish the table",
+                    format!("ALTER PUBLICATION {name} ADD TABLE {entry};"),
+                )
+            }
+        }
     }
 
     fn is_managed(&self) -> bool {

@@ -92,7 +92,7 @@ pub struct PublicationFacts {
     pub oid: u32,
     /// Name.
     pub name: String,
-    /// FOR ALL TABLES.
+    /// FOR ALL TABLES, with or without `EXCEPT`.
     pub all_tables: bool,
     /// Whether INSERT is published.
     pub insert: bool,
@@ -106,6 +106,19 @@ pub struct PublicationFacts {
     pub via_root: bool,
     /// The published tables, in name order.
     pub tables: Vec<PublishedTable>,
+    /// 19+: the tables that `FOR ALL TABLES EXCEPT` leaves out.
+    pub excepted: Vec<ExceptedTable>,
+}
+
+/// A table that the `EXCEPT` list of a publication leaves out.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ExceptedTable {
+    /// Qualified table name.
+    pub name: TableName,
+    /// Object id of the table.
+    pub oid: TableOid,
+    /// The name in the list: that of the table, or of its root if it is a partition.
+    pub entry: TableName,
 }
 
 /// One table of a publication.

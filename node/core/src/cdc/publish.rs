@@ -5,6 +5,7 @@
 //! column lists are pushed down to the server only if they cannot cause the application's UPDATE or
 //! DELETE to fail. The decoder applies them regardless.
 
+mod excepted;
 mod inherited;
 mod repair;
 
@@ -56,6 +57,12 @@ pub struct PublicationPlans {
     /// created on the first start even if empty, because PostgreSQL 17 and earlier cannot decode
     /// WAL that predates a requested publication.
     pub inserts: Option<PublicationPlan>,
+}
+
+/// Whether a server can publish the changes of partitions under the name of their root.
+#[must_use]
+pub fn publishes_roots(version_num: u32) -> bool {
+    version_num >= 130_000
 }
 
 /// Returns the operations that any of `sets` includes, as named in the `publish` option.

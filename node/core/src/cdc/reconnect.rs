@@ -22,7 +22,7 @@ use tidewire_shared::{Fault, FaultKind, Lsn, PgPosition, Remedy, TableOid, WalRe
 
 use super::facts::{PublicationFacts, PublishedTable, ServerFacts, SlotFacts, TimelineEnd};
 use super::publish::{PublicationPlan, PublishTable};
-use super::remedy::rewind_remedy;
+use super::remedy::{rewind_remedy, then_repair};
 use crate::cdc::identifier::identifier;
 use crate::cdc::publish::{operation_names, unpublished};
 use crate::cdc::remedy::recover_remedy;
@@ -217,10 +217,18 @@ impl ExpectedPublication<'_> {
 
         let by_name = actual.by_name();
         for table in &self.plan.tables {
+            if let Some(excepted) = actual.exception(&table.name) {
+                let text = format!(
+                    "does not include {}: the table's unpublished changes are lost",
+                    table.name
+                );
+                let remedy = then_repair(excepted.remedy(self.name));
+                return self.stop(&text, remedy.or("remove the table from the task's objects"));
+            }
             match by_name.get(&table.name) {
                 // The table does not exist. `publish::align` has already handled this case.
                 None if self.managed && table.oid == TableOid::INVALID => {}
-                // A `FOR ALL TABLES` publication lists every publishable table.
+                // A `FOR ALL TABLES` publication lists every other publishable table.
                 None if actual.all_tables => {
                     let text = format!(
                         "publishes all tables but does not include {}: the table was dropped, \

@@ -9,7 +9,9 @@ use tidewire_shared::spec::{Managed, ObjectRule, PostgresTask};
 use super::assess::{Assessor, ProblemKind, TableProblem};
 use super::facts::{PublicationFacts, TableFacts};
 use super::identifier::identifier;
+use super::objects::ListedTable;
 use super::precheck::{grant_replication, limit_temp_files};
+use super::publish::publishes_roots;
 
 /// A database as the task's role sees it.
 #[derive(Clone, Debug, Default)]
@@ -28,8 +30,11 @@ pub struct Inventory {
     pub may_create: bool,
     /// Whether the role has no `temp_file_limit`, and may not set one.
     pub lacks_temp_file_limit: bool,
-    /// The tables by name, without partitions.
+    /// The tables by name. A partitioned table stands for its partitions if the server can publish it, and otherwise
+    /// its leaf partitions stand for it.
     pub tables: Vec<TableFacts>,
+    /// The logged tables and partitions, with their ancestors.
+    pub listed: Vec<ListedTable>,
     /// The extension of each table that belongs to one.
     pub extensions: BTreeMap<TableOid, String>,
     /// The publication that an administrator would create, if it exists.
@@ -191,7 +196,7 @@ impl Inventory {
         let (Managed::Existing(name), None) = (&task.source.publication, &self.publication) else {
             return None;
         };
-        let options = if self.version_num >= 130_000 {
+        let options = if publishes_roots(self.version_num) {
             " WITH (publish_via_partition_root = true)"
         } else {
             ""

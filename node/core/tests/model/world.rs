@@ -134,6 +134,7 @@ impl World {
             delete: true,
             truncate: true,
             via_root: false,
+            excepted: Vec::new(),
             tables: vec![published],
         };
         let cluster = "c".parse().expect("id");

@@ -6,6 +6,7 @@ mod facts;
 mod filter;
 mod login;
 mod precheck;
+mod publications;
 mod schema_changes;
 mod snapshot;
 mod streaming;

@@ -11,7 +11,8 @@ use tidewire_shared::{Fault, TableOid};
 use super::SourceObjects;
 
 /// The problems for which the server refuses to publish a table.
-const DENIED: &[ProblemKind] = &[ProblemKind::SchemaUsage, ProblemKind::Ownership];
+const DENIED: &[ProblemKind] =
+    &[ProblemKind::UnpublishableRoot, ProblemKind::SchemaUsage, ProblemKind::Ownership];
 /// The problems for which a table's updates and deletes must not be published.
 const UNSAFE: &[ProblemKind] =
     &[ProblemKind::BreaksWrites, ProblemKind::InvalidFilter, ProblemKind::Unfilterable];

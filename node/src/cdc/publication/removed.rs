@@ -1,6 +1,8 @@
 //! Detects tables that leave a publication while the stream runs, and distinguishes dropped,
 //! renamed or attached tables from gaps.
 
+use std::collections::BTreeSet;
+
 use tidewire_node_core::cdc::facts::{PublicationFacts, PublishedTable};
 use tidewire_node_core::cdc::publication_mark::Comparison;
 use tidewire_node_core::cdc::publish::{PublicationPlan, PublishTable};
@@ -59,12 +61,16 @@ impl Publications {
             });
 
             let listed = current.as_ref().map(PublicationFacts::by_oid).unwrap_or_default();
+            let excepted = current.iter().flat_map(|current| &current.excepted);
+            let excepted: BTreeSet<_> = excepted.map(|table| table.oid).collect();
             before.tables.retain(|entry| {
                 let has =
                     snapshot.as_ref().is_some_and(|it| it.mark.tables.contains_key(&entry.oid.0));
-                // A FOR ALL TABLES publication omits an existing table only if the table has been
-                // attached as a partition.
-                let is_covered = all_tables && !tables.names_explicitly(&entry.name);
+                // Unless its EXCEPT list applies, a FOR ALL TABLES publication omits an existing table
+                // only if the table has been attached as a partition.
+                let is_covered = all_tables
+                    && !excepted.contains(&entry.oid)
+                    && !tables.names_explicitly(&entry.name);
                 let hidden = (has || is_covered) && !listed.contains_key(&entry.oid);
                 if hidden {
                     removed.attached.push(entry.name.to_string());

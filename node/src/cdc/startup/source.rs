@@ -9,7 +9,6 @@ use tidewire_node_core::cdc::changelog;
 use tidewire_node_core::cdc::decode::Charset;
 use tidewire_node_core::cdc::facts::{Hypertable, ServerFacts, TypeFacts, UniqueKey};
 use tidewire_node_core::cdc::holder::Owner;
-use tidewire_node_core::cdc::identifier::{identifier, qualified};
 use tidewire_node_core::cdc::objects::TopicNames;
 use tidewire_node_core::cdc::reconnect::{ExpectedSlot, ResumeCheck, other_server};
 use tidewire_node_core::cdc::recovery::Upgrade;
@@ -23,9 +22,7 @@ use tidewire_postgres::{
 use tidewire_shared::spec::{
     Managed, PostgresSource, PostgresTask, SnapshotMode, StartAt, TableName,
 };
-use tidewire_shared::{
-    ClusterId, Fault, FaultKind, Lsn, PgPosition, Remedy, SnapshotRequest, TableOid,
-};
+use tidewire_shared::{ClusterId, Fault, FaultKind, Lsn, PgPosition, SnapshotRequest, TableOid};
 
 use super::primary::Primary;
 use crate::cdc::catch_up;
@@ -279,19 +276,14 @@ impl SourceSide {
         let sql = self.sql().await?;
         heartbeat::ensure_table(sql, &table).await?;
         let Some(observed) = publication::fetch(sql, &name).await? else { return Ok(()) };
-        if observed.all_tables || observed.tables.iter().any(|published| published.name == table) {
+        if observed.covers(&table) {
             return Ok(());
         }
         if managed {
             return publication::add_table(sql, &name, &table).await;
         }
         let message = format!("does not publish the heartbeat table {table}");
-        let add = format!(
-            "ALTER PUBLICATION {} ADD TABLE ONLY {};",
-            identifier(&name),
-            qualified(&table)
-        );
-        let remedy = Remedy::run("publish the table", add).or("set source.heartbeat.mode to auto");
+        let remedy = observed.publish_remedy(&table).or("set source.heartbeat.mode to auto");
         Err(Fault::new(FaultKind::SourceState, format!("publication {name}"), message)
             .remedy(remedy))
     }

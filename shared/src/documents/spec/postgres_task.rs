@@ -115,11 +115,14 @@ impl PostgresTask {
         self.format.debezium.debezium_version.is_some() && self.source.slot != Managed::Managed
     }
 
-    /// Whether patterns select leaf partitions instead of partitioned tables.
+    /// Whether patterns select leaf partitions instead of partitioned tables. `publishes_roots` is whether the server
+    /// can publish a partitioned table under its own name.
     #[must_use]
-    pub fn selects_leaves(&self) -> bool {
+    pub fn selects_leaves(&self, publishes_roots: bool) -> bool {
         match self.partitioned_tables {
-            PartitionedTables::Auto => self.format.debezium.debezium_version.is_some(),
+            PartitionedTables::Auto => {
+                !publishes_roots || self.format.debezium.debezium_version.is_some()
+            }
             choice => choice == PartitionedTables::Leaves,
         }
     }
@@ -129,7 +132,7 @@ impl PostgresTask {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum PartitionedTables {
-    /// `leaves` with `format.debeziumVersion`, and otherwise `root`.
+    /// `leaves` on PostgreSQL 11 and 12 or with `format.debeziumVersion`, and otherwise `root`.
     #[default]
     Auto,
     /// The name of the partitioned table.

@@ -16,7 +16,12 @@ const SUFFIX: &str = ".installed";
 
 /// Returns the version that selects the server in `TIDEWIRE_POSTGRES`, or else the default version.
 pub fn version_or_default() -> Result<String> {
-    let Some(folder) = env::var_os(VARIABLE) else { return Ok(POSTGRES_VERSION.to_owned()) };
+    version_or(POSTGRES_VERSION)
+}
+
+/// Returns the version that selects the server in `TIDEWIRE_POSTGRES`, or else `default`.
+pub fn version_or(default: &str) -> Result<String> {
+    let Some(folder) = env::var_os(VARIABLE) else { return Ok(default.to_owned()) };
     let output = process::run(Command::new(Path::new(&folder).join("postgres")).arg("--version"))
         .with_context(|| format!("run the program `postgres` in {VARIABLE}"))?;
 

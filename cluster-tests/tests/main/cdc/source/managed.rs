@@ -3,6 +3,7 @@
 use postgres::Client;
 use tidewire_cluster_tests::prelude::*;
 use tidewire_testbed::postgres_proxy::Simulation;
+use tidewire_testbed::servers::postgres::imitation;
 
 use crate::cdc::support::{V17, deliver, has_row};
 
@@ -106,6 +107,7 @@ fn replicates_from_oracle_compatible_polardb(name: &str, version: &str) {
     let heartbeat = "source.heartbeat: {mode: message, interval: 1s}";
     let mut task = CdcTask::named(name).server(&server).with(heartbeat).create();
     task.sql(NLS_SETTINGS);
+    task.sql(&imitation::settings(&[("polar_publish_via_partition_root", "on")]));
     let settings = &[("pg_settings", "polar.settings"), ("set_config(", "polar.set_config(")];
     let mut polardb =
         simulate(&mut task, Simulation { replacements: settings, empty_string_is_null: true });
@@ -121,6 +123,11 @@ fn replicates_from_oracle_compatible_polardb(name: &str, version: &str) {
          WHERE backend_type = 'walsender' AND value LIKE 'YYYY-MM-DD HH24:MI:SS%' ORDER BY 1",
     );
     assert_eq!(formats, ["nls_date_format", "nls_timestamp_format", "nls_timestamp_tz_format"]);
+    let sessions = task.texts(
+        "SELECT DISTINCT backend_type FROM polar.assigned
+         WHERE name = 'polar_publish_via_partition_root' AND value = 'off' ORDER BY 1",
+    );
+    assert_eq!(sessions, ["client backend", "walsender"]);
     let heartbeats = "SELECT FROM pg_logical_slot_get_changes('observer', NULL, NULL)
                       WHERE data LIKE '%prefix: tidewire%'";
     until("a heartbeat is written", || has_row(&mut task.client, heartbeats));

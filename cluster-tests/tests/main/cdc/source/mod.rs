@@ -3,6 +3,7 @@
 
 mod catch_up;
 mod connections;
+mod excepted_tables;
 mod heartbeats;
 mod managed;
 mod patroni;

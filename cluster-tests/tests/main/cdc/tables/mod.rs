@@ -7,6 +7,7 @@ mod comparisons;
 mod drift;
 mod hypertables;
 mod objects;
+mod partitioned;
 mod polardb;
 mod postgres_19;
 mod recovery;
@@ -34,9 +35,36 @@ use std::collections::BTreeMap;
 use postgres::{Client, SimpleQueryMessage};
 use tidewire_cluster_tests::prelude::*;
 use tidewire_testbed::cluster::CliOutput;
+use tidewire_testbed::fault_points::FaultPoints;
 use tidewire_testbed::oracle::fold::{Fold, FoldedRow};
+use tidewire_testbed::servers::postgres::PostgresAddress;
 
 const PUBLISHED: &str = "SELECT tablename::text FROM pg_publication_tables ORDER BY 1";
+
+/// Returns a machine with the document that `init` writes for a database, and the command's notes.
+fn init(
+    database: &PostgresAddress,
+    kafka: &Broker,
+    format: Format,
+    flags: &str,
+) -> (Machine, String) {
+    let PostgresAddress { host, port, user, password, database, .. } = database;
+    let mut machine = Machine::default();
+    machine.variables.push(("PGPASSWORD", password.clone()));
+    machine.variables.push((FaultPoints::FLAGS, "short_intervals".to_owned()));
+
+    let source = format!("postgres://{user}@{host}:{port}/{database}");
+    let line = format!(
+        "init --source {source} --brokers {} --format {} {flags}",
+        kafka.bootstrap(),
+        format.name()
+    );
+    let [document, notes] = machine.exits(&line, 0);
+    let mut document: Value = serde_saphyr::from_str(&document).unwrap();
+    document["format"]["headers"] = "identity".into();
+    machine.write("tasks.yaml", document);
+    (machine, notes)
+}
 
 /// Returns the rows of a query by `id`, without their NULLs.
 fn table_rows(client: &mut Client, query: &str) -> BTreeMap<String, FoldedRow> {

@@ -6,11 +6,10 @@ use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use tidewire_cluster_tests::prelude::*;
 use tidewire_cluster_tests::seed;
-use tidewire_testbed::fault_points::FaultPoints;
 use tidewire_testbed::oracle::fold::Fold;
 use tidewire_testbed::servers::postgres::{PostgresAddress, imitation, installed};
 
-use super::{table_rows, table_status};
+use super::{init, table_rows, table_status};
 use crate::cdc::support::while_writing;
 
 /// `whole` has PolarDB's default replica identity. The updates of `partial` omit `doc`.
@@ -22,26 +21,6 @@ const SCHEMA: &str = "
     INSERT INTO whole SELECT g, 0, repeat(g || ' ', CASE WHEN g % 10 = 0 THEN 1500 ELSE 1 END)
     FROM generate_series(1, 200) g;
     INSERT INTO partial TABLE whole";
-
-/// Returns a machine with the document that `init` writes for a database, and the command's notes.
-fn init(database: &PostgresAddress, kafka: &Broker, format: Format) -> (Machine, String) {
-    let PostgresAddress { host, port, user, password, database, .. } = database;
-    let mut machine = Machine::default();
-    machine.variables.push(("PGPASSWORD", password.clone()));
-    machine.variables.push((FaultPoints::FLAGS, "short_intervals".to_owned()));
-
-    let source = format!("postgres://{user}@{host}:{port}/{database}");
-    let line = format!(
-        "init --source {source} --brokers {} --format {}",
-        kafka.bootstrap(),
-        format.name()
-    );
-    let [document, notes] = machine.exits(&line, 0);
-    let mut document: Value = serde_saphyr::from_str(&document).unwrap();
-    document["format"]["headers"] = "identity".into();
-    machine.write("tasks.yaml", document);
-    (machine, notes)
-}
 
 /// Runs `check` while four sessions write. Each keeps its transaction open from one round to the next, and
 /// has its own rows.
@@ -75,7 +54,7 @@ fn topics_equal_their_tables(format: Format) -> Result<()> {
     let snapshot: String = client.query_one("SELECT txid_current_snapshot()::text", &[])?.get(0);
     assert_mentions(&snapshot, &[":0,"]);
 
-    let (machine, _) = init(server.address(), &kafka, format);
+    let (machine, _) = init(server.address(), &kafka, format, "");
     // This fails if a snapshot record contradicts the changes before it.
     let fold = |table: &str| Fold::of(format, &kafka.records(&format!("shop.public.{table}")));
     under_four_writers(server.address(), || {
@@ -146,7 +125,7 @@ fn document_of_init_delivers_oracle_types_as_values() -> Result<()> {
          INSERT INTO emp VALUES (1, 'King', '2400.50', '2020-03-04 15:16:17')",
     )?;
     let kafka = Broker::lease();
-    let (machine, notes) = init(&database, &kafka, Format::DebeziumJson);
+    let (machine, notes) = init(&database, &kafka, Format::DebeziumJson, "");
     assert_mentions(&notes, &["types without an encoding: tsquery (as in"]);
 
     let _run = machine.run("");

@@ -73,6 +73,7 @@ fn healthy() -> Fixture {
             delete: true,
             truncate: true,
             via_root: false,
+            excepted: Vec::new(),
             tables: vec![PublishedTable {
                 name: table(),
                 oid: TableOid(2),
