@@ -45,6 +45,7 @@ pub use report::{
     Counters, PartitionProgress, PositionHint, RetryWindow, ShardPhase, ShardReport,
     SourceFailover, Survival, TopicProblem,
 };
+pub use restricted_table::{RestrictedTable, RestrictedTables};
 pub use rewind::{CopyRewindTarget, RewindOffset, RewindTarget, WalRewindTarget};
 pub use secret::{Secret, SecretRef};
 pub use spec::TaskSpec;

@@ -6,6 +6,7 @@ pub mod offset_map;
 pub mod position;
 pub mod predecessor;
 pub mod publication_mark;
+pub mod restricted_table;
 pub mod rewind;
 pub mod table_catalog;
 pub mod table_oid;

@@ -8,7 +8,7 @@ mod toast;
 mod types;
 
 pub use charset::charset;
-pub use listing::{list, list_unlogged};
+pub use listing::{column_names, list, list_unlogged, list_with_unlogged};
 pub use storage::{money_scale, storage, versions};
 pub use toast::measure_toast;
 pub use types::column_types;

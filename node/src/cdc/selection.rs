@@ -1,10 +1,12 @@
 //! Which tables of the source a task selects, and what is wrong with them. Nothing here changes the server.
 
 mod left_out;
+mod restricted;
 
 use std::collections::BTreeMap;
 
 use tidewire_node_core::cdc::assess::{Assessor, ProblemKind, TableProblem};
+use tidewire_node_core::cdc::catalog::ReviewedRestrictions;
 use tidewire_node_core::cdc::facts::{CHUNK_SCHEMA, PublicationFacts};
 use tidewire_node_core::cdc::objects::{self, ExcludedPartitions, ListedTable};
 use tidewire_node_core::cdc::publish::publishes_roots;
@@ -32,6 +34,8 @@ pub(crate) struct Listing {
     pub(crate) tables: Vec<ListedTable>,
     pub(crate) excluded_partitions: ExcludedPartitions,
     pub(crate) left_out: Vec<UnpublishedTable>,
+    /// Empty until [`Selection::review_restrictions`].
+    pub(crate) restrictions: ReviewedRestrictions,
 }
 
 /// The problems of some tables.
@@ -113,7 +117,7 @@ impl Selection {
                 listed.retain(|table| published.contains_key(&table.name));
             }
         }
-        Ok(Listing { tables: listed, excluded_partitions, left_out })
+        Ok(Listing { tables: listed, excluded_partitions, left_out, ..Listing::default() })
     }
 
     async fn fetch_publications(&self, sql: &Sql) -> Result<Vec<PublicationFacts>, Fault> {

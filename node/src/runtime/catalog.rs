@@ -1,53 +1,70 @@
-//! Stores the table catalog that belongs to a position.
+//! Stores the table catalog and the restricted tables that belong to a position.
 //!
 //! With exactly_once, each changed entry becomes a record in the position's transaction. With
 //! at_least_once, the entries are part of the position that the coordinators store.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use prost::Message;
-use tidewire_kafka::positions::{add_catalog_range, close_catalog_ranges};
+use tidewire_kafka::positions::{
+    add_catalog_range, catalog_key, close_catalog_ranges, restriction_key,
+};
 use tidewire_proto::position::v1 as pb;
-use tidewire_shared::{Catalog, TableOid};
+use tidewire_shared::{Catalog, RestrictedTables, TableOid, TablePositions};
 
-/// The most bytes of catalog entries in an at_least_once position. The whole position enters the Raft log with
+/// The most bytes of catalog entries in an at_least_once position, and also of restricted tables. The whole position enters the Raft log with
 /// every checkpoint.
 const MAX_INLINE_BYTES: usize = 64 << 10;
 
 /// What the positions topic holds of a shard's catalog.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct CatalogLog {
-    written: Arc<Catalog>,
+    entries: Arc<Catalog>,
+    restricted: Arc<RestrictedTables>,
     ranges: Vec<pb::OffsetRange>,
     /// A lower bound for the offsets of all records that are written from now on.
     next_offset: i64,
 }
 
 impl CatalogLog {
+    /// Continues after the position with these `tables`.
     pub(crate) fn new(
-        written: Arc<Catalog>,
+        tables: Option<&TablePositions>,
         ranges: Vec<pb::OffsetRange>,
         next_offset: i64,
     ) -> Self {
-        Self { written, ranges, next_offset }
+        let mut log = Self { ranges, next_offset, ..Self::default() };
+        if let Some(tables) = tables {
+            log.entries = Arc::clone(&tables.catalog);
+            log.restricted = Arc::clone(&tables.restricted);
+        }
+        log
     }
 
-    /// Returns the records that turn the stored catalog into `catalog`, by table. `None` is a
+    /// Returns the keys and records that turn what is stored for `shard` into `tables`. `None` is a
     /// tombstone. If the records are not committed, this `CatalogLog` must be discarded.
     pub(crate) fn update(
         &mut self,
-        catalog: &Arc<Catalog>,
-    ) -> Vec<(TableOid, Option<pb::CatalogRecord>)> {
-        if Arc::ptr_eq(&self.written, catalog) {
-            return Vec::new();
+        shard: &str,
+        tables: &TablePositions,
+    ) -> Vec<(String, Option<pb::PositionRecord>)> {
+        let mut records = Vec::new();
+        for (oid, entry) in replace(&mut self.entries, &tables.catalog) {
+            let record = entry.map(|entry| pb::PositionRecord {
+                table: Some(pb::CatalogRecord::new(oid, entry)),
+                ..Default::default()
+            });
+            records.push((catalog_key(shard, oid), record));
         }
-        let before = std::mem::replace(&mut self.written, Arc::clone(catalog));
-        let changed = catalog.iter().filter(|(table, entry)| before.get(table) != Some(entry));
-        let removed = before.keys().filter(|table| !catalog.contains_key(table));
-        let mut records: Vec<_> = removed.map(|table| (*table, None)).collect();
-        records.extend(
-            changed.map(|(table, entry)| (*table, Some(pb::CatalogRecord::new(*table, entry)))),
-        );
+        for (oid, restricted) in replace(&mut self.restricted, &tables.restricted) {
+            let record = restricted.map(|restricted| pb::PositionRecord {
+                restricted: Some(pb::RestrictedTable::new(oid, restricted)),
+                ..Default::default()
+            });
+            records.push((restriction_key(shard, oid), record));
+        }
+
         if !records.is_empty() {
             add_catalog_range(&mut self.ranges, self.next_offset);
         }
@@ -66,55 +83,109 @@ impl CatalogLog {
     }
 }
 
-/// Returns the entries that fit into a position record, those with a warning first.
-pub(crate) fn inline_records(catalog: &Catalog) -> Vec<pb::CatalogRecord> {
-    let with_drift =
-        |wanted: bool| catalog.iter().filter(move |(_, it)| it.drift.is_empty() != wanted);
-    let records = with_drift(true)
-        .chain(with_drift(false))
-        .map(|(table, entry)| pb::CatalogRecord::new(*table, entry));
+/// Replaces `written` with `now`, and returns the differences. A removed table has `None`.
+fn replace<'a, T: PartialEq>(
+    written: &mut Arc<BTreeMap<TableOid, T>>,
+    now: &'a Arc<BTreeMap<TableOid, T>>,
+) -> Vec<(TableOid, Option<&'a T>)> {
+    if Arc::ptr_eq(written, now) {
+        return Vec::new();
+    }
+    let before = std::mem::replace(written, Arc::clone(now));
+    let removed = before.keys().filter(|table| !now.contains_key(table));
+    let changed = now.iter().filter(|(table, value)| before.get(table) != Some(value));
+    removed
+        .map(|table| (*table, None))
+        .chain(changed.map(|(table, value)| (*table, Some(value))))
+        .collect()
+}
+
+/// Adds as much of `tables` to a position record as fits. The entries with a warning come first, and
+/// so do the tables that are restricted under another name than their own.
+pub(crate) fn store_inline(tables: &TablePositions, stored: &mut pb::TablePositions) {
+    let mut entries = Vec::from_iter(tables.catalog.iter());
+    entries.sort_by_key(|(_, entry)| entry.drift.is_empty());
+    stored.catalog =
+        within_limit(entries.into_iter().map(|(oid, entry)| pb::CatalogRecord::new(*oid, entry)));
+
+    let mut restricted = Vec::from_iter(tables.restricted.iter());
+    restricted.sort_by_key(|(_, table)| table.restricted_as.iter().all(|name| *name == table.name));
+    stored.restricted = within_limit(
+        restricted.into_iter().map(|(oid, table)| pb::RestrictedTable::new(*oid, table)),
+    );
+}
+
+fn within_limit<T: Message>(records: impl Iterator<Item = T>) -> Vec<T> {
     let mut bytes = 0;
-    let fits = |record: &pb::CatalogRecord| {
-        bytes += record.encoded_len();
-        bytes <= MAX_INLINE_BYTES
-    };
-    records.take_while(fits).collect()
+    records
+        .take_while(|record| {
+            bytes += record.encoded_len();
+            bytes <= MAX_INLINE_BYTES
+        })
+        .collect()
 }
 
 #[cfg(test)]
 mod tests {
-    use tidewire_shared::{CatalogEntry, Drift, DriftCause};
+    use tidewire_shared::spec::TableName;
+    use tidewire_shared::{CatalogEntry, Drift, DriftCause, RestrictedTable};
 
     use super::*;
 
-    fn large_catalog() -> Catalog {
+    fn many_tables() -> TablePositions {
         let entry =
             CatalogEntry { sent_columns: vec!["column".repeat(50)], ..CatalogEntry::default() };
-        (1..=10_000).map(|table| (TableOid(table), Arc::new(entry.clone()))).collect()
+        let catalog = (1..=10_000).map(|table| (TableOid(table), Arc::new(entry.clone())));
+        TablePositions { catalog: Arc::new(catalog.collect()), ..TablePositions::default() }
+    }
+
+    fn restricted(table: &str, restricted_as: &str) -> RestrictedTable {
+        let name = |table: &str| TableName { schema: "public".into(), table: table.into() };
+        RestrictedTable { name: name(table), restricted_as: vec![name(restricted_as)] }
     }
 
     #[test]
     fn only_changed_entries_are_written() {
-        let (mut log, mut catalog) = (CatalogLog::default(), Arc::new(large_catalog()));
-        assert_eq!(log.update(&catalog).len(), 10_000);
+        let (mut log, mut tables) = (CatalogLog::default(), many_tables());
+        assert_eq!(log.update("s", &tables).len(), 10_000);
         log.committed(10_000);
-        assert_eq!(log.update(&catalog), []);
-        Arc::make_mut(&mut catalog).remove(&TableOid(7));
-        Arc::make_mut(&mut catalog).insert(TableOid(8), Arc::default());
+        assert_eq!(log.update("s", &tables), []);
+        Arc::make_mut(&mut tables.catalog).remove(&TableOid(7));
+        Arc::make_mut(&mut tables.catalog).insert(TableOid(8), Arc::default());
+        Arc::make_mut(&mut tables.restricted).insert(TableOid(8), restricted("t", "t"));
+        let records = log.update("s", &tables);
         let written: Vec<_> =
-            log.update(&catalog).iter().map(|(table, it)| (*table, it.is_some())).collect();
-        assert_eq!(written, [(TableOid(7), false), (TableOid(8), true)]);
+            records.iter().map(|(key, record)| (&**key, record.is_some())).collect();
+        assert_eq!(
+            written,
+            [("s/table/7", false), ("s/table/8", true), ("s/table/8/restricted", true)]
+        );
     }
 
     #[test]
     fn inline_catalog_is_bounded_and_keeps_warnings() {
         let drift =
             vec![Drift { cause: DriftCause::Rewritten, message: "was truncated".to_owned() }];
-        let mut catalog = large_catalog();
-        catalog
+        let mut tables = many_tables();
+        Arc::make_mut(&mut tables.catalog)
             .insert(TableOid(9_999), Arc::new(CatalogEntry { drift, ..CatalogEntry::default() }));
-        let records = inline_records(&catalog);
-        assert_eq!(records[0].table, 9_999);
-        assert!(records.iter().map(Message::encoded_len).sum::<usize>() <= MAX_INLINE_BYTES);
+        let mut stored = pb::TablePositions::default();
+        store_inline(&tables, &mut stored);
+        assert_eq!(stored.catalog[0].table, 9_999);
+        assert!(stored.catalog.iter().map(Message::encoded_len).sum::<usize>() <= MAX_INLINE_BYTES);
+    }
+
+    #[test]
+    fn inline_restrictions_are_bounded_and_keep_renamed_tables() {
+        let mut all: RestrictedTables =
+            (1..=10_000).map(|oid| (TableOid(oid), restricted("t", "t"))).collect();
+        all.insert(TableOid(9_999), restricted("renamed", "t"));
+        let tables = TablePositions { restricted: Arc::new(all), ..TablePositions::default() };
+        let mut stored = pb::TablePositions::default();
+        store_inline(&tables, &mut stored);
+        assert_eq!(stored.restricted[0].table, 9_999);
+        assert!(
+            stored.restricted.iter().map(Message::encoded_len).sum::<usize>() <= MAX_INLINE_BYTES
+        );
     }
 }

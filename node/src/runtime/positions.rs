@@ -1,10 +1,8 @@
 //! Encodes, decodes and writes position records, and reports their location to the coordinators.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use prost::Message;
-use tidewire_kafka::positions::catalog_key;
 use tidewire_kafka::{Record, Sent, TopicHandle, Transactional};
 use tidewire_node_core::delivery::startup::{PositionEntry, SourcePosition, TopicPin};
 use tidewire_node_core::delivery::writers::WrittenTopic;
@@ -12,11 +10,11 @@ use tidewire_proto::convert::ConvertError;
 use tidewire_proto::position::v1 as pb;
 use tidewire_shared::report::PositionHint;
 use tidewire_shared::{
-    Catalog, ClusterId, Fault, FaultKind, KafkaPosition, NodeName, PgPosition, ShardId, TaskName,
-    TopicId,
+    ClusterId, Fault, FaultKind, KafkaPosition, NodeName, PgPosition, ShardId, TablePositions,
+    TaskName, TopicId,
 };
 
-use super::catalog::{CatalogLog, inline_records};
+use super::catalog::{CatalogLog, store_inline};
 use super::meter::Meter;
 use super::monitor::SharedLogEnds;
 use crate::clock::now_ms;
@@ -33,8 +31,8 @@ pub(crate) trait StoredPosition: SourcePosition + Send + 'static {
     /// kind.
     fn take(record: &mut pb::PositionRecord) -> Option<Result<Self, ConvertError>>;
 
-    /// Returns the table catalog, which [`Self::put`] leaves out.
-    fn catalog(&self) -> Option<&Arc<Catalog>> {
+    /// Returns the state of the tables, of which [`Self::put`] leaves out the catalog and the restrictions.
+    fn tables(&self) -> Option<&TablePositions> {
         None
     }
 }
@@ -48,8 +46,8 @@ impl StoredPosition for PgPosition {
         record.postgres.take().map(Self::try_from)
     }
 
-    fn catalog(&self) -> Option<&Arc<Catalog>> {
-        self.tables.as_ref().map(|tables| &tables.catalog)
+    fn tables(&self) -> Option<&TablePositions> {
+        self.tables.as_deref()
     }
 }
 
@@ -126,16 +124,10 @@ impl PositionWriter {
         entry: &PositionEntry<P>,
         as_of: Option<i64>,
     ) -> Result<(), Fault> {
-        let changed_tables = entry.position.catalog().map(|catalog| self.catalog.update(catalog));
-        for (oid, table) in changed_tables.unwrap_or_default() {
-            let key = catalog_key(&self.key, oid);
-            let value = table.map(|table| {
-                pb::PositionRecord {
-                    table: Some(table),
-                    task_name: self.task.to_string(),
-                    ..Default::default()
-                }
-                .encode_to_vec()
+        let changes = entry.position.tables().map(|tables| self.catalog.update(&self.key, tables));
+        for (key, changed) in changes.into_iter().flatten() {
+            let value = changed.map(|changed| {
+                pb::PositionRecord { task_name: self.task.to_string(), ..changed }.encode_to_vec()
             });
             let record = Record {
                 partition: self.partition,
@@ -192,8 +184,8 @@ pub(crate) fn standalone_record<P: StoredPosition>(
     as_of: Option<i64>,
 ) -> Vec<u8> {
     let mut record = record(entry, names, as_of);
-    if let Some((tables, catalog)) = tables_of(&mut record).zip(entry.position.catalog()) {
-        tables.catalog = inline_records(catalog);
+    if let Some((stored, tables)) = tables_of(&mut record).zip(entry.position.tables()) {
+        store_inline(tables, stored);
     }
     record.encode_to_vec()
 }
@@ -222,6 +214,7 @@ fn record<P: StoredPosition>(
         as_of_ms: as_of.unwrap_or_default(),
         catalog_ranges: Vec::new(),
         table: None,
+        restricted: None,
         map: None,
         commits: None,
         source: None,

@@ -187,8 +187,12 @@ impl TargetSide {
                 read.record.iter().flat_map(|it| it.catalog_ranges.clone()).collect::<Vec<_>>();
             positions::close_catalog_ranges(&mut ranges, read.offset.unwrap_or_default());
             if let Some(tables) = read.record.as_mut().and_then(tables_of) {
-                tables.catalog =
-                    positions.read_catalog(&key, partition, &ranges, positions::READ_TIMEOUT)?;
+                for record in
+                    positions.read_catalog(&key, partition, &ranges, positions::READ_TIMEOUT)?
+                {
+                    tables.catalog.extend(record.table);
+                    tables.restricted.extend(record.restricted);
+                }
             }
             Ok((positions, read, ranges))
         })
@@ -203,9 +207,8 @@ impl TargetSide {
         self.as_of = read.record.as_ref().and_then(as_of);
 
         let latest = read.record.clone().map(|record| entry::<P>(record, &self.key)).transpose()?;
-        let catalog =
-            latest.as_ref().and_then(|it| it.position.catalog()).cloned().unwrap_or_default();
-        self.catalog = CatalogLog::new(catalog, ranges, read.end);
+        let tables = latest.as_ref().and_then(|entry| entry.position.tables());
+        self.catalog = CatalogLog::new(tables, ranges, read.end);
         self.positions = Some(positions);
         self.read = Some(read);
         self.pin(latest.as_ref());

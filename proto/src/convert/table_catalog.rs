@@ -28,7 +28,7 @@ map_message!(FormerName => pb::FormerName { destination, key });
 map_message!(Changelog => pb::Changelog {
     is_folding, replaces_snapshot, last_break_ms, withheld_since_ms, is_broken,
 });
-map_message!(HiddenColumn => pb::HiddenColumn { number, table, name });
+map_message!(HiddenColumn => pb::HiddenColumn { number, table, name, was_truncatable });
 map_message!(UniqueKey => pb::UniqueKey {
     name, primary, replica_identity, not_null, columns, created_by,
 });

@@ -3,13 +3,16 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use tidewire_shared::spec::TableName;
 use tidewire_shared::table_position::TruncateDeletes;
-use tidewire_shared::{Gap, Lsn, PartialRows, RowKey, Scan, ScanRange, TableOid, TablePositions};
+use tidewire_shared::{
+    Gap, Lsn, PartialRows, RestrictedTable, RowKey, Scan, ScanRange, TableOid, TablePositions,
+};
 
 use super::{ConvertError, required};
 use crate::position::v1 as pb;
 
-/// Omits the catalog, which is stored in a way that depends on the delivery mode.
+/// Omits the catalog and the restricted tables, which are stored in a way that depends on the delivery mode.
 impl From<&TablePositions> for pb::TablePositions {
     fn from(tables: &TablePositions) -> Self {
         let previous = std::iter::once(&TableOid::INVALID).chain(tables.known.keys());
@@ -27,6 +30,7 @@ impl From<&TablePositions> for pb::TablePositions {
             scans: tables.scans.iter().map(|(oid, it)| encode_scan(*oid, it.clone())).collect(),
             last_request: tables.last_request,
             catalog: Vec::new(),
+            restricted: Vec::new(),
             departed: tables.departed.clone(),
             money_scale: tables.money_scale,
             gap: encode_gap(tables.gap).into(),
@@ -75,6 +79,9 @@ impl TryFrom<pb::TablePositions> for TablePositions {
                 .collect(),
             last_request: tables.last_request,
             catalog: Arc::new(catalog.collect::<Result<_, ConvertError>>()?),
+            restricted: Arc::new(
+                tables.restricted.into_iter().map(decode_restricted).collect::<Result<_, _>>()?,
+            ),
             departed: tables.departed,
             former_tables: super::each("former_tables", tables.former_tables)?,
             truncate_deletes: TruncateDeletes {
@@ -90,6 +97,34 @@ impl TryFrom<pb::TablePositions> for TablePositions {
                 .collect(),
         })
     }
+}
+
+impl pb::RestrictedTable {
+    /// Encodes the restrictions of the table with this OID.
+    #[must_use]
+    pub fn new(table: TableOid, restricted: &RestrictedTable) -> Self {
+        Self {
+            table: table.0,
+            name: Some(encode_name(&restricted.name)),
+            restricted_as: restricted.restricted_as.iter().map(encode_name).collect(),
+        }
+    }
+}
+
+fn decode_restricted(
+    stored: pb::RestrictedTable,
+) -> Result<(TableOid, RestrictedTable), ConvertError> {
+    let name = stored.name.ok_or_else(|| ConvertError::new("restricted.name", "is missing"))?;
+    let restricted_as = stored.restricted_as.into_iter().map(decode_name).collect();
+    Ok((TableOid(stored.table), RestrictedTable { name: decode_name(name), restricted_as }))
+}
+
+fn encode_name(name: &TableName) -> pb::QualifiedName {
+    pb::QualifiedName { schema: name.schema.clone(), table: name.table.clone() }
+}
+
+fn decode_name(pb::QualifiedName { schema, table }: pb::QualifiedName) -> TableName {
+    TableName { schema, table }
 }
 
 fn joining(table: TableOid, lsn: Lsn) -> pb::JoiningTable {

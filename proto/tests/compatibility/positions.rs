@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use prost::Message;
 use tidewire_proto::position::v1::{self, Lineage, PositionRecord, TopicPin};
+use tidewire_shared::spec::TableName;
 use tidewire_shared::table_catalog::{
     Changelog, ColumnDefinition, ComparisonState, FormerName, HiddenColumn, LayoutColumn,
     RecordLayout, RuleDigest, TableDefinition, TableInTopic, TypeFacts, UniqueKey,
@@ -12,8 +13,8 @@ use tidewire_shared::table_position::TruncateDeletes;
 use tidewire_shared::{
     CatalogEntry, CatalogRow, Clearing, Drift, DriftCause, Gap, InTransaction, KafkaPosition, Lsn,
     MapPoint, OffsetMap, PartialRows, PartitionPosition, PgPosition, PublicationMark, Repair,
-    RepairFailure, RowKey, Scan, ScanRange, ShardId, TableOid, TablePositions, TopicId,
-    TopicPosition, Xid,
+    RepairFailure, RestrictedTable, RowKey, Scan, ScanRange, ShardId, TableOid, TablePositions,
+    TopicId, TopicPosition, Xid,
 };
 
 fn common_fields() -> PositionRecord {
@@ -294,7 +295,12 @@ fn target_end_offsets_are_read_whole() {
 
 #[test]
 fn hidden_columns_are_read_whole() {
-    let hidden = HiddenColumn { number: 3, table: "public.t".into(), name: "email".into() };
+    let hidden = HiddenColumn {
+        number: 3,
+        table: "public.t".into(),
+        name: "email".into(),
+        ..Default::default()
+    };
     let entry = CatalogEntry {
         hidden: vec![hidden],
         former_partitions: vec![TableOid(16_410)],
@@ -445,6 +451,28 @@ fn topics_of_present_and_former_tables_are_read() {
     let record = PositionRecord { postgres: Some(postgres), ..PositionRecord::default() };
     let stored = read("0.6.0/position-former-tables.binpb", &record).postgres.expect("position");
     assert_eq!(PgPosition::try_from(stored).expect("valid").tables, Some(Arc::new(tables)));
+}
+
+#[test]
+fn restricted_tables_and_truncatable_columns_are_read() {
+    let name = |table: &str| TableName { schema: "a.b".into(), table: table.into() };
+    let table =
+        RestrictedTable { name: name("renamed"), restricted_as: vec![name("t"), name("root")] };
+    let restricted = Some(v1::RestrictedTable::new(TableOid(16_400), &table));
+    let record = PositionRecord { restricted, ..PositionRecord::default() };
+    let stored = read("0.7.0/position-restricted-table.binpb", &record).restricted;
+    let stored = v1::TablePositions { restricted: Vec::from_iter(stored), ..Default::default() };
+    let tables = TablePositions::try_from(stored).expect("valid");
+    assert_eq!(*tables.restricted, [(TableOid(16_400), table)].into());
+
+    let column = HiddenColumn {
+        number: 3,
+        table: "public.t".into(),
+        name: "note".into(),
+        was_truncatable: true,
+    };
+    let entry = CatalogEntry { hidden: vec![column], ..Default::default() };
+    assert_catalog_entry("0.7.0/position-catalog-truncatable.binpb", &entry);
 }
 
 #[test]

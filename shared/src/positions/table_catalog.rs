@@ -147,6 +147,27 @@ impl CatalogEntry {
     pub fn has_drift(&self, cause: DriftCause) -> bool {
         self.drift.iter().any(|drift| drift.cause == cause)
     }
+
+    /// Returns the warnings that the table's records have revealed hidden values. They outlast the
+    /// table, because its topic keeps those records.
+    #[must_use]
+    pub fn revealed_values(&self) -> Vec<Drift> {
+        let warnings = self.drift.iter().filter(|drift| drift.cause.reveals_values());
+        if self.layout.is_some() { warnings.cloned().collect() } else { Vec::new() }
+    }
+
+    /// Returns what remains of the entry once its table has left the task, if anything does.
+    #[must_use]
+    pub fn remainder(&self) -> Option<Self> {
+        let drift = self.revealed_values();
+        (!drift.is_empty()).then(|| Self {
+            drift,
+            keys: self.keys.clone(),
+            layout: self.layout.clone(),
+            published_as: self.published_as.clone(),
+            ..Self::default()
+        })
+    }
 }
 
 /// A masked or excluded column. It stays hidden after a rename, as long as the document hides the
@@ -159,6 +180,9 @@ pub struct HiddenColumn {
     pub table: String,
     /// The last name under which the document hid it.
     pub name: String,
+    /// Whether the column has had a type that a `truncate` mask shortens, while it was hidden.
+    /// Release 0.6.0 did not store it.
+    pub was_truncatable: bool,
 }
 
 /// A table in the source's catalog.

@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
-use crate::TableOid;
 use crate::drift::{DriftCause, Repair};
 use crate::lsn::Lsn;
 use crate::table_catalog::{Catalog, Changelog, ComparisonState, TableInTopic};
+use crate::{RestrictedTables, TableOid};
 
 /// The state of a shard's tables. It is committed together with the records that it covers.
 ///
@@ -31,6 +31,8 @@ pub struct TablePositions {
     pub last_request: u64,
     /// What the task remembers about each table.
     pub catalog: Arc<Catalog>,
+    /// The tables that the document restricts, under their present or a former name.
+    pub restricted: Arc<RestrictedTables>,
     /// Hashes of the most recent pairs of table name and topic under which records were written,
     /// but which no table uses any more. Oldest first.
     pub departed: Vec<u32>,
@@ -136,6 +138,12 @@ impl TablePositions {
     #[must_use]
     pub fn has_records(&self, table: TableOid) -> bool {
         self.catalog.get(&table).is_some_and(|it| it.has_records)
+    }
+
+    /// Returns the name under which a table was last published.
+    #[must_use]
+    pub fn published_name(&self, table: TableOid) -> Option<&String> {
+        Some(&self.catalog.get(&table)?.published_as.as_ref()?.table)
     }
 
     /// Whether a table has a warning with this cause.

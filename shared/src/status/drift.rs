@@ -200,6 +200,12 @@ impl DriftCause {
         }
     }
 
+    /// Whether the topic may have values that the document was meant to hide.
+    #[must_use]
+    pub fn reveals_values(self) -> bool {
+        matches!(self, Self::ColumnExposed | Self::ColumnCopied)
+    }
+
     /// Whether `resolution` removes a warning with this cause.
     #[must_use]
     pub fn is_resolved_by(self, resolution: Resolution) -> bool {

@@ -32,7 +32,8 @@ impl TableReport {
     /// Returns a key for grouping tables. Tables with equal keys have the same warning and remedy,
     /// apart from their names.
     pub(crate) fn warning_key(&self) -> impl Eq + Hash {
-        let topic = self.has_drift(DriftCause::TopicExpires).then_some(&self.topic);
+        let names_topic = self.has_drift(DriftCause::TopicExpires) || !self.published;
+        let topic = names_topic.then_some(&self.topic);
         let repair = [self.repairable, self.will_be_repaired, self.is_being_repaired()];
         (&self.drift, repair, self.repair_failure(), topic)
     }
@@ -78,6 +79,17 @@ impl Advice<'_> {
     /// steps that correct the topic.
     fn remedy(&self) -> Remedy {
         let table = self.table;
+        if !table.published {
+            let topic = if table.topic.is_empty() {
+                "its topic".to_owned()
+            } else {
+                format!("topic {}", table.topic)
+            };
+            return self.then_dismiss(format!(
+                "the task no longer delivers the table, but {topic} keeps the values, so delete that topic or its records"
+            ));
+        }
+
         let mut remedy = self.correction();
         if table.has_drift(DriftCause::ValueOmitted)
             && !table.is_being_repaired()

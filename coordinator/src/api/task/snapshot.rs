@@ -11,7 +11,7 @@ use tidewire_shared::version::Feature;
 use tidewire_shared::{Phase, Remedy, TableReport};
 use tonic::Status;
 
-use super::table_lookup::find_published;
+use super::table_lookup::{find_dismissible, find_published};
 use crate::api::context::{find_task, propose, request_id, view_task, with_term};
 use crate::leader::Leader;
 use crate::{clock, error};
@@ -123,10 +123,15 @@ fn select(
         return Ok(BTreeMap::new());
     }
     let tables = with_term(leader, |term| reported_tables(&term.observed, task))??;
-    let find = |name: &String| {
-        find_published(&tables, name, task.name()).map(|table| (table.oid, table.name.clone()))
-    };
-    names.iter().map(find).collect()
+    let mut found = Vec::new();
+    for name in names {
+        if work == TableWork::Repair && cancel {
+            found.extend(find_dismissible(&tables, name, task.name())?);
+        } else {
+            found.push(find_published(&tables, name, task.name())?);
+        }
+    }
+    Ok(found.into_iter().map(|table| (table.oid, table.name.clone())).collect())
 }
 
 /// Refuses the request if the task's owner does not support `feature`. The request would take the task

@@ -19,6 +19,27 @@ pub(super) fn find_published<'t>(
     text: &str,
     task: &TaskName,
 ) -> Result<&'t TableReport, Status> {
+    let found = named(tables, text)?;
+    only_published(found, tables, text, task)
+}
+
+/// Like [`find_published`], but also finds the tables that have left the task with a warning. Several of those
+/// can have had the same name.
+pub(super) fn find_dismissible<'t>(
+    tables: &'t [TableReport],
+    text: &str,
+    task: &TaskName,
+) -> Result<Vec<&'t TableReport>, Status> {
+    let found = named(tables, text)?;
+    let former = found.iter().find(|table| !table.published && !table.drift.is_empty());
+    if former.is_some_and(|former| found.iter().all(|table| table.name == former.name)) {
+        return Ok(found.into_iter().filter(|table| !table.drift.is_empty()).collect());
+    }
+    Ok(vec![only_published(found, tables, text, task)?])
+}
+
+/// Returns the tables that `text` can stand for.
+fn named<'t>(tables: &'t [TableReport], text: &str) -> Result<Vec<&'t TableReport>, Status> {
     if text.len() > NAME_BYTES_MAX {
         return Err(error::invalid("table", "the name is too long", "use TABLE or SCHEMA.TABLE"));
     }
@@ -41,7 +62,16 @@ pub(super) fn find_published<'t>(
             None => unqualified(&table.name) == name,
         }));
     }
+    Ok(found)
+}
 
+/// Returns the one table of `found`, which `text` names among `tables`, if that is published.
+fn only_published<'t>(
+    mut found: Vec<&'t TableReport>,
+    tables: &[TableReport],
+    text: &str,
+    task: &TaskName,
+) -> Result<&'t TableReport, Status> {
     let former = found.iter().copied().find(|table| table.has_left());
     found.retain(|table| !table.has_left());
     match found.as_slice() {
@@ -54,7 +84,11 @@ pub(super) fn find_published<'t>(
         several => {
             let names: Vec<_> = several.iter().take(CANDIDATES_MAX).map(|it| &*it.name).collect();
             let message = format!("matches {} tables of task {task}", several.len());
-            Err(error::invalid(&object, &message, format!("add the schema: {}", names.join(", "))))
+            Err(error::invalid(
+                &format!("table {text}"),
+                &message,
+                format!("add the schema: {}", names.join(", ")),
+            ))
         }
     }
 }

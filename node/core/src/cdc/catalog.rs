@@ -11,6 +11,8 @@ pub(crate) mod hidden;
 mod layout;
 mod names;
 mod observation;
+mod restriction_review;
+pub(crate) mod restrictions;
 mod rules;
 mod tracker;
 
@@ -19,6 +21,8 @@ pub use observation::{Observation, ObservedTable};
 
 pub(crate) use layout::layout_of;
 pub use names::has_predecessor;
+pub use restriction_review::{RestrictionReview, ReviewedRestrictions};
+pub use restrictions::has_restrictions;
 pub use rules::compare_rule;
 pub(crate) use rules::has_other_effect;
 pub(crate) use tracker::{CatalogTracker, REPLACED};

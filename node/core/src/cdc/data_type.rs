@@ -90,4 +90,14 @@ impl LogicalType {
             _ => Self::Other,
         })
     }
+
+    /// Whether the type is a character string.
+    pub(crate) fn is_text(self) -> bool {
+        matches!(self, Self::Text | Self::PaddedText | Self::Citext)
+    }
+
+    /// Whether a `truncate` mask shortens the values of the type.
+    pub(crate) fn is_truncatable(self) -> bool {
+        self.is_text() || matches!(self, Self::Bytea | Self::Json | Self::Jsonb | Self::Xml)
+    }
 }

@@ -250,6 +250,11 @@ impl TaskTables {
         Self { format, ..self }
     }
 
+    /// The entries of the task's `objects`.
+    pub(crate) fn rules(&self) -> &[ObjectRule] {
+        &self.rules
+    }
+
     pub(crate) fn format(&self) -> &Format {
         &self.format
     }

@@ -5,6 +5,7 @@
 
 mod changelog;
 mod comparison;
+mod restrictions;
 mod warnings;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,6 +20,7 @@ use tidewire_shared::{
 };
 
 pub use self::comparison::Finding;
+pub use self::restrictions::RestrictionChange;
 use super::facts::record_key;
 
 /// The number of departed tables whose names are remembered. They are part of every position record.
@@ -341,7 +343,7 @@ impl TableStates {
     }
 
     /// Makes a table join the task under a new `destination`. A renamed table starts over under its new name, and
-    /// keeps only its need for a snapshot.
+    /// keeps only its need for a snapshot, and the warnings about values that it has revealed.
     fn publish(&mut self, table: TableOid, destination: u32) {
         let is_renamed = self.known.contains_key(&table);
         self.leave_destination(table);
@@ -353,7 +355,7 @@ impl TableStates {
             self.disable_changelog(table);
             self.edit_existing(table, |entry| {
                 entry.has_records = false;
-                entry.drift.clear();
+                entry.drift = entry.revealed_values();
                 entry.repair = None;
                 entry.accepts_shared_topic = false;
                 entry.is_topic_compacted = false;
@@ -395,13 +397,16 @@ impl TableStates {
         }
     }
 
-    /// Removes a table's state. A table that returns, as after SET UNLOGGED and SET LOGGED, joins like a new table.
+    /// Removes a table's state, except for the warnings about values that it has revealed. A table that returns, as
+    /// after SET UNLOGGED and SET LOGGED, joins like a new table.
     fn forget(&mut self, table: TableOid) {
         self.note_former(table);
         let stored = self.stored_mut();
         let known = Arc::make_mut(&mut stored.known).remove(&table);
         stored.partial_rows.remove(&table);
         let Some(entry) = Arc::make_mut(&mut stored.catalog).remove(&table) else { return };
+        Arc::make_mut(&mut stored.catalog)
+            .extend(entry.remainder().map(|remainder| (table, Arc::new(remainder))));
 
         if entry.has_records
             && let Some(destination) = known

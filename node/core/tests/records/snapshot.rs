@@ -423,7 +423,12 @@ fn excluded_column_is_not_delivered_under_a_new_name() {
     let mut rules = rules(&[("public", "t", "t")]);
     rules[0].columns.exclude = vec!["doc".to_owned()];
     let (tables, mut task) = (TaskTables::new(&rules).expect("rules"), Task::new());
-    let hidden = vec![HiddenColumn { number: 3, table: "public.t".into(), name: "doc".into() }];
+    let hidden = vec![HiddenColumn {
+        number: 3,
+        table: "public.t".into(),
+        name: "doc".into(),
+        ..HiddenColumn::default()
+    }];
     let entry = CatalogEntry { hidden, ..CatalogEntry::default() };
     let catalog = [(task.table.oid, entry.into())].into();
     Decoder::check_shape(&tables, &catalog, &task.chunk(&["1 1 a"])).expect("as before");

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use prost::Message;
-use tidewire_proto::position::v1::{CatalogRecord, OffsetRange, PositionRecord};
+use tidewire_proto::position::v1::{OffsetRange, PositionRecord};
 use tidewire_shared::{Fault, TableOid};
 
 use super::Positions;
@@ -25,6 +25,13 @@ const MIN_GAP: i64 = 200;
 #[must_use]
 pub fn catalog_key(shard: &str, table: TableOid) -> String {
     format!("{shard}{SEPARATOR}{table}")
+}
+
+/// Returns the key of the record with a table's restrictions. Release 0.6.0 takes that record for
+/// a catalog record without an entry: it ignores the record, and deletes it with the task.
+#[must_use]
+pub fn restriction_key(shard: &str, table: TableOid) -> String {
+    format!("{}/restricted", catalog_key(shard, table))
 }
 
 /// Returns the position key of the shard to which the catalog record `key` belongs, or `None` for
@@ -50,7 +57,7 @@ pub fn close_catalog_ranges(ranges: &mut [OffsetRange], offset: i64) {
 }
 
 impl Positions {
-    /// Reads the latest catalog record of each table in closed `ranges` of a shard's partition.
+    /// Reads the latest catalog record of each key in closed `ranges` of a shard's partition.
     ///
     /// # Errors
     ///
@@ -61,7 +68,7 @@ impl Positions {
         partition: u32,
         ranges: &[OffsetRange],
         timeout: Duration,
-    ) -> Result<Vec<CatalogRecord>, Fault> {
+    ) -> Result<Vec<PositionRecord>, Fault> {
         if ranges.is_empty() {
             return Ok(Vec::new());
         }
@@ -82,7 +89,7 @@ impl Positions {
                                 format!("cannot decode the record at offset {offset}: {error}"),
                             )
                         })?;
-                    records.insert(record_key.to_vec(), record.table);
+                    records.insert(record_key.to_vec(), value.is_some().then_some(record));
                 }
                 Ok(())
             })?;

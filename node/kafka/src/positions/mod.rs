@@ -11,7 +11,7 @@ mod section;
 mod show;
 mod topic;
 
-pub use catalog::{add_catalog_range, catalog_key, close_catalog_ranges};
+pub use catalog::{add_catalog_range, catalog_key, close_catalog_ranges, restriction_key};
 pub use read::PositionRead;
 pub use scan::ScannedPosition;
 pub use section::Section;

@@ -1,5 +1,7 @@
 //! Lists the tables that a task can select.
 
+use std::collections::HashMap;
+
 use tidewire_node_core::cdc::objects::ListedTable;
 use tidewire_shared::{Fault, TableOid};
 use tokio_postgres::Row;
@@ -12,7 +14,7 @@ use crate::{Sql, partitions};
 /// # Errors
 /// `SourceUnreachable` when the connection breaks.
 pub async fn list(sql: &Sql) -> Result<Vec<ListedTable>, Fault> {
-    with_persistence(sql, 'p').await
+    with_persistence(sql, "'p'").await
 }
 
 /// The tables that [`list`] would have if they were logged.
@@ -20,17 +22,48 @@ pub async fn list(sql: &Sql) -> Result<Vec<ListedTable>, Fault> {
 /// # Errors
 /// `SourceUnreachable` when the connection breaks.
 pub async fn list_unlogged(sql: &Sql) -> Result<Vec<ListedTable>, Fault> {
-    with_persistence(sql, 'u').await
+    with_persistence(sql, "'u'").await
 }
 
-async fn with_persistence(sql: &Sql, persistence: char) -> Result<Vec<ListedTable>, Fault> {
+/// The tables of both [`list`] and [`list_unlogged`], at one moment.
+///
+/// # Errors
+/// `SourceUnreachable` when the connection breaks.
+pub async fn list_with_unlogged(sql: &Sql) -> Result<Vec<ListedTable>, Fault> {
+    with_persistence(sql, "'p', 'u'").await
+}
+
+/// The names of the columns of `tables`. Unlike a description of the tables, this waits for no lock.
+///
+/// # Errors
+/// `SourceUnreachable` when the connection breaks.
+pub async fn column_names(
+    sql: &Sql,
+    tables: &[TableOid],
+) -> Result<HashMap<TableOid, Vec<String>>, Fault> {
+    let mut columns = HashMap::<_, Vec<_>>::new();
+    if tables.is_empty() {
+        return Ok(columns);
+    }
+
+    let oids: Vec<u32> = tables.iter().map(|table| table.0).collect();
+    let statement = "SELECT attrelid, attname::text FROM pg_attribute \
+                     WHERE attrelid = ANY ($1) AND attnum > 0 AND NOT attisdropped ORDER BY attnum";
+    for row in sql.all(statement, &[&oids]).await? {
+        columns.entry(row.table_oid(0)?).or_default().push(row.value(1)?);
+    }
+    Ok(columns)
+}
+
+/// Lists the tables whose `relpersistence` is in the SQL list `persistence`.
+async fn with_persistence(sql: &Sql, persistence: &str) -> Result<Vec<ListedTable>, Fault> {
     let ancestors = partitions::ancestors(sql.version_num(), "c.oid");
     let is_chunk = sql.timescale.is_chunk("c.oid");
     let statement = format!(
         "SELECT c.oid, n.nspname::text, c.relname::text, \
            CASE WHEN c.relispartition THEN ARRAY{ancestors} ELSE '{{}}' END, c.relkind = 'p' \
          FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
-         WHERE c.relkind IN ('r', 'p') AND c.relpersistence = '{persistence}' AND c.oid >= 16384 \
+         WHERE c.relkind IN ('r', 'p') AND c.relpersistence IN ({persistence}) AND c.oid >= 16384 \
            AND n.nspname !~ '^pg_' AND n.nspname <> 'information_schema' \
            AND c.relname <> 'dts_postgres_heartbeat' AND NOT {is_chunk}"
     );

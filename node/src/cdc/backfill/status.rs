@@ -149,6 +149,10 @@ impl TableStatus {
         self.update(|board| std::mem::replace(&mut board.left_out, tables) != board.left_out);
     }
 
+    pub(crate) fn set_restricted(&self, tables: Vec<UnpublishedTable>) {
+        self.update(|board| std::mem::replace(&mut board.restricted, tables) != board.restricted);
+    }
+
     pub(crate) fn set_failing(&self, faults: BTreeMap<TableOid, Fault>) {
         self.update(|board| std::mem::replace(&mut board.failing, faults) != board.failing);
     }

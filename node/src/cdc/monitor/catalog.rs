@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use tidewire_node_core::cdc::catalog::{Observation, ObservedTable};
+use tidewire_node_core::cdc::catalog::{Observation, ObservedTable, ReviewedRestrictions};
 use tidewire_node_core::cdc::changelog;
 use tidewire_node_core::cdc::facts::TableFacts;
 use tidewire_node_core::cdc::snapshot::{MergerView, ReaderEvent};
 use tidewire_node_core::cdc::table_rules::TableMatch;
+use tidewire_node_core::cdc::table_state::RestrictionChange;
 use tidewire_postgres::snapshot::{exclusive_lock_faults, fence, visibility};
 use tidewire_postgres::{Sql, catalog};
 use tidewire_shared::spec::TableName;
@@ -31,6 +32,7 @@ pub(super) struct CatalogMonitor<'a> {
     locks: BTreeMap<TableOid, Fault>,
     /// Passes the last observation to the decode stage, which may be busy for a long time.
     sending: Option<AbortOnDropHandle<()>>,
+    sending_restrictions: Option<AbortOnDropHandle<()>>,
     fence: Lsn,
     last_error: Option<Fault>,
     /// The truncations of target topics that this pipeline has passed to the decode stage, and the fence of the
@@ -59,6 +61,7 @@ impl<'a> CatalogMonitor<'a> {
             descriptions,
             locks,
             sending: None,
+            sending_restrictions: None,
             fence: Lsn::ZERO,
             last_error: None,
             truncations: BTreeMap::new(),
@@ -67,9 +70,17 @@ impl<'a> CatalogMonitor<'a> {
     }
 
     /// Compares the catalog with the source once. An error is logged, and never stops the pipeline.
-    pub(super) async fn poll(&mut self, sql: &mut Sql) {
-        let error =
-            self.compare(sql).await.err().filter(|it| it.retry_class() != RetryClass::Connection);
+    /// `restrictions` come from a listing that has just been read, unless that has failed.
+    pub(super) async fn poll(
+        &mut self,
+        sql: &mut Sql,
+        restrictions: Option<&ReviewedRestrictions>,
+    ) {
+        let error = self
+            .compare(sql, restrictions)
+            .await
+            .err()
+            .filter(|it| it.retry_class() != RetryClass::Connection);
         if error != self.last_error
             && let Some(fault) = error.as_ref()
         {
@@ -89,19 +100,27 @@ impl<'a> CatalogMonitor<'a> {
         tables.filter(|table| !known.contains_key(&table.oid)).map(|table| table.name).collect()
     }
 
-    async fn compare(&mut self, sql: &mut Sql) -> Result<(), Fault> {
+    async fn compare(
+        &mut self,
+        sql: &mut Sql,
+        restrictions: Option<&ReviewedRestrictions>,
+    ) -> Result<(), Fault> {
+        if let Some(restrictions) = restrictions {
+            self.store_restrictions(&restrictions.changes);
+        }
         self.report_locks(sql).await?;
         let view = self.link.view();
         let mut is_waiting =
             view.has_observation || self.sending.as_ref().is_some_and(|it| !it.is_finished());
         if !is_waiting {
             let mut observation = self.observe(sql, &view).await?;
+            observation
+                .dropped_restricted
+                .extend(restrictions.iter().flat_map(|reviewed| &reviewed.dropped));
             self.add_truncations(&mut observation, &view);
             self.fence = observation.fence;
             is_waiting = !observation.is_empty();
-            let link = self.link.clone();
-            let send = async move { link.send(ReaderEvent::Observed(Box::new(observation))).await };
-            self.sending = Some(AbortOnDropHandle::new(actix_rt::spawn(send)));
+            self.sending = Some(self.send(ReaderEvent::Observed(Box::new(observation))));
         }
         if is_waiting {
             flush_wal(
@@ -111,6 +130,21 @@ impl<'a> CatalogMonitor<'a> {
             );
         }
         Ok(())
+    }
+
+    /// Sends `changes` without waiting for the stream, which may be hours behind. The next listing repeats what is
+    /// not sent now.
+    fn store_restrictions(&mut self, changes: &[RestrictionChange]) {
+        if !changes.is_empty()
+            && self.sending_restrictions.as_ref().is_none_or(AbortOnDropHandle::is_finished)
+        {
+            self.sending_restrictions = Some(self.send(ReaderEvent::Restricted(changes.to_vec())));
+        }
+    }
+
+    fn send(&self, event: ReaderEvent) -> AbortOnDropHandle<()> {
+        let link = self.link.clone();
+        AbortOnDropHandle::new(actix_rt::spawn(async move { link.send(event).await }))
     }
 
     /// Adds the tables of newly truncated topics. A truncation counts as reported only once its fence is
@@ -162,7 +196,12 @@ impl<'a> CatalogMonitor<'a> {
         self.describe(sql, &versions).await?;
         for (oid, entry) in entries.iter() {
             match self.descriptions.get(oid).map(|(_, description)| description) {
-                None | Some(Description::Excluded) => observation.gone.push(*oid),
+                None | Some(Description::Excluded) => {
+                    let is_forgotten = entry.remainder().as_ref() == Some(&**entry);
+                    if !is_forgotten {
+                        observation.gone.push(*oid);
+                    }
+                }
                 Some(Description::Table(table)) if !table.matches(entry) => {
                     observation.changed.insert(*oid, ObservedTable::clone(table));
                 }

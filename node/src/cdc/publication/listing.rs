@@ -5,26 +5,36 @@ use std::collections::BTreeSet;
 use tidewire_node_core::cdc::objects::{self, ListedTable};
 use tidewire_postgres::Sql;
 use tidewire_shared::spec::TableName;
-use tidewire_shared::{Fault, TableOid};
+use tidewire_shared::{Fault, TableOid, TablePositions};
 
 use super::{Listing, SourceObjects};
 
 impl SourceObjects {
     /// Lists the tables that are not deferred. A published table stays in the list even if it is attached to a
-    /// deferred table.
-    pub(super) async fn survey(&self, sql: &mut Sql) -> Result<Listing, Fault> {
+    /// deferred table. `stored` is the state of the task's tables at its durable position.
+    pub(super) async fn survey(
+        &self,
+        sql: &mut Sql,
+        stored: &TablePositions,
+    ) -> Result<Listing, Fault> {
         let published = self.publications.published();
         let waits =
             |it: &ListedTable| self.deferred.contains(it) && !published.contains_key(&it.oid);
-        self.selection.survey(sql, waits).await
+        let mut listing = self.selection.survey(sql, waits).await?;
+        self.selection.review_restrictions(sql, stored, &mut listing).await?;
+        Ok(listing)
     }
 
     /// Lists the tables again, unless no table could join or leave the task.
-    pub(crate) async fn list_again(&self, sql: &mut Sql) -> Result<Listing, Fault> {
+    pub(crate) async fn list_again(
+        &self,
+        sql: &mut Sql,
+        stored: &TablePositions,
+    ) -> Result<Listing, Fault> {
         if self.absent_tables().next().is_none() && !objects::has_patterns(&self.selection.rules) {
             return Ok(Listing::default());
         }
-        self.survey(sql).await
+        self.survey(sql, stored).await
     }
 
     /// The named tables that did not exist at startup.
@@ -53,9 +63,17 @@ impl SourceObjects {
         Ok(tables)
     }
 
-    /// Returns the task's tables that are now left out, or partitions of an excluded table.
+    /// Returns the task's tables that are now left out, restricted under a former name, or partitions of an excluded table.
     pub(crate) fn leaving_tables(&self, listing: &Listing) -> Vec<String> {
-        let left_out: BTreeSet<_> = listing.left_out.iter().map(|table| &table.name).collect();
+        let published = self.publications.published();
+        // A renamed table keeps its former name and rule until its pending changes are delivered.
+        let restricted = listing
+            .restrictions
+            .waiting
+            .iter()
+            .filter(|(oid, (name, _))| published.get(oid) == Some(name));
+        let mut left_out: BTreeSet<_> = listing.left_out.iter().map(|table| &table.name).collect();
+        left_out.extend(restricted.map(|(_, (name, _))| name));
         let is_leaving = |name: &&TableName| {
             left_out.contains(*name) || listing.excluded_partitions.contains(name)
         };

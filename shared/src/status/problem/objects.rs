@@ -101,7 +101,7 @@ fn drift(task: &PostgresTask, table: &TableReport, flags: &str) -> Option<Proble
 
 fn kind_of(cause: DriftCause) -> ProblemKind {
     match cause {
-        DriftCause::ColumnExposed | DriftCause::ColumnCopied => ProblemKind::ColumnExposed,
+        _ if cause.reveals_values() => ProblemKind::ColumnExposed,
         DriftCause::ChangesWithheld => ProblemKind::PartlyBlocked,
         _ => ProblemKind::TopicDiffers,
     }

@@ -88,6 +88,33 @@ fn table_whose_mask_no_longer_fits_degrades_the_task() {
 }
 
 #[test]
+fn table_waits_if_a_truncated_column_gets_a_type_that_cannot_be_truncated() {
+    let schema = format!("{USERS}; ALTER TABLE t ADD email_count int");
+    let task = CdcTask::named("hidden-retyped").schema(&schema).with(DEBEZIUM).with(
+        "objects.0.tables: ['public.*']
+         objects.0.masks: [{matching: ['.*email.*'], truncate: 2}]
+         snapshot: {mode: initial, onDrift: repair}",
+    );
+    let mut task = task.start();
+    task.catch_up();
+    assert!(
+        delivered(&task).contains(r#""email":"se","email_count":null"#),
+        "{}",
+        delivered(&task)
+    );
+
+    task.sql("ALTER TABLE t ALTER email TYPE text[] USING ARRAY[email]");
+    task.sql("INSERT INTO t VALUES (2, '{secret}')");
+    assert_withheld(&task, "so exclude the column", r#""email":["#);
+    task.wait_for(|status| status["tables"].to_string().contains("the last repair failed"));
+    assert!(!delivered(&task).contains("secret"));
+
+    task.update("objects.0.columns: {exclude: [email]}");
+    until("the row is repaired", || delivered(&task).contains(r#"{"id":2,"email_count":null}"#));
+    assert!(!delivered(&task).contains("secret"));
+}
+
+#[test]
 fn column_that_an_include_list_omits_cannot_take_an_included_name() {
     let schema = format!("{USERS}; ALTER TABLE t ADD note text");
     let task = CdcTask::named("hidden-omitted").schema(&schema).with(DEBEZIUM).with(

@@ -16,6 +16,7 @@ mod repair_keys;
 mod repair_schedule;
 mod replaced_server;
 mod replica_identity;
+mod restrictions;
 mod rule_edits;
 mod scans;
 mod schema_changes;

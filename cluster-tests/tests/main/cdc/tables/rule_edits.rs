@@ -5,7 +5,10 @@ use std::collections::BTreeMap;
 use tidewire_cluster_tests::cdc::changelog::CHANGELOG;
 use tidewire_cluster_tests::prelude::*;
 
-use super::{table_status, wait_for_drift};
+use super::{table_status, wait_for_drift, wait_for_table};
+
+const HIDES_NOTE: &str = r"objects.0: {tables: ['public.*'], columns: {excludeMatching: ['public\.t\.note']}}
+    target.createTopics: {enabled: true, partitions: 1}";
 
 /// Returns the rows that compaction would leave.
 fn last_rows(task: &CdcTask) -> Value {
@@ -59,9 +62,7 @@ fn clear_value_that_looks_like_a_digest_is_not_repeated() {
 
 #[test]
 fn copy_of_a_hidden_column_gets_a_warning() {
-    let keys = r"objects.0: {tables: ['public.*'], columns: {excludeMatching: ['public\.t\.note']}}
-        target.createTopics: {enabled: true, partitions: 1}";
-    let mut task = CdcTask::named("shadow-copy").with(CHANGELOG).with(keys).start();
+    let mut task = CdcTask::named("shadow-copy").with(CHANGELOG).with(HIDES_NOTE).start();
     task.catch_up();
 
     task.sql(
@@ -71,4 +72,45 @@ fn copy_of_a_hidden_column_gets_a_warning() {
     assert_mentions(&wait_for_drift(&task, "t", "column_copied").to_string(), &["note_new"]);
     wait_for_drift(&task, "_t_new", "column_copied");
     assert_eq!(table_status(&task.status(), "unrelated")["warning"], Value::Null);
+}
+
+#[test]
+fn column_that_cannot_hold_a_hidden_value_gets_no_warning() {
+    let mut task = CdcTask::named("no-copy").with(CHANGELOG).with(HIDES_NOTE).start();
+    task.insert(1..=1);
+    task.catch_up();
+
+    // The copy's warning shows that the task has compared its catalog with the source.
+    task.sql(
+        "ALTER TABLE t ADD note_changed_at timestamptz; CREATE TABLE t_old (LIKE t INCLUDING ALL)",
+    );
+    wait_for_drift(&task, "t_old", "column_copied");
+    assert_eq!(table_status(&task.status(), "t")["warning"], Value::Null);
+}
+
+#[test]
+fn warning_about_revealed_values_outlasts_its_table_until_it_is_dismissed() {
+    let mut task = CdcTask::named("dropped-copy").with(CHANGELOG).with(HIDES_NOTE).start();
+    task.insert(1..=1);
+    task.catch_up();
+    task.sql("CREATE TABLE t_backup (LIKE t INCLUDING ALL); INSERT INTO t_backup TABLE t");
+    wait_for_drift(&task, "t_backup", "column_copied");
+    task.catch_up();
+
+    task.sql("DROP TABLE t_backup");
+    wait_for_table(&task, "t_backup", |table| table["state"] == "left_out");
+    task.pause();
+    task.resume();
+    task.catch_up();
+    let is_exposure = |problem: &&Value| problem["kind"] == "column_exposed";
+    let status = task.status();
+    let problem = items(&status["problems"]).find(is_exposure).expect("the problem remains");
+    assert_mentions(&problem.to_string(), &["dropped-copy.public.t_backup", "task dismiss"]);
+
+    task.run("dismiss --table t_backup");
+    task.wait_for(|status| {
+        status["phase"] == "Synchronizing"
+            && table_status(status, "t")["state"] == "streaming"
+            && !items(&status["problems"]).any(|problem| is_exposure(&problem))
+    });
 }

@@ -4,9 +4,10 @@
 //! own numbers, and the column names of its former table.
 
 use tidewire_shared::spec::TableName;
-use tidewire_shared::table_catalog::{HiddenColumn, TableDefinition};
+use tidewire_shared::table_catalog::{ColumnDefinition, HiddenColumn, TableDefinition};
 use tidewire_shared::{Catalog, CatalogEntry, TableOid};
 
+use crate::cdc::data_type::LogicalType;
 use crate::cdc::table_rules::TableRule;
 
 /// A column of a table at some moment.
@@ -74,6 +75,11 @@ impl<'a> HiddenColumns<'a> {
                 number,
                 table: self.rule.table.to_string(),
                 name: column.name.to_owned(),
+                // A migration can replace a column with a new one of the same name.
+                was_truncatable: self
+                    .earlier
+                    .iter()
+                    .any(|earlier| earlier.name == column.name && earlier.was_truncatable),
             }),
             _ => None,
         });
@@ -92,11 +98,30 @@ pub(super) fn is_hidden(column: &HiddenColumn, rule: &TableRule) -> bool {
     TableName::displayed_as(&column.table).any(|table| rule.hides_in(&table, &column.name))
 }
 
-/// Adds columns to a sorted list, in place of those with the same number.
+/// Whether `list` has the number of `column` under the same names.
+pub(super) fn contains(list: &[HiddenColumn], column: &HiddenColumn) -> bool {
+    list.iter().any(|other| {
+        (other.number, &other.table, &other.name) == (column.number, &column.table, &column.name)
+    })
+}
+
+/// Classifies the base type of a column in the catalog.
+pub(super) fn logical_type(column: &ColumnDefinition) -> LogicalType {
+    match &column.base {
+        Some(base) => LogicalType::of(base.oid, base.kind, &base.name),
+        None => LogicalType::of(column.type_oid, 'b', ""),
+    }
+}
+
+/// Adds columns to a sorted list, in place of those with the same number. A column that was
+/// truncatable remains so.
 pub(crate) fn merge(list: &mut Vec<HiddenColumn>, columns: impl IntoIterator<Item = HiddenColumn>) {
     for column in columns {
         match list.binary_search_by_key(&column.number, |it| it.number) {
-            Ok(index) => list[index] = column,
+            Ok(index) => {
+                let was_truncatable = column.was_truncatable || list[index].was_truncatable;
+                list[index] = HiddenColumn { was_truncatable, ..column };
+            }
             Err(index) => list.insert(index, column),
         }
     }
@@ -117,6 +142,7 @@ pub(crate) fn still_hidden(entry: &CatalogEntry, rule: &TableRule) -> Vec<Hidden
             number: column.number,
             table: table.name.clone(),
             name: column.name.clone(),
+            was_truncatable: logical_type(column).is_truncatable(),
         })
     });
     let mut hidden = Vec::new();
@@ -191,7 +217,12 @@ mod tests {
         });
         rules[0].columns.exclude = vec!["email".into()];
 
-        let column = HiddenColumn { number: 1, table: former.to_string(), name: "email".into() };
+        let column = HiddenColumn {
+            number: 1,
+            table: former.to_string(),
+            name: "email".into(),
+            ..HiddenColumn::default()
+        };
         is_hidden(&column, TaskTables::new(&rules).unwrap().rule(present).unwrap())
     }
 

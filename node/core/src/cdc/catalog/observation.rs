@@ -6,7 +6,7 @@ use std::sync::Arc;
 use tidewire_shared::table_catalog::{ColumnDefinition, HiddenColumn, TableDefinition};
 use tidewire_shared::{Catalog, CatalogEntry, Lsn, TableOid};
 
-use super::hidden::{HiddenColumns, NumberedColumn, is_hidden};
+use super::hidden::{HiddenColumns, NumberedColumn, contains, is_hidden};
 use super::rules::treatment;
 use crate::cdc::data_type::built_in;
 use crate::cdc::data_type::money::is_money;
@@ -26,6 +26,8 @@ pub struct Observation {
     pub changed: BTreeMap<TableOid, ObservedTable>,
     /// The tables that were dropped or have left the task.
     pub gone: Vec<TableOid>,
+    /// The restricted tables that were dropped.
+    pub dropped_restricted: Vec<TableOid>,
     /// The tables whose topics have lost records.
     pub lost_records: Vec<TableOid>,
     /// The tables that have dead letters, each with the reason for its first dead letter, if known.
@@ -38,6 +40,7 @@ impl Observation {
     pub fn is_empty(&self) -> bool {
         self.changed.is_empty()
             && self.gone.is_empty()
+            && self.dropped_restricted.is_empty()
             && self.lost_records.is_empty()
             && self.rejected.is_empty()
     }
@@ -118,8 +121,11 @@ impl ObservedTable {
     pub fn matches(&self, entry: &CatalogEntry) -> bool {
         entry.definition.as_ref() == Some(&self.definition)
             && entry.keys == self.keys
-            && self.hidden.iter().all(|column| entry.hidden.contains(column))
-            && entry.hidden.iter().all(|it| self.hidden.contains(it) || is_hidden(it, &self.rule))
+            && self.hidden.iter().all(|column| contains(&entry.hidden, column))
+            && entry
+                .hidden
+                .iter()
+                .all(|column| contains(&self.hidden, column) || is_hidden(column, &self.rule))
             && entry.occupied.iter().all(|partition| self.definition.files.contains_key(partition))
     }
 

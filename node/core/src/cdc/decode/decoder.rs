@@ -5,6 +5,7 @@ mod catalog;
 mod changelog;
 mod changes;
 mod messages;
+mod restrictions;
 mod snapshot;
 mod truncate;
 mod verify;
@@ -13,6 +14,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use tidewire_shared::position::InTransaction;
+use tidewire_shared::spec::TableName;
 use tidewire_shared::{Lsn, TableOid, Xid};
 
 pub use self::truncate::{TruncateOutcome, TruncatedTable};
@@ -87,7 +89,7 @@ pub struct Decoder {
     /// A Relation message that is waiting for catalog metadata.
     pending: Option<PendingRelation>,
     /// The relation of the last Relation message, until a change follows it.
-    described: Option<TableOid>,
+    described: Option<(TableOid, TableName)>,
     warnings: Vec<String>,
     open: Option<OpenTransaction>,
     /// Whether a transaction that began in an earlier batch has just ended.
@@ -419,7 +421,7 @@ impl Decoder {
             }
             Message::Commit { commit_lsn, end_lsn, .. } => self.commit(commit_lsn, end_lsn, batch),
             Message::Relation(relation) => {
-                self.described = Some(relation.oid);
+                self.described = Some((relation.oid, relation.table_name()));
                 self.relation(&relation, payload, false)
             }
             Message::Truncate(truncate) => self.truncate(truncate, length, batch),
@@ -540,12 +542,18 @@ impl Decoder {
         let at = self.current_lsn();
         let hypertable = self.chunks.describe(message, &self.options.hypertables);
         let message = hypertable.as_ref().unwrap_or(message);
-        let renamed = self.options.names.get(&message.oid).map(|name| RelationMessage {
+        self.note_name(message.oid, &message.table_name());
+        let published = self.options.names.get(&message.oid);
+        let renamed = published.map(|name| RelationMessage {
             schema: &name.schema,
             name: &name.table,
             ..message.clone()
         });
         let message = renamed.as_ref().unwrap_or(message);
+        if let Some(reason) = self.restriction_of(message) {
+            self.relations.restrict(message, reason, published.is_some());
+            return Ok(());
+        }
 
         let xid = self.open.as_ref().map_or(Xid::INVALID, |open| open.transaction.xid);
         let catalog = self.merger.catalog();

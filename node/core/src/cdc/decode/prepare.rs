@@ -8,7 +8,7 @@ mod types;
 
 pub(super) use columns::ColumnPolicy;
 pub use columns::encoding_state;
-pub(super) use exposure::Exposure;
+pub(super) use exposure::{Exposure, check_types};
 pub(super) use keys::{KeyEvidence, Keys};
 pub use types::StreamType;
 pub(super) use types::Types;

@@ -385,6 +385,7 @@ impl Relations {
         let included = |message: &RelationMessage<'_>, keys, key_only| -> Result<_, String> {
             let (relation, selection) =
                 prepare::relation(message, rule, table, &self.types, keys, policy)?;
+            let hidden = prepare::check_types(&relation, rule, hidden, policy.catalog)?;
             let relation = Arc::new(relation);
             let operations = rule.operations;
             let is_rescaled = |at: &usize| {
@@ -415,6 +416,22 @@ impl Relations {
             .map(|message| included(&message, keys.clone(), true).map(Box::new))
             .transpose()?;
         Ok(IncludedTable { default_identity: keyed, ..included(message, keys, false)? })
+    }
+
+    /// Leaves out the changes of a table that the document restricts under a former name. A table that is not
+    /// published yet needs no warning, because it joins like a new table once it may.
+    pub(super) fn restrict(
+        &mut self,
+        message: &RelationMessage<'_>,
+        reason: String,
+        is_published: bool,
+    ) {
+        self.facts.remove(&message.oid);
+        if is_published {
+            self.skip(message, reason, true);
+        } else {
+            self.put(message.oid, RelationEntry::ExcludedTable);
+        }
     }
 
     fn skip(&mut self, relation: &RelationMessage<'_>, message: String, has_topic: bool) {

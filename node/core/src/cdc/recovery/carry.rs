@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tidewire_shared::table_catalog::HiddenColumn;
-use tidewire_shared::{CatalogEntry, DriftCause, TableOid, TablePositions};
+use tidewire_shared::{CatalogEntry, DriftCause, RestrictedTables, TableOid, TablePositions};
 
 use super::SourceTable;
 use crate::cdc::catalog::hidden::{merge, still_hidden};
@@ -38,6 +38,10 @@ pub fn carry_over(before: &TablePositions, tables: &[SourceTable]) -> TablePosit
         };
         Some((table.facts.oid, Arc::new(entry)))
     });
+    // An OID of the former database can belong to any table here, so a present table's entry takes precedence.
+    let remainders = before.catalog.iter().filter(|(oid, _)| !new_oids.contains_key(oid));
+    let remainders =
+        remainders.filter_map(|(oid, entry)| Some((*oid, Arc::new(entry.remainder()?))));
     let missing = before.known.iter().filter(|(oid, _)| !new_oids.contains_key(oid));
     let mut departed = before.departed.clone();
     departed.extend(missing.map(|(_, destination)| *destination));
@@ -48,7 +52,8 @@ pub fn carry_over(before: &TablePositions, tables: &[SourceTable]) -> TablePosit
         joining: with_new_oids(&before.joining, &new_oids),
         incomplete: translate(&before.incomplete),
         pending: translate(&before.pending),
-        catalog: Arc::new(entries.collect()),
+        catalog: Arc::new(remainders.chain(entries).collect()),
+        restricted: Arc::new(carried_restrictions(before, tables)),
         departed,
         streamed_events: with_new_oids(&before.streamed_events, &new_oids),
         scans: BTreeMap::new(),
@@ -69,6 +74,17 @@ pub fn carry_over(before: &TablePositions, tables: &[SourceTable]) -> TablePosit
         }
     }
     state.into()
+}
+
+/// Returns the restrictions of those of `tables` that have the name of a restricted table. The next listing adds
+/// the tables that the document does not select.
+fn carried_restrictions(before: &TablePositions, tables: &[SourceTable]) -> RestrictedTables {
+    let by_name: BTreeMap<_, _> =
+        before.restricted.values().map(|table| (&table.name, table)).collect();
+    tables
+        .iter()
+        .filter_map(|table| Some((table.facts.oid, (*by_name.get(&table.facts.name)?).clone())))
+        .collect()
 }
 
 fn with_new_oids<T: Clone>(

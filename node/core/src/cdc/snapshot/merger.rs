@@ -31,7 +31,7 @@ use super::{Chunk, ChunkKind};
 use crate::cdc::catalog::{CatalogTracker, Observation};
 use crate::cdc::change::Operation;
 use crate::cdc::changelog::WithheldKeys;
-use crate::cdc::table_state::{TableEvent, TableStates};
+use crate::cdc::table_state::{RestrictionChange, TableEvent, TableStates};
 use crate::cdc::visibility::Visibility;
 
 /// The size of a table's keys to reread at which its snapshot starts over. They are part of every
@@ -57,6 +57,9 @@ pub enum ReaderEvent {
     Table(TableOid, TableEvent<'static>),
     /// A comparison of the catalog with the source.
     Observed(Box<Observation>),
+    /// What a listing of the source shows about the restricted tables. Unlike an observation, it does not wait for
+    /// the stream.
+    Restricted(Vec<RestrictionChange>),
     /// This table's partial rows cannot be read by their keys.
     PartialRowsUnreadable(TableOid),
     /// Replaces the keys that decide which deletes a repair may write.
@@ -174,6 +177,7 @@ impl Merger {
             (ReaderEvent::Visible(_) | ReaderEvent::Chunks(_), None) => {}
             (ReaderEvent::Table(table, event), _) => self.apply(table, event),
             (ReaderEvent::Observed(observation), _) => self.observe_catalog(*observation),
+            (ReaderEvent::Restricted(changes), _) => self.change_restrictions(&changes),
             (ReaderEvent::PartialRowsUnreadable(table), _) => self.give_up_partial_rows(table),
             (ReaderEvent::Neighbours(keys), _) => self.neighbour_keys = *keys,
             (ReaderEvent::RoundWritten(table), _) => self.end_round(table),

@@ -37,6 +37,10 @@ fn has_passed(reconnect_lsn: Lsn, start: Lsn) -> bool {
     reconnect_lsn > Lsn::ZERO && reconnect_lsn <= start
 }
 
+fn is_requested(request: &SnapshotRequest, table: TableOid) -> bool {
+    request.tables.is_empty() || request.tables.contains(&table.0)
+}
+
 /// A published table of the task.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TaskTable {
@@ -131,6 +135,11 @@ impl Roster<'_> {
                 };
                 state.apply(table.oid, event);
             }
+            for oid in self.former_tables_with_warnings(&before) {
+                if request.cancel && is_requested(request, oid) {
+                    state.apply(oid, TableEvent::Dismissed);
+                }
+            }
         }
         state.into()
     }
@@ -198,6 +207,15 @@ impl Roster<'_> {
         }
     }
 
+    /// Returns the tables that are not published, but whose topics have values that were meant to be hidden.
+    fn former_tables_with_warnings(&self, tables: &TablePositions) -> Vec<TableOid> {
+        let warned = tables.catalog.iter().filter(|(_, entry)| !entry.revealed_values().is_empty());
+        warned
+            .map(|(oid, _)| *oid)
+            .filter(|oid| self.tables.iter().all(|table| table.oid != *oid))
+            .collect()
+    }
+
     /// Reconstructs the state of the tables for a position of release 0.1.0, which did not store
     /// that state. The publication marks list the tables, unless the publication covers whole
     /// schemas.
@@ -211,9 +229,7 @@ impl Roster<'_> {
     }
 
     fn requested(&self, request: &SnapshotRequest) -> impl Iterator<Item = &TaskTable> {
-        self.tables
-            .iter()
-            .filter(|it| request.tables.is_empty() || request.tables.contains(&it.oid.0))
+        self.tables.iter().filter(|table| is_requested(request, table.oid))
     }
 
     fn destinations(&self, keep: impl Fn(&TaskTable) -> bool) -> BTreeMap<TableOid, u32> {

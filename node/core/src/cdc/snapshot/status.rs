@@ -64,6 +64,8 @@ pub struct StatusBoard {
     pub unpublished: Vec<UnpublishedTable>,
     /// The tables that the document accepts as unpublished.
     pub left_out: Vec<UnpublishedTable>,
+    /// The tables that wait because the document restricts one of their former names.
+    pub restricted: Vec<UnpublishedTable>,
     /// The topics whose former tables are listed as left out.
     pub listed_topics: Vec<String>,
     /// The published tables whose changes the server refuses, or does not send.
@@ -129,7 +131,13 @@ impl StatusBoard {
         });
         let left_out = self.left_out.iter().filter(|it| !self.durable.known.contains_key(&it.oid));
         let left_out = left_out.map(|table| self.report_left_out(table));
-        let mut reports: Vec<_> = published.chain(unpublished).chain(left_out).collect();
+        let restricted =
+            self.restricted.iter().filter(|table| !self.durable.known.contains_key(&table.oid));
+        let restricted = restricted
+            .map(|table| TableReport { state: TableState::Waiting, ..self.report_left_out(table) });
+        let mut reports: Vec<_> =
+            published.chain(unpublished).chain(left_out).chain(restricted).collect();
+        self.add_revealed_values(&mut reports);
         for former in self.durable.former_tables.iter().rev() {
             if self.listed_topics.contains(&former.topic)
                 && reports.iter().all(|it| it.name != former.table)
@@ -139,6 +147,35 @@ impl StatusBoard {
         }
         reports.sort_by(|a, b| a.name.cmp(&b.name));
         reports
+    }
+
+    /// Adds the warnings of the tables that are no longer published, but whose topics have values that were meant
+    /// to be hidden.
+    fn add_revealed_values(&self, reports: &mut Vec<TableReport>) {
+        for (oid, entry) in self.durable.catalog.iter() {
+            let drift = entry.revealed_values();
+            let Some(layout) = &entry.layout else { continue };
+            if drift.is_empty() {
+                continue;
+            }
+            let TableInTopic { table, topic } =
+                entry.published_as.clone().unwrap_or_else(|| TableInTopic {
+                    table: format!("{}.{}", layout.schema, layout.table),
+                    topic: String::new(),
+                });
+
+            match reports.iter_mut().find(|report| report.oid == oid.0) {
+                Some(report) if report.published => {}
+                Some(report) => *report = TableReport { drift, topic, ..report.clone() },
+                None => reports.push(TableReport {
+                    state: TableState::LeftOut,
+                    published: false,
+                    drift,
+                    topic,
+                    ..TableReport::streaming(oid.0, table)
+                }),
+            }
+        }
     }
 
     /// Reports a table that is left out of the publication. If the table has had records, it makes the task

@@ -12,19 +12,12 @@ use crate::cdc::change::{Column, ColumnKind, Value};
 use crate::cdc::data_type::LogicalType;
 use crate::cdc::relation::{ColumnMask, Relation, RelationColumn};
 
-fn is_text(logical_type: LogicalType) -> bool {
-    matches!(logical_type, LogicalType::Text | LogicalType::PaddedText | LogicalType::Citext)
-}
-
 /// Whether `mask` would change the values of a column. Truncation ignores types without a length.
 fn applies(mask: &Mask, logical_type: LogicalType, modifier: i32) -> bool {
-    use LogicalType::{Bytea, Json, Jsonb, Xml};
-
     mask.truncate.is_none_or(|length| {
         let can_be_longer =
             declared_length(modifier).is_none_or(|declared| declared > length as usize);
-        (is_text(logical_type) && can_be_longer)
-            || matches!(logical_type, Bytea | Json | Jsonb | Xml)
+        if logical_type.is_text() { can_be_longer } else { logical_type.is_truncatable() }
     })
 }
 
@@ -39,7 +32,7 @@ pub(crate) fn refusal(
         None
     } else if locates_rows {
         Some("identifies rows, so it cannot be masked")
-    } else if mask.truncate.is_none() && !is_text(logical_type) {
+    } else if mask.truncate.is_none() && !logical_type.is_text() {
         Some("is not text, so it can be excluded but not masked")
     } else {
         None

@@ -43,7 +43,10 @@ impl Decoder {
     ) -> Result<(), DecodeError> {
         let oid = self.chunks.table_of(oid);
         // The server describes a partition before its first change.
-        let partition = self.described.take().filter(|described| *described != oid);
+        let partition = self.described.take().filter(|(described, _)| *described != oid);
+        if let Some((partition, name)) = &partition {
+            self.note_partition_of(oid, *partition, name);
+        }
         let Some(open) = self.count(length)? else { return Ok(()) };
         let xid = open.transaction.xid;
         if open.is_replaying {
@@ -82,7 +85,7 @@ impl Decoder {
         if self.merger.is_active() {
             self.merger.observe(&included.streamed(xid, operation, rows.remaining()));
         }
-        if let Some(partition) = partition {
+        if let Some((partition, _)) = partition {
             self.merger.note_partition(oid, partition, xid);
         }
 

@@ -193,10 +193,15 @@ impl Decoder {
             return Ok(cached);
         }
         let mut message = shape.message();
-        if let Some(name) = self.options.names.get(&message.oid) {
+        let published = self.options.names.get(&message.oid).cloned();
+        if let Some(name) = &published {
             message.schema = &name.schema;
             message.name = &name.table;
         }
+        if self.refuses_read_rows(&message) {
+            return Ok((shape, None));
+        }
+
         let tables = &self.options.tables;
         let at = (self.lsn, xid);
         let included = self.relations.describe_current(

@@ -1,14 +1,16 @@
-//! Refuses a table in which a masked or excluded column would be delivered under another name.
+//! Refuses a table in which a masked or excluded column would be delivered under another name, or with a type
+//! that its mask leaves unchanged.
 
 use tidewire_shared::table_catalog::{HiddenColumn, TableDefinition};
 use tidewire_shared::{Catalog, Lsn, Remedy};
 
 use super::alignment::Alignment;
-use crate::cdc::catalog::hidden::{HiddenColumns, NumberedColumn};
+use crate::cdc::catalog::hidden::{HiddenColumns, NumberedColumn, still_hidden};
 use crate::cdc::decode::DecodeError;
 use crate::cdc::decode::error::APPLY_WITH_OLD_COLUMNS;
 use crate::cdc::facts::{ColumnFacts, TableFacts};
 use crate::cdc::pgoutput::RelationMessage;
+use crate::cdc::relation::Relation;
 use crate::cdc::table_rules::TableRule;
 
 /// A table as a Relation message or a snapshot describes it.
@@ -116,6 +118,41 @@ impl<'a> Exposure<'a> {
         let remedy = Remedy::run(keep_hidden, APPLY_WITH_OLD_COLUMNS).or(Remedy::apply(reveal));
         DecodeError::configuration(lsn, &name, reason).remedy(remedy)
     }
+}
+
+/// Fails if a `truncate` mask would leave the values of a column whole, because DDL has changed the column's type.
+/// Otherwise returns `hidden`, the hidden columns of `relation`, with what their present types show.
+///
+/// A column that has never had a truncatable type is delivered, because an expression such as `.*` selects the
+/// columns of every type.
+pub(in crate::cdc::decode) fn check_types(
+    relation: &Relation,
+    rule: &TableRule,
+    hidden: &[HiddenColumn],
+    catalog: &Catalog,
+) -> Result<Vec<HiddenColumn>, String> {
+    // `hidden` lacks the columns whose numbers are uncertain, such as those of a dropped table.
+    let stored = catalog.get(&relation.oid).map(|entry| still_hidden(entry, rule));
+    let mut hidden = hidden.to_vec();
+    for column in &relation.columns {
+        if column.logical_type().is_truncatable() {
+            for namesake in hidden.iter_mut().filter(|hidden| hidden.name == column.name) {
+                namesake.was_truncatable = true;
+            }
+            continue;
+        }
+
+        let mut known = hidden.iter().chain(stored.iter().flatten());
+        let is_masked = rule.mask(&column.name) != Ok(None);
+        if is_masked && known.any(|known| known.name == column.name && known.was_truncatable) {
+            return Err(format!(
+                "column {} now has a type that its mask cannot truncate, so exclude the column, or remove its mask \
+                 to deliver whole values",
+                column.name
+            ));
+        }
+    }
+    Ok(hidden)
 }
 
 /// Finds an exposed column without attribute numbers, which later DDL can make unknown or misleading.

@@ -9,7 +9,7 @@ use tidewire_shared::{Catalog, DriftCause, Lsn, Resolution, TableOid, Xid};
 use super::Merger;
 use crate::cdc::catalog::{Observation, hidden};
 use crate::cdc::relation::Relation;
-use crate::cdc::table_state::TableEvent;
+use crate::cdc::table_state::{RestrictionChange, TableEvent};
 
 impl Merger {
     pub(crate) fn take_warned_tables(&mut self) -> Vec<TableOid> {
@@ -41,6 +41,7 @@ impl Merger {
     #[cold]
     fn apply_observation(&mut self, mut observation: Observation) {
         let gone = std::mem::take(&mut observation.gone);
+        self.tables.forget_restrictions(&observation.dropped_restricted);
         for (table, drift) in self.observations.apply(observation, &mut self.tables) {
             self.raise(table, drift.cause, &drift.message);
         }
@@ -77,6 +78,10 @@ impl Merger {
                 entry.sent_columns = sent;
             });
         }
+    }
+
+    pub(crate) fn change_restrictions(&mut self, changes: &[RestrictionChange]) {
+        self.tables.change_restrictions(changes);
     }
 
     /// Records that transaction `xid` has a row in this partition.

@@ -1,0 +1,124 @@
+//! DDL that would take a table out of its exclusion or its row filter.
+
+use tidewire_cluster_tests::prelude::*;
+
+use super::{PUBLISHED, assert_topic_equals, table_status, wait_for_table};
+use crate::cdc::support::{DEBEZIUM, json_text};
+
+const SECRETS: &str = "CREATE TABLE secrets (id int PRIMARY KEY, note text); INSERT INTO secrets VALUES (1, 'secret')";
+const EVENTS: &str = "CREATE TABLE events (id int PRIMARY KEY, note text) PARTITION BY RANGE (id)";
+const PARTITION: &str = "CREATE TABLE part PARTITION OF events FOR VALUES FROM (0) TO (10);
+    INSERT INTO events VALUES (1, 'secret'), (2, 'open')";
+const FILTERED: &str = "objects.1: {tables: [public.events], where: id > 1}";
+const ALL_TABLES: &str = "CREATE PUBLICATION theirs FOR ALL TABLES";
+const THEIRS: &str = "source.publication: {mode: existing, name: theirs}";
+
+/// Starts a task that sends all tables to the topic of its name, and waits for its snapshot.
+fn start(name: &str, schema: &str, lines: &str) -> CdcTask {
+    let task = CdcTask::named(name).schema(&format!("{TABLE}; {schema}")).with(DEBEZIUM).with(
+        "objects.0.tables: ['public.*']
+         snapshot: {mode: initial, onDrift: repair}
+         target.createTopics: {enabled: true, partitions: 1}",
+    );
+    let task = task.with(lines).start();
+    task.catch_up();
+    task
+}
+
+/// Waits until `table` waits because it was `former`, and asserts that nothing was revealed.
+#[track_caller]
+fn assert_waits(task: &CdcTask, table: &str, former: &str) {
+    let reason = format!("because it was public.{former}");
+    task.wait_for(|status| {
+        let table = table_status(status, table);
+        let waits = table["state"] == "waiting" && table["error"].to_string().contains(&reason);
+        (waits && status["health"] == "degraded") || json_text(task.name()).contains(r#""secret""#)
+    });
+    task.catch_up();
+    assert!(!json_text(task.name()).contains(r#""secret""#), "{}", json_text(task.name()));
+    assert_mentions(&task.status()["problems"].to_string(), &[&reason, "`exclude`"]);
+}
+
+#[test]
+fn excluded_table_is_not_delivered_after_a_rename() {
+    let mut task = start("renamed-secrets", SECRETS, "objects.0.exclude: [public.secrets]");
+    task.sql("ALTER TABLE secrets RENAME TO vault");
+    assert_waits(&task, "vault", "secrets");
+
+    // The restriction is stored with the position.
+    task.pause();
+    task.sql("ALTER TABLE vault RENAME TO safe");
+    task.resume();
+    assert_waits(&task, "safe", "secrets");
+    assert_eq!(task.texts(PUBLISHED), ["t"]);
+
+    task.update("objects.0.tables: ['public.*', public.safe]");
+    until("the document releases the table", || json_text(task.name()).contains(r#""secret""#));
+    task.wait_healthy();
+}
+
+#[test]
+fn excluded_table_is_not_delivered_by_an_at_least_once_task_after_a_rename() {
+    let lines =
+        "objects.0.exclude: [public.secrets]\ndelivery: at_least_once\nsnapshot: {mode: never}";
+    let mut task = start("renamed-inline", SECRETS, lines);
+    task.pause();
+    task.sql("ALTER TABLE secrets RENAME TO vault");
+    task.resume();
+    task.catch_up();
+    task.sql("INSERT INTO vault VALUES (2, 'secret')");
+    assert_waits(&task, "vault", "secrets");
+}
+
+#[test]
+fn table_that_only_the_stream_shows_as_excluded_is_not_delivered() {
+    let lines = format!("objects.0.exclude: [public.secrets]\n{THEIRS}");
+    let mut task = start("streamed-secrets", ALL_TABLES, &lines);
+    task.pause();
+    task.sql(SECRETS);
+    task.sql("ALTER TABLE secrets RENAME TO vault; INSERT INTO vault VALUES (2, 'secret')");
+    task.resume();
+    assert_waits(&task, "vault", "secrets");
+}
+
+#[test]
+fn detached_partition_keeps_the_filter_of_its_table() {
+    let mut task = start("detached-filter", &format!("{EVENTS}; {PARTITION}"), FILTERED);
+    task.sql("ALTER TABLE events DETACH PARTITION part");
+    assert_waits(&task, "part", "events");
+
+    task.update("objects.1.tables: [public.events, public.part]");
+    let table = wait_for_table(&task, "part", |table| table["state"] == "streaming");
+    task.catch_up();
+    let records = task.kafka.records(table["topic"].as_str().unwrap());
+    let rows: Vec<_> = records.iter().map(|record| record.json()["after"].take()).collect();
+    assert_eq!(rows, [json!({"id": 2, "note": "open"})]);
+}
+
+#[test]
+fn partition_that_comes_and_goes_during_a_pause_keeps_the_filter() {
+    let mut task = start("paused-filter", EVENTS, FILTERED);
+    task.pause();
+    task.sql(PARTITION);
+    task.sql("ALTER TABLE events DETACH PARTITION part");
+    task.resume();
+    assert_waits(&task, "part", "events");
+}
+
+#[test]
+fn table_that_is_built_under_an_excluded_name_replaces_a_delivered_one() {
+    let orders =
+        "CREATE TABLE orders (id int PRIMARY KEY, note text); INSERT INTO orders VALUES (1, 'old')";
+    let mut task = start("swapped-model", orders, "objects.0.exclude: ['public.*__dbt_*']");
+    task.sql(
+        "CREATE TABLE orders__dbt_tmp (LIKE orders INCLUDING ALL); INSERT INTO orders__dbt_tmp VALUES (2, 'new');
+         CREATE TABLE witness (id int PRIMARY KEY)",
+    );
+    wait_for_table(&task, "witness", |table| table["state"] == "streaming");
+
+    task.sql("ALTER TABLE orders RENAME TO orders__dbt_backup; ALTER TABLE orders__dbt_tmp RENAME TO orders");
+    task.sql("DROP TABLE orders__dbt_backup");
+    until("the new table is delivered", || json_text(task.name()).contains(r#""note":"new""#));
+    task.wait_for(|status| status["health"] == "healthy" && status["problemCount"] == 0);
+    assert_topic_equals(&mut task, "orders");
+}

@@ -1,0 +1,155 @@
+//! Compares a listing of the source's tables with the names under which the document has restricted them.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+
+use tidewire_shared::spec::{MatchError, ObjectRule, TableName, try_filter};
+use tidewire_shared::{Fault, TableOid, TablePositions};
+
+use super::restrictions::{SelectedTable, is_restricted};
+use crate::cdc::objects::ListedTable;
+use crate::cdc::table_state::RestrictionChange;
+
+/// One listing of the source's tables, and what the task has stored about them.
+pub struct RestrictionReview<'a> {
+    rules: &'a [ObjectRule],
+    stored: &'a TablePositions,
+    tables: BTreeMap<TableOid, &'a ListedTable>,
+    /// The tables that would be delivered under their own names.
+    selected: BTreeSet<TableOid>,
+}
+
+/// The result of a [`RestrictionReview`].
+#[derive(Clone, Debug, Default)]
+pub struct ReviewedRestrictions {
+    /// The selected tables that must not be delivered, each with the reason.
+    pub waiting: BTreeMap<TableOid, (TableName, Fault)>,
+    /// What to store.
+    pub changes: Vec<RestrictionChange>,
+    /// The stored tables that no longer exist. The stream may still have their changes.
+    pub dropped: Vec<TableOid>,
+}
+
+impl ReviewedRestrictions {
+    /// Whether `table` waits, or is a partition of a table that does.
+    #[must_use]
+    pub fn holds_back(&self, table: &ListedTable) -> bool {
+        hierarchy(table).any(|oid| self.waiting.contains_key(&oid))
+    }
+}
+
+impl<'a> RestrictionReview<'a> {
+    /// Begins a review of `all` tables of the database, of which patterns may match the `candidates`.
+    ///
+    /// # Errors
+    /// If an expression cannot be evaluated.
+    pub fn new(
+        rules: &'a [ObjectRule],
+        stored: &'a TablePositions,
+        all: &'a [ListedTable],
+        candidates: &'a [ListedTable],
+    ) -> Result<Self, MatchError> {
+        let matched =
+            try_filter(
+                candidates,
+                |table| Ok(ObjectRule::index_of(rules, &table.name)?.is_some()),
+            )?;
+        let matched_oids: BTreeSet<_> = matched.iter().map(|table| table.oid).collect();
+        let selected = matched
+            .iter()
+            .filter(|table| !table.ancestors.iter().any(|ancestor| matched_oids.contains(ancestor)))
+            .map(|table| table.oid)
+            .collect();
+
+        // DDL can come between the two listings. The task works with the names of the candidates.
+        let tables = all.iter().chain(candidates).map(|table| (table.oid, table)).collect();
+        Ok(Self { rules, stored, tables, selected })
+    }
+
+    /// Returns the selected tables that were restricted under another name. [`Self::finish`] needs their columns.
+    #[must_use]
+    pub fn moved_tables(&self) -> Vec<TableOid> {
+        self.selected
+            .iter()
+            .copied()
+            .filter(|oid| !self.former_names(self.tables[oid]).is_empty())
+            .collect()
+    }
+
+    /// Ends the review. `columns` has the column names of the [`Self::moved_tables`].
+    #[must_use]
+    pub fn finish(&self, columns: &HashMap<TableOid, Vec<String>>) -> ReviewedRestrictions {
+        let mut reviewed = ReviewedRestrictions::default();
+        for oid in self.moved_tables() {
+            let table = self.tables[&oid];
+            let columns: Vec<_> =
+                columns.get(&oid).into_iter().flatten().map(String::as_str).collect();
+            let selected = SelectedTable { oid, name: &table.name, columns: &columns };
+            if let Err(fault) = selected.check(self.rules, self.stored, self.former_names(table)) {
+                reviewed.waiting.insert(oid, (table.name.clone(), fault));
+            }
+        }
+
+        for table in self.tables.values() {
+            let names = self.names_to_store(table, &reviewed);
+            reviewed.changes.extend(self.change(table, &names));
+        }
+        let stored = self.stored.restricted.keys().copied();
+        reviewed.dropped = stored.filter(|oid| !self.tables.contains_key(oid)).collect();
+        reviewed
+    }
+
+    /// Returns the names that restrict `table` from now on. A table that is delivered needs only the name that it
+    /// is delivered under, because the review has found that name to be restrictive enough.
+    fn names_to_store(
+        &self,
+        table: &ListedTable,
+        reviewed: &ReviewedRestrictions,
+    ) -> Vec<&TableName> {
+        let delivered_as = hierarchy(table)
+            .find(|oid| self.selected.contains(oid) && !reviewed.waiting.contains_key(oid));
+        let mut names = match delivered_as {
+            Some(oid) => vec![&self.tables[&oid].name],
+            None => [self.former_names(table), self.present_names(table)].concat(),
+        };
+        names.retain(|name| is_restricted(self.rules, name));
+        names
+    }
+
+    fn change(&self, table: &ListedTable, names: &[&TableName]) -> Option<RestrictionChange> {
+        let stored = self.stored.restricted.get(&table.oid);
+        let before = stored.map_or(&[][..], |stored| &stored.restricted_as);
+        let added: Vec<_> =
+            names.iter().copied().filter(|name| !before.contains(name)).cloned().collect();
+        let lifted: Vec<_> = before.iter().filter(|name| !names.contains(name)).cloned().collect();
+
+        let is_renamed = stored.is_some_and(|stored| stored.name != table.name);
+        (is_renamed || !added.is_empty() || !lifted.is_empty()).then(|| RestrictionChange {
+            table: table.oid,
+            name: table.name.clone(),
+            added,
+            lifted,
+        })
+    }
+
+    /// Returns the names of `table` and of the tables above it.
+    fn present_names(&self, table: &ListedTable) -> Vec<&TableName> {
+        hierarchy(table).filter_map(|oid| Some(&self.tables.get(&oid)?.name)).collect()
+    }
+
+    /// Returns the stored names of `table` and of the tables above it, except for those that still apply.
+    fn former_names(&self, table: &ListedTable) -> Vec<&TableName> {
+        let stored = hierarchy(table).filter_map(|oid| self.stored.restricted.get(&oid));
+        let present = self.present_names(table);
+        stored
+            .flat_map(|stored| &stored.restricted_as)
+            .filter(|name| !present.contains(name))
+            .collect()
+    }
+}
+
+fn hierarchy(table: &ListedTable) -> impl Iterator<Item = TableOid> {
+    std::iter::once(table.oid).chain(table.ancestors.iter().copied())
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,198 @@
+//! Follows restricted tables through renames, moves and detaches.
+
+use serde_json::json;
+use tidewire_shared::spec::{NamePattern, TablePattern};
+use tidewire_shared::table_catalog::TableInTopic;
+
+use super::*;
+use crate::cdc::table_state::TableStates;
+
+fn name(table: &str) -> TableName {
+    TableName { schema: "public".into(), table: table.into() }
+}
+
+fn glob(table: &str) -> TablePattern {
+    TablePattern {
+        schema: NamePattern::Exact("public".into()),
+        table: NamePattern::Glob(table.into()),
+    }
+}
+
+fn entry(pattern: &str) -> ObjectRule {
+    ObjectRule { patterns: vec![glob(pattern)], ..ObjectRule::default() }
+}
+
+fn excluding(pattern: &str) -> Vec<ObjectRule> {
+    vec![ObjectRule { exclude: vec![glob(pattern)], ..entry("*") }]
+}
+
+fn filtering(pattern: &str) -> Vec<ObjectRule> {
+    vec![ObjectRule { filter: "id > 1".into(), ..entry(pattern) }, entry("*")]
+}
+
+fn masking(pattern: &str, mask: serde_json::Value) -> ObjectRule {
+    ObjectRule { masks: vec![serde_json::from_value(mask).unwrap()], ..entry(pattern) }
+}
+
+struct Task {
+    rules: Vec<ObjectRule>,
+    state: TableStates,
+}
+
+impl Task {
+    fn new(rules: Vec<ObjectRule>) -> Self {
+        Self { rules, state: TableStates::default() }
+    }
+
+    /// Reviews tables with the columns `id` and `email`, each given by OID, name and ancestors. Returns the names of
+    /// those that are held back.
+    fn review(&mut self, tables: &[(u32, &str, &[u32])]) -> Vec<String> {
+        let listed: Vec<_> = tables
+            .iter()
+            .map(|(oid, table, ancestors)| ListedTable {
+                name: name(table),
+                oid: TableOid(*oid),
+                ancestors: ancestors.iter().copied().map(TableOid).collect(),
+                is_partitioned: false,
+            })
+            .collect();
+        let excluded = crate::cdc::objects::ExcludedPartitions::find(&self.rules, &listed).unwrap();
+        let mut candidates = listed.clone();
+        candidates.retain(|table| !excluded.contains(&table.name));
+
+        let review =
+            RestrictionReview::new(&self.rules, &self.state, &listed, &candidates).unwrap();
+        let moved = review.moved_tables().into_iter();
+        let reviewed =
+            review.finish(&moved.map(|oid| (oid, vec!["id".into(), "email".into()])).collect());
+        self.state.change_restrictions(&reviewed.changes);
+        self.state.forget_restrictions(&reviewed.dropped);
+        listed
+            .into_iter()
+            .filter(|table| reviewed.holds_back(table))
+            .map(|table| table.name.table)
+            .collect()
+    }
+
+    fn deliver(&mut self, oid: u32, table: &str) {
+        self.state.describe(TableOid(oid), |entry| {
+            entry.has_records = true;
+            entry.published_as =
+                Some(TableInTopic { table: name(table).to_string(), topic: table.into() });
+        });
+    }
+}
+
+const NONE: [&str; 0] = [];
+
+#[test]
+fn excluded_table_waits_under_every_later_name() {
+    let mut task = Task::new(excluding("secrets"));
+    assert_eq!(task.review(&[(1, "secrets", &[])]), NONE);
+    assert_eq!(task.review(&[(1, "old", &[]), (2, "secrets", &[])]), ["old"]);
+    assert_eq!(task.review(&[(1, "older", &[]), (3, "old", &[])]), ["older"]);
+}
+
+#[test]
+fn each_edit_of_the_remedy_ends_the_wait() {
+    let named = ObjectRule { tables: vec![name("old")], ..ObjectRule::default() };
+    for edited in [excluding("old"), vec![entry("*")], [excluding("secrets"), vec![named]].concat()]
+    {
+        let mut task = Task::new(excluding("secrets"));
+        task.review(&[(1, "secrets", &[])]);
+        assert_eq!(task.review(&[(1, "old", &[])]), ["old"]);
+        task.rules = edited;
+        assert_eq!(task.review(&[(1, "old", &[])]), NONE);
+    }
+}
+
+#[test]
+fn edit_of_the_condition_does_not_end_the_wait() {
+    let mut task = Task::new(filtering("events"));
+    task.review(&[(1, "events", &[])]);
+    task.rules[0].filter = "id > 2".into();
+    assert_eq!(task.review(&[(1, "archive", &[])]), ["archive"]);
+
+    task.rules[0].patterns.push(glob("archive"));
+    assert_eq!(task.review(&[(1, "archive", &[])]), NONE);
+}
+
+#[test]
+fn detached_partitions_keep_the_restriction_of_their_root() {
+    for rules in [excluding("events"), filtering("events")] {
+        let mut task = Task::new(rules);
+        assert_eq!(
+            task.review(&[(1, "events", &[]), (2, "year", &[1]), (3, "month", &[2, 1])]),
+            NONE
+        );
+        // The root is gone too, and the detached table has a new partition.
+        let detached: [(u32, &str, &[u32]); 3] =
+            [(2, "year", &[]), (3, "month", &[2]), (4, "new", &[2])];
+        assert_eq!(task.review(&detached), ["year", "month", "new"]);
+        assert_eq!(task.review(&[(4, "new", &[])]), ["new"]);
+        assert_eq!(task.state.restricted.len(), 1);
+    }
+}
+
+#[test]
+fn filter_outlasts_a_name_that_is_excluded() {
+    let mut rules = filtering("events");
+    rules[1].exclude.push(glob("tmp"));
+    let mut task = Task::new(rules);
+    task.deliver(2, "orders");
+    task.review(&[(1, "events", &[])]);
+    task.review(&[(1, "tmp", &[])]);
+    assert_eq!(task.review(&[(1, "orders", &[])]), ["orders"]);
+}
+
+#[test]
+fn table_that_replaces_a_delivered_one_is_delivered() {
+    let mut task = Task::new(excluding("*__dbt_*"));
+    task.deliver(1, "orders");
+    task.review(&[(1, "orders", &[]), (2, "orders__dbt_tmp", &[])]);
+    assert_eq!(task.review(&[(1, "orders__dbt_backup", &[]), (2, "orders", &[])]), NONE);
+
+    // The exclusion has ended for good.
+    assert_eq!(task.review(&[(2, "sales", &[])]), NONE);
+    assert!(task.state.restricted.is_empty());
+}
+
+#[test]
+fn table_returns_to_the_name_of_its_records() {
+    let mut task = Task::new(excluding("tmp"));
+    task.deliver(1, "orders");
+    task.review(&[(1, "tmp", &[])]);
+    assert_eq!(task.review(&[(1, "orders", &[])]), NONE);
+}
+
+#[test]
+fn renamed_table_waits_only_if_its_mask_is_weaker() {
+    let replace = json!({"columns": ["email"], "replace": "*"});
+    let truncate = |length: u32| json!({"columns": ["email"], "truncate": length});
+    let unused = json!({"columns": ["phone"], "replace": "*"});
+    for (before, after, waits) in [
+        (replace.clone(), truncate(3), true),
+        (truncate(3), truncate(4), true),
+        (truncate(3), unused.clone(), true),
+        (truncate(3), truncate(3), false),
+        (truncate(3), replace, false),
+        (unused, truncate(3), false),
+    ] {
+        let mut task =
+            Task::new(vec![masking("users", before.clone()), masking("*", after.clone())]);
+        task.review(&[(1, "users", &[])]);
+        assert_eq!(!task.review(&[(1, "members", &[])]).is_empty(), waits, "{before} to {after}");
+    }
+}
+
+#[test]
+fn unchanged_listing_stores_nothing() {
+    let mut task = Task::new(filtering("events"));
+    let tables: [(u32, &str, &[u32]); 3] =
+        [(1, "events", &[]), (2, "part", &[1]), (3, "free", &[])];
+    task.review(&tables);
+    let stored = std::sync::Arc::clone(task.state.stored());
+    task.review(&tables);
+    assert!(std::sync::Arc::ptr_eq(&stored, task.state.stored()));
+    assert_eq!(Vec::from_iter(stored.restricted.keys().map(|oid| oid.0)), [1, 2]);
+}

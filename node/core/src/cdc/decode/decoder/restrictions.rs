@@ -1,0 +1,67 @@
+//! Stores the restrictions that the stream shows, which a listing of the source can miss: a table may be created and
+//! renamed, or a partition created and detached, while the task is paused.
+
+use tidewire_shared::spec::TableName;
+use tidewire_shared::{DriftCause, TableOid};
+
+use super::super::relations::RelationEntry;
+use super::Decoder;
+use crate::cdc::catalog::restrictions::{SelectedTable, is_restricted};
+use crate::cdc::pgoutput::RelationMessage;
+use crate::cdc::table_state::RestrictionChange;
+
+impl Decoder {
+    /// Records that the server has described `table` as `name`.
+    pub(super) fn note_name(&mut self, table: TableOid, name: &TableName) {
+        if is_restricted(self.options.tables.rules(), name) {
+            self.restrict(table, name, name.clone());
+        }
+    }
+
+    /// Records that a row of `table` is in `partition`.
+    #[cold]
+    pub(super) fn note_partition_of(
+        &mut self,
+        table: TableOid,
+        partition: TableOid,
+        name: &TableName,
+    ) {
+        let is_chunk = self.chunks.table_of(partition) != partition;
+        if let Some(RelationEntry::IncludedTable(root)) = self.relations.get(table)
+            && !is_chunk
+            && is_restricted(self.options.tables.rules(), &root.relation.name)
+        {
+            let root = root.relation.name.clone();
+            self.restrict(partition, name, root);
+        }
+    }
+
+    /// Adds a name that restricts `table`. A stored table keeps its own name, because the stream can be older than
+    /// the last listing.
+    fn restrict(&mut self, table: TableOid, name: &TableName, restricted_as: TableName) {
+        let stored = self.merger.tables().restricted.get(&table);
+        let name = stored.map_or(name, |stored| &stored.name).clone();
+        let change =
+            RestrictionChange { table, name, added: vec![restricted_as], lifted: Vec::new() };
+        self.merger.change_restrictions(&[change]);
+    }
+
+    /// Returns why the rows of the table in `message` must not be delivered under the name that they have there.
+    pub(super) fn restriction_of(&self, message: &RelationMessage<'_>) -> Option<String> {
+        let stored = self.merger.tables();
+        let former_names = &stored.restricted.get(&message.oid)?.restricted_as;
+        let columns: Vec<_> = message.columns.iter().map(|column| column.name).collect();
+        let table =
+            SelectedTable { oid: message.oid, name: &message.table_name(), columns: &columns };
+        let checked = table.check(self.options.tables.rules(), stored, former_names);
+        checked.err().map(|fault| fault.message)
+    }
+
+    /// Whether the rows that were read for the table in `message` must be left out. The table then gets a warning,
+    /// which lasts until the next startup takes the table out of the task.
+    pub(super) fn refuses_read_rows(&mut self, message: &RelationMessage<'_>) -> bool {
+        let Some(reason) = self.restriction_of(message) else { return false };
+        self.merger.raise(message.oid, DriftCause::ChangesSkipped, &reason);
+        true
+    }
+}
