@@ -238,7 +238,7 @@ fn task_of_the_previous_release_continues_with_or_without_its_directory() -> Res
 
 #[test]
 #[ignore = "needs the previous release"]
-fn tables_that_the_previous_release_merged_keep_their_topic_and_get_a_warning() -> Result<()> {
+fn tables_keep_the_topics_that_the_previous_release_gave_them() -> Result<()> {
     let name = "released-names";
     let mut task = CdcTask::named(name).with("objects.0: {tables: ['public.*']}\nsnapshot.mode: initial\ntarget.createTopics: {enabled: true, partitions: 1}").create();
     let mut add = |machine: &Machine, table: &str, id: i32| {
@@ -254,19 +254,18 @@ fn tables_that_the_previous_release_merged_keep_their_topic_and_get_a_warning() 
     machine.declare([&task.document]);
     let run = machine.run("");
     add(&machine, "商品", 1);
-    add(&machine, "订单", 2);
+    add(&machine, "库存", 2);
     stop(run);
 
     machine.binary = binary()?;
     let _run = machine.run("");
-    add(&machine, "库存", 3);
-    task.sql("INSERT INTO 订单 VALUES (4)");
+    add(&machine, "订单", 3);
+    task.sql("INSERT INTO 库存 VALUES (4)");
     machine.catch_up(name);
-    assert_eq!(task.ids_in("released-names.public.__"), [1, 2, 4]);
-    assert_eq!(task.ids_in("released-names.public.__-cb423305cca9"), [3]);
+    assert_eq!(task.ids_in("released-names.public.__"), [1]);
+    assert_eq!(task.ids_in("released-names.public.__-cb423305cca9"), [2, 4]);
     let status = machine.query(&format!("task get {name}"))?;
-    let warned = items(&status["tables"]).filter(|it| it["drift"][0]["cause"] == "topic_shared");
-    assert_eq!(warned.count(), 2, "{status}");
+    assert_eq!(status["problemCount"], 0, "{status}");
     Ok(())
 }
 
