@@ -156,7 +156,9 @@ impl SourceMonitor {
 
         // Publish chunks before polling the catalog, so that one repair covers the first rows of a new chunk.
         let chunk_faults = self.objects.publish_chunks(sql, &self.tables.durable().catalog).await?;
-        catalog.poll(sql).await;
+        // A listing that fails must not keep the catalog from being compared.
+        let listing = self.objects.list_again(sql, &self.tables.durable()).await;
+        catalog.poll(sql, listing.as_ref().ok().map(|listing| &listing.restrictions)).await;
         let forgotten = catalog.forgotten();
 
         let end = server::flush_lsn(sql).await?;
@@ -173,9 +175,10 @@ impl SourceMonitor {
             .compare(sql, self.objects.tables(), tracker.published, end)
             .await?;
         tracker.published = end;
-        let listing = self.objects.list_again(sql).await?;
+        let listing = listing?;
         let leaving = self.objects.leaving_tables(&listing);
         let mut appeared = self.objects.new_tables(&listing)?;
+        self.tables.set_restricted(listing.restricted_tables());
         self.tables.set_left_out(listing.left_out);
         let returned = forgotten.iter().filter(|table| !departed.dropped.contains(table));
         appeared.extend(returned.map(ToString::to_string));

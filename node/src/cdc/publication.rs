@@ -23,6 +23,7 @@ use tidewire_node_core::cdc::publish::{
 use tidewire_node_core::cdc::relation::Purpose;
 use tidewire_node_core::cdc::snapshot::{TaskTable, UnpublishedTable};
 use tidewire_node_core::cdc::table_rules::TaskTables;
+use tidewire_node_core::cdc::table_state::RestrictionChange;
 use tidewire_postgres::{Sql, catalog, publication};
 use tidewire_shared::spec::{PostgresTask, TableName};
 use tidewire_shared::{Acknowledgement, Fault, FaultKind, ShardId, TableOid};
@@ -43,6 +44,10 @@ pub(crate) struct SourceObjects {
     deferred: DeferredTables,
     /// The tables that were left out when `tables` was resolved.
     pub(crate) left_out: Vec<UnpublishedTable>,
+    /// The tables that waited when `tables` was resolved, because the document restricts a former name.
+    pub(crate) restricted: Vec<UnpublishedTable>,
+    /// What the same listing showed about the restricted tables, which the position does not have yet.
+    pub(crate) restriction_changes: Vec<RestrictionChange>,
     /// The tables that patterns matched when `tables` was resolved.
     matched: BTreeMap<TableName, ListedTable>,
     /// The topics whose tables wait, each with the reason.
@@ -68,6 +73,8 @@ impl SourceObjects {
             tables: TaskTables::default(),
             deferred: DeferredTables::default(),
             left_out: Vec::new(),
+            restricted: Vec::new(),
+            restriction_changes: Vec::new(),
             matched: BTreeMap::new(),
             missing_topics: BTreeMap::new(),
             keys: HashMap::new(),
@@ -88,8 +95,12 @@ impl SourceObjects {
     /// Resolves the task's current tables and plans their publications. Checks for gaps before
     /// anything is altered, so that Tidewire's own changes cannot hide external ones.
     pub(crate) async fn resolve(&mut self, sql: &mut Sql) -> Result<(), Fault> {
-        let Listing { tables: listed, excluded_partitions, left_out } = self.survey(sql).await?;
+        let stored = self.publications.stored.as_ref().and_then(|position| position.tables.clone());
+        let listing = self.survey(sql, &stored.unwrap_or_default()).await?;
+        self.restricted = listing.restricted_tables();
+        let Listing { tables: listed, excluded_partitions, left_out, restrictions } = listing;
         self.left_out = left_out;
+        self.restriction_changes = restrictions.changes;
 
         let taken = self.tables.topic_names().clone();
         let rules = self.selection.rules_with_salts()?;

@@ -177,6 +177,7 @@ impl PipelineBuilder<'_> {
             &stream.snapshot_requests,
             &stream.repair_requests,
         ));
+        positions.change_restrictions(&stream.objects.restriction_changes);
 
         let adopted =
             target.provenance.topics.iter().filter(|(_, it)| !it.first_offsets.is_empty());
@@ -213,6 +214,7 @@ impl PipelineBuilder<'_> {
         let waiting = [stream.objects.deferred(), stream.objects.without_topic()].concat();
         let mut board = StatusBoard::new(roster, waiting, Arc::clone(&positions));
         board.left_out.clone_from(&stream.objects.left_out);
+        board.restricted.clone_from(&stream.objects.restricted);
         // List the former tables of the task's topics as left out only with `leave_out`. Without
         // that setting, users expect every listed table to be on its way to streaming.
         if self.task.unpublishable_tables == UnpublishableTables::LeaveOut {

@@ -542,7 +542,7 @@ impl Decoder {
         let at = self.current_lsn();
         let hypertable = self.chunks.describe(message, &self.options.hypertables);
         let message = hypertable.as_ref().unwrap_or(message);
-        self.note_name(message.oid, &message.table_name());
+        restrictions::note_name(&mut self.merger, &self.options.tables, message);
         let published = self.options.names.get(&message.oid);
         let renamed = published.map(|name| RelationMessage {
             schema: &name.schema,

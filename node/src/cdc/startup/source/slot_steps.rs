@@ -9,6 +9,7 @@ use tidewire_node_core::cdc::reconnect::{
     ExpectedSlot, FirstSlot, SlotOrigin, first_position, is_lost,
 };
 use tidewire_node_core::cdc::snapshot::Roster;
+use tidewire_node_core::cdc::table_state::TableStates;
 use tidewire_node_core::delivery::startup::Fact;
 use tidewire_postgres::{SlotServer, catalog, server, slot};
 use tidewire_shared::spec::{Managed, OnSlotLoss, ReadFrom, SlotFailover};
@@ -42,8 +43,10 @@ impl SourceSide {
         self.objects.load_keys(sql).await?;
         let roster = Roster { tables: &self.objects.task_tables(), mode: self.snapshot_mode };
         let topic_origins = Arc::new(self.objects.tables().topic_names().origins().clone());
-        position.tables =
-            Some(Arc::new(TablePositions { money_scale, topic_origins, ..roster.first() }));
+        let mut tables =
+            TableStates::new(TablePositions { money_scale, topic_origins, ..roster.first() });
+        tables.change_restrictions(&self.objects.restriction_changes);
+        position.tables = Some(Arc::clone(tables.stored()));
         self.objects.publications.set_position(&position);
         Ok(Fact::StartFound(position))
     }

@@ -8,16 +8,28 @@ use super::super::relations::RelationEntry;
 use super::Decoder;
 use crate::cdc::catalog::restrictions::{SelectedTable, is_restricted};
 use crate::cdc::pgoutput::RelationMessage;
+use crate::cdc::snapshot::Merger;
+use crate::cdc::table_rules::TaskTables;
 use crate::cdc::table_state::RestrictionChange;
 
-impl Decoder {
-    /// Records that the server has described `table` as `name`.
-    pub(super) fn note_name(&mut self, table: TableOid, name: &TableName) {
-        if is_restricted(self.options.tables.rules(), name) {
-            self.restrict(table, name, name.clone());
-        }
+/// Records the name under which the server has described a table, if `tables` restrict that name.
+pub(super) fn note_name(merger: &mut Merger, tables: &TaskTables, message: &RelationMessage<'_>) {
+    let name = message.table_name();
+    if is_restricted(tables.rules(), &name) {
+        add_name(merger, message.oid, &name, name.clone());
     }
+}
 
+/// Adds a name that restricts `table`. A stored table keeps its own name, because the stream can be older than
+/// the last listing.
+fn add_name(merger: &mut Merger, table: TableOid, name: &TableName, restricted_as: TableName) {
+    let stored = merger.tables().restricted.get(&table);
+    let name = stored.map_or(name, |stored| &stored.name).clone();
+    let change = RestrictionChange { table, name, added: vec![restricted_as], lifted: Vec::new() };
+    merger.change_restrictions(&[change]);
+}
+
+impl Decoder {
     /// Records that a row of `table` is in `partition`.
     #[cold]
     pub(super) fn note_partition_of(
@@ -31,19 +43,8 @@ impl Decoder {
             && !is_chunk
             && is_restricted(self.options.tables.rules(), &root.relation.name)
         {
-            let root = root.relation.name.clone();
-            self.restrict(partition, name, root);
+            add_name(&mut self.merger, partition, name, root.relation.name.clone());
         }
-    }
-
-    /// Adds a name that restricts `table`. A stored table keeps its own name, because the stream can be older than
-    /// the last listing.
-    fn restrict(&mut self, table: TableOid, name: &TableName, restricted_as: TableName) {
-        let stored = self.merger.tables().restricted.get(&table);
-        let name = stored.map_or(name, |stored| &stored.name).clone();
-        let change =
-            RestrictionChange { table, name, added: vec![restricted_as], lifted: Vec::new() };
-        self.merger.change_restrictions(&[change]);
     }
 
     /// Returns why the rows of the table in `message` must not be delivered under the name that they have there.
