@@ -137,6 +137,8 @@ impl Feature {
     /// The command that dismisses the records which a copy could not write.
     pub const DISMISS_RECORDS: Self =
         Self { version: 6, name: "`tidewire task dismiss` for a copy" };
+    /// Setting `publish_generated_columns` on the managed publications of an earlier release.
+    pub const GENERATED_COLUMNS: Self = Self { version: 7, name: "publishing generated columns" };
 }
 
 impl fmt::Display for Feature {

@@ -22,9 +22,8 @@ pub(crate) fn note(line: &str) {
 
 /// Runs one step with a labelled spinner, then prints its duration.
 pub(crate) fn step<T>(name: &str, work: impl FnOnce() -> Result<T>) -> Result<T> {
-    let bar = ProgressBar::new_spinner();
+    let bar = ProgressBar::new_spinner().with_message(name.to_owned());
     bar.set_style(ProgressStyle::with_template("{spinner} {msg} {elapsed:.dim}")?);
-    bar.set_message(name.to_owned());
     bar.enable_steady_tick(Duration::from_millis(100));
     if bar.is_hidden() {
         note(&format!("… {name}"));

@@ -22,6 +22,7 @@ use tidewire_node_core::cdc::facts::{
     ColumnFacts, POLARDB_ROWID, RelationKind, TableFacts, TypeFacts, UniqueKey,
 };
 use tidewire_node_core::cdc::snapshot::scan_key;
+use tidewire_node_core::cdc::topic_settings::TableKeys;
 use tidewire_shared::spec::TableName;
 use tidewire_shared::{Fault, FaultKind, TableOid, Xid};
 use tokio::time::{Instant, sleep};
@@ -140,11 +141,7 @@ pub async fn tables_with_full_identity(
     gather(sql, &format!("{BY_OID} AND c.relreplident = 'f'"), &[&oid_array(oids)]).await
 }
 
-/// Returns unique keys by table OID. Tables without one have no entry.
-///
-/// # Errors
-/// `SourceUnreachable` if the connection fails.
-pub async fn keys(
+async fn unique_keys(
     sql: &Sql,
     oids: &[TableOid],
 ) -> Result<BTreeMap<TableOid, Vec<UniqueKey>>, Fault> {
@@ -155,6 +152,28 @@ pub async fn keys(
         }
     }
     Ok(keys)
+}
+
+/// Returns the keys of tables by OID. Tables without a unique key have no entry.
+///
+/// # Errors
+/// `SourceUnreachable` if the connection fails.
+pub async fn keys(sql: &Sql, oids: &[TableOid]) -> Result<BTreeMap<TableOid, TableKeys>, Fault> {
+    let mut tables: BTreeMap<_, _> = unique_keys(sql, oids)
+        .await?
+        .into_iter()
+        .map(|(oid, unique)| (oid, TableKeys { unique, generated_columns: Vec::new() }))
+        .collect();
+    if sql.version_num() >= 120_000 {
+        let statement = "SELECT attrelid, attname::text FROM pg_attribute \
+            WHERE attrelid = ANY ($1::oid[]) AND attgenerated IN ('s', 'v') AND NOT attisdropped";
+        for row in sql.all(statement, &[&oid_array(oids)]).await? {
+            if let Some(table) = tables.get_mut(&row.table_oid(0)?) {
+                table.generated_columns.push(row.value(1)?);
+            }
+        }
+    }
+    Ok(tables)
 }
 
 /// Reads the definitions that the decoder has asked for: the tables in `oids` and the types in `need`, as far as

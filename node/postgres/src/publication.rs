@@ -26,11 +26,10 @@ fn create_statement(version_num: u32, name: &str, plan: &PublicationPlan) -> Res
         [] => String::new(),
         tables => format!(" FOR TABLE {}", tables.join(", ")),
     };
-    let via_root = via_root(version_num);
     let name = quote::identifier(name)?;
     Ok(format!(
-        "CREATE PUBLICATION {name}{list} WITH ({}{via_root}); {}",
-        publish(plan),
+        "CREATE PUBLICATION {name}{list} WITH ({}); {}",
+        options(version_num, plan),
         comment(&name, &publish::format_comment(&plan.tables))?
     ))
 }
@@ -115,7 +114,7 @@ fn align_statement(
         statements.push(format!("ALTER PUBLICATION {name} ADD TABLE {tables}"));
     }
     if alignment.publish {
-        let options = format!("{}{}", publish(step.plan), via_root(version_num));
+        let options = options(version_num, step.plan);
         statements.push(format!("ALTER PUBLICATION {name} SET ({options})"));
     }
     statements.push(comment(&name, &alignment.comment)?);
@@ -135,13 +134,17 @@ fn published(table: &PublishTable) -> Result<String, Fault> {
     Ok(text)
 }
 
-fn publish(plan: &PublicationPlan) -> String {
-    format!("publish = '{}'", publish::operation_names(&[plan.publish]).join(", "))
-}
-
-/// Returns the `publish_via_partition_root` option on versions that support it (13+).
-fn via_root(version_num: u32) -> &'static str {
-    if publish::publishes_roots(version_num) { ", publish_via_partition_root = true" } else { "" }
+/// Returns the options of a managed publication.
+fn options(version_num: u32, plan: &PublicationPlan) -> String {
+    let mut options =
+        format!("publish = '{}'", publish::operation_names(&[plan.publish]).join(", "));
+    if publish::publishes_roots(version_num) {
+        options.push_str(", publish_via_partition_root = true");
+    }
+    if publish::publishes_generated(version_num) {
+        options.push_str(", publish_generated_columns = stored");
+    }
+    options
 }
 
 fn comment(quoted: &str, note: &str) -> Result<String, Fault> {
@@ -334,6 +337,7 @@ mod tests {
             delete: true,
             truncate: false,
             via_root: true,
+            generated_columns: false,
             tables: vec![published("a"), published("b")],
             excepted: Vec::new(),
         }

@@ -15,24 +15,26 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use tidewire_node_core::cdc::changelog;
-use tidewire_node_core::cdc::facts::{TableFacts, UniqueKey};
+use tidewire_node_core::cdc::facts::TableFacts;
 use tidewire_node_core::cdc::objects::{ListedTable, TopicNames};
 use tidewire_node_core::cdc::publish::{
-    self, PublicationDiff, PublicationPlan, PublicationPlans, PublishTable,
+    self, PublicationDiff, PublicationPlan, PublicationPlans, PublishTable, publishes_generated,
 };
 use tidewire_node_core::cdc::relation::Purpose;
 use tidewire_node_core::cdc::snapshot::{TaskTable, UnpublishedTable};
 use tidewire_node_core::cdc::table_rules::TaskTables;
 use tidewire_node_core::cdc::table_state::RestrictionChange;
+use tidewire_node_core::cdc::topic_settings::TableKeys;
 use tidewire_postgres::{Sql, catalog, publication};
 use tidewire_shared::spec::{PostgresTask, TableName};
-use tidewire_shared::{Acknowledgement, Fault, FaultKind, ShardId, TableOid};
+use tidewire_shared::{Fault, FaultKind, ShardId, TableOid};
 
 use self::change::Change;
 use self::current::CurrentPublication;
 use self::deferred::{DeferredTables, deferrable};
 use self::set::{Publication, Publications};
 use super::selection::{Listing, Selection};
+use crate::runtime::assignment::Assignment;
 
 /// The tables and publications that a shard replicates.
 #[derive(Clone, Debug)]
@@ -53,7 +55,7 @@ pub(crate) struct SourceObjects {
     /// The topics whose tables wait, each with the reason.
     pub(crate) missing_topics: BTreeMap<String, MissingTopic>,
     /// The unique keys of the published tables when the stream started, by OID.
-    keys: HashMap<TableOid, Vec<UniqueKey>>,
+    keys: HashMap<TableOid, TableKeys>,
 }
 
 /// A target topic that is missing or unusable. The tables that are routed to it wait.
@@ -81,10 +83,12 @@ impl SourceObjects {
         }
     }
 
-    /// Sets what the user has accepted by resuming the task.
-    pub(crate) fn acknowledged(mut self, acknowledged: &[Acknowledgement]) -> Self {
-        self.publications.acknowledged = acknowledged.to_vec();
-        self
+    /// Like [`Self::new`], for the owner of a shard.
+    pub(crate) fn for_assignment(spec: &PostgresTask, assignment: &Assignment) -> Self {
+        let mut objects = Self::new(spec, &assignment.shard);
+        objects.publications.acknowledged.clone_from(&assignment.acknowledged);
+        objects.publications.may_publish_generated = assignment.may_publish_generated;
+        objects
     }
 
     /// Sets the topic names that the task has already assigned to tables. Must precede [`Self::resolve`].
@@ -111,6 +115,7 @@ impl SourceObjects {
             &listed,
         )?
         .with_format(Arc::new(self.selection.task.format.clone()))
+        .omitting_generated(self.publications.managed && publishes_generated(sql.version_num()))
         .excluding(excluded_partitions);
         self.tables.remove(|name| self.deferred.has_name(name));
 
@@ -277,8 +282,8 @@ impl SourceObjects {
         Ok(())
     }
 
-    /// Returns the unique keys of the published tables, by OID.
-    pub(crate) fn keys(&self) -> &HashMap<TableOid, Vec<UniqueKey>> {
+    /// Returns the keys of the published tables, by OID.
+    pub(crate) fn keys(&self) -> &HashMap<TableOid, TableKeys> {
         &self.keys
     }
 
@@ -343,6 +348,11 @@ impl SourceObjects {
                 faults.extend(named.map(|(_, fault)| fault.clone()));
             }
 
+            if let Some(alignment) = &mut change.alignment {
+                alignment.publish |= self.publications.may_publish_generated
+                    && publishes_generated(sql.version_num())
+                    && observed.as_ref().is_some_and(|observed| !observed.generated_columns);
+            }
             if !change.alignment.as_ref().is_some_and(PublicationDiff::is_empty) {
                 changes.push(change);
             }
@@ -401,7 +411,7 @@ impl SourceObjects {
             let topic = self.tables.topic_of(rule).to_owned();
             let name = table.name.clone();
             let inserts = rule.operations.insert;
-            let keys = self.keys.get(&table.oid).cloned().unwrap_or_default();
+            let keys = self.keys.get(&table.oid).map_or_else(Vec::new, |keys| keys.unique.clone());
             (!self.missing_topics.contains_key(&topic)).then_some(TaskTable {
                 oid: table.oid,
                 name,

@@ -32,6 +32,8 @@ pub(crate) struct Assignment {
     pub(crate) stores_acknowledgements: bool,
     /// Whether the cluster version allows reading a backlog by SQL.
     pub(crate) may_read_by_sql: bool,
+    /// Whether the cluster version allows existing managed publications to publish generated columns.
+    pub(crate) may_publish_generated: bool,
     /// Whether a new table waits if a task of another cluster writes to its topic.
     pub(crate) needs_own_topics: bool,
     /// Requests to start or cancel snapshots, oldest first.

@@ -23,6 +23,7 @@ pub(crate) fn stopped_assignment(
         acknowledged: Vec::new(),
         stores_acknowledgements: false,
         may_read_by_sql: false,
+        may_publish_generated: false,
         needs_own_topics: false,
         snapshot_requests: Vec::new(),
         repair_requests: Vec::new(),

@@ -57,6 +57,7 @@ impl Command {
             acknowledged,
             stores_acknowledgements: assign.stores_acknowledgements,
             may_read_by_sql: assign.may_read_by_sql,
+            may_publish_generated: assign.may_publish_generated,
             needs_own_topics: assign.needs_own_topics,
             paused_topics: assign.paused_topics,
             cut_over_topics: assign.cut_over_topics,

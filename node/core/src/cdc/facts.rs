@@ -104,6 +104,8 @@ pub struct PublicationFacts {
     pub truncate: bool,
     /// `publish_via_partition_root` (13+).
     pub via_root: bool,
+    /// 18+: whether `publish_generated_columns` is `stored`.
+    pub generated_columns: bool,
     /// The published tables, in name order.
     pub tables: Vec<PublishedTable>,
     /// 19+: the tables that `FOR ALL TABLES EXCEPT` leaves out.

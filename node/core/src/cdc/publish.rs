@@ -65,6 +65,13 @@ pub fn publishes_roots(version_num: u32) -> bool {
     version_num >= 130_000
 }
 
+/// Whether a server can publish stored generated columns. Such a server refuses the application's UPDATE and DELETE
+/// if the replica identity has an unpublished one, so managed publications include them all.
+#[must_use]
+pub fn publishes_generated(version_num: u32) -> bool {
+    version_num >= 180_000
+}
+
 /// Returns the operations that any of `sets` includes, as named in the `publish` option.
 #[must_use]
 pub fn operation_names(sets: &[Operations]) -> Vec<&'static str> {
@@ -316,7 +323,7 @@ pub struct PublicationDiff {
     pub drop: Vec<TableName>,
     /// Tables to add.
     pub add: Vec<PublishTable>,
-    /// Whether the `publish` option must be set, for example to enable or disable truncates.
+    /// Whether the options must be set, for example to enable or disable truncates.
     pub publish: bool,
     /// The publication's new comment.
     pub comment: String,

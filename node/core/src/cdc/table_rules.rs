@@ -163,6 +163,7 @@ pub struct TaskTables {
     shadowed: ShadowedPatterns,
     topic_names: Arc<TopicNames>,
     format: Arc<Format>,
+    omits_generated: bool,
 }
 
 /// The result of matching a table in the stream against a task's rules.
@@ -248,6 +249,16 @@ impl TaskTables {
     #[must_use]
     pub fn with_format(self, format: Arc<Format>) -> Self {
         Self { format, ..self }
+    }
+
+    /// Sets whether the server sends generated columns that records are to leave out.
+    #[must_use]
+    pub fn omitting_generated(self, omits_generated: bool) -> Self {
+        Self { omits_generated, ..self }
+    }
+
+    pub(crate) fn omits_generated(&self) -> bool {
+        self.omits_generated
     }
 
     /// The entries of the task's `objects`.

@@ -8,7 +8,7 @@ use tidewire_shared::spec::{
 use tidewire_shared::{Fault, FaultKind, Remedy, TopicProblem};
 
 use super::encode::TopicLimits;
-use super::facts::{UniqueKey, record_key};
+use super::facts::{TableFacts, UniqueKey, record_key};
 use super::relation::Purpose;
 use super::table_rules::{TableRule, TaskTables};
 use super::verify::RowIdentity;
@@ -19,12 +19,40 @@ use crate::precheck::topics::alter_config_command;
 /// The setting that limits the size of a record batch.
 pub const SIZE_LIMIT: &str = "max.message.bytes";
 
+/// What decides whether the keys of a table's records are unique.
+#[derive(Clone, Debug, Default)]
+pub struct TableKeys {
+    /// The table's unique keys.
+    pub unique: Vec<UniqueKey>,
+    /// The names of its generated columns.
+    pub generated_columns: Vec<String>,
+}
+
+impl TableKeys {
+    /// Returns the record key, unless it has a generated column. Records can lack such a column, and then have only a
+    /// part of the key, or none.
+    fn whole_record_key(&self) -> Option<&UniqueKey> {
+        record_key(&self.unique)
+            .filter(|key| !key.columns.iter().any(|column| self.generated_columns.contains(column)))
+    }
+}
+
+impl From<&TableFacts> for TableKeys {
+    fn from(table: &TableFacts) -> Self {
+        let generated = table.columns.iter().filter(|column| column.generated);
+        Self {
+            unique: table.unique_keys.clone(),
+            generated_columns: generated.map(|column| column.name.clone()).collect(),
+        }
+    }
+}
+
 /// Returns the topics in which the last record of each key is all that a consumer needs.
 #[must_use]
 pub fn compactable_topics(
     task: &PostgresTask,
     tables: &TaskTables,
-    keys: &BTreeMap<TableName, Vec<UniqueKey>>,
+    keys: &BTreeMap<TableName, TableKeys>,
 ) -> BTreeSet<String> {
     let mut by_topic = BTreeMap::<&str, Vec<&TableRule>>::new();
     for (_, rule) in tables.iter() {
@@ -34,7 +62,7 @@ pub fn compactable_topics(
     // Only a topic with a single table is compactable, because two tables can have equal keys.
     by_topic.retain(|_, rules| {
         let [rule] = rules[..] else { return false };
-        let key = keys.get(&rule.table).and_then(|keys| record_key(keys));
+        let key = keys.get(&rule.table).and_then(TableKeys::whole_record_key);
         !tables.may_share_topic(&rule.table) && key.is_some_and(|it| can_compact(task, rule, it))
     });
     by_topic.into_keys().map(str::to_owned).collect()
@@ -175,7 +203,8 @@ mod tests {
         let columns = vec!["id".to_owned()];
         let key = UniqueKey { primary: true, not_null: true, columns, ..UniqueKey::default() };
         let tables = TaskTables::new(&task.objects).unwrap();
-        compactable_topics(&task, &tables, &[(table, vec![key])].into()).contains("t")
+        let keys = TableKeys { unique: vec![key], generated_columns: vec!["twice".to_owned()] };
+        compactable_topics(&task, &tables, &[(table, keys)].into()).contains("t")
     }
 
     #[test]

@@ -134,6 +134,7 @@ impl World {
             delete: true,
             truncate: true,
             via_root: false,
+            generated_columns: false,
             excepted: Vec::new(),
             tables: vec![published],
         };

@@ -60,6 +60,7 @@ fn publication() -> PublicationFacts {
         delete: true,
         truncate: false,
         via_root: true,
+        generated_columns: false,
         excepted: Vec::new(),
         tables: tables.collect(),
     }

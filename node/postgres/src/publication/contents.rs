@@ -5,7 +5,7 @@
 //! function until the lock is released. See docs/adr/0067-ask-the-server-what-is-published.md.
 
 use tidewire_node_core::cdc::facts::{ExceptedTable, PublicationFacts, PublishedTable};
-use tidewire_node_core::cdc::publish::publishes_roots;
+use tidewire_node_core::cdc::publish::{publishes_generated, publishes_roots};
 use tidewire_shared::{Fault, TableOid};
 use tokio_postgres::Row;
 use tokio_postgres::error::SqlState;
@@ -49,6 +49,7 @@ pub async fn fetch(sql: &Sql, name: &str) -> Result<Option<PublicationFacts>, Fa
         delete: first.value(5)?,
         truncate: first.value(6)?,
         via_root: first.value(7)?,
+        generated_columns: first.value(14)?,
         tables: rows.iter().filter_map(|row| table(row).transpose()).collect::<Result<_, _>>()?,
         excepted: if may_have_exceptions { excepted_tables(sql, name).await? } else { Vec::new() },
     }))
@@ -99,7 +100,7 @@ fn published_by_server(version_num: u32) -> String {
 fn published_by_catalogs(version_num: u32) -> String {
     let in_schema =
         "c.relnamespace IN (SELECT pnnspid FROM pg_publication_namespace WHERE pnpubid = p.oid)";
-    let has_stored = if version_num >= 180_000 { "p.pubgencols = 's'" } else { "false" };
+    let has_stored = has_generated_columns(version_num);
     format!(
         "{EXCEPTED}, pub AS (SELECT * FROM pg_publication WHERE pubname = $1::text::name), \
          member (id) AS (SELECT r.prrelid FROM pub p JOIN pg_publication_rel r ON r.prpubid = p.oid \
@@ -120,6 +121,11 @@ fn published_by_catalogs(version_num: u32) -> String {
     )
 }
 
+/// Returns SQL for whether the publication `p` includes stored generated columns by default.
+fn has_generated_columns(version_num: u32) -> &'static str {
+    if publishes_generated(version_num) { "p.pubgencols = 's'" } else { "false" }
+}
+
 /// Builds the query of [`publication_rows`] from the definition of `published`.
 fn statement(sql: &Sql, published: &str) -> String {
     let version_num = sql.version_num();
@@ -133,7 +139,8 @@ fn statement(sql: &Sql, published: &str) -> String {
         }
         _ => "NULL::text[]".to_owned(),
     };
-    let generated = if version_num >= 180_000 {
+    let has_stored = has_generated_columns(version_num);
+    let generated = if publishes_generated(version_num) {
         "ARRAY(SELECT a.attname::text FROM pg_attribute a WHERE a.attrelid = c.oid \
          AND NOT a.attisdropped AND a.attgenerated = 's' AND a.attnum = ANY (t.attrs))"
     } else {
@@ -144,7 +151,7 @@ fn statement(sql: &Sql, published: &str) -> String {
         "WITH RECURSIVE {published} \
          SELECT p.oid, p.pubname::text, p.puballtables, p.pubinsert, p.pubupdate, p.pubdelete, \
            p.pubtruncate, {via_root}, n.nspname::text, c.relname::text, c.oid, t.qual, {columns}, \
-           {generated} FROM pg_publication p \
+           {generated}, {has_stored} FROM pg_publication p \
          LEFT JOIN (published t JOIN pg_class c ON c.oid = t.id \
            JOIN pg_namespace n ON n.oid = c.relnamespace) ON NOT {is_chunk} \
          LEFT JOIN pg_publication_rel r ON r.prpubid = p.oid AND r.prrelid = c.oid \

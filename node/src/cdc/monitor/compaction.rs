@@ -30,7 +30,10 @@ pub(crate) struct CleanupPolicy {
 pub(super) async fn watch(monitor: &SourceMonitor, link: &MergerLink) {
     let SourceMonitor { task, objects, topics, .. } = monitor;
     let tables = objects.task_tables();
-    let keys = tables.iter().map(|table| (table.name.clone(), table.keys.clone())).collect();
+    let keys = tables
+        .iter()
+        .filter_map(|table| Some((table.name.clone(), objects.keys().get(&table.oid)?.clone())))
+        .collect();
     let compactable = compactable_topics(task, objects.tables(), &keys);
 
     let mut policies = BTreeMap::new();

@@ -336,7 +336,8 @@ impl PipelineBuilder<'_> {
         options.heartbeat.clone_from(&stream.heartbeat);
         options.names = stream.objects.publications.published();
         options.hypertables.clone_from(&stream.hypertables);
-        options.keys.clone_from(stream.objects.keys());
+        let keys = stream.objects.keys().iter();
+        options.keys = keys.map(|(oid, keys)| (*oid, keys.unique.clone())).collect();
         options.types.clone_from(&stream.types);
         options.charset.clone_from(&stream.charset);
         options.catalog_lsn = stream.catalog_lsn;

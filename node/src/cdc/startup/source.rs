@@ -7,13 +7,14 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use tidewire_node_core::cdc::changelog;
 use tidewire_node_core::cdc::decode::Charset;
-use tidewire_node_core::cdc::facts::{Hypertable, ServerFacts, TypeFacts, UniqueKey};
+use tidewire_node_core::cdc::facts::{Hypertable, ServerFacts, TypeFacts};
 use tidewire_node_core::cdc::holder::Owner;
 use tidewire_node_core::cdc::objects::TopicNames;
 use tidewire_node_core::cdc::reconnect::{ExpectedSlot, ResumeCheck, other_server};
 use tidewire_node_core::cdc::recovery::Upgrade;
 use tidewire_node_core::cdc::snapshot::loses_changes_of_open_writers;
 use tidewire_node_core::cdc::table_rules::TaskTables;
+use tidewire_node_core::cdc::topic_settings::TableKeys;
 use tidewire_node_core::delivery::startup::{Fact, Start};
 use tidewire_postgres::{
     Feedback, ReplicationClient, SlotServer, Source, Sql, StreamReader, Writable, catalog,
@@ -117,8 +118,7 @@ impl SourceSide {
             Source::new(&spec, &owner.application_name())?.for_records_of(task.limits.record_bytes);
 
         Ok(Self {
-            objects: SourceObjects::new(task, &assignment.shard)
-                .acknowledged(&assignment.acknowledged),
+            objects: SourceObjects::for_assignment(task, assignment),
             repair_requests: assignment.repair_requests.clone(),
             slot: spec.slot.name(&own),
             publication: spec.publication.name(&own),
@@ -240,7 +240,7 @@ impl SourceSide {
     }
 
     /// Reads the unique keys of the task's tables, which need not be published yet.
-    pub(super) async fn keys(&mut self) -> Result<BTreeMap<TableName, Vec<UniqueKey>>, Fault> {
+    pub(super) async fn keys(&mut self) -> Result<BTreeMap<TableName, TableKeys>, Fault> {
         let mut tables = catalog::list(self.sql().await?).await?;
         tables.retain(|table| self.objects.tables().rule(&table.name).is_some());
         let oids: Vec<_> = tables.iter().map(|table| table.oid).collect();

@@ -9,7 +9,8 @@ use crate::cdc::facts::{RelationKind, ReplicaIdentity, TableFacts, UniqueKey};
 use crate::cdc::filter::Condition;
 use crate::cdc::identifier::{identifier, qualified};
 use crate::cdc::publish::{
-    filter_columns, has_replica_identity, identity_columns, unpublished_identity_column,
+    filter_columns, has_replica_identity, identity_columns, publishes_generated,
+    unpublished_identity_column,
 };
 
 const SET_IDENTITY: &str = "set the replica identity";
@@ -32,13 +33,12 @@ enum Advice<'a> {
 }
 
 impl<'a> Advice<'a> {
-    fn for_table(table: &'a TableFacts, version_num: u32) -> Self {
+    fn for_table(table: &'a TableFacts, allows_full: bool) -> Self {
         let usable = || table.unique_keys.iter().filter(|key| is_stored(table, key));
         if usable().any(|key| key.primary) {
             return Self::Default;
         }
 
-        let allows_full = allows_full(table, version_num);
         let has_primary_key =
             !table.deferrable_key.is_empty() || table.unique_keys.iter().any(|it| it.primary);
         // Prefer a primary key for a partitioned table, because a partition that is created later
@@ -143,7 +143,8 @@ pub(super) fn problems(
 
     let published = published_generated_columns(assessor, rule, table);
     let own = defect(table, &published, assessor.version_num);
-    let mut advice = own.is_some().then(|| Advice::for_table(table, assessor.version_num));
+    let allows_full = allows_full(table, &published, assessor.version_num);
+    let mut advice = own.is_some().then(|| Advice::for_table(table, allows_full));
     let identity = advice.map_or_else(|| identity_columns(table), |advice| advice.columns(table));
 
     let mut defects: Vec<_> = own.into_iter().collect();
@@ -152,8 +153,7 @@ pub(super) fn problems(
         problems.extend(invalid_filter(rule, table, identity));
         let missing = outside_identity(assessor.task, rule, table, identity);
         if !missing.is_empty() {
-            let is_safe = allows_full(table, assessor.version_num);
-            advice = Some(if is_safe { Advice::Full } else { Advice::WiderIndex });
+            advice = Some(if allows_full { Advice::Full } else { Advice::WiderIndex });
         }
         defects.extend(missing);
     }
@@ -203,8 +203,8 @@ fn defect(
     })
 }
 
-/// Returns a list of columns that contains each generated column that is published. For a managed publication,
-/// this is the column list, which is its only way to include generated columns and must cover the replica identity.
+/// Returns a list of columns that contains each generated column that is published. A managed publication includes
+/// the stored ones, unless it has a column list for the table, which must cover the replica identity.
 fn published_generated_columns(
     assessor: &Assessor<'_>,
     rule: &ObjectRule,
@@ -214,16 +214,27 @@ fn published_generated_columns(
         return entry.generated.clone();
     }
 
+    if !assessor.is_managed() || !publishes_generated(assessor.version_num) {
+        return Vec::new();
+    }
+
     let list = [rule.columns.include.clone(), filter_column_names(rule)].concat();
     let is_listable =
         |name: &String| table.columns.iter().any(|it| it.name == *name && !it.is_virtual);
-    let has_list = assessor.is_managed()
-        && assessor.version_num >= 180_000
-        && table.kind == RelationKind::Table
+    let has_list = table.kind == RelationKind::Table
         && !rule.columns.include.is_empty()
         && list.iter().all(is_listable)
         && identity_columns(table).is_some_and(|names| names.iter().all(|it| list.contains(it)));
-    if has_list { list } else { Vec::new() }
+    if has_list {
+        return list;
+    }
+
+    // The publications of an earlier release lack the option until the upgrade is finalized.
+    if assessor.publications.iter().any(|publication| !publication.generated_columns) {
+        return Vec::new();
+    }
+    let stored = table.columns.iter().filter(|column| column.generated && !column.is_virtual);
+    stored.map(|column| column.name.clone()).collect()
 }
 
 /// Returns the rule's row filter, or `None` if the filter is absent or cannot be parsed. The
@@ -259,9 +270,10 @@ fn invalid_filter(
 
 /// Whether REPLICA IDENTITY FULL is safe for the table. FULL makes the application's UPDATE fail if a publication
 /// leaves a column out.
-fn allows_full(table: &TableFacts, version_num: u32) -> bool {
-    let has_generated = table.columns.iter().any(|column| column.generated);
-    !table.has_column_list && (version_num < 180_000 || !has_generated)
+fn allows_full(table: &TableFacts, published: &[String], version_num: u32) -> bool {
+    let has_unpublished =
+        table.columns.iter().any(|column| column.generated && !published.contains(&column.name));
+    !table.has_column_list && (version_num < 180_000 || !has_unpublished)
 }
 
 /// Describes the columns that the task needs of each update and delete, but `identity` lacks.

@@ -10,6 +10,7 @@ use crate::cdc::objects::ListedTable;
 use crate::cdc::table_state::RestrictionChange;
 
 /// One listing of the source's tables, and what the task has stored about them.
+#[derive(Debug)]
 pub struct RestrictionReview<'a> {
     rules: &'a [ObjectRule],
     stored: &'a TablePositions,

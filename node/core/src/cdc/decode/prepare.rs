@@ -3,12 +3,14 @@
 mod alignment;
 mod columns;
 mod exposure;
+mod generated;
 mod keys;
 mod types;
 
 pub(super) use columns::ColumnPolicy;
 pub use columns::encoding_state;
 pub(super) use exposure::{Exposure, check_types};
+pub(super) use generated::without_generated;
 pub(super) use keys::{KeyEvidence, Keys};
 pub use types::StreamType;
 pub(super) use types::Types;
@@ -45,6 +47,7 @@ pub(super) fn relation(
         sent.map(|it| types.column(it, rule.out_column(it.name), facts, oracle_types)).collect();
     let mut columns =
         try_filter(sent.clone(), |it| rule.includes_column(&it.name)).map_err(explain)?;
+    columns.retain(|column| policy.deliverable.position(&column.name).is_some());
     check_unique_names(&columns)?;
 
     let key_names = keys.record.unwrap_or_default();

@@ -321,8 +321,10 @@ impl Relations {
         let history = self.key_history.get(&message.oid).map_or(&[][..], Vec::as_slice);
         let is_stored = self.stored.get(&message.oid).is_some_and(|it| it.definition.is_some());
         let history_is_older = is_stored || options.catalog_lsn <= lsn;
-        let evidence = KeyEvidence { message, table, history, history_is_older };
-        let policy = ColumnPolicy { format: options.tables.format(), catalog };
+        let deliverable =
+            &prepare::without_generated(message, &options.tables, &rule, table, catalog);
+        let evidence = KeyEvidence { message: deliverable, table, history, history_is_older };
+        let policy = ColumnPolicy { format: options.tables.format(), catalog, deliverable };
         let prepare =
             |xid| self.prepare(message, &rule, table, evidence.keys(xid), &hidden, policy);
         let mut included = match prepare(xid) {
@@ -367,8 +369,10 @@ impl Relations {
         let hidden = Exposure { message, rule, facts: Some(facts), catalog }.check(lsn)?;
         self.types.remember(facts.columns.iter().map(|it| (it.type_oid, it.base.clone())));
         let table = Some(facts);
-        let evidence = KeyEvidence { message, table, history: &[], history_is_older: true };
-        let policy = ColumnPolicy { format: tables.format(), catalog };
+        let deliverable = &prepare::without_generated(message, tables, rule, table, catalog);
+        let evidence =
+            KeyEvidence { message: deliverable, table, history: &[], history_is_older: true };
+        let policy = ColumnPolicy { format: tables.format(), catalog, deliverable };
         let prepared = self.prepare(message, rule, table, evidence.keys(xid), &hidden, policy);
         prepared.map(Some).map_err(|reason| DecodeError::configuration(lsn, &name, reason))
     }

@@ -26,7 +26,7 @@ pub(super) fn check(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Option<F
         let Some(rule) = rule else { continue };
         for column in &table.columns {
             if rule.columns.selects(&table.name, &column.name) == Ok(true)
-                && is_published(facts, table, &rule.columns.include, column)
+                && is_published(input, facts, table, &rule.columns.include, column)
             {
                 by_type.entry(column.base.oid).or_insert((&table.name, column));
             }

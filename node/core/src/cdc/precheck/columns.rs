@@ -1,7 +1,7 @@
 //! Checks the columns of the selected tables and reports values that cannot be delivered.
 
 use tidewire_shared::Remedy;
-use tidewire_shared::spec::ObjectRule;
+use tidewire_shared::spec::{Managed, ObjectRule};
 
 use super::tables::{self, included};
 use super::{SourceInput, byte_types, selection};
@@ -123,15 +123,15 @@ fn exposed(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Option<Finding> {
 /// Warns about generated columns that the server does not send.
 fn generated(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Option<Finding> {
     let generated = columns(input, facts, |table, rule, column| {
-        !is_published(facts, table, included(rule), column)
+        !is_published(input, facts, table, included(rule), column)
     });
     if generated.is_empty() {
         return None;
     }
     let remedy = match facts.server.version_num {
         180_000.. => {
-            "use your own publication WITH (publish_generated_columns = stored) for stored \
-             columns, or compute the values in consumers"
+            "list the stored columns in `columns.include`, use your own publication WITH \
+             (publish_generated_columns = stored), or compute the values in consumers"
         }
         _ => {
             "compute the values in consumers; publishing stored generated columns requires \
@@ -142,9 +142,10 @@ fn generated(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Option<Finding>
     Some(Finding::warn(found, "these columns are not published, so records omit them", remedy))
 }
 
-/// Whether the server sends `column`. A generated column is sent only if it is in the column `list`
+/// Whether records can have `column`. They have a generated column only if it is in the column `list`
 /// (18+) or a user-managed publication includes it.
 pub(super) fn is_published(
+    input: &SourceInput<'_>,
     facts: &SourcePrecheck,
     table: &TableFacts,
     list: &[String],
@@ -152,7 +153,10 @@ pub(super) fn is_published(
 ) -> bool {
     let is_listed =
         || facts.server.version_num >= 180_000 && !column.is_virtual && list.contains(&column.name);
-    !column.generated || tables::publishes(facts, table, &column.name) || is_listed()
+    let is_managed = input.spec.source.publication == Managed::Managed;
+    !column.generated
+        || (!is_managed && tables::publishes(facts, table, &column.name))
+        || is_listed()
 }
 
 /// Returns the key columns whose output names differ from those in the task's current spec.
@@ -189,7 +193,7 @@ fn missing_partition_columns(input: &SourceInput<'_>, facts: &SourcePrecheck) ->
             let quoted = identifier(name);
             match table.columns.iter().find(|column| column.name == *name) {
                 None => missing.push(format!("{table_name} has no column {quoted}")),
-                Some(column) if !is_published(facts, table, included(rule), column) => {
+                Some(column) if !is_published(input, facts, table, included(rule), column) => {
                     missing
                         .push(format!("{table_name}: {quoted} is generated, and is not published"));
                 }

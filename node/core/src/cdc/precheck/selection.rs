@@ -31,7 +31,7 @@ pub(super) fn errors(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Vec<Str
         {
             problems.push(format!("{name}: the `where` condition {what}"));
         }
-        if let Some(column) = unpublished_filter_column(table, rule, facts) {
+        if let Some(column) = unpublished_filter_column(input, table, rule, facts) {
             problems.push(format!(
                 "{name}: the `where` condition uses {}, an unpublished generated column",
                 identifier(column)
@@ -74,6 +74,7 @@ pub(super) fn unknown_columns(input: &SourceInput<'_>, facts: &SourcePrecheck) -
 
 /// Returns a column that the row filter uses but the server does not send.
 fn unpublished_filter_column<'a>(
+    input: &SourceInput<'_>,
     table: &'a TableFacts,
     rule: &ObjectRule,
     facts: &SourcePrecheck,
@@ -83,7 +84,9 @@ fn unpublished_filter_column<'a>(
     // A publication column list also includes the row filter's columns.
     let list = if rule.columns.include.is_empty() { &[][..] } else { &names };
     let mut needed = table.columns.iter().filter(|column| names.contains(&column.name));
-    needed.find(|column| !is_published(facts, table, list, column)).map(|it| it.name.as_str())
+    needed
+        .find(|column| !is_published(input, facts, table, list, column))
+        .map(|it| it.name.as_str())
 }
 
 /// Returns the error from parsing the row filter or binding it to `table`.

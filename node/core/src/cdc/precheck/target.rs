@@ -312,7 +312,7 @@ fn meant_to_be_compacted(input: &TargetInput<'_>) -> BTreeSet<String> {
         ancestors: Vec::new(),
         is_partitioned: false,
     });
-    let keys = source.tables.iter().map(|it| (it.name.clone(), it.unique_keys.clone())).collect();
+    let keys = source.tables.iter().map(|table| (table.name.clone(), table.into())).collect();
     let listed: Vec<_> = listed.collect();
     match TaskTables::resolve(&spec.objects, &spec.source.database, &listed) {
         Ok(tables) => compactable_topics(spec, &tables, &keys),

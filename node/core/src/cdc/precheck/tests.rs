@@ -269,6 +269,8 @@ fn published(tables: &[&str]) -> PublicationFacts {
         delete: true,
         truncate: false,
         via_root: true,
+        generated_columns: false,
+        excepted: Vec::new(),
         tables: tables.iter().map(table).collect(),
     }
 }

@@ -148,6 +148,7 @@ fn publication(tables: &[(&str, u32)]) -> PublicationFacts {
         delete: true,
         truncate: false,
         via_root: true,
+        generated_columns: false,
         excepted: Vec::new(),
         tables: tables.iter().map(table).collect(),
     }

@@ -73,6 +73,7 @@ fn healthy() -> Fixture {
             delete: true,
             truncate: true,
             via_root: false,
+            generated_columns: false,
             excepted: Vec::new(),
             tables: vec![PublishedTable {
                 name: table(),

@@ -14,6 +14,8 @@ use crate::cdc::table_rules::TableRule;
 pub(crate) struct ColumnPolicy<'a> {
     pub(crate) format: &'a Format,
     pub(crate) catalog: &'a Catalog,
+    /// The table without the generated columns that records leave out.
+    pub(crate) deliverable: &'a RelationMessage<'a>,
 }
 
 impl ColumnPolicy<'_> {

@@ -135,6 +135,7 @@ fn generated_column_cannot_be_replica_identity(check: &Check) {
             it.table().columns = vec![column("id"), column("twice")];
             it.table().identity = identity;
             it.source.server.version_num = version_num;
+            it.table().columns.iter_mut().for_each(|column| column.is_virtual = column.generated);
         })
     };
     keyed(ReplicaIdentity::Default, 170_006, "twice", Pass);
@@ -147,6 +148,13 @@ fn generated_column_cannot_be_replica_identity(check: &Check) {
         [""; 0],
         "no identity would work"
     );
+
+    // A managed publication includes stored columns.
+    check.item("tables_keyed", Pass, |it| {
+        it.table().columns.push(ColumnFacts { generated: true, ..column("twice", 23) });
+        it.table().identity = ReplicaIdentity::Full;
+        it.source.server.version_num = 180_000;
+    });
 }
 
 #[test]

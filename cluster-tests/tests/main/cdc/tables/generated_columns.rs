@@ -1,0 +1,87 @@
+//! Generated columns in keys and replica identities.
+
+use tidewire_cluster_tests::prelude::*;
+
+use super::{assert_matches, init, wait_for_table};
+use crate::cdc::support::{DEBEZIUM, V17, V18, json_text};
+
+const ADD_COLUMN: &str = "ALTER TABLE t ADD loud text GENERATED ALWAYS AS (upper(note)) STORED";
+const SNAPSHOTS: &str = "snapshot: {mode: initial, onDrift: repair}";
+
+#[test]
+fn generated_column_neither_fails_updates_nor_appears_in_records() {
+    let server = dedicated_postgres(V18, &[]);
+    let schema =
+        format!("{TABLE}; ALTER TABLE t REPLICA IDENTITY FULL; INSERT INTO t VALUES (1, 'quiet')");
+    let task = CdcTask::named("generated-later").server(&server).schema(&schema);
+    let mut task = task.with(DEBEZIUM).with(SNAPSHOTS).start();
+    task.catch_up();
+
+    task.sql(ADD_COLUMN);
+    task.sql("INSERT INTO t VALUES (2, 'quiet'); UPDATE t SET note = 'quiet too' WHERE id = 1");
+    task.run("snapshot --wait");
+    task.sql("DELETE FROM t WHERE id = 2");
+    assert_matches(&task, "");
+    task.wait_healthy();
+
+    // The task decodes these changes after the column is gone.
+    task.pause();
+    task.sql("UPDATE t SET note = 'quiet at last'; ALTER TABLE t DROP loud");
+    task.resume();
+    task.catch_up();
+    let records = json_text(task.name());
+    assert!(records.contains("quiet at last") && !records.contains("QUIET"), "{records}");
+}
+
+#[test]
+fn publication_of_an_earlier_release_gets_generated_columns() {
+    let server = dedicated_postgres(V18, &[]);
+    let mut task = CdcTask::named("generated-upgrade").server(&server).start();
+    task.insert(1..=1);
+    task.catch_up();
+    task.pause();
+    let publications = task.texts("SELECT pubname::text FROM pg_publication");
+    for name in &publications {
+        task.sql(&format!("ALTER PUBLICATION {name} SET (publish_generated_columns = none)"));
+    }
+
+    // The task restores the option before it reports the statements as a gap.
+    task.resume();
+    let stored = "SELECT pubname::text FROM pg_publication WHERE pubgencols = 's'";
+    until("the option is set", || task.texts(stored).len() == publications.len());
+}
+
+#[test]
+fn generated_column_of_a_key_is_delivered_from_postgresql_18() {
+    let server = dedicated_postgres(V18, &[]);
+    let schema = "CREATE TABLE t (n int, id int GENERATED ALWAYS AS (n * 2) STORED PRIMARY KEY);
+        INSERT INTO t VALUES (1), (2)";
+    let task = CdcTask::named("generated-key").server(&server).schema(schema);
+    let mut task = task.with(DEBEZIUM).with(SNAPSHOTS).start();
+    wait_for_table(&task, "t", |table| table["state"] == "streaming");
+    task.sql("INSERT INTO t VALUES (3); DELETE FROM t WHERE n = 1");
+    task.catch_up();
+    assert_mentions(&json_text(task.name()), &[r#"{"n":2,"id":4}"#, r#"{"n":3,"id":6}"#]);
+    assert_matches(&task, "");
+}
+
+#[test]
+fn rows_arrive_if_the_primary_key_has_an_unpublished_column() -> Result<()> {
+    let server = dedicated_postgres(V17, &[]);
+    let kafka = Broker::lease();
+    let mut client = server.connect()?;
+    client.batch_execute(
+        "CREATE TABLE t (n int, id int GENERATED ALWAYS AS (n * 2) STORED PRIMARY KEY);
+         ALTER TABLE t REPLICA IDENTITY FULL; INSERT INTO t SELECT generate_series(1, 10)",
+    )?;
+    let (machine, _) = init(server.address(), &kafka, Format::DebeziumJson, "");
+    let _run = machine.run("");
+    machine.catch_up("shop");
+    client.batch_execute("INSERT INTO t SELECT generate_series(11, 20)")?;
+    machine.catch_up("shop");
+
+    let records = kafka.records("shop.public.t");
+    let rows: Vec<_> = records.iter().map(|record| record.json()["after"]["n"].take()).collect();
+    assert_eq!(rows, (1..=20).collect::<Vec<_>>());
+    Ok(())
+}

@@ -1,0 +1,57 @@
+//! Leaves out the generated columns that a managed publication includes only to keep the application's updates
+//! working. Such a column can be computed from a hidden one.
+
+use tidewire_shared::Catalog;
+
+use super::alignment::{Alignment, Position};
+use crate::cdc::facts::{ReplicaIdentity, TableFacts};
+use crate::cdc::pgoutput::RelationMessage;
+use crate::cdc::publish::inserts_only;
+use crate::cdc::table_rules::{TableRule, TaskTables};
+
+/// Returns `message` without its generated columns, except for those that `rule` includes by name, and those by
+/// which updates and deletes identify their rows. `table` is `None` if the table has been dropped.
+pub(in crate::cdc::decode) fn without_generated<'a>(
+    message: &RelationMessage<'a>,
+    tables: &TaskTables,
+    rule: &TableRule,
+    table: Option<&TableFacts>,
+    catalog: &Catalog,
+) -> RelationMessage<'a> {
+    if !tables.omits_generated() {
+        return message.clone();
+    }
+
+    let mut generated = table.map_or_else(Vec::new, |table| still_generated(message, table));
+    // Only the task's catalog knows a column that has been dropped.
+    let definition = catalog.get(&message.oid).and_then(|entry| entry.definition.as_ref());
+    for column in definition.iter().flat_map(|definition| &definition.columns) {
+        let exists =
+            table.is_some_and(|table| table.columns.iter().any(|now| now.name == column.name));
+        if !column.is_delivered && !exists && rule.includes_column(&column.name) == Ok(true) {
+            generated.push(&column.name);
+        }
+    }
+
+    let identifies_by_index = message.identity != ReplicaIdentity::Full && !inserts_only(rule);
+    let mut message = message.clone();
+    message.columns.retain(|column| {
+        !generated.contains(&column.name)
+            || (identifies_by_index && column.in_identity)
+            || rule.columns.include.iter().any(|name| name == column.name)
+    });
+    message
+}
+
+/// Returns the names that `message` has for the present generated columns of `table`.
+fn still_generated<'a>(message: &RelationMessage<'a>, table: &'a TableFacts) -> Vec<&'a str> {
+    let alignment = Alignment::new(message, table);
+    let stored = table.columns.iter().filter(|column| column.generated && !column.is_virtual);
+    stored
+        .filter_map(|column| match alignment.position(&column.name) {
+            Position::At(at) => message.columns.get(at).map(|sent| sent.name),
+            Position::Ambiguous => Some(column.name.as_str()),
+            Position::Absent => None,
+        })
+        .collect()
+}
