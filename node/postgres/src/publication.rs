@@ -401,7 +401,7 @@ mod tests {
         assert!(
             new.contains(" FOR TABLE ONLY \"s\".\"a\" (\"id\", \"n\") WHERE ((\"n\" > 1)) WITH")
         );
-        assert!(new.contains("delete, truncate', publish_via_partition_root = true); "));
+        assert!(new.contains("delete, truncate', publish_via_partition_root = true, publish_generated_columns = stored); "));
         let empty = create_statement(180_000, "p", &plan(&[], false)).expect("statement");
         assert!(empty.starts_with("CREATE PUBLICATION \"p\" WITH ("));
     }

@@ -29,10 +29,15 @@ impl TableReport {
         Some(fault.remedy(Advice { table: self, task, flags }.remedy()))
     }
 
+    /// Whether the task no longer delivers the table, whose topic has values that were meant to be hidden.
+    fn has_left_with_values(&self) -> bool {
+        !self.published && self.drift.iter().any(|drift| drift.cause.reveals_values())
+    }
+
     /// Returns a key for grouping tables. Tables with equal keys have the same warning and remedy,
     /// apart from their names.
     pub(crate) fn warning_key(&self) -> impl Eq + Hash {
-        let names_topic = self.has_drift(DriftCause::TopicExpires) || !self.published;
+        let names_topic = self.has_drift(DriftCause::TopicExpires) || self.has_left_with_values();
         let topic = names_topic.then_some(&self.topic);
         let repair = [self.repairable, self.will_be_repaired, self.is_being_repaired()];
         (&self.drift, repair, self.repair_failure(), topic)
@@ -79,7 +84,7 @@ impl Advice<'_> {
     /// steps that correct the topic.
     fn remedy(&self) -> Remedy {
         let table = self.table;
-        if !table.published {
+        if table.has_left_with_values() {
             let topic = if table.topic.is_empty() {
                 "its topic".to_owned()
             } else {

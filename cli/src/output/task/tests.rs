@@ -345,7 +345,7 @@ fn list_shows_display_names_if_a_task_has_one() {
         let task = pb::Task { display_name: name.into(), ..synchronizing() };
         task_list(&[TaskView::listed(task).expect("a task")], false)
     };
-    assert!(list("订单\n同步").contains("订单 同步"));
+    assert!(list("订单\n同步").contains(r"订单\n同步"));
     assert!(!list("").contains("DISPLAY NAME"));
 }
 

@@ -22,7 +22,7 @@ impl SourceObjects {
     /// Whether a table is known to have had a replica identity. An existing publication often has
     /// insert-only tables that never had one.
     pub(crate) fn had_identity(&self, table: TableOid) -> bool {
-        let mut keys = self.keys.get(&table).into_iter().flatten();
+        let mut keys = self.keys.get(&table).into_iter().flat_map(|keys| &keys.unique);
         self.publications.managed || keys.any(|key| key.primary || key.replica_identity)
     }
 

@@ -115,6 +115,7 @@ fn topics_equal_their_tables(version: &str, tables: &[&str]) -> Result<()> {
         assert!(fold.changes > 0 || table.starts_with("later"), "{table} streamed no change");
     }
     machine.exits("task verify shop", 0);
+    drop(restarted);
     Ok(())
 }
 

@@ -46,7 +46,8 @@ fn printed_commands_get_past_the_row_and_repair_the_rest() -> Result<()> {
         task.cluster.run(command.trim_start_matches("tidewire"));
     }
     task.catch_up();
-    task.cluster.output(printed[2].trim_start_matches("tidewire"));
+    let repair = task.cluster.output(printed[2].trim_start_matches("tidewire"));
+    assert_mentions(&repair.stdout, &["public.files"]);
     assert_topic_equals(&mut task, "t");
     assert_topic_equals(&mut task, "log");
     let ids = |task: &CdcTask| {

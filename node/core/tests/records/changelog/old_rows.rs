@@ -19,7 +19,7 @@ use super::FORMATS;
 use super::compare::{Scope, compare, lookup_key, repair_key};
 use super::source::{Source, TABLE, Write, table};
 use super::task::Task;
-use crate::stream::{column_facts, rules};
+use crate::stream::{column_facts, described, rules};
 
 fn changelog() -> Scope {
     let mut scope = Scope::default();
@@ -106,6 +106,7 @@ fn value_of_an_earlier_type_is_kept_unless_a_schema_forbids_it() {
 #[test]
 fn old_row_repeats_a_masked_value_but_not_one_from_before_the_mask() {
     let mut task = Task::start(FormatKind::DebeziumJson, true);
+    task.columns[1] = described(true, "n", 25);
     repair(&mut task, 25, Some("secret"));
 
     let mut rules = rules(&[("public", "t", "t")]);

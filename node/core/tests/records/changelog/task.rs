@@ -14,7 +14,7 @@ use tidewire_shared::{CatalogEntry, Lsn, TablePositions};
 use super::compare::{Scope, collector, fold};
 use super::source::{STEP, Source, TABLE, columns, is_within, table};
 use crate::encode::config;
-use crate::stream::{Stream, options};
+use crate::stream::{ColumnSpec, Stream, options};
 
 pub(super) struct Record {
     pub(super) identity: Identity,
@@ -40,6 +40,8 @@ pub(super) struct Task {
     pub(super) unread_truncates: u32,
     /// Whether a restart is followed by an observation of the catalog.
     pub(super) observes_catalog: bool,
+    /// The columns that the stream describes after a restart.
+    pub(super) columns: [ColumnSpec; 2],
     has_changelog: bool,
     decoder: Decoder,
     encoder: Encoder,
@@ -71,6 +73,7 @@ impl Task {
             fails_next_truncate: false,
             unread_truncates: 0,
             observes_catalog: true,
+            columns: columns(),
             config,
             options,
             has_changelog,
@@ -98,7 +101,7 @@ impl Task {
             ..self.options.clone()
         });
         self.decoder.provide(TABLE, Some(table()));
-        self.feed(&Stream::default().relation(TABLE, ("public", "t"), 'f', &columns()).bytes);
+        self.feed(&Stream::default().relation(TABLE, ("public", "t"), 'f', &self.columns).bytes);
         if self.observes_catalog {
             self.handle(ReaderEvent::Observed(Box::default()));
         }
