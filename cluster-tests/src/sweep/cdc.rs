@@ -47,6 +47,7 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     Scenario::new("cdc-changelog-truncate", changelogs::truncate).on_own_cluster(),
     Scenario::new("cdc-changelog-repair", changelogs::repair).on_own_cluster(),
     Scenario::new("cdc-new-table", tables::join_with_a_large_row),
+    Scenario::new("cdc-restricted-rename", tables::rename_of_an_excluded_table),
     Scenario::new("cdc-new-chunk", tables::new_chunk).on_own_cluster(),
     Scenario::new("cdc-scheduled-comparison", tables::scheduled_comparison).on_own_cluster(),
     Scenario::new("cdc-consumer", consumer),
@@ -84,7 +85,7 @@ impl<'a> Fixture<'a> {
         client.batch_execute(&format!(
             "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots
              WHERE database = current_database() AND NOT active;
-             DROP PUBLICATION IF EXISTS theirs; DROP TABLE IF EXISTS t, u CASCADE;
+             DROP PUBLICATION IF EXISTS theirs; DROP TABLE IF EXISTS t, u, v CASCADE;
              DROP SCHEMA IF EXISTS _timescaledb_catalog, _timescaledb_internal, timescaledb_information
              CASCADE; {TABLE}"
         ))?;

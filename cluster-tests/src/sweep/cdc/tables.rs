@@ -51,6 +51,38 @@ pub(super) fn join_with_a_large_row(run: &Run<'_>) -> Result<()> {
     fixture.finish()
 }
 
+/// An excluded table gets a selected name while the task is paused. All tables share the topic of `t`, which would
+/// thus show its row.
+pub(super) fn rename_of_an_excluded_table(run: &Run<'_>) -> Result<()> {
+    let mut fixture = Fixture::new(run)?;
+    fixture
+        .client
+        .batch_execute("CREATE TABLE u (id int PRIMARY KEY); INSERT INTO u VALUES (-1)")?;
+    let lines =
+        "objects.0.tables: ['public.?']\nobjects.0.exclude: [public.u]\nsnapshot.mode: initial";
+    run.repeat(|| run.start(fixture.document(lines)?))?;
+    run.repeat(|| run.catch_up())?;
+
+    let is_waiting = || -> Result<bool> {
+        let status = run.lane.cluster.task(run.name)?;
+        Ok(items(&status["tables"]).any(|table| table["state"] == "waiting"))
+    };
+    run.rounds(|| {
+        run.task("pause --wait")?;
+        fixture.client.batch_execute("ALTER TABLE u RENAME TO v")?;
+        fixture.insert(Some('c'))?;
+        run.step(|| {
+            run.resume()?;
+            fixture.wait_for_changes()?;
+            wait::within(DELIVERY_TIMEOUT, "the renamed table waits", is_waiting)
+                .map_err(|error| anyhow::Error::from(NoAnswer(error.to_string())))?;
+            fixture.check()
+        })?;
+        fixture.client.batch_execute("ALTER TABLE v RENAME TO u")?;
+        fixture.finish()
+    })
+}
+
 pub(super) fn new_chunk(run: &Run<'_>) -> Result<()> {
     let mut fixture = Fixture::new(run)?;
     fixture.client.batch_execute(HYPERTABLE)?;

@@ -45,10 +45,10 @@ fn publication_of_an_earlier_release_gets_generated_columns() {
         task.sql(&format!("ALTER PUBLICATION {name} SET (publish_generated_columns = none)"));
     }
 
-    // The task restores the option before it reports the statements as a gap.
-    task.resume();
+    // The task reports each statement as a gap, which a resume accepts.
+    until("the task resumes", || task.output("resume --wait").code == 0);
     let stored = "SELECT pubname::text FROM pg_publication WHERE pubgencols = 's'";
-    until("the option is set", || task.texts(stored).len() == publications.len());
+    assert_eq!(task.texts(stored).len(), publications.len());
 }
 
 #[test]

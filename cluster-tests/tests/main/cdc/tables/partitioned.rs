@@ -79,7 +79,7 @@ fn topics_equal_their_tables(version: &str, tables: &[&str]) -> Result<()> {
     let kafka = Broker::lease();
     let mut client = server.connect()?;
     client.batch_execute(SCHEMA)?;
-    let format = Format::DebeziumJson;
+    let format = Format::DtsAvro;
     let (machine, notes) = init(server.address(), &kafka, format, "--exclude public.secrets");
     assert!(!notes.contains("secrets_0"), "{notes}");
 

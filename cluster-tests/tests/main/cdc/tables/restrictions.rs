@@ -82,12 +82,23 @@ fn table_that_only_the_stream_shows_as_excluded_is_not_delivered() {
 }
 
 #[test]
+fn rows_are_not_delivered_once_their_table_has_an_excluded_name() {
+    let schema =
+        "CREATE TABLE notes (id int PRIMARY KEY, note text); INSERT INTO notes VALUES (1, 'open')";
+    let mut task = start("newly-secret", schema, "objects.0.exclude: [public.secrets]");
+    task.sql("ALTER TABLE notes RENAME TO secrets; INSERT INTO secrets VALUES (2, 'secret')");
+    task.catch_up();
+    assert!(!json_text(task.name()).contains(r#""secret""#), "{}", json_text(task.name()));
+    task.wait_healthy();
+}
+
+#[test]
 fn detached_partition_keeps_the_filter_of_its_table() {
     let mut task = start("detached-filter", &format!("{EVENTS}; {PARTITION}"), FILTERED);
     task.sql("ALTER TABLE events DETACH PARTITION part");
     assert_waits(&task, "part", "events");
 
-    task.update("objects.1.tables: [public.events, public.part]");
+    task.update(&FILTERED.replace("public.events", "public.events, public.part"));
     let table = wait_for_table(&task, "part", |table| table["state"] == "streaming");
     task.catch_up();
     let records = task.kafka.records(table["topic"].as_str().unwrap());

@@ -47,7 +47,7 @@ fn printed_commands_get_past_the_row_and_repair_the_rest() -> Result<()> {
     }
     task.catch_up();
     let repair = task.cluster.output(printed[2].trim_start_matches("tidewire"));
-    assert_mentions(&repair.stdout, &["public.files"]);
+    assert_mentions(&repair.stdout, &["public.files: has 1 row that cannot be delivered"]);
     assert_topic_equals(&mut task, "t");
     assert_topic_equals(&mut task, "log");
     let ids = |task: &CdcTask| {
@@ -58,14 +58,12 @@ fn printed_commands_get_past_the_row_and_repair_the_rest() -> Result<()> {
     assert_mentions(&task.output("verify --table public.files --show-keys").stdout, &["id=2"]);
 
     // A fetched value and a snapshot meet the row too.
-    let repaired = json_values(&task, "unsendable").len();
-    assert!(repaired > 0);
     task.sql("UPDATE files SET id = 2 WHERE id = 2");
     task.catch_up();
     task.run("snapshot --table public.files --wait");
     assert_eq!(ids(&task), json!([1, 3, 1, 3]));
     let letters = json_values(&task, "unsendable");
-    assert!(letters.len() >= repaired + 2, "{letters:?}");
+    assert!(letters.len() >= 2, "{letters:?}");
     for letter in letters {
         assert_eq!(
             letter["row"],

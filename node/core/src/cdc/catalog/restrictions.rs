@@ -68,22 +68,31 @@ impl SelectedTable<'_> {
         if former_names.peek().is_none() || self.is_delivered_already(stored) {
             return Ok(());
         }
+
+        let is_replacement = self.replaces_delivered_table(stored);
+        for former in former_names {
+            let is_excluded =
+                matches!(Restriction::of(rules, former)?, Some(Restriction::Excluded));
+            if !(is_excluded && is_replacement) {
+                self.check_name(rules, former)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns an error if the table would deliver a row or a value that the document restricts under the name `other`.
+    pub(crate) fn check_name(&self, rules: &[ObjectRule], other: &TableName) -> Result<(), Fault> {
         // An entry that lists the table by name is the user's decision about this very name.
         let rule = ObjectRule::find(rules, self.name)?;
         let Some(rule) = rule.filter(|rule| !rule.tables.contains(self.name)) else {
             return Ok(());
         };
 
-        for former in former_names {
-            match Restriction::of(rules, former)? {
-                Some(Restriction::Excluded) if !self.replaces_delivered_table(stored) => {
-                    return Err(self.was_excluded(former));
-                }
-                Some(Restriction::Narrowed(before)) => self.check_entry(rule, former, before)?,
-                Some(Restriction::Excluded) | None => {}
-            }
+        match Restriction::of(rules, other)? {
+            Some(Restriction::Excluded) => Err(self.was_excluded(other)),
+            Some(Restriction::Narrowed(before)) => self.check_entry(rule, other, before),
+            None => Ok(()),
         }
-        Ok(())
     }
 
     /// Compares `rule`, the table's present entry, with the entry that selects its `former` name.

@@ -543,15 +543,16 @@ impl Decoder {
         let hypertable = self.chunks.describe(message, &self.options.hypertables);
         let message = hypertable.as_ref().unwrap_or(message);
         restrictions::note_name(&mut self.merger, &self.options.tables, message);
-        let published = self.options.names.get(&message.oid);
-        let renamed = published.map(|name| RelationMessage {
+        let actual = message.table_name();
+        let renamed = self.options.names.get(&message.oid).map(|name| RelationMessage {
             schema: &name.schema,
             name: &name.table,
             ..message.clone()
         });
         let message = renamed.as_ref().unwrap_or(message);
-        if let Some(reason) = self.restriction_of(message) {
-            self.relations.restrict(message, reason, published.is_some());
+        if let Some(reason) = self.restriction_of(message, &actual) {
+            let warning = self.needs_its_changes(message.oid).then_some(reason);
+            self.relations.restrict(message, warning);
             return Ok(());
         }
 

@@ -422,19 +422,13 @@ impl Relations {
         Ok(IncludedTable { default_identity: keyed, ..included(message, keys, false)? })
     }
 
-    /// Leaves out the changes of a table that the document restricts under a former name. A table that is not
-    /// published yet needs no warning, because it joins like a new table once it may.
-    pub(super) fn restrict(
-        &mut self,
-        message: &RelationMessage<'_>,
-        reason: String,
-        is_published: bool,
-    ) {
+    /// Leaves out the changes of a table that the document restricts under another name. The first of them raises
+    /// `warning`, if there is one.
+    pub(super) fn restrict(&mut self, message: &RelationMessage<'_>, warning: Option<String>) {
         self.facts.remove(&message.oid);
-        if is_published {
-            self.skip(message, reason, true);
-        } else {
-            self.put(message.oid, RelationEntry::ExcludedTable);
+        match warning {
+            Some(reason) => self.skip(message, reason, true),
+            None => self.put(message.oid, RelationEntry::ExcludedTable),
         }
     }
 

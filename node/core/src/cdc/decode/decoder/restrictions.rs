@@ -48,20 +48,46 @@ impl Decoder {
     }
 
     /// Returns why the rows of the table in `message` must not be delivered under the name that they have there.
-    pub(super) fn restriction_of(&self, message: &RelationMessage<'_>) -> Option<String> {
+    /// `actual` is the table's name in the source, which differs from that one around a rename.
+    pub(super) fn restriction_of(
+        &self,
+        message: &RelationMessage<'_>,
+        actual: &TableName,
+    ) -> Option<String> {
+        let rules = self.options.tables.rules();
         let stored = self.merger.tables();
-        let former_names = &stored.restricted.get(&message.oid)?.restricted_as;
         let columns: Vec<_> = message.columns.iter().map(|column| column.name).collect();
         let table =
             SelectedTable { oid: message.oid, name: &message.table_name(), columns: &columns };
-        let checked = table.check(self.options.tables.rules(), stored, former_names);
+
+        let former_names = stored
+            .restricted
+            .get(&message.oid)
+            .into_iter()
+            .flat_map(|stored| &stored.restricted_as);
+        let mut checked = table.check(rules, stored, former_names);
+        if actual != table.name {
+            checked = checked.and_then(|()| table.check_name(rules, actual));
+        }
         checked.err().map(|fault| fault.message)
+    }
+
+    /// Whether the topic of `table` would lack the changes that are left out now. It would not if the table has yet
+    /// to join the task, or to get its first snapshot.
+    pub(super) fn needs_its_changes(&self, table: TableOid) -> bool {
+        let stored = self.merger.tables();
+        let awaits_snapshot = stored.pending.contains(&table) && !stored.has_records(table);
+        self.options.names.contains_key(&table) && !awaits_snapshot
     }
 
     /// Whether the rows that were read for the table in `message` must be left out. The table then gets a warning,
     /// which lasts until the next startup takes the table out of the task.
-    pub(super) fn refuses_read_rows(&mut self, message: &RelationMessage<'_>) -> bool {
-        let Some(reason) = self.restriction_of(message) else { return false };
+    pub(super) fn refuses_read_rows(
+        &mut self,
+        message: &RelationMessage<'_>,
+        actual: &TableName,
+    ) -> bool {
+        let Some(reason) = self.restriction_of(message, actual) else { return false };
         self.merger.raise(message.oid, DriftCause::ChangesSkipped, &reason);
         true
     }

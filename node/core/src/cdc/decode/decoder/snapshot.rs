@@ -198,7 +198,7 @@ impl Decoder {
             message.schema = &name.schema;
             message.name = &name.table;
         }
-        if self.refuses_read_rows(&message) {
+        if self.refuses_read_rows(&message, &shape.facts.name) {
             return Ok((shape, None));
         }
 
