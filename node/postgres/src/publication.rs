@@ -15,6 +15,8 @@ use tidewire_shared::{Fault, FaultKind, Remedy, TableOid, Xid};
 use crate::row::{Columns, oid_array};
 use crate::{Sql, hypertables, quote};
 
+const GENERATED_COLUMNS: &str = "publish_generated_columns = stored";
+
 fn object(name: &str) -> String {
     format!("publication {name}")
 }
@@ -26,10 +28,13 @@ fn create_statement(version_num: u32, name: &str, plan: &PublicationPlan) -> Res
         [] => String::new(),
         tables => format!(" FOR TABLE {}", tables.join(", ")),
     };
+    let mut options = options(version_num, plan);
+    if publish::publishes_generated(version_num) {
+        options = format!("{options}, {GENERATED_COLUMNS}");
+    }
     let name = quote::identifier(name)?;
     Ok(format!(
-        "CREATE PUBLICATION {name}{list} WITH ({}); {}",
-        options(version_num, plan),
+        "CREATE PUBLICATION {name}{list} WITH ({options}); {}",
         comment(&name, &publish::format_comment(&plan.tables))?
     ))
 }
@@ -117,6 +122,9 @@ fn align_statement(
         let options = options(version_num, step.plan);
         statements.push(format!("ALTER PUBLICATION {name} SET ({options})"));
     }
+    if alignment.generated_columns {
+        statements.push(format!("ALTER PUBLICATION {name} SET ({GENERATED_COLUMNS})"));
+    }
     statements.push(comment(&name, &alignment.comment)?);
     Ok(statements.join("; "))
 }
@@ -134,15 +142,12 @@ fn published(table: &PublishTable) -> Result<String, Fault> {
     Ok(text)
 }
 
-/// Returns the options of a managed publication.
+/// Returns the options that decide which changes a managed publication includes, and under which names.
 fn options(version_num: u32, plan: &PublicationPlan) -> String {
     let mut options =
         format!("publish = '{}'", publish::operation_names(&[plan.publish]).join(", "));
     if publish::publishes_roots(version_num) {
         options.push_str(", publish_via_partition_root = true");
-    }
-    if publish::publishes_generated(version_num) {
-        options.push_str(", publish_generated_columns = stored");
     }
     options
 }
@@ -417,6 +422,7 @@ mod tests {
         };
         let plan = PublicationPlan { tables: vec![added.clone()], publish: Operations::default() };
         let alignment = PublicationDiff {
+            generated_columns: false,
             drop: vec![name("b")],
             add: vec![added],
             publish: true,

@@ -349,7 +349,7 @@ impl SourceObjects {
             }
 
             if let Some(alignment) = &mut change.alignment {
-                alignment.publish |= self.publications.may_publish_generated
+                alignment.generated_columns = self.publications.may_publish_generated
                     && publishes_generated(sql.version_num())
                     && observed.as_ref().is_some_and(|observed| !observed.generated_columns);
             }

@@ -101,7 +101,8 @@ fn replace<'a, T: PartialEq>(
 }
 
 /// Adds as much of `tables` to a position record as fits. The entries with a warning come first, and
-/// so do the tables that are restricted under another name than their own.
+/// so do the restricted tables that a listing of the source cannot restore: first those that wait, and then the others
+/// that are restricted under another name than their own.
 pub(crate) fn store_inline(tables: &TablePositions, stored: &mut pb::TablePositions) {
     let mut entries = Vec::from_iter(tables.catalog.iter());
     entries.sort_by_key(|(_, entry)| entry.drift.is_empty());
@@ -109,7 +110,9 @@ pub(crate) fn store_inline(tables: &TablePositions, stored: &mut pb::TablePositi
         within_limit(entries.into_iter().map(|(oid, entry)| pb::CatalogRecord::new(*oid, entry)));
 
     let mut restricted = Vec::from_iter(tables.restricted.iter());
-    restricted.sort_by_key(|(_, table)| table.restricted_as.iter().all(|name| *name == table.name));
+    restricted.sort_by_key(|(_, table)| {
+        (!table.is_waiting, table.restricted_as.iter().all(|name| *name == table.name))
+    });
     stored.restricted = within_limit(
         restricted.into_iter().map(|(oid, table)| pb::RestrictedTable::new(*oid, table)),
     );
@@ -141,7 +144,11 @@ mod tests {
 
     fn restricted(table: &str, restricted_as: &str) -> RestrictedTable {
         let name = |table: &str| TableName { schema: "public".into(), table: table.into() };
-        RestrictedTable { name: name(table), restricted_as: vec![name(restricted_as)] }
+        RestrictedTable {
+            name: name(table),
+            restricted_as: vec![name(restricted_as)],
+            is_waiting: false,
+        }
     }
 
     #[test]

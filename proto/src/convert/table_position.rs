@@ -107,6 +107,7 @@ impl pb::RestrictedTable {
             table: table.0,
             name: Some(encode_name(&restricted.name)),
             restricted_as: restricted.restricted_as.iter().map(encode_name).collect(),
+            is_waiting: restricted.is_waiting,
         }
     }
 }
@@ -116,7 +117,9 @@ fn decode_restricted(
 ) -> Result<(TableOid, RestrictedTable), ConvertError> {
     let name = stored.name.ok_or_else(|| ConvertError::new("restricted.name", "is missing"))?;
     let restricted_as = stored.restricted_as.into_iter().map(decode_name).collect();
-    Ok((TableOid(stored.table), RestrictedTable { name: decode_name(name), restricted_as }))
+    let table =
+        RestrictedTable { name: decode_name(name), restricted_as, is_waiting: stored.is_waiting };
+    Ok((TableOid(stored.table), table))
 }
 
 fn encode_name(name: &TableName) -> pb::QualifiedName {

@@ -456,8 +456,11 @@ fn topics_of_present_and_former_tables_are_read() {
 #[test]
 fn restricted_tables_and_truncatable_columns_are_read() {
     let name = |table: &str| TableName { schema: "a.b".into(), table: table.into() };
-    let table =
-        RestrictedTable { name: name("renamed"), restricted_as: vec![name("t"), name("root")] };
+    let table = RestrictedTable {
+        name: name("renamed"),
+        restricted_as: vec![name("t"), name("root")],
+        is_waiting: true,
+    };
     let restricted = Some(v1::RestrictedTable::new(TableOid(16_400), &table));
     let record = PositionRecord { restricted, ..PositionRecord::default() };
     let stored = read("0.7.0/position-restricted-table.binpb", &record).restricted;

@@ -323,8 +323,10 @@ pub struct PublicationDiff {
     pub drop: Vec<TableName>,
     /// Tables to add.
     pub add: Vec<PublishTable>,
-    /// Whether the options must be set, for example to enable or disable truncates.
+    /// Whether the `publish` option must be set, for example to enable or disable truncates.
     pub publish: bool,
+    /// Whether `publish_generated_columns` must be set.
+    pub generated_columns: bool,
     /// The publication's new comment.
     pub comment: String,
 }
@@ -333,7 +335,7 @@ impl PublicationDiff {
     /// Whether the publication already matches its plan.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.drop.is_empty() && self.add.is_empty() && !self.publish
+        self.drop.is_empty() && self.add.is_empty() && !self.publish && !self.generated_columns
     }
 }
 

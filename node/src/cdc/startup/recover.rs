@@ -45,7 +45,9 @@ impl SourceRewind<'_> {
             tables: &tables,
         };
 
-        let carry = || position.tables.as_deref().map(|before| carry_over(before, &tables));
+        let listed = catalog::list_with_unlogged(&self.sql).await?;
+        let carry =
+            || position.tables.as_deref().map(|before| carry_over(before, &tables, &listed));
         match goal {
             Goal::Rewind(destination) => {
                 let carried = (server.system_id != position.system_id).then(carry).flatten();

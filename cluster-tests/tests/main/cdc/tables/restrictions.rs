@@ -117,6 +117,21 @@ fn partition_that_comes_and_goes_during_a_pause_keeps_the_filter() {
 }
 
 #[test]
+fn swap_during_a_pause_delivers_the_streamed_rows_of_the_new_table() {
+    let schema = format!("CREATE TABLE orders (id int PRIMARY KEY, note text); {ALL_TABLES}");
+    let lines =
+        format!("objects.0.exclude: ['public.*__dbt_*']\nsnapshot: {{mode: never}}\n{THEIRS}");
+    let mut task = start("paused-swap", &schema, &lines);
+    task.pause();
+    task.sql("CREATE TABLE orders__dbt_tmp (LIKE orders INCLUDING ALL); INSERT INTO orders__dbt_tmp VALUES (2, 'new')");
+    task.sql("DROP TABLE orders; ALTER TABLE orders__dbt_tmp RENAME TO orders");
+    task.resume();
+    task.catch_up();
+    assert_mentions(&json_text(task.name()), &[r#""note":"new""#]);
+    assert_eq!(table_status(&task.status(), "orders")["state"], "streaming");
+}
+
+#[test]
 fn table_that_is_built_under_an_excluded_name_replaces_a_delivered_one() {
     let orders =
         "CREATE TABLE orders (id int PRIMARY KEY, note text); INSERT INTO orders VALUES (1, 'old')";

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use tidewire_shared::spec::{MatchError, ObjectRule, TableName, try_filter};
 use tidewire_shared::{Fault, TableOid, TablePositions};
 
-use super::restrictions::{SelectedTable, is_restricted};
+use super::restrictions::{SelectedTable, is_narrowed, is_restricted};
 use crate::cdc::objects::ListedTable;
 use crate::cdc::table_state::RestrictionChange;
 
@@ -66,13 +66,15 @@ impl<'a> RestrictionReview<'a> {
         Ok(Self { rules, stored, tables, selected })
     }
 
-    /// Returns the selected tables that were restricted under another name. [`Self::finish`] needs their columns.
+    /// Returns the selected tables that another name restricts. [`Self::finish`] needs their columns.
     #[must_use]
     pub fn moved_tables(&self) -> Vec<TableOid> {
-        self.selected
-            .iter()
-            .copied()
-            .filter(|oid| !self.former_names(self.tables[oid]).is_empty())
+        let tables = self.selected.iter().map(|oid| self.tables[oid]);
+        tables
+            .filter(|table| {
+                !self.former_names(table).is_empty() || !self.narrowed_ancestors(table).is_empty()
+            })
+            .map(|table| table.oid)
             .collect()
     }
 
@@ -84,19 +86,52 @@ impl<'a> RestrictionReview<'a> {
             let table = self.tables[&oid];
             let columns: Vec<_> =
                 columns.get(&oid).into_iter().flatten().map(String::as_str).collect();
-            let selected = SelectedTable { oid, name: &table.name, columns: &columns };
-            if let Err(fault) = selected.check(self.rules, self.stored, self.former_names(table)) {
+            if let Err(fault) = self.check(table, &columns) {
                 reviewed.waiting.insert(oid, (table.name.clone(), fault));
             }
         }
 
         for table in self.tables.values() {
             let names = self.names_to_store(table, &reviewed);
-            reviewed.changes.extend(self.change(table, &names));
+            let is_waiting = reviewed.waiting.contains_key(&table.oid);
+            reviewed.changes.extend(self.change(table, &names, is_waiting));
         }
         let stored = self.stored.restricted.keys().copied();
         reviewed.dropped = stored.filter(|oid| !self.tables.contains_key(oid)).collect();
         reviewed
+    }
+
+    /// Returns an error if the selected `table` would deliver what the document restricts under another name.
+    fn check(&self, table: &ListedTable, columns: &[&str]) -> Result<(), Fault> {
+        let selected = SelectedTable { oid: table.oid, name: &table.name, columns };
+        // A partition that is being delivered continues, because earlier releases did not apply its root's entry.
+        if !selected.is_being_delivered(self.stored) {
+            for ancestor in self.narrowed_ancestors(table) {
+                selected.check_ancestor(self.rules, ancestor)?;
+            }
+        }
+
+        let former_names = self.former_names(table);
+        selected.check(self.rules, self.stored, former_names.iter().copied())?;
+
+        // A detached partition replaces no table, even if the task has delivered it before it was attached.
+        let is_former_root =
+            |root: &&&ListedTable| root.is_partitioned && former_names.contains(&&root.name);
+        if !table.is_partitioned {
+            for root in self.tables.values().filter(is_former_root) {
+                selected.check_name(self.rules, &root.name)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the names of the tables above `table` whose entries filter or mask.
+    fn narrowed_ancestors(&self, table: &ListedTable) -> Vec<&TableName> {
+        let ancestors = table.ancestors.iter().filter_map(|oid| self.tables.get(oid));
+        ancestors
+            .map(|ancestor| &ancestor.name)
+            .filter(|name| is_narrowed(self.rules, name))
+            .collect()
     }
 
     /// Returns the names that restrict `table` from now on. A table that is delivered needs only the name that it
@@ -116,19 +151,26 @@ impl<'a> RestrictionReview<'a> {
         names
     }
 
-    fn change(&self, table: &ListedTable, names: &[&TableName]) -> Option<RestrictionChange> {
+    fn change(
+        &self,
+        table: &ListedTable,
+        names: &[&TableName],
+        is_waiting: bool,
+    ) -> Option<RestrictionChange> {
         let stored = self.stored.restricted.get(&table.oid);
         let before = stored.map_or(&[][..], |stored| &stored.restricted_as);
         let added: Vec<_> =
             names.iter().copied().filter(|name| !before.contains(name)).cloned().collect();
         let lifted: Vec<_> = before.iter().filter(|name| !names.contains(name)).cloned().collect();
 
-        let is_renamed = stored.is_some_and(|stored| stored.name != table.name);
-        (is_renamed || !added.is_empty() || !lifted.is_empty()).then(|| RestrictionChange {
+        let is_outdated = stored
+            .is_some_and(|stored| stored.name != table.name || stored.is_waiting != is_waiting);
+        (is_outdated || !added.is_empty() || !lifted.is_empty()).then(|| RestrictionChange {
             table: table.oid,
             name: table.name.clone(),
             added,
             lifted,
+            is_waiting,
         })
     }
 

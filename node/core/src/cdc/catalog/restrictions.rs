@@ -25,6 +25,11 @@ pub(crate) fn is_restricted(rules: &[ObjectRule], name: &TableName) -> bool {
     has_restrictions(rules) && !matches!(Restriction::of(rules, name), Ok(None))
 }
 
+/// Whether the entry that selects this name filters or masks.
+pub(crate) fn is_narrowed(rules: &[ObjectRule], name: &TableName) -> bool {
+    matches!(Restriction::of(rules, name), Ok(Some(Restriction::Narrowed(_))) | Err(_))
+}
+
 fn narrows(rule: &ObjectRule) -> bool {
     !rule.filter.is_empty() || !rule.masks.is_empty() || rule.columns != ColumnChoice::default()
 }
@@ -54,6 +59,13 @@ pub(crate) struct SelectedTable<'a> {
     pub(crate) columns: &'a [&'a str],
 }
 
+/// What a table would deliver although the document restricts it under another name.
+enum Widening<'a> {
+    ExcludedRows,
+    FilteredRows,
+    HiddenColumn(&'a str),
+}
+
 impl SelectedTable<'_> {
     /// Returns an error if the table would deliver a row or a value that the document restricts under one of the
     /// table's `former_names`.
@@ -63,108 +75,109 @@ impl SelectedTable<'_> {
         stored: &TablePositions,
         former_names: impl IntoIterator<Item = &'n TableName>,
     ) -> Result<(), Fault> {
-        let mut former_names =
-            former_names.into_iter().filter(|name| *name != self.name).peekable();
-        if former_names.peek().is_none() || self.is_delivered_already(stored) {
-            return Ok(());
-        }
-
-        let is_replacement = self.replaces_delivered_table(stored);
-        for former in former_names {
-            let is_excluded =
-                matches!(Restriction::of(rules, former)?, Some(Restriction::Excluded));
-            if !(is_excluded && is_replacement) {
-                self.check_name(rules, former)?;
+        for former in former_names.into_iter().filter(|name| *name != self.name) {
+            match self.widening(rules, former)? {
+                Some(Widening::ExcludedRows) if self.has_delivered_name(stored) => {}
+                Some(widening) => return Err(self.moved(former, &widening)),
+                None => {}
             }
         }
         Ok(())
     }
 
-    /// Returns an error if the table would deliver a row or a value that the document restricts under the name `other`.
+    /// Like [`Self::check`] for one name, but without an exception for a table that replaces another.
     pub(crate) fn check_name(&self, rules: &[ObjectRule], other: &TableName) -> Result<(), Fault> {
-        // An entry that lists the table by name is the user's decision about this very name.
-        let rule = ObjectRule::find(rules, self.name)?;
-        let Some(rule) = rule.filter(|rule| !rule.tables.contains(self.name)) else {
-            return Ok(());
-        };
-
-        match Restriction::of(rules, other)? {
-            Some(Restriction::Excluded) => Err(self.was_excluded(other)),
-            Some(Restriction::Narrowed(before)) => self.check_entry(rule, other, before),
-            None => Ok(()),
-        }
+        self.widening(rules, other)?.map_or(Ok(()), |widening| Err(self.moved(other, &widening)))
     }
 
-    /// Compares `rule`, the table's present entry, with the entry that selects its `former` name.
-    fn check_entry(
+    /// Like [`Self::check_name`], for a table of which this one is a partition.
+    pub(crate) fn check_ancestor(
         &self,
-        rule: &ObjectRule,
-        former: &TableName,
-        before: &ObjectRule,
+        rules: &[ObjectRule],
+        ancestor: &TableName,
     ) -> Result<(), Fault> {
-        if !before.filter.is_empty() && before.filter != rule.filter {
-            return Err(self.was_filtered(former));
-        }
-        for column in self.columns {
-            let earlier = Disclosure::of(before, former, column)?;
-            if Disclosure::of(rule, self.name, column)? > earlier {
-                return Err(self.had_hidden_column(former, column));
-            }
-        }
-        Ok(())
+        let Some(widening) = self.widening(rules, ancestor)? else { return Ok(()) };
+        Err(self.fault(&format!("it is a partition of {ancestor}"), ancestor, &widening))
     }
 
-    /// Whether the table's latest records have its present name, so that nothing new is delivered.
-    fn is_delivered_already(&self, stored: &TablePositions) -> bool {
-        stored.has_records(self.oid)
+    /// Whether the task delivers the table under its present name.
+    pub(crate) fn is_being_delivered(&self, stored: &TablePositions) -> bool {
+        stored.known.contains_key(&self.oid)
             && stored.published_name(self.oid) == Some(&self.name.to_string())
     }
 
-    /// Whether the task has delivered another table under this name. Tools such as dbt build a table under a
-    /// temporary name, which the document excludes, and then swap the names.
-    fn replaces_delivered_table(&self, stored: &TablePositions) -> bool {
+    /// Compares the table's present entry with the restriction of the name `other`.
+    fn widening(
+        &self,
+        rules: &[ObjectRule],
+        other: &TableName,
+    ) -> Result<Option<Widening<'_>>, MatchError> {
+        // An entry that lists the table by name is the user's decision about this very name.
+        let rule = ObjectRule::find(rules, self.name)?;
+        let Some(rule) = rule.filter(|rule| !rule.tables.contains(self.name)) else {
+            return Ok(None);
+        };
+
+        let before = match Restriction::of(rules, other)? {
+            None => return Ok(None),
+            Some(Restriction::Excluded) => return Ok(Some(Widening::ExcludedRows)),
+            Some(Restriction::Narrowed(before)) => before,
+        };
+        if !before.filter.is_empty() && before.filter != rule.filter {
+            return Ok(Some(Widening::FilteredRows));
+        }
+        for column in self.columns {
+            if Disclosure::of(rule, self.name, column)? > Disclosure::of(before, other, column)? {
+                return Ok(Some(Widening::HiddenColumn(column)));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Whether the task has delivered a table under this name: another one, or this one before it was renamed. Tools
+    /// such as dbt build a table under a temporary name, which the document excludes, and then swap the names.
+    fn has_delivered_name(&self, stored: &TablePositions) -> bool {
         let name = self.name.to_string();
-        let mut others = stored.catalog.keys().filter(|other| **other != self.oid);
-        others.any(|other| stored.published_name(*other) == Some(&name))
+        let mut delivered =
+            stored.catalog.keys().filter(|oid| **oid != self.oid || stored.has_records(**oid));
+        delivered.any(|oid| stored.published_name(*oid) == Some(&name))
             || stored.former_tables.iter().any(|former| former.table == name)
     }
 
-    fn was_excluded(&self, former: &TableName) -> Fault {
+    fn moved(&self, former: &TableName, widening: &Widening<'_>) -> Fault {
+        self.fault(&format!("it was {former} or a partition of it"), former, widening)
+    }
+
+    /// Describes `widening`. `origin` says how the table is related to the name `other`.
+    fn fault(&self, origin: &str, other: &TableName, widening: &Widening<'_>) -> Fault {
         let name = qualified(self.name);
-        let remedy = Remedy::apply(format!("to keep the table out, add {name} to `exclude`"));
-        self.row_fault(&format!("the document excludes {former}"), former, remedy)
-    }
-
-    fn was_filtered(&self, former: &TableName) -> Fault {
-        let name = qualified(self.name);
-        let remedy = Remedy::apply(format!(
-            "to deliver the table with that `where`, add {name} to the entry of objects that selects {}",
-            qualified(former)
-        ))
-        .or(format!("to keep the table out, add {name} to `exclude`"));
-        self.row_fault(&format!("the `where` of {former} does not apply to it"), former, remedy)
-    }
-
-    fn had_hidden_column(&self, former: &TableName, column: &str) -> Fault {
-        let name = qualified(self.name);
-        let quoted = identifier(column);
-        let remedy = Remedy::apply(format!("mask or exclude {name}.{quoted} in the same way"))
-            .or(format!("to keep the table out, add {name} to `exclude`"))
-            .or(format!("to deliver the values, stop hiding {}.{quoted}", qualified(former)));
-        let reason = format!("it would reveal the hidden column {column} of table {former}");
-        self.fault(&reason, former, remedy)
-    }
-
-    /// Like [`Self::fault`], for a restriction of rows, which ends once the document lists the table by name.
-    fn row_fault(&self, reason: &str, former: &TableName, remedy: Remedy) -> Fault {
-        let release =
-            format!("to deliver all its rows, list {} by name in `tables`", qualified(self.name));
-        self.fault(reason, former, remedy.or(release))
-    }
-
-    fn fault(&self, reason: &str, former: &TableName, remedy: Remedy) -> Fault {
-        let message =
-            format!("is not delivered, because it was {former} or a partition of it, and {reason}");
+        let keep_out = format!("to keep the table out, add {name} to `exclude`");
+        let deliver_rows = format!("to deliver all its rows, list {name} by name in `tables`");
+        let (reason, remedy) = match widening {
+            Widening::ExcludedRows => (
+                format!("the document excludes {other}"),
+                Remedy::apply(keep_out).or(deliver_rows),
+            ),
+            Widening::FilteredRows => (
+                format!("the `where` of {other} does not apply to it"),
+                Remedy::apply(format!(
+                    "to deliver the table with that `where`, add {name} to the entry of objects that selects {}",
+                    qualified(other)
+                ))
+                .or(keep_out)
+                .or(deliver_rows),
+            ),
+            Widening::HiddenColumn(column) => {
+                let quoted = identifier(column);
+                (
+                    format!("it would reveal the hidden column {column} of table {other}"),
+                    Remedy::apply(format!("mask or exclude {name}.{quoted} in the same way"))
+                        .or(keep_out)
+                        .or(format!("to deliver the values, stop hiding {}.{quoted}", qualified(other))),
+                )
+            }
+        };
+        let message = format!("is not delivered, because {origin}, and {reason}");
         Fault::new(FaultKind::SourceState, format!("table {}", self.name), message).remedy(remedy)
     }
 }

@@ -17,6 +17,7 @@ use tidewire_shared::position::InTransaction;
 use tidewire_shared::spec::TableName;
 use tidewire_shared::{Lsn, TableOid, Xid};
 
+use self::restrictions::SourceName;
 pub use self::truncate::{TruncateOutcome, TruncatedTable};
 use super::frames::{self, Frame, Next};
 use super::hypertables::DescribedChunks;
@@ -542,7 +543,6 @@ impl Decoder {
         let at = self.current_lsn();
         let hypertable = self.chunks.describe(message, &self.options.hypertables);
         let message = hypertable.as_ref().unwrap_or(message);
-        restrictions::note_name(&mut self.merger, &self.options.tables, message);
         let actual = message.table_name();
         let renamed = self.options.names.get(&message.oid).map(|name| RelationMessage {
             schema: &name.schema,
@@ -550,7 +550,17 @@ impl Decoder {
             ..message.clone()
         });
         let message = renamed.as_ref().unwrap_or(message);
-        if let Some(reason) = self.restriction_of(message, &actual) {
+
+        let source_name = if at < self.options.catalog_lsn {
+            SourceName::BeforeStartup(&actual)
+        } else {
+            SourceName::SinceStartup(&actual)
+        };
+        let refusal = self.restriction_of(message, source_name);
+        if self.must_store_name(message, &actual, refusal.is_some()) {
+            restrictions::add_name(&mut self.merger, message.oid, &actual, actual.clone());
+        }
+        if let Some(reason) = refusal {
             let warning = self.needs_its_changes(message.oid).then_some(reason);
             self.relations.restrict(message, warning);
             return Ok(());

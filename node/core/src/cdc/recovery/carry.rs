@@ -9,13 +9,18 @@ use tidewire_shared::{CatalogEntry, DriftCause, RestrictedTables, TableOid, Tabl
 
 use super::SourceTable;
 use crate::cdc::catalog::hidden::{merge, still_hidden};
+use crate::cdc::objects::ListedTable;
 use crate::cdc::objects::destination;
 use crate::cdc::relation::Purpose;
 use crate::cdc::table_state::{TableEvent, TableStates};
 
 /// Returns the state `before` in terms of the new database's `tables`.
 #[must_use]
-pub fn carry_over(before: &TablePositions, tables: &[SourceTable]) -> TablePositions {
+pub fn carry_over(
+    before: &TablePositions,
+    tables: &[SourceTable],
+    listed: &[ListedTable],
+) -> TablePositions {
     let by_name: BTreeMap<_, _> = before
         .catalog
         .iter()
@@ -53,7 +58,7 @@ pub fn carry_over(before: &TablePositions, tables: &[SourceTable]) -> TablePosit
         incomplete: translate(&before.incomplete),
         pending: translate(&before.pending),
         catalog: Arc::new(remainders.chain(entries).collect()),
-        restricted: Arc::new(carried_restrictions(before, tables)),
+        restricted: Arc::new(carried_restrictions(before, listed)),
         departed,
         streamed_events: with_new_oids(&before.streamed_events, &new_oids),
         scans: BTreeMap::new(),
@@ -76,14 +81,13 @@ pub fn carry_over(before: &TablePositions, tables: &[SourceTable]) -> TablePosit
     state.into()
 }
 
-/// Returns the restrictions of those of `tables` that have the name of a restricted table. The next listing adds
-/// the tables that the document does not select.
-fn carried_restrictions(before: &TablePositions, tables: &[SourceTable]) -> RestrictedTables {
+/// Returns the restrictions of those of `tables` that have the name of a restricted table.
+fn carried_restrictions(before: &TablePositions, tables: &[ListedTable]) -> RestrictedTables {
     let by_name: BTreeMap<_, _> =
         before.restricted.values().map(|table| (&table.name, table)).collect();
     tables
         .iter()
-        .filter_map(|table| Some((table.facts.oid, (*by_name.get(&table.facts.name)?).clone())))
+        .filter_map(|table| Some((table.oid, (*by_name.get(&table.name)?).clone())))
         .collect()
 }
 

@@ -25,12 +25,14 @@ pub struct RestrictionChange {
     pub added: Vec<TableName>,
     /// The names that no longer restrict it.
     pub lifted: Vec<TableName>,
+    /// Whether the table waits because of its names.
+    pub is_waiting: bool,
 }
 
 impl TableStates {
     /// Stores `changes`. A change without an effect does not make a position record due.
     pub fn change_restrictions(&mut self, changes: &[RestrictionChange]) {
-        for RestrictionChange { table, name, added, lifted } in changes {
+        for RestrictionChange { table, name, added, lifted, is_waiting } in changes {
             let before = self.restricted.get(table);
             let mut restricted_as =
                 before.map_or_else(Vec::new, |before| before.restricted_as.clone());
@@ -41,7 +43,8 @@ impl TableStates {
                 }
             }
 
-            let after = RestrictedTable { name: name.clone(), restricted_as };
+            let after =
+                RestrictedTable { name: name.clone(), restricted_as, is_waiting: *is_waiting };
             if after.restricted_as.is_empty() {
                 self.forget_restrictions(&[*table]);
             } else if before != Some(&after) {

@@ -37,11 +37,12 @@ fn masking(pattern: &str, mask: serde_json::Value) -> ObjectRule {
 struct Task {
     rules: Vec<ObjectRule>,
     state: TableStates,
+    selects_leaves: bool,
 }
 
 impl Task {
     fn new(rules: Vec<ObjectRule>) -> Self {
-        Self { rules, state: TableStates::default() }
+        Self { rules, state: TableStates::default(), selects_leaves: false }
     }
 
     /// Reviews tables with the columns `id` and `email`, each given by OID, name and ancestors. Returns the names of
@@ -53,12 +54,13 @@ impl Task {
                 name: name(table),
                 oid: TableOid(*oid),
                 ancestors: ancestors.iter().copied().map(TableOid).collect(),
-                is_partitioned: false,
+                is_partitioned: tables.iter().any(|other| other.2.contains(oid)),
             })
             .collect();
         let excluded = crate::cdc::objects::ExcludedPartitions::find(&self.rules, &listed).unwrap();
         let mut candidates = listed.clone();
         candidates.retain(|table| !excluded.contains(&table.name));
+        candidates.retain(|table| !(self.selects_leaves && table.is_partitioned));
 
         let review =
             RestrictionReview::new(&self.rules, &self.state, &listed, &candidates).unwrap();
@@ -195,4 +197,27 @@ fn unchanged_listing_stores_nothing() {
     task.review(&tables);
     assert!(std::sync::Arc::ptr_eq(&stored, task.state.stored()));
     assert_eq!(Vec::from_iter(stored.restricted.keys().map(|oid| oid.0)), [1, 2]);
+}
+
+#[test]
+fn partition_that_was_delivered_before_it_was_attached_keeps_the_restriction() {
+    for rules in [excluding("events"), filtering("events")] {
+        let mut task = Task::new(rules);
+        task.deliver(2, "part");
+        task.review(&[(1, "events", &[]), (2, "part", &[1]), (3, "other", &[1])]);
+        assert_eq!(
+            task.review(&[(1, "events", &[]), (2, "part", &[]), (3, "other", &[1])]),
+            ["part"]
+        );
+        assert!(task.state.restricted[&TableOid(2)].is_waiting);
+    }
+}
+
+#[test]
+fn selected_leaf_waits_unless_it_has_the_filter_of_its_root() {
+    let mut task = Task { selects_leaves: true, ..Task::new(filtering("events")) };
+    let tables: [(u32, &str, &[u32]); 2] = [(1, "events", &[]), (2, "part", &[1])];
+    assert_eq!(task.review(&tables), ["part"]);
+    task.rules[0].patterns.push(glob("part"));
+    assert_eq!(task.review(&tables), NONE);
 }

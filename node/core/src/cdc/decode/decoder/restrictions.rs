@@ -9,23 +9,32 @@ use super::Decoder;
 use crate::cdc::catalog::restrictions::{SelectedTable, is_restricted};
 use crate::cdc::pgoutput::RelationMessage;
 use crate::cdc::snapshot::Merger;
-use crate::cdc::table_rules::TaskTables;
 use crate::cdc::table_state::RestrictionChange;
 
-/// Records the name under which the server has described a table, if `tables` restrict that name.
-pub(super) fn note_name(merger: &mut Merger, tables: &TaskTables, message: &RelationMessage<'_>) {
-    let name = message.table_name();
-    if is_restricted(tables.rules(), &name) {
-        add_name(merger, message.oid, &name, name.clone());
-    }
+/// The name that a table had in the source when its rows were written or read. The pipeline delivers them under the
+/// name that the table had at its startup.
+#[derive(Clone, Copy)]
+pub(super) enum SourceName<'a> {
+    BeforeStartup(&'a TableName),
+    SinceStartup(&'a TableName),
 }
 
 /// Adds a name that restricts `table`. A stored table keeps its own name, because the stream can be older than
 /// the last listing.
-fn add_name(merger: &mut Merger, table: TableOid, name: &TableName, restricted_as: TableName) {
+pub(super) fn add_name(
+    merger: &mut Merger,
+    table: TableOid,
+    name: &TableName,
+    restricted_as: TableName,
+) {
     let stored = merger.tables().restricted.get(&table);
-    let name = stored.map_or(name, |stored| &stored.name).clone();
-    let change = RestrictionChange { table, name, added: vec![restricted_as], lifted: Vec::new() };
+    let change = RestrictionChange {
+        table,
+        name: stored.map_or(name, |stored| &stored.name).clone(),
+        added: vec![restricted_as],
+        lifted: Vec::new(),
+        is_waiting: stored.is_some_and(|stored| stored.is_waiting),
+    };
     merger.change_restrictions(&[change]);
 }
 
@@ -48,11 +57,10 @@ impl Decoder {
     }
 
     /// Returns why the rows of the table in `message` must not be delivered under the name that they have there.
-    /// `actual` is the table's name in the source, which differs from that one around a rename.
     pub(super) fn restriction_of(
         &self,
         message: &RelationMessage<'_>,
-        actual: &TableName,
+        source_name: SourceName<'_>,
     ) -> Option<String> {
         let rules = self.options.tables.rules();
         let stored = self.merger.tables();
@@ -65,11 +73,25 @@ impl Decoder {
             .get(&message.oid)
             .into_iter()
             .flat_map(|stored| &stored.restricted_as);
-        let mut checked = table.check(rules, stored, former_names);
-        if actual != table.name {
-            checked = checked.and_then(|()| table.check_name(rules, actual));
-        }
+        let checked = table.check(rules, stored, former_names).and_then(|()| match source_name {
+            SourceName::BeforeStartup(name) => table.check(rules, stored, [name]),
+            SourceName::SinceStartup(name) if name != table.name => table.check_name(rules, name),
+            SourceName::SinceStartup(_) => Ok(()),
+        });
         checked.err().map(|fault| fault.message)
+    }
+
+    /// Whether the name `actual` has to be stored for the table in `message`. It need not if the table is delivered
+    /// under another name, which has been found to be restrictive enough.
+    pub(super) fn must_store_name(
+        &self,
+        message: &RelationMessage<'_>,
+        actual: &TableName,
+        is_refused: bool,
+    ) -> bool {
+        let name = message.table_name();
+        let is_delivered = !is_refused && self.options.tables.rule(&name).is_some();
+        is_restricted(self.options.tables.rules(), actual) && (*actual == name || !is_delivered)
     }
 
     /// Whether the topic of `table` would lack the changes that are left out now. It would not if the table has yet
@@ -87,7 +109,9 @@ impl Decoder {
         message: &RelationMessage<'_>,
         actual: &TableName,
     ) -> bool {
-        let Some(reason) = self.restriction_of(message, actual) else { return false };
+        let Some(reason) = self.restriction_of(message, SourceName::SinceStartup(actual)) else {
+            return false;
+        };
         self.merger.raise(message.oid, DriftCause::ChangesSkipped, &reason);
         true
     }
