@@ -186,11 +186,12 @@ mod tests {
     fn inline_restrictions_are_bounded_and_keep_renamed_tables() {
         let mut all: RestrictedTables =
             (1..=10_000).map(|oid| (TableOid(oid), restricted("t", "t"))).collect();
-        all.insert(TableOid(9_999), restricted("renamed", "t"));
+        all.insert(TableOid(9_998), restricted("renamed", "t"));
+        all.insert(TableOid(9_999), RestrictedTable { is_waiting: true, ..restricted("waits", "t") });
         let tables = TablePositions { restricted: Arc::new(all), ..TablePositions::default() };
         let mut stored = pb::TablePositions::default();
         store_inline(&tables, &mut stored);
-        assert_eq!(stored.restricted[0].table, 9_999);
+        assert_eq!([stored.restricted[0].table, stored.restricted[1].table], [9_999, 9_998]);
         assert!(
             stored.restricted.iter().map(Message::encoded_len).sum::<usize>() <= MAX_INLINE_BYTES
         );

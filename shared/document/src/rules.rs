@@ -32,7 +32,7 @@ use crate::registry::Registry;
 
 pub(crate) use address::database_in_url;
 pub(crate) use copy::{check_unwritable, summarize_service_topics};
-pub use table_name::{parse_table_reference, quote_identifier};
+pub use table_name::parse_table_reference;
 
 fn check_data_path(task: &Cursor<'_>, path: DataPath, delivery: Delivery) {
     if path == DataPath::Batch && delivery != Delivery::ExactlyOnce {

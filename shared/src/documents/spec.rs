@@ -45,6 +45,7 @@ pub use name_regex::{
     try_find,
 };
 pub use objects::{
+    quote_identifier,
     ColumnChoice, NamePattern, ObjectRule, Operations, Rename, TableName, TablePattern,
     glob_matches,
 };

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidewire_document::quote_identifier;
-use tidewire_node_core::cdc::facts::TableFacts;
 use tidewire_node_core::cdc::objects::ExcludedPartitions;
 use tidewire_node_core::cdc::setup::{Inventory, Plan};
 use tidewire_shared::spec::{Managed, MatchError, ObjectRule, PostgresTask};
@@ -58,7 +57,7 @@ impl<'a> Selection<'a> {
             let schema = table.name.schema.as_str();
             let is_own = objects.tables.is_empty() && !used.contains(schema);
             let name =
-                if is_own { format!("{}.*", quote_identifier(schema)) } else { qualified(table) };
+                if is_own { format!("{}.*", quote_identifier(schema)) } else { table.name.quoted() };
             excluded.insert(name, extension.as_str());
         }
         objects.exclude.extend(excluded.keys().cloned());
@@ -82,14 +81,10 @@ impl<'a> Selection<'a> {
             for column in &table.columns {
                 let letters = column.name.to_lowercase().replace('_', "");
                 if SECRET_WORDS.iter().any(|word| letters.contains(word)) {
-                    found.push(format!("{}.{}", qualified(table), quote_identifier(&column.name)));
+                    found.push(format!("{}.{}", table.name.quoted(), quote_identifier(&column.name)));
                 }
             }
         }
         found
     }
-}
-
-fn qualified(table: &TableFacts) -> String {
-    format!("{}.{}", quote_identifier(&table.name.schema), quote_identifier(&table.name.table))
 }

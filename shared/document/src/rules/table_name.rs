@@ -4,7 +4,7 @@
 //! <https://www.postgresql.org/docs/current/sql-syntax-lexical.html#SQL-SYNTAX-IDENTIFIERS>
 
 use tidewire_shared::schema::{Column, Tables};
-use tidewire_shared::spec::{NamePattern, TableName, TablePattern};
+use tidewire_shared::spec::{NamePattern, TableName, TablePattern, quote_identifier};
 
 use super::expression;
 use crate::Problem;
@@ -15,9 +15,7 @@ const MAX_IDENTIFIER_BYTES: usize = 63;
 
 pub(super) fn register(types: &mut Registry) {
     types.of::<Column>().parse(column).write(|name: String| quote_identifier(&name));
-    types.of::<TableName>().parse(table).write(|name: TableName| {
-        format!("{}.{}", quote_identifier(&name.schema), quote_identifier(&name.table))
-    });
+    types.of::<TableName>().parse(table).write(|name: TableName| name.quoted());
     types
         .of::<TablePattern>()
         .parse(table_pattern)
@@ -117,17 +115,6 @@ fn column(text: &str) -> Result<String, Problem> {
             "use the unqualified column name, in quotes if it contains a dot",
         ),
     }
-}
-
-/// Quotes the name of a schema, table or column if necessary, so that it is parsed unchanged.
-#[must_use]
-pub fn quote_identifier(name: &str) -> String {
-    let first = name.bytes().next().is_some_and(|b| b.is_ascii_lowercase() || b == b'_');
-    let plain = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'_' || b == b'$';
-    if first && name.bytes().all(plain) {
-        return name.to_owned();
-    }
-    format!("\"{}\"", name.replace('"', "\"\""))
 }
 
 fn identifiers(text: &str, wildcards: Wildcards) -> Result<Vec<NamePattern>, Problem> {

@@ -168,6 +168,12 @@ impl TableName {
         })
     }
 
+    /// Returns the name as a document writes it.
+    #[must_use]
+    pub fn quoted(&self) -> String {
+        format!("{}.{}", quote_identifier(&self.schema), quote_identifier(&self.table))
+    }
+
     /// Whether one of `expressions` matches `SCHEMA.TABLE.COLUMN`.
     ///
     /// # Errors
@@ -181,6 +187,17 @@ impl fmt::Display for TableName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{}", self.schema, self.table)
     }
+}
+
+/// Quotes the name of a schema, table or column if necessary, so that a document reads it unchanged.
+#[must_use]
+pub fn quote_identifier(name: &str) -> String {
+    let first = name.bytes().next().is_some_and(|b| b.is_ascii_lowercase() || b == b'_');
+    let plain = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'_' || b == b'$';
+    if first && name.bytes().all(plain) {
+        return name.to_owned();
+    }
+    format!("\"{}\"", name.replace('"', "\"\""))
 }
 
 /// Matches tables by schema and name.

@@ -5,11 +5,10 @@
 //! the former names too.
 
 use tidewire_shared::spec::{
-    ColumnChoice, Mask, MatchError, ObjectRule, TableName, try_any, try_find,
+    ColumnChoice, Mask, MatchError, ObjectRule, TableName, quote_identifier, try_any, try_find,
 };
 use tidewire_shared::{Fault, FaultKind, Remedy, TableOid, TablePositions};
 
-use crate::cdc::identifier::{identifier, qualified};
 use crate::cdc::objects::has_patterns;
 
 /// Whether DDL could take a table out of a restriction. It cannot without patterns, because the task then
@@ -150,8 +149,8 @@ impl SelectedTable<'_> {
 
     /// Describes `widening`. `origin` says how the table is related to the name `other`.
     fn fault(&self, origin: &str, other: &TableName, widening: &Widening<'_>) -> Fault {
-        let name = qualified(self.name);
-        let keep_out = format!("to keep the table out, add {name} to `exclude`");
+        let name = self.name.quoted();
+        let keep_out = format!("to keep the table out, add {name} to the `exclude` of the entry whose pattern matches it");
         let deliver_rows = format!("to deliver all its rows, list {name} by name in `tables`");
         let (reason, remedy) = match widening {
             Widening::ExcludedRows => (
@@ -162,18 +161,18 @@ impl SelectedTable<'_> {
                 format!("the `where` of {other} does not apply to it"),
                 Remedy::apply(format!(
                     "to deliver the table with that `where`, add {name} to the entry of objects that selects {}",
-                    qualified(other)
+                    other.quoted()
                 ))
                 .or(keep_out)
                 .or(deliver_rows),
             ),
             Widening::HiddenColumn(column) => {
-                let quoted = identifier(column);
+                let quoted = quote_identifier(column);
                 (
                     format!("it would reveal the hidden column {column} of table {other}"),
                     Remedy::apply(format!("mask or exclude {name}.{quoted} in the same way"))
                         .or(keep_out)
-                        .or(format!("to deliver the values, stop hiding {}.{quoted}", qualified(other))),
+                        .or(format!("to deliver the values, stop hiding {}.{quoted}", other.quoted())),
                 )
             }
         };

@@ -98,3 +98,27 @@ impl From<DecodeError> for Fault {
         Self::new(error.kind, object, error.message).remedy(error.remedy)
     }
 }
+
+/// Why the document's entry cannot be applied to a table as it is now.
+#[derive(Debug)]
+pub(super) struct InapplicableRule {
+    pub(super) reason: String,
+    /// The edit that makes the entry fit, if it is not that of [`DecodeError::configuration`].
+    pub(super) remedy: Option<Remedy>,
+}
+
+impl InapplicableRule {
+    pub(super) fn at(self, lsn: Lsn, table: &TableName) -> DecodeError {
+        let error = DecodeError::configuration(lsn, table, self.reason);
+        match self.remedy {
+            Some(remedy) => error.remedy(remedy),
+            None => error,
+        }
+    }
+}
+
+impl From<String> for InapplicableRule {
+    fn from(reason: String) -> Self {
+        Self { reason, remedy: None }
+    }
+}

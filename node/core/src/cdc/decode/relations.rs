@@ -7,6 +7,7 @@ use tidewire_shared::spec::{Operations, TableName};
 use tidewire_shared::table_catalog::HiddenColumn;
 use tidewire_shared::{Catalog, Lsn, TableOid, Xid};
 
+use super::error::InapplicableRule;
 use super::prepare::{self, ColumnPolicy, Exposure, KeyEvidence, Keys, StreamType, Types};
 use super::rows::Images;
 use super::selection::Selection;
@@ -261,7 +262,6 @@ impl Relations {
             self.put(message.oid, RelationEntry::Heartbeat);
             return Ok(true);
         }
-        let configuration = |reason: String| DecodeError::configuration(lsn, &name, reason);
         let failed = |fault| DecodeError::from_fault(lsn, fault).with_table(&name);
         let rule = match options.tables.match_table(&name).map_err(failed)? {
             TableMatch::Included(rule) => rule,
@@ -329,10 +329,8 @@ impl Relations {
             |xid| self.prepare(message, &rule, table, evidence.keys(xid), &hidden, policy);
         let mut included = match prepare(xid) {
             Ok(included) => included,
-            Err(reason) if options.tables.names_explicitly(&name) => {
-                return Err(configuration(reason));
-            }
-            Err(reason) => {
+            Err(error) if options.tables.names_explicitly(&name) => return Err(error.at(lsn, &name)),
+            Err(InapplicableRule { reason, .. }) => {
                 self.skip(message, format!("changes were not replicated: {reason}"), true);
                 return Ok(true);
             }
@@ -374,7 +372,7 @@ impl Relations {
             KeyEvidence { message: deliverable, table, history: &[], history_is_older: true };
         let policy = ColumnPolicy { format: tables.format(), catalog, deliverable };
         let prepared = self.prepare(message, rule, table, evidence.keys(xid), &hidden, policy);
-        prepared.map(Some).map_err(|reason| DecodeError::configuration(lsn, &name, reason))
+        prepared.map(Some).map_err(|error| error.at(lsn, &name))
     }
 
     fn prepare(
@@ -385,8 +383,8 @@ impl Relations {
         keys: Keys,
         hidden: &[HiddenColumn],
         policy: ColumnPolicy<'_>,
-    ) -> Result<IncludedTable, String> {
-        let included = |message: &RelationMessage<'_>, keys, key_only| -> Result<_, String> {
+    ) -> Result<IncludedTable, InapplicableRule> {
+        let included = |message: &RelationMessage<'_>, keys, key_only| -> Result<_, InapplicableRule> {
             let (relation, selection) =
                 prepare::relation(message, rule, table, &self.types, keys, policy)?;
             let hidden = prepare::check_types(&relation, rule, hidden, policy.catalog)?;

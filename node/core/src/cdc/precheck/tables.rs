@@ -193,11 +193,12 @@ fn unmatched_patterns(input: &SourceInput<'_>) -> Result<Option<Finding>, MatchE
         found.push(format!("no table matches {}", listed(&idle, ", ")));
         consequences.push("these patterns select nothing until matching tables are created");
     }
+    let mut correct = "if this is not intended, correct objects".to_owned();
     if !unused_excludes.is_empty() {
+        correct.push_str(", but keep the former name of an excluded table, which still excludes it");
         found.push(format!("no table is excluded by {}", listed(&unused_excludes, ", ")));
         consequences.push("tables that were meant to be excluded may be replicated");
     }
-    let correct = "if this is not intended, correct objects";
     Ok((!consequences.is_empty())
         .then(|| Finding::warn(found.join("; "), consequences.join("; "), correct)))
 }

@@ -14,7 +14,8 @@ use crate::cdc::objects::destination;
 use crate::cdc::relation::Purpose;
 use crate::cdc::table_state::{TableEvent, TableStates};
 
-/// Returns the state `before` in terms of the new database's `tables`.
+/// Returns the state `before` in terms of the new database. `tables` are the selected tables, and
+/// `listed` all tables, including those that the document excludes.
 #[must_use]
 pub fn carry_over(
     before: &TablePositions,

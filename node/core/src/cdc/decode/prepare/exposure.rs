@@ -1,13 +1,14 @@
 //! Refuses a table in which a masked or excluded column would be delivered under another name, or with a type
 //! that its mask leaves unchanged.
 
+use tidewire_shared::spec::quote_identifier;
 use tidewire_shared::table_catalog::{HiddenColumn, TableDefinition};
 use tidewire_shared::{Catalog, Lsn, Remedy};
 
 use super::alignment::Alignment;
 use crate::cdc::catalog::hidden::{HiddenColumns, NumberedColumn, still_hidden};
 use crate::cdc::decode::DecodeError;
-use crate::cdc::decode::error::APPLY_WITH_OLD_COLUMNS;
+use crate::cdc::decode::error::{APPLY_WITH_OLD_COLUMNS, InapplicableRule};
 use crate::cdc::facts::{ColumnFacts, TableFacts};
 use crate::cdc::pgoutput::RelationMessage;
 use crate::cdc::relation::Relation;
@@ -130,7 +131,7 @@ pub(in crate::cdc::decode) fn check_types(
     rule: &TableRule,
     hidden: &[HiddenColumn],
     catalog: &Catalog,
-) -> Result<Vec<HiddenColumn>, String> {
+) -> Result<Vec<HiddenColumn>, InapplicableRule> {
     // `hidden` lacks the columns whose numbers are uncertain, such as those of a dropped table.
     let stored = catalog.get(&relation.oid).map(|entry| still_hidden(entry, rule));
     let mut hidden = hidden.to_vec();
@@ -145,11 +146,15 @@ pub(in crate::cdc::decode) fn check_types(
         let mut known = hidden.iter().chain(stored.iter().flatten());
         let is_masked = rule.mask(&column.name) != Ok(None);
         if is_masked && known.any(|known| known.name == column.name && known.was_truncatable) {
-            return Err(format!(
-                "column {} now has a type that its mask cannot truncate, so exclude the column, or remove its mask \
-                 to deliver whole values",
+            let reason = format!(
+                "column {} now has a type that its mask cannot truncate, so the table waits until the column is \
+                 excluded or its mask is removed",
                 column.name
-            ));
+            );
+            let name = quote_identifier(&column.name);
+            let remedy = Remedy::apply(format!("add {name} to `columns.exclude`"))
+                .or(Remedy::apply(format!("to deliver whole values, remove the mask of {name}")));
+            return Err(InapplicableRule { reason, remedy: Some(remedy) });
         }
     }
     Ok(hidden)
