@@ -187,7 +187,10 @@ mod tests {
         let mut all: RestrictedTables =
             (1..=10_000).map(|oid| (TableOid(oid), restricted("t", "t"))).collect();
         all.insert(TableOid(9_998), restricted("renamed", "t"));
-        all.insert(TableOid(9_999), RestrictedTable { is_waiting: true, ..restricted("waits", "t") });
+        all.insert(
+            TableOid(9_999),
+            RestrictedTable { is_waiting: true, ..restricted("waits", "t") },
+        );
         let tables = TablePositions { restricted: Arc::new(all), ..TablePositions::default() };
         let mut stored = pb::TablePositions::default();
         store_inline(&tables, &mut stored);

@@ -42,9 +42,9 @@ pub use kind::{ApiVersion, KINDS};
 use kind::{Family, read_document};
 pub use problem::{Problem, Problems};
 pub use rules::parse_table_reference;
-pub use tidewire_shared::spec::quote_identifier;
 pub use schema::{schema, schema_of};
 pub use settings::{Settings, SettingsError};
+pub use tidewire_shared::spec::quote_identifier;
 pub use yaml::MAX_BYTES;
 
 /// What a document defines.

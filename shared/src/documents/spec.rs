@@ -45,9 +45,8 @@ pub use name_regex::{
     try_find,
 };
 pub use objects::{
-    quote_identifier,
     ColumnChoice, NamePattern, ObjectRule, Operations, Rename, TableName, TablePattern,
-    glob_matches,
+    glob_matches, quote_identifier,
 };
 pub use postgres_task::{
     BadRecord, Delivered, KeyChange, PartitionPolicy, PartitionedTables, PostgresTask,

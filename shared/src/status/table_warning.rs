@@ -132,7 +132,8 @@ impl Advice<'_> {
 
         if !table.needs_repair() {
             self.without_repair()
-        } else if !table.repairable && table.drift.iter().any(|drift| drift.cause.reveals_values()) {
+        } else if !table.repairable && table.drift.iter().any(|drift| drift.cause.reveals_values())
+        {
             self.then_dismiss(
                 "delete the table's topic or its records, because they keep the values, and only a \
                  table with a key in an exactly_once task can be repaired",

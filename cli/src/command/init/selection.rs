@@ -56,8 +56,11 @@ impl<'a> Selection<'a> {
         for (table, extension) in of_extensions {
             let schema = table.name.schema.as_str();
             let is_own = objects.tables.is_empty() && !used.contains(schema);
-            let name =
-                if is_own { format!("{}.*", quote_identifier(schema)) } else { table.name.quoted() };
+            let name = if is_own {
+                format!("{}.*", quote_identifier(schema))
+            } else {
+                table.name.quoted()
+            };
             excluded.insert(name, extension.as_str());
         }
         objects.exclude.extend(excluded.keys().cloned());
@@ -81,7 +84,11 @@ impl<'a> Selection<'a> {
             for column in &table.columns {
                 let letters = column.name.to_lowercase().replace('_', "");
                 if SECRET_WORDS.iter().any(|word| letters.contains(word)) {
-                    found.push(format!("{}.{}", table.name.quoted(), quote_identifier(&column.name)));
+                    found.push(format!(
+                        "{}.{}",
+                        table.name.quoted(),
+                        quote_identifier(&column.name)
+                    ));
                 }
             }
         }

@@ -106,7 +106,9 @@ fn table_waits_if_a_truncated_column_gets_a_type_that_cannot_be_truncated() {
     task.sql("ALTER TABLE t ALTER email TYPE text[] USING ARRAY[email]");
     task.sql("INSERT INTO t VALUES (2, '{secret}')");
     assert_withheld(&task, "its mask cannot truncate", r#""email":["#);
-    task.wait_for(|status| status["problems"].to_string().contains("add email to `columns.exclude`"));
+    task.wait_for(|status| {
+        status["problems"].to_string().contains("add email to `columns.exclude`")
+    });
     assert!(!delivered(&task).contains("secret"));
 
     task.update("objects.0.columns: {exclude: [email]}");

@@ -150,7 +150,9 @@ impl SelectedTable<'_> {
     /// Describes `widening`. `origin` says how the table is related to the name `other`.
     fn fault(&self, origin: &str, other: &TableName, widening: &Widening<'_>) -> Fault {
         let name = self.name.quoted();
-        let keep_out = format!("to keep the table out, add {name} to the `exclude` of the entry whose pattern matches it");
+        let keep_out = format!(
+            "to keep the table out, add {name} to the `exclude` of the entry whose pattern matches it"
+        );
         let deliver_rows = format!("to deliver all its rows, list {name} by name in `tables`");
         let (reason, remedy) = match widening {
             Widening::ExcludedRows => (

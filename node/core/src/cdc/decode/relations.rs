@@ -329,7 +329,9 @@ impl Relations {
             |xid| self.prepare(message, &rule, table, evidence.keys(xid), &hidden, policy);
         let mut included = match prepare(xid) {
             Ok(included) => included,
-            Err(error) if options.tables.names_explicitly(&name) => return Err(error.at(lsn, &name)),
+            Err(error) if options.tables.names_explicitly(&name) => {
+                return Err(error.at(lsn, &name));
+            }
             Err(InapplicableRule { reason, .. }) => {
                 self.skip(message, format!("changes were not replicated: {reason}"), true);
                 return Ok(true);
@@ -384,34 +386,35 @@ impl Relations {
         hidden: &[HiddenColumn],
         policy: ColumnPolicy<'_>,
     ) -> Result<IncludedTable, InapplicableRule> {
-        let included = |message: &RelationMessage<'_>, keys, key_only| -> Result<_, InapplicableRule> {
-            let (relation, selection) =
-                prepare::relation(message, rule, table, &self.types, keys, policy)?;
-            let hidden = prepare::check_types(&relation, rule, hidden, policy.catalog)?;
-            let relation = Arc::new(relation);
-            let operations = rule.operations;
-            let is_rescaled = |at: &usize| {
-                let column = &relation.columns[*at];
-                let element = column
-                    .element_type()
-                    .map_or_else(|| column.logical_type(), |(element, _)| element);
-                element == LogicalType::Money && column.detail.type_modifier >= 0
+        let included =
+            |message: &RelationMessage<'_>, keys, key_only| -> Result<_, InapplicableRule> {
+                let (relation, selection) =
+                    prepare::relation(message, rule, table, &self.types, keys, policy)?;
+                let hidden = prepare::check_types(&relation, rule, hidden, policy.catalog)?;
+                let relation = Arc::new(relation);
+                let operations = rule.operations;
+                let is_rescaled = |at: &usize| {
+                    let column = &relation.columns[*at];
+                    let element = column
+                        .element_type()
+                        .map_or_else(|| column.logical_type(), |(element, _)| element);
+                    element == LogicalType::Money && column.detail.type_modifier >= 0
+                };
+                Ok(IncludedTable {
+                    money_columns: (0..relation.columns.len()).filter(is_rescaled).collect(),
+                    is_recorded: false,
+                    hidden: Some(hidden.into()),
+                    has_masks: relation.columns.iter().any(|it| it.detail.mask.is_some()),
+                    relation,
+                    selection,
+                    operations,
+                    layout: layout_hash(message),
+                    batch_index: 0,
+                    default_identity: None,
+                    key_only,
+                    successor: None,
+                })
             };
-            Ok(IncludedTable {
-                money_columns: (0..relation.columns.len()).filter(is_rescaled).collect(),
-                is_recorded: false,
-                hidden: Some(hidden.into()),
-                has_masks: relation.columns.iter().any(|it| it.detail.mask.is_some()),
-                relation,
-                selection,
-                operations,
-                layout: layout_hash(message),
-                batch_index: 0,
-                default_identity: None,
-                key_only,
-                successor: None,
-            })
-        };
 
         let keyed = table.and_then(|table| with_default_identity(message, table, &keys));
         let keyed = keyed

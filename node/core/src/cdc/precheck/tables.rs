@@ -195,7 +195,8 @@ fn unmatched_patterns(input: &SourceInput<'_>) -> Result<Option<Finding>, MatchE
     }
     let mut correct = "if this is not intended, correct objects".to_owned();
     if !unused_excludes.is_empty() {
-        correct.push_str(", but keep the former name of an excluded table, which still excludes it");
+        correct
+            .push_str(", but keep the former name of an excluded table, which still excludes it");
         found.push(format!("no table is excluded by {}", listed(&unused_excludes, ", ")));
         consequences.push("tables that were meant to be excluded may be replicated");
     }
