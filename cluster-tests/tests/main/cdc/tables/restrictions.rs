@@ -128,7 +128,7 @@ fn swap_during_a_pause_delivers_the_streamed_rows_of_the_new_table() {
     task.resume();
     task.catch_up();
     assert_mentions(&json_text(task.name()), &[r#""note":"new""#]);
-    assert_eq!(table_status(&task.status(), "orders")["state"], "streaming");
+    wait_for_table(&task, "orders", |table| table["state"] == "streaming");
 }
 
 #[test]
