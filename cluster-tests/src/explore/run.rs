@@ -373,7 +373,9 @@ impl<'e> Run<'e> {
             let topic = format!("{}-{name}.steady", self.name);
             let is_busy = |table: &Value| {
                 table["error"].is_null()
-                    && (table["state"] != "streaming" || table["repair"].is_object())
+                    && (table["state"] == "waiting"
+                        || table["state"] == "snapshotting"
+                        || table["repair"].is_object())
             };
             let settled = wait::within(DELIVERY_TIMEOUT, "the task has caught up", || {
                 let status = self.cluster.task(&name)?;

@@ -436,7 +436,7 @@ fn rule_and_last_truncate_are_read() {
 
 #[test]
 fn topics_of_present_and_former_tables_are_read() {
-    let table = TableInTopic { table: "public.t".into(), topic: "t".into() };
+    let table = TableInTopic::new("public.t".into(), "t".into());
     let entry = CatalogEntry {
         is_topic_compacted: true,
         published_as: Some(table.clone()),
@@ -450,6 +450,17 @@ fn topics_of_present_and_former_tables_are_read() {
     let postgres = v1::PgPosition { tables: Some((&tables).into()), ..Default::default() };
     let record = PositionRecord { postgres: Some(postgres), ..PositionRecord::default() };
     let stored = read("0.6.0/position-former-tables.binpb", &record).postgres.expect("position");
+    assert_eq!(PgPosition::try_from(stored).expect("valid").tables, Some(Arc::new(tables)));
+}
+
+#[test]
+fn similar_columns_of_a_former_table_are_read() {
+    let similar_columns = vec!["email".into()];
+    let table = TableInTopic { table: "public.t".into(), topic: "t".into(), similar_columns };
+    let tables = TablePositions { former_tables: vec![table], ..Default::default() };
+    let postgres = v1::PgPosition { tables: Some((&tables).into()), ..Default::default() };
+    let record = PositionRecord { postgres: Some(postgres), ..PositionRecord::default() };
+    let stored = read("0.7.0/position-similar-columns.binpb", &record).postgres.expect("position");
     assert_eq!(PgPosition::try_from(stored).expect("valid").tables, Some(Arc::new(tables)));
 }
 

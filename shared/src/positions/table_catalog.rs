@@ -103,6 +103,17 @@ pub struct TableInTopic {
     pub table: String,
     /// The topic.
     pub topic: String,
+    /// For a table that has left the task, the delivered columns whose names contain that of a
+    /// hidden column. They are no new copies in a table that takes its name.
+    pub similar_columns: Vec<String>,
+}
+
+impl TableInTopic {
+    /// Describes a table that the task still delivers.
+    #[must_use]
+    pub fn new(table: String, topic: String) -> Self {
+        Self { table, topic, similar_columns: Vec::new() }
+    }
 }
 
 /// The parts of a rule that decide which rows and values a topic holds.

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 use std::sync::Arc;
 
-use tidewire_shared::table_catalog::PartitionOffsets;
+use tidewire_shared::table_catalog::{PartitionOffsets, TableInTopic};
 use tidewire_shared::table_position::TruncateDeletes;
 use tidewire_shared::{
     CatalogEntry, DriftCause, Gap, Lsn, PartialRows, RepairFailure, Resolution, Scan, ScanRange,
@@ -373,10 +373,21 @@ impl TableStates {
     fn note_former(&mut self, table: TableOid) {
         let entry =
             self.catalog.get(&table).filter(|it| it.has_records && self.known.contains_key(&table));
-        let Some(former) = entry.and_then(|entry| entry.published_as.clone()) else { return };
+        let Some(entry) = entry else { return };
+        let Some(mut former) = entry.published_as.clone() else { return };
+        let is_same =
+            |earlier: &TableInTopic| earlier.table == former.table && earlier.topic == former.topic;
+        let earlier = self.former_tables.iter().position(is_same);
+        former.similar_columns = match (&entry.definition, earlier) {
+            (Some(definition), _) => self.columns_like_hidden_ones(definition),
+            (None, Some(index)) => self.former_tables[index].similar_columns.clone(),
+            (None, None) => Vec::new(),
+        };
 
         let tables = &mut self.stored_mut().former_tables;
-        tables.retain(|earlier| *earlier != former);
+        if let Some(index) = earlier {
+            tables.remove(index);
+        }
         tables.push(former);
         tables.drain(..tables.len().saturating_sub(MAX_FORMER_TABLES));
     }

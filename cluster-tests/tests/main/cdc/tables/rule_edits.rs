@@ -89,6 +89,37 @@ fn column_that_cannot_hold_a_hidden_value_gets_no_warning() {
 }
 
 #[test]
+fn rebuilt_table_gets_a_warning_only_for_a_column_that_is_new() {
+    let schema = format!(
+        "{TABLE}; CREATE TABLE t_model (LIKE t INCLUDING ALL); INSERT INTO t_model VALUES (1, 'a')"
+    );
+    let lines = HIDES_NOTE.replace("columns:", "exclude: [public.tmp], columns:");
+    let mut task =
+        CdcTask::named("rebuilt-model").schema(&schema).with(CHANGELOG).with(&lines).start();
+    task.insert(1..=1);
+    task.catch_up();
+    let rebuild = |columns: &str| {
+        format!(
+            "CREATE TABLE tmp (LIKE t INCLUDING ALL{columns}); INSERT INTO tmp VALUES (2, 'b');
+             DROP TABLE t_model; ALTER TABLE tmp RENAME TO t_model"
+        )
+    };
+
+    // The copy's warning shows that the task has compared its catalog with the source.
+    task.sql(&rebuild(""));
+    task.sql("CREATE TABLE t_old (LIKE t INCLUDING ALL)");
+    wait_for_drift(&task, "t_old", "column_copied");
+    let table = wait_for_table(&task, "t_model", |table| table["state"] == "streaming");
+    assert!(!table.to_string().contains("column_copied"), "{table}");
+
+    task.sql(&rebuild(", note_plain text"));
+    assert_mentions(
+        &wait_for_drift(&task, "t_model", "column_copied").to_string(),
+        &["note_plain"],
+    );
+}
+
+#[test]
 fn warning_about_revealed_values_outlasts_its_table_until_it_is_dismissed() {
     let mut task = CdcTask::named("dropped-copy").with(CHANGELOG).with(HIDES_NOTE).start();
     task.insert(1..=1);

@@ -2,7 +2,7 @@
 
 use tidewire_shared::spec::TableName;
 use tidewire_shared::table_catalog::{ColumnDefinition, HiddenColumn, TableDefinition};
-use tidewire_shared::{Catalog, TableOid};
+use tidewire_shared::{TableOid, TablePositions};
 
 use super::ObservedTable;
 use super::hidden::logical_type;
@@ -14,8 +14,13 @@ const MIN_COMMON_COLUMNS: usize = 3;
 /// The words with which migrations name the copy of a column.
 const COPY_WORDS: [&str; 7] = ["new", "old", "tmp", "temp", "copy", "backup", "bak"];
 
-/// Describes a new, unmasked column of `observed` that looks like a copy of one that `catalog` has as hidden.
-pub(super) fn find(catalog: &Catalog, table: TableOid, observed: &ObservedTable) -> Option<String> {
+/// Describes a new, unmasked column of `observed` that looks like a copy of one that is `stored` as hidden.
+pub(super) fn find(
+    stored: &TablePositions,
+    table: TableOid,
+    observed: &ObservedTable,
+) -> Option<String> {
+    let catalog = &stored.catalog;
     let now = &observed.definition;
     let before = catalog.get(&table)?.definition.as_ref();
     let is_new = |number| {
@@ -31,7 +36,9 @@ pub(super) fn find(catalog: &Catalog, table: TableOid, observed: &ObservedTable)
 
         for hidden in &entry.hidden {
             if let Some(copy) = new.clone().find(|column| {
-                is_copy(column, hidden, original) && !observed.rule.hides(&column.name)
+                is_copy(column, hidden, original)
+                    && !observed.rule.hides(&column.name)
+                    && (before.is_some() || !was_delivered(stored, &now.name, &column.name))
             }) {
                 return Some(format!(
                     "column {} is delivered, and looks like a copy of the hidden column {} of {}",
@@ -41,6 +48,19 @@ pub(super) fn find(catalog: &Catalog, table: TableOid, observed: &ObservedTable)
         }
     }
     None
+}
+
+/// Whether an earlier table of this name had this column, as when dbt builds a table again.
+fn was_delivered(stored: &TablePositions, table: &str, column: &String) -> bool {
+    // The stream can show the new table while the earlier one still belongs to the task.
+    let present = stored.catalog.values().filter(|entry| {
+        entry.published_as.as_ref().is_some_and(|published| published.table == table)
+    });
+    let mut columns = present.flat_map(|entry| &entry.definition).flat_map(|table| &table.columns);
+    let mut former = stored.former_tables.iter().filter(|former| former.table == table);
+
+    columns.any(|earlier| earlier.is_delivered && earlier.name == *column)
+        || former.any(|former| former.similar_columns.contains(column))
 }
 
 /// Whether `column` looks like a copy of the column `hidden` of the table `original`.

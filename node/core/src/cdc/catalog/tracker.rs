@@ -72,7 +72,7 @@ impl CatalogTracker {
         // taken for copies of each other.
         let mut found = NewDrift::new();
         for (table, observed) in changed.iter().filter(|(_, it)| it.rule.task_hides_any()) {
-            let copy = copies::find(&tables.catalog, *table, observed);
+            let copy = copies::find(tables, *table, observed);
             found.extend(copy.map(|message| (*table, drift(DriftCause::ColumnCopied, &message))));
         }
 

@@ -79,8 +79,7 @@ impl Gaps<'_> {
     }
 
     fn compare_topic(&self, table: &TaskTable, topic: &TopicPin, state: &mut TableStates) {
-        let published_as =
-            TableInTopic { table: table.name.to_string(), topic: topic.name.clone() };
+        let published_as = TableInTopic::new(table.name.to_string(), topic.name.clone());
         let table = table.oid;
         let Some(before) = state.catalog.get(&table).cloned() else { return };
         let id = id_hash(topic).unwrap_or(before.topic_id);

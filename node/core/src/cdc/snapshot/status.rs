@@ -158,10 +158,9 @@ impl StatusBoard {
             if drift.is_empty() {
                 continue;
             }
-            let TableInTopic { table, topic } =
-                entry.published_as.clone().unwrap_or_else(|| TableInTopic {
-                    table: format!("{}.{}", layout.schema, layout.table),
-                    topic: String::new(),
+            let TableInTopic { table, topic, .. } =
+                entry.published_as.clone().unwrap_or_else(|| {
+                    TableInTopic::new(format!("{}.{}", layout.schema, layout.table), String::new())
                 });
 
             match reports.iter_mut().find(|report| report.oid == oid.0) {
@@ -296,7 +295,7 @@ impl StatusBoard {
     }
 }
 
-fn report_former(TableInTopic { table, topic }: &TableInTopic) -> TableReport {
+fn report_former(TableInTopic { table, topic, .. }: &TableInTopic) -> TableReport {
     let message = format!("was dropped, renamed or deselected, and topic {topic} keeps its rows");
     let fault = Fault::new(FaultKind::SourceState, format!("table {table}"), message)
         .remedy("delete that topic once no table and no consumer needs it");

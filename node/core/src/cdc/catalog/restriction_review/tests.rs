@@ -79,8 +79,7 @@ impl Task {
     fn deliver(&mut self, oid: u32, table: &str) {
         self.state.describe(TableOid(oid), |entry| {
             entry.has_records = true;
-            entry.published_as =
-                Some(TableInTopic { table: name(table).to_string(), topic: table.into() });
+            entry.published_as = Some(TableInTopic::new(name(table).to_string(), table.into()));
         });
     }
 }
