@@ -110,11 +110,13 @@ fn dropped_partition_of_an_excluded_table_is_not_delivered() {
     let mut task = CdcTask::named("dropped-leaf").schema(&schema).with(keys).start();
     task.pause();
     task.sql("INSERT INTO hidden VALUES (1); INSERT INTO t VALUES (2); DROP TABLE part");
+    // The task has stored the exclusion of `part`, but never sees this partition.
+    task.sql("CREATE TABLE unseen PARTITION OF hidden DEFAULT; INSERT INTO hidden VALUES (3); DROP TABLE unseen");
     task.resume();
 
     task.catch_up();
     assert_eq!(task.ids(), [2]);
-    task.wait_for_log(&["public.part", "may have been a partition of an excluded table"]);
+    task.wait_for_log(&["public.unseen", "may have been a partition of an excluded table"]);
 }
 
 #[test]
