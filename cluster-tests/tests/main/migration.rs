@@ -10,8 +10,8 @@ use std::path::Path;
 use tidewire_cluster_tests::prelude::*;
 
 const GUIDE: &str = concat!(
-    include_str!("../../../../docs/guides/coming-from-debezium.md"),
-    include_str!("../../../../docs/guides/coming-from-mirrormaker.md")
+    include_str!("../../../docs/guides/coming-from-debezium.md"),
+    include_str!("../../../docs/guides/coming-from-mirrormaker.md")
 );
 
 /// Returns the guide's first block of this language after a heading.
