@@ -8,7 +8,8 @@
 //! * [`standalone`]: what `tidewire init` and `tidewire run` find out without a cluster.
 //! * [`task_log`]: per-task log lines, which are forwarded to the leader.
 //!
-//! The decision logic is in `tidewire-node-core`; this crate performs the I/O.
+//! The decision logic is in `tidewire-delivery`, `tidewire-cdc` and `tidewire-copy`. This crate
+//! performs the I/O.
 
 mod addresses;
 mod agent;

@@ -5,11 +5,11 @@ mod abandoned;
 mod heartbeat;
 mod predecessor;
 
+use tidewire_cdc::checks::setup::Inventory;
+use tidewire_delivery::facts::Release;
 use tidewire_kafka::Settings;
 use tidewire_kafka::precheck::CONNECT_TIMEOUT;
 use tidewire_kafka::topics::KafkaAdmin;
-use tidewire_node_core::cdc::setup::Inventory;
-use tidewire_node_core::facts::Release;
 use tidewire_postgres::Source;
 use tidewire_proto::node::v1 as pb;
 use tidewire_shared::precheck::PrecheckReport;

@@ -10,9 +10,10 @@ mod tail;
 
 use std::time::Duration;
 
+use readers::Readers;
+use tidewire_cdc::values::facts::SlotOwner;
+use tidewire_delivery::facts::OtherTask;
 use tidewire_kafka::{Positions, Settings, positions};
-use tidewire_node_core::cdc::facts::SlotOwner;
-use tidewire_node_core::facts::OtherTask;
 use tidewire_proto::cutover::v1::TranslateOffsetsResponse;
 use tidewire_proto::node::v1 as pb;
 use tidewire_proto::node::v1::work_done::Outcome;
@@ -38,7 +39,6 @@ use crate::runtime::verification;
 use crate::runtime::work_order::{first_shard, parse};
 use crate::task_log::TaskLog;
 use crate::{addresses, cdc, copy};
-use readers::Readers;
 
 /// Timeout of one request to the target.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);

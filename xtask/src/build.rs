@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 use std::env;
-use std::io::{self, BufRead, BufReader, IsTerminal};
+use std::io::{
+    BufRead, BufReader, IsTerminal, {self},
+};
 use std::path::PathBuf;
 use std::process::Stdio;
 
@@ -154,7 +156,7 @@ mod tests {
         let artifact = |name: &str, kind: &str, is_default: bool| {
             json!({
                 "reason": "compiler-artifact",
-                "manifest_path": cargo::repo_root().join("node/core/Cargo.toml"),
+                "manifest_path": cargo::repo_root().join("node/cdc/Cargo.toml"),
                 "target": {"name": name, "kind": [kind], "test": is_default},
                 "profile": {"test": kind != "bin"},
                 "executable": name,
@@ -175,7 +177,7 @@ mod tests {
             .iter()
             .map(|it| (&*it.package, &*it.target, it.needs_servers))
             .collect();
-        assert_eq!(found, [("node/core", "model", false), ("node/core", "servers", true)]);
+        assert_eq!(found, [("node/cdc", "model", false), ("node/cdc", "servers", true)]);
 
         let warning = json!({"reason": "compiler-message", "message": {"rendered": "(expected)"}});
         output.read(warning.to_string().as_bytes()).unwrap();

@@ -22,7 +22,7 @@ const CONTENTS: [&str; 7] = [
     "examples",
     ":(glob)*.md",
     "LICENSE",
-    "node/core/schemas",
+    "node/cdc/schemas",
     "proto/tidewire",
     "shared/src/errors/remedy.rs",
 ];

@@ -13,26 +13,23 @@ use tidewire_testbed::process;
 /// Maximum lines of code per file, excluding tests.
 const MAX_CODE_LINES: usize = 500;
 /// Manifests of the I/O-free crates, which must not depend on the crates in `NOT_IN_CORES`.
-const CORES: [&str; 2] = ["coordinator/core/Cargo.toml", "node/core/Cargo.toml"];
+const CORES: [&str; 5] = [
+    "coordinator/core/Cargo.toml",
+    "node/cdc/Cargo.toml",
+    "node/copy/Cargo.toml",
+    "node/delivery/Cargo.toml",
+    "node/readback/Cargo.toml",
+];
 const NOT_IN_CORES: [&str; 5] = ["tokio", "actix", "tonic", "openraft", "rdkafka"];
 /// Folders and all their modules, each of which may import only earlier ones. Tests are exempt.
 const LAYERS: &[(&str, &str)] = &[
     ("coordinator/core/src", "state apply leader"),
-    (
-        "node/core/src/cdc",
-        "identifier hash remedy visibility facts flavor data_type pgoutput oversized change envelope \
-         relation objects filter table_rules changelog table_state \
-         holder catch_up publication_mark publish reconnect rewind topology progress \
-         catalog recovery batch transform snapshot decode encode consumer \
-         verify backfill topic_settings assess precheck setup",
-    ),
+    ("node/cdc/src", "values tables replication stream checks"),
 ];
 /// Other limits: a folder or file, and the modules of its crate that it must not import.
 /// A folder includes the file of the same name. Tests are exempt.
 const FORBIDDEN_IMPORTS: &[(&str, &[&str])] = &[
     ("coordinator/src/auth", &["api"]),
-    ("node/core/src/cdc", &["copy"]),
-    ("node/core/src/copy", &["cdc"]),
     ("node/src/cdc", &["copy", "work_order"]),
     ("node/src/copy", &["cdc", "work_order"]),
 ];
@@ -183,7 +180,7 @@ fn paths_in(text: &str) -> BTreeSet<String> {
 /// Returns the module of a file or folder, as segments from the root of its crate.
 fn module_of(path: &str) -> Vec<&str> {
     let (_, module) = path.trim_end_matches(".rs").split_once("/src/").unwrap_or_default();
-    module.split('/').filter(|segment| !matches!(*segment, "" | "lib" | "mod")).collect()
+    module.split('/').filter(|segment| !matches!(*segment, "" | "lib")).collect()
 }
 
 /// Makes a path in `file` relative to the root of its crate.
@@ -312,7 +309,6 @@ mod tests {
             ("c/src/low/a.rs", "use crate::{\n    low::{A, B},\n    high,\n};", "high"),
             ("c/src/low/a.rs", "fn a() { crate::high::run(); }", "high"),
             ("c/src/low/a.rs", "use super::super::high::*;", "high"),
-            ("c/src/low/mod.rs", "use super::high;", "high"),
             ("c/src/low.rs", "#[cfg(test)]\nmod tests;\nuse super::high;", "high"),
             ("c/src/low/a.rs", "use crate::{Data, View};", "View"),
             ("c/src/low/a.rs", "use super::high;\nuse crate::{higher, low::high};", ""),
@@ -333,7 +329,7 @@ mod tests {
                 ("c/src/lib.rs", "pub use f::high::Far;".into()),
                 ("c/src/f.rs", "pub use high::Near;".into()),
                 ("c/src/f/low.rs", String::new()),
-                ("c/src/f/high/mod.rs", "use super::low::Data;".into()),
+                ("c/src/f/high.rs", "use super::low::Data;".into()),
             ]);
             sources.insert(path, text.into());
             layer_findings(&sources, "c/src/f", "low high").unwrap()

@@ -7,10 +7,10 @@ mod selection;
 use std::path::Path;
 
 use serde_json::{Value, json};
+use tidewire_cdc::replication::publish::publishes_roots;
 use tidewire_client::Failure;
 use tidewire_document::edit::Document;
 use tidewire_node::standalone;
-use tidewire_node_core::cdc::publish::publishes_roots;
 use tidewire_shared::precheck::{CheckItem, CheckResult};
 use tidewire_shared::spec::PostgresTask;
 use tidewire_shared::{Fault, TaskName, TaskSpec, service_topics, topic_name};

@@ -10,9 +10,9 @@ use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell as Counter;
 
 use stream::{Cell, Stream, described, facts, name, options, primary_key, text};
-use tidewire_node_core::cdc::batch::ChangeBatch;
-use tidewire_node_core::cdc::decode::{Decoder, Options};
-use tidewire_node_core::cdc::encode::{EncodeConfig, EncodedBatch, Encoder};
+use tidewire_cdc::stream::batch::ChangeBatch;
+use tidewire_cdc::stream::decode::{Decoder, Options};
+use tidewire_cdc::stream::encode::{EncodeConfig, EncodedBatch, Encoder};
 use tidewire_shared::TableOid;
 use tidewire_shared::spec::{
     Format, FormatKind, KeyChange, PartitionPolicy, RecordKey, TimestampUnit,

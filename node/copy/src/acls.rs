@@ -118,7 +118,7 @@ mod tests {
     use tidewire_shared::TopicId;
 
     use super::*;
-    use crate::copy::SourceTopic;
+    use crate::SourceTopic;
 
     fn rule(topic: &str, principal: &str, operation: Operation) -> Acl {
         let (topic, prefixed) = match topic.strip_suffix("…") {

@@ -3,9 +3,8 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use tidewire_delivery::record_batch::{BatchError, CommittedFilter, RecordBatch};
 use tidewire_shared::PartitionPosition;
-
-use crate::record_batch::{BatchError, CommittedFilter, RecordBatch};
 
 /// A group of steps ends at this stored size, so that a slow target can commit it in time.
 const GROUP_BYTES: usize = 256 << 10;
@@ -140,3 +139,6 @@ pub fn divide(steps: Steps, max_records: Option<u64>, max_bytes: Option<u64>) ->
     groups.push(group);
     groups
 }
+
+#[cfg(test)]
+mod tests;

@@ -203,12 +203,12 @@ fn subject<'a>(fault: &'a Fault, layout: &'a Layout) -> Option<(&'a str, Option<
 
 #[cfg(test)]
 mod tests {
+    use FaultKind::{Configuration, Encode, SourceBusy, SourceHistory, TargetDenied, TargetState};
     use tidewire_shared::spec::TopicRule;
     use tidewire_shared::{TopicId, TopicPosition};
 
     use super::*;
-    use crate::copy::SourceTopic;
-    use FaultKind::{Configuration, Encode, SourceBusy, SourceHistory, TargetDenied, TargetState};
+    use crate::SourceTopic;
 
     fn layout() -> Layout {
         let topic = |name: &str| SourceTopic {
@@ -305,12 +305,12 @@ mod tests {
         let topic =
             TopicPosition { id: TopicId(1, 1), partitions: [(1, at)].into(), ..Default::default() };
         position.topics.insert("a".to_owned(), topic);
-        let facts = [crate::copy::PartitionFacts { low: 0, end: 9, high: 9 }; 4];
-        assert_eq!(crate::copy::source_faults(&layout(), &position, &facts), []);
+        let facts = [crate::PartitionFacts { low: 0, end: 9, high: 9 }; 4];
+        assert_eq!(crate::source_faults(&layout(), &position, &facts), []);
         confine(blocks, SourceHistory, "topic a, partition 1");
         confine(blocks, TargetDenied, "topic dr.a");
         assert!(blocks.mark_diverged(&mut position) && !blocks.mark_diverged(&mut position));
-        let faults = crate::copy::source_faults(&layout(), &position, &facts);
+        let faults = crate::source_faults(&layout(), &position, &facts);
         assert_eq!(
             faults.iter().map(|it| &it.object).collect::<Vec<_>>(),
             ["source topic a, partition 1"]

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use tidewire_delivery::new_topic::{CLEANUP_POLICY, NewTopicConfigs};
 use tidewire_shared::spec::{KafkaTask, SyncConfigs};
 
 use super::facts::TopicSettings;
 use super::layout::SourceTopic;
 use super::retention::{LIMITS, MAX_COMPACTION_LAG, MIN_COMPACTION_LAG, RETENTION};
-use crate::new_topic::{CLEANUP_POLICY, NewTopicConfigs};
 
 pub(super) const POLICY: &str = CLEANUP_POLICY;
 pub(super) const MAX_BYTES: &str = "max.message.bytes";

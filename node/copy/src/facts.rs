@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
+use tidewire_delivery::facts::{ClusterFacts, PartitionHealth, Release, TopicFacts};
 use tidewire_shared::{Fault, TopicId};
 
 use super::{Acl, PartitionFacts, SourceTopic};
-use crate::facts::{ClusterFacts, PartitionHealth, Release, TopicFacts};
 
 /// A Kafka ACL operation on a topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, strum::IntoStaticStr)]

@@ -2,7 +2,7 @@
 //! and progress.
 //!
 //! Each source partition is copied to the target partition with the same number, which preserves
-//! record order. This module does no I/O; the node queries the brokers and acts on the results.
+//! record order. This crate does no I/O; the node queries the brokers and acts on the results.
 
 mod acls;
 pub mod batch_read;
@@ -51,8 +51,8 @@ pub use predecessors::{LastPosition, PredecessorPositions};
 pub use progress::CopyProgress;
 pub use record::{LogRecord, RecordFingerprint};
 pub use resume::{
-    PartitionFacts, SourcePartition, adopt_cluster, check_same_cluster, check_same_targets,
-    check_same_topic, source_faults, unlisted, verify_source,
+    PartitionFacts, adopt_cluster, check_same_cluster, check_same_targets, check_same_topic,
+    source_faults, unlisted, verify_source,
 };
 pub use retention::MIN_COMPACTION_LAG;
 pub use rewind::{MoveFacts, PartitionMove, moves, rewound};

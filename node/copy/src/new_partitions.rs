@@ -73,7 +73,7 @@ mod tests {
     use tidewire_shared::{FaultKind, TopicId};
 
     use super::*;
-    use crate::copy::SourceTopic;
+    use crate::SourceTopic;
 
     fn layout(topics: &[(&str, u32)]) -> Layout {
         let topic = |(name, partitions): &(&str, u32)| SourceTopic {

@@ -1,9 +1,10 @@
 //! Decides which batches a copy forwards without re-encoding them. The records of all other batches
 //! are decoded and encoded again.
 
+use tidewire_delivery::record_batch::{BatchError, Codec, OutgoingBatch};
+
 use super::batch_read::BatchPart;
 use super::target_limits::{RecordShape, TargetLimits};
-use crate::record_batch::{BatchError, Codec, OutgoingBatch};
 
 /// The factor by which a request to a replicated partition is more costly, because it waits for the
 /// followers.

@@ -15,18 +15,17 @@ mod start;
 
 use std::collections::BTreeMap;
 
+pub use configs::setting_warnings;
+pub use earlier_position::CopySuccessor;
+use tidewire_delivery::facts::OtherTask;
+use tidewire_delivery::precheck::exactly_once::ExactlyOnceFacts;
+use tidewire_delivery::precheck::{Finding, auth, lines, listed, network, topics};
 use tidewire_shared::precheck::CheckItem;
 use tidewire_shared::spec::KafkaTask;
 use tidewire_shared::{Fault, Remedy, TopicId};
 
 use super::facts::{CopyPrecheck, CopyTopicFacts};
 use super::{CopiedTopic, selected_topics};
-use crate::facts::OtherTask;
-use crate::precheck::exactly_once::ExactlyOnceFacts;
-use crate::precheck::{Finding, auth, lines, listed, network, topics};
-
-pub use configs::setting_warnings;
-pub use earlier_position::CopySuccessor;
 
 /// Maps each previously copied source topic to its target topic, if that was recorded.
 pub type PreviousTargets = BTreeMap<String, Option<String>>;

@@ -6,11 +6,11 @@
 
 use std::collections::BTreeSet;
 
+use tidewire_delivery::startup::{PositionEntry, TopicPin};
 use tidewire_shared::{Clearing, KafkaPosition};
 
 use super::layout::{CopiedTopic, Layout, shard_of};
 use super::resume::clusters_differ;
-use crate::delivery::startup::{PositionEntry, TopicPin};
 
 /// A shard's latest position record, or `None` if the shard never started.
 pub type LastPosition = Option<PositionEntry<KafkaPosition>>;

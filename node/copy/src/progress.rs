@@ -3,11 +3,10 @@
 //! A position is durable once its record is committed in the same transaction as the records that
 //! it covers. A restart resumes exactly there.
 
+use tidewire_delivery::startup::{PositionEntry, SourcePartition, TopicPin};
 use tidewire_shared::{Epoch, Fault, FaultKind, KafkaPosition, PartitionPosition, TopicId};
 
 use super::layout::Layout;
-use super::resume::SourcePartition;
-use crate::delivery::startup::{PositionEntry, TopicPin};
 
 /// The progress of one shard under one owner.
 #[derive(Clone, Debug, PartialEq, Eq)]

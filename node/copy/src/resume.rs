@@ -1,13 +1,13 @@
 //! Verifies that a copy can resume from its recorded position. If a source topic was replaced, or
 //! has lost records that were not copied yet, the error identifies the gap.
 
+use tidewire_delivery::startup::{SourcePartition, Verdict};
 use tidewire_shared::{
     Fault, FaultKind, KafkaPosition, PartitionPosition, Remedy, TopicId, TopicPosition, counted,
 };
 
 use super::divergence::recorded_divergence;
 use super::layout::{CopiedPartition, Layout};
-use crate::delivery::startup::{SourcePosition, Verdict};
 
 /// Current offsets of a source partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,31 +18,6 @@ pub struct PartitionFacts {
     pub end: i64,
     /// High watermark, which includes open transactions.
     pub high: i64,
-}
-
-/// The position at which to start consuming a partition.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct SourcePartition {
-    /// Source topic.
-    pub topic: String,
-    /// Partition number.
-    pub partition: u32,
-    /// Offset of the first record to read.
-    pub offset: i64,
-    /// Leader epoch of the preceding record, if known. Used to detect log truncation.
-    pub leader_epoch: Option<i32>,
-}
-
-impl SourcePartition {
-    /// Returns a position without a leader epoch, at which log truncation is not detected.
-    #[must_use]
-    pub fn new(topic: &str, partition: u32, offset: i64) -> Self {
-        Self { topic: topic.to_owned(), partition, offset, leader_epoch: None }
-    }
-}
-
-impl SourcePosition for KafkaPosition {
-    type StreamParams = Vec<SourcePartition>;
 }
 
 /// Verifies every partition of the shard and returns the start offsets. `facts` must be in the

@@ -90,10 +90,10 @@ mod tests {
     use tidewire_shared::{Fault, FaultKind, TopicId};
 
     use super::*;
-    use crate::copy::cutover::{retention_finding, setting_differences};
-    use crate::copy::facts::Setting;
-    use crate::copy::precheck::setting_warnings;
-    use crate::copy::{CopiedTopic, SourceTopic};
+    use crate::cutover::{retention_finding, setting_differences};
+    use crate::facts::Setting;
+    use crate::precheck::setting_warnings;
+    use crate::{CopiedTopic, SourceTopic};
 
     /// Parses a policy and further `name=value` pairs, all of which are inherited.
     fn inherited(text: &str) -> TopicSettings {

@@ -6,6 +6,7 @@
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
+use tidewire_delivery::startup::PositionEntry;
 use tidewire_shared::spec::TopicRule;
 use tidewire_shared::{
     CopyRewindTarget, Epoch, Fault, FaultKind, KafkaPosition, OffsetMap, PartitionPosition, Remedy,
@@ -15,7 +16,6 @@ use tidewire_shared::{
 use super::offset_map::move_source;
 use super::resume::{PartitionFacts, check_same_cluster, clusters_differ};
 use super::rule_of;
-use crate::delivery::startup::PositionEntry;
 
 /// A partition selected by a rewind target, with its current state at the source.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -267,11 +267,11 @@ fn describe_effect(recreated: bool, before: i64, next: i64) -> String {
 
 #[cfg(test)]
 mod tests {
+    use tidewire_delivery::startup::TopicPin;
     use tidewire_shared::Clearing;
     use tidewire_shared::spec::NamePattern;
 
     use super::*;
-    use crate::delivery::startup::TopicPin;
 
     const OLD: TopicId = TopicId(1, 1);
 

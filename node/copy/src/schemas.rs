@@ -4,10 +4,10 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use tidewire_delivery::precheck::listed;
 use tidewire_shared::{Fault, FaultKind, Remedy};
 
 use super::cutover::Finding;
-use crate::precheck::listed;
 
 /// The headers in which newer serializers name the schemas of the key and of the value.
 const HEADERS: [&[u8]; 2] = [b"__key_schema_id", b"__value_schema_id"];

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use tidewire_delivery::facts::max_batch_bytes;
+
 use super::configs::{AFTER, BEFORE, DIFFERENCE, MAX_BYTES, POLICY, SEGMENT_BYTES, compacts};
-use crate::facts::max_batch_bytes;
 
 /// The size of a batch with one record, less its key, value and headers, at most.
 const BATCH_OVERHEAD: u64 = 100;

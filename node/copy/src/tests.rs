@@ -1,8 +1,8 @@
+use tidewire_delivery::startup::{PositionEntry, SourcePartition, Verdict};
 use tidewire_shared::spec::{ExistingData, KafkaStart, NamePattern, StartOffset, TopicRule};
 use tidewire_shared::{Clearing, Epoch, FaultKind, KafkaPosition, TopicId};
 
 use super::*;
-use crate::delivery::startup::{PositionEntry, Verdict};
 
 fn topic(name: &str, partitions: u32) -> SourceTopic {
     SourceTopic { name: name.to_owned(), id: TopicId(1, 2), partitions, replicas: 1 }

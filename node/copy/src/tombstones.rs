@@ -7,11 +7,11 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use tidewire_delivery::startup::SourcePartition;
 use tidewire_shared::{Fault, FaultKind, KafkaPosition, Remedy, TopicProblem};
 
 use super::configs::compacts;
 use super::layout::Layout;
-use super::resume::SourcePartition;
 
 /// How many times per `delete.retention.ms` an idle shard renews the recorded time of a compacted
 /// topic. Renewals are at least [`MIN_RENEWAL_MS`] apart.

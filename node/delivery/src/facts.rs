@@ -1,9 +1,9 @@
 //! Observed state of Kafka clusters, their topics and the tasks that use them. The I/O crates
 //! collect it and both routes evaluate it.
 
-use tidewire_shared::TopicId;
 use tidewire_shared::precheck::ClusterIds;
 use tidewire_shared::spec::TopicRule;
+use tidewire_shared::{Fault, Remedy, TopicId};
 
 /// A topic of the target.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,7 +33,7 @@ pub const ASSUMED_MESSAGE_BYTES: u64 = 1_000_000;
 
 /// Returns the size of the largest batch that a topic with these settings accepts. A setting of
 /// `u64::MAX` means that its value is unknown.
-pub(crate) fn max_batch_bytes(max_message_bytes: u64, segment_bytes: u64) -> u64 {
+pub fn max_batch_bytes(max_message_bytes: u64, segment_bytes: u64) -> u64 {
     let is_known = max_message_bytes != u64::MAX;
     segment_bytes.min(if is_known { max_message_bytes } else { ASSUMED_MESSAGE_BYTES })
 }
@@ -160,4 +160,34 @@ pub struct OtherTask {
     pub rules: Vec<TopicRule>,
     /// Source and target cluster IDs, if known.
     pub clusters: ClusterIds,
+}
+
+/// Facts that a precheck collected about the target. A failed probe is stored as its error.
+#[derive(Clone, Debug)]
+pub struct TargetPrecheck {
+    /// The number of brokers that responded, or the connection error.
+    pub brokers: Result<u32, Fault>,
+    /// The cluster.
+    pub cluster: ClusterFacts,
+    /// The brokers' feature level, if it could be determined.
+    pub release: Option<Release>,
+    /// Partition health of the existing topics.
+    pub health: Vec<PartitionHealth>,
+    /// The task's topics. `Ok(None)` means that the topic does not exist.
+    pub topics: Vec<(String, Result<Option<TopicFacts>, Fault>)>,
+    /// Whether the task may write to each topic.
+    pub writable: Vec<(String, Result<(), Fault>)>,
+    /// The topics that the task's user is known to lack Read on, each with the way to grant it.
+    pub unreadable: Vec<(String, Remedy)>,
+    /// The result of initializing a producer with a Tidewire transactional ID.
+    pub transactions: Result<(), Fault>,
+    /// The positions topic. `Ok(None)` means that it does not exist.
+    pub positions_topic: Result<Option<TopicFacts>, Fault>,
+}
+
+impl TargetPrecheck {
+    /// The topics that exist and could be described.
+    pub fn existing_topics(&self) -> impl Iterator<Item = &TopicFacts> + Clone {
+        self.topics.iter().filter_map(|(_, topic)| topic.as_ref().ok()?.as_ref())
+    }
 }

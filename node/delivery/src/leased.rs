@@ -8,7 +8,7 @@
 //! ```
 //!
 //! Producers are not fenced, so only leases prevent two owners from writing concurrently
-//! (docs/development/delivery.md). The steps and facts are shared with [`crate::delivery::startup`], so that one driver
+//! (docs/development/delivery.md). The steps and facts are shared with [`crate::startup`], so that one driver
 //! runs both sequences; a checkpoint replaces the claim. The first checkpoint, and any that adds
 //! partitions, is stored before records are written or deleted. The next owner resumes from it, and
 //! a stale owner cannot store one under its old epoch.
@@ -159,10 +159,11 @@ fn confirm<P: SourcePosition>(
 
 #[cfg(test)]
 mod tests {
+    use tidewire_samples::position;
     use tidewire_shared::PgPosition;
 
     use super::*;
-    use crate::delivery::startup::tests::{BROKERS, PARAMS, STOP, position, shard};
+    use crate::startup::tests::{BROKERS, PARAMS, STOP, shard};
 
     fn entry(serial: u64) -> PositionEntry<PgPosition> {
         let position = position(100);

@@ -1,26 +1,40 @@
-//! The rules for writing to the Kafka target, common to both routes.
+//! The rules for writing to the Kafka target, which both routes follow. This crate does no I/O.
 //!
+//! Before a shard writes:
+//!
+//! * [`facts`], [`precheck`]: the observed state of Kafka clusters, and the checks of a target.
+//! * [`new_topic`]: the settings of a topic that is to be created.
 //! * [`startup`], [`leased`]: the startup sequences for exactly-once and at-least-once delivery.
 //! * [`lineage`]: whether a shard may continue after its cluster was restored.
+//! * [`succession`]: whether a new task is an earlier one whose cluster has lost its data.
 //! * [`writers`]: which other tasks write to a topic, or have done so.
+//!
+//! While it writes:
+//!
+//! * [`record_batch`], [`varint`]: the format in which Kafka stores and transfers records.
 //! * [`transaction`], [`pacing`]: the outcome and timing of Kafka commits.
 //! * [`send_queue`]: the order of batches in flight.
-//! * [`obstacles`]: what keeps a streaming shard from delivering.
-//! * [`waits`]: what a shard that is behind spends its time on.
+//! * [`throttle`], [`memory`]: rate limits, and the memory budget of a node.
+//! * [`obstacles`], [`waits`]: what keeps a shard from delivering, and what it spends its time on.
 //! * [`log_ends`]: whether a target partition has lost records.
-//! * [`throttle`]: rate limits.
-//! * [`memory`]: the memory budget of a node.
+//! * [`isolation`]: the servers from which a drill has cut the node off.
 
+pub mod facts;
+pub mod isolation;
 pub mod leased;
 pub mod lineage;
 pub mod log_ends;
 pub mod memory;
+pub mod new_topic;
 pub mod obstacles;
 pub mod pacing;
+pub mod precheck;
+pub mod record_batch;
 pub mod send_queue;
 pub mod startup;
 pub mod succession;
 pub mod throttle;
 pub mod transaction;
+pub mod varint;
 pub mod waits;
 pub mod writers;

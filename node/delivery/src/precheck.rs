@@ -1,16 +1,12 @@
 //! Precheck findings and the target checks that both routes run. Each check produces one report
 //! item.
 
-pub(crate) mod auth;
+pub mod auth;
 pub mod earlier_position;
-pub(crate) mod exactly_once;
-pub(crate) mod network;
+pub mod exactly_once;
+pub mod network;
 pub mod owners;
-#[cfg(test)]
-pub(crate) mod testing;
-pub(crate) mod topics;
-
-pub(crate) use tidewire_shared::counted;
+pub mod topics;
 
 use std::collections::HashSet;
 
@@ -18,17 +14,25 @@ use tidewire_shared::precheck::{CheckItem, CheckResult, Setting};
 use tidewire_shared::{Fault, FaultKind, Problem, ProblemKind, Remedy, RetryClass};
 
 /// The result of a check, before it is given an item name.
-pub(crate) struct Finding {
-    pub(crate) result: CheckResult,
-    pub(crate) found: String,
-    pub(crate) message: String,
-    pub(crate) remedy: Remedy,
-    pub(crate) overridable: bool,
-    pub(crate) setting: Option<Box<Setting>>,
+#[derive(Debug)]
+pub struct Finding {
+    /// Whether the check has passed.
+    pub result: CheckResult,
+    /// What was observed.
+    pub found: String,
+    /// What follows from that. Empty if the check has passed.
+    pub message: String,
+    /// How to resolve the finding.
+    pub remedy: Remedy,
+    /// Whether the user may override a failure.
+    pub overridable: bool,
+    /// A setting of the document that resolves the finding.
+    pub setting: Option<Box<Setting>>,
 }
 
 impl Finding {
-    pub(crate) fn pass(found: impl Into<String>) -> Self {
+    /// Returns a finding that needs no action.
+    pub fn pass(found: impl Into<String>) -> Self {
         Self {
             result: CheckResult::Pass,
             found: found.into(),
@@ -39,7 +43,8 @@ impl Finding {
         }
     }
 
-    pub(crate) fn warn(
+    /// Returns a finding that does not keep the task from starting.
+    pub fn warn(
         found: impl Into<String>,
         message: impl Into<String>,
         remedy: impl Into<Remedy>,
@@ -54,7 +59,8 @@ impl Finding {
         }
     }
 
-    pub(crate) fn fail(
+    /// Returns a finding that keeps the task from starting.
+    pub fn fail(
         found: impl Into<String>,
         message: impl Into<String>,
         remedy: impl Into<Remedy>,
@@ -63,12 +69,12 @@ impl Finding {
     }
 
     /// Allows the user to override this failure.
-    pub(crate) fn overridable(self) -> Self {
+    pub fn overridable(self) -> Self {
         Self { overridable: true, ..self }
     }
 
     /// Names a setting that resolves the finding without weakening a guarantee or deleting data.
-    pub(crate) fn fixed_by(self, key: &str, value: impl ToString) -> Self {
+    pub fn fixed_by(self, key: &str, value: impl ToString) -> Self {
         Self {
             setting: Some(Box::new(Setting { key: key.to_owned(), value: value.to_string() })),
             ..self
@@ -77,7 +83,7 @@ impl Finding {
 
     /// Converts a failed probe. Prechecks do not retry, so a transient error without a remedy asks
     /// the user to retry.
-    pub(crate) fn from_fault(fault: &Fault) -> Self {
+    pub fn from_fault(fault: &Fault) -> Self {
         let is_transient = fault.retry_class() != RetryClass::Permanent;
         let remedy = if fault.remedy.is_empty() && is_transient {
             "wait a moment and check again".into()
@@ -88,7 +94,7 @@ impl Finding {
     }
 
     /// Returns the finding as a problem of a running task, or `None` if the check has passed.
-    pub(crate) fn into_problem(self, kind: ProblemKind, object: &str) -> Option<Problem> {
+    pub fn into_problem(self, kind: ProblemKind, object: &str) -> Option<Problem> {
         if self.result == CheckResult::Pass {
             return None;
         }
@@ -98,7 +104,8 @@ impl Finding {
         Some(Problem::new(kind, fault))
     }
 
-    pub(crate) fn item(self, name: &str) -> CheckItem {
+    /// Returns the finding as the report item `name`.
+    pub fn item(self, name: &str) -> CheckItem {
         let Self { result, found, message, remedy, overridable, setting } = self;
         let name = name.to_owned();
         let setting = setting.map(|it| *it);
@@ -106,22 +113,23 @@ impl Finding {
     }
 }
 
-/// Maximum entries in an inline list and in a multi-line list, to keep reports readable.
-pub(crate) const MAX_LISTED: usize = 3;
-pub(crate) const MAX_LINES: usize = 5;
+/// Maximum entries in an inline list, to keep reports readable.
+pub const MAX_LISTED: usize = 3;
+/// Maximum entries in a multi-line list.
+pub const MAX_LINES: usize = 5;
 
 /// Joins up to `MAX_LISTED` entries and appends the number omitted.
-pub(crate) fn listed(entries: &[String], separator: &str) -> String {
+pub fn listed(entries: &[String], separator: &str) -> String {
     join_truncated(entries, MAX_LISTED, separator)
 }
 
 /// Lists up to `MAX_LINES` entries, one per line, and appends the number omitted.
-pub(crate) fn lines(entries: &[String]) -> String {
+pub fn lines(entries: &[String]) -> String {
     join_truncated(entries, MAX_LINES, "\n")
 }
 
 /// Joins up to `MAX_LINES` distinct remedies into one, and appends the number omitted.
-pub(crate) fn combined(remedies: &[Remedy]) -> Remedy {
+pub fn combined(remedies: &[Remedy]) -> Remedy {
     let mut seen = HashSet::new();
     let mut distinct = remedies.iter().filter(|it| !it.is_empty() && seen.insert(*it));
     let first = distinct.by_ref().take(MAX_LINES).fold(Remedy::default(), Remedy::then);

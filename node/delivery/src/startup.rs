@@ -18,11 +18,12 @@
 mod entry;
 mod missing;
 mod pins;
+mod source;
 
-pub use entry::{PositionEntry, SourcePosition};
+pub use entry::PositionEntry;
 pub use missing::{lost_positions_remedy, missing_record};
 pub use pins::{PinPolicy, TopicDifference, TopicPin, accepted_changes, check_pins, inherit_pins};
-
+pub use source::{SourcePartition, SourcePosition, StreamParams};
 use tidewire_shared::{Epoch, Fault, FaultKind, PositionHint, ShardId};
 
 use super::transaction::EndVerdict;
@@ -56,23 +57,23 @@ pub enum Step<P: SourcePosition> {
     ConfirmOwnership,
     /// Fetch the metadata of all target topics. Carries the shard's position, except on the first
     /// start. A copy task also creates missing target topics and assigns offsets to new partitions
-    /// ([`crate::copy::NewPartitions`]).
+    /// (`tidewire_copy::NewPartitions`).
     VerifyTopics(Option<P>),
     /// First start only: create the required source objects. For PostgreSQL, this is the
     /// publication, unless an existing one is configured.
     PrepareSource,
     /// First start only: determine the start position. For PostgreSQL, create or find the slot and
-    /// check its position ([`crate::cdc::reconnect::first_position`]). For Kafka, fence the predecessor
-    /// shards and read their positions ([`crate::copy::PredecessorPositions`]), then resolve
+    /// check its position (`tidewire_cdc::replication::reconnect::first_position`). For Kafka, fence the predecessor
+    /// shards and read their positions (`tidewire_copy::PredecessorPositions`), then resolve
     /// `start` for the remaining partitions.
     FindStart,
     /// Commit this record in its own transaction and check that it ended cleanly. Without fencing
-    /// ([`crate::delivery::leased`]), wait until the coordinators have stored it.
+    /// ([`crate::leased`]), wait until the coordinators have stored it.
     CommitClaim(PositionEntry<P>),
     /// Acquire exclusive use of the source. For PostgreSQL, terminate sessions of older owners
     /// ([`Owner::classify_holder`]) until the slot is free. Kafka needs no action.
     TakeSource,
-    /// Verify that the source can resume from this position ([`crate::cdc::reconnect`]).
+    /// Verify that the source can resume from this position (`tidewire_cdc::replication::reconnect`).
     VerifySource(P),
     /// Start replication and produce.
     Stream(Start<P>),

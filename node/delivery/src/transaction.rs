@@ -47,7 +47,7 @@ pub struct TransactionEnd {
 pub enum EndVerdict {
     /// No request from this transaction is still in flight, so the next one can begin.
     Clean,
-    /// Replace the producer and read the position again ([`crate::delivery::startup`]).
+    /// Replace the producer and read the position again ([`crate::startup`]).
     DropProducer,
 }
 

@@ -4,14 +4,13 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use tidewire_node_core::cdc::batch::ChangeBatch;
-use tidewire_node_core::cdc::decode::{Decoder, Options};
-use tidewire_node_core::cdc::encode::{EncodeConfig, EncodedBatch, Encoder};
-use tidewire_node_core::cdc::table_rules::TaskTables;
+use tidewire_cdc::stream::batch::ChangeBatch;
+use tidewire_cdc::stream::decode::{Decoder, Options};
+use tidewire_cdc::stream::encode::{EncodeConfig, EncodedBatch, Encoder};
+use tidewire_cdc::tables::table_rules::TaskTables;
 use tidewire_shared::Lsn;
 use tidewire_shared::spec::{
-    Format, FormatKind, KeyChange, ObjectRule, PartitionPolicy, RecordKey, TableName,
-    TimestampUnit,
+    Format, FormatKind, KeyChange, ObjectRule, PartitionPolicy, RecordKey, TableName, TimestampUnit,
 };
 
 fn encoder(kind: FormatKind) -> Encoder {

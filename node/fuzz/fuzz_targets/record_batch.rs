@@ -4,8 +4,8 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use tidewire_node_core::copy::batch_read::{Step, divide, read_steps};
-use tidewire_node_core::record_batch::{BatchBuilder, CommittedFilter};
+use tidewire_copy::batch_read::{Step, divide, read_steps};
+use tidewire_delivery::record_batch::{BatchBuilder, CommittedFilter};
 use tidewire_shared::PartitionPosition;
 
 fn copy(data: Vec<u8>) {

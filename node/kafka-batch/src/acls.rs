@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::{DescribeAclsRequest, DescribeAclsResponse};
+use tidewire_copy::Acl;
+use tidewire_copy::cutover::{AclResource, ClusterAcls};
 use tidewire_kafka::topics::{KafkaAdmin, Operation};
 use tidewire_kafka::{KafkaError, Settings};
-use tidewire_node_core::copy::Acl;
-use tidewire_node_core::copy::cutover::{AclResource, ClusterAcls};
 use tidewire_shared::Fault;
 
 use crate::Fallback;

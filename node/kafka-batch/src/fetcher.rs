@@ -17,9 +17,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use exchange::{Request, Response};
+use partitions::Partitions;
+use session::{FetchLimits, Session};
+use tidewire_copy::batch_read::Steps;
 use tidewire_kafka::topics::KafkaAdmin;
 use tidewire_kafka::{Settings, SourceLimits, SourcePartition, Unreachable};
-use tidewire_node_core::copy::batch_read::Steps;
 use tidewire_shared::{Fault, FaultKind};
 use tokio::task::JoinSet;
 
@@ -27,9 +30,6 @@ use crate::Fallback;
 use crate::cluster::{Cluster, Metadata};
 use crate::connection::{Connection, Connector, is_transient, pause_until};
 use crate::io_thread::IoThread;
-use exchange::{Request, Response};
-use partitions::Partitions;
-use session::{FetchLimits, Session};
 
 /// The minimum interval between Metadata requests.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);

@@ -5,6 +5,7 @@ pub(crate) mod describe;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use describe::{DescribeRequest, SharePartition};
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::alter_share_group_offsets_request::{
     AlterShareGroupOffsetsRequestPartition, AlterShareGroupOffsetsRequestTopic,
@@ -14,16 +15,15 @@ use kafka_protocol::messages::{
     AlterShareGroupOffsetsRequest, DescribeShareGroupOffsetsRequest, FindCoordinatorRequest,
     GroupId, ListGroupsRequest,
 };
+use tidewire_copy::Membership;
 use tidewire_kafka::topics::GroupOffset;
 use tidewire_kafka::{KafkaError, Settings};
-use tidewire_node_core::copy::Membership;
 use tidewire_shared::{Fault, FaultKind};
 
 use crate::Fallback;
 use crate::cluster::{Cluster, topic_name};
 use crate::connection::{Address, Api, Connection, Connector};
 use crate::io_thread::IoThread;
-use describe::{DescribeRequest, SharePartition};
 
 /// A client for the share groups of one cluster. It connects at its first request, and sends one
 /// request at a time.

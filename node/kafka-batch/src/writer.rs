@@ -18,13 +18,17 @@ use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, sync_channel};
 use std::time::{Duration, Instant};
 
+use accumulator::{Accumulator, Label, OpenBatch};
+use compression::{ClosedBatch, CompressionQueue};
+use coordinator::{Coordinator, Session};
+use state::{QueuedBatch, Shared, State};
+use tidewire_delivery::record_batch::Codec;
+use tidewire_delivery::send_queue::{Destination, Sequences};
+use tidewire_delivery::transaction::EndKind;
 use tidewire_kafka::producer::{Lifecycle, Phase, check_record_size};
 use tidewire_kafka::{
     Batch, EndReport, QueueStatus, Record, Sent, Settings, TopicHandle, Transactional,
 };
-use tidewire_node_core::delivery::send_queue::{Destination, Sequences};
-use tidewire_node_core::delivery::transaction::EndKind;
-use tidewire_node_core::record_batch::Codec;
 use tidewire_shared::spec::Compression;
 use tidewire_shared::{Fault, counted};
 use tokio::sync::Mutex;
@@ -32,10 +36,6 @@ use tokio::sync::Mutex;
 use crate::Fallback;
 use crate::connection::Connector;
 use crate::io_thread::IoThread;
-use accumulator::{Accumulator, Label, OpenBatch};
-use compression::{ClosedBatch, CompressionQueue};
-use coordinator::{Coordinator, Session};
-use state::{QueuedBatch, Shared, State};
 
 /// The size at which the queue accepts no more records. A node's memory budget is usually the lower limit.
 const MAX_QUEUE_BYTES: u64 = 32 << 20;

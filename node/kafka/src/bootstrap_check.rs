@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use tidewire_node_core::facts::ClusterFacts;
+use tidewire_delivery::facts::ClusterFacts;
 use tidewire_shared::{Fault, FaultKind};
 
 use crate::config::Settings;

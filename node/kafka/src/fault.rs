@@ -3,7 +3,7 @@
 use std::fmt::Display;
 
 use rdkafka::types::RDKafkaErrorCode as Code;
-use tidewire_node_core::record_batch::BatchError;
+use tidewire_delivery::record_batch::BatchError;
 use tidewire_shared::{Fault, FaultKind, Remedy};
 
 use crate::side::Side;

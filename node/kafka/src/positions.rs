@@ -11,21 +11,20 @@ mod section;
 mod show;
 mod topic;
 
+use std::time::{Duration, Instant};
+
 pub use catalog::{add_catalog_range, catalog_key, close_catalog_ranges, restriction_key};
+use prost::Message;
 pub use read::PositionRead;
 pub use scan::ScannedPosition;
 pub use section::Section;
 pub use show::{ShownPosition, show};
+use tidewire_delivery::facts::TopicFacts;
+use tidewire_proto::position::v1::{PgPosition, PositionRecord};
 pub use tidewire_shared::topic_name::POSITIONS as TOPIC;
+use tidewire_shared::{Fault, PositionHint};
 pub use topic::partition_of;
 pub(crate) use topic::probe;
-
-use std::time::{Duration, Instant};
-
-use prost::Message;
-use tidewire_node_core::facts::TopicFacts;
-use tidewire_proto::position::v1::{PgPosition, PositionRecord};
-use tidewire_shared::{Fault, PositionHint};
 
 use crate::Transactional as _;
 use crate::config::{Isolation, Settings, TRANSACTION_TIMEOUT_MS};

@@ -3,21 +3,18 @@
 
 mod copy;
 
-pub use copy::inspect as inspect_copy;
-
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use tidewire_node_core::cdc::facts::TargetPrecheck;
-use tidewire_node_core::copy::facts::Operation;
-use tidewire_node_core::facts::{ClusterFacts, PartitionHealth, TopicFacts};
+pub use copy::inspect as inspect_copy;
+use tidewire_copy::facts::Operation;
+use tidewire_delivery::facts::{ClusterFacts, PartitionHealth, TargetPrecheck, TopicFacts};
 use tidewire_shared::{Fault, FaultKind, Remedy};
 
-use crate::bootstrap_check;
 use crate::config::Settings;
 use crate::ffi::DescribedTopic;
-use crate::positions;
 use crate::producer::{Transactional as _, TransactionalProducer};
 use crate::topics::{KafkaAdmin, TopicDetails, TopicResults};
+use crate::{bootstrap_check, positions};
 
 /// Timeout for the first response of a cluster, so that a wrong address is reported soon.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);

@@ -17,15 +17,14 @@ mod reader;
 mod slots;
 mod watch;
 
+use std::time::Instant;
+
 pub use consumer::Consumer;
 pub(crate) use fetch_error::diagnose;
 pub use fetched::{Fetched, Item, Items, SourceRecord};
 pub use ranges::PartitionRange;
 pub use reader::{PartitionReader, scan};
-pub use tidewire_node_core::copy::SourcePartition;
-
-use std::time::Instant;
-
+pub use tidewire_delivery::startup::SourcePartition;
 use tidewire_shared::Fault;
 
 use crate::limits::SourceLimits;

@@ -6,8 +6,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidewire_node_core::delivery::startup::{PinPolicy, TopicDifference};
-use tidewire_node_core::facts::TopicFacts;
+use tidewire_delivery::facts::TopicFacts;
+use tidewire_delivery::startup::{PinPolicy, TopicDifference};
 use tidewire_shared::{Fault, FaultKind, Remedy, counted};
 
 use crate::config::Settings;

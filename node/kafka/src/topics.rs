@@ -7,26 +7,24 @@ mod manage;
 mod offsets;
 mod tuning;
 
-pub use groups::GroupOffset;
-pub use list::Listing;
-pub use manage::Outcomes;
-pub use offsets::OffsetSpec;
-
-pub use crate::ffi::{Changes, Config, NewTopic};
-pub use tidewire_node_core::copy::facts::Operation;
-
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+pub use groups::GroupOffset;
+pub use list::Listing;
+pub use manage::Outcomes;
+pub use offsets::OffsetSpec;
 use rdkafka::types::RDKafkaErrorCode as Code;
-use tidewire_node_core::facts::{ClusterFacts, DistantLink, PartitionHealth, Release, TopicFacts};
-pub use tidewire_node_core::new_topic::NewTopicConfigs;
+pub use tidewire_copy::facts::Operation;
+use tidewire_delivery::facts::{ClusterFacts, DistantLink, PartitionHealth, Release, TopicFacts};
+pub use tidewire_delivery::new_topic::NewTopicConfigs;
 use tidewire_shared::spec::CreateTopics;
 use tidewire_shared::{Fault, FaultKind, TopicId};
 
 use crate::config::{FAR_ROUND_TRIP, Settings};
 use crate::fault::{KafkaError, kind_of};
+pub use crate::ffi::{Changes, Config, NewTopic};
 use crate::ffi::{Client, DescribedTopic, Kind};
 use crate::side::Side;
 

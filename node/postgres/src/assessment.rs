@@ -1,8 +1,8 @@
-//! Reads the facts from which [`Assessor`](tidewire_node_core::cdc::assess::Assessor) finds a table's problems.
+//! Reads the facts from which [`Assessor`](tidewire_cdc::checks::assess::Assessor) finds a table's problems.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidewire_node_core::cdc::facts::{RelationKind, TableFacts};
+use tidewire_cdc::values::facts::{RelationKind, TableFacts};
 use tidewire_shared::spec::TableName;
 use tidewire_shared::{Fault, TableOid};
 

@@ -7,26 +7,25 @@ mod storage;
 mod toast;
 mod types;
 
-pub use charset::charset;
-pub use listing::{column_names, list, list_unlogged, list_with_unlogged};
-pub use storage::{money_scale, storage, versions};
-pub use toast::measure_toast;
-pub use types::column_types;
-
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
+pub use charset::charset;
 use futures::future::try_join;
-use tidewire_node_core::cdc::decode::TableLookup;
-use tidewire_node_core::cdc::facts::{
+pub use listing::{column_names, list, list_unlogged, list_with_unlogged};
+pub use storage::{money_scale, storage, versions};
+use tidewire_cdc::checks::topic_settings::TableKeys;
+use tidewire_cdc::stream::decode::TableLookup;
+use tidewire_cdc::stream::snapshot::scan_key;
+use tidewire_cdc::values::facts::{
     ColumnFacts, POLARDB_ROWID, RelationKind, TableFacts, TypeFacts, UniqueKey,
 };
-use tidewire_node_core::cdc::snapshot::scan_key;
-use tidewire_node_core::cdc::topic_settings::TableKeys;
 use tidewire_shared::spec::TableName;
 use tidewire_shared::{Fault, FaultKind, TableOid, Xid};
+pub use toast::measure_toast;
 use tokio::time::{Instant, sleep};
 use tokio_postgres::{Row, Transaction};
+pub use types::column_types;
 
 use crate::Sql;
 use crate::fault::query_error;

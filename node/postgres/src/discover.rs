@@ -3,9 +3,9 @@
 
 use std::time::{Duration, Instant};
 
-use tidewire_node_core::cdc::identifier::identifier;
-use tidewire_node_core::cdc::precheck::{enable_logical_wal, grant_replication};
-use tidewire_node_core::cdc::topology::allows_logical_slots;
+use tidewire_cdc::checks::precheck::{enable_logical_wal, grant_replication};
+use tidewire_cdc::replication::topology::allows_logical_slots;
+use tidewire_cdc::values::identifier::identifier;
 use tidewire_shared::Fault;
 use tidewire_shared::connection::{
     AccountPrivilege, ColumnRow, DatabaseRow, Discovery, HostTest, TableRow, Verdict,

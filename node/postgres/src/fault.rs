@@ -10,8 +10,8 @@ use std::io;
 
 use postgres_protocol::message::backend::ErrorResponseBody;
 use rustls::AlertDescription;
-use tidewire_node_core::cdc::identifier::identifier;
-use tidewire_node_core::cdc::remedy::rewind_remedy;
+use tidewire_cdc::values::identifier::identifier;
+use tidewire_cdc::values::remedy::rewind_remedy;
 use tidewire_shared::{Fault, FaultKind, Remedy, WalRewindTarget};
 use tokio_postgres::fallible_iterator::FallibleIterator;
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use tidewire_node_core::cdc::facts::{HostFacts, Topology};
+use tidewire_cdc::values::facts::{HostFacts, Topology};
 use tidewire_shared::Fault;
 use tidewire_shared::spec::ReadFrom;
 

@@ -3,7 +3,7 @@
 //! With `source.hypertables`, the other modules treat a chunk like a partition. Unlike a partition, a chunk needs
 //! its own entry in a publication.
 
-use tidewire_node_core::cdc::facts::Hypertable;
+use tidewire_cdc::values::facts::Hypertable;
 use tidewire_shared::spec::TableName;
 use tidewire_shared::{Fault, TableOid};
 use tokio_postgres::Row;

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use tidewire_node_core::cdc::facts::ChildTable;
+use tidewire_cdc::values::facts::ChildTable;
 use tidewire_shared::spec::TableName;
 use tidewire_shared::{Fault, TableOid, Xid};
 use tokio_postgres::Row;

@@ -1,7 +1,7 @@
 //! Describes a whole database for `tidewire init`.
 
-use tidewire_node_core::cdc::publish::publishes_roots;
-use tidewire_node_core::cdc::setup::Inventory;
+use tidewire_cdc::checks::setup::Inventory;
+use tidewire_cdc::replication::publish::publishes_roots;
 use tidewire_shared::Fault;
 
 use crate::hypertables::Timescale;

@@ -8,12 +8,12 @@
 //! * [`slot`], [`publication`]: create, monitor and drop the task's objects.
 //! * [`publication_mark`]: catalog rows used to detect external changes to a publication.
 //! * [`server`], [`catalog`], [`inheritance`], [`precheck`]: collect facts for
-//!   `tidewire-node-core`.
+//!   `tidewire-cdc`.
 //! * [`hypertables`]: the chunks of TimescaleDB.
 //! * [`discover`]: connection tests, and listing of databases and tables.
 //! * [`heartbeat`]: keeps the stream advancing on an idle database.
 //!
-//! This crate does not decode rows. It passes frames to `tidewire-node-core` unchanged.
+//! This crate does not decode rows. It passes frames to `tidewire-cdc` unchanged.
 
 pub mod assessment;
 pub mod catalog;

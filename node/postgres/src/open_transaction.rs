@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use tidewire_node_core::cdc::remedy::terminate_remedy;
+use tidewire_cdc::values::remedy::terminate_remedy;
 use tidewire_shared::{Fault, Remedy, Xid};
 use tokio_postgres::Row;
 

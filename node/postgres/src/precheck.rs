@@ -5,21 +5,20 @@ mod environment;
 use std::time::Duration;
 
 use futures::future::try_join4;
-use tidewire_node_core::cdc::facts::{
+use tidewire_cdc::checks::precheck::is_too_old;
+use tidewire_cdc::values::facts::{
     Capacity, POLARDB_RESERVED_SENDERS, POLARDB_RESERVED_SLOTS, SourceEnvironment, SourcePrecheck,
 };
-use tidewire_node_core::cdc::flavor::{FlavorFacts, detect_flavor};
-use tidewire_node_core::cdc::precheck::is_too_old;
+use tidewire_cdc::values::flavor::{FlavorFacts, detect_flavor};
 use tidewire_shared::spec::{ReadFrom, TableName};
 use tidewire_shared::{Fault, FaultKind};
 use tokio_postgres::Row;
 
-use crate::assessment;
 use crate::hosts::Hosts;
 use crate::privilege::probe_replication;
 use crate::row::Columns;
 use crate::wire::within;
-use crate::{Source, Sql, catalog, partitions, publication, server, slot};
+use crate::{Source, Sql, assessment, catalog, partitions, publication, server, slot};
 
 /// Timeout for collecting the facts of the primary.
 const PRECHECK_TIMEOUT: Duration = Duration::from_secs(10);

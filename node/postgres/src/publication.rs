@@ -3,12 +3,11 @@
 mod contents;
 
 pub use contents::{fetch, filtered_tables};
-
-use tidewire_node_core::cdc::facts::{PublicationFacts, PublishedTable};
-use tidewire_node_core::cdc::publish::{
-    self, PublicationComment, PublicationDiff, PublicationPlan, PublishTable,
+use tidewire_cdc::replication::publish::{
+    PublicationComment, PublicationDiff, PublicationPlan, PublishTable, {self},
 };
-use tidewire_node_core::cdc::remedy::then_repair;
+use tidewire_cdc::values::facts::{PublicationFacts, PublishedTable};
+use tidewire_cdc::values::remedy::then_repair;
 use tidewire_shared::spec::TableName;
 use tidewire_shared::{Fault, FaultKind, Remedy, TableOid, Xid};
 

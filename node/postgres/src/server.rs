@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use tidewire_node_core::cdc::facts::ServerFacts;
-use tidewire_node_core::cdc::flavor::{DetectedFlavor, FlavorFacts, detect_flavor};
+use tidewire_cdc::values::facts::ServerFacts;
+use tidewire_cdc::values::flavor::{DetectedFlavor, FlavorFacts, detect_flavor};
 use tidewire_shared::{Fault, FaultKind, Lsn};
 
 use crate::row::Columns;

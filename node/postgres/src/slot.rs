@@ -11,9 +11,9 @@ use std::pin::pin;
 use std::time::Duration;
 
 use sha2::{Digest, Sha256};
-use tidewire_node_core::cdc::facts::{HostFacts, SlotFacts};
-use tidewire_node_core::cdc::holder::{Holder, Owner};
-use tidewire_node_core::cdc::remedy::terminate_remedy;
+use tidewire_cdc::replication::holder::{Holder, Owner};
+use tidewire_cdc::values::facts::{HostFacts, SlotFacts};
+use tidewire_cdc::values::remedy::terminate_remedy;
 use tidewire_shared::{Fault, FaultKind, Lsn, Remedy};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_postgres::Row;

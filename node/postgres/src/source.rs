@@ -5,8 +5,8 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidewire_node_core::cdc::facts::{ServerFacts, TimelineEnd};
-use tidewire_node_core::cdc::oversized;
+use tidewire_cdc::values::facts::{ServerFacts, TimelineEnd};
+use tidewire_cdc::values::oversized;
 use tidewire_shared::spec::{PostgresSource, TlsMode};
 use tidewire_shared::{ByteSize, Fault, FaultKind};
 use tokio::task::JoinSet;

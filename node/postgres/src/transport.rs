@@ -11,7 +11,7 @@ use postgres_protocol::message::frontend;
 use rustls::CertificateError;
 use rustls::pki_types::ServerName;
 use socket2::{SockRef, TcpKeepalive};
-use tidewire_node_core::drill::Isolation;
+use tidewire_delivery::isolation::Isolation;
 use tidewire_shared::spec::TlsMode;
 use tidewire_shared::{Fault, FaultKind};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};

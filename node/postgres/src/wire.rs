@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 use postgres_protocol::message::backend::{DataRowBody, Header, Message};
-use tidewire_node_core::cdc::decode::Charset;
-use tidewire_node_core::cdc::oversized::{RowMessage, Shortener};
+use tidewire_cdc::stream::decode::Charset;
+use tidewire_cdc::values::oversized::{RowMessage, Shortener};
 use tidewire_shared::Fault;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;

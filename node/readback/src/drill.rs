@@ -12,7 +12,6 @@
 mod chain;
 mod changes;
 mod copies;
-mod isolation;
 mod pauses;
 #[cfg(test)]
 mod tests;
@@ -20,5 +19,4 @@ mod tests;
 pub use chain::{PositionChain, ShardPosition, SourcePoint};
 pub use changes::{ChangeLedger, DeliveredChange};
 pub use copies::{Fingerprint, compare_copy, fingerprint};
-pub use isolation::Isolation;
 pub use pauses::Pauses;

@@ -1,26 +1,11 @@
-//! The I/O-free core of the data plane: decoding, encoding and the checks behind the delivery
-//! guarantees.
+//! Interprets the records that a task of either route has delivered. This crate does no I/O.
 //!
-//! The two routes import the common modules and never each other.
-//!
-//! * [`cdc`]: the route from PostgreSQL to Kafka.
-//! * [`copy`]: the route from Kafka to Kafka.
-//! * [`delivery`]: the startup sequence, Kafka commits and rate limits.
-//! * [`facts`]: observed state of Kafka clusters, as plain values.
-//! * [`new_topic`]: the settings of a topic that is to be created.
-//! * [`precheck`]: findings, and the target checks that both routes run.
-//! * [`record_batch`]: the format in which Kafka stores and transfers records.
-//! * [`record_merge`]: ordering of records read back from the target.
+//! * [`drill`]: whether a failover drill has lost or repeated records.
+//! * [`rehearsal`]: whether a task writes the same records as the tool that it is to replace.
+//! * [`record_key`]: finding the records of a key.
+//! * [`record_merge`]: the order of records from several partitions.
 
-pub mod cdc;
-pub mod copy;
-pub mod delivery;
 pub mod drill;
-pub mod facts;
-pub mod new_topic;
-pub mod precheck;
-pub mod record_batch;
 pub mod record_key;
 pub mod record_merge;
 pub mod rehearsal;
-mod varint;

@@ -67,3 +67,21 @@ impl<T> RecordMerge<T> {
         Some((first.timestamp, partition, first.offset))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn merge_keeps_offset_order_when_timestamps_decrease() {
+        let mut merge = RecordMerge::default();
+        for (partition, offset, timestamp, record) in
+            [(0, 9, 5, 'd'), (1, 0, 20, 'b'), (1, 1, 40, 'e'), (0, 2, 10, 'a'), (0, 3, 30, 'c')]
+        {
+            merge.push(Entry { partition, offset, timestamp, bytes: 2, record });
+        }
+        assert_eq!((merge.count(), merge.bytes()), (5, 10));
+        let order: String = std::iter::from_fn(|| merge.pop()).map(|entry| entry.record).collect();
+        assert_eq!((order.as_str(), merge.bytes()), ("abcde", 0));
+    }
+}

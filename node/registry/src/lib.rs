@@ -13,15 +13,14 @@ mod transfer;
 #[cfg(test)]
 mod tests;
 
+pub use decoder::AvroDecoder;
+use http::{Http, Response};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, PercentEncode, utf8_percent_encode};
 use serde::Deserialize;
 use serde_json::json;
-use tidewire_node_core::copy::schemas::SchemaName;
+use tidewire_copy::schemas::SchemaName;
 use tidewire_shared::spec::SchemaRegistry;
 use tidewire_shared::{Fault, FaultKind};
-
-pub use decoder::AvroDecoder;
-use http::{Http, Response};
 pub use transfer::{Action, Progress, Registries, SampledTopic};
 
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'.').remove(b'-').remove(b'_');

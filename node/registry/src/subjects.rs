@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use tidewire_node_core::copy::schemas::SchemaName;
+use tidewire_copy::schemas::SchemaName;
 use tidewire_shared::{Fault, FaultKind};
 
 use crate::http::Response;

@@ -12,13 +12,13 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use tidewire_node_core::copy::schemas::{Sample, SchemaName, SchemaReport};
+use collect::{Collector, Entry};
+use tidewire_copy::schemas::{Sample, SchemaName, SchemaReport};
 use tidewire_shared::spec::Schemas;
 use tidewire_shared::{Fault, FaultKind, Remedy, RetryClass};
 
 use crate::Registry;
 use crate::subjects::{IMPORT, READWRITE, Version};
-use collect::{Collector, Entry};
 
 const READ_BACK_ATTEMPTS: usize = 15;
 const READ_BACK_INTERVAL: Duration = Duration::from_millis(200);

@@ -1,6 +1,6 @@
 //! Runs the source side of snapshots and repairs, and reports the state of each table.
 //!
-//! `tidewire_node_core::cdc::backfill` decides what is read, and `executor` carries out its steps.
+//! `tidewire_cdc::checks::backfill` decides what is read, and `executor` carries out its steps.
 //! An error here never stops the pipeline: the table waits and is tried again.
 
 mod executor;
@@ -12,23 +12,24 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::prelude::Recipient;
-use tidewire_kafka::Settings;
-use tidewire_node_core::cdc::backfill::{
-    self, ComparisonRequest, IDLE_INTERVAL, withholding_events,
+pub(crate) use status::TableStatus;
+use tidewire_cdc::checks::backfill::{
+    ComparisonRequest, IDLE_INTERVAL, withholding_events, {self},
 };
-use tidewire_node_core::cdc::changelog::repairs_truncates;
-use tidewire_node_core::cdc::decode::{Charset, encoding_state};
-use tidewire_node_core::cdc::holder::Owner;
-use tidewire_node_core::cdc::snapshot::{MergerView, ReaderEvent};
-use tidewire_node_core::cdc::table_rules::TableRule;
-use tidewire_node_core::delivery::startup::TopicPin;
+use tidewire_cdc::replication::holder::Owner;
+use tidewire_cdc::stream::decode::{Charset, encoding_state};
+use tidewire_cdc::stream::snapshot::{MergerView, ReaderEvent};
+use tidewire_cdc::tables::changelog::repairs_truncates;
+use tidewire_cdc::tables::table_rules::TableRule;
+use tidewire_delivery::startup::TopicPin;
+use tidewire_kafka::Settings;
 use tidewire_postgres::{Feedback, Source};
 use tidewire_shared::spec::{Limits, PostgresTask};
 use tidewire_shared::{Fault, Lsn, ShardReport, TableOid};
-use tidewire_supervisor::fault_point::{self, SMALL_INPUTS};
+use tidewire_supervisor::fault_point::{
+    SMALL_INPUTS, {self},
+};
 use tokio::sync::{Notify, watch};
-
-pub(crate) use status::TableStatus;
 
 use self::executor::Executor;
 use super::pipeline::DecodeInput;

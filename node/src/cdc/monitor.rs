@@ -12,10 +12,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use tidewire_cdc::replication::holder::Owner;
+use tidewire_cdc::stream::snapshot::UnpublishedTable;
 use tidewire_kafka::Settings;
 use tidewire_kafka::topics::KafkaAdmin;
-use tidewire_node_core::cdc::holder::Owner;
-use tidewire_node_core::cdc::snapshot::UnpublishedTable;
 use tidewire_postgres::{Feedback, Source, Sql, server};
 use tidewire_shared::spec::{PostgresTask, TableName};
 use tidewire_shared::{Fault, Lsn, RetryClass, TableOid};

@@ -23,12 +23,21 @@ mod truncate;
 use std::time::Duration;
 
 use actix::prelude::{ArbiterHandle, Recipient};
-use tidewire_node_core::cdc::decode::Decoder;
-use tidewire_node_core::cdc::encode::EncodedBatch;
+pub(super) use decode::DecodeInput;
+use decode::DecodeStage;
+use encode::EncodeStage;
+pub(super) use encode::Encoding;
+pub(super) use fetch::Fetcher;
+pub(super) use finish::Finish;
+use produce::ProduceStage;
+use source::{SourceActor, Stream};
+use tidewire_cdc::stream::decode::Decoder;
+use tidewire_cdc::stream::encode::EncodedBatch;
 use tidewire_postgres::{ChangeReader, Source};
 use tidewire_shared::Fault;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
+pub(super) use truncate::Truncates;
 
 use super::backfill::{Backfills, MergerLink};
 use super::delivery::PostgresWriter;
@@ -40,15 +49,6 @@ use crate::runtime::monitor::TargetMonitor;
 use crate::runtime::pipeline::{Pipeline, spawn_delivery, spawn_thread};
 use crate::runtime::pool::Pool;
 use crate::runtime::stage::{Batch, StageActor, forward};
-pub(super) use decode::DecodeInput;
-use decode::DecodeStage;
-use encode::EncodeStage;
-pub(super) use encode::Encoding;
-pub(super) use fetch::Fetcher;
-pub(super) use finish::Finish;
-use produce::ProduceStage;
-use source::{SourceActor, Stream};
-pub(super) use truncate::Truncates;
 
 /// Capacity of the channel to the delivery thread. One queued batch lets the thread continue
 /// without waiting for a wake-up.

@@ -14,17 +14,17 @@ mod warnings;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use tidewire_node_core::cdc::changelog;
-use tidewire_node_core::cdc::facts::TableFacts;
-use tidewire_node_core::cdc::objects::{ListedTable, TopicNames};
-use tidewire_node_core::cdc::publish::{
-    self, PublicationDiff, PublicationPlan, PublicationPlans, PublishTable, publishes_generated,
+use tidewire_cdc::checks::topic_settings::TableKeys;
+use tidewire_cdc::replication::publish::{
+    PublicationDiff, PublicationPlan, PublicationPlans, PublishTable, publishes_generated, {self},
 };
-use tidewire_node_core::cdc::relation::Purpose;
-use tidewire_node_core::cdc::snapshot::{TaskTable, UnpublishedTable};
-use tidewire_node_core::cdc::table_rules::TaskTables;
-use tidewire_node_core::cdc::table_state::RestrictionChange;
-use tidewire_node_core::cdc::topic_settings::TableKeys;
+use tidewire_cdc::stream::snapshot::{TaskTable, UnpublishedTable};
+use tidewire_cdc::tables::changelog;
+use tidewire_cdc::tables::objects::{ListedTable, TopicNames};
+use tidewire_cdc::tables::relation::Purpose;
+use tidewire_cdc::tables::table_rules::TaskTables;
+use tidewire_cdc::tables::table_state::RestrictionChange;
+use tidewire_cdc::values::facts::TableFacts;
 use tidewire_postgres::{Sql, catalog, publication};
 use tidewire_shared::spec::{PostgresTask, TableName};
 use tidewire_shared::{Fault, FaultKind, ShardId, TableOid};

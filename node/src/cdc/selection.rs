@@ -5,12 +5,14 @@ mod restricted;
 
 use std::collections::BTreeMap;
 
-use tidewire_node_core::cdc::assess::{Assessor, ProblemKind, TableProblem};
-use tidewire_node_core::cdc::catalog::ReviewedRestrictions;
-use tidewire_node_core::cdc::facts::{CHUNK_SCHEMA, PublicationFacts};
-use tidewire_node_core::cdc::objects::{self, ExcludedPartitions, ListedTable};
-use tidewire_node_core::cdc::publish::publishes_roots;
-use tidewire_node_core::cdc::snapshot::UnpublishedTable;
+use tidewire_cdc::checks::assess::{Assessor, ProblemKind, TableProblem};
+use tidewire_cdc::replication::publish::publishes_roots;
+use tidewire_cdc::stream::catalog::ReviewedRestrictions;
+use tidewire_cdc::stream::snapshot::UnpublishedTable;
+use tidewire_cdc::tables::objects::{
+    ExcludedPartitions, ListedTable, {self},
+};
+use tidewire_cdc::values::facts::{CHUNK_SCHEMA, PublicationFacts};
 use tidewire_postgres::{Sql, assessment, catalog, hypertables, publication, server};
 use tidewire_shared::spec::{
     Managed, NamePattern, ObjectRule, PostgresTask, TableName, TablePattern, UnpublishableTables,

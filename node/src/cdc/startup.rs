@@ -13,16 +13,21 @@ mod topics;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use parts::PipelineBuilder;
+pub(crate) use rewind::{Goal, StoppedShard};
+use source::SourceSide;
+use tidewire_cdc::checks::topic_settings::{compactable_topics, compacts_topics, limits_of};
+use tidewire_cdc::stream::encode::{DeadLetterTopic, TopicLimits};
+use tidewire_cdc::tables::objects::{TopicNames, topic_patterns};
+use tidewire_cdc::tables::table_rules::TaskTables;
+use tidewire_delivery::facts::TopicFacts;
+use tidewire_delivery::startup::{Fact, PinPolicy, Start, accepted_changes};
 use tidewire_kafka::Idempotence;
-use tidewire_node_core::cdc::encode::{DeadLetterTopic, TopicLimits};
-use tidewire_node_core::cdc::objects::{TopicNames, topic_patterns};
-use tidewire_node_core::cdc::table_rules::TaskTables;
-use tidewire_node_core::cdc::topic_settings::{compactable_topics, compacts_topics, limits_of};
-use tidewire_node_core::delivery::startup::{Fact, PinPolicy, Start, accepted_changes};
-use tidewire_node_core::facts::TopicFacts;
+use tidewire_postgres::Source;
 use tidewire_proto::position::v1::SourceDatabase;
 use tidewire_shared::spec::{BadRecord, PostgresTask};
 use tidewire_shared::{ByteSize, ClusterId, Fault, NodeName, PgPosition};
+use topics::{Demand, TargetTopics};
 
 use super::pipeline::PostgresParts;
 use super::state::{CdcState, OtherTasks, ShardContext};
@@ -34,12 +39,6 @@ use crate::runtime::monitor::SharedLogEnds;
 use crate::runtime::startup::RouteStartup;
 use crate::runtime::target::TargetSide;
 use crate::runtime::writers::OwnerCheck;
-use parts::PipelineBuilder;
-use source::SourceSide;
-use tidewire_postgres::Source;
-use topics::{Demand, TargetTopics};
-
-pub(crate) use rewind::{Goal, StoppedShard};
 
 /// The source and target state of a PostgreSQL shard during startup.
 pub(crate) struct PostgresStartup<'a> {

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tidewire_node_core::cdc::backfill::periodic::Attempt;
-use tidewire_node_core::cdc::catch_up::StreamReason;
-use tidewire_node_core::cdc::table_rules::TaskTables;
-use tidewire_node_core::cdc::topology::CopyTracker;
+use tidewire_cdc::checks::backfill::periodic::Attempt;
+use tidewire_cdc::replication::catch_up::StreamReason;
+use tidewire_cdc::replication::topology::CopyTracker;
+use tidewire_cdc::tables::table_rules::TaskTables;
 use tidewire_proto::node::v1::ConfirmOwnershipRequest;
 use tidewire_shared::Fault;
 use tidewire_shared::spec::TableName;

@@ -1,8 +1,8 @@
 //! Recognizes the position records that a PostgreSQL task left under a cluster that has lost its data.
 
-use tidewire_node_core::cdc::objects;
-use tidewire_node_core::cdc::reconnect::Candidate;
-use tidewire_node_core::precheck::owners::prefix_remedy;
+use tidewire_cdc::replication::reconnect::Candidate;
+use tidewire_cdc::tables::objects;
+use tidewire_delivery::precheck::owners::prefix_remedy;
 use tidewire_postgres::{SlotServer, Source, server};
 use tidewire_proto::position::v1::PositionRecord;
 use tidewire_shared::spec::{OnSlotLoss, PostgresTask};

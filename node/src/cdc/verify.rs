@@ -6,7 +6,7 @@
 //! 4. Wait until the task has delivered everything that the scans saw.
 //! 5. Read the topic up to its end, and compare.
 //!
-//! A repair compares in the same way. The comparison itself is in [`tidewire_node_core::cdc::verify`].
+//! A repair compares in the same way. The comparison itself is in [`tidewire_cdc::checks::verify`].
 
 mod encode;
 mod foreign;
@@ -25,15 +25,19 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidewire_kafka::Settings;
-use tidewire_node_core::cdc::backfill::Mode;
-use tidewire_node_core::cdc::facts::ChildTable;
-use tidewire_node_core::cdc::objects::{TopicNames, may_write_to};
-use tidewire_node_core::cdc::relation::Relation;
-use tidewire_node_core::cdc::table_rules::TableRule;
-use tidewire_node_core::cdc::verify::{
+pub(crate) use encode::{RowEncoder, RowFormat};
+pub(crate) use periodic::PeriodicCheck;
+pub(crate) use repair::{KeyFile, RepairComparison, RepairInput};
+use target::{Target, Window};
+use tidewire_cdc::checks::backfill::Mode;
+use tidewire_cdc::checks::verify::{
     Caveat, Mismatch, TableHistory, Tally, Verdict, format_obstacle,
 };
+use tidewire_cdc::tables::objects::{TopicNames, may_write_to};
+use tidewire_cdc::tables::relation::Relation;
+use tidewire_cdc::tables::table_rules::TableRule;
+use tidewire_cdc::values::facts::ChildTable;
+use tidewire_kafka::Settings;
 use tidewire_postgres::inheritance::uncaptured_children;
 use tidewire_postgres::server::flushed_end;
 use tidewire_postgres::snapshot::estimate_rows;
@@ -42,17 +46,15 @@ use tidewire_proto::node::v1::VerifyStart;
 use tidewire_proto::verify::v1 as pb;
 use tidewire_shared::spec::{PostgresTask, TableName};
 use tidewire_shared::{ClusterId, Fault, FaultKind, Remedy, TableOid, TablePositions};
+pub(crate) use truncate::{TopicRows, TruncateReader};
 
 use super::publication::SourceObjects;
 use super::startup::primary::Primary;
 use super::work_order::{SourceNames, parse_postgres, source};
-use crate::runtime::verification::{self, Verification};
+use crate::runtime::verification::{
+    Verification, {self},
+};
 use crate::runtime::work_order::first_shard;
-pub(crate) use encode::{RowEncoder, RowFormat};
-pub(crate) use periodic::PeriodicCheck;
-pub(crate) use repair::{KeyFile, RepairComparison, RepairInput};
-use target::{Target, Window};
-pub(crate) use truncate::{TopicRows, TruncateReader};
 
 const WAIT_INTERVAL: Duration = Duration::from_millis(50);
 /// The most topics that are compared together, and the most rows and records that they may have.

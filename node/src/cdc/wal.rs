@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
-use tidewire_node_core::cdc::facts::{SlotFacts, Topology};
-use tidewire_node_core::cdc::holder::Owner;
-use tidewire_node_core::cdc::remedy::recover_remedy;
-use tidewire_node_core::cdc::topology::CopyTracker;
+use tidewire_cdc::replication::holder::Owner;
+use tidewire_cdc::replication::topology::CopyTracker;
+use tidewire_cdc::values::facts::{SlotFacts, Topology};
+use tidewire_cdc::values::remedy::recover_remedy;
 use tidewire_postgres::hosts::Hosts;
 use tidewire_postgres::{Source, Sql, slot};
 use tidewire_shared::spec::{AtLimit, Managed, PostgresSource, WalBudget, WalState};

@@ -8,20 +8,22 @@ pub(crate) mod wal;
 
 use std::collections::{BTreeSet, HashMap};
 
-use tidewire_kafka::Settings;
-use tidewire_kafka::precheck::CONNECT_TIMEOUT;
-use tidewire_kafka::topics::KafkaAdmin;
-use tidewire_node_core::cdc::facts::{SlotOwner, SourcePrecheck, TableFacts, TargetPrecheck};
-use tidewire_node_core::cdc::holder::Owner;
-use tidewire_node_core::cdc::objects::{self, ListedTable, ResolvedTable, TopicNames};
-use tidewire_node_core::cdc::precheck::{
+use tidewire_cdc::checks::precheck::{
     CdcSuccessor, SourceInput, TargetInput, check_schema_registry, check_source, check_target,
     needs_all_topics, unresolved_tables,
 };
-use tidewire_node_core::cdc::publish::has_replica_identity;
-use tidewire_node_core::delivery::writers::SourceIdentity;
-use tidewire_node_core::facts::{OtherTask, Release};
-use tidewire_node_core::precheck::owners::Output;
+use tidewire_cdc::replication::holder::Owner;
+use tidewire_cdc::replication::publish::has_replica_identity;
+use tidewire_cdc::tables::objects::{
+    ListedTable, ResolvedTable, TopicNames, {self},
+};
+use tidewire_cdc::values::facts::{SlotOwner, SourcePrecheck, TableFacts};
+use tidewire_delivery::facts::{OtherTask, Release, TargetPrecheck};
+use tidewire_delivery::precheck::owners::Output;
+use tidewire_delivery::writers::SourceIdentity;
+use tidewire_kafka::Settings;
+use tidewire_kafka::precheck::CONNECT_TIMEOUT;
+use tidewire_kafka::topics::KafkaAdmin;
 use tidewire_postgres::Source;
 use tidewire_postgres::precheck::TaskObjects;
 use tidewire_registry::Registry;

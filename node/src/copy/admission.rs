@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use tidewire_copy::batch_read::BatchPart;
+use tidewire_copy::pass_through::{PassRules, PassedBatch};
+use tidewire_copy::{CopiedTopic, RecordShape, TargetLimits, Violation, may_relax};
+use tidewire_delivery::record_batch::{BatchError, Codec};
 use tidewire_kafka::SourceRecord;
 use tidewire_kafka::topics::{Changes, KafkaAdmin};
-use tidewire_node_core::copy::batch_read::BatchPart;
-use tidewire_node_core::copy::pass_through::{PassRules, PassedBatch};
-use tidewire_node_core::copy::{CopiedTopic, RecordShape, TargetLimits, Violation, may_relax};
-use tidewire_node_core::record_batch::{BatchError, Codec};
 use tidewire_shared::spec::{Compression, KafkaTask, Limits, SyncConfigs};
 use tidewire_shared::{ByteSize, Fault, FaultKind, Remedy, RetryClass};
 

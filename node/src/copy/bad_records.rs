@@ -1,7 +1,7 @@
 //! Applies `onBadRecord` to the records that a target topic cannot accept.
 
+use tidewire_copy::RejectedRecord;
 use tidewire_kafka::{Record, SourceRecord};
-use tidewire_node_core::copy::RejectedRecord;
 use tidewire_shared::spec::BadCopyRecord;
 use tidewire_shared::{Counters, Fault};
 

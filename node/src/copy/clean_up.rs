@@ -1,6 +1,6 @@
 //! Removes the records of a deleted copy task that belong to none of its shards, unless a later copy needs them.
 
-use tidewire_node_core::copy::{CommitHistory, PartitionKey};
+use tidewire_copy::{CommitHistory, PartitionKey};
 use tidewire_shared::spec::KafkaTask;
 use tidewire_shared::{ClusterId, Fault, TaskId, TopicId};
 

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidewire_batch::ShareGroups;
 use tidewire_kafka::Settings;
 use tidewire_kafka::topics::{Identity, KafkaAdmin, TopicResults};
+use tidewire_kafka_batch::ShareGroups;
 use tidewire_shared::spec::KafkaTask;
 use tidewire_shared::{Fault, RetryClass, TopicId};
 

@@ -8,12 +8,17 @@ mod schemas;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
+use clients::ClientChecks;
+use groups::{GroupInspection, SourceOffsets};
+use schemas::SchemaInspection;
+use tidewire_copy::cutover::{Finding, uncopied_topics};
+use tidewire_copy::offset_map::Count;
+use tidewire_copy::{Layout, target_of};
 use tidewire_kafka::Isolation;
 use tidewire_kafka::topics::OffsetSpec;
-use tidewire_node_core::copy::cutover::{Finding, uncopied_topics};
-use tidewire_node_core::copy::offset_map::Count;
-use tidewire_node_core::copy::{Layout, target_of};
-use tidewire_proto::cutover::v1::{self as pb, Partition};
+use tidewire_proto::cutover::v1::{
+    Partition, {self as pb},
+};
 use tidewire_proto::node::v1::{Cutover, CutoverFacts};
 use tidewire_shared::{ClusterId, Fault};
 use tidewire_supervisor::fault_point;
@@ -23,9 +28,6 @@ use super::inspection::{InspectedTask, Selection, TopicPositions, copied_offset}
 use super::maps::{Maps, identify};
 use crate::runtime::target::REQUEST_TIMEOUT;
 use crate::timing::TIMING;
-use clients::ClientChecks;
-use groups::{GroupInspection, SourceOffsets};
-use schemas::SchemaInspection;
 
 /// The high watermark of each source partition, and whether a transaction is open in it.
 type Ends = BTreeMap<(String, u32), (i64, bool)>;

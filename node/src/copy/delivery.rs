@@ -5,9 +5,9 @@ mod send;
 
 use std::time::{Duration, Instant};
 
-use tidewire_node_core::copy::{CopyProgress, TombstoneWatch};
-use tidewire_node_core::delivery::pacing::Backlog;
-use tidewire_node_core::delivery::startup::PositionEntry;
+use tidewire_copy::{CopyProgress, TombstoneWatch};
+use tidewire_delivery::pacing::Backlog;
+use tidewire_delivery::startup::PositionEntry;
 use tidewire_shared::report::{Counters, PartitionProgress, PositionHint};
 use tidewire_shared::{Fault, FaultKind, KafkaPosition, MapPoint};
 

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
+use tidewire_copy::Layout;
+use tidewire_delivery::obstacles::Side;
 use tidewire_kafka::Settings;
-use tidewire_node_core::copy::Layout;
-use tidewire_node_core::delivery::obstacles::Side;
 use tidewire_shared::{Fault, FaultKind};
 use tokio::sync::oneshot;
 

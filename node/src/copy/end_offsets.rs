@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidewire_copy::{PartitionEnds, WaitingRecords};
+use tidewire_delivery::obstacles::Side;
 use tidewire_kafka::Isolation;
 use tidewire_kafka::topics::{KafkaAdmin, OffsetSpec};
-use tidewire_node_core::copy::{PartitionEnds, WaitingRecords};
-use tidewire_node_core::delivery::obstacles::Side;
 use tidewire_shared::report::{PartitionProgress, ShardReport};
 use tidewire_shared::spec::KafkaTask;
 use tidewire_shared::{Fault, FaultKind, TaskSpec, TopicId};

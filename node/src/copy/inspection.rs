@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use tidewire_copy::{Layout, SourceTopic, target_of};
 use tidewire_kafka::Settings;
-use tidewire_node_core::copy::{Layout, SourceTopic, target_of};
 use tidewire_proto::node::v1 as pb;
 use tidewire_shared::spec::KafkaTask;
 use tidewire_shared::{

@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
+use tidewire_copy::SourceTopic;
 use tidewire_kafka::Settings;
 use tidewire_kafka::topics::KafkaAdmin;
-use tidewire_node_core::copy::SourceTopic;
 use tidewire_shared::{Fault, TaskId};
 
 use super::clients::DetachedClient;

@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, TryRecvError};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use tidewire_copy::PartitionKey;
+use tidewire_copy::offset_map::{Detail, add_details, append, trim};
 use tidewire_kafka::topics::OffsetSpec;
-use tidewire_node_core::copy::PartitionKey;
-use tidewire_node_core::copy::offset_map::{Detail, add_details, append, trim};
 use tidewire_shared::spec::KafkaTask;
 use tidewire_shared::{ClusterId, Fault, MapPoint, OffsetMap, TaskId};
 

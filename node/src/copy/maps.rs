@@ -6,10 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use tidewire_copy::PartitionKey;
+use tidewire_copy::offset_map::{add_details, invert, is_current, open};
 use tidewire_kafka::topics::{KafkaAdmin, OffsetSpec};
 use tidewire_kafka::{Isolation, Positions, Settings, positions};
-use tidewire_node_core::copy::PartitionKey;
-use tidewire_node_core::copy::offset_map::{add_details, invert, is_current, open};
 use tidewire_proto::position::v1 as pb;
 use tidewire_shared::spec::{Delivery, KafkaTask};
 use tidewire_shared::{ClusterId, Fault, FaultKind, OffsetMap, TaskId, TopicId};

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidewire_kafka::topics::{Changes, Config, KafkaAdmin};
-use tidewire_node_core::copy::facts::TopicSettings;
-use tidewire_node_core::copy::precheck::setting_warnings;
-use tidewire_node_core::copy::{
+use tidewire_copy::facts::TopicSettings;
+use tidewire_copy::precheck::setting_warnings;
+use tidewire_copy::{
     CopiedTopic, MissingAcls, config_changes, defer_compaction, inherited_configs, missing_acls,
     synced_configs,
 };
+use tidewire_kafka::topics::{Changes, Config, KafkaAdmin};
 use tidewire_shared::spec::{KafkaTask, SyncConfigs};
 use tidewire_shared::{Fault, FaultKind, RetryClass, counted};
 

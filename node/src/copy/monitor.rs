@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
+use tidewire_copy::{Layout, SourceTopic, check_same_cluster, check_same_topic};
 use tidewire_kafka::topics::KafkaAdmin;
-use tidewire_node_core::copy::{Layout, SourceTopic, check_same_cluster, check_same_topic};
 use tidewire_shared::{Fault, RetryClass, TopicId};
 
 use super::clients::identify_confirmed;

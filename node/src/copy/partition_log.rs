@@ -5,12 +5,12 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
+use tidewire_copy::schemas::Sample;
+use tidewire_copy::verify::Log;
+use tidewire_copy::{LogRecord, RecordFingerprint};
 use tidewire_kafka::{
     Fetched, PartitionReader, Settings, SourcePartition, SourceRecord, Timestamp,
 };
-use tidewire_node_core::copy::schemas::Sample;
-use tidewire_node_core::copy::verify::Log;
-use tidewire_node_core::copy::{LogRecord, RecordFingerprint};
 use tidewire_shared::{Fault, FaultKind};
 
 /// Receives a description of the current read. An error ends the read.

@@ -3,9 +3,9 @@
 
 use std::thread::ScopedJoinHandle;
 
+use tidewire_copy::LastPosition;
+use tidewire_delivery::startup::{PriorProgress, missing_record};
 use tidewire_kafka::{Positions, Settings, Transactional as _, TransactionalProducer, positions};
-use tidewire_node_core::copy::LastPosition;
-use tidewire_node_core::delivery::startup::{PriorProgress, missing_record};
 use tidewire_proto::convert::ConvertError;
 use tidewire_proto::node::v1 as pb;
 use tidewire_shared::spec::{Delivery, KafkaTask};

@@ -8,18 +8,17 @@ mod source;
 
 use std::time::{Duration, Instant};
 
+pub(crate) use ahead::ReadAhead;
 use futures::executor::block_on;
+pub(crate) use source::{Polled, Source};
+use tidewire_delivery::obstacles::Side;
 use tidewire_kafka::Unreachable;
-use tidewire_node_core::delivery::obstacles::Side;
 use tidewire_shared::{Fault, FaultKind};
 
 use super::delivery::CopyBatch;
 use super::monitor::SourceIdentity;
 use crate::runtime::kill::KillSwitch;
 use crate::runtime::meter::Meter;
-
-pub(crate) use ahead::ReadAhead;
-pub(crate) use source::{Polled, Source};
 
 /// How long to wait for records before checking the kill switch.
 const POLL_TIMEOUT: Duration = Duration::from_millis(200);

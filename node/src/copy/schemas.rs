@@ -8,10 +8,10 @@ use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use tidewire_copy::CopiedTopic;
+use tidewire_copy::schemas::{SchemaReport, framing_warning};
 use tidewire_kafka::source::PartitionRange;
 use tidewire_kafka::topics::KafkaAdmin;
-use tidewire_node_core::copy::CopiedTopic;
-use tidewire_node_core::copy::schemas::{SchemaReport, framing_warning};
 use tidewire_registry::{Action, Progress, Registries, SampledTopic};
 use tidewire_shared::spec::Schemas;
 use tidewire_shared::{Fault, FaultKind};

@@ -1,7 +1,7 @@
 //! The delivery thread's state for one of the consumer's slots.
 
-use tidewire_node_core::copy::offset_map::MapRecorder;
-use tidewire_node_core::copy::pass_through::SizeEstimate;
+use tidewire_copy::offset_map::MapRecorder;
+use tidewire_copy::pass_through::SizeEstimate;
 
 /// A partition that is being copied.
 pub(super) struct PartitionSlot {

@@ -9,15 +9,16 @@ mod target_topics;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use tidewire_kafka::topics::{KafkaAdmin, OffsetSpec};
-use tidewire_kafka::{Idempotence, Isolation, Settings};
-use tidewire_node_core::copy::{
+use target_topics::TargetTopics;
+use tidewire_copy::{
     FirstStart, Layout, NewPartitions, PartitionFacts, PredecessorPositions, TargetPartition,
     adopt_cluster, check_same_targets, has_new_partitions, new_topics, source_faults, unlisted,
     verify_source,
 };
-use tidewire_node_core::delivery::startup::{Fact, PinPolicy, Start, Verdict};
-use tidewire_node_core::facts::{ASSUMED_MESSAGE_BYTES, TopicFacts};
+use tidewire_delivery::facts::{ASSUMED_MESSAGE_BYTES, TopicFacts};
+use tidewire_delivery::startup::{Fact, PinPolicy, Start, Verdict};
+use tidewire_kafka::topics::{KafkaAdmin, OffsetSpec};
+use tidewire_kafka::{Idempotence, Isolation, Settings};
 use tidewire_shared::spec::{BadCopyRecord, ExistingData, KafkaStart, KafkaTask, TopicRule};
 use tidewire_shared::{
     Clearing, ClusterId, Fault, FaultKind, KafkaPosition, NodeName, TaskId, TopicId, counted,
@@ -37,7 +38,6 @@ use crate::runtime::meter::Meter;
 use crate::runtime::startup::RouteStartup;
 use crate::runtime::target::{REQUEST_TIMEOUT, TargetSide, blocking};
 use crate::runtime::writers::OwnerCheck;
-use target_topics::TargetTopics;
 
 /// The source and target state of a copy shard during startup.
 pub(crate) struct KafkaStartup<'a> {

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use tidewire_node_core::copy::{Blocks, Layout, PartitionKey};
+use tidewire_copy::{Blocks, Layout, PartitionKey};
 use tidewire_shared::{
     Fault, KafkaPosition, OffsetMap, TaskName, TopicHold, TopicId, TopicProblem,
 };

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
-use tidewire_node_core::copy::offset_map::invert;
-use tidewire_node_core::copy::{PartitionKey, compacts, recorded_divergence, target_of};
+use tidewire_copy::offset_map::invert;
+use tidewire_copy::{PartitionKey, compacts, recorded_divergence, target_of};
 use tidewire_proto::cutover::v1::{OffsetTranslation, PartitionOffset, TranslateOffsetsResponse};
 use tidewire_proto::node::v1::Translate;
 use tidewire_shared::{ClusterId, Fault, FaultKind, RetryClass};

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use tidewire_copy::PartitionKey;
 use tidewire_kafka::Isolation;
 use tidewire_kafka::topics::{KafkaAdmin, OffsetSpec};
-use tidewire_node_core::copy::PartitionKey;
 use tidewire_shared::Fault;
 
 use super::groups::lookup::{Clusters, Lookup};

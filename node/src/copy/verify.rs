@@ -5,16 +5,18 @@ mod verdict;
 
 use std::cell::RefCell;
 
+use schemas::ReadTopics;
+use tidewire_copy::offset_map::foreign_ranges;
+use tidewire_copy::schemas::Sample;
+use tidewire_copy::verify::{Allowances, compare};
+use tidewire_copy::{CopiedTopic, MIN_COMPACTION_LAG, compacts, rule_of};
 use tidewire_kafka::Isolation;
 use tidewire_kafka::topics::{Config, OffsetSpec};
-use tidewire_node_core::copy::offset_map::foreign_ranges;
-use tidewire_node_core::copy::schemas::Sample;
-use tidewire_node_core::copy::verify::{Allowances, compare};
-use tidewire_node_core::copy::{CopiedTopic, MIN_COMPACTION_LAG, compacts, rule_of};
 use tidewire_proto::node::v1::{CopyTask, VerifyStart};
 use tidewire_proto::verify::v1 as pb;
 use tidewire_shared::spec::{ExistingData, KafkaStart, KafkaTask};
 use tidewire_shared::{ClusterId, Fault, FaultKind, Remedy, RetryClass};
+use verdict::{Evidence, inconclusive};
 
 use super::clients::ClusterClient;
 use super::groups::REQUEST_TIMEOUT;
@@ -22,9 +24,9 @@ use super::inspection::{InspectedTask, Selection, TopicPositions, copied_offset}
 use super::maps::{TaskMaps, copied_range};
 use super::partition_log::ClusterReader;
 use crate::clock::now_ms;
-use crate::runtime::verification::{self, Verification};
-use schemas::ReadTopics;
-use verdict::{Evidence, inconclusive};
+use crate::runtime::verification::{
+    Verification, {self},
+};
 
 /// Starts a verification. Fails at once if this node lacks the task's secrets, so that the leader can
 /// try another.

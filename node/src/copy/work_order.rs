@@ -1,13 +1,13 @@
 //! Precheck and rewind work orders for copy tasks.
 
+use tidewire_copy::precheck::{CopyInput, CopySuccessor, PreviousTargets, check_copy};
+use tidewire_copy::{CopiedTopic, selected_topics};
+use tidewire_delivery::facts::{OtherTask, Release};
+use tidewire_delivery::precheck::earlier_position::unreadable;
+use tidewire_delivery::precheck::owners::Output;
+use tidewire_delivery::writers::SourceIdentity;
 use tidewire_kafka::Settings;
 use tidewire_kafka::precheck::{CONNECT_TIMEOUT, inspect_copy};
-use tidewire_node_core::copy::precheck::{CopyInput, CopySuccessor, PreviousTargets, check_copy};
-use tidewire_node_core::copy::{CopiedTopic, selected_topics};
-use tidewire_node_core::delivery::writers::SourceIdentity;
-use tidewire_node_core::facts::{OtherTask, Release};
-use tidewire_node_core::precheck::earlier_position::unreadable;
-use tidewire_node_core::precheck::owners::Output;
 use tidewire_proto::convert::ConvertError;
 use tidewire_proto::node::v1 as pb;
 use tidewire_shared::precheck::{CheckItem, ClusterIds};

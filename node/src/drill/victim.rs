@@ -3,7 +3,7 @@
 use std::process::Stdio;
 use std::time::Duration;
 
-use tidewire_node_core::drill::Isolation;
+use tidewire_delivery::isolation::Isolation;
 use tidewire_proto::node::v1::{DrillStepDone, InjectFault};
 use tidewire_shared::drill::KILLED_EXIT_STATUS;
 use tidewire_shared::{Fault, FaultKind};

@@ -1,6 +1,6 @@
 //! Consumes a task's target topics and position records with `read_committed` during a drill.
 //!
-//! [`tidewire_node_core::drill`] evaluates them. Only ordinals and hashes are kept, never contents.
+//! [`tidewire_readback::drill`] evaluates them. Only ordinals and hashes are kept, never contents.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -12,12 +12,12 @@ use tidewire_kafka::{
     Isolation, Item, PartitionReader, Positions, Settings, SourcePartition, SourceRecord,
     Timestamp, positions,
 };
-use tidewire_node_core::drill::{
+use tidewire_proto::node::v1 as pb;
+use tidewire_proto::position::v1::PositionRecord;
+use tidewire_readback::drill::{
     ChangeLedger, DeliveredChange, Fingerprint, Pauses, PositionChain, ShardPosition, compare_copy,
     fingerprint,
 };
-use tidewire_proto::node::v1 as pb;
-use tidewire_proto::position::v1::PositionRecord;
 use tidewire_shared::drill::RecordTally;
 use tidewire_shared::spec::{Delivery, FormatKind, target_of};
 use tidewire_shared::{ClusterId, Fault, FaultKind, KafkaPosition, PgPosition, ShardId, TaskSpec};

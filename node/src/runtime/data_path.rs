@@ -4,7 +4,7 @@
 //! broker or a record format that the path does not support, the shard restarts on librdkafka. Both paths write the
 //! same position records.
 
-use tidewire_batch::Fallback;
+use tidewire_kafka_batch::Fallback;
 use tidewire_shared::spec::{DataPath, Delivery};
 use tidewire_shared::{Fault, TaskSpec};
 

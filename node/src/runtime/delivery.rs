@@ -6,13 +6,13 @@
 
 use std::time::{Duration, Instant};
 
-use tidewire_kafka::{Batch, Sent};
-use tidewire_node_core::delivery::memory::MemoryShare;
-use tidewire_node_core::delivery::pacing::{
+use tidewire_delivery::memory::MemoryShare;
+use tidewire_delivery::pacing::{
     Backlog, MAX_COMMIT_INTERVAL, Pace, Timing, TransactionSizeLimit, pace,
 };
-use tidewire_node_core::delivery::startup::PositionEntry;
-use tidewire_node_core::delivery::throttle::Throttle;
+use tidewire_delivery::startup::PositionEntry;
+use tidewire_delivery::throttle::Throttle;
+use tidewire_kafka::{Batch, Sent};
 use tidewire_shared::report::PositionHint;
 use tidewire_shared::{Bottleneck, Fault, FaultKind};
 use tidewire_supervisor::fault_point;

@@ -4,11 +4,13 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use prost::Message;
+use tidewire_delivery::precheck::earlier_position::{EarlierPosition, Successor, unreadable};
+use tidewire_delivery::precheck::owners::{
+    Output, {self},
+};
+use tidewire_delivery::writers::Writers;
 use tidewire_kafka::positions::ScannedPosition;
 use tidewire_kafka::{Isolation, Settings};
-use tidewire_node_core::delivery::writers::Writers;
-use tidewire_node_core::precheck::earlier_position::{EarlierPosition, Successor, unreadable};
-use tidewire_node_core::precheck::owners::{self, Output};
 use tidewire_proto::position::v1::PositionRecord;
 use tidewire_shared::precheck::CheckItem;
 use tidewire_shared::spec::{Delivery, KafkaTarget, Limits};

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use prost::Message;
+use tidewire_delivery::lineage::{Lineage, LineageCheck, PriorRecord};
 use tidewire_kafka::positions::ScannedPosition;
 use tidewire_kafka::{Isolation, Positions};
-use tidewire_node_core::delivery::lineage::{Lineage, LineageCheck, PriorRecord};
 use tidewire_proto::position::v1 as pb;
 use tidewire_shared::{ClusterId, Fault};
 use tokio::sync::Mutex;

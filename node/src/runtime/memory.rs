@@ -1,6 +1,6 @@
 //! The node's memory budget for queued records (docs/adr/0029-size-batches-and-queues.md).
 
-use tidewire_node_core::delivery::memory::{MemoryBudget, MemoryShare};
+use tidewire_delivery::memory::{MemoryBudget, MemoryShare};
 
 /// The budget for the producer queues and the read-ahead of all shards in this process.
 static BUDGET: MemoryBudget = MemoryBudget::new(24 << 20);

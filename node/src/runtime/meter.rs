@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use tidewire_delivery::obstacles::{Obstacles, Side};
+use tidewire_delivery::pacing::TransactionSizeLimit;
 use tidewire_metrics::Latency;
-use tidewire_node_core::delivery::obstacles::{Obstacles, Side};
-use tidewire_node_core::delivery::pacing::TransactionSizeLimit;
 use tidewire_shared::report::{Counters, PositionHint, ShardPhase, ShardReport};
 use tidewire_shared::{Fault, FaultKind, Problem, TableActivity, TableOid, TaskName};
 
@@ -407,7 +407,7 @@ impl State {
 
 #[cfg(test)]
 mod tests {
-    use tidewire_node_core::delivery::obstacles::STALL_THRESHOLD_MS;
+    use tidewire_delivery::obstacles::STALL_THRESHOLD_MS;
     use tidewire_shared::report::PartitionProgress;
     use tidewire_shared::{Epoch, Lsn, ShardId};
 

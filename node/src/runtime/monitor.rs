@@ -4,11 +4,11 @@ use std::sync::mpsc::RecvTimeoutError;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use tidewire_delivery::log_ends::{LogEnds, StoredEnds};
+use tidewire_delivery::obstacles::Side;
+use tidewire_delivery::startup::PinPolicy;
 use tidewire_kafka::topics::OffsetSpec;
 use tidewire_kafka::{Isolation, TopicIdentity, topics};
-use tidewire_node_core::delivery::log_ends::{LogEnds, StoredEnds};
-use tidewire_node_core::delivery::obstacles::Side;
-use tidewire_node_core::delivery::startup::PinPolicy;
 use tidewire_proto::position::v1::TopicPin;
 use tidewire_shared::{Fault, FaultKind, RetryClass, TopicId};
 

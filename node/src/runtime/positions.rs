@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use prost::Message;
+use tidewire_delivery::startup::{PositionEntry, SourcePosition, TopicPin};
+use tidewire_delivery::writers::WrittenTopic;
 use tidewire_kafka::{Record, Sent, TopicHandle, Transactional};
-use tidewire_node_core::delivery::startup::{PositionEntry, SourcePosition, TopicPin};
-use tidewire_node_core::delivery::writers::WrittenTopic;
 use tidewire_proto::convert::ConvertError;
 use tidewire_proto::position::v1 as pb;
 use tidewire_shared::report::PositionHint;

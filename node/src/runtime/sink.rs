@@ -9,16 +9,15 @@ mod leased;
 
 use std::time::Duration;
 
+pub(crate) use fenced::FencedSink;
+pub(crate) use leased::LeasedSink;
+use tidewire_delivery::startup::PositionEntry;
 use tidewire_kafka::{Batch, QueueStatus, Record, Sent};
-use tidewire_node_core::delivery::startup::PositionEntry;
 use tidewire_shared::report::PositionHint;
 use tidewire_shared::{Fault, FaultKind};
 
 use super::kill::KillSwitch;
 use super::positions::StoredPosition;
-
-pub(crate) use fenced::FencedSink;
-pub(crate) use leased::LeasedSink;
 
 /// A record and its destination topic.
 #[derive(Clone, Copy, Debug)]

@@ -4,8 +4,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use tidewire_delivery::waits::{WINDOW, Waits};
 use tidewire_kafka::Throttling;
-use tidewire_node_core::delivery::waits::{WINDOW, Waits};
 use tidewire_shared::bottleneck::BEHIND_THRESHOLD_MS;
 use tidewire_shared::{Bottleneck, DelayCause, FaultKind, ShardPhase, ShardReport};
 

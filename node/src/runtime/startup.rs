@@ -1,6 +1,6 @@
 //! The interface through which the startup sequence runs the steps of a route.
 
-use tidewire_node_core::delivery::startup::{Fact, PinPolicy, Start};
+use tidewire_delivery::startup::{Fact, PinPolicy, Start};
 use tidewire_shared::Fault;
 
 use super::meter::Meter;

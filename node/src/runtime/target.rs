@@ -7,14 +7,14 @@ use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant};
 
 use prost::Message;
-use tidewire_batch::BatchProducer;
+use tidewire_delivery::startup::{PinPolicy, PositionEntry, SourcePosition, TopicPin};
+use tidewire_delivery::transaction::{CallOutcome, EndKind, EndVerdict, TransactionEnd};
 use tidewire_kafka::topics::Identity;
 use tidewire_kafka::{
     EndReport, Idempotence, PlainProducer, PositionRead, Positions, Settings, TopicIdentity,
     Transactional, TransactionalProducer, positions,
 };
-use tidewire_node_core::delivery::startup::{PinPolicy, PositionEntry, SourcePosition, TopicPin};
-use tidewire_node_core::delivery::transaction::{CallOutcome, EndKind, EndVerdict, TransactionEnd};
+use tidewire_kafka_batch::BatchProducer;
 use tidewire_proto::node::v1::Rewound;
 use tidewire_proto::position::v1 as pb;
 use tidewire_shared::spec::{Compression, Delivery};

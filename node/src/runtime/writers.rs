@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use prost::Message;
+use tidewire_delivery::writers::{SourceIdentity, Writer, Writers, WrittenTopic};
 use tidewire_kafka::positions::{FORMER_PREFIX, ScannedPosition};
 use tidewire_kafka::{Isolation, Positions, Settings};
-use tidewire_node_core::delivery::writers::{SourceIdentity, Writer, Writers, WrittenTopic};
 use tidewire_proto::position::v1::{PositionRecord, TopicPin};
 use tidewire_shared::spec::Delivery;
 use tidewire_shared::{ClusterId, Fault, FaultKind, Remedy, TaskId, TaskName, TopicId};

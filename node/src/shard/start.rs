@@ -1,16 +1,14 @@
 //! Drives a shard's startup sequence: executes each step that [`FencedStartup`] requests and feeds the
 //! result back.
 //!
-//! `tidewire_node_core::delivery::startup` defines the sequence and explains why it is safe.
+//! `tidewire_delivery::startup` defines the sequence and explains why it is safe.
 //! Each route implements the steps through [`RouteStartup`].
 
 use std::time::Duration;
 
 use actix::prelude::ArbiterHandle;
-use tidewire_node_core::delivery::leased::LeasedStartup;
-use tidewire_node_core::delivery::startup::{
-    Fact, FencedStartup, Ownership, PriorProgress, Step, Stop,
-};
+use tidewire_delivery::leased::LeasedStartup;
+use tidewire_delivery::startup::{Fact, FencedStartup, Ownership, PriorProgress, Step, Stop};
 use tidewire_proto::node::v1::ConfirmOwnershipRequest;
 use tidewire_shared::spec::Delivery;
 use tidewire_shared::{Epoch, Fault, FaultKind, TaskSpec};
@@ -378,7 +376,7 @@ pub(crate) fn build(
 
 #[cfg(test)]
 mod tests {
-    use tidewire_node_core::delivery::startup::{PinPolicy, PositionEntry};
+    use tidewire_delivery::startup::{PinPolicy, PositionEntry};
     use tidewire_shared::spec::TopicChange;
     use tidewire_shared::{Lsn, PgPosition, ShardId};
 

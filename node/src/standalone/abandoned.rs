@@ -3,9 +3,9 @@
 
 use std::collections::BTreeSet;
 
+use tidewire_cdc::values::facts::{HostFacts, ServerFacts};
+use tidewire_delivery::writers::{SourceIdentity, Writer};
 use tidewire_kafka::Settings;
-use tidewire_node_core::cdc::facts::{HostFacts, ServerFacts};
-use tidewire_node_core::delivery::writers::{SourceIdentity, Writer};
 use tidewire_postgres::hosts::Hosts;
 use tidewire_postgres::{Source, Sql, server};
 use tidewire_shared::spec::{Delivery, Managed, ReadFrom};

@@ -1,20 +1,23 @@
 //! Serves `task compare`: reads the recent records of a rehearsal's topics and of their counterparts in
-//! production. The matching is in [`tidewire_node_core::rehearsal`].
+//! production. The matching is in [`tidewire_readback::rehearsal`].
 
 mod content;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use content::{Content, ContentReader};
+use tidewire_cdc::values::envelope::{EnvelopeReader, Provenance};
+use tidewire_cdc::values::hash;
 use tidewire_kafka::Settings;
 use tidewire_kafka::codec::codec_of;
 use tidewire_kafka::source::PartitionRange;
 use tidewire_kafka::topics::KafkaAdmin;
-use tidewire_node_core::cdc::envelope::{EnvelopeReader, Provenance};
-use tidewire_node_core::cdc::hash;
-use tidewire_node_core::rehearsal::{self, Difference, DifferenceKind, Outcome, Sample};
 use tidewire_proto::compare::v1 as pb;
 use tidewire_proto::node::v1::Compare;
+use tidewire_readback::rehearsal::{
+    Difference, DifferenceKind, Outcome, Sample, {self},
+};
 use tidewire_shared::spec::{TopicRule, try_any};
 use tidewire_shared::topic_name::REHEARSAL_PREFIX;
 use tidewire_shared::{Fault, FaultKind, Remedy, TaskSpec};
@@ -23,7 +26,6 @@ use tokio::sync::Semaphore;
 use super::readers::Readers;
 use crate::clock::now_ms;
 use crate::runtime::work_order::{parse, parse_rules};
-use content::{Content, ContentReader};
 
 /// The maximum number of offsets in the compared period, for each side (production and rehearsal).
 const OFFSETS_MAX: i64 = 100_000;

@@ -5,9 +5,9 @@
 
 use std::time::Duration;
 
+use tidewire_copy::Layout;
 use tidewire_kafka::Isolation;
 use tidewire_kafka::topics::{KafkaAdmin, OffsetSpec};
-use tidewire_node_core::copy::Layout;
 use tidewire_postgres::server;
 use tidewire_proto::node::v1::ReadSourceEnd;
 use tidewire_proto::position::v1::{PartitionEnd, SourceEnd};

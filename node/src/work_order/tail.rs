@@ -7,13 +7,17 @@ mod page;
 
 use std::time::Duration;
 
+use page::PageReader;
+use tidewire_cdc::stream::encode::reader::{RecordReader, Row};
+use tidewire_cdc::stream::encode::reader_for;
+use tidewire_cdc::values::change::Operation;
+use tidewire_copy::SourceTopic;
 use tidewire_kafka::Settings;
 use tidewire_kafka::topics::KafkaAdmin;
-use tidewire_node_core::cdc::change::Operation;
-use tidewire_node_core::cdc::encode::reader::{RecordReader, Row};
-use tidewire_node_core::cdc::encode::reader_for;
 use tidewire_proto::node::v1::Tail;
-use tidewire_proto::tail::v1::{self as pb, record::Value};
+use tidewire_proto::tail::v1::record::Value;
+use tidewire_proto::tail::v1::{self as pb};
+use tidewire_readback::record_key::WantedKey;
 use tidewire_registry::AvroDecoder;
 use tidewire_shared::spec::{glob_matches, try_any, try_filter};
 use tidewire_shared::{Fault, FaultKind};
@@ -21,9 +25,6 @@ use tokio::sync::Semaphore;
 
 use super::readers::Readers;
 use crate::runtime::work_order::{parse, parse_rules};
-use page::PageReader;
-use tidewire_node_core::copy::SourceTopic;
-use tidewire_node_core::record_key::WantedKey;
 
 const PARTITIONS_MAX: usize = 1_000;
 const METADATA_TIMEOUT: Duration = Duration::from_secs(10);

@@ -1,15 +1,18 @@
-//! Task specs for the tests of other crates. Use this crate only as a dev-dependency.
+//! Task specs and positions for the tests of other crates. Use this crate only as a dev-dependency.
 //!
 //! Start from a sample and set only the fields that the test is about, so that a new key does not
 //! change the test.
 
 pub mod arbitrary;
+pub mod precheck;
 
-use tidewire_shared::SecretRef;
+use std::sync::Arc;
+
 use tidewire_shared::spec::{
     KafkaSource, KafkaTarget, KafkaTask, NamePattern, ObjectRule, PostgresSource, PostgresTask,
     Sasl, SaslMechanism, SaslPassword, SchemaRegistry, Schemas, TableName, TopicRule,
 };
+use tidewire_shared::{Lsn, PgPosition, SecretRef};
 
 /// Returns the CDC task `orders`, which replicates `public.orders` to the topic `orders`.
 #[must_use]
@@ -115,4 +118,24 @@ pub fn schemas(source: &str, target: &str) -> Schemas {
         key_password: None,
     });
     Schemas { source, target, sync: false }
+}
+
+/// Returns a position at `lsn`, on the first timeline of the server with system identifier 7.
+#[must_use]
+pub fn position(lsn: u64) -> PgPosition {
+    PgPosition {
+        system_id: 7,
+        timeline: 1,
+        lsn: Lsn(lsn),
+        delivered: Lsn(lsn),
+        inside: None,
+        incarnation: 0,
+        fingerprint: 0,
+        next_ordinal: 1,
+        publications: Arc::default(),
+        slot_restart: Lsn::ZERO,
+        tables: None,
+        rejected_tables: Default::default(),
+        last_version: 0,
+    }
 }

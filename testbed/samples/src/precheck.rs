@@ -9,9 +9,11 @@ use std::marker::PhantomData;
 use tidewire_shared::precheck::{CheckItem, CheckResult, item_rule};
 
 /// The input of a route's precheck. The default passes every item.
-pub(crate) trait Precheck: Default {
+pub trait Precheck: Default {
+    /// Runs the precheck.
     fn run(&self) -> Vec<CheckItem>;
 
+    /// Runs the precheck on the default input after `change`.
     fn items(change: impl FnOnce(&mut Self)) -> Vec<CheckItem> {
         let mut input = Self::default();
         change(&mut input);
@@ -21,31 +23,37 @@ pub(crate) trait Precheck: Default {
 
 /// An item's result and whether it can be overridden.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Outcome {
+pub enum Outcome {
+    /// The item passes.
     Pass,
+    /// The item is a warning.
     Warn,
+    /// The item fails, and cannot be overridden.
     Fail,
+    /// The item fails, but can be overridden.
     Overridable,
 }
 
 /// Runs the precheck on modified inputs, asserts the outcomes of its items, and collects their text
 /// for `wording.txt`.
-#[derive(Default)]
-pub(crate) struct Checker<P> {
+#[derive(Debug, Default)]
+pub struct Checker<P> {
     wording: RefCell<Vec<String>>,
     input: PhantomData<P>,
 }
 
 /// An item with the expected outcome.
-pub(crate) struct Checked(pub(crate) CheckItem);
+#[derive(Debug)]
+pub struct Checked(pub CheckItem);
 
 /// A test function and its name.
-pub(crate) type Case<P> = (&'static str, fn(&Checker<P>));
+pub type Case<P> = (&'static str, fn(&Checker<P>));
 
 /// Makes a test of each function, and lists them in `CASES` for [`wording`].
+#[macro_export]
 macro_rules! cases {
     ($($name:ident),+ $(,)?) => {
-        pub(super) const CASES: &[crate::precheck::testing::Case<Setup>] =
+        pub(super) const CASES: &[$crate::precheck::Case<Setup>] =
             &[$((stringify!($name), $name)),+];
 
         mod case {
@@ -56,10 +64,9 @@ macro_rules! cases {
         }
     };
 }
-pub(crate) use cases;
 
 /// Returns the text of the items that the cases check.
-pub(crate) fn wording<P: Precheck>(cases: &[&[Case<P>]]) -> String {
+pub fn wording<P: Precheck>(cases: &[&[Case<P>]]) -> String {
     let sections = cases.iter().copied().flatten().map(|(name, case)| {
         let checker = Checker::default();
         case(&checker);
@@ -71,31 +78,21 @@ pub(crate) fn wording<P: Precheck>(cases: &[&[Case<P>]]) -> String {
 impl<P: Precheck> Checker<P> {
     /// Asserts that every item passes after `change`.
     #[track_caller]
-    pub(crate) fn passes(&self, change: impl FnOnce(&mut P)) {
+    pub fn passes(&self, change: impl FnOnce(&mut P)) {
         let items = P::items(change);
         assert!(items.iter().all(|item| item.result == CheckResult::Pass), "{items:#?}");
     }
 
     /// Asserts the outcome of one item after `change`.
     #[track_caller]
-    pub(crate) fn item(
-        &self,
-        name: &str,
-        outcome: Outcome,
-        change: impl FnOnce(&mut P),
-    ) -> Checked {
+    pub fn item(&self, name: &str, outcome: Outcome, change: impl FnOnce(&mut P)) -> Checked {
         let item = P::items(change).into_iter().find(|item| item.name == name);
         self.record(item.expect(name), outcome)
     }
 
     /// Like [`Self::item`], and asserts that every other item passes.
     #[track_caller]
-    pub(crate) fn only(
-        &self,
-        name: &str,
-        outcome: Outcome,
-        change: impl FnOnce(&mut P),
-    ) -> Checked {
+    pub fn only(&self, name: &str, outcome: Outcome, change: impl FnOnce(&mut P)) -> Checked {
         let mut items = P::items(change);
         items.retain(|item| item.result != CheckResult::Pass);
         assert!(items.len() == 1 && items[0].name == name, "{name} alone: {items:#?}");
@@ -104,7 +101,7 @@ impl<P: Precheck> Checker<P> {
 
     /// Asserts the outcome of `item`, and the rules that hold for all items.
     #[track_caller]
-    pub(crate) fn record(&self, item: CheckItem, outcome: Outcome) -> Checked {
+    pub fn record(&self, item: CheckItem, outcome: Outcome) -> Checked {
         let expected = match outcome {
             Outcome::Pass => (CheckResult::Pass, false),
             Outcome::Warn => (CheckResult::Warn, false),
@@ -145,32 +142,33 @@ fn describe(item: &CheckItem, outcome: Outcome) -> String {
 impl Checked {
     /// Asserts that the observed state mentions `fragment`.
     #[track_caller]
-    pub(crate) fn finds(self, fragment: &str) -> Self {
+    pub fn finds(self, fragment: &str) -> Self {
         assert!(self.0.found.contains(fragment), "no {fragment} in {:#?}", self.0);
         self
     }
 
     /// Asserts that the remedy contains `fragment`.
     #[track_caller]
-    pub(crate) fn advises(self, fragment: &str) {
+    pub fn advises(self, fragment: &str) {
         assert!(self.0.remedy.text().contains(fragment), "no {fragment} in {:#?}", self.0);
     }
 
     /// Asserts that a command of the remedy contains `fragment`.
     #[track_caller]
-    pub(crate) fn runs(self, fragment: &str) -> Self {
+    pub fn runs(self, fragment: &str) -> Self {
         assert!(self.commands().iter().any(|it| it.contains(fragment)), "{:#?}", self.0);
         self
     }
 
     /// Asserts the setting that resolves the finding.
     #[track_caller]
-    pub(crate) fn fixed_by(self, key: &str, value: &str) {
+    pub fn fixed_by(self, key: &str, value: &str) {
         let setting = self.0.setting.expect("a setting");
         assert_eq!((setting.key.as_str(), setting.value.as_str()), (key, value));
     }
 
-    pub(crate) fn commands(&self) -> Vec<String> {
+    /// Returns all commands of the remedy.
+    pub fn commands(&self) -> Vec<String> {
         let choices = self.0.remedy.steps().into_iter().flat_map(|step| step.choices);
         choices.flat_map(|choice| choice.commands).collect()
     }

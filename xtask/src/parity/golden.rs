@@ -1,4 +1,4 @@
-//! Writes the golden file for `node/core/tests/records/debezium_golden.rs`: pgoutput messages,
+//! Writes the golden file for `node/cdc/tests/records/debezium_golden.rs`: pgoutput messages,
 //! catalog metadata and Debezium's records for the same changes.
 
 use std::collections::BTreeMap;
@@ -90,7 +90,7 @@ pub(super) fn write(
     }
 
     let golden = json!({"tables": catalog, "messages": messages, "records": by_table});
-    let path = cargo::repo_root().join("node/core/tests/golden/debezium.json");
+    let path = cargo::repo_root().join("node/cdc/tests/golden/debezium.json");
     fs::create_dir_all(path.parent().context("a folder")?)?;
     fs::write(&path, format!("{golden}\n"))?;
     Ok(())

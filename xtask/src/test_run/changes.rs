@@ -14,8 +14,8 @@ use tidewire_testbed::process;
 use super::CLUSTER_TESTS;
 use crate::cargo;
 
-const ENCODERS: &str = "node/core/src/cdc/encode/";
-/// This crate depends on that of the encoders, but does not use them, and its tests take minutes.
+const ENCODERS: &str = "node/cdc/src/stream/encode/";
+/// This crate's tests depend on the crate of the encoders, but do not use them, and take minutes.
 const KAFKA_CLIENT: &str = "node/kafka";
 
 const EVERY_GROUP: &[&str] = &[""];
@@ -57,13 +57,13 @@ const SUBJECTS: &[(&str, &[&str])] = &[
     ("console/", &["console", "deployment", "one_process"]),
     (ENCODERS, RECORDS),
     ("node/registry/", RECORDS),
-    ("node/core/src/cdc", CDC),
+    ("node/cdc/", CDC),
     ("node/src/cdc", CDC),
     ("node/postgres/", CDC),
-    ("node/core/src/copy", COPY),
+    ("node/copy/", COPY),
     ("node/src/copy", COPY),
-    ("cli/takeover/", IMPORT),
-    ("shared/import/", &["console::import", "control::api_documents", "migration"]),
+    ("cli/import/takeover/", IMPORT),
+    ("cli/import/translate/", &["console::import", "control::api_documents", "migration"]),
     ("testbed/browser/", &["console"]),
     ("testbed/samples/", &[]),
     ("cluster-tests/costs.txt", &[]),
@@ -200,13 +200,13 @@ mod tests {
     #[test]
     fn change_selects_its_dependents_and_the_cluster_tests_of_its_subject() {
         let workspace = workspace().unwrap();
-        let packages = ["cli", "console", "coordinator", "node", "node/core"];
+        let packages = ["cli", "console", "coordinator", "node", "node/cdc"];
         let tests = ["cdc::records::a", "cdc::source::a", "console::wizard::a", "copy::groups::a"];
         for (file, expected_packages, expected_tests) in [
             ("console/templates/a.html", &["cli", "console"][..], &tests[2..3]),
-            ("node/core/src/cdc/encode/json.rs", &["cli", "node", "node/core"], &tests[..1]),
+            ("node/cdc/src/stream/encode/json.rs", &["cli", "node", "node/cdc"], &tests[..1]),
             ("node/src/copy.rs", &["cli", "node"], &tests[2..]),
-            ("node/core/tests/model/world.rs", &["node/core"], &[]),
+            ("node/cdc/tests/model/world.rs", &["node/cdc"], &[]),
             ("cluster-tests/tests/main/cdc/support.rs", &[], &tests[..2]),
             ("cluster-tests/tests/main/main.rs", &[], &tests),
             ("coordinator/src/api/admin.rs", &["cli", "coordinator"], &tests),
@@ -229,7 +229,7 @@ mod tests {
         search.current_dir(cargo::repo_root()).args([
             "grep",
             "--no-index",
-            "cdc::encode",
+            "stream::encode",
             KAFKA_CLIENT,
         ]);
         assert_eq!(search.status().unwrap().code(), Some(1));

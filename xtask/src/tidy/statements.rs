@@ -224,7 +224,7 @@ mod tests {
     #[test]
     fn only_product_code_is_reported_with_its_line() {
         let text = "f(\"\n\");\n\n(a, b) = (x, y);";
-        assert!(findings("node/core/src/a.rs", text)[0].starts_with("node/core/src/a.rs:4: "));
+        assert!(findings("node/cdc/src/a.rs", text)[0].starts_with("node/cdc/src/a.rs:4: "));
         for path in ["testbed/src/a.rs", "node/benches/a.rs", "node/src/a/tests.rs"] {
             assert!(findings(path, text).is_empty(), "{path}");
         }

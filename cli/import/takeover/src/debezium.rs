@@ -5,15 +5,17 @@ mod shape;
 
 use std::collections::BTreeSet;
 
+use position::{Offset, Start, Tail};
 use serde_json::{Value, json};
+use shape::Shape;
+use tidewire_cdc::checks::precheck::unusable_slot;
+use tidewire_cdc::replication::publish::operation_names;
+use tidewire_cdc::values::envelope::{EnvelopeReader, Provenance, payload};
+use tidewire_cdc::values::facts::{PublicationFacts, SlotFacts};
 use tidewire_import::TaskDocument;
 use tidewire_kafka::Settings;
 use tidewire_kafka::source::PartitionRange;
 use tidewire_kafka::topics::KafkaAdmin;
-use tidewire_node_core::cdc::envelope::{EnvelopeReader, Provenance, payload};
-use tidewire_node_core::cdc::facts::{PublicationFacts, SlotFacts};
-use tidewire_node_core::cdc::precheck::unusable_slot;
-use tidewire_node_core::cdc::publish::operation_names;
 use tidewire_postgres::{Source, Sql, publication, quote, server, slot};
 use tidewire_registry::AvroDecoder;
 use tidewire_shared::spec::{Delivered, Encoding, ObjectRule, PostgresTask, SnapshotMode};
@@ -21,8 +23,6 @@ use tidewire_shared::{Fault, FaultKind, Remedy, counted};
 
 use crate::cluster::{READ_TIMEOUT, check_quiet};
 use crate::{Report, Takeover};
-use position::{Offset, Start, Tail};
-use shape::Shape;
 
 /// The numbers of offsets to read at the end of a partition. Each is tried in turn, until the records include one
 /// from before the stored offset.

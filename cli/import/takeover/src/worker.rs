@@ -6,10 +6,10 @@ use std::io::{BufReader, ErrorKind};
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
+use tidewire_cdc::values::envelope::payload;
 use tidewire_import::Worker;
 use tidewire_kafka::Settings;
 use tidewire_kafka::topics::KafkaAdmin;
-use tidewire_node_core::cdc::envelope::payload;
 use tidewire_shared::spec::KafkaTarget;
 use tidewire_shared::{Fault, FaultKind};
 

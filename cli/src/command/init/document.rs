@@ -3,8 +3,8 @@
 
 use clap::ValueEnum as _;
 use serde_json::Value;
+use tidewire_delivery::facts::Release;
 use tidewire_document::edit::Document;
-use tidewire_node_core::facts::Release;
 use tidewire_shared::spec::ObjectRule;
 
 use crate::args::init::RecordFormat;

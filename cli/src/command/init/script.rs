@@ -1,7 +1,7 @@
 //! The SQL script that `tidewire init` prints.
 
 use serde_json::{Value, json};
-use tidewire_node_core::cdc::setup::Statement;
+use tidewire_cdc::checks::setup::Statement;
 use tidewire_shared::Remedy;
 use tidewire_shared::precheck::{CheckResult, PrecheckReport};
 use tidewire_shared::printable::printable_sql;

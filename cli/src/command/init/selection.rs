@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tidewire_cdc::checks::setup::{Inventory, Plan};
+use tidewire_cdc::tables::objects::ExcludedPartitions;
 use tidewire_document::quote_identifier;
-use tidewire_node_core::cdc::objects::ExcludedPartitions;
-use tidewire_node_core::cdc::setup::{Inventory, Plan};
 use tidewire_shared::spec::{Managed, MatchError, ObjectRule, PostgresTask};
 
 use super::document::Objects;

@@ -6,15 +6,15 @@ mod identity;
 
 use std::collections::BTreeMap;
 
+use tidewire_delivery::precheck::combined;
 use tidewire_shared::spec::{Managed, ObjectRule, PostgresTask, TableName};
 use tidewire_shared::{Fault, FaultKind, Remedy};
 
 pub use self::access::{read_remedy, select_grant};
 pub(crate) use self::identity::key;
-use super::facts::{PublicationFacts, PublishedTable, RelationKind, TableFacts};
-use super::identifier::{identifier, qualified};
-use super::publish::publishes_roots;
-use crate::precheck::combined;
+use crate::replication::publish::publishes_roots;
+use crate::values::facts::{PublicationFacts, PublishedTable, RelationKind, TableFacts};
+use crate::values::identifier::{identifier, qualified};
 
 /// The kinds of [`TableProblem`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

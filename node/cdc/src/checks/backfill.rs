@@ -35,9 +35,9 @@ pub use self::steps::{
     Comparisons, Pipeline, ScanChunks, Source, StatusUpdate, Steps, Writer, dropped,
 };
 pub use self::withholding::withholding_events;
-use super::decode::Charset;
-use super::snapshot::TaskTable;
-use super::table_rules::TaskTables;
+use crate::stream::decode::Charset;
+use crate::stream::snapshot::TaskTable;
+use crate::tables::table_rules::TaskTables;
 
 /// How often a condition at the source is checked while a table waits for it.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(100);

@@ -31,7 +31,7 @@ pub use synchronous_standby::synchronous_standby_problem;
 pub use tables::unresolved_tables;
 pub use target::{TargetInput, check_schema_registry, check_target};
 
-use super::remedy::RELOAD;
+use crate::values::remedy::RELOAD;
 
 #[cfg(test)]
 mod tests;

@@ -7,11 +7,11 @@ use tidewire_shared::TableOid;
 use tidewire_shared::spec::{Managed, ObjectRule, PostgresTask};
 
 use super::assess::{Assessor, ProblemKind, TableProblem};
-use super::facts::{PublicationFacts, TableFacts};
-use super::identifier::identifier;
-use super::objects::ListedTable;
 use super::precheck::{grant_replication, limit_temp_files};
-use super::publish::publishes_roots;
+use crate::replication::publish::publishes_roots;
+use crate::tables::objects::ListedTable;
+use crate::values::facts::{PublicationFacts, TableFacts};
+use crate::values::identifier::identifier;
 
 /// A database as the task's role sees it.
 #[derive(Clone, Debug, Default)]

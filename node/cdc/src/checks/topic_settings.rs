@@ -2,19 +2,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tidewire_delivery::facts::TopicFacts;
+use tidewire_delivery::new_topic::{CLEANUP_POLICY, NewTopicConfigs};
+use tidewire_delivery::precheck::topics::alter_config_command;
 use tidewire_shared::spec::{
     Delivery, FormatKind, Limits, PostgresTask, TableName, UnchangedValues,
 };
 use tidewire_shared::{Fault, FaultKind, Remedy, TopicProblem};
 
-use super::encode::TopicLimits;
-use super::facts::{TableFacts, UniqueKey, record_key};
-use super::relation::Purpose;
-use super::table_rules::{TableRule, TaskTables};
 use super::verify::RowIdentity;
-use crate::facts::TopicFacts;
-use crate::new_topic::{CLEANUP_POLICY, NewTopicConfigs};
-use crate::precheck::topics::alter_config_command;
+use crate::stream::encode::TopicLimits;
+use crate::tables::relation::Purpose;
+use crate::tables::table_rules::{TableRule, TaskTables};
+use crate::values::facts::{TableFacts, UniqueKey, record_key};
 
 /// The setting that limits the size of a record batch.
 pub const SIZE_LIMIT: &str = "max.message.bytes";

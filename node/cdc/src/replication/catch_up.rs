@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tidewire_shared::Lsn;
 
-use super::facts::ServerFacts;
+use crate::values::facts::ServerFacts;
 
 /// First minor releases in which advancing a slot keeps the catalog rows that decoding needs (release
 /// notes of 2025-05-08).

@@ -6,8 +6,8 @@
 
 use tidewire_shared::{ClusterId, Epoch, Fault, FaultKind, Remedy, ShardId};
 
-use super::facts::SlotFacts;
-use super::remedy::terminate_remedy;
+use crate::values::facts::SlotFacts;
+use crate::values::remedy::terminate_remedy;
 
 /// A shard owner, as identified in its PostgreSQL sessions.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -100,7 +100,7 @@ pub enum Holder {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cdc::facts::SlotFacts;
+    use crate::values::facts::SlotFacts;
 
     fn held_by(name: Option<&str>) -> SlotFacts {
         SlotFacts {

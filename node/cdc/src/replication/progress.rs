@@ -10,13 +10,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidewire_delivery::startup::{PositionEntry, StreamParams, TopicPin};
 use tidewire_shared::{
     Epoch, Fault, FaultKind, InTransaction, Lsn, PgPosition, PublicationMark, TableOid,
     TablePositions,
 };
-
-use super::reconnect::StreamParams;
-use crate::delivery::startup::{PositionEntry, TopicPin};
 
 /// An idle position is persisted once this much time has passed since the last position record.
 const IDLE_INTERVAL: Duration = Duration::from_secs(5);

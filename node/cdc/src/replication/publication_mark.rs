@@ -11,8 +11,8 @@ use tidewire_shared::acknowledgement::{ChangedEntries, EntryChange, EntryKind, P
 use tidewire_shared::spec::TableName;
 use tidewire_shared::{Acknowledgement, CatalogRow, Fault, FaultKind, Lsn, PublicationMark, Xid};
 
-use super::hash::murmur2;
-use super::remedy::then_repair;
+use crate::values::hash::murmur2;
+use crate::values::remedy::then_repair;
 
 /// Maximum number of tables named in an error. The rest are counted.
 const MAX_NAMED_TABLES: usize = 8;

@@ -9,20 +9,21 @@ mod excepted;
 mod inherited;
 mod repair;
 
-pub use inherited::InheritedTables;
-pub use repair::repair;
-
 use std::collections::{BTreeMap, BTreeSet};
 
+pub use inherited::InheritedTables;
+pub use repair::repair;
 use tidewire_shared::spec::{Operations, TableName};
 use tidewire_shared::{Fault, FaultKind, Lsn, TableOid, WalRewindTarget, Xid};
 
-use super::facts::{PublicationFacts, PublishedTable, RelationKind, ReplicaIdentity, TableFacts};
-use super::filter::FilterColumn;
-use super::objects::ListedTable;
-use super::remedy::rewind_remedy;
-use super::table_rules::{TableRule, TaskTables};
-use crate::cdc::change::Operation;
+use crate::tables::filter::FilterColumn;
+use crate::tables::objects::ListedTable;
+use crate::tables::table_rules::{TableRule, TaskTables};
+use crate::values::change::Operation;
+use crate::values::facts::{
+    PublicationFacts, PublishedTable, RelationKind, ReplicaIdentity, TableFacts,
+};
+use crate::values::remedy::rewind_remedy;
 
 /// A table's planned entry in a publication.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -411,7 +412,7 @@ pub fn filter_hash(table: &PublishTable) -> u32 {
     if table.columns.is_none() && table.row_filter.is_none() {
         return 0;
     }
-    crate::cdc::hash::murmur2(text.as_bytes())
+    crate::values::hash::murmur2(text.as_bytes())
 }
 
 /// Returns the recorded OIDs of explicitly named, previously published tables whose names no longer

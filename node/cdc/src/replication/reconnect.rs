@@ -16,17 +16,15 @@ pub(crate) use lineage::last_read_lsn;
 pub use lineage::{Lineage, select_primary};
 pub(crate) use slot::regressed_restart_lsn;
 pub use slot::{FirstSlot, SlotOrigin, confirmed_lsn, first_position, is_lost, restart_on_disk};
-
+use tidewire_delivery::startup::{StreamParams, Verdict};
 use tidewire_shared::spec::{Managed, PostgresSource, TableName};
 use tidewire_shared::{Fault, FaultKind, Lsn, PgPosition, Remedy, TableOid, WalRewindTarget};
 
-use super::facts::{PublicationFacts, PublishedTable, ServerFacts, SlotFacts, TimelineEnd};
 use super::publish::{PublicationPlan, PublishTable};
-use super::remedy::{rewind_remedy, then_repair};
-use crate::cdc::identifier::identifier;
-use crate::cdc::publish::{operation_names, unpublished};
-use crate::cdc::remedy::recover_remedy;
-use crate::delivery::startup::{SourcePosition, Verdict};
+use crate::replication::publish::{operation_names, unpublished};
+use crate::values::facts::{PublicationFacts, PublishedTable, ServerFacts, SlotFacts, TimelineEnd};
+use crate::values::identifier::identifier;
+use crate::values::remedy::{recover_remedy, rewind_remedy, then_repair};
 
 /// The expected and actual state of a publication.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -78,21 +76,6 @@ pub struct ResumeCheck<'a> {
     pub publications: &'a [ExpectedPublication<'a>],
     /// Fingerprint of the current decoding settings.
     pub fingerprint: Fingerprint,
-}
-
-/// Parameters for starting a PostgreSQL replication stream.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct StreamParams {
-    /// LSN for `START_REPLICATION`.
-    pub from: Lsn,
-    /// The server's timeline, which is recorded in subsequent positions.
-    pub timeline: u32,
-    /// The decoding [`Fingerprint`], which is recorded in subsequent positions.
-    pub fingerprint: u64,
-}
-
-impl SourcePosition for PgPosition {
-    type StreamParams = StreamParams;
 }
 
 impl ResumeCheck<'_> {

@@ -7,16 +7,16 @@
 use std::cmp::Ordering;
 use std::sync::Arc;
 
+use tidewire_delivery::startup::PositionEntry;
 use tidewire_shared::{
     Epoch, Fault, FaultKind, Gap, Lsn, PgPosition, PublicationMark, Remedy, TableOid,
     TablePositions,
 };
 
-use super::facts::{ServerFacts, TimelineEnd};
 use super::publication_mark::{Comparison, PublicationSnapshot};
 use super::reconnect::{Fingerprint, Lineage, last_read_lsn};
-use super::table_state::{TableEvent, TableStates};
-use crate::delivery::startup::PositionEntry;
+use crate::tables::table_state::{TableEvent, TableStates};
+use crate::values::facts::{ServerFacts, TimelineEnd};
 
 const LSNS_GO_BACKWARDS: &str = "LSNs go backwards: a consumer that compares the LSNs of records \
     will take new changes for old ones";
@@ -66,7 +66,7 @@ pub struct Rewind<'a> {
     pub publications: Arc<Vec<PublicationMark>>,
     /// The LSN to resume from.
     pub to: Lsn,
-    /// The state of the tables, if it was [carried over](super::recovery::carry_over) to another database.
+    /// The state of the tables, if it was [carried over](crate::stream::recovery::carry_over) to another database.
     pub carried: Option<TablePositions>,
     /// The OIDs of the outbox tables.
     pub outboxes: &'a [TableOid],
@@ -314,11 +314,9 @@ fn describe_partial_transaction(before: &PgPosition, to: Lsn) -> Option<String> 
 
 #[cfg(test)]
 mod tests {
-    use tidewire_shared::Xid;
-
     use std::sync::Arc;
 
-    use tidewire_shared::InTransaction;
+    use tidewire_shared::{InTransaction, Xid};
 
     use super::*;
 

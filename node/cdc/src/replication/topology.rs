@@ -5,16 +5,15 @@ mod copies;
 mod failover;
 pub(crate) mod remedies;
 
-pub use copies::CopyTracker;
-pub use failover::FailoverCheck;
-
 use std::iter;
 
+pub use copies::CopyTracker;
+pub use failover::FailoverCheck;
 use tidewire_shared::spec::ReadFrom;
 use tidewire_shared::{Fault, FaultKind, Lsn, Remedy};
 
-use super::facts::{HostFacts, SlotFacts, Topology};
 use super::reconnect::is_lost;
+use crate::values::facts::{HostFacts, SlotFacts, Topology};
 
 impl Topology {
     /// Combines the primary with what the other hosts have answered. Omits further addresses of one

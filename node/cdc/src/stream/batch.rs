@@ -8,8 +8,10 @@ use tidewire_shared::position::InTransaction;
 use tidewire_shared::{Lsn, TableOid, TablePositions};
 
 use super::catalog::SchemaChange;
-use super::change::{Address, Change, Column, ColumnKind, OldRow, Operation, Transaction, Value};
-use super::relation::Relation;
+use crate::tables::relation::Relation;
+use crate::values::change::{
+    Address, Change, Column, ColumnKind, OldRow, Operation, Transaction, Value,
+};
 
 /// The arena capacity that a cleared batch retains. The rest is freed, so that one huge row does
 /// not pin memory.

@@ -16,7 +16,7 @@ use tidewire_shared::spec::{Encoding, FormatKind, KeyChange, PostgresTask};
 use tidewire_shared::{Fault, FaultKind};
 
 use self::rows::Rows;
-use super::relation::{Purpose, Relation};
+use crate::tables::relation::{Purpose, Relation};
 
 /// A system that reads topics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,4 +1,4 @@
-//! Encodes a [`ChangeBatch`](crate::cdc::batch::ChangeBatch) as Kafka records, with all keys and values
+//! Encodes a [`ChangeBatch`](crate::stream::batch::ChangeBatch) as Kafka records, with all keys and values
 //! in one buffer.
 //!
 //! [`Encoder`] selects the task's `format` and prepares its tables. `writer` expands each change

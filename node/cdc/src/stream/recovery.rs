@@ -1,26 +1,25 @@
 //! Decides how a task continues after a lost slot, or on another server
 //! (docs/guides/replacing-postgresql.md).
 //!
-//! A recovery is a [rewind](super::rewind) that skips as little as possible, and whose position makes
+//! A recovery is a [rewind](crate::replication::rewind) that skips as little as possible, and whose position makes
 //! the next startup repair every table.
 
 mod carry;
 mod upgrade;
 
-pub use carry::carry_over;
-pub use upgrade::Upgrade;
-
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+pub use carry::carry_over;
 use tidewire_shared::spec::{Delivery, PostgresTask, SnapshotMode, TableName};
 use tidewire_shared::{Fault, FaultKind, Gap, PgPosition, Remedy, WalRewindTarget};
+pub use upgrade::Upgrade;
 
-use super::facts::{ServerFacts, SlotFacts, TableFacts, TimelineEnd, record_key};
-use super::reconnect::{Fingerprint, Lineage, is_lost, regressed_restart_lsn};
-use super::relation::Purpose;
-use super::remedy::rewind_remedy;
-use super::table_rules::{TableMatch, TableRule, TaskTables};
+use crate::replication::reconnect::{Fingerprint, Lineage, is_lost, regressed_restart_lsn};
+use crate::tables::relation::Purpose;
+use crate::tables::table_rules::{TableMatch, TableRule, TaskTables};
+use crate::values::facts::{ServerFacts, SlotFacts, TableFacts, TimelineEnd, record_key};
+use crate::values::remedy::rewind_remedy;
 
 /// A table that the task selects in the database which it is connected to.
 #[derive(Clone, Debug)]

@@ -9,10 +9,10 @@ use tidewire_shared::spec::{
     Delivery, Encoding, KeyChange, OnDrift, Operations, PostgresTask, SnapshotMethod,
 };
 
-use super::change::Address;
-use super::facts::{RelationKind, ReplicaIdentity, TableFacts, record_key};
 use super::relation::Purpose;
 use super::table_rules::TableRule;
+use crate::values::change::Address;
+use crate::values::facts::{RelationKind, ReplicaIdentity, TableFacts, record_key};
 
 /// Whether any table of the task can have a changelog.
 #[must_use]

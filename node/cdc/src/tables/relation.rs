@@ -6,9 +6,9 @@ use std::sync::Arc;
 use tidewire_shared::spec::{DebeziumOptions, HashAlgorithm, Outbox, TableName, TopicRewrite};
 use tidewire_shared::{Fault, FaultKind, Secret, TableOid};
 
-use super::data_type::{LogicalType, built_in};
-use super::facts::{ReplicaIdentity, UniqueKey};
-use super::identifier::qualified;
+use crate::values::data_type::{LogicalType, built_in};
+use crate::values::facts::{ReplicaIdentity, UniqueKey};
+use crate::values::identifier::qualified;
 
 /// A table as one Relation message describes it, prepared for the encoders.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -21,7 +21,7 @@ use tidewire_shared::{
 
 pub use self::comparison::Finding;
 pub use self::restrictions::RestrictionChange;
-use super::facts::record_key;
+use crate::values::facts::record_key;
 
 /// The number of departed tables whose names are remembered. They are part of every position record.
 const MAX_DEPARTED: usize = 256;

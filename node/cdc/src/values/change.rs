@@ -47,7 +47,7 @@ pub enum OldRow {
     Delivered,
 }
 
-/// A single change. Read its row images through [`crate::cdc::batch::ChangeBatch`].
+/// A single change. Read its row images through [`crate::stream::batch::ChangeBatch`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Change {
     /// The kind of change.

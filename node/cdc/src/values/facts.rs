@@ -1,4 +1,4 @@
-//! Observed state of a CDC task's source and target. The I/O crates collect it and this crate
+//! Observed state of a CDC task's source. The I/O crates collect it and this crate
 //! evaluates it.
 
 mod hosts;
@@ -8,11 +8,8 @@ mod table;
 pub use hosts::{HostFacts, Topology};
 pub use pg_class::{RelationKind, ReplicaIdentity};
 pub use table::*;
-
 use tidewire_shared::spec::TableName;
-use tidewire_shared::{Fault, Lsn, Remedy, TableOid};
-
-use crate::facts::{ClusterFacts, PartitionHealth, Release, TopicFacts};
+use tidewire_shared::{Lsn, TableOid};
 
 /// The state of a PostgreSQL server, as reported on one connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -283,36 +280,6 @@ pub struct SlotOwner {
     pub task: String,
     /// Whether the task was deleted and its slot is waiting to be dropped.
     pub deleted: bool,
-}
-
-/// Facts that a precheck collected about the target. A failed probe is stored as its error.
-#[derive(Clone, Debug)]
-pub struct TargetPrecheck {
-    /// The number of brokers that responded, or the connection error.
-    pub brokers: Result<u32, Fault>,
-    /// The cluster.
-    pub cluster: ClusterFacts,
-    /// The brokers' feature level, if it could be determined.
-    pub release: Option<Release>,
-    /// Partition health of the existing topics.
-    pub health: Vec<PartitionHealth>,
-    /// The task's topics. `Ok(None)` means that the topic does not exist.
-    pub topics: Vec<(String, Result<Option<TopicFacts>, Fault>)>,
-    /// Whether the task may write to each topic.
-    pub writable: Vec<(String, Result<(), Fault>)>,
-    /// The topics that the task's user is known to lack Read on, each with the way to grant it.
-    pub unreadable: Vec<(String, Remedy)>,
-    /// The result of initializing a producer with a Tidewire transactional ID.
-    pub transactions: Result<(), Fault>,
-    /// The positions topic. `Ok(None)` means that it does not exist.
-    pub positions_topic: Result<Option<TopicFacts>, Fault>,
-}
-
-impl TargetPrecheck {
-    /// The topics that exist and could be described.
-    pub fn existing_topics(&self) -> impl Iterator<Item = &TopicFacts> + Clone {
-        self.topics.iter().filter_map(|(_, topic)| topic.as_ref().ok()?.as_ref())
-    }
 }
 
 /// The setting with which PolarDB keeps replication slots for superusers.

@@ -1,8 +1,8 @@
 //! Models a Kafka cluster for one `transactional.id` under transaction protocol version 1, in which
 //! EndTxn ends whichever transaction of its producer epoch is open when it arrives.
 
-use tidewire_node_core::delivery::startup::PositionEntry;
-use tidewire_node_core::delivery::transaction::EndKind;
+use tidewire_delivery::startup::PositionEntry;
+use tidewire_delivery::transaction::EndKind;
 use tidewire_shared::PgPosition;
 
 /// An output row: source transaction ID and sequence number.

@@ -5,19 +5,12 @@
 //! invariant. Disabling any one rule must produce a violation, which shows that the model can
 //! detect it.
 
-#[path = "model/broker.rs"]
 mod broker;
-#[path = "model/explore.rs"]
 mod explore;
-#[path = "model/node.rs"]
 mod node;
-#[path = "model/source.rs"]
 mod source;
-#[path = "model/table.rs"]
 mod table;
-#[path = "model/window.rs"]
 mod window;
-#[path = "model/world.rs"]
 mod world;
 
 use std::time::Instant;

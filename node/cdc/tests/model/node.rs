@@ -4,10 +4,9 @@
 use std::hash::{Hash, Hasher};
 use std::time::Duration;
 
-use tidewire_node_core::cdc::progress::{Progress, StreamPosition};
-use tidewire_node_core::cdc::reconnect::StreamParams;
-use tidewire_node_core::delivery::startup::{
-    Fact, FencedStartup, PinPolicy, PositionEntry, PriorProgress, Start, Step,
+use tidewire_cdc::replication::progress::{Progress, StreamPosition};
+use tidewire_delivery::startup::{
+    Fact, FencedStartup, PinPolicy, PositionEntry, PriorProgress, Start, Step, StreamParams,
 };
 use tidewire_shared::spec::TopicChange;
 use tidewire_shared::{Epoch, InTransaction, Lsn, PgPosition, ShardId, Xid};

@@ -1,6 +1,6 @@
 //! Models a PostgreSQL cluster that can fail over once, with its WAL and one replication slot.
 
-use tidewire_node_core::cdc::facts::{ServerFacts, SlotFacts, TimelineEnd};
+use tidewire_cdc::values::facts::{ServerFacts, SlotFacts, TimelineEnd};
 use tidewire_shared::Lsn;
 
 /// A committed transaction.

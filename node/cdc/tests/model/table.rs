@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, HashSet, VecDeque};
 use std::sync::Arc;
 
-use tidewire_node_core::cdc::table_state::{TableEvent, TableStates};
+use tidewire_cdc::tables::table_state::{TableEvent, TableStates};
 use tidewire_shared::{
     Automation, DriftCause, RepairFailure, RepairPhase, Resolution, ScanRange, SnapshotPhase,
     TableOid, TablePositions,

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use tidewire_node_core::delivery::send_queue::{Destination, OrderError, SealedBatch, SendQueue};
+use tidewire_delivery::send_queue::{Destination, OrderError, SealedBatch, SendQueue};
 
 use super::explore::{System, explore};
 

@@ -3,16 +3,15 @@
 
 use std::sync::Arc;
 
-use tidewire_node_core::cdc::facts::{PublicationFacts, PublishedTable};
-use tidewire_node_core::cdc::holder::{Holder, Owner};
-use tidewire_node_core::cdc::publish::{PublicationPlan, PublishTable};
-use tidewire_node_core::cdc::reconnect::{
+use tidewire_cdc::replication::holder::{Holder, Owner};
+use tidewire_cdc::replication::publish::{PublicationPlan, PublishTable};
+use tidewire_cdc::replication::reconnect::{
     ExpectedPublication, ExpectedSlot, Fingerprint, FirstSlot, ResumeCheck, SlotOrigin,
-    StreamParams, first_position,
+    first_position,
 };
-use tidewire_node_core::delivery::startup::Verdict;
-use tidewire_node_core::delivery::startup::{Fact, Ownership};
-use tidewire_node_core::delivery::transaction::{CallOutcome, EndKind, EndVerdict, TransactionEnd};
+use tidewire_cdc::values::facts::{PublicationFacts, PublishedTable};
+use tidewire_delivery::startup::{Fact, Ownership, StreamParams, Verdict};
+use tidewire_delivery::transaction::{CallOutcome, EndKind, EndVerdict, TransactionEnd};
 use tidewire_shared::spec::{Operations, StartAt, TableName};
 use tidewire_shared::{ClusterId, Epoch, Lsn, PgPosition, TableOid};
 

@@ -18,13 +18,15 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::test_runner::{RngSeed, TestRunner};
 use serde_json::json;
-use tidewire_node_core::cdc::backfill::{self, Settings};
-use tidewire_node_core::cdc::change::Operation;
-use tidewire_node_core::cdc::encode::reader::Row;
-use tidewire_node_core::cdc::encode::reader_for;
-use tidewire_node_core::cdc::snapshot::ReaderEvent;
-use tidewire_node_core::cdc::table_rules::TaskTables;
-use tidewire_node_core::cdc::table_state::TableEvent;
+use tidewire_cdc::checks::backfill::{
+    Settings, {self},
+};
+use tidewire_cdc::stream::encode::reader::Row;
+use tidewire_cdc::stream::encode::reader_for;
+use tidewire_cdc::stream::snapshot::ReaderEvent;
+use tidewire_cdc::tables::table_rules::TaskTables;
+use tidewire_cdc::tables::table_state::TableEvent;
+use tidewire_cdc::values::change::Operation;
 use tidewire_shared::DriftCause;
 use tidewire_shared::spec::{FormatKind, OnDrift};
 

@@ -4,15 +4,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::stream::{Stream, name, rules};
 use serde_json::{Value, json};
-use tidewire_node_core::cdc::batch::ChangeBatch;
-use tidewire_node_core::cdc::decode::{Decoder, Options};
-use tidewire_node_core::cdc::encode::{EncodeConfig, EncodedBatch, Encoder, Record};
-use tidewire_node_core::cdc::facts::{ColumnFacts, RelationKind, TableFacts, TypeFacts, UniqueKey};
-use tidewire_node_core::cdc::table_rules::TaskTables;
+use tidewire_cdc::stream::batch::ChangeBatch;
+use tidewire_cdc::stream::decode::{Decoder, Options};
+use tidewire_cdc::stream::encode::{EncodeConfig, EncodedBatch, Encoder, Record};
+use tidewire_cdc::tables::table_rules::TaskTables;
+use tidewire_cdc::values::facts::{ColumnFacts, RelationKind, TableFacts, TypeFacts, UniqueKey};
 use tidewire_shared::spec::{Format, FormatKind, KeyChange, PartitionPolicy};
 use tidewire_shared::{Lsn, TableOid};
+
+use crate::stream::{Stream, name, rules};
 
 const GOLDEN: &str = include_str!("../golden/debezium.json");
 

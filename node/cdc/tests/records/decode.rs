@@ -1,16 +1,17 @@
 //! Tests the decoder with synthetic replication streams.
 
+use tidewire_cdc::stream::batch::ChangeBatch;
+use tidewire_cdc::stream::decode::{DecodeError, Decoder, Options};
+use tidewire_cdc::tables::table_rules::TaskTables;
+use tidewire_cdc::values::change::{OldRow, Operation};
+use tidewire_cdc::values::facts::{TableFacts, UniqueKey};
+use tidewire_shared::position::InTransaction;
+use tidewire_shared::{Fault, FaultKind, Lsn, TableOid, Xid};
+
 use crate::stream::{
     Cell, ColumnSpec, OwnedValue, Stream, column_facts, decode_all, described, facts, images, name,
     options, primary_key, seen, text, with_truncate,
 };
-use tidewire_node_core::cdc::batch::ChangeBatch;
-use tidewire_node_core::cdc::change::{OldRow, Operation};
-use tidewire_node_core::cdc::decode::{DecodeError, Decoder, Options};
-use tidewire_node_core::cdc::facts::{TableFacts, UniqueKey};
-use tidewire_node_core::cdc::table_rules::TaskTables;
-use tidewire_shared::position::InTransaction;
-use tidewire_shared::{Fault, FaultKind, Lsn, TableOid, Xid};
 
 const OID: TableOid = TableOid(16_385);
 const COMMIT_US: i64 = 1_786_342_560_123_456;

@@ -10,22 +10,23 @@ mod read_back;
 mod schema_changes;
 mod verify;
 
+use serde_json::{Value, json};
+use tidewire_cdc::stream::batch::ChangeBatch;
+use tidewire_cdc::stream::decode::{Decoder, Options};
+use tidewire_cdc::stream::encode::{EncodeConfig, EncodeError, EncodedBatch, Encoder};
+use tidewire_cdc::tables::table_rules::TaskTables;
+use tidewire_cdc::values::facts::{TableFacts, UniqueKey};
+use tidewire_cdc::values::hash::{JavaHash, of_java_hash, of_record_key};
+use tidewire_shared::spec::{
+    Format, FormatKind, KeyChange, PartitionPolicy, RecordKey, TimestampUnit,
+};
+use tidewire_shared::{Fault, FaultKind, Lsn, TableOid};
+
 use crate::reader::RecordReader;
 use crate::stream::{
     Cell, ColumnSpec, Stream, decode_all, described, facts, name, options, primary_key, rules,
     text, with_truncate,
 };
-use serde_json::{Value, json};
-use tidewire_node_core::cdc::batch::ChangeBatch;
-use tidewire_node_core::cdc::decode::{Decoder, Options};
-use tidewire_node_core::cdc::encode::{EncodeConfig, EncodeError, EncodedBatch, Encoder};
-use tidewire_node_core::cdc::facts::{TableFacts, UniqueKey};
-use tidewire_node_core::cdc::hash::{JavaHash, of_java_hash, of_record_key};
-use tidewire_node_core::cdc::table_rules::TaskTables;
-use tidewire_shared::spec::{
-    Format, FormatKind, KeyChange, PartitionPolicy, RecordKey, TimestampUnit,
-};
-use tidewire_shared::{Fault, FaultKind, Lsn, TableOid};
 
 const OID: TableOid = TableOid(16_385);
 const COMMIT_US: i64 = 1_786_342_560_123_456;

@@ -5,15 +5,16 @@
 use std::fmt::Write;
 use std::path::PathBuf;
 
-use crate::reader::RecordReader;
-use crate::stream::{Cell, Stream, described, facts, name, primary_key, text, with_truncate};
-use tidewire_node_core::cdc::batch::ChangeBatch;
-use tidewire_node_core::cdc::decode::{Decoder, Options};
-use tidewire_node_core::cdc::encode::{DeadLetterTopic, EncodeConfig, EncodedBatch, Encoder};
+use tidewire_cdc::stream::batch::ChangeBatch;
+use tidewire_cdc::stream::decode::{Decoder, Options};
+use tidewire_cdc::stream::encode::{DeadLetterTopic, EncodeConfig, EncodedBatch, Encoder};
 use tidewire_shared::spec::{
     DebeziumOptions, Format, FormatKind, KeyChange, PartitionPolicy, RecordKey, TimestampUnit,
 };
 use tidewire_shared::{Lsn, TableOid};
+
+use crate::reader::RecordReader;
+use crate::stream::{Cell, Stream, described, facts, name, primary_key, text, with_truncate};
 
 const OID: TableOid = TableOid(16_385);
 const LSN: u64 = 0x16B_3748;

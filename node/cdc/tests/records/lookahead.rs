@@ -9,11 +9,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use proptest::collection::vec;
 use proptest::prelude::*;
-use tidewire_node_core::cdc::decode::{Decoder, Lookahead, Shortfall, ValueRequest};
-use tidewire_node_core::cdc::facts::{POLARDB_ROWID, TableFacts};
-use tidewire_node_core::cdc::snapshot::{Chunk, ChunkKind, ChunkRows, TableShape};
-use tidewire_node_core::cdc::visibility::Visibility;
-use tidewire_node_core::delivery::memory::MemoryBudget;
+use tidewire_cdc::stream::decode::{Decoder, Lookahead, Shortfall, ValueRequest};
+use tidewire_cdc::stream::snapshot::{Chunk, ChunkKind, ChunkRows, TableShape};
+use tidewire_cdc::values::facts::{POLARDB_ROWID, TableFacts};
+use tidewire_cdc::values::visibility::Visibility;
+use tidewire_delivery::memory::MemoryBudget;
 use tidewire_shared::{Lsn, ScanRange, TableOid};
 
 use crate::stream::{

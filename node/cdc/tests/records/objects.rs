@@ -1,20 +1,21 @@
 //! Tests how each setting under `objects` affects the output.
 
-use crate::reader::RecordReader;
-use crate::stream::{
-    Cell, ColumnSpec, Stream, decode_all, described, facts, name, primary_key, text,
-};
 use serde_json::{Value, json};
-use tidewire_node_core::cdc::decode::{Decoder, Options};
-use tidewire_node_core::cdc::encode::{EncodeConfig, EncodedBatch, Encoder};
-use tidewire_node_core::cdc::facts::TableFacts;
-use tidewire_node_core::cdc::objects::ListedTable;
-use tidewire_node_core::cdc::table_rules::TaskTables;
+use tidewire_cdc::stream::decode::{Decoder, Options};
+use tidewire_cdc::stream::encode::{EncodeConfig, EncodedBatch, Encoder};
+use tidewire_cdc::tables::objects::ListedTable;
+use tidewire_cdc::tables::table_rules::TaskTables;
+use tidewire_cdc::values::facts::TableFacts;
 use tidewire_shared::spec::{
     ColumnChoice, DebeziumOptions, Format, FormatKind, KeyChange, NamePattern, ObjectRule,
     Operations, PartitionPolicy, Rename, TablePattern,
 };
 use tidewire_shared::{FaultKind, Lsn, TableOid};
+
+use crate::reader::RecordReader;
+use crate::stream::{
+    Cell, ColumnSpec, Stream, decode_all, described, facts, name, primary_key, text,
+};
 
 const OID: TableOid = TableOid(16_385);
 

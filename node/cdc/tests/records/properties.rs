@@ -1,18 +1,19 @@
 //! Property tests: valid streams decode losslessly, and invalid input never causes a panic.
 
-use crate::reader::RecordReader;
-use crate::stream::{
-    Cell, ColumnSpec, OwnedValue, Stream, described, facts, images, name, options, primary_key,
-};
 use proptest::collection::vec;
 use proptest::prelude::*;
-use tidewire_node_core::cdc::batch::ChangeBatch;
-use tidewire_node_core::cdc::change::{OldRow, Operation};
-use tidewire_node_core::cdc::decode::{Decoder, Options};
-use tidewire_node_core::cdc::encode::{EncodeConfig, EncodedBatch, Encoder};
+use tidewire_cdc::stream::batch::ChangeBatch;
+use tidewire_cdc::stream::decode::{Decoder, Options};
+use tidewire_cdc::stream::encode::{EncodeConfig, EncodedBatch, Encoder};
+use tidewire_cdc::values::change::{OldRow, Operation};
 use tidewire_shared::TableOid;
 use tidewire_shared::spec::{
     Format, FormatKind, KeyChange, PartitionPolicy, RecordKey, TimestampUnit,
+};
+
+use crate::reader::RecordReader;
+use crate::stream::{
+    Cell, ColumnSpec, OwnedValue, Stream, described, facts, images, name, options, primary_key,
 };
 
 const TABLES: [(TableOid, &str); 3] =

@@ -5,11 +5,11 @@
 
 use std::path::Path;
 
-use tidewire_node_core::cdc::facts::{PublicationFacts, PublishedTable};
-use tidewire_node_core::cdc::publish::{
+use tidewire_cdc::replication::publish::{
     PublicationComment, PublicationPlan, PublishTable, align, format_comment, missing_table_oids,
     repair,
 };
+use tidewire_cdc::values::facts::{PublicationFacts, PublishedTable};
 use tidewire_shared::spec::{Operations, TableName};
 use tidewire_shared::{TableOid, Xid};
 

@@ -7,17 +7,16 @@ mod polardb;
 use std::sync::Arc;
 
 use serde_json::{Value, json};
-use tidewire_node_core::cdc::batch::ChangeBatch;
-use tidewire_node_core::cdc::decode::{Decoder, Options};
-use tidewire_node_core::cdc::encode::{EncodeConfig, EncodedBatch, Encoder};
-use tidewire_node_core::cdc::facts::{ReplicaIdentity, TableFacts};
-use tidewire_node_core::cdc::snapshot::{Chunk, ChunkKind, ChunkRows, ReaderEvent, TableShape};
-use tidewire_node_core::cdc::table_rules::TaskTables;
-use tidewire_node_core::cdc::visibility::Visibility;
+use tidewire_cdc::stream::batch::ChangeBatch;
+use tidewire_cdc::stream::decode::{Decoder, Options};
+use tidewire_cdc::stream::encode::{EncodeConfig, EncodedBatch, Encoder};
+use tidewire_cdc::stream::snapshot::{Chunk, ChunkKind, ChunkRows, ReaderEvent, TableShape};
+use tidewire_cdc::tables::table_rules::TaskTables;
+use tidewire_cdc::values::facts::{ReplicaIdentity, TableFacts};
+use tidewire_cdc::values::visibility::Visibility;
 use tidewire_shared::spec::{FormatKind, SnapshotMarker};
 use tidewire_shared::table_catalog::HiddenColumn;
-use tidewire_shared::{CatalogEntry, TableOid};
-use tidewire_shared::{Lsn, RowKey, Scan, ScanRange, TablePositions};
+use tidewire_shared::{CatalogEntry, Lsn, RowKey, Scan, ScanRange, TableOid, TablePositions};
 
 use crate::encode::config;
 use crate::stream::{

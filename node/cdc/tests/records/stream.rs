@@ -2,13 +2,13 @@
 
 #![allow(dead_code, unreachable_pub, missing_docs)]
 
-use tidewire_node_core::cdc::batch::ChangeBatch;
-use tidewire_node_core::cdc::change::{Change, Value};
-use tidewire_node_core::cdc::decode::{Decoder, Options};
-use tidewire_node_core::cdc::facts::{
+use tidewire_cdc::stream::batch::ChangeBatch;
+use tidewire_cdc::stream::decode::{Decoder, Options};
+use tidewire_cdc::tables::table_rules::TaskTables;
+use tidewire_cdc::values::change::{Change, Value};
+use tidewire_cdc::values::facts::{
     ColumnFacts, RelationKind, ReplicaIdentity, TableFacts, TypeFacts, UniqueKey,
 };
-use tidewire_node_core::cdc::table_rules::TaskTables;
 use tidewire_shared::spec::{ObjectRule, TableName};
 use tidewire_shared::{Lsn, TableOid};
 

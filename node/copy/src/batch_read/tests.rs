@@ -2,17 +2,35 @@
 
 use std::collections::BTreeMap;
 
-use proptest::collection::vec;
-use proptest::prelude::*;
+use tidewire_delivery::record_batch::{
+    AbortedTransaction, BatchBuilder, BatchError, Codec, CommittedFilter, HEADER_BYTES,
+    ProducerEpoch, RecordBatch,
+};
 use tidewire_shared::PartitionPosition;
 
-use super::*;
-use crate::copy::TargetLimits;
-use crate::copy::batch_read::{BatchPart, Step, divide, read_steps};
-use crate::copy::pass_through::{PassRules, SizeEstimate};
+use crate::TargetLimits;
+use crate::batch_read::{BatchPart, Step, divide, read_steps};
+use crate::pass_through::{PassRules, SizeEstimate};
 
-const CODECS: [Codec; 5] = [Codec::None, Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd];
+/// The positions of the header's fields, from Kafka's documentation of the format.
+mod field {
+    pub(super) const BASE_OFFSET: usize = 0;
+    pub(super) const MAGIC: usize = 16;
+    pub(super) const CRC: usize = 17;
+    pub(super) const ATTRIBUTES: usize = 21;
+    pub(super) const LAST_OFFSET_DELTA: usize = 23;
+    pub(super) const MAX_TIMESTAMP: usize = 35;
+    pub(super) const PRODUCER_ID: usize = 43;
+}
+
+const LOG_APPEND_TIME: u16 = 0x08;
+const TRANSACTIONAL: u16 = 0x10;
+const CONTROL: u16 = 0x20;
 const DELETE_HORIZON: u16 = 0x40;
+
+fn attributes(batch: &[u8]) -> u16 {
+    u16::from_be_bytes([batch[field::ATTRIBUTES], batch[field::ATTRIBUTES + 1]])
+}
 
 /// A batch as a broker stores it.
 #[derive(Clone)]
@@ -25,7 +43,9 @@ impl Stored {
         for (value, timestamp) in values.iter().zip(1_000..) {
             assert!(builder.push(timestamp, key, Some(value), [(&b"h"[..], None)].into_iter()));
         }
-        Self(builder.finish(codec).unwrap().0).at(0)
+        let sealed = builder.finish(codec).unwrap().seal(ProducerEpoch::default(), 0);
+        let attributes = attributes(&sealed) & !TRANSACTIONAL;
+        Self(sealed.to_vec()).with(field::ATTRIBUTES, attributes.to_be_bytes())
     }
 
     /// Three records of 100 bytes.
@@ -49,9 +69,9 @@ impl Stored {
     }
 
     fn with<const N: usize>(mut self, at: usize, value: [u8; N]) -> Self {
-        write(&mut self.0, at, value);
-        let crc = checksum(&self.0);
-        write(&mut self.0, field::CRC, crc);
+        self.0[at..at + N].copy_from_slice(&value);
+        let crc = crc32c::crc32c(&self.0[field::ATTRIBUTES..]);
+        self.0[field::CRC..field::ATTRIBUTES].copy_from_slice(&crc.to_be_bytes());
         self
     }
 
@@ -254,51 +274,4 @@ fn rate_limits_divide_batches() {
 fn large_response_is_divided_between_batches() {
     let groups = divide(vec![(0, Step::Records(Stored::large().part())); 14], None, None);
     assert_eq!(groups.len(), 3);
-}
-
-#[test]
-fn gzip_has_any_number_of_members_and_may_be_padded() {
-    let mut body = Vec::new();
-    for member in [b"one", b"two"] {
-        Codec::Gzip.compress(member, super::codec::Effort::Fast, &mut body).unwrap();
-    }
-    assert_eq!(Codec::Gzip.decompress(&body[..body.len() - 1]), Err(BatchError::Malformed));
-    body.extend([0; 20]);
-    assert_eq!(Codec::Gzip.decompress(&body).unwrap(), &b"onetwo"[..]);
-}
-
-#[test]
-fn decompression_is_bounded() {
-    let frame = zstd::bulk::compress(&vec![0; 8 << 20], 1).unwrap();
-    assert_eq!(Codec::Zstd.decompress(&frame.repeat(1_000)).err(), Some(BatchError::TooLarge));
-    assert_eq!(
-        Codec::Snappy.decompress(&[255, 255, 255, 127, 0]).err(),
-        Some(BatchError::Malformed)
-    );
-}
-
-proptest! {
-    #[test]
-    fn built_batch_reads_back(codec in prop::sample::select(&CODECS[..]), values in vec(vec(0..3_u8, 0..300), 1..9)) {
-        let batch = Stored::of(codec, None, &values).at(7).part().batch;
-        let records = batch.records().unwrap();
-        let read = records.iter().map(Result::unwrap).map(|it| (it.value.unwrap(), it.offset));
-        prop_assert!(read.eq(values.iter().map(Vec::as_slice).zip(7..)));
-    }
-
-    #[test]
-    fn altered_batch_yields_its_count_or_an_error(
-        codec in prop::sample::select(&CODECS[..]),
-        changes in vec(any::<(prop::sample::Index, u8)>(), 1..4),
-    ) {
-        let mut stored = Stored::of(codec, Some(b"k"), &vec![vec![7; 30]; 3]);
-        for (index, byte) in changes {
-            let at = index.index(stored.0.len());
-            stored = stored.with(at, [byte]);
-        }
-        if let Ok(Some(batch)) = stored.parse() && let Ok(records) = batch.records() {
-            let is_complete = records.iter().count() == batch.count() as usize;
-            prop_assert!(is_complete || records.size().is_err());
-        }
-    }
 }

@@ -2,16 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tidewire_delivery::precheck::topics::{alter_config, alter_config_command};
 use tidewire_shared::remedy::shell_word;
 use tidewire_shared::spec::KafkaTask;
 use tidewire_shared::{Fault, FaultKind, Remedy};
 
 use super::Finding;
-use crate::copy::configs::{POLICY, compacts};
-use crate::copy::facts::{Operation, TopicSettings};
-use crate::copy::retention::{CLEANUP_TIMING, LIMITS, shortfalls};
-use crate::copy::{Acl, CopiedTopic};
-use crate::precheck::topics::{alter_config, alter_config_command};
+use crate::configs::{POLICY, compacts};
+use crate::facts::{Operation, TopicSettings};
+use crate::retention::{CLEANUP_TIMING, LIMITS, shortfalls};
+use crate::{Acl, CopiedTopic};
 
 /// What an ACL applies to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

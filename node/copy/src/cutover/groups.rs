@@ -2,14 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tidewire_delivery::precheck::listed;
 use tidewire_shared::remedy::shell_word;
 use tidewire_shared::spec::KafkaTask;
 use tidewire_shared::{Fault, FaultKind, Remedy, RetryClass};
 
 use super::Finding;
-use crate::copy::offset_map::{Count, Losses, Precision};
-use crate::copy::{Group, Membership, PartitionKey, PartitionOffsets, target_of};
-use crate::precheck::listed;
+use crate::offset_map::{Count, Losses, Precision};
+use crate::{Group, Membership, PartitionKey, PartitionOffsets, target_of};
 
 /// The endings of the topics in which a Kafka Streams application keeps its state.
 const STREAMS_SUFFIXES: [&str; 4] = [

@@ -7,7 +7,7 @@ use tidewire_shared::{Fault, MapPoint};
 
 use super::translate::{Boundary, READ_LIMIT, read};
 use super::{RangeLog, Span, Translator};
-use crate::copy::{LogRecord, RecordFingerprint};
+use crate::{LogRecord, RecordFingerprint};
 
 /// The numbers of offsets to go back in turn until a record is found. Transaction markers and aborted
 /// records occupy offsets too.

@@ -9,7 +9,7 @@ use tidewire_shared::Fault;
 
 use super::translate::{READ_LIMIT, available, read};
 use super::{Precision, RangeLog, Span, Translation, Translator};
-use crate::copy::LogRecord;
+use crate::LogRecord;
 
 /// The most records that are read to count a range. For a longer range, the number of offsets
 /// serves as an upper bound.

@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use tidewire_shared::Fault;
 
 use super::*;
-use crate::copy::{LogRecord, RecordFingerprint};
+use crate::{LogRecord, RecordFingerprint};
 
 #[derive(Clone, Copy, Debug)]
 struct Entry {

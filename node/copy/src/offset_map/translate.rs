@@ -10,7 +10,7 @@ use std::ops::Range;
 use tidewire_shared::{Fault, MapPoint, OffsetMap};
 
 use super::{Count, Span};
-use crate::copy::LogRecord;
+use crate::LogRecord;
 
 /// The most records of a log that are read into memory to translate or pair an offset.
 pub(crate) const READ_LIMIT: usize = 200_000;

@@ -6,7 +6,7 @@ use tidewire_shared::{Fault, MapPoint, OffsetMap};
 
 use super::translate::{READ_LIMIT, available, read};
 use super::{RangeLog, Span, Translator, move_source};
-use crate::copy::LogRecord;
+use crate::LogRecord;
 
 /// The number of offsets that one step of a backward search reads.
 const SEARCH_OFFSETS: i64 = 10_000;

@@ -1,12 +1,11 @@
 //! Checks that source topic ACLs can be copied to the target topics.
 
-use tidewire_shared::{Fault, Remedy};
+use tidewire_shared::{Fault, Remedy, counted};
 
 use super::permissions::AclCommand;
 use super::{CopyContext, Finding, listed};
-use crate::copy::facts::AclFacts;
-use crate::copy::missing_acls;
-use crate::precheck::counted;
+use crate::facts::AclFacts;
+use crate::missing_acls;
 
 /// Checks that both clusters list their ACLs and that a target topic's first ACL will not lock the
 /// task out.

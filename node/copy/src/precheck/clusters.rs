@@ -1,11 +1,11 @@
 //! Checks connectivity, authentication and broker versions of the source and target clusters.
 
+use tidewire_delivery::facts::Release;
+use tidewire_delivery::precheck::exactly_once::NO_TRANSACTIONS;
 use tidewire_shared::spec::Delivery;
 
 use super::{CopyContext, ExactlyOnceFacts, Finding};
-use crate::copy::facts::{CopyTopicFacts, EndpointFacts};
-use crate::facts::Release;
-use crate::precheck::exactly_once::NO_TRANSACTIONS;
+use crate::facts::{CopyTopicFacts, EndpointFacts};
 
 const UPGRADE: &str = "upgrade the brokers to 2.8 or later";
 

@@ -2,18 +2,16 @@
 
 use std::collections::BTreeSet;
 
+use tidewire_delivery::precheck::topics::{Problem, alter_config};
 use tidewire_shared::remedy::Choice;
 use tidewire_shared::spec::{KafkaTask, SyncConfigs};
 use tidewire_shared::{Fault, FaultKind, Remedy, TopicProblem};
 
 use super::{CopyContext, Finding, count};
-use crate::copy::configs::{AFTER, BEFORE, DIFFERENCE, compacts};
-use crate::copy::facts::{CopyTopicFacts, Operation, Setting, TopicSettings};
-use crate::copy::retention::{RETENTION, Shortfall, shortfalls};
-use crate::copy::{
-    CopiedTopic, is_synced_config, may_relax, new_topic_configs, replication_factor,
-};
-use crate::precheck::topics::{Problem, alter_config};
+use crate::configs::{AFTER, BEFORE, DIFFERENCE, compacts};
+use crate::facts::{CopyTopicFacts, Operation, Setting, TopicSettings};
+use crate::retention::{RETENTION, Shortfall, shortfalls};
+use crate::{CopiedTopic, is_synced_config, may_relax, new_topic_configs, replication_factor};
 
 /// Kafka's default retention: records are deleted after one week.
 const DEFAULT_RETENTION_MS: &str = "604800000";

@@ -1,16 +1,16 @@
 //! Checks non-empty target topics against the task's `existingData` policy.
 
-use tidewire_shared::Remedy;
+use tidewire_delivery::facts::Release;
+use tidewire_delivery::precheck::{MAX_LISTED, combined};
 use tidewire_shared::precheck::CheckResult;
 use tidewire_shared::remedy::delete_topic_command;
 use tidewire_shared::service_topics::exclusion;
 use tidewire_shared::spec::ExistingData;
+use tidewire_shared::{Remedy, counted};
 
 use super::{CopyContext, Finding, listed, loops};
-use crate::copy::CopiedTopic;
-use crate::copy::facts::CopyTopicFacts;
-use crate::facts::Release;
-use crate::precheck::{MAX_LISTED, combined, counted};
+use crate::CopiedTopic;
+use crate::facts::CopyTopicFacts;
 
 /// A target topic that contains records.
 pub(super) struct NonEmptyTopic<'a> {

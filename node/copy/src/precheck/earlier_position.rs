@@ -2,16 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidewire_shared::precheck::CheckItem;
-use tidewire_shared::spec::{ExistingData, KafkaStart, KafkaTask, MatchError};
-use tidewire_shared::{KafkaPosition, Remedy, TopicPosition};
-
-use crate::copy::facts::CopyPrecheck;
-use crate::copy::{CopiedTopic, selected_topics};
-use crate::precheck::earlier_position::{
+use tidewire_delivery::precheck::earlier_position::{
     EarlierPosition, ITEM, NONE_FOUND, STOP_OLD_NODES, Successor, or_restart_dev,
 };
-use crate::precheck::{Finding, counted, listed};
+use tidewire_delivery::precheck::{Finding, listed};
+use tidewire_shared::precheck::CheckItem;
+use tidewire_shared::spec::{ExistingData, KafkaStart, KafkaTask, MatchError};
+use tidewire_shared::{KafkaPosition, Remedy, TopicPosition, counted};
+
+use crate::facts::CopyPrecheck;
+use crate::{CopiedTopic, selected_topics};
 
 type Earlier = EarlierPosition<KafkaPosition>;
 

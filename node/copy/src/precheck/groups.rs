@@ -1,12 +1,11 @@
 //! Checks that consumer group offsets can be synchronized to the target.
 
-use tidewire_shared::Remedy;
 use tidewire_shared::spec::NamePattern;
+use tidewire_shared::{Remedy, counted};
 
 use super::permissions::AclCommand;
 use super::{CopyContext, Finding, listed};
-use crate::copy::facts::GroupSyncFacts;
-use crate::precheck::counted;
+use crate::facts::GroupSyncFacts;
 
 /// Checks that the groups exist and can be described on both clusters. Only warns, because copying
 /// records does not depend on it.

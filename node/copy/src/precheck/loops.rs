@@ -8,8 +8,8 @@ use tidewire_shared::TopicId;
 use tidewire_shared::spec::TopicRule;
 
 use super::{CopyContext, Finding, listed};
-use crate::copy::facts::EndpointFacts;
-use crate::copy::target_of;
+use crate::facts::EndpointFacts;
+use crate::target_of;
 
 /// Limits the search, which would not terminate if every hop lengthened the topic name.
 const MAX_HOPS: usize = 16;

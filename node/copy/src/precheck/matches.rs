@@ -2,13 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use tidewire_delivery::precheck::topics::topics_command;
 use tidewire_shared::spec::{MatchError, NamePattern, is_internal, try_any};
-use tidewire_shared::{FaultKind, Remedy, topic_name};
+use tidewire_shared::{FaultKind, Remedy, counted, topic_name};
 
 use super::{CopyContext, Finding, listed};
-use crate::copy::CopiedTopic;
-use crate::precheck::counted;
-use crate::precheck::topics::topics_command;
+use crate::CopiedTopic;
 
 /// Checks that the rules select topics and that each has a distinct, valid target name.
 pub(super) fn topics_match(context: &CopyContext<'_>) -> Finding {

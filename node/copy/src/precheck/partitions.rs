@@ -1,9 +1,8 @@
 //! Checks that target topics exist or can be created, and compares partition counts.
 
-use tidewire_shared::{Fault, FaultKind};
+use tidewire_shared::{Fault, FaultKind, counted};
 
 use super::{CopyContext, Finding, count, data, lines, listed, topics};
-use crate::precheck::counted;
 
 /// Topics that the principal is not authorized to create or add partitions to.
 pub(super) struct DeniedTopics {

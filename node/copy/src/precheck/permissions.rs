@@ -1,14 +1,14 @@
 //! Checks the task's ACLs on both clusters. Brokers report authorized operations since Kafka 2.3.
 
+use tidewire_delivery::precheck::auth::principal;
+use tidewire_delivery::precheck::combined;
 use tidewire_shared::remedy::shell_word;
 use tidewire_shared::spec::{ExistingData, KafkaSecurity, KafkaTask};
 use tidewire_shared::{FaultKind, Remedy};
 
 use super::clusters::without_settings;
 use super::{CopyContext, Finding, count, data, listed, partitions};
-use crate::copy::facts::Operation;
-use crate::precheck::auth::principal;
-use crate::precheck::combined;
+use crate::facts::Operation;
 
 /// Maximum resources in one suggested command. They are listed individually because a pattern would
 /// grant too much.

@@ -1,14 +1,14 @@
 //! Checks that the largest possible source record fits within the task's and the target's size
 //! limits.
 
+use tidewire_delivery::precheck::combined;
+use tidewire_delivery::precheck::topics::alter_config;
 use tidewire_shared::ByteSize;
 
 use super::{CopyContext, Finding, lines, listed};
-use crate::copy::configs::MAX_BYTES as MAX;
-use crate::copy::facts::Operation;
-use crate::copy::{is_synced_config, may_relax};
-use crate::precheck::combined;
-use crate::precheck::topics::alter_config;
+use crate::configs::MAX_BYTES as MAX;
+use crate::facts::Operation;
+use crate::{is_synced_config, may_relax};
 
 /// Overhead of a single-record batch, including an allowance for headers.
 const BATCH_OVERHEAD: u64 = 1 << 10;

@@ -3,11 +3,10 @@
 use std::collections::BTreeMap;
 
 use tidewire_shared::spec::{KafkaStart, StartOffset};
-use tidewire_shared::{Fault, FaultKind};
+use tidewire_shared::{Fault, FaultKind, counted};
 
 use super::{CopyContext, Finding, count, lines, listed, topics};
-use crate::copy::PartitionFacts;
-use crate::precheck::counted;
+use crate::PartitionFacts;
 
 /// Checks that the configured start position exists in every partition.
 pub(super) fn position(context: &CopyContext<'_>) -> Finding {

@@ -1,6 +1,9 @@
 use std::collections::BTreeMap;
 
-use tidewire_samples::{kafka_task, topic_rule as rule};
+use tidewire_delivery::facts::{ClusterFacts, PartitionHealth, Release, TopicFacts};
+use tidewire_samples::precheck::Outcome::{Fail, Overridable, Pass, Warn};
+use tidewire_samples::precheck::{Checker, Precheck, wording};
+use tidewire_samples::{cases, kafka_task, topic_rule as rule};
 use tidewire_shared::precheck::{ClusterIds, item_rule, item_rules};
 use tidewire_shared::spec::{
     Delivery, ExistingData, KafkaStart, NamePattern, SaslMechanism, SecurityProtocol, SyncGroups,
@@ -9,11 +12,8 @@ use tidewire_shared::spec::{
 use tidewire_shared::{Fault, FaultKind, SecretRef, TopicId};
 
 use super::*;
-use crate::copy::facts::{EndpointFacts, Operation, Setting};
-use crate::copy::{PartitionFacts, SourceTopic};
-use crate::facts::{ClusterFacts, PartitionHealth, Release, TopicFacts};
-use crate::precheck::testing::Outcome::{Fail, Overridable, Pass, Warn};
-use crate::precheck::testing::{Checker, Precheck, cases, wording};
+use crate::facts::{EndpointFacts, Operation, Setting};
+use crate::{PartitionFacts, SourceTopic};
 
 mod clusters;
 mod data;

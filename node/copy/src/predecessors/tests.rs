@@ -3,12 +3,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::*;
+use tidewire_delivery::startup::Verdict;
 use tidewire_shared::spec::{ExistingData, KafkaStart, NamePattern, TopicRule};
 use tidewire_shared::{Epoch, PartitionPosition, TopicId, TopicPosition};
 
 use super::*;
-use crate::copy::{CopyProgress, FirstStart, PartitionFacts, SourceTopic, verify_source};
-use crate::delivery::startup::Verdict;
+use crate::{CopyProgress, FirstStart, PartitionFacts, SourceTopic, verify_source};
 
 const NAMES: [&str; 3] = ["orders", "clicks", "payments"];
 const LOW: i64 = 10;

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use tidewire_shared::Fault;
 
-use crate::copy::LogRecord;
+use crate::LogRecord;
 
 /// The committed records of a partition, up to a fixed end offset.
 pub trait Log {

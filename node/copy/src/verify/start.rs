@@ -8,8 +8,8 @@ use tidewire_shared::{Fault, MapPoint};
 
 use super::cursor::{Cursor, Log};
 use super::is_copy_of;
-use crate::copy::LogRecord;
-use crate::copy::offset_map::{READ_LIMIT, Span};
+use crate::LogRecord;
+use crate::offset_map::{READ_LIMIT, Span};
 
 /// Returns the source and target offsets of the first record that both logs have. Returns `None` if
 /// the map does not determine it, or if the records contradict the map.

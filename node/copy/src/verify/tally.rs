@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use super::{Allowances, source_forms};
-use crate::copy::{LogRecord, RecordFingerprint};
+use crate::{LogRecord, RecordFingerprint};
 
 /// The number of keys per side that can wait for a later record, which takes about 50 MB.
 const PENDING_KEYS_MAX: usize = 900_000;

@@ -3,12 +3,12 @@
 use tidewire_shared::precheck::CheckItem;
 use tidewire_shared::remedy::shell_word;
 use tidewire_shared::spec::{KafkaSecurity, Sasl, SaslMechanism, SecurityProtocol};
-use tidewire_shared::{Fault, FaultKind};
+use tidewire_shared::{Fault, FaultKind, counted};
 
-use super::{Finding, counted};
+use super::Finding;
 
 /// Returns the ACL principal as a shell word, or `User:NAME` if it is unknown.
-pub(crate) fn principal(security: &KafkaSecurity) -> String {
+pub fn principal(security: &KafkaSecurity) -> String {
     shell_word(security.principal().as_deref().unwrap_or("User:NAME"))
 }
 
@@ -43,7 +43,7 @@ fn login(side: &str, security: &KafkaSecurity) -> Finding {
 
 /// Checks connectivity and authentication for one cluster. Omits the authentication item if the
 /// connection failed.
-pub(crate) fn connection(
+pub fn connection(
     side: &str,
     brokers: Result<usize, &Fault>,
     security: &KafkaSecurity,

@@ -10,15 +10,18 @@ use tidewire_shared::precheck::CheckItem;
 use tidewire_shared::{ClusterId, Fault, Remedy, ShardId, TopicId};
 
 use super::Finding;
-use crate::delivery::startup::TopicPin;
+use crate::startup::TopicPin;
 
-pub(crate) const ITEM: &str = "earlier_position";
-pub(crate) const NONE_FOUND: &str = "no position left by another cluster";
-pub(crate) const STOP_OLD_NODES: &str = "stop any nodes of the earlier cluster";
+/// The name of the report item.
+pub const ITEM: &str = "earlier_position";
+/// What the item reports if the task has no predecessor.
+pub const NONE_FOUND: &str = "no position left by another cluster";
+/// The first step of a remedy that continues after a predecessor.
+pub const STOP_OLD_NODES: &str = "stop any nodes of the earlier cluster";
 
 /// Adds an alternative to `remedy`: restarting the `tidewire dev` that wrote the position. That is often the intent,
 /// because each `tidewire dev` without `--dir` creates a new cluster.
-pub(crate) fn or_restart_dev(remedy: Remedy) -> Remedy {
+pub fn or_restart_dev(remedy: Remedy) -> Remedy {
     let text = "if the earlier cluster was a `tidewire dev`, use that one and skip the other \
                 steps. If it has stopped, start it again with the directory that it printed";
     Remedy::run(text, "tidewire dev --dir DIR").or(remedy)
@@ -44,11 +47,13 @@ pub struct EarlierPosition<P> {
 }
 
 impl<P> EarlierPosition<P> {
-    pub(crate) fn wrote_to(&self, topic: &str, id: TopicId) -> bool {
+    /// Whether the shard wrote to this topic, and not to an earlier one of the same name.
+    pub fn wrote_to(&self, topic: &str, id: TopicId) -> bool {
         self.topics.iter().any(|pin| pin.name == topic && !pin.id.differs_from(id))
     }
 
-    pub(crate) fn author(&self) -> String {
+    /// Names the shard's task and cluster, for a message.
+    pub fn author(&self) -> String {
         format!("task {} of cluster {}", self.task_name, self.cluster)
     }
 }

@@ -5,18 +5,22 @@ use tidewire_shared::{Fault, Remedy, TopicId, counted};
 
 use super::Finding;
 use super::topics::alter_config;
-use crate::delivery::startup::lost_positions_remedy;
 use crate::facts::{Release, TopicFacts};
+use crate::startup::lost_positions_remedy;
 
 /// The target facts that exactly-once delivery depends on.
-pub(crate) struct ExactlyOnceFacts<'a> {
-    pub(crate) brokers: &'a [String],
+#[derive(Debug)]
+pub struct ExactlyOnceFacts<'a> {
+    /// The target's bootstrap servers, for the commands of remedies.
+    pub brokers: &'a [String],
     /// The brokers' feature level, if known.
-    pub(crate) release: Option<Release>,
-    pub(crate) transactions: &'a Result<(), Fault>,
-    pub(crate) positions_topic: &'a Result<Option<TopicFacts>, Fault>,
+    pub release: Option<Release>,
+    /// The result of initializing a transactional producer.
+    pub transactions: &'a Result<(), Fault>,
+    /// The positions topic. `Ok(None)` means that it does not exist.
+    pub positions_topic: &'a Result<Option<TopicFacts>, Fault>,
     /// The positions topic's ID, if the task has stored positions.
-    pub(crate) positions_in: Option<TopicId>,
+    pub positions_in: Option<TopicId>,
 }
 
 impl ExactlyOnceFacts<'_> {
@@ -26,7 +30,8 @@ impl ExactlyOnceFacts<'_> {
         topic.is_none_or(|topic| known.differs_from(topic.id))
     }
 
-    pub(crate) fn check(&self) -> Finding {
+    /// Returns the first requirement that is not met, or a pass.
+    pub fn check(&self) -> Finding {
         if let Some(finding) = check_release(self.release, &[]) {
             return finding;
         }
@@ -70,7 +75,7 @@ impl ExactlyOnceFacts<'_> {
 
 /// Fails if the brokers are too old for exactly-once delivery. `settings` are the further changes
 /// that the task's document needs in order to use `at_least_once`.
-pub(crate) fn check_release(release: Option<Release>, settings: &[&str]) -> Option<Finding> {
+pub fn check_release(release: Option<Release>, settings: &[&str]) -> Option<Finding> {
     let release = release.filter(|release| *release < Release::V2_5)?;
     let settings = [&["delivery: at_least_once"], settings].concat().join(", ");
     Some(Finding::fail(
@@ -81,4 +86,4 @@ pub(crate) fn check_release(release: Option<Release>, settings: &[&str]) -> Opti
 }
 
 /// The `target_transactions` result for at-least-once delivery.
-pub(crate) const NO_TRANSACTIONS: &str = "not required for at_least_once";
+pub const NO_TRANSACTIONS: &str = "not required for at_least_once";

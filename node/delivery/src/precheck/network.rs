@@ -12,7 +12,7 @@ const SUFFICIENT_RATE: f64 = 20e6;
 
 /// Checks whether the socket buffer limits the task on this link. `rate_limit` is the task's
 /// `limits.bytesPerSecond`.
-pub(crate) fn check(link: DistantLink, rate_limit: ByteSize) -> Finding {
+pub fn check(link: DistantLink, rate_limit: ByteSize) -> Finding {
     let DistantLink { round_trip, setting, buffer_bytes } = link;
     let value = buffer_bytes.map_or_else(|| "unknown".to_owned(), |bytes| bytes.to_string());
     let found = format!("round trip {} ms, {setting} {value}", round_trip.as_millis());

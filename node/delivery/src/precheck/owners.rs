@@ -6,7 +6,7 @@ use tidewire_shared::{Fault, Remedy, ShardId, TopicId};
 
 use super::topics::collision_finding;
 use super::{Finding, lines, listed};
-use crate::delivery::writers::{SourceIdentity, Writer, Writers};
+use crate::writers::{SourceIdentity, Writer, Writers};
 
 /// What a task is about to write.
 #[derive(Clone, Debug)]
@@ -120,7 +120,7 @@ mod tests {
     use CheckResult::{Fail, Pass, Warn};
 
     use super::*;
-    use crate::delivery::writers::tests::{ID, database, writer, writers};
+    use crate::writers::tests::{ID, database, writer, writers};
 
     #[test]
     fn only_a_new_topic_or_pattern_of_another_cluster_is_refused() {

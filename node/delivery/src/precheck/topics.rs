@@ -11,11 +11,11 @@ use crate::facts::{OtherTask, PartitionHealth};
 
 /// The remedy if another task writes to the same topics. It does not suggest deleting the other
 /// task, which would lose the changes that it has not delivered.
-pub(crate) const RENAME_REMEDY: &str = "if this is that task under a new name, keep its position with \
+pub const RENAME_REMEDY: &str = "if this is that task under a new name, keep its position with \
     `tidewire task rename OLD_NAME <task>`";
 
 /// Returns an overridable failure if there are any collisions.
-pub(crate) fn collision_finding(problems: &[String], remedy: impl Into<Remedy>) -> Finding {
+pub fn collision_finding(problems: &[String], remedy: impl Into<Remedy>) -> Finding {
     if problems.is_empty() {
         return Finding::pass("no other task writes to these topics");
     }
@@ -28,7 +28,7 @@ pub(crate) fn collision_finding(problems: &[String], remedy: impl Into<Remedy>) 
 }
 
 /// Describes each other task that writes to `topics` in the cluster identified by `names`.
-pub(crate) fn writers<'a>(
+pub fn writers<'a>(
     other_tasks: &[OtherTask],
     names: impl Iterator<Item = &'a String>,
     topics: impl Iterator<Item = &'a str>,
@@ -66,10 +66,7 @@ fn shared_topics(ours: &BTreeSet<&str>, other_task: &OtherTask) -> Vec<String> {
 
 /// Explains why writes to a topic would block, given its `min.insync.replicas` and replication
 /// factor.
-pub(crate) fn blocked_reason(
-    health: &PartitionHealth,
-    (needed, replicas): (u32, u32),
-) -> Option<String> {
+pub fn blocked_reason(health: &PartitionHealth, (needed, replicas): (u32, u32)) -> Option<String> {
     let PartitionHealth { topic, leaderless, least_in_sync } = health;
     if !leaderless.is_empty() {
         let which: Vec<_> = leaderless.iter().map(ToString::to_string).collect();
@@ -83,7 +80,7 @@ pub(crate) fn blocked_reason(
 }
 
 /// Returns the failure for topics whose writes would block.
-pub(crate) fn unwritable(problems: &[String], brokers: &[String]) -> Finding {
+pub fn unwritable(problems: &[String], brokers: &[String]) -> Finding {
     let options = ["--unavailable-partitions", "--under-min-isr-partitions"];
     Finding::fail(
         lines(problems),
@@ -94,7 +91,7 @@ pub(crate) fn unwritable(problems: &[String], brokers: &[String]) -> Finding {
 }
 
 /// Tells how to find and start the brokers of the partitions that each of `options` selects.
-pub(crate) fn start_brokers(brokers: &[String], options: &[&str]) -> Remedy {
+pub fn start_brokers(brokers: &[String], options: &[&str]) -> Remedy {
     let commands = options.iter().map(|it| topics_command(brokers, &format!("--describe {it}")));
     Remedy::from("list the affected partitions")
         .commands(commands)
@@ -102,29 +99,36 @@ pub(crate) fn start_brokers(brokers: &[String], options: &[&str]) -> Remedy {
 }
 
 /// A configuration problem and its remedy.
-pub(crate) struct Problem {
-    pub(crate) fails: bool,
+#[derive(Debug)]
+pub struct Problem {
+    /// Whether the problem is a failure, and not a warning.
+    pub fails: bool,
     /// Whether the user may override the problem.
-    pub(crate) overridable: bool,
-    pub(crate) what: String,
-    pub(crate) remedy: Remedy,
+    pub overridable: bool,
+    /// What was observed.
+    pub what: String,
+    /// How to resolve the problem.
+    pub remedy: Remedy,
 }
 
 impl Problem {
-    pub(crate) fn warn(what: String, remedy: impl Into<Remedy>) -> Self {
+    /// Returns a warning.
+    pub fn warn(what: String, remedy: impl Into<Remedy>) -> Self {
         Self { fails: false, overridable: true, what, remedy: remedy.into() }
     }
 
-    pub(crate) fn fail(what: String, remedy: impl Into<Remedy>) -> Self {
+    /// Returns a failure that cannot be overridden.
+    pub fn fail(what: String, remedy: impl Into<Remedy>) -> Self {
         Self { fails: true, overridable: false, what, remedy: remedy.into() }
     }
 
-    pub(crate) fn overridable(what: String, remedy: impl Into<Remedy>) -> Self {
+    /// Returns a failure that the user may override.
+    pub fn overridable(what: String, remedy: impl Into<Remedy>) -> Self {
         Self { fails: true, overridable: true, what, remedy: remedy.into() }
     }
 
     /// Combines problems into one finding with the severity of the worst.
-    pub(crate) fn finding(problems: Vec<Self>, failure: &str, warning: &str) -> Finding {
+    pub fn finding(problems: Vec<Self>, failure: &str, warning: &str) -> Finding {
         let fails = problems.iter().any(|it| it.fails);
         let overridable = problems.iter().all(|it| it.overridable);
         let (found, remedies): (Vec<_>, Vec<_>) =
@@ -140,18 +144,18 @@ impl Problem {
 }
 
 /// Returns a `kafka-topics.sh` command.
-pub(crate) fn topics_command(brokers: &[String], arguments: &str) -> String {
+pub fn topics_command(brokers: &[String], arguments: &str) -> String {
     format!("kafka-topics.sh --bootstrap-server {} {arguments}", brokers.join(","))
 }
 
 /// Returns the step that changes a setting of a topic. `setting` has the form `name=value`.
-pub(crate) fn alter_config(brokers: &[String], topic: &str, setting: &str) -> Remedy {
+pub fn alter_config(brokers: &[String], topic: &str, setting: &str) -> Remedy {
     let command = alter_config_command(brokers, topic, &shell_word(setting));
     Remedy::run(format!("change the setting of {topic}"), command)
 }
 
 /// Returns the command that changes settings of a topic. `setting` must be a shell word.
-pub(crate) fn alter_config_command(brokers: &[String], topic: &str, setting: &str) -> String {
+pub fn alter_config_command(brokers: &[String], topic: &str, setting: &str) -> String {
     format!(
         "kafka-configs.sh --bootstrap-server {} --alter --entity-type topics --entity-name {topic} \
          --add-config {setting}",

@@ -1,17 +1,8 @@
 //! In-memory form of the records in the positions topic. The wire format is `tidewire.position.v1`.
 
-use std::fmt::Debug;
-use std::hash::Hash;
-
 use tidewire_shared::{Epoch, Fault, FaultKind};
 
 use super::pins::TopicPin;
-
-/// A shard's position in its source.
-pub trait SourcePosition: Clone + Debug + PartialEq + Eq + Hash {
-    /// Parameters for opening the source stream once the position is verified.
-    type StreamParams: Clone + Debug + PartialEq + Eq + Hash;
-}
 
 /// A committed record in the positions topic, which is the authoritative record of a shard's
 /// progress.
@@ -31,7 +22,7 @@ pub struct PositionEntry<P> {
 
 impl<P> PositionEntry<P> {
     /// Fails if an owner later than `epoch` wrote this record, because the task is then running.
-    pub(crate) fn check_rewindable(&self, epoch: Epoch) -> Result<(), Fault> {
+    pub fn check_rewindable(&self, epoch: Epoch) -> Result<(), Fault> {
         if self.epoch <= epoch {
             return Ok(());
         }

@@ -6,9 +6,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use tidewire_shared::remedy::delete_topic_command;
-use tidewire_shared::service_topics;
 use tidewire_shared::spec::TopicChange;
-use tidewire_shared::{Fault, FaultKind, Remedy, TopicId};
+use tidewire_shared::{Fault, FaultKind, Remedy, TopicId, service_topics};
 
 use crate::facts::TopicFacts;
 use crate::new_topic::NewTopicConfigs;
@@ -293,7 +292,7 @@ fn fault(name: &str, message: &str) -> Fault {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::delivery::startup::tests::{BROKERS, STOP};
+    use crate::startup::tests::{BROKERS, STOP};
 
     fn topic(id: TopicId, partitions: u32) -> TopicFacts {
         TopicFacts {

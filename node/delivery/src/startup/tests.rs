@@ -1,10 +1,8 @@
-use std::sync::Arc;
-
+use tidewire_samples::position;
 use tidewire_shared::spec::TopicChange;
 use tidewire_shared::{Lsn, PgPosition, TopicId};
 
 use super::*;
-use crate::cdc::reconnect::StreamParams;
 
 pub(crate) const BROKERS: &str = "kafka1:9092";
 pub(crate) const STOP: PinPolicy = PinPolicy::Keyed(TopicChange::Stop);
@@ -13,24 +11,6 @@ pub(crate) const PARAMS: StreamParams =
 
 pub(crate) fn shard() -> ShardId {
     ShardId { task: "k3v9".parse().expect("id"), index: 0 }
-}
-
-pub(crate) fn position(lsn: u64) -> PgPosition {
-    PgPosition {
-        system_id: 7,
-        timeline: 1,
-        lsn: Lsn(lsn),
-        delivered: Lsn(lsn),
-        inside: None,
-        incarnation: 0,
-        fingerprint: 0,
-        next_ordinal: 1,
-        publications: Arc::default(),
-        slot_restart: Lsn::ZERO,
-        tables: None,
-        rejected_tables: Default::default(),
-        last_version: 0,
-    }
 }
 
 fn entry(serial: u64, epoch: u64) -> PositionEntry<PgPosition> {

@@ -4,9 +4,9 @@ use std::time::{Duration, Instant};
 
 use kafka_protocol::messages::TopicName;
 use kafka_protocol::messages::fetch_response::PartitionData;
+use tidewire_copy::batch_read::Step;
 use tidewire_kafka::topics::KafkaAdmin;
 use tidewire_kafka::{KafkaError, SourcePartition};
-use tidewire_node_core::copy::batch_read::Step;
 use tidewire_shared::{Fault, FaultKind, PartitionPosition};
 use uuid::Uuid;
 

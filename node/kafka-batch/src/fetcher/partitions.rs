@@ -16,11 +16,11 @@ use kafka_protocol::messages::offset_for_leader_epoch_request::{
 use kafka_protocol::messages::{
     FetchResponse, OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse, TopicName,
 };
+use tidewire_copy::batch_read::{Step, Steps, read_steps, release_response};
+use tidewire_copy::diverged_source;
+use tidewire_delivery::record_batch::{AbortedTransaction, BatchError, CommittedFilter};
 use tidewire_kafka::topics::KafkaAdmin;
 use tidewire_kafka::{Code, KafkaError, SourcePartition, unreadable_batch};
-use tidewire_node_core::copy::batch_read::{Step, Steps, read_steps, release_response};
-use tidewire_node_core::copy::diverged_source;
-use tidewire_node_core::record_batch::{AbortedTransaction, BatchError, CommittedFilter};
 use tidewire_shared::{Fault, FaultKind};
 use uuid::Uuid;
 

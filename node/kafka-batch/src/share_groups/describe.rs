@@ -5,7 +5,7 @@ use anyhow::Result;
 use kafka_protocol::messages::DescribeShareGroupOffsetsRequest;
 use kafka_protocol::protocol::buf::{ByteBuf, ByteBufMut};
 use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion};
-use tidewire_node_core::copy::PartitionKey;
+use tidewire_copy::PartitionKey;
 
 const UUID_BYTES: usize = 16;
 

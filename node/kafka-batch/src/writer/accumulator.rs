@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::UNIX_EPOCH;
 
+use tidewire_delivery::record_batch::{BatchBuilder, Codec};
+use tidewire_delivery::send_queue::Destination;
 use tidewire_kafka::{Headers, Record, Settings};
-use tidewire_node_core::delivery::send_queue::Destination;
-use tidewire_node_core::record_batch::{BatchBuilder, Codec};
 
 /// Says which offsets to report to the producer's caller once the broker has acknowledged a batch.
 #[derive(Clone, Copy, Debug)]

@@ -6,8 +6,8 @@ use std::thread::available_parallelism;
 
 use futures::channel::oneshot;
 use futures::executor::block_on;
-use tidewire_node_core::delivery::send_queue::Destination;
-use tidewire_node_core::record_batch::{BatchError, Codec, OutgoingBatch};
+use tidewire_delivery::record_batch::{BatchError, Codec, OutgoingBatch};
+use tidewire_delivery::send_queue::Destination;
 use tidewire_shared::{Fault, FaultKind};
 use tokio::runtime::Handle;
 
@@ -116,7 +116,7 @@ impl CompressionQueue {
 mod tests {
     use std::sync::mpsc::sync_channel;
 
-    use tidewire_node_core::record_batch::BatchBuilder;
+    use tidewire_delivery::record_batch::BatchBuilder;
     use tokio::runtime::Builder;
 
     use super::*;

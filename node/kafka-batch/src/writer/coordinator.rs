@@ -8,11 +8,11 @@ use kafka_protocol::messages::{
     AddPartitionsToTxnRequest, ApiVersionsRequest, EndTxnRequest, FindCoordinatorRequest,
     InitProducerIdRequest,
 };
+use tidewire_delivery::record_batch::ProducerEpoch;
+use tidewire_delivery::transaction::EndKind;
 use tidewire_kafka::config::TRANSACTION_TIMEOUT_MS;
 use tidewire_kafka::producer::rejected_record;
 use tidewire_kafka::{Code, KafkaError, Side};
-use tidewire_node_core::delivery::transaction::EndKind;
-use tidewire_node_core::record_batch::ProducerEpoch;
 use tidewire_shared::Fault;
 
 use super::state::Shared;

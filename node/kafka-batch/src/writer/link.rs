@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use kafka_protocol::messages::{ApiKey, ProduceRequest, ProduceResponse};
-use tidewire_node_core::delivery::send_queue::Destination;
+use tidewire_delivery::send_queue::Destination;
 use tidewire_shared::{Fault, FaultKind};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout};

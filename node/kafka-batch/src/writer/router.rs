@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use kafka_protocol::messages::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
-use tidewire_node_core::delivery::send_queue::Destination;
+use tidewire_delivery::send_queue::Destination;
 use tidewire_shared::Fault;
 use tokio::sync::Mutex;
 

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kafka_protocol::messages::{TopicName, TransactionalId};
+use tidewire_delivery::send_queue::{Destination, OrderError, SealedBatch, SendQueue};
 use tidewire_kafka::producer::rejected_record;
 use tidewire_kafka::{Code, KafkaError, Side};
-use tidewire_node_core::delivery::send_queue::{Destination, OrderError, SealedBatch, SendQueue};
 use tidewire_shared::{Fault, FaultKind};
 use tokio::sync::Notify;
 

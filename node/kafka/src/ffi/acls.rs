@@ -3,13 +3,13 @@
 use std::ptr;
 use std::time::Duration;
 
-use rdkafka_sys::rd_kafka_AclOperation_t as NativeOperation;
-use rdkafka_sys::rd_kafka_AclPermissionType_t as Permission;
-use rdkafka_sys::rd_kafka_ResourcePatternType_t as Pattern;
-use rdkafka_sys::rd_kafka_ResourceType_t as Resource;
-use tidewire_node_core::copy::Acl;
-use tidewire_node_core::copy::cutover::AclResource;
-use tidewire_node_core::copy::facts::Operation;
+use rdkafka_sys::{
+    rd_kafka_AclOperation_t as NativeOperation, rd_kafka_AclPermissionType_t as Permission,
+    rd_kafka_ResourcePatternType_t as Pattern, rd_kafka_ResourceType_t as Resource,
+};
+use tidewire_copy::Acl;
+use tidewire_copy::cutover::AclResource;
+use tidewire_copy::facts::Operation;
 
 use super::client::Client;
 use super::request::{Options, Owned, Queue, admin_request, error_of};

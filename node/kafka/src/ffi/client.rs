@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rdkafka::types::RDKafkaErrorCode as Code;
-use tidewire_node_core::facts::Release;
+use tidewire_delivery::facts::Release;
 use tidewire_shared::Fault;
 use tidewire_shared::spec::Compression;
 

@@ -6,7 +6,7 @@ use std::ptr;
 use std::time::Duration;
 
 use rdkafka::types::RDKafkaErrorCode as Code;
-use tidewire_node_core::copy::facts::{Setting, TopicSettings};
+use tidewire_copy::facts::{Setting, TopicSettings};
 
 use super::client::Client;
 use super::request::{Owned, admin_request};

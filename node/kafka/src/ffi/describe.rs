@@ -5,8 +5,8 @@ use std::ffi::CString;
 use std::time::{Duration, Instant};
 
 use rdkafka::types::RDKafkaErrorCode as Code;
-use tidewire_node_core::copy::facts::Operation;
-use tidewire_node_core::facts::Release;
+use tidewire_copy::facts::Operation;
+use tidewire_delivery::facts::Release;
 use tidewire_shared::TopicId;
 
 use super::acls::operation_of;

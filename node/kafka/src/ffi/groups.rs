@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tidewire_node_core::copy::Membership;
+use tidewire_copy::Membership;
 
 use super::client::Client;
 use super::partitions::{Element, Partitions, elements};

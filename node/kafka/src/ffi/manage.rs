@@ -4,7 +4,7 @@ use std::ptr;
 use std::time::Duration;
 
 use rdkafka::types::RDKafkaErrorCode as Code;
-use tidewire_node_core::new_topic::NewTopicConfigs;
+use tidewire_delivery::new_topic::NewTopicConfigs;
 
 use super::client::Client;
 use super::configs::Altered;

@@ -2,12 +2,13 @@
 
 use std::cell::Cell;
 use std::ffi::{c_char, c_void};
-use std::ptr::{self, NonNull};
+use std::ptr::{
+    NonNull, {self},
+};
 
 use rdkafka::types::RDKafkaErrorCode as Code;
-use rdkafka_sys::rd_kafka_resp_err_t as Resp;
-use rdkafka_sys::rd_kafka_timestamp_type_t as Kind;
-use tidewire_node_core::record_batch::{Header, RecordHeaders};
+use rdkafka_sys::{rd_kafka_resp_err_t as Resp, rd_kafka_timestamp_type_t as Kind};
+use tidewire_delivery::record_batch::{Header, RecordHeaders};
 
 use super::record::Timestamp;
 use super::sys;

@@ -1,11 +1,13 @@
 //! Metadata requests, which all broker versions support: brokers, topics, partitions and replicas.
 
-use std::ptr::{self, NonNull};
+use std::ptr::{
+    NonNull, {self},
+};
 use std::time::{Duration, Instant};
 
 use rdkafka::types::RDKafkaErrorCode as Code;
 use rdkafka_sys::rd_kafka_resp_err_t as Resp;
-use tidewire_node_core::facts::ClusterFacts;
+use tidewire_delivery::facts::ClusterFacts;
 
 use super::client::Client;
 use super::{array, code_error, millis, sys, text_of};

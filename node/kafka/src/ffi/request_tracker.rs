@@ -9,11 +9,13 @@ use std::net::{Shutdown, TcpStream};
 use std::os::fd::{FromRawFd, RawFd};
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
-use std::thread::{self, ThreadId};
+use std::thread::{
+    ThreadId, {self},
+};
 use std::time::{Duration, Instant};
 
 use rdkafka_sys::rd_kafka_resp_err_t as Resp;
-use tidewire_node_core::drill::Isolation;
+use tidewire_delivery::isolation::Isolation;
 
 use super::callbacks::callback_state;
 use super::{lock, socket, sys, text_of};

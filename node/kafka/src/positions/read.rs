@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use prost::Message;
 use rdkafka::types::RDKafkaErrorCode as Code;
-use tidewire_node_core::delivery::startup::lost_positions_remedy;
-use tidewire_node_core::facts::TopicFacts;
+use tidewire_delivery::facts::TopicFacts;
+use tidewire_delivery::startup::lost_positions_remedy;
 use tidewire_proto::position::v1::PositionRecord;
 use tidewire_shared::{Fault, FaultKind, PositionHint, TopicId};
 

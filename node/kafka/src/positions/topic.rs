@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use tidewire_node_core::copy::facts::Operation;
-use tidewire_node_core::facts::TopicFacts;
+use tidewire_copy::facts::Operation;
+use tidewire_delivery::facts::TopicFacts;
 use tidewire_shared::{Fault, FaultKind, Remedy};
 
 use super::TOPIC;

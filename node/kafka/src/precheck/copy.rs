@@ -5,14 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::thread;
 use std::time::Instant;
 
-use tidewire_node_core::copy::facts::{
+use tidewire_copy::facts::{
     AclFacts, CopyPrecheck, CopyTopicFacts, EndpointFacts, GroupSyncFacts, TopicSettings,
 };
-use tidewire_node_core::copy::{
+use tidewire_copy::{
     Acl, CopiedTopic, PartitionFacts, SourceTopic, new_topic_configs, replication_factor,
     selected_topics,
 };
-use tidewire_node_core::facts::{ClusterFacts, Release, TopicFacts};
+use tidewire_delivery::facts::{ClusterFacts, Release, TopicFacts};
 use tidewire_shared::spec::{Delivery, KafkaStart, KafkaTask, NamePattern};
 use tidewire_shared::{Fault, FaultKind, TopicId};
 

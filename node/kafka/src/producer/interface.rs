@@ -4,7 +4,7 @@ use std::fmt::Debug;
 use std::ops::Range;
 use std::time::Duration;
 
-use tidewire_node_core::record_batch::OutgoingBatch;
+use tidewire_delivery::record_batch::OutgoingBatch;
 use tidewire_shared::spec::Compression;
 use tidewire_shared::{Fault, FaultKind};
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rdkafka::types::RDKafkaErrorCode as Code;
-use tidewire_node_core::copy::diverged_source;
+use tidewire_copy::diverged_source;
 use tidewire_shared::Fault;
 
 use super::fetched::Fetched;

@@ -2,7 +2,7 @@
 //! their release, and librdkafka exposes API versions only in debug log lines (verified with
 //! librdkafka 2.12).
 
-use tidewire_node_core::facts::Release;
+use tidewire_delivery::facts::Release;
 
 /// Facility of the librdkafka log lines that list a broker's API versions.
 pub(crate) const VERSIONS_LINE: &str = "APIVERSION";

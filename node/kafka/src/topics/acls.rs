@@ -3,9 +3,9 @@
 use std::time::{Duration, Instant};
 
 use rdkafka::types::RDKafkaErrorCode as Code;
-use tidewire_node_core::copy::Acl;
-use tidewire_node_core::copy::cutover::{AclResource, ClusterAcls};
-use tidewire_node_core::copy::facts::Operation;
+use tidewire_copy::Acl;
+use tidewire_copy::cutover::{AclResource, ClusterAcls};
+use tidewire_copy::facts::Operation;
 use tidewire_shared::Fault;
 
 use super::KafkaAdmin;

@@ -5,7 +5,7 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use rdkafka::types::RDKafkaErrorCode as Code;
-use tidewire_node_core::copy::{Membership, PartitionKey};
+use tidewire_copy::{Membership, PartitionKey};
 use tidewire_shared::{Fault, FaultKind};
 
 use super::KafkaAdmin;

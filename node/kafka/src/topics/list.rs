@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use rdkafka::types::RDKafkaErrorCode as Code;
-use tidewire_node_core::copy::SourceTopic;
-use tidewire_node_core::copy::facts::{Setting, TopicSettings};
+use tidewire_copy::SourceTopic;
+use tidewire_copy::facts::{Setting, TopicSettings};
 use tidewire_shared::spec::TopicRule;
 use tidewire_shared::{Fault, RetryClass, TopicId};
 

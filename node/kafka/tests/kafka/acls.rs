@@ -1,7 +1,7 @@
 //! Tests reading and creating topic ACLs on a real broker.
 
+use tidewire_copy::Acl;
 use tidewire_kafka::topics::{KafkaAdmin, Operation};
-use tidewire_node_core::copy::Acl;
 use tidewire_testbed::servers::{Kafka, KafkaOptions};
 
 use crate::broker::{REQUEST_TIMEOUT, broker, settings};

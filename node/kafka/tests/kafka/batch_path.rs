@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tidewire_batch::{Fallback, Fetcher};
+use tidewire_copy::batch_read::Step;
 use tidewire_kafka::topics::KafkaAdmin;
 use tidewire_kafka::{Headers, Record, Settings, SourcePartition, Transactional};
-use tidewire_node_core::copy::batch_read::Step;
+use tidewire_kafka_batch::{Fallback, Fetcher};
 use tidewire_shared::{Fault, FaultKind};
 use tidewire_testbed::proxy::{EndTxnFault, Ending, KafkaProxy};
 use tidewire_testbed::servers::kafka::Kafka;

@@ -4,9 +4,9 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use tidewire_batch::{BatchProducer, Fallback};
 use tidewire_kafka::topics::KafkaAdmin;
 use tidewire_kafka::{Settings, Transactional, TransactionalProducer, positions};
+use tidewire_kafka_batch::{BatchProducer, Fallback};
 use tidewire_shared::ByteSize;
 use tidewire_shared::spec::{Compression, KafkaTarget};
 use tidewire_testbed::proxy::KafkaProxy;

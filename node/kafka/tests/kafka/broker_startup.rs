@@ -7,9 +7,9 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::thread;
 use std::time::Duration;
 
+use tidewire_delivery::startup::PinPolicy;
 use tidewire_kafka::TopicIdentity;
 use tidewire_kafka::topics::KafkaAdmin;
-use tidewire_node_core::delivery::startup::PinPolicy;
 use tidewire_shared::RetryClass;
 use tidewire_shared::spec::TopicChange;
 use tidewire_testbed::servers::kafka::{Kafka, KafkaOptions, V2_8};

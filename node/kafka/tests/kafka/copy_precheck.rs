@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use CheckResult::{Fail, Pass, Warn};
+use tidewire_copy::facts::CopyPrecheck;
+use tidewire_copy::precheck::{CopyInput, check_copy};
+use tidewire_delivery::facts::OtherTask;
 use tidewire_kafka::topics::{Config, KafkaAdmin, NewTopic, OffsetSpec};
 use tidewire_kafka::{Settings, positions, precheck};
-use tidewire_node_core::copy::facts::CopyPrecheck;
-use tidewire_node_core::copy::precheck::{CopyInput, check_copy};
-use tidewire_node_core::facts::OtherTask;
 use tidewire_samples::topic_rule as rule;
 use tidewire_shared::TopicId;
 use tidewire_shared::precheck::{CheckItem, CheckResult};
@@ -21,8 +22,6 @@ use tidewire_testbed::writer::{ProducerRecord, Writer};
 
 use crate::broker::{broker, other_cluster, secured_broker, set_config, settings};
 use crate::{wait_for, wait_until};
-
-use CheckResult::{Fail, Pass, Warn};
 
 fn task(source: &str, target: &str, rules: &[TopicRule]) -> KafkaTask {
     let brokers = |bootstrap: &str| bootstrap.split(',').map(str::to_owned).collect();

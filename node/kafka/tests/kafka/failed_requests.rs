@@ -89,7 +89,7 @@ fn unsampled_topic_does_not_count_as_empty() {
 fn failed_acl_listing_is_not_an_empty_list() {
     let (proxy, settings, _) = proxied_topic();
     let topics = KafkaAdmin::new(&settings).expect("topics");
-    let list = || tidewire_batch::client_acls(&topics, REQUEST_TIMEOUT);
+    let list = || tidewire_kafka_batch::client_acls(&topics, REQUEST_TIMEOUT);
     assert!(list().expect("no authorizer").is_empty());
     proxy.injector().failing(&["DescribeAcls"], Failure::Error, list).expect_err("an error");
 

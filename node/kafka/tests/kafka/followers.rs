@@ -1,8 +1,8 @@
 //! Tests the batch path's fetcher against a follower that lags, refuses an offset and dies.
 
-use tidewire_batch::Fetcher;
+use tidewire_copy::batch_read::Step;
 use tidewire_kafka::Code;
-use tidewire_node_core::copy::batch_read::Step;
+use tidewire_kafka_batch::Fetcher;
 use tidewire_testbed::proxy::{KafkaProxy, Served};
 use tidewire_testbed::servers::kafka::{Kafka, KafkaOptions};
 use tidewire_testbed::writer::{ProducerRecord, Writer};

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use rdkafka::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
+use tidewire_copy::Membership;
 use tidewire_kafka::topics::{GroupOffset, KafkaAdmin};
-use tidewire_node_core::copy::Membership;
 use tidewire_shared::FaultKind;
 use tidewire_testbed::servers::{Kafka, KafkaOptions};
 

@@ -1,6 +1,8 @@
 //! Tests the failed logins of Amazon MSK against a mock, on both data paths.
 
-use std::io::{self, Read as _, Write as _};
+use std::io::{
+    Read as _, Write as _, {self},
+};
 use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -12,8 +14,8 @@ use kafka_protocol::messages::{
     ApiKey, ApiVersionsResponse, SaslAuthenticateResponse, SaslHandshakeResponse,
 };
 use kafka_protocol::protocol::Encodable as _;
-use tidewire_batch::{BatchProducer, Fallback};
 use tidewire_kafka::{Settings, Transactional, TransactionalProducer};
+use tidewire_kafka_batch::{BatchProducer, Fallback};
 use tidewire_shared::spec::{
     AwsIam, KafkaSecurity, KafkaTarget, Sasl, SecurityProtocol, TokenSource,
 };

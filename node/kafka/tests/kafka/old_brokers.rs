@@ -1,9 +1,9 @@
 //! Tests `at_least_once` delivery to Kafka 0.10 and 1.0 across a broker crash and restart.
 
+use tidewire_delivery::facts::TopicFacts;
+use tidewire_delivery::startup::PinPolicy;
 use tidewire_kafka::topics::KafkaAdmin;
 use tidewire_kafka::{Idempotence, PlainProducer, Record, Sent, Settings, TopicIdentity, precheck};
-use tidewire_node_core::delivery::startup::PinPolicy;
-use tidewire_node_core::facts::TopicFacts;
 use tidewire_shared::precheck::CheckResult;
 use tidewire_shared::spec::{Delivery, KafkaTarget, PostgresTask, TopicChange};
 use tidewire_shared::{ByteSize, FaultKind, TopicId};

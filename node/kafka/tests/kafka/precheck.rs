@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
+use tidewire_cdc::checks::precheck::{TargetInput, check_target};
+use tidewire_cdc::checks::topic_settings::new_topic_configs;
+use tidewire_cdc::tables::objects::resolve;
 use tidewire_kafka::{Settings, Transactional as _, TransactionalProducer, precheck};
-use tidewire_node_core::cdc::objects::resolve;
-use tidewire_node_core::cdc::precheck::{TargetInput, check_target};
-use tidewire_node_core::cdc::topic_settings::new_topic_configs;
 use tidewire_shared::FaultKind;
 use tidewire_shared::precheck::{CheckItem, CheckResult};
 use tidewire_shared::spec::{

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use tidewire_batch::{BatchProducer, Fallback};
 use tidewire_kafka::topics::KafkaAdmin;
 use tidewire_kafka::{Positions, Settings, Transactional as _, positions, precheck};
+use tidewire_kafka_batch::{BatchProducer, Fallback};
 use tidewire_shared::precheck::CheckResult;
 use tidewire_shared::spec::{
     Compression, KafkaSecurity, KafkaTarget, SaslMechanism, SecurityProtocol,

@@ -1,8 +1,8 @@
 //! Tests describing target topics, detecting changes to them, and gathering precheck facts.
 
+use tidewire_delivery::startup::PinPolicy;
 use tidewire_kafka::topics::{Identity, KafkaAdmin};
 use tidewire_kafka::{Settings, TopicIdentity, Transactional as _, precheck};
-use tidewire_node_core::delivery::startup::PinPolicy;
 use tidewire_shared::precheck::CheckResult;
 use tidewire_shared::spec::TopicChange;
 use tidewire_shared::{FaultKind, TopicId};

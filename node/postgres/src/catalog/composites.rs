@@ -3,7 +3,7 @@
 
 use std::collections::HashMap;
 
-use tidewire_node_core::cdc::facts::StorageFacts;
+use tidewire_cdc::values::facts::StorageFacts;
 use tidewire_shared::{Fault, TableOid};
 
 use crate::Sql;

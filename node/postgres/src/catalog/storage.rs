@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use tidewire_node_core::cdc::facts::StorageFacts;
+use tidewire_cdc::values::facts::StorageFacts;
 use tidewire_shared::{Fault, TableOid, Xid};
 
 use super::composites::{COMPOSITES_VERSION, add_composite_columns};

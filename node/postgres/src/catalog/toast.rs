@@ -1,6 +1,6 @@
 //! Finds the tables that hold TOASTed values.
 
-use tidewire_node_core::cdc::facts::TableFacts;
+use tidewire_cdc::values::facts::TableFacts;
 use tidewire_shared::Fault;
 
 use crate::Sql;

@@ -2,8 +2,8 @@
 
 use std::collections::HashMap;
 
-use tidewire_node_core::cdc::decode::StreamType;
-use tidewire_node_core::cdc::facts::TypeFacts;
+use tidewire_cdc::stream::decode::StreamType;
+use tidewire_cdc::values::facts::TypeFacts;
 use tidewire_shared::{Fault, TableOid};
 use tokio_postgres::Row;
 

@@ -4,7 +4,7 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures::future::try_join3;
-use tidewire_node_core::cdc::facts::{
+use tidewire_cdc::values::facts::{
     HeartbeatPrivileges, OpenTransaction, SourceEnvironment, Topology,
 };
 use tidewire_shared::Fault;

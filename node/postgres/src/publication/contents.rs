@@ -4,8 +4,8 @@
 //! that function waits for a lock on each table. One locked table must not stop a task, so the catalogs stand in for the
 //! function until the lock is released. See docs/adr/0067-ask-the-server-what-is-published.md.
 
-use tidewire_node_core::cdc::facts::{ExceptedTable, PublicationFacts, PublishedTable};
-use tidewire_node_core::cdc::publish::{publishes_generated, publishes_roots};
+use tidewire_cdc::replication::publish::{publishes_generated, publishes_roots};
+use tidewire_cdc::values::facts::{ExceptedTable, PublicationFacts, PublishedTable};
 use tidewire_shared::{Fault, TableOid};
 use tokio_postgres::Row;
 use tokio_postgres::error::SqlState;

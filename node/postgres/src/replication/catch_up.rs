@@ -11,7 +11,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidewire_node_core::cdc::catch_up::{Limits, Planner, SourceState, StreamReason};
+use tidewire_cdc::replication::catch_up::{Limits, Planner, SourceState, StreamReason};
 use tidewire_shared::{Fault, FaultKind, Lsn};
 use tokio::time::{Instant, sleep};
 

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use postgres_protocol::message::backend::Message;
-use tidewire_node_core::cdc::decode::Charset;
-use tidewire_node_core::cdc::facts::{ServerFacts, TimelineEnd};
+use tidewire_cdc::stream::decode::Charset;
+use tidewire_cdc::values::facts::{ServerFacts, TimelineEnd};
 use tidewire_shared::{Fault, FaultKind, Lsn};
 
 use super::feedback::{Feedback, Progress};

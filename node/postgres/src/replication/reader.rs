@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 use postgres_protocol::message::backend::Message;
-use tidewire_node_core::cdc::oversized::{RowMessage, Shortener, unsendable_change};
+use tidewire_cdc::values::oversized::{RowMessage, Shortener, unsendable_change};
 use tidewire_shared::{Fault, Lsn};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};

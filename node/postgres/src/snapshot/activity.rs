@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use tidewire_node_core::cdc::backfill::Writer;
-use tidewire_node_core::cdc::holder::Owner;
+use tidewire_cdc::checks::backfill::Writer;
+use tidewire_cdc::replication::holder::Owner;
 use tidewire_shared::spec::TableName;
 use tidewire_shared::{Fault, FaultKind, Lsn, TableOid, Xid};
 

@@ -1,7 +1,7 @@
 //! The connections on which a reader receives rows.
 
 use futures::future::join_all;
-use tidewire_node_core::cdc::decode::Charset;
+use tidewire_cdc::stream::decode::Charset;
 use tidewire_shared::Fault;
 
 use crate::Source;

@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use futures::future::try_join;
-use tidewire_node_core::cdc::facts::ColumnFacts;
-use tidewire_node_core::cdc::oversized::bounded_bytea;
-use tidewire_node_core::cdc::snapshot::TableShape;
+use tidewire_cdc::stream::snapshot::TableShape;
+use tidewire_cdc::values::facts::ColumnFacts;
+use tidewire_cdc::values::oversized::bounded_bytea;
 use tidewire_shared::spec::TableName;
 use tidewire_shared::{Fault, TableOid};
 use tokio_postgres::types::Type;

@@ -3,7 +3,7 @@
 //! An index on text is sorted by a library outside PostgreSQL. If that library changes its order, a
 //! range scan skips rows without an error. A search finds every row only if the order still holds.
 
-use tidewire_node_core::cdc::identifier::qualified;
+use tidewire_cdc::values::identifier::qualified;
 use tidewire_shared::spec::TableName;
 use tidewire_shared::{Fault, FaultKind, Remedy, Scan};
 

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use tidewire_node_core::cdc::backfill::{Lookup, LookupResult};
-use tidewire_node_core::cdc::decode::Charset;
-use tidewire_node_core::cdc::snapshot::{Chunk, ChunkKind, ChunkRows, RepairKey, StaleRow};
+use tidewire_cdc::checks::backfill::{Lookup, LookupResult};
+use tidewire_cdc::stream::decode::Charset;
+use tidewire_cdc::stream::snapshot::{Chunk, ChunkKind, ChunkRows, RepairKey, StaleRow};
 use tidewire_shared::{Fault, FaultKind, RowKey};
 
 use super::key_range::literal;

@@ -1,8 +1,8 @@
 //! Finds out whether a table that has a key is better read in page order.
 
-use tidewire_node_core::cdc::facts::RelationKind;
-use tidewire_node_core::cdc::publish::has_replica_identity;
-use tidewire_node_core::cdc::snapshot::PageOrder;
+use tidewire_cdc::replication::publish::has_replica_identity;
+use tidewire_cdc::stream::snapshot::PageOrder;
+use tidewire_cdc::values::facts::RelationKind;
 use tidewire_shared::Scan;
 
 use super::activity::unreadable;

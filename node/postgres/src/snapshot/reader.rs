@@ -6,12 +6,12 @@ mod small;
 use std::collections::HashMap;
 use std::time::Duration;
 
-use tidewire_node_core::cdc::assess::{read_remedy, select_grant};
-use tidewire_node_core::cdc::backfill::{Lookup, LookupResult};
-use tidewire_node_core::cdc::decode::Charset;
-use tidewire_node_core::cdc::identifier::identifier;
-use tidewire_node_core::cdc::snapshot::{Chunk, ChunkKind, ChunkLimits, ChunkRows, PageOrder};
-use tidewire_node_core::cdc::table_rules::TableRule;
+use tidewire_cdc::checks::assess::{read_remedy, select_grant};
+use tidewire_cdc::checks::backfill::{Lookup, LookupResult};
+use tidewire_cdc::stream::decode::Charset;
+use tidewire_cdc::stream::snapshot::{Chunk, ChunkKind, ChunkLimits, ChunkRows, PageOrder};
+use tidewire_cdc::tables::table_rules::TableRule;
+use tidewire_cdc::values::identifier::identifier;
 use tidewire_shared::{Fault, FaultKind, Remedy, RowKey, Scan, TableOid};
 use tokio::time::timeout;
 
@@ -23,7 +23,9 @@ use super::index_check::check_pages;
 use super::lookup::look_up;
 use super::plan::{ScanOrder, ScanPlan, Scope};
 use super::transaction::{Failure, Query, run};
-use super::values::{self, ValueLookup};
+use super::values::{
+    ValueLookup, {self},
+};
 use super::{page_order, page_range};
 use crate::fault::connection_error;
 use crate::session::SessionName;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use tidewire_node_core::cdc::snapshot::{Chunk, ChunkKind};
+use tidewire_cdc::stream::snapshot::{Chunk, ChunkKind};
 use tidewire_shared::{Fault, FaultKind, RowKey, Scan, ScanRange, TableOid};
 
 use super::definition::select_item;

@@ -4,7 +4,7 @@
 //! instead. The running transactions are then looked up before the snapshot is taken, which gives a lower bound of
 //! what the snapshot sees.
 
-use tidewire_node_core::cdc::visibility::Visibility;
+use tidewire_cdc::values::visibility::Visibility;
 use tidewire_shared::{Fault, Xid};
 
 use super::activity::unreadable;

@@ -4,7 +4,7 @@ use std::error::Error;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tidewire_node_core::cdc::catch_up::{Limits, StreamReason};
+use tidewire_cdc::replication::catch_up::{Limits, StreamReason};
 use tidewire_postgres::replication::catch_up::{CatchUp, Event};
 use tidewire_postgres::{ChangeReader, Feedback, Source, slot};
 use tidewire_shared::{Fault, FaultKind, Lsn};

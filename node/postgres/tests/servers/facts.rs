@@ -1,9 +1,8 @@
 //! Tests for reading server, table and publication facts across PostgreSQL versions.
 
-use crate::support::{VERSIONS, create_publication, plan, server, source, sql, table};
-use tidewire_node_core::cdc::facts::{ColumnFacts, RelationKind, TableFacts};
-use tidewire_node_core::cdc::publication_mark::{Comparison, PublicationSnapshot};
-use tidewire_node_core::cdc::publish;
+use tidewire_cdc::replication::publication_mark::{Comparison, PublicationSnapshot};
+use tidewire_cdc::replication::publish;
+use tidewire_cdc::values::facts::{ColumnFacts, RelationKind, TableFacts};
 use tidewire_postgres::precheck::TaskObjects;
 use tidewire_postgres::publication::Step;
 use tidewire_postgres::{
@@ -12,6 +11,8 @@ use tidewire_postgres::{
 use tidewire_shared::spec::TableName;
 use tidewire_shared::{FaultKind, TableOid};
 use tidewire_testbed::servers::postgres::StopMode;
+
+use crate::support::{VERSIONS, create_publication, plan, server, source, sql, table};
 
 const SCHEMA: &str = "
     CREATE TYPE mood AS ENUM ('sad', 'glad');

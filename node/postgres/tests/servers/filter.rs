@@ -8,8 +8,8 @@ use proptest::prelude::*;
 use proptest::sample::select;
 use proptest::strategy::ValueTree;
 use proptest::test_runner::{Config, TestRunner};
-use tidewire_node_core::cdc::change::Value;
-use tidewire_node_core::cdc::filter::{Condition, FilterColumn};
+use tidewire_cdc::tables::filter::{Condition, FilterColumn};
+use tidewire_cdc::values::change::Value;
 use tidewire_testbed::servers::postgres::{Postgres, PostgresOptions};
 
 /// Name, type and boundary values of each column.

@@ -5,16 +5,16 @@ mod edge_cases;
 
 use std::time::Duration;
 
-use crate::support::{VERSIONS, server, sql, table};
-use tidewire_node_core::cdc::objects::resolve;
-use tidewire_node_core::cdc::precheck::{SourceInput, check_source};
+use tidewire_cdc::checks::precheck::{SourceInput, check_source};
+use tidewire_cdc::tables::objects::resolve;
 use tidewire_postgres::Source;
 use tidewire_postgres::precheck::{TaskObjects, precheck};
 use tidewire_shared::precheck::{CheckItem, CheckResult};
 use tidewire_shared::spec::{HeartbeatMode, Managed, PostgresTask, SlotFailover};
 use tidewire_shared::{FaultKind, SecretRef};
-use tidewire_testbed::servers::postgres::Postgres;
-use tidewire_testbed::servers::postgres::imitation;
+use tidewire_testbed::servers::postgres::{Postgres, imitation};
+
+use crate::support::{VERSIONS, server, sql, table};
 
 const SLOT: &str = "tidewire_k3v9_0";
 

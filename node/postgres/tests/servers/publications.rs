@@ -1,6 +1,6 @@
 //! The contents of a publication are what the server says, also while its tables are locked.
 
-use tidewire_node_core::cdc::facts::PublicationFacts;
+use tidewire_cdc::values::facts::PublicationFacts;
 use tidewire_postgres::{Sql, publication};
 
 use crate::support::{VERSIONS, server, source, sql, table, text};

@@ -7,10 +7,10 @@ mod types;
 use std::time::Duration;
 
 use serde_json::Value;
-use tidewire_node_core::cdc::batch::ChangeBatch;
-use tidewire_node_core::cdc::decode::{Decoder, Options, TableLookup};
-use tidewire_node_core::cdc::encode::{EncodeConfig, EncodedBatch, Encoder};
-use tidewire_node_core::cdc::table_rules::TaskTables;
+use tidewire_cdc::stream::batch::ChangeBatch;
+use tidewire_cdc::stream::decode::{Decoder, Options, TableLookup};
+use tidewire_cdc::stream::encode::{EncodeConfig, EncodedBatch, Encoder};
+use tidewire_cdc::tables::table_rules::TaskTables;
 use tidewire_postgres::{Source, Sql, catalog};
 use tidewire_shared::spec::{Format, FormatKind, KeyChange, ObjectRule, PartitionPolicy};
 use tidewire_shared::{Fault, Lsn, TableOid, Xid};

@@ -4,11 +4,11 @@ mod methods;
 
 use std::time::Duration;
 
-use tidewire_node_core::cdc::batch::ChangeBatch;
-use tidewire_node_core::cdc::change::Value;
-use tidewire_node_core::cdc::decode::{Decoder, Options};
-use tidewire_node_core::cdc::snapshot::{Chunk, ChunkKind, ChunkLimits};
-use tidewire_node_core::cdc::table_rules::TaskTables;
+use tidewire_cdc::stream::batch::ChangeBatch;
+use tidewire_cdc::stream::decode::{Decoder, Options};
+use tidewire_cdc::stream::snapshot::{Chunk, ChunkKind, ChunkLimits};
+use tidewire_cdc::tables::table_rules::TaskTables;
+use tidewire_cdc::values::change::Value;
 use tidewire_postgres::Source;
 use tidewire_postgres::snapshot::{TableReader, end_predecessor_reads, open_writers, visibility};
 use tidewire_shared::spec::{ObjectRule, PostgresSource};

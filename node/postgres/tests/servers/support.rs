@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use tidewire_node_core::cdc::facts::PublicationFacts;
-use tidewire_node_core::cdc::holder::Owner;
-use tidewire_node_core::cdc::publish::{PublicationPlan, PublishTable};
+use tidewire_cdc::replication::holder::Owner;
+use tidewire_cdc::replication::publish::{PublicationPlan, PublishTable};
+use tidewire_cdc::values::facts::PublicationFacts;
 use tidewire_postgres::{RawBatch, Source, Sql, StreamReader, publication};
 use tidewire_shared::spec::{Managed, Operations, PostgresSource, TableName, Tls, TlsMode};
 use tidewire_shared::{Epoch, Fault, Lsn, SecretRef, ShardId, TableOid};

@@ -5,12 +5,12 @@
 
 use std::collections::BTreeMap;
 
+use tidewire_cdc::stream::encode::reader_for;
 use tidewire_shared::Lsn;
 use tidewire_shared::drill::RecordTally;
 use tidewire_shared::spec::{Delivery, FormatKind};
 
 use super::ShardPosition;
-use crate::cdc::encode::reader_for;
 
 /// What identifies a record in a target topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

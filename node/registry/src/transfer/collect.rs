@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidewire_node_core::copy::schemas::{SchemaName, SchemaReport};
+use tidewire_copy::schemas::{SchemaName, SchemaReport};
 use tidewire_shared::{Fault, FaultKind};
 
 use super::{SampledTopic, topic_of};

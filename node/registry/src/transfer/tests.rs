@@ -1,7 +1,7 @@
 //! Copies schemas between mock registries.
 
 use serde_json::json;
-use tidewire_node_core::copy::schemas::SchemaName;
+use tidewire_copy::schemas::SchemaName;
 use tidewire_testbed::request_faults::Failure;
 use tidewire_testbed::servers::mock_registry::MockRegistry;
 

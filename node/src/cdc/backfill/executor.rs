@@ -5,17 +5,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::try_join;
-use tidewire_node_core::cdc::backfill::{
+use tidewire_cdc::checks::backfill::{
     ComparisonRequest, Comparisons, Lookup, LookupResult, Mode, Outcomes, POLL_INTERVAL, Pipeline,
     ScanChunks, Source, StatusUpdate, Writer, dropped,
 };
-use tidewire_node_core::cdc::change::Address;
-use tidewire_node_core::cdc::decode::encoding_state;
-use tidewire_node_core::cdc::snapshot::{
+use tidewire_cdc::stream::decode::encoding_state;
+use tidewire_cdc::stream::snapshot::{
     Chunk, ChunkLimits, MergerView, PageOrder, ReaderEvent, TaskTable,
 };
-use tidewire_node_core::cdc::visibility::Visibility;
-use tidewire_postgres::snapshot::{self, ScanOrder, SmallTables, TableReader, ValueLookup};
+use tidewire_cdc::values::change::Address;
+use tidewire_cdc::values::visibility::Visibility;
+use tidewire_postgres::snapshot::{
+    ScanOrder, SmallTables, TableReader, ValueLookup, {self},
+};
 use tidewire_shared::{Fault, FaultKind, Lsn, RowKey, Scan, TableOid, TablePositions};
 use tokio::time::{Instant, sleep};
 

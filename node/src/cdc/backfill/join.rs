@@ -5,11 +5,11 @@
 
 use std::collections::BTreeMap;
 
-use tidewire_node_core::cdc::backfill::{
+use tidewire_cdc::checks::backfill::{
     POLL_INTERVAL, RETRY_INTERVAL, WRITER_REPORT_TIMEOUT, Writer,
 };
-use tidewire_node_core::cdc::snapshot::ReaderEvent;
-use tidewire_node_core::cdc::table_state::TableEvent;
+use tidewire_cdc::stream::snapshot::ReaderEvent;
+use tidewire_cdc::tables::table_state::TableEvent;
 use tidewire_postgres::Sql;
 use tidewire_postgres::snapshot::{fence, has_rows, open_writers, visibility};
 use tidewire_shared::{Fault, Lsn, TableOid};

@@ -4,12 +4,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use tidewire_node_core::cdc::backfill::IDLE_INTERVAL;
-use tidewire_node_core::cdc::backfill::periodic::{Attempt, Findings, Plan, is_busy};
-use tidewire_node_core::cdc::objects::may_write_to;
-use tidewire_node_core::cdc::snapshot::{ReaderEvent, TaskTable};
-use tidewire_node_core::cdc::table_state::{Finding, TableEvent};
-use tidewire_node_core::cdc::verify::Caveat;
+use tidewire_cdc::checks::backfill::IDLE_INTERVAL;
+use tidewire_cdc::checks::backfill::periodic::{Attempt, Findings, Plan, is_busy};
+use tidewire_cdc::checks::verify::Caveat;
+use tidewire_cdc::stream::snapshot::{ReaderEvent, TaskTable};
+use tidewire_cdc::tables::objects::may_write_to;
+use tidewire_cdc::tables::table_state::{Finding, TableEvent};
 use tidewire_shared::TableOid;
 use tokio::time::sleep;
 

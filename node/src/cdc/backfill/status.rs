@@ -3,9 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use tidewire_node_core::cdc::snapshot::{
-    AutomaticRepairs, StatusBoard, TaskTable, UnpublishedTable,
-};
+use tidewire_cdc::stream::snapshot::{AutomaticRepairs, StatusBoard, TaskTable, UnpublishedTable};
 use tidewire_shared::spec::PostgresTask;
 use tidewire_shared::{Fault, PgPosition, Repair, RepairFailure, TableOid, TablePositions};
 

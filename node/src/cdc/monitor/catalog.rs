@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use tidewire_node_core::cdc::catalog::{Observation, ObservedTable, ReviewedRestrictions};
-use tidewire_node_core::cdc::changelog;
-use tidewire_node_core::cdc::facts::TableFacts;
-use tidewire_node_core::cdc::snapshot::{MergerView, ReaderEvent};
-use tidewire_node_core::cdc::table_rules::TableMatch;
-use tidewire_node_core::cdc::table_state::RestrictionChange;
+use tidewire_cdc::stream::catalog::{Observation, ObservedTable, ReviewedRestrictions};
+use tidewire_cdc::stream::snapshot::{MergerView, ReaderEvent};
+use tidewire_cdc::tables::changelog;
+use tidewire_cdc::tables::table_rules::TableMatch;
+use tidewire_cdc::tables::table_state::RestrictionChange;
+use tidewire_cdc::values::facts::TableFacts;
 use tidewire_postgres::snapshot::{exclusive_lock_faults, fence, visibility};
 use tidewire_postgres::{Sql, catalog};
 use tidewire_shared::spec::TableName;

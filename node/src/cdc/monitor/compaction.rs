@@ -3,14 +3,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidewire_kafka::Settings;
-use tidewire_kafka::topics::KafkaAdmin;
-use tidewire_node_core::cdc::snapshot::ReaderEvent;
-use tidewire_node_core::cdc::table_state::TableEvent;
-use tidewire_node_core::cdc::topic_settings::{
+use tidewire_cdc::checks::topic_settings::{
     compactable_topics, compacts_topics, inherited_policy_problem,
 };
-use tidewire_node_core::new_topic::CLEANUP_POLICY;
+use tidewire_cdc::stream::snapshot::ReaderEvent;
+use tidewire_cdc::tables::table_state::TableEvent;
+use tidewire_delivery::new_topic::CLEANUP_POLICY;
+use tidewire_kafka::Settings;
+use tidewire_kafka::topics::KafkaAdmin;
 use tidewire_shared::{Fault, problem};
 
 use super::{DESCRIBE_TIMEOUT, SourceMonitor};

@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidewire_node_core::cdc::assess::{ProblemKind, TableProblem};
-use tidewire_node_core::cdc::facts::ChildTable;
-use tidewire_node_core::cdc::precheck::{
+use tidewire_cdc::checks::assess::{ProblemKind, TableProblem};
+use tidewire_cdc::checks::precheck::{
     child_table_problem, shifted_partition_problems, synchronous_standby_problem,
 };
+use tidewire_cdc::values::facts::ChildTable;
 use tidewire_postgres::{Sql, server};
 use tidewire_shared::spec::TableName;
 use tidewire_shared::{Fault, FaultKind, TableOid, problem};

@@ -2,9 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use tidewire_node_core::cdc::facts::SlotFacts;
-use tidewire_node_core::cdc::reconnect::restart_on_disk;
-use tidewire_node_core::delivery::obstacles::Side;
+use tidewire_cdc::replication::reconnect::restart_on_disk;
+use tidewire_cdc::values::facts::SlotFacts;
+use tidewire_delivery::obstacles::Side;
 use tidewire_postgres::slot::Walsender;
 use tidewire_postgres::{SlotServer, Source, Sql, server, slot};
 use tidewire_shared::spec::WalState;

@@ -3,9 +3,11 @@
 use std::collections::HashSet;
 use std::time::{Duration, Instant};
 
-use tidewire_node_core::cdc::facts::SlotFacts;
+use tidewire_cdc::values::facts::SlotFacts;
 use tidewire_postgres::Sql;
-use tidewire_postgres::open_transaction::{self, OpenTransaction};
+use tidewire_postgres::open_transaction::{
+    OpenTransaction, {self},
+};
 use tidewire_shared::spec::WalBudget;
 use tidewire_shared::{Fault, FaultKind, Lsn, Period, Problem, ProblemKind, Remedy};
 

@@ -6,9 +6,9 @@
 
 use actix::prelude::Recipient;
 use bytes::{Buf, Bytes};
-use tidewire_node_core::cdc::batch::ChangeBatch;
-use tidewire_node_core::cdc::decode::{DecodeError, Decoder, TableLookup, TruncatedTable};
-use tidewire_node_core::cdc::snapshot::{MergerView, OrderRequest, ReaderEvent};
+use tidewire_cdc::stream::batch::ChangeBatch;
+use tidewire_cdc::stream::decode::{DecodeError, Decoder, TableLookup, TruncatedTable};
+use tidewire_cdc::stream::snapshot::{MergerView, OrderRequest, ReaderEvent};
 use tidewire_postgres::snapshot::KeyOrder;
 use tidewire_postgres::{RawBatch, Source, Sql, catalog};
 use tidewire_shared::{Bottleneck, Fault, FaultKind, RetryClass, TableOid};

@@ -4,8 +4,8 @@
 //! pipeline when an outbox row names a new topic.
 
 use actix::prelude::Recipient;
-use tidewire_node_core::cdc::batch::ChangeBatch;
-use tidewire_node_core::cdc::encode::{EncodeError, EncodedBatch, Encoder, Need, SchemaRequest};
+use tidewire_cdc::stream::batch::ChangeBatch;
+use tidewire_cdc::stream::encode::{EncodeError, EncodedBatch, Encoder, Need, SchemaRequest};
 use tidewire_registry::Registry;
 use tidewire_shared::{Bottleneck, Fault};
 

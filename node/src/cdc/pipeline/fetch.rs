@@ -9,14 +9,16 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidewire_node_core::cdc::catalog::ObservedTable;
-use tidewire_node_core::cdc::decode::{Lookahead, Options, Shortfall, ValueRequest};
-use tidewire_node_core::cdc::snapshot::Chunk;
-use tidewire_node_core::delivery::memory::MemoryBudget;
+use tidewire_cdc::stream::catalog::ObservedTable;
+use tidewire_cdc::stream::decode::{Lookahead, Options, Shortfall, ValueRequest};
+use tidewire_cdc::stream::snapshot::Chunk;
+use tidewire_delivery::memory::MemoryBudget;
 use tidewire_postgres::snapshot::{TableReader, ValueLookup};
 use tidewire_postgres::{ChangeReader, Feedback, RawBatch, Source, catalog};
 use tidewire_shared::{Bottleneck, Fault, FaultKind, Lsn, TableOid};
-use tidewire_supervisor::fault_point::{self, SMALL_INPUTS};
+use tidewire_supervisor::fault_point::{
+    SMALL_INPUTS, {self},
+};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 

@@ -5,7 +5,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use tidewire_node_core::cdc::facts::SlotFacts;
+use tidewire_cdc::values::facts::SlotFacts;
 use tidewire_postgres::{Feedback, Source, Sql, server, slot};
 use tidewire_shared::{Fault, Lsn};
 use tokio_util::sync::DropGuard;

@@ -2,7 +2,7 @@
 //!
 //! librdkafka calls block, so they must not run on an arbiter.
 
-use tidewire_node_core::cdc::encode::EncodedBatch;
+use tidewire_cdc::stream::encode::EncodedBatch;
 use tidewire_shared::Fault;
 use tokio::sync::mpsc;
 

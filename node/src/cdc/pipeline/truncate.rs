@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidewire_node_core::cdc::decode::{TruncateOutcome, TruncatedTable};
+use tidewire_cdc::stream::decode::{TruncateOutcome, TruncatedTable};
 use tidewire_shared::{Fault, RetryClass, TableOid, TablePositions};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};

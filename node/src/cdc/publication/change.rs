@@ -1,6 +1,6 @@
 //! A planned change to a publication, and the task log lines that describe it.
 
-use tidewire_node_core::cdc::publish::{PublicationDiff, PublicationPlan, PublishTable};
+use tidewire_cdc::replication::publish::{PublicationDiff, PublicationPlan, PublishTable};
 use tidewire_postgres::publication::Step;
 use tidewire_shared::Lsn;
 use tidewire_shared::spec::TableName;

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use tidewire_node_core::cdc::objects::ListedTable;
+use tidewire_cdc::tables::objects::ListedTable;
 use tidewire_postgres::{Sql, catalog};
 use tidewire_shared::Fault;
 use tidewire_shared::spec::TableName;

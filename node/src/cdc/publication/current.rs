@@ -1,9 +1,9 @@
 //! Reads the state of a managed publication that is needed to align it with its plan.
 
-use tidewire_node_core::cdc::facts::PublicationFacts;
-use tidewire_node_core::cdc::publish::{
-    self, InheritedTables, PublicationComment, PublicationDiff, PublicationPlan,
+use tidewire_cdc::replication::publish::{
+    InheritedTables, PublicationComment, PublicationDiff, PublicationPlan, {self},
 };
+use tidewire_cdc::values::facts::PublicationFacts;
 use tidewire_postgres::{Sql, inheritance, publication};
 use tidewire_shared::{Fault, Lsn, TableOid};
 

@@ -1,9 +1,9 @@
 //! Tracks the tables that cannot be published yet, so that the task can continue without them.
 
-use tidewire_node_core::cdc::assess::ProblemKind;
-use tidewire_node_core::cdc::objects::ListedTable;
-use tidewire_node_core::cdc::publish::PublishTable;
-use tidewire_node_core::cdc::snapshot::UnpublishedTable;
+use tidewire_cdc::checks::assess::ProblemKind;
+use tidewire_cdc::replication::publish::PublishTable;
+use tidewire_cdc::stream::snapshot::UnpublishedTable;
+use tidewire_cdc::tables::objects::ListedTable;
 use tidewire_postgres::{Sql, snapshot};
 use tidewire_shared::spec::TableName;
 use tidewire_shared::{Fault, TableOid};

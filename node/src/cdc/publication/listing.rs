@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use tidewire_node_core::cdc::objects::{self, ListedTable};
+use tidewire_cdc::tables::objects::{
+    ListedTable, {self},
+};
 use tidewire_postgres::Sql;
 use tidewire_shared::spec::TableName;
 use tidewire_shared::{Fault, TableOid, TablePositions};

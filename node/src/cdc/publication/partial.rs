@@ -1,8 +1,8 @@
 //! Detects row filters, column lists and operation limits that were added to a publication
 //! externally.
 
-use tidewire_node_core::cdc::facts::{PublicationFacts, PublishedTable};
-use tidewire_node_core::cdc::reconnect::ExpectedPublication;
+use tidewire_cdc::replication::reconnect::ExpectedPublication;
+use tidewire_cdc::values::facts::{PublicationFacts, PublishedTable};
 use tidewire_postgres::{Sql, publication};
 use tidewire_shared::{Fault, FaultKind, Remedy, TableOid};
 

@@ -3,10 +3,10 @@
 
 use std::collections::BTreeSet;
 
-use tidewire_node_core::cdc::facts::{PublicationFacts, PublishedTable};
-use tidewire_node_core::cdc::publication_mark::Comparison;
-use tidewire_node_core::cdc::publish::{PublicationPlan, PublishTable};
-use tidewire_node_core::cdc::table_rules::TaskTables;
+use tidewire_cdc::replication::publication_mark::Comparison;
+use tidewire_cdc::replication::publish::{PublicationPlan, PublishTable};
+use tidewire_cdc::tables::table_rules::TaskTables;
+use tidewire_cdc::values::facts::{PublicationFacts, PublishedTable};
 use tidewire_postgres::{Sql, catalog, publication, publication_mark};
 use tidewire_shared::spec::TableName;
 use tidewire_shared::{Fault, Lsn, TableOid};

@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use futures::future::try_join_all;
-use tidewire_node_core::cdc::facts::{PublicationFacts, ServerFacts};
-use tidewire_node_core::cdc::objects::ListedTable;
-use tidewire_node_core::cdc::publication_mark::{Comparison, retain_absent_tables};
-use tidewire_node_core::cdc::publish::{PublicationPlan, PublicationPlans, PublishTable};
-use tidewire_node_core::cdc::reconnect::{DecodingOptions, ExpectedPublication, Fingerprint};
-use tidewire_node_core::cdc::table_rules::TaskTables;
+use tidewire_cdc::replication::publication_mark::{Comparison, retain_absent_tables};
+use tidewire_cdc::replication::publish::{PublicationPlan, PublicationPlans, PublishTable};
+use tidewire_cdc::replication::reconnect::{DecodingOptions, ExpectedPublication, Fingerprint};
+use tidewire_cdc::tables::objects::ListedTable;
+use tidewire_cdc::tables::table_rules::TaskTables;
+use tidewire_cdc::values::facts::{PublicationFacts, ServerFacts};
 use tidewire_postgres::{Sql, catalog, publication, publication_mark, server};
 use tidewire_shared::spec::TableName;
 use tidewire_shared::{

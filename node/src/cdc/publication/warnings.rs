@@ -1,6 +1,6 @@
 //! Finds the tables of a running task that need a warning.
 
-use tidewire_node_core::cdc::facts::ChildTable;
+use tidewire_cdc::values::facts::ChildTable;
 use tidewire_postgres::{Sql, assessment, inheritance, precheck};
 use tidewire_shared::spec::{ObjectRule, TableName};
 use tidewire_shared::{Fault, TableOid};

@@ -3,10 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidewire_node_core::cdc::assess::{self, ProblemKind, TableProblem};
-use tidewire_node_core::cdc::facts::PublicationFacts;
-use tidewire_node_core::cdc::objects::ListedTable;
-use tidewire_node_core::cdc::snapshot::UnpublishedTable;
+use tidewire_cdc::checks::assess::{
+    ProblemKind, TableProblem, {self},
+};
+use tidewire_cdc::stream::snapshot::UnpublishedTable;
+use tidewire_cdc::tables::objects::ListedTable;
+use tidewire_cdc::values::facts::PublicationFacts;
 use tidewire_postgres::{Sql, assessment, catalog, snapshot};
 use tidewire_shared::spec::{NamePattern, ObjectRule, TableName};
 use tidewire_shared::{Fault, TableOid};

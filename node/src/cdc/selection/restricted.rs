@@ -1,7 +1,7 @@
 //! Keeps the tables out of a listing that DDL has put under a less restrictive name.
 
-use tidewire_node_core::cdc::catalog::{RestrictionReview, has_restrictions};
-use tidewire_node_core::cdc::snapshot::UnpublishedTable;
+use tidewire_cdc::stream::catalog::{RestrictionReview, has_restrictions};
+use tidewire_cdc::stream::snapshot::UnpublishedTable;
 use tidewire_postgres::{Sql, catalog};
 use tidewire_shared::{Fault, TablePositions};
 

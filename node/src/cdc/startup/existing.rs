@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use tidewire_delivery::writers::WrittenTopic;
 use tidewire_kafka::Isolation;
 use tidewire_kafka::topics::{KafkaAdmin, OffsetSpec};
-use tidewire_node_core::delivery::writers::WrittenTopic;
 use tidewire_shared::{Fault, RetryClass};
 
 use crate::clock::now_ms;

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use tidewire_cdc::stream::encode::{FoundRecord, FoundRecords};
+use tidewire_cdc::values::envelope::{EnvelopeReader, Provenance, payload};
 use tidewire_kafka::Settings;
 use tidewire_kafka::topics::KafkaAdmin;
-use tidewire_node_core::cdc::encode::{FoundRecord, FoundRecords};
-use tidewire_node_core::cdc::envelope::{EnvelopeReader, Provenance, payload};
 use tidewire_registry::AvroDecoder;
 use tidewire_shared::spec::PostgresTask;
 use tidewire_shared::{Fault, PgPosition};

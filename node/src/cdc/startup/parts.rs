@@ -5,21 +5,23 @@ use std::sync::Arc;
 use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
-use tidewire_kafka::{Idempotence, TopicIdentity};
-use tidewire_node_core::cdc::catalog::compare_rule;
-use tidewire_node_core::cdc::changelog;
-use tidewire_node_core::cdc::decode::{Decoder, Options};
-use tidewire_node_core::cdc::encode::{
+use tidewire_cdc::replication::progress::Progress;
+use tidewire_cdc::stream::catalog::compare_rule;
+use tidewire_cdc::stream::decode::{Decoder, Options};
+use tidewire_cdc::stream::encode::{
     DeadLetterTopic, EncodeConfig, EncodeContext, Encoder, FoundRecords, Output, TopicLimits,
 };
-use tidewire_node_core::cdc::progress::Progress;
-use tidewire_node_core::cdc::snapshot::{Changelogs, Gaps, Roster, StatusBoard};
-use tidewire_node_core::cdc::table_rules::TaskTables;
-use tidewire_node_core::cdc::table_state::TableStates;
-use tidewire_node_core::delivery::startup::Start;
-use tidewire_node_core::delivery::throttle::Throttle;
+use tidewire_cdc::stream::snapshot::{Changelogs, Gaps, Roster, StatusBoard};
+use tidewire_cdc::tables::changelog;
+use tidewire_cdc::tables::table_rules::TaskTables;
+use tidewire_cdc::tables::table_state::TableStates;
+use tidewire_delivery::startup::Start;
+use tidewire_delivery::throttle::Throttle;
+use tidewire_kafka::{Idempotence, TopicIdentity};
 use tidewire_postgres::ChangeReader;
-use tidewire_postgres::heartbeat::{self, HeartbeatMethod, Schedule};
+use tidewire_postgres::heartbeat::{
+    HeartbeatMethod, Schedule, {self},
+};
 use tidewire_postgres::replication::TimelineGuard;
 use tidewire_registry::Registry;
 use tidewire_shared::spec::{

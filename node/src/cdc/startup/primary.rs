@@ -1,7 +1,7 @@
 //! Selects the primary among a source's hosts. The shard then uses that server for all source
 //! operations, except those on a slot that a standby has.
 
-use tidewire_node_core::cdc::reconnect::select_primary;
+use tidewire_cdc::replication::reconnect::select_primary;
 use tidewire_postgres::{SlotServer, Source, Sql, Writable};
 use tidewire_shared::{Fault, FaultKind, PgPosition};
 

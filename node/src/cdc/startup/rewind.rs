@@ -2,17 +2,17 @@
 //!
 //! A concurrent startup is safe. With exactly_once, the producer that is initialised last fences
 //! the other, and a newer owner is recognized by the epoch of its claim
-//! (`tidewire_node_core::cdc::rewind`). With at_least_once, the coordinators reject positions from a
+//! (`tidewire_cdc::replication::rewind`). With at_least_once, the coordinators reject positions from a
 //! stale epoch.
 
 use std::time::Duration;
 
-use tidewire_node_core::cdc::holder::Owner;
-use tidewire_node_core::cdc::objects::TopicNames;
-use tidewire_node_core::cdc::publication_mark::PublicationSnapshot;
-use tidewire_node_core::cdc::reconnect::{ExpectedSlot, confirmed_lsn, is_lost};
-use tidewire_node_core::cdc::rewind::{Rewind, RewindPlan, check_rewindable, intact};
-use tidewire_node_core::delivery::startup::PositionEntry;
+use tidewire_cdc::replication::holder::Owner;
+use tidewire_cdc::replication::publication_mark::PublicationSnapshot;
+use tidewire_cdc::replication::reconnect::{ExpectedSlot, confirmed_lsn, is_lost};
+use tidewire_cdc::replication::rewind::{Rewind, RewindPlan, check_rewindable, intact};
+use tidewire_cdc::tables::objects::TopicNames;
+use tidewire_delivery::startup::PositionEntry;
 use tidewire_postgres::{SlotServer, Source, Sql, publication_mark, slot};
 use tidewire_proto::node::v1 as pb;
 use tidewire_proto::task::v1 as wire;

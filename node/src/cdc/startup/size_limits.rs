@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use tidewire_cdc::checks::topic_settings::{SIZE_LIMIT, needs_higher_limit};
+use tidewire_delivery::facts::TopicFacts;
 use tidewire_kafka::Settings;
 use tidewire_kafka::topics::{Changes, KafkaAdmin, TopicResults};
-use tidewire_node_core::cdc::topic_settings::{SIZE_LIMIT, needs_higher_limit};
-use tidewire_node_core::facts::TopicFacts;
 use tidewire_shared::spec::PostgresTask;
 use tidewire_shared::{Fault, FaultKind, RetryClass};
 

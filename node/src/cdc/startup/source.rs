@@ -5,17 +5,17 @@ mod slot_steps;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use tidewire_node_core::cdc::changelog;
-use tidewire_node_core::cdc::decode::Charset;
-use tidewire_node_core::cdc::facts::{Hypertable, ServerFacts, TypeFacts};
-use tidewire_node_core::cdc::holder::Owner;
-use tidewire_node_core::cdc::objects::TopicNames;
-use tidewire_node_core::cdc::reconnect::{ExpectedSlot, ResumeCheck, other_server};
-use tidewire_node_core::cdc::recovery::Upgrade;
-use tidewire_node_core::cdc::snapshot::loses_changes_of_open_writers;
-use tidewire_node_core::cdc::table_rules::TaskTables;
-use tidewire_node_core::cdc::topic_settings::TableKeys;
-use tidewire_node_core::delivery::startup::{Fact, Start};
+use tidewire_cdc::checks::topic_settings::TableKeys;
+use tidewire_cdc::replication::holder::Owner;
+use tidewire_cdc::replication::reconnect::{ExpectedSlot, ResumeCheck, other_server};
+use tidewire_cdc::stream::decode::Charset;
+use tidewire_cdc::stream::recovery::Upgrade;
+use tidewire_cdc::stream::snapshot::loses_changes_of_open_writers;
+use tidewire_cdc::tables::changelog;
+use tidewire_cdc::tables::objects::TopicNames;
+use tidewire_cdc::tables::table_rules::TaskTables;
+use tidewire_cdc::values::facts::{Hypertable, ServerFacts, TypeFacts};
+use tidewire_delivery::startup::{Fact, Start};
 use tidewire_postgres::{
     Feedback, ReplicationClient, SlotServer, Source, Sql, StreamReader, Writable, catalog,
     heartbeat, hypertables, publication, server, slot,

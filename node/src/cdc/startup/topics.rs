@@ -2,15 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tidewire_cdc::checks::topic_settings::new_topic_configs;
+use tidewire_cdc::checks::verify::format_obstacle;
+use tidewire_cdc::tables::table_rules::{TableRule, TaskTables};
+use tidewire_cdc::values::facts::record_key;
+use tidewire_delivery::facts::TopicFacts;
+use tidewire_delivery::startup::{TopicDifference, TopicPin};
+use tidewire_delivery::writers::WrittenTopic;
 use tidewire_kafka::Settings;
 use tidewire_kafka::topics::KafkaAdmin;
-use tidewire_node_core::cdc::facts::record_key;
-use tidewire_node_core::cdc::table_rules::{TableRule, TaskTables};
-use tidewire_node_core::cdc::topic_settings::new_topic_configs;
-use tidewire_node_core::cdc::verify::format_obstacle;
-use tidewire_node_core::delivery::startup::{TopicDifference, TopicPin};
-use tidewire_node_core::delivery::writers::WrittenTopic;
-use tidewire_node_core::facts::TopicFacts;
 use tidewire_shared::remedy::shell_word;
 use tidewire_shared::spec::{Delivery, Limits, Operations, PostgresTask, TopicChange};
 use tidewire_shared::{

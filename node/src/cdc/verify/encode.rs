@@ -2,16 +2,16 @@
 
 use std::sync::Arc;
 
-use tidewire_node_core::cdc::batch::ChangeBatch;
-use tidewire_node_core::cdc::change::Address;
-use tidewire_node_core::cdc::decode::{Charset, Decoder, Options};
-use tidewire_node_core::cdc::encode::{
+use tidewire_cdc::checks::verify::EncodedRows;
+use tidewire_cdc::stream::batch::ChangeBatch;
+use tidewire_cdc::stream::decode::{Charset, Decoder, Options};
+use tidewire_cdc::stream::encode::{
     DeadLetterTopic, EncodeConfig, EncodeContext, EncodedBatch, Encoder, Need, Output,
 };
-use tidewire_node_core::cdc::relation::Relation;
-use tidewire_node_core::cdc::snapshot::Chunk;
-use tidewire_node_core::cdc::table_rules::TaskTables;
-use tidewire_node_core::cdc::verify::EncodedRows;
+use tidewire_cdc::stream::snapshot::Chunk;
+use tidewire_cdc::tables::relation::Relation;
+use tidewire_cdc::tables::table_rules::TaskTables;
+use tidewire_cdc::values::change::Address;
 use tidewire_registry::Registry;
 use tidewire_shared::spec::{PostgresTask, RecordKey, SnapshotMarker};
 use tidewire_shared::{Fault, Lsn, TablePositions};

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use tidewire_cdc::checks::verify::{Caveat, Correction};
+use tidewire_cdc::replication::holder::Owner;
+use tidewire_delivery::writers::{ForeignRecords, Writers};
 use tidewire_kafka::Settings;
-use tidewire_node_core::cdc::holder::Owner;
-use tidewire_node_core::cdc::verify::{Caveat, Correction};
-use tidewire_node_core::delivery::writers::{ForeignRecords, Writers};
 use tidewire_shared::Fault;
 use tidewire_shared::spec::PostgresTask;
 

@@ -3,13 +3,15 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use tidewire_node_core::cdc::verify::{Caveat, Difference};
+use tidewire_cdc::checks::verify::{Caveat, Difference};
 use tidewire_postgres::hypertables::has_compressed_chunks;
 use tidewire_postgres::snapshot::{TableReader, open_writers};
 use tidewire_shared::spec::TableName;
 use tidewire_shared::{Fault, FaultKind, Remedy, TableOid};
 
-use super::heap::{self, Chunks};
+use super::heap::{
+    Chunks, {self},
+};
 use super::target::{Target, Window};
 use super::topic::TopicComparison;
 use super::{Mode, Run, Table, WAIT_INTERVAL, is_comparable};

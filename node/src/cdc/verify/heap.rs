@@ -1,8 +1,8 @@
 //! Reads the heap of a table on a thread of its own, so that the server works while rows are compared.
 
-use tidewire_node_core::cdc::decode::Charset;
-use tidewire_node_core::cdc::snapshot::{Chunk, ChunkLimits};
-use tidewire_node_core::cdc::table_rules::TableRule;
+use tidewire_cdc::stream::decode::Charset;
+use tidewire_cdc::stream::snapshot::{Chunk, ChunkLimits};
+use tidewire_cdc::tables::table_rules::TableRule;
 use tidewire_postgres::Source;
 use tidewire_postgres::snapshot::{ScanOrder, TableReader};
 use tidewire_shared::{Fault, TableOid};

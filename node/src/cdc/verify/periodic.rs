@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use tidewire_node_core::cdc::backfill::periodic::{Evidence, Findings, MAX_RECORDS, MAX_ROWS};
-use tidewire_node_core::cdc::snapshot::ChunkLimits;
-use tidewire_node_core::cdc::table_state::Finding;
-use tidewire_node_core::cdc::verify::{Caveat, Difference};
+use tidewire_cdc::checks::backfill::periodic::{Evidence, Findings, MAX_RECORDS, MAX_ROWS};
+use tidewire_cdc::checks::verify::{Caveat, Difference};
+use tidewire_cdc::stream::snapshot::ChunkLimits;
+use tidewire_cdc::tables::table_state::Finding;
 use tidewire_postgres::snapshot::estimate_rows;
 use tidewire_shared::{Fault, FaultKind, Lsn, RetryClass, TableOid, TablePositions};
 use tidewire_supervisor::fault_point;
@@ -15,7 +15,9 @@ use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
 use super::foreign::DeleteCheck;
 use super::repair::{RepairInput, ended, too_large, try_result};
 use super::{Run, Table, Target, is_comparable};
-use crate::runtime::verification::{self, Verification};
+use crate::runtime::verification::{
+    Verification, {self},
+};
 
 /// The rows or records that a check processes between two pauses. One such slice takes a few
 /// milliseconds.

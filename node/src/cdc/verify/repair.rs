@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use tidewire_kafka::Settings;
-use tidewire_node_core::cdc::backfill::{
+use tidewire_cdc::checks::backfill::{
     ComparisonRequest, Differences, KeyStore, LookupKey, Outcomes, Pass,
 };
-use tidewire_node_core::cdc::holder::Owner;
-use tidewire_node_core::cdc::verify::{Caveat, ChangelogScope, Correction, Difference};
+use tidewire_cdc::checks::verify::{Caveat, ChangelogScope, Correction, Difference};
+use tidewire_cdc::replication::holder::Owner;
+use tidewire_kafka::Settings;
 use tidewire_postgres::Source;
 use tidewire_proto::node::v1::VerifyStart;
 use tidewire_proto::verify::v1::VerifyTaskRequest;
@@ -21,7 +21,9 @@ use super::foreign::DeleteCheck;
 use super::item_file::{ItemFile, ItemWriter};
 use super::{Mode, Run, Table, Target};
 use crate::cdc::publication::SourceObjects;
-use crate::runtime::verification::{self, Verification};
+use crate::runtime::verification::{
+    Verification, {self},
+};
 
 /// The rows of a table, and the offsets of its topic, beyond which a check is given up.
 pub(super) const CHECK_ROWS_MAX: u64 = 1_000_000;

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tidewire_node_core::cdc::backfill::periodic::MAX_ROWS;
-use tidewire_node_core::cdc::relation::Relation;
-use tidewire_node_core::cdc::snapshot::ChunkLimits;
-use tidewire_node_core::cdc::verify::Collector;
+use tidewire_cdc::checks::backfill::periodic::MAX_ROWS;
+use tidewire_cdc::checks::verify::Collector;
+use tidewire_cdc::stream::snapshot::ChunkLimits;
+use tidewire_cdc::tables::relation::Relation;
 use tidewire_shared::{Fault, FaultKind, ScanRange, counted};
 
 use super::encode::{RowEncoder, RowFormat};

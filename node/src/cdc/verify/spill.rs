@@ -2,11 +2,13 @@
 //!
 //! The files have no name, so they disappear with the process. Small buckets stay in memory.
 
-use std::io::{self, BufRead, BufReader, BufWriter, Seek, Write};
+use std::io::{
+    BufRead, BufReader, BufWriter, Seek, Write, {self},
+};
 
 use bincode::config::standard;
 use tempfile::SpooledTempFile;
-use tidewire_node_core::cdc::verify::{BUCKETS, Difference, Entry, Fold};
+use tidewire_cdc::checks::verify::{BUCKETS, Difference, Entry, Fold};
 use tidewire_shared::{Fault, FaultKind};
 
 pub(super) const IN_MEMORY_BYTES: usize = 64 << 10;
@@ -105,9 +107,9 @@ pub(super) fn fault<E: std::fmt::Display>(error: E) -> Fault {
 
 #[cfg(test)]
 mod tests {
-    use tidewire_node_core::cdc::facts::ReplicaIdentity;
-    use tidewire_node_core::cdc::relation::{ColumnDetail, Relation, RelationColumn};
-    use tidewire_node_core::cdc::verify::{Collector, RowIdentity, TopicRecord};
+    use tidewire_cdc::checks::verify::{Collector, RowIdentity, TopicRecord};
+    use tidewire_cdc::tables::relation::{ColumnDetail, Relation, RelationColumn};
+    use tidewire_cdc::values::facts::ReplicaIdentity;
     use tidewire_shared::TableOid;
     use tidewire_shared::spec::{Format, FormatKind, TableName};
 
@@ -130,7 +132,7 @@ mod tests {
             out_name: name,
             out_database: None,
             topic: 0,
-            purpose: tidewire_node_core::cdc::relation::Purpose::Table,
+            purpose: tidewire_cdc::tables::relation::Purpose::Table,
             identity: ReplicaIdentity::Default,
             columns: vec![id],
             key: vec![0],

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
+use tidewire_cdc::checks::verify::TopicRecord;
 use tidewire_kafka::topics::{KafkaAdmin, OffsetSpec};
 use tidewire_kafka::{
     Fetched, Isolation, PartitionReader, Settings, SourcePartition, SourceRecord,
 };
-use tidewire_node_core::cdc::verify::TopicRecord;
 use tidewire_shared::table_catalog::PartitionOffsets;
 use tidewire_shared::{Fault, FaultKind};
 

@@ -1,9 +1,9 @@
 //! The target's side of a comparison: reads the records of topics, and folds them with the rows of their tables.
 
-use tidewire_node_core::cdc::table_rules::TaskTables;
-use tidewire_node_core::cdc::verify::{
+use tidewire_cdc::checks::verify::{
     Collector, Difference, Entry, Fold, RowIdentity, Tally, TopicRecord,
 };
+use tidewire_cdc::tables::table_rules::TaskTables;
 use tidewire_registry::AvroDecoder;
 use tidewire_shared::Fault;
 use tidewire_shared::spec::{PostgresTask, TableName};

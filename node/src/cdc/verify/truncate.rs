@@ -3,15 +3,15 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
+use tidewire_cdc::checks::verify::{Caveat, Correction, Difference};
+use tidewire_cdc::replication::holder::Owner;
+use tidewire_cdc::stream::catalog::has_predecessor;
+use tidewire_cdc::stream::decode::TruncatedTable;
+use tidewire_cdc::tables::changelog::DeliveredRow;
+use tidewire_cdc::tables::objects::may_write_to;
+use tidewire_cdc::tables::relation::Relation;
+use tidewire_cdc::tables::table_rules::TaskTables;
 use tidewire_kafka::Settings;
-use tidewire_node_core::cdc::catalog::has_predecessor;
-use tidewire_node_core::cdc::changelog::DeliveredRow;
-use tidewire_node_core::cdc::decode::TruncatedTable;
-use tidewire_node_core::cdc::holder::Owner;
-use tidewire_node_core::cdc::objects::may_write_to;
-use tidewire_node_core::cdc::relation::Relation;
-use tidewire_node_core::cdc::table_rules::TaskTables;
-use tidewire_node_core::cdc::verify::{Caveat, Correction, Difference};
 use tidewire_shared::spec::{PostgresTask, TableName};
 use tidewire_shared::table_catalog::PartitionOffsets;
 use tidewire_shared::{Fault, FaultKind, TableOid, TablePositions};

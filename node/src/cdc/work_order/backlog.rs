@@ -1,6 +1,6 @@
 //! Counts the changes that wait in the slot of a stopped task.
 
-use tidewire_node_core::cdc::reconnect::is_lost;
+use tidewire_cdc::replication::reconnect::is_lost;
 use tidewire_postgres::{SlotServer, server, slot};
 use tidewire_proto::node::v1::CountBacklog;
 use tidewire_proto::position::v1::Backlog;

@@ -3,8 +3,8 @@
 use std::collections::HashMap;
 use std::fmt;
 
-use tidewire_node_core::cdc::holder::Owner;
-use tidewire_node_core::cdc::identifier::{identifier, qualified};
+use tidewire_cdc::replication::holder::Owner;
+use tidewire_cdc::values::identifier::{identifier, qualified};
 use tidewire_postgres::hosts::Hosts;
 use tidewire_postgres::{Source, Sql, heartbeat, publication};
 use tidewire_shared::spec::{Managed, PostgresTask, ReadFrom, TableName};

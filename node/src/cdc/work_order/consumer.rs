@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use tidewire_cdc::stream::batch::ChangeBatch;
+use tidewire_cdc::stream::consumer::{Consumer, TableTopic};
+use tidewire_cdc::stream::decode::{Decoder, Options};
+use tidewire_cdc::stream::snapshot::ChunkLimits;
+use tidewire_cdc::tables::changelog;
+use tidewire_cdc::tables::objects::{TopicNames, may_write_to};
+use tidewire_cdc::tables::table_rules::TaskTables;
 use tidewire_kafka::Settings;
-use tidewire_node_core::cdc::batch::ChangeBatch;
-use tidewire_node_core::cdc::changelog;
-use tidewire_node_core::cdc::consumer::{Consumer, TableTopic};
-use tidewire_node_core::cdc::decode::{Decoder, Options};
-use tidewire_node_core::cdc::objects::{TopicNames, may_write_to};
-use tidewire_node_core::cdc::snapshot::ChunkLimits;
-use tidewire_node_core::cdc::table_rules::TaskTables;
 use tidewire_postgres::catalog;
 use tidewire_postgres::snapshot::{ScanOrder, TableReader};
 use tidewire_proto::consumer::v1 as pb;

@@ -1,9 +1,9 @@
 //! Measures the WAL retained by the slot of a task that is not streaming, and applies its `atLimit`
 //! policy.
 
-use tidewire_node_core::cdc::facts::{HostFacts, SlotFacts};
-use tidewire_node_core::cdc::reconnect::{ExpectedSlot, confirmed_lsn};
-use tidewire_node_core::cdc::topology::CopyTracker;
+use tidewire_cdc::replication::reconnect::{ExpectedSlot, confirmed_lsn};
+use tidewire_cdc::replication::topology::CopyTracker;
+use tidewire_cdc::values::facts::{HostFacts, SlotFacts};
 use tidewire_postgres::hosts::Hosts;
 use tidewire_proto::node::v1 as pb;
 use tidewire_shared::{ClusterId, Fault, Lsn, NodeName};

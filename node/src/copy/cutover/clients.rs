@@ -3,13 +3,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use tidewire_batch::client_acls;
-use tidewire_node_core::copy::cutover::{
-    Finding, acl_findings, retention_finding, setting_differences,
-};
-use tidewire_node_core::copy::facts::TopicSettings;
-use tidewire_node_core::copy::precheck::setting_warnings;
-use tidewire_node_core::copy::{CopiedTopic, Layout, compacts};
+use tidewire_copy::cutover::{Finding, acl_findings, retention_finding, setting_differences};
+use tidewire_copy::facts::TopicSettings;
+use tidewire_copy::precheck::setting_warnings;
+use tidewire_copy::{CopiedTopic, Layout, compacts};
+use tidewire_kafka_batch::client_acls;
 use tidewire_proto::cutover::v1::Group;
 use tidewire_shared::Fault;
 

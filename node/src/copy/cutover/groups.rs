@@ -4,9 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use tidewire_node_core::copy::cutover::{Finding, GroupChecks, share_warning, unsupported_client};
-use tidewire_node_core::copy::{Group, Membership, OffsetState, PartitionKey, PartitionOffsets};
-use tidewire_proto::cutover::v1::{self as pb, GroupState};
+use tidewire_copy::cutover::{Finding, GroupChecks, share_warning, unsupported_client};
+use tidewire_copy::{Group, Membership, OffsetState, PartitionKey, PartitionOffsets};
+use tidewire_proto::cutover::v1::{
+    GroupState, {self as pb},
+};
 use tidewire_proto::node::v1::CutoverFacts;
 use tidewire_shared::spec::Delivery;
 use tidewire_shared::{Fault, RetryClass};

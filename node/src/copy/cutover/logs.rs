@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use tidewire_node_core::copy::cutover::Finding;
-use tidewire_node_core::copy::{lost_copies, recorded_divergence};
+use tidewire_copy::cutover::Finding;
+use tidewire_copy::{lost_copies, recorded_divergence};
 use tidewire_shared::Fault;
 
 use crate::copy::groups::lookup::Clusters;

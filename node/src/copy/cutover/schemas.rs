@@ -5,9 +5,9 @@ mod records;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use tidewire_node_core::copy::CopiedTopic;
-use tidewire_node_core::copy::cutover::Finding;
-use tidewire_node_core::copy::schemas::SchemaReport;
+use tidewire_copy::CopiedTopic;
+use tidewire_copy::cutover::Finding;
+use tidewire_copy::schemas::SchemaReport;
 use tidewire_registry::{Action, Registries};
 use tidewire_shared::spec::Schemas;
 use tidewire_shared::{Fault, FaultKind};

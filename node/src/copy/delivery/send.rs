@@ -3,12 +3,12 @@
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
+use tidewire_copy::batch_read::{BatchPart, Step, Steps};
+use tidewire_copy::pass_through::PassedBatch;
+use tidewire_delivery::record_batch::{BatchError, BatchRecord};
 use tidewire_kafka::{
     Batch, Fetched, Headers, Item, Record, SourceRecord, Timestamp, unreadable_batch,
 };
-use tidewire_node_core::copy::batch_read::{BatchPart, Step, Steps};
-use tidewire_node_core::copy::pass_through::PassedBatch;
-use tidewire_node_core::record_batch::{BatchError, BatchRecord};
 use tidewire_shared::spec::Compression;
 use tidewire_shared::{Fault, FaultKind, PartitionPosition};
 

@@ -4,8 +4,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tidewire_copy::{CommitHistory, Histories, PartitionKey, TranslatedOffset};
 use tidewire_kafka::positions::Section;
-use tidewire_node_core::copy::{CommitHistory, Histories, PartitionKey, TranslatedOffset};
 use tidewire_proto::position::v1 as pb;
 use tidewire_shared::Fault;
 

@@ -8,8 +8,8 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use tidewire_node_core::copy::offset_map::{Precision, Translation, invert};
-use tidewire_node_core::copy::{
+use tidewire_copy::offset_map::{Precision, Translation, invert};
+use tidewire_copy::{
     Commit, CommitHistory, Group, Membership, PartitionKey, TranslatedOffset, target_of,
 };
 use tidewire_proto::node::v1 as pb;

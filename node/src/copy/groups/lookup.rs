@@ -4,11 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use tidewire_copy::offset_map::{RangeLog, Translator};
+use tidewire_copy::verify::Log;
+use tidewire_copy::{Group, LogRecord, PartitionKey, PartitionOffsets};
 use tidewire_kafka::Isolation;
 use tidewire_kafka::topics::OffsetSpec;
-use tidewire_node_core::copy::offset_map::{RangeLog, Translator};
-use tidewire_node_core::copy::verify::Log;
-use tidewire_node_core::copy::{Group, LogRecord, PartitionKey, PartitionOffsets};
 use tidewire_shared::{Fault, FaultKind, OffsetMap};
 
 use super::{REQUEST_TIMEOUT, in_parallel};

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidewire_node_core::copy::{
+use tidewire_copy::{
     Commit, CommitHistory, Group, Membership, PartitionKey, PartitionOffsets, TranslatedOffset,
 };
 use tidewire_shared::spec::SyncGroups;

@@ -3,9 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tidewire_copy::{Commit, Group, Membership, PartitionKey};
 use tidewire_kafka::Isolation;
 use tidewire_kafka::topics::{GroupOffset, OffsetSpec};
-use tidewire_node_core::copy::{Commit, Group, Membership, PartitionKey};
 use tidewire_shared::Fault;
 
 use super::REQUEST_TIMEOUT;

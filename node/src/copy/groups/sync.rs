@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use tidewire_node_core::copy::offset_map::{Precision, Translation};
-use tidewire_node_core::copy::{Group, Membership, PartitionKey, PartitionOffsets};
+use tidewire_copy::offset_map::{Precision, Translation};
+use tidewire_copy::{Group, Membership, PartitionKey, PartitionOffsets};
 use tidewire_shared::remedy::shell_word;
 use tidewire_shared::spec::SyncGroups;
 use tidewire_shared::{Fault, MapPoint, RetryClass};

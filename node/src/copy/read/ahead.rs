@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 
 use futures::executor::block_on;
-use tidewire_node_core::delivery::memory::MemoryShare;
+use tidewire_delivery::memory::MemoryShare;
 use tokio::sync::mpsc;
 
 use super::Polled;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use tidewire_batch::Fetcher;
+use tidewire_copy::batch_read::{Step, Steps, divide};
 use tidewire_kafka::{Consumer, Fetched, Unreachable};
-use tidewire_node_core::copy::batch_read::{Step, Steps, divide};
+use tidewire_kafka_batch::Fetcher;
 use tidewire_shared::Fault;
 use tidewire_shared::spec::Limits;
 

@@ -4,16 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::mpsc::Receiver;
 
-use tidewire_batch::Fetcher;
-use tidewire_kafka::topics::{Config, KafkaAdmin};
-use tidewire_kafka::{Consumer, Idempotence, Settings, SourceLimits, TopicIdentity, codec};
-use tidewire_node_core::copy::offset_map::{MapRecorder, is_current};
-use tidewire_node_core::copy::{
+use tidewire_copy::offset_map::{MapRecorder, is_current};
+use tidewire_copy::{
     CopiedTopic, CopyProgress, Layout, PartitionFacts, TargetLimits, TombstoneWatch,
 };
-use tidewire_node_core::delivery::startup::{PinPolicy, Start};
-use tidewire_node_core::delivery::throttle::Throttle;
-use tidewire_node_core::record_batch::Codec;
+use tidewire_delivery::record_batch::Codec;
+use tidewire_delivery::startup::{PinPolicy, Start};
+use tidewire_delivery::throttle::Throttle;
+use tidewire_kafka::topics::{Config, KafkaAdmin};
+use tidewire_kafka::{Consumer, Idempotence, Settings, SourceLimits, TopicIdentity, codec};
+use tidewire_kafka_batch::Fetcher;
 use tidewire_shared::spec::{BadCopyRecord, Compression, Delivery, KafkaTask, Limits};
 use tidewire_shared::{
     ClusterId, Fault, KafkaPosition, PartitionProgress, TaskId, TopicHold, counted,

@@ -1,7 +1,7 @@
 //! Makes a task that copies topics back to their original cluster skip the records that came from
 //! that cluster.
 
-use tidewire_node_core::copy::offset_map::{Detail, append, move_source};
+use tidewire_copy::offset_map::{Detail, append, move_source};
 use tidewire_shared::spec::ExistingData;
 use tidewire_shared::{Fault, FaultKind, KafkaPosition, PartitionPosition, counted};
 

@@ -1,16 +1,14 @@
 //! Implements `tidewire task rewind` for a stopped copy task.
 //!
 //! A concurrent startup is safe: the producer that is initialised last fences the other, and a
-//! newer owner is recognized by the epoch of its claim (see `tidewire_node_core::copy`).
+//! newer owner is recognized by the epoch of its claim (see `tidewire_copy`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tidewire_copy::{MoveFacts, PartitionMove, SourceTopic, moves, rewound};
+use tidewire_delivery::startup::{Fact, PinPolicy, PositionEntry, TopicPin, inherit_pins};
 use tidewire_kafka::Settings;
 use tidewire_kafka::topics::KafkaAdmin;
-use tidewire_node_core::copy::{MoveFacts, PartitionMove, SourceTopic, moves, rewound};
-use tidewire_node_core::delivery::startup::{
-    Fact, PinPolicy, PositionEntry, TopicPin, inherit_pins,
-};
 use tidewire_proto::node::v1 as pb;
 use tidewire_shared::spec::KafkaTask;
 use tidewire_shared::{

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use tidewire_copy::offset_map::{Detail, append, is_current};
+use tidewire_copy::{Layout, lost_copies};
 use tidewire_kafka::topics::KafkaAdmin;
-use tidewire_node_core::copy::offset_map::{Detail, append, is_current};
-use tidewire_node_core::copy::{Layout, lost_copies};
 use tidewire_shared::{Fault, KafkaPosition};
 
 use super::KafkaStartup;

@@ -4,10 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use tidewire_copy::{CopiedTopic, Layout, new_topic_configs, replication_factor};
+use tidewire_delivery::facts::TopicFacts;
+use tidewire_delivery::startup::TopicPin;
 use tidewire_kafka::topics::{KafkaAdmin, NewTopic, NewTopicConfigs};
-use tidewire_node_core::copy::{CopiedTopic, Layout, new_topic_configs, replication_factor};
-use tidewire_node_core::delivery::startup::TopicPin;
-use tidewire_node_core::facts::TopicFacts;
 use tidewire_shared::spec::{BadCopyRecord, KafkaTask};
 use tidewire_shared::{Fault, FaultKind, TopicId};
 

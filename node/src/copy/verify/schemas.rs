@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use tidewire_node_core::copy::CopiedTopic;
-use tidewire_node_core::copy::schemas::{Sample, SchemaReport};
+use tidewire_copy::CopiedTopic;
+use tidewire_copy::schemas::{Sample, SchemaReport};
 use tidewire_proto::verify::v1 as pb;
 use tidewire_registry::{Action, Registries, SampledTopic};
 use tidewire_shared::Fault;

@@ -1,6 +1,6 @@
 //! Turns the counts of a partition's comparison into its verdict.
 
-use tidewire_node_core::copy::verify::Outcome;
+use tidewire_copy::verify::Outcome;
 use tidewire_proto::verify::v1 as pb;
 use tidewire_shared::Remedy;
 use tidewire_shared::spec::{Delivery, ExistingData, KafkaTask};

@@ -6,9 +6,9 @@
 
 use std::time::{Duration, Instant};
 
+use tidewire_delivery::startup::PositionEntry;
+use tidewire_delivery::transaction::{CallOutcome, EndKind, EndVerdict, TransactionEnd};
 use tidewire_kafka::{EndReport, TopicHandle, Transactional};
-use tidewire_node_core::delivery::startup::PositionEntry;
-use tidewire_node_core::delivery::transaction::{CallOutcome, EndKind, EndVerdict, TransactionEnd};
 use tidewire_shared::report::PositionHint;
 use tidewire_shared::{Fault, FaultKind};
 use tidewire_supervisor::fault_point;

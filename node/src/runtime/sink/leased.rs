@@ -6,8 +6,8 @@
 
 use std::time::Duration;
 
+use tidewire_delivery::startup::PositionEntry;
 use tidewire_kafka::PlainProducer;
-use tidewire_node_core::delivery::startup::PositionEntry;
 use tidewire_shared::report::PositionHint;
 use tidewire_shared::{Fault, FaultKind, NodeName, TaskName};
 use tidewire_supervisor::fault_point;

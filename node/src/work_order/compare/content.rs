@@ -3,9 +3,9 @@
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
 
 use serde_json::Value;
+use tidewire_cdc::values::envelope::{EnvelopeReader, Provenance, has_schema};
 use tidewire_kafka::SourceRecord;
-use tidewire_node_core::cdc::envelope::{EnvelopeReader, Provenance, has_schema};
-use tidewire_node_core::rehearsal::{DifferenceKind, Sample};
+use tidewire_readback::rehearsal::{DifferenceKind, Sample};
 use tidewire_registry::AvroDecoder;
 use tidewire_shared::spec::{AddedField, PostgresTask};
 use tidewire_shared::{Fault, TaskSpec};

@@ -8,9 +8,11 @@ use prost::Message;
 use tidewire_kafka::source::scan;
 use tidewire_kafka::topics::{KafkaAdmin, OffsetSpec};
 use tidewire_kafka::{Isolation, Item, Settings, SourcePartition, SourceRecord};
-use tidewire_node_core::record_key::WantedKey;
-use tidewire_node_core::record_merge::{Entry, RecordMerge};
-use tidewire_proto::tail::v1::{self as pb, record::Value, search::Start};
+use tidewire_proto::tail::v1::record::Value;
+use tidewire_proto::tail::v1::search::Start;
+use tidewire_proto::tail::v1::{self as pb};
+use tidewire_readback::record_key::WantedKey;
+use tidewire_readback::record_merge::{Entry, RecordMerge};
 use tidewire_shared::{ByteSize, Fault, FaultKind};
 
 const PAGE_BYTES_MAX: usize = 16 << 20;

@@ -1,8 +1,8 @@
 //! Debezium's stored offset, and the records that may follow it.
 
 use serde_json::Value;
-use tidewire_node_core::cdc::envelope::{Provenance, RecordPosition, lsn, xid};
-use tidewire_node_core::cdc::facts::SlotFacts;
+use tidewire_cdc::values::envelope::{Provenance, RecordPosition, lsn, xid};
+use tidewire_cdc::values::facts::SlotFacts;
 use tidewire_shared::spec::Delivered;
 use tidewire_shared::{Lsn, Xid};
 

@@ -1,8 +1,8 @@
 //! Checks that the configuration is the one with which the connector wrote its last record.
 
 use serde_json::Value;
+use tidewire_cdc::values::envelope::has_schema;
 use tidewire_kafka::SourceRecord;
-use tidewire_node_core::cdc::envelope::has_schema;
 use tidewire_shared::spec::{DebeziumOptions, Encoding};
 use tidewire_shared::{Fault, FaultKind, Remedy};
 

@@ -5,8 +5,8 @@ use tidewire_shared::spec::{ObjectRule, SnapshotMode};
 
 use super::identity::filter_column_names;
 use super::{Assessor, ProblemKind, TableProblem};
-use crate::cdc::facts::{RelationKind, TableFacts};
-use crate::cdc::identifier::{identifier, qualified};
+use crate::values::facts::{RelationKind, TableFacts};
+use crate::values::identifier::{identifier, qualified};
 
 const GIVE_ACCESS: &str = "give the role access";
 

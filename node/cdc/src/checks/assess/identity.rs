@@ -5,13 +5,13 @@ use tidewire_shared::Remedy;
 use tidewire_shared::spec::{ObjectRule, PartitionPolicy, PostgresTask, RecordKey};
 
 use super::{Assessor, ProblemKind, TableProblem};
-use crate::cdc::facts::{RelationKind, ReplicaIdentity, TableFacts, UniqueKey};
-use crate::cdc::filter::Condition;
-use crate::cdc::identifier::{identifier, qualified};
-use crate::cdc::publish::{
+use crate::replication::publish::{
     filter_columns, has_replica_identity, identity_columns, publishes_generated,
     unpublished_identity_column,
 };
+use crate::tables::filter::Condition;
+use crate::values::facts::{RelationKind, ReplicaIdentity, TableFacts, UniqueKey};
+use crate::values::identifier::{identifier, qualified};
 
 const SET_IDENTITY: &str = "set the replica identity";
 const HARM: &str = "and publishing such a table makes the application's UPDATE and DELETE fail";

@@ -13,10 +13,12 @@ use tidewire_shared::table_catalog::PartitionOffsets;
 use tidewire_shared::{Fault, ShardReport, TableOid, TablePositions, TableReport};
 
 use super::{ComparedTable, ComparisonRequest, Mode};
-use crate::cdc::catalog::has_predecessor;
-use crate::cdc::snapshot::TaskTable;
-use crate::cdc::table_state::Finding;
-use crate::cdc::verify::{Caveat, Correction, Difference, Mismatch, TableHistory, Tally, Verdict};
+use crate::checks::verify::{
+    Caveat, Correction, Difference, Mismatch, TableHistory, Tally, Verdict,
+};
+use crate::stream::catalog::has_predecessor;
+use crate::stream::snapshot::TaskTable;
+use crate::tables::table_state::Finding;
 
 /// The maximum number of rows in a table that is compared.
 pub const MAX_ROWS: u64 = 2_000_000;

@@ -22,10 +22,10 @@ pub use self::keys::{KeyStore, Lookup, LookupKey, LookupResult, Pass};
 use self::passes::{Passes, RoundResult};
 use super::session::Session;
 use super::{Settings, StatusUpdate, Steps};
-use crate::cdc::catalog::has_predecessor;
-use crate::cdc::snapshot::{MergerView, NeighbourKeys, ReaderEvent};
-use crate::cdc::table_state::TableEvent;
-use crate::cdc::verify::{ChangelogScope, TableHistory};
+use crate::checks::verify::{ChangelogScope, TableHistory};
+use crate::stream::catalog::has_predecessor;
+use crate::stream::snapshot::{MergerView, NeighbourKeys, ReaderEvent};
+use crate::tables::table_state::TableEvent;
 
 /// The maximum number of tables in one comparison. Each table can keep a temporary file open.
 const MAX_TABLES: usize = 64;

@@ -7,8 +7,8 @@ use tidewire_shared::spec::PostgresTask;
 use tidewire_shared::{Automation, RepairPhase, SnapshotPhase, TableOid, TablePositions};
 
 use super::{Mode, RETRY_INTERVAL};
-use crate::cdc::facts::record_key;
-use crate::cdc::snapshot::AutomaticRepairs;
+use crate::stream::snapshot::AutomaticRepairs;
+use crate::values::facts::record_key;
 
 /// The longest wait of a table that keeps having errors.
 const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(30);
@@ -227,8 +227,8 @@ mod tests {
     use tidewire_shared::{DriftCause, RepairFailure};
 
     use super::*;
-    use crate::cdc::facts::UniqueKey;
-    use crate::cdc::table_state::{TableEvent, TableStates};
+    use crate::tables::table_state::{TableEvent, TableStates};
+    use crate::values::facts::UniqueKey;
 
     const A: TableOid = TableOid(1);
     const B: TableOid = TableOid(2);

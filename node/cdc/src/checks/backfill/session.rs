@@ -3,15 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidewire_delivery::throttle::Throttle;
 use tidewire_shared::{DriftCause, Fault, FaultKind, Lsn, Remedy, TableOid, TablePositions};
 
 use super::schedule::Schedule;
 use super::{Mode, POLL_INTERVAL, Settings, StatusUpdate, Steps, WRITER_REPORT_TIMEOUT};
-use crate::cdc::decode::Decoder;
-use crate::cdc::snapshot::{Chunk, ChunkLimits, ChunkReply, ReaderEvent, TaskTable};
-use crate::cdc::table_rules::TableRule;
-use crate::cdc::table_state::TableEvent;
-use crate::delivery::throttle::Throttle;
+use crate::stream::decode::Decoder;
+use crate::stream::snapshot::{Chunk, ChunkLimits, ChunkReply, ReaderEvent, TaskTable};
+use crate::tables::table_rules::TableRule;
+use crate::tables::table_state::TableEvent;
 
 /// The size of a chunk under [`Settings::has_small_inputs`]. Only a table of one page then counts as small.
 const SMALL_CHUNK_BYTES: usize = 8 << 10;

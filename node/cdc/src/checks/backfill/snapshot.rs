@@ -6,8 +6,8 @@ use tidewire_shared::{Fault, RetryClass, RowKey, TableOid, TablePositions};
 
 use super::session::Session;
 use super::{StatusUpdate, Steps};
-use crate::cdc::snapshot::{MergerView, PageOrder, ReaderEvent};
-use crate::cdc::table_state::TableEvent;
+use crate::stream::snapshot::{MergerView, PageOrder, ReaderEvent};
+use crate::tables::table_state::TableEvent;
 
 /// The number of tables whose definitions are read at once.
 const MAX_CANDIDATES: usize = 500;

@@ -12,9 +12,9 @@ use tidewire_shared::spec::TableName;
 use tidewire_shared::{Fault, FaultKind, Lsn, RowKey, Scan, TableOid, TablePositions, Xid};
 
 use super::repair::{ComparisonRequest, KeyStore, Lookup, LookupResult, Mode, Outcomes};
-use crate::cdc::change::Address;
-use crate::cdc::snapshot::{Chunk, ChunkLimits, MergerView, PageOrder, ReaderEvent, TaskTable};
-use crate::cdc::visibility::Visibility;
+use crate::stream::snapshot::{Chunk, ChunkLimits, MergerView, PageOrder, ReaderEvent, TaskTable};
+use crate::values::change::Address;
+use crate::values::visibility::Visibility;
 
 /// All steps.
 pub trait Steps: Pipeline + Source + Comparisons {}

@@ -7,8 +7,8 @@ use tidewire_shared::{Fault, PartialRows, RetryClass, TableOid};
 
 use super::session::Session;
 use super::{POLL_INTERVAL, StatusUpdate, Steps};
-use crate::cdc::snapshot::{ChunkKind, ReaderEvent};
-use crate::cdc::table_state::TableEvent;
+use crate::stream::snapshot::{ChunkKind, ReaderEvent};
+use crate::tables::table_state::TableEvent;
 
 /// Makes one attempt per table to read and deliver the rows whose last record lacks a TOAST value.
 /// Returns `false` if no table is due.

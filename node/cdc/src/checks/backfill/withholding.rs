@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tidewire_shared::{TableOid, TablePositions};
 
-use crate::cdc::table_state::TableEvent;
+use crate::tables::table_state::TableEvent;
 
 /// Returns the events that are due at `now_ms` for tables with withheld changes. One event stores
 /// the start of the wait, so that a restart does not extend the wait. The other ends the
@@ -31,7 +31,7 @@ mod tests {
     use tidewire_shared::DriftCause;
 
     use super::*;
-    use crate::cdc::table_state::TableStates;
+    use crate::tables::table_state::TableStates;
 
     #[test]
     fn changes_flow_with_a_warning_after_the_deadline_despite_a_restart() {

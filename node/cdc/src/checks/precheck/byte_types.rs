@@ -3,16 +3,16 @@
 
 use std::collections::BTreeMap;
 
+use tidewire_delivery::precheck::Finding;
 use tidewire_shared::Remedy;
 use tidewire_shared::spec::{Format, FormatKind};
 
 use super::columns::is_published;
 use super::{SourceInput, tables};
-use crate::cdc::decode::delivered_column;
-use crate::cdc::encode::fields::is_sent_as_bytes;
-use crate::cdc::facts::{ColumnFacts, SourcePrecheck};
-use crate::cdc::identifier::{identifier, qualified};
-use crate::precheck::Finding;
+use crate::stream::decode::delivered_column;
+use crate::stream::encode::fields::is_sent_as_bytes;
+use crate::values::facts::{ColumnFacts, SourcePrecheck};
+use crate::values::identifier::{identifier, qualified};
 
 /// Warns about each type that is sent as bytes, with its first column as an example.
 pub(super) fn check(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Option<Finding> {

@@ -1,13 +1,13 @@
 //! Reports child tables whose rows appear in a task's table but whose changes are not captured, and what
 //! happens to the rows of a partition that leaves its table.
 
+use tidewire_delivery::precheck::{Finding, combined, lines, listed};
 use tidewire_shared::spec::OnDrift;
 use tidewire_shared::{Problem, ProblemKind, Remedy};
 
 use super::{SourceInput, tables};
-use crate::cdc::facts::{ChildTable, RelationKind, SourcePrecheck};
-use crate::cdc::identifier::qualified;
-use crate::precheck::{Finding, combined, lines, listed};
+use crate::values::facts::{ChildTable, RelationKind, SourcePrecheck};
+use crate::values::identifier::qualified;
 
 /// Returns the problem of a running task whose tables have children that are not captured. Chunks are omitted,
 /// because their hypertable has an error of its own.

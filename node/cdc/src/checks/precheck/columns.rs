@@ -1,13 +1,15 @@
 //! Checks the columns of the selected tables and reports values that cannot be delivered.
 
+use tidewire_delivery::precheck::{Finding, lines, listed};
 use tidewire_shared::Remedy;
 use tidewire_shared::spec::{Managed, ObjectRule};
 
-use super::tables::{self, included};
+use super::tables::{
+    included, {self},
+};
 use super::{SourceInput, byte_types, selection};
-use crate::cdc::facts::{ColumnFacts, SourcePrecheck, TableFacts};
-use crate::cdc::identifier::{identifier, qualified};
-use crate::precheck::{Finding, lines, listed};
+use crate::values::facts::{ColumnFacts, SourcePrecheck, TableFacts};
+use crate::values::identifier::{identifier, qualified};
 
 /// `pg_type.oid` of the `oid` type, which references large objects directly or through the `lo`
 /// domain.

@@ -8,7 +8,7 @@ use tidewire_shared::topic_name::REHEARSAL_PREFIX;
 
 use super::TargetInput;
 use super::environment::MANAGED_SLOT_PREFIX;
-use crate::cdc::objects::ResolvedTable;
+use crate::tables::objects::ResolvedTable;
 
 pub(super) const IMPORT_REMEDY: &str =
     "import the connector with --rehearse to run beside it, or with --take-over to replace it";

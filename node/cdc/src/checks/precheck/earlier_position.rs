@@ -1,14 +1,15 @@
 //! Checks that a PostgreSQL task continues from its predecessor's slot, publication and LSN.
 
+use tidewire_delivery::facts::TargetPrecheck;
+use tidewire_delivery::precheck::Finding;
+use tidewire_delivery::precheck::earlier_position::{
+    EarlierPosition, ITEM, NONE_FOUND, STOP_OLD_NODES, Successor, or_restart_dev,
+};
 use tidewire_shared::precheck::CheckItem;
 use tidewire_shared::spec::{Managed, PostgresTask, StartAt};
 use tidewire_shared::{PgPosition, PublicationMark, Remedy, ShardId, counted};
 
-use crate::cdc::facts::{SourcePrecheck, TargetPrecheck};
-use crate::precheck::Finding;
-use crate::precheck::earlier_position::{
-    EarlierPosition, ITEM, NONE_FOUND, STOP_OLD_NODES, Successor, or_restart_dev,
-};
+use crate::values::facts::SourcePrecheck;
 
 type Earlier = EarlierPosition<PgPosition>;
 

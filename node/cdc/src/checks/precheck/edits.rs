@@ -1,14 +1,14 @@
 //! Warns if an edit of `objects` selects other rows or values than the topics already hold.
 
+use tidewire_delivery::precheck::{Finding, listed};
 use tidewire_shared::Remedy;
 use tidewire_shared::spec::{Delivery, ObjectRule, OnDrift};
 
 use super::{SourceInput, tables};
-use crate::cdc::catalog::has_other_effect;
-use crate::cdc::facts::{SourcePrecheck, TableFacts};
-use crate::cdc::identifier::qualified;
-use crate::cdc::table_rules::TaskTables;
-use crate::precheck::{Finding, listed};
+use crate::stream::catalog::has_other_effect;
+use crate::tables::table_rules::TaskTables;
+use crate::values::facts::{SourcePrecheck, TableFacts};
+use crate::values::identifier::qualified;
 
 pub(super) fn check(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Option<Finding> {
     let before =

@@ -1,14 +1,14 @@
 //! Checks the source's environment: open transactions, WAL retention, heartbeat
 //! privileges and clock skew.
 
+use tidewire_delivery::precheck::{Finding, MAX_LISTED, listed};
 use tidewire_shared::spec::{HeartbeatMode, Managed, PostgresTask, TableName};
 use tidewire_shared::{ByteSize, Period, Remedy};
 
 use super::connector::{IMPORT_REMEDY, repeats_connector};
 use super::{RELOAD, SourceInput};
-use crate::cdc::facts::{PublicationFacts, SourcePrecheck};
-use crate::cdc::identifier::{identifier, qualified};
-use crate::precheck::{Finding, MAX_LISTED, listed};
+use crate::values::facts::{PublicationFacts, SourcePrecheck};
+use crate::values::identifier::{identifier, qualified};
 
 /// Transaction age at which to warn that slot creation will be delayed.
 const NEW_SLOT_MAX_AGE_MS: u64 = 10_000;

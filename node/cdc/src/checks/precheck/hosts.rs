@@ -1,12 +1,12 @@
 //! Checks the standby from which a task reads, and what a failover would do to its slot.
 
-use tidewire_shared::Lsn;
+use tidewire_delivery::precheck::{Finding, combined, lines};
 use tidewire_shared::spec::{Managed, ReadFrom, SlotFailover};
+use tidewire_shared::{Lsn, counted};
 
 use super::SourceInput;
-use crate::cdc::facts::{SourcePrecheck, Topology};
-use crate::cdc::topology::{FailoverCheck, decoding_obstacle, remedies};
-use crate::precheck::{Finding, combined, counted, lines};
+use crate::replication::topology::{FailoverCheck, decoding_obstacle, remedies};
+use crate::values::facts::{SourcePrecheck, Topology};
 
 /// Checks the standby of a task with `readFrom: standby`.
 pub(super) fn standby(input: &SourceInput<'_>, topology: &Topology) -> Finding {

@@ -2,17 +2,17 @@
 
 use std::collections::BTreeMap;
 
+use tidewire_delivery::precheck::{Finding, combined, lines, listed};
 use tidewire_shared::spec::{Managed, Operations, PostgresTask, TableName};
-use tidewire_shared::{Fault, FaultKind, Problem, Remedy, problem};
+use tidewire_shared::{Fault, FaultKind, Problem, Remedy, counted, problem};
 
 use super::environment::MANAGED_SLOT_PREFIX;
 use super::{SourceInput, child_tables, tables};
-use crate::cdc::assess::{ProblemKind, TableProblem, publication_entry};
-use crate::cdc::facts::{PublicationFacts, RelationKind, SourcePrecheck};
-use crate::cdc::identifier::{identifier, qualified};
-use crate::cdc::publish::operation_names;
-use crate::cdc::remedy::recover_remedy;
-use crate::precheck::{Finding, combined, counted, lines, listed};
+use crate::checks::assess::{ProblemKind, TableProblem, publication_entry};
+use crate::replication::publish::operation_names;
+use crate::values::facts::{PublicationFacts, RelationKind, SourcePrecheck};
+use crate::values::identifier::{identifier, qualified};
+use crate::values::remedy::recover_remedy;
 
 /// Checks a managed or existing publication.
 pub(super) fn check(

@@ -1,14 +1,14 @@
 //! Warns about tables whose records will be missing a key or a value.
 
+use tidewire_delivery::precheck::{Finding, combined, lines};
 use tidewire_shared::Remedy;
 use tidewire_shared::spec::{
     Delivery, ObjectRule, PartitionPolicy, PostgresTask, RecordKey, UnchangedValues,
 };
 
 use super::{SourceInput, tables};
-use crate::cdc::facts::{RelationKind, ReplicaIdentity, SourcePrecheck, TableFacts};
-use crate::cdc::identifier::{identifier, qualified};
-use crate::precheck::{Finding, combined, lines};
+use crate::values::facts::{RelationKind, ReplicaIdentity, SourcePrecheck, TableFacts};
+use crate::values::identifier::{identifier, qualified};
 
 const DEFERRABLE: &str = "a DEFERRABLE primary key is not used as the record key, because rows \
     can share its value within a transaction. Records therefore have a null key, and are not \

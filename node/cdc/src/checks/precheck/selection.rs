@@ -6,13 +6,13 @@ use tidewire_shared::spec::{
 
 use super::columns::is_published;
 use super::{SourceInput, tables};
-use crate::cdc::decode::delivered_column;
-use crate::cdc::facts::{ColumnFacts, SourcePrecheck, TableFacts};
-use crate::cdc::filter::Condition;
-use crate::cdc::identifier::{identifier, qualified};
-use crate::cdc::objects::ShadowedPatterns;
-use crate::cdc::publish::{filter_columns, identity_columns};
-use crate::cdc::transform::mask_refusal;
+use crate::replication::publish::{filter_columns, identity_columns};
+use crate::stream::decode::delivered_column;
+use crate::stream::transform::mask_refusal;
+use crate::tables::filter::Condition;
+use crate::tables::objects::ShadowedPatterns;
+use crate::values::facts::{ColumnFacts, SourcePrecheck, TableFacts};
+use crate::values::identifier::{identifier, qualified};
 
 /// Reports missing included columns, excluded key columns, duplicate output names and invalid row
 /// filters.

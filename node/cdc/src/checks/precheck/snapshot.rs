@@ -1,13 +1,13 @@
 //! Checks that snapshots can read every row, and warns about tables that get a weaker guarantee.
 
+use tidewire_delivery::precheck::{Finding, combined, lines};
 use tidewire_shared::spec::SnapshotMode;
 
 use super::{SourceInput, tables};
-use crate::cdc::assess::{ProblemKind, TableProblem};
-use crate::cdc::facts::{SourcePrecheck, TableFacts};
-use crate::cdc::identifier::qualified;
-use crate::cdc::snapshot::scan_key;
-use crate::precheck::{Finding, combined, lines};
+use crate::checks::assess::{ProblemKind, TableProblem};
+use crate::stream::snapshot::scan_key;
+use crate::values::facts::{SourcePrecheck, TableFacts};
+use crate::values::identifier::qualified;
 
 const KEYLESS: &str = "in a table without a key, a row that changes during the snapshot can be \
     delivered twice, or not at all if the task leaves out updates";

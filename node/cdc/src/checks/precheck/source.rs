@@ -1,24 +1,26 @@
 //! Prechecks for a PostgreSQL source: version, privileges, WAL settings and replication slot.
 
+use tidewire_delivery::precheck::Finding;
 use tidewire_shared::precheck::{CheckItem, CheckResult};
 use tidewire_shared::spec::{Managed, PostgresTask, ReadFrom, StartAt, WalBudget};
 use tidewire_shared::{ByteSize, Fault, Lsn, Remedy};
 
-use super::environment::{self, MANAGED_SLOT_PREFIX};
+use super::environment::{
+    MANAGED_SLOT_PREFIX, {self},
+};
 use super::{
     RELOAD, child_tables, columns, hosts, publication, snapshot, synchronous_standby, tables,
 };
-use crate::cdc::catch_up;
-use crate::cdc::facts::{
+use crate::replication::catch_up;
+use crate::replication::reconnect::{ExpectedSlot, confirmed_lsn};
+use crate::replication::topology::allows_logical_slots;
+use crate::tables::objects::{ListedTable, ResolvedTable};
+use crate::values::facts::{
     Capacity, POLARDB_RESERVED_SENDERS, POLARDB_RESERVED_SLOTS, SlotFacts, SlotOwner,
     SourcePrecheck,
 };
-use crate::cdc::identifier::identifier;
-use crate::cdc::objects::{ListedTable, ResolvedTable};
-use crate::cdc::reconnect::{ExpectedSlot, confirmed_lsn};
-use crate::cdc::remedy::terminate_remedy;
-use crate::cdc::topology::allows_logical_slots;
-use crate::precheck::Finding;
+use crate::values::identifier::identifier;
+use crate::values::remedy::terminate_remedy;
 
 /// Input to the source precheck.
 #[derive(Clone, Copy, Debug)]

@@ -2,9 +2,8 @@
 //!
 //! The wildcard in `synchronous_standby_names` matches every WAL sender, including logical ones.
 
+use tidewire_delivery::precheck::Finding;
 use tidewire_shared::{Problem, ProblemKind, Remedy};
-
-use crate::precheck::Finding;
 
 /// Returns the problem of a running task if this value of `synchronous_standby_names` matches the task.
 #[must_use]

@@ -3,19 +3,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tidewire_delivery::precheck::{Finding, MAX_LINES, combined, lines, listed};
 use tidewire_shared::precheck::CheckItem;
 use tidewire_shared::spec::{
     Managed, MatchError, ObjectRule, PostgresTask, TableName, TablePattern, try_any, try_filter,
 };
-use tidewire_shared::{Remedy, spelling};
+use tidewire_shared::{Remedy, counted, spelling};
 
 use super::SourceInput;
-pub(super) use crate::cdc::assess::key;
-use crate::cdc::assess::{Assessor, ProblemKind, TableProblem};
-use crate::cdc::facts::{SourcePrecheck, TableFacts};
-use crate::cdc::identifier::qualified;
-use crate::cdc::publish::has_replica_identity;
-use crate::precheck::{Finding, MAX_LINES, combined, counted, lines, listed};
+pub(super) use crate::checks::assess::key;
+use crate::checks::assess::{Assessor, ProblemKind, TableProblem};
+use crate::replication::publish::has_replica_identity;
+use crate::values::facts::{SourcePrecheck, TableFacts};
+use crate::values::identifier::qualified;
 
 /// The problems that `tables_exist` reports.
 const ACCESS: &[ProblemKind] = &[

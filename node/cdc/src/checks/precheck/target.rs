@@ -2,25 +2,25 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tidewire_delivery::facts::{OtherTask, Release, TargetPrecheck, TopicFacts};
+use tidewire_delivery::precheck::auth::{connection, principal};
+use tidewire_delivery::precheck::exactly_once::{ExactlyOnceFacts, NO_TRANSACTIONS, check_release};
+use tidewire_delivery::precheck::topics::{Problem, alter_config, topics_command};
+use tidewire_delivery::precheck::{Finding, combined, lines, listed, network};
 use tidewire_shared::precheck::CheckItem;
 use tidewire_shared::spec::{
     BadRecord, Delivery, OnDrift, OnSlotLoss, PostgresTask, RecordKey, SnapshotMethod,
     SnapshotMode, UnchangedValues,
 };
-use tidewire_shared::{ByteSize, Fault, FaultKind, Remedy, TopicId};
+use tidewire_shared::{ByteSize, Fault, FaultKind, Remedy, TopicId, counted};
 
 use super::tables::{debezium_key, key};
 use super::topics;
-use crate::cdc::facts::{SourcePrecheck, TableFacts, TargetPrecheck};
-use crate::cdc::identifier::qualified;
-use crate::cdc::objects::{ListedTable, ResolvedTable};
-use crate::cdc::table_rules::TaskTables;
-use crate::cdc::topic_settings::{compactable_topics, compacts_topics, raises_size_limits};
-use crate::facts::{OtherTask, Release, TopicFacts};
-use crate::precheck::auth::{connection, principal};
-use crate::precheck::exactly_once::{ExactlyOnceFacts, NO_TRANSACTIONS, check_release};
-use crate::precheck::topics::{Problem, alter_config, topics_command};
-use crate::precheck::{Finding, combined, counted, lines, listed, network};
+use crate::checks::topic_settings::{compactable_topics, compacts_topics, raises_size_limits};
+use crate::tables::objects::{ListedTable, ResolvedTable};
+use crate::tables::table_rules::TaskTables;
+use crate::values::facts::{SourcePrecheck, TableFacts};
+use crate::values::identifier::qualified;
 
 /// Input to the target precheck.
 #[derive(Clone, Copy, Debug)]

@@ -1,17 +1,18 @@
+use tidewire_delivery::facts::{ClusterFacts, OtherTask, Release, TargetPrecheck, TopicFacts};
+use tidewire_samples::cases;
+use tidewire_samples::precheck::Outcome::{Fail, Overridable, Pass, Warn};
+use tidewire_samples::precheck::{Checker, Precheck, wording};
 use tidewire_shared::precheck::{CheckItem, CheckResult, item_rules};
 use tidewire_shared::spec::{Managed, ObjectRule, Operations, PostgresTask, TableName, TlsMode};
 use tidewire_shared::{Fault, FaultKind, Lsn, TableOid, TopicId};
 
 use super::*;
-use crate::cdc::facts::{
+use crate::tables::objects::{TopicNames, resolve};
+use crate::values::facts::{
     Capacity, ColumnFacts, PublicationFacts, PublishedTable, RelationKind, ReplicaIdentity,
-    ServerFacts, SlotFacts, SlotOwner, SourceEnvironment, SourcePrecheck, TableFacts,
-    TargetPrecheck, TypeFacts, UniqueKey,
+    ServerFacts, SlotFacts, SlotOwner, SourceEnvironment, SourcePrecheck, TableFacts, TypeFacts,
+    UniqueKey,
 };
-use crate::cdc::objects::{TopicNames, resolve};
-use crate::facts::{ClusterFacts, OtherTask, Release, TopicFacts};
-use crate::precheck::testing::Outcome::{Fail, Overridable, Pass, Warn};
-use crate::precheck::testing::{Checker, Precheck, cases, wording};
 
 mod agreement;
 mod environment;

@@ -1,17 +1,17 @@
 //! Checks target topics for collisions and unavailable partitions.
 
+use tidewire_delivery::facts::TargetPrecheck;
+use tidewire_delivery::precheck::topics::{
+    RENAME_REMEDY, blocked_reason, collision_finding, unwritable, writers,
+};
+use tidewire_delivery::precheck::{Finding, lines, listed};
 use tidewire_shared::spec::PostgresTask;
 use tidewire_shared::{Remedy, counted};
 
 use super::TargetInput;
 use super::connector::{IMPORT_REMEDY, running_connector};
-use crate::cdc::facts::TargetPrecheck;
-use crate::cdc::identifier::qualified;
-use crate::cdc::objects;
-use crate::precheck::topics::{
-    RENAME_REMEDY, blocked_reason, collision_finding, unwritable, writers,
-};
-use crate::precheck::{Finding, lines, listed};
+use crate::tables::objects;
+use crate::values::identifier::qualified;
 
 /// Checks that no other task writes to the topics and that no template maps two tables to the same
 /// topic.

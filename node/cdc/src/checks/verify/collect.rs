@@ -12,13 +12,13 @@ use super::history::TableHistory;
 use super::identity::RowIdentity;
 use super::parallel;
 use super::report::{Caveat, Tally};
-use crate::cdc::batch::ChangeBatch;
-use crate::cdc::change::{Operation, Value};
-use crate::cdc::encode::reader::{Position, RecordReader, Row, RowChange};
-use crate::cdc::encode::{EncodedBatch, column_name, flattened_reader, reader_for};
-use crate::cdc::envelope::payload;
-use crate::cdc::facts::ReplicaIdentity;
-use crate::cdc::relation::Relation;
+use crate::stream::batch::ChangeBatch;
+use crate::stream::encode::reader::{Position, RecordReader, Row, RowChange};
+use crate::stream::encode::{EncodedBatch, column_name, flattened_reader, reader_for};
+use crate::tables::relation::Relation;
+use crate::values::change::{Operation, Value};
+use crate::values::envelope::payload;
+use crate::values::facts::ReplicaIdentity;
 
 /// The maximum length of a key's text in a report, which bounds the memory per key.
 const LABEL_BYTES_MAX: usize = 200;
@@ -49,9 +49,9 @@ pub struct TopicRecord<'a> {
 pub struct EncodedRows<'a> {
     /// The rows.
     pub changes: &'a ChangeBatch,
-    /// Their records as [`Output::Values`](crate::cdc::encode::Output::Values).
+    /// Their records as [`Output::Values`](crate::stream::encode::Output::Values).
     pub values: &'a EncodedBatch,
-    /// Their records as [`Output::Addresses`](crate::cdc::encode::Output::Addresses).
+    /// Their records as [`Output::Addresses`](crate::stream::encode::Output::Addresses).
     pub addresses: &'a EncodedBatch,
 }
 

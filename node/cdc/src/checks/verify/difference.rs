@@ -1,8 +1,8 @@
 //! A row in which a topic differs from its table, and what would correct it.
 
 use super::report::{Caveat, Mismatch};
-use crate::cdc::changelog::DeliveredRow;
-use crate::cdc::relation::Relation;
+use crate::tables::changelog::DeliveredRow;
+use crate::tables::relation::Relation;
 
 /// A key that a repair must look at.
 #[derive(Clone)]
@@ -13,7 +13,7 @@ pub struct Difference {
     pub mismatch: Mismatch,
     /// What would correct it.
     pub correction: Correction,
-    /// The values of [`Relation::locating_columns`](crate::cdc::relation::Relation::locating_columns).
+    /// The values of [`Relation::locating_columns`](crate::tables::relation::Relation::locating_columns).
     /// For a delete, they are in the terms of the format.
     pub locator: Vec<Option<String>>,
     /// The topic's row, if it is to be deleted, or is in a changelog.

@@ -4,7 +4,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use bincode::{Decode, Encode};
 
-use crate::cdc::encode::reader::Position;
+use crate::stream::encode::reader::Position;
 
 /// The number of buckets into which [`Entry::bucket`] divides the keys.
 pub const BUCKETS: usize = 64;

@@ -14,9 +14,9 @@ use super::collect::Collector;
 use super::difference::{Correction, Difference};
 use super::entry::{Cell, Effect, Entry, Event, NOT_CARRIED, NULL};
 use super::report::{Caveat, Mismatch, Tally};
-use crate::cdc::change::Address;
-use crate::cdc::changelog::DeliveredRow;
-use crate::cdc::encode::reader::Position;
+use crate::stream::encode::reader::Position;
+use crate::tables::changelog::DeliveredRow;
+use crate::values::change::Address;
 
 /// The approximate memory that a key, a partition or an old row takes, without cells and label.
 const OVERHEAD_BYTES: usize = 160;

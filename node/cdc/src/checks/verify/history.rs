@@ -1,13 +1,13 @@
 //! What the running task tells a comparison about a table's records.
 
-use crate::cdc::changelog::WithheldKeys;
+use crate::tables::changelog::WithheldKeys;
 
 /// The facts that the records themselves do not show.
 #[derive(Clone, Debug, Default)]
 pub struct TableHistory {
     /// Set if the table has a changelog.
     pub changelog: Option<ChangelogScope>,
-    /// Whether the table [has a predecessor](crate::cdc::catalog::has_predecessor) in its topic.
+    /// Whether the table [has a predecessor](crate::stream::catalog::has_predecessor) in its topic.
     pub has_predecessor: bool,
     /// Whether the table's rule was edited. A record then counts as different if it has a column that the rule no
     /// longer delivers.

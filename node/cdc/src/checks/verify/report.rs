@@ -6,8 +6,8 @@ use tidewire_shared::Remedy;
 use tidewire_shared::spec::{Encoding, FlattenedDelete, Format};
 
 use super::Continuity;
-use crate::cdc::relation::Purpose;
-use crate::cdc::table_rules::TableRule;
+use crate::tables::relation::Purpose;
+use crate::tables::table_rules::TableRule;
 
 /// The number of keys kept for each kind of mismatch.
 const SAMPLE_KEYS: u64 = 10;

@@ -3,8 +3,8 @@
 use tidewire_shared::Remedy;
 use tidewire_shared::spec::TableName;
 
-use crate::cdc::facts::{ExceptedTable, PublicationFacts};
-use crate::cdc::identifier::{identifier, qualified};
+use crate::values::facts::{ExceptedTable, PublicationFacts};
+use crate::values::identifier::{identifier, qualified};
 
 impl PublicationFacts {
     /// Returns the exception that leaves `table` out, if any.

@@ -9,7 +9,7 @@ use tidewire_shared::TableOid;
 use tidewire_shared::spec::TableName;
 
 use super::{PublicationComment, PublicationDiff, PublicationPlan, parse_comment};
-use crate::cdc::facts::PublicationFacts;
+use crate::values::facts::PublicationFacts;
 
 /// The tables that a managed publication holds only because they were added with their parent.
 #[derive(Debug)]

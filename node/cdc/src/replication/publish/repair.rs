@@ -7,7 +7,7 @@ use super::{
     PublicationComment, PublicationDiff, PublicationPlan, PublishTable, REPAIRED_SUFFIX, absent,
     parse_comment, removed_tables, renamed,
 };
-use crate::cdc::facts::PublicationFacts;
+use crate::values::facts::PublicationFacts;
 
 /// Computes the changes that restore the `actual` publication to `plan`. If the publication is
 /// `intact` (unchanged since the shard's position), re-adding a table does not count as a gap.

@@ -1,7 +1,7 @@
 use tidewire_shared::spec::{ColumnChoice, NamePattern, ObjectRule, Operations, TablePattern};
 
 use super::*;
-use crate::cdc::facts::{ColumnFacts, PublishedTable, TypeFacts, UniqueKey};
+use crate::values::facts::{ColumnFacts, PublishedTable, TypeFacts, UniqueKey};
 
 fn name(table: &str) -> TableName {
     TableName { schema: "public".into(), table: table.into() }
@@ -286,7 +286,7 @@ fn patterns_do_not_name_tables() {
         table: NamePattern::Glob("*".into()),
     };
     let rule = ObjectRule { patterns: vec![any], topic: "t".into(), ..ObjectRule::default() };
-    let listed = [crate::cdc::objects::ListedTable {
+    let listed = [crate::tables::objects::ListedTable {
         name: name("a"),
         oid: TableOid(4),
         ancestors: Vec::new(),

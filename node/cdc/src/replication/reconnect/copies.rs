@@ -3,7 +3,7 @@
 use tidewire_shared::PgPosition;
 
 use super::{Lineage, regressed_restart_lsn};
-use crate::cdc::facts::{ServerFacts, SlotFacts, TimelineEnd};
+use crate::values::facts::{ServerFacts, SlotFacts, TimelineEnd};
 
 /// A server on which a task without coordinator data is about to continue.
 #[derive(Clone, Copy, Debug)]

@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 
 use tidewire_shared::{Lsn, PgPosition};
 
-use crate::cdc::facts::{ServerFacts, TimelineEnd};
+use crate::values::facts::{ServerFacts, TimelineEnd};
 
 /// How a server's history relates to a position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

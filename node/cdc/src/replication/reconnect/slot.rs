@@ -8,8 +8,8 @@ use tidewire_shared::{
 };
 
 use super::{ExpectedSlot, Fingerprint};
-use crate::cdc::facts::{ServerFacts, SlotFacts};
-use crate::cdc::remedy::{recover_remedy, rewind_remedy};
+use crate::values::facts::{ServerFacts, SlotFacts};
+use crate::values::remedy::{recover_remedy, rewind_remedy};
 
 /// Checks that the slot is usable and has not advanced past `from`.
 pub(super) fn verify(

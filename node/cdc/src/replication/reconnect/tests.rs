@@ -4,7 +4,7 @@ use tidewire_shared::spec::{Operations, StartAt, TableName};
 use tidewire_shared::{InTransaction, Xid};
 
 use super::*;
-use crate::cdc::facts::PublishedTable;
+use crate::values::facts::PublishedTable;
 
 struct Fixture {
     position: PgPosition,

@@ -10,7 +10,7 @@ use std::time::Duration;
 use tidewire_shared::Lsn;
 use tidewire_shared::spec::ReadFrom;
 
-use crate::cdc::facts::{HostFacts, SlotFacts, Topology};
+use crate::values::facts::{HostFacts, SlotFacts, Topology};
 
 /// What is known about the progress of a copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

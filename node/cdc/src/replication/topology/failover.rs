@@ -5,8 +5,8 @@ use tidewire_shared::{Fault, FaultKind, Remedy, SourceFailover, Survival};
 
 use super::copies::{CopyTracker, Motion};
 use super::{feedback_obstacle, remedies};
-use crate::cdc::facts::{HostFacts, SlotFacts, Topology};
-use crate::cdc::reconnect::is_lost;
+use crate::replication::reconnect::is_lost;
+use crate::values::facts::{HostFacts, SlotFacts, Topology};
 
 /// A task, and the hosts of its source.
 #[derive(Clone, Copy, Debug)]

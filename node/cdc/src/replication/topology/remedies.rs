@@ -5,8 +5,8 @@ use tidewire_shared::Remedy;
 use tidewire_shared::remedy::shell_word;
 use tidewire_shared::spec::PostgresSource;
 
-use crate::cdc::identifier::identifier;
-use crate::cdc::remedy::RELOAD;
+use crate::values::identifier::identifier;
+use crate::values::remedy::RELOAD;
 
 const EDIT_CONFIG: &str = "patronictl edit-config";
 

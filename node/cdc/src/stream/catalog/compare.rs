@@ -8,8 +8,8 @@ use tidewire_shared::table_catalog::{
 use tidewire_shared::{CatalogEntry, Drift, DriftCause, TableOid, Xid};
 
 use super::ObservedTable;
-use crate::cdc::facts::RelationKind;
-use crate::cdc::relation::Purpose;
+use crate::tables::relation::Purpose;
+use crate::values::facts::RelationKind;
 
 /// How many former partitions are remembered. A detached partition joins the task long before this many further
 /// partitions have left.

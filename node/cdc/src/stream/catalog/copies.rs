@@ -6,7 +6,7 @@ use tidewire_shared::{TableOid, TablePositions};
 
 use super::ObservedTable;
 use super::hidden::logical_type;
-use crate::cdc::data_type::LogicalType;
+use crate::values::data_type::LogicalType;
 
 /// The number of columns that a table needs for its copies to be recognized by their column names. A table with
 /// fewer columns can have all of them in common with another table by chance.

@@ -7,8 +7,8 @@ use tidewire_shared::spec::TableName;
 use tidewire_shared::table_catalog::{ColumnDefinition, HiddenColumn, TableDefinition};
 use tidewire_shared::{Catalog, CatalogEntry, TableOid};
 
-use crate::cdc::data_type::LogicalType;
-use crate::cdc::table_rules::TableRule;
+use crate::tables::table_rules::TableRule;
+use crate::values::data_type::LogicalType;
 
 /// A column of a table at some moment.
 #[derive(Clone, Debug)]
@@ -205,7 +205,7 @@ mod tests {
     use tidewire_shared::spec::ObjectRule;
 
     use super::*;
-    use crate::cdc::table_rules::TaskTables;
+    use crate::tables::table_rules::TaskTables;
 
     /// Whether `email` of the table `former` counts as hidden once the table is called `present`,
     /// if only the rule of `hiding` excludes that column.

@@ -4,9 +4,9 @@ use serde_json::{Value, json};
 use tidewire_shared::Lsn;
 use tidewire_shared::table_catalog::{LayoutColumn, RecordLayout};
 
-use crate::cdc::data_type::built_in;
-use crate::cdc::objects::destination;
-use crate::cdc::relation::{Relation, RelationColumn};
+use crate::tables::objects::destination;
+use crate::tables::relation::{Relation, RelationColumn};
+use crate::values::data_type::built_in;
 
 pub(crate) fn layout_of(relation: &Relation, topic: &str) -> RecordLayout {
     let column = |column: &RelationColumn| LayoutColumn {

@@ -3,7 +3,7 @@
 use tidewire_shared::table_catalog::{FormerName, RecordLayout};
 use tidewire_shared::{CatalogEntry, TableOid, TablePositions};
 
-use crate::cdc::facts::record_key;
+use crate::values::facts::record_key;
 
 /// How many former names of one table are remembered.
 const MAX_FORMER_NAMES: usize = 16;

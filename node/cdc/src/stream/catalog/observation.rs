@@ -8,12 +8,12 @@ use tidewire_shared::{Catalog, CatalogEntry, Lsn, TableOid};
 
 use super::hidden::{HiddenColumns, NumberedColumn, contains, is_hidden};
 use super::rules::treatment;
-use crate::cdc::data_type::built_in;
-use crate::cdc::data_type::money::is_money;
-use crate::cdc::facts::{ColumnFacts, RelationKind, StorageFacts, TableFacts, UniqueKey};
-use crate::cdc::publication_mark::name_hash;
-use crate::cdc::table_rules::TableRule;
-use crate::cdc::visibility::Visibility;
+use crate::replication::publication_mark::name_hash;
+use crate::tables::table_rules::TableRule;
+use crate::values::data_type::built_in;
+use crate::values::data_type::money::is_money;
+use crate::values::facts::{ColumnFacts, RelationKind, StorageFacts, TableFacts, UniqueKey};
+use crate::values::visibility::Visibility;
 
 /// The tables whose catalog entries differ from the source.
 #[derive(Clone, Debug, Default)]

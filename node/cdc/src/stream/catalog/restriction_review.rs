@@ -6,8 +6,8 @@ use tidewire_shared::spec::{MatchError, ObjectRule, TableName, try_filter};
 use tidewire_shared::{Fault, TableOid, TablePositions};
 
 use super::restrictions::{SelectedTable, is_narrowed, is_restricted};
-use crate::cdc::objects::ListedTable;
-use crate::cdc::table_state::RestrictionChange;
+use crate::tables::objects::ListedTable;
+use crate::tables::table_state::RestrictionChange;
 
 /// One listing of the source's tables, and what the task has stored about them.
 #[derive(Debug)]

@@ -9,7 +9,7 @@ use tidewire_shared::spec::{
 };
 use tidewire_shared::{Fault, FaultKind, Remedy, TableOid, TablePositions};
 
-use crate::cdc::objects::has_patterns;
+use crate::tables::objects::has_patterns;
 
 /// Whether DDL could take a table out of a restriction. It cannot without patterns, because the task then
 /// delivers only the names that the document lists.

@@ -8,10 +8,10 @@ use tidewire_shared::spec::{ColumnChoice, Mask, Operations, Rename};
 use tidewire_shared::table_catalog::{ColumnDefinition, RuleDigest};
 use tidewire_shared::{CatalogEntry, DriftCause, TableOid};
 
-use crate::cdc::facts::TableFacts;
-use crate::cdc::relation::Purpose;
-use crate::cdc::table_rules::TableRule;
-use crate::cdc::table_state::{TableEvent, TableStates};
+use crate::tables::relation::Purpose;
+use crate::tables::table_rules::TableRule;
+use crate::tables::table_state::{TableEvent, TableStates};
+use crate::values::facts::TableFacts;
 
 /// Stores the digest of a table's present `rule`. Gives the table a warning if its records were
 /// written under a rule that produces other rows or values.
@@ -127,7 +127,7 @@ mod tests {
     use tidewire_shared::table_catalog::TableDefinition;
 
     use super::*;
-    use crate::cdc::table_rules::TaskTables;
+    use crate::tables::table_rules::TaskTables;
 
     const TABLE: TableOid = TableOid(1);
 

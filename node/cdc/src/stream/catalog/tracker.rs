@@ -8,10 +8,10 @@ use tidewire_shared::{CatalogEntry, Drift, DriftCause, Lsn, TableOid, Xid};
 
 use super::names::add_former_name;
 use super::{Observation, copies};
-use crate::cdc::data_type::money;
-use crate::cdc::facts::{POLARDB_ROWID, UniqueKey, record_key};
-use crate::cdc::relation::Relation;
-use crate::cdc::table_state::TableStates;
+use crate::tables::relation::Relation;
+use crate::tables::table_state::TableStates;
+use crate::values::data_type::money;
+use crate::values::facts::{POLARDB_ROWID, UniqueKey, record_key};
 
 /// The message for [`DriftCause::Replaced`].
 pub(crate) const REPLACED: &str =

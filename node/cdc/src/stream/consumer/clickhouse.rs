@@ -6,7 +6,7 @@ use tidewire_shared::spec::{BinaryMode, Sasl, SecurityProtocol};
 
 use super::client;
 use super::rows::{Field, Rows, list, micros, null_outside_range};
-use crate::cdc::encode::fields::FieldType;
+use crate::stream::encode::fields::FieldType;
 
 pub(super) fn definition(rows: &Rows<'_>) -> String {
     let envelope = if rows.has_schema { "_tw_record, 'payload'" } else { "_tw_record" };

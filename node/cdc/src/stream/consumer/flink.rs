@@ -5,7 +5,7 @@ use tidewire_shared::spec::{BinaryMode, Encoding, RecordKey};
 
 use super::client;
 use super::rows::{Field, Rows, list, micros, null_outside_range};
-use crate::cdc::encode::fields::FieldType;
+use crate::stream::encode::fields::FieldType;
 
 /// `flink-sql-connector-kafka` moves Kafka's classes to this package.
 const SHADING: &str = "org.apache.flink.kafka.shaded.";

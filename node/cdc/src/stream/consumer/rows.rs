@@ -4,8 +4,8 @@ use tidewire_shared::Fault;
 use tidewire_shared::spec::{Encoding, LsnMode, PartitionPolicy, UnchangedValues};
 
 use super::{TableTopic, client};
-use crate::cdc::encode::fields::{FieldType, RowField, TimeUnit};
-use crate::cdc::facts::ReplicaIdentity;
+use crate::stream::encode::fields::{FieldType, RowField, TimeUnit};
+use crate::values::facts::ReplicaIdentity;
 
 const TOAST_NOTE: &str = "\
 -- An update that leaves a large value unchanged replaces it with a placeholder here. To prevent

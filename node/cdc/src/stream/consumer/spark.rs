@@ -5,7 +5,7 @@ use tidewire_shared::spec::BinaryMode;
 
 use super::client;
 use super::rows::{Rows, list, micros, null_outside_range};
-use crate::cdc::encode::fields::FieldType;
+use crate::stream::encode::fields::FieldType;
 
 pub(super) fn definition(rows: &Rows<'_>) -> Result<String, Fault> {
     // Refuse `${` even in a quoted name, because Spark substitutes variables before it parses a

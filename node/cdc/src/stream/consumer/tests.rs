@@ -5,8 +5,8 @@ use tidewire_shared::spec::{DecimalMode, LsnMode, SaslMechanism, SecurityProtoco
 
 use super::Consumer::{ClickHouse, Connect, Flink, Spark};
 use super::*;
-use crate::cdc::facts::ReplicaIdentity;
-use crate::cdc::relation::{ColumnDetail, RelationColumn};
+use crate::tables::relation::{ColumnDetail, RelationColumn};
+use crate::values::facts::ReplicaIdentity;
 
 const INT4: u32 = 23;
 const NUMERIC: u32 = 1_700;

@@ -19,18 +19,20 @@ use tidewire_shared::{Lsn, TableOid, Xid};
 
 use self::restrictions::SourceName;
 pub use self::truncate::{TruncateOutcome, TruncatedTable};
-use super::frames::{self, Frame, Next};
+use super::frames::{
+    Frame, Next, {self},
+};
 use super::hypertables::DescribedChunks;
 use super::relations::Relations;
-use crate::cdc::pgoutput::{self, Message, RelationMessage};
-
-use super::StreamType;
-use super::{Charset, DecodeError, Options};
-use crate::cdc::batch::ChangeBatch;
-use crate::cdc::change::{Operation, Origin, Transaction, TransactionKind};
-use crate::cdc::facts::{TableFacts, TypeFacts};
-use crate::cdc::relation::Relation;
-use crate::cdc::snapshot::{Merger, OrderRequest};
+use super::{Charset, DecodeError, Options, StreamType};
+use crate::stream::batch::ChangeBatch;
+use crate::stream::snapshot::{Merger, OrderRequest};
+use crate::tables::relation::Relation;
+use crate::values::change::{Operation, Origin, Transaction, TransactionKind};
+use crate::values::facts::{TableFacts, TypeFacts};
+use crate::values::pgoutput::{
+    Message, RelationMessage, {self},
+};
 
 /// The outcome of one call to [`Decoder::feed`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -4,8 +4,8 @@ use std::collections::HashMap;
 
 use tidewire_shared::TableOid;
 
-use crate::cdc::facts::Hypertable;
-use crate::cdc::pgoutput::RelationMessage;
+use crate::values::facts::Hypertable;
+use crate::values::pgoutput::RelationMessage;
 
 /// The chunks that the server has described on one connection.
 #[derive(Debug, Default)]

@@ -19,6 +19,7 @@ use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use tidewire_delivery::memory::MemoryShare;
 use tidewire_shared::{Lsn, RowKey, TableOid, Xid};
 
 use self::cache::ValueCache;
@@ -26,11 +27,14 @@ use self::history::{History, has_unchanged_value};
 use self::layout::Layout;
 use self::partial::{Outcome, PartialChange};
 use super::Options;
-use super::frames::{self, Frame, Next};
-use crate::cdc::pgoutput::{self, Message};
-use crate::cdc::snapshot::{Chunk, ChunkKind, RowImages, SentColumns};
-use crate::cdc::table_rules::TableRule;
-use crate::delivery::memory::MemoryShare;
+use super::frames::{
+    Frame, Next, {self},
+};
+use crate::stream::snapshot::{Chunk, ChunkKind, RowImages, SentColumns};
+use crate::tables::table_rules::TableRule;
+use crate::values::pgoutput::{
+    Message, {self},
+};
 
 /// The size of the queued frames at which `wants_batch` returns `false`.
 const MAX_QUEUE_BYTES: u64 = 1 << 20;

@@ -8,8 +8,8 @@ use tidewire_shared::spec::{MessageRecords, TableName};
 use tidewire_shared::{Lsn, TableOid, TablePositions};
 
 use super::Charset;
-use crate::cdc::facts::{Hypertable, TypeFacts, UniqueKey};
-use crate::cdc::table_rules::TaskTables;
+use crate::tables::table_rules::TaskTables;
+use crate::values::facts::{Hypertable, TypeFacts, UniqueKey};
 
 /// The configuration of a [`Decoder`](super::Decoder).
 #[derive(Clone, Debug)]
@@ -35,12 +35,12 @@ pub struct Options {
     pub splits_key_changes: bool,
     /// Whether a row is read again after it was delivered without a TOAST value.
     pub fetches_values: bool,
-    /// See [`repairs_truncates`](crate::cdc::changelog::repairs_truncates).
+    /// See [`repairs_truncates`](crate::tables::changelog::repairs_truncates).
     pub repairs_truncates: bool,
     /// The LSN after which a truncate that is not delivered can become deletes, or `None` if no truncate can.
     /// Another tool may have delivered the changes that follow an earlier truncate.
     pub truncate_deletes_after: Option<Lsn>,
-    /// Whether batches carry [`SchemaChange`](crate::cdc::catalog::SchemaChange) records.
+    /// Whether batches carry [`SchemaChange`](crate::stream::catalog::SchemaChange) records.
     pub announces_schemas: bool,
     /// The logical decoding messages to deliver, and the index of their topic.
     pub messages: Option<(MessageRecords, u16)>,

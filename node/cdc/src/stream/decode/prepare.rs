@@ -7,25 +7,24 @@ mod generated;
 mod keys;
 mod types;
 
+use std::collections::BTreeSet;
+
 pub(super) use columns::ColumnPolicy;
 pub use columns::encoding_state;
 pub(super) use exposure::{Exposure, check_types};
 pub(super) use generated::without_generated;
 pub(super) use keys::{KeyEvidence, Keys};
+use tidewire_shared::spec::{MatchError, TableName, try_filter};
 pub use types::StreamType;
 pub(super) use types::Types;
 pub(crate) use types::delivered_column;
 
-use std::collections::BTreeSet;
-
-use tidewire_shared::spec::{MatchError, TableName, try_filter};
-
 use super::selection::Selection;
-use crate::cdc::facts::{POLARDB_ROWID, ReplicaIdentity, TableFacts, UniqueKey};
-use crate::cdc::pgoutput::RelationMessage;
-use crate::cdc::relation::{Purpose, Relation, RelationColumn};
-use crate::cdc::table_rules::TableRule;
-use crate::cdc::transform;
+use crate::stream::transform;
+use crate::tables::relation::{Purpose, Relation, RelationColumn};
+use crate::tables::table_rules::TableRule;
+use crate::values::facts::{POLARDB_ROWID, ReplicaIdentity, TableFacts, UniqueKey};
+use crate::values::pgoutput::RelationMessage;
 
 /// Builds a relation from a Relation message, which describes the table at the time of the
 /// change.

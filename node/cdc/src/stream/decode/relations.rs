@@ -8,18 +8,20 @@ use tidewire_shared::table_catalog::HiddenColumn;
 use tidewire_shared::{Catalog, Lsn, TableOid, Xid};
 
 use super::error::InapplicableRule;
-use super::prepare::{self, ColumnPolicy, Exposure, KeyEvidence, Keys, StreamType, Types};
+use super::prepare::{
+    ColumnPolicy, Exposure, KeyEvidence, Keys, StreamType, Types, {self},
+};
 use super::rows::Images;
 use super::selection::Selection;
 use super::{DecodeError, Options};
-use crate::cdc::batch::ChangeBatch;
-use crate::cdc::change::{Column, ColumnKind, Operation};
-use crate::cdc::data_type::{LogicalType, money};
-use crate::cdc::facts::{RelationKind, ReplicaIdentity, TableFacts, UniqueKey};
-use crate::cdc::pgoutput::{RelationMessage, RelationMessageColumn, Rows};
-use crate::cdc::relation::Relation;
-use crate::cdc::snapshot::{Merger, StreamedChange, layout_hash};
-use crate::cdc::table_rules::{TableMatch, TableRule, TaskTables};
+use crate::stream::batch::ChangeBatch;
+use crate::stream::snapshot::{Merger, StreamedChange, layout_hash};
+use crate::tables::relation::Relation;
+use crate::tables::table_rules::{TableMatch, TableRule, TaskTables};
+use crate::values::change::{Column, ColumnKind, Operation};
+use crate::values::data_type::{LogicalType, money};
+use crate::values::facts::{RelationKind, ReplicaIdentity, TableFacts, UniqueKey};
+use crate::values::pgoutput::{RelationMessage, RelationMessageColumn, Rows};
 
 /// How many versions of a table's keys are remembered. Only changes still in flight need old ones.
 const KEY_HISTORY_MAX: usize = 8;

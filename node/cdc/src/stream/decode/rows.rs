@@ -5,12 +5,12 @@ use tidewire_shared::spec::Operations;
 use super::Charset;
 use super::relations::IncludedTable;
 use super::selection::Selection;
-use crate::cdc::batch::ChangeBatch;
-use crate::cdc::change::{Column, ColumnKind, OldRow, Operation, RowDefect};
-use crate::cdc::facts::ReplicaIdentity;
-use crate::cdc::oversized::omitted_bytes;
-use crate::cdc::pgoutput::{Rows, TupleColumn, TupleKind};
-use crate::cdc::relation::RelationColumn;
+use crate::stream::batch::ChangeBatch;
+use crate::tables::relation::RelationColumn;
+use crate::values::change::{Column, ColumnKind, OldRow, Operation, RowDefect};
+use crate::values::facts::ReplicaIdentity;
+use crate::values::oversized::omitted_bytes;
+use crate::values::pgoutput::{Rows, TupleColumn, TupleKind};
 
 /// The locations in a batch of one row message's images.
 #[derive(Clone, Copy, Debug)]

@@ -5,10 +5,10 @@
 //! <https://www.postgresql.org/docs/current/logical-replication-row-filter.html>
 
 use super::rows::Images;
-use crate::cdc::batch::ChangeBatch;
-use crate::cdc::change::{Column, OldRow, Operation, RowDefect};
-use crate::cdc::filter::{BoundCondition, Condition, FilterColumn};
-use crate::cdc::relation::RelationColumn;
+use crate::stream::batch::ChangeBatch;
+use crate::tables::filter::{BoundCondition, Condition, FilterColumn};
+use crate::tables::relation::RelationColumn;
+use crate::values::change::{Column, OldRow, Operation, RowDefect};
 
 /// The column selection and row filter of one table.
 #[derive(Clone, Debug, PartialEq)]

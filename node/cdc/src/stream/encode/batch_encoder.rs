@@ -23,11 +23,11 @@ use super::rejection::Rejection;
 use super::row::Row;
 use super::writer::{RecordWriter, TablePlan};
 use super::{EncodeConfig, EncodeError, EncodedBatch, Output, SchemaRequest};
-use crate::cdc::batch::ChangeBatch;
-use crate::cdc::change::{Change, Operation, Transaction, TransactionKind};
-use crate::cdc::hash::JavaHash;
-use crate::cdc::relation::Relation;
-use crate::cdc::transform::Router;
+use crate::stream::batch::ChangeBatch;
+use crate::stream::transform::Router;
+use crate::tables::relation::Relation;
+use crate::values::change::{Change, Operation, Transaction, TransactionKind};
+use crate::values::hash::JavaHash;
 
 /// Erases the format type of a [`BatchEncoder`].
 pub(super) trait EncodeBatch: Debug + Send {

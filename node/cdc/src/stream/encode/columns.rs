@@ -2,9 +2,9 @@
 //! formats without typed values.
 
 use super::json;
-use crate::cdc::batch::Image;
-use crate::cdc::change::Value;
-use crate::cdc::relation::Relation;
+use crate::stream::batch::Image;
+use crate::tables::relation::Relation;
+use crate::values::change::Value;
 
 /// Each column's index in row images and its serialized `"name":` prefix.
 #[derive(Debug)]

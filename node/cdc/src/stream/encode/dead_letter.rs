@@ -7,7 +7,7 @@ use super::columns::Columns;
 use super::partitioner::{Partitioner, key_hash};
 use super::row::Row;
 use super::{EncodedBatch, Record, columns, json, text};
-use crate::cdc::hash;
+use crate::values::hash;
 
 /// Bytes reserved in each record for JSON punctuation, field names and numbers.
 const ENVELOPE_BYTES: usize = 512;
@@ -15,7 +15,7 @@ const ENVELOPE_BYTES: usize = 512;
 /// The topic that receives rejected changes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeadLetterTopic {
-    /// Index of the topic in [`crate::cdc::table_rules::TaskTables::topics`].
+    /// Index of the topic in [`crate::tables::table_rules::TaskTables::topics`].
     pub topic: u16,
     /// The task name to include in each record.
     pub task: String,

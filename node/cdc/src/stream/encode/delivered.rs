@@ -11,7 +11,7 @@ use tidewire_shared::spec::Delivered;
 
 use super::EncodedBatch;
 use super::found::{Candidate, FoundInTopic, FoundRecords, Progress, Subject};
-use crate::cdc::change::Transaction;
+use crate::values::change::Transaction;
 
 /// A topic's index and a partition, or `None` for all partitions.
 type Scope = Option<(u16, i32)>;

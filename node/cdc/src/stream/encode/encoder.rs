@@ -11,8 +11,8 @@ use super::batch_encoder::{BatchEncoder, EncodeBatch};
 use super::dead_letter::DeadLetterTopic;
 use super::format::{CanalJson, DebeziumJson, DtsAvro, RecordFormat, ShareplexJson};
 use super::{EncodeError, EncodedBatch, FoundRecords, SchemaRequest};
-use crate::cdc::batch::ChangeBatch;
-use crate::cdc::table_rules::TaskTables;
+use crate::stream::batch::ChangeBatch;
+use crate::tables::table_rules::TaskTables;
 
 /// The task settings that an [`Encoder`] needs.
 #[derive(Clone, Debug)]
@@ -29,7 +29,7 @@ pub struct EncodeConfig {
     pub key_change: KeyChange,
     /// How to mark the records of snapshot rows.
     pub snapshot_marker: SnapshotMarker,
-    /// Partition counts, by topic index of [`crate::cdc::table_rules::TaskTables::topics`].
+    /// Partition counts, by topic index of [`crate::tables::table_rules::TaskTables::topics`].
     pub partitions: Vec<u32>,
     /// The maximum record size in bytes, counting both key and value.
     pub record_bytes: u64,

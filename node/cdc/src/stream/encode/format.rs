@@ -28,9 +28,9 @@ use super::marker::Marker;
 use super::record::Headers;
 use super::rejection::Rejection;
 use super::row::Row;
-use crate::cdc::change::Transaction;
-use crate::cdc::data_type::LogicalType;
-use crate::cdc::relation::{Relation, RelationColumn};
+use crate::tables::relation::{Relation, RelationColumn};
+use crate::values::change::Transaction;
+use crate::values::data_type::LogicalType;
 
 /// Returns the reader for records of `format`.
 #[must_use]

@@ -10,7 +10,7 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
 use serde_json::Value;
 use tidewire_shared::Lsn;
 
-use crate::cdc::envelope::payload;
+use crate::values::envelope::payload;
 
 /// The records of each topic.
 #[derive(Clone, Debug, Default)]

@@ -2,8 +2,8 @@
 
 use tidewire_shared::{Lsn, TableOid, Xid};
 
-use crate::cdc::change::{Identity, Transaction};
-use crate::cdc::relation::{Purpose, Relation};
+use crate::tables::relation::{Purpose, Relation};
+use crate::values::change::{Identity, Transaction};
 
 /// A record that describes no change.
 #[derive(Clone, Copy, Debug)]

@@ -3,10 +3,12 @@
 
 use tidewire_shared::spec::{PartitionPolicy, RecordKey};
 
-use crate::cdc::batch::Image;
-use crate::cdc::change::{OldRow, Value};
-use crate::cdc::hash::{self, JavaHash};
-use crate::cdc::relation::Relation;
+use crate::stream::batch::Image;
+use crate::tables::relation::Relation;
+use crate::values::change::{OldRow, Value};
+use crate::values::hash::{
+    JavaHash, {self},
+};
 
 /// The index of a key or partitioning column that the server did not send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

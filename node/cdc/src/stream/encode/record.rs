@@ -7,9 +7,9 @@ use std::sync::Arc;
 use tidewire_shared::{Counters, TableActivity, TableOid, TablePositions};
 
 use super::EncodeError;
-use crate::cdc::batch::BatchEnd;
-use crate::cdc::catalog::SchemaChange;
-use crate::cdc::change::{Address, Identity, Operation};
+use crate::stream::batch::BatchEnd;
+use crate::stream::catalog::SchemaChange;
+use crate::values::change::{Address, Identity, Operation};
 
 /// The buffer capacity that a cleared batch retains. The rest is freed, so that one huge record
 /// does not pin memory.
@@ -59,7 +59,7 @@ pub struct EncodedBatch {
 /// A record whose bytes are stored in [`EncodedBatch::buf`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
-    /// Index of the topic in [`crate::cdc::table_rules::TaskTables::topics`].
+    /// Index of the topic in [`crate::tables::table_rules::TaskTables::topics`].
     pub topic: u16,
     /// Partition.
     pub partition: i32,

@@ -6,8 +6,8 @@ use tidewire_shared::topic_name::InvalidName;
 use super::Need;
 use super::format::InvalidValue;
 use super::partitioner::MissingColumn;
-use crate::cdc::relation::Relation;
-use crate::cdc::transform::RouteError;
+use crate::stream::transform::RouteError;
+use crate::tables::relation::Relation;
 
 /// Why a row cannot be encoded.
 pub(crate) enum Rejection {

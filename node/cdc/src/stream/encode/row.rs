@@ -2,9 +2,9 @@
 //! sent them.
 
 use super::marker::EventOrder;
-use crate::cdc::batch::Image;
-use crate::cdc::change::{Change, Identity, OldRow, Operation, Transaction, Value};
-use crate::cdc::relation::Relation;
+use crate::stream::batch::Image;
+use crate::tables::relation::Relation;
+use crate::values::change::{Change, Identity, OldRow, Operation, Transaction, Value};
 
 /// One record to be written.
 #[derive(Clone, Copy, Debug)]

@@ -3,7 +3,7 @@
 
 use tidewire_shared::Lsn;
 
-use crate::cdc::data_type::temporal::DAY_US;
+use crate::values::data_type::temporal::DAY_US;
 
 /// Writes `0/16B3748`.
 pub(crate) fn lsn(out: &mut Vec<u8>, lsn: Lsn) {

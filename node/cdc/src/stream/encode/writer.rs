@@ -14,10 +14,10 @@ use super::partitioner::{Partitioner, key_hash};
 use super::rejection::Rejection;
 use super::row::Row;
 use super::{EncodeError, EncodedBatch, Record, Subject, TopicLimits};
-use crate::cdc::change::{Address, Change, Operation, RowDefect, TransactionKind};
-use crate::cdc::hash;
-use crate::cdc::relation::{Purpose, Relation};
-use crate::cdc::transform::Router;
+use crate::stream::transform::Router;
+use crate::tables::relation::{Purpose, Relation};
+use crate::values::change::{Address, Change, Operation, RowDefect, TransactionKind};
+use crate::values::hash;
 
 /// The overhead per record that brokers count toward their size limit, including small headers and
 /// the framing of a single-record batch.

@@ -8,11 +8,10 @@ use tidewire_shared::table_catalog::HiddenColumn;
 use tidewire_shared::{CatalogEntry, DriftCause, RestrictedTables, TableOid, TablePositions};
 
 use super::SourceTable;
-use crate::cdc::catalog::hidden::{merge, still_hidden};
-use crate::cdc::objects::ListedTable;
-use crate::cdc::objects::destination;
-use crate::cdc::relation::Purpose;
-use crate::cdc::table_state::{TableEvent, TableStates};
+use crate::stream::catalog::hidden::{merge, still_hidden};
+use crate::tables::objects::{ListedTable, destination};
+use crate::tables::relation::Purpose;
+use crate::tables::table_state::{TableEvent, TableStates};
 
 /// Returns the state `before` in terms of the new database. `tables` are the selected tables, and
 /// `listed` all tables, including those that the document excludes.

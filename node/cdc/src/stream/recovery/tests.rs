@@ -1,12 +1,12 @@
+use tidewire_samples::position as position_at;
 use tidewire_shared::spec::ObjectRule;
 use tidewire_shared::table_catalog::{ColumnDefinition, TableDefinition};
 use tidewire_shared::{CatalogEntry, Lsn, TableOid, TablePositions};
 
 use super::*;
-use crate::cdc::facts::{ColumnFacts, TypeFacts};
-use crate::cdc::objects::destination;
-use crate::cdc::reconnect::DecodingOptions;
-use crate::delivery::startup::tests::position as position_at;
+use crate::replication::reconnect::DecodingOptions;
+use crate::tables::objects::destination;
+use crate::values::facts::{ColumnFacts, TypeFacts};
 
 fn name(table: &str) -> TableName {
     TableName { schema: "public".into(), table: table.into() }

@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use tidewire_shared::{Lsn, PgPosition, PublicationMark, TableOid, TablePositions};
 
-use crate::cdc::facts::{ServerFacts, SlotFacts};
-use crate::cdc::reconnect::{Fingerprint, is_lost};
+use crate::replication::reconnect::{Fingerprint, is_lost};
+use crate::values::facts::{ServerFacts, SlotFacts};
 
 /// A server with another system identifier than the task's position.
 #[derive(Clone, Debug)]

@@ -3,20 +3,20 @@
 
 use std::collections::BTreeSet;
 
+use tidewire_delivery::startup::TopicPin;
 use tidewire_shared::spec::{OnDrift, Snapshot, SnapshotMethod};
 use tidewire_shared::{DriftCause, TableOid, TablePositions};
 
 use super::TaskTable;
 use super::gaps::id_hash;
-use crate::cdc::table_state::{TableEvent, TableStates};
-use crate::delivery::startup::TopicPin;
+use crate::tables::table_state::{TableEvent, TableStates};
 
 /// What a startup knows about the changelogs of its tables.
 #[derive(Clone, Copy, Debug)]
 pub struct Changelogs<'a> {
     /// The task's settings.
     pub snapshot: Snapshot,
-    /// The tables to which [a changelog applies](crate::cdc::changelog::applies).
+    /// The tables to which [a changelog applies](crate::tables::changelog::applies).
     pub eligible: &'a BTreeSet<TableOid>,
     /// The stored state of the tables.
     pub before: &'a TablePositions,

@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use tidewire_shared::{Lsn, RowKey, ScanRange, TableOid, Xid};
 
-use crate::cdc::change::Address;
-use crate::cdc::changelog::DeliveredRow;
-use crate::cdc::facts::{ColumnFacts, ReplicaIdentity, TableFacts, UniqueKey, record_key};
-use crate::cdc::pgoutput::{RelationMessage, RelationMessageColumn};
-use crate::cdc::publish::identity_columns;
-use crate::cdc::visibility::Visibility;
+use crate::replication::publish::identity_columns;
+use crate::tables::changelog::DeliveredRow;
+use crate::values::change::Address;
+use crate::values::facts::{ColumnFacts, ReplicaIdentity, TableFacts, UniqueKey, record_key};
+use crate::values::pgoutput::{RelationMessage, RelationMessageColumn};
+use crate::values::visibility::Visibility;
 
 /// The size at which a chunk ends. Its last row may exceed `bytes`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,14 +3,14 @@
 
 use std::collections::HashMap;
 
+use tidewire_delivery::startup::TopicPin;
 use tidewire_shared::table_catalog::TableInTopic;
 use tidewire_shared::{DriftCause, Gap, TopicId};
 
 use super::TaskTable;
-use crate::cdc::facts::record_key;
-use crate::cdc::publication_mark::name_hash;
-use crate::cdc::table_state::{TableEvent, TableStates};
-use crate::delivery::startup::TopicPin;
+use crate::replication::publication_mark::name_hash;
+use crate::tables::table_state::{TableEvent, TableStates};
+use crate::values::facts::record_key;
 
 /// The gaps that a startup has accepted, and the facts that decide which tables get a warning for them.
 #[derive(Clone, Copy, Debug)]

@@ -4,8 +4,8 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use super::TableShape;
 use super::tuple::RowImages;
-use crate::cdc::facts::POLARDB_ROWID;
-use crate::cdc::pgoutput::{RelationMessage, TupleColumn};
+use crate::values::facts::POLARDB_ROWID;
+use crate::values::pgoutput::{RelationMessage, TupleColumn};
 
 /// Identifies the names and types of a table's published columns within one process.
 pub(crate) fn layout_hash(message: &RelationMessage<'_>) -> u64 {

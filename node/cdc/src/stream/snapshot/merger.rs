@@ -28,11 +28,11 @@ pub(crate) use self::repair::RepairRecord;
 use super::tail::{StreamedChange, key_to_reread};
 use super::tuple::RowImages;
 use super::{Chunk, ChunkKind};
-use crate::cdc::catalog::{CatalogTracker, Observation};
-use crate::cdc::change::Operation;
-use crate::cdc::changelog::WithheldKeys;
-use crate::cdc::table_state::{RestrictionChange, TableEvent, TableStates};
-use crate::cdc::visibility::Visibility;
+use crate::stream::catalog::{CatalogTracker, Observation};
+use crate::tables::changelog::WithheldKeys;
+use crate::tables::table_state::{RestrictionChange, TableEvent, TableStates};
+use crate::values::change::Operation;
+use crate::values::visibility::Visibility;
 
 /// The size of a table's keys to reread at which its snapshot starts over. They are part of every
 /// position record.

@@ -5,8 +5,8 @@
 
 use tidewire_shared::spec::{PostgresTask, SnapshotMethod, UnchangedValues};
 
-use crate::cdc::relation::Purpose;
-use crate::cdc::table_rules::TableRule;
+use crate::tables::relation::Purpose;
+use crate::tables::table_rules::TableRule;
 
 /// The conditions under which a table is read in page order. The reader checks them on the server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -11,10 +11,10 @@ use tidewire_shared::{
     CatalogEntry, DriftCause, Lsn, PgPosition, SnapshotRequest, TableOid, TablePositions,
 };
 
-use crate::cdc::catalog::REPLACED;
-use crate::cdc::facts::{ServerFacts, UniqueKey};
-use crate::cdc::objects::destination;
-use crate::cdc::table_state::{TableEvent, TableStates};
+use crate::stream::catalog::REPLACED;
+use crate::tables::objects::destination;
+use crate::tables::table_state::{TableEvent, TableStates};
+use crate::values::facts::{ServerFacts, UniqueKey};
 
 /// The first minor releases whose walsenders notice a table that is published while a transaction
 /// is writing to it. Earlier ones can omit the table's changes until they reconnect.

@@ -11,7 +11,7 @@ use tidewire_shared::{
 };
 
 use super::{Roster, TaskTable};
-use crate::cdc::facts::record_key;
+use crate::values::facts::record_key;
 
 /// How long a table is read before its rate predicts the remaining time.
 const MIN_RATE_MS: u64 = 1_000;
@@ -312,7 +312,7 @@ mod tests {
     use tidewire_shared::{Lsn, Scan};
 
     use super::*;
-    use crate::cdc::table_state::{TableEvent, TableStates};
+    use crate::tables::table_state::{TableEvent, TableStates};
 
     fn board() -> StatusBoard {
         let table = |oid: u32| TaskTable {

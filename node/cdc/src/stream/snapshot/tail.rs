@@ -9,9 +9,9 @@ use tidewire_shared::{RowKey, TableOid, Xid};
 use super::Chunk;
 use super::layout::SentColumns;
 use super::tuple::RowImages;
-use crate::cdc::change::Operation;
-use crate::cdc::relation::RelationColumn;
-use crate::cdc::visibility::Visibility;
+use crate::tables::relation::RelationColumn;
+use crate::values::change::Operation;
+use crate::values::visibility::Visibility;
 
 /// The size at which the tail is given up, together with the chunks that need it.
 const MAX_BYTES: usize = 16 << 20;

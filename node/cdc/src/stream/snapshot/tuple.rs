@@ -2,7 +2,7 @@
 
 use tidewire_shared::RowKey;
 
-use crate::cdc::pgoutput::{Rows, TupleColumn, TupleKind};
+use crate::values::pgoutput::{Rows, TupleColumn, TupleKind};
 
 /// Stands for NULL in a [`RowKey`] that consists of the whole row, as for a table without a key. Text cannot
 /// contain a NUL byte.

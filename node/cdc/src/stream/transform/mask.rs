@@ -3,14 +3,13 @@
 use std::sync::Arc;
 
 use sha2::Digest;
-use tidewire_shared::Secret;
-use tidewire_shared::SecretRef;
 use tidewire_shared::spec::{HashAlgorithm, Mask};
+use tidewire_shared::{Secret, SecretRef};
 
-use crate::cdc::batch::ChangeBatch;
-use crate::cdc::change::{Column, ColumnKind, Value};
-use crate::cdc::data_type::LogicalType;
-use crate::cdc::relation::{ColumnMask, Relation, RelationColumn};
+use crate::stream::batch::ChangeBatch;
+use crate::tables::relation::{ColumnMask, Relation, RelationColumn};
+use crate::values::change::{Column, ColumnKind, Value};
+use crate::values::data_type::LogicalType;
 
 /// Whether `mask` would change the values of a column. Truncation ignores types without a length.
 fn applies(mask: &Mask, logical_type: LogicalType, modifier: i32) -> bool {

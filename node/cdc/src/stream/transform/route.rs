@@ -3,12 +3,14 @@
 use std::collections::{BTreeSet, HashMap};
 
 use tidewire_shared::spec::{MatchError, Outbox, TopicRewrite};
-use tidewire_shared::topic_name::{self, InvalidName};
+use tidewire_shared::topic_name::{
+    InvalidName, {self},
+};
 
-use crate::cdc::batch::Image;
-use crate::cdc::change::Value;
-use crate::cdc::relation::{Purpose, Relation};
-use crate::cdc::table_rules::TaskTables;
+use crate::stream::batch::Image;
+use crate::tables::relation::{Purpose, Relation};
+use crate::tables::table_rules::TaskTables;
+use crate::values::change::Value;
 
 /// Why a row has no topic.
 pub(crate) enum RouteError {

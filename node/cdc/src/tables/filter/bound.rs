@@ -7,8 +7,8 @@ use tidewire_shared::spelling;
 
 use super::class::TypeClass;
 use super::like::Pattern;
-use crate::cdc::change::Value;
-use crate::cdc::identifier::identifier;
+use crate::values::change::Value;
+use crate::values::identifier::identifier;
 
 /// A column that a condition can reference.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -2,8 +2,8 @@
 
 use std::cmp::Ordering;
 
-use crate::cdc::data_type::number::Decimal;
-use crate::cdc::data_type::{LogicalType, POLARDB_DATE};
+use crate::values::data_type::number::Decimal;
+use crate::values::data_type::{LogicalType, POLARDB_DATE};
 
 /// A group of types that share comparison rules.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -9,11 +9,13 @@ use sha2::{Digest, Sha256};
 use tidewire_shared::spec::{
     MatchError, NamePattern, ObjectRule, PostgresTask, TableName, TopicRewrite, fill,
 };
-use tidewire_shared::topic_name::{self, metric_name};
+use tidewire_shared::topic_name::{
+    metric_name, {self},
+};
 use tidewire_shared::{PgPosition, TableOid};
 
 use super::{ListedTable, ResolvedTable};
-use crate::cdc::hash::murmur2;
+use crate::values::hash::murmur2;
 
 /// The number of hexadecimal digits in a suffix.
 const SUFFIX_DIGITS: usize = 12;

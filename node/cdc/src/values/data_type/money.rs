@@ -3,7 +3,7 @@
 //! The server stores an integer and places the point according to `lc_monetary`. Sessions use the C
 //! locale for its fixed notation, which always has two places.
 
-use crate::cdc::facts::TypeFacts;
+use crate::values::facts::TypeFacts;
 
 /// The decimal places of the C locale.
 pub(crate) const C_SCALE: u32 = 2;

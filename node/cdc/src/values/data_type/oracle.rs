@@ -1,7 +1,7 @@
 //! Maps the types of Oracle-compatible servers and extensions to the built-in types that print the same text.
 
 use super::{POLARDB_DATE, built_in};
-use crate::cdc::facts::TypeFacts;
+use crate::values::facts::TypeFacts;
 
 const POLARDB_DATE_ARRAY: u32 = 9008;
 /// The most fractional digits of a timestamp. IvorySQL accepts a higher precision, but stores no more.

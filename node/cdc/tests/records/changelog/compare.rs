@@ -1,13 +1,13 @@
 //! Compares the model's topic with rows of its table, as the node does with temporary files.
 
-use tidewire_node_core::cdc::backfill::LookupKey;
-use tidewire_node_core::cdc::batch::ChangeBatch;
-use tidewire_node_core::cdc::decode::Decoder;
-use tidewire_node_core::cdc::snapshot::{Chunk, RepairKey, StaleRow};
-use tidewire_node_core::cdc::verify::{
+use tidewire_cdc::checks::backfill::LookupKey;
+use tidewire_cdc::checks::verify::{
     Collector, Continuity, Difference, EncodedRows, Entry, Fold, RowIdentity, TableHistory,
     TopicRecord,
 };
+use tidewire_cdc::stream::batch::ChangeBatch;
+use tidewire_cdc::stream::decode::Decoder;
+use tidewire_cdc::stream::snapshot::{Chunk, RepairKey, StaleRow};
 use tidewire_shared::table_catalog::PartitionOffsets;
 
 use super::source::key;

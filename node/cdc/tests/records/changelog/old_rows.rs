@@ -3,15 +3,15 @@
 use std::sync::Arc;
 
 use serde_json::json;
-use tidewire_node_core::cdc::change::Operation;
-use tidewire_node_core::cdc::encode::reader::RowChange;
-use tidewire_node_core::cdc::encode::reader_for;
-use tidewire_node_core::cdc::snapshot::{
+use tidewire_cdc::checks::verify::{Caveat, ChangelogScope, Continuity, Correction};
+use tidewire_cdc::stream::encode::reader::RowChange;
+use tidewire_cdc::stream::encode::reader_for;
+use tidewire_cdc::stream::snapshot::{
     Chunk, ChunkKind, ChunkRows, NeighbourKeys, ReaderEvent, TableShape,
 };
-use tidewire_node_core::cdc::table_rules::TaskTables;
-use tidewire_node_core::cdc::table_state::TableEvent;
-use tidewire_node_core::cdc::verify::{Caveat, ChangelogScope, Continuity, Correction};
+use tidewire_cdc::tables::table_rules::TaskTables;
+use tidewire_cdc::tables::table_state::TableEvent;
+use tidewire_cdc::values::change::Operation;
 use tidewire_shared::DriftCause;
 use tidewire_shared::spec::FormatKind;
 

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use tidewire_node_core::cdc::facts::{ReplicaIdentity, TableFacts};
-use tidewire_node_core::cdc::snapshot::{
+use tidewire_cdc::stream::snapshot::{
     Chunk, ChunkKind, ChunkRows, KeyInterval, TableShape, TaskTable,
 };
-use tidewire_node_core::cdc::visibility::Visibility;
+use tidewire_cdc::values::facts::{ReplicaIdentity, TableFacts};
+use tidewire_cdc::values::visibility::Visibility;
 use tidewire_shared::{Lsn, RowKey, ScanRange, TableOid, Xid};
 
 use crate::stream::{ColumnSpec, Stream, described, facts, name, primary_key, text};

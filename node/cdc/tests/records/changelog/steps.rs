@@ -6,16 +6,16 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use tidewire_node_core::cdc::backfill::{
-    self, ComparisonRequest, Comparisons, Differences, KeyStore, Lookup, LookupKey, LookupResult,
-    Mode, Outcomes, Pass, Pipeline, ScanChunks, StatusUpdate, Writer,
+use tidewire_cdc::checks::backfill::{
+    ComparisonRequest, Comparisons, Differences, KeyStore, Lookup, LookupKey, LookupResult, Mode,
+    Outcomes, Pass, Pipeline, ScanChunks, StatusUpdate, Writer, {self},
 };
-use tidewire_node_core::cdc::change::Address;
-use tidewire_node_core::cdc::snapshot::{
+use tidewire_cdc::checks::verify::Continuity;
+use tidewire_cdc::stream::snapshot::{
     Chunk, ChunkKind, ChunkLimits, KeyInterval, MergerView, PageOrder, ReaderEvent, TaskTable,
 };
-use tidewire_node_core::cdc::verify::Continuity;
-use tidewire_node_core::cdc::visibility::Visibility;
+use tidewire_cdc::values::change::Address;
+use tidewire_cdc::values::visibility::Visibility;
 use tidewire_shared::{Fault, FaultKind, Lsn, RowKey, Scan, TableOid, TablePositions};
 
 use super::World;

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use tidewire_node_core::cdc::batch::{BatchEnd, ChangeBatch};
-use tidewire_node_core::cdc::change::Identity;
-use tidewire_node_core::cdc::decode::{Decoder, Options, TruncateOutcome, TruncatedTable};
-use tidewire_node_core::cdc::encode::{EncodeConfig, EncodedBatch, Encoder};
-use tidewire_node_core::cdc::snapshot::{Chunk, MergerView, ReaderEvent};
-use tidewire_node_core::cdc::table_state::{TableEvent, TableStates};
+use tidewire_cdc::stream::batch::{BatchEnd, ChangeBatch};
+use tidewire_cdc::stream::decode::{Decoder, Options, TruncateOutcome, TruncatedTable};
+use tidewire_cdc::stream::encode::{EncodeConfig, EncodedBatch, Encoder};
+use tidewire_cdc::stream::snapshot::{Chunk, MergerView, ReaderEvent};
+use tidewire_cdc::tables::table_state::{TableEvent, TableStates};
+use tidewire_cdc::values::change::Identity;
 use tidewire_shared::spec::{FormatKind, LsnMode};
 use tidewire_shared::{CatalogEntry, Lsn, TablePositions};
 

@@ -1,6 +1,6 @@
 //! Tests dead letters for changes that cannot be encoded.
 
-use tidewire_node_core::cdc::encode::{DeadLetterTopic, Record};
+use tidewire_cdc::stream::encode::{DeadLetterTopic, Record};
 use tidewire_shared::spec::{ColumnChoice, ObjectRule, Operations};
 
 use super::*;

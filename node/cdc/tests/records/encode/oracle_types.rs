@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use tidewire_node_core::cdc::encode::source_text;
-use tidewire_node_core::cdc::facts::TypeFacts;
+use tidewire_cdc::stream::encode::source_text;
+use tidewire_cdc::values::facts::TypeFacts;
 use tidewire_shared::spec::TimeMode;
 
 use super::*;

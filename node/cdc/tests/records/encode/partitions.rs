@@ -2,8 +2,9 @@
 //! created later has the default identity, but the server sends its rows under the root's name and
 //! marks old rows as complete.
 
+use tidewire_cdc::values::change::OldRow;
+
 use super::*;
-use tidewire_node_core::cdc::change::OldRow;
 
 /// Decodes changes of a table with the given `relkind` and replica identity. Its `amount` column is
 /// NOT NULL.

@@ -1,8 +1,7 @@
-//! Tests decoding the encoder's output, and the order of records read back from several partitions.
+//! Tests decoding the encoder's output.
 
-use tidewire_node_core::cdc::encode::reader::{PrintableChange, Row};
-use tidewire_node_core::cdc::encode::reader_for;
-use tidewire_node_core::record_merge::{Entry, RecordMerge};
+use tidewire_cdc::stream::encode::reader::{PrintableChange, Row};
+use tidewire_cdc::stream::encode::reader_for;
 
 use super::*;
 
@@ -106,17 +105,4 @@ fn damaged_avro_records_are_not_read() {
     }
     value.push(0);
     assert_eq!(read(&value), None, "a trailing byte");
-}
-
-#[test]
-fn merge_keeps_offset_order_when_timestamps_decrease() {
-    let mut merge = RecordMerge::default();
-    for (partition, offset, timestamp, record) in
-        [(0, 9, 5, 'd'), (1, 0, 20, 'b'), (1, 1, 40, 'e'), (0, 2, 10, 'a'), (0, 3, 30, 'c')]
-    {
-        merge.push(Entry { partition, offset, timestamp, bytes: 2, record });
-    }
-    assert_eq!((merge.count(), merge.bytes()), (5, 10));
-    let order: String = std::iter::from_fn(|| merge.pop()).map(|entry| entry.record).collect();
-    assert_eq!((order.as_str(), merge.bytes()), ("abcde", 0));
 }

@@ -1,9 +1,9 @@
 //! Tests the comparison of source rows with delivered records, in every format.
 
-use tidewire_node_core::cdc::facts::ReplicaIdentity;
-use tidewire_node_core::cdc::verify::{
+use tidewire_cdc::checks::verify::{
     Caveat, Collector, EncodedRows, Fold, Mismatch, RowIdentity, Tally, TopicRecord, Verdict,
 };
+use tidewire_cdc::values::facts::ReplicaIdentity;
 
 use super::*;
 

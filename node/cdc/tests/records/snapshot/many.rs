@@ -1,7 +1,7 @@
 //! Several tables in an attempt, several ranges in a read, and several threads in the encoder.
 
-use tidewire_node_core::cdc::encode::DeadLetterTopic;
-use tidewire_node_core::cdc::table_state::TableEvent;
+use tidewire_cdc::stream::encode::DeadLetterTopic;
+use tidewire_cdc::tables::table_state::TableEvent;
 use tidewire_shared::DriftCause;
 use tidewire_shared::spec::LsnMode;
 

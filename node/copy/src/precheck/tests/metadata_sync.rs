@@ -1,8 +1,8 @@
 //! Tests for the ACL and consumer group synchronization prechecks.
 
 use super::*;
-use crate::copy::Acl;
-use crate::copy::facts::{AclFacts, GroupSyncFacts};
+use crate::Acl;
+use crate::facts::{AclFacts, GroupSyncFacts};
 
 cases![
     acls_must_be_readable,

@@ -97,9 +97,7 @@ fn new_topic_retains_as_much_as_its_source(check: &Check) {
     };
     let created = |task: &KafkaTask, name, source, default: Option<&str>| {
         let defaults = default.map(|value| broker_wide(name, value)).unwrap_or_default();
-        crate::copy::new_topic_configs(task, &broker_wide(name, source), &defaults)
-            .get(name)
-            .cloned()
+        crate::new_topic_configs(task, &broker_wide(name, source), &defaults).get(name).cloned()
     };
     for (name, source, default, expected) in [
         ("retention.ms", "7776000000", Some("604800000"), Some("7776000000")),

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use kafka_protocol::messages::list_offsets_response::ListOffsetsPartitionResponse;
 use kafka_protocol::messages::{ListOffsetsRequest, ListOffsetsResponse};
+use tidewire_copy::batch_read::{Step, Steps};
 use tidewire_kafka::KafkaError;
-use tidewire_node_core::copy::batch_read::{Step, Steps};
 use tidewire_shared::Fault;
 
 use super::{CONSUMER, Partitions};

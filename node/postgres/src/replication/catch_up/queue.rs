@@ -1,7 +1,7 @@
 //! Buffers the end of a range's result, so that the server decodes the next range while the current range is
 //! delivered.
 
-use tidewire_node_core::delivery::memory::{MemoryBudget, MemoryShare};
+use tidewire_delivery::memory::{MemoryBudget, MemoryShare};
 use tokio::sync::{mpsc, watch};
 
 use crate::RawBatch;

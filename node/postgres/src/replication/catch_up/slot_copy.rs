@@ -11,8 +11,8 @@ use futures::FutureExt as _;
 use postgres_protocol::IsNull;
 use postgres_protocol::message::backend::{DataRowBody, Message};
 use postgres_protocol::message::frontend;
-use tidewire_node_core::cdc::catch_up::{Range, RangeOutcome, SourceState};
-use tidewire_node_core::cdc::oversized::RowMessage;
+use tidewire_cdc::replication::catch_up::{Range, RangeOutcome, SourceState};
+use tidewire_cdc::values::oversized::RowMessage;
 use tidewire_shared::{Fault, FaultKind, Lsn};
 use tokio::time::Instant;
 

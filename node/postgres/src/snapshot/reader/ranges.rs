@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use tidewire_node_core::cdc::snapshot::{Chunk, ChunkKind, ChunkLimits};
+use tidewire_cdc::stream::snapshot::{Chunk, ChunkKind, ChunkLimits};
 use tidewire_shared::{Fault, RowKey, Scan};
 use tokio::time::{Instant, timeout};
 

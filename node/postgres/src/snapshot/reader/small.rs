@@ -5,8 +5,8 @@
 use std::collections::{HashMap, VecDeque};
 
 use futures::future::join_all;
-use tidewire_node_core::cdc::facts::TableFacts;
-use tidewire_node_core::cdc::snapshot::{Chunk, ChunkKind, ChunkLimits, scan_key};
+use tidewire_cdc::stream::snapshot::{Chunk, ChunkKind, ChunkLimits, scan_key};
+use tidewire_cdc::values::facts::TableFacts;
 use tidewire_shared::{Fault, Scan, ScanRange, TableOid};
 use tokio::time::timeout;
 

@@ -1,6 +1,6 @@
 //! Text in databases whose encoding is not UTF-8.
 
-use tidewire_node_core::cdc::change::Value;
+use tidewire_cdc::values::change::Value;
 use tidewire_postgres::Source;
 use tidewire_shared::spec::{FormatKind, PostgresSource};
 use tidewire_testbed::servers::postgres::PostgresAddress;

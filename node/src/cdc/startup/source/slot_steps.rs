@@ -3,14 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidewire_node_core::cdc::facts::Topology;
-use tidewire_node_core::cdc::identifier::identifier;
-use tidewire_node_core::cdc::reconnect::{
+use tidewire_cdc::replication::reconnect::{
     ExpectedSlot, FirstSlot, SlotOrigin, first_position, is_lost,
 };
-use tidewire_node_core::cdc::snapshot::Roster;
-use tidewire_node_core::cdc::table_state::TableStates;
-use tidewire_node_core::delivery::startup::Fact;
+use tidewire_cdc::stream::snapshot::Roster;
+use tidewire_cdc::tables::table_state::TableStates;
+use tidewire_cdc::values::facts::Topology;
+use tidewire_cdc::values::identifier::identifier;
+use tidewire_delivery::startup::Fact;
 use tidewire_postgres::{SlotServer, catalog, server, slot};
 use tidewire_shared::spec::{Managed, OnSlotLoss, ReadFrom, SlotFailover};
 use tidewire_shared::{Fault, FaultKind, PgPosition, Remedy, TablePositions};

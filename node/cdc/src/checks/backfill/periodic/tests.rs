@@ -6,7 +6,7 @@ use tidewire_shared::DriftCause;
 use tidewire_shared::spec::TableName;
 
 use super::*;
-use crate::cdc::table_state::{TableEvent, TableStates};
+use crate::tables::table_state::{TableEvent, TableStates};
 
 const A: TableOid = TableOid(1);
 const B: TableOid = TableOid(2);

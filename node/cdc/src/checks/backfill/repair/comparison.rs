@@ -8,7 +8,7 @@ use tidewire_shared::spec::{PostgresTask, TableName};
 use tidewire_shared::table_catalog::PartitionOffsets;
 use tidewire_shared::{DriftCause, Fault, FaultKind, Remedy, TableOid, TablePositions};
 
-use crate::cdc::verify::{Continuity, TableHistory};
+use crate::checks::verify::{Continuity, TableHistory};
 
 /// What a comparison is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,12 +3,12 @@
 use tidewire_shared::spec::Format;
 use tidewire_shared::{Fault, Remedy};
 
-use crate::cdc::changelog::DeliveredRow;
-use crate::cdc::data_type::LogicalType;
-use crate::cdc::encode::source_text;
-use crate::cdc::relation::{Relation, RelationColumn};
-use crate::cdc::snapshot::Chunk;
-use crate::cdc::verify::{Correction, Difference};
+use crate::checks::verify::{Correction, Difference};
+use crate::stream::encode::source_text;
+use crate::stream::snapshot::Chunk;
+use crate::tables::changelog::DeliveredRow;
+use crate::tables::relation::{Relation, RelationColumn};
+use crate::values::data_type::LogicalType;
 
 /// The groups in which a round writes its keys, in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bincode::Encode, bincode::Decode)]

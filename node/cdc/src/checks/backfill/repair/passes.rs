@@ -5,11 +5,11 @@ use std::time::Duration;
 use tidewire_shared::{DriftCause, Fault, RetryClass, TableOid, TablePositions};
 
 use super::{Differences, KeyStore, Lookup, LookupKey, Pass};
-use crate::cdc::backfill::session::Session;
-use crate::cdc::backfill::{POLL_INTERVAL, StatusUpdate, Steps, dropped};
-use crate::cdc::changelog::DeliveredRow;
-use crate::cdc::snapshot::{ChunkReply, ReaderEvent};
-use crate::cdc::table_state::TableEvent;
+use crate::checks::backfill::session::Session;
+use crate::checks::backfill::{POLL_INTERVAL, StatusUpdate, Steps, dropped};
+use crate::stream::snapshot::{ChunkReply, ReaderEvent};
+use crate::tables::changelog::DeliveredRow;
+use crate::tables::table_state::TableEvent;
 
 /// The number of keys that are read ahead from their store.
 const BUFFERED_KEYS: usize = 1_000;

@@ -8,8 +8,8 @@ use proptest::test_runner::{RngSeed, TestRunner};
 use tidewire_shared::spec::SnapshotMode;
 
 use super::*;
-use crate::cdc::assess::{Assessor, ProblemKind, TableProblem};
-use crate::cdc::setup::Inventory;
+use crate::checks::assess::{Assessor, ProblemKind, TableProblem};
+use crate::checks::setup::Inventory;
 
 /// Each changes one fact of the catalog, or one key of the document.
 const VARIATIONS: [fn(&mut Setup); 19] = [

@@ -4,7 +4,7 @@ use tidewire_shared::ByteSize;
 use tidewire_shared::spec::{HeartbeatMode, SlotFailover};
 
 use super::*;
-use crate::cdc::facts::{HeartbeatPrivileges, HostFacts, OpenTransaction, Topology};
+use crate::values::facts::{HeartbeatPrivileges, HostFacts, OpenTransaction, Topology};
 
 cases![
     long_transactions_warn,

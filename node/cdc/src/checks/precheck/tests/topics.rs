@@ -1,14 +1,14 @@
 //! Tests for the target prechecks of CDC tasks.
 
+use tidewire_delivery::facts::PartitionHealth;
+use tidewire_delivery::precheck::earlier_position::{EarlierPosition, Successor};
+use tidewire_delivery::startup::TopicPin;
 use tidewire_shared::spec::{
     BadRecord, CreateTopics, RecordKey, SaslMechanism, SecurityProtocol, TopicRewrite,
 };
 use tidewire_shared::{PgPosition, ShardId, TopicId};
 
 use super::*;
-use crate::delivery::startup::TopicPin;
-use crate::facts::PartitionHealth;
-use crate::precheck::earlier_position::{EarlierPosition, Successor};
 
 cases![
     each_target_problem_has_its_own_item,

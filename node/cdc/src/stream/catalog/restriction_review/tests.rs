@@ -5,7 +5,7 @@ use tidewire_shared::spec::{NamePattern, TablePattern};
 use tidewire_shared::table_catalog::TableInTopic;
 
 use super::*;
-use crate::cdc::table_state::TableStates;
+use crate::tables::table_state::TableStates;
 
 fn name(table: &str) -> TableName {
     TableName { schema: "public".into(), table: table.into() }
@@ -57,7 +57,8 @@ impl Task {
                 is_partitioned: tables.iter().any(|other| other.2.contains(oid)),
             })
             .collect();
-        let excluded = crate::cdc::objects::ExcludedPartitions::find(&self.rules, &listed).unwrap();
+        let excluded =
+            crate::tables::objects::ExcludedPartitions::find(&self.rules, &listed).unwrap();
         let mut candidates = listed.clone();
         candidates.retain(|table| !excluded.contains(&table.name));
         candidates.retain(|table| !(self.selects_leaves && table.is_partitioned));

@@ -5,12 +5,12 @@ use tidewire_shared::{DriftCause, Lsn, TableOid, Xid};
 use super::super::Options;
 use super::super::relations::{IncludedTable, RelationEntry};
 use super::Decoder;
-use crate::cdc::batch::ChangeBatch;
-use crate::cdc::catalog::{SchemaChange, layout_of};
-use crate::cdc::change::{OldRow, Operation, Value};
-use crate::cdc::relation::Purpose;
-use crate::cdc::snapshot::{Merger, StreamedChange};
-use crate::cdc::table_state::TableEvent;
+use crate::stream::batch::ChangeBatch;
+use crate::stream::catalog::{SchemaChange, layout_of};
+use crate::stream::snapshot::{Merger, StreamedChange};
+use crate::tables::relation::Purpose;
+use crate::tables::table_state::TableEvent;
+use crate::values::change::{OldRow, Operation, Value};
 
 /// The transaction ID and the LSN of a batch's last change.
 #[derive(Clone, Copy)]

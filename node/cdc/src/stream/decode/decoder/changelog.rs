@@ -5,16 +5,20 @@ use std::collections::HashMap;
 
 use tidewire_shared::Xid;
 
-use super::super::frames::{self, Frame, Next};
+use super::super::frames::{
+    Frame, Next, {self},
+};
 use super::super::relations::{RelationEntry, Relations};
 use super::super::rows::end_of;
 use super::Decoder;
-use crate::cdc::batch::ChangeBatch;
-use crate::cdc::change::{Change, Column, OldRow, Operation};
-use crate::cdc::changelog::DeliveredRow;
-use crate::cdc::pgoutput::{self, Message};
-use crate::cdc::relation::Relation;
-use crate::cdc::snapshot::{OrderRequest, StreamedChange};
+use crate::stream::batch::ChangeBatch;
+use crate::stream::snapshot::{OrderRequest, StreamedChange};
+use crate::tables::changelog::DeliveredRow;
+use crate::tables::relation::Relation;
+use crate::values::change::{Change, Column, OldRow, Operation};
+use crate::values::pgoutput::{
+    Message, {self},
+};
 
 /// The number of keys at which an [`OrderRequest`] stops collecting keys from later frames. The
 /// response is valid only until the next snapshot chunk.

@@ -4,15 +4,17 @@ use tidewire_shared::spec::TableName;
 use tidewire_shared::{DriftCause, Lsn, TableOid, Xid};
 
 use super::super::relations::{IncludedTable, RelationEntry};
-use super::super::rows::{self, Images, REMOVE_WHERE_REMEDY, RowError};
+use super::super::rows::{
+    Images, REMOVE_WHERE_REMEDY, RowError, {self},
+};
 use super::super::{DecodeError, Options};
 use super::{Decoder, OpenTransaction, catalog, truncate};
-use crate::cdc::batch::ChangeBatch;
-use crate::cdc::change::{Change, Operation, SnapshotPlace};
-use crate::cdc::pgoutput::{Rows, Truncate};
-use crate::cdc::snapshot::{Admission, Merger};
-use crate::cdc::table_state::TableEvent;
-use crate::cdc::transform;
+use crate::stream::batch::ChangeBatch;
+use crate::stream::snapshot::{Admission, Merger};
+use crate::stream::transform;
+use crate::tables::table_state::TableEvent;
+use crate::values::change::{Change, Operation, SnapshotPlace};
+use crate::values::pgoutput::{Rows, Truncate};
 
 impl Decoder {
     /// Counts a row message. Returns the open transaction, or `None` if the row is already durable and is

@@ -7,15 +7,17 @@ use tidewire_shared::TableOid;
 use tidewire_shared::spec::{MessageRecords, TableName};
 
 use super::super::DecodeError;
-use super::super::rows::{self, Images};
+use super::super::rows::{
+    Images, {self},
+};
 use super::changes::append;
 use super::{Decoder, OpenTransaction};
-use crate::cdc::batch::ChangeBatch;
-use crate::cdc::change::{Column, Operation, RowDefect, Transaction, TransactionKind};
-use crate::cdc::facts::ReplicaIdentity;
-use crate::cdc::oversized::omitted_bytes;
-use crate::cdc::pgoutput::LogicalMessage;
-use crate::cdc::relation::{ColumnDetail, Purpose, Relation, RelationColumn};
+use crate::stream::batch::ChangeBatch;
+use crate::tables::relation::{ColumnDetail, Purpose, Relation, RelationColumn};
+use crate::values::change::{Column, Operation, RowDefect, Transaction, TransactionKind};
+use crate::values::facts::ReplicaIdentity;
+use crate::values::oversized::omitted_bytes;
+use crate::values::pgoutput::LogicalMessage;
 
 const TEXT: u32 = 25;
 const BYTEA: u32 = 17;

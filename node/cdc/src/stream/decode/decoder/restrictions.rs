@@ -6,10 +6,10 @@ use tidewire_shared::{DriftCause, TableOid};
 
 use super::super::relations::RelationEntry;
 use super::Decoder;
-use crate::cdc::catalog::restrictions::{SelectedTable, is_restricted};
-use crate::cdc::pgoutput::RelationMessage;
-use crate::cdc::snapshot::Merger;
-use crate::cdc::table_state::RestrictionChange;
+use crate::stream::catalog::restrictions::{SelectedTable, is_restricted};
+use crate::stream::snapshot::Merger;
+use crate::tables::table_state::RestrictionChange;
+use crate::values::pgoutput::RelationMessage;
 
 /// The name that a table had in the source when its rows were written or read. The pipeline delivers them under the
 /// name that the table had at its startup.

@@ -10,12 +10,12 @@ use super::catalog::{Record, note};
 use super::changelog::set_old_row;
 use super::changes::push;
 use super::{Decoder, OpenTransaction};
-use crate::cdc::batch::ChangeBatch;
-use crate::cdc::change::{Change, Operation, SnapshotPlace, Transaction, TransactionKind};
-use crate::cdc::pgoutput::Rows;
-use crate::cdc::snapshot::{Chunk, ChunkKind, Merger, NeighbourKeys, RepairRecord, TableShape};
-use crate::cdc::table_rules::TaskTables;
-use crate::cdc::table_state::TableEvent;
+use crate::stream::batch::ChangeBatch;
+use crate::stream::snapshot::{Chunk, ChunkKind, Merger, NeighbourKeys, RepairRecord, TableShape};
+use crate::tables::table_rules::TaskTables;
+use crate::tables::table_state::TableEvent;
+use crate::values::change::{Change, Operation, SnapshotPlace, Transaction, TransactionKind};
+use crate::values::pgoutput::Rows;
 
 /// The table that snapshot rows were last decoded for. The second part is `None` if the task excludes the table.
 pub(super) type SnapshotTable = (Arc<TableShape>, Option<IncludedTable>);

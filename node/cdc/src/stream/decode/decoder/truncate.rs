@@ -17,12 +17,14 @@ use super::Decoder;
 use super::catalog::{Record, note};
 use super::changelog::set_old_row;
 use super::changes::append;
-use crate::cdc::batch::ChangeBatch;
-use crate::cdc::change::Operation;
-use crate::cdc::changelog::DeliveredRow;
-use crate::cdc::pgoutput::{self, Message, Rows};
-use crate::cdc::relation::{Purpose, Relation};
-use crate::cdc::table_state::TableEvent;
+use crate::stream::batch::ChangeBatch;
+use crate::tables::changelog::DeliveredRow;
+use crate::tables::relation::{Purpose, Relation};
+use crate::tables::table_state::TableEvent;
+use crate::values::change::Operation;
+use crate::values::pgoutput::{
+    Message, Rows, {self},
+};
 
 /// A table whose rows have to be deleted from its topic.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::Decoder;
-use crate::cdc::relation::Relation;
+use crate::tables::relation::Relation;
 
 impl Decoder {
     /// Returns the table of the last [`Decoder::decode_chunk`], or `None` if the task excludes it.

@@ -4,9 +4,8 @@ use std::collections::HashMap;
 use std::fmt;
 
 use bytes::Bytes;
+use tidewire_delivery::memory::MemoryShare;
 use tidewire_shared::{RowKey, TableOid};
-
-use crate::delivery::memory::MemoryShare;
 
 /// The memory that an entry takes besides its key and its value.
 const ENTRY_BYTES: usize = 200;

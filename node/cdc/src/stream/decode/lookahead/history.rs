@@ -13,14 +13,16 @@ use super::cache::ValueCache;
 use super::layout::Layout;
 use super::partial::PartialChange;
 use super::recent::Recent;
-use crate::cdc::change::Operation;
-use crate::cdc::decode::frames::Frame;
-use crate::cdc::decode::hypertables::DescribedChunks;
-use crate::cdc::decode::{Charset, Options};
-use crate::cdc::facts::Hypertable;
-use crate::cdc::pgoutput::{self, Message, RelationMessage, Rows, TupleColumn};
-use crate::cdc::snapshot::RowImages;
-use crate::cdc::table_rules::{TableMatch, TaskTables};
+use crate::stream::decode::frames::Frame;
+use crate::stream::decode::hypertables::DescribedChunks;
+use crate::stream::decode::{Charset, Options};
+use crate::stream::snapshot::RowImages;
+use crate::tables::table_rules::{TableMatch, TaskTables};
+use crate::values::change::Operation;
+use crate::values::facts::Hypertable;
+use crate::values::pgoutput::{
+    Message, RelationMessage, Rows, TupleColumn, {self},
+};
 
 /// The table layouts, writes and commits in the stream received so far. An *offset* is the number
 /// of bytes before a frame.

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use tidewire_shared::TableOid;
 
-use crate::cdc::facts::ReplicaIdentity;
-use crate::cdc::pgoutput::RelationMessage;
-use crate::cdc::relation::Purpose;
-use crate::cdc::snapshot::{RowImages, layout_hash};
-use crate::cdc::table_rules::TableRule;
+use crate::stream::snapshot::{RowImages, layout_hash};
+use crate::tables::relation::Purpose;
+use crate::tables::table_rules::TableRule;
+use crate::values::facts::ReplicaIdentity;
+use crate::values::pgoutput::RelationMessage;
 
 /// A table as a Relation message describes it.
 #[derive(Debug)]

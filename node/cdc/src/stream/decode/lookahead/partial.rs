@@ -7,9 +7,13 @@ use bytes::Bytes;
 use tidewire_shared::{RowKey, Xid};
 
 use super::layout::Layout;
-use crate::cdc::decode::frames::{self, Frame, Next};
-use crate::cdc::pgoutput::{self, Message, TupleColumn, TupleKind};
-use crate::cdc::snapshot::{Chunk, RowImages, SentColumns, write_value};
+use crate::stream::decode::frames::{
+    Frame, Next, {self},
+};
+use crate::stream::snapshot::{Chunk, RowImages, SentColumns, write_value};
+use crate::values::pgoutput::{
+    Message, TupleColumn, TupleKind, {self},
+};
 
 /// A change whose new row lacks values that the task needs.
 pub(super) struct PartialChange {

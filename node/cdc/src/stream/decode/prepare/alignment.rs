@@ -4,9 +4,9 @@
 //! never reorders columns or reuses a number. An *alignment* assigns increasing attribute numbers
 //! to the message's columns. A column's position is known if all possible alignments agree on it.
 
-use crate::cdc::catalog::hidden::NumberedColumn;
-use crate::cdc::facts::{ColumnFacts, POLARDB_ROWID, ReplicaIdentity, TableFacts};
-use crate::cdc::pgoutput::RelationMessage;
+use crate::stream::catalog::hidden::NumberedColumn;
+use crate::values::facts::{ColumnFacts, POLARDB_ROWID, ReplicaIdentity, TableFacts};
+use crate::values::pgoutput::RelationMessage;
 
 /// Where a catalog column is in a Relation message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

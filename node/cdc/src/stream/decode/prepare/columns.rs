@@ -5,9 +5,9 @@ use std::sync::Arc;
 use tidewire_shared::spec::Format;
 use tidewire_shared::{Catalog, CatalogEntry, TablePositions};
 
-use crate::cdc::facts::{POLARDB_ROWID, ReplicaIdentity};
-use crate::cdc::pgoutput::RelationMessage;
-use crate::cdc::table_rules::TableRule;
+use crate::tables::table_rules::TableRule;
+use crate::values::facts::{POLARDB_ROWID, ReplicaIdentity};
+use crate::values::pgoutput::RelationMessage;
 
 /// What decides a table's delivered columns and their types, besides its rule.
 #[derive(Clone, Copy)]

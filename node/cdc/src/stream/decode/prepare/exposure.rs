@@ -6,26 +6,29 @@ use tidewire_shared::table_catalog::{HiddenColumn, TableDefinition};
 use tidewire_shared::{Catalog, Lsn, Remedy};
 
 use super::alignment::Alignment;
-use crate::cdc::catalog::hidden::{HiddenColumns, NumberedColumn, still_hidden};
-use crate::cdc::decode::DecodeError;
-use crate::cdc::decode::error::{APPLY_WITH_OLD_COLUMNS, InapplicableRule};
-use crate::cdc::facts::{ColumnFacts, TableFacts};
-use crate::cdc::pgoutput::RelationMessage;
-use crate::cdc::relation::Relation;
-use crate::cdc::table_rules::TableRule;
+use crate::stream::catalog::hidden::{HiddenColumns, NumberedColumn, still_hidden};
+use crate::stream::decode::DecodeError;
+use crate::stream::decode::error::{APPLY_WITH_OLD_COLUMNS, InapplicableRule};
+use crate::tables::relation::Relation;
+use crate::tables::table_rules::TableRule;
+use crate::values::facts::{ColumnFacts, TableFacts};
+use crate::values::pgoutput::RelationMessage;
 
 /// A table as a Relation message or a snapshot describes it.
-pub(in crate::cdc::decode) struct Exposure<'a> {
-    pub(in crate::cdc::decode) message: &'a RelationMessage<'a>,
-    pub(in crate::cdc::decode) rule: &'a TableRule,
+pub(in crate::stream::decode) struct Exposure<'a> {
+    pub(in crate::stream::decode) message: &'a RelationMessage<'a>,
+    pub(in crate::stream::decode) rule: &'a TableRule,
     /// The table's current definition in the source, or `None` if the table has been dropped.
-    pub(in crate::cdc::decode) facts: Option<&'a TableFacts>,
-    pub(in crate::cdc::decode) catalog: &'a Catalog,
+    pub(in crate::stream::decode) facts: Option<&'a TableFacts>,
+    pub(in crate::stream::decode) catalog: &'a Catalog,
 }
 
 impl<'a> Exposure<'a> {
     /// Returns the hidden columns for the catalog, or fails if one would be delivered.
-    pub(in crate::cdc::decode) fn check(&self, lsn: Lsn) -> Result<Vec<HiddenColumn>, DecodeError> {
+    pub(in crate::stream::decode) fn check(
+        &self,
+        lsn: Lsn,
+    ) -> Result<Vec<HiddenColumn>, DecodeError> {
         let Self { message, rule, facts, catalog } = *self;
         let sent = catalog.get(&message.oid).map_or(&[][..], |entry| &entry.sent_columns);
         if let Some((before, now)) = renamed_by_position(sent, message, rule) {
@@ -126,7 +129,7 @@ impl<'a> Exposure<'a> {
 ///
 /// A column that has never had a truncatable type is delivered, because an expression such as `.*` selects the
 /// columns of every type.
-pub(in crate::cdc::decode) fn check_types(
+pub(in crate::stream::decode) fn check_types(
     relation: &Relation,
     rule: &TableRule,
     hidden: &[HiddenColumn],

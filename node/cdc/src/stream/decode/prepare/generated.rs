@@ -4,14 +4,14 @@
 use tidewire_shared::Catalog;
 
 use super::alignment::{Alignment, Position};
-use crate::cdc::facts::{ReplicaIdentity, TableFacts};
-use crate::cdc::pgoutput::RelationMessage;
-use crate::cdc::publish::inserts_only;
-use crate::cdc::table_rules::{TableRule, TaskTables};
+use crate::replication::publish::inserts_only;
+use crate::tables::table_rules::{TableRule, TaskTables};
+use crate::values::facts::{ReplicaIdentity, TableFacts};
+use crate::values::pgoutput::RelationMessage;
 
 /// Returns `message` without its generated columns, except for those that `rule` includes by name, and those by
 /// which updates and deletes identify their rows. `table` is `None` if the table has been dropped.
-pub(in crate::cdc::decode) fn without_generated<'a>(
+pub(in crate::stream::decode) fn without_generated<'a>(
     message: &RelationMessage<'a>,
     tables: &TaskTables,
     rule: &TableRule,

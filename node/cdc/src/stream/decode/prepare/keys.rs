@@ -7,8 +7,8 @@
 use tidewire_shared::Xid;
 
 use super::alignment::{Alignment, Position};
-use crate::cdc::facts::{POLARDB_ROWID, ReplicaIdentity, TableFacts, UniqueKey, record_key};
-use crate::cdc::pgoutput::RelationMessage;
+use crate::values::facts::{POLARDB_ROWID, ReplicaIdentity, TableFacts, UniqueKey, record_key};
+use crate::values::pgoutput::RelationMessage;
 
 /// The keys of a table at the time of a change, with columns named as in the Relation message.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -6,10 +6,10 @@
 
 use std::collections::HashMap;
 
-use crate::cdc::data_type::{DROPPED_TYPE, built_in, money, oracle};
-use crate::cdc::facts::{ColumnFacts, TableFacts, TypeFacts};
-use crate::cdc::pgoutput::RelationMessageColumn;
-use crate::cdc::relation::{ColumnDetail, RelationColumn};
+use crate::tables::relation::{ColumnDetail, RelationColumn};
+use crate::values::data_type::{DROPPED_TYPE, built_in, money, oracle};
+use crate::values::facts::{ColumnFacts, TableFacts, TypeFacts};
+use crate::values::pgoutput::RelationMessageColumn;
 
 /// The content of a Type message.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -6,10 +6,10 @@
 use std::{iter, thread};
 
 use super::{BatchEncoder, orphaned_change};
-use crate::cdc::batch::ChangeBatch;
-use crate::cdc::change::{Change, Transaction};
-use crate::cdc::encode::format::RecordFormat;
-use crate::cdc::encode::{EncodeError, EncodedBatch};
+use crate::stream::batch::ChangeBatch;
+use crate::stream::encode::format::RecordFormat;
+use crate::stream::encode::{EncodeError, EncodedBatch};
+use crate::values::change::{Change, Transaction};
 
 /// The minimum number of rows for a thread. A smaller part saves less than the thread costs.
 const MIN_PART_ROWS: usize = 125;
@@ -35,7 +35,7 @@ impl<F: RecordFormat> Helper<F> {
 
 impl<F: RecordFormat> BatchEncoder<F> {
     /// Adds a thread, whose encoder must have the same settings.
-    pub(in crate::cdc::encode) fn add_helper(&mut self, encoder: Self) {
+    pub(in crate::stream::encode) fn add_helper(&mut self, encoder: Self) {
         self.helpers.push(Helper { encoder, out: EncodedBatch::new(), first_ordinal: None });
     }
 

@@ -7,12 +7,12 @@ pub(super) mod reader;
 mod sql_type;
 
 use super::RecordFormat;
-use crate::cdc::change::{OldRow, Operation, Transaction};
-use crate::cdc::encode::columns::{Columns, quoted};
-use crate::cdc::encode::rejection::Rejection;
-use crate::cdc::encode::row::Row;
-use crate::cdc::encode::text;
-use crate::cdc::relation::Relation;
+use crate::stream::encode::columns::{Columns, quoted};
+use crate::stream::encode::rejection::Rejection;
+use crate::stream::encode::row::Row;
+use crate::stream::encode::text;
+use crate::tables::relation::Relation;
+use crate::values::change::{OldRow, Operation, Transaction};
 
 /// Precomputed JSON fragments for one table.
 #[derive(Debug)]

@@ -45,13 +45,13 @@ use self::marker::Markers;
 use self::profile::Profile;
 use self::table::{FlattenedPlan, Plan, Shape};
 use super::{Disposition, RecordFormat};
-use crate::cdc::change::{OldRow, Operation, Transaction};
-use crate::cdc::encode::columns::Columns;
-use crate::cdc::encode::marker::Marker;
-use crate::cdc::encode::record::Headers;
-use crate::cdc::encode::rejection::Rejection;
-use crate::cdc::encode::row::Row;
-use crate::cdc::relation::Relation;
+use crate::stream::encode::columns::Columns;
+use crate::stream::encode::marker::Marker;
+use crate::stream::encode::record::Headers;
+use crate::stream::encode::rejection::Rejection;
+use crate::stream::encode::row::Row;
+use crate::tables::relation::Relation;
+use crate::values::change::{OldRow, Operation, Transaction};
 
 /// Writes records.
 #[derive(Debug)]

@@ -12,12 +12,12 @@ mod value;
 use tidewire_shared::spec::TimestampUnit;
 
 use super::{InvalidValue, RecordFormat};
-use crate::cdc::change::{OldRow, Operation, Transaction, Value};
-use crate::cdc::data_type::LogicalType;
-use crate::cdc::encode::rejection::Rejection;
-use crate::cdc::encode::row::Row;
-use crate::cdc::encode::{json, text};
-use crate::cdc::relation::{Relation, RelationColumn};
+use crate::stream::encode::rejection::Rejection;
+use crate::stream::encode::row::Row;
+use crate::stream::encode::{json, text};
+use crate::tables::relation::{Relation, RelationColumn};
+use crate::values::change::{OldRow, Operation, Transaction, Value};
+use crate::values::data_type::LogicalType;
 
 /// `SourceType` PostgreSQL.
 const POSTGRESQL: i64 = 3;
@@ -243,8 +243,7 @@ mod tests {
     use tidewire_shared::spec::TableName;
 
     use super::*;
-    use crate::cdc::facts::ReplicaIdentity;
-    use crate::cdc::facts::UniqueKey;
+    use crate::values::facts::{ReplicaIdentity, UniqueKey};
 
     fn orders() -> Relation {
         let types =
@@ -256,7 +255,7 @@ mod tests {
             type_kind: 'b',
             type_name: String::new(),
             in_identity: name == "id",
-            detail: crate::cdc::relation::ColumnDetail::default(),
+            detail: crate::tables::relation::ColumnDetail::default(),
         };
         Relation {
             oid: TableOid(16_385),
@@ -279,7 +278,7 @@ mod tests {
                 not_null: true,
                 columns: vec!["id".to_owned()],
             }],
-            purpose: crate::cdc::relation::Purpose::Table,
+            purpose: crate::tables::relation::Purpose::Table,
         }
     }
 

@@ -9,7 +9,7 @@ use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
 use super::reader::Row;
-use crate::cdc::change::Operation;
+use crate::values::change::Operation;
 
 /// The columns of an object, in its order.
 #[derive(Debug, Default, PartialEq, Eq)]

@@ -9,7 +9,7 @@ use std::fmt::Debug;
 use tidewire_shared::Lsn;
 use tidewire_shared::spec::TableName;
 
-use crate::cdc::change::Operation;
+use crate::values::change::Operation;
 
 /// WAL records start at multiples of this, even on a 32-bit server.
 const WAL_ALIGNMENT: u64 = 4;

@@ -4,9 +4,9 @@ use std::collections::{BTreeSet, VecDeque};
 
 use tidewire_shared::{Lsn, TableOid};
 
-use crate::cdc::snapshot::tail::{Patches, Tail};
-use crate::cdc::snapshot::{Chunk, StreamedChange};
-use crate::cdc::visibility::Visibility;
+use crate::stream::snapshot::tail::{Patches, Tail};
+use crate::stream::snapshot::{Chunk, StreamedChange};
+use crate::values::visibility::Visibility;
 
 /// An attempt to read one table, or many small tables.
 #[derive(Debug, Default)]

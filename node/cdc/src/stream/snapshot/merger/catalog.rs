@@ -7,9 +7,9 @@ use tidewire_shared::table_position::TruncateDeletes;
 use tidewire_shared::{Catalog, DriftCause, Lsn, Resolution, TableOid, Xid};
 
 use super::Merger;
-use crate::cdc::catalog::{Observation, hidden};
-use crate::cdc::relation::Relation;
-use crate::cdc::table_state::{RestrictionChange, TableEvent};
+use crate::stream::catalog::{Observation, hidden};
+use crate::tables::relation::Relation;
+use crate::tables::table_state::{RestrictionChange, TableEvent};
 
 impl Merger {
     pub(crate) fn take_warned_tables(&mut self) -> Vec<TableOid> {

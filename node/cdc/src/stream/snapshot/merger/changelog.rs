@@ -4,9 +4,9 @@
 use tidewire_shared::TableOid;
 
 use super::Merger;
-use crate::cdc::change::Operation;
-use crate::cdc::snapshot::{RowImages, StreamedChange};
-use crate::cdc::table_state::TableEvent;
+use crate::stream::snapshot::{RowImages, StreamedChange};
+use crate::tables::table_state::TableEvent;
+use crate::values::change::Operation;
 
 /// What is delivered of a change.
 pub(crate) enum Admission {

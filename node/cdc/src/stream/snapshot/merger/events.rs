@@ -6,9 +6,9 @@ use sha2::{Digest as _, Sha256};
 use tidewire_shared::{DriftCause, RowKey, TableOid};
 
 use super::Merger;
-use crate::cdc::batch::ChangeBatch;
-use crate::cdc::change::Value;
-use crate::cdc::relation::{Purpose, Relation};
+use crate::stream::batch::ChangeBatch;
+use crate::tables::relation::{Purpose, Relation};
+use crate::values::change::Value;
 
 /// How many events are remembered for a table. They are part of every position record.
 const MAX_EVENTS: usize = 8 << 10;

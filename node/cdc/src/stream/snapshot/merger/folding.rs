@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use tidewire_shared::{RowKey, Scan, ScanRange, TableOid};
 
 use super::{Attempt, Merger};
-use crate::cdc::snapshot::{Chunk, ChunkKind, StreamedChange};
-use crate::cdc::table_state::TableEvent;
+use crate::stream::snapshot::{Chunk, ChunkKind, StreamedChange};
+use crate::tables::table_state::TableEvent;
 
 type RowsByKey = BTreeMap<RowKey, Vec<u8>>;
 

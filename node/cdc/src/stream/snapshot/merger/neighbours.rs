@@ -5,8 +5,8 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use tidewire_shared::TableOid;
 
-use crate::cdc::batch::ChangeBatch;
-use crate::cdc::change::{Operation, Value};
+use crate::stream::batch::ChangeBatch;
+use crate::values::change::{Operation, Value};
 
 /// The maximum number of keys to track. Beyond this limit, no delete is known to be safe.
 const MAX_KEYS: usize = 1 << 20;

@@ -8,8 +8,8 @@ use std::borrow::Cow;
 
 use super::rounds::{KeyState, Round, TOO_MANY_KEYS};
 use super::{Attempt, ChunkReply, Emission, Merger};
-use crate::cdc::snapshot::{ChunkKind, RepairKey, StaleRow};
-use crate::cdc::table_state::TableEvent;
+use crate::stream::snapshot::{ChunkKind, RepairKey, StaleRow};
+use crate::tables::table_state::TableEvent;
 
 /// A record of a repair.
 #[derive(Clone, Copy)]

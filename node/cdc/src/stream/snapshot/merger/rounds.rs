@@ -10,10 +10,10 @@ use std::sync::Arc;
 use tidewire_shared::{RowKey, TableOid};
 
 use super::Merger;
-use crate::cdc::changelog::{KeySet, WithheldKeys};
-use crate::cdc::facts::record_key;
-use crate::cdc::snapshot::StreamedChange;
-use crate::cdc::table_state::TableEvent;
+use crate::stream::snapshot::StreamedChange;
+use crate::tables::changelog::{KeySet, WithheldKeys};
+use crate::tables::table_state::TableEvent;
+use crate::values::facts::record_key;
 
 /// The memory for the keys of one table that change during a round.
 const MAX_BYTES: usize = 32 << 20;

@@ -6,9 +6,9 @@
 use tidewire_shared::{DriftCause, PartialRows, RowKey, Scan, TableOid};
 
 use super::{Attempt, ChunkReply, Emission, Merger};
-use crate::cdc::change::Operation;
-use crate::cdc::snapshot::tuple::RowImages;
-use crate::cdc::snapshot::{ChunkKind, StreamedChange};
+use crate::stream::snapshot::tuple::RowImages;
+use crate::stream::snapshot::{ChunkKind, StreamedChange};
+use crate::values::change::Operation;
 
 /// The maximum total size of the keys of partial rows, which are part of every position record.
 /// Beyond this size, a table's keys are dropped, and a comparison has to find the rows.

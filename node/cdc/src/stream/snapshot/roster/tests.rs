@@ -1,7 +1,7 @@
+use tidewire_samples::position as position_at;
 use tidewire_shared::{CatalogRow, PublicationMark, Scan};
 
 use super::*;
-use crate::delivery::startup::tests::position as position_at;
 
 fn table(oid: u32, name: &str) -> TaskTable {
     let topic = name.to_owned();

@@ -1,11 +1,11 @@
 use std::sync::Arc;
 
+use tidewire_samples::position;
 use tidewire_shared::TablePositions;
 use tidewire_shared::spec::{BadRecord, TablePattern};
 
 use super::*;
-use crate::cdc::objects::{collisions, resolve};
-use crate::delivery::startup::tests::position;
+use crate::tables::objects::{collisions, resolve};
 
 /// A task that stores what a node would. Tables are written as `SCHEMA/TABLE`.
 struct Task {

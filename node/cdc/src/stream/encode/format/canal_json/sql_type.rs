@@ -3,8 +3,8 @@
 //! Codes match the PostgreSQL JDBC driver, except that `money` is OTHER because its text is not
 //! valid for the driver's code.
 
-use crate::cdc::data_type::{LogicalType, built_in};
-use crate::cdc::relation::RelationColumn;
+use crate::tables::relation::RelationColumn;
+use crate::values::data_type::{LogicalType, built_in};
 
 const BIT: i32 = -7;
 const BIGINT: i32 = -5;
@@ -69,7 +69,7 @@ mod tests {
             type_kind,
             type_name: type_name.to_owned(),
             in_identity: false,
-            detail: crate::cdc::relation::ColumnDetail::default(),
+            detail: crate::tables::relation::ColumnDetail::default(),
         }
     }
 

@@ -9,12 +9,12 @@ use super::deviation;
 use super::kind::Kind;
 use super::profile::Profile;
 use super::value::Scratch;
-use crate::cdc::batch::Image;
-use crate::cdc::change::Value;
-use crate::cdc::encode::format::InvalidValue;
-use crate::cdc::encode::json;
-use crate::cdc::encode::rejection::Rejection;
-use crate::cdc::relation::{ColumnMask, Relation, RelationColumn};
+use crate::stream::batch::Image;
+use crate::stream::encode::format::InvalidValue;
+use crate::stream::encode::json;
+use crate::stream::encode::rejection::Rejection;
+use crate::tables::relation::{ColumnMask, Relation, RelationColumn};
+use crate::values::change::Value;
 
 const NULL: &[u8] = b"null";
 

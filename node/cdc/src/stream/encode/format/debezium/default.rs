@@ -5,9 +5,9 @@ use tidewire_shared::spec::DecimalMode;
 use super::kind::{Kind, Precision};
 use super::profile::{Profile, Since};
 use super::value::Scratch;
-use crate::cdc::data_type::LogicalType;
-use crate::cdc::data_type::number::Numeric;
-use crate::cdc::relation::RelationColumn;
+use crate::tables::relation::RelationColumn;
+use crate::values::data_type::LogicalType;
+use crate::values::data_type::number::Numeric;
 
 impl Kind {
     /// Converts the DEFAULT of `column` to JSON.

@@ -9,9 +9,9 @@ use tidewire_shared::spec::Encoding;
 use super::column::Column;
 use super::connect::{Schema, Type};
 use super::profile::Profile;
-use crate::cdc::batch::Image;
-use crate::cdc::change::Value;
-use crate::cdc::encode::json;
+use crate::stream::batch::Image;
+use crate::stream::encode::json;
+use crate::values::change::Value;
 
 /// Writes the row without its closing brace. If records have a schema, a value that no longer fits it is
 /// written like a column that a partial old row lacks.

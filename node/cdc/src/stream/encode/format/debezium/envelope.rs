@@ -6,11 +6,11 @@ use tidewire_shared::spec::{AddedField, LsnMode};
 use super::connect::{Schema, Type};
 use super::profile::{Profile, Since};
 use super::schema::enumeration;
-use crate::cdc::change::{Operation, SnapshotPlace, Transaction, TransactionKind};
-use crate::cdc::encode::columns::quoted;
-use crate::cdc::encode::row::Row;
-use crate::cdc::encode::{json, text};
-use crate::cdc::relation::Relation;
+use crate::stream::encode::columns::quoted;
+use crate::stream::encode::row::Row;
+use crate::stream::encode::{json, text};
+use crate::tables::relation::Relation;
+use crate::values::change::{Operation, SnapshotPlace, Transaction, TransactionKind};
 
 /// A field of a change event besides its rows. The variants are in the order of [`AddedField::PATHS`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::VariantArray)]

@@ -5,7 +5,7 @@
 
 use super::connect::{Scanner, Schema, Token, Type};
 use super::number::double_of;
-use crate::cdc::encode::json;
+use crate::stream::encode::json;
 
 enum Node<'a> {
     Scalar(Token<'a>),

@@ -7,8 +7,8 @@ use super::column::Column;
 use super::connect::Type;
 use super::kind::{Kind, Precision};
 use super::profile::Profile;
-use crate::cdc::data_type::number::Numeric;
-use crate::cdc::relation::{Relation, RelationColumn};
+use crate::tables::relation::{Relation, RelationColumn};
+use crate::values::data_type::number::Numeric;
 
 /// The largest precision that SQL engines commonly support.
 const DECIMAL_DIGITS_MAX: i32 = 38;

@@ -4,17 +4,19 @@ use tidewire_shared::spec::DecimalMode;
 
 use super::DebeziumJson;
 use super::column::{Column, Missing};
-use super::connect::text::{self, Style};
+use super::connect::text::{
+    Style, {self},
+};
 use super::connect::{Scanner, Schema};
 use super::envelope::Field;
 use super::kind::Kind;
 use super::profile::{Profile, Since};
 use super::table::{Plan, Shape};
-use crate::cdc::change::{Operation, Value};
-use crate::cdc::data_type::number::Numeric;
-use crate::cdc::encode::record::Headers;
-use crate::cdc::encode::rejection::Rejection;
-use crate::cdc::encode::row::Row;
+use crate::stream::encode::record::Headers;
+use crate::stream::encode::rejection::Rejection;
+use crate::stream::encode::row::Row;
+use crate::values::change::{Operation, Value};
+use crate::values::data_type::number::Numeric;
 
 /// Returns the headers that identify a run of the connector.
 pub(super) fn context(profile: &Profile, run_id: &str) -> Vec<(String, String)> {

@@ -9,9 +9,9 @@ use tidewire_shared::spec::{
 
 use super::connect::Type;
 use super::profile::{Profile, Since};
-use crate::cdc::data_type::LogicalType;
-use crate::cdc::data_type::number::Numeric;
-use crate::cdc::relation::{ColumnDetail, RelationColumn};
+use crate::tables::relation::{ColumnDetail, RelationColumn};
+use crate::values::data_type::LogicalType;
+use crate::values::data_type::number::Numeric;
 
 const FIRST_USER_OID: u32 = 16_384;
 

@@ -3,9 +3,9 @@
 use super::connect::{Schema, Serializer, Type};
 use super::envelope::transaction_id;
 use super::profile::Profile;
-use crate::cdc::encode::marker::{EventCounts, Marker};
-use crate::cdc::encode::{json, text};
-use crate::cdc::hash::JavaHash;
+use crate::stream::encode::marker::{EventCounts, Marker};
+use crate::stream::encode::{json, text};
+use crate::values::hash::JavaHash;
 
 /// The serializers for the keys and values of markers.
 #[derive(Debug)]

@@ -1,7 +1,9 @@
 //! Writes floating-point numbers as Java does.
 
-use crate::cdc::data_type::number::{self, Decimal};
-use crate::cdc::encode::{json, text};
+use crate::stream::encode::{json, text};
+use crate::values::data_type::number::{
+    Decimal, {self},
+};
 
 /// Writes a `double`. NaN and infinities become strings, because JSON numbers cannot represent
 /// them.

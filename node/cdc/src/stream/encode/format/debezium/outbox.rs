@@ -6,12 +6,12 @@ use super::column::{Column, Values};
 use super::connect::{Schema, Serializer};
 use super::expand;
 use super::profile::Profile;
-use crate::cdc::batch::Image;
-use crate::cdc::change::Value;
-use crate::cdc::data_type::{LogicalType, binary};
-use crate::cdc::encode::json;
-use crate::cdc::encode::rejection::Rejection;
-use crate::cdc::relation::Relation;
+use crate::stream::batch::Image;
+use crate::stream::encode::json;
+use crate::stream::encode::rejection::Rejection;
+use crate::tables::relation::Relation;
+use crate::values::change::Value;
+use crate::values::data_type::{LogicalType, binary};
 
 /// The columns of an event.
 #[derive(Debug)]

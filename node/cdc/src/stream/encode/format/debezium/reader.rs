@@ -11,9 +11,13 @@ use serde::de::IgnoredAny;
 use serde_json::json;
 use tidewire_shared::spec::TableName;
 
-use crate::cdc::change::Operation;
-use crate::cdc::encode::format::json_row::{self, JsonRow};
-use crate::cdc::encode::format::reader::{self, RecordReader, Row, RowChange};
+use crate::stream::encode::format::json_row::{
+    JsonRow, {self},
+};
+use crate::stream::encode::format::reader::{
+    RecordReader, Row, RowChange, {self},
+};
+use crate::values::change::Operation;
 
 /// The forms in which a record marks an unchanged TOAST value, depending on the column type.
 static UNAVAILABLE: LazyLock<[String; 8]> = LazyLock::new(|| {

@@ -5,7 +5,7 @@ use tidewire_shared::spec::{BinaryMode, DecimalMode, HstoreMode, IntervalMode};
 use super::connect::{Schema, Type};
 use super::kind::{Kind, Precision};
 use super::profile::Profile;
-use crate::cdc::data_type::number::Numeric;
+use crate::values::data_type::number::Numeric;
 
 impl Kind {
     /// Returns the schema of a NOT NULL column. Debezium makes some geometric types optional regardless.

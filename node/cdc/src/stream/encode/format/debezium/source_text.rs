@@ -8,10 +8,10 @@ use tidewire_shared::spec::{BinaryMode, DebeziumOptions, DecimalMode};
 
 use super::kind::{Kind, Precision};
 use super::profile::Profile;
-use crate::cdc::data_type::number::Numeric;
-use crate::cdc::data_type::temporal::DAY_US;
-use crate::cdc::encode::text::{iso_date, iso_time};
-use crate::cdc::relation::RelationColumn;
+use crate::stream::encode::text::{iso_date, iso_time};
+use crate::tables::relation::RelationColumn;
+use crate::values::data_type::number::Numeric;
+use crate::values::data_type::temporal::DAY_US;
 
 #[derive(Deserialize)]
 struct VariableDecimal {

@@ -5,12 +5,13 @@ use tidewire_shared::topic_name;
 
 use super::column::Column;
 use super::connect::{Schema, Serializer, Type};
-use super::envelope::{self, Field, Names};
+use super::envelope::{
+    Field, Names, {self},
+};
 use super::outbox::OutboxPlan;
-use super::profile::Profile;
-use super::profile::Since;
-use crate::cdc::encode::json;
-use crate::cdc::relation::{Purpose, Relation};
+use super::profile::{Profile, Since};
+use crate::stream::encode::json;
+use crate::tables::relation::{Purpose, Relation};
 
 /// The precomputed encoding of one table.
 #[derive(Debug)]

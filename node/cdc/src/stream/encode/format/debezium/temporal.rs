@@ -2,8 +2,10 @@
 //!
 //! Source: `io.debezium.time` in Debezium 3.7, verified by `cargo x parity`.
 
-use crate::cdc::data_type::temporal::{DAY_US, Instant, Interval};
-use crate::cdc::encode::text::{self, fraction, iso_date, iso_time};
+use crate::stream::encode::text::{
+    fraction, iso_date, iso_time, {self},
+};
+use crate::values::data_type::temporal::{DAY_US, Instant, Interval};
 
 /// Debezium's values for infinite dates, which result from Java and JDBC conversions.
 const FUTURE_DAY: i64 = 2_146_033_979;
@@ -89,7 +91,7 @@ pub(super) fn iso_timestamp(out: &mut Vec<u8>, instant: Instant, digits: usize) 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cdc::data_type::temporal::{interval, timestamp};
+    use crate::values::data_type::temporal::{interval, timestamp};
 
     #[test]
     fn timestamps_use_unix_epoch() {

@@ -5,16 +5,21 @@ use base64::engine::general_purpose::{STANDARD, URL_SAFE};
 use tidewire_shared::spec::{BinaryMode, DecimalMode, HstoreMode, IntervalMode};
 
 use super::connect::{Schema, Type};
-use super::geometry;
 use super::kind::{Kind, Precision};
 use super::number::{double_of, float};
 use super::temporal::{days, epoch, interval_micros, iso_interval, iso_timestamp};
-use super::vector;
-use crate::cdc::data_type::binary;
-use crate::cdc::data_type::collection::{self, ArrayToken};
-use crate::cdc::data_type::number::{self, Decimal, Numeric};
-use crate::cdc::data_type::temporal::{self, DAY_US, Instant};
-use crate::cdc::encode::{json, text as texts};
+use super::{geometry, vector};
+use crate::stream::encode::{json, text as texts};
+use crate::values::data_type::binary;
+use crate::values::data_type::collection::{
+    ArrayToken, {self},
+};
+use crate::values::data_type::number::{
+    Decimal, Numeric, {self},
+};
+use crate::values::data_type::temporal::{
+    DAY_US, Instant, {self},
+};
 
 /// Debezium's marker for a value that the source did not send.
 const UNAVAILABLE: &[u8] = b"__debezium_unavailable_value";

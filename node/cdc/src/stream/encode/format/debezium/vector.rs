@@ -1,7 +1,7 @@
 //! Encodes the vector types of PostgreSQL and pgvector.
 
 use super::number::float;
-use crate::cdc::encode::text;
+use crate::stream::encode::text;
 
 /// Writes an `oidvector` or `int2vector` such as `1 2 3`.
 pub(super) fn spaced(out: &mut Vec<u8>, text: &[u8]) {

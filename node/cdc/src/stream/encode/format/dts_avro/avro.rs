@@ -2,7 +2,7 @@
 //!
 //! Source: Apache Avro specification, "Binary Encoding".
 
-pub(crate) use crate::varint::write as long;
+pub(crate) use tidewire_delivery::varint::write as long;
 
 /// Writes a length as a non-negative `long`.
 #[inline]

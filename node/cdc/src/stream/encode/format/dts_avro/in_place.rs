@@ -5,8 +5,10 @@
 use std::borrow::Cow;
 use std::fmt::Write as _;
 
-use crate::cdc::change::Operation;
-use crate::cdc::encode::format::reader::{self, Row, RowChange};
+use crate::stream::encode::format::reader::{
+    Row, RowChange, {self},
+};
+use crate::values::change::Operation;
 
 /// Returns `None` if `value` is not exactly one record of a row change or of DDL.
 pub(super) fn change(value: &[u8]) -> Option<RowChange<'_>> {

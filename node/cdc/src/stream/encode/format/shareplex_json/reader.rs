@@ -5,8 +5,12 @@ use std::borrow::Cow;
 use serde::Deserialize;
 use tidewire_shared::spec::TableName;
 
-use crate::cdc::encode::format::json_row::{self, JsonRow};
-use crate::cdc::encode::format::reader::{self, RecordReader, RowChange};
+use crate::stream::encode::format::json_row::{
+    JsonRow, {self},
+};
+use crate::stream::encode::format::reader::{
+    RecordReader, RowChange, {self},
+};
 
 #[derive(Deserialize)]
 struct Record<'a> {

@@ -1,8 +1,11 @@
 //! Converts a JSON payload to Avro's binary encoding, for the schema that `avro_schema` derives.
 
-use super::scanner::{self, Scanner, Token};
+use tidewire_delivery::varint::write as long;
+
+use super::scanner::{
+    Scanner, Token, {self},
+};
 use super::{Schema, Type};
-use crate::varint::write as long;
 
 /// Appends the next value of `json`. Returns `None` if it does not fit `schema`.
 pub(super) fn write(out: &mut Vec<u8>, schema: &Schema, json: &mut Scanner<'_>) -> Option<()> {

@@ -5,9 +5,11 @@
 
 use std::collections::HashSet;
 
-use super::scanner::{self, Scanner, Token};
+use super::scanner::{
+    Scanner, Token, {self},
+};
 use super::{Schema, Type};
-use crate::cdc::encode::{json, text};
+use crate::stream::encode::{json, text};
 
 /// The precision that the converter declares for a decimal without one.
 const DEFAULT_PRECISION: &str = "64";

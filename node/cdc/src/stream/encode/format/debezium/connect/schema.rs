@@ -2,7 +2,7 @@
 //!
 //! Members follow the order of `org.apache.kafka.connect.json.JsonConverter#asJsonSchema`.
 
-use crate::cdc::encode::{json, text};
+use crate::stream::encode::{json, text};
 
 /// A Kafka Connect schema.
 #[derive(Clone, Debug, PartialEq, Eq)]

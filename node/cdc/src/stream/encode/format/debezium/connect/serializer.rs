@@ -6,11 +6,13 @@ use std::sync::Arc;
 
 use tidewire_shared::spec::Encoding;
 
-use super::text::{self, Style};
+use super::text::{
+    Style, {self},
+};
 use super::{Scanner, Schema, avro, avro_schema};
-use crate::cdc::encode::error::Need;
-use crate::cdc::encode::json;
-use crate::cdc::encode::rejection::Rejection;
+use crate::stream::encode::error::Need;
+use crate::stream::encode::json;
+use crate::stream::encode::rejection::Rejection;
 
 /// The maximum number of cached schema IDs. The cache needs a limit because expanded outbox
 /// payloads can have any number of schemas.
@@ -19,7 +21,7 @@ const IDS_MAX: usize = 200_000;
 /// A schema registry subject: the keys or the values of one topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Subject {
-    /// Index of the topic in [`crate::cdc::table_rules::TaskTables::topics`].
+    /// Index of the topic in [`crate::tables::table_rules::TaskTables::topics`].
     pub topic: u16,
     /// Whether these are the keys.
     pub is_key: bool,

@@ -1,9 +1,11 @@
 //! Converts a JSON payload to the text that Connect's StringConverter and header converter write.
 
-use super::scanner::{self, Scanner, Token};
+use super::scanner::{
+    Scanner, Token, {self},
+};
 use super::{Schema, Type};
-use crate::cdc::data_type::temporal::DAY_US;
-use crate::cdc::encode::text::{civil_date, iso_date, iso_time, number};
+use crate::stream::encode::text::{civil_date, iso_date, iso_time, number};
+use crate::values::data_type::temporal::DAY_US;
 
 const DAY_MS: i64 = DAY_US / 1_000;
 
