@@ -2,7 +2,7 @@
 
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::{ConvertError, each, optional};
-use tidewire_shared::problem::{table_problems, topic_problems};
+use tidewire_shared::status::problem::{table_problems, topic_problems};
 use tidewire_shared::{Fault, Period, Phase, Problem, ProblemKind, TaskSpec};
 
 use crate::task;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::{ConvertError, optional};
 use tidewire_proto::position::v1::SourceEnd;
-use tidewire_shared::precheck::PrecheckReport;
+use tidewire_shared::status::precheck::PrecheckReport;
 use tidewire_shared::{Desired, Phase, Remedy, TopicHold};
 use tonic::Status;
 

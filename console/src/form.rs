@@ -9,7 +9,7 @@ mod input;
 mod tests;
 mod view;
 
-use tidewire_shared::key_path::is_within;
+use tidewire_shared::documents::key_path::is_within;
 
 use self::input::Input;
 pub(crate) use self::input::NEW_SECRET;

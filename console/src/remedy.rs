@@ -2,7 +2,7 @@
 
 use askama::Template;
 use askama::filters::HtmlSafe;
-use tidewire_shared::remedy::{Remedy, Step};
+use tidewire_shared::errors::remedy::{Remedy, Step};
 
 use crate::format::Text;
 

@@ -4,7 +4,8 @@ use tidewire_coordinator_core::{ClusterState, Rejection, RejectionCode};
 use tidewire_proto::admin::v1::ErrorDetail;
 use tidewire_proto::convert::{LEADER_METADATA, status};
 use tidewire_proto::transport::{NO_QUORUM_METADATA, REVOKED_CODE};
-use tidewire_shared::{Remedy, TaskName, spelling};
+use tidewire_shared::documents::spelling;
+use tidewire_shared::{Remedy, TaskName};
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 

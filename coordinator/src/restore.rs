@@ -4,8 +4,12 @@
 //! new IDs, so they reject the Raft messages of any old coordinator that comes back.
 
 use std::fmt::Display;
-use std::fs::{self, File, TryLockError};
-use std::io::{self, Read};
+use std::fs::{
+    File, TryLockError, {self},
+};
+use std::io::{
+    Read, {self},
+};
 use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
@@ -15,7 +19,7 @@ use tidewire_coordinator_core::state::task::revision::output_settings;
 use tidewire_coordinator_core::state::token::{TokenCommand, TokenHash};
 use tidewire_coordinator_core::{ClusterState, Command, CommandKind, apply};
 use tidewire_proto::transport::MESSAGE_BYTES_MAX;
-use tidewire_shared::remedy::shell_word;
+use tidewire_shared::errors::remedy::shell_word;
 use tidewire_shared::{
     ClusterId, Fault, FaultKind, NodeName, Predecessor, Remedy, Secret, TaskSpec,
 };

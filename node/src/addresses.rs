@@ -1,6 +1,6 @@
 //! The node's IP addresses, which a source or target with an allow-list must admit.
 
-use tidewire_shared::precheck::{CheckItem, CheckResult};
+use tidewire_shared::status::precheck::{CheckItem, CheckResult};
 use tidewire_shared::{Fault, FaultKind, Remedy};
 
 /// Maximum number of addresses to list. A container host can have an address for each container.

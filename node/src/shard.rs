@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tidewire_proto::convert::each;
 use tidewire_proto::node::v1 as pb;
-use tidewire_shared::report::ShardReport;
+use tidewire_shared::status::report::ShardReport;
 use tidewire_shared::{Acknowledgement, Epoch, Fault, ShardId, TaskId, TaskSpec};
 
 use crate::runtime::assignment::{Assignment, generations, rank, shard_id, unreadable};

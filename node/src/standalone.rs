@@ -12,8 +12,8 @@ use tidewire_kafka::precheck::CONNECT_TIMEOUT;
 use tidewire_kafka::topics::KafkaAdmin;
 use tidewire_postgres::Source;
 use tidewire_proto::node::v1 as pb;
-use tidewire_shared::precheck::PrecheckReport;
-use tidewire_shared::spec::{KafkaTask, Limits, PostgresSource};
+use tidewire_shared::documents::spec::{KafkaTask, Limits, PostgresSource};
+use tidewire_shared::status::precheck::PrecheckReport;
 use tidewire_shared::{Fault, TaskSpec};
 
 pub use self::abandoned::{AbandonedSlot, abandoned_slots};

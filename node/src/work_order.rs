@@ -19,8 +19,8 @@ use tidewire_proto::node::v1 as pb;
 use tidewire_proto::node::v1::work_done::Outcome;
 use tidewire_proto::node::v1::work_order::Work;
 use tidewire_proto::verify::v1::VerifyTaskResponse;
-use tidewire_shared::precheck::PrecheckReport;
-use tidewire_shared::spec::{Delivery, TopicRule};
+use tidewire_shared::documents::spec::{Delivery, TopicRule};
+use tidewire_shared::status::precheck::PrecheckReport;
 use tidewire_shared::{
     ClusterId, Fault, FaultKind, NodeName, ShardId, TaskName, TaskSpec, TopicId,
 };

@@ -6,8 +6,8 @@
 
 use std::fmt;
 
-use crate::connection::{Connection, Endpoint};
-use crate::spec::{
+use crate::documents::connection::{Connection, Endpoint};
+use crate::documents::spec::{
     CreateTopics, KafkaSecurity, NamePattern, ObjectRule, PartitionedTables, PostgresTask, Sasl,
     TaskSpec, Tls,
 };

@@ -1,7 +1,7 @@
 //! Arguments of `tidewire drill`.
 
 use clap::{Args, Subcommand};
-use tidewire_shared::drill::DrillFault;
+use tidewire_shared::status::drill::DrillFault;
 use tidewire_shared::{Period, TaskName};
 
 #[derive(Debug, Subcommand)]

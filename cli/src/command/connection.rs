@@ -7,7 +7,7 @@ use tidewire_client::{Admin, Client, Exit, Failure, request_id};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::admin::v1::test_connection_request::Subject;
 use tidewire_proto::convert::required;
-use tidewire_shared::connection::{ConnectionTest, Discovery};
+use tidewire_shared::documents::connection::{ConnectionTest, Discovery};
 use tidewire_shared::{Connection, ConnectionName};
 
 use super::for_each;

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use serde::Serialize;
 use tidewire_client::{Exit, Failure};
 use tidewire_console::Console;
-use tidewire_shared::drill::KILLED_EXIT_STATUS;
+use tidewire_shared::status::drill::KILLED_EXIT_STATUS;
 
 use self::child::Child;
 use self::credentials::Credentials;

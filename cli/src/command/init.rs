@@ -11,9 +11,10 @@ use tidewire_cdc::replication::publish::publishes_roots;
 use tidewire_client::Failure;
 use tidewire_document::edit::Document;
 use tidewire_node::standalone;
-use tidewire_shared::precheck::{CheckItem, CheckResult};
-use tidewire_shared::spec::PostgresTask;
-use tidewire_shared::{Fault, TaskName, TaskSpec, service_topics, topic_name};
+use tidewire_shared::documents::spec::PostgresTask;
+use tidewire_shared::documents::{service_topics, topic_name};
+use tidewire_shared::status::precheck::{CheckItem, CheckResult};
+use tidewire_shared::{Fault, TaskName, TaskSpec};
 
 use self::document::{CDC, COPY, Objects};
 use self::script::Script;

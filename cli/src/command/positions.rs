@@ -5,17 +5,16 @@ use tidewire_client::{CALL_TIMEOUT, Exit, Failure};
 use tidewire_kafka::Settings;
 use tidewire_kafka::positions::show;
 use tidewire_proto::convert::required;
-use tidewire_shared::connection::Endpoint;
-use tidewire_shared::spec::KafkaSecurity;
+use tidewire_shared::documents::connection::Endpoint;
+use tidewire_shared::documents::spec::KafkaSecurity;
 use tidewire_shared::{Connection, Fault, FaultKind, TaskSpec};
 
 use super::connection;
 use super::wait::get;
 use crate::args::{Common, ShowArgs};
-use crate::connect;
-use crate::input;
 use crate::output::positions::{PositionView, position_table};
 use crate::output::print;
+use crate::{connect, input};
 
 pub(super) async fn run(args: ShowArgs, common: &Common) -> Result<(), Failure> {
     let (brokers, security, name) = target(&args, common).await?;

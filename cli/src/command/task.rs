@@ -22,7 +22,7 @@ use tidewire_document::edit::Document;
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::admin::v1::precheck_task_request::Subject;
 use tidewire_proto::convert::{each, required};
-use tidewire_shared::precheck::PrecheckReport;
+use tidewire_shared::status::precheck::PrecheckReport;
 use tidewire_shared::{Fault, Phase, ProblemKind, TaskName, TaskSpec};
 
 use self::action::Action;

@@ -12,7 +12,7 @@ use tidewire_client::wait::{Condition, POLL_INTERVAL, Wait};
 use tidewire_client::{Admin, Cause, Client, Exit, Failure};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::optional;
-use tidewire_shared::precheck::{CheckItem, CheckResult, PrecheckReport};
+use tidewire_shared::status::precheck::{CheckItem, CheckResult, PrecheckReport};
 use tidewire_shared::{Fault, Phase, Remedy, TaskName};
 
 use self::progress::Progress;

@@ -4,11 +4,11 @@ use serde::Serialize;
 use tidewire_document::ExplainedConnection;
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::{ConvertError, required};
-use tidewire_shared::connection::{
-    AccountPrivilege, Connection, ConnectionTest, Discovery, Endpoint, HostTest, Verdict,
+use tidewire_shared::documents::connection::{
+    AccountPrivilege, Connection, ConnectionTest, DatabaseRow, Discovery, Endpoint, HostTest,
+    TableRow, TopicRow, Verdict,
 };
-use tidewire_shared::connection::{DatabaseRow, TableRow, TopicRow};
-use tidewire_shared::spec::Sasl;
+use tidewire_shared::documents::spec::Sasl;
 
 use super::{Table, duration, size, time};
 

@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 use tidewire_shared::Remedy;
-use tidewire_shared::precheck::{
+use tidewire_shared::status::precheck::{
     CheckItem, CheckResult, PrecheckReport, Waiver, WaiverKind, item_rule,
 };
 

@@ -8,8 +8,8 @@ use tidewire_client::task::{
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::{ConvertError, optional};
 use tidewire_proto::task::v1 as wire;
-use tidewire_shared::precheck::PrecheckReport;
-use tidewire_shared::spec::{WalBudget, WalState};
+use tidewire_shared::documents::spec::{WalBudget, WalState};
+use tidewire_shared::status::precheck::PrecheckReport;
 use tidewire_shared::{
     Counters, Fault, Health, Phase, SourceFailover, Survival, TaskSpec, TopicProblem,
 };
@@ -21,12 +21,13 @@ mod topics;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use position::PositionView;
+use tables::TableView;
+
 use super::alert::AlertView;
 use super::precheck::{PrecheckView, precheck_table};
 use super::retry::RetryView;
 use super::{Table, duration, or_dash, size, time};
-use position::PositionView;
-use tables::TableView;
 
 /// JSON view of a task, with stable keys, RFC 3339 timestamps and durations in milliseconds.
 #[derive(Clone, Debug, Serialize)]

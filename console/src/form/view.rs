@@ -4,7 +4,7 @@ use askama::Template;
 use askama::filters::HtmlSafe;
 use serde_json::Value;
 use tidewire_document::{Key, Problem};
-use tidewire_shared::key_path::is_within;
+use tidewire_shared::documents::key_path::is_within;
 
 use super::input::{INLINE, Input, NEW_SECRET, NO_SECRET, OFFSETS, STORED};
 use super::{Control, Field, Group};

@@ -9,7 +9,7 @@ use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::admin::v1::test_connection_request::Subject;
 use tidewire_proto::convert::required;
 use tidewire_shared::Connection;
-use tidewire_shared::connection::{ConnectionTest, HostTest, Verdict};
+use tidewire_shared::documents::connection::{ConnectionTest, HostTest, Verdict};
 
 use super::confirm::Confirmation;
 use crate::context::{Context, Page, redirect};

@@ -6,7 +6,7 @@ use askama::Template;
 use tidewire_client::{Drills, Failure, request_id};
 use tidewire_proto::drill::v1 as pb;
 use tidewire_shared::Period;
-use tidewire_shared::drill::DrillFault;
+use tidewire_shared::status::drill::DrillFault;
 
 use super::confirm::Confirmation;
 use super::tasks;

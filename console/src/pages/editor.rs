@@ -12,14 +12,16 @@ use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::admin::v1::{test_channel_request, test_connection_request};
 use tidewire_proto::alert::v1::Push;
 use tidewire_proto::convert::required;
-use tidewire_shared::connection::REDACTED;
+use tidewire_shared::documents::connection::REDACTED;
 use tidewire_shared::{Channel, Connection};
 
 use super::connections::TestResult;
 use super::{alerts, found, secrets, wizard};
 use crate::context::{Context, Page, redirect};
 use crate::document::{Document, check_digest, digest, problem};
-use crate::form::{self, Form, Group, NEW_SECRET};
+use crate::form::{
+    Form, Group, NEW_SECRET, {self},
+};
 use crate::format::Text;
 use crate::remedy::Fix;
 

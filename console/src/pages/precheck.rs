@@ -3,7 +3,7 @@
 use askama::Template;
 use askama::filters::HtmlSafe;
 use tidewire_proto::admin::v1::Waive;
-use tidewire_shared::precheck::{CheckItem, CheckResult, PrecheckReport, WaiverKind};
+use tidewire_shared::status::precheck::{CheckItem, CheckResult, PrecheckReport, WaiverKind};
 
 use crate::format::{Moment, Text};
 use crate::params::Params;

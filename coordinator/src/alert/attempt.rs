@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use tidewire_secret::{AllowList, Reader, resolve_by};
-use tidewire_shared::channel::ChannelTransport;
+use tidewire_shared::documents::channel::ChannelTransport;
 use tidewire_shared::{Channel, Fault, Secret, SecretRef};
 
 /// Time limit for one delivery attempt.
@@ -105,8 +105,8 @@ impl Secrets {
     /// component of that part.
     fn sensitive_strings(&self) -> Vec<&str> {
         let url = self.url.as_ref().map_or("", |url| url.expose());
-        let after_host =
-            tidewire_shared::channel::origin(url).and_then(|host| url.strip_prefix(host));
+        let after_host = tidewire_shared::documents::channel::origin(url)
+            .and_then(|host| url.strip_prefix(host));
         let parts = after_host.unwrap_or(url).split(['/', '?', '&', '=', '#']);
         let whole = [Some(url), after_host, exposed(&self.sign), exposed(&self.password)];
         let mut strings: Vec<&str> =

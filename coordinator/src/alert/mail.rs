@@ -6,7 +6,7 @@ use lettre::transport::smtp::Error;
 use lettre::transport::smtp::authentication::Credentials;
 use lettre::transport::smtp::client::{Certificate, CertificateStore, Tls, TlsParameters};
 use lettre::{AsyncSmtpTransport, AsyncTransport, Message, Tokio1Executor};
-use tidewire_shared::channel::{Mail, MailSecurity};
+use tidewire_shared::documents::channel::{Mail, MailSecurity};
 use tidewire_shared::{HostPort, Secret};
 
 use super::attempt::{ATTEMPT_TIMEOUT, DeliveryError, Secrets};

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use sha2::{Digest, Sha256};
 use tidewire_shared::Channel;
-use tidewire_shared::channel::{ChannelTransport, Shape};
+use tidewire_shared::documents::channel::{ChannelTransport, Shape};
 use tokio::time::Instant;
 
 use super::Notification;

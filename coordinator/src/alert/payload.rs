@@ -1,7 +1,7 @@
 //! Request and response formats of the supported webhook services.
 
 use serde_json::{Value, json};
-use tidewire_shared::channel::Shape;
+use tidewire_shared::documents::channel::Shape;
 
 use super::attempt::DeliveryError;
 use super::{Notification, sign};

@@ -43,7 +43,7 @@ pub(super) async fn with_retries<F: Future<Output = Result<(), DeliveryError>>>(
 mod tests {
     use std::future::ready;
 
-    use tidewire_shared::channel::Shape;
+    use tidewire_shared::documents::channel::Shape;
 
     use super::super::payload::check_response;
     use super::*;

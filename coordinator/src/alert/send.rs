@@ -3,7 +3,7 @@
 
 use tidewire_secret::AllowList;
 use tidewire_shared::Channel;
-use tidewire_shared::channel::ChannelTransport;
+use tidewire_shared::documents::channel::ChannelTransport;
 use tokio::time::timeout;
 
 use super::attempt::{ATTEMPT_TIMEOUT, DeliveryError, Secrets};

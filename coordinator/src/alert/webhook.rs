@@ -2,7 +2,7 @@
 //! for one receiver.
 
 use tidewire_shared::Secret;
-use tidewire_shared::channel::{Shape, origin};
+use tidewire_shared::documents::channel::{Shape, origin};
 use ureq::tls::{Certificate, PemItem, RootCerts, TlsConfig, parse_pem};
 use ureq::{Agent, Error};
 

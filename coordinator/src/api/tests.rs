@@ -6,9 +6,9 @@ use std::time::Duration;
 use tidewire_coordinator_core::{CommandKind, TaskAction};
 use tidewire_document::Document;
 use tidewire_proto::admin::v1 as pb;
-use tidewire_shared::connection::{Endpoint, KafkaEndpoint};
-use tidewire_shared::precheck::PrecheckReport;
-use tidewire_shared::spec::TopicRewrite;
+use tidewire_shared::documents::connection::{Endpoint, KafkaEndpoint};
+use tidewire_shared::documents::spec::TopicRewrite;
+use tidewire_shared::status::precheck::PrecheckReport;
 use tidewire_shared::{Connection, Period, SecretRef, TaskSpec, version};
 use tonic::Code;
 

@@ -9,7 +9,7 @@ use tidewire_import::{Import, Purpose};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::{ConvertError, Decoder, Mapped, invalid_spec};
 use tidewire_proto::{alert, connection, task};
-use tidewire_shared::connection::{
+use tidewire_shared::documents::connection::{
     Endpoint, KAFKA_PORT, POSTGRES_PORT, REDACTED, with_default_port,
 };
 use tidewire_shared::{ByteSize, Channel, Connection, SecretRef, TaskSpec};

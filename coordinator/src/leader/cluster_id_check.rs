@@ -6,8 +6,8 @@
 
 use tidewire_coordinator_core::Task;
 use tidewire_shared::TaskSpec;
-use tidewire_shared::precheck::{CheckItem, CheckResult, ClusterIds, PrecheckReport};
-use tidewire_shared::spec::Delivery;
+use tidewire_shared::documents::spec::Delivery;
+use tidewire_shared::status::precheck::{CheckItem, CheckResult, ClusterIds, PrecheckReport};
 
 /// Fails the source or target connection item if the `observed` cluster ID differs from the
 /// `recorded` one that the task has run with.

@@ -9,7 +9,7 @@ use tidewire_proto::node::v1::to_node::Message;
 use tidewire_proto::node::v1::work_order::Work;
 use tidewire_proto::node::v1::{Assign, Dismissed, Prepare, ProbeRoute, Revoke, ToNode};
 use tidewire_proto::position::v1::Lineage;
-use tidewire_shared::precheck::CheckItem;
+use tidewire_shared::status::precheck::CheckItem;
 use tidewire_shared::version::Feature;
 use tidewire_shared::{Acknowledgement, Fault, FaultKind, NodeName, SnapshotRequest, TaskId};
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use tidewire_coordinator_core::{ClusterState, Task};
 use tidewire_proto::node::v1::Failback;
-use tidewire_shared::precheck::ClusterIds;
+use tidewire_shared::status::precheck::ClusterIds;
 use tidewire_shared::version::Feature;
 use tidewire_shared::{Desired, TaskId};
 use tokio::time::timeout;

@@ -6,11 +6,12 @@ use std::sync::Arc;
 
 use tidewire_coordinator_core::{ClusterState, Task};
 use tidewire_proto::node::v1::{Neighbour, SlotOwner};
-use tidewire_shared::spec::{
+use tidewire_shared::documents::spec::{
     Managed, MatchError, NamePattern, ObjectRule, Outbox, PostgresTask, TablePattern, TopicRewrite,
     TopicRule, fill, target_of,
 };
-use tidewire_shared::{Desired, ShardId, TaskId, TaskName, TaskSpec, topic_name};
+use tidewire_shared::documents::topic_name;
+use tidewire_shared::{Desired, ShardId, TaskId, TaskName, TaskSpec};
 
 /// Returns the other tasks that may write to the same topics as `spec`, or form a loop with it.
 pub(super) fn neighbours(
@@ -319,7 +320,7 @@ fn sanitize(name: &str) -> String {
 mod tests {
     use tidewire_coordinator_core::{Command, CommandKind, apply};
     use tidewire_document::Document;
-    use tidewire_shared::spec::TableName;
+    use tidewire_shared::documents::spec::TableName;
 
     use super::*;
 

@@ -24,7 +24,7 @@ use tidewire_proto::raft::v1::IdentifyRequest;
 use tidewire_proto::raft::v1::member_service_client::MemberServiceClient;
 use tidewire_proto::task::v1 as task_pb;
 use tidewire_proto::transport::MESSAGE_BYTES_MAX;
-use tidewire_shared::spec::KafkaTask;
+use tidewire_shared::documents::spec::KafkaTask;
 use tidewire_shared::{Fault, Period, TaskSpec};
 use tidewire_testbed::servers::free_port;
 use tidewire_tls::issue::{Authority, MEMBER_VALIDITY};
@@ -559,7 +559,7 @@ pub(crate) fn postgres_task(name: &str) -> task_pb::PostgresTask {
             identity_headers: false,
             source_timestamp_unit: task_pb::TimestampUnit::Milliseconds.into(),
             oracle_types: false,
-            debezium: Some(tidewire_shared::spec::DebeziumOptions::default().into()),
+            debezium: Some(tidewire_shared::documents::spec::DebeziumOptions::default().into()),
         }),
         partition: task_pb::PartitionPolicy::ByPrimaryKey.into(),
         key_change: task_pb::KeyChange::Split.into(),

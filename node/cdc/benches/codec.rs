@@ -12,7 +12,7 @@ use tidewire_cdc::stream::batch::ChangeBatch;
 use tidewire_cdc::stream::decode::{Decoder, Options};
 use tidewire_cdc::stream::encode::{EncodeConfig, EncodedBatch, Encoder};
 use tidewire_shared::TableOid;
-use tidewire_shared::spec::{
+use tidewire_shared::documents::spec::{
     Format, FormatKind, KeyChange, PartitionPolicy, RecordKey, TimestampUnit,
 };
 

@@ -204,7 +204,7 @@ fn subject<'a>(fault: &'a Fault, layout: &'a Layout) -> Option<(&'a str, Option<
 #[cfg(test)]
 mod tests {
     use FaultKind::{Configuration, Encode, SourceBusy, SourceHistory, TargetDenied, TargetState};
-    use tidewire_shared::spec::TopicRule;
+    use tidewire_shared::documents::spec::TopicRule;
     use tidewire_shared::{TopicId, TopicPosition};
 
     use super::*;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use tidewire_delivery::new_topic::{CLEANUP_POLICY, NewTopicConfigs};
-use tidewire_shared::spec::{KafkaTask, SyncConfigs};
+use tidewire_shared::documents::spec::{KafkaTask, SyncConfigs};
 
 use super::facts::TopicSettings;
 use super::layout::SourceTopic;

@@ -6,13 +6,12 @@ mod groups;
 
 use std::collections::BTreeSet;
 
-use tidewire_shared::spec::TopicRule;
+pub use clients::{AclResource, ClusterAcls, acl_findings, retention_finding, setting_differences};
+pub use groups::{GroupChecks, share_warning, unsupported_client};
+use tidewire_shared::documents::spec::TopicRule;
 use tidewire_shared::{Fault, FaultKind};
 
 use super::offset_map::Count;
-
-pub use clients::{AclResource, ClusterAcls, acl_findings, retention_finding, setting_differences};
-pub use groups::{GroupChecks, share_warning, unsupported_client};
 
 /// The topics that Kafka and Tidewire keep in every cluster.
 const INTERNAL_TOPICS: [&str; 4] =

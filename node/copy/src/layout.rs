@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidewire_shared::spec::{MatchError, TopicRule, target_of};
+use tidewire_shared::documents::spec::{MatchError, TopicRule, target_of};
 use tidewire_shared::{Clearing, Fault, FaultKind, Remedy, TopicId};
 
 /// Metadata of a source topic.

@@ -58,7 +58,7 @@ pub use retention::MIN_COMPACTION_LAG;
 pub use rewind::{MoveFacts, PartitionMove, moves, rewound};
 pub use start::{FirstStart, TargetPartition};
 pub use target_limits::{RecordShape, TargetLimits, Violation};
-pub use tidewire_shared::spec::{rule_of, target_of};
+pub use tidewire_shared::documents::spec::{rule_of, target_of};
 pub use tombstones::TombstoneWatch;
 pub use waiting::{PartitionEnds, WaitingRecords};
 

@@ -8,7 +8,7 @@
 //! The policy does not apply to a partition added to a known topic, because the task itself
 //! expanded the target topic.
 
-use tidewire_shared::spec::ExistingData;
+use tidewire_shared::documents::spec::ExistingData;
 use tidewire_shared::{Fault, KafkaPosition};
 
 use super::layout::{CopiedTopic, Layout};
@@ -69,7 +69,7 @@ impl NewPartitions<'_> {
 
 #[cfg(test)]
 mod tests {
-    use tidewire_shared::spec::TopicRule;
+    use tidewire_shared::documents::spec::TopicRule;
     use tidewire_shared::{FaultKind, TopicId};
 
     use super::*;

@@ -20,8 +20,8 @@ pub use earlier_position::CopySuccessor;
 use tidewire_delivery::facts::OtherTask;
 use tidewire_delivery::precheck::exactly_once::ExactlyOnceFacts;
 use tidewire_delivery::precheck::{Finding, auth, lines, listed, network, topics};
-use tidewire_shared::precheck::CheckItem;
-use tidewire_shared::spec::KafkaTask;
+use tidewire_shared::documents::spec::KafkaTask;
+use tidewire_shared::status::precheck::CheckItem;
 use tidewire_shared::{Fault, Remedy, TopicId};
 
 use super::facts::{CopyPrecheck, CopyTopicFacts};

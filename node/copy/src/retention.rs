@@ -3,7 +3,7 @@
 //! Topic creation, the precheck, a running task and the cutover all use these lists. They compare
 //! effective values, because a topic inherits most settings from its brokers.
 
-use tidewire_shared::spec::KafkaTask;
+use tidewire_shared::documents::spec::KafkaTask;
 
 use super::configs::{POLICY, SEGMENT_BYTES, capacity, compacts, is_synced_config};
 use super::facts::TopicSettings;

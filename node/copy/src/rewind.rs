@@ -7,7 +7,7 @@ use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
 use tidewire_delivery::startup::PositionEntry;
-use tidewire_shared::spec::TopicRule;
+use tidewire_shared::documents::spec::TopicRule;
 use tidewire_shared::{
     CopyRewindTarget, Epoch, Fault, FaultKind, KafkaPosition, OffsetMap, PartitionPosition, Remedy,
     RewindOffset, TopicId, TopicPosition, counted,
@@ -269,7 +269,7 @@ fn describe_effect(recreated: bool, before: i64, next: i64) -> String {
 mod tests {
     use tidewire_delivery::startup::TopicPin;
     use tidewire_shared::Clearing;
-    use tidewire_shared::spec::NamePattern;
+    use tidewire_shared::documents::spec::NamePattern;
 
     use super::*;
 

@@ -3,11 +3,11 @@
 
 use std::collections::BTreeMap;
 
-use tidewire_shared::spec::{ExistingData, KafkaStart};
+use tidewire_shared::documents::service_topics;
+use tidewire_shared::documents::spec::{ExistingData, KafkaStart};
 use tidewire_shared::{
-    Clearing, Fault, FaultKind, KafkaPosition, OffsetMap, PartitionPosition, Remedy,
+    Clearing, Fault, FaultKind, KafkaPosition, OffsetMap, PartitionPosition, Remedy, counted,
 };
-use tidewire_shared::{counted, service_topics};
 
 use super::layout::{CopiedPartition, CopiedTopic, Layout};
 use super::predecessors::PredecessorPositions;

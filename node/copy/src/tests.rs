@@ -1,5 +1,7 @@
 use tidewire_delivery::startup::{PositionEntry, SourcePartition, Verdict};
-use tidewire_shared::spec::{ExistingData, KafkaStart, NamePattern, StartOffset, TopicRule};
+use tidewire_shared::documents::spec::{
+    ExistingData, KafkaStart, NamePattern, StartOffset, TopicRule,
+};
 use tidewire_shared::{Clearing, Epoch, FaultKind, KafkaPosition, TopicId};
 
 use super::*;

@@ -1,8 +1,8 @@
 //! Observed state of Kafka clusters, their topics and the tasks that use them. The I/O crates
 //! collect it and both routes evaluate it.
 
-use tidewire_shared::precheck::ClusterIds;
-use tidewire_shared::spec::TopicRule;
+use tidewire_shared::documents::spec::TopicRule;
+use tidewire_shared::status::precheck::ClusterIds;
 use tidewire_shared::{Fault, Remedy, TopicId};
 
 /// A topic of the target.

@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use tidewire_shared::acknowledgement::RestoreConflict;
+use tidewire_shared::errors::acknowledgement::RestoreConflict;
 use tidewire_shared::{Acknowledgement, Fault, FaultKind, Remedy, ShardId, TaskId};
 
 /// The cluster state under which a shard runs. All zero for records of release 0.1.0.

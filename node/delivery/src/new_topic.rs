@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Deref;
 
-use tidewire_shared::remedy::shell_word;
+use tidewire_shared::errors::remedy::shell_word;
 
 /// The topic setting that chooses between retention and compaction.
 pub const CLEANUP_POLICY: &str = "cleanup.policy";

@@ -10,7 +10,7 @@ pub mod topics;
 
 use std::collections::HashSet;
 
-use tidewire_shared::precheck::{CheckItem, CheckResult, Setting};
+use tidewire_shared::status::precheck::{CheckItem, CheckResult, Setting};
 use tidewire_shared::{Fault, FaultKind, Problem, ProblemKind, Remedy, RetryClass};
 
 /// The result of a check, before it is given an item name.

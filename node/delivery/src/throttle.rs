@@ -9,7 +9,7 @@
 
 use std::time::Duration;
 
-use tidewire_shared::spec::Limits;
+use tidewire_shared::documents::spec::Limits;
 
 const NANOS: u128 = 1_000_000_000;
 

@@ -9,7 +9,7 @@ use tidewire_cdc::stream::decode::{Decoder, Options};
 use tidewire_cdc::stream::encode::{EncodeConfig, EncodedBatch, Encoder};
 use tidewire_cdc::tables::table_rules::TaskTables;
 use tidewire_shared::Lsn;
-use tidewire_shared::spec::{
+use tidewire_shared::documents::spec::{
     Format, FormatKind, KeyChange, ObjectRule, PartitionPolicy, RecordKey, TableName, TimestampUnit,
 };
 

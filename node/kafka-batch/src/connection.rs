@@ -13,13 +13,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+pub(crate) use api::Api;
 use bytes::{BufMut as _, Bytes};
 use futures::FutureExt as _;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::{ApiKey, ApiVersionsRequest, RequestHeader};
 use kafka_protocol::protocol::{Encodable as _, StrBytes};
+pub(crate) use layout::varint;
+pub(crate) use socket::Address;
 use tidewire_kafka::{Code, KafkaError, Settings};
-use tidewire_shared::spec::Sasl;
+use tidewire_shared::documents::spec::Sasl;
 use tidewire_shared::{Fault, FaultKind};
 use tokio::io::{
     AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader,
@@ -27,10 +30,6 @@ use tokio::io::{
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::Fallback;
-
-pub(crate) use api::Api;
-pub(crate) use layout::varint;
-pub(crate) use socket::Address;
 
 /// How long a broker may be silent before a response that it has no reason to delay, or in the middle of any
 /// response.

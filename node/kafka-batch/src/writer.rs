@@ -29,7 +29,7 @@ use tidewire_kafka::producer::{Lifecycle, Phase, check_record_size};
 use tidewire_kafka::{
     Batch, EndReport, QueueStatus, Record, Sent, Settings, TopicHandle, Transactional,
 };
-use tidewire_shared::spec::Compression;
+use tidewire_shared::documents::spec::Compression;
 use tidewire_shared::{Fault, counted};
 use tokio::sync::Mutex;
 

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use rdkafka::types::RDKafkaErrorCode as Code;
-use tidewire_shared::spec::Compression;
+use tidewire_shared::documents::spec::Compression;
 use tidewire_shared::{Fault, RetryClass};
 
 use crate::config::Settings;

@@ -6,14 +6,18 @@ use std::collections::BTreeMap;
 use std::str::FromStr;
 use std::time::Duration;
 
-use tidewire_shared::remedy::shell_word;
-use tidewire_shared::spec::{Compression, KafkaSecurity, KafkaSource, KafkaTarget, Sasl};
+pub(crate) use properties::Properties;
+use tidewire_shared::documents::spec::{
+    Compression, KafkaSecurity, KafkaSource, KafkaTarget, Sasl,
+};
+use tidewire_shared::errors::remedy::shell_word;
 use tidewire_shared::{ByteSize, Fault, FaultKind, Remedy, Secret};
 
-use crate::security::{self, Secrets, TlsSettings};
+use crate::security::{
+    Secrets, TlsSettings, {self},
+};
 use crate::side::Side;
 use crate::throttling::Throttling;
-pub(crate) use properties::Properties;
 
 /// The producer's `transaction.timeout.ms`: the broker aborts a transaction that stays open longer.
 pub const TRANSACTION_TIMEOUT_MS: u16 = 30_000;

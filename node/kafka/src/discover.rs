@@ -3,10 +3,10 @@
 use std::time::{Duration, Instant};
 
 use rdkafka::types::RDKafkaErrorCode as Code;
-use tidewire_shared::connection::{
+use tidewire_shared::documents::connection::{
     AccountPrivilege, Discovery, HostTest, KafkaEndpoint, TopicRow, Verdict,
 };
-use tidewire_shared::spec::{KafkaTarget, SecurityProtocol, is_internal};
+use tidewire_shared::documents::spec::{KafkaTarget, SecurityProtocol, is_internal};
 use tidewire_shared::{ByteSize, Fault};
 
 use crate::config::Settings;

@@ -21,7 +21,7 @@ pub use section::Section;
 pub use show::{ShownPosition, show};
 use tidewire_delivery::facts::TopicFacts;
 use tidewire_proto::position::v1::{PgPosition, PositionRecord};
-pub use tidewire_shared::topic_name::POSITIONS as TOPIC;
+pub use tidewire_shared::documents::topic_name::POSITIONS as TOPIC;
 use tidewire_shared::{Fault, PositionHint};
 pub use topic::partition_of;
 pub(crate) use topic::probe;

@@ -8,15 +8,16 @@ mod kerberos;
 mod renewal;
 mod token;
 
+pub(crate) use renewal::log_in;
 use tidewire_login::Certificates;
 use tidewire_secret::resolve;
-use tidewire_shared::spec::{KafkaSecurity, Sasl, SaslMechanism, SaslPassword, SecurityProtocol};
+use tidewire_shared::documents::spec::{
+    KafkaSecurity, Sasl, SaslMechanism, SaslPassword, SecurityProtocol,
+};
 use tidewire_shared::{Fault, FaultKind, Secret};
+pub use token::obtain_token;
 
 use crate::side::Side;
-
-pub(crate) use renewal::log_in;
-pub use token::obtain_token;
 
 /// librdkafka properties whose values are redacted in output.
 pub(crate) type Secrets = Vec<(&'static str, Secret)>;

@@ -135,7 +135,7 @@ fn compare(
 #[cfg(test)]
 mod tests {
     use tidewire_shared::TopicId;
-    use tidewire_shared::spec::TopicChange;
+    use tidewire_shared::documents::spec::TopicChange;
 
     use super::*;
 

@@ -19,7 +19,7 @@ use rdkafka::types::RDKafkaErrorCode as Code;
 pub use tidewire_copy::facts::Operation;
 use tidewire_delivery::facts::{ClusterFacts, DistantLink, PartitionHealth, Release, TopicFacts};
 pub use tidewire_delivery::new_topic::NewTopicConfigs;
-use tidewire_shared::spec::CreateTopics;
+use tidewire_shared::documents::spec::CreateTopics;
 use tidewire_shared::{Fault, FaultKind, TopicId};
 
 use crate::config::{FAR_ROUND_TRIP, Settings};

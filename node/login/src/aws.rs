@@ -12,7 +12,7 @@ use aws_sigv4::http_request::{
 use aws_sigv4::sign::v4::SigningParams;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use tidewire_shared::spec::AwsIam;
+use tidewire_shared::documents::spec::AwsIam;
 use tidewire_shared::{Fault, FaultKind, Secret};
 
 use crate::{Cache, Token, escaped};

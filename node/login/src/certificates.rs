@@ -4,7 +4,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use pem::{EncodeConfig, LineEnding, Pem};
 use tidewire_secret::{resolve, resolve_bytes};
-use tidewire_shared::spec::{KafkaSecurity, OAuth, SchemaRegistry, Tls};
+use tidewire_shared::documents::spec::{KafkaSecurity, OAuth, SchemaRegistry, Tls};
 use tidewire_shared::{Fault, FaultKind, Remedy, Secret, SecretRef};
 
 use crate::key_store::{KeyStore, Problem};

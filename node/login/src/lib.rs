@@ -14,12 +14,11 @@ pub mod http;
 mod key_store;
 pub mod oauth;
 
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, PercentEncode, utf8_percent_encode};
-use tidewire_shared::spec::TokenSource;
-use tidewire_shared::{Fault, FaultKind, Secret};
-
 pub use cache::{Cache, Expiring};
 pub use certificates::Certificates;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, PercentEncode, utf8_percent_encode};
+use tidewire_shared::documents::spec::TokenSource;
+use tidewire_shared::{Fault, FaultKind, Secret};
 
 /// A bearer token or a temporary password.
 pub type Token = Expiring<Secret>;

@@ -6,7 +6,7 @@ use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use serde_json::Value;
 use tidewire_secret::resolve;
-use tidewire_shared::spec::OAuth;
+use tidewire_shared::documents::spec::OAuth;
 use tidewire_shared::{Fault, FaultKind, Remedy, Secret, SecretRef};
 
 use crate::{Cache, Certificates, Token, escaped, http};

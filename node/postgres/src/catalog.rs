@@ -20,7 +20,7 @@ use tidewire_cdc::stream::snapshot::scan_key;
 use tidewire_cdc::values::facts::{
     ColumnFacts, POLARDB_ROWID, RelationKind, TableFacts, TypeFacts, UniqueKey,
 };
-use tidewire_shared::spec::TableName;
+use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::{Fault, FaultKind, TableOid, Xid};
 pub use toast::measure_toast;
 use tokio::time::{Instant, sleep};

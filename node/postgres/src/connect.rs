@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tidewire_shared::Fault;
-use tidewire_shared::spec::TableName;
+use tidewire_shared::documents::spec::TableName;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::timeout;
 use tokio_postgres::config::SslMode;

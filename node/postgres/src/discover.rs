@@ -7,7 +7,7 @@ use tidewire_cdc::checks::precheck::{enable_logical_wal, grant_replication};
 use tidewire_cdc::replication::topology::allows_logical_slots;
 use tidewire_cdc::values::identifier::identifier;
 use tidewire_shared::Fault;
-use tidewire_shared::connection::{
+use tidewire_shared::documents::connection::{
     AccountPrivilege, ColumnRow, DatabaseRow, Discovery, HostTest, TableRow, Verdict,
 };
 use tokio::time::timeout;

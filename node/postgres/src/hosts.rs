@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use tidewire_cdc::values::facts::{HostFacts, Topology};
 use tidewire_shared::Fault;
-use tidewire_shared::spec::ReadFrom;
+use tidewire_shared::documents::spec::ReadFrom;
 
 use crate::fault::connection_error;
 use crate::row::Columns;

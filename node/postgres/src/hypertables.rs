@@ -4,7 +4,7 @@
 //! its own entry in a publication.
 
 use tidewire_cdc::values::facts::Hypertable;
-use tidewire_shared::spec::TableName;
+use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::{Fault, TableOid};
 use tokio_postgres::Row;
 

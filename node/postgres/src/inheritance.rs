@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use tidewire_cdc::values::facts::ChildTable;
-use tidewire_shared::spec::TableName;
+use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::{Fault, TableOid, Xid};
 use tokio_postgres::Row;
 

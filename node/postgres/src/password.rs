@@ -1,7 +1,7 @@
 //! A role's password, which is either fixed or a token that each connection obtains.
 
 use tidewire_login::{at_source, aws, oauth};
-use tidewire_shared::spec::{PostgresSource, TokenSource};
+use tidewire_shared::documents::spec::{PostgresSource, TokenSource};
 use tidewire_shared::{Fault, FaultKind, Remedy, Secret};
 
 use crate::session::Host;

@@ -10,7 +10,7 @@ use tidewire_cdc::values::facts::{
     Capacity, POLARDB_RESERVED_SENDERS, POLARDB_RESERVED_SLOTS, SourceEnvironment, SourcePrecheck,
 };
 use tidewire_cdc::values::flavor::{FlavorFacts, detect_flavor};
-use tidewire_shared::spec::{ReadFrom, TableName};
+use tidewire_shared::documents::spec::{ReadFrom, TableName};
 use tidewire_shared::{Fault, FaultKind};
 use tokio_postgres::Row;
 

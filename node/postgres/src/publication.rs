@@ -8,7 +8,7 @@ use tidewire_cdc::replication::publish::{
 };
 use tidewire_cdc::values::facts::{PublicationFacts, PublishedTable};
 use tidewire_cdc::values::remedy::then_repair;
-use tidewire_shared::spec::TableName;
+use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::{Fault, FaultKind, Remedy, TableOid, Xid};
 
 use crate::row::{Columns, oid_array};
@@ -317,7 +317,7 @@ fn data_loss_remedy(lost: &str) -> Remedy {
 
 #[cfg(test)]
 mod tests {
-    use tidewire_shared::spec::Operations;
+    use tidewire_shared::documents::spec::Operations;
 
     use super::*;
 

@@ -2,7 +2,7 @@
 //!
 //! Replication commands and DDL cannot take names as parameters, so all names must be quoted here.
 
-use tidewire_shared::spec::TableName;
+use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::{Fault, FaultKind};
 
 /// Double-quotes an identifier, escaping it like `quote_ident`.

@@ -3,7 +3,7 @@
 //! Servers that are derived from PostgreSQL do not always return what it would. In particular,
 //! Oracle-compatible PolarDB treats the empty string as NULL, so no statement may rely on one.
 
-use tidewire_shared::spec::TableName;
+use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::{Fault, FaultKind, Lsn, TableOid};
 use tokio_postgres::Row;
 use tokio_postgres::types::FromSql;

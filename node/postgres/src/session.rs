@@ -3,7 +3,7 @@
 use std::fmt;
 
 use tidewire_shared::HostPort;
-use tidewire_shared::spec::{Flavor, ReadFrom};
+use tidewire_shared::documents::spec::{Flavor, ReadFrom};
 
 use crate::password::Password;
 use crate::tls::TlsPolicy;

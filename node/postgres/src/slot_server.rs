@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use tidewire_cdc::values::facts::{HostFacts, SlotFacts, Topology};
-use tidewire_shared::spec::{ReadFrom, SlotFailover};
+use tidewire_shared::documents::spec::{ReadFrom, SlotFailover};
 use tidewire_shared::{Fault, FaultKind, Lsn};
 use tokio::time::{Instant, sleep};
 

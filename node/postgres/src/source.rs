@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tidewire_cdc::values::facts::{ServerFacts, TimelineEnd};
 use tidewire_cdc::values::oversized;
-use tidewire_shared::spec::{PostgresSource, TlsMode};
+use tidewire_shared::documents::spec::{PostgresSource, TlsMode};
 use tidewire_shared::{ByteSize, Fault, FaultKind};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};

@@ -24,10 +24,11 @@ use rustls::{
 };
 use sha2::{Digest, Sha256, Sha384, Sha512};
 use tidewire_login::Certificates;
-use tidewire_shared::spec::{Tls, TlsMode};
+use tidewire_shared::documents::spec::{Tls, TlsMode};
 use tidewire_shared::{Fault, FaultKind, Secret};
 use webpki::RawPublicKeyEntity;
-use x509_cert::der::{Decode, Encode, oid::ObjectIdentifier};
+use x509_cert::der::oid::ObjectIdentifier;
+use x509_cert::der::{Decode, Encode};
 
 /// Whether and how connections are encrypted.
 #[derive(Clone)]
@@ -281,10 +282,9 @@ pub(crate) fn server_end_point(certificate: &[u8]) -> Option<Vec<u8>> {
 
 #[cfg(test)]
 mod tests {
+    use tidewire_shared::SecretRef;
     use tidewire_testbed::authority::Authority;
     use tokio_rustls::{TlsAcceptor, TlsConnector};
-
-    use tidewire_shared::SecretRef;
 
     use super::*;
 

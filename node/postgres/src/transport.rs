@@ -12,7 +12,7 @@ use rustls::CertificateError;
 use rustls::pki_types::ServerName;
 use socket2::{SockRef, TcpKeepalive};
 use tidewire_delivery::isolation::Isolation;
-use tidewire_shared::spec::TlsMode;
+use tidewire_shared::documents::spec::TlsMode;
 use tidewire_shared::{Fault, FaultKind};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::TcpStream;

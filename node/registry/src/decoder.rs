@@ -6,7 +6,7 @@ use std::collections::hash_map::Entry;
 
 use tidewire_cdc::stream::encode::AvroReader;
 use tidewire_shared::Fault;
-use tidewire_shared::spec::Format;
+use tidewire_shared::documents::spec::Format;
 
 use crate::Registry;
 

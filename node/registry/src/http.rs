@@ -5,7 +5,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tidewire_login::{Certificates, http, oauth};
-use tidewire_shared::spec::SchemaRegistry;
+use tidewire_shared::documents::spec::SchemaRegistry;
 use tidewire_shared::{Fault, FaultKind, Secret};
 use ureq::Agent;
 

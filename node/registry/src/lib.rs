@@ -19,7 +19,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, PercentEncode, utf8_percent_e
 use serde::Deserialize;
 use serde_json::json;
 use tidewire_copy::schemas::SchemaName;
-use tidewire_shared::spec::SchemaRegistry;
+use tidewire_shared::documents::spec::SchemaRegistry;
 use tidewire_shared::{Fault, FaultKind};
 pub use transfer::{Action, Progress, Registries, SampledTopic};
 

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use collect::{Collector, Entry};
 use tidewire_copy::schemas::{Sample, SchemaName, SchemaReport};
-use tidewire_shared::spec::Schemas;
+use tidewire_shared::documents::spec::Schemas;
 use tidewire_shared::{Fault, FaultKind, Remedy, RetryClass};
 
 use crate::Registry;

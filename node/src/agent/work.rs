@@ -123,8 +123,8 @@ async fn forward_task_log(
 mod tests {
     use tidewire_proto::node::v1::node_service_server::{NodeService, NodeServiceServer};
     use tidewire_shared::Connection;
-    use tidewire_shared::connection::{Endpoint, PostgresEndpoint};
-    use tidewire_shared::spec::{Flavor, Tls};
+    use tidewire_shared::documents::connection::{Endpoint, PostgresEndpoint};
+    use tidewire_shared::documents::spec::{Flavor, Tls};
     use tokio::io::AsyncReadExt;
     use tokio::net::TcpListener;
     use tokio::time::timeout;

@@ -24,7 +24,7 @@ use tidewire_cdc::tables::table_rules::TableRule;
 use tidewire_delivery::startup::TopicPin;
 use tidewire_kafka::Settings;
 use tidewire_postgres::{Feedback, Source};
-use tidewire_shared::spec::{Limits, PostgresTask};
+use tidewire_shared::documents::spec::{Limits, PostgresTask};
 use tidewire_shared::{Fault, Lsn, ShardReport, TableOid};
 use tidewire_supervisor::fault_point::{
     SMALL_INPUTS, {self},

@@ -10,7 +10,7 @@ use tidewire_cdc::replication::catch_up::{
 use tidewire_cdc::values::facts::ServerFacts;
 use tidewire_postgres::replication::catch_up::{CatchUp, Event};
 use tidewire_postgres::{ReplicationClient, Source, Sql, server};
-use tidewire_shared::spec::{CatchUpMode, PostgresTask};
+use tidewire_shared::documents::spec::{CatchUpMode, PostgresTask};
 use tidewire_shared::{ByteSize, Fault};
 use tidewire_supervisor::fault_point;
 use tokio::time::Instant;

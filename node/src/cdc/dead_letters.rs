@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use tidewire_cdc::stream::encode::EncodeError;
 use tidewire_shared::Fault;
-use tidewire_shared::spec::BadRecord;
+use tidewire_shared::documents::spec::BadRecord;
 
 /// Minimum interval between log lines.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
@@ -63,7 +63,7 @@ impl DeadLetterReporter {
 #[cfg(test)]
 mod tests {
     use tidewire_shared::Lsn;
-    use tidewire_shared::spec::TableName;
+    use tidewire_shared::documents::spec::TableName;
 
     use super::*;
 

@@ -13,7 +13,7 @@ use tidewire_delivery::pacing::{Backlog, MAX_COMMIT_INTERVAL};
 use tidewire_delivery::startup::PositionEntry;
 use tidewire_kafka::{Headers, Record};
 use tidewire_postgres::Feedback;
-use tidewire_shared::report::{Counters, PositionHint};
+use tidewire_shared::status::report::{Counters, PositionHint};
 use tidewire_shared::{Fault, FaultKind, Lsn, PgPosition, TableActivity, TableOid};
 use tokio::sync::{Notify, watch};
 

@@ -17,7 +17,7 @@ use tidewire_cdc::stream::snapshot::UnpublishedTable;
 use tidewire_kafka::Settings;
 use tidewire_kafka::topics::KafkaAdmin;
 use tidewire_postgres::{Feedback, Source, Sql, server};
-use tidewire_shared::spec::{PostgresTask, TableName};
+use tidewire_shared::documents::spec::{PostgresTask, TableName};
 use tidewire_shared::{Fault, Lsn, RetryClass, TableOid};
 use tokio::sync::{Notify, watch};
 

@@ -26,7 +26,7 @@ use tidewire_cdc::tables::table_rules::TaskTables;
 use tidewire_cdc::tables::table_state::RestrictionChange;
 use tidewire_cdc::values::facts::TableFacts;
 use tidewire_postgres::{Sql, catalog, publication};
-use tidewire_shared::spec::{PostgresTask, TableName};
+use tidewire_shared::documents::spec::{PostgresTask, TableName};
 use tidewire_shared::{Fault, FaultKind, ShardId, TableOid};
 
 use self::change::Change;

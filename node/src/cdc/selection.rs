@@ -14,7 +14,7 @@ use tidewire_cdc::tables::objects::{
 };
 use tidewire_cdc::values::facts::{CHUNK_SCHEMA, PublicationFacts};
 use tidewire_postgres::{Sql, assessment, catalog, hypertables, publication, server};
-use tidewire_shared::spec::{
+use tidewire_shared::documents::spec::{
     Managed, NamePattern, ObjectRule, PostgresTask, TableName, TablePattern, UnpublishableTables,
     try_filter,
 };

@@ -25,7 +25,7 @@ use tidewire_delivery::startup::{Fact, PinPolicy, Start, accepted_changes};
 use tidewire_kafka::Idempotence;
 use tidewire_postgres::Source;
 use tidewire_proto::position::v1::SourceDatabase;
-use tidewire_shared::spec::{BadRecord, PostgresTask};
+use tidewire_shared::documents::spec::{BadRecord, PostgresTask};
 use tidewire_shared::{ByteSize, ClusterId, Fault, NodeName, PgPosition};
 use topics::{Demand, TargetTopics};
 

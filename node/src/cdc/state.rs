@@ -10,7 +10,7 @@ use tidewire_cdc::replication::topology::CopyTracker;
 use tidewire_cdc::tables::table_rules::TaskTables;
 use tidewire_proto::node::v1::ConfirmOwnershipRequest;
 use tidewire_shared::Fault;
-use tidewire_shared::spec::TableName;
+use tidewire_shared::documents::spec::TableName;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 

@@ -5,7 +5,7 @@ use tidewire_cdc::tables::objects;
 use tidewire_delivery::precheck::owners::prefix_remedy;
 use tidewire_postgres::{SlotServer, Source, server};
 use tidewire_proto::position::v1::PositionRecord;
-use tidewire_shared::spec::{OnSlotLoss, PostgresTask};
+use tidewire_shared::documents::spec::{OnSlotLoss, PostgresTask};
 use tidewire_shared::{Fault, FaultKind, PgPosition, Predecessor, ShardId};
 
 use super::selection::Selection;

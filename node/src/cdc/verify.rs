@@ -44,7 +44,7 @@ use tidewire_postgres::snapshot::estimate_rows;
 use tidewire_postgres::{Source, Sql, catalog};
 use tidewire_proto::node::v1::VerifyStart;
 use tidewire_proto::verify::v1 as pb;
-use tidewire_shared::spec::{PostgresTask, TableName};
+use tidewire_shared::documents::spec::{PostgresTask, TableName};
 use tidewire_shared::{ClusterId, Fault, FaultKind, Remedy, TableOid, TablePositions};
 pub(crate) use truncate::{TopicRows, TruncateReader};
 

@@ -9,7 +9,7 @@ use tidewire_cdc::values::facts::{SlotFacts, Topology};
 use tidewire_cdc::values::remedy::recover_remedy;
 use tidewire_postgres::hosts::Hosts;
 use tidewire_postgres::{Source, Sql, slot};
-use tidewire_shared::spec::{AtLimit, Managed, PostgresSource, WalBudget, WalState};
+use tidewire_shared::documents::spec::{AtLimit, Managed, PostgresSource, WalBudget, WalState};
 use tidewire_shared::{ByteSize, Fault, FaultKind, Lsn, Problem, ProblemKind, Remedy, ShardId};
 
 use crate::task_log::ShardLog;

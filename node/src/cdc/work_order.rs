@@ -27,10 +27,11 @@ use tidewire_kafka::topics::KafkaAdmin;
 use tidewire_postgres::Source;
 use tidewire_postgres::precheck::TaskObjects;
 use tidewire_registry::Registry;
-use tidewire_shared::precheck::{CheckItem, ClusterIds};
-use tidewire_shared::spec::{Delivery, Managed, ObjectRule, PostgresTask, TableName};
+use tidewire_shared::documents::spec::{Delivery, Managed, ObjectRule, PostgresTask, TableName};
+use tidewire_shared::documents::topic_name;
+use tidewire_shared::status::precheck::{CheckItem, ClusterIds};
 use tidewire_shared::{
-    ClusterId, Epoch, Fault, FaultKind, Remedy, RetryClass, ShardId, TaskSpec, TopicId, topic_name,
+    ClusterId, Epoch, Fault, FaultKind, Remedy, RetryClass, ShardId, TaskSpec, TopicId,
 };
 
 use super::publication::SourceObjects;

@@ -11,7 +11,7 @@ use tidewire_copy::{CopiedTopic, RecordShape, TargetLimits, Violation, may_relax
 use tidewire_delivery::record_batch::{BatchError, Codec};
 use tidewire_kafka::SourceRecord;
 use tidewire_kafka::topics::{Changes, KafkaAdmin};
-use tidewire_shared::spec::{Compression, KafkaTask, Limits, SyncConfigs};
+use tidewire_shared::documents::spec::{Compression, KafkaTask, Limits, SyncConfigs};
 use tidewire_shared::{ByteSize, Fault, FaultKind, Remedy, RetryClass};
 
 use super::slot::PartitionSlot;

@@ -2,7 +2,7 @@
 
 use tidewire_copy::RejectedRecord;
 use tidewire_kafka::{Record, SourceRecord};
-use tidewire_shared::spec::BadCopyRecord;
+use tidewire_shared::documents::spec::BadCopyRecord;
 use tidewire_shared::{Counters, Fault};
 
 use super::slot::PartitionSlot;

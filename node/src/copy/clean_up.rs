@@ -1,7 +1,7 @@
 //! Removes the records of a deleted copy task that belong to none of its shards, unless a later copy needs them.
 
 use tidewire_copy::{CommitHistory, PartitionKey};
-use tidewire_shared::spec::KafkaTask;
+use tidewire_shared::documents::spec::KafkaTask;
 use tidewire_shared::{ClusterId, Fault, TaskId, TopicId};
 
 use super::clients::{ClusterClient, CurrentTopics};

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tidewire_kafka::Settings;
 use tidewire_kafka::topics::{Identity, KafkaAdmin, TopicResults};
 use tidewire_kafka_batch::ShareGroups;
-use tidewire_shared::spec::KafkaTask;
+use tidewire_shared::documents::spec::KafkaTask;
 use tidewire_shared::{Fault, RetryClass, TopicId};
 
 use crate::runtime::target::REQUEST_TIMEOUT;

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use tidewire_kafka::codec::{Codecs, codec_of};
 use tidewire_kafka::{Fetched, Settings};
-use tidewire_shared::spec::Compression;
+use tidewire_shared::documents::spec::Compression;
 use tidewire_shared::{Fault, FaultKind};
 
 use super::slot::PartitionSlot;

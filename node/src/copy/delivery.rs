@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use tidewire_copy::{CopyProgress, TombstoneWatch};
 use tidewire_delivery::pacing::Backlog;
 use tidewire_delivery::startup::PositionEntry;
-use tidewire_shared::report::{Counters, PartitionProgress, PositionHint};
+use tidewire_shared::status::report::{Counters, PartitionProgress, PositionHint};
 use tidewire_shared::{Fault, FaultKind, KafkaPosition, MapPoint};
 
 use super::admission::Admission;

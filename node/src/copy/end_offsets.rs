@@ -11,8 +11,8 @@ use tidewire_copy::{PartitionEnds, WaitingRecords};
 use tidewire_delivery::obstacles::Side;
 use tidewire_kafka::Isolation;
 use tidewire_kafka::topics::{KafkaAdmin, OffsetSpec};
-use tidewire_shared::report::{PartitionProgress, ShardReport};
-use tidewire_shared::spec::KafkaTask;
+use tidewire_shared::documents::spec::KafkaTask;
+use tidewire_shared::status::report::{PartitionProgress, ShardReport};
 use tidewire_shared::{Fault, FaultKind, TaskSpec, TopicId};
 
 use super::clients::{DetachedClient, source_settings};

@@ -7,10 +7,9 @@ use std::time::Duration;
 use tidewire_copy::{Layout, SourceTopic, target_of};
 use tidewire_kafka::Settings;
 use tidewire_proto::node::v1 as pb;
-use tidewire_shared::spec::KafkaTask;
-use tidewire_shared::{
-    ClusterId, Fault, FaultKind, Remedy, ShardId, TaskSpec, TopicPosition, spelling,
-};
+use tidewire_shared::documents::spec::KafkaTask;
+use tidewire_shared::documents::spelling;
+use tidewire_shared::{ClusterId, Fault, FaultKind, Remedy, ShardId, TaskSpec, TopicPosition};
 
 use super::clients::{ClusterClient, source_settings};
 use super::maps::{MapStore, Maps, Resumed, TaskMaps, open_maps};

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tidewire_copy::PartitionKey;
 use tidewire_copy::offset_map::{Detail, add_details, append, trim};
 use tidewire_kafka::topics::OffsetSpec;
-use tidewire_shared::spec::KafkaTask;
+use tidewire_shared::documents::spec::KafkaTask;
 use tidewire_shared::{ClusterId, Fault, MapPoint, OffsetMap, TaskId};
 
 use super::clients::ClusterClient;

@@ -11,7 +11,7 @@ use tidewire_copy::offset_map::{add_details, invert, is_current, open};
 use tidewire_kafka::topics::{KafkaAdmin, OffsetSpec};
 use tidewire_kafka::{Isolation, Positions, Settings, positions};
 use tidewire_proto::position::v1 as pb;
-use tidewire_shared::spec::{Delivery, KafkaTask};
+use tidewire_shared::documents::spec::{Delivery, KafkaTask};
 use tidewire_shared::{ClusterId, Fault, FaultKind, OffsetMap, TaskId, TopicId};
 
 use super::clients::{CurrentTopics, unless_refused};

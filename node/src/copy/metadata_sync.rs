@@ -11,7 +11,7 @@ use tidewire_copy::{
     synced_configs,
 };
 use tidewire_kafka::topics::{Changes, Config, KafkaAdmin};
-use tidewire_shared::spec::{KafkaTask, SyncConfigs};
+use tidewire_shared::documents::spec::{KafkaTask, SyncConfigs};
 use tidewire_shared::{Fault, FaultKind, RetryClass, counted};
 
 use super::clients::unless_refused;

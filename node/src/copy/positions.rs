@@ -8,7 +8,7 @@ use tidewire_delivery::startup::{PriorProgress, missing_record};
 use tidewire_kafka::{Positions, Settings, Transactional as _, TransactionalProducer, positions};
 use tidewire_proto::convert::ConvertError;
 use tidewire_proto::node::v1 as pb;
-use tidewire_shared::spec::{Delivery, KafkaTask};
+use tidewire_shared::documents::spec::{Delivery, KafkaTask};
 use tidewire_shared::{ClusterId, Fault, FaultKind, KafkaPosition, ShardId};
 
 use crate::runtime::assignment::RetiredShard;

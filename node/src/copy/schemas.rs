@@ -13,7 +13,7 @@ use tidewire_copy::schemas::{SchemaReport, framing_warning};
 use tidewire_kafka::source::PartitionRange;
 use tidewire_kafka::topics::KafkaAdmin;
 use tidewire_registry::{Action, Progress, Registries, SampledTopic};
-use tidewire_shared::spec::Schemas;
+use tidewire_shared::documents::spec::Schemas;
 use tidewire_shared::{Fault, FaultKind};
 
 use super::metadata_sync::{MetadataSync, SyncRunner};

@@ -19,7 +19,9 @@ use tidewire_delivery::facts::{ASSUMED_MESSAGE_BYTES, TopicFacts};
 use tidewire_delivery::startup::{Fact, PinPolicy, Start, Verdict};
 use tidewire_kafka::topics::{KafkaAdmin, OffsetSpec};
 use tidewire_kafka::{Idempotence, Isolation, Settings};
-use tidewire_shared::spec::{BadCopyRecord, ExistingData, KafkaStart, KafkaTask, TopicRule};
+use tidewire_shared::documents::spec::{
+    BadCopyRecord, ExistingData, KafkaStart, KafkaTask, TopicRule,
+};
 use tidewire_shared::{
     Clearing, ClusterId, Fault, FaultKind, KafkaPosition, NodeName, TaskId, TopicId, counted,
 };

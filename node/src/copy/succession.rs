@@ -3,7 +3,7 @@
 use tidewire_kafka::positions::ScannedPosition;
 use tidewire_kafka::precheck::CONNECT_TIMEOUT;
 use tidewire_proto::position::v1::PositionRecord;
-use tidewire_shared::spec::{KafkaTask, target_of};
+use tidewire_shared::documents::spec::{KafkaTask, target_of};
 use tidewire_shared::{Fault, Predecessor};
 
 use super::clients::{ClusterClient, source_settings};

@@ -14,7 +14,7 @@ use tidewire_kafka::Isolation;
 use tidewire_kafka::topics::{Config, OffsetSpec};
 use tidewire_proto::node::v1::{CopyTask, VerifyStart};
 use tidewire_proto::verify::v1 as pb;
-use tidewire_shared::spec::{ExistingData, KafkaStart, KafkaTask};
+use tidewire_shared::documents::spec::{ExistingData, KafkaStart, KafkaTask};
 use tidewire_shared::{ClusterId, Fault, FaultKind, Remedy, RetryClass};
 use verdict::{Evidence, inconclusive};
 

@@ -10,8 +10,10 @@ use tidewire_kafka::Settings;
 use tidewire_kafka::precheck::{CONNECT_TIMEOUT, inspect_copy};
 use tidewire_proto::convert::ConvertError;
 use tidewire_proto::node::v1 as pb;
-use tidewire_shared::precheck::{CheckItem, ClusterIds};
-use tidewire_shared::spec::{Delivery, ExistingData, KafkaStart, KafkaTask, MatchError, TopicRule};
+use tidewire_shared::documents::spec::{
+    Delivery, ExistingData, KafkaStart, KafkaTask, MatchError, TopicRule,
+};
+use tidewire_shared::status::precheck::{CheckItem, ClusterIds};
 use tidewire_shared::{
     ClusterId, CopyRewindTarget, Fault, FaultKind, NodeName, ShardId, TaskSpec, TopicId,
 };

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tidewire_delivery::isolation::Isolation;
 use tidewire_proto::node::v1::{DrillStepDone, InjectFault};
-use tidewire_shared::drill::KILLED_EXIT_STATUS;
+use tidewire_shared::status::drill::KILLED_EXIT_STATUS;
 use tidewire_shared::{Fault, FaultKind};
 use tokio::process::{Child, Command};
 use tokio::sync::watch;

@@ -18,8 +18,8 @@ use tidewire_readback::drill::{
     ChangeLedger, DeliveredChange, Fingerprint, Pauses, PositionChain, ShardPosition, compare_copy,
     fingerprint,
 };
-use tidewire_shared::drill::RecordTally;
-use tidewire_shared::spec::{Delivery, FormatKind, target_of};
+use tidewire_shared::documents::spec::{Delivery, FormatKind, target_of};
+use tidewire_shared::status::drill::RecordTally;
 use tidewire_shared::{ClusterId, Fault, FaultKind, KafkaPosition, PgPosition, ShardId, TaskSpec};
 
 use crate::clock::{ClockReading, mono_ms};

@@ -2,7 +2,7 @@
 
 use tidewire_proto::node::v1 as pb;
 use tidewire_proto::position::v1::Lineage;
-use tidewire_shared::report::PositionHint;
+use tidewire_shared::status::report::PositionHint;
 use tidewire_shared::{
     Acknowledgement, Epoch, Fault, FaultKind, ShardId, SnapshotRequest, TaskId, TaskSpec,
 };

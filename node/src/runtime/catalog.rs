@@ -130,7 +130,7 @@ fn within_limit<T: Message>(records: impl Iterator<Item = T>) -> Vec<T> {
 
 #[cfg(test)]
 mod tests {
-    use tidewire_shared::spec::TableName;
+    use tidewire_shared::documents::spec::TableName;
     use tidewire_shared::{CatalogEntry, Drift, DriftCause, RestrictedTable};
 
     use super::*;

@@ -5,7 +5,7 @@
 //! same position records.
 
 use tidewire_kafka_batch::Fallback;
-use tidewire_shared::spec::{DataPath, Delivery};
+use tidewire_shared::documents::spec::{DataPath, Delivery};
 use tidewire_shared::{Fault, TaskSpec};
 
 /// The data path of one attempt to run a shard.

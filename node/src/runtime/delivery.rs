@@ -13,7 +13,7 @@ use tidewire_delivery::pacing::{
 use tidewire_delivery::startup::PositionEntry;
 use tidewire_delivery::throttle::Throttle;
 use tidewire_kafka::{Batch, Sent};
-use tidewire_shared::report::PositionHint;
+use tidewire_shared::status::report::PositionHint;
 use tidewire_shared::{Bottleneck, Fault, FaultKind};
 use tidewire_supervisor::fault_point;
 use tokio::sync::mpsc;

@@ -12,8 +12,8 @@ use tidewire_delivery::writers::Writers;
 use tidewire_kafka::positions::ScannedPosition;
 use tidewire_kafka::{Isolation, Settings};
 use tidewire_proto::position::v1::PositionRecord;
-use tidewire_shared::precheck::CheckItem;
-use tidewire_shared::spec::{Delivery, KafkaTarget, Limits};
+use tidewire_shared::documents::spec::{Delivery, KafkaTarget, Limits};
+use tidewire_shared::status::precheck::CheckItem;
 use tidewire_shared::{ClusterId, Fault, RetryClass, TaskId};
 
 use super::positions::{StoredPosition, entry, parse_key};

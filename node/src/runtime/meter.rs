@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use tidewire_delivery::obstacles::{Obstacles, Side};
 use tidewire_delivery::pacing::TransactionSizeLimit;
 use tidewire_metrics::Latency;
-use tidewire_shared::report::{Counters, PositionHint, ShardPhase, ShardReport};
+use tidewire_shared::status::report::{Counters, PositionHint, ShardPhase, ShardReport};
 use tidewire_shared::{Fault, FaultKind, Problem, TableActivity, TableOid, TaskName};
 
 use super::stage_timer::StageTimer;
@@ -408,7 +408,7 @@ impl State {
 #[cfg(test)]
 mod tests {
     use tidewire_delivery::obstacles::STALL_THRESHOLD_MS;
-    use tidewire_shared::report::PartitionProgress;
+    use tidewire_shared::status::report::PartitionProgress;
     use tidewire_shared::{Epoch, Lsn, ShardId};
 
     use super::*;

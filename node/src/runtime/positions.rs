@@ -8,7 +8,7 @@ use tidewire_delivery::writers::WrittenTopic;
 use tidewire_kafka::{Record, Sent, TopicHandle, Transactional};
 use tidewire_proto::convert::ConvertError;
 use tidewire_proto::position::v1 as pb;
-use tidewire_shared::report::PositionHint;
+use tidewire_shared::status::report::PositionHint;
 use tidewire_shared::{
     ClusterId, Fault, FaultKind, KafkaPosition, NodeName, PgPosition, ShardId, TablePositions,
     TaskName, TopicId,

@@ -13,7 +13,7 @@ pub(crate) use fenced::FencedSink;
 pub(crate) use leased::LeasedSink;
 use tidewire_delivery::startup::PositionEntry;
 use tidewire_kafka::{Batch, QueueStatus, Record, Sent};
-use tidewire_shared::report::PositionHint;
+use tidewire_shared::status::report::PositionHint;
 use tidewire_shared::{Fault, FaultKind};
 
 use super::kill::KillSwitch;

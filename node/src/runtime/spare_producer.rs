@@ -7,7 +7,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use tidewire_kafka::{Settings, Transactional};
-use tidewire_shared::spec::DataPath;
+use tidewire_shared::documents::spec::DataPath;
 
 /// A producer between two transactions, whose owner the coordinators have confirmed.
 pub(super) struct Spare {

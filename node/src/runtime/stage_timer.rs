@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use tidewire_delivery::waits::{WINDOW, Waits};
 use tidewire_kafka::Throttling;
-use tidewire_shared::bottleneck::BEHIND_THRESHOLD_MS;
+use tidewire_shared::status::bottleneck::BEHIND_THRESHOLD_MS;
 use tidewire_shared::{Bottleneck, DelayCause, FaultKind, ShardPhase, ShardReport};
 
 /// A shared handle to the times of one shard's stages.

@@ -17,7 +17,7 @@ use tidewire_kafka::{
 use tidewire_kafka_batch::BatchProducer;
 use tidewire_proto::node::v1::Rewound;
 use tidewire_proto::position::v1 as pb;
-use tidewire_shared::spec::{Compression, Delivery};
+use tidewire_shared::documents::spec::{Compression, Delivery};
 use tidewire_shared::{
     ByteSize, ClusterId, Fault, FaultKind, NodeName, PositionHint, ShardId, TaskName,
 };

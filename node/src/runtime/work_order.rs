@@ -2,7 +2,7 @@
 
 use tidewire_proto::convert::ConvertError;
 use tidewire_proto::node::v1 as pb;
-use tidewire_shared::spec::TopicRule;
+use tidewire_shared::documents::spec::TopicRule;
 use tidewire_shared::{Epoch, Fault, FaultKind, ShardId, TaskId, TaskSpec};
 
 use super::assignment::Assignment;

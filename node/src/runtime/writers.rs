@@ -8,7 +8,7 @@ use tidewire_delivery::writers::{SourceIdentity, Writer, Writers, WrittenTopic};
 use tidewire_kafka::positions::{FORMER_PREFIX, ScannedPosition};
 use tidewire_kafka::{Isolation, Positions, Settings};
 use tidewire_proto::position::v1::{PositionRecord, TopicPin};
-use tidewire_shared::spec::Delivery;
+use tidewire_shared::documents::spec::Delivery;
 use tidewire_shared::{ClusterId, Fault, FaultKind, Remedy, TaskId, TaskName, TopicId};
 
 use super::assignment::Assignment;

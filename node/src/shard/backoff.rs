@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
 use rand::Rng;
-use tidewire_shared::report::RetryWindow;
-use tidewire_shared::spec::Retry;
+use tidewire_shared::documents::spec::Retry;
+use tidewire_shared::status::report::RetryWindow;
 use tidewire_shared::{Fault, Period, RetryClass};
 
 const INITIAL_DELAY: Duration = Duration::from_millis(100);

@@ -10,7 +10,7 @@ use actix::prelude::ArbiterHandle;
 use tidewire_delivery::leased::LeasedStartup;
 use tidewire_delivery::startup::{Fact, FencedStartup, Ownership, PriorProgress, Step, Stop};
 use tidewire_proto::node::v1::ConfirmOwnershipRequest;
-use tidewire_shared::spec::Delivery;
+use tidewire_shared::documents::spec::Delivery;
 use tidewire_shared::{Epoch, Fault, FaultKind, TaskSpec};
 use tidewire_supervisor::fault_point;
 
@@ -377,7 +377,7 @@ pub(crate) fn build(
 #[cfg(test)]
 mod tests {
     use tidewire_delivery::startup::{PinPolicy, PositionEntry};
-    use tidewire_shared::spec::TopicChange;
+    use tidewire_shared::documents::spec::TopicChange;
     use tidewire_shared::{Lsn, PgPosition, ShardId};
 
     use super::*;

@@ -3,14 +3,16 @@
 
 use std::time::Duration;
 
-use tidewire_shared::report::ShardReport;
+use tidewire_shared::status::report::ShardReport;
 use tidewire_shared::{ClusterId, Fault, FaultKind, NodeName, RetryClass, TaskSpec};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::ReportBoard;
 use super::backoff::Backoff;
-use super::start::{self, Parts, ShardState};
+use super::start::{
+    Parts, ShardState, {self},
+};
 use crate::addresses;
 use crate::arbiters::Arbiters;
 use crate::clock::{mono_ms, now_ms};

@@ -8,7 +8,7 @@ use tidewire_delivery::writers::{SourceIdentity, Writer};
 use tidewire_kafka::Settings;
 use tidewire_postgres::hosts::Hosts;
 use tidewire_postgres::{Source, Sql, server};
-use tidewire_shared::spec::{Delivery, Managed, ReadFrom};
+use tidewire_shared::documents::spec::{Delivery, Managed, ReadFrom};
 use tidewire_shared::{ClusterId, Fault, FaultKind, Remedy, TaskSpec};
 
 use crate::cdc::succession::APPLICATION_NAME;

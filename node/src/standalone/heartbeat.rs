@@ -9,7 +9,7 @@ use std::{iter, thread};
 use tidewire_kafka::positions::Section;
 use tidewire_kafka::{Positions, Settings};
 use tidewire_proto::position::v1::PositionRecord;
-use tidewire_shared::spec::{KafkaTarget, Limits};
+use tidewire_shared::documents::spec::{KafkaTarget, Limits};
 use tidewire_shared::{ClusterId, Fault, FaultKind, NodeName};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};

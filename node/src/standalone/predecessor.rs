@@ -8,7 +8,7 @@ use tidewire_delivery::succession::{
 use tidewire_kafka::Settings;
 use tidewire_kafka::positions::ScannedPosition;
 use tidewire_proto::position::v1::PositionRecord;
-use tidewire_shared::spec::Delivery;
+use tidewire_shared::documents::spec::Delivery;
 use tidewire_shared::{Fault, NodeName, Predecessor, TaskSpec};
 
 use crate::runtime::lineage;

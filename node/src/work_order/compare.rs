@@ -18,8 +18,8 @@ use tidewire_proto::node::v1::Compare;
 use tidewire_readback::rehearsal::{
     Difference, DifferenceKind, Outcome, Sample, {self},
 };
-use tidewire_shared::spec::{TopicRule, try_any};
-use tidewire_shared::topic_name::REHEARSAL_PREFIX;
+use tidewire_shared::documents::spec::{TopicRule, try_any};
+use tidewire_shared::documents::topic_name::REHEARSAL_PREFIX;
 use tidewire_shared::{Fault, FaultKind, Remedy, TaskSpec};
 use tokio::sync::Semaphore;
 

@@ -6,10 +6,10 @@ use tidewire_postgres::Source;
 use tidewire_proto::convert::required;
 use tidewire_proto::node::v1 as pb;
 use tidewire_proto::node::v1::work_done::Outcome;
-use tidewire_shared::connection::{
+use tidewire_shared::documents::connection::{
     AccountPrivilege, ConnectionTest, Endpoint, HostTest, KafkaEndpoint, PostgresEndpoint, Verdict,
 };
-use tidewire_shared::spec::PostgresSource;
+use tidewire_shared::documents::spec::PostgresSource;
 use tidewire_shared::{Connection, Fault, NodeName};
 
 use crate::addresses;

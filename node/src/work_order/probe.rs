@@ -8,7 +8,7 @@ use tidewire_kafka::Settings;
 use tidewire_kafka::topics::KafkaAdmin;
 use tidewire_postgres::Source;
 use tidewire_proto::node::v1::{ProbeRoute, RouteProbed};
-use tidewire_shared::spec::PostgresSource;
+use tidewire_shared::documents::spec::PostgresSource;
 use tidewire_shared::{Fault, FaultKind, HostPort, TaskSpec};
 use tokio::net::TcpStream;
 use tokio::time::timeout;

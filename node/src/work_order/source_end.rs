@@ -11,7 +11,7 @@ use tidewire_kafka::topics::{KafkaAdmin, OffsetSpec};
 use tidewire_postgres::server;
 use tidewire_proto::node::v1::ReadSourceEnd;
 use tidewire_proto::position::v1::{PartitionEnd, SourceEnd};
-use tidewire_shared::spec::{KafkaTask, PostgresTask, SnapshotMode};
+use tidewire_shared::documents::spec::{KafkaTask, PostgresTask, SnapshotMode};
 use tidewire_shared::{ClusterId, Fault, ShardId, TaskSpec};
 
 use crate::cdc::selection::Selection;

@@ -19,7 +19,7 @@ use tidewire_proto::tail::v1::record::Value;
 use tidewire_proto::tail::v1::{self as pb};
 use tidewire_readback::record_key::WantedKey;
 use tidewire_registry::AvroDecoder;
-use tidewire_shared::spec::{glob_matches, try_any, try_filter};
+use tidewire_shared::documents::spec::{glob_matches, try_any, try_filter};
 use tidewire_shared::{Fault, FaultKind};
 use tokio::sync::Semaphore;
 

@@ -1,6 +1,6 @@
 //! The protobuf mapping of connection tests and discovery results.
 
-use tidewire_shared::connection::{
+use tidewire_shared::documents::connection::{
     AccountPrivilege, ColumnRow, ConnectionTest, DatabaseRow, Discovery, HostTest, TableRow,
     TopicRow, Verdict,
 };

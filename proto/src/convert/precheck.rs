@@ -1,6 +1,6 @@
 //! Protobuf conversions for precheck reports.
 
-use tidewire_shared::precheck::{
+use tidewire_shared::status::precheck::{
     CheckItem, CheckResult, ClusterIds, PrecheckReport, Setting, Waiver, WaiverKind,
 };
 

@@ -6,10 +6,10 @@
 
 use std::collections::BTreeMap;
 
-use tidewire_shared::alert::When;
-use tidewire_shared::channel::{ChannelTransport, Mail, MailSecurity, Shape, Webhook};
-use tidewire_shared::connection::{Endpoint, KafkaEndpoint, PostgresEndpoint};
-use tidewire_shared::spec::{
+use tidewire_shared::documents::alert::When;
+use tidewire_shared::documents::channel::{ChannelTransport, Mail, MailSecurity, Shape, Webhook};
+use tidewire_shared::documents::connection::{Endpoint, KafkaEndpoint, PostgresEndpoint};
+use tidewire_shared::documents::spec::{
     AddedField, AtLimit, AwsIam, BadCopyRecord, BadRecord, BinaryMode, CatchUpMode, ColumnChoice,
     Compression, CreateTopics, DataPath, DebeziumOptions, DebeziumVersion, DecimalMode, Delivered,
     Delivery, Encoding, ExistingData, Flatten, FlattenedDelete, Flavor, Format, FormatKind,
@@ -32,9 +32,11 @@ use tidewire_shared::{
 use super::mapping::{
     Decoder, is_omitted, map_enum, map_message, map_oneof, map_value, message_conversions,
 };
+use crate::alert::v1 as alert;
+use crate::connection::v1 as connection;
+use crate::task::v1 as pb;
 use crate::task::v1::bad_record_policy::{Action, Skip};
 use crate::task::v1::kafka_start::{At, Earliest, Latest};
-use crate::{alert::v1 as alert, connection::v1 as connection, task::v1 as pb};
 
 // Common values.
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use tidewire_shared::table_catalog::{
+use tidewire_shared::positions::table_catalog::{
     Changelog, ColumnDefinition, ComparisonState, FormerName, HiddenColumn, LayoutColumn,
     PartitionOffsets, RecordLayout, RuleDigest, TableDefinition, TableInTopic, TypeFacts,
     UniqueKey,

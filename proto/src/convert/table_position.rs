@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use tidewire_shared::spec::TableName;
-use tidewire_shared::table_position::TruncateDeletes;
+use tidewire_shared::documents::spec::TableName;
+use tidewire_shared::positions::table_position::TruncateDeletes;
 use tidewire_shared::{
     Gap, Lsn, PartialRows, RestrictedTable, RowKey, Scan, ScanRange, TableOid, TablePositions,
 };

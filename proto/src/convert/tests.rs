@@ -5,8 +5,10 @@ mod arbitrary;
 use proptest::prelude::*;
 use prost::Message;
 use tidewire_samples::arbitrary::spec;
-use tidewire_shared::precheck::{PrecheckReport, Waiver};
-use tidewire_shared::spec::{DebeziumOptions, NamePattern, PostgresTask, TaskSpec, WalBudget};
+use tidewire_shared::documents::spec::{
+    DebeziumOptions, NamePattern, PostgresTask, TaskSpec, WalBudget,
+};
+use tidewire_shared::status::precheck::{PrecheckReport, Waiver};
 use tidewire_shared::{
     Channel, Fault, KafkaPosition, PgPosition, PositionHint, ShardReport, TopicProblem,
 };
@@ -14,7 +16,9 @@ use tonic::{Code, Status};
 
 use super::{ConvertError, Decoder, detail_of, invalid_spec, required, status};
 use crate::admin::v1::{ErrorDetail, Problem};
-use crate::{alert::v1 as alert, position::v1 as position, task::v1 as task};
+use crate::alert::v1 as alert;
+use crate::position::v1 as position;
+use crate::task::v1 as task;
 
 /// Encodes `value` to protobuf bytes and decodes it again.
 fn round_trip<T, M>(value: T) -> Result<T, ConvertError>

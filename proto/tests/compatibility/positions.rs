@@ -3,13 +3,15 @@
 use std::sync::Arc;
 
 use prost::Message;
-use tidewire_proto::position::v1::{self, Lineage, PositionRecord, TopicPin};
-use tidewire_shared::spec::TableName;
-use tidewire_shared::table_catalog::{
+use tidewire_proto::position::v1::{
+    Lineage, PositionRecord, TopicPin, {self},
+};
+use tidewire_shared::documents::spec::TableName;
+use tidewire_shared::positions::table_catalog::{
     Changelog, ColumnDefinition, ComparisonState, FormerName, HiddenColumn, LayoutColumn,
     RecordLayout, RuleDigest, TableDefinition, TableInTopic, TypeFacts, UniqueKey,
 };
-use tidewire_shared::table_position::TruncateDeletes;
+use tidewire_shared::positions::table_position::TruncateDeletes;
 use tidewire_shared::{
     CatalogEntry, CatalogRow, Clearing, Drift, DriftCause, Gap, InTransaction, KafkaPosition, Lsn,
     MapPoint, OffsetMap, PartialRows, PartitionPosition, PgPosition, PublicationMark, Repair,

@@ -2,7 +2,7 @@
 
 use std::cell::RefCell;
 
-use tidewire_shared::spec::RegexBudget;
+use tidewire_shared::documents::spec::RegexBudget;
 
 use crate::node::{Data, Node};
 use crate::path::join;

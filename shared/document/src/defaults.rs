@@ -4,8 +4,8 @@
 //! entry here, or whose condition does not hold, has the default of its spec type.
 
 use serde_json::{Value, json};
-use tidewire_shared::spec::ObjectRule;
-use tidewire_shared::topic_name;
+use tidewire_shared::documents::spec::ObjectRule;
+use tidewire_shared::documents::topic_name;
 
 use self::Condition::{
     AllTopics, Always, Compactable, CreatesTopics, DebeziumJson, DtsAvro, ExactlyOnce,

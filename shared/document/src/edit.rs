@@ -5,7 +5,8 @@ mod layout;
 
 use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
-use tidewire_shared::{TaskSpec, service_topics};
+use tidewire_shared::TaskSpec;
+use tidewire_shared::documents::service_topics;
 
 use self::layout::Layout;
 use crate::defaults::{Defaults, EXCLUDE_SERVICE_TOPICS};

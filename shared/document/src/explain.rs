@@ -2,12 +2,14 @@
 
 use serde::Serialize;
 use serde_json::{Value, json};
-use tidewire_shared::channel::ChannelTransport;
-use tidewire_shared::connection::Endpoint;
-use tidewire_shared::schema::NONE;
+use tidewire_shared::documents::channel::ChannelTransport;
+use tidewire_shared::documents::connection::Endpoint;
+use tidewire_shared::documents::schema::NONE;
 use tidewire_shared::{Channel, Connection, TaskSpec};
 
-use crate::kind::{self, ApiVersion, Kind};
+use crate::kind::{
+    ApiVersion, Kind, {self},
+};
 use crate::node::{Data, Node};
 use crate::schema::{applies, keys, referenced};
 use crate::{defaults, rules};

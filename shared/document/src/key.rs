@@ -1,7 +1,7 @@
 //! Describes single keys of a document, for programs that build forms.
 
 use serde_json::{Value, json};
-use tidewire_shared::schema::{ONLY_WITH, RANGE};
+use tidewire_shared::documents::schema::{ONLY_WITH, RANGE};
 
 use crate::kind;
 use crate::schema::{default, keys, leaves, strings};

@@ -4,9 +4,9 @@ use std::borrow::Cow;
 
 use schemars::JsonSchema;
 use serde_json::{Value, from_value, json};
-use tidewire_shared::channel::{Mail, Webhook};
-use tidewire_shared::connection::{KafkaEndpoint, PostgresEndpoint};
-use tidewire_shared::spec::{KafkaTask, PostgresTask};
+use tidewire_shared::documents::channel::{Mail, Webhook};
+use tidewire_shared::documents::connection::{KafkaEndpoint, PostgresEndpoint};
+use tidewire_shared::documents::spec::{KafkaTask, PostgresTask};
 use tidewire_shared::{ChannelName, ConnectionName};
 
 use crate::Resource;

@@ -31,10 +31,6 @@ mod tests;
 
 use std::collections::BTreeMap;
 
-use tidewire_shared::connection::REDACTED;
-use tidewire_shared::spec::RegexBudget;
-use tidewire_shared::{Channel, Connection, SecretRef, TaskSpec};
-
 use cursor::{Cursor, Report};
 pub use explain::{Explained, ExplainedChannel, ExplainedConnection};
 pub use key::{Key, Variant};
@@ -44,7 +40,10 @@ pub use problem::{Problem, Problems};
 pub use rules::parse_table_reference;
 pub use schema::{schema, schema_of};
 pub use settings::{Settings, SettingsError};
-pub use tidewire_shared::spec::quote_identifier;
+use tidewire_shared::documents::connection::REDACTED;
+use tidewire_shared::documents::spec::RegexBudget;
+pub use tidewire_shared::documents::spec::quote_identifier;
+use tidewire_shared::{Channel, Connection, SecretRef, TaskSpec};
 pub use yaml::MAX_BYTES;
 
 /// What a document defines.

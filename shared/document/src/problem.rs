@@ -3,7 +3,7 @@
 use std::fmt;
 use std::ops::Deref;
 
-use tidewire_shared::spelling;
+use tidewire_shared::documents::spelling;
 
 /// Reading stops after this many problems.
 pub(crate) const MAX_PROBLEMS: usize = 50;

@@ -7,8 +7,9 @@ use std::collections::HashSet;
 
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
-use tidewire_shared::schema::{NEEDS, NONE, ONLY_WITH, OR_NONE, RANGE};
-use tidewire_shared::{ByteSize, Period, spelling};
+use tidewire_shared::documents::schema::{NEEDS, NONE, ONLY_WITH, OR_NONE, RANGE};
+use tidewire_shared::documents::spelling;
+use tidewire_shared::{ByteSize, Period};
 
 use crate::cursor::{Cursor, likely_cause};
 use crate::problem::suggestion;

@@ -14,7 +14,7 @@ use schemars::{JsonSchema, SchemaGenerator};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
-use tidewire_shared::schema::ONLY_WITH;
+use tidewire_shared::documents::schema::ONLY_WITH;
 
 use crate::cursor::Cursor;
 use crate::node::Node;

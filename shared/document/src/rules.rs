@@ -17,11 +17,16 @@ mod topic;
 
 use std::str::FromStr;
 
+pub(crate) use address::database_in_url;
+pub(crate) use copy::{check_unwritable, summarize_service_topics};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+pub use table_name::parse_table_reference;
+use tidewire_shared::documents::spec::{
+    DataPath, Delivery, Flavor, Retry, SecurityProtocol, TlsMode,
+};
+use tidewire_shared::documents::unit::InvalidQuantity;
 use tidewire_shared::id::InvalidName;
-use tidewire_shared::spec::{DataPath, Delivery, Flavor, Retry, SecurityProtocol, TlsMode};
-use tidewire_shared::unit::InvalidQuantity;
 use tidewire_shared::{
     AlertName, ByteSize, ChannelName, ConnectionName, Period, SecretName, TaskName, TaskSpec,
 };
@@ -29,10 +34,6 @@ use tidewire_shared::{
 use crate::Problem;
 use crate::cursor::Cursor;
 use crate::registry::Registry;
-
-pub(crate) use address::database_in_url;
-pub(crate) use copy::{check_unwritable, summarize_service_topics};
-pub use table_name::parse_table_reference;
 
 fn check_data_path(task: &Cursor<'_>, path: DataPath, delivery: Delivery) {
     if path == DataPath::Batch && delivery != Delivery::ExactlyOnce {

@@ -3,10 +3,12 @@
 use schemars::Schema;
 use schemars::transform::{RecursiveTransform, Transform};
 use serde_json::{Map, Value, json};
-use tidewire_shared::schema::{INLINE_ONLY, NONE, ONLY_WITH, OR_NONE};
+use tidewire_shared::documents::schema::{INLINE_ONLY, NONE, ONLY_WITH, OR_NONE};
 
 use crate::explain::render;
-use crate::kind::{self, Kind};
+use crate::kind::{
+    Kind, {self},
+};
 use crate::node::Node;
 use crate::registry::{TYPES, Type};
 use crate::{defaults, path};

@@ -1,8 +1,8 @@
 //! Removes the keys that have their default values from a complete document.
 
 use serde_json::{Value, json};
-use tidewire_shared::schema::{NONE, OR_NONE};
-use tidewire_shared::spec::WalBudget;
+use tidewire_shared::documents::schema::{NONE, OR_NONE};
+use tidewire_shared::documents::spec::WalBudget;
 
 use crate::cursor::{Cursor, Report};
 use crate::defaults::Defaults;

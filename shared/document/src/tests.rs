@@ -2,7 +2,7 @@
 
 use proptest::prelude::*;
 use tidewire_samples::arbitrary;
-use tidewire_shared::spec::{
+use tidewire_shared::documents::spec::{
     HeartbeatMode, Managed, PartitionPolicy, PostgresTask, TableName, TimestampUnit,
 };
 use tidewire_shared::{ByteSize, Period, SecretRef, TaskSpec};

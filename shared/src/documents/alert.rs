@@ -5,11 +5,13 @@ use std::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::health::Health;
+use crate::documents::schema::{
+    HealthValues, Phases, between, distinct, non_empty, zero_or_between,
+};
+use crate::documents::unit::{ByteSize, Period};
 use crate::id::{AlertName, ChannelName};
-use crate::phase::Phase;
-use crate::schema::{HealthValues, Phases, between, distinct, non_empty, zero_or_between};
-use crate::unit::{ByteSize, Period};
+use crate::status::health::Health;
+use crate::status::phase::Phase;
 
 /// One alert of a task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

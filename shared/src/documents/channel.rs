@@ -3,10 +3,10 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::connection::redact;
+use crate::documents::connection::redact;
+use crate::documents::schema::{Mailbox, Pem, WebhookUrl, needs, non_empty, only_with};
+use crate::documents::secret::SecretRef;
 use crate::id::ChannelName;
-use crate::schema::{Mailbox, Pem, WebhookUrl, needs, non_empty, only_with};
-use crate::secret::SecretRef;
 
 /// A named destination for alert notifications.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -216,7 +216,7 @@ impl Channel {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::connection::REDACTED;
+    use crate::documents::connection::REDACTED;
 
     #[test]
     fn origin_omits_secrets() {

@@ -7,20 +7,19 @@ mod report;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
-use crate::id::ConnectionName;
-use crate::schema::{Brokers, Database, Hosts, Property, RolePassword, allowed};
-use crate::secret::SecretRef;
-use crate::spec::{
-    Flavor, KafkaSecurity, KafkaSource, KafkaTarget, PostgresSource, TaskSpec, Tls, TokenSource,
-};
-
 pub use report::{
     AccountPrivilege, ColumnRow, ConnectionTest, DatabaseRow, Discovery, HostTest, TableRow,
     TopicRow, Verdict,
 };
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::documents::schema::{Brokers, Database, Hosts, Property, RolePassword, allowed};
+use crate::documents::secret::SecretRef;
+use crate::documents::spec::{
+    Flavor, KafkaSecurity, KafkaSource, KafkaTarget, PostgresSource, TaskSpec, Tls, TokenSource,
+};
+use crate::id::ConnectionName;
 
 /// The text that replaces a redacted secret.
 pub const REDACTED: &str = "***";

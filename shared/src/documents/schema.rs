@@ -12,7 +12,7 @@ use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::spec::{
+use crate::documents::spec::{
     DebeziumVersion, Managed, NamePattern, NameRegex, Operations, Shards, TableName, TablePattern,
 };
 use crate::{AlertName, ByteSize, ChannelName, ConnectionName, Lsn, Period, SecretName, TaskName};

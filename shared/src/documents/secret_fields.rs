@@ -1,10 +1,10 @@
 //! Lists the secrets of a task, connection or channel, and the servers that receive them.
 
-use crate::channel::{Channel, ChannelTransport};
-use crate::connection::{Connection, Endpoint};
+use crate::documents::channel::{Channel, ChannelTransport};
+use crate::documents::connection::{Connection, Endpoint};
+use crate::documents::secret::SecretRef;
+use crate::documents::spec::{KafkaSecurity, OAuth, Sasl, SchemaRegistry, TaskSpec, TokenSource};
 use crate::id::SecretName;
-use crate::secret::SecretRef;
-use crate::spec::{KafkaSecurity, OAuth, Sasl, SchemaRegistry, TaskSpec, TokenSource};
 
 /// Defines the lists once for shared and for mutable references. A field always has the same position in
 /// its list, so that the secrets of two revisions can be paired.
@@ -12,9 +12,9 @@ macro_rules! lists {
     ($module:ident, $borrow:ident, $iter:ident $(, $mutable:tt)?) => {
         mod $module {
             use super::{Endpoint, KafkaSecurity, OAuth, Sasl, SecretRef, TaskSpec, TokenSource};
-            use crate::connection::PostgresEndpoint;
-            use crate::spec::{AwsIam, KafkaTask, MaskHash, PostgresSource, PostgresTask};
-            use crate::spec::{SaslPassword, SchemaRegistry, Schemas, Tls};
+            use crate::documents::connection::PostgresEndpoint;
+            use crate::documents::spec::{AwsIam, KafkaTask, MaskHash, PostgresSource, PostgresTask};
+            use crate::documents::spec::{SaslPassword, SchemaRegistry, Schemas, Tls};
 
             type Ref<'d, T> = &'d $($mutable)? T;
             type Fields<'d> = Vec<Option<Ref<'d, SecretRef>>>;

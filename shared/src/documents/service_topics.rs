@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use crate::Remedy;
-use crate::spec::glob_matches;
+use crate::documents::spec::glob_matches;
 
 /// Each service, with globs for the default names of its topics. The globs also exclude topics that
 /// are created later from a copy, so no glob may match a name that an application would choose.

@@ -1,7 +1,7 @@
 //! Task specifications, validated and with all defaults filled in.
 //!
 //! Each field declares a document key, with its description, default and constraints (see
-//! [`crate::schema`]). These types are stored as JSON in the Raft log, so new fields need a default
+//! [`crate::documents::schema`]). These types are stored as JSON in the Raft log, so new fields need a default
 //! and fields must never be renamed.
 
 mod compare;
@@ -16,14 +16,6 @@ mod snapshot;
 mod source;
 mod target;
 mod transform;
-
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
-use crate::alert::AlertRule;
-use crate::id::{ConnectionName, TaskName};
-use crate::schema::between;
-use crate::unit::{ByteSize, Period};
 
 pub use debezium::{
     AddedField, DebeziumVersion, Encoding, Flatten, FlattenedDelete, HeartbeatRecords,
@@ -52,6 +44,8 @@ pub use postgres_task::{
     BadRecord, Delivered, KeyChange, PartitionPolicy, PartitionedTables, PostgresTask,
     SchemaChanges, StartAt, UnpublishableTables,
 };
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 pub use snapshot::{OnDrift, Snapshot, SnapshotMarker, SnapshotMethod, SnapshotMode};
 pub use source::{
     AtLimit, CatchUpMode, Flavor, Heartbeat, HeartbeatMode, Managed, OnSlotLoss, PostgresSource,
@@ -61,6 +55,11 @@ pub use target::{
     Compression, CreateTopics, KafkaSecurity, KafkaTarget, SecurityProtocol, TopicChange,
 };
 pub use transform::{HashAlgorithm, Mask, MaskHash, Outbox, OutboxColumn, TopicRewrite};
+
+use crate::documents::alert::AlertRule;
+use crate::documents::schema::between;
+use crate::documents::unit::{ByteSize, Period};
+use crate::id::{ConnectionName, TaskName};
 
 /// The specification of a CDC or copy task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -75,7 +75,7 @@ pub(super) fn dollar_quoted(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::remedy::shell_word;
+    use crate::errors::remedy::shell_word;
 
     #[test]
     fn only_tokens_with_control_characters_are_rewritten() {

@@ -18,7 +18,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::TaskName;
-use crate::printable::{dollar_quoted, printable_sql};
+use crate::errors::printable::{dollar_quoted, printable_sql};
 
 const COMMAND_INDENT: &str = "     ";
 /// Starts each further line of a command that has several.

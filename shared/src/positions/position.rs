@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::lsn::Lsn;
-use crate::offset_map::OffsetMap;
-use crate::publication_mark::PublicationMark;
-use crate::table_position::TablePositions;
-use crate::topic_id::TopicId;
+use crate::positions::lsn::Lsn;
+use crate::positions::offset_map::OffsetMap;
+use crate::positions::publication_mark::PublicationMark;
+use crate::positions::table_position::TablePositions;
+use crate::positions::topic_id::TopicId;
 use crate::{TableOid, Xid};
 
 /// The position of a PostgreSQL shard: everything before it is durable at the target.

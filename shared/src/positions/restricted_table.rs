@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use crate::TableOid;
-use crate::spec::TableName;
+use crate::documents::spec::TableName;
 
 /// The tables that a document restricts, by OID. Most of the excluded ones have no catalog entry.
 pub type RestrictedTables = BTreeMap<TableOid, RestrictedTable>;

@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use jiff::Timestamp;
 
-use crate::lsn::Lsn;
+use crate::positions::lsn::Lsn;
 
 /// A rewind position in the WAL of a PostgreSQL source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::drift::{Drift, DriftCause, Repair};
+use crate::status::drift::{Drift, DriftCause, Repair};
 use crate::{TableOid, Xid};
 
 /// The entries of a task's tables, by OID.

@@ -5,9 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
-use crate::drift::{DriftCause, Repair};
-use crate::lsn::Lsn;
-use crate::table_catalog::{Catalog, Changelog, ComparisonState, TableDefinition, TableInTopic};
+use crate::positions::lsn::Lsn;
+use crate::positions::table_catalog::{
+    Catalog, Changelog, ComparisonState, TableDefinition, TableInTopic,
+};
+use crate::status::drift::{DriftCause, Repair};
 use crate::{RestrictedTables, TableOid};
 
 /// The state of a shard's tables. It is committed together with the records that it covers.

@@ -7,7 +7,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 pub use self::objects::{of_tables, table_problems, topic_problems};
-use crate::spec::{WalBudget, WalState};
+use crate::documents::spec::{WalBudget, WalState};
 use crate::{ByteSize, Fault, FaultKind, Remedy};
 
 /// What a problem means for the task's data, from the most harmful to the least.

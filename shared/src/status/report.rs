@@ -2,15 +2,15 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::bottleneck::DelayCause;
-use crate::epoch::Epoch;
-use crate::fault::Fault;
+use crate::documents::spec::DataPath;
+use crate::errors::fault::Fault;
 use crate::id::ShardId;
-use crate::lsn::Lsn;
-use crate::problem::Problem;
-use crate::spec::DataPath;
-use crate::table_report::TableReport;
-use crate::topic_id::TopicId;
+use crate::positions::epoch::Epoch;
+use crate::positions::lsn::Lsn;
+use crate::positions::topic_id::TopicId;
+use crate::status::bottleneck::DelayCause;
+use crate::status::problem::Problem;
+use crate::status::table_report::TableReport;
 
 /// The status of a shard, as reported by its owner.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::drift::{Drift, Repair};
-use crate::fault::Fault;
+use crate::errors::fault::Fault;
+use crate::status::drift::{Drift, Repair};
 
 /// What a task is doing with a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, strum::IntoStaticStr)]
@@ -35,7 +35,7 @@ impl TableState {
 pub struct TableReport {
     /// The table's OID in the source database.
     pub oid: u32,
-    /// The name, as [`TableName`](crate::spec::TableName) displays it.
+    /// The name, as [`TableName`](crate::documents::spec::TableName) displays it.
     pub name: String,
     /// What the task is doing with the table.
     pub state: TableState,

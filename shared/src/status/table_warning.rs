@@ -2,8 +2,8 @@
 
 use std::hash::Hash;
 
-use crate::drift::{DriftCause, RepairFailure, Resolution};
-use crate::remedy::{Remedy, shell_word};
+use crate::errors::remedy::{Remedy, shell_word};
+use crate::status::drift::{DriftCause, RepairFailure, Resolution};
 use crate::{Fault, FaultKind, TableReport};
 
 impl TableReport {

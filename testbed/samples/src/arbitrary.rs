@@ -9,17 +9,16 @@ mod endpoint;
 
 use std::fmt::Debug;
 
+pub use cdc::postgres_task;
+pub use copy::kafka_task;
+pub use endpoint::{source, target};
 use proptest::collection::{btree_map, btree_set};
 use proptest::option;
 use proptest::prelude::*;
 use proptest::sample::{select, subsequence};
-use tidewire_shared::alert::{AlertRule, When};
-use tidewire_shared::spec::{DataPath, Delivery, Limits, Retry};
+use tidewire_shared::documents::alert::{AlertRule, When};
+use tidewire_shared::documents::spec::{DataPath, Delivery, Limits, Retry};
 use tidewire_shared::{ByteSize, Health, Period, Phase, SecretRef, TaskName, TaskSpec};
-
-pub use cdc::postgres_task;
-pub use copy::kafka_task;
-pub use endpoint::{source, target};
 
 /// Generates a task of either kind.
 pub fn spec() -> impl Strategy<Value = TaskSpec> {

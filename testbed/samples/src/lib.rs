@@ -8,7 +8,7 @@ pub mod precheck;
 
 use std::sync::Arc;
 
-use tidewire_shared::spec::{
+use tidewire_shared::documents::spec::{
     KafkaSource, KafkaTarget, KafkaTask, NamePattern, ObjectRule, PostgresSource, PostgresTask,
     Sasl, SaslMechanism, SaslPassword, SchemaRegistry, Schemas, TableName, TopicRule,
 };

@@ -6,7 +6,7 @@
 use std::cell::RefCell;
 use std::marker::PhantomData;
 
-use tidewire_shared::precheck::{CheckItem, CheckResult, item_rule};
+use tidewire_shared::status::precheck::{CheckItem, CheckResult, item_rule};
 
 /// The input of a route's precheck. The default passes every item.
 pub trait Precheck: Default {

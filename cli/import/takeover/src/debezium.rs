@@ -18,7 +18,9 @@ use tidewire_kafka::source::PartitionRange;
 use tidewire_kafka::topics::KafkaAdmin;
 use tidewire_postgres::{Source, Sql, publication, quote, server, slot};
 use tidewire_registry::AvroDecoder;
-use tidewire_shared::spec::{Delivered, Encoding, ObjectRule, PostgresTask, SnapshotMode};
+use tidewire_shared::documents::spec::{
+    Delivered, Encoding, ObjectRule, PostgresTask, SnapshotMode,
+};
 use tidewire_shared::{Fault, FaultKind, Remedy, counted};
 
 use crate::cluster::{READ_TIMEOUT, check_quiet};

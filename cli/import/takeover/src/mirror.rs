@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use tidewire_kafka::source::PartitionRange;
 use tidewire_kafka::topics::KafkaAdmin;
 use tidewire_kafka::{Settings, SourceRecord, Timestamp};
-use tidewire_shared::spec::{KafkaStart, KafkaTask, target_of};
+use tidewire_shared::documents::spec::{KafkaStart, KafkaTask, target_of};
 use tidewire_shared::{Fault, counted};
 
 use crate::cluster::{READ_TIMEOUT, REQUEST_TIMEOUT, check_quiet};

@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 use tidewire_login::{Certificates, http};
-use tidewire_shared::{Fault, FaultKind, spelling};
+use tidewire_shared::documents::spelling;
+use tidewire_shared::{Fault, FaultKind};
 use ureq::Agent;
 
 const RESPONSE_BYTES_MAX: u64 = 16 << 20;

@@ -10,7 +10,7 @@ use tidewire_cdc::values::envelope::payload;
 use tidewire_import::Worker;
 use tidewire_kafka::Settings;
 use tidewire_kafka::topics::KafkaAdmin;
-use tidewire_shared::spec::KafkaTarget;
+use tidewire_shared::documents::spec::KafkaTarget;
 use tidewire_shared::{Fault, FaultKind};
 
 use crate::cluster::{READ_TIMEOUT, REQUEST_TIMEOUT};

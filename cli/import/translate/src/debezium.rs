@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use serde_json::json;
 use tidewire_shared::Period;
-use tidewire_shared::spec::{CreateTopics, DebeziumVersion, TopicRewrite};
+use tidewire_shared::documents::spec::{CreateTopics, DebeziumVersion, TopicRewrite};
 
 use crate::translation::{Properties, Translation};
 use crate::{Connector, Purpose, client, worker};

@@ -24,15 +24,14 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde::Serialize;
-use tidewire_document::Problem;
-use tidewire_shared::Secret;
-use tidewire_shared::spec::RegexBudget;
-
 pub use client::{ClientSecurity, client_security};
 pub use document::TaskDocument;
 use file::Configuration;
 pub use reference::{Reference, Resolver};
+use serde::Serialize;
+use tidewire_document::Problem;
+use tidewire_shared::Secret;
+use tidewire_shared::documents::spec::RegexBudget;
 
 /// The most problems that an import reports.
 const PROBLEMS_MAX: usize = 200;

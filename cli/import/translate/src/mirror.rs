@@ -320,7 +320,7 @@ fn topics(translation: &mut Translation<'_>, source: &str, target: &str) {
 /// Returns the name that an expression stands for, if it has no operator other than a dot.
 fn literal(expression: &str) -> Option<String> {
     let name = expression.replace(r"\.", ".").replace(r"\-", "-");
-    name.chars().all(tidewire_shared::topic_name::is_legal).then_some(name)
+    name.chars().all(tidewire_shared::documents::topic_name::is_legal).then_some(name)
 }
 
 fn topic_settings(translation: &mut Translation<'_>) {

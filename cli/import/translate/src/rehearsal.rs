@@ -1,8 +1,8 @@
 //! Changes an imported task so that it can run beside the tool that it is to replace.
 
 use serde_json::{Value, json};
-use tidewire_shared::spec::TopicRule;
-use tidewire_shared::topic_name::REHEARSAL_PREFIX;
+use tidewire_shared::documents::spec::TopicRule;
+use tidewire_shared::documents::topic_name::REHEARSAL_PREFIX;
 
 use crate::TaskDocument;
 

@@ -1,6 +1,6 @@
 use expect_test::expect;
 use serde_json::{Value, json};
-use tidewire_shared::spec::{ObjectRule, TableName};
+use tidewire_shared::documents::spec::{ObjectRule, TableName};
 
 use super::*;
 

@@ -6,10 +6,13 @@ use std::str::FromStr;
 use serde::Serialize;
 use serde_json::{Value, json};
 use tidewire_document::{ApiVersion, Document};
-use tidewire_shared::spec::{InvalidRegex, MatchError, NameRegex, glob_matches};
-use tidewire_shared::{Secret, spelling};
+use tidewire_shared::Secret;
+use tidewire_shared::documents::spec::{InvalidRegex, MatchError, NameRegex, glob_matches};
+use tidewire_shared::documents::spelling;
 
-use crate::reference::{self, Reference};
+use crate::reference::{
+    Reference, {self},
+};
 use crate::{
     Connector, Import, ImportedTask, NewSecret, Purpose, REHEARSAL_SUFFIX, Request, TaskDocument,
     Worker, problem, rehearsal,

@@ -8,7 +8,7 @@ use tidewire_import::{Connector, Import};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::admin::v1::precheck_task_request::Subject;
 use tidewire_proto::convert::required;
-use tidewire_shared::precheck::PrecheckReport;
+use tidewire_shared::status::precheck::PrecheckReport;
 use tidewire_shared::{Remedy, TaskSpec};
 
 use crate::command::wait;

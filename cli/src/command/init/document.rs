@@ -5,7 +5,7 @@ use clap::ValueEnum as _;
 use serde_json::Value;
 use tidewire_delivery::facts::Release;
 use tidewire_document::edit::Document;
-use tidewire_shared::spec::ObjectRule;
+use tidewire_shared::documents::spec::ObjectRule;
 
 use crate::args::init::RecordFormat;
 
@@ -125,7 +125,7 @@ pub(super) fn task_name(database: &str) -> String {
 mod tests {
     use serde_json::json;
     use tidewire_shared::TaskSpec;
-    use tidewire_shared::spec::Delivery;
+    use tidewire_shared::documents::spec::Delivery;
 
     use super::*;
 

@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 use tidewire_cdc::checks::setup::Statement;
 use tidewire_shared::Remedy;
-use tidewire_shared::precheck::{CheckResult, PrecheckReport};
-use tidewire_shared::printable::printable_sql;
+use tidewire_shared::errors::printable::printable_sql;
+use tidewire_shared::status::precheck::{CheckResult, PrecheckReport};
 
 const RUN: &str = "run this script in the database as an administrator";
 /// The precheck items whose abridged remedies are replaced by the script.

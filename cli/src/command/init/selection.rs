@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use tidewire_cdc::checks::setup::{Inventory, Plan};
 use tidewire_cdc::tables::objects::ExcludedPartitions;
 use tidewire_document::quote_identifier;
-use tidewire_shared::spec::{Managed, MatchError, ObjectRule, PostgresTask};
+use tidewire_shared::documents::spec::{Managed, MatchError, ObjectRule, PostgresTask};
 
 use super::document::Objects;
 

@@ -6,13 +6,17 @@ use tidewire_client::{Admin, Client, Exit, Failure};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::admin::v1::precheck_task_request::Subject;
 use tidewire_proto::convert::required;
-use tidewire_shared::precheck::PrecheckReport;
+use tidewire_shared::status::precheck::PrecheckReport;
 use tidewire_shared::{Desired, Fault, FaultKind, Phase, Remedy, TaskSpec};
 
 use crate::args::apply::WaiveArgs;
-use crate::command::apply::{self, Entry};
+use crate::command::apply::{
+    Entry, {self},
+};
 use crate::command::task::WORK_TIMEOUT;
-use crate::command::task::change::{self, is_unstarted};
+use crate::command::task::change::{
+    is_unstarted, {self},
+};
 use crate::command::wait;
 use crate::output::Format;
 

@@ -1,7 +1,7 @@
 //! Keeps one heartbeat in each Kafka cluster that holds a position of this process.
 
 use tidewire_node::standalone::Heartbeat;
-use tidewire_shared::spec::{Delivery, KafkaTarget};
+use tidewire_shared::documents::spec::{Delivery, KafkaTarget};
 use tidewire_shared::{ClusterId, NodeName, TaskSpec};
 
 #[derive(Default)]

@@ -3,7 +3,7 @@
 use tidewire_client::{Admin, Client, Failure, request_id};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::{ConvertError, required};
-use tidewire_shared::spec::{Managed, PostgresSource};
+use tidewire_shared::documents::spec::{Managed, PostgresSource};
 use tidewire_shared::{Desired, Phase, ShardId, TaskName, TaskSpec};
 use tonic::{Request, Response};
 

@@ -8,7 +8,7 @@ use indicatif::{ProgressBar, ProgressFinish};
 use tidewire_client::{Admin, Client, Exit, Failure};
 use tidewire_proto::verify::v1::{VerifyTaskRequest, VerifyTaskResponse};
 use tidewire_shared::Remedy;
-use tidewire_shared::remedy::shell_word;
+use tidewire_shared::errors::remedy::shell_word;
 
 use crate::args::verify::VerifyArgs;
 use crate::output::verify::{Verdict, VerificationView};

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use serde::Serialize;
-use tidewire_shared::remedy::shell_word;
-use tidewire_shared::spec::Delivery;
+use tidewire_shared::documents::spec::Delivery;
+use tidewire_shared::errors::remedy::shell_word;
 use tidewire_shared::{Drift, Fault, SnapshotProgress, TableReport, TableState};
 
 use super::TaskView;

@@ -4,7 +4,7 @@
 use jiff::Timestamp;
 use tidewire_cluster_tests::prelude::*;
 use tidewire_postgres::Source;
-use tidewire_shared::spec::PostgresSource;
+use tidewire_shared::documents::spec::PostgresSource;
 use tidewire_shared::{Lsn, SecretRef};
 use tidewire_testbed::servers::postgres::{POSTGRES_VERSION, PostgresAddress, StopMode};
 

@@ -7,7 +7,7 @@ use tidewire_client::task::undelivered_changes;
 use tidewire_client::{Admin, Failure, request_id};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::task::v1::{RecoveredTable, Recovery};
-use tidewire_shared::spec::Managed;
+use tidewire_shared::documents::spec::Managed;
 use tidewire_shared::{RewindTarget, counted};
 
 use super::Header;

@@ -9,11 +9,13 @@ use tidewire_client::{Admin, Failure};
 use tidewire_proto::tail::v1::record::Value;
 use tidewire_proto::tail::v1::{ColumnValue, Record, RowChange, TailTaskRequest};
 use tidewire_shared::TableReport;
-use tidewire_shared::remedy::shell_word;
-use tidewire_shared::spec::Outbox;
+use tidewire_shared::documents::spec::Outbox;
+use tidewire_shared::errors::remedy::shell_word;
 
 use super::Header;
-use super::consumer::{self, Choice, Definition};
+use super::consumer::{
+    Choice, Definition, {self},
+};
 use crate::context::{Context, Page};
 use crate::format::{Moment, Quantity, Text};
 use crate::pages::editor;

@@ -7,13 +7,17 @@ use tidewire_client::{Admin, Failure};
 use tidewire_proto::admin::v1::ListNodesRequest;
 use tidewire_proto::admin::v1::test_connection_request::Subject;
 use tidewire_shared::TaskName;
-use tidewire_shared::connection::Endpoint;
+use tidewire_shared::documents::connection::Endpoint;
 
 use super::{Draft, Frame, Step};
 use crate::context::{Context, Page};
-use crate::form::{self, Control, Form, Group, field, group};
+use crate::form::{
+    Control, Form, Group, field, group, {self},
+};
 use crate::format::Text;
-use crate::pages::connections::{self, Registered, TestResult};
+use crate::pages::connections::{
+    Registered, TestResult, {self},
+};
 use crate::pages::found;
 use crate::pages::task::Status;
 

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use tidewire_document::{Resource, parse_table_reference};
 use tidewire_shared::TaskSpec;
-use tidewire_shared::spec::{MatchError, TableName, TablePattern, TopicRule, try_any};
+use tidewire_shared::documents::spec::{MatchError, TableName, TablePattern, TopicRule, try_any};
 
 use crate::document::Document;
 

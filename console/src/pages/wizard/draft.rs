@@ -7,8 +7,8 @@ use tidewire_client::{Admin, Failure};
 use tidewire_document::Problem;
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::connection::v1::Discovery;
-use tidewire_shared::key_path::is_within;
-use tidewire_shared::precheck::PrecheckReport;
+use tidewire_shared::documents::key_path::is_within;
+use tidewire_shared::status::precheck::PrecheckReport;
 
 use super::columns::ColumnList;
 use super::selection::Selection;

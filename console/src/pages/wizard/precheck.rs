@@ -9,13 +9,15 @@ use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::admin::v1::precheck_task_request::Subject;
 use tidewire_proto::convert::required;
 use tidewire_shared::TaskSpec;
-use tidewire_shared::precheck::Setting;
+use tidewire_shared::status::precheck::Setting;
 
 use super::{Draft, Frame, Step, connections};
 use crate::context::{Context, Page};
 use crate::format::Text;
 use crate::pages::precheck::{Report, Waivers, update_waivers};
-use crate::pages::task::{self, Status};
+use crate::pages::task::{
+    Status, {self},
+};
 use crate::remedy::Fix;
 
 #[derive(Template)]

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 use tidewire_document::parse_table_reference;
-use tidewire_shared::topic_name;
+use tidewire_shared::documents::topic_name;
 
 use super::coverage::{Coverage, Patterns};
 use crate::document::Document;

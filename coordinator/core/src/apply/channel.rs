@@ -1,6 +1,6 @@
 //! Applies commands that create, update and delete alert channels.
 
-use tidewire_shared::connection::REDACTED;
+use tidewire_shared::documents::connection::REDACTED;
 use tidewire_shared::{Channel, ChannelName, SecretRef};
 
 use super::secrets::restore_secrets;

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use tidewire_shared::NodeName;
-use tidewire_shared::drill::DrillFault;
+use tidewire_shared::status::drill::DrillFault;
 
 use super::node;
 use crate::state::cluster::ClusterState;

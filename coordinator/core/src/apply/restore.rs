@@ -7,7 +7,7 @@
 use std::mem;
 
 use serde::Serialize;
-use tidewire_shared::spec::Delivery;
+use tidewire_shared::documents::spec::Delivery;
 use tidewire_shared::{Desired, Epoch, Fault, FaultKind, Remedy, TaskName, version};
 
 use crate::state::audit::{AuditEntry, MAX_AUDIT_ENTRIES};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::{iter, mem};
 
-use tidewire_shared::connection::REDACTED;
+use tidewire_shared::documents::connection::REDACTED;
 use tidewire_shared::{SecretRef, TaskSpec};
 
 use crate::state::cluster::ClusterState;

@@ -91,7 +91,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use tidewire_shared::TopicId;
-    use tidewire_shared::spec::KafkaTask;
+    use tidewire_shared::documents::spec::KafkaTask;
 
     use super::*;
 

@@ -6,10 +6,10 @@ mod login;
 
 use std::sync::Arc;
 
-use tidewire_shared::bottleneck::BEHIND_THRESHOLD_MS;
-use tidewire_shared::precheck::{CheckItem, PrecheckReport};
-use tidewire_shared::problem::{table_problems, topic_problems};
-use tidewire_shared::spec::{BadCopyRecord, KafkaTask, PostgresTask};
+use tidewire_shared::documents::spec::{BadCopyRecord, KafkaTask, PostgresTask};
+use tidewire_shared::status::bottleneck::BEHIND_THRESHOLD_MS;
+use tidewire_shared::status::precheck::{CheckItem, PrecheckReport};
+use tidewire_shared::status::problem::{table_problems, topic_problems};
 use tidewire_shared::{
     Bottleneck, Desired, Fault, FaultKind, Phase, Problem, ProblemKind, Remedy, Survival, TaskSpec,
 };

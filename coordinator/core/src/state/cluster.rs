@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use tidewire_shared::precheck::ClusterIds;
+use tidewire_shared::status::precheck::ClusterIds;
 use tidewire_shared::{
     ClusterId, ConnectionName, Epoch, NodeName, SecretName, ShardId, SnapshotRequest, TaskId,
     TaskName, TopicHold,

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use tidewire_shared::precheck::{ClusterIds, PrecheckReport};
+use tidewire_shared::status::precheck::{ClusterIds, PrecheckReport};
 use tidewire_shared::{
     Acknowledgement, Channel, ChannelName, ClusterId, Connection, ConnectionName, Epoch, Fault,
     Lsn, NodeName, SecretName, ShardId, TaskId, TaskName, TaskSpec, TopicHold,

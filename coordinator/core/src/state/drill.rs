@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use tidewire_shared::drill::DrillFault;
-use tidewire_shared::spec::Delivery;
+use tidewire_shared::documents::spec::Delivery;
+use tidewire_shared::status::drill::DrillFault;
 use tidewire_shared::{Epoch, NodeName, ShardId, TaskId, TaskName};
 
 use super::collections::Ring;

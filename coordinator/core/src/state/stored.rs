@@ -13,7 +13,7 @@ use std::mem;
 use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use tidewire_shared::precheck::{ClusterIds, PrecheckReport, Waivers};
+use tidewire_shared::status::precheck::{ClusterIds, PrecheckReport, Waivers};
 use tidewire_shared::{
     Acknowledgement, ClusterId, ConnectionName, Desired, Epoch, NodeName, SecretName,
     SnapshotRequest, TaskId, TaskName, TaskSpec,

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use tidewire_shared::precheck::{PrecheckReport, Waivers};
+use tidewire_shared::status::precheck::{PrecheckReport, Waivers};
 use tidewire_shared::{Desired, Epoch, Fault, NodeName, ShardId, TaskId, TaskName, TaskSpec};
 
 use self::generation::Generation;

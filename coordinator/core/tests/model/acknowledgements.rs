@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use tidewire_coordinator_core::state::stored::StateV8;
 use tidewire_coordinator_core::{ClusterState, CommandKind, TaskAction};
-use tidewire_shared::acknowledgement::PublicationGap;
-use tidewire_shared::spec::OnSlotLoss;
+use tidewire_shared::documents::spec::OnSlotLoss;
+use tidewire_shared::errors::acknowledgement::PublicationGap;
 use tidewire_shared::version::Feature;
 use tidewire_shared::{Acknowledgement, Fault, FaultKind, Phase, Xid};
 

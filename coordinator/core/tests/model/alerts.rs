@@ -13,11 +13,11 @@ use tidewire_coordinator_core::{
     Command, CommandKind, Message, MessageKind, Outcome, PushStatus, Rejection, RejectionCode,
     ShardPhase, TaskAction, apply,
 };
-use tidewire_shared::alert::When;
-use tidewire_shared::channel::ChannelTransport;
-use tidewire_shared::connection::REDACTED;
-use tidewire_shared::precheck::{CheckItem, CheckResult, PrecheckReport};
-use tidewire_shared::spec::PostgresTask;
+use tidewire_shared::documents::alert::When;
+use tidewire_shared::documents::channel::ChannelTransport;
+use tidewire_shared::documents::connection::REDACTED;
+use tidewire_shared::documents::spec::PostgresTask;
+use tidewire_shared::status::precheck::{CheckItem, CheckResult, PrecheckReport};
 use tidewire_shared::{
     AlertName, AlertRule, Channel, Fault, FaultKind, Health, NodeName, Period, Phase, Problem,
     ProblemKind, SecretRef, TaskSpec,

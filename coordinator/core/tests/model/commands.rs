@@ -3,7 +3,6 @@
 
 use std::sync::Arc;
 
-use crate::sample;
 use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::{Just, Strategy, any, prop_assert_eq, prop_oneof, proptest};
@@ -16,8 +15,10 @@ use tidewire_coordinator_core::{
     NodeRegistration, Outcome, PositionHint, PushStatus, Rejection, Sealed, Shard, Task,
     TaskAction, apply, check, check_step,
 };
-use tidewire_shared::precheck::{CheckItem, CheckResult, ClusterIds, PrecheckReport};
+use tidewire_shared::status::precheck::{CheckItem, CheckResult, ClusterIds, PrecheckReport};
 use tidewire_shared::{Epoch, Fault, FaultKind, Lsn, ShardId, TaskSpec};
+
+use crate::sample;
 
 const TASKS: u64 = 2;
 const NODES: u8 = 3;

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use tidewire_coordinator_core::{
     Command, CommandKind, Outcome, Rejection, RejectionCode, TaskAction, apply, phase_of,
 };
-use tidewire_shared::connection::{Endpoint, KafkaEndpoint, PostgresEndpoint, REDACTED};
-use tidewire_shared::spec::{
+use tidewire_shared::documents::connection::{Endpoint, KafkaEndpoint, PostgresEndpoint, REDACTED};
+use tidewire_shared::documents::spec::{
     Flavor, KafkaSecurity, KafkaTarget, OAuth, PostgresSource, PostgresTask, Tls, TokenSource,
 };
 use tidewire_shared::{Connection, Epoch, Phase, SecretRef, TaskSpec};

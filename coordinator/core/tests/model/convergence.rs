@@ -10,7 +10,7 @@ use proptest::prelude::{Just, Strategy, any, proptest};
 use proptest::prop_oneof;
 use proptest::test_runner::Config;
 use tidewire_coordinator_core::{CommandKind, DrainCause, NodeLiveness, TaskAction, phase_of};
-use tidewire_shared::spec::Delivery;
+use tidewire_shared::documents::spec::Delivery;
 use tidewire_shared::{Desired, Epoch, FaultKind, NodeName, Phase, ShardId, TaskSpec};
 
 use crate::sample;

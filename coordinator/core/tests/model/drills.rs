@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use tidewire_coordinator_core::leader::drill::{
-    self, Coordinators, LeaderView, Recovery, VictimReport, fault_evidence,
+    Coordinators, LeaderView, Recovery, VictimReport, fault_evidence, {self},
 };
 use tidewire_coordinator_core::state::drill::{Drill, DrillReport, DrillStage, Takeover};
 use tidewire_coordinator_core::{CommandKind, DrainCause, TaskAction};
-use tidewire_shared::drill::{DrillFault, RecordTally, ShardFindings};
-use tidewire_shared::spec::Delivery;
+use tidewire_shared::documents::spec::Delivery;
+use tidewire_shared::status::drill::{DrillFault, RecordTally, ShardFindings};
 use tidewire_shared::{Fault, FaultKind};
 
 use crate::isolation::{reachable, unreachable};

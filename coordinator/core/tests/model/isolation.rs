@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tidewire_coordinator_core::CommandKind;
 use tidewire_coordinator_core::leader::routes::ProbeResult;
-use tidewire_shared::spec::Delivery;
+use tidewire_shared::documents::spec::Delivery;
 use tidewire_shared::{Fault, FaultKind, Phase, TaskSpec};
 
 use crate::missing_secret::{owner, phase, start};

@@ -3,7 +3,7 @@
 
 use tidewire_coordinator_core::{CommandKind, TaskAction};
 use tidewire_shared::ShardId;
-use tidewire_shared::spec::Delivery;
+use tidewire_shared::documents::spec::Delivery;
 
 use crate::sample;
 use crate::simulation::Cluster;

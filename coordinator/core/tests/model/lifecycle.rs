@@ -6,10 +6,10 @@ use tidewire_coordinator_core::{
     ClusterState, Command, CommandKind, DrainCause, Outcome, RejectionCode, RevisionVerdict,
     TaskAction, apply, phase_of,
 };
-use tidewire_shared::precheck::{CheckItem, CheckResult, PrecheckReport};
-use tidewire_shared::spec::{
+use tidewire_shared::documents::spec::{
     Managed, PartitionPolicy, PostgresTask, SaslMechanism, SecurityProtocol,
 };
+use tidewire_shared::status::precheck::{CheckItem, CheckResult, PrecheckReport};
 use tidewire_shared::{Desired, Epoch, FaultKind, Phase, SecretRef, ShardId, TaskSpec};
 
 use crate::sample;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use tidewire_coordinator_core::{
     Command, CommandKind, Directive, Outcome, RejectionCode, Task, TaskAction, apply, phase_of,
 };
-use tidewire_shared::spec::Delivery;
+use tidewire_shared::documents::spec::Delivery;
 use tidewire_shared::{NodeName, Phase, ShardId};
 
 use crate::sample;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tidewire_coordinator_core::apply::restore::RestoreOptions;
 use tidewire_coordinator_core::{ClusterState, CommandKind, TaskAction, check, phase_of};
-use tidewire_shared::spec::{AtLimit, Delivery};
+use tidewire_shared::documents::spec::{AtLimit, Delivery};
 use tidewire_shared::{Desired, Epoch, FaultKind, Phase, TaskSpec, version};
 
 use crate::sample;

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use tidewire_shared::alert::When;
-use tidewire_shared::channel::{ChannelTransport, Shape, Webhook};
-use tidewire_shared::spec::{Delivery, KafkaTask, PostgresTask, Shards, TableName};
+use tidewire_shared::documents::alert::When;
+use tidewire_shared::documents::channel::{ChannelTransport, Shape, Webhook};
+use tidewire_shared::documents::spec::{Delivery, KafkaTask, PostgresTask, Shards, TableName};
 use tidewire_shared::{
     AlertRule, Channel, Fault, FaultKind, NodeName, Period, Phase, SecretRef, ShardId, TableReport,
     TableState, TaskId, TaskSpec,

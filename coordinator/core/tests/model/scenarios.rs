@@ -1,11 +1,10 @@
 //! Tests how, and how quickly, a single task recovers from a single failure.
 
-use tidewire_coordinator_core::{Command, Directive, Outcome};
 use tidewire_coordinator_core::{
-    CommandKind, DrainCause, NodeState, RejectionCode, TaskAction, admit, apply, node_state,
-    phase_of,
+    Command, CommandKind, Directive, DrainCause, NodeState, Outcome, RejectionCode, TaskAction,
+    admit, apply, node_state, phase_of,
 };
-use tidewire_shared::spec::{AtLimit, Managed, WalBudget};
+use tidewire_shared::documents::spec::{AtLimit, Managed, WalBudget};
 use tidewire_shared::{ByteSize, Epoch, FaultKind, NodeName, Phase, ShardId};
 
 use crate::sample;

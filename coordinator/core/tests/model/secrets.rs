@@ -6,8 +6,8 @@ use tidewire_coordinator_core::state::vault::Resealed;
 use tidewire_coordinator_core::{
     Command, CommandKind, Outcome, Rejection, Sealed, TaskAction, apply, phase_of,
 };
-use tidewire_shared::connection::{Endpoint, PostgresEndpoint};
-use tidewire_shared::spec::{Flavor, PostgresSource, Tls};
+use tidewire_shared::documents::connection::{Endpoint, PostgresEndpoint};
+use tidewire_shared::documents::spec::{Flavor, PostgresSource, Tls};
 use tidewire_shared::{Connection, Epoch, Phase, SecretRef, TaskSpec};
 
 use crate::sample;

@@ -12,8 +12,8 @@ use tidewire_coordinator_core::{
     Observed, PositionHint, Shard, ShardObservation, ShardPhase, TaskAction, Timing, WorkKind,
     admit, apply, check, check_step, reconcile,
 };
-use tidewire_shared::precheck::PrecheckReport;
-use tidewire_shared::spec::Delivery;
+use tidewire_shared::documents::spec::Delivery;
+use tidewire_shared::status::precheck::PrecheckReport;
 use tidewire_shared::{
     Epoch, Fault, FaultKind, Lsn, NodeName, ShardId, TableReport, TaskId, TaskSpec, version,
 };

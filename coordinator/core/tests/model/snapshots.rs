@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tidewire_coordinator_core::{
     Command, CommandKind, Outcome, Rejection, TaskAction, apply, changed_immutable_key, difference,
 };
-use tidewire_shared::spec::{Delivery, PostgresTask, SnapshotMode};
+use tidewire_shared::documents::spec::{Delivery, PostgresTask, SnapshotMode};
 use tidewire_shared::{FaultKind, Health, Phase, TaskName, TaskSpec, version};
 
 use crate::missing_secret::{owner, phase, start};

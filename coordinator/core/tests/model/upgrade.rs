@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use tidewire_coordinator_core::{CommandKind, DrainCause, TaskAction};
-use tidewire_shared::connection::Endpoint;
-use tidewire_shared::spec::KafkaTarget;
+use tidewire_shared::documents::connection::Endpoint;
+use tidewire_shared::documents::spec::KafkaTarget;
 use tidewire_shared::{Phase, ShardId, TaskSpec, version};
 
 use crate::missing_secret::{owner, phase, start};

@@ -6,8 +6,8 @@ use tidewire_coordinator_core::{ClusterState, CommandKind, Registered};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::{ConvertError, parsed};
 use tidewire_proto::node::v1::ConnectionWork;
-use tidewire_shared::connection::Endpoint;
-use tidewire_shared::spec::TableName;
+use tidewire_shared::documents::connection::Endpoint;
+use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::{Connection, ConnectionName, Remedy, RetryClass, TaskName};
 use tonic::Status;
 

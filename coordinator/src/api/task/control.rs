@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tidewire_coordinator_core::{ClusterState, CommandKind, Outcome, TaskAction};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::parsed;
-use tidewire_shared::spec::CreateTopics;
+use tidewire_shared::documents::spec::CreateTopics;
 use tidewire_shared::version::Feature;
 use tidewire_shared::{TaskId, TaskSpec};
 use tonic::Status;

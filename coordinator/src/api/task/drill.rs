@@ -8,7 +8,7 @@ use tidewire_proto::drill::v1 as pb;
 use tidewire_proto::drill::v1::drill_service_client::DrillServiceClient;
 use tidewire_proto::drill::v1::drill_service_server::DrillService;
 use tidewire_shared::Remedy;
-use tidewire_shared::drill::DrillFault;
+use tidewire_shared::status::drill::DrillFault;
 use tonic::Status;
 
 use crate::api::context::{find_task, propose, request_id};

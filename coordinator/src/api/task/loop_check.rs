@@ -2,7 +2,7 @@
 //! other task's precheck ignored those topics when it looked for loops.
 
 use tidewire_coordinator_core::{ClusterState, Task};
-use tidewire_shared::spec::{TopicRule, target_of};
+use tidewire_shared::documents::spec::{TopicRule, target_of};
 use tidewire_shared::{Desired, Remedy};
 use tonic::Status;
 

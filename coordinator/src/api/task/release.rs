@@ -6,7 +6,7 @@ use tidewire_coordinator_core::{ClusterState, CommandKind, RequestId, Task, Task
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::node::v1::{CountBacklog, ReleaseSlot};
 use tidewire_proto::position::v1::Backlog;
-use tidewire_shared::spec::OnSlotLoss;
+use tidewire_shared::documents::spec::OnSlotLoss;
 use tidewire_shared::{Desired, Phase, TaskId};
 use tonic::Status;
 

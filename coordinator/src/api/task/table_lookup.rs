@@ -1,7 +1,8 @@
 //! Finds the table that a user names among those that a task reports.
 
 use tidewire_document::parse_table_reference;
-use tidewire_shared::{Remedy, TableReport, TaskName, spelling};
+use tidewire_shared::documents::spelling;
+use tidewire_shared::{Remedy, TableReport, TaskName};
 use tonic::Status;
 
 use crate::error;

@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use tidewire_coordinator_core::{CommandKind, Task, TopicHolds};
 use tidewire_proto::admin::v1 as pb;
-use tidewire_shared::{Remedy, TopicHold, spelling, topic_name};
+use tidewire_shared::documents::{spelling, topic_name};
+use tidewire_shared::{Remedy, TopicHold};
 use tonic::Status;
 
 use super::loop_check::check_resume;

@@ -2,8 +2,9 @@
 
 use tidewire_coordinator_core::{Command, CommandKind, RequestId};
 use tidewire_proto::admin::v1 as pb;
-use tidewire_shared::precheck::{Waiver, WaiverKind, Waivers, item_rule, item_rules};
-use tidewire_shared::{Remedy, TaskId, spelling};
+use tidewire_shared::documents::spelling;
+use tidewire_shared::status::precheck::{Waiver, WaiverKind, Waivers, item_rule, item_rules};
+use tidewire_shared::{Remedy, TaskId};
 use tonic::Status;
 
 use crate::api::context::propose;

@@ -7,7 +7,7 @@ use tidewire_coordinator_core::{ClusterState, CommandKind, Task};
 use tidewire_proto::convert::{ConvertError, required};
 use tidewire_proto::node::v1::Precheck;
 use tidewire_proto::task::v1 as wire;
-use tidewire_shared::precheck::{ClusterIds, PrecheckReport};
+use tidewire_shared::status::precheck::{ClusterIds, PrecheckReport};
 use tidewire_shared::{Fault, FaultKind, TaskId, TaskSpec};
 
 use super::call::WorkError;

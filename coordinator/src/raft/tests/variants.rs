@@ -8,7 +8,9 @@ use serde::de::DeserializeOwned;
 use serde::de::value::StrDeserializer;
 use tidewire_coordinator_core as control;
 use tidewire_shared as shared;
-use tidewire_shared::{acknowledgement, channel, connection, precheck, spec};
+use tidewire_shared::documents::{channel, connection, spec};
+use tidewire_shared::errors::acknowledgement;
+use tidewire_shared::status::precheck;
 
 use super::fixtures::{RELEASES, fixture};
 
@@ -43,7 +45,7 @@ macro_rules! variants_by_name {
 fn variants_of_stored_enums_are_only_appended() {
     use control::state::task::history;
     use control::state::{alert, drill, revocation, token};
-    use shared::drill as shared_drill;
+    use shared::status::drill as shared_drill;
     let current = variants_by_name! {
         control::{
             PrecheckState, CommandKind, DrainCause, TaskAction, Outcome, RejectionCode, RevisionVerdict

@@ -7,7 +7,7 @@ mod identity;
 use std::collections::BTreeMap;
 
 use tidewire_delivery::precheck::combined;
-use tidewire_shared::spec::{Managed, ObjectRule, PostgresTask, TableName};
+use tidewire_shared::documents::spec::{Managed, ObjectRule, PostgresTask, TableName};
 use tidewire_shared::{Fault, FaultKind, Remedy};
 
 pub use self::access::{read_remedy, select_grant};

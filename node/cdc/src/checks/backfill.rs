@@ -22,7 +22,7 @@ mod withholding;
 
 use std::time::Duration;
 
-use tidewire_shared::spec::{Limits, PostgresTask, UnchangedValues};
+use tidewire_shared::documents::spec::{Limits, PostgresTask, UnchangedValues};
 
 use self::repair::Repairs;
 pub use self::repair::{

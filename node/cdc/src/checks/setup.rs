@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidewire_shared::TableOid;
-use tidewire_shared::spec::{Managed, ObjectRule, PostgresTask};
+use tidewire_shared::documents::spec::{Managed, ObjectRule, PostgresTask};
 
 use super::assess::{Assessor, ProblemKind, TableProblem};
 use super::precheck::{grant_replication, limit_temp_files};

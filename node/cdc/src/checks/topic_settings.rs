@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use tidewire_delivery::facts::TopicFacts;
 use tidewire_delivery::new_topic::{CLEANUP_POLICY, NewTopicConfigs};
 use tidewire_delivery::precheck::topics::alter_config_command;
-use tidewire_shared::spec::{
+use tidewire_shared::documents::spec::{
     Delivery, FormatKind, Limits, PostgresTask, TableName, UnchangedValues,
 };
 use tidewire_shared::{Fault, FaultKind, Remedy, TopicProblem};
@@ -188,7 +188,7 @@ pub fn limits_of(task: &PostgresTask, topic: &TopicFacts) -> TopicLimits {
 
 #[cfg(test)]
 mod tests {
-    use tidewire_shared::spec::{KeyChange, ObjectRule, RecordKey};
+    use tidewire_shared::documents::spec::{KeyChange, ObjectRule, RecordKey};
 
     use super::*;
 

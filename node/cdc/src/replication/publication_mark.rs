@@ -7,8 +7,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidewire_shared::acknowledgement::{ChangedEntries, EntryChange, EntryKind, PublicationGap};
-use tidewire_shared::spec::TableName;
+use tidewire_shared::documents::spec::TableName;
+use tidewire_shared::errors::acknowledgement::{
+    ChangedEntries, EntryChange, EntryKind, PublicationGap,
+};
 use tidewire_shared::{Acknowledgement, CatalogRow, Fault, FaultKind, Lsn, PublicationMark, Xid};
 
 use crate::values::hash::murmur2;

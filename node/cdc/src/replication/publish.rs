@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub use inherited::InheritedTables;
 pub use repair::repair;
-use tidewire_shared::spec::{Operations, TableName};
+use tidewire_shared::documents::spec::{Operations, TableName};
 use tidewire_shared::{Fault, FaultKind, Lsn, TableOid, WalRewindTarget, Xid};
 
 use crate::tables::filter::FilterColumn;

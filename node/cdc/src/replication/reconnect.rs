@@ -17,7 +17,7 @@ pub use lineage::{Lineage, select_primary};
 pub(crate) use slot::regressed_restart_lsn;
 pub use slot::{FirstSlot, SlotOrigin, confirmed_lsn, first_position, is_lost, restart_on_disk};
 use tidewire_delivery::startup::{StreamParams, Verdict};
-use tidewire_shared::spec::{Managed, PostgresSource, TableName};
+use tidewire_shared::documents::spec::{Managed, PostgresSource, TableName};
 use tidewire_shared::{Fault, FaultKind, Lsn, PgPosition, Remedy, TableOid, WalRewindTarget};
 
 use super::publish::{PublicationPlan, PublishTable};

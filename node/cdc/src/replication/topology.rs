@@ -9,7 +9,7 @@ use std::iter;
 
 pub use copies::CopyTracker;
 pub use failover::FailoverCheck;
-use tidewire_shared::spec::ReadFrom;
+use tidewire_shared::documents::spec::ReadFrom;
 use tidewire_shared::{Fault, FaultKind, Lsn, Remedy};
 
 use super::reconnect::is_lost;

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use tidewire_shared::position::InTransaction;
+use tidewire_shared::positions::position::InTransaction;
 use tidewire_shared::{Lsn, TableOid, TablePositions};
 
 use super::catalog::SchemaChange;

@@ -12,7 +12,7 @@ mod spark;
 #[cfg(test)]
 mod tests;
 
-use tidewire_shared::spec::{Encoding, FormatKind, KeyChange, PostgresTask};
+use tidewire_shared::documents::spec::{Encoding, FormatKind, KeyChange, PostgresTask};
 use tidewire_shared::{Fault, FaultKind};
 
 use self::rows::Rows;

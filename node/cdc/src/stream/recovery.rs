@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 pub use carry::carry_over;
-use tidewire_shared::spec::{Delivery, PostgresTask, SnapshotMode, TableName};
+use tidewire_shared::documents::spec::{Delivery, PostgresTask, SnapshotMode, TableName};
 use tidewire_shared::{Fault, FaultKind, Gap, PgPosition, Remedy, WalRewindTarget};
 pub use upgrade::Upgrade;
 

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use std::fmt;
 use std::sync::Arc;
 
-use tidewire_shared::spec::{
+use tidewire_shared::documents::spec::{
     Delivery, Encoding, KeyChange, OnDrift, Operations, PostgresTask, SnapshotMethod,
 };
 

@@ -4,17 +4,18 @@ mod naming;
 mod partitions;
 mod shadowed;
 
+use std::collections::{BTreeMap, BTreeSet};
+
+use naming::Claim;
 pub(crate) use naming::destination;
 pub use naming::{TopicNames, may_write_to, without_suffix};
 pub use partitions::ExcludedPartitions;
 pub use shadowed::ShadowedPatterns;
-
-use std::collections::{BTreeMap, BTreeSet};
-
-use tidewire_shared::spec::{MatchError, ObjectRule, Outbox, TableName, fill, try_filter};
-use tidewire_shared::{Fault, FaultKind, TableOid, topic_name};
-
-use naming::Claim;
+use tidewire_shared::documents::spec::{
+    MatchError, ObjectRule, Outbox, TableName, fill, try_filter,
+};
+use tidewire_shared::documents::topic_name;
+use tidewire_shared::{Fault, FaultKind, TableOid};
 
 /// A catalog table that patterns can match.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -152,7 +153,7 @@ pub fn topic_patterns(rules: &[ObjectRule], database: &str) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use tidewire_shared::spec::{NamePattern, TablePattern};
+    use tidewire_shared::documents::spec::{NamePattern, TablePattern};
 
     use super::*;
 

@@ -3,7 +3,9 @@
 
 use std::sync::Arc;
 
-use tidewire_shared::spec::{DebeziumOptions, HashAlgorithm, Outbox, TableName, TopicRewrite};
+use tidewire_shared::documents::spec::{
+    DebeziumOptions, HashAlgorithm, Outbox, TableName, TopicRewrite,
+};
 use tidewire_shared::{Fault, FaultKind, Secret, TableOid};
 
 use crate::values::data_type::{LogicalType, built_in};

@@ -4,7 +4,7 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use tidewire_shared::spec::{
+use tidewire_shared::documents::spec::{
     ColumnChoice, Format, Mask, MatchError, NamePattern, ObjectRule, Operations, Rename, TableName,
     try_find,
 };
@@ -12,7 +12,7 @@ use tidewire_shared::{Fault, FaultKind, TableOid};
 
 use super::filter::Condition;
 use super::objects::{
-    self, ExcludedPartitions, ListedTable, ResolvedTable, ShadowedPatterns, TopicNames,
+    ExcludedPartitions, ListedTable, ResolvedTable, ShadowedPatterns, TopicNames, {self},
 };
 use super::relation::{OutboxRoute, Purpose};
 

@@ -12,8 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 use std::sync::Arc;
 
-use tidewire_shared::table_catalog::{PartitionOffsets, TableInTopic};
-use tidewire_shared::table_position::TruncateDeletes;
+use tidewire_shared::positions::table_catalog::{PartitionOffsets, TableInTopic};
+use tidewire_shared::positions::table_position::TruncateDeletes;
 use tidewire_shared::{
     CatalogEntry, DriftCause, Gap, Lsn, PartialRows, RepairFailure, Resolution, Scan, ScanRange,
     TableOid, TablePositions,

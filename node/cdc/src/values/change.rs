@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::io::{Cursor, Write};
 use std::sync::Arc;
 
-use tidewire_shared::spec::Operations;
+use tidewire_shared::documents::spec::Operations;
 use tidewire_shared::{Lsn, Xid};
 
 /// The kind of a change.

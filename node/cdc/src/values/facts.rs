@@ -8,7 +8,7 @@ mod table;
 pub use hosts::{HostFacts, Topology};
 pub use pg_class::{RelationKind, ReplicaIdentity};
 pub use table::*;
-use tidewire_shared::spec::TableName;
+use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::{Lsn, TableOid};
 
 /// The state of a PostgreSQL server, as reported on one connection.

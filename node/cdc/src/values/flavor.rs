@@ -7,7 +7,7 @@
 //! The flavor does not affect decoding. PolarDB uses the standard `pgoutput`, and its own types are
 //! delivered as text, like any other unmapped type.
 
-use tidewire_shared::spec::Flavor;
+use tidewire_shared::documents::spec::Flavor;
 
 /// Version information reported by a server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -1,6 +1,6 @@
 //! SQL identifier quoting.
 
-use tidewire_shared::spec::TableName;
+use tidewire_shared::documents::spec::TableName;
 
 /// Quotes an SQL identifier unconditionally, so that it cannot be parsed as a keyword or other SQL.
 #[must_use]

@@ -5,7 +5,7 @@
 //!
 //! Source: PostgreSQL documentation, "Logical Replication Message Formats".
 
-use tidewire_shared::spec::TableName;
+use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::{Lsn, TableOid, Xid};
 
 use super::facts::ReplicaIdentity;

@@ -8,7 +8,7 @@ use tidewire_cdc::replication::progress::{Progress, StreamPosition};
 use tidewire_delivery::startup::{
     Fact, FencedStartup, PinPolicy, PositionEntry, PriorProgress, Start, Step, StreamParams,
 };
-use tidewire_shared::spec::TopicChange;
+use tidewire_shared::documents::spec::TopicChange;
 use tidewire_shared::{Epoch, InTransaction, Lsn, PgPosition, ShardId, Xid};
 
 use super::source::History;

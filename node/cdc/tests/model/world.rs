@@ -12,7 +12,7 @@ use tidewire_cdc::replication::reconnect::{
 use tidewire_cdc::values::facts::{PublicationFacts, PublishedTable};
 use tidewire_delivery::startup::{Fact, Ownership, StreamParams, Verdict};
 use tidewire_delivery::transaction::{CallOutcome, EndKind, EndVerdict, TransactionEnd};
-use tidewire_shared::spec::{Operations, StartAt, TableName};
+use tidewire_shared::documents::spec::{Operations, StartAt, TableName};
 use tidewire_shared::{ClusterId, Epoch, Lsn, PgPosition, TableOid};
 
 use super::broker::{Broker, DelayedEndTxn, ForeignTxn, RequestRejected};

@@ -28,7 +28,7 @@ use tidewire_cdc::tables::table_rules::TaskTables;
 use tidewire_cdc::tables::table_state::TableEvent;
 use tidewire_cdc::values::change::Operation;
 use tidewire_shared::DriftCause;
-use tidewire_shared::spec::{FormatKind, OnDrift};
+use tidewire_shared::documents::spec::{FormatKind, OnDrift};
 
 use self::source::{KEYS, Rows, Source, TABLE, Write, task_table};
 use self::steps::ModelSteps;
@@ -121,7 +121,7 @@ impl World {
             task: &document,
             rules: &self.task.options.tables.clone(),
             tables: &[task_table()],
-            limits: tidewire_shared::spec::Limits::default(),
+            limits: tidewire_shared::documents::spec::Limits::default(),
             charset: None,
             repair_pause: Duration::from_secs(60),
             has_small_inputs: false,

@@ -10,7 +10,7 @@ use tidewire_cdc::stream::decode::{Decoder, Options};
 use tidewire_cdc::stream::encode::{EncodeConfig, EncodedBatch, Encoder, Record};
 use tidewire_cdc::tables::table_rules::TaskTables;
 use tidewire_cdc::values::facts::{ColumnFacts, RelationKind, TableFacts, TypeFacts, UniqueKey};
-use tidewire_shared::spec::{Format, FormatKind, KeyChange, PartitionPolicy};
+use tidewire_shared::documents::spec::{Format, FormatKind, KeyChange, PartitionPolicy};
 use tidewire_shared::{Lsn, TableOid};
 
 use crate::stream::{Stream, name, rules};

@@ -5,7 +5,7 @@ use tidewire_cdc::stream::decode::{DecodeError, Decoder, Options};
 use tidewire_cdc::tables::table_rules::TaskTables;
 use tidewire_cdc::values::change::{OldRow, Operation};
 use tidewire_cdc::values::facts::{TableFacts, UniqueKey};
-use tidewire_shared::position::InTransaction;
+use tidewire_shared::positions::position::InTransaction;
 use tidewire_shared::{Fault, FaultKind, Lsn, TableOid, Xid};
 
 use crate::stream::{

@@ -17,7 +17,7 @@ use tidewire_cdc::stream::encode::{EncodeConfig, EncodeError, EncodedBatch, Enco
 use tidewire_cdc::tables::table_rules::TaskTables;
 use tidewire_cdc::values::facts::{TableFacts, UniqueKey};
 use tidewire_cdc::values::hash::{JavaHash, of_java_hash, of_record_key};
-use tidewire_shared::spec::{
+use tidewire_shared::documents::spec::{
     Format, FormatKind, KeyChange, PartitionPolicy, RecordKey, TimestampUnit,
 };
 use tidewire_shared::{Fault, FaultKind, Lsn, TableOid};

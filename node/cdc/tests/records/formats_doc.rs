@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use tidewire_cdc::stream::batch::ChangeBatch;
 use tidewire_cdc::stream::decode::{Decoder, Options};
 use tidewire_cdc::stream::encode::{DeadLetterTopic, EncodeConfig, EncodedBatch, Encoder};
-use tidewire_shared::spec::{
+use tidewire_shared::documents::spec::{
     DebeziumOptions, Format, FormatKind, KeyChange, PartitionPolicy, RecordKey, TimestampUnit,
 };
 use tidewire_shared::{Lsn, TableOid};

@@ -6,7 +6,7 @@ use tidewire_cdc::stream::encode::{EncodeConfig, EncodedBatch, Encoder};
 use tidewire_cdc::tables::objects::ListedTable;
 use tidewire_cdc::tables::table_rules::TaskTables;
 use tidewire_cdc::values::facts::TableFacts;
-use tidewire_shared::spec::{
+use tidewire_shared::documents::spec::{
     ColumnChoice, DebeziumOptions, Format, FormatKind, KeyChange, NamePattern, ObjectRule,
     Operations, PartitionPolicy, Rename, TablePattern,
 };

@@ -10,7 +10,7 @@ use tidewire_cdc::replication::publish::{
     repair,
 };
 use tidewire_cdc::values::facts::{PublicationFacts, PublishedTable};
-use tidewire_shared::spec::{Operations, TableName};
+use tidewire_shared::documents::spec::{Operations, TableName};
 use tidewire_shared::{TableOid, Xid};
 
 /// Reads a comment and checks that it is still written the same way.

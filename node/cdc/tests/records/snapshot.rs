@@ -14,8 +14,8 @@ use tidewire_cdc::stream::snapshot::{Chunk, ChunkKind, ChunkRows, ReaderEvent, T
 use tidewire_cdc::tables::table_rules::TaskTables;
 use tidewire_cdc::values::facts::{ReplicaIdentity, TableFacts};
 use tidewire_cdc::values::visibility::Visibility;
-use tidewire_shared::spec::{FormatKind, SnapshotMarker};
-use tidewire_shared::table_catalog::HiddenColumn;
+use tidewire_shared::documents::spec::{FormatKind, SnapshotMarker};
+use tidewire_shared::positions::table_catalog::HiddenColumn;
 use tidewire_shared::{CatalogEntry, Lsn, RowKey, Scan, ScanRange, TableOid, TablePositions};
 
 use crate::encode::config;

@@ -9,7 +9,7 @@ use tidewire_cdc::values::change::{Change, Value};
 use tidewire_cdc::values::facts::{
     ColumnFacts, RelationKind, ReplicaIdentity, TableFacts, TypeFacts, UniqueKey,
 };
-use tidewire_shared::spec::{ObjectRule, TableName};
+use tidewire_shared::documents::spec::{ObjectRule, TableName};
 use tidewire_shared::{Lsn, TableOid};
 
 /// 2000-01-01 in microseconds since 1970.

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidewire_delivery::precheck::topics::{alter_config, alter_config_command};
-use tidewire_shared::remedy::shell_word;
-use tidewire_shared::spec::KafkaTask;
+use tidewire_shared::documents::spec::KafkaTask;
+use tidewire_shared::errors::remedy::shell_word;
 use tidewire_shared::{Fault, FaultKind, Remedy};
 
 use super::Finding;

@@ -2,7 +2,7 @@
 
 use tidewire_delivery::facts::Release;
 use tidewire_delivery::precheck::exactly_once::NO_TRANSACTIONS;
-use tidewire_shared::spec::Delivery;
+use tidewire_shared::documents::spec::Delivery;
 
 use super::{CopyContext, ExactlyOnceFacts, Finding};
 use crate::facts::{CopyTopicFacts, EndpointFacts};

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use tidewire_delivery::precheck::topics::{Problem, alter_config};
-use tidewire_shared::remedy::Choice;
-use tidewire_shared::spec::{KafkaTask, SyncConfigs};
+use tidewire_shared::documents::spec::{KafkaTask, SyncConfigs};
+use tidewire_shared::errors::remedy::Choice;
 use tidewire_shared::{Fault, FaultKind, Remedy, TopicProblem};
 
 use super::{CopyContext, Finding, count};

@@ -2,10 +2,10 @@
 
 use tidewire_delivery::facts::Release;
 use tidewire_delivery::precheck::{MAX_LISTED, combined};
-use tidewire_shared::precheck::CheckResult;
-use tidewire_shared::remedy::delete_topic_command;
-use tidewire_shared::service_topics::exclusion;
-use tidewire_shared::spec::ExistingData;
+use tidewire_shared::documents::service_topics::exclusion;
+use tidewire_shared::documents::spec::ExistingData;
+use tidewire_shared::errors::remedy::delete_topic_command;
+use tidewire_shared::status::precheck::CheckResult;
 use tidewire_shared::{Remedy, counted};
 
 use super::{CopyContext, Finding, listed, loops};

@@ -6,8 +6,8 @@ use tidewire_delivery::precheck::earlier_position::{
     EarlierPosition, ITEM, NONE_FOUND, STOP_OLD_NODES, Successor, or_restart_dev,
 };
 use tidewire_delivery::precheck::{Finding, listed};
-use tidewire_shared::precheck::CheckItem;
-use tidewire_shared::spec::{ExistingData, KafkaStart, KafkaTask, MatchError};
+use tidewire_shared::documents::spec::{ExistingData, KafkaStart, KafkaTask, MatchError};
+use tidewire_shared::status::precheck::CheckItem;
 use tidewire_shared::{KafkaPosition, Remedy, TopicPosition, counted};
 
 use crate::facts::CopyPrecheck;

@@ -1,6 +1,6 @@
 //! Checks that consumer group offsets can be synchronized to the target.
 
-use tidewire_shared::spec::NamePattern;
+use tidewire_shared::documents::spec::NamePattern;
 use tidewire_shared::{Remedy, counted};
 
 use super::permissions::AclCommand;

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use tidewire_shared::TopicId;
-use tidewire_shared::spec::TopicRule;
+use tidewire_shared::documents::spec::TopicRule;
 
 use super::{CopyContext, Finding, listed};
 use crate::facts::EndpointFacts;

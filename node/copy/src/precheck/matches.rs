@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use tidewire_delivery::precheck::topics::topics_command;
-use tidewire_shared::spec::{MatchError, NamePattern, is_internal, try_any};
-use tidewire_shared::{FaultKind, Remedy, counted, topic_name};
+use tidewire_shared::documents::spec::{MatchError, NamePattern, is_internal, try_any};
+use tidewire_shared::documents::topic_name;
+use tidewire_shared::{FaultKind, Remedy, counted};
 
 use super::{CopyContext, Finding, listed};
 use crate::CopiedTopic;

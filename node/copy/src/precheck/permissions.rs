@@ -2,8 +2,8 @@
 
 use tidewire_delivery::precheck::auth::principal;
 use tidewire_delivery::precheck::combined;
-use tidewire_shared::remedy::shell_word;
-use tidewire_shared::spec::{ExistingData, KafkaSecurity, KafkaTask};
+use tidewire_shared::documents::spec::{ExistingData, KafkaSecurity, KafkaTask};
+use tidewire_shared::errors::remedy::shell_word;
 use tidewire_shared::{FaultKind, Remedy};
 
 use super::clusters::without_settings;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use tidewire_shared::spec::{KafkaStart, StartOffset};
+use tidewire_shared::documents::spec::{KafkaStart, StartOffset};
 use tidewire_shared::{Fault, FaultKind, counted};
 
 use super::{CopyContext, Finding, count, lines, listed, topics};

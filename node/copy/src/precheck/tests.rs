@@ -4,11 +4,11 @@ use tidewire_delivery::facts::{ClusterFacts, PartitionHealth, Release, TopicFact
 use tidewire_samples::precheck::Outcome::{Fail, Overridable, Pass, Warn};
 use tidewire_samples::precheck::{Checker, Precheck, wording};
 use tidewire_samples::{cases, kafka_task, topic_rule as rule};
-use tidewire_shared::precheck::{ClusterIds, item_rule, item_rules};
-use tidewire_shared::spec::{
+use tidewire_shared::documents::spec::{
     Delivery, ExistingData, KafkaStart, NamePattern, SaslMechanism, SecurityProtocol, SyncGroups,
     TopicRule,
 };
+use tidewire_shared::status::precheck::{ClusterIds, item_rule, item_rules};
 use tidewire_shared::{Fault, FaultKind, SecretRef, TopicId};
 
 use super::*;

@@ -4,7 +4,7 @@ use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::*;
 use tidewire_delivery::startup::Verdict;
-use tidewire_shared::spec::{ExistingData, KafkaStart, NamePattern, TopicRule};
+use tidewire_shared::documents::spec::{ExistingData, KafkaStart, NamePattern, TopicRule};
 use tidewire_shared::{Epoch, PartitionPosition, TopicId, TopicPosition};
 
 use super::*;

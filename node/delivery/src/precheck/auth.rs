@@ -1,8 +1,8 @@
 //! Reports how a task connects and authenticates to a Kafka cluster.
 
-use tidewire_shared::precheck::CheckItem;
-use tidewire_shared::remedy::shell_word;
-use tidewire_shared::spec::{KafkaSecurity, Sasl, SaslMechanism, SecurityProtocol};
+use tidewire_shared::documents::spec::{KafkaSecurity, Sasl, SaslMechanism, SecurityProtocol};
+use tidewire_shared::errors::remedy::shell_word;
+use tidewire_shared::status::precheck::CheckItem;
 use tidewire_shared::{Fault, FaultKind, counted};
 
 use super::Finding;

@@ -6,7 +6,7 @@
 //! belongs to another cluster or has not run since this one was restored from a backup.
 //! The check passes once the document starts where that task stopped.
 
-use tidewire_shared::precheck::CheckItem;
+use tidewire_shared::status::precheck::CheckItem;
 use tidewire_shared::{ClusterId, Fault, Remedy, ShardId, TopicId};
 
 use super::Finding;

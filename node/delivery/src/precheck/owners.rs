@@ -1,7 +1,7 @@
 //! Extends the precheck item `topic_collision` with the other writers of a task's topics that are
 //! known only from their position records.
 
-use tidewire_shared::precheck::{CheckItem, CheckResult};
+use tidewire_shared::status::precheck::{CheckItem, CheckResult};
 use tidewire_shared::{Fault, Remedy, ShardId, TopicId};
 
 use super::topics::collision_finding;

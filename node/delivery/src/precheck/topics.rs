@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use tidewire_shared::remedy::shell_word;
-use tidewire_shared::spec::NamePattern;
+use tidewire_shared::documents::spec::NamePattern;
+use tidewire_shared::errors::remedy::shell_word;
 use tidewire_shared::{Remedy, counted};
 
 use super::{Finding, combined, lines, listed};

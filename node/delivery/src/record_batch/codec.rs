@@ -1,11 +1,13 @@
 //! Compresses and decompresses the body of a batch.
 
 use std::borrow::Cow;
-use std::io::{self, Read, Write as _};
+use std::io::{
+    Read, Write as _, {self},
+};
 
 use libdeflater::{CompressionLvl, Compressor};
 use lz4_flex::frame::{BlockSize, FrameDecoder, FrameEncoder, FrameInfo};
-use tidewire_shared::spec::Compression;
+use tidewire_shared::documents::spec::Compression;
 
 use super::BatchError;
 

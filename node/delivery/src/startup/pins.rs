@@ -5,9 +5,10 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::fmt;
 
-use tidewire_shared::remedy::delete_topic_command;
-use tidewire_shared::spec::TopicChange;
-use tidewire_shared::{Fault, FaultKind, Remedy, TopicId, service_topics};
+use tidewire_shared::documents::service_topics;
+use tidewire_shared::documents::spec::TopicChange;
+use tidewire_shared::errors::remedy::delete_topic_command;
+use tidewire_shared::{Fault, FaultKind, Remedy, TopicId};
 
 use crate::facts::TopicFacts;
 use crate::new_topic::NewTopicConfigs;

@@ -1,5 +1,5 @@
 use tidewire_samples::position;
-use tidewire_shared::spec::TopicChange;
+use tidewire_shared::documents::spec::TopicChange;
 use tidewire_shared::{Lsn, PgPosition, TopicId};
 
 use super::*;

@@ -8,12 +8,12 @@ use std::time::Duration;
 use kafka_protocol::messages::{
     SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest,
 };
+use scram::{Hash, Scram};
 use tidewire_kafka::{Code, KafkaError, Settings};
-use tidewire_shared::spec::{Sasl, SaslMechanism, TokenSource};
+use tidewire_shared::documents::spec::{Sasl, SaslMechanism, TokenSource};
 use tidewire_shared::{Fault, FaultKind, Secret};
 
 use super::Connection;
-use scram::{Hash, Scram};
 
 /// The pause that Amazon MSK requires after a login has exceeded its connection rate limit.
 const RATE_LIMIT_BACKOFF: Duration = Duration::from_secs(1);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tidewire_shared::spec::SaslMechanism;
+use tidewire_shared::documents::spec::SaslMechanism;
 
 use super::{Idempotence, Isolation, MIN_MESSAGE_BYTES, RACK, Settings, TRANSACTION_TIMEOUT_MS};
 use crate::limits::SourceLimits;

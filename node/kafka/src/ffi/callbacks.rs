@@ -10,10 +10,12 @@ use std::time::{Duration, Instant};
 use rdkafka::types::RDKafkaErrorCode as Code;
 use rdkafka_sys::rd_kafka_resp_err_t as Resp;
 use tidewire_shared::FaultKind;
-use tidewire_shared::spec::Compression;
+use tidewire_shared::documents::spec::Compression;
 
 use super::connections::Connections;
-use super::request_tracker::{self, RequestTracker};
+use super::request_tracker::{
+    RequestTracker, {self},
+};
 use super::transaction::FailedDelivery;
 use super::{Login, lock, sys, text_of};
 use crate::Throttling;

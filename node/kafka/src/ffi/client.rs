@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use rdkafka::types::RDKafkaErrorCode as Code;
 use tidewire_delivery::facts::Release;
 use tidewire_shared::Fault;
-use tidewire_shared::spec::Compression;
+use tidewire_shared::documents::spec::Compression;
 
 use super::callbacks::{CallbackState, is_auth_error};
 use super::conf::{Kind, create_handle};

@@ -5,7 +5,7 @@ use std::ffi::{CString, c_char};
 use std::time::SystemTime;
 
 use tidewire_login::Token;
-use tidewire_shared::spec::TokenSource;
+use tidewire_shared::documents::spec::TokenSource;
 
 use super::{Client, c_string, sys};
 

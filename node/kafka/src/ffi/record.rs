@@ -1,6 +1,6 @@
 //! Record, header and timestamp types shared by the producers and the consumer.
 
-use tidewire_shared::spec::Compression;
+use tidewire_shared::documents::spec::Compression;
 
 use super::HeaderList;
 

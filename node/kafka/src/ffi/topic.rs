@@ -1,10 +1,12 @@
 //! Wraps a librdkafka topic handle.
 
-use std::ptr::{self, NonNull};
+use std::ptr::{
+    NonNull, {self},
+};
 use std::sync::Arc;
 
 use rdkafka::types::RDKafkaErrorCode as Code;
-use tidewire_shared::spec::Compression;
+use tidewire_shared::documents::spec::Compression;
 
 use super::{Client, c_string, sys};
 use crate::fault::KafkaError;

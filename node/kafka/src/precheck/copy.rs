@@ -13,7 +13,7 @@ use tidewire_copy::{
     selected_topics,
 };
 use tidewire_delivery::facts::{ClusterFacts, Release, TopicFacts};
-use tidewire_shared::spec::{Delivery, KafkaStart, KafkaTask, NamePattern};
+use tidewire_shared::documents::spec::{Delivery, KafkaStart, KafkaTask, NamePattern};
 use tidewire_shared::{Fault, FaultKind, TopicId};
 
 use super::{TIMEOUT, describe_cluster, remaining, transactions};

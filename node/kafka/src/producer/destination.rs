@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use tidewire_shared::Fault;
-use tidewire_shared::spec::Compression;
+use tidewire_shared::documents::spec::Compression;
 
 use crate::ffi::{Client, Topic, TopicOptions};
 

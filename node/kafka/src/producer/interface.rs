@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use tidewire_delivery::record_batch::OutgoingBatch;
-use tidewire_shared::spec::Compression;
+use tidewire_shared::documents::spec::Compression;
 use tidewire_shared::{Fault, FaultKind};
 
 use super::TopicHandle;

@@ -6,7 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-use tidewire_shared::spec::Compression;
+use tidewire_shared::documents::spec::Compression;
 use tidewire_shared::{Fault, FaultKind, counted};
 
 use super::queue::{Queue, SendError, rejected_record};

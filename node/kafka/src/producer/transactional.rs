@@ -8,7 +8,7 @@
 use std::time::{Duration, Instant};
 
 use rdkafka::types::RDKafkaErrorCode as Code;
-use tidewire_shared::spec::Compression;
+use tidewire_shared::documents::spec::Compression;
 use tidewire_shared::{Fault, FaultKind, counted};
 
 use super::queue::{Queue, SendError, rejected_record};

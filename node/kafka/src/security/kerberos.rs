@@ -5,7 +5,7 @@
 
 use std::ffi::CString;
 
-use tidewire_shared::spec::Kerberos;
+use tidewire_shared::documents::spec::Kerberos;
 use tidewire_shared::{Fault, FaultKind};
 
 use super::{Secrets, plain};
@@ -25,7 +25,7 @@ pub(super) fn properties(login: &Kerberos) -> Secrets {
 pub(super) fn obtain(login: &Kerberos) -> Result<CString, Fault> {
     use tidewire_login::{Cache, Expiring};
     use tidewire_shared::Remedy;
-    use tidewire_shared::remedy::shell_word;
+    use tidewire_shared::errors::remedy::shell_word;
 
     use crate::ffi::krb5;
 

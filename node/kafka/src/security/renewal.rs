@@ -7,7 +7,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use tidewire_shared::spec::Sasl;
+use tidewire_shared::documents::spec::Sasl;
 use tidewire_shared::{Fault, FaultKind};
 
 use super::{kerberos, token};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use tidewire_login::{Token, aws, oauth};
-use tidewire_shared::spec::TokenSource;
+use tidewire_shared::documents::spec::TokenSource;
 use tidewire_shared::{Fault, FaultKind};
 
 use crate::ffi::Client;

@@ -1,6 +1,6 @@
 //! Reads the compression codec of fetched batches from librdkafka's debug log lines.
 
-use tidewire_shared::spec::Compression;
+use tidewire_shared::documents::spec::Compression;
 
 /// Facility of the librdkafka log line that describes a fetched batch.
 pub(crate) const FETCHED_LINE: &str = "CONSUME";

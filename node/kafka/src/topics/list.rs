@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use rdkafka::types::RDKafkaErrorCode as Code;
 use tidewire_copy::SourceTopic;
 use tidewire_copy::facts::{Setting, TopicSettings};
-use tidewire_shared::spec::TopicRule;
+use tidewire_shared::documents::spec::TopicRule;
 use tidewire_shared::{Fault, RetryClass, TopicId};
 
 use super::{KafkaAdmin, TopicResults, count};

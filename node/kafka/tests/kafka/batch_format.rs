@@ -2,7 +2,7 @@
 
 use tidewire_kafka::Settings;
 use tidewire_shared::ByteSize;
-use tidewire_shared::spec::{Compression, KafkaTarget};
+use tidewire_shared::documents::spec::{Compression, KafkaTarget};
 use tidewire_testbed::servers::kafka::Kafka;
 
 use crate::broker::{CreateProducer, PRODUCERS, REQUEST_TIMEOUT, broker, fresh_topic, unique_name};

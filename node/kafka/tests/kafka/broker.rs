@@ -8,7 +8,7 @@ use tidewire_kafka::topics::KafkaAdmin;
 use tidewire_kafka::{Settings, Transactional, TransactionalProducer, positions};
 use tidewire_kafka_batch::{BatchProducer, Fallback};
 use tidewire_shared::ByteSize;
-use tidewire_shared::spec::{Compression, KafkaTarget};
+use tidewire_shared::documents::spec::{Compression, KafkaTarget};
 use tidewire_testbed::proxy::KafkaProxy;
 use tidewire_testbed::reader::{Reader, Record};
 use tidewire_testbed::servers::kafka::{Kafka, KafkaOptions};

@@ -11,7 +11,7 @@ use tidewire_delivery::startup::PinPolicy;
 use tidewire_kafka::TopicIdentity;
 use tidewire_kafka::topics::KafkaAdmin;
 use tidewire_shared::RetryClass;
-use tidewire_shared::spec::TopicChange;
+use tidewire_shared::documents::spec::TopicChange;
 use tidewire_testbed::servers::kafka::{Kafka, KafkaOptions, V2_8};
 
 use crate::broker::{REQUEST_TIMEOUT, settings, settings_at};

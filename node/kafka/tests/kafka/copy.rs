@@ -6,7 +6,7 @@ use tidewire_kafka::{
     Consumer, Headers, Idempotence, Item, PlainProducer, Record, Sent, Transactional as _,
     TransactionalProducer,
 };
-use tidewire_shared::spec::Compression;
+use tidewire_shared::documents::spec::Compression;
 use tidewire_testbed::writer::{ProducerRecord, Writer};
 
 use crate::broker::{REQUEST_TIMEOUT, broker, fresh_topic, producer, settings, unique_name};

@@ -10,11 +10,11 @@ use tidewire_kafka::topics::{Config, KafkaAdmin, NewTopic, OffsetSpec};
 use tidewire_kafka::{Settings, positions, precheck};
 use tidewire_samples::topic_rule as rule;
 use tidewire_shared::TopicId;
-use tidewire_shared::precheck::{CheckItem, CheckResult};
-use tidewire_shared::spec::{
+use tidewire_shared::documents::spec::{
     Delivery, ExistingData, KafkaSecurity, KafkaStart, KafkaTask, SaslMechanism, SecurityProtocol,
     StartOffset, SyncConfigs, TopicRule,
 };
+use tidewire_shared::status::precheck::{CheckItem, CheckResult};
 use tidewire_testbed::servers::kafka::{Kafka, KafkaOptions};
 use tidewire_testbed::servers::kafka_security::{PASSWORD, SecuredKafka, USER};
 use tidewire_testbed::servers::old_kafka::{OldKafka, V0_10, V1_0};

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use tidewire_kafka::discover;
 use tidewire_shared::FaultKind;
-use tidewire_shared::connection::{KafkaEndpoint, Verdict};
-use tidewire_shared::spec::KafkaSecurity;
+use tidewire_shared::documents::connection::{KafkaEndpoint, Verdict};
+use tidewire_shared::documents::spec::KafkaSecurity;
 
 use crate::broker::{broker, fresh_topic, other_cluster};
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tidewire_kafka::codec::codec_of;
 use tidewire_kafka::topics::{GroupOffset, KafkaAdmin, OffsetSpec};
 use tidewire_kafka::{Isolation, Settings};
-use tidewire_shared::spec::Compression;
+use tidewire_shared::documents::spec::Compression;
 use tidewire_shared::{Fault, RetryClass};
 use tidewire_testbed::proxy::KafkaProxy;
 use tidewire_testbed::request_faults::Failure;

@@ -7,7 +7,7 @@ use std::time::Instant;
 use tidewire_kafka::Isolation;
 use tidewire_kafka::codec::codec_of;
 use tidewire_kafka::topics::{KafkaAdmin, NewTopic, OffsetSpec};
-use tidewire_shared::spec::Compression;
+use tidewire_shared::documents::spec::Compression;
 use tidewire_shared::{FaultKind, TopicId};
 use tidewire_testbed::writer::{ProducerRecord, Writer};
 

@@ -16,7 +16,7 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::Encodable as _;
 use tidewire_kafka::{Settings, Transactional, TransactionalProducer};
 use tidewire_kafka_batch::{BatchProducer, Fallback};
-use tidewire_shared::spec::{
+use tidewire_shared::documents::spec::{
     AwsIam, KafkaSecurity, KafkaTarget, Sasl, SecurityProtocol, TokenSource,
 };
 use tidewire_shared::{ByteSize, Fault, FaultKind, SecretRef};

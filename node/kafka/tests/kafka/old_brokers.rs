@@ -4,8 +4,8 @@ use tidewire_delivery::facts::TopicFacts;
 use tidewire_delivery::startup::PinPolicy;
 use tidewire_kafka::topics::KafkaAdmin;
 use tidewire_kafka::{Idempotence, PlainProducer, Record, Sent, Settings, TopicIdentity, precheck};
-use tidewire_shared::precheck::CheckResult;
-use tidewire_shared::spec::{Delivery, KafkaTarget, PostgresTask, TopicChange};
+use tidewire_shared::documents::spec::{Delivery, KafkaTarget, PostgresTask, TopicChange};
+use tidewire_shared::status::precheck::CheckResult;
 use tidewire_shared::{ByteSize, FaultKind, TopicId};
 use tidewire_testbed::servers::old_kafka::{OldKafka, V0_10, V1_0};
 

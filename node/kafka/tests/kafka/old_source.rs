@@ -7,7 +7,7 @@ use tidewire_kafka::topics::{KafkaAdmin, NewTopic, OffsetSpec};
 use tidewire_kafka::{
     Consumer, Idempotence, Isolation, PlainProducer, Record, Sent, Settings, Timestamp,
 };
-use tidewire_shared::spec::Compression;
+use tidewire_shared::documents::spec::Compression;
 use tidewire_shared::{FaultKind, TopicId};
 use tidewire_testbed::servers::old_kafka::{OldKafka, V0_10, V1_0, V2_0};
 

@@ -8,11 +8,11 @@ use tidewire_cdc::checks::topic_settings::new_topic_configs;
 use tidewire_cdc::tables::objects::resolve;
 use tidewire_kafka::{Settings, Transactional as _, TransactionalProducer, precheck};
 use tidewire_shared::FaultKind;
-use tidewire_shared::precheck::{CheckItem, CheckResult};
-use tidewire_shared::spec::{
+use tidewire_shared::documents::spec::{
     CreateTopics, Delivery, KafkaSecurity, KafkaTarget, PostgresTask, RecordKey, SaslMechanism,
     SecurityProtocol,
 };
+use tidewire_shared::status::precheck::{CheckItem, CheckResult};
 use tidewire_testbed::delay_proxy::DelayProxy;
 use tidewire_testbed::network::Loopback;
 use tidewire_testbed::servers::kafka::{Kafka, KafkaOptions};

@@ -8,7 +8,7 @@ use tidewire_kafka::{
     Consumer, Idempotence, PlainProducer, Settings, SourceLimits, Transactional as _,
     TransactionalProducer,
 };
-use tidewire_shared::spec::{KafkaSecurity, KafkaSource, KafkaTarget};
+use tidewire_shared::documents::spec::{KafkaSecurity, KafkaSource, KafkaTarget};
 use tidewire_shared::{ByteSize, Fault, FaultKind};
 
 use crate::broker::{REQUEST_TIMEOUT, broker, fresh_topic, unique_name, values};

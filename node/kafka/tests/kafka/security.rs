@@ -5,10 +5,10 @@ use std::time::Duration;
 use tidewire_kafka::topics::KafkaAdmin;
 use tidewire_kafka::{Positions, Settings, Transactional as _, positions, precheck};
 use tidewire_kafka_batch::{BatchProducer, Fallback};
-use tidewire_shared::precheck::CheckResult;
-use tidewire_shared::spec::{
+use tidewire_shared::documents::spec::{
     Compression, KafkaSecurity, KafkaTarget, SaslMechanism, SecurityProtocol,
 };
+use tidewire_shared::status::precheck::CheckResult;
 use tidewire_shared::{ByteSize, Fault, FaultKind, SecretRef};
 use tidewire_testbed::authority::Authority;
 use tidewire_testbed::reader::Reader;

@@ -7,7 +7,7 @@ use tidewire_kafka::topics::KafkaAdmin;
 use tidewire_kafka::{
     Consumer, Item, Settings, SourceLimits, SourcePartition, SourceRecord, Timestamp,
 };
-use tidewire_shared::spec::KafkaSecurity;
+use tidewire_shared::documents::spec::KafkaSecurity;
 use tidewire_shared::{ByteSize, Fault};
 use tidewire_testbed::servers::kafka::Kafka;
 use tidewire_testbed::writer::{ProducerRecord, Writer};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tidewire_kafka::topics::{KafkaAdmin, NewTopic, OffsetSpec};
 use tidewire_kafka::{Consumer, Isolation, Settings};
-use tidewire_shared::spec::{KafkaSecurity, SaslMechanism, SecurityProtocol};
+use tidewire_shared::documents::spec::{KafkaSecurity, SaslMechanism, SecurityProtocol};
 use tidewire_shared::{ByteSize, FaultKind};
 use tidewire_testbed::servers::kafka_security::{PASSWORD, SecuredKafka, USER};
 use tidewire_testbed::writer::{ProducerRecord, Writer};

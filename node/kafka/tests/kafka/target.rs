@@ -3,8 +3,8 @@
 use tidewire_delivery::startup::PinPolicy;
 use tidewire_kafka::topics::{Identity, KafkaAdmin};
 use tidewire_kafka::{Settings, TopicIdentity, Transactional as _, precheck};
-use tidewire_shared::precheck::CheckResult;
-use tidewire_shared::spec::TopicChange;
+use tidewire_shared::documents::spec::TopicChange;
+use tidewire_shared::status::precheck::CheckResult;
 use tidewire_shared::{FaultKind, TopicId};
 use tidewire_testbed::servers::kafka::{Kafka, KafkaOptions};
 

@@ -13,7 +13,7 @@ use aws_smithy_http_client::tls::Provider;
 use aws_smithy_http_client::tls::rustls_provider::CryptoMode;
 use aws_smithy_types::error::ErrorMetadata;
 use tidewire_secret::resolve;
-use tidewire_shared::spec::AwsIam;
+use tidewire_shared::documents::spec::AwsIam;
 use tidewire_shared::{Fault, FaultKind, SecretRef};
 
 use crate::http::TIMEOUT;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use tidewire_cdc::checks::backfill::Writer;
 use tidewire_cdc::replication::holder::Owner;
-use tidewire_shared::spec::TableName;
+use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::{Fault, FaultKind, Lsn, TableOid, Xid};
 
 use crate::row::{Columns, oid_array};

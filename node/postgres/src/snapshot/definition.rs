@@ -10,7 +10,7 @@ use futures::future::try_join;
 use tidewire_cdc::stream::snapshot::TableShape;
 use tidewire_cdc::values::facts::ColumnFacts;
 use tidewire_cdc::values::oversized::bounded_bytea;
-use tidewire_shared::spec::TableName;
+use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::{Fault, TableOid};
 use tokio_postgres::types::Type;
 

@@ -4,7 +4,7 @@
 //! range scan skips rows without an error. A search finds every row only if the order still holds.
 
 use tidewire_cdc::values::identifier::qualified;
-use tidewire_shared::spec::TableName;
+use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::{Fault, FaultKind, Remedy, Scan};
 
 use super::activity::unreadable;

@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
-use tidewire_shared::spec::{PostgresSource, TlsMode};
+use tidewire_shared::documents::spec::{PostgresSource, TlsMode};
 use tidewire_shared::{FaultKind, SecretRef};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;

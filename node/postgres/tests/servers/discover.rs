@@ -1,9 +1,10 @@
 //! Tests for host probes, privilege checks and discovery of databases and tables.
 
-use crate::support::{VERSIONS, server, spec, sql};
 use tidewire_postgres::{Source, discover};
-use tidewire_shared::connection::{TableRow, Verdict};
+use tidewire_shared::documents::connection::{TableRow, Verdict};
 use tidewire_shared::{FaultKind, SecretRef};
+
+use crate::support::{VERSIONS, server, spec, sql};
 
 const TABLES: &str = "
     CREATE TABLE keyed (b int, a int, note text, PRIMARY KEY (a, b));

@@ -8,7 +8,7 @@ use tidewire_postgres::publication::Step;
 use tidewire_postgres::{
     Sql, catalog, heartbeat, precheck, publication, publication_mark, server as server_facts,
 };
-use tidewire_shared::spec::TableName;
+use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::{FaultKind, TableOid};
 use tidewire_testbed::servers::postgres::StopMode;
 

@@ -4,15 +4,16 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use crate::streaming::until;
-use crate::support::{VERSIONS, server, spec, sql, text};
 use tidewire_postgres::Source;
-use tidewire_shared::spec::{PostgresSource, TlsMode};
+use tidewire_shared::documents::spec::{PostgresSource, TlsMode};
 use tidewire_shared::{Fault, FaultKind, SecretRef};
 use tidewire_testbed::authority::{Authority, Identity};
 use tidewire_testbed::postgres_proxy::Simulation;
 use tidewire_testbed::request_faults::Injector;
 use tidewire_testbed::servers::postgres::Postgres;
+
+use crate::streaming::until;
+use crate::support::{VERSIONS, server, spec, sql, text};
 
 async fn log_in(spec: &PostgresSource) -> Result<(), Fault> {
     let source = Source::new(spec, "t")?;

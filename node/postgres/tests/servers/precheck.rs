@@ -9,8 +9,8 @@ use tidewire_cdc::checks::precheck::{SourceInput, check_source};
 use tidewire_cdc::tables::objects::resolve;
 use tidewire_postgres::Source;
 use tidewire_postgres::precheck::{TaskObjects, precheck};
-use tidewire_shared::precheck::{CheckItem, CheckResult};
-use tidewire_shared::spec::{HeartbeatMode, Managed, PostgresTask, SlotFailover};
+use tidewire_shared::documents::spec::{HeartbeatMode, Managed, PostgresTask, SlotFailover};
+use tidewire_shared::status::precheck::{CheckItem, CheckResult};
 use tidewire_shared::{FaultKind, SecretRef};
 use tidewire_testbed::servers::postgres::{Postgres, imitation};
 

@@ -12,7 +12,9 @@ use tidewire_cdc::stream::decode::{Decoder, Options, TableLookup};
 use tidewire_cdc::stream::encode::{EncodeConfig, EncodedBatch, Encoder};
 use tidewire_cdc::tables::table_rules::TaskTables;
 use tidewire_postgres::{Source, Sql, catalog};
-use tidewire_shared::spec::{Format, FormatKind, KeyChange, ObjectRule, PartitionPolicy};
+use tidewire_shared::documents::spec::{
+    Format, FormatKind, KeyChange, ObjectRule, PartitionPolicy,
+};
 use tidewire_shared::{Fault, Lsn, TableOid, Xid};
 use tidewire_testbed::servers::postgres::Postgres;
 

@@ -11,7 +11,7 @@ use tidewire_cdc::tables::table_rules::TaskTables;
 use tidewire_cdc::values::change::Value;
 use tidewire_postgres::Source;
 use tidewire_postgres::snapshot::{TableReader, end_predecessor_reads, open_writers, visibility};
-use tidewire_shared::spec::{ObjectRule, PostgresSource};
+use tidewire_shared::documents::spec::{ObjectRule, PostgresSource};
 use tidewire_shared::{Fault, FaultKind, Lsn, RowKey, SecretRef, TableOid};
 use tidewire_testbed::servers::postgres::{Postgres, imitation, major};
 use tokio::task::block_in_place;

@@ -7,7 +7,9 @@ use tidewire_cdc::replication::holder::Owner;
 use tidewire_cdc::replication::publish::{PublicationPlan, PublishTable};
 use tidewire_cdc::values::facts::PublicationFacts;
 use tidewire_postgres::{RawBatch, Source, Sql, StreamReader, publication};
-use tidewire_shared::spec::{Managed, Operations, PostgresSource, TableName, Tls, TlsMode};
+use tidewire_shared::documents::spec::{
+    Managed, Operations, PostgresSource, TableName, Tls, TlsMode,
+};
 use tidewire_shared::{Epoch, Fault, Lsn, SecretRef, ShardId, TableOid};
 use tidewire_testbed::servers::postgres::{Postgres, PostgresOptions};
 

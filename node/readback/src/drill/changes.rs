@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 
 use tidewire_cdc::stream::encode::reader_for;
 use tidewire_shared::Lsn;
-use tidewire_shared::drill::RecordTally;
-use tidewire_shared::spec::{Delivery, FormatKind};
+use tidewire_shared::documents::spec::{Delivery, FormatKind};
+use tidewire_shared::status::drill::RecordTally;
 
 use super::ShardPosition;
 

@@ -3,7 +3,7 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::Range;
 
-use tidewire_shared::drill::RecordTally;
+use tidewire_shared::status::drill::RecordTally;
 
 /// A hash of a record's contents. It is short because a drill keeps one for every record.
 pub type Fingerprint = [u8; 4];

@@ -1,8 +1,8 @@
 //! Feeds intact and damaged histories to the drill's checks.
 
 use tidewire_shared::Lsn;
-use tidewire_shared::drill::RecordTally;
-use tidewire_shared::spec::{Delivery, FormatKind};
+use tidewire_shared::documents::spec::{Delivery, FormatKind};
+use tidewire_shared::status::drill::RecordTally;
 
 use super::*;
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tidewire_cdc::stream::snapshot::{AutomaticRepairs, StatusBoard, TaskTable, UnpublishedTable};
-use tidewire_shared::spec::PostgresTask;
+use tidewire_shared::documents::spec::PostgresTask;
 use tidewire_shared::{Fault, PgPosition, Repair, RepairFailure, TableOid, TablePositions};
 
 use crate::clock::mono_ms;

@@ -11,7 +11,7 @@ use tidewire_cdc::tables::table_state::RestrictionChange;
 use tidewire_cdc::values::facts::TableFacts;
 use tidewire_postgres::snapshot::{exclusive_lock_faults, fence, visibility};
 use tidewire_postgres::{Sql, catalog};
-use tidewire_shared::spec::TableName;
+use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::{Fault, Lsn, RetryClass, TableOid};
 use tokio_util::task::AbortOnDropHandle;
 

@@ -11,7 +11,8 @@ use tidewire_cdc::tables::table_state::TableEvent;
 use tidewire_delivery::new_topic::CLEANUP_POLICY;
 use tidewire_kafka::Settings;
 use tidewire_kafka::topics::KafkaAdmin;
-use tidewire_shared::{Fault, problem};
+use tidewire_shared::Fault;
+use tidewire_shared::status::problem;
 
 use super::{DESCRIBE_TIMEOUT, SourceMonitor};
 use crate::cdc::backfill::MergerLink;

@@ -8,8 +8,9 @@ use tidewire_cdc::checks::precheck::{
 };
 use tidewire_cdc::values::facts::ChildTable;
 use tidewire_postgres::{Sql, server};
-use tidewire_shared::spec::TableName;
-use tidewire_shared::{Fault, FaultKind, TableOid, problem};
+use tidewire_shared::documents::spec::TableName;
+use tidewire_shared::status::problem;
+use tidewire_shared::{Fault, FaultKind, TableOid};
 
 use super::SourceMonitor;
 

@@ -7,7 +7,7 @@ use tidewire_cdc::values::facts::SlotFacts;
 use tidewire_delivery::obstacles::Side;
 use tidewire_postgres::slot::Walsender;
 use tidewire_postgres::{SlotServer, Source, Sql, server, slot};
-use tidewire_shared::spec::WalState;
+use tidewire_shared::documents::spec::WalState;
 use tidewire_shared::{Fault, FaultKind, Lsn, Remedy};
 
 use super::SourceMonitor;

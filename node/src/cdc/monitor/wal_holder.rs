@@ -8,7 +8,7 @@ use tidewire_postgres::Sql;
 use tidewire_postgres::open_transaction::{
     OpenTransaction, {self},
 };
-use tidewire_shared::spec::WalBudget;
+use tidewire_shared::documents::spec::WalBudget;
 use tidewire_shared::{Fault, FaultKind, Lsn, Period, Problem, ProblemKind, Remedy};
 
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(3);

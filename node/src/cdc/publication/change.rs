@@ -3,7 +3,7 @@
 use tidewire_cdc::replication::publish::{PublicationDiff, PublicationPlan, PublishTable};
 use tidewire_postgres::publication::Step;
 use tidewire_shared::Lsn;
-use tidewire_shared::spec::TableName;
+use tidewire_shared::documents::spec::TableName;
 
 /// The creation or alteration of one publication.
 #[derive(Debug)]

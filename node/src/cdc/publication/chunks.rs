@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use tidewire_cdc::stream::snapshot::loses_changes_of_open_writers;
 use tidewire_cdc::values::facts::{ChildTable, PublicationFacts};
 use tidewire_postgres::{Sql, hypertables, server};
-use tidewire_shared::spec::TableName;
+use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::{Catalog, Fault, FaultKind, Remedy, TableOid};
 
 use super::SourceObjects;

@@ -8,7 +8,7 @@ use std::collections::{BTreeSet, HashMap};
 use tidewire_cdc::tables::objects::ListedTable;
 use tidewire_postgres::{Sql, catalog};
 use tidewire_shared::Fault;
-use tidewire_shared::spec::TableName;
+use tidewire_shared::documents::spec::TableName;
 
 use super::SourceObjects;
 use super::set::by_oid;

@@ -5,7 +5,7 @@ use tidewire_cdc::replication::publish::PublishTable;
 use tidewire_cdc::stream::snapshot::UnpublishedTable;
 use tidewire_cdc::tables::objects::ListedTable;
 use tidewire_postgres::{Sql, snapshot};
-use tidewire_shared::spec::TableName;
+use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::{Fault, TableOid};
 
 use super::SourceObjects;

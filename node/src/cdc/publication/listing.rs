@@ -6,7 +6,7 @@ use tidewire_cdc::tables::objects::{
     ListedTable, {self},
 };
 use tidewire_postgres::Sql;
-use tidewire_shared::spec::TableName;
+use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::{Fault, TableOid, TablePositions};
 
 use super::{Listing, SourceObjects};

@@ -8,7 +8,7 @@ use tidewire_cdc::replication::publish::{PublicationPlan, PublishTable};
 use tidewire_cdc::tables::table_rules::TaskTables;
 use tidewire_cdc::values::facts::{PublicationFacts, PublishedTable};
 use tidewire_postgres::{Sql, catalog, publication, publication_mark};
-use tidewire_shared::spec::TableName;
+use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::{Fault, Lsn, TableOid};
 
 use super::{Publication, Publications, missing_oids};

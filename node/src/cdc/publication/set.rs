@@ -12,7 +12,7 @@ use tidewire_cdc::tables::objects::ListedTable;
 use tidewire_cdc::tables::table_rules::TaskTables;
 use tidewire_cdc::values::facts::{PublicationFacts, ServerFacts};
 use tidewire_postgres::{Sql, catalog, publication, publication_mark, server};
-use tidewire_shared::spec::TableName;
+use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::{
     Acknowledgement, Fault, FaultKind, Lsn, PgPosition, PublicationMark, TableOid,
 };

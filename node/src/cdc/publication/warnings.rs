@@ -2,7 +2,7 @@
 
 use tidewire_cdc::values::facts::ChildTable;
 use tidewire_postgres::{Sql, assessment, inheritance, precheck};
-use tidewire_shared::spec::{ObjectRule, TableName};
+use tidewire_shared::documents::spec::{ObjectRule, TableName};
 use tidewire_shared::{Fault, TableOid};
 
 use super::SourceObjects;

@@ -10,7 +10,7 @@ use tidewire_cdc::stream::snapshot::UnpublishedTable;
 use tidewire_cdc::tables::objects::ListedTable;
 use tidewire_cdc::values::facts::PublicationFacts;
 use tidewire_postgres::{Sql, assessment, catalog, snapshot};
-use tidewire_shared::spec::{NamePattern, ObjectRule, TableName};
+use tidewire_shared::documents::spec::{NamePattern, ObjectRule, TableName};
 use tidewire_shared::{Fault, TableOid};
 
 use super::Selection;

@@ -8,7 +8,7 @@ use tidewire_cdc::values::envelope::{EnvelopeReader, Provenance, payload};
 use tidewire_kafka::Settings;
 use tidewire_kafka::topics::KafkaAdmin;
 use tidewire_registry::AvroDecoder;
-use tidewire_shared::spec::PostgresTask;
+use tidewire_shared::documents::spec::PostgresTask;
 use tidewire_shared::{Fault, PgPosition};
 
 use crate::runtime::target::blocking;

@@ -24,7 +24,7 @@ use tidewire_postgres::heartbeat::{
 };
 use tidewire_postgres::replication::TimelineGuard;
 use tidewire_registry::Registry;
-use tidewire_shared::spec::{
+use tidewire_shared::documents::spec::{
     BadRecord, Delivery, HeartbeatMode, Limits, PartitionPolicy, PostgresTask, UnchangedValues,
     UnpublishableTables,
 };

@@ -16,7 +16,7 @@ use tidewire_delivery::startup::PositionEntry;
 use tidewire_postgres::{SlotServer, Source, Sql, publication_mark, slot};
 use tidewire_proto::node::v1 as pb;
 use tidewire_proto::task::v1 as wire;
-use tidewire_shared::spec::{Delivery, PostgresTask};
+use tidewire_shared::documents::spec::{Delivery, PostgresTask};
 use tidewire_shared::{ClusterId, Fault, FaultKind, Lsn, NodeName, PgPosition, WalRewindTarget};
 use tidewire_supervisor::fault_point;
 

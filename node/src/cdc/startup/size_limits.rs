@@ -6,7 +6,7 @@ use tidewire_cdc::checks::topic_settings::{SIZE_LIMIT, needs_higher_limit};
 use tidewire_delivery::facts::TopicFacts;
 use tidewire_kafka::Settings;
 use tidewire_kafka::topics::{Changes, KafkaAdmin, TopicResults};
-use tidewire_shared::spec::PostgresTask;
+use tidewire_shared::documents::spec::PostgresTask;
 use tidewire_shared::{Fault, FaultKind, RetryClass};
 
 use crate::runtime::target::{REQUEST_TIMEOUT, blocking};

@@ -20,7 +20,7 @@ use tidewire_postgres::{
     Feedback, ReplicationClient, SlotServer, Source, Sql, StreamReader, Writable, catalog,
     heartbeat, hypertables, publication, server, slot,
 };
-use tidewire_shared::spec::{
+use tidewire_shared::documents::spec::{
     Managed, PostgresSource, PostgresTask, SnapshotMode, StartAt, TableName,
 };
 use tidewire_shared::{ClusterId, Fault, FaultKind, Lsn, PgPosition, SnapshotRequest, TableOid};

@@ -11,11 +11,10 @@ use tidewire_delivery::startup::{TopicDifference, TopicPin};
 use tidewire_delivery::writers::WrittenTopic;
 use tidewire_kafka::Settings;
 use tidewire_kafka::topics::KafkaAdmin;
-use tidewire_shared::remedy::shell_word;
-use tidewire_shared::spec::{Delivery, Limits, Operations, PostgresTask, TopicChange};
-use tidewire_shared::{
-    Fault, FaultKind, PgPosition, Remedy, RetryClass, TablePositions, topic_name,
-};
+use tidewire_shared::documents::spec::{Delivery, Limits, Operations, PostgresTask, TopicChange};
+use tidewire_shared::documents::topic_name;
+use tidewire_shared::errors::remedy::shell_word;
+use tidewire_shared::{Fault, FaultKind, PgPosition, Remedy, RetryClass, TablePositions};
 
 use super::{existing, policy};
 use crate::cdc::publication::MissingTopic;
@@ -348,7 +347,7 @@ fn may_be_stale(responses: &[TopicResponse], needed: &[String], pins: &[TopicPin
 mod tests {
     use std::sync::Arc;
 
-    use tidewire_shared::table_catalog::TableDefinition;
+    use tidewire_shared::positions::table_catalog::TableDefinition;
     use tidewire_shared::{CatalogEntry, TableOid, TopicId};
 
     use super::*;

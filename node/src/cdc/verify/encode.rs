@@ -13,7 +13,7 @@ use tidewire_cdc::tables::relation::Relation;
 use tidewire_cdc::tables::table_rules::TaskTables;
 use tidewire_cdc::values::change::Address;
 use tidewire_registry::Registry;
-use tidewire_shared::spec::{PostgresTask, RecordKey, SnapshotMarker};
+use tidewire_shared::documents::spec::{PostgresTask, RecordKey, SnapshotMarker};
 use tidewire_shared::{Fault, Lsn, TablePositions};
 
 use super::Mode;

@@ -7,7 +7,7 @@ use tidewire_cdc::replication::holder::Owner;
 use tidewire_delivery::writers::{ForeignRecords, Writers};
 use tidewire_kafka::Settings;
 use tidewire_shared::Fault;
-use tidewire_shared::spec::PostgresTask;
+use tidewire_shared::documents::spec::PostgresTask;
 
 use crate::runtime::writers;
 

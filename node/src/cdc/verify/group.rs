@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use tidewire_cdc::checks::verify::{Caveat, Difference};
 use tidewire_postgres::hypertables::has_compressed_chunks;
 use tidewire_postgres::snapshot::{TableReader, open_writers};
-use tidewire_shared::spec::TableName;
+use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::{Fault, FaultKind, Remedy, TableOid};
 
 use super::heap::{

@@ -12,8 +12,8 @@ use tidewire_kafka::Settings;
 use tidewire_postgres::Source;
 use tidewire_proto::node::v1::VerifyStart;
 use tidewire_proto::verify::v1::VerifyTaskRequest;
-use tidewire_shared::remedy::shell_word;
-use tidewire_shared::spec::{BadRecord, PostgresTask, TableName};
+use tidewire_shared::documents::spec::{BadRecord, PostgresTask, TableName};
+use tidewire_shared::errors::remedy::shell_word;
 use tidewire_shared::{Fault, FaultKind, Lsn, Remedy, TableOid, TablePositions};
 use tokio::sync::{Semaphore, oneshot};
 

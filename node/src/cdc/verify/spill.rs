@@ -111,7 +111,7 @@ mod tests {
     use tidewire_cdc::tables::relation::{ColumnDetail, Relation, RelationColumn};
     use tidewire_cdc::values::facts::ReplicaIdentity;
     use tidewire_shared::TableOid;
-    use tidewire_shared::spec::{Format, FormatKind, TableName};
+    use tidewire_shared::documents::spec::{Format, FormatKind, TableName};
 
     use super::*;
 

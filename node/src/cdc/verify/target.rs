@@ -9,7 +9,7 @@ use tidewire_kafka::topics::{KafkaAdmin, OffsetSpec};
 use tidewire_kafka::{
     Fetched, Isolation, PartitionReader, Settings, SourcePartition, SourceRecord,
 };
-use tidewire_shared::table_catalog::PartitionOffsets;
+use tidewire_shared::positions::table_catalog::PartitionOffsets;
 use tidewire_shared::{Fault, FaultKind};
 
 use super::repair::too_large;

@@ -6,7 +6,7 @@ use tidewire_cdc::checks::verify::{
 use tidewire_cdc::tables::table_rules::TaskTables;
 use tidewire_registry::AvroDecoder;
 use tidewire_shared::Fault;
-use tidewire_shared::spec::{PostgresTask, TableName};
+use tidewire_shared::documents::spec::{PostgresTask, TableName};
 
 use super::output_name;
 use super::spill::Spill;

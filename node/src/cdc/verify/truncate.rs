@@ -12,8 +12,8 @@ use tidewire_cdc::tables::objects::may_write_to;
 use tidewire_cdc::tables::relation::Relation;
 use tidewire_cdc::tables::table_rules::TaskTables;
 use tidewire_kafka::Settings;
-use tidewire_shared::spec::{PostgresTask, TableName};
-use tidewire_shared::table_catalog::PartitionOffsets;
+use tidewire_shared::documents::spec::{PostgresTask, TableName};
+use tidewire_shared::positions::table_catalog::PartitionOffsets;
 use tidewire_shared::{Fault, FaultKind, TableOid, TablePositions};
 use tokio_util::sync::CancellationToken;
 

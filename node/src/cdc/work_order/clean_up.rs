@@ -7,7 +7,7 @@ use tidewire_cdc::replication::holder::Owner;
 use tidewire_cdc::values::identifier::{identifier, qualified};
 use tidewire_postgres::hosts::Hosts;
 use tidewire_postgres::{Source, Sql, heartbeat, publication};
-use tidewire_shared::spec::{Managed, PostgresTask, ReadFrom, TableName};
+use tidewire_shared::documents::spec::{Managed, PostgresTask, ReadFrom, TableName};
 use tidewire_shared::{ClusterId, Fault, FaultKind, Lsn, ShardId};
 
 use super::{SourceNames, max_epoch_owner, source};

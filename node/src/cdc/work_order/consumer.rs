@@ -15,7 +15,7 @@ use tidewire_postgres::catalog;
 use tidewire_postgres::snapshot::{ScanOrder, TableReader};
 use tidewire_proto::consumer::v1 as pb;
 use tidewire_proto::node::v1::DefineConsumer;
-use tidewire_shared::spec::{PostgresTask, SnapshotMode};
+use tidewire_shared::documents::spec::{PostgresTask, SnapshotMode};
 use tidewire_shared::{ClusterId, Fault, FaultKind, Lsn, TableOid, TablePositions};
 
 use super::{parse_postgres, source};

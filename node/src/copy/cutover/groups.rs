@@ -10,7 +10,7 @@ use tidewire_proto::cutover::v1::{
     GroupState, {self as pb},
 };
 use tidewire_proto::node::v1::CutoverFacts;
-use tidewire_shared::spec::Delivery;
+use tidewire_shared::documents::spec::Delivery;
 use tidewire_shared::{Fault, RetryClass};
 
 use super::clients::ClientChecks;

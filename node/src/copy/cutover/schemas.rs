@@ -9,7 +9,7 @@ use tidewire_copy::CopiedTopic;
 use tidewire_copy::cutover::Finding;
 use tidewire_copy::schemas::SchemaReport;
 use tidewire_registry::{Action, Registries};
-use tidewire_shared::spec::Schemas;
+use tidewire_shared::documents::spec::Schemas;
 use tidewire_shared::{Fault, FaultKind};
 
 use crate::copy::inspection::InspectedTask;

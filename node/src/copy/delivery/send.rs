@@ -9,7 +9,7 @@ use tidewire_delivery::record_batch::{BatchError, BatchRecord};
 use tidewire_kafka::{
     Batch, Fetched, Headers, Item, Record, SourceRecord, Timestamp, unreadable_batch,
 };
-use tidewire_shared::spec::Compression;
+use tidewire_shared::documents::spec::Compression;
 use tidewire_shared::{Fault, FaultKind, PartitionPosition};
 
 use super::{CopyWriter, unknown_slot};

@@ -13,7 +13,7 @@ use tidewire_copy::{
     Commit, CommitHistory, Group, Membership, PartitionKey, TranslatedOffset, target_of,
 };
 use tidewire_proto::node::v1 as pb;
-use tidewire_shared::spec::KafkaTask;
+use tidewire_shared::documents::spec::KafkaTask;
 use tidewire_shared::{ClusterId, Epoch, Fault, ShardId};
 
 use super::lookup::{Clusters, Lookup};

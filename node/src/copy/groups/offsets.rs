@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use tidewire_copy::{
     Commit, CommitHistory, Group, Membership, PartitionKey, PartitionOffsets, TranslatedOffset,
 };
-use tidewire_shared::spec::SyncGroups;
+use tidewire_shared::documents::spec::SyncGroups;
 use tidewire_shared::{Fault, FaultKind, RetryClass};
 
 use super::commit_log::CommitLog;

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use tidewire_copy::offset_map::{Precision, Translation};
 use tidewire_copy::{Group, Membership, PartitionKey, PartitionOffsets};
-use tidewire_shared::remedy::shell_word;
-use tidewire_shared::spec::SyncGroups;
+use tidewire_shared::documents::spec::SyncGroups;
+use tidewire_shared::errors::remedy::shell_word;
 use tidewire_shared::{Fault, MapPoint, RetryClass};
 
 use super::REQUEST_TIMEOUT;

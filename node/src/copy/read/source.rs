@@ -6,7 +6,7 @@ use tidewire_copy::batch_read::{Step, Steps, divide};
 use tidewire_kafka::{Consumer, Fetched, Unreachable};
 use tidewire_kafka_batch::Fetcher;
 use tidewire_shared::Fault;
-use tidewire_shared::spec::Limits;
+use tidewire_shared::documents::spec::Limits;
 
 /// The result of one poll.
 pub(crate) enum Polled {

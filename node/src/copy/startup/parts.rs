@@ -14,7 +14,7 @@ use tidewire_delivery::throttle::Throttle;
 use tidewire_kafka::topics::{Config, KafkaAdmin};
 use tidewire_kafka::{Consumer, Idempotence, Settings, SourceLimits, TopicIdentity, codec};
 use tidewire_kafka_batch::Fetcher;
-use tidewire_shared::spec::{BadCopyRecord, Compression, Delivery, KafkaTask, Limits};
+use tidewire_shared::documents::spec::{BadCopyRecord, Compression, Delivery, KafkaTask, Limits};
 use tidewire_shared::{
     ClusterId, Fault, KafkaPosition, PartitionProgress, TaskId, TopicHold, counted,
 };

@@ -2,7 +2,7 @@
 //! that cluster.
 
 use tidewire_copy::offset_map::{Detail, append, move_source};
-use tidewire_shared::spec::ExistingData;
+use tidewire_shared::documents::spec::ExistingData;
 use tidewire_shared::{Fault, FaultKind, KafkaPosition, PartitionPosition, counted};
 
 use super::KafkaStartup;

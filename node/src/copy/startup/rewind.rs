@@ -10,7 +10,7 @@ use tidewire_delivery::startup::{Fact, PinPolicy, PositionEntry, TopicPin, inher
 use tidewire_kafka::Settings;
 use tidewire_kafka::topics::KafkaAdmin;
 use tidewire_proto::node::v1 as pb;
-use tidewire_shared::spec::KafkaTask;
+use tidewire_shared::documents::spec::KafkaTask;
 use tidewire_shared::{
     ClusterId, CopyRewindTarget, Epoch, Fault, FaultKind, KafkaPosition, NodeName, OffsetMap,
     Remedy, RewindOffset, ShardId,

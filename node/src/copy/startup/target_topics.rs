@@ -8,7 +8,7 @@ use tidewire_copy::{CopiedTopic, Layout, new_topic_configs, replication_factor};
 use tidewire_delivery::facts::TopicFacts;
 use tidewire_delivery::startup::TopicPin;
 use tidewire_kafka::topics::{KafkaAdmin, NewTopic, NewTopicConfigs};
-use tidewire_shared::spec::{BadCopyRecord, KafkaTask};
+use tidewire_shared::documents::spec::{BadCopyRecord, KafkaTask};
 use tidewire_shared::{Fault, FaultKind, TopicId};
 
 use crate::copy::clients::unless_refused;

@@ -3,7 +3,7 @@
 use tidewire_copy::verify::Outcome;
 use tidewire_proto::verify::v1 as pb;
 use tidewire_shared::Remedy;
-use tidewire_shared::spec::{Delivery, ExistingData, KafkaTask};
+use tidewire_shared::documents::spec::{Delivery, ExistingData, KafkaTask};
 
 /// A finished comparison, with the circumstances that limit what it proves.
 pub(super) struct Evidence {

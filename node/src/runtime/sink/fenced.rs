@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use tidewire_delivery::startup::PositionEntry;
 use tidewire_delivery::transaction::{CallOutcome, EndKind, EndVerdict, TransactionEnd};
 use tidewire_kafka::{EndReport, TopicHandle, Transactional};
-use tidewire_shared::report::PositionHint;
+use tidewire_shared::status::report::PositionHint;
 use tidewire_shared::{Fault, FaultKind};
 use tidewire_supervisor::fault_point;
 

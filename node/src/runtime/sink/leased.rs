@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tidewire_delivery::startup::PositionEntry;
 use tidewire_kafka::PlainProducer;
-use tidewire_shared::report::PositionHint;
+use tidewire_shared::status::report::PositionHint;
 use tidewire_shared::{Fault, FaultKind, NodeName, TaskName};
 use tidewire_supervisor::fault_point;
 

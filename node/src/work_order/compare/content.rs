@@ -7,7 +7,7 @@ use tidewire_cdc::values::envelope::{EnvelopeReader, Provenance, has_schema};
 use tidewire_kafka::SourceRecord;
 use tidewire_readback::rehearsal::{DifferenceKind, Sample};
 use tidewire_registry::AvroDecoder;
-use tidewire_shared::spec::{AddedField, PostgresTask};
+use tidewire_shared::documents::spec::{AddedField, PostgresTask};
 use tidewire_shared::{Fault, TaskSpec};
 
 /// The fields of the envelope that depend on when the tool ran, and on which commits it received.

@@ -8,9 +8,11 @@ use proptest::option;
 use proptest::prelude::*;
 use strum::VariantArray;
 use tidewire_samples::arbitrary::{one_of, postgres_task, secret, text};
-use tidewire_shared::channel::{ChannelTransport, Mail, MailSecurity, Shape, Webhook};
-use tidewire_shared::precheck::{CheckItem, CheckResult, PrecheckReport, Waiver, WaiverKind};
-use tidewire_shared::spec::PostgresTask;
+use tidewire_shared::documents::channel::{ChannelTransport, Mail, MailSecurity, Shape, Webhook};
+use tidewire_shared::documents::spec::PostgresTask;
+use tidewire_shared::status::precheck::{
+    CheckItem, CheckResult, PrecheckReport, Waiver, WaiverKind,
+};
 use tidewire_shared::{
     ByteSize, CatalogRow, Channel, Clearing, Counters, Epoch, Fault, FaultKind, InTransaction,
     KafkaPosition, Lsn, PartitionPosition, PartitionProgress, PgPosition, PositionHint,
@@ -297,7 +299,7 @@ prop_compose! {
             confirmed_lsn: Lsn(confirmed),
             position, record, caught_up, delay_ms, counters, records_per_second,
             wal_retained_bytes, predicted_failover_ms, restarts, partitions, tables,
-            snapshot_request, topic_problems, data_path: tidewire_shared::spec::DataPath::Batch,
+            snapshot_request, topic_problems, data_path: tidewire_shared::documents::spec::DataPath::Batch,
             reads_by_sql: true,
         }
     }

@@ -1,7 +1,7 @@
 //! Applies the expressions of a task to names, as a node does.
 
 use tidewire_shared::TaskSpec;
-use tidewire_shared::spec::{
+use tidewire_shared::documents::spec::{
     MatchError, NamePattern, ObjectRule, TableName, TopicRewrite, target_of,
 };
 

@@ -3,8 +3,8 @@
 //! Errors here never quote their input, because any part of a mistyped address may be a password.
 
 use percent_encoding::percent_decode_str;
-use tidewire_shared::connection::{KAFKA_PORT, POSTGRES_PORT};
-use tidewire_shared::schema::{Brokers, Hosts};
+use tidewire_shared::documents::connection::{KAFKA_PORT, POSTGRES_PORT};
+use tidewire_shared::documents::schema::{Brokers, Hosts};
 
 use super::Either;
 use crate::Problem;

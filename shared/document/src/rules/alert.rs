@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use tidewire_shared::channel::{Mail, MailSecurity};
-use tidewire_shared::schema::{HealthValues, Mailbox, Phases};
+use tidewire_shared::documents::channel::{Mail, MailSecurity};
+use tidewire_shared::documents::schema::{HealthValues, Mailbox, Phases};
 use tidewire_shared::{AlertRule, Health, HostPort, Phase};
 
 use super::Either;

@@ -2,12 +2,13 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use tidewire_shared::spec::{
+use tidewire_shared::Lsn;
+use tidewire_shared::documents::schema;
+use tidewire_shared::documents::spec::{
     BadRecord, Compression, DebeziumOptions, Delivery, Format, FormatKind, Managed, OnDrift,
     PartitionPolicy, PostgresTask, SchemaChanges, SnapshotMarker, SnapshotMode, StartAt,
     TimestampUnit,
 };
-use tidewire_shared::{Lsn, schema};
 
 use super::{alert, objects};
 use crate::Problem;

@@ -4,12 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use tidewire_shared::schema::{Offsets, Timestamp};
-use tidewire_shared::spec::{
+use tidewire_shared::TaskSpec;
+use tidewire_shared::documents::schema::{Offsets, Timestamp};
+use tidewire_shared::documents::service_topics;
+use tidewire_shared::documents::spec::{
     KafkaStart, KafkaTask, NamePattern, Schemas, Shards, StartOffset, SyncGroups, TopicRule,
 };
-use tidewire_shared::topic_name::MAX_LENGTH;
-use tidewire_shared::{TaskSpec, service_topics};
+use tidewire_shared::documents::topic_name::MAX_LENGTH;
 
 use super::alert;
 use crate::Problem;

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use tidewire_shared::channel::origin;
-use tidewire_shared::schema::RegistryUrl;
-use tidewire_shared::spec::{
+use tidewire_shared::documents::channel::origin;
+use tidewire_shared::documents::schema::RegistryUrl;
+use tidewire_shared::documents::spec::{
     AddedField, DebeziumVersion, Encoding, Flatten, PostgresTask, SchemaRegistry,
 };
 

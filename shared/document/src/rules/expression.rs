@@ -1,9 +1,9 @@
 //! Regular expressions, and the topic rewrites that use them.
 
-use tidewire_shared::spec::{
+use tidewire_shared::documents::spec::{
     InvalidRegex, MatchError, NamePattern, NameRegex, ObjectRule, Outbox, TableName, TopicRewrite,
 };
-use tidewire_shared::topic_name::MAX_LENGTH;
+use tidewire_shared::documents::topic_name::MAX_LENGTH;
 
 use crate::cursor::Cursor;
 use crate::registry::Registry;

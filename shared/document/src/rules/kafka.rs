@@ -3,9 +3,9 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use tidewire_shared::connection::KafkaEndpoint;
-use tidewire_shared::schema::{CopyTarget, Property, Replicas, TopicCreation};
-use tidewire_shared::spec::{
+use tidewire_shared::documents::connection::KafkaEndpoint;
+use tidewire_shared::documents::schema::{CopyTarget, Property, Replicas, TopicCreation};
+use tidewire_shared::documents::spec::{
     Compression, CreateTopics, KafkaSecurity, KafkaSource, KafkaTarget, SaslKeys,
 };
 

@@ -3,9 +3,9 @@
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tidewire_shared::SecretRef;
-use tidewire_shared::channel::origin;
-use tidewire_shared::schema::RolePassword;
-use tidewire_shared::spec::{AwsIam, Kerberos, OAuth, TokenSource};
+use tidewire_shared::documents::channel::origin;
+use tidewire_shared::documents::schema::RolePassword;
+use tidewire_shared::documents::spec::{AwsIam, Kerberos, OAuth, TokenSource};
 
 use super::secret::{reject_string, warn_if_inline};
 use crate::cursor::Cursor;

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use tidewire_shared::filter::{Expression, SUPPORTED_SYNTAX};
-use tidewire_shared::schema::RowFilter;
-use tidewire_shared::spec::{
+use tidewire_shared::documents::filter::{Expression, SUPPORTED_SYNTAX};
+use tidewire_shared::documents::schema::RowFilter;
+use tidewire_shared::documents::spec::{
     FormatKind, Mask, ObjectRule, Operations, PartitionPolicy, PostgresTask,
 };
 

@@ -2,9 +2,11 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use tidewire_shared::connection::PostgresEndpoint;
-use tidewire_shared::schema::{self, Database};
-use tidewire_shared::spec::{AtLimit, Managed, PostgresSource, SlotFailover, WalBudget};
+use tidewire_shared::documents::connection::PostgresEndpoint;
+use tidewire_shared::documents::schema::{
+    Database, {self},
+};
+use tidewire_shared::documents::spec::{AtLimit, Managed, PostgresSource, SlotFailover, WalBudget};
 
 use super::address::{URL, expand_url};
 use crate::cursor::Cursor;

@@ -1,9 +1,9 @@
 //! Secret references, and the keys that also accept a plain string.
 
 use tidewire_shared::SecretRef;
-use tidewire_shared::channel::origin;
-use tidewire_shared::connection::REDACTED;
-use tidewire_shared::schema::{Pem, WebhookUrl};
+use tidewire_shared::documents::channel::origin;
+use tidewire_shared::documents::connection::REDACTED;
+use tidewire_shared::documents::schema::{Pem, WebhookUrl};
 
 use super::Either;
 use crate::cursor::Cursor;

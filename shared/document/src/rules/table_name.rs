@@ -3,8 +3,8 @@
 //!
 //! <https://www.postgresql.org/docs/current/sql-syntax-lexical.html#SQL-SYNTAX-IDENTIFIERS>
 
-use tidewire_shared::schema::{Column, Tables};
-use tidewire_shared::spec::{NamePattern, TableName, TablePattern, quote_identifier};
+use tidewire_shared::documents::schema::{Column, Tables};
+use tidewire_shared::documents::spec::{NamePattern, TableName, TablePattern, quote_identifier};
 
 use super::expression;
 use crate::Problem;

@@ -1,9 +1,11 @@
 //! Topic names, patterns and templates.
 
-use tidewire_shared::schema::{TableTopic, Topic, TopicPattern, TopicRename};
-use tidewire_shared::spec::{NamePattern, TopicRewrite, fill};
-use tidewire_shared::spelling::nearest;
-use tidewire_shared::topic_name::{self, InvalidName, MAX_LENGTH};
+use tidewire_shared::documents::schema::{TableTopic, Topic, TopicPattern, TopicRename};
+use tidewire_shared::documents::spec::{NamePattern, TopicRewrite, fill};
+use tidewire_shared::documents::spelling::nearest;
+use tidewire_shared::documents::topic_name::{
+    InvalidName, MAX_LENGTH, {self},
+};
 
 use super::expression::check_pattern;
 use crate::cursor::Cursor;

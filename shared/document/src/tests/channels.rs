@@ -1,10 +1,9 @@
 //! Tests of channel documents.
 
 use tidewire_shared::SecretRef;
-use tidewire_shared::channel::{ChannelTransport, MailSecurity, Shape};
+use tidewire_shared::documents::channel::{ChannelTransport, MailSecurity, Shape};
 
-use crate::{ChannelDocument, ExplainedChannel};
-use crate::{ConnectionDocument, Document};
+use crate::{ChannelDocument, ConnectionDocument, Document, ExplainedChannel};
 
 const HOOK: &str = "\
 apiVersion: tidewire/v1

@@ -2,13 +2,14 @@
 
 use proptest::prelude::*;
 use tidewire_samples::arbitrary;
-use tidewire_shared::connection::{Connection, Endpoint, KafkaEndpoint, PostgresEndpoint};
-use tidewire_shared::spec::Flavor;
+use tidewire_shared::documents::connection::{
+    Connection, Endpoint, KafkaEndpoint, PostgresEndpoint,
+};
+use tidewire_shared::documents::spec::Flavor;
 use tidewire_shared::{SecretRef, TaskSpec};
 
 use super::{PLAIN, spec};
-use crate::{ConnectionDocument, ExplainedConnection};
-use crate::{Document, Explained};
+use crate::{ConnectionDocument, Document, Explained, ExplainedConnection};
 
 const SHOP: &str = "\
 apiVersion: tidewire/v1

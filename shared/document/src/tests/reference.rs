@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
-use tidewire_shared::schema::{INLINE_ONLY, NEEDS, ONLY_WITH, RANGE};
+use tidewire_shared::documents::schema::{INLINE_ONLY, NEEDS, ONLY_WITH, RANGE};
 
 use crate::registry::TYPES;
 use crate::schema::{default, keys, leaves, strings, type_name};

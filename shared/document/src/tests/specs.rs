@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use tidewire_shared::TaskSpec;
-use tidewire_shared::spec::KafkaSecurity;
+use tidewire_shared::documents::spec::KafkaSecurity;
 use tidewire_shared::version::Feature;
 
 use super::refusals::MIRROR;

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::fault::Fault;
+use crate::errors::fault::Fault;
 
 /// The result of testing each host of a connection.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

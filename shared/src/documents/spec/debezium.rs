@@ -7,11 +7,10 @@ use std::str::FromStr;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::OAuth;
-use super::{MatchError, NameRegex, try_any};
-use crate::schema::{Pem, RegistryUrl, Topic, between, needs};
-use crate::secret::SecretRef;
-use crate::unit::Period;
+use super::{MatchError, NameRegex, OAuth, try_any};
+use crate::documents::schema::{Pem, RegistryUrl, Topic, between, needs};
+use crate::documents::secret::SecretRef;
+use crate::documents::unit::Period;
 
 /// A release of Debezium.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -7,7 +7,7 @@ use super::{
     DebeziumVersion, Encoding, Flatten, HeartbeatRecords, MessageRecords, NameAdjustment,
     NameRegex, SchemaRegistry, TransactionRecords,
 };
-use crate::schema::{Headers, only_with};
+use crate::documents::schema::{Headers, only_with};
 
 /// The record format of a CDC task (docs/formats/README.md).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -9,12 +9,12 @@ use super::{
     DataPath, Delivery, KafkaSecurity, KafkaTarget, Limits, MatchError, NamePattern, Retry,
     SchemaRegistry, try_any, try_find,
 };
-use crate::alert::AlertRule;
-use crate::id::{ConnectionName, TaskName};
-use crate::schema::{
+use crate::documents::alert::AlertRule;
+use crate::documents::schema::{
     Brokers, CopyTarget, Offsets, Property, Timestamp, Topic, TopicPattern, TopicRename, allowed,
     inline_only, non_empty,
 };
+use crate::id::{ConnectionName, TaskName};
 
 /// A task that copies topics between Kafka clusters.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -7,9 +7,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::HostPort;
-use crate::channel::origin;
-use crate::schema::{Pem, Property, needs, only_with};
-use crate::secret::SecretRef;
+use crate::documents::channel::origin;
+use crate::documents::schema::{Pem, Property, needs, only_with};
+use crate::documents::secret::SecretRef;
 
 /// How a client authenticates with SASL, with one variant for each kind of credentials.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

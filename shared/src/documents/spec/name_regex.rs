@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 pub use self::error::{InvalidRegex, MatchError, MatchFailure};
 pub use self::size::RegexBudget;
 use super::TopicRule;
-use crate::topic_name::MAX_LENGTH;
+use crate::documents::topic_name::MAX_LENGTH;
 
 /// Limits the memory of each automaton of a compiled expression.
 const COMPILED_BYTES_MAX: usize = 4 << 20;

@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 use super::{
     Mask, MatchError, NameRegex, Outbox, TopicRewrite, TopicRule, fill, try_any, try_find,
 };
-use crate::schema::{Column, RowFilter, TableTopic, Tables, distinct, non_empty};
-use crate::topic_name;
+use crate::documents::schema::{Column, RowFilter, TableTopic, Tables, distinct, non_empty};
+use crate::documents::topic_name;
 
 /// A set of tables and their replication settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

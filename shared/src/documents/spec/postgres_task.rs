@@ -7,10 +7,10 @@ use super::{
     DataPath, Delivery, Format, KafkaTarget, Limits, Managed, ObjectRule, PostgresSource, Retry,
     Snapshot,
 };
-use crate::alert::AlertRule;
+use crate::documents::alert::AlertRule;
+use crate::documents::schema::{Topic, needs, non_empty};
 use crate::id::TaskName;
-use crate::lsn::Lsn;
-use crate::schema::{Topic, needs, non_empty};
+use crate::positions::lsn::Lsn;
 
 /// A task that replicates changes from one PostgreSQL database into Kafka.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -4,7 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::Period;
-use crate::schema::{between, or_none};
+use crate::documents::schema::{between, or_none};
 
 /// Settings for delivering the rows that a table already has.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

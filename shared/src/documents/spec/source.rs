@@ -4,13 +4,13 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{TableName, TokenSource};
-use crate::fault::{Fault, FaultKind};
-use crate::id::ConnectionName;
-use crate::schema::{
+use crate::documents::schema::{
     Database, Hosts, Pem, RolePassword, Slot, between, inline_only, needs, only_with,
 };
-use crate::secret::SecretRef;
-use crate::unit::{ByteSize, Period};
+use crate::documents::secret::SecretRef;
+use crate::documents::unit::{ByteSize, Period};
+use crate::errors::fault::{Fault, FaultKind};
+use crate::id::ConnectionName;
 
 /// Source settings of a CDC task.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

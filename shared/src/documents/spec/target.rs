@@ -7,12 +7,12 @@ use serde::{Deserialize, Serialize};
 
 use super::{Sasl, SaslKeys};
 use crate::Period;
-use crate::id::ConnectionName;
-use crate::schema::{
+use crate::documents::schema::{
     Brokers, Pem, Property, Replicas, TopicCreation, allowed, between, inline_only, needs,
     only_with, or_none,
 };
-use crate::secret::SecretRef;
+use crate::documents::secret::SecretRef;
+use crate::id::ConnectionName;
 
 /// Target cluster settings of a task.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

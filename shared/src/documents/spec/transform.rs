@@ -4,8 +4,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{MatchError, NameRegex, TableName};
-use crate::schema::{Column, distinct};
-use crate::secret::SecretRef;
+use crate::documents::schema::{Column, distinct};
+use crate::documents::secret::SecretRef;
 
 /// Hides or shortens the values of columns. Exactly one of `replace`, `hash` and `truncate` is set.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, HashMap};
 
 use super::{Problem, ProblemKind};
-use crate::spec::{Delivery, PostgresTask};
+use crate::documents::spec::{Delivery, PostgresTask};
 use crate::status::table_warning::table_flags;
 use crate::{DriftCause, Fault, FaultKind, Remedy, TableReport, TableState, TopicProblem};
 

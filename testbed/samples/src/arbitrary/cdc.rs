@@ -5,7 +5,7 @@ use std::fmt::Debug;
 use proptest::collection::{btree_set, vec};
 use proptest::option;
 use proptest::prelude::*;
-use tidewire_shared::spec::{
+use tidewire_shared::documents::spec::{
     BadRecord, BinaryMode, ColumnChoice, DebeziumOptions, DecimalMode, Delivery, Encoding, Flatten,
     FlattenedDelete, Format, FormatKind, HstoreMode, IntervalMode, KeyChange, LsnMode, Managed,
     NamePattern, ObjectRule, OnDrift, Operations, PartitionPolicy, PartitionedTables, PostgresTask,

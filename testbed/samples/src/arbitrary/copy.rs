@@ -3,7 +3,7 @@
 use proptest::collection::{btree_map, vec};
 use proptest::option;
 use proptest::prelude::*;
-use tidewire_shared::spec::{
+use tidewire_shared::documents::spec::{
     BadCopyRecord, Compression, ExistingData, KafkaSource, KafkaStart, KafkaTarget, KafkaTask,
     NamePattern, NewTopics, Schemas, Shards, StartOffset, SyncConfigs, SyncGroups, TopicChange,
     TopicRule,

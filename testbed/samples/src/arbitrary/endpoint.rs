@@ -3,7 +3,7 @@
 use proptest::collection::{btree_map, vec};
 use proptest::option;
 use proptest::prelude::*;
-use tidewire_shared::spec::{
+use tidewire_shared::documents::spec::{
     AtLimit, AwsIam, CatchUpMode, Compression, CreateTopics, Flavor, Heartbeat, HeartbeatMode,
     KafkaSecurity, KafkaTarget, Kerberos, Managed, OAuth, OnSlotLoss, PostgresSource, ReadFrom,
     Sasl, SaslMechanism, SaslPassword, SecurityProtocol, SlotFailover, TableName, Tls, TlsMode,

@@ -3,7 +3,7 @@
 use serde_json::Value;
 use tidewire_cdc::values::envelope::{Provenance, RecordPosition, lsn, xid};
 use tidewire_cdc::values::facts::SlotFacts;
-use tidewire_shared::spec::Delivered;
+use tidewire_shared::documents::spec::Delivered;
 use tidewire_shared::{Lsn, Xid};
 
 use super::shape::Shape;

@@ -3,7 +3,7 @@
 use serde_json::Value;
 use tidewire_cdc::values::envelope::has_schema;
 use tidewire_kafka::SourceRecord;
-use tidewire_shared::spec::{DebeziumOptions, Encoding};
+use tidewire_shared::documents::spec::{DebeziumOptions, Encoding};
 use tidewire_shared::{Fault, FaultKind, Remedy};
 
 /// What a table's record shows about the converters and transforms.

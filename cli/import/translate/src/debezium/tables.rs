@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
-use tidewire_shared::spec::{MatchError, ObjectRule, TableName, try_any, try_filter};
+use tidewire_shared::documents::spec::{MatchError, ObjectRule, TableName, try_any, try_filter};
 
 use super::fields::Fields;
 use super::transforms::{Chain, Router};

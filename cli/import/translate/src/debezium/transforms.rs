@@ -2,7 +2,7 @@
 
 use fancy_regex::{Captures, Regex};
 use serde_json::{Value, json};
-use tidewire_shared::spec::{NameRegex, Outbox, TopicRewrite};
+use tidewire_shared::documents::spec::{NameRegex, Outbox, TopicRewrite};
 
 use super::Release;
 use super::fields::Fields;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use tidewire_shared::precheck::{ClusterIds, PrecheckReport, Waiver, WaiverKind, Waivers};
+use tidewire_shared::status::precheck::{ClusterIds, PrecheckReport, Waiver, WaiverKind, Waivers};
 use tidewire_shared::{Desired, Epoch, Fault, NodeName, Phase, ShardId, TaskId, TaskSpec};
 
 use super::assignment::{expect_epoch, stale};

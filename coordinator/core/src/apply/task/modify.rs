@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tidewire_shared::precheck::{CheckResult, PrecheckReport};
+use tidewire_shared::status::precheck::{CheckResult, PrecheckReport};
 use tidewire_shared::{Desired, Phase, Remedy, TaskId, TaskSpec};
 
 use super::refused;

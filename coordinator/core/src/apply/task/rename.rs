@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use tidewire_shared::spec::Encoding;
+use tidewire_shared::documents::spec::Encoding;
 use tidewire_shared::{Desired, Phase, TaskId, TaskName};
 
 use super::modify::RequestOrigin;

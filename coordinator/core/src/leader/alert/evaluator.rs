@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use tidewire_shared::remedy::Step;
+use tidewire_shared::errors::remedy::Step;
 use tidewire_shared::{AlertName, AlertRule, Fault, Phase, Remedy, TaskId};
 
 use super::escalation::Escalation;

@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use tidewire_shared::alert::When;
-use tidewire_shared::precheck::{CheckItem, CheckResult};
+use tidewire_shared::documents::alert::When;
+use tidewire_shared::status::precheck::{CheckItem, CheckResult};
 use tidewire_shared::{Fault, FaultKind, Health, Phase, ProblemKind, TaskId};
 
 use crate::leader::delay::DelayBasis;

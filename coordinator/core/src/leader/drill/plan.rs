@@ -3,8 +3,8 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use tidewire_shared::drill::DrillFault;
-use tidewire_shared::spec::Delivery;
+use tidewire_shared::documents::spec::Delivery;
+use tidewire_shared::status::drill::DrillFault;
 use tidewire_shared::version::Feature;
 use tidewire_shared::{NodeName, Remedy};
 

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidewire_shared::drill::DrillFault;
+use tidewire_shared::status::drill::DrillFault;
 use tidewire_shared::{NodeName, ShardId};
 
 use super::view::LeaderView;

@@ -1,7 +1,7 @@
 //! Turns a drill's observations into checks and a result.
 
-use tidewire_shared::drill::{DrillFault, RecordTally, ShardFindings};
-use tidewire_shared::spec::Delivery;
+use tidewire_shared::documents::spec::Delivery;
+use tidewire_shared::status::drill::{DrillFault, RecordTally, ShardFindings};
 
 use crate::state::drill::{Drill, DrillCheck, DrillStage, Interruption};
 

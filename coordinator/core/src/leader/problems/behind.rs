@@ -1,7 +1,7 @@
 //! Describes why a task is behind, and how to make it faster.
 
-use tidewire_shared::remedy::shell_word;
-use tidewire_shared::spec::KafkaSecurity;
+use tidewire_shared::documents::spec::KafkaSecurity;
+use tidewire_shared::errors::remedy::shell_word;
 use tidewire_shared::{
     Bottleneck, DelayCause, Fault, FaultKind, Period, Problem, ProblemKind, Remedy, TaskSpec,
 };

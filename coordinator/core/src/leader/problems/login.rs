@@ -1,7 +1,7 @@
 //! Builds the remedy for a rejected password, which says where that password is configured. Nodes
 //! receive stored secrets by value, so only the leader knows a password's origin.
 
-use tidewire_shared::spec::{KafkaSecurity, Sasl};
+use tidewire_shared::documents::spec::{KafkaSecurity, Sasl};
 use tidewire_shared::{FaultKind, Remedy, SecretRef, TaskSpec};
 
 /// Returns how to change the password of the login that has failed with an error of this `kind`. `resolved` is

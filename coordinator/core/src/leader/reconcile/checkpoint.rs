@@ -12,7 +12,7 @@
 //!   owner's last position. An at_least_once shard would then repeat records.
 
 use tidewire_shared::ShardId;
-use tidewire_shared::spec::Delivery;
+use tidewire_shared::documents::spec::Delivery;
 
 use super::plan::Plan;
 use crate::apply::task::checkpoint::advances_checkpoint;

@@ -16,7 +16,7 @@
 
 use std::sync::Arc;
 
-use tidewire_shared::spec::Delivery;
+use tidewire_shared::documents::spec::Delivery;
 use tidewire_shared::version::Feature;
 use tidewire_shared::{Fault, FaultKind, ShardId, TaskSpec};
 

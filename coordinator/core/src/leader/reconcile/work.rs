@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use tidewire_shared::precheck::{CheckItem, CheckResult, PrecheckReport};
+use tidewire_shared::status::precheck::{CheckItem, CheckResult, PrecheckReport};
 use tidewire_shared::{Desired, Fault, TaskSpec};
 
 use super::plan::Plan;

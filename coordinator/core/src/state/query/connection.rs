@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use tidewire_shared::connection::Endpoint;
+use tidewire_shared::documents::connection::Endpoint;
 use tidewire_shared::{Connection, ConnectionName, TaskName, TaskSpec};
 
 use crate::state::cluster::ClusterState;

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use tidewire_shared::spec::{AtLimit, Managed};
+use tidewire_shared::documents::spec::{AtLimit, Managed};
 use tidewire_shared::{Desired, TaskSpec};
 
 use crate::state::cluster::ClusterState;

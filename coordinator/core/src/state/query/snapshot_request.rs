@@ -1,6 +1,6 @@
 //! Finds the snapshot and repair requests of a task, and tells whether it accepts another.
 
-use tidewire_shared::spec::Delivery;
+use tidewire_shared::documents::spec::Delivery;
 use tidewire_shared::{Phase, SnapshotRequest, TaskName};
 
 use crate::state::cluster::ClusterState;

@@ -1,6 +1,6 @@
 //! Derives a task's phase from the replicated state, and interprets its failures.
 
-use tidewire_shared::spec::OnSlotLoss;
+use tidewire_shared::documents::spec::OnSlotLoss;
 use tidewire_shared::{Acknowledgement, Desired, Fault, FaultKind, Phase};
 
 use super::history::TaskEvent;

@@ -11,14 +11,13 @@ mod rules;
 
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
-use tidewire_shared::TaskSpec;
-use tidewire_shared::precheck::PrecheckReport;
-
-use crate::state::collections::Ring;
-
 pub use difference::{Change, difference};
 pub use rules::{Mutability, changed_immutable_key, immutable_keys, mutability, output_settings};
+use serde::{Deserialize, Serialize};
+use tidewire_shared::TaskSpec;
+use tidewire_shared::status::precheck::PrecheckReport;
+
+use crate::state::collections::Ring;
 
 /// Maximum number of revisions in a task's history.
 pub const MAX_REVISIONS: usize = 100;

@@ -1,7 +1,7 @@
 //! The privileges that the task's role needs on a table.
 
 use tidewire_shared::Remedy;
-use tidewire_shared::spec::{ObjectRule, SnapshotMode};
+use tidewire_shared::documents::spec::{ObjectRule, SnapshotMode};
 
 use super::identity::filter_column_names;
 use super::{Assessor, ProblemKind, TableProblem};

@@ -2,7 +2,7 @@
 //! and DELETE fail. It must also have the columns of the record key, the partitioning and the row filter.
 
 use tidewire_shared::Remedy;
-use tidewire_shared::spec::{ObjectRule, PartitionPolicy, PostgresTask, RecordKey};
+use tidewire_shared::documents::spec::{ObjectRule, PartitionPolicy, PostgresTask, RecordKey};
 
 use super::{Assessor, ProblemKind, TableProblem};
 use crate::replication::publish::{

@@ -8,8 +8,8 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use tidewire_shared::bottleneck::BEHIND_THRESHOLD_MS;
-use tidewire_shared::table_catalog::PartitionOffsets;
+use tidewire_shared::positions::table_catalog::PartitionOffsets;
+use tidewire_shared::status::bottleneck::BEHIND_THRESHOLD_MS;
 use tidewire_shared::{Fault, ShardReport, TableOid, TablePositions, TableReport};
 
 use super::{ComparedTable, ComparisonRequest, Mode};

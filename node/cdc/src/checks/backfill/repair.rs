@@ -11,7 +11,7 @@ mod passes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use tidewire_shared::table_catalog::PartitionOffsets;
+use tidewire_shared::positions::table_catalog::PartitionOffsets;
 use tidewire_shared::{
     DriftCause, Fault, RepairFailure, RepairPhase, Resolution, RetryClass, SnapshotPhase, TableOid,
     TablePositions,

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use tidewire_shared::spec::PostgresTask;
+use tidewire_shared::documents::spec::PostgresTask;
 use tidewire_shared::{Automation, RepairPhase, SnapshotPhase, TableOid, TablePositions};
 
 use super::{Mode, RETRY_INTERVAL};

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use tidewire_delivery::precheck::Finding;
 use tidewire_shared::Remedy;
-use tidewire_shared::spec::{Format, FormatKind};
+use tidewire_shared::documents::spec::{Format, FormatKind};
 
 use super::columns::is_published;
 use super::{SourceInput, tables};

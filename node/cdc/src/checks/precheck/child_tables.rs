@@ -2,7 +2,7 @@
 //! happens to the rows of a partition that leaves its table.
 
 use tidewire_delivery::precheck::{Finding, combined, lines, listed};
-use tidewire_shared::spec::OnDrift;
+use tidewire_shared::documents::spec::OnDrift;
 use tidewire_shared::{Problem, ProblemKind, Remedy};
 
 use super::{SourceInput, tables};

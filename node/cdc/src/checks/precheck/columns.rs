@@ -2,7 +2,7 @@
 
 use tidewire_delivery::precheck::{Finding, lines, listed};
 use tidewire_shared::Remedy;
-use tidewire_shared::spec::{Managed, ObjectRule};
+use tidewire_shared::documents::spec::{Managed, ObjectRule};
 
 use super::tables::{
     included, {self},

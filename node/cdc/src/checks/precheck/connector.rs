@@ -1,10 +1,10 @@
 //! Detects an imported task that would repeat the records of the Debezium connector that it was imported from.
 
 use tidewire_shared::Fault;
-use tidewire_shared::spec::{
+use tidewire_shared::documents::spec::{
     Managed, MatchError, ObjectRule, Outbox, PostgresTask, TopicRewrite, fill, glob_matches,
 };
-use tidewire_shared::topic_name::REHEARSAL_PREFIX;
+use tidewire_shared::documents::topic_name::REHEARSAL_PREFIX;
 
 use super::TargetInput;
 use super::environment::MANAGED_SLOT_PREFIX;

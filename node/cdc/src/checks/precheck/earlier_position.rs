@@ -5,8 +5,8 @@ use tidewire_delivery::precheck::Finding;
 use tidewire_delivery::precheck::earlier_position::{
     EarlierPosition, ITEM, NONE_FOUND, STOP_OLD_NODES, Successor, or_restart_dev,
 };
-use tidewire_shared::precheck::CheckItem;
-use tidewire_shared::spec::{Managed, PostgresTask, StartAt};
+use tidewire_shared::documents::spec::{Managed, PostgresTask, StartAt};
+use tidewire_shared::status::precheck::CheckItem;
 use tidewire_shared::{PgPosition, PublicationMark, Remedy, ShardId, counted};
 
 use crate::values::facts::SourcePrecheck;

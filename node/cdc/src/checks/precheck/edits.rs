@@ -2,7 +2,7 @@
 
 use tidewire_delivery::precheck::{Finding, listed};
 use tidewire_shared::Remedy;
-use tidewire_shared::spec::{Delivery, ObjectRule, OnDrift};
+use tidewire_shared::documents::spec::{Delivery, ObjectRule, OnDrift};
 
 use super::{SourceInput, tables};
 use crate::stream::catalog::has_other_effect;

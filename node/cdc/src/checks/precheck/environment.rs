@@ -2,7 +2,7 @@
 //! privileges and clock skew.
 
 use tidewire_delivery::precheck::{Finding, MAX_LISTED, listed};
-use tidewire_shared::spec::{HeartbeatMode, Managed, PostgresTask, TableName};
+use tidewire_shared::documents::spec::{HeartbeatMode, Managed, PostgresTask, TableName};
 use tidewire_shared::{ByteSize, Period, Remedy};
 
 use super::connector::{IMPORT_REMEDY, repeats_connector};

@@ -1,7 +1,7 @@
 //! Checks the standby from which a task reads, and what a failover would do to its slot.
 
 use tidewire_delivery::precheck::{Finding, combined, lines};
-use tidewire_shared::spec::{Managed, ReadFrom, SlotFailover};
+use tidewire_shared::documents::spec::{Managed, ReadFrom, SlotFailover};
 use tidewire_shared::{Lsn, counted};
 
 use super::SourceInput;

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use tidewire_delivery::precheck::{Finding, combined, lines, listed};
-use tidewire_shared::spec::{Managed, Operations, PostgresTask, TableName};
-use tidewire_shared::{Fault, FaultKind, Problem, Remedy, counted, problem};
+use tidewire_shared::documents::spec::{Managed, Operations, PostgresTask, TableName};
+use tidewire_shared::status::problem;
+use tidewire_shared::{Fault, FaultKind, Problem, Remedy, counted};
 
 use super::environment::MANAGED_SLOT_PREFIX;
 use super::{SourceInput, child_tables, tables};

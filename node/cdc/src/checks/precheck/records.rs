@@ -2,7 +2,7 @@
 
 use tidewire_delivery::precheck::{Finding, combined, lines};
 use tidewire_shared::Remedy;
-use tidewire_shared::spec::{
+use tidewire_shared::documents::spec::{
     Delivery, ObjectRule, PartitionPolicy, PostgresTask, RecordKey, UnchangedValues,
 };
 

@@ -1,6 +1,6 @@
 //! Validates column selection, renames and row filters against the source tables.
 
-use tidewire_shared::spec::{
+use tidewire_shared::documents::spec::{
     MatchError, NameRegex, ObjectRule, PostgresTask, try_filter, try_find,
 };
 

@@ -1,7 +1,7 @@
 //! Checks that snapshots can read every row, and warns about tables that get a weaker guarantee.
 
 use tidewire_delivery::precheck::{Finding, combined, lines};
-use tidewire_shared::spec::SnapshotMode;
+use tidewire_shared::documents::spec::SnapshotMode;
 
 use super::{SourceInput, tables};
 use crate::checks::assess::{ProblemKind, TableProblem};

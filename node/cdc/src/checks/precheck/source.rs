@@ -1,8 +1,8 @@
 //! Prechecks for a PostgreSQL source: version, privileges, WAL settings and replication slot.
 
 use tidewire_delivery::precheck::Finding;
-use tidewire_shared::precheck::{CheckItem, CheckResult};
-use tidewire_shared::spec::{Managed, PostgresTask, ReadFrom, StartAt, WalBudget};
+use tidewire_shared::documents::spec::{Managed, PostgresTask, ReadFrom, StartAt, WalBudget};
+use tidewire_shared::status::precheck::{CheckItem, CheckResult};
 use tidewire_shared::{ByteSize, Fault, Lsn, Remedy};
 
 use super::environment::{

@@ -4,11 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidewire_delivery::precheck::{Finding, MAX_LINES, combined, lines, listed};
-use tidewire_shared::precheck::CheckItem;
-use tidewire_shared::spec::{
+use tidewire_shared::documents::spec::{
     Managed, MatchError, ObjectRule, PostgresTask, TableName, TablePattern, try_any, try_filter,
 };
-use tidewire_shared::{Remedy, counted, spelling};
+use tidewire_shared::documents::spelling;
+use tidewire_shared::status::precheck::CheckItem;
+use tidewire_shared::{Remedy, counted};
 
 use super::SourceInput;
 pub(super) use crate::checks::assess::key;

@@ -7,11 +7,11 @@ use tidewire_delivery::precheck::auth::{connection, principal};
 use tidewire_delivery::precheck::exactly_once::{ExactlyOnceFacts, NO_TRANSACTIONS, check_release};
 use tidewire_delivery::precheck::topics::{Problem, alter_config, topics_command};
 use tidewire_delivery::precheck::{Finding, combined, lines, listed, network};
-use tidewire_shared::precheck::CheckItem;
-use tidewire_shared::spec::{
+use tidewire_shared::documents::spec::{
     BadRecord, Delivery, OnDrift, OnSlotLoss, PostgresTask, RecordKey, SnapshotMethod,
     SnapshotMode, UnchangedValues,
 };
+use tidewire_shared::status::precheck::CheckItem;
 use tidewire_shared::{ByteSize, Fault, FaultKind, Remedy, TopicId, counted};
 
 use super::tables::{debezium_key, key};

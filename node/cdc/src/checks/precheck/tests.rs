@@ -2,8 +2,10 @@ use tidewire_delivery::facts::{ClusterFacts, OtherTask, Release, TargetPrecheck,
 use tidewire_samples::cases;
 use tidewire_samples::precheck::Outcome::{Fail, Overridable, Pass, Warn};
 use tidewire_samples::precheck::{Checker, Precheck, wording};
-use tidewire_shared::precheck::{CheckItem, CheckResult, item_rules};
-use tidewire_shared::spec::{Managed, ObjectRule, Operations, PostgresTask, TableName, TlsMode};
+use tidewire_shared::documents::spec::{
+    Managed, ObjectRule, Operations, PostgresTask, TableName, TlsMode,
+};
+use tidewire_shared::status::precheck::{CheckItem, CheckResult, item_rules};
 use tidewire_shared::{Fault, FaultKind, Lsn, TableOid, TopicId};
 
 use super::*;

@@ -5,7 +5,7 @@ use tidewire_delivery::precheck::topics::{
     RENAME_REMEDY, blocked_reason, collision_finding, unwritable, writers,
 };
 use tidewire_delivery::precheck::{Finding, lines, listed};
-use tidewire_shared::spec::PostgresTask;
+use tidewire_shared::documents::spec::PostgresTask;
 use tidewire_shared::{Remedy, counted};
 
 use super::TargetInput;

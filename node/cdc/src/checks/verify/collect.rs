@@ -5,7 +5,7 @@
 
 use std::collections::{HashMap, HashSet};
 
-use tidewire_shared::spec::{FlattenedDelete, Format, FormatKind, TableName};
+use tidewire_shared::documents::spec::{FlattenedDelete, Format, FormatKind, TableName};
 
 use super::entry::{Effect, Entry, Event, NOT_CARRIED, PositionFilter, cell, wide_hash};
 use super::history::TableHistory;

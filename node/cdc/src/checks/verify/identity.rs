@@ -1,6 +1,6 @@
 //! Decides how a consumer of a task's topics recognizes that two records concern the same row.
 
-use tidewire_shared::spec::{Format, FormatKind, KeyChange, PartitionPolicy, RecordKey};
+use tidewire_shared::documents::spec::{Format, FormatKind, KeyChange, PartitionPolicy, RecordKey};
 
 /// What makes a record replace an earlier one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use tidewire_shared::Remedy;
-use tidewire_shared::spec::{Encoding, FlattenedDelete, Format};
+use tidewire_shared::documents::spec::{Encoding, FlattenedDelete, Format};
 
 use super::Continuity;
 use crate::tables::relation::Purpose;

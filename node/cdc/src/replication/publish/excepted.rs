@@ -1,7 +1,7 @@
 //! The `EXCEPT` list of a `FOR ALL TABLES` publication (19+), which `ADD TABLE` cannot override.
 
 use tidewire_shared::Remedy;
-use tidewire_shared::spec::TableName;
+use tidewire_shared::documents::spec::TableName;
 
 use crate::values::facts::{ExceptedTable, PublicationFacts};
 use crate::values::identifier::{identifier, qualified};

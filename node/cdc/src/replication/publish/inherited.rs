@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use tidewire_shared::TableOid;
-use tidewire_shared::spec::TableName;
+use tidewire_shared::documents::spec::TableName;
 
 use super::{PublicationComment, PublicationDiff, PublicationPlan, parse_comment};
 use crate::values::facts::PublicationFacts;

@@ -1,4 +1,6 @@
-use tidewire_shared::spec::{ColumnChoice, NamePattern, ObjectRule, Operations, TablePattern};
+use tidewire_shared::documents::spec::{
+    ColumnChoice, NamePattern, ObjectRule, Operations, TablePattern,
+};
 
 use super::*;
 use crate::values::facts::{ColumnFacts, PublishedTable, TypeFacts, UniqueKey};

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tidewire_shared::spec::StartAt;
+use tidewire_shared::documents::spec::StartAt;
 use tidewire_shared::{
     Fault, FaultKind, Lsn, PgPosition, PublicationMark, Remedy, WalRewindTarget,
 };

@@ -1,6 +1,6 @@
 use std::sync::Arc;
 
-use tidewire_shared::spec::{Operations, StartAt, TableName};
+use tidewire_shared::documents::spec::{Operations, StartAt, TableName};
 use tidewire_shared::{InTransaction, Xid};
 
 use super::*;

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tidewire_shared::Lsn;
-use tidewire_shared::spec::ReadFrom;
+use tidewire_shared::documents::spec::ReadFrom;
 
 use crate::values::facts::{HostFacts, SlotFacts, Topology};
 

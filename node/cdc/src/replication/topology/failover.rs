@@ -1,6 +1,8 @@
 //! Whether a task would continue without a gap if a standby were promoted now.
 
-use tidewire_shared::spec::{Managed, OnSlotLoss, PostgresSource, ReadFrom, SlotFailover};
+use tidewire_shared::documents::spec::{
+    Managed, OnSlotLoss, PostgresSource, ReadFrom, SlotFailover,
+};
 use tidewire_shared::{Fault, FaultKind, Remedy, SourceFailover, Survival};
 
 use super::copies::{CopyTracker, Motion};

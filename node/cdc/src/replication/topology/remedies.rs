@@ -2,8 +2,8 @@
 //! its servers, so the remedies for those servers change Patroni's configuration instead.
 
 use tidewire_shared::Remedy;
-use tidewire_shared::remedy::shell_word;
-use tidewire_shared::spec::PostgresSource;
+use tidewire_shared::documents::spec::PostgresSource;
+use tidewire_shared::errors::remedy::shell_word;
 
 use crate::values::identifier::identifier;
 use crate::values::remedy::RELOAD;

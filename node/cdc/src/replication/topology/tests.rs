@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tidewire_shared::spec::{Managed, PostgresSource};
+use tidewire_shared::documents::spec::{Managed, PostgresSource};
 use tidewire_shared::{Lsn, Survival};
 
 use super::*;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use tidewire_shared::table_catalog::{
+use tidewire_shared::positions::table_catalog::{
     ColumnDefinition, HiddenColumn, LayoutColumn, TableDefinition,
 };
 use tidewire_shared::{CatalogEntry, Drift, DriftCause, TableOid, Xid};

@@ -1,7 +1,7 @@
 //! Recognizes by their names and types the copies that migration tools make of masked and excluded columns.
 
-use tidewire_shared::spec::TableName;
-use tidewire_shared::table_catalog::{ColumnDefinition, HiddenColumn, TableDefinition};
+use tidewire_shared::documents::spec::TableName;
+use tidewire_shared::positions::table_catalog::{ColumnDefinition, HiddenColumn, TableDefinition};
 use tidewire_shared::{TableOid, TablePositions};
 
 use super::ObservedTable;

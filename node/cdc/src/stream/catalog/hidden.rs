@@ -3,8 +3,8 @@
 //! The document names columns, but a rename keeps a column's attribute number. A detached partition has its
 //! own numbers, and the column names of its former table.
 
-use tidewire_shared::spec::TableName;
-use tidewire_shared::table_catalog::{ColumnDefinition, HiddenColumn, TableDefinition};
+use tidewire_shared::documents::spec::TableName;
+use tidewire_shared::positions::table_catalog::{ColumnDefinition, HiddenColumn, TableDefinition};
 use tidewire_shared::{Catalog, CatalogEntry, TableOid};
 
 use crate::tables::table_rules::TableRule;
@@ -202,7 +202,7 @@ fn renamed_in(
 
 #[cfg(test)]
 mod tests {
-    use tidewire_shared::spec::ObjectRule;
+    use tidewire_shared::documents::spec::ObjectRule;
 
     use super::*;
     use crate::tables::table_rules::TaskTables;

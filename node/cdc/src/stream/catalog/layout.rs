@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use tidewire_shared::Lsn;
-use tidewire_shared::table_catalog::{LayoutColumn, RecordLayout};
+use tidewire_shared::positions::table_catalog::{LayoutColumn, RecordLayout};
 
 use crate::tables::objects::destination;
 use crate::tables::relation::{Relation, RelationColumn};

@@ -1,6 +1,6 @@
 //! Remembers the names that a table has had, because its earlier records keep them.
 
-use tidewire_shared::table_catalog::{FormerName, RecordLayout};
+use tidewire_shared::positions::table_catalog::{FormerName, RecordLayout};
 use tidewire_shared::{CatalogEntry, TableOid, TablePositions};
 
 use crate::values::facts::record_key;

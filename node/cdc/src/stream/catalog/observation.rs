@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use tidewire_shared::table_catalog::{ColumnDefinition, HiddenColumn, TableDefinition};
+use tidewire_shared::positions::table_catalog::{ColumnDefinition, HiddenColumn, TableDefinition};
 use tidewire_shared::{Catalog, CatalogEntry, Lsn, TableOid};
 
 use super::hidden::{HiddenColumns, NumberedColumn, contains, is_hidden};

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use tidewire_shared::spec::{MatchError, ObjectRule, TableName, try_filter};
+use tidewire_shared::documents::spec::{MatchError, ObjectRule, TableName, try_filter};
 use tidewire_shared::{Fault, TableOid, TablePositions};
 
 use super::restrictions::{SelectedTable, is_narrowed, is_restricted};

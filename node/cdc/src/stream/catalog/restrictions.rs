@@ -4,7 +4,7 @@
 //! the names under which each table was restricted. It stores no rule, so that an edit of the document applies to
 //! the former names too.
 
-use tidewire_shared::spec::{
+use tidewire_shared::documents::spec::{
     ColumnChoice, Mask, MatchError, ObjectRule, TableName, quote_identifier, try_any, try_find,
 };
 use tidewire_shared::{Fault, FaultKind, Remedy, TableOid, TablePositions};

@@ -4,8 +4,8 @@
 
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
-use tidewire_shared::spec::{ColumnChoice, Mask, Operations, Rename};
-use tidewire_shared::table_catalog::{ColumnDefinition, RuleDigest};
+use tidewire_shared::documents::spec::{ColumnChoice, Mask, Operations, Rename};
+use tidewire_shared::positions::table_catalog::{ColumnDefinition, RuleDigest};
 use tidewire_shared::{CatalogEntry, DriftCause, TableOid};
 
 use crate::tables::relation::Purpose;
@@ -123,8 +123,8 @@ fn hash(value: &serde_json::Value) -> u32 {
 
 #[cfg(test)]
 mod tests {
-    use tidewire_shared::spec::{ObjectRule, TableName};
-    use tidewire_shared::table_catalog::TableDefinition;
+    use tidewire_shared::documents::spec::{ObjectRule, TableName};
+    use tidewire_shared::positions::table_catalog::TableDefinition;
 
     use super::*;
     use crate::tables::table_rules::TaskTables;

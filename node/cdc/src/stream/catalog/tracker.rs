@@ -3,7 +3,7 @@
 
 use std::collections::HashMap;
 
-use tidewire_shared::table_catalog::RecordLayout;
+use tidewire_shared::positions::table_catalog::RecordLayout;
 use tidewire_shared::{CatalogEntry, Drift, DriftCause, Lsn, TableOid, Xid};
 
 use super::names::add_former_name;

@@ -2,7 +2,7 @@
 //!
 //! An alias hides a column of the same name in a whole query, so the template's own names start with `_tw`.
 
-use tidewire_shared::spec::{BinaryMode, Sasl, SecurityProtocol};
+use tidewire_shared::documents::spec::{BinaryMode, Sasl, SecurityProtocol};
 
 use super::client;
 use super::rows::{Field, Rows, list, micros, null_outside_range};

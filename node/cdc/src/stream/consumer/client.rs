@@ -1,7 +1,7 @@
 //! The settings of a consumer's Kafka client. The user must fill in the credentials, because the
 //! task's own credentials allow writing.
 
-use tidewire_shared::spec::{KafkaTarget, Sasl, SaslMechanism, SecurityProtocol};
+use tidewire_shared::documents::spec::{KafkaTarget, Sasl, SaslMechanism, SecurityProtocol};
 
 /// Returns a comment line about the placeholders, if the target needs any.
 pub(super) fn note(target: &KafkaTarget, comment: &str) -> String {

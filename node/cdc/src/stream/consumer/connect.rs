@@ -1,6 +1,6 @@
 //! The properties with which a sink connector of Kafka Connect reads a topic.
 
-use tidewire_shared::spec::{Encoding, SchemaRegistry};
+use tidewire_shared::documents::spec::{Encoding, SchemaRegistry};
 
 use super::{TableTopic, client};
 

@@ -1,7 +1,7 @@
 //! Flink SQL: a table over the records, and a view that converts their values.
 
 use tidewire_shared::Fault;
-use tidewire_shared::spec::{BinaryMode, Encoding, RecordKey};
+use tidewire_shared::documents::spec::{BinaryMode, Encoding, RecordKey};
 
 use super::client;
 use super::rows::{Field, Rows, list, micros, null_outside_range};

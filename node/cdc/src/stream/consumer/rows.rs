@@ -1,7 +1,7 @@
 //! What the SQL templates know about a table whose rows can be computed from its records.
 
 use tidewire_shared::Fault;
-use tidewire_shared::spec::{Encoding, LsnMode, PartitionPolicy, UnchangedValues};
+use tidewire_shared::documents::spec::{Encoding, LsnMode, PartitionPolicy, UnchangedValues};
 
 use super::{TableTopic, client};
 use crate::stream::encode::fields::{FieldType, RowField, TimeUnit};

@@ -1,7 +1,7 @@
 //! Spark SQL: a view over the records, and one with the newest version of each row.
 
 use tidewire_shared::Fault;
-use tidewire_shared::spec::BinaryMode;
+use tidewire_shared::documents::spec::BinaryMode;
 
 use super::client;
 use super::rows::{Rows, list, micros, null_outside_range};

@@ -1,7 +1,9 @@
 //! Refusals, credentials and the choice of a template. A cluster test runs the definitions themselves.
 
 use tidewire_shared::TableOid;
-use tidewire_shared::spec::{DecimalMode, LsnMode, SaslMechanism, SecurityProtocol, TableName};
+use tidewire_shared::documents::spec::{
+    DecimalMode, LsnMode, SaslMechanism, SecurityProtocol, TableName,
+};
 
 use super::Consumer::{ClickHouse, Connect, Flink, Spark};
 use super::*;

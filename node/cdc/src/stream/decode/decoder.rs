@@ -13,8 +13,8 @@ mod verify;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use tidewire_shared::position::InTransaction;
-use tidewire_shared::spec::TableName;
+use tidewire_shared::documents::spec::TableName;
+use tidewire_shared::positions::position::InTransaction;
 use tidewire_shared::{Lsn, TableOid, Xid};
 
 use self::restrictions::SourceName;

@@ -1,6 +1,6 @@
 //! Errors from decoding the replication stream.
 
-use tidewire_shared::spec::TableName;
+use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::{Fault, FaultKind, Lsn, Remedy};
 
 /// The command that applies a document which names columns that no longer exist.

@@ -3,8 +3,8 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use tidewire_shared::position::InTransaction;
-use tidewire_shared::spec::{MessageRecords, TableName};
+use tidewire_shared::documents::spec::{MessageRecords, TableName};
+use tidewire_shared::positions::position::InTransaction;
 use tidewire_shared::{Lsn, TableOid, TablePositions};
 
 use super::Charset;

@@ -14,7 +14,7 @@ pub use columns::encoding_state;
 pub(super) use exposure::{Exposure, check_types};
 pub(super) use generated::without_generated;
 pub(super) use keys::{KeyEvidence, Keys};
-use tidewire_shared::spec::{MatchError, TableName, try_filter};
+use tidewire_shared::documents::spec::{MatchError, TableName, try_filter};
 pub use types::StreamType;
 pub(super) use types::Types;
 pub(crate) use types::delivered_column;

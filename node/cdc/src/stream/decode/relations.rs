@@ -3,8 +3,8 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use tidewire_shared::spec::{Operations, TableName};
-use tidewire_shared::table_catalog::HiddenColumn;
+use tidewire_shared::documents::spec::{Operations, TableName};
+use tidewire_shared::positions::table_catalog::HiddenColumn;
 use tidewire_shared::{Catalog, Lsn, TableOid, Xid};
 
 use super::error::InapplicableRule;

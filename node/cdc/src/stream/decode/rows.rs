@@ -1,6 +1,6 @@
 //! Copies a row message into a batch, with one byte copy per tuple and one small struct per column.
 
-use tidewire_shared::spec::Operations;
+use tidewire_shared::documents::spec::Operations;
 
 use super::Charset;
 use super::relations::IncludedTable;

@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::fmt::Debug;
 use std::sync::Arc;
 
-use tidewire_shared::spec::{
+use tidewire_shared::documents::spec::{
     DebeziumOptions, KeyChange, LsnMode, RecordKey, SnapshotMarker, TableName,
 };
 use tidewire_shared::{Lsn, TableOid};

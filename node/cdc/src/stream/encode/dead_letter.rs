@@ -1,7 +1,7 @@
 //! Encodes dead letters for changes that the output format cannot represent. A dead letter contains
 //! the row, split across several records if necessary (docs/guides/dead-letters.md).
 
-use tidewire_shared::spec::RecordKey;
+use tidewire_shared::documents::spec::RecordKey;
 
 use super::columns::Columns;
 use super::partitioner::{Partitioner, key_hash};

@@ -7,7 +7,7 @@
 use std::collections::HashMap;
 
 use tidewire_shared::Lsn;
-use tidewire_shared::spec::Delivered;
+use tidewire_shared::documents::spec::Delivered;
 
 use super::EncodedBatch;
 use super::found::{Candidate, FoundInTopic, FoundRecords, Progress, Subject};

@@ -2,7 +2,7 @@
 //!
 //! The format is dispatched once per batch. Everything below that is compiled for each format.
 
-use tidewire_shared::spec::{
+use tidewire_shared::documents::spec::{
     Delivered, Format, FormatKind, KeyChange, PartitionPolicy, SnapshotMarker,
 };
 use tidewire_shared::{Fault, FaultKind};

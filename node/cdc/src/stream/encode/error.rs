@@ -1,6 +1,6 @@
 //! Errors from encoding changes as Kafka records.
 
-use tidewire_shared::spec::TableName;
+use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::{Fault, FaultKind, Lsn};
 
 use super::SchemaRequest;

@@ -20,7 +20,7 @@ pub use debezium::connect::{SchemaRequest, Subject};
 pub(crate) use debezium::fields;
 pub(super) use dts_avro::DtsAvro;
 pub(super) use shareplex_json::ShareplexJson;
-use tidewire_shared::spec::{Format, FormatKind};
+use tidewire_shared::documents::spec::{Format, FormatKind};
 
 use self::reader::RecordReader;
 use super::columns::Columns;

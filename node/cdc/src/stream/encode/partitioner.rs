@@ -1,7 +1,7 @@
 //! Assigns records to partitions, and detects updates that change a row's partitioning columns or
 //! key.
 
-use tidewire_shared::spec::{PartitionPolicy, RecordKey};
+use tidewire_shared::documents::spec::{PartitionPolicy, RecordKey};
 
 use crate::stream::batch::Image;
 use crate::tables::relation::Relation;

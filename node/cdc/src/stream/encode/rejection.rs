@@ -1,7 +1,7 @@
 //! The reasons why a change cannot be encoded, with their messages and remedies.
 
-use tidewire_shared::spec::MatchError;
-use tidewire_shared::topic_name::InvalidName;
+use tidewire_shared::documents::spec::MatchError;
+use tidewire_shared::documents::topic_name::InvalidName;
 
 use super::Need;
 use super::format::InvalidValue;

@@ -4,7 +4,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use tidewire_shared::spec::{KeyChange, PartitionPolicy};
+use tidewire_shared::documents::spec::{KeyChange, PartitionPolicy};
 
 use super::columns::Columns;
 use super::dead_letter::DeadLetterWriter;

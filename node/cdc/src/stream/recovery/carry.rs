@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use tidewire_shared::table_catalog::HiddenColumn;
+use tidewire_shared::positions::table_catalog::HiddenColumn;
 use tidewire_shared::{CatalogEntry, DriftCause, RestrictedTables, TableOid, TablePositions};
 
 use super::SourceTable;

@@ -1,6 +1,6 @@
 use tidewire_samples::position as position_at;
-use tidewire_shared::spec::ObjectRule;
-use tidewire_shared::table_catalog::{ColumnDefinition, TableDefinition};
+use tidewire_shared::documents::spec::ObjectRule;
+use tidewire_shared::positions::table_catalog::{ColumnDefinition, TableDefinition};
 use tidewire_shared::{CatalogEntry, Lsn, TableOid, TablePositions};
 
 use super::*;

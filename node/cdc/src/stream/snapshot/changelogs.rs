@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use tidewire_delivery::startup::TopicPin;
-use tidewire_shared::spec::{OnDrift, Snapshot, SnapshotMethod};
+use tidewire_shared::documents::spec::{OnDrift, Snapshot, SnapshotMethod};
 use tidewire_shared::{DriftCause, TableOid, TablePositions};
 
 use super::TaskTable;

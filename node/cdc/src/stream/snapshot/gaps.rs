@@ -4,7 +4,7 @@
 use std::collections::HashMap;
 
 use tidewire_delivery::startup::TopicPin;
-use tidewire_shared::table_catalog::TableInTopic;
+use tidewire_shared::positions::table_catalog::TableInTopic;
 use tidewire_shared::{DriftCause, Gap, TopicId};
 
 use super::TaskTable;

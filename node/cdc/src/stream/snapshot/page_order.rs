@@ -3,7 +3,7 @@
 //! An update can then move a row from an unread page to one that was read, and the row gets no snapshot
 //! record. That is only correct if the stream delivers the whole row instead.
 
-use tidewire_shared::spec::{PostgresTask, SnapshotMethod, UnchangedValues};
+use tidewire_shared::documents::spec::{PostgresTask, SnapshotMethod, UnchangedValues};
 
 use crate::tables::relation::Purpose;
 use crate::tables::table_rules::TableRule;

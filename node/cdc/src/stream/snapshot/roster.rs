@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use tidewire_shared::spec::{SnapshotMode, TableName};
+use tidewire_shared::documents::spec::{SnapshotMode, TableName};
 use tidewire_shared::{
     CatalogEntry, DriftCause, Lsn, PgPosition, SnapshotRequest, TableOid, TablePositions,
 };

@@ -3,8 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use tidewire_shared::spec::{OnDrift, PostgresTask, SnapshotMode, TableName, UnchangedValues};
-use tidewire_shared::table_catalog::TableInTopic;
+use tidewire_shared::documents::spec::{
+    OnDrift, PostgresTask, SnapshotMode, TableName, UnchangedValues,
+};
+use tidewire_shared::positions::table_catalog::TableInTopic;
 use tidewire_shared::{
     Automation, ComparisonStatus, DriftCause, Fault, FaultKind, RepairPhase, Resolution,
     SnapshotPhase, SnapshotProgress, TableOid, TablePositions, TableReport, TableState,

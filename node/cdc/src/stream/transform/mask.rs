@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use sha2::Digest;
-use tidewire_shared::spec::{HashAlgorithm, Mask};
+use tidewire_shared::documents::spec::{HashAlgorithm, Mask};
 use tidewire_shared::{Secret, SecretRef};
 
 use crate::stream::batch::ChangeBatch;

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use tidewire_shared::spec::{MatchError, Outbox, TopicRewrite};
-use tidewire_shared::topic_name::{
+use tidewire_shared::documents::spec::{MatchError, Outbox, TopicRewrite};
+use tidewire_shared::documents::topic_name::{
     InvalidName, {self},
 };
 

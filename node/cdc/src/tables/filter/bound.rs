@@ -2,8 +2,8 @@
 
 use std::cmp::Ordering;
 
-use tidewire_shared::filter::{Comparison, Expression, Operand, SUPPORTED_SYNTAX};
-use tidewire_shared::spelling;
+use tidewire_shared::documents::filter::{Comparison, Expression, Operand, SUPPORTED_SYNTAX};
+use tidewire_shared::documents::spelling;
 
 use super::class::TypeClass;
 use super::like::Pattern;

@@ -6,10 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use sha2::{Digest, Sha256};
-use tidewire_shared::spec::{
+use tidewire_shared::documents::spec::{
     MatchError, NamePattern, ObjectRule, PostgresTask, TableName, TopicRewrite, fill,
 };
-use tidewire_shared::topic_name::{
+use tidewire_shared::documents::topic_name::{
     metric_name, {self},
 };
 use tidewire_shared::{PgPosition, TableOid};

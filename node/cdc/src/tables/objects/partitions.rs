@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidewire_shared::TableOid;
-use tidewire_shared::spec::{MatchError, ObjectRule, TableName, TablePattern, try_any};
+use tidewire_shared::documents::spec::{MatchError, ObjectRule, TableName, TablePattern, try_any};
 
 use super::ListedTable;
 

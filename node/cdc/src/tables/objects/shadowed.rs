@@ -1,7 +1,7 @@
 //! Finds the columns that are delivered although a rule hides them, because the patterns of earlier
 //! rules select all of that rule's tables first.
 
-use tidewire_shared::spec::{
+use tidewire_shared::documents::spec::{
     ColumnChoice, MatchError, ObjectRule, TableName, TablePattern, try_any,
 };
 

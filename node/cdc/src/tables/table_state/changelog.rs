@@ -1,7 +1,7 @@
 //! The transitions of a table that has a changelog. Changes are left out only while a snapshot or a repair
 //! is going to deliver their result. If neither can, the table gets a warning.
 
-use tidewire_shared::table_catalog::Changelog;
+use tidewire_shared::positions::table_catalog::Changelog;
 use tidewire_shared::{DriftCause, RepairPhase, TableOid};
 
 use super::{TableEvent, TableStates};

@@ -2,7 +2,7 @@
 //! becomes a warning only if it has no known cause, and no restart, truncate, repair or other
 //! warning has interrupted the comparison.
 
-use tidewire_shared::table_catalog::ComparisonState;
+use tidewire_shared::positions::table_catalog::ComparisonState;
 use tidewire_shared::{DriftCause, TableOid};
 
 use super::TableStates;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tidewire_shared::spec::TableName;
+use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::{RestrictedTable, TableOid};
 
 use super::TableStates;

@@ -2,12 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidewire_shared::spec::TableName;
+use tidewire_shared::documents::spec::TableName;
+pub use tidewire_shared::positions::table_catalog::{TypeFacts, UniqueKey};
 use tidewire_shared::{TableOid, Xid};
 
 use super::{RelationKind, ReplicaIdentity};
-
-pub use tidewire_shared::table_catalog::{TypeFacts, UniqueKey};
 
 /// A table of the source.
 #[derive(Clone, Debug, PartialEq, Eq)]

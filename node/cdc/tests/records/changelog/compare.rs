@@ -8,7 +8,7 @@ use tidewire_cdc::checks::verify::{
 use tidewire_cdc::stream::batch::ChangeBatch;
 use tidewire_cdc::stream::decode::Decoder;
 use tidewire_cdc::stream::snapshot::{Chunk, RepairKey, StaleRow};
-use tidewire_shared::table_catalog::PartitionOffsets;
+use tidewire_shared::positions::table_catalog::PartitionOffsets;
 
 use super::source::key;
 use super::task::Task;

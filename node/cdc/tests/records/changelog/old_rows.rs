@@ -13,7 +13,7 @@ use tidewire_cdc::tables::table_rules::TaskTables;
 use tidewire_cdc::tables::table_state::TableEvent;
 use tidewire_cdc::values::change::Operation;
 use tidewire_shared::DriftCause;
-use tidewire_shared::spec::FormatKind;
+use tidewire_shared::documents::spec::FormatKind;
 
 use super::FORMATS;
 use super::compare::{Scope, compare, lookup_key, repair_key};

@@ -8,7 +8,7 @@ use tidewire_cdc::stream::encode::{EncodeConfig, EncodedBatch, Encoder};
 use tidewire_cdc::stream::snapshot::{Chunk, MergerView, ReaderEvent};
 use tidewire_cdc::tables::table_state::{TableEvent, TableStates};
 use tidewire_cdc::values::change::Identity;
-use tidewire_shared::spec::{FormatKind, LsnMode};
+use tidewire_shared::documents::spec::{FormatKind, LsnMode};
 use tidewire_shared::{CatalogEntry, Lsn, TablePositions};
 
 use super::compare::{Scope, collector, fold};

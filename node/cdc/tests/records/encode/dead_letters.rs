@@ -1,7 +1,7 @@
 //! Tests dead letters for changes that cannot be encoded.
 
 use tidewire_cdc::stream::encode::{DeadLetterTopic, Record};
-use tidewire_shared::spec::{ColumnChoice, ObjectRule, Operations};
+use tidewire_shared::documents::spec::{ColumnChoice, ObjectRule, Operations};
 
 use super::*;
 

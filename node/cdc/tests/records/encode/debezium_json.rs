@@ -1,6 +1,8 @@
 //! Tests the `debezium_json` format.
 
-use tidewire_shared::spec::{BinaryMode, DebeziumOptions, DecimalMode, HstoreMode, TimeMode};
+use tidewire_shared::documents::spec::{
+    BinaryMode, DebeziumOptions, DecimalMode, HstoreMode, TimeMode,
+};
 
 use super::*;
 
@@ -176,7 +178,7 @@ fn each_option_changes_output() {
         assert_eq!(value_of(type_oid, input, &options), expected, "{type_oid} {options:?}");
         assert_ne!(value_of(type_oid, input, &default), expected, "{type_oid}");
     }
-    let string = tidewire_shared::spec::IntervalMode::String;
+    let string = tidewire_shared::documents::spec::IntervalMode::String;
     let options = DebeziumOptions { interval: string, ..default.clone() };
     assert_eq!(value_of(1186, "1 day 00:00:01", &options), json!("P0Y0M1DT0H0M1S"));
     assert_eq!(value_of(1186, "1 day 00:00:01", &default), json!(86_401_000_000_i64));

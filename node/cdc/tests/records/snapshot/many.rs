@@ -3,7 +3,7 @@
 use tidewire_cdc::stream::encode::DeadLetterTopic;
 use tidewire_cdc::tables::table_state::TableEvent;
 use tidewire_shared::DriftCause;
-use tidewire_shared::spec::LsnMode;
+use tidewire_shared::documents::spec::LsnMode;
 
 use super::*;
 

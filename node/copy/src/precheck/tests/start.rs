@@ -1,6 +1,6 @@
 //! Tests for the start position of a copy task.
 
-use tidewire_shared::spec::StartOffset;
+use tidewire_shared::documents::spec::StartOffset;
 
 use super::*;
 

@@ -2,10 +2,10 @@
 
 use tidewire_postgres::{Source, slot};
 use tidewire_shared::Lsn;
-use tidewire_shared::precheck::{CheckItem, CheckResult};
-use tidewire_shared::spec::{
+use tidewire_shared::documents::spec::{
     Flavor, Managed, Operations, PostgresTask, SlotFailover, StartAt, TableName,
 };
+use tidewire_shared::status::precheck::{CheckItem, CheckResult};
 use tidewire_testbed::servers::free_port;
 use tidewire_testbed::servers::postgres::{Postgres, PostgresAddress};
 

@@ -2,7 +2,7 @@
 
 use tidewire_cdc::values::change::Value;
 use tidewire_postgres::Source;
-use tidewire_shared::spec::{FormatKind, PostgresSource};
+use tidewire_shared::documents::spec::{FormatKind, PostgresSource};
 use tidewire_testbed::servers::postgres::PostgresAddress;
 
 use super::{decode, start_options};

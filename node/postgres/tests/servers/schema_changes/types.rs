@@ -1,7 +1,7 @@
 //! Values of changes whose column types were altered, renamed or dropped later.
 
 use serde_json::json;
-use tidewire_shared::spec::FormatKind::{CanalJson, DebeziumJson, DtsAvro};
+use tidewire_shared::documents::spec::FormatKind::{CanalJson, DebeziumJson, DtsAvro};
 use tidewire_testbed::servers::postgres::Postgres;
 
 use super::Task::{Lagging, Paused};

@@ -12,7 +12,7 @@ use tidewire_cdc::values::facts::Topology;
 use tidewire_cdc::values::identifier::identifier;
 use tidewire_delivery::startup::Fact;
 use tidewire_postgres::{SlotServer, catalog, server, slot};
-use tidewire_shared::spec::{Managed, OnSlotLoss, ReadFrom, SlotFailover};
+use tidewire_shared::documents::spec::{Managed, OnSlotLoss, ReadFrom, SlotFailover};
 use tidewire_shared::{Fault, FaultKind, PgPosition, Remedy, TablePositions};
 use tokio::time::Instant;
 

@@ -2,7 +2,7 @@
 
 use super::BACKTRACKS_MAX;
 use super::size::SIZE_MAX;
-use crate::topic_name::MAX_LENGTH;
+use crate::documents::topic_name::MAX_LENGTH;
 use crate::{Fault, FaultKind, Remedy};
 
 /// A string is not a supported regular expression.

@@ -243,7 +243,7 @@ fn document_path(path: &str) -> String {
 #[cfg(test)]
 mod tests {
     use tidewire_shared::SecretRef;
-    use tidewire_shared::spec::{
+    use tidewire_shared::documents::spec::{
         FormatKind, KafkaSecurity, Managed, NamePattern, ObjectRule, PostgresTask, SaslMechanism,
         TableName, TablePattern, TopicRule,
     };

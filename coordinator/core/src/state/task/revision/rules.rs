@@ -2,10 +2,10 @@
 //! not.
 
 use tidewire_shared::TaskSpec;
-use tidewire_shared::key_path::is_within;
+use tidewire_shared::documents::key_path::is_within;
 #[cfg(test)]
-use tidewire_shared::spec::KafkaTask;
-use tidewire_shared::spec::{ObjectRule, PostgresTask, TableName, TablePattern};
+use tidewire_shared::documents::spec::KafkaTask;
+use tidewire_shared::documents::spec::{ObjectRule, PostgresTask, TableName, TablePattern};
 
 use super::difference::full_difference;
 
@@ -193,7 +193,9 @@ pub(super) fn sample() -> PostgresTask {
 /// Returns a copy spec with every optional key set.
 #[cfg(test)]
 pub(super) fn copy_sample() -> KafkaTask {
-    use tidewire_shared::spec::{BadCopyRecord, ExistingData, KafkaStart, NamePattern, Shards};
+    use tidewire_shared::documents::spec::{
+        BadCopyRecord, ExistingData, KafkaStart, NamePattern, Shards,
+    };
 
     let mut task = KafkaTask {
         start: KafkaStart::Latest,
@@ -201,7 +203,7 @@ pub(super) fn copy_sample() -> KafkaTask {
         topics: vec![tidewire_samples::topic_rule(&["orders"], "{topic}")],
         sync_acls: true,
         schemas: Some(tidewire_samples::schemas("https://r1", "https://r2").into()),
-        data_path: tidewire_shared::spec::DataPath::Batch,
+        data_path: tidewire_shared::documents::spec::DataPath::Batch,
         on_bad_record: BadCopyRecord::Skip,
         shards: Shards::Count(3),
         ..tidewire_samples::kafka_task()
@@ -215,7 +217,9 @@ pub(super) fn copy_sample() -> KafkaTask {
 #[cfg(test)]
 mod tests {
     use serde_json::Value;
-    use tidewire_shared::spec::{Delivery, FormatKind, NamePattern, PartitionPolicy, SlotFailover};
+    use tidewire_shared::documents::spec::{
+        Delivery, FormatKind, NamePattern, PartitionPolicy, SlotFailover,
+    };
 
     use super::*;
 
@@ -304,7 +308,10 @@ mod tests {
         assert_eq!(rejected_key(|it| it.source.slot_failover = SlotFailover::Off), None);
         assert_eq!(rejected_key(|it| it.format.identity_headers = true), None);
         assert_eq!(rejected_key(|it| it.objects[0].topic = "other".into()), None);
-        assert_eq!(rejected_key(|it| it.retry = tidewire_shared::spec::Retry::default()), None);
+        assert_eq!(
+            rejected_key(|it| it.retry = tidewire_shared::documents::spec::Retry::default()),
+            None
+        );
         let added = TableName { schema: "public".into(), table: "customers".into() };
         assert_eq!(rejected_key(|it| it.objects[0].tables.push(added)), None);
     }

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use tidewire_proto::cutover::v1::{CutOverTaskRequest, Finding, Group, GroupState, Partition};
 use tidewire_proto::task::v1 as wire;
-use tidewire_shared::remedy::shell_word;
-use tidewire_shared::spec::glob_matches;
+use tidewire_shared::documents::spec::glob_matches;
+use tidewire_shared::errors::remedy::shell_word;
 use tidewire_shared::{Fault, FaultKind, Remedy, TaskName, TopicHold, counted};
 
 use super::{Situation, lag};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use tidewire_shared::DriftCause;
-use tidewire_shared::spec::TableName;
+use tidewire_shared::documents::spec::TableName;
 
 use super::*;
 use crate::tables::table_state::{TableEvent, TableStates};

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use tidewire_shared::remedy::shell_word;
-use tidewire_shared::spec::{PostgresTask, TableName};
-use tidewire_shared::table_catalog::PartitionOffsets;
+use tidewire_shared::documents::spec::{PostgresTask, TableName};
+use tidewire_shared::errors::remedy::shell_word;
+use tidewire_shared::positions::table_catalog::PartitionOffsets;
 use tidewire_shared::{DriftCause, Fault, FaultKind, Remedy, TableOid, TablePositions};
 
 use crate::checks::verify::{Continuity, TableHistory};

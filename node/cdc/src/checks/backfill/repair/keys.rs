@@ -1,6 +1,6 @@
 //! The keys that a repair looks up in its table.
 
-use tidewire_shared::spec::Format;
+use tidewire_shared::documents::spec::Format;
 use tidewire_shared::{Fault, Remedy};
 
 use crate::checks::verify::{Correction, Difference};

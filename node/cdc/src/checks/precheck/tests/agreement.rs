@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use proptest::prelude::*;
 use proptest::sample::select;
 use proptest::test_runner::{RngSeed, TestRunner};
-use tidewire_shared::spec::SnapshotMode;
+use tidewire_shared::documents::spec::SnapshotMode;
 
 use super::*;
 use crate::checks::assess::{Assessor, ProblemKind, TableProblem};

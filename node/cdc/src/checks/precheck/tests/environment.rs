@@ -1,7 +1,7 @@
 //! Tests for the prechecks of the source's environment.
 
 use tidewire_shared::ByteSize;
-use tidewire_shared::spec::{HeartbeatMode, SlotFailover};
+use tidewire_shared::documents::spec::{HeartbeatMode, SlotFailover};
 
 use super::*;
 use crate::values::facts::{HeartbeatPrivileges, HostFacts, OpenTransaction, Topology};

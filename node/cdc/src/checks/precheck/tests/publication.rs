@@ -89,7 +89,7 @@ fn partitioned_table_warns_and_fails_before_13(check: &Check) {
     for kind in [RelationKind::Partitioned, RelationKind::Hypertable] {
         let repaired = check.item("partition_roots", Warn, |it| {
             it.table().kind = kind;
-            it.spec.snapshot.on_drift = tidewire_shared::spec::OnDrift::Repair;
+            it.spec.snapshot.on_drift = tidewire_shared::documents::spec::OnDrift::Repair;
         });
         repaired.finds("Orders");
         check.item("partition_roots", Pass, |it| {

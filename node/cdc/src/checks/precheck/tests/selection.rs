@@ -1,6 +1,6 @@
 //! Tests for column types, column selection, renames and row filters.
 
-use tidewire_shared::spec::FormatKind;
+use tidewire_shared::documents::spec::FormatKind;
 
 use super::*;
 

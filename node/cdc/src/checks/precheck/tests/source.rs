@@ -1,6 +1,6 @@
 //! Tests for the server, account and slot prechecks.
 
-use tidewire_shared::spec::StartAt;
+use tidewire_shared::documents::spec::StartAt;
 
 use super::*;
 

@@ -1,6 +1,6 @@
 //! Tests for the existence, privileges and replica identity of tables.
 
-use tidewire_shared::spec::{NamePattern, TablePattern};
+use tidewire_shared::documents::spec::{NamePattern, TablePattern};
 
 use super::*;
 
@@ -54,7 +54,7 @@ fn each_table_problem_fails_its_own_item(check: &Check) {
         it.table().unique_keys.clear();
     });
     check.only("snapshot", Overridable, |it| {
-        it.spec.snapshot.mode = tidewire_shared::spec::SnapshotMode::Initial;
+        it.spec.snapshot.mode = tidewire_shared::documents::spec::SnapshotMode::Initial;
         it.table().row_security = true;
     });
 }

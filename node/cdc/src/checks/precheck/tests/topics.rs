@@ -3,7 +3,7 @@
 use tidewire_delivery::facts::PartitionHealth;
 use tidewire_delivery::precheck::earlier_position::{EarlierPosition, Successor};
 use tidewire_delivery::startup::TopicPin;
-use tidewire_shared::spec::{
+use tidewire_shared::documents::spec::{
     BadRecord, CreateTopics, RecordKey, SaslMechanism, SecurityProtocol, TopicRewrite,
 };
 use tidewire_shared::{PgPosition, ShardId, TopicId};
@@ -207,7 +207,7 @@ fn brokers_without_topic_ids_are_old(check: &Check) {
     check
         .item("target_transactions", Fail, |it| {
             old(it, Some(Release::V1_0));
-            it.spec.snapshot.mode = tidewire_shared::spec::SnapshotMode::Initial;
+            it.spec.snapshot.mode = tidewire_shared::documents::spec::SnapshotMode::Initial;
             it.spec.atomic = true;
         })
         .advises("delivery: at_least_once, snapshot.mode: never, atomic: false");

@@ -1,8 +1,8 @@
 //! Follows restricted tables through renames, moves and detaches.
 
 use serde_json::json;
-use tidewire_shared::spec::{NamePattern, TablePattern};
-use tidewire_shared::table_catalog::TableInTopic;
+use tidewire_shared::documents::spec::{NamePattern, TablePattern};
+use tidewire_shared::positions::table_catalog::TableInTopic;
 
 use super::*;
 use crate::tables::table_state::TableStates;

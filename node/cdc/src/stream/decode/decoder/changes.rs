@@ -1,6 +1,6 @@
 //! Turns the row and truncate messages of a transaction into the changes of a batch.
 
-use tidewire_shared::spec::TableName;
+use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::{DriftCause, Lsn, TableOid, Xid};
 
 use super::super::relations::{IncludedTable, RelationEntry};

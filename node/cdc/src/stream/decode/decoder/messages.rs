@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use tidewire_shared::TableOid;
-use tidewire_shared::spec::{MessageRecords, TableName};
+use tidewire_shared::documents::spec::{MessageRecords, TableName};
 
 use super::super::DecodeError;
 use super::super::rows::{

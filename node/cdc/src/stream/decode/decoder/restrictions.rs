@@ -1,7 +1,7 @@
 //! Stores the restrictions that the stream shows, which a listing of the source can miss: a table may be created and
 //! renamed, or a partition created and detached, while the task is paused.
 
-use tidewire_shared::spec::TableName;
+use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::{DriftCause, TableOid};
 
 use super::super::relations::RelationEntry;

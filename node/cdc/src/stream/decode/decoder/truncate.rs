@@ -5,9 +5,9 @@
 
 use std::sync::Arc;
 
-use tidewire_shared::spec::Operations;
-use tidewire_shared::table_catalog::PartitionOffsets;
-use tidewire_shared::table_position::TruncateDeletes;
+use tidewire_shared::documents::spec::Operations;
+use tidewire_shared::positions::table_catalog::PartitionOffsets;
+use tidewire_shared::positions::table_position::TruncateDeletes;
 use tidewire_shared::{DriftCause, Lsn, TableOid, TablePositions};
 
 use super::super::relations::{IncludedTable, RelationEntry};

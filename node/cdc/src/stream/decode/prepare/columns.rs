@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tidewire_shared::spec::Format;
+use tidewire_shared::documents::spec::Format;
 use tidewire_shared::{Catalog, CatalogEntry, TablePositions};
 
 use crate::tables::table_rules::TableRule;

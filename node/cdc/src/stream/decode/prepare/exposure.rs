@@ -1,8 +1,8 @@
 //! Refuses a table in which a masked or excluded column would be delivered under another name, or with a type
 //! that its mask leaves unchanged.
 
-use tidewire_shared::spec::quote_identifier;
-use tidewire_shared::table_catalog::{HiddenColumn, TableDefinition};
+use tidewire_shared::documents::spec::quote_identifier;
+use tidewire_shared::positions::table_catalog::{HiddenColumn, TableDefinition};
 use tidewire_shared::{Catalog, Lsn, Remedy};
 
 use super::alignment::Alignment;

@@ -36,7 +36,7 @@ mod value;
 mod vector;
 
 use profile::Since;
-use tidewire_shared::spec::{DebeziumOptions, FlattenedDelete};
+use tidewire_shared::documents::spec::{DebeziumOptions, FlattenedDelete};
 
 use self::column::{Missing, Values};
 use self::connect::{SchemaRequest, Serializers, Subject};

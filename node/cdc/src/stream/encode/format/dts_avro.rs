@@ -9,7 +9,7 @@ mod in_place;
 pub(super) mod reader;
 mod value;
 
-use tidewire_shared::spec::TimestampUnit;
+use tidewire_shared::documents::spec::TimestampUnit;
 
 use super::{InvalidValue, RecordFormat};
 use crate::stream::encode::rejection::Rejection;
@@ -240,7 +240,7 @@ fn pk_uk_info(relation: &Relation) -> Option<Vec<u8>> {
 #[cfg(test)]
 mod tests {
     use tidewire_shared::TableOid;
-    use tidewire_shared::spec::TableName;
+    use tidewire_shared::documents::spec::TableName;
 
     use super::*;
     use crate::values::facts::{ReplicaIdentity, UniqueKey};

@@ -1,6 +1,6 @@
 use std::sync::Arc;
 
-use tidewire_shared::spec::TableName;
+use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::{RepairFailure, RepairPhase, TopicId};
 
 use super::*;

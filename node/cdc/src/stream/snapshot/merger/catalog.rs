@@ -1,9 +1,9 @@
 //! Records in the catalog what the stream reveals about a table, and restarts a snapshot whose rows
 //! a new warning makes outdated.
 
-use tidewire_shared::spec::Operations;
-use tidewire_shared::table_catalog::{HiddenColumn, RecordLayout};
-use tidewire_shared::table_position::TruncateDeletes;
+use tidewire_shared::documents::spec::Operations;
+use tidewire_shared::positions::table_catalog::{HiddenColumn, RecordLayout};
+use tidewire_shared::positions::table_position::TruncateDeletes;
 use tidewire_shared::{Catalog, DriftCause, Lsn, Resolution, TableOid, Xid};
 
 use super::Merger;

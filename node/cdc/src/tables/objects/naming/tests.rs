@@ -2,7 +2,7 @@ use std::sync::Arc;
 
 use tidewire_samples::position;
 use tidewire_shared::TablePositions;
-use tidewire_shared::spec::{BadRecord, TablePattern};
+use tidewire_shared::documents::spec::{BadRecord, TablePattern};
 
 use super::*;
 use crate::tables::objects::{collisions, resolve};

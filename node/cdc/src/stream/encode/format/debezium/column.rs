@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use tidewire_shared::spec::DecimalMode;
+use tidewire_shared::documents::spec::DecimalMode;
 
 use super::connect::{Schema, Type};
 use super::deviation;

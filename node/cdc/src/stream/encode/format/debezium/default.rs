@@ -1,6 +1,6 @@
 //! Converts column defaults to Debezium JSON values.
 
-use tidewire_shared::spec::DecimalMode;
+use tidewire_shared::documents::spec::DecimalMode;
 
 use super::kind::{Kind, Precision};
 use super::profile::{Profile, Since};

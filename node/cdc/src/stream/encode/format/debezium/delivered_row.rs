@@ -4,7 +4,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value as Json;
-use tidewire_shared::spec::Encoding;
+use tidewire_shared::documents::spec::Encoding;
 
 use super::column::Column;
 use super::connect::{Schema, Type};

@@ -1,7 +1,7 @@
 //! The fields of a change event besides its rows: their schemas and their values.
 
 use tidewire_shared::Lsn;
-use tidewire_shared::spec::{AddedField, LsnMode};
+use tidewire_shared::documents::spec::{AddedField, LsnMode};
 
 use super::connect::{Schema, Type};
 use super::profile::{Profile, Since};

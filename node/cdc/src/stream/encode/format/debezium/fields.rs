@@ -1,7 +1,7 @@
 //! Describes the JSON types of a table's columns, from which the definitions for consumers are
 //! generated.
 
-use tidewire_shared::spec::{BinaryMode, DebeziumOptions, DecimalMode, IntervalMode};
+use tidewire_shared::documents::spec::{BinaryMode, DebeziumOptions, DecimalMode, IntervalMode};
 
 use super::column::Column;
 use super::connect::Type;

@@ -1,6 +1,6 @@
 //! Writes the headers of a record: the other key of a key change, the connector's context, and added fields.
 
-use tidewire_shared::spec::DecimalMode;
+use tidewire_shared::documents::spec::DecimalMode;
 
 use super::DebeziumJson;
 use super::column::{Column, Missing};

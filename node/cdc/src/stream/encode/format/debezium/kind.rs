@@ -3,7 +3,7 @@
 //! Source: "Data type mappings" in the connector's documentation, and its output for the `cargo x
 //! parity` corpus.
 
-use tidewire_shared::spec::{
+use tidewire_shared::documents::spec::{
     BinaryMode, DebeziumOptions, DecimalMode, HstoreMode, IntervalMode, TimeMode,
 };
 

@@ -1,6 +1,6 @@
 //! Writes the rows of an outbox table as events, like Debezium's EventRouter.
 
-use tidewire_shared::spec::{Encoding, Outbox};
+use tidewire_shared::documents::spec::{Encoding, Outbox};
 
 use super::column::{Column, Values};
 use super::connect::{Schema, Serializer};
@@ -44,7 +44,7 @@ impl OutboxPlan {
         let index =
             |name: &str| relation.columns.iter().position(|it| it.name == name).unwrap_or(0);
         let column = |name: &str| Column::required(relation, index(name), profile);
-        let named = |field: &tidewire_shared::spec::OutboxColumn| {
+        let named = |field: &tidewire_shared::documents::spec::OutboxColumn| {
             (field.name.clone(), column(&field.column))
         };
         let id = ("id".to_owned(), column(&outbox.id));

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use tidewire_shared::spec::{DebeziumOptions, Encoding, NameAdjustment};
+use tidewire_shared::documents::spec::{DebeziumOptions, Encoding, NameAdjustment};
 
 /// A behaviour that a release of Debezium introduced. `cargo x parity` checks 2.7 and 3.7 only.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -9,7 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::json;
-use tidewire_shared::spec::TableName;
+use tidewire_shared::documents::spec::TableName;
 
 use crate::stream::encode::format::json_row::{
     JsonRow, {self},

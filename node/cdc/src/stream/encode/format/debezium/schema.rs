@@ -1,6 +1,6 @@
 //! The Connect schema of each column encoding.
 
-use tidewire_shared::spec::{BinaryMode, DecimalMode, HstoreMode, IntervalMode};
+use tidewire_shared::documents::spec::{BinaryMode, DecimalMode, HstoreMode, IntervalMode};
 
 use super::connect::{Schema, Type};
 use super::kind::{Kind, Precision};

@@ -4,7 +4,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE};
 use serde::Deserialize;
-use tidewire_shared::spec::{BinaryMode, DebeziumOptions, DecimalMode};
+use tidewire_shared::documents::spec::{BinaryMode, DebeziumOptions, DecimalMode};
 
 use super::kind::{Kind, Precision};
 use super::profile::Profile;

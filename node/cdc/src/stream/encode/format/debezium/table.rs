@@ -1,7 +1,7 @@
 //! Precomputes how the changes of one table become keys and values.
 
-use tidewire_shared::spec::{AddedField, Flatten, FlattenedDelete};
-use tidewire_shared::topic_name;
+use tidewire_shared::documents::spec::{AddedField, Flatten, FlattenedDelete};
+use tidewire_shared::documents::topic_name;
 
 use super::column::Column;
 use super::connect::{Schema, Serializer, Type};

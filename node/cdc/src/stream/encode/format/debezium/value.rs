@@ -2,7 +2,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE};
-use tidewire_shared::spec::{BinaryMode, DecimalMode, HstoreMode, IntervalMode};
+use tidewire_shared::documents::spec::{BinaryMode, DecimalMode, HstoreMode, IntervalMode};
 
 use super::connect::{Schema, Type};
 use super::kind::{Kind, Precision};

@@ -8,7 +8,7 @@ use std::sync::LazyLock;
 use apache_avro::Schema;
 use apache_avro::reader::datum::GenericDatumReader;
 use apache_avro::types::Value;
-use tidewire_shared::spec::TableName;
+use tidewire_shared::documents::spec::TableName;
 
 use super::in_place::{
     DateTime, bytea_text, float_text, {self},

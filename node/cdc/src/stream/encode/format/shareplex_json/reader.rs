@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use serde::Deserialize;
-use tidewire_shared::spec::TableName;
+use tidewire_shared::documents::spec::TableName;
 
 use crate::stream::encode::format::json_row::{
     JsonRow, {self},

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
-use tidewire_shared::spec::Encoding;
+use tidewire_shared::documents::spec::Encoding;
 
 use super::text::{
     Style, {self},
