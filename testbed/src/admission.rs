@@ -2,13 +2,18 @@
 //!
 //! The tests share servers, so they are threads of one process, and libtest starts them all at once.
 //! Each connects to the runner's socket, sends its name in a line, and waits for one byte. At its end it
-//! sends the weight that its fixtures have declared. Without a runner, tests start at once.
+//! sends a [`TestReport`], and closes the connection. Without a runner, tests start at once.
 
+use std::any::Any;
 use std::cell::Cell;
 use std::ffi::OsStr;
+use std::fmt::Debug;
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::net::UnixStream;
+use std::panic::{self, AssertUnwindSafe};
 use std::{env, process, thread};
+
+use serde::{Deserialize, Serialize};
 
 /// The environment variable with the path of the runner's socket.
 pub const SOCKET_VARIABLE: &str = "TIDEWIRE_TEST_RUNNER";
@@ -61,34 +66,72 @@ pub fn shared<T>(start: impl FnOnce() -> T) -> T {
     server
 }
 
-/// A test's connection to the runner, for as long as the test runs.
-#[derive(Debug)]
-pub struct Admission(UnixStream);
+/// What a test tells the runner at its end, as JSON.
+#[derive(Debug, Serialize, Deserialize)]
+pub enum TestReport {
+    /// The test has passed.
+    Passed {
+        /// The weight that its fixtures have declared.
+        weight: u32,
+    },
+    /// The test has panicked or returned an error.
+    Failed {
+        /// The panic's message, or the error.
+        message: String,
+    },
+}
 
-/// Blocks until the runner admits the current test. Returns `None` if there is no runner.
-#[must_use]
-pub fn wait() -> Option<Admission> {
-    let socket = env::var_os(SOCKET_VARIABLE)?;
-    match ask(&socket) {
-        Ok(admission) => Some(admission),
-        Err(error) => {
-            // `eprintln!` would be captured, and lost with the process.
-            drop(writeln!(io::stderr(), "the test runner has ended: {error}"));
-            process::exit(1)
-        }
+/// What a test function may return.
+pub trait TestResult {
+    /// Describes the error, if the test has failed.
+    fn failure(&self) -> Option<String>;
+}
+
+impl TestResult for () {
+    fn failure(&self) -> Option<String> {
+        None
     }
 }
 
-fn ask(socket: &OsStr) -> io::Result<Admission> {
+impl<E: Debug> TestResult for Result<(), E> {
+    fn failure(&self) -> Option<String> {
+        self.as_ref().err().map(|error| format!("{error:?}"))
+    }
+}
+
+/// Waits until the runner admits the current test, runs it, and reports its result.
+pub fn run<T: TestResult>(test: impl FnOnce() -> T) -> T {
+    let Some(socket) = env::var_os(SOCKET_VARIABLE) else { return test() };
+    let runner = wait_for_admission(&socket).unwrap_or_else(|error| {
+        // `eprintln!` would be captured, and lost with the process.
+        drop(writeln!(io::stderr(), "the test runner has ended: {error}"));
+        process::exit(1)
+    });
+
+    let outcome = panic::catch_unwind(AssertUnwindSafe(test));
+    let failure = match &outcome {
+        Ok(result) => result.failure(),
+        Err(payload) => Some(panic_message(payload.as_ref()).to_owned()),
+    };
+    let report = match failure {
+        Some(message) => TestReport::Failed { message },
+        None => TestReport::Passed { weight: WEIGHT.get() },
+    };
+    // The runner no longer listens to a test that has missed its deadline.
+    drop(serde_json::to_writer(runner, &report));
+    outcome.unwrap_or_else(|payload| panic::resume_unwind(payload))
+}
+
+fn wait_for_admission(socket: &OsStr) -> io::Result<UnixStream> {
     let mut runner = UnixStream::connect(socket)?;
     writeln!(runner, "{}", thread::current().name().unwrap_or_default())?;
     runner.read_exact(&mut [0])?;
-    Ok(Admission(runner))
+    Ok(runner)
 }
 
-impl Drop for Admission {
-    fn drop(&mut self) {
-        // The runner no longer listens to a test that has missed its deadline.
-        drop(writeln!(self.0, "{}", WEIGHT.get()));
+fn panic_message(payload: &(dyn Any + Send)) -> &str {
+    match payload.downcast_ref::<String>() {
+        Some(message) => message,
+        None => payload.downcast_ref().copied().unwrap_or("a thread of the test has panicked"),
     }
 }

@@ -15,6 +15,7 @@ mod changes;
 mod costs;
 mod guarantees;
 mod level;
+mod libtest;
 mod load;
 mod plan;
 mod program;
@@ -22,6 +23,7 @@ mod reason;
 mod report;
 mod runner;
 mod schedule;
+mod suite_run;
 
 use changes::Selection;
 use costs::Costs;

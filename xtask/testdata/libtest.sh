@@ -1,16 +1,26 @@
 #!/bin/sh
-# Prints libtest's events for the tests in its arguments, each of which does what its name says.
-event() {
-  echo "{\"type\": \"test\", \"event\": \"$1\", \"name\": \"$name\", \"stdout\": \"expected by this test\"}"
-}
+# Prints what libtest would for the tests in its arguments, each of which does what its name says.
+passed=0
 for name; do
   case $name in -*) continue ;; esac
   mkdir "$TIDEWIRE_LOGS/$name"
-  event started
   case $name in
-    passes) event ok ;;
-    fails) event failed ;;
+    passes) echo "test $name ... ok" && passed=1 ;;
+    fails) echo "test $name ... FAILED" ;;
     hangs) exec sleep 3600 ;;
     exits) exit 0 ;;
   esac
 done
+cat <<END
+
+failures:
+
+---- fails stdout ----
+expected by this test
+
+failures:
+    fails
+
+test result: FAILED. $passed passed; 1 failed
+END
+exit 101

@@ -9,7 +9,7 @@ use tidewire_testbed::cluster::binary;
 
 const RUNS: u64 = 2;
 
-#[test]
+#[test(guarantee = "DDL on one table does not stop the others")]
 fn random_tasks_and_histories_keep_the_invariants() -> Result<()> {
     explore(seed()..seed() + RUNS)
 }

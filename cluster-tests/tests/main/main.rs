@@ -3,7 +3,8 @@
 
 #![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
-// Replaces `#[test]` in every module, so that each test waits for the runner to admit it.
+// Replaces `#[test]` in every module, so that each test waits for the runner to admit it, and can
+// state its guarantee.
 #[macro_use]
 extern crate tidewire_test_macros;
 

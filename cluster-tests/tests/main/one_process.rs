@@ -79,7 +79,10 @@ fn grow(machine: &mut Machine) -> Result<Vec<Process>> {
     Ok(processes)
 }
 
-#[test]
+#[test(
+    guarantee = "`init` and `run` deliver each change once across kills, a lost data directory \
+                 and growth into a cluster"
+)]
 fn each_change_arrives_once_across_kills_a_lost_data_directory_and_growth() -> Result<()> {
     let (kafka, database) = (Broker::lease(), postgres().create_database("one_process")?);
     let mut client = database.connect()?;
@@ -190,7 +193,7 @@ fn copy_is_reloaded_stays_paused_and_continues_without_its_data_directory() -> R
     Ok(())
 }
 
-#[test]
+#[test(main_path, guarantee = "`run` opens the data directory of an earlier release")]
 fn data_directory_of_release_0_4_keeps_its_cluster_and_its_secret() -> Result<()> {
     let machine = Machine::default();
     let archive = repository_path("cli/fixtures/0.4.0/run-home.tar.gz");
@@ -352,7 +355,7 @@ fn start_as_new_role(name: &str, owner: &str, flags: &str) -> Result<String> {
     Ok(script)
 }
 
-#[test]
+#[test(guarantee = "`init` lists the statements that a new role needs")]
 fn init_lists_the_statements_that_a_new_role_needs() -> Result<()> {
     let script = start_as_new_role("unprepared", "CURRENT_USER", "")?;
     assert!(!script.contains("OWNER TO") && !script.contains(r#"GRANT ""#), "{script}");
@@ -369,7 +372,7 @@ fn init_makes_the_role_a_member_of_the_owner_unless_it_may_only_read() -> Result
     Ok(())
 }
 
-#[test]
+#[test(guarantee = "The document of `init` selects later schemas")]
 fn init_has_every_statement_in_json_and_selects_later_schemas() -> Result<()> {
     let database = postgres().create_database("tenants")?;
     let mut client = database.connect()?;
@@ -421,7 +424,9 @@ fn init_reads_client_properties_and_names_a_listener_without_sasl() {
     assert_mentions(&error, &["this listener has no SASL"]);
 }
 
-#[test]
+#[test(
+    guarantee = "A task's shortest document changes nothing, and `apply --diff` reports a refusal"
+)]
 fn v1_task_moves_to_v2_only_with_its_shortest_document() -> Result<()> {
     let task = CdcTask::named("moved-to-v2").start();
     let cluster = &task.cluster;
@@ -445,7 +450,7 @@ fn v1_task_moves_to_v2_only_with_its_shortest_document() -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[test(guarantee = "`apply --prune` deletes only what is not declared, and only if confirmed")]
 fn directory_is_compared_with_the_cluster_and_pruned() -> Result<()> {
     let (cluster, directory) = (TestCluster::start(1, 1), tempfile::tempdir()?);
     let write = |name: &str, lines: &str| {

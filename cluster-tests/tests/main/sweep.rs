@@ -23,7 +23,10 @@ fn run(sweep: &mut Sweep, cases: &[Case]) -> usize {
     outcomes.iter().filter(|(_, it)| *it != Outcome::NotReached).count()
 }
 
-#[test]
+#[test(
+    guarantee = "A failed request causes an error or a retry, never a wrong result or a failed \
+                 task"
+)]
 fn misleading_failures_change_no_result() -> Result<()> {
     let mut scenarios = sweep::scenarios();
     scenarios.retain(|scenario| {

@@ -1,114 +1,176 @@
-//! Reads the page of guarantees, which says in which runs a cluster test takes part.
+//! Reads the attributes of the cluster tests, which say in which runs each test takes part.
 
-use std::collections::BTreeMap;
+#[cfg(test)]
+mod page;
+
 use std::fs;
 use std::path::Path;
 
 use anyhow::{Context, Result, bail, ensure};
+use syn::{Attribute, Expr, ExprLit, Item, Lit, LitStr, Meta};
 
 use super::level::Level;
-use super::program::ListedTest;
+use super::reason::Reason;
 
-const PAGE: &str = "docs/development/guarantees.md";
+const ROOT_MODULE: &str = "cluster-tests/tests/main/main.rs";
 
-/// The level of each listed test, by its path.
+/// A cluster test whose attribute states a guarantee.
 #[derive(Debug)]
-pub(super) struct Guarantees(BTreeMap<String, Level>);
+struct GuaranteeTest {
+    /// The test's path, as libtest prints it.
+    name: String,
+    guarantees: Vec<String>,
+    is_main_path: bool,
+    /// The default, unless the test has an `#[ignore]`.
+    reason: Reason,
+}
+
+/// The tests of all guarantees, in the order of the source.
+#[derive(Debug, Default)]
+pub(super) struct Guarantees(Vec<GuaranteeTest>);
 
 impl Guarantees {
     pub(super) fn read(root: &Path) -> Result<Self> {
-        Self::parse(&fs::read_to_string(root.join(PAGE)).context(PAGE)?).context(PAGE)
+        let file = root.join(ROOT_MODULE);
+        let mut guarantees = Self::default();
+        guarantees.read_module(&file, file.parent().context(ROOT_MODULE)?, "")?;
+        Ok(guarantees)
     }
 
-    fn parse(page: &str) -> Result<Self> {
-        let is_heading = |row: &&str| row.starts_with("| Guarantee |") || row.starts_with("|---");
-        let rows = page.lines().filter(|line| line.starts_with('|') && !is_heading(line));
-
-        let mut levels = BTreeMap::new();
-        for row in rows {
-            let (test, level) = parse_row(row).with_context(|| row.to_owned())?;
-            let lowest = levels.entry(test.to_owned()).or_insert(level);
-            *lowest = level.min(*lowest);
-        }
-        ensure!(levels.values().any(|level| *level == Level::MainPath), "no main path is listed");
-        Ok(Self(levels))
-    }
-
-    pub(super) fn level_of(&self, test: &str) -> Level {
-        self.0.get(test).copied().unwrap_or(Level::FurtherCase)
-    }
-
-    /// Fails if a listed test has left CI, because it was renamed or is ignored for a reason that its row
-    /// does not give.
-    pub(super) fn check(&self, cluster_tests: &[ListedTest]) -> Result<()> {
-        for (name, level) in &self.0 {
-            let test = cluster_tests.iter().find(|test| test.name == *name);
-            let test =
-                test.with_context(|| format!("{PAGE}: there is no test {name}; correct its row"))?;
-            ensure!(
-                test.reason()?.level <= *level,
-                "{PAGE}: the #[ignore] of {name} keeps it out of CI; remove that, or name the need in its row"
-            );
+    /// Adds the tests of a module and of its submodules, whose files are in `folder`.
+    fn read_module(&mut self, file: &Path, folder: &Path, prefix: &str) -> Result<()> {
+        let context = || format!("read the tests of {}", file.display());
+        let text = fs::read_to_string(file).with_context(context)?;
+        for item in syn::parse_file(&text).with_context(context)?.items {
+            match item {
+                Item::Fn(function) => {
+                    let name = format!("{prefix}{}", function.sig.ident);
+                    self.0.extend(GuaranteeTest::parse(&name, &function.attrs).context(name)?);
+                }
+                Item::Mod(module) => {
+                    let name = module.ident.to_string();
+                    ensure!(module.content.is_none(), "{prefix}{name}: move the module to a file");
+                    let file = folder.join(format!("{name}.rs"));
+                    self.read_module(&file, &folder.join(&name), &format!("{prefix}{name}::"))?;
+                }
+                _ => {}
+            }
         }
         Ok(())
     }
+
+    pub(super) fn level_of(&self, name: &str) -> Level {
+        self.0
+            .iter()
+            .find(|test| test.name == name)
+            .map_or(Level::FurtherCase, GuaranteeTest::level)
+    }
 }
 
-fn parse_row(row: &str) -> Result<(&str, Level)> {
-    let cells: Vec<_> = row.split('|').map(str::trim).collect();
-    let [.., test, main_path, ""] = cells[..] else { bail!("the row needs three cells") };
-    let parts: Vec<_> = test.split('`').collect();
-    let ["", path, remark] = parts[..] else { bail!("the row must name one test, in backticks") };
+impl GuaranteeTest {
+    /// Returns `None` for a function that is no test, or whose `#[test]` has no arguments.
+    fn parse(name: &str, attributes: &[Attribute]) -> Result<Option<Self>> {
+        let attribute = attributes.iter().find(|attribute| attribute.path().is_ident("test"));
+        let Some(Attribute { meta: Meta::List(arguments), .. }) = attribute else {
+            return Ok(None);
+        };
 
-    let level = match main_path {
-        "Yes" => Level::MainPath,
-        "" if remark.starts_with(" (needs ") => Level::Nightly,
-        "" => Level::Guarantee,
-        _ => bail!("the last cell must be `Yes` or empty"),
+        let mut test = Self {
+            name: name.to_owned(),
+            guarantees: Vec::new(),
+            is_main_path: false,
+            reason: ignore_reason(attributes)?,
+        };
+        arguments.parse_nested_meta(|argument| {
+            if argument.path.is_ident("main_path") {
+                test.is_main_path = true;
+            } else if argument.path.is_ident("guarantee") {
+                test.guarantees.push(argument.value()?.parse::<LitStr>()?.value());
+            } else {
+                return Err(argument.error("#[test] takes only `main_path` and `guarantee`"));
+            }
+            Ok(())
+        })?;
+        ensure!(!test.guarantees.is_empty(), "add `guarantee = \"…\"` to its #[test]");
+        ensure!(
+            test.reason.level <= test.level()
+                || (!test.rare_needs().is_empty() && !test.is_main_path),
+            "its #[ignore] keeps it out of CI; remove that, or the arguments of its #[test]"
+        );
+        Ok(Some(test))
+    }
+
+    /// Returns what the test needs and CI lacks.
+    fn rare_needs(&self) -> Vec<&'static str> {
+        self.reason.needs.iter().filter(|need| !need.is_default).map(|need| need.name).collect()
+    }
+
+    fn level(&self) -> Level {
+        if self.is_main_path { Level::MainPath } else { Level::Guarantee }
+    }
+}
+
+fn ignore_reason(attributes: &[Attribute]) -> Result<Reason> {
+    let Some(ignore) = attributes.iter().find(|attribute| attribute.path().is_ident("ignore"))
+    else {
+        return Ok(Reason::default());
     };
-    Ok((path, level))
+    match &ignore.meta.require_name_value()?.value {
+        Expr::Lit(ExprLit { lit: Lit::Str(text), .. }) => Reason::parse(&text.value()),
+        _ => bail!("the reason of #[ignore] must be a string"),
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const TABLE: &str = "| Guarantee | Test | Main path |
-|---|---|---|
-| `task get` works | `cdc::a` | Yes |
-| B | `cdc::b` (needs root) | |
-| C | `cdc::a` | |
-| D | `cdc::d` | |";
+    fn read(module: &str) -> Result<Guarantees> {
+        let root = tempfile::tempdir().unwrap();
+        let main = root.path().join(ROOT_MODULE);
+        fs::create_dir_all(main.parent().unwrap()).unwrap();
+        fs::write(&main, "mod cdc;").unwrap();
+        fs::write(main.with_file_name("cdc.rs"), module).unwrap();
+        Guarantees::read(root.path())
+    }
+
+    const TESTS: &str = r#"
+        #[test(main_path, guarantee = "A", guarantee = "Also A")] fn a() {}
+        #[test(guarantee = "B")] fn b() {}
+        #[test] fn c() {}"#;
 
     #[test]
-    fn page_decides_the_level_of_a_test() {
-        let guarantees = Guarantees::parse(TABLE).unwrap();
+    fn attribute_decides_the_level_of_a_test() {
+        let guarantees = read(TESTS).unwrap();
         assert_eq!(
-            ["cdc::a", "cdc::b", "cdc::c", "cdc::d"].map(|test| guarantees.level_of(test)),
-            [Level::MainPath, Level::Nightly, Level::FurtherCase, Level::Guarantee]
+            ["cdc::a", "cdc::b", "cdc::c"].map(|test| guarantees.level_of(test)),
+            [Level::MainPath, Level::Guarantee, Level::FurtherCase]
         );
     }
 
     #[test]
-    fn row_that_would_select_no_test_is_refused() {
-        for row in ["| D | `d` |", "| D | d | |", "| D | `d`, `e` | |", "| D | `d` | Maybe |"] {
-            assert!(Guarantees::parse(&format!("{TABLE}\n{row}")).is_err(), "{row}");
+    fn attribute_that_would_be_misread_is_refused() {
+        for module in [
+            "#[test(main_path)] fn a() {}",
+            r#"#[test(mainpath, guarantee = "A")] fn a() {}"#,
+            "#[test(guarantee)] fn a() {}",
+            r#"mod inner { #[test(guarantee = "A")] fn a() {} }"#,
+        ] {
+            assert!(read(module).is_err(), "{module}");
         }
     }
 
     #[test]
     fn listed_test_cannot_leave_ci_unnoticed() {
-        let test = |name: &str, reason: Option<&str>| ListedTest {
-            name: name.into(),
-            ignore_reason: reason.map(Into::into),
-        };
-        let guarantees = Guarantees::parse(TABLE).unwrap();
-        let check = |last| {
-            guarantees.check(&[test("cdc::a", None), test("cdc::b", Some("needs root")), last])
-        };
-
-        assert!(check(test("cdc::d", Some("needs a browser"))).is_ok());
-        assert!(check(test("cdc::d", Some("long"))).is_err());
-        assert!(check(test("cdc::renamed", None)).is_err());
+        for (level, reason, is_accepted) in [
+            ("main_path,", "needs a browser", true),
+            ("main_path,", "needs root", false),
+            ("", "needs root", true),
+            ("", "long", false),
+        ] {
+            let test =
+                format!(r#"#[test({level} guarantee = "A")] #[ignore = "{reason}"] fn a() {{}}"#);
+            assert_eq!(read(&test).is_ok(), is_accepted, "{test}");
+        }
     }
 }

@@ -8,7 +8,7 @@ use super::changes::Selection;
 use super::guarantees::Guarantees;
 use super::level::Level;
 use super::reason::Reason;
-use super::{CLUSTER_TESTS, TestArguments, program};
+use super::{CLUSTER_TESTS, TestArguments, libtest};
 use crate::build::TestProgram;
 use crate::prerequisites::{Missing, PREVIOUS_RELEASE};
 
@@ -74,23 +74,20 @@ impl Plan {
                 continue;
             }
 
-            let tests = program::list(&suite.program)?;
-            if suite.is_cluster() {
-                guarantees.check(&tests)?;
-            }
-
-            for test in tests.into_iter().filter(|test| arguments.selects_name(&test.name)) {
-                let mut reason = test.reason()?;
-                reason.level = reason.level.max(suite.level_of(&test.name, guarantees));
+            let tests = libtest::list(&suite.program)?;
+            for (test, mut reason) in
+                tests.into_iter().filter(|(test, _)| arguments.selects_name(test))
+            {
+                reason.level = reason.level.max(suite.level_of(&test, guarantees));
                 if !arguments.levels().contains(&reason.level) {
                     continue;
                 }
 
-                if selection.is_some_and(|it| !is_selected(it, &suite, &test.name)) {
-                    *plan.left_out.entry(suite.group_of(&test.name)).or_default() += 1;
+                if selection.is_some_and(|it| !is_selected(it, &suite, &test)) {
+                    *plan.left_out.entry(suite.group_of(&test)).or_default() += 1;
                 } else {
-                    unmatched.retain(|name| !test.name.contains(name));
-                    plan.add(&mut suite, test.name, &reason);
+                    unmatched.retain(|name| !test.contains(name));
+                    plan.add(&mut suite, test, &reason);
                 }
             }
 

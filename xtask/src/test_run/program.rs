@@ -1,26 +1,25 @@
-//! Runs one test program, and reads libtest's events from it.
+//! Runs one test program, and receives the reports of its cluster tests.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::{self, BufRead, BufReader, Write as _};
+use std::io::{self, BufRead, BufReader, ErrorKind, Read as _, Write as _};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::PathBuf;
-use std::process::{Child, ChildStdout, Command, ExitStatus, Stdio};
-use std::sync::mpsc::SyncSender;
-use std::thread;
+use std::process::{Child, ExitStatus};
 
 use anyhow::{Context, Result};
-use serde::Deserialize;
+use tidewire_testbed::admission::{self, TestReport};
 use tidewire_testbed::scratch::{LOGS_VARIABLE, SHARED_LOGS};
-use tidewire_testbed::{admission, process, wait};
+use tidewire_testbed::{process, wait};
 
+use super::libtest;
 use super::plan::Suite;
-use super::reason::Reason;
 use crate::build::TestProgram;
-use crate::cargo;
 
 /// The threads of a program whose tests do not wait for admission. Many of them wait for their servers.
-pub(super) const THREADS: usize = 4;
+const THREADS: usize = 4;
+/// How much of each log a message about the whole program quotes.
+const TAIL_BYTES: u64 = 2_000;
 
 /// What all programs of a run get.
 pub(super) struct Environment {
@@ -29,95 +28,27 @@ pub(super) struct Environment {
     pub(super) logs: PathBuf,
 }
 
-/// A line of libtest's JSON output about one test.
-#[derive(Debug, Deserialize)]
-#[serde(tag = "event", rename_all = "lowercase")]
-pub(super) enum Event {
-    Discovered {
-        name: String,
-        ignore: bool,
-        ignore_message: String,
-    },
-    Started {
-        name: String,
-    },
-    #[serde(rename = "ok")]
-    Passed {
-        name: String,
-    },
-    Failed {
-        name: String,
-        /// What the test and its threads printed, including the panic or the error.
-        #[serde(default)]
-        stdout: String,
-    },
-    /// A test has run for a minute, which includes the wait for its admission.
-    Timeout,
-    /// The program has closed its output.
-    #[serde(skip)]
-    Ended,
-}
-
-pub(super) struct ListedTest {
-    pub(super) name: String,
-    pub(super) ignore_reason: Option<String>,
-}
-
-impl ListedTest {
-    pub(super) fn reason(&self) -> Result<Reason> {
-        match &self.ignore_reason {
-            Some(text) => Reason::parse(text).with_context(|| self.name.clone()),
-            None => Ok(Reason::default()),
-        }
-    }
-}
-
-/// Lists a program's tests, including the ignored ones.
-pub(super) fn list(program: &TestProgram) -> Result<Vec<ListedTest>> {
-    let output = process::run(command(program).arg("--list"))?;
-    let mut tests = Vec::new();
-    // The other lines are about the whole program.
-    for line in output.lines().filter(|line| !line.contains(r#""type": "suite""#)) {
-        let event =
-            serde_json::from_str(line).with_context(|| format!("parse libtest's {line}"))?;
-        if let Event::Discovered { name, ignore, ignore_message } = event {
-            tests.push(ListedTest { name, ignore_reason: ignore.then_some(ignore_message) });
-        }
-    }
-    Ok(tests)
-}
-
-/// Starts the program as `cargo test` would.
-fn command(program: &TestProgram) -> Command {
-    let mut command = Command::new(&program.path);
-    let directory = cargo::repo_root().join(&program.package);
-    command.current_dir(&directory).env("CARGO_MANIFEST_DIR", directory).stdin(Stdio::null());
-    // libtest prints JSON only with an unstable option, which the variable enables.
-    command.env("RUSTC_BOOTSTRAP", "1").args(["-Zunstable-options", "--format=json"]);
-    command
-}
-
 /// A running program. Dropping it kills the process, whose guards then stop its servers.
 pub(super) struct Program {
     child: Child,
-    /// Has the output that libtest did not capture.
-    pub(super) log: PathBuf,
-    /// The connections of the cluster tests, by name.
-    connections: BTreeMap<String, BufReader<UnixStream>>,
+    /// The file with libtest's output.
+    stdout: PathBuf,
+    /// The file with the output that libtest did not capture.
+    stderr: PathBuf,
+    /// The connections of the cluster tests that have not begun, by name.
+    waiting: BTreeMap<String, UnixStream>,
+    /// The connection of each running cluster test, and the part of its report that has arrived.
+    admitted: BTreeMap<String, (UnixStream, Vec<u8>)>,
 }
 
 impl Program {
-    /// Starts a suite, whose events are sent with `index`. Waits until all cluster tests ask for admission.
-    pub(super) fn start(
-        suite: &Suite,
-        index: usize,
-        environment: &Environment,
-        events: SyncSender<(usize, Event)>,
-    ) -> Result<Self> {
+    /// Starts a suite. Waits until all cluster tests ask for admission.
+    pub(super) fn start(suite: &Suite, environment: &Environment) -> Result<Self> {
         let TestProgram { package, target, .. } = &suite.program;
-        let name = format!("{package}-{target}.log").replace('/', "-");
-        let log = environment.logs.join(SHARED_LOGS).join(name);
-        let output = File::options().create(true).append(true).open(&log)?;
+        let name = format!("{package}-{target}").replace('/', "-");
+        let logs = environment.logs.join(SHARED_LOGS);
+        let stdout = logs.join(format!("{name}.stdout.log"));
+        let stderr = logs.join(format!("{name}.stderr.log"));
 
         let socket_folder = tempfile::tempdir()?;
         let socket = socket_folder.path().join("runner");
@@ -125,18 +56,16 @@ impl Program {
 
         // With one thread, libtest would not name it after the test.
         let threads = if suite.is_cluster() { suite.tests.len() + 1 } else { THREADS };
-        let mut command = command(&suite.program);
+        let mut command = libtest::command(&suite.program);
         command.args(["--include-ignored", "--exact"]).args(suite.tests.keys());
         command.arg(format!("--test-threads={threads}"));
         command.env("TIDEWIRE_BIN", &environment.binary).env("JDK_JAVA_OPTIONS", quick_java());
         command.env(LOGS_VARIABLE, &environment.logs).env(admission::SOCKET_VARIABLE, socket);
-        command.stdout(Stdio::piped()).stderr(output.try_clone()?);
-        let mut child = command.spawn().with_context(|| format!("start {}", suite.name()))?;
+        command.stdout(File::create(&stdout)?).stderr(File::create(&stderr)?);
+        let child = command.spawn().with_context(|| format!("start {}", suite.name()))?;
 
-        let stdout = child.stdout.take().context("read the events of the tests")?;
-        thread::spawn(move || forward(stdout, &output, |event| drop(events.send((index, event)))));
-
-        let mut program = Self { child, log, connections: BTreeMap::new() };
+        let mut program =
+            Self { child, stdout, stderr, waiting: BTreeMap::new(), admitted: BTreeMap::new() };
         if suite.is_cluster() {
             program.accept(&listener, suite.tests.len())?;
         }
@@ -145,63 +74,72 @@ impl Program {
 
     fn accept(&mut self, listener: &UnixListener, tests: usize) -> Result<()> {
         listener.set_nonblocking(true)?;
-        while self.connections.len() < tests {
+        while self.waiting.len() < tests {
             let accepted = wait::until("all tests connect", || Ok(Some(listener.accept()?.0)));
-            let stream = accepted.with_context(|| process::tail(&self.log, 2_000))?;
-            stream.set_nonblocking(false)?;
-
-            let mut connection = BufReader::new(stream);
-            self.connections.insert(read_line(&mut connection)?, connection);
+            let connection = accepted.with_context(|| self.log_tails())?;
+            connection.set_nonblocking(false)?;
+            // The test sends nothing after its name until it is admitted.
+            let name = BufReader::new(&connection).lines().next();
+            self.waiting.insert(name.context("a test closed its connection")??, connection);
         }
         Ok(())
     }
 
     /// Lets a cluster test begin.
     pub(super) fn admit(&mut self, test: &str) -> Result<()> {
-        // If the program has crashed, `Event::Ended` follows.
-        drop(self.connection(test)?.get_mut().write_all(b"\n"));
+        let connection = self.waiting.remove(test);
+        let mut connection = connection.with_context(|| format!("{test} has not connected"))?;
+        // If the program has crashed, its exit status shows that.
+        drop(connection.write_all(b"\n"));
+        connection.set_nonblocking(true)?;
+        self.admitted.insert(test.to_owned(), (connection, Vec::new()));
         Ok(())
     }
 
-    /// Returns the weight that a cluster test has declared at its end.
-    pub(super) fn weight_of(&mut self, test: &str) -> Result<u32> {
-        read_line(self.connection(test)?)?.parse().with_context(|| format!("the weight of {test}"))
+    /// Returns the reports of the cluster tests that have ended since the last call.
+    pub(super) fn take_reports(&mut self) -> Vec<(String, TestReport)> {
+        let closed = self.admitted.extract_if(.., |_, (connection, received)| {
+            let read = connection.read_to_end(received);
+            !read.is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
+        });
+        // A crash closes the connections without a complete report, so those tests have no result.
+        closed
+            .filter_map(|(test, (_, received))| {
+                Some((test, serde_json::from_slice(&received).ok()?))
+            })
+            .collect()
     }
 
-    fn connection(&mut self, test: &str) -> Result<&mut BufReader<UnixStream>> {
-        self.connections.get_mut(test).with_context(|| format!("{test} has not connected"))
+    /// Returns the exit status, or `None` while the program runs.
+    pub(super) fn exit_status(&mut self) -> io::Result<Option<ExitStatus>> {
+        self.child.try_wait()
+    }
+
+    /// Returns what libtest has printed.
+    pub(super) fn output(&self) -> io::Result<String> {
+        Ok(String::from_utf8_lossy(&fs::read(&self.stdout)?).into_owned())
+    }
+
+    /// Returns the size of [`Self::output`], which grows whenever a test ends.
+    pub(super) fn output_size(&self) -> io::Result<u64> {
+        Ok(fs::metadata(&self.stdout)?.len())
+    }
+
+    pub(super) fn log_tails(&self) -> String {
+        [&self.stdout, &self.stderr].map(|log| process::tail(log, TAIL_BYTES)).join("\n")
     }
 
     pub(super) fn kill(&mut self) {
         // An error means that the process has already exited.
         drop(self.child.kill());
     }
-
-    pub(super) fn wait(&mut self) -> io::Result<ExitStatus> {
-        self.child.wait()
-    }
 }
 
 impl Drop for Program {
     fn drop(&mut self) {
         self.kill();
-        drop(self.wait());
+        drop(self.child.wait());
     }
-}
-
-fn read_line(connection: &mut impl BufRead) -> Result<String> {
-    Ok(connection.lines().next().context("a test closed its connection")??)
-}
-
-/// Passes on the events in a program's output, and writes its other lines to `log`.
-fn forward(stdout: ChildStdout, mut log: &File, send: impl Fn(Event)) {
-    for line in BufReader::new(stdout).split(b'\n').map_while(Result::ok) {
-        match serde_json::from_slice(&line) {
-            Ok(event) => send(event),
-            Err(_) => drop(writeln!(log, "{}", String::from_utf8_lossy(&line))),
-        }
-    }
-    send(Event::Ended);
 }
 
 /// Returns options for JVMs that live for seconds: less JIT compilation, no bytecode verification and,

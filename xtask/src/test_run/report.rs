@@ -14,8 +14,9 @@ const LONGEST: usize = 12;
 
 pub(super) fn summary(plan: &Plan, results: &Results, logs: &Path) -> String {
     let mut lines = Vec::new();
-    let passed = results.passed.iter().map(|(time, name)| (*time, name));
-    lines.extend(longest("Slowest tests:", passed.collect()));
+    let costs = results.test_costs.iter().chain(&results.program_costs);
+    let times = costs.map(|(name, cost)| (Duration::from_secs(cost.seconds), name));
+    lines.extend(longest("Slowest cluster tests and other programs:", times.collect()));
     let groups = results.cpu.iter().map(|(group, time)| (*time, group));
     lines.extend(longest("CPU time of the machine, divided by weight:", groups.collect()));
 
@@ -31,7 +32,7 @@ pub(super) fn summary(plan: &Plan, results: &Results, logs: &Path) -> String {
 
     lines.push(format!(
         "\n{} passed, {} failed and {} not run, in {} s",
-        results.passed.len(),
+        results.passed,
         results.failures.len(),
         plan.not_run.values().map(Vec::len).sum::<usize>(),
         results.elapsed.as_secs()

@@ -1,25 +1,23 @@
 //! Runs the suites by their schedule, and collects the results. A failed test is never repeated.
 
+use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::{Duration, Instant};
-use std::{fs, thread};
+use std::{mem, thread};
 
 use anyhow::{Context, Result};
-use tidewire_testbed::{process, scratch, wait};
 
 use super::costs::{Cost, Costs};
 use super::level::Level;
 use super::load::Load;
 use super::plan::Suite;
-use super::program::{Environment, Event, Program, THREADS};
+use super::program::Environment;
 use super::schedule::{Job, Schedule};
-use crate::screen;
+use super::suite_run::SuiteRun;
 
 /// The weight of a program whose tests are not admitted one by one.
-const PROGRAM_WEIGHT: u32 = 18;
-/// How often the load and the deadlines are checked.
+pub(super) const PROGRAM_WEIGHT: u32 = 18;
+/// How often the programs, the load and the deadlines are checked.
 const TICK: Duration = Duration::from_millis(100);
 
 /// Returns how long a test may take: several times what the slowest one takes on a busy machine.
@@ -37,8 +35,7 @@ pub(super) struct Failure {
 
 #[derive(Default)]
 pub(super) struct Results {
-    /// The duration and name of each test that passed.
-    pub(super) passed: Vec<(Duration, String)>,
+    pub(super) passed: usize,
     pub(super) failures: Vec<Failure>,
     pub(super) test_costs: BTreeMap<String, Cost>,
     pub(super) program_costs: BTreeMap<String, Cost>,
@@ -47,28 +44,13 @@ pub(super) struct Results {
     pub(super) elapsed: Duration,
 }
 
-/// A suite whose program runs.
-struct Active {
-    program: Program,
-    started_at: Instant,
-    last_result_at: Instant,
-    /// The tests without a result.
-    unfinished: BTreeSet<String>,
-    /// When each running test began.
-    running: BTreeMap<String, Instant>,
-    /// The tests that have missed their deadline. A thread cannot be stopped, so they still run.
-    overdue: BTreeSet<String>,
-    has_failed: bool,
-}
-
 struct Runner<'a> {
     suites: &'a [Suite],
     environment: &'a Environment,
     deadline: Duration,
     schedule: Schedule,
     /// By the index of the suite.
-    active: BTreeMap<usize, Active>,
-    events: SyncSender<(usize, Event)>,
+    active: BTreeMap<usize, SuiteRun<'a>>,
     results: Results,
     load: Load,
 }
@@ -82,15 +64,12 @@ pub(super) fn run(
 ) -> Result<Results> {
     let started_at = Instant::now();
     let cores = thread::available_parallelism().context("count the cores")?.get().try_into()?;
-    // Holds every event, so that no program waits for the runner while the runner waits for its tests.
-    let (events, received) = sync_channel(suites.iter().map(|it| 3 * it.tests.len() + 1).sum());
     let mut runner = Runner {
         suites,
         environment,
         deadline,
         schedule: Schedule::new(jobs(suites, costs), cores),
         active: BTreeMap::new(),
-        events,
         results: Results::default(),
         load: Load::new(),
     };
@@ -104,14 +83,11 @@ pub(super) fn run(
             return Ok(Results { elapsed: started_at.elapsed(), ..runner.results });
         }
 
-        let event = received.recv_timeout(TICK);
+        thread::sleep(TICK);
         if let Some(used) = runner.load.update() {
             runner.attribute_cpu_time(used);
         }
-        match event {
-            Ok((suite, event)) => runner.on_event(suite, event)?,
-            Err(_) => runner.enforce_deadlines()?,
-        }
+        runner.poll()?;
     }
 }
 
@@ -131,132 +107,34 @@ fn jobs(suites: &[Suite], costs: &Costs) -> Vec<Job> {
 }
 
 impl Runner<'_> {
-    fn start(&mut self, Job { suite: index, test, .. }: Job) -> Result<()> {
-        let suite = &self.suites[index];
-        let active = match self.active.entry(index) {
+    fn start(&mut self, job: Job) -> Result<()> {
+        let run = match self.active.entry(job.suite) {
             Entry::Occupied(entry) => entry.into_mut(),
-            Entry::Vacant(entry) => entry.insert(Active {
-                program: Program::start(suite, index, self.environment, self.events.clone())?,
-                started_at: Instant::now(),
-                last_result_at: Instant::now(),
-                unfinished: suite.tests.keys().cloned().collect(),
-                running: BTreeMap::new(),
-                overdue: BTreeSet::new(),
-                has_failed: false,
-            }),
+            Entry::Vacant(entry) => {
+                entry.insert(SuiteRun::start(&self.suites[job.suite], self.environment)?)
+            }
         };
-        if let Some(test) = test {
-            active.program.admit(&test)?;
-            active.running.insert(test, Instant::now());
-        }
-        Ok(())
+        job.test.map_or(Ok(()), |test| run.admit(test))
     }
 
-    fn on_event(&mut self, index: usize, event: Event) -> Result<()> {
-        // A killed program may have had events on their way.
-        let Some(active) = self.active.get_mut(&index) else { return Ok(()) };
-        match event {
-            Event::Started { name } if !self.suites[index].is_cluster() => {
-                active.running.insert(name, Instant::now());
-                Ok(())
+    /// Takes the tests and programs that have ended out of the schedule.
+    fn poll(&mut self) -> Result<()> {
+        for (index, mut run) in mem::take(&mut self.active) {
+            // The status is read first, so that all reports of an exited program have arrived.
+            let status = run.exit_status()?;
+            for test in run.take_ended_tests(self.deadline) {
+                self.schedule.end_test(index, &test);
             }
-            Event::Started { .. } | Event::Discovered { .. } | Event::Timeout => Ok(()),
-            Event::Passed { name } | Event::Failed { name, .. }
-                if active.overdue.contains(&name) =>
-            {
-                active.overdue.remove(&name);
-                Ok(())
-            }
-            Event::Passed { name } => self.end_test(index, name, Ok(())),
-            Event::Failed { name, stdout } => self.end_test(index, name, Err(stdout)),
-            Event::Ended => self.end_suite(index),
-        }
-    }
 
-    fn end_test(&mut self, index: usize, name: String, result: Result<(), String>) -> Result<()> {
-        let suite = &self.suites[index];
-        let active = self.active.get_mut(&index).context("the program is not running")?;
-        let began =
-            active.running.remove(&name).with_context(|| format!("{name} had not begun"))?;
-        let elapsed = began.elapsed();
-        active.unfinished.remove(&name);
-        active.last_result_at = Instant::now();
-        self.schedule.end_test(index, &name);
-
-        if let Err(message) = result {
-            screen::note(&format!("✗ {name} ({} s)\n{}", elapsed.as_secs(), message.trim()));
-            active.has_failed = true;
-            let rerun = rerun_arguments(suite, [&name]);
-            self.results.failures.push(Failure { name, message, rerun });
-            return Ok(());
-        }
-
-        if suite.is_cluster() {
-            let cost =
-                Cost { seconds: elapsed.as_secs(), weight: active.program.weight_of(&name)? };
-            let left = active.unfinished.len();
-            screen::note(&format!("✓ {name} ({} s, {left} left)", cost.seconds));
-            self.results.test_costs.insert(name.clone(), cost);
-        }
-        // A test without servers has no logs.
-        drop(fs::remove_dir_all(scratch::logs_of_test(&self.environment.logs, &name)));
-        self.results.passed.push((elapsed, name));
-        Ok(())
-    }
-
-    fn end_suite(&mut self, index: usize) -> Result<()> {
-        let suite = &self.suites[index];
-        let name = suite.name();
-        let mut active = self.active.remove(&index).context("the program is not running")?;
-        let status = active.program.wait()?;
-        self.schedule.end_suite(index);
-
-        let is_explained = status.success() || active.has_failed;
-        if !active.unfinished.is_empty() || !is_explained {
-            let message = format!(
-                "the program ended ({status}), and {} tests have no result\n{}",
-                active.unfinished.len(),
-                process::tail(&active.program.log, 2_000)
-            );
-            screen::note(&format!("✗ {name}\n{}", message.trim()));
-            let rerun = if active.running.is_empty() {
-                rerun_arguments(suite, &active.unfinished)
+            if let Some(status) = status {
+                self.schedule.end_suite(index);
+                run.finish(status, &mut self.results)?;
             } else {
-                rerun_arguments(suite, active.running.keys())
-            };
-            self.results.failures.push(Failure { name, message, rerun });
-        } else if !active.has_failed && !suite.is_cluster() {
-            let seconds = active.started_at.elapsed().as_secs();
-            screen::note(&format!("✓ {name}: {} tests ({seconds} s)", suite.tests.len()));
-            self.results.program_costs.insert(name, Cost { seconds, weight: PROGRAM_WEIGHT });
+                run.kill_if_stuck(self.deadline)?;
+                self.active.insert(index, run);
+            }
         }
         Ok(())
-    }
-
-    /// Fails the tests that are overdue. Kills their program once it can run no other test.
-    fn enforce_deadlines(&mut self) -> Result<()> {
-        let mut late = Vec::new();
-        let mut stuck = Vec::new();
-        for (&index, active) in &mut self.active {
-            let has_no_thread = !self.suites[index].is_cluster() && active.overdue.len() >= THREADS;
-            let will_not_exit =
-                !active.overdue.is_empty() || active.last_result_at.elapsed() > wait::TIMEOUT;
-            if has_no_thread || (active.unfinished.is_empty() && will_not_exit) {
-                active.program.kill();
-                stuck.push(index);
-            }
-            for (name, began) in &active.running {
-                if began.elapsed() > self.deadline {
-                    active.overdue.insert(name.clone());
-                    late.push((index, name.clone()));
-                }
-            }
-        }
-
-        for (index, name) in late {
-            self.end_test(index, name, Err(format!("did not end within {:?}", self.deadline)))?;
-        }
-        stuck.into_iter().try_for_each(|index| self.end_suite(index))
     }
 
     fn attribute_cpu_time(&mut self, used: Duration) {
@@ -268,16 +146,12 @@ impl Runner<'_> {
     }
 }
 
-fn rerun_arguments<'a>(suite: &Suite, tests: impl IntoIterator<Item = &'a String>) -> String {
-    let mut arguments: Vec<_> = tests.into_iter().map(String::as_str).collect();
-    if arguments.iter().any(|test| suite.tests.get(*test) == Some(&Level::Nightly)) {
-        arguments.insert(0, "--all");
-    }
-    arguments.join(" ")
-}
-
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
+    use tidewire_testbed::scratch;
+
     use super::*;
     use crate::build::TestProgram;
 
@@ -309,20 +183,20 @@ mod tests {
         let (results, logs) = run_tests(&["fails", "passes"], Duration::MAX);
         let failure = only_failure(&results);
         assert_eq!([&failure.message, &failure.rerun], ["expected by this test", "--all fails"]);
-        assert_eq!(results.passed.len(), 1);
+        assert_eq!(results.passed, 1);
         assert_eq!(["fails", "passes"].map(|it| logs.path().join(it).exists()), [true, false]);
     }
 
     #[test]
     fn test_that_hangs_fails_at_its_deadline() {
         let (results, _logs) = run_tests(&["hangs"], Duration::ZERO);
-        assert_eq!(only_failure(&results).name, "hangs");
+        assert_eq!(only_failure(&results).rerun, "--all hangs");
     }
 
     #[test]
     fn program_that_exits_early_fails_even_with_code_zero() {
         let (results, _logs) = run_tests(&["exits", "passes"], Duration::MAX);
-        assert_eq!(only_failure(&results).rerun, "--all exits");
-        assert!(results.passed.is_empty());
+        assert_eq!(only_failure(&results).rerun, "--all exits passes");
+        assert_eq!(results.passed, 0);
     }
 }

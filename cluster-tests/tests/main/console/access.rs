@@ -66,7 +66,7 @@ fn sign_in(browser: &Browser, token: &str) -> Result<()> {
     browser.click("Sign in")
 }
 
-#[test]
+#[test(main_path, guarantee = "The console enforces roles")]
 #[ignore = "needs a browser"]
 fn users_sign_in_and_get_only_the_actions_of_their_role() -> Result<()> {
     let (cluster, browser) = (&start()?, &Browser::start()?);
@@ -127,7 +127,7 @@ fn expiring_certificate_is_shown_and_its_member_can_be_revoked() -> Result<()> {
     inspect(browser, "certificates")
 }
 
-#[test]
+#[test(guarantee = "The console refuses requests from other sites")]
 fn requests_from_other_sites_and_for_other_hosts_are_refused() -> Result<()> {
     let cluster = &start()?;
     let (own, token) = (format!("Origin: {}", cluster.console), cluster.token.as_ref().unwrap());
@@ -160,7 +160,8 @@ fn requests_from_other_sites_and_for_other_hosts_are_refused() -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[test(guarantee = "A standalone console never uses its own token for a visitor, and exposes no \
+                 plaintext")]
 fn standalone_console_lends_no_token_and_exposes_no_plaintext() -> Result<()> {
     let cluster = start()?;
     cluster.exits("console --listen 0.0.0.0:0", 2, &["--allow-http"]);

@@ -44,7 +44,7 @@ fn import_page_creates_a_task_and_stores_its_password() -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[test(guarantee = "An import through the API reads none of the server's files")]
 fn api_imports_without_reading_the_servers_files() -> Result<()> {
     let runtime = tokio::runtime::Runtime::new()?;
     let endpoint = Channel::from_shared(cluster().endpoints[0].clone())?;

@@ -38,7 +38,10 @@ fn open_linked_pages(console: &str) -> Result<BTreeSet<String>> {
     Ok(opened)
 }
 
-#[test]
+#[test(
+    main_path,
+    guarantee = "The console's pages open, and its forms operate tasks, secrets and nodes"
+)]
 fn linked_pages_open_and_forms_operate_the_cluster() -> Result<()> {
     let task = CdcTask::named("pages").with(&format!("displayName: {}", json!(ODD_TEXT)));
     let mut task = task.cluster(TestCluster::start(1, 1)).start();

@@ -170,7 +170,7 @@ fn visit_wizard(browser: &Browser, cluster: &TestCluster, task: &str) -> Result<
     Ok(())
 }
 
-#[test]
+#[test(guarantee = "The console shows problems first, and no page scrolls sideways at 390 px")]
 #[ignore = "needs a browser"]
 fn pages_show_problems_and_fit_narrow_and_wide_windows() -> Result<()> {
     let copy = start_copy()?;

@@ -40,7 +40,11 @@ fn show_definitions(browser: &Browser, cluster: &TestCluster) -> Result<()> {
     inspect(browser, "records-definition")
 }
 
-#[test]
+#[test(
+    main_path,
+    guarantee = "The wizard's defaults work on one broker without topics, and row values are \
+                 shown as text"
+)]
 #[ignore = "needs a browser"]
 fn default_task_on_one_broker_shows_its_rows_as_text() -> Result<()> {
     let (address, broker) = (postgres().create_database("console_first")?, Broker::lease());

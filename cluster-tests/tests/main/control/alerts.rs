@@ -91,7 +91,7 @@ fn start_cluster() -> Result<(TestCluster, Receiver)> {
 }
 
 /// A rate limit makes the task lag, then a size limit on the target blocks it.
-#[test]
+#[test(guarantee = "Alerts fire and resolve by webhook and email")]
 fn delay_and_failure_alerts_fire_and_resolve() -> Result<()> {
     const RECORDS: usize = 3_000;
     let (name, copy) = ("alerted", "alerted-copy");

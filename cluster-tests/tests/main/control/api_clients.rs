@@ -54,7 +54,8 @@ fn assert_survives_the_leader(
     Ok(())
 }
 
-#[test]
+#[test(guarantee = "A gRPC client creates a task, waits for it and runs a drill through a leader \
+                 change")]
 fn rust_example_finishes_after_the_leader_is_killed() -> Result<()> {
     let program = built_program("admin-client")?;
     assert_survives_the_leader("rust-client", TestCluster::secure(3, 2), |cluster| {
@@ -109,7 +110,7 @@ async fn release(task: &CdcTask, request_id: &str) -> tonic::Result<WaitTaskResp
     Ok(last)
 }
 
-#[test]
+#[test(guarantee = "The gRPC API releases a slot only after its backlog is delivered")]
 fn slot_is_released_only_after_its_backlog_is_delivered() -> Result<()> {
     let server = dedicated_postgres(POSTGRES_VERSION, &[]);
     let mut task = CdcTask::named("api-release").server(&server).start();

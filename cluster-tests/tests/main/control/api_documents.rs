@@ -25,7 +25,7 @@ fn minimal_spec(address: PostgresAddress) -> pb::TaskSpec {
     pb::TaskSpec { kind: Some(pb::task_spec::Kind::PostgresToKafka(task)) }
 }
 
-#[test]
+#[test(main_path, guarantee = "A task from the gRPC API equals one from a document")]
 fn minimal_task_replicates_and_equals_the_minimal_document() -> Result<()> {
     let mut task = CdcTask::named(NAME).schema("CREATE TABLE orders (id int PRIMARY KEY)").create();
     let topic = format!("{NAME}.public.orders");

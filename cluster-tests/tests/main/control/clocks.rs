@@ -9,7 +9,7 @@ fn start_cluster(faults: &HostFaults, nodes: usize) -> Result<TestCluster> {
     TestCluster::with(ClusterOptions { env: faults.variables(), ..ClusterOptions::of(1, nodes) })
 }
 
-#[test]
+#[test(guarantee = "A task moves or retries if its node's clock is wrong")]
 fn task_leaves_a_wrong_clock_or_retries_until_it_is_set() -> Result<()> {
     let faults = HostFaults::new()?;
     let task = CdcTask::named("clocks").kafka(&Broker::lease());

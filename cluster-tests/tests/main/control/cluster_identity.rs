@@ -4,7 +4,7 @@ use tidewire_cluster_tests::prelude::*;
 
 use super::support::{coordinator, free_address, spawn, spawned_log, wait_until_rejoined};
 
-#[test]
+#[test(guarantee = "A coordinator can change its address")]
 fn leader_moves_to_a_new_address_with_its_data() -> Result<()> {
     let cluster = TestCluster::start(3, 1);
     let (id, new) = (&cluster.query("cluster status")["clusterId"], free_address());
@@ -28,7 +28,7 @@ fn sole_coordinator_moves_to_a_new_address() -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[test(guarantee = "Endpoints of different clusters are reported")]
 fn cli_and_nodes_report_endpoints_of_different_clusters() {
     let (cluster, listen) = (TestCluster::start(2, 1), free_address());
     let bootstrap = format!("{} --bootstrap --bootstrap-wait 0s", coordinator("other", &listen));
@@ -69,7 +69,7 @@ fn cli_and_nodes_report_endpoints_of_different_clusters() {
     assert_eq!(nodes(other), "[]");
 }
 
-#[test]
+#[test(guarantee = "A second node with the same name or port is rejected")]
 fn duplicate_node_name_or_listen_port_is_rejected() -> Result<()> {
     let cluster = TestCluster::start(1, 1);
     let address = cluster.flag("c1", "--listen")?;

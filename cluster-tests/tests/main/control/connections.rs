@@ -11,7 +11,7 @@ fn apply(document: impl Display) -> Value {
     cluster().query(&format!("connection apply -f {}", cluster().file(document)))["revision"].take()
 }
 
-#[test]
+#[test(guarantee = "A rotated password reaches a running task")]
 fn rotated_password_reaches_running_task() {
     let connections = "source: {connection: rotation-db}\ntarget: {connection: rotation-bus}";
     let mut task = CdcTask::named(NAME).with(connections).create();

@@ -38,7 +38,7 @@ fn wiped_leader_rejoins_with_the_same_peers() -> Result<()> {
     wait_until_rejoined(&cluster, &address, &id)
 }
 
-#[test]
+#[test(guarantee = "A coordinator that lost its data never creates a second cluster")]
 fn wiped_coordinator_refuses_to_bootstrap_a_second_cluster() -> Result<()> {
     let (cluster, id, address) = start()?;
     wipe_c1(&cluster)?;
@@ -50,7 +50,7 @@ fn wiped_coordinator_refuses_to_bootstrap_a_second_cluster() -> Result<()> {
     rejoin_c1(&cluster, &address, &id)
 }
 
-#[test]
+#[test(guarantee = "A coordinator rejects a damaged log, and can rejoin")]
 fn coordinator_rejects_corrupt_log_and_can_rejoin() -> Result<()> {
     let (mut cluster, id, address) = start()?;
     cluster.kill("c1")?;
@@ -67,7 +67,8 @@ fn coordinator_rejects_corrupt_log_and_can_rejoin() -> Result<()> {
     rejoin_c1(&cluster, &address, &id)
 }
 
-#[test]
+#[test(guarantee = "A leader that cannot write its log stops with the cause, and loses no \
+                 acknowledged command")]
 fn leader_that_cannot_write_stops_with_the_cause_and_restarts_intact() -> Result<()> {
     let cluster = TestCluster::start(3, 1);
     let id = &cluster.query("cluster status")["clusterId"];

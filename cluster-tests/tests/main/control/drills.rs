@@ -109,7 +109,7 @@ fn open_transaction(writer: &mut Writer, kafka: &Broker, topic: &str) -> Result<
     Ok(())
 }
 
-#[test]
+#[test(main_path, guarantee = "A drill injects each fault and reports the interruption")]
 fn each_fault_passes_and_reports_its_interruption() -> Result<()> {
     // A drill freezes its victim for longer than this, and a busy machine does not.
     let timing = vec!["goneAfterSilence: 10s", "leaderGrace: 10s"];
@@ -127,7 +127,7 @@ fn each_fault_passes_and_reports_its_interruption() -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[test(guarantee = "A node that cannot reach the source or the target is replaced")]
 fn isolated_owner_is_replaced_and_the_log_says_why() -> Result<()> {
     CdcTask::for_faults("drill-isolate", TestCluster::start(1, 2)).prove_under_load(|task| {
         let victim = task.settled_owner()?.name;
@@ -152,7 +152,7 @@ fn isolated_owners_of_an_at_least_once_task_and_a_copy_are_replaced() -> Result<
     Ok(())
 }
 
-#[test]
+#[test(guarantee = "An unsafe drill is refused")]
 fn idle_task_is_drilled_without_a_client_and_unsafe_drills_are_refused() -> Result<()> {
     let mut task = disruptable("drill-idle", 1, 2).start();
     let assert_refused = |task: &CdcTask, fault: &str, reason: &str| {
@@ -187,7 +187,7 @@ fn idle_task_is_drilled_without_a_client_and_unsafe_drills_are_refused() -> Resu
     Ok(())
 }
 
-#[test]
+#[test(main_path, guarantee = "A drill fails if a record is repeated")]
 fn repeated_record_fails_the_drill() -> Result<()> {
     let task = CdcTask::for_faults("drill-repeat", TestCluster::start(1, 2));
     let _load = task.start_load()?;

@@ -95,7 +95,7 @@ fn quota_is_also_named_with_librdkafka() {
     quota_is_named("incident-quota-librdkafka", "librdkafka", "--client incident-quota-librdkafka");
 }
 
-#[test]
+#[test(guarantee = "A task that is behind names its bottleneck")]
 fn rate_limit_is_named_with_the_time_to_catch_up() {
     // The backlog is measured in WAL, to which all databases of a server add.
     let server = dedicated_postgres(POSTGRES_VERSION, &[]);
@@ -180,7 +180,7 @@ fn quota_of_the_source_is_named_for_a_copy() {
     task.source.configs_tool(&format!("{alter} --delete-config consumer_byte_rate")).unwrap();
 }
 
-#[test]
+#[test(guarantee = "The holder of retained WAL is named, without its query")]
 fn open_transaction_that_holds_wal_is_named_without_its_query() {
     let server = dedicated_postgres(POSTGRES_VERSION, &[]);
     let builder = CdcTask::named("walholder").server(&server).cluster(TestCluster::start(1, 1));
@@ -284,7 +284,7 @@ fn changed_password_names_its_secret() {
     wait_until_solved(&task);
 }
 
-#[test]
+#[test(guarantee = "A healthy task lists its problems, and their commands end them")]
 fn left_out_tables_are_one_problem_of_a_healthy_task() {
     let lines = "apiVersion: tidewire/v2\nobjects: [{tables: ['public.*']}]";
     let mut task = CdcTask::named("incident-keys").with(lines).create();
@@ -348,7 +348,7 @@ fn stopped_target_broker_of_a_copy_is_named() {
     wait_until_solved(&task);
 }
 
-#[test]
+#[test(guarantee = "The records that a copy has skipped are a problem until they are dismissed")]
 fn failed_precheck_and_then_a_skipped_record_are_problems_of_a_copy() {
     let task = CopyTask::new(1);
     task.source.create_topic("orders", 1, &[]).unwrap();

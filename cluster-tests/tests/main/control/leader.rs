@@ -16,7 +16,11 @@ fn leader_first(cluster: &TestCluster) -> Result<[&'static str; 3]> {
     Ok(names)
 }
 
-#[test]
+#[test(
+    main_path,
+    guarantee = "A task keeps delivering exactly once when the leader dies, and the new leader \
+                 can replace its node"
+)]
 fn task_survives_leader_failover() -> Result<()> {
     CdcTask::for_faults("leader", TestCluster::start(3, 2)).prove_under_load(|task| {
         faults::kill_leader(task)?;
@@ -51,7 +55,7 @@ fn leader_and_owner_are_replaced_on_slow_disks() -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[test(main_path, guarantee = "A task keeps delivering while all coordinators are down")]
 fn task_keeps_running_without_coordinators() -> Result<()> {
     let two_leases = Duration::from_secs(9);
     let mut task = CdcTask::for_faults("headless", TestCluster::start(1, 1));
@@ -59,7 +63,7 @@ fn task_keeps_running_without_coordinators() -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[test(guarantee = "A task reconnects to its source while all coordinators are down")]
 fn task_reconnects_to_its_source_without_coordinators() -> Result<()> {
     let mut task = CdcTask::for_faults("reconnecting", TestCluster::start(1, 1));
     task.prove_under_load(|task| {
@@ -81,7 +85,8 @@ fn task_reconnects_to_its_source_without_coordinators() -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[test(guarantee = "Commands say which coordinators are down, and the cluster recovers when they \
+                 return")]
 fn coordinator_outage_is_reported_and_recoverable() -> Result<()> {
     let mut task = CdcTask::named("away").cluster(TestCluster::start(3, 1)).start();
     task.cluster.kill("c1")?;

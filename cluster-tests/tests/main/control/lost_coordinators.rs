@@ -18,7 +18,8 @@ fn lose_cluster(task: &mut CdcTask) {
     task.cluster = TestCluster::start(1, 1);
 }
 
-#[test]
+#[test(guarantee = "Without a backup, a task that is applied again continues from its earlier \
+                 position")]
 fn postgres_task_continues_from_the_earlier_position() {
     let mut task = start("orphan");
     task.insert(1..=10);

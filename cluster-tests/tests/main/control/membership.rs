@@ -4,7 +4,7 @@ use tidewire_cluster_tests::prelude::*;
 
 use super::support::free_address;
 
-#[test]
+#[test(guarantee = "Every member can be replaced under load")]
 fn replacing_every_member_under_load_preserves_exactly_once() -> Result<()> {
     let builder = CdcTask::named("membership").workload().kafka(&Broker::lease());
     let mut task = builder.cluster(TestCluster::secure(3, 2)).start();

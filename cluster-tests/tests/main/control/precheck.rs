@@ -5,7 +5,7 @@ use tidewire_testbed::servers::postgres::POSTGRES_VERSION;
 
 use super::support::free_address;
 
-#[test]
+#[test(guarantee = "Each problem fails one precheck item, with a remedy")]
 fn precheck_reports_one_failed_item_with_remedy() -> Result<()> {
     let schema = format!("{TABLE}; CREATE TABLE heap (id int)");
     let task = CdcTask::named("precheck").schema(&schema).create();
@@ -52,7 +52,7 @@ fn precheck_reports_server_settings_that_prevent_replication() {
     cluster().assert_precheck_fails(&task.document, "replication_slots", &fragments);
 }
 
-#[test]
+#[test(guarantee = "Only harmless precheck items can be overridden")]
 fn failures_can_be_overridden_and_warnings_ignored() -> Result<()> {
     let task = CdcTask::named("waived").with("source.heartbeat: {mode: off}").create();
     kafka().alter_topic_config("waived", &[("max.message.bytes", Some("1000"))])?;

@@ -41,7 +41,7 @@ fn restore(cluster: &mut TestCluster, source: &str) -> Result<Value> {
     Ok(serde_json::from_str(&output.stdout)?)
 }
 
-#[test]
+#[test(guarantee = "Restoring an old backup under load loses and repeats nothing")]
 fn restoring_an_old_backup_twice_preserves_exactly_once() -> Result<()> {
     let mut task = CdcTask::for_faults("restored", TestCluster::start(3, 2));
     let copy = LoadedCopy::start(&task, "restored-in", "shards: 2")?;
@@ -71,7 +71,8 @@ fn restoring_an_old_backup_twice_preserves_exactly_once() -> Result<()> {
     copy.prove(&task.cluster)
 }
 
-#[test]
+#[test(guarantee = "After a restore, a task that changed since the backup stops instead of \
+                 delivering wrongly")]
 fn replacement_that_was_only_applied_before_the_backup_stops_the_old_task() -> Result<()> {
     let mut task = CdcTask::named("rreplaced").cluster(TestCluster::start(1, 1)).start();
     task.cluster.apply(task.document.clone().with("name: rreplacement"), "");
@@ -193,7 +194,7 @@ fn backup_is_restored_from_stdin() -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[test(guarantee = "The backup guide's commands work as written")]
 #[ignore = "needs root"]
 fn commands_of_the_guide_restore_a_backup_taken_as_root() -> Result<()> {
     const CONFIG: &str = "--config=/etc/tidewire/coordinator/coordinator.yaml";

@@ -12,7 +12,9 @@ use super::support::{LoadedCopy, local_copy};
 
 const FINALIZE: &str = "cluster finalize-upgrade";
 
-#[test]
+#[test(
+    guarantee = "A rolling upgrade and a rollback before finalization keep exactly-once delivery"
+)]
 #[ignore = "needs the previous release"]
 fn rolling_upgrade_and_rollback_preserve_exactly_once() -> Result<()> {
     let (old, new) = (previous_release::binary()?, binary()?);

@@ -6,7 +6,7 @@ use tidewire_cluster_tests::prelude::*;
 use tidewire_testbed::process::Process;
 use tidewire_testbed::servers::http;
 
-#[test]
+#[test(guarantee = "A member keeps working while its log cannot be written")]
 fn node_with_a_full_log_disk_takes_a_task_over() -> Result<()> {
     let mut task = super::support::disruptable("full-log", 1, 1).start();
     let mut command = Command::new("sh");
@@ -21,7 +21,7 @@ fn node_with_a_full_log_disk_takes_a_task_over() -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[test(guarantee = "A member exits with the cause if a background task panics")]
 fn member_exits_with_the_cause_when_a_background_task_panics() -> Result<()> {
     let of_coordinator = "grpc-health elections membership initial-token revocations
         coordinator-certificate reconcile idle-wal lost-slots failback indicators activity audit-log
@@ -54,7 +54,7 @@ fn member_exits_with_the_cause_when_a_background_task_panics() -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[test(guarantee = "`/healthz` fails while a background task is blocked")]
 fn liveness_check_fails_while_a_background_task_is_blocked() -> Result<()> {
     let cluster = TestCluster::with_flag("blocked_task=3s");
     let url = format!("{}/healthz", cluster.member("node-1")?.http);
@@ -70,7 +70,7 @@ fn liveness_check_fails_while_a_background_task_is_blocked() -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[test(guarantee = "A task whose owners keep dying is stopped")]
 fn task_whose_owners_keep_dying_fails_until_it_is_resumed() -> Result<()> {
     const POINT: &str = "before_init_producer";
     let mut task = super::support::disruptable("fatal", 1, 1).start();

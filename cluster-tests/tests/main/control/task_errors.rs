@@ -53,7 +53,7 @@ fn task_retries_while_slot_is_in_use() -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[test(main_path, guarantee = "Resuming a task never skips the changes of a moved or dropped slot")]
 fn advanced_or_dropped_slot_prevents_resume() {
     let mut task = CdcTask::start("moved");
     task.insert(1..=1);
@@ -114,7 +114,7 @@ fn deleted_or_recreated_topic_fails_task() -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[test(guarantee = "Without a dead-letter topic, an oversized record stops the task")]
 fn oversized_record_fails_task_until_limit_is_raised() -> Result<()> {
     let mut task = CdcTask::start("wide");
     task.insert(1..=1);

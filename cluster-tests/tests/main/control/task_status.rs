@@ -45,7 +45,7 @@ fn task_is_retrying_while_its_only_node_is_frozen() -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[test(guarantee = "A task is never shown as caught up while its node is dead")]
 fn stale_report_from_dead_node_is_not_caught_up_under_any_leader() -> Result<()> {
     let mut task = on_single_node("unheard");
     task.cluster.kill("node-1")?;
@@ -82,7 +82,8 @@ fn records_when_caught_up(name: &str) -> u64 {
 }
 
 /// The task is throttled below the write rate, so it is never idle.
-#[test]
+#[test(guarantee = "`task wait --for caught-up` returns under continuous writes, once the writes \
+                 that preceded the command are delivered")]
 fn wait_for_caught_up_returns_while_postgres_is_written_to() {
     let name = "busy-table";
     let mut task = CdcTask::named(name).with("limits: {rowsPerSecond: 100}").start();
@@ -147,7 +148,7 @@ fn wait_for_lag(task: &impl Task, cause: &str, topic: &str, lag: u64) {
     task.wait_degraded(cause);
 }
 
-#[test]
+#[test(guarantee = "A copy is never shown as caught up while records are held back")]
 fn open_transaction_degrades_a_copy_while_its_other_topic_flows() -> Result<()> {
     const PATIENCE: Duration = Duration::from_secs(20);
     let name = "hung-copy";

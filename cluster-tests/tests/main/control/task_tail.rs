@@ -9,7 +9,7 @@ fn contents(stdout: &str) -> Vec<&str> {
     stdout.lines().map(|line| line.split_once("  ").unwrap().1).collect()
 }
 
-#[test]
+#[test(guarantee = "`task tail` shows only committed records, and is audited")]
 fn shows_and_follows_only_committed_rows() -> Result<()> {
     let name = "tailed";
     let mut task = CdcTask::named(name).kafka(acl_broker()).start();

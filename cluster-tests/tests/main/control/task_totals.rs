@@ -31,7 +31,7 @@ fn totals_are_exact_across_a_pause_and_a_new_revision() {
     assert!(piped.contains(&task.name) && !piped.contains('\x1b'), "{piped}");
 }
 
-#[test]
+#[test(guarantee = "Totals and logs survive the loss of a node and of the leader")]
 fn totals_and_logs_of_a_dead_node_survive_the_leader() -> Result<()> {
     // The surviving node must not cause another failover while it looks for the new leader.
     let timing = vec!["leaderGrace: 1m", "goneAfterClose: 8s"];

@@ -22,7 +22,7 @@ fn at_hours(hours: i64) -> ProducerRecord {
     ProducerRecord { timestamp: Some(timestamp), ..ProducerRecord::value("timed") }
 }
 
-#[test]
+#[test(guarantee = "The target is adjusted to accept the source's records")]
 fn default_settings_copy_whatever_the_source_holds() {
     // The source retains records without a limit.
     let settings = vec![("log.retention.ms".to_owned(), "604800000".to_owned())];
@@ -62,7 +62,7 @@ fn default_settings_copy_whatever_the_source_holds() {
     until("compaction is enabled again", || configs("keyless")["cleanup.policy"] == "compact");
 }
 
-#[test]
+#[test(main_path, guarantee = "`onBadRecord` decides about a record that the target cannot accept")]
 fn bad_record_is_named_then_dead_lettered_or_skipped() {
     let task = CopyTask::new(1);
     task.source.create_topic("orders", 1, &[]).unwrap();

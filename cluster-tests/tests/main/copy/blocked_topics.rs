@@ -6,7 +6,7 @@ use tidewire_cluster_tests::prelude::*;
 
 use super::{fill, record_in, wait_for_partitions};
 
-#[test]
+#[test(guarantee = "A deleted topic or lost records block only that topic or partition")]
 fn deleted_topics_and_lost_records_block_nothing_else() {
     let mut task = CopyTask::new(2);
     for (topic, partitions) in [("gone", 1), ("lost", 1), ("orders", 2)] {
@@ -44,7 +44,7 @@ fn deleted_topics_and_lost_records_block_nothing_else() {
     task.cluster.wait_for_sample(sample);
 }
 
-#[test]
+#[test(main_path, guarantee = "New partitions are copied, and a recreated source topic is blocked")]
 fn copies_added_partitions_and_blocks_recreated_source_topic() {
     let task = CopyTask::new(1);
     fill(&task.source, "orders", 2, 5);

@@ -18,7 +18,7 @@ fn start_command(document: Document) -> String {
     format!("task apply -f {} --start", cluster().file(document))
 }
 
-#[test]
+#[test(main_path, guarantee = "The precheck rejects loops, and two tasks that write to one topic")]
 fn rejects_loop_or_collision_and_names_conflicting_task() {
     kafka().create_topic("ring", 1, &[]).unwrap();
     let document = shared_document("ring", acl_broker());

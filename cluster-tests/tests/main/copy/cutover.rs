@@ -16,7 +16,7 @@ fn wait_for_translation(task: &CopyTask, topic: &str) {
     });
 }
 
-#[test]
+#[test(main_path, guarantee = "A cutover fails while a producer writes to the source")]
 fn producer_without_transactions_blocks_although_its_records_are_copied() {
     let task = copy_two_topics(CopyTask::new(1), LINES);
     task.cluster.points.arm("cutover_watch").unwrap();
@@ -110,7 +110,7 @@ fn topic_is_copied_back_once_even_after_its_task_is_deleted() {
 }
 
 /// The lost site has the source, the leader and the owner of the first shard.
-#[test]
+#[test(guarantee = "A forced cutover works after the loss of the source, a coordinator and a node")]
 fn forced_cutover_survives_the_loss_of_the_sources_site() {
     let task = copy_two_topics(with_three_coordinators(2), LINES);
     consume(&task.source, "app", "clicks", 3);

@@ -9,7 +9,11 @@ use tidewire_testbed::wait::TIMEOUT;
 use super::{blocking_findings, consume, fill, unread};
 use crate::broker_admin::BrokerAdmin as _;
 
-#[test]
+#[test(
+    main_path,
+    guarantee = "A cutover fails if a group would miss records, and the topics that are not \
+                 copied are listed"
+)]
 fn group_that_would_miss_records_blocks_until_it_is_repaired_or_accepted() {
     let task = CopyTask::new(1);
     let CopyTask { source, target, .. } = &task;
@@ -77,7 +81,8 @@ fn group_that_would_miss_records_blocks_until_it_is_repaired_or_accepted() {
     assert_eq!(unread(target, "behind", "late").unwrap()[..1], ["late 70"]);
 }
 
-#[test]
+#[test(guarantee = "A copy retains what its source does and the ACLs are known, or the cutover \
+                 refuses")]
 fn inherited_retention_is_copied_or_blocks_and_so_do_unreadable_acls() -> Result<()> {
     const LAG: &str = "min.compaction.lag.ms";
     const WEEK: &str = "604800000";

@@ -78,7 +78,11 @@ fn with_live_clients(source: &Broker, steps: impl FnOnce() + Send) -> (Vec<Strin
     (written, read)
 }
 
-#[test]
+#[test(
+    main_path,
+    guarantee = "Groups read each record once across the guide's cutover, which survives the loss \
+                 of a node"
+)]
 fn groups_read_each_record_once_across_a_cutover_that_loses_a_node() {
     let CopyTask { source, target, cluster } = &CopyTask::new(2);
     let task = (cluster, "move");

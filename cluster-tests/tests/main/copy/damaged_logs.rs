@@ -37,7 +37,7 @@ fn truncate(kafka: &Broker, ends: &[LogEnd]) {
     kafka.restart_broker(0).unwrap();
 }
 
-#[test]
+#[test(guarantee = "Records that the target loses are reported, and can be delivered again")]
 fn records_that_the_target_loses_are_reported_and_delivered_again() {
     let task = CopyTask::new(1);
     let CopyTask { source, target, .. } = &task;
@@ -97,7 +97,7 @@ fn records_that_the_target_loses_are_reported_and_delivered_again() {
     }
 }
 
-#[test]
+#[test(guarantee = "A partition whose fetches fail stops no other")]
 fn partition_whose_fetches_fail_waits_alone_on_both_data_paths() {
     let (proxy, source) = Broker::behind_proxy(KafkaOptions::default()).unwrap();
     let task = CopyTask::between(source, Broker::lease(), TestCluster::start(1, 1));
@@ -138,7 +138,7 @@ fn damage_batch(kafka: &Broker, topic: &str, position: u64, keeps_checksum_valid
     File::options().write(true).open(path).unwrap().write_all_at(&batch, position).unwrap();
 }
 
-#[test]
+#[test(guarantee = "The records before a corrupt batch are still delivered")]
 fn records_before_an_unreadable_batch_are_committed() {
     let task = CopyTask::new(1);
     let mut gzip = Writer::start(&task.source, "gzip", None).unwrap();

@@ -24,7 +24,7 @@ fn wait_for_path(task: &impl Task, path: &str) {
     task.wait_for(|status| items(&status["shards"]).all(|shard| shard["dataPath"] == path));
 }
 
-#[test]
+#[test(guarantee = "The batch path copies large batches without recompressing them")]
 fn large_batches_keep_their_bytes_and_others_are_merged_or_split() {
     let (name, target) = ("passed", acl_broker());
     let topics = ["passed", "passed-merged", "passed-split"];
@@ -109,7 +109,7 @@ fn topics_that_are_empty_at_the_start_keep_their_codec_on_both_data_paths() -> R
     Ok(())
 }
 
-#[test]
+#[test(main_path, guarantee = "A task can change its data path at any restart")]
 fn path_changes_under_load_without_a_lost_or_repeated_record() {
     let change_paths = |task: &mut CopyTask| {
         for (lines, path) in [

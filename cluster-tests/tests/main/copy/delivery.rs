@@ -33,7 +33,11 @@ fn edge_case_records(partition: u32) -> Vec<ProducerRecord> {
     ]
 }
 
-#[test]
+#[test(
+    main_path,
+    guarantee = "A copy preserves partition, order, key, value, headers and timestamp with every \
+                 codec, and leaves out aborted records"
+)]
 fn copies_every_codec_unchanged_and_skips_aborted_records() {
     let task = CopyTask::new(2);
     let codecs = ["none", "gzip", "snappy", "lz4", "zstd"];

@@ -49,7 +49,7 @@ fn check_reset_is_not_undone(task: &CopyTask) {
     reset(before.cast_signed());
 }
 
-#[test]
+#[test(guarantee = "A group can fail back without reading records again")]
 fn group_returns_to_the_source_without_reading_records_again() {
     let task = CopyTask::new(1);
     let (a, b) = (&task.source, &task.target);

@@ -46,14 +46,14 @@ fn check_moved_from(task: &CopyTask, node: &str, before: &[ShardStatus]) -> Resu
     task.wait_for_more_records()
 }
 
-#[test]
+#[test(main_path, guarantee = "Each record is copied once when a node or the leader is killed")]
 fn mixed_workload_survives_killed_owner_and_leader() {
     let kill_both =
         |task: &mut CopyTask| faults::kill_owner(task).and_then(|()| faults::kill_leader(task));
     with_three_coordinators(2).prove_under_load("shards: 2", kill_both).unwrap();
 }
 
-#[test]
+#[test(main_path, guarantee = "A replaced owner that wakes up writes nothing")]
 fn frozen_owner_is_fenced_at_every_fault_point() {
     survives(for_freezes(2), 2, 4, "", |task| {
         let points = ["before_init_producer", "after_claim", "before_end_txn", "after_end_txn"];
@@ -61,7 +61,7 @@ fn frozen_owner_is_fenced_at_every_fault_point() {
     });
 }
 
-#[test]
+#[test(guarantee = "A failed or drained node moves only its own shards")]
 fn node_failure_or_drain_moves_only_its_shards() {
     survives(CopyTask::new(3), 6, 4, "", |task| {
         let before = task.shards()?;
@@ -77,7 +77,7 @@ fn node_failure_or_drain_moves_only_its_shards() {
 }
 
 /// Rebalancing starts once the cluster has been stable for 30 s, and moves one shard at a time.
-#[test]
+#[test(guarantee = "A new node gets a share of the shards")]
 fn shards_rebalance_onto_new_node_under_load() {
     survives(CopyTask::new(2), 6, 4, "", |task| {
         task.cluster.add_node("added", &[])?;

@@ -67,7 +67,7 @@ fn honors_start_and_existing_data_options() {
 
 /// The claim records the start offsets and the data to delete. Each owner is killed one step later
 /// than its predecessor.
-#[test]
+#[test(guarantee = "`start` and `existingData` take effect once, even if nodes crash")]
 fn copy_initializes_once_despite_successive_owner_crashes() {
     let steps = ["before_claim", "after_claim", "before_end_txn", "after_end_txn"];
     // One extra node survives to run the task.
@@ -89,7 +89,7 @@ fn copy_initializes_once_despite_successive_owner_crashes() {
     assert_eq!(task.target.values("orders"), written);
 }
 
-#[test]
+#[test(guarantee = "An at-least-once copy loses nothing when its owner is killed")]
 fn at_least_once_keeps_start_offsets_when_first_owner_dies() {
     let mut task = CopyTask::new(2);
     fill(&task.source, "orders", 1, 5);

@@ -55,7 +55,10 @@ fn wait_translated(task: &CopyTask, group: &str, read: &[Record]) {
     until(&format!("{group} is at {next:?}"), || target_offsets(task, group) == next);
 }
 
-#[test]
+#[test(
+    main_path,
+    guarantee = "A consumer group continues on the target at its first unread record"
+)]
 fn consumer_group_resumes_on_target_at_translated_offsets() {
     let task = &CopyTask::new(2);
     task.source.create_topic("orders", 2, &[]).unwrap();

@@ -4,7 +4,7 @@ use tidewire_cluster_tests::prelude::*;
 
 use super::{copy_two_topics, fill};
 
-#[test]
+#[test(guarantee = "Topics can be added and removed while the others continue")]
 fn add_and_remove_topics_then_terminate_and_delete() {
     let task = CopyTask::new(1);
     fill(&task.source, "orders", 2, 20);
@@ -39,7 +39,7 @@ fn add_and_remove_topics_then_terminate_and_delete() {
     assert_eq!(task.target.values("clicks").len(), 40, "deletion must keep the target topics");
 }
 
-#[test]
+#[test(guarantee = "A topic can be paused and rewound while the others continue")]
 fn topic_is_paused_rewound_and_resumed_while_others_continue() {
     let lines = "shards: 2\ntopics: [{match: ['/orders|c.*s/']}]";
     let mut task = copy_two_topics(CopyTask::new(2), lines);

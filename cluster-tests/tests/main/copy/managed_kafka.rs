@@ -58,7 +58,7 @@ fn positions_topic_is_created_without_rejected_tuning() {
     assert_eq!(json!(configs), json!({"cleanup.policy": "compact"}));
 }
 
-#[test]
+#[test(guarantee = "Tasks work with brokers that hide or restrict topic settings")]
 fn rejected_tuning_does_not_block_a_copy_or_its_other_settings() {
     let configs = [("segment.bytes", "2000000"), ("min.compaction.lag.ms", "7")];
     let task = copy_one_record("tuned", &configs, like_confluent_cloud());

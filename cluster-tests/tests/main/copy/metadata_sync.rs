@@ -3,7 +3,7 @@
 use tidewire_cluster_tests::prelude::*;
 use tidewire_testbed::servers::KafkaOptions;
 
-#[test]
+#[test(guarantee = "Topic settings follow the source")]
 fn syncs_topic_configs_except_excluded_keys() {
     let task = CopyTask::new(1);
     let (source, target) = (&task.source, &task.target);
@@ -45,7 +45,7 @@ fn syncs_topic_configs_except_excluded_keys() {
     assert_eq!(settings(), expected);
 }
 
-#[test]
+#[test(guarantee = "A copy keeps all records on brokers that compact by default")]
 fn target_keeps_all_records_on_brokers_that_compact() {
     let target = Broker::start(KafkaOptions::compacting());
     let task = CopyTask::between(Broker::lease(), target, TestCluster::start(1, 1));
@@ -80,7 +80,7 @@ fn target_keeps_all_records_on_brokers_that_compact() {
     assert_eq!(["inherits", "resets"].map(|topic| target.records(topic).len()), [rounds; 2]);
 }
 
-#[test]
+#[test(guarantee = "Read ACLs follow the source")]
 fn syncs_read_acls_and_grants_write_only_to_task() {
     let source = Broker::start(KafkaOptions::with_anonymous_superuser());
     let task = CopyTask::between(source, acl_broker().clone(), TestCluster::start(1, 1));

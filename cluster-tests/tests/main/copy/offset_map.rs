@@ -18,7 +18,10 @@ fn write_identical(kafka: &Broker, topic: &str, count: usize) {
     kafka.send(topic, &vec![record; count]);
 }
 
-#[test]
+#[test(
+    guarantee = "Offsets are exact for identical, restamped and purged records, and keep their \
+                 metadata"
+)]
 fn offsets_are_exact_whatever_the_records_and_follow_the_source() {
     let task = CopyTask::new(1);
     let CopyTask { source, target, .. } = &task;

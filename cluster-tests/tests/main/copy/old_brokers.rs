@@ -57,7 +57,7 @@ fn copy(cluster: &TestCluster, name: &'static str, document: &Document) -> impl 
     (cluster, name)
 }
 
-#[test]
+#[test(guarantee = "Copies work from and to Kafka 0.10")]
 fn copies_from_and_to_kafka_0_10_and_blocks_on_headers() {
     let (old, new) = (OldKafka::start(V0_10).unwrap(), Broker::lease());
     let cluster = &TestCluster::start(1, 1);

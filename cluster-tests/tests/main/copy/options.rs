@@ -82,7 +82,7 @@ fn source_fetch_properties_reach_the_consumer() {
     assert!(2 * held_back < at_once, "{held_back} transactions with the delay, {at_once} without");
 }
 
-#[test]
+#[test(guarantee = "A rate limit applies to the whole task")]
 fn shards_share_the_rate_limit() {
     let task = CopyTask::new(1);
     task.source.create_topic("orders", 6, &[]).unwrap();

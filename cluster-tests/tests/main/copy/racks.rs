@@ -20,7 +20,7 @@ fn wait_for_reads(task: &CopyTask, proxy: &KafkaProxy, load: &CopyLoad, path: &s
     });
 }
 
-#[test]
+#[test(guarantee = "A copy reads in the rack of its node, also after a failover")]
 fn copy_reads_from_the_rack_of_its_node_also_after_a_failover() {
     let options = KafkaOptions { brokers: 3, has_racks: true, ..KafkaOptions::default() };
     let (proxy, source) = Broker::behind_proxy(options).unwrap();

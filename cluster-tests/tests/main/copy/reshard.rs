@@ -69,7 +69,7 @@ fn reshard_with_frozen_owner(task: &CopyTask, point: &str, numbers: Range<u32>) 
     wait_copying(task, None);
 }
 
-#[test]
+#[test(main_path, guarantee = "Resharding copies each record once")]
 fn reshard_with_frozen_owners_preserves_exactly_once() {
     let (task, loads) = start("");
     reshard_with_frozen_owner(&task, "before_end_txn", 2..7);

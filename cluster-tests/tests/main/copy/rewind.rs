@@ -58,7 +58,7 @@ fn check_rewinds(delivery: &str) {
     assert_eq!(copied(0), Vec::from_iter((0..10).chain(20..30).chain(50..55)));
 }
 
-#[test]
+#[test(guarantee = "A rewind skips or repeats exactly the records that it reports")]
 fn exactly_once_copy_rewinds() {
     check_rewinds("exactly_once");
 }

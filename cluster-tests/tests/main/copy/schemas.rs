@@ -45,7 +45,8 @@ fn schema_verdict(task: &CopyTask, exit_code: i32) -> Result<Value> {
         .into())
 }
 
-#[test]
+#[test(guarantee = "A consumer decodes every record with the target's registry, or the cutover \
+                 refuses")]
 fn avro_consumer_moves_to_another_registry_unless_an_id_conflicts() -> Result<()> {
     let (apicurio, mock, task) = (Registry::start()?, MockRegistry::start()?, CopyTask::new(1));
     let (CopyTask { source, target, .. }, old, new) = (&task, &apicurio.url(), &mock.url);

@@ -46,7 +46,7 @@ fn status_reflects_open_transaction_and_frozen_source() {
 
 /// The task stops consuming while the target is down, but must keep polling the source's end
 /// offsets.
-#[test]
+#[test(guarantee = "A copy continues after a broker outage, and reports its lag meanwhile")]
 fn reports_lag_while_target_is_down() {
     let task = start(CopyTask::new(1), "retry.connection: 20m");
     task.target.stop_broker(0);

@@ -39,7 +39,7 @@ fn purge(kafka: &Broker) -> Result<()> {
     kafka.delete_records(REPARTITION, 0, kafka.group_offsets("count", REPARTITION)?[&0])
 }
 
-#[test]
+#[test(guarantee = "Kafka Streams and plain groups move and return, and read each record once")]
 fn clients_read_each_record_once_across_a_cutover_and_a_return() -> Result<()> {
     let CopyTask { source: old, target: new, cluster } = &CopyTask::new(2);
     let (forth, back, mut read) = ((cluster, "forth"), (cluster, "back"), Vec::new());

@@ -47,7 +47,7 @@ fn check_existing_data_for_new_topics(delivery: &str) {
     assert_eq!(task.prove(&["orders", "clicks-a", "clicks-b"]), 30);
 }
 
-#[test]
+#[test(guarantee = "New topics are found and copied")]
 fn existing_data_policy_applies_to_new_topics() {
     check_existing_data_for_new_topics("exactly_once");
 }
@@ -106,7 +106,10 @@ fn renaming_target_topic_requires_rewind() {
     assert_eq!(task.prove(&["orders"]), 10, "the previous target topic must not change");
 }
 
-#[test]
+#[test(
+    guarantee = "A shard without partitions uses no capacity, and copies the partitions that it \
+                 gets later"
+)]
 fn empty_shards_use_no_capacity_until_they_get_partitions() -> Result<()> {
     let node_args = vec!["--capacity=1".to_owned()];
     let cluster = TestCluster::with(ClusterOptions { node_args, ..ClusterOptions::of(1, 1) })?;

@@ -41,7 +41,7 @@ fn translate(task: &CopyTask, file: &Path, flags: &[&str]) -> Result<()> {
     Ok(fs::write(file, Vec::from_iter(rows).join("\n"))?)
 }
 
-#[test]
+#[test(guarantee = "A reader that moves by `task translate` gets each record once")]
 fn reader_with_offsets_in_a_file_moves_to_the_target_and_back() -> Result<()> {
     let task = CopyTask::new(1);
     let CopyTask { source, target, cluster } = &task;

@@ -5,7 +5,8 @@ use tidewire_cluster_tests::prelude::*;
 
 use super::fill;
 
-#[test]
+#[test(guarantee = "`task verify` names a copy's first difference, and allows for compaction and \
+                 retention")]
 fn allows_for_compaction_and_retention_and_names_the_first_difference() {
     let task = CopyTask::new(1);
     let (source, target) = (&task.source, &task.target);

@@ -69,7 +69,7 @@ fn ports_are_on_loopback_and_mounted_files_exist() {
     }
 }
 
-#[test]
+#[test(guarantee = "The Compose file forms a secure cluster")]
 #[ignore = "needs Compose; needs root"]
 fn services_form_a_secure_cluster_and_run_the_sample_task() {
     let services = services();

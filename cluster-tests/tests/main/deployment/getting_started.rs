@@ -38,7 +38,7 @@ fn assert_prints(output: &str, sample: &str) {
     }
 }
 
-#[test]
+#[test(main_path, guarantee = "The README's document equals the example")]
 fn task_of_the_readme_equals_the_example() {
     let readme = tempfile::NamedTempFile::new().unwrap();
     fs::write(&readme, blocks(README, "yaml")[0]).unwrap();
@@ -49,7 +49,10 @@ fn task_of_the_readme_equals_the_example() {
     assert_eq!(readme, example);
 }
 
-#[test]
+#[test(
+    guarantee = "The README's document delivers decimals, large values and the default of a new \
+                 column"
+)]
 fn task_of_the_readme_delivers_decimals_large_values_and_new_columns() -> Result<()> {
     let (kafka, database) = (Broker::lease(), postgres().create_database("readme")?);
     let mut client = database.connect()?;
@@ -110,7 +113,7 @@ fn run_page_on_database(page: &str, name: &str) -> Result<()> {
     run_page(&page.replace("shop", name), &shell_exports(Some(&database), &kafka().bootstrap()))
 }
 
-#[test]
+#[test(main_path, guarantee = "The getting-started page works as written")]
 #[ignore = "needs psql"]
 fn commands_of_the_page_show_the_first_row() -> Result<()> {
     run_page_on_database(PAGE, "gettingstarted")

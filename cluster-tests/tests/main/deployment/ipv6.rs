@@ -9,7 +9,7 @@ use tidewire_testbed::wait;
 
 use super::http;
 
-#[test]
+#[test(guarantee = "A secure cluster works over IPv6")]
 #[ignore = "needs IPv6"]
 fn secure_cluster_listens_and_advertises_on_ipv6() -> Result<()> {
     let (folder, binary) = (tempfile::tempdir()?, binary()?.canonicalize()?);

@@ -18,7 +18,7 @@ const ADMIN: &str = "admin";
 const DROP: &str = "drop";
 const REFUSE: &str = "reject with tcp reset";
 
-#[test]
+#[test(guarantee = "Delivery stays exactly once across network partitions")]
 #[ignore = "needs root"]
 fn partitioned_leader_and_owner_preserve_exactly_once() {
     const NAME: &str = "network-partitions";

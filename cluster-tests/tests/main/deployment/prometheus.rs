@@ -131,14 +131,14 @@ fn every_dashboard_query_selects_the_cluster() {
     }
 }
 
-#[test]
+#[test(guarantee = "The shipped alert rules fire as documented")]
 #[ignore = "needs Prometheus"]
 fn promtool_accepts_the_configuration_and_the_rule_tests() {
     process::run(&mut promtool(&["check", "config", "--lint-fatal", "prometheus.yml"])).unwrap();
     process::run(&mut promtool(&["test", "rules", "alerts.test.yml", "backups.test.yml"])).unwrap();
 }
 
-#[test]
+#[test(guarantee = "The shipped alert rules and dashboard work with the exported metrics")]
 #[ignore = "needs Prometheus"]
 fn prometheus_scrapes_a_secure_cluster() {
     let mut task = CdcTask::named("scraped").cluster(TestCluster::secure(3, 2)).start();

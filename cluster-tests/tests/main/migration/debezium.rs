@@ -178,7 +178,12 @@ fn start_worker(group: &str) -> Result<Connect> {
     )
 }
 
-#[test]
+#[test(
+    guarantee = "A takeover from Debezium delivers each change once, under the same key and in \
+                 the same partition",
+    guarantee = "A rehearsal leaves Debezium undisturbed, `task compare` finds each kind of \
+                 difference, and an undo repeats nothing"
+)]
 fn guide_rehearses_compares_takes_over_and_undoes() -> Result<()> {
     let connect = start_worker("switch")?;
     let connector = Connector::start("orders", &connect, &[])?;
@@ -366,7 +371,7 @@ fn imported_task_is_checked_against_the_connector_and_its_publication() -> Resul
     Ok(())
 }
 
-#[test]
+#[test(guarantee = "An imported outbox repeats no event of its running connector")]
 fn imported_outbox_repeats_no_event_beside_its_connector() -> Result<()> {
     let connect = start_worker("outbox")?;
     let router = [

@@ -63,7 +63,7 @@ fn take_over(connector: &str, connect: &Connect) {
     cluster().apply(imported.stdout, "--start --wait");
 }
 
-#[test]
+#[test(guarantee = "An unchanged consumer reads JSON and Avro across a takeover")]
 fn jdbc_sink_reads_json_and_avro_across_a_takeover_and_an_added_column() -> Result<()> {
     let (registry, database) = (Registry::start()?, postgres().create_database("jdbc_sink")?);
     let mut client = database.connect()?;

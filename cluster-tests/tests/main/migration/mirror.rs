@@ -48,7 +48,7 @@ fn wait_for_copies(target: &Broker, topic: &str, more: u64) {
     until("records are copied", || target.stable_offsets(topic).map(|now| now > before + more));
 }
 
-#[test]
+#[test(guarantee = "A takeover from MirrorMaker 2 copies each record once")]
 fn takeover_from_a_stopped_two_way_mirror_copies_each_record_once() -> Result<()> {
     let (east, west, folder) = (Broker::lease(), Broker::lease(), tempfile::tempdir()?);
     let mut loads = Vec::new();

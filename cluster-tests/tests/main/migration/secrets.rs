@@ -12,7 +12,7 @@ plugin.name=pgoutput
 topic.prefix=reimported
 table.include.list=public.orders";
 
-#[test]
+#[test(guarantee = "An import replaces a secret in use only if told to")]
 fn import_replaces_a_secret_in_use_only_with_a_flag() {
     let connector = cluster().file(CONNECTOR);
     let worker = cluster().file("bootstrap.servers=127.0.0.1:1");

@@ -23,7 +23,7 @@ fn assert_printable(text: &str) {
     assert!(!text.contains(|c: char| c.is_control() && c != '\n'), "{text:?}");
 }
 
-#[test]
+#[test(guarantee = "The CLI shows control characters as text")]
 fn control_characters_of_names_are_shown_as_text_and_commands_still_work() -> Result<()> {
     let name = "controls";
     let table = "t\x1b]0;title\x07\r\n\u{9b}2J";

@@ -24,7 +24,7 @@ fn wait_until_applied(machine: &Machine, task: &str) {
     machine.wait_for(task, |it| it["revision"] != 1 && it["health"] == "healthy");
 }
 
-#[test]
+#[test(guarantee = "`tidewire run` delivers nothing that its files hide")]
 fn value_that_the_file_hides_is_not_delivered_by_the_stored_revision() -> Result<()> {
     let mut task = task("file-mask");
     let (machine, run) = install(&[&task]);

@@ -15,7 +15,7 @@ fn assert_undisturbed(machine: &Machine, task: &mut CdcTask) {
     assert_eq!(machine.count("retrying the shard"), 0, "{}", machine.log());
 }
 
-#[test]
+#[test(guarantee = "A task does not write to the topics of another cluster")]
 fn second_server_with_the_same_database_name_needs_a_prefix() -> Result<()> {
     let other_server = dedicated_postgres(POSTGRES_VERSION, &[]);
     let [(production, first_init), (staging, second_init)] = [(postgres(), 1), (&other_server, 2)]

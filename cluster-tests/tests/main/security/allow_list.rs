@@ -4,7 +4,10 @@ use std::fs;
 
 use tidewire_cluster_tests::prelude::*;
 
-#[test]
+#[test(
+    main_path,
+    guarantee = "Documents on a secure cluster read only allowed files and variables"
+)]
 fn documents_read_only_allowed_files_and_variables() -> Result<()> {
     let address = postgres().create_database("allow_list")?;
     let directory = tempfile::tempdir()?;

@@ -20,7 +20,7 @@ fn read(cluster: &TestCluster, file: &str) -> String {
     fs::read_to_string(cluster.folder().join(file)).unwrap()
 }
 
-#[test]
+#[test(main_path, guarantee = "Only a valid join token enrolls a member")]
 fn invalid_credentials_and_enrollments_are_refused() -> Result<()> {
     let mut cluster = TestCluster::secure(1, 1);
     let at = cluster.flag("c1", "--listen")?;
@@ -55,7 +55,7 @@ fn invalid_credentials_and_enrollments_are_refused() -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[test(guarantee = "A member enrolls once, and restarts without its token")]
 fn members_enroll_once_and_restart_without_the_token() -> Result<()> {
     let mut cluster = TestCluster::secure(1, 1);
     cluster.add_coordinator("c2", &[])?;

@@ -4,7 +4,7 @@ use tidewire_cluster_tests::prelude::*;
 use tidewire_testbed::servers::kerberos::{Kdc, REALM};
 
 /// The source and the target have different principals.
-#[test]
+#[test(guarantee = "Delivery is exact across Kerberos ticket renewals")]
 #[ignore = "needs a KDC"]
 fn copy_is_exact_across_ticket_renewals() -> Result<()> {
     let kdc = Kdc::start(&["reader", "writer", "unlisted"], Duration::from_secs(20))?;

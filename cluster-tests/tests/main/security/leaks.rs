@@ -204,7 +204,7 @@ fn record_cluster_outputs(recorder: &mut Recorder) {
     }
 }
 
-#[test]
+#[test(guarantee = "Secrets and row values appear in no log, metric, reply or backup")]
 fn secrets_and_row_values_appear_in_no_output() {
     let address = postgres().create_database("leaks").unwrap();
     let mut database = address.connect().unwrap();

@@ -60,7 +60,10 @@ fn assert_nothing_leaked(task: &impl Task, provider: &IdentityProvider) -> Resul
     Ok(())
 }
 
-#[test]
+#[test(
+    guarantee = "Delivery is exact across OAuth refreshes and an outage of the endpoint, and no \
+                 token is logged"
+)]
 fn cdc_is_exact_across_refreshes_and_an_outage() -> Result<()> {
     let (provider, folder) = (IdentityProvider::start(LIFETIME)?, tempfile::tempdir()?);
     let (options, port) = provider.broker(folder.path())?;
@@ -113,7 +116,7 @@ fn copy_is_exact_across_refreshes_and_an_outage() -> Result<()> {
     assert_nothing_leaked(&task, &provider)
 }
 
-#[test]
+#[test(guarantee = "A PostgreSQL task reconnects with a new token")]
 fn postgres_task_reconnects_with_a_new_token() -> Result<()> {
     let provider = IdentityProvider::start(HOUR)?;
     provider.state().answer = Answer::Opaque("first-token".to_owned());
@@ -153,7 +156,7 @@ fn password_collector() -> Result<(u16, mpsc::Receiver<String>)> {
     Ok((port, passwords))
 }
 
-#[test]
+#[test(guarantee = "A node's AWS identity is used only if allowed")]
 fn aws_tokens_are_signed_for_each_connection_with_an_allowed_identity() -> Result<()> {
     let (sts, (port, passwords)) = (IdentityProvider::start(HOUR)?, password_collector()?);
     let env = [("AWS_ENDPOINT_URL_STS", sts.url.as_str()), ("AWS_EC2_METADATA_DISABLED", "true")];

@@ -41,7 +41,7 @@ fn status_warns_about_a_certificate_that_the_cluster_cannot_renew() -> Result<()
     wait_for_certificate(&cluster, "c1", |it| it["renewal"] == "manual").map(drop)
 }
 
-#[test]
+#[test(guarantee = "Members renew their certificates automatically")]
 fn members_renew_their_certificates_and_restart_after_the_first_ones_expired() -> Result<()> {
     let state = tempfile::tempdir()?;
     let env = vec![("STATE_DIRECTORY".to_owned(), state.path().display().to_string())];

@@ -17,7 +17,7 @@ fn final_exit_code(role: &str) -> Result<i32> {
     Ok(code.expect("RestartPreventExitStatus").parse()?)
 }
 
-#[test]
+#[test(guarantee = "A revoked member stays out")]
 fn revoked_node_stays_down_until_it_enrolls_with_a_new_token() -> Result<()> {
     let mut cluster = TestCluster::secure(1, 1);
     cluster.add_node("n2", &[])?;

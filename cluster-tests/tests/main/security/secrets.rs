@@ -21,7 +21,7 @@ fn files_containing(path: &Path, text: &str) -> Vec<PathBuf> {
     Vec::from_iter(contains.then(|| path.to_owned()))
 }
 
-#[test]
+#[test(guarantee = "A stored secret is never on disk in plain text")]
 fn stored_secret_rotates_while_task_runs() {
     let cluster = TestCluster::start(1, 1);
     let login = "source.user: secretive\nsource.password: {secret: shop}";

@@ -86,7 +86,10 @@ fn check_cdc_failover(
     Ok(())
 }
 
-#[test]
+#[test(
+    main_path,
+    guarantee = "Tasks use verified TLS, client certificates and SCRAM, also after a failover"
+)]
 fn cdc_with_tls_and_sasl_survives_failover() -> Result<()> {
     check_cdc_failover(
         |folder, authority, client| write_pem_files(folder, "source", authority, Some(client)),

@@ -9,7 +9,8 @@ use tidewire_cluster_tests::prelude::*;
 
 const MEMBERS: [&str; 4] = ["c1", "c2", "c3", "node-1"];
 
-#[test]
+#[test(guarantee = "A running cluster can be secured, and its CA replaced, without losing or \
+                 repeating a record")]
 fn securing_a_running_cluster_and_replacing_its_ca_preserve_exactly_once() -> Result<()> {
     CdcTask::for_faults("tls-migration", TestCluster::start(3, 1)).prove_under_load(|task| {
         let files = init(&task.cluster, "tls");

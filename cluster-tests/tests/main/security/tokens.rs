@@ -2,7 +2,7 @@
 
 use tidewire_cluster_tests::prelude::*;
 
-#[test]
+#[test(main_path, guarantee = "A token grants only its role")]
 fn token_grants_its_role_until_it_is_revoked() {
     let cluster = TestCluster::secure(1, 1);
     let create = "token create ann --role Viewer --ttl 30d";
@@ -25,7 +25,7 @@ fn token_grants_its_role_until_it_is_revoked() {
     cluster.exits("token revoke initial-admin", 4, &["last admin token"]);
 }
 
-#[test]
+#[test(guarantee = "A revoked token stays revoked after a restart")]
 fn restarted_leader_does_not_accept_a_revoked_token() -> Result<()> {
     let mut cluster = TestCluster::secure(3, 1);
     let revoked = cluster.run("token create old --role admin");

@@ -76,7 +76,7 @@ fn prove_with_replays<B>(
     assert!(proof.holds(), "{proof}");
 }
 
-#[test]
+#[test(main_path, guarantee = "`at_least_once` loses nothing, and repeats records in order")]
 fn cdc_replays_contiguously_after_owner_is_killed() {
     let name = "at-least-once";
     prove_with_replays((name, ""), &mut kafka(), |_| (), |kafka| kafka.records(name));
@@ -128,7 +128,7 @@ fn copy_replays_contiguously_after_owners_are_killed() {
 }
 
 /// The tasks' checkpoints share log entries, so a pause often follows another task's checkpoint.
-#[test]
+#[test(guarantee = "Under `at_least_once`, a pause repeats nothing")]
 fn pause_after_catching_up_repeats_nothing() {
     let pause_repeatedly = |number| {
         let mut task =
@@ -151,7 +151,7 @@ fn pause_after_catching_up_repeats_nothing() {
 /// The hazard described in docs/concepts/delivery.md: records queued in a frozen node's librdkafka can
 /// arrive after newer ones from the next owner. Nothing is lost, and the old owner produces no
 /// further records.
-#[test]
+#[test(main_path, guarantee = "Under `at_least_once`, a node writes nothing without its lease")]
 fn owner_writes_nothing_until_its_expired_lease_is_renewed() {
     let task = CdcTask::named("expired-lease").cluster(TestCluster::start(1, 1));
     let mut task = task.with(AT_LEAST_ONCE).format(Format::CanalJson).start();
@@ -170,7 +170,7 @@ fn owner_writes_nothing_until_its_expired_lease_is_renewed() {
     until("the row arrives", || task.stable_records().map(|count| count > 0));
 }
 
-#[test]
+#[test(guarantee = "Under `at_least_once`, a frozen node sends only what it had already queued")]
 fn frozen_owner_sends_only_already_queued_records() {
     let task = CdcTask::named("late-rows").cluster(TestCluster::for_freezes(1, 2));
     // Keep unflushed records in librdkafka's queue long enough to freeze the node.

@@ -40,7 +40,7 @@ fn survives(data_path: &str, repeats: bool) {
     assert_eq!(proxy.events().iter().any(|it| it.repeated > 0), repeats);
 }
 
-#[test]
+#[test(guarantee = "A lost or late commit response loses and duplicates nothing")]
 fn delayed_unanswered_and_late_end_txn_preserve_exactly_once() {
     survives("batch", false);
 }

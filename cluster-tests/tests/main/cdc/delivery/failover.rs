@@ -23,7 +23,10 @@ fn repeated_owner_kills_preserve_exactly_once() {
     .unwrap();
 }
 
-#[test]
+#[test(
+    main_path,
+    guarantee = "A node that dies inside a large transaction loses and duplicates nothing"
+)]
 fn owner_kill_during_large_transaction_preserves_exactly_once() {
     const ROWS: u32 = 5_000;
     let task = CdcTask::named("large").workload().cluster(TestCluster::start(1, 2));
@@ -97,7 +100,10 @@ impl Gate {
     }
 }
 
-#[test]
+#[test(
+    guarantee = "A shard that cannot connect from any node stays on its node, and keeps its retry \
+                 window"
+)]
 fn shard_stays_and_keeps_its_retry_window_if_no_node_can_connect() {
     let (gate, port) = Gate::in_front_of(postgres().address().port);
     let task = CdcTask::named("no-route").cluster(TestCluster::start(1, 2));

@@ -20,7 +20,10 @@ fn survives_frozen_at(point: &str) {
         .unwrap();
 }
 
-#[test]
+#[test(
+    main_path,
+    guarantee = "A replaced node that wakes up during startup does not take the shard back"
+)]
 fn freeze_before_producer_init_preserves_exactly_once() {
     survives_frozen_at("before_init_producer");
 }
@@ -30,7 +33,7 @@ fn freeze_after_claim_preserves_exactly_once() {
     survives_frozen_at("after_claim");
 }
 
-#[test]
+#[test(main_path, guarantee = "Kafka fences a frozen node that wakes up")]
 fn freeze_before_commit_preserves_exactly_once() {
     survives_frozen_at("before_end_txn");
 }
@@ -40,14 +43,18 @@ fn freeze_after_commit_preserves_exactly_once() {
     survives_frozen_at("after_end_txn");
 }
 
-#[test]
+#[test(
+    main_path,
+    guarantee = "A node that stops between the Kafka commit and the confirmation to PostgreSQL \
+                 duplicates nothing"
+)]
 fn freeze_before_source_feedback_preserves_exactly_once() {
     survives_frozen_at("before_source_reply");
 }
 
 /// The foreign producer fences the task's producer and is fenced in turn when the task restarts.
 /// Its uncommitted records never become visible.
-#[test]
+#[test(guarantee = "Another client with the same `transactional.id` causes no loss or duplicate")]
 fn foreign_use_of_transactional_id_preserves_exactly_once() {
     let kafka = Broker::lease();
     let mut task = CdcTask::named("outsider").workload().kafka(&kafka).start();

@@ -17,7 +17,7 @@ const SAVEPOINTS: usize = 100_000;
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Counts Kafka transactions by their commit markers, which take one offset each.
-#[test]
+#[test(guarantee = "With `atomic: true`, a source transaction is one Kafka transaction")]
 fn atomic_option_uses_one_kafka_transaction() {
     let transactions = |name, lines| {
         let mut task = CdcTask::named(name).with(lines).start();

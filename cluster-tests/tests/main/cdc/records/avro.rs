@@ -3,7 +3,7 @@
 use tidewire_cluster_tests::prelude::*;
 use tidewire_testbed::servers::{Registry, http};
 
-#[test]
+#[test(main_path, guarantee = "A registry outage or a rejected schema loses nothing")]
 fn avro_survives_a_registry_outage_and_stops_at_a_rejected_schema() -> Result<()> {
     let mut registry = Registry::start()?;
     let format = format!(

@@ -51,7 +51,7 @@ fn oversized_record_is_dead_lettered() {
     assert_mentions(&task.output("verify --table public.t --show-keys").stdout, &["id=3"]);
 }
 
-#[test]
+#[test(guarantee = "A node does not hold an oversized value in memory")]
 fn oversized_value_is_left_out_on_every_path() -> Result<()> {
     const BYTES: u64 = 100_000_000;
     let env = vec![FaultPoints::flags("short_intervals,small_backlogs")];
@@ -91,7 +91,10 @@ fn oversized_value_is_left_out_on_every_path() -> Result<()> {
 }
 
 /// Every tenth row is oversized. Each row and each dead-letter part must appear exactly once.
-#[test]
+#[test(
+    main_path,
+    guarantee = "A change that cannot be written goes to the dead-letter topic exactly once"
+)]
 fn rows_and_dead_letters_arrive_once_across_failover() {
     let task = with_dead_letters("letters").with("limits.recordBytes: 20KiB");
     let mut task = task.kafka(&Broker::lease()).cluster(TestCluster::start(1, 2)).create();

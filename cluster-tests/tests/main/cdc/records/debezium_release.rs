@@ -10,7 +10,7 @@ const TABLES: &str = "
     CREATE TABLE outbox (id int PRIMARY KEY, aggregatetype text, aggregateid text, payload bytea);
     ALTER TABLE deferred REPLICA IDENTITY FULL; ALTER TABLE nullable REPLICA IDENTITY FULL";
 
-#[test]
+#[test(main_path, guarantee = "With `debeziumVersion`, keys and payloads are Debezium's")]
 fn keys_truncates_masks_and_payloads_are_those_of_debezium() {
     let task = CdcTask::named("release").schema(TABLES).with(
         r"format: {type: debezium_json, debeziumVersion: '3.7', keyColumns: ['public\.chosen\.tenant']}

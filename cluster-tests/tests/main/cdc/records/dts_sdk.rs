@@ -11,7 +11,7 @@ use tidewire_testbed::dts_reader::{DtsReader, SdkImage, SdkRecord, SdkValue};
 use tidewire_testbed::oracle::dts_avro::{DeliveredChange, DtsAvro};
 use tidewire_testbed::oracle::{Datum, Prover, Row};
 
-#[test]
+#[test(main_path, guarantee = "The DTS SDK reads every PostgreSQL type")]
 fn dts_sdk_reads_every_type() {
     let mut task = CdcTask::named("types").tables(&[corpus::TABLE], corpus::create).start();
     corpus::change(&mut task.client).unwrap();

@@ -6,7 +6,7 @@ fn mask(expression: &str) -> String {
     format!("objects.0.masks: [{{matching: ['{expression}'], replace: '***'}}]")
 }
 
-#[test]
+#[test(guarantee = "A mask that cannot be evaluated reveals nothing")]
 fn mask_that_cannot_be_evaluated_reveals_nothing() {
     let mut task = CdcTask::named("complex-mask")
         .format(Format::CanalJson)

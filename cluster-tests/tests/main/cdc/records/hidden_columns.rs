@@ -34,7 +34,7 @@ fn assert_withheld(task: &CdcTask, cause: &str, marker: &str) {
     task.wait_for(|it| it["health"] == "degraded" && it["tables"].to_string().contains(cause));
 }
 
-#[test]
+#[test(main_path, guarantee = "A rename does not reveal a masked column")]
 fn column_that_only_a_snapshot_has_masked_is_withheld_after_a_rename() {
     let mut task = start("hidden-renamed", USERS, ".*email");
     task.sql("ALTER TABLE t RENAME email TO contact; INSERT INTO t VALUES (2, 'secret')");
@@ -47,7 +47,7 @@ fn column_that_only_a_snapshot_has_masked_is_withheld_after_a_rename() {
     assert!(!delivered(&task).contains("secret"));
 }
 
-#[test]
+#[test(guarantee = "A repair does not reveal a masked column")]
 fn repair_does_not_publish_a_column_whose_name_has_passed_to_another() {
     let mut task = start("hidden-replaced", USERS, ".*email");
     task.sql("ALTER TABLE t RENAME email TO legacy; ALTER TABLE t ADD email text");
@@ -66,7 +66,7 @@ fn repair_does_not_publish_a_column_whose_name_has_passed_to_another() {
     until("the document reveals it", || delivered(&task).contains(r#""legacy":"revealed""#));
 }
 
-#[test]
+#[test(guarantee = "A detached partition keeps its masks")]
 fn detached_partition_inherits_the_masks_of_its_table() {
     let schema = "CREATE TABLE t (id int PRIMARY KEY, email text) PARTITION BY RANGE (id);
         CREATE TABLE part (email text, id int PRIMARY KEY);
@@ -87,7 +87,7 @@ fn table_whose_mask_no_longer_fits_degrades_the_task() {
     assert_withheld(&task, "changes were not replicated", "has_email");
 }
 
-#[test]
+#[test(guarantee = "A change of type does not reveal a truncated column")]
 fn table_waits_if_a_truncated_column_gets_a_type_that_cannot_be_truncated() {
     let schema = format!("{USERS}; ALTER TABLE t ADD email_count int");
     let task = CdcTask::named("hidden-retyped").schema(&schema).with(DEBEZIUM).with(

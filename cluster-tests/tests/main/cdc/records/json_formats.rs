@@ -28,7 +28,7 @@ fn flink(format: &str) -> Result<FormatReader> {
     FormatReader::flink(format, &Vec::from_iter(column_names().iter().map(String::as_str)))
 }
 
-#[test]
+#[test(main_path, guarantee = "Canal's client and Flink read every PostgreSQL type")]
 fn canal_client_and_flink_read_every_type() -> Result<()> {
     let mut task = replicate_corpus("formats-canal", Format::CanalJson, "");
     task.prove()?;

@@ -40,7 +40,7 @@ fn summary(record: &Record) -> String {
     format!("{:.1}{}", value["type"].as_str().unwrap(), value["data"][0]["id"].as_str().unwrap())
 }
 
-#[test]
+#[test(guarantee = "Each partitioning policy chooses the documented partition")]
 fn each_policy_chooses_the_documented_partition() {
     let schema = "CREATE TABLE t (id int PRIMARY KEY, customer text, note text);
                   ALTER TABLE t REPLICA IDENTITY FULL";

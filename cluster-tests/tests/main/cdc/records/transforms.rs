@@ -2,7 +2,7 @@
 
 use tidewire_cluster_tests::prelude::*;
 
-#[test]
+#[test(main_path, guarantee = "A masked value appears nowhere")]
 fn masked_values_appear_nowhere() -> Result<()> {
     let schema = "CREATE TABLE t (id int PRIMARY KEY, card text, email text, note text); ALTER TABLE t REPLICA IDENTITY FULL;
         INSERT INTO t VALUES (1, 'hidden-1', 'abc', 'n')";
@@ -64,7 +64,7 @@ fn flattened_rows_are_verified() {
     assert_mentions(&task.exits("verify -o json", 1, &[]).stdout, &["note"]);
 }
 
-#[test]
+#[test(guarantee = "Outbox events arrive exactly once")]
 fn outbox_events_reach_new_topics_once_across_a_node_kill() -> Result<()> {
     let schema = "CREATE TABLE t (id serial PRIMARY KEY, aggregatetype text, aggregateid text, payload jsonb)";
     let settings = "format: {type: debezium_json, keyEncoding: string, valueEncoding: string, heartbeats: {topic: outbox-beats, interval: 200ms}}

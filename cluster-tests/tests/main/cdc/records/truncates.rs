@@ -11,7 +11,7 @@ const TABLES: &str = "
     CREATE TABLE leaf PARTITION OF root FOR VALUES FROM (0) TO (10);
     CREATE TABLE other PARTITION OF root FOR VALUES FROM (10) TO (20)";
 
-#[test]
+#[test(main_path, guarantee = "Truncates are delivered")]
 fn truncate_is_delivered_per_table_but_not_for_single_partition() {
     for (table, partitions) in [("parent", 2), ("child", 1), ("root", 1)] {
         kafka().create_topic(&format!("truncates-{table}"), partitions, &[]).unwrap();

@@ -31,7 +31,10 @@ fn copy_holders(task: &mut CdcTask) -> Vec<String> {
     )
 }
 
-#[test]
+#[test(
+    main_path,
+    guarantee = "A backlog that is read by SQL loses and duplicates nothing, also after a failover"
+)]
 fn backlog_that_is_read_by_sql_survives_a_frozen_owner() {
     let task = CdcTask::named("sql-backlog").cluster(eager_cluster(2)).encoding("LATIN1").oracle();
     let mut task = task

@@ -8,7 +8,7 @@ use crate::cdc::support::{
     V17, deliver, switch_wal, tolerant_writer, while_writing, with_own_role,
 };
 
-#[test]
+#[test(main_path, guarantee = "A restart or crash of PostgreSQL loses and duplicates nothing")]
 fn server_restart_in_any_mode_loses_nothing() {
     let mut server = dedicated_postgres(V17, &[("max_prepared_transactions", "2")]);
     let mut task = CdcTask::named("restarts").server(&server).start();
@@ -31,7 +31,7 @@ fn server_restart_in_any_mode_loses_nothing() {
 
 /// Once the restored server's WAL has passed the task's position, only the slot's `restart_lsn`
 /// reveals the restore.
-#[test]
+#[test(guarantee = "The task stops if the source was restored from a backup")]
 fn restore_from_backup_is_detected_after_wal_advances() {
     let mut server = dedicated_postgres(V17, &[]);
     let mut task = CdcTask::named("backdated").server(&server).start();
@@ -118,7 +118,9 @@ fn task_fails_when_its_retry_window_expires_and_can_be_resumed() {
     assert_eq!(task.verify_inserts(), 5);
 }
 
-#[test]
+#[test(
+    guarantee = "`task wait --for caught-up` succeeds only after it has read the end of the source"
+)]
 fn wait_for_caught_up_does_not_rely_on_the_report_while_the_source_refuses_connections() {
     let mut task = with_own_role("unconnectable", TABLE).start();
     deliver(&mut task, 1..=3);

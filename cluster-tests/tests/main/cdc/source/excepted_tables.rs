@@ -43,7 +43,7 @@ fn named_table_fails_the_precheck_the_running_task_and_its_next_start() {
     deliver(&mut task, 4..=6);
 }
 
-#[test]
+#[test(guarantee = "A table in a publication's `EXCEPT` list counts as unpublished")]
 fn matched_table_is_left_out_until_it_is_published() {
     let server = dedicated_postgres("19.0.0", &[]);
     let lines =

@@ -26,7 +26,7 @@ fn table_heartbeats_are_not_delivered_or_counted() {
     until("the heartbeat row is deleted with the task", || task.texts(&row).is_empty());
 }
 
-#[test]
+#[test(guarantee = "`heartbeat.mode` decides what is written to the source")]
 fn heartbeat_mode_decides_what_is_written() {
     // A message is written only while nothing else writes WAL, which includes table heartbeats.
     let server = dedicated_postgres(V17, &[]);

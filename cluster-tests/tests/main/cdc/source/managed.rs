@@ -46,7 +46,7 @@ fn rds_role_without_the_replication_attribute_is_accepted() {
     assert_delivers_changes(&mut task);
 }
 
-#[test]
+#[test(guarantee = "A pooler that cannot replicate is named as the cause")]
 fn pooler_that_ignores_the_replication_parameter_is_named_as_the_cause() {
     let mut task = CdcTask::named("pooler").create();
     simulate(&mut task, replacing(&[("replication\0database\0", "")]));
@@ -79,7 +79,7 @@ fn read_only_period_is_retried() {
 }
 
 /// PolarDB identifies itself in `version()`, which the test can override in one database.
-#[test]
+#[test(main_path, guarantee = "PolarDB is detected and replicated, in a simulation")]
 fn polardb_is_detected_and_replicated() {
     let version = "PostgreSQL 17.6 (PolarDB 17.6.1.0 build 0a1b2c3d) on x86_64-linux-gnu";
     let schema = format!(

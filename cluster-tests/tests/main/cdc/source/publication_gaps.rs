@@ -60,7 +60,7 @@ fn gap_while_paused_fails_at_least_once_task() {
     check_table_removed_and_readded("gap-leased", AT_LEAST_ONCE);
 }
 
-#[test]
+#[test(guarantee = "A gap in a publication is reported, even if it was reverted")]
 fn temporary_publication_gap_fails_task() {
     let mut task = CdcTask::start("unlisted");
     let publication = &task.slot.clone();

@@ -30,7 +30,7 @@ fn set(server: &Postgres, name: &str, value: &str) {
     });
 }
 
-#[test]
+#[test(guarantee = "A task decodes on a standby, and continues when that is promoted")]
 fn task_decodes_on_a_standby_and_continues_after_its_promotion() -> Result<()> {
     let mut pair = PostgresPair::start(V18)?;
     let mut task = create("on-standby", &pair, "");

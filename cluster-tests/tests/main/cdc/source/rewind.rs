@@ -86,7 +86,7 @@ fn check_dropped_slot(name: &str, lines: &str) {
     assert_rewind_recorded(&task, "is recreated");
 }
 
-#[test]
+#[test(guarantee = "A lost slot stops the task, and the suggested rewind recovers it")]
 fn rewind_recovers_from_dropped_or_recreated_slot() {
     check_dropped_slot("regained", "");
 }
@@ -143,7 +143,7 @@ fn check_recreated_publication(name: &str, version: &str, lines: &str) {
     assert_delivered(&task, &[1, 2, 3, 5, 6, 7, 8]);
 }
 
-#[test]
+#[test(guarantee = "A recreated publication stops the task, and the suggested rewind recovers it")]
 fn rewind_recovers_from_recreated_publication() {
     check_recreated_publication("recreated-publication", V17, "");
 }

@@ -8,7 +8,7 @@ use tidewire_cluster_tests::prelude::*;
 use crate::cdc::support::{V18, assert_apply_fails, deliver, has_slot, successor, with_own_role};
 
 /// Also covers the passwords from a variable and a file, and a slot name that starts with a digit.
-#[test]
+#[test(guarantee = "An existing slot is read from its position, and is kept")]
 fn existing_slot_is_read_from_the_start_position_and_kept() {
     let mut task = CdcTask::named("others").with("displayName: Die Läden").create();
     task.sql(

@@ -34,7 +34,7 @@ fn freeze_if_idle(task: &mut CdcTask, pid: u32) -> Option<Frozen> {
 }
 
 /// The three tasks share the wait for the stall threshold.
-#[test]
+#[test(guarantee = "A stalled stream degrades the task")]
 fn silent_walsender_degrades_its_task_but_long_transactions_and_rate_limits_do_not() {
     let server = dedicated_postgres(V17, &[]);
     let start = |name, lines| CdcTask::named(name).server(&server).with(lines).start();
@@ -69,7 +69,7 @@ fn silent_walsender_degrades_its_task_but_long_transactions_and_rate_limits_do_n
 }
 
 /// Tests both together, because each takes about 30 seconds to time out.
-#[test]
+#[test(guarantee = "A broker or a WAL sender that hangs loses and duplicates nothing")]
 fn frozen_walsender_and_broker_time_out_without_loss_or_duplicates() {
     let (server, broker) = (dedicated_postgres(V17, &[SHORT_TIMEOUT]), Broker::lease());
     let mut unsent = CdcTask::named("unsent").server(&server).start();

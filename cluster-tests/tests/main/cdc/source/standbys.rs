@@ -85,7 +85,10 @@ fn fails_over_to_promoted_standby_on_postgres_18() {
     delete_with_dead_hosts(&task);
 }
 
-#[test]
+#[test(
+    guarantee = "The task follows a promoted standby, and stops if delivered changes are missing \
+                 there"
+)]
 fn fails_over_twice_and_recovers_after_timeline_divergence() {
     const LOSS: &str = "no longer exist at the source";
     let first = dedicated_postgres(V17, &[]);
@@ -205,7 +208,8 @@ fn synchronous_standby_wildcard_fails_the_precheck_and_warns_when_overridden() {
     until("the task is chosen as the synchronous standby", || task.texts(state) == ["sync"]);
 }
 
-#[test]
+#[test(guarantee = "A task that would survive a failover of its source says so, and no former \
+                 primary retains WAL for it")]
 fn verdict_holds_through_a_switchover_that_leaves_no_stale_slot() -> Result<()> {
     let mut first = dedicated_postgres(V17, &[]);
     let (mut task, [port]) = start("switchover", &first, "");

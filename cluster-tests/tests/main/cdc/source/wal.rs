@@ -13,7 +13,7 @@ fn wait_for_dropped_slot(task: &mut CdcTask) {
     until("the slot is dropped", || !has_slot(task, "true"));
 }
 
-#[test]
+#[test(guarantee = "Retained WAL is reported, and the slot can be dropped at a limit")]
 fn paused_task_reports_retained_wal_and_drops_slot_at_limit() {
     let server = dedicated_postgres(V17, &[]);
     let mut task = CdcTask::named("budget").server(&server).with(BUDGET).start();

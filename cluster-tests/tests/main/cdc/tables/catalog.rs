@@ -56,7 +56,7 @@ fn check_keys_survive_a_pause(name: &str, lines: &str) {
     wait_for_drift(&task, "v", "key_changed");
 }
 
-#[test]
+#[test(guarantee = "Rows keep their keys across DDL during a pause")]
 fn rows_keep_their_key_if_the_table_is_dropped_or_rekeyed_during_a_pause() {
     check_keys_survive_a_pause("kept-keys", "");
 }
@@ -109,7 +109,7 @@ fn resume_does_not_wait_for_a_table_that_is_being_rewritten() {
     assert_topic_equals(&mut task, "u");
 }
 
-#[test]
+#[test(guarantee = "Each new definition of a table is announced once")]
 fn each_new_definition_is_announced_once() {
     kafka().create_topic("announced-schemas", 1, &[]).unwrap();
     let task = on_all_tables("announced", "");

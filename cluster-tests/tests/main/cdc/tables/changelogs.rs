@@ -64,7 +64,8 @@ fn has_update_of_a_repair(task: &CdcTask) -> bool {
     events.any(|event| event["op"] == "u" && event["source"]["snapshot"] == "incremental")
 }
 
-#[test]
+#[test(guarantee = "Each record of a changelog continues the previous one of its key, and has a \
+                 higher `source.lsn`")]
 fn changelog_and_versions_hold_through_a_snapshot_and_a_recovery_under_writes() {
     let mut task = with_rows("changelog", 3_000).with("snapshot.rowsPerSecond: 100").create();
     while_writing(writer(&task), || {
@@ -109,7 +110,8 @@ fn roll(task: &mut CdcTask, members: &[&str], binary: &Path) {
     }
 }
 
-#[test]
+#[test(guarantee = "A snapshot and a repair continue through a rolling upgrade, and deliver each \
+                 change once")]
 #[ignore = "needs the previous release"]
 fn snapshot_and_repair_of_the_previous_release_continue_after_a_rolling_upgrade() {
     const NODES: [&str; 2] = ["node-1", "node-2"];
@@ -218,7 +220,7 @@ fn repair_takes_its_old_rows_from_avro_records() -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[test(guarantee = "A recovery withholds changes only up to a deadline")]
 fn recovery_withholds_changes_only_until_its_deadline() {
     let mut task =
         with_rows("deadline", 20).cluster(TestCluster::with_flag("withholding=3s")).start();

@@ -11,7 +11,7 @@ const PARTITIONED: &str = "CREATE TABLE t (id int PRIMARY KEY, note text) PARTIT
     CREATE TABLE p2 (id int PRIMARY KEY, note text)";
 const ATTACH: &str = "ALTER TABLE t ATTACH PARTITION p2 FOR VALUES FROM (10) TO (20)";
 
-#[test]
+#[test(guarantee = "A partition is replicated while it is attached")]
 fn partitions_are_replicated_only_while_attached() {
     let mut task = CdcTask::named("partitions").schema(PARTITIONED).start();
     task.insert(1..=1);

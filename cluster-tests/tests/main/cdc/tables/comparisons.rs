@@ -55,7 +55,7 @@ fn size_limit_of_a_compared_topic_counts_records_and_not_offsets() {
     assert_eq!(items(&table["drift"]).count(), 0, "{table}");
 }
 
-#[test]
+#[test(guarantee = "A scheduled comparison reports altered and removed rows, and repairs nothing")]
 fn scheduled_comparison_reports_altered_rows_and_only_a_request_repairs_them() {
     let schema = format!("{TABLE}; INSERT INTO t SELECT g, 'x' FROM generate_series(1, 3) g");
     let mut task =

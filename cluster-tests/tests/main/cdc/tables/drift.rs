@@ -74,7 +74,7 @@ const CASES: &[(&str, &str, &str, Option<&str>)] = &[
     ),
 ];
 
-#[test]
+#[test(guarantee = "A change that the WAL does not carry leaves a warning")]
 fn unstreamed_changes_leave_a_warning_until_they_are_repaired() {
     let schema = CASES.iter().map(|(name, definition, ..)| definition.replace('#', name) + ";");
     let task = CdcTask::named("drift")

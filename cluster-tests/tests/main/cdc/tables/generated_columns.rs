@@ -8,7 +8,7 @@ use crate::cdc::support::{DEBEZIUM, V17, V18, json_text};
 const ADD_COLUMN: &str = "ALTER TABLE t ADD loud text GENERATED ALWAYS AS (upper(note)) STORED";
 const SNAPSHOTS: &str = "snapshot: {mode: initial, onDrift: repair}";
 
-#[test]
+#[test(guarantee = "A new generated column does not make the application's updates fail")]
 fn generated_column_neither_fails_updates_nor_appears_in_records() {
     let server = dedicated_postgres(V18, &[]);
     let schema =
@@ -65,7 +65,7 @@ fn generated_column_of_a_key_is_delivered_from_postgresql_18() {
     assert_matches(&task, "");
 }
 
-#[test]
+#[test(guarantee = "Rows arrive although their primary key has a generated column")]
 fn rows_arrive_if_the_primary_key_has_an_unpublished_column() -> Result<()> {
     let server = dedicated_postgres(V17, &[]);
     let kafka = Broker::lease();

@@ -29,7 +29,7 @@ fn operations(task: &CdcTask) -> String {
     records.map(|record| record.json()["op"].as_str().unwrap().to_owned()).collect()
 }
 
-#[test]
+#[test(guarantee = "A hypertable's rows arrive under its name")]
 fn chunks_are_delivered_under_the_name_of_their_hypertable() {
     let mut task = start("hypertable", "CALL chunk(2)", "");
     assert_topic_equals(&mut task, "t");
@@ -66,7 +66,7 @@ fn chunk_that_an_existing_publication_lacks_is_reported_and_then_repaired() {
     wait_until_equal(&mut task);
 }
 
-#[test]
+#[test(guarantee = "A hypertable whose rows are not delivered makes the task degraded")]
 fn hypertable_without_the_key_is_degraded_and_its_chunks_leave_with_it() {
     let other = "CREATE TABLE u (id int PRIMARY KEY)";
     let mut task = start("hypertable-off", other, "source.hypertables: false");
@@ -79,7 +79,7 @@ fn hypertable_without_the_key_is_degraded_and_its_chunks_leave_with_it() {
     until("only the other table is published", || task.texts(PUBLISHED) == ["u"]);
 }
 
-#[test]
+#[test(guarantee = "A repair never deletes the rows of a compressed chunk")]
 fn compressed_chunk_gives_a_warning_and_its_rows_are_not_deleted() {
     let mut task = start("hypertable-compressed", "", "");
     task.catch_up();

@@ -73,7 +73,7 @@ fn wait_until_published(task: &mut CdcTask, table: &str) {
     until(&format!("{table} is published"), || task.texts(PUBLISHED).iter().any(|it| it == table));
 }
 
-#[test]
+#[test(guarantee = "Patterns, filters and renaming work as documented")]
 fn honors_all_objects_options() {
     let task = CdcTask::named("objects").schema(TABLES).format(Format::CanalJson);
     let mut task = task.with(OPTIONS).start();

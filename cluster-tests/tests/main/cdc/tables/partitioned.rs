@@ -119,13 +119,13 @@ fn topics_equal_their_tables(version: &str, tables: &[&str]) -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[test(guarantee = "On PostgreSQL 11 and 12, the topics of partitions equal their tables")]
 fn topics_of_partitions_equal_their_tables_before_postgresql_13() -> Result<()> {
     let tables = ["events_0", "events_1", "events_2", "later_0"];
     topics_equal_their_tables(&installed::version_or(V12)?, &tables)
 }
 
-#[test]
+#[test(guarantee = "On PostgreSQL 19, topics equal their tables")]
 fn topics_of_roots_equal_their_tables_on_postgresql_19() -> Result<()> {
     topics_equal_their_tables("19.0.0", &["events", "later"])
 }

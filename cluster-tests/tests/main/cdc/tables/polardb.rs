@@ -104,7 +104,10 @@ fn topics_equal_their_tables(format: Format) -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[test(
+    guarantee = "Snapshots, repairs and fetched values are exact with PolarDB's commit sequence \
+                 numbers"
+)]
 fn topics_equal_their_tables_although_snapshots_list_no_transactions() -> Result<()> {
     topics_equal_their_tables(Format::DtsAvro)
 }
@@ -114,7 +117,7 @@ fn shareplex_topics_equal_their_tables() -> Result<()> {
     topics_equal_their_tables(Format::ShareplexJson)
 }
 
-#[test]
+#[test(guarantee = "With the document of `init`, Oracle types arrive as values")]
 fn document_of_init_delivers_oracle_types_as_values() -> Result<()> {
     let database = postgres().create_database("oracle")?;
     let mut client = database.connect()?;

@@ -95,7 +95,7 @@ pub(super) fn follow_guide(
     text
 }
 
-#[test]
+#[test(guarantee = "A recovery restores the topics after a lost slot, and repeats no row or event")]
 fn dropped_slot_is_recovered_under_writes_and_node_kills() -> Result<()> {
     let task = shop("recovered").cluster(TestCluster::start(1, 2)).kafka(&Broker::lease());
     let mut task = task.start();

@@ -7,7 +7,10 @@ use crate::cdc::support::{
     AT_LEAST_ONCE, DEBEZIUM, json_text, json_values, slowly, tolerant_writer, while_writing,
 };
 
-#[test]
+#[test(
+    main_path,
+    guarantee = "A repair writes only the differences, once, despite writes and a failover"
+)]
 fn lost_slot_is_repaired_under_writes_and_a_node_kill() {
     let task = CdcTask::named("repaired").cluster(TestCluster::start(1, 2)).kafka(&Broker::lease());
     let mut task = task.partitions(3).with(DEBEZIUM).start();
@@ -113,7 +116,7 @@ fn keys_of_an_earlier_type_are_reported_after_the_other_rows_are_written() {
     assert_eq!(json_values(&task, &task.name).len(), 2);
 }
 
-#[test]
+#[test(guarantee = "A repair deletes no rows of another task")]
 fn repair_deletes_nothing_in_a_topic_that_a_rewrite_shares_with_another_task() {
     let lines = r"format: {type: debezium_json, flatten: {deletes: rewrite}}
         objects.0.tables: ['public.*']

@@ -21,7 +21,7 @@ fn live_keys(task: &CdcTask) -> Vec<String> {
     live.into_iter().map(|(key, _)| key).collect()
 }
 
-#[test]
+#[test(main_path, guarantee = "A repair deletes a row under its own key bytes")]
 fn keys_with_another_encoding_are_replaced() {
     let mut task = CdcTask::named("rekeyed-text").with(DEBEZIUM).partitions(3).start();
     task.insert(1..=3);
@@ -36,7 +36,7 @@ fn keys_with_another_encoding_are_replaced() {
     assert_eq!(live_keys(&task), [r#"{"id":"2"}"#]);
 }
 
-#[test]
+#[test(guarantee = "A repair deletes a row in its own partition")]
 fn row_is_deleted_from_its_earlier_partition() {
     let schema = format!("{TABLE}; ALTER TABLE t REPLICA IDENTITY FULL");
     let task = CdcTask::named("repartitioned").schema(&schema).with(DEBEZIUM).partitions(2);
@@ -51,7 +51,7 @@ fn row_is_deleted_from_its_earlier_partition() {
     assert_eq!(live_keys(&task), [""; 0]);
 }
 
-#[test]
+#[test(main_path, guarantee = "A repair deletes no rows of another table")]
 fn key_that_has_moved_to_another_table_of_the_topic_is_not_deleted() {
     let schema = "CREATE TABLE t (id int PRIMARY KEY) PARTITION BY RANGE (id);
          CREATE TABLE rest PARTITION OF t DEFAULT; INSERT INTO t SELECT generate_series(1, 20)";
@@ -89,7 +89,7 @@ fn key_of_a_table_that_had_the_same_name_is_not_deleted() {
     assert_eq!(live_keys(&task).len(), 1);
 }
 
-#[test]
+#[test(guarantee = "A repair keeps the rows of a renamed table, also without record keys")]
 fn row_of_a_renamed_table_is_not_deleted_from_a_topic_without_record_keys() {
     let schema =
         "CREATE TABLE t (id int, n int PRIMARY KEY); CREATE TABLE u (id int PRIMARY KEY, n int);

@@ -5,7 +5,7 @@ use tidewire_cluster_tests::prelude::*;
 use super::{first_difference, wait_for_table};
 use crate::cdc::support::{DEBEZIUM, open_transaction};
 
-#[test]
+#[test(guarantee = "A waiting repair does not hold up others")]
 fn repair_that_waits_for_a_transaction_names_it_and_lets_others_go_on() {
     let schema = format!("{TABLE}; CREATE TABLE u (LIKE t INCLUDING ALL)");
     let keys = "objects.0: {tables: ['public.*']}

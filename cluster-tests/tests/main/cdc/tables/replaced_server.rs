@@ -42,7 +42,7 @@ fn logical_copy_at_a_new_address_is_recovered_under_writes_and_a_node_kill() -> 
     Ok(())
 }
 
-#[test]
+#[test(guarantee = "A recovery against the wrong database loses no key")]
 fn wrong_database_loses_no_key() {
     const SCHEMA: &str = "CREATE TABLE t (id int PRIMARY KEY, contact text)";
     let other = dedicated_postgres(V18, &[]);
@@ -91,7 +91,7 @@ fn hidden_column_that_was_renamed_stays_hidden_on_another_server() {
 }
 
 /// `pg_upgrade` refuses a slot from which anything can still be decoded.
-#[test]
+#[test(guarantee = "A paused task does not keep `pg_upgrade` from running")]
 fn paused_task_has_confirmed_its_last_change_and_heartbeat() {
     let heartbeat = "source.heartbeat: {mode: table, interval: 1s}";
     let mut task = CdcTask::named("confirmed").with(heartbeat).start();

@@ -70,7 +70,7 @@ fn row_filter_outside_the_replica_identity_fails_the_task_but_not_the_applicatio
     assert_eq!(task.delivered(), ["INSERT t 1", "INSERT t 2", "UPDATE t 1"]);
 }
 
-#[test]
+#[test(main_path, guarantee = "A task does not break the updates of the source's applications")]
 fn table_that_loses_its_key_after_precheck_is_not_published() {
     let mut task = CdcTask::named("waited").cluster(TestCluster::start(1, 1)).create();
     task.cluster.points.arm("before_init_producer").unwrap();

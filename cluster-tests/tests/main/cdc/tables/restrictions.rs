@@ -39,7 +39,7 @@ fn assert_waits(task: &CdcTask, table: &str, former: &str) {
     assert_mentions(&task.status()["problems"].to_string(), &[&reason, "`exclude`"]);
 }
 
-#[test]
+#[test(main_path, guarantee = "A rename does not deliver an excluded table")]
 fn excluded_table_is_not_delivered_after_a_rename() {
     let mut task = start("renamed-secrets", SECRETS, "objects.0.exclude: [public.secrets]");
     task.sql("ALTER TABLE secrets RENAME TO vault");
@@ -92,7 +92,7 @@ fn rows_are_not_delivered_once_their_table_has_an_excluded_name() {
     task.wait_healthy();
 }
 
-#[test]
+#[test(guarantee = "A detached partition keeps its row filter")]
 fn detached_partition_keeps_the_filter_of_its_table() {
     let mut task = start("detached-filter", &format!("{EVENTS}; {PARTITION}"), FILTERED);
     task.sql("ALTER TABLE events DETACH PARTITION part");
@@ -131,7 +131,7 @@ fn swap_during_a_pause_delivers_the_streamed_rows_of_the_new_table() {
     wait_for_table(&task, "orders", |table| table["state"] == "streaming");
 }
 
-#[test]
+#[test(guarantee = "A table that is built under an excluded name can replace a delivered one")]
 fn table_that_is_built_under_an_excluded_name_replaces_a_delivered_one() {
     let orders =
         "CREATE TABLE orders (id int PRIMARY KEY, note text); INSERT INTO orders VALUES (1, 'old')";

@@ -17,7 +17,7 @@ fn last_rows(task: &CdcTask) -> Value {
     last.values().filter(|it| it.value.is_some()).map(|it| it.json()["after"].take()).collect()
 }
 
-#[test]
+#[test(guarantee = "An edit of a rule is announced and repaired")]
 fn edit_of_a_rule_is_announced_and_repaired() {
     let schema = format!("{TABLE}; INSERT INTO t VALUES (1, 'clear'), (2, 'clear')");
     let mut task = CdcTask::named("edited-rule").schema(&schema).with(CHANGELOG).start();
@@ -60,7 +60,7 @@ fn clear_value_that_looks_like_a_digest_is_not_repeated() {
     );
 }
 
-#[test]
+#[test(guarantee = "A copy of a hidden column gets a warning")]
 fn copy_of_a_hidden_column_gets_a_warning() {
     let mut task = CdcTask::named("shadow-copy").with(CHANGELOG).with(HIDES_NOTE).start();
     task.catch_up();
@@ -119,7 +119,7 @@ fn rebuilt_table_gets_a_warning_only_for_a_column_that_is_new() {
     );
 }
 
-#[test]
+#[test(guarantee = "A warning about revealed values outlasts its table")]
 fn warning_about_revealed_values_outlasts_its_table_until_it_is_dismissed() {
     let mut task = CdcTask::named("dropped-copy").with(CHANGELOG).with(HIDES_NOTE).start();
     task.insert(1..=1);

@@ -22,7 +22,7 @@ fn restricted(name: &str, schema: &str, grants: &str, published: &str) -> CdcBui
     loading(name, &schema).with(&account).with("source.publication: {mode: existing, name: theirs}")
 }
 
-#[test]
+#[test(main_path, guarantee = "A snapshot of a table with a composite key is complete")]
 fn chunk_that_ends_inside_a_composite_key_skips_no_row() {
     let schema = "CREATE TABLE t (shop int, day int, id int, PRIMARY KEY (shop, day, id));
          INSERT INTO t SELECT g / 194, g / 97, g FROM generate_series(0, 299) g";
@@ -32,7 +32,7 @@ fn chunk_that_ends_inside_a_composite_key_skips_no_row() {
     assert_eq!(task.kafka.records(&task.name).len(), 300);
 }
 
-#[test]
+#[test(guarantee = "A damaged index fools neither a snapshot nor `task verify`")]
 fn index_in_another_order_is_named_and_does_not_fool_verify() {
     let schema = r#"CREATE TABLE t (id text COLLATE "C" PRIMARY KEY);
          INSERT INTO t SELECT chr(65 + g % 26 + g % 2 * 32) || md5(g::text) FROM generate_series(1, 3000) g;

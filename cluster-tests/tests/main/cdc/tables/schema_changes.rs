@@ -5,7 +5,7 @@ use tidewire_cluster_tests::prelude::*;
 
 use crate::cdc::support::{DEBEZIUM, V18, deliver, json_values};
 
-#[test]
+#[test(main_path, guarantee = "Changes of columns and types lose nothing")]
 fn column_and_type_changes_lose_nothing() {
     let mut task = CdcTask::named("ddl").oracle().start();
     let steps = [
@@ -88,7 +88,7 @@ fn stored_generated_columns_are_delivered_if_published() {
     assert_eq!(rows("none"), json!([{"id": "1", "a": "3"}, {"id": "1", "a": "5"}]));
 }
 
-#[test]
+#[test(guarantee = "A renamed table stops the task with a remedy")]
 fn renamed_table_fails_task_without_data_loss() {
     let mut task = CdcTask::start("renamed");
     deliver(&mut task, 1..=2);

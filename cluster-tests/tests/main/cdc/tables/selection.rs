@@ -24,7 +24,7 @@ fn assert_events_are_excluded(name: &str, statement: &str, lines: &str) -> CdcTa
     task
 }
 
-#[test]
+#[test(guarantee = "Excluding a table excludes its partitions")]
 fn excluding_a_table_excludes_its_partitions() {
     let mut task = assert_events_are_excluded("excluded-root", "", "");
     assert_eq!(task.texts(PUBLISHED), ["t"]);
@@ -40,7 +40,7 @@ fn partitions_in_an_existing_publication_are_excluded_with_their_table() {
     assert_eq!(task.delivered(), ["INSERT t 1"]);
 }
 
-#[test]
+#[test(guarantee = "A mask that an earlier pattern disables is reported")]
 fn shadowed_mask_gives_a_warning_and_fails_the_precheck() {
     let task = CdcTask::named("shadowed").with(
         "objects.0.tables: ['public.*']
@@ -65,7 +65,7 @@ fn leaving_out(name: &str, schema: &str) -> CdcTask {
     task.start()
 }
 
-#[test]
+#[test(guarantee = "A table without a key is shown as left out, and joins once it can")]
 fn table_without_a_key_is_left_out_until_it_has_one() {
     let mut task = leaving_out("left-out", &format!("{TABLE}; CREATE TABLE log (id int)"));
     task.sql("CREATE UNLOGGED TABLE cache (id int PRIMARY KEY)");
@@ -97,7 +97,7 @@ fn table_that_loses_its_key_leaves_the_publication_and_is_repaired_on_its_return
     task.wait_healthy();
 }
 
-#[test]
+#[test(guarantee = "A dropped partition of an excluded table is not delivered")]
 fn dropped_partition_of_an_excluded_table_is_not_delivered() {
     let schema = format!(
         "{TABLE}; CREATE TABLE hidden (id int PRIMARY KEY) PARTITION BY RANGE (id);

@@ -13,7 +13,7 @@ const SCATTERED: &str = "CREATE TABLE t (id text PRIMARY KEY, n int, pad text, d
     FROM generate_series(1, 2200) g";
 const PAGE_ORDER: &str = "table public.t is read in page order";
 
-#[test]
+#[test(main_path, guarantee = "A snapshot in page order is complete, also with parallel readers")]
 fn table_in_page_order_is_complete_although_updates_move_its_rows() {
     let task = CdcTask::named("page-order").schema(SCATTERED).with(DEBEZIUM);
     let snapshot = "snapshot: {mode: initial, method: auto, parallelism: 3";

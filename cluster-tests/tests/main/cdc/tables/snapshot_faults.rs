@@ -96,7 +96,7 @@ fn run(name: &str, version: &str, format: Format, lines: &str) {
     assert!(!log.contains("starts over"), "{log}");
 }
 
-#[test]
+#[test(main_path, guarantee = "A snapshot is complete despite writes and failures")]
 fn snapshot_under_faults_delivers_every_row_once() {
     run("snapshot-faults", V17, Format::DtsAvro, "partition: by_primary_key");
 }

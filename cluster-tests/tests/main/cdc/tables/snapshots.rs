@@ -59,7 +59,7 @@ fn assert_complete(task: &mut CdcTask, table: &str) -> Fold {
     assert_folds_to(task, Format::CanalJson, &topic, &format!("TABLE {table}"))
 }
 
-#[test]
+#[test(main_path, guarantee = "A table that joins later is complete")]
 fn tables_that_join_are_complete_and_those_that_wait_stop_no_other() {
     let server = dedicated_postgres(V17, &[]);
     let schema =

@@ -22,7 +22,7 @@ fn sources(task: &CdcTask, ending: &str) -> Vec<Value> {
     records.iter().map(|record| record.json()["source"]["table"].take()).collect()
 }
 
-#[test]
+#[test(main_path, guarantee = "Tables share a topic only if the document asks for it")]
 fn joining_table_never_gets_the_topic_of_another() {
     let schema = format!(
         "CREATE SCHEMA public_a; CREATE PUBLICATION every FOR ALL TABLES WITH (publish_via_partition_root); {}",

@@ -29,7 +29,7 @@ fn start(name: &str, kafka: &Broker, lines: &str) -> CdcTask {
     task
 }
 
-#[test]
+#[test(guarantee = "A task raises the size limit of its topics")]
 fn large_row_arrives_once_the_document_allows_it() {
     let mut task = start("raised-limit", kafka(), "");
     task.sql(LARGE_ROW);
@@ -50,7 +50,7 @@ fn row_beyond_what_the_brokers_allow_becomes_a_dead_letter() {
     assert_eq!(task.kafka.records("refused-limit")[0].json()["parts"], 3);
 }
 
-#[test]
+#[test(guarantee = "Only the topics of keyed tables are compacted")]
 fn topic_of_a_keyed_table_is_compacted_and_outlasts_its_key() {
     let mut task = start("compacted-table", kafka(), "");
     let configs = |table| {
@@ -84,7 +84,7 @@ fn topic_is_created_despite_a_short_maximum_lag_of_the_brokers() {
     assert_topic_equals(&mut task, "t");
 }
 
-#[test]
+#[test(guarantee = "A topic that ceases to be compacted is reported")]
 fn topic_that_ceases_to_be_compacted_is_reported_and_recreated_as_compacted() {
     let changelogs = "snapshot: {mode: initial, onDrift: repair, method: auto}";
     let mut task = start("uncompacted", kafka(), changelogs);
@@ -107,7 +107,7 @@ fn topic_that_ceases_to_be_compacted_is_reported_and_recreated_as_compacted() {
 
 /// Two tables share a topic that the task creates, and two share one without a policy, as releases up to 0.6.0
 /// created it.
-#[test]
+#[test(guarantee = "A new topic keeps all records on brokers that compact by default")]
 fn shared_topic_keeps_all_records_on_brokers_that_compact() {
     let tables = ["a", "b", "c", "d"];
     let schema = tables.map(|table| format!("CREATE TABLE {table} (id int PRIMARY KEY);")).concat();
@@ -138,7 +138,7 @@ fn shared_topic_keeps_all_records_on_brokers_that_compact() {
     assert_matches(&task, "");
 }
 
-#[test]
+#[test(guarantee = "A table that has left is shown with its topic")]
 fn table_that_has_left_is_shown_with_its_topic() {
     let mut task = start("former-tables", kafka(), "unpublishableTables: leave_out");
     task.sql("INSERT INTO t VALUES (1); INSERT INTO log VALUES (1)");

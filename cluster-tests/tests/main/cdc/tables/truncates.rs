@@ -30,7 +30,7 @@ fn wait_until_unwarned(task: &CdcTask) {
     wait_for_table(task, "t", |table| table.is_object() && table["warning"].is_null());
 }
 
-#[test]
+#[test(guarantee = "A truncate becomes deletes, and every later change arrives")]
 fn every_row_of_repeated_reloads_arrives() {
     let mut task = with_changelog("reloaded").start();
     task.catch_up();
@@ -62,7 +62,7 @@ fn deletes_of_a_table_with_the_default_identity_have_its_key_in_every_format() {
     }
 }
 
-#[test]
+#[test(guarantee = "Consumers of a table without a key learn of a truncate")]
 fn each_copy_of_a_row_without_a_key_is_deleted() {
     let schema =
         format!("CREATE TABLE t (id int, note text); {FULL}; INSERT INTO t VALUES (1, 'first')");
@@ -95,7 +95,7 @@ fn reload_reads_no_record_before_the_previous_truncate() {
     assert_eq!(events(&task, "d").len(), 40);
 }
 
-#[test]
+#[test(guarantee = "Changes wait for a truncate only up to a limit")]
 fn changes_flow_if_the_topic_is_not_read_in_time() {
     let cluster = TestCluster::with_flag("truncate_read=0s");
     let mut task = with_changelog("reloaded-slowly").cluster(cluster).start();

@@ -89,7 +89,10 @@ fn random_writer(task: &CdcTask, offset: i32) -> impl FnMut(i32) + Send + use<> 
     }
 }
 
-#[test]
+#[test(
+    main_path,
+    guarantee = "A fetched value is the one that the row had, and every row ends complete"
+)]
 fn fetched_values_equal_those_of_a_twin_with_complete_rows() {
     let task = fetching("twins").schema(&format!("{DOCUMENTS}; {TWIN}"));
     let task = task.cluster(TestCluster::start(1, 2)).kafka(&Broker::lease());

@@ -58,7 +58,11 @@ fn finds_only_planted_rows(name: &str, format: &str) -> CdcTask {
     task
 }
 
-#[test]
+#[test(
+    main_path,
+    guarantee = "`task verify` finds missing, extra and different rows, with no false alarm under \
+                 load"
+)]
 fn no_false_alarm_under_load_and_planted_rows_are_found() {
     let task = finds_only_planted_rows("verified", "debezium_json");
     let text = verify(&task, "", 1, &[]).stdout;

@@ -11,7 +11,7 @@ fn three_brokers() -> Broker {
     Broker::start(KafkaOptions { brokers: 3, ..KafkaOptions::default() })
 }
 
-#[test]
+#[test(main_path, guarantee = "A broker that is down loses and duplicates nothing")]
 fn broker_outage_preserves_exactly_once() {
     let mut task = CdcTask::named("broker-killed").workload().kafka(&Broker::lease()).start();
     task.prove_under_load(|task| faults::broker_outage(task, &task.kafka, Duration::ZERO)).unwrap();

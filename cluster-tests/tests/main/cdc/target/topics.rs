@@ -4,7 +4,7 @@ use tidewire_cluster_tests::prelude::*;
 
 use crate::cdc::support::{AT_LEAST_ONCE, assert_apply_fails, deliver, successor};
 
-#[test]
+#[test(guarantee = "A target topic that grows stops the task before keys move")]
 fn added_partitions_fail_task_before_keys_move() {
     let mut task = CdcTask::start("grown");
     let has_records = |partitions: [u32; 2]| {
@@ -36,7 +36,7 @@ fn added_partitions_fail_task_before_keys_move() {
     assert_mentions(&task.run("history"), &["onTopicChange"]);
 }
 
-#[test]
+#[test(guarantee = "A recreated target topic stops the task until the change is accepted")]
 fn recreated_topic_receives_backlog_once_accepted() {
     let mut task = CdcTask::start("made-again");
     deliver(&mut task, 1..=5);
@@ -66,7 +66,7 @@ fn recreated_topic_receives_backlog_once_accepted() {
     task.wait_for(|status| status["tables"][0]["drift"][0]["cause"] == "records_lost");
 }
 
-#[test]
+#[test(guarantee = "A deleted topic stops only its own tables")]
 fn other_tables_continue_without_a_deleted_topic() {
     kafka().create_topic("outlived-u", 1, &[]).unwrap();
     let schema = format!("{TABLE}; CREATE TABLE u (LIKE t INCLUDING ALL)");
@@ -103,7 +103,7 @@ fn replacement_topic_receives_backlog() {
     assert_eq!(task.ids_in("outgrown-now"), [6, 7, 8, 9, 10, 11, 12]);
 }
 
-#[test]
+#[test(guarantee = "A deleted positions topic stops the task, and its remedy loses nothing")]
 fn deleted_positions_topic_fails_task_and_remedy_loses_nothing() {
     let mut task = CdcTask::named("unplaced").kafka(&Broker::lease()).start();
     deliver(&mut task, 1..=5);
@@ -146,7 +146,7 @@ fn at_least_once_task_rejects_target_cluster_change() {
 }
 
 /// An exactly-once task stores its position on the target, so the target cluster cannot change.
-#[test]
+#[test(guarantee = "A task does not continue on another Kafka cluster")]
 fn exactly_once_task_rejects_target_cluster_change() {
     let message = "positions topic is missing or has a different topic ID";
     assert_rejects_other_cluster("settled", "", "target_transactions", message);

@@ -12,7 +12,10 @@ fn leftovers(task: &CdcTask) -> String {
     items(&all).filter(|it| it["name"] == task.name).map(ToString::to_string).collect()
 }
 
-#[test]
+#[test(
+    guarantee = "Deleting a task removes its slot and publication, even if the source is down at \
+                 the time"
+)]
 fn deleted_task_is_cleaned_up_when_the_source_returns() {
     let mut server = dedicated_postgres(V17, &[]);
     let heartbeat = "source.heartbeat: {mode: table, interval: 1s}";

@@ -18,7 +18,10 @@ const CHANGES: &str = r#"
     BEGIN; INSERT INTO lines VALUES (9, 9, 'never', 1); ROLLBACK
 "#;
 
-#[test]
+#[test(
+    main_path,
+    guarantee = "Every insert, update and delete arrives exactly once, also across a pause"
+)]
 fn task_replicates_all_change_types_through_its_lifecycle() {
     let mut task = CdcTask::named("smoke").workload().start();
     run_separately(&mut task, CHANGES);
@@ -53,7 +56,7 @@ fn task_replicates_all_change_types_through_its_lifecycle() {
     task.exits("get", 3, &["smoke"]);
 }
 
-#[test]
+#[test(main_path, guarantee = "Exit codes identify the error")]
 fn exit_codes_identify_the_error() {
     cluster().exits("task get nobody", 3, &["nobody"]);
     cluster().exits("task pause nobody", 3, &["nobody"]);

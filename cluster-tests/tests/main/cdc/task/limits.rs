@@ -4,7 +4,7 @@ use tidewire_cluster_tests::prelude::*;
 
 use crate::cdc::support::{V17, deliver};
 
-#[test]
+#[test(guarantee = "Rows arrive no faster than the rate limit")]
 fn rows_arrive_no_faster_than_the_row_limit() {
     let mut task = CdcTask::named("records-slow").with("limits.rowsPerSecond: 200").start();
     let started = Instant::now();
@@ -32,7 +32,7 @@ fn backlog_drains_no_faster_than_the_byte_limit_until_it_is_lifted() {
     assert_eq!(task.verify_inserts(), 2_000);
 }
 
-#[test]
+#[test(guarantee = "A task does not keep its source from shutting down")]
 fn backlog_does_not_keep_the_source_from_shutting_down() {
     let mut server = dedicated_postgres(V17, &[]);
     let task = CdcTask::named("held-shutdown").server(&server);

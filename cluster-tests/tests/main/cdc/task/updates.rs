@@ -14,7 +14,11 @@ fn insert_into_both(task: &mut CdcTask, id: i32) {
     task.sql(&format!("INSERT INTO came VALUES ({id}); INSERT INTO gone VALUES ({id})"));
 }
 
-#[test]
+#[test(
+    main_path,
+    guarantee = "A killed node loses and duplicates nothing",
+    guarantee = "An update of a running task loses nothing, and a rejected one changes nothing"
+)]
 fn table_list_update_survives_owner_kill_under_load() {
     let mut task = CdcTask::for_faults("change-over", TestCluster::start(1, 2));
     for table in ["came", "gone"] {

@@ -68,7 +68,8 @@ impl ControlPlane {
     }
 }
 
-#[test]
+#[test(guarantee = "Kubernetes admits every pod of the chart under a quota and `restricted` Pod \
+                 Security")]
 #[ignore = "needs Helm; needs Kubernetes"]
 fn every_pod_is_admitted_under_a_quota_and_restricted_pod_security() -> Result<()> {
     let plane = ControlPlane::start()?;

@@ -17,7 +17,7 @@ const PREVIOUS_CHART: &str = "e1bcf41e724eb782a9a05388d8df0a945d98d620";
 /// The commit of release 0.2.0, whose values `--reuse-values` carries through every later upgrade.
 const OLDEST_CHART: &str = "ca9f26ed983a117d262ff3e50f257e0dcb5325fe";
 
-#[test]
+#[test(guarantee = "The Helm chart deploys its own release")]
 fn chart_deploys_this_version_by_default() {
     let chart: Value =
         serde_saphyr::from_str(include_str!("../../../../../docker/helm/Chart.yaml")).unwrap();
@@ -168,7 +168,7 @@ fn rules_of_a_release_see_only_its_series() {
     process::run(promtool(&["test", "rules", "test.json"]).current_dir(&folder)).unwrap();
 }
 
-#[test]
+#[test(guarantee = "A node's pod waits only for older coordinators that answer")]
 fn node_pod_waits_only_for_older_coordinators_that_answer() {
     let cluster = TestCluster::start(1, 1);
     let (coordinator, folder) = (&cluster.coordinators()[0], cluster.folder());

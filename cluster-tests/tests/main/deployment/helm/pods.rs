@@ -113,7 +113,7 @@ fn connect<'a>(network: &'a Network, coordinator: &Pod, nodes: usize) -> &'a Hos
     host
 }
 
-#[test]
+#[test(guarantee = "The Helm chart forms a secure cluster")]
 #[ignore = "needs Helm; needs root"]
 fn pods_form_a_secure_cluster_and_replace_a_dead_node() {
     let release = Release::render("allowDrills=true");
