@@ -3,6 +3,7 @@
 //! The pages keep their paths in the repository, so that their links work in both places. The table of
 //! contents is derived from `docs/README.md`.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -75,7 +76,10 @@ fn summary(index: &str, decisions: &str) -> String {
             summary += &format!("{indent}- [{title}]({path})\n");
         }
     }
-    for (title, path) in decisions.lines().flat_map(links) {
+    // The index lists some decisions twice, which mdBook refuses. Their paths sort by number.
+    let decisions: BTreeMap<_, _> =
+        decisions.lines().flat_map(links).map(|(title, path)| (path, title)).collect();
+    for (path, title) in decisions {
         summary += &format!("  - [{title}](docs/adr/{path})\n");
     }
     summary
@@ -95,6 +99,6 @@ mod tests {
         let index = "| [Changes](../CHANGELOG.md) | |\n## Reference\n| [Formats](f/README.md) | [`a`](f/a.md) |";
         let expected = "- [Changes](CHANGELOG.md)\n\n# Reference\n\n- [Formats](docs/f/README.md)\n  \
                         - [`a`](docs/f/a.md)\n  - [Why](docs/adr/1.md)\n";
-        assert!(summary(index, "1. [Why](1.md)").ends_with(expected));
+        assert!(summary(index, "* [Why](1.md)\n* [Why](1.md)").ends_with(expected));
     }
 }
