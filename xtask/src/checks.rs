@@ -14,7 +14,15 @@ use crate::{build, cargo, dependencies, explore, python, screen, site, tidy};
 pub(crate) fn verify() -> Result<()> {
     prerequisites::require(&[BUILD, KERBEROS_BUILD, CHECKS])?;
     check_files()?;
-    build::lint()
+    build::lint()?;
+    check_doc_comments()
+}
+
+/// Builds the documentation of every crate, and fails on a broken link or any other warning.
+fn check_doc_comments() -> Result<()> {
+    let doc = ["doc", "--quiet", "--keep-going", "--no-deps", "--document-private-items"];
+    let arguments = [&doc[..], &cargo::debug_options()].concat();
+    cargo::run("doc", &arguments, &[("RUSTDOCFLAGS", "--deny=warnings")])
 }
 
 /// Runs the static checks that compile nothing.
