@@ -4,12 +4,8 @@
 //! new IDs, so they reject the Raft messages of any old coordinator that comes back.
 
 use std::fmt::Display;
-use std::fs::{
-    File, TryLockError, {self},
-};
-use std::io::{
-    Read, {self},
-};
+use std::fs::{self, File, TryLockError};
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use serde::Deserialize;

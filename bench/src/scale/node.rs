@@ -6,9 +6,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
-use tidewire_proto::node::v1::{
-    from_node, to_node, work_done, work_order, {self as pb},
-};
+use tidewire_proto::node::v1::{self as pb, from_node, to_node, work_done, work_order};
 use tidewire_proto::task::v1 as task;
 use tidewire_proto::transport::node_client;
 use tidewire_shared::status::precheck;

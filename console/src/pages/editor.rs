@@ -19,9 +19,7 @@ use super::connections::TestResult;
 use super::{alerts, found, secrets, wizard};
 use crate::context::{Context, Page, redirect};
 use crate::document::{Document, check_digest, digest, problem};
-use crate::form::{
-    Form, Group, NEW_SECRET, {self},
-};
+use crate::form::{self, Form, Group, NEW_SECRET};
 use crate::format::Text;
 use crate::remedy::Fix;
 

@@ -4,15 +4,13 @@ use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use tidewire_coordinator_core::leader::drill::{
-    Coordinators, LeaderView, Recovery, VictimReport, fault_evidence, {self},
+    self, Coordinators, LeaderView, Recovery, VictimReport, fault_evidence,
 };
 use tidewire_coordinator_core::leader::routes::addresses;
 use tidewire_coordinator_core::state::drill::{Drill, DrillPlan, DrillStage, Takeover, Victim};
 use tidewire_coordinator_core::{Command, CommandKind, Rejection, RejectionCode, Task};
 use tidewire_proto::node::v1::drill_order::Step;
-use tidewire_proto::node::v1::{
-    NoArguments, {self as pb},
-};
+use tidewire_proto::node::v1::{self as pb, NoArguments};
 use tidewire_shared::documents::spec::Delivery;
 use tidewire_shared::status::drill::{DrillFault, KILLED_EXIT_STATUS, RecordTally, ShardFindings};
 use tidewire_shared::{NodeName, Remedy, ShardId, TaskId};

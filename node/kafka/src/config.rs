@@ -13,9 +13,7 @@ use tidewire_shared::documents::spec::{
 use tidewire_shared::errors::remedy::shell_word;
 use tidewire_shared::{ByteSize, Fault, FaultKind, Remedy, Secret};
 
-use crate::security::{
-    Secrets, TlsSettings, {self},
-};
+use crate::security::{self, Secrets, TlsSettings};
 use crate::side::Side;
 use crate::throttling::Throttling;
 

@@ -4,7 +4,7 @@ mod contents;
 
 pub use contents::{fetch, filtered_tables};
 use tidewire_cdc::replication::publish::{
-    PublicationComment, PublicationDiff, PublicationPlan, PublishTable, {self},
+    self, PublicationComment, PublicationDiff, PublicationPlan, PublishTable,
 };
 use tidewire_cdc::values::facts::{PublicationFacts, PublishedTable};
 use tidewire_cdc::values::remedy::then_repair;

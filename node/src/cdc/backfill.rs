@@ -13,9 +13,7 @@ use std::time::Duration;
 
 use actix::prelude::Recipient;
 pub(crate) use status::TableStatus;
-use tidewire_cdc::checks::backfill::{
-    ComparisonRequest, IDLE_INTERVAL, withholding_events, {self},
-};
+use tidewire_cdc::checks::backfill::{self, ComparisonRequest, IDLE_INTERVAL, withholding_events};
 use tidewire_cdc::replication::holder::Owner;
 use tidewire_cdc::stream::decode::{Charset, encoding_state};
 use tidewire_cdc::stream::snapshot::{MergerView, ReaderEvent};
@@ -26,9 +24,7 @@ use tidewire_kafka::Settings;
 use tidewire_postgres::{Feedback, Source};
 use tidewire_shared::documents::spec::{Limits, PostgresTask};
 use tidewire_shared::{Fault, Lsn, ShardReport, TableOid};
-use tidewire_supervisor::fault_point::{
-    SMALL_INPUTS, {self},
-};
+use tidewire_supervisor::fault_point::{self, SMALL_INPUTS};
 use tokio::sync::{Notify, watch};
 
 use self::executor::Executor;

@@ -4,9 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidewire_cdc::replication::catch_up::{
-    Limits, StreamReason, {self},
-};
+use tidewire_cdc::replication::catch_up::{self, Limits, StreamReason};
 use tidewire_cdc::values::facts::ServerFacts;
 use tidewire_postgres::replication::catch_up::{CatchUp, Event};
 use tidewire_postgres::{ReplicationClient, Source, Sql, server};

@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use tidewire_cdc::checks::topic_settings::TableKeys;
 use tidewire_cdc::replication::publish::{
-    PublicationDiff, PublicationPlan, PublicationPlans, PublishTable, publishes_generated, {self},
+    self, PublicationDiff, PublicationPlan, PublicationPlans, PublishTable, publishes_generated,
 };
 use tidewire_cdc::stream::snapshot::{TaskTable, UnpublishedTable};
 use tidewire_cdc::tables::changelog;

@@ -9,9 +9,7 @@ use tidewire_cdc::checks::assess::{Assessor, ProblemKind, TableProblem};
 use tidewire_cdc::replication::publish::publishes_roots;
 use tidewire_cdc::stream::catalog::ReviewedRestrictions;
 use tidewire_cdc::stream::snapshot::UnpublishedTable;
-use tidewire_cdc::tables::objects::{
-    ExcludedPartitions, ListedTable, {self},
-};
+use tidewire_cdc::tables::objects::{self, ExcludedPartitions, ListedTable};
 use tidewire_cdc::values::facts::{CHUNK_SCHEMA, PublicationFacts};
 use tidewire_postgres::{Sql, assessment, catalog, hypertables, publication, server};
 use tidewire_shared::documents::spec::{

@@ -51,9 +51,7 @@ pub(crate) use truncate::{TopicRows, TruncateReader};
 use super::publication::SourceObjects;
 use super::startup::primary::Primary;
 use super::work_order::{SourceNames, parse_postgres, source};
-use crate::runtime::verification::{
-    Verification, {self},
-};
+use crate::runtime::verification::{self, Verification};
 use crate::runtime::work_order::first_shard;
 
 const WAIT_INTERVAL: Duration = Duration::from_millis(50);

@@ -14,9 +14,7 @@ use tidewire_cdc::checks::precheck::{
 };
 use tidewire_cdc::replication::holder::Owner;
 use tidewire_cdc::replication::publish::has_replica_identity;
-use tidewire_cdc::tables::objects::{
-    ListedTable, ResolvedTable, TopicNames, {self},
-};
+use tidewire_cdc::tables::objects::{self, ListedTable, ResolvedTable, TopicNames};
 use tidewire_cdc::values::facts::{SlotOwner, SourcePrecheck, TableFacts};
 use tidewire_delivery::facts::{OtherTask, Release, TargetPrecheck};
 use tidewire_delivery::precheck::owners::Output;

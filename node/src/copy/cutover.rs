@@ -16,9 +16,7 @@ use tidewire_copy::offset_map::Count;
 use tidewire_copy::{Layout, target_of};
 use tidewire_kafka::Isolation;
 use tidewire_kafka::topics::OffsetSpec;
-use tidewire_proto::cutover::v1::{
-    Partition, {self as pb},
-};
+use tidewire_proto::cutover::v1::{self as pb, Partition};
 use tidewire_proto::node::v1::{Cutover, CutoverFacts};
 use tidewire_shared::{ClusterId, Fault};
 use tidewire_supervisor::fault_point;

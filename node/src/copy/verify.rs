@@ -24,9 +24,7 @@ use super::inspection::{InspectedTask, Selection, TopicPositions, copied_offset}
 use super::maps::{TaskMaps, copied_range};
 use super::partition_log::ClusterReader;
 use crate::clock::now_ms;
-use crate::runtime::verification::{
-    Verification, {self},
-};
+use crate::runtime::verification::{self, Verification};
 
 /// Starts a verification. Fails at once if this node lacks the task's secrets, so that the leader can
 /// try another.

@@ -5,9 +5,7 @@ use std::time::{Duration, Instant};
 
 use prost::Message;
 use tidewire_delivery::precheck::earlier_position::{EarlierPosition, Successor, unreadable};
-use tidewire_delivery::precheck::owners::{
-    Output, {self},
-};
+use tidewire_delivery::precheck::owners::{self, Output};
 use tidewire_delivery::writers::Writers;
 use tidewire_kafka::positions::ScannedPosition;
 use tidewire_kafka::{Isolation, Settings};

@@ -10,9 +10,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::ReportBoard;
 use super::backoff::Backoff;
-use super::start::{
-    Parts, ShardState, {self},
-};
+use super::start::{self, Parts, ShardState};
 use crate::addresses;
 use crate::arbiters::Arbiters;
 use crate::clock::{mono_ms, now_ms};

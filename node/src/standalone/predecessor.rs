@@ -2,9 +2,7 @@
 //! a document before, so that the new task can continue from its position.
 
 use prost::Message;
-use tidewire_delivery::succession::{
-    ShardRecord, {self},
-};
+use tidewire_delivery::succession::{self, ShardRecord};
 use tidewire_kafka::Settings;
 use tidewire_kafka::positions::ScannedPosition;
 use tidewire_proto::position::v1::PositionRecord;

@@ -15,9 +15,7 @@ use tidewire_kafka::source::PartitionRange;
 use tidewire_kafka::topics::KafkaAdmin;
 use tidewire_proto::compare::v1 as pb;
 use tidewire_proto::node::v1::Compare;
-use tidewire_readback::rehearsal::{
-    Difference, DifferenceKind, Outcome, Sample, {self},
-};
+use tidewire_readback::rehearsal::{self, Difference, DifferenceKind, Outcome, Sample};
 use tidewire_shared::documents::spec::{TopicRule, try_any};
 use tidewire_shared::documents::topic_name::REHEARSAL_PREFIX;
 use tidewire_shared::{Fault, FaultKind, Remedy, TaskSpec};

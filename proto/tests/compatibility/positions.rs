@@ -3,9 +3,7 @@
 use std::sync::Arc;
 
 use prost::Message;
-use tidewire_proto::position::v1::{
-    Lineage, PositionRecord, TopicPin, {self},
-};
+use tidewire_proto::position::v1::{self, Lineage, PositionRecord, TopicPin};
 use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::positions::table_catalog::{
     Changelog, ColumnDefinition, ComparisonState, FormerName, HiddenColumn, LayoutColumn,

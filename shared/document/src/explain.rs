@@ -7,9 +7,7 @@ use tidewire_shared::documents::connection::Endpoint;
 use tidewire_shared::documents::schema::NONE;
 use tidewire_shared::{Channel, Connection, TaskSpec};
 
-use crate::kind::{
-    ApiVersion, Kind, {self},
-};
+use crate::kind::{self, ApiVersion, Kind};
 use crate::node::{Data, Node};
 use crate::schema::{applies, keys, referenced};
 use crate::{defaults, rules};

@@ -6,9 +6,7 @@ use serde_json::{Map, Value, json};
 use tidewire_shared::documents::schema::{INLINE_ONLY, NONE, ONLY_WITH, OR_NONE};
 
 use crate::explain::render;
-use crate::kind::{
-    Kind, {self},
-};
+use crate::kind::{self, Kind};
 use crate::node::Node;
 use crate::registry::{TYPES, Type};
 use crate::{defaults, path};

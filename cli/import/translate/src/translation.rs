@@ -10,9 +10,7 @@ use tidewire_shared::Secret;
 use tidewire_shared::documents::spec::{InvalidRegex, MatchError, NameRegex, glob_matches};
 use tidewire_shared::documents::spelling;
 
-use crate::reference::{
-    Reference, {self},
-};
+use crate::reference::{self, Reference};
 use crate::{
     Connector, Import, ImportedTask, NewSecret, Purpose, REHEARSAL_SUFFIX, Request, TaskDocument,
     Worker, problem, rehearsal,

@@ -10,13 +10,9 @@ use tidewire_shared::status::precheck::PrecheckReport;
 use tidewire_shared::{Desired, Fault, FaultKind, Phase, Remedy, TaskSpec};
 
 use crate::args::apply::WaiveArgs;
-use crate::command::apply::{
-    Entry, {self},
-};
+use crate::command::apply::{self, Entry};
 use crate::command::task::WORK_TIMEOUT;
-use crate::command::task::change::{
-    is_unstarted, {self},
-};
+use crate::command::task::change::{self, is_unstarted};
 use crate::command::wait;
 use crate::output::Format;
 

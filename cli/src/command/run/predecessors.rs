@@ -4,9 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tidewire_document::Resource;
-use tidewire_node::standalone::{
-    FoundTask, {self},
-};
+use tidewire_node::standalone::{self, FoundTask};
 use tidewire_shared::documents::connection::Endpoint;
 use tidewire_shared::documents::spec::Delivery;
 use tidewire_shared::{

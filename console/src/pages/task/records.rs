@@ -13,9 +13,7 @@ use tidewire_shared::documents::spec::Outbox;
 use tidewire_shared::errors::remedy::shell_word;
 
 use super::Header;
-use super::consumer::{
-    Choice, Definition, {self},
-};
+use super::consumer::{self, Choice, Definition};
 use crate::context::{Context, Page};
 use crate::format::{Moment, Quantity, Text};
 use crate::pages::editor;

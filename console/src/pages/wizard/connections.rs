@@ -11,13 +11,9 @@ use tidewire_shared::documents::connection::Endpoint;
 
 use super::{Draft, Frame, Step};
 use crate::context::{Context, Page};
-use crate::form::{
-    Control, Form, Group, field, group, {self},
-};
+use crate::form::{self, Control, Form, Group, field, group};
 use crate::format::Text;
-use crate::pages::connections::{
-    Registered, TestResult, {self},
-};
+use crate::pages::connections::{self, Registered, TestResult};
 use crate::pages::found;
 use crate::pages::task::Status;
 

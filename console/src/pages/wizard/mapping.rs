@@ -6,16 +6,12 @@ use tidewire_client::Failure;
 use tidewire_document::Problem;
 use tidewire_shared::documents::key_path::is_within;
 
-use super::columns::{
-    Column, {self},
-};
+use super::columns::{self, Column};
 use super::selection::{Selection, is_pattern};
 use super::{Draft, Frame, Step};
 use crate::context::{Context, Page};
 use crate::document::{Document, check_digest};
-use crate::form::{
-    Control, Field, Form, Group, field, group, {self},
-};
+use crate::form::{self, Control, Field, Form, Group, field, group};
 use crate::format::Quantity;
 use crate::params::Params;
 

@@ -15,9 +15,7 @@ use super::{Draft, Frame, Step, connections};
 use crate::context::{Context, Page};
 use crate::format::Text;
 use crate::pages::precheck::{Report, Waivers, update_waivers};
-use crate::pages::task::{
-    Status, {self},
-};
+use crate::pages::task::{self, Status};
 use crate::remedy::Fix;
 
 #[derive(Template)]

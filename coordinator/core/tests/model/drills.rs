@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use tidewire_coordinator_core::leader::drill::{
-    Coordinators, LeaderView, Recovery, VictimReport, fault_evidence, {self},
+    self, Coordinators, LeaderView, Recovery, VictimReport, fault_evidence,
 };
 use tidewire_coordinator_core::state::drill::{Drill, DrillReport, DrillStage, Takeover};
 use tidewire_coordinator_core::{CommandKind, DrainCause, TaskAction};

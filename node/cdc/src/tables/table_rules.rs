@@ -12,7 +12,7 @@ use tidewire_shared::{Fault, FaultKind, TableOid};
 
 use super::filter::Condition;
 use super::objects::{
-    ExcludedPartitions, ListedTable, ResolvedTable, ShadowedPatterns, TopicNames, {self},
+    self, ExcludedPartitions, ListedTable, ResolvedTable, ShadowedPatterns, TopicNames,
 };
 use super::relation::{OutboxRoute, Purpose};
 

@@ -18,9 +18,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::test_runner::{RngSeed, TestRunner};
 use serde_json::json;
-use tidewire_cdc::checks::backfill::{
-    Settings, {self},
-};
+use tidewire_cdc::checks::backfill::{self, Settings};
 use tidewire_cdc::stream::encode::reader::Row;
 use tidewire_cdc::stream::encode::reader_for;
 use tidewire_cdc::stream::snapshot::ReaderEvent;

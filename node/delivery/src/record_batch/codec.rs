@@ -1,9 +1,7 @@
 //! Compresses and decompresses the body of a batch.
 
 use std::borrow::Cow;
-use std::io::{
-    Read, Write as _, {self},
-};
+use std::io::{self, Read, Write as _};
 
 use libdeflater::{CompressionLvl, Compressor};
 use lz4_flex::frame::{BlockSize, FrameDecoder, FrameEncoder, FrameInfo};

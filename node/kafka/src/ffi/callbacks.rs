@@ -13,9 +13,7 @@ use tidewire_shared::FaultKind;
 use tidewire_shared::documents::spec::Compression;
 
 use super::connections::Connections;
-use super::request_tracker::{
-    RequestTracker, {self},
-};
+use super::request_tracker::{self, RequestTracker};
 use super::transaction::FailedDelivery;
 use super::{Login, lock, sys, text_of};
 use crate::Throttling;

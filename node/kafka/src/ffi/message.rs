@@ -2,9 +2,7 @@
 
 use std::cell::Cell;
 use std::ffi::{c_char, c_void};
-use std::ptr::{
-    NonNull, {self},
-};
+use std::ptr::{self, NonNull};
 
 use rdkafka::types::RDKafkaErrorCode as Code;
 use rdkafka_sys::{rd_kafka_resp_err_t as Resp, rd_kafka_timestamp_type_t as Kind};

@@ -1,8 +1,6 @@
 //! Metadata requests, which all broker versions support: brokers, topics, partitions and replicas.
 
-use std::ptr::{
-    NonNull, {self},
-};
+use std::ptr::{self, NonNull};
 use std::time::{Duration, Instant};
 
 use rdkafka::types::RDKafkaErrorCode as Code;

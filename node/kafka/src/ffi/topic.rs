@@ -1,8 +1,6 @@
 //! Wraps a librdkafka topic handle.
 
-use std::ptr::{
-    NonNull, {self},
-};
+use std::ptr::{self, NonNull};
 use std::sync::Arc;
 
 use rdkafka::types::RDKafkaErrorCode as Code;

@@ -1,8 +1,6 @@
 //! Tests the failed logins of Amazon MSK against a mock, on both data paths.
 
-use std::io::{
-    Read as _, Write as _, {self},
-};
+use std::io::{self, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};

@@ -5,9 +5,7 @@ use std::time::{Duration, Instant};
 use tidewire_kafka::topics::KafkaAdmin;
 use tidewire_kafka::{Consumer, SourcePartition, Unreachable};
 use tidewire_shared::FaultKind;
-use tidewire_testbed::process::{
-    Signal, {self},
-};
+use tidewire_testbed::process::{self, Signal};
 use tidewire_testbed::servers::kafka::{Kafka, KafkaOptions};
 use tidewire_testbed::writer::{ProducerRecord, Writer};
 

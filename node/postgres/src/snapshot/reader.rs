@@ -23,9 +23,7 @@ use super::index_check::check_pages;
 use super::lookup::look_up;
 use super::plan::{ScanOrder, ScanPlan, Scope};
 use super::transaction::{Failure, Query, run};
-use super::values::{
-    ValueLookup, {self},
-};
+use super::values::{self, ValueLookup};
 use super::{page_order, page_range};
 use crate::fault::connection_error;
 use crate::session::SessionName;

@@ -15,9 +15,7 @@ use tidewire_cdc::stream::snapshot::{
 };
 use tidewire_cdc::values::change::Address;
 use tidewire_cdc::values::visibility::Visibility;
-use tidewire_postgres::snapshot::{
-    ScanOrder, SmallTables, TableReader, ValueLookup, {self},
-};
+use tidewire_postgres::snapshot::{self, ScanOrder, SmallTables, TableReader, ValueLookup};
 use tidewire_shared::{Fault, FaultKind, Lsn, RowKey, Scan, TableOid, TablePositions};
 use tokio::time::{Instant, sleep};
 

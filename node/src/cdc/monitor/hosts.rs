@@ -9,9 +9,7 @@ use std::time::Duration;
 use tidewire_cdc::replication::topology::{CopyTracker, FailoverCheck};
 use tidewire_cdc::values::facts::{HostFacts, Topology};
 use tidewire_postgres::Sql;
-use tidewire_postgres::hosts::{
-    Hosts, {self},
-};
+use tidewire_postgres::hosts::{self, Hosts};
 use tidewire_shared::{Fault, Survival};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};

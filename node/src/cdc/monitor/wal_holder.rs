@@ -5,9 +5,7 @@ use std::time::{Duration, Instant};
 
 use tidewire_cdc::values::facts::SlotFacts;
 use tidewire_postgres::Sql;
-use tidewire_postgres::open_transaction::{
-    OpenTransaction, {self},
-};
+use tidewire_postgres::open_transaction::{self, OpenTransaction};
 use tidewire_shared::documents::spec::WalBudget;
 use tidewire_shared::{Fault, FaultKind, Lsn, Period, Problem, ProblemKind, Remedy};
 

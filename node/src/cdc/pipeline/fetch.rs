@@ -16,9 +16,7 @@ use tidewire_delivery::memory::MemoryBudget;
 use tidewire_postgres::snapshot::{TableReader, ValueLookup};
 use tidewire_postgres::{ChangeReader, Feedback, RawBatch, Source, catalog};
 use tidewire_shared::{Bottleneck, Fault, FaultKind, Lsn, TableOid};
-use tidewire_supervisor::fault_point::{
-    SMALL_INPUTS, {self},
-};
+use tidewire_supervisor::fault_point::{self, SMALL_INPUTS};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 

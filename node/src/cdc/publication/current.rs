@@ -1,7 +1,7 @@
 //! Reads the state of a managed publication that is needed to align it with its plan.
 
 use tidewire_cdc::replication::publish::{
-    InheritedTables, PublicationComment, PublicationDiff, PublicationPlan, {self},
+    self, InheritedTables, PublicationComment, PublicationDiff, PublicationPlan,
 };
 use tidewire_cdc::values::facts::PublicationFacts;
 use tidewire_postgres::{Sql, inheritance, publication};

@@ -2,9 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use tidewire_cdc::tables::objects::{
-    ListedTable, {self},
-};
+use tidewire_cdc::tables::objects::{self, ListedTable};
 use tidewire_postgres::Sql;
 use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::{Fault, TableOid, TablePositions};

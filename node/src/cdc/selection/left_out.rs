@@ -3,9 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidewire_cdc::checks::assess::{
-    ProblemKind, TableProblem, {self},
-};
+use tidewire_cdc::checks::assess::{self, ProblemKind, TableProblem};
 use tidewire_cdc::stream::snapshot::UnpublishedTable;
 use tidewire_cdc::tables::objects::ListedTable;
 use tidewire_cdc::values::facts::PublicationFacts;

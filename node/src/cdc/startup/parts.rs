@@ -19,9 +19,7 @@ use tidewire_delivery::startup::Start;
 use tidewire_delivery::throttle::Throttle;
 use tidewire_kafka::{Idempotence, TopicIdentity};
 use tidewire_postgres::ChangeReader;
-use tidewire_postgres::heartbeat::{
-    HeartbeatMethod, Schedule, {self},
-};
+use tidewire_postgres::heartbeat::{self, HeartbeatMethod, Schedule};
 use tidewire_postgres::replication::TimelineGuard;
 use tidewire_registry::Registry;
 use tidewire_shared::documents::spec::{

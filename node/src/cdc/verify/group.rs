@@ -9,9 +9,7 @@ use tidewire_postgres::snapshot::{TableReader, open_writers};
 use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::{Fault, FaultKind, Remedy, TableOid};
 
-use super::heap::{
-    Chunks, {self},
-};
+use super::heap::{self, Chunks};
 use super::target::{Target, Window};
 use super::topic::TopicComparison;
 use super::{Mode, Run, Table, WAIT_INTERVAL, is_comparable};

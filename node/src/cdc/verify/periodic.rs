@@ -15,9 +15,7 @@ use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
 use super::foreign::DeleteCheck;
 use super::repair::{RepairInput, ended, too_large, try_result};
 use super::{Run, Table, Target, is_comparable};
-use crate::runtime::verification::{
-    Verification, {self},
-};
+use crate::runtime::verification::{self, Verification};
 
 /// The rows or records that a check processes between two pauses. One such slice takes a few
 /// milliseconds.

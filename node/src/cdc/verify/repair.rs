@@ -21,9 +21,7 @@ use super::foreign::DeleteCheck;
 use super::item_file::{ItemFile, ItemWriter};
 use super::{Mode, Run, Table, Target};
 use crate::cdc::publication::SourceObjects;
-use crate::runtime::verification::{
-    Verification, {self},
-};
+use crate::runtime::verification::{self, Verification};
 
 /// The rows of a table, and the offsets of its topic, beyond which a check is given up.
 pub(super) const CHECK_ROWS_MAX: u64 = 1_000_000;

@@ -2,9 +2,7 @@
 //!
 //! The files have no name, so they disappear with the process. Small buckets stay in memory.
 
-use std::io::{
-    BufRead, BufReader, BufWriter, Seek, Write, {self},
-};
+use std::io::{self, BufRead, BufReader, BufWriter, Seek, Write};
 
 use bincode::config::standard;
 use tempfile::SpooledTempFile;

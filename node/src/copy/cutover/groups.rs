@@ -6,9 +6,7 @@ use std::time::{Duration, Instant};
 
 use tidewire_copy::cutover::{Finding, GroupChecks, share_warning, unsupported_client};
 use tidewire_copy::{Group, Membership, OffsetState, PartitionKey, PartitionOffsets};
-use tidewire_proto::cutover::v1::{
-    GroupState, {self as pb},
-};
+use tidewire_proto::cutover::v1::{self as pb, GroupState};
 use tidewire_proto::node::v1::CutoverFacts;
 use tidewire_shared::documents::spec::Delivery;
 use tidewire_shared::{Fault, RetryClass};

@@ -3,9 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidewire_shared::documents::connection::PostgresEndpoint;
-use tidewire_shared::documents::schema::{
-    Database, {self},
-};
+use tidewire_shared::documents::schema::{self, Database};
 use tidewire_shared::documents::spec::{AtLimit, Managed, PostgresSource, SlotFailover, WalBudget};
 
 use super::address::{URL, expand_url};

@@ -3,9 +3,7 @@
 use tidewire_shared::documents::schema::{TableTopic, Topic, TopicPattern, TopicRename};
 use tidewire_shared::documents::spec::{NamePattern, TopicRewrite, fill};
 use tidewire_shared::documents::spelling::nearest;
-use tidewire_shared::documents::topic_name::{
-    InvalidName, MAX_LENGTH, {self},
-};
+use tidewire_shared::documents::topic_name::{self, InvalidName, MAX_LENGTH};
 
 use super::expression::check_pattern;
 use crate::cursor::Cursor;

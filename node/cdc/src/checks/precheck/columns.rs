@@ -4,9 +4,7 @@ use tidewire_delivery::precheck::{Finding, lines, listed};
 use tidewire_shared::Remedy;
 use tidewire_shared::documents::spec::{Managed, ObjectRule};
 
-use super::tables::{
-    included, {self},
-};
+use super::tables::{self, included};
 use super::{SourceInput, byte_types, selection};
 use crate::values::facts::{ColumnFacts, SourcePrecheck, TableFacts};
 use crate::values::identifier::{identifier, qualified};

@@ -5,9 +5,7 @@ use tidewire_shared::documents::spec::{Managed, PostgresTask, ReadFrom, StartAt,
 use tidewire_shared::status::precheck::{CheckItem, CheckResult};
 use tidewire_shared::{ByteSize, Fault, Lsn, Remedy};
 
-use super::environment::{
-    MANAGED_SLOT_PREFIX, {self},
-};
+use super::environment::{self, MANAGED_SLOT_PREFIX};
 use super::{
     RELOAD, child_tables, columns, hosts, publication, snapshot, synchronous_standby, tables,
 };

@@ -19,9 +19,7 @@ use tidewire_shared::{Lsn, TableOid, Xid};
 
 use self::restrictions::SourceName;
 pub use self::truncate::{TruncateOutcome, TruncatedTable};
-use super::frames::{
-    Frame, Next, {self},
-};
+use super::frames::{self, Frame, Next};
 use super::hypertables::DescribedChunks;
 use super::relations::Relations;
 use super::{Charset, DecodeError, Options, StreamType};
@@ -30,9 +28,7 @@ use crate::stream::snapshot::{Merger, OrderRequest};
 use crate::tables::relation::Relation;
 use crate::values::change::{Operation, Origin, Transaction, TransactionKind};
 use crate::values::facts::{TableFacts, TypeFacts};
-use crate::values::pgoutput::{
-    Message, RelationMessage, {self},
-};
+use crate::values::pgoutput::{self, Message, RelationMessage};
 
 /// The outcome of one call to [`Decoder::feed`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

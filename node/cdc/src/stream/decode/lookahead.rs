@@ -27,14 +27,10 @@ use self::history::{History, has_unchanged_value};
 use self::layout::Layout;
 use self::partial::{Outcome, PartialChange};
 use super::Options;
-use super::frames::{
-    Frame, Next, {self},
-};
+use super::frames::{self, Frame, Next};
 use crate::stream::snapshot::{Chunk, ChunkKind, RowImages, SentColumns};
 use crate::tables::table_rules::TableRule;
-use crate::values::pgoutput::{
-    Message, {self},
-};
+use crate::values::pgoutput::{self, Message};
 
 /// The size of the queued frames at which `wants_batch` returns `false`.
 const MAX_QUEUE_BYTES: u64 = 1 << 20;

@@ -8,9 +8,7 @@ use tidewire_shared::positions::table_catalog::HiddenColumn;
 use tidewire_shared::{Catalog, Lsn, TableOid, Xid};
 
 use super::error::InapplicableRule;
-use super::prepare::{
-    ColumnPolicy, Exposure, KeyEvidence, Keys, StreamType, Types, {self},
-};
+use super::prepare::{self, ColumnPolicy, Exposure, KeyEvidence, Keys, StreamType, Types};
 use super::rows::Images;
 use super::selection::Selection;
 use super::{DecodeError, Options};

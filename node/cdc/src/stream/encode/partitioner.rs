@@ -6,9 +6,7 @@ use tidewire_shared::documents::spec::{PartitionPolicy, RecordKey};
 use crate::stream::batch::Image;
 use crate::tables::relation::Relation;
 use crate::values::change::{OldRow, Value};
-use crate::values::hash::{
-    JavaHash, {self},
-};
+use crate::values::hash::{self, JavaHash};
 
 /// The index of a key or partitioning column that the server did not send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,9 +3,7 @@
 use std::collections::{BTreeSet, HashMap};
 
 use tidewire_shared::documents::spec::{MatchError, Outbox, TopicRewrite};
-use tidewire_shared::documents::topic_name::{
-    InvalidName, {self},
-};
+use tidewire_shared::documents::topic_name::{self, InvalidName};
 
 use crate::stream::batch::Image;
 use crate::tables::relation::{Purpose, Relation};

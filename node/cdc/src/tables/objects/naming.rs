@@ -9,9 +9,7 @@ use sha2::{Digest, Sha256};
 use tidewire_shared::documents::spec::{
     MatchError, NamePattern, ObjectRule, PostgresTask, TableName, TopicRewrite, fill,
 };
-use tidewire_shared::documents::topic_name::{
-    metric_name, {self},
-};
+use tidewire_shared::documents::topic_name::{self, metric_name};
 use tidewire_shared::{PgPosition, TableOid};
 
 use super::{ListedTable, ResolvedTable};

@@ -7,8 +7,8 @@ use std::task::Poll;
 use std::time::Duration;
 
 use tidewire_cdc::checks::backfill::{
-    ComparisonRequest, Comparisons, Differences, KeyStore, Lookup, LookupKey, LookupResult, Mode,
-    Outcomes, Pass, Pipeline, ScanChunks, StatusUpdate, Writer, {self},
+    self, ComparisonRequest, Comparisons, Differences, KeyStore, Lookup, LookupKey, LookupResult,
+    Mode, Outcomes, Pass, Pipeline, ScanChunks, StatusUpdate, Writer,
 };
 use tidewire_cdc::checks::verify::Continuity;
 use tidewire_cdc::stream::snapshot::{

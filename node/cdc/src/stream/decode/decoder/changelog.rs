@@ -5,9 +5,7 @@ use std::collections::HashMap;
 
 use tidewire_shared::Xid;
 
-use super::super::frames::{
-    Frame, Next, {self},
-};
+use super::super::frames::{self, Frame, Next};
 use super::super::relations::{RelationEntry, Relations};
 use super::super::rows::end_of;
 use super::Decoder;
@@ -16,9 +14,7 @@ use crate::stream::snapshot::{OrderRequest, StreamedChange};
 use crate::tables::changelog::DeliveredRow;
 use crate::tables::relation::Relation;
 use crate::values::change::{Change, Column, OldRow, Operation};
-use crate::values::pgoutput::{
-    Message, {self},
-};
+use crate::values::pgoutput::{self, Message};
 
 /// The number of keys at which an [`OrderRequest`] stops collecting keys from later frames. The
 /// response is valid only until the next snapshot chunk.

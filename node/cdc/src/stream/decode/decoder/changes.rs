@@ -4,9 +4,7 @@ use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::{DriftCause, Lsn, TableOid, Xid};
 
 use super::super::relations::{IncludedTable, RelationEntry};
-use super::super::rows::{
-    Images, REMOVE_WHERE_REMEDY, RowError, {self},
-};
+use super::super::rows::{self, Images, REMOVE_WHERE_REMEDY, RowError};
 use super::super::{DecodeError, Options};
 use super::{Decoder, OpenTransaction, catalog, truncate};
 use crate::stream::batch::ChangeBatch;

@@ -7,9 +7,7 @@ use tidewire_shared::TableOid;
 use tidewire_shared::documents::spec::{MessageRecords, TableName};
 
 use super::super::DecodeError;
-use super::super::rows::{
-    Images, {self},
-};
+use super::super::rows::{self, Images};
 use super::changes::append;
 use super::{Decoder, OpenTransaction};
 use crate::stream::batch::ChangeBatch;

@@ -22,9 +22,7 @@ use crate::tables::changelog::DeliveredRow;
 use crate::tables::relation::{Purpose, Relation};
 use crate::tables::table_state::TableEvent;
 use crate::values::change::Operation;
-use crate::values::pgoutput::{
-    Message, Rows, {self},
-};
+use crate::values::pgoutput::{self, Message, Rows};
 
 /// A table whose rows have to be deleted from its topic.
 #[derive(Clone, Debug, PartialEq, Eq)]

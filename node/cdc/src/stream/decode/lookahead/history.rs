@@ -20,9 +20,7 @@ use crate::stream::snapshot::RowImages;
 use crate::tables::table_rules::{TableMatch, TaskTables};
 use crate::values::change::Operation;
 use crate::values::facts::Hypertable;
-use crate::values::pgoutput::{
-    Message, RelationMessage, Rows, TupleColumn, {self},
-};
+use crate::values::pgoutput::{self, Message, RelationMessage, Rows, TupleColumn};
 
 /// The table layouts, writes and commits in the stream received so far. An *offset* is the number
 /// of bytes before a frame.

@@ -7,13 +7,9 @@ use bytes::Bytes;
 use tidewire_shared::{RowKey, Xid};
 
 use super::layout::Layout;
-use crate::stream::decode::frames::{
-    Frame, Next, {self},
-};
+use crate::stream::decode::frames::{self, Frame, Next};
 use crate::stream::snapshot::{Chunk, RowImages, SentColumns, write_value};
-use crate::values::pgoutput::{
-    Message, TupleColumn, TupleKind, {self},
-};
+use crate::values::pgoutput::{self, Message, TupleColumn, TupleKind};
 
 /// A change whose new row lacks values that the task needs.
 pub(super) struct PartialChange {

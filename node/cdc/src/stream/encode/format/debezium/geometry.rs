@@ -7,9 +7,7 @@ use base64::engine::general_purpose::STANDARD;
 use super::number::float;
 use super::value::{Scratch, base64};
 use crate::stream::encode::text;
-use crate::values::data_type::geometry::{
-    numbers, {self},
-};
+use crate::values::data_type::geometry::{self, numbers};
 
 /// Writes `"name":` and the number.
 fn member(out: &mut Vec<u8>, name: &[u8], number: &[u8]) -> Option<()> {

@@ -4,9 +4,7 @@ use tidewire_shared::documents::spec::DecimalMode;
 
 use super::DebeziumJson;
 use super::column::{Column, Missing};
-use super::connect::text::{
-    Style, {self},
-};
+use super::connect::text::{self, Style};
 use super::connect::{Scanner, Schema};
 use super::envelope::Field;
 use super::kind::Kind;

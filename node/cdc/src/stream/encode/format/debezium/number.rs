@@ -1,9 +1,7 @@
 //! Writes floating-point numbers as Java does.
 
 use crate::stream::encode::{json, text};
-use crate::values::data_type::number::{
-    Decimal, {self},
-};
+use crate::values::data_type::number::{self, Decimal};
 
 /// Writes a `double`. NaN and infinities become strings, because JSON numbers cannot represent
 /// them.

@@ -11,12 +11,8 @@ use serde::de::IgnoredAny;
 use serde_json::json;
 use tidewire_shared::documents::spec::TableName;
 
-use crate::stream::encode::format::json_row::{
-    JsonRow, {self},
-};
-use crate::stream::encode::format::reader::{
-    RecordReader, Row, RowChange, {self},
-};
+use crate::stream::encode::format::json_row::{self, JsonRow};
+use crate::stream::encode::format::reader::{self, RecordReader, Row, RowChange};
 use crate::values::change::Operation;
 
 /// The forms in which a record marks an unchanged TOAST value, depending on the column type.

@@ -5,9 +5,7 @@ use tidewire_shared::documents::topic_name;
 
 use super::column::Column;
 use super::connect::{Schema, Serializer, Type};
-use super::envelope::{
-    Field, Names, {self},
-};
+use super::envelope::{self, Field, Names};
 use super::outbox::OutboxPlan;
 use super::profile::{Profile, Since};
 use crate::stream::encode::json;

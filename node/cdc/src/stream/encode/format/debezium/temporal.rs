@@ -2,9 +2,7 @@
 //!
 //! Source: `io.debezium.time` in Debezium 3.7, verified by `cargo x parity`.
 
-use crate::stream::encode::text::{
-    fraction, iso_date, iso_time, {self},
-};
+use crate::stream::encode::text::{self, fraction, iso_date, iso_time};
 use crate::values::data_type::temporal::{DAY_US, Instant, Interval};
 
 /// Debezium's values for infinite dates, which result from Java and JDBC conversions.

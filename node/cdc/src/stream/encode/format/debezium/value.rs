@@ -11,15 +11,9 @@ use super::temporal::{days, epoch, interval_micros, iso_interval, iso_timestamp}
 use super::{geometry, vector};
 use crate::stream::encode::{json, text as texts};
 use crate::values::data_type::binary;
-use crate::values::data_type::collection::{
-    ArrayToken, {self},
-};
-use crate::values::data_type::number::{
-    Decimal, Numeric, {self},
-};
-use crate::values::data_type::temporal::{
-    DAY_US, Instant, {self},
-};
+use crate::values::data_type::collection::{self, ArrayToken};
+use crate::values::data_type::number::{self, Decimal, Numeric};
+use crate::values::data_type::temporal::{self, DAY_US, Instant};
 
 /// Debezium's marker for a value that the source did not send.
 const UNAVAILABLE: &[u8] = b"__debezium_unavailable_value";

@@ -5,9 +5,7 @@
 use std::borrow::Cow;
 use std::fmt::Write as _;
 
-use crate::stream::encode::format::reader::{
-    Row, RowChange, {self},
-};
+use crate::stream::encode::format::reader::{self, Row, RowChange};
 use crate::values::change::Operation;
 
 /// Returns `None` if `value` is not exactly one record of a row change or of DDL.

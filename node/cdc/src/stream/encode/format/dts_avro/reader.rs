@@ -10,12 +10,8 @@ use apache_avro::reader::datum::GenericDatumReader;
 use apache_avro::types::Value;
 use tidewire_shared::documents::spec::TableName;
 
-use super::in_place::{
-    DateTime, bytea_text, float_text, {self},
-};
-use crate::stream::encode::format::reader::{
-    PrintableChange, RecordReader, Row, RowChange, {self},
-};
+use super::in_place::{self, DateTime, bytea_text, float_text};
+use crate::stream::encode::format::reader::{self, PrintableChange, RecordReader, Row, RowChange};
 
 /// Limits what a length prefix in another producer's record can make the reader allocate. A record
 /// with a larger column is unreadable.

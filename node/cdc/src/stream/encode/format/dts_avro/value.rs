@@ -1,12 +1,8 @@
 //! Encodes column values as branches of the DTS Avro value union.
 
 use super::avro;
-use crate::values::data_type::number::{
-    Decimal, {self},
-};
-use crate::values::data_type::temporal::{
-    Date, Instant, Time, Zone, {self},
-};
+use crate::values::data_type::number::{self, Decimal};
+use crate::values::data_type::temporal::{self, Date, Instant, Time, Zone};
 use crate::values::data_type::{LogicalType, binary};
 
 /// The type name for values without a dedicated branch.

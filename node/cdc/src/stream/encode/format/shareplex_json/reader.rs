@@ -5,12 +5,8 @@ use std::borrow::Cow;
 use serde::Deserialize;
 use tidewire_shared::documents::spec::TableName;
 
-use crate::stream::encode::format::json_row::{
-    JsonRow, {self},
-};
-use crate::stream::encode::format::reader::{
-    RecordReader, RowChange, {self},
-};
+use crate::stream::encode::format::json_row::{self, JsonRow};
+use crate::stream::encode::format::reader::{self, RecordReader, RowChange};
 
 #[derive(Deserialize)]
 struct Record<'a> {

@@ -2,9 +2,7 @@
 
 use tidewire_delivery::varint::write as long;
 
-use super::scanner::{
-    Scanner, Token, {self},
-};
+use super::scanner::{self, Scanner, Token};
 use super::{Schema, Type};
 
 /// Appends the next value of `json`. Returns `None` if it does not fit `schema`.

@@ -5,9 +5,7 @@
 
 use std::collections::HashSet;
 
-use super::scanner::{
-    Scanner, Token, {self},
-};
+use super::scanner::{self, Scanner, Token};
 use super::{Schema, Type};
 use crate::stream::encode::{json, text};
 

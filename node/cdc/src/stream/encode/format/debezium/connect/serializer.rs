@@ -6,9 +6,7 @@ use std::sync::Arc;
 
 use tidewire_shared::documents::spec::Encoding;
 
-use super::text::{
-    Style, {self},
-};
+use super::text::{self, Style};
 use super::{Scanner, Schema, avro, avro_schema};
 use crate::stream::encode::error::Need;
 use crate::stream::encode::json;

@@ -1,8 +1,6 @@
 //! Converts a JSON payload to the text that Connect's StringConverter and header converter write.
 
-use super::scanner::{
-    Scanner, Token, {self},
-};
+use super::scanner::{self, Scanner, Token};
 use super::{Schema, Type};
 use crate::stream::encode::text::{civil_date, iso_date, iso_time, number};
 use crate::values::data_type::temporal::DAY_US;
