@@ -11,6 +11,7 @@ use std::fmt::Debug;
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::net::UnixStream;
 use std::panic::{self, AssertUnwindSafe};
+use std::sync::Once;
 use std::{env, process, thread};
 
 use serde::{Deserialize, Serialize};
@@ -24,6 +25,8 @@ pub const CORE_WEIGHT: u32 = 26;
 pub const HEAVY_WEIGHT: u32 = 16;
 /// The weight of a test that uses only shared servers.
 const BASE_WEIGHT: u32 = 5;
+
+static LOG_PANICS: Once = Once::new();
 
 thread_local! {
     static WEIGHT: Cell<u32> = const { Cell::new(BASE_WEIGHT) };
@@ -108,6 +111,7 @@ pub fn run<T: TestResult>(test: impl FnOnce() -> T) -> T {
         process::exit(1)
     });
 
+    LOG_PANICS.call_once(log_panics);
     let outcome = panic::catch_unwind(AssertUnwindSafe(test));
     let failure = match &outcome {
         Ok(result) => result.failure(),
@@ -117,7 +121,7 @@ pub fn run<T: TestResult>(test: impl FnOnce() -> T) -> T {
         Some(message) => TestReport::Failed { message },
         None => TestReport::Passed { weight: WEIGHT.get() },
     };
-    // The runner no longer listens to a test that has missed its deadline.
+    // If the runner has ended, nobody needs the report.
     drop(serde_json::to_writer(runner, &report));
     outcome.unwrap_or_else(|payload| panic::resume_unwind(payload))
 }
@@ -127,6 +131,17 @@ fn wait_for_admission(socket: &OsStr) -> io::Result<UnixStream> {
     writeln!(runner, "{}", thread::current().name().unwrap_or_default())?;
     runner.read_exact(&mut [0])?;
     Ok(runner)
+}
+
+/// Also writes each panic to the program's log. libtest prints the captured copy only at its end,
+/// which it does not reach if another test hangs.
+fn log_panics() {
+    let capture = panic::take_hook();
+    panic::set_hook(Box::new(move |panic| {
+        let thread = thread::current();
+        drop(writeln!(io::stderr(), "{} {panic}", thread.name().unwrap_or("a thread")));
+        capture(panic);
+    }));
 }
 
 fn panic_message(payload: &(dyn Any + Send)) -> &str {

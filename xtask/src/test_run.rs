@@ -12,6 +12,7 @@ use crate::prerequisites::{self, BUILD, SERVERS, TESTS};
 use crate::{build, cargo, downloads, logs, screen};
 
 mod changes;
+mod connections;
 mod costs;
 mod guarantees;
 mod level;

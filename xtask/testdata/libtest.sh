@@ -9,6 +9,7 @@ for name; do
     fails) echo "test $name ... FAILED" ;;
     hangs) exec sleep 3600 ;;
     exits) exit 0 ;;
+    quits) kill -KILL $$ ;;
   esac
 done
 cat <<END

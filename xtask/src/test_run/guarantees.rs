@@ -3,6 +3,7 @@
 #[cfg(test)]
 mod page;
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
@@ -55,6 +56,18 @@ impl Guarantees {
                 }
                 _ => {}
             }
+        }
+        Ok(())
+    }
+
+    /// Fails if the compiled tests differ from what was read, as `#[cfg]` could make them.
+    pub(super) fn check(&self, compiled: &BTreeMap<String, Reason>) -> Result<()> {
+        ensure!(self.0.iter().any(|test| test.is_main_path), "no cluster test is a main path");
+        for GuaranteeTest { name, reason, .. } in &self.0 {
+            ensure!(
+                compiled.get(name).is_some_and(|compiled| compiled.level == reason.level),
+                "{name} states a guarantee, so do not compile or ignore it under a condition"
+            );
         }
         Ok(())
     }
@@ -172,5 +185,13 @@ mod tests {
                 format!(r#"#[test({level} guarantee = "A")] #[ignore = "{reason}"] fn a() {{}}"#);
             assert_eq!(read(&test).is_ok(), is_accepted, "{test}");
         }
+
+        let guarantees = read(TESTS).unwrap();
+        let mut compiled = BTreeMap::from([("cdc::a".to_owned(), Reason::default())]);
+        assert!(guarantees.check(&compiled).is_err(), "not compiled");
+        compiled.insert("cdc::b".into(), Reason::parse("long").unwrap());
+        assert!(guarantees.check(&compiled).is_err(), "ignored under a condition");
+        compiled.insert("cdc::b".into(), Reason::default());
+        assert!(guarantees.check(&compiled).is_ok());
     }
 }

@@ -1,6 +1,6 @@
-//! Lists the tests of a program, and reads the summary that libtest prints at its end.
+//! Lists the tests of a program, and reads the results that libtest prints.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result};
@@ -44,40 +44,60 @@ fn names(list: &mut Command) -> Result<Vec<String>> {
     Ok(output.lines().filter_map(|line| line.strip_suffix(": test")).map(str::to_owned).collect())
 }
 
-/// The end of a program's output.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct RunSummary {
+/// The results in a program's output.
+#[derive(Debug, Default)]
+pub(super) struct PrintedResults {
+    /// The tests that have a line with their result.
+    pub(super) ended: BTreeSet<String>,
     pub(super) passed: usize,
-    /// What each failed test and its threads printed, including the panic or the error.
-    pub(super) failures: BTreeMap<String, String>,
+    /// What each failed test and its threads printed, including the panic or the error. libtest
+    /// prints that only at its end, so it is `None` before.
+    pub(super) failures: BTreeMap<String, Option<String>>,
 }
 
-impl RunSummary {
-    /// Returns `None` if the program did not reach its end.
-    pub(super) fn parse(output: &str) -> Option<Self> {
-        let (details, totals) = output.rsplit_once("\ntest result: ")?;
-        let (_, counts) = totals.split_once(". ")?;
-        let passed = counts.split_once(" passed")?.0.parse().ok()?;
-
-        let mut failures = BTreeMap::new();
-        let (outputs, names) = details.rsplit_once("\nfailures:\n").unwrap_or_default();
-        for name in names.lines().filter_map(|line| line.strip_prefix("    ")) {
-            let heading = format!("\n---- {name} stdout ----\n");
-            let (_, rest) = outputs.split_once(&heading).unwrap_or_default();
-            failures.insert(name.to_owned(), before_next_heading(rest));
+impl PrintedResults {
+    /// Takes the results from the final summary if there is one. A child process can print into
+    /// the line of a result, but hardly into that summary.
+    pub(super) fn parse(output: &str) -> Self {
+        let mut results = Self::default();
+        for line in output.lines().filter_map(|line| line.strip_prefix("test ")) {
+            let Some((name, result)) = line.split_once(" ... ") else { continue };
+            match result {
+                "ok" => results.passed += 1,
+                "FAILED" => drop(results.failures.insert(name.to_owned(), None)),
+                _ => continue,
+            }
+            results.ended.insert(name.to_owned());
         }
-        Some(Self { passed, failures })
+
+        if let Some((details, totals)) = output.rsplit_once("\ntest result: ")
+            && let Some(passed) = passed_in(totals)
+        {
+            results.passed = passed;
+            results.failures = failures_in(details);
+        }
+        results
     }
 }
 
-fn before_next_heading(text: &str) -> String {
-    let lines: Vec<_> = text.lines().take_while(|line| !line.ends_with(" stdout ----")).collect();
-    lines.join("\n").trim().to_owned()
+/// Reads a line such as `ok. 3 passed; 0 failed`.
+fn passed_in(totals: &str) -> Option<usize> {
+    let (_, counts) = totals.split_once(". ")?;
+    counts.split_once(" passed")?.0.parse().ok()
 }
 
-/// Whether the output of a program shows that `test` has ended.
-pub(super) fn has_result(output: &str, test: &str) -> bool {
-    output.contains(&format!("test {test} ... "))
+/// Reads the output of each failed test, and the list of their names that follows.
+fn failures_in(details: &str) -> BTreeMap<String, Option<String>> {
+    let mut failures = BTreeMap::new();
+    let (outputs, names) = details.rsplit_once("\nfailures:\n").unwrap_or_default();
+    for name in names.lines().filter_map(|line| line.strip_prefix("    ")) {
+        let heading = format!("\n---- {name} stdout ----\n");
+        let (_, rest) = outputs.split_once(&heading).unwrap_or_default();
+        let lines: Vec<_> =
+            rest.lines().take_while(|line| !line.ends_with(" stdout ----")).collect();
+        failures.insert(name.to_owned(), Some(lines.join("\n").trim().to_owned()));
+    }
+    failures
 }
 
 #[cfg(test)]
@@ -111,12 +131,11 @@ failures:
 
 test result: FAILED. 1 passed; 3 failed; 0 ignored; 0 measured; 0 filtered out; finished in 0.00s
 ";
-        let summary = RunSummary::parse(output).unwrap();
-        assert_eq!(summary.passed, 1);
+        let results = PrintedResults::parse(output);
+        assert_eq!((results.passed, results.ended.len()), (1, 4));
         assert_eq!(
-            Vec::from_iter(summary.failures.values()),
+            Vec::from_iter(results.failures.values().flatten()),
             ["printed\n\n---- not a heading", "Error: refused", ""]
         );
-        assert_eq!(RunSummary::parse("\nrunning 1 test\ntest b ... ok\n"), None);
     }
 }

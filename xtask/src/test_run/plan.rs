@@ -75,6 +75,10 @@ impl Plan {
             }
 
             let tests = libtest::list(&suite.program)?;
+            if suite.is_cluster() {
+                guarantees.check(&tests)?;
+            }
+
             for (test, mut reason) in
                 tests.into_iter().filter(|(test, _)| arguments.selects_name(test))
             {

@@ -1,17 +1,16 @@
-//! Runs one test program, and receives the reports of its cluster tests.
+//! Runs one test program, and keeps its output in files.
 
-use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::{self, BufRead, BufReader, ErrorKind, Read as _, Write as _};
-use std::os::unix::net::{UnixListener, UnixStream};
+use std::io;
+use std::os::unix::net::UnixListener;
 use std::path::PathBuf;
 use std::process::{Child, ExitStatus};
 
 use anyhow::{Context, Result};
-use tidewire_testbed::admission::{self, TestReport};
 use tidewire_testbed::scratch::{LOGS_VARIABLE, SHARED_LOGS};
-use tidewire_testbed::{process, wait};
+use tidewire_testbed::{admission, process, wait};
 
+use super::connections::TestConnections;
 use super::libtest;
 use super::plan::Suite;
 use crate::build::TestProgram;
@@ -35,10 +34,7 @@ pub(super) struct Program {
     stdout: PathBuf,
     /// The file with the output that libtest did not capture.
     stderr: PathBuf,
-    /// The connections of the cluster tests that have not begun, by name.
-    waiting: BTreeMap<String, UnixStream>,
-    /// The connection of each running cluster test, and the part of its report that has arrived.
-    admitted: BTreeMap<String, (UnixStream, Vec<u8>)>,
+    pub(super) connections: TestConnections,
 }
 
 impl Program {
@@ -64,8 +60,7 @@ impl Program {
         command.stdout(File::create(&stdout)?).stderr(File::create(&stderr)?);
         let child = command.spawn().with_context(|| format!("start {}", suite.name()))?;
 
-        let mut program =
-            Self { child, stdout, stderr, waiting: BTreeMap::new(), admitted: BTreeMap::new() };
+        let mut program = Self { child, stdout, stderr, connections: TestConnections::default() };
         if suite.is_cluster() {
             program.accept(&listener, suite.tests.len())?;
         }
@@ -74,40 +69,12 @@ impl Program {
 
     fn accept(&mut self, listener: &UnixListener, tests: usize) -> Result<()> {
         listener.set_nonblocking(true)?;
-        while self.waiting.len() < tests {
+        for _ in 0..tests {
             let accepted = wait::until("all tests connect", || Ok(Some(listener.accept()?.0)));
             let connection = accepted.with_context(|| self.log_tails())?;
-            connection.set_nonblocking(false)?;
-            // The test sends nothing after its name until it is admitted.
-            let name = BufReader::new(&connection).lines().next();
-            self.waiting.insert(name.context("a test closed its connection")??, connection);
+            self.connections.add(connection)?;
         }
         Ok(())
-    }
-
-    /// Lets a cluster test begin.
-    pub(super) fn admit(&mut self, test: &str) -> Result<()> {
-        let connection = self.waiting.remove(test);
-        let mut connection = connection.with_context(|| format!("{test} has not connected"))?;
-        // If the program has crashed, its exit status shows that.
-        drop(connection.write_all(b"\n"));
-        connection.set_nonblocking(true)?;
-        self.admitted.insert(test.to_owned(), (connection, Vec::new()));
-        Ok(())
-    }
-
-    /// Returns the reports of the cluster tests that have ended since the last call.
-    pub(super) fn take_reports(&mut self) -> Vec<(String, TestReport)> {
-        let closed = self.admitted.extract_if(.., |_, (connection, received)| {
-            let read = connection.read_to_end(received);
-            !read.is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
-        });
-        // A crash closes the connections without a complete report, so those tests have no result.
-        closed
-            .filter_map(|(test, (_, received))| {
-                Some((test, serde_json::from_slice(&received).ok()?))
-            })
-            .collect()
     }
 
     /// Returns the exit status, or `None` while the program runs.
@@ -118,11 +85,6 @@ impl Program {
     /// Returns what libtest has printed.
     pub(super) fn output(&self) -> io::Result<String> {
         Ok(String::from_utf8_lossy(&fs::read(&self.stdout)?).into_owned())
-    }
-
-    /// Returns the size of [`Self::output`], which grows whenever a test ends.
-    pub(super) fn output_size(&self) -> io::Result<u64> {
-        Ok(fs::metadata(&self.stdout)?.len())
     }
 
     pub(super) fn log_tails(&self) -> String {

@@ -194,6 +194,14 @@ mod tests {
     }
 
     #[test]
+    fn crash_does_not_hide_the_results_before_it() {
+        let (results, _logs) = run_tests(&["fails", "passes", "quits"], Duration::MAX);
+        let reruns: Vec<_> = results.failures.iter().map(|failure| &failure.rerun).collect();
+        assert_eq!(reruns, ["--all quits", "--all fails"]);
+        assert_eq!(results.passed, 1);
+    }
+
+    #[test]
     fn program_that_exits_early_fails_even_with_code_zero() {
         let (results, _logs) = run_tests(&["exits", "passes"], Duration::MAX);
         assert_eq!(only_failure(&results).rerun, "--all exits passes");

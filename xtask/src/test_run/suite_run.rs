@@ -1,9 +1,9 @@
 //! Follows the tests of one running program to their results.
 //!
 //! A cluster test reports its own result, because the next test starts only then. The results of
-//! all other tests are in the summary at the end of their program.
+//! all other tests are read from libtest's output.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::process::ExitStatus;
 use std::time::{Duration, Instant};
@@ -14,11 +14,13 @@ use tidewire_testbed::{scratch, wait};
 
 use super::costs::Cost;
 use super::level::Level;
-use super::libtest::{self, RunSummary};
+use super::libtest::PrintedResults;
 use super::plan::Suite;
 use super::program::{Environment, Program};
 use super::runner::{Failure, PROGRAM_WEIGHT, Results};
 use crate::screen;
+
+const OUTPUT_LOST: &str = "its program did not reach the end, where libtest prints the output";
 
 pub(super) struct SuiteRun<'a> {
     suite: &'a Suite,
@@ -27,7 +29,8 @@ pub(super) struct SuiteRun<'a> {
     started_at: Instant,
     /// When a test last ended.
     progressed_at: Instant,
-    output_size: u64,
+    /// The number of results that libtest had printed then.
+    printed_results: usize,
     /// When each running cluster test began.
     running: BTreeMap<String, Instant>,
     /// The cluster tests that have passed.
@@ -46,7 +49,7 @@ impl<'a> SuiteRun<'a> {
             program: Program::start(suite, environment)?,
             started_at: Instant::now(),
             progressed_at: Instant::now(),
-            output_size: 0,
+            printed_results: 0,
             running: BTreeMap::new(),
             passed: BTreeMap::new(),
             failed: BTreeMap::new(),
@@ -56,7 +59,7 @@ impl<'a> SuiteRun<'a> {
 
     /// Lets a cluster test begin.
     pub(super) fn admit(&mut self, test: String) -> Result<()> {
-        self.program.admit(&test)?;
+        self.program.connections.admit(&test)?;
         self.running.insert(test, Instant::now());
         Ok(())
     }
@@ -67,7 +70,7 @@ impl<'a> SuiteRun<'a> {
 
     /// Returns the cluster tests that have ended or missed the `deadline` since the last call.
     pub(super) fn take_ended_tests(&mut self, deadline: Duration) -> Vec<String> {
-        let mut reports = self.program.take_reports();
+        let mut reports = self.program.connections.take_reports();
         for (test, began) in &self.running {
             if began.elapsed() > deadline {
                 let message = format!("did not end within {deadline:?}");
@@ -112,17 +115,15 @@ impl<'a> SuiteRun<'a> {
     /// Kills the program if no test has ended within the `deadline`. The program of the cluster
     /// tests is killed only if it does not exit after the last result.
     pub(super) fn kill_if_stuck(&mut self, deadline: Duration) -> Result<()> {
-        let output_size = self.program.output_size()?;
-        if output_size > self.output_size {
-            self.output_size = output_size;
-            self.progressed_at = Instant::now();
-        }
-
-        let idle = self.progressed_at.elapsed();
         let is_stuck = if self.suite.is_cluster() {
-            self.unreported() == 0 && idle > wait::TIMEOUT
+            self.unreported() == 0 && self.progressed_at.elapsed() > wait::TIMEOUT
         } else {
-            idle > deadline
+            let printed_results = PrintedResults::parse(&self.program.output()?).ended.len();
+            if printed_results > self.printed_results {
+                self.printed_results = printed_results;
+                self.progressed_at = Instant::now();
+            }
+            self.progressed_at.elapsed() > deadline
         };
         if is_stuck {
             self.is_killed = true;
@@ -133,20 +134,23 @@ impl<'a> SuiteRun<'a> {
 
     /// Adds the results of a program that has exited.
     pub(super) fn finish(mut self, status: ExitStatus, results: &mut Results) -> Result<()> {
-        let output = self.program.output()?;
-        let summary = RunSummary::parse(&output);
-        let passed = summary.as_ref().map_or(self.passed.len(), |summary| summary.passed);
-        for (test, message) in summary.into_iter().flat_map(|summary| summary.failures) {
+        let PrintedResults { ended, passed, failures } =
+            PrintedResults::parse(&self.program.output()?);
+        let passed = if self.suite.is_cluster() { self.passed.len() } else { passed };
+        for (test, output) in failures {
+            let message = self.failed.entry(test.clone()).or_insert_with(|| OUTPUT_LOST.to_owned());
+            if let Some(output) = output {
+                *message = output;
+            }
             if !self.suite.is_cluster() {
                 screen::note(&format!("✗ {test}\n{message}"));
             }
-            self.failed.insert(test, message);
         }
 
         let missing = self.suite.tests.len().saturating_sub(passed + self.failed.len());
         let is_explained = status.success() || !self.failed.is_empty();
         if missing > 0 || !is_explained {
-            results.failures.push(self.program_failure(status, &output));
+            results.failures.push(self.program_failure(status, &ended));
         } else if !self.suite.is_cluster() {
             self.finish_crate_tests(results);
         }
@@ -174,9 +178,9 @@ impl<'a> SuiteRun<'a> {
     }
 
     /// Describes a program that has crashed, hung or exited early.
-    fn program_failure(&self, status: ExitStatus, output: &str) -> Failure {
+    fn program_failure(&self, status: ExitStatus, ended: &BTreeSet<String>) -> Failure {
         let tests = self.suite.tests.keys();
-        let unfinished: Vec<_> = tests.filter(|test| !libtest::has_result(output, test)).collect();
+        let unfinished: Vec<_> = tests.filter(|test| !ended.contains(*test)).collect();
         let cause = if self.is_killed { "was killed for lack of progress" } else { "ended" };
         let message = format!(
             "the program {cause} ({status}), and {} tests have no result\n{}",
