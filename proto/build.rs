@@ -1,4 +1,5 @@
-//! Compiles each `tidewire/NAME/v1/NAME.proto` without protoc and keeps the descriptors for reflection.
+//! Compiles each `tidewire/NAME/v1/NAME.proto` without protoc and keeps the descriptors for
+//! reflection.
 
 use std::path::PathBuf;
 

@@ -40,7 +40,8 @@ pub(crate) fn start_with(
 /// Returns the options for a broker of a release, or of the testbed's own.
 pub(crate) fn options(release: Option<&str>) -> KafkaOptions {
     let Some(release) = release else { return KafkaOptions::default() };
-    // The testbed turns off the optimizing compiler of brokers with ZooKeeper, so that they start sooner.
+    // The testbed turns off the optimizing compiler of brokers with ZooKeeper, so that they start
+    // sooner.
     let java = vec!["-XX:TieredStopAtLevel=4".to_owned()];
     KafkaOptions { java, ..KafkaOptions::of(release.to_owned().leak()) }
 }

@@ -75,7 +75,8 @@ pub(crate) fn measure(servers: &Servers, commits_per_second: u32) -> Result<Resu
     Ok(results(&without, &during, commits_per_second))
 }
 
-/// Collects latencies until the comparison of `archive` satisfies `is_done`, but no longer than `limit`.
+/// Collects latencies until the comparison of `archive` satisfies `is_done`, but no longer than
+/// `limit`.
 fn observe(
     cluster: &Cluster,
     reader: &mut Reader,

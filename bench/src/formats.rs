@@ -1,4 +1,5 @@
-//! Measures the catch-up throughput of each record format, and of Debezium where it has that format.
+//! Measures the catch-up throughput of each record format, and of Debezium where it has that
+//! format.
 
 use anyhow::Result;
 use tidewire_testbed::servers::Registry;

@@ -21,8 +21,9 @@ const PARTITIONS: u32 = 10;
 /// How far the groups advance.
 const STEP: u32 = 20;
 
-/// Copies 1,000 partitions, and commits the offsets of 1,000 groups that each read `topics_per_group` of the
-/// topics. Times their first synchronization, and then `rounds` of a tenth of them.
+/// Copies 1,000 partitions, and commits the offsets of 1,000 groups that each read
+/// `topics_per_group` of the topics. Times their first synchronization, and then `rounds` of a
+/// tenth of them.
 pub(crate) fn measure(topics_per_group: u32, rounds: usize) -> Result<ResultTable> {
     let ((source, _), (target, _)) =
         (broker::start(Distance::Local)?, broker::start(Distance::Local)?);

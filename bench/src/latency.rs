@@ -170,8 +170,8 @@ pub(crate) fn under_load<T>(
     })
 }
 
-/// Consumes for at least `minimum`, and until the tool has delivered the backlog of its startup, which is
-/// not latency.
+/// Consumes for at least `minimum`, and until the tool has delivered the backlog of its startup,
+/// which is not latency.
 pub(crate) fn warm_up(reader: &mut Reader, minimum: Duration) -> Result<()> {
     let started = Instant::now();
     while started.elapsed() < MAX_WARM_UP {

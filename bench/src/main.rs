@@ -48,7 +48,8 @@ enum Measurement {
     CatchUp,
     /// Backlog throughput of each record format.
     Formats,
-    /// Backlog throughput with PostgreSQL in another network namespace, with TLS and to a far target.
+    /// Backlog throughput with PostgreSQL in another network namespace, with TLS and to a far
+    /// target.
     Network,
     /// Throughput of an initial snapshot, compared with COPY, and latency meanwhile.
     Snapshot,
@@ -95,8 +96,8 @@ struct Arguments {
     /// Number of rows in the backlog and in the snapshot
     #[arg(long, default_value_t = 2_000_000)]
     rows: u64,
-    /// How the tools reach the servers in measurements of PostgreSQL (comma-separated) [default: all
-    /// for network, and otherwise loopback]
+    /// How the tools reach the servers in measurements of PostgreSQL (comma-separated) [default:
+    /// all for network, and otherwise loopback]
     #[arg(long, value_delimiter = ',')]
     topology: Vec<Topology>,
     /// Rows per transaction in the network measurement

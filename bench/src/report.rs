@@ -28,7 +28,8 @@ pub(crate) fn print(results: &ResultTable) {
     drop(writeln!(std::io::stdout(), "\n{}\n\n{table}\n", results.title));
 }
 
-/// Returns a table row with the median of each figure over the rounds, and its number of decimal places.
+/// Returns a table row with the median of each figure over the rounds, and its number of decimal
+/// places.
 pub(crate) fn row_of_medians<const N: usize>(
     title: &str,
     rounds: &[[f64; N]],

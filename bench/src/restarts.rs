@@ -1,4 +1,5 @@
-//! Looks for leaks: measures the members of a cluster over many restarts of a pipeline and changes of leader.
+//! Looks for leaks: measures the members of a cluster over many restarts of a pipeline and changes
+//! of leader.
 
 use std::fs;
 

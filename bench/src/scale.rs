@@ -1,4 +1,5 @@
-//! Measures the leader of a large secure cluster. The coordinators are real; the nodes are simulated.
+//! Measures the leader of a large secure cluster. The coordinators are real; the nodes are
+//! simulated.
 
 pub(crate) mod node;
 

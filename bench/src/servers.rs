@@ -19,7 +19,8 @@ pub(crate) struct Servers {
     pub(crate) data_path: String,
 }
 
-/// The role of a task, as the script of `tidewire init` leaves it. The tables belong to another role.
+/// The role of a task, as the script of `tidewire init` leaves it. The tables belong to another
+/// role.
 const ROLES: &str = "
     CREATE ROLE shop_owner;
     CREATE ROLE tidewire LOGIN REPLICATION PASSWORD 'bench' IN ROLE shop_owner;
@@ -34,8 +35,8 @@ const ROLES: &str = "
     CREATE EVENT TRIGGER set_owner ON ddl_command_end WHEN TAG IN ('CREATE TABLE')
       EXECUTE FUNCTION set_owner()";
 
-/// Returns the address with the login of a task. The role `baseline` has the same password, and lacks the
-/// `temp_file_limit`, as after the script of release 0.5.0.
+/// Returns the address with the login of a task. The role `baseline` has the same password, and
+/// lacks the `temp_file_limit`, as after the script of release 0.5.0.
 pub(crate) fn as_task(address: &PostgresAddress) -> PostgresAddress {
     PostgresAddress { user: "tidewire".into(), password: "bench".into(), ..address.clone() }
 }

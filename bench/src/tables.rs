@@ -29,7 +29,8 @@ const WITHOUT_SNAPSHOT: &str = "snapshot: {mode: never}";
 /// Long enough for a new node to connect to every partition.
 const NODE_WARM_UP: Duration = Duration::from_secs(10);
 
-/// Records read per second, p50 and p99 in milliseconds, and the cores of the broker and of the tool.
+/// Records read per second, p50 and p99 in milliseconds, and the cores of the broker and of the
+/// tool.
 type Figures = [f64; 5];
 const DECIMAL_PLACES: [usize; 5] = [0, 0, 0, 2, 2];
 
@@ -88,8 +89,8 @@ pub(crate) fn measure(
         Ok(figures)
     };
 
-    // The broker's JIT compiler keeps making it faster. After a round that is not counted, the releases
-    // therefore take turns.
+    // The broker's JIT compiler keeps making it faster. After a round that is not counted, the
+    // releases therefore take turns.
     one_round(0, JIT_WARM_UP)?;
     let mut results = vec![Vec::new(); releases.len()];
     for _ in 0..rounds {

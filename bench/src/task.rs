@@ -61,8 +61,9 @@ pub(crate) fn pause(cluster: &Cluster, task: &Task) -> Result<()> {
     cluster.wait(&task.name(), "Paused", Duration::from_secs(30))
 }
 
-/// Has the defaults of `tidewire/v2`, except for the snapshot. The repairs that come with one would write
-/// records whenever a benchmark empties its table. Scheduled comparisons have their own measurement.
+/// Has the defaults of `tidewire/v2`, except for the snapshot. The repairs that come with one would
+/// write records whenever a benchmark empties its table. Scheduled comparisons have their own
+/// measurement.
 pub(crate) fn document(servers: &Servers, task: &Task) -> Document {
     let Task { format, delivery, catch_up } = task;
     Document::cdc(&task.name(), &as_task(servers.postgres.address()), &servers.kafka.bootstrap())

@@ -46,7 +46,8 @@ pub(crate) fn busiest_thread_share(pid: u32) -> Result<f64> {
 /// Adds up fields of /proc/PID/stat, which are counted from 1.
 fn stat_seconds(pid: impl Display, fields: &[usize]) -> Result<f64> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
-    // The process name in parentheses may contain spaces. The fields after it, from the third, do not.
+    // The process name in parentheses may contain spaces. The fields after it, from the third, do
+    // not.
     let (_, rest) = stat.rsplit_once(')').context("stat has no name")?;
     let seconds = |field: &usize| -> Result<f64> {
         let ticks = rest.split_whitespace().nth(field - 3).context("stat is too short")?;

@@ -86,7 +86,8 @@ pub(crate) enum LogFormat {
 pub(crate) enum Command {
     /// Inspect a source and a target, and print a task document for them.
     ///
-    /// Changes nothing. Exits with 5, after printing the document, if its precheck needs further steps.
+    /// Changes nothing. Exits with 5, after printing the document, if its precheck needs further
+    /// steps.
     #[command(
         after_help = "Examples: a database; the same for consumers of DTS; another Kafka cluster
   tidewire init --source postgres://tidewire@db1:5432/shop --brokers kafka1:9092 > tasks.yaml
@@ -94,10 +95,11 @@ pub(crate) enum Command {
   tidewire init --source old1:9092 --brokers new1:9092 --target-config client.properties > tasks.yaml"
     )]
     Init(init::InitArgs),
-    /// Run the tasks of some documents in one process, which is a coordinator, a node and the console.
+    /// Run the tasks of some documents in one process, which is a coordinator, a node and the
+    /// console.
     ///
-    /// SIGHUP reads the documents again, and SIGTERM stops the process. With several tasks, --ignore and
-    /// --override take TASK:ITEM.
+    /// SIGHUP reads the documents again, and SIGTERM stops the process. With several tasks,
+    /// --ignore and --override take TASK:ITEM.
     #[command(after_help = "Examples:
   tidewire run -f tasks.yaml
   tidewire run -f /etc/tidewire/tasks --data-dir /var/lib/tidewire-run")]
@@ -131,13 +133,16 @@ pub(crate) enum Command {
   tidewire apply -f tasks/ --diff --prune
   tidewire apply -f connections.yaml -f orders.yaml --start --wait")]
     Apply(apply::ApplyArgs),
-    /// Delete the tasks, channels and connections that documents define; on a terminal, prompts first.
+    /// Delete the tasks, channels and connections that documents define; on a terminal, prompts
+    /// first.
     #[command(after_help = "Example:
   tidewire delete -f tasks/")]
     Delete(apply::DeleteArgs),
-    /// Print the tasks that replace a Debezium connector or MirrorMaker 2, with the same topics and records.
+    /// Print the tasks that replace a Debezium connector or MirrorMaker 2, with the same topics and
+    /// records.
     ///
-    /// Exits with 2 if a property cannot be reproduced. Connects to nothing unless a flag asks for it.
+    /// Exits with 2 if a property cannot be reproduced. Connects to nothing unless a flag asks for
+    /// it.
     #[command(after_help = "Examples:
   tidewire import connector.json --worker connect-distributed.properties --from-version 2.7.4 > orders.yaml
   tidewire import --connect http://connect:8083 orders --worker connect-distributed.properties --rehearse
@@ -180,7 +185,8 @@ pub(crate) enum Command {
     /// Run failover drills and show their reports.
     #[command(subcommand, alias = "drills")]
     Drill(drill::DrillCommand),
-    /// Show the audit log: changes, uses of secrets, reads of rows, rejected requests and task failures.
+    /// Show the audit log: changes, uses of secrets, reads of rows, rejected requests and task
+    /// failures.
     #[command(after_help = "Examples:
   tidewire audit
   tidewire audit task orders

@@ -43,7 +43,8 @@ use crate::connect;
 use crate::output::{self, Format};
 use crate::process;
 
-/// How long a command's exit waits for the runtime's threads. It is long enough for idle threads to end.
+/// How long a command's exit waits for the runtime's threads. It is long enough for idle threads to
+/// end.
 const EXIT_TIMEOUT: Duration = Duration::from_millis(100);
 
 pub(crate) fn run(command: Command, common: &Common) -> Result<(), Failure> {

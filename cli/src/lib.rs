@@ -47,8 +47,8 @@ pub fn main() -> ExitCode {
     code
 }
 
-/// Prints clap's message and exits. An error quotes the arguments between its own colours, so it is printed without
-/// colours if an argument has control characters.
+/// Prints clap's message and exits. An error quotes the arguments between its own colours, so it is
+/// printed without colours if an argument has control characters.
 fn exit_with_usage(error: &clap::Error, words: &[OsString]) -> ! {
     if error.use_stderr()
         && words.iter().any(|word| word.to_string_lossy().contains(char::is_control))

@@ -16,7 +16,8 @@ use crate::terminal::EscapedFields;
 
 static IS_STRUCTURED: AtomicBool = AtomicBool::new(false);
 
-/// Whether a program reads this server's stderr, so that notes and errors have to be log events too.
+/// Whether a program reads this server's stderr, so that notes and errors have to be log events
+/// too.
 pub(crate) fn is_structured() -> bool {
     IS_STRUCTURED.load(Ordering::Relaxed)
 }

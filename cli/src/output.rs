@@ -79,7 +79,8 @@ fn unprintable(error: impl std::fmt::Display) -> Failure {
     Failure::failed("output", error).remedy("try another -o")
 }
 
-/// Writes `text` to stdout with a final newline, and with its control characters as text. Ignores a broken pipe.
+/// Writes `text` to stdout with a final newline, and with its control characters as text. Ignores a
+/// broken pipe.
 pub(crate) fn write(text: &str) -> Result<(), Failure> {
     try_write(text).map(drop)
 }

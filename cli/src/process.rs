@@ -10,8 +10,8 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 /// How long a server's exit waits for blocking calls.
 pub(crate) const SERVER_EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Runs `work` on a new runtime, and then waits at most `exit_timeout` for blocking calls. They cannot be
-/// cancelled, and looking up the name of a dead coordinator can take many seconds.
+/// Runs `work` on a new runtime, and then waits at most `exit_timeout` for blocking calls. They
+/// cannot be cancelled, and looking up the name of a dead coordinator can take many seconds.
 pub(crate) fn block_on(
     mut builder: Builder,
     exit_timeout: Duration,

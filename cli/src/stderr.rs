@@ -1,8 +1,8 @@
 //! Standard error, in a form that can neither fail nor stop a server.
 //!
-//! A server hands each message to a thread, and waits briefly until it is written. A process that exits
-//! abruptly has therefore logged why. While the output is slow, nobody waits. Messages that cannot be
-//! queued or written are counted and dropped.
+//! A server hands each message to a thread, and waits briefly until it is written. A process that
+//! exits abruptly has therefore logged why. While the output is slow, nobody waits. Messages that
+//! cannot be queued or written are counted and dropped.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::io::{self, Write};
@@ -102,7 +102,8 @@ struct Queue {
 }
 
 impl Queue {
-    /// Starts the thread. It calls `report` with the number of dropped messages once it has caught up.
+    /// Starts the thread. It calls `report` with the number of dropped messages once it has caught
+    /// up.
     fn start(
         mut output: impl Write + Send + 'static,
         report: impl Fn(u64) + Send + 'static,

@@ -1,8 +1,9 @@
-//! Shows control characters as text, so that a name or a message from a server cannot control the terminal.
+//! Shows control characters as text, so that a name or a message from a server cannot control the
+//! terminal.
 //!
-//! Everything that is written to stdout and stderr passes through this module, whether or not it goes to a terminal,
-//! because a file or a pipe often ends on one. The escapes are those of JSON, so JSON output keeps its meaning. YAML
-//! output has none of these characters.
+//! Everything that is written to stdout and stderr passes through this module, whether or not it
+//! goes to a terminal, because a file or a pipe often ends on one. The escapes are those of JSON,
+//! so JSON output keeps its meaning. YAML output has none of these characters.
 
 use std::borrow::Cow;
 use std::fmt::{self, Write};
@@ -47,7 +48,8 @@ pub(crate) fn show_progress(bar: &ProgressBar, message: &str) {
     bar.tick();
 }
 
-/// Formats the message and the fields of a log event on one line. They are escaped before the log adds its colours.
+/// Formats the message and the fields of a log event on one line. They are escaped before the log
+/// adds its colours.
 pub(crate) struct EscapedFields;
 
 impl<'writer> FormatFields<'writer> for EscapedFields {

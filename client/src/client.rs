@@ -53,8 +53,8 @@ pub struct Client {
 }
 
 impl Client {
-    /// Creates a client whose calls time out after `timeout`, including retries. `channels` pairs each
-    /// endpoint with its channel. A cluster without tokens records `caller` in its audit log.
+    /// Creates a client whose calls time out after `timeout`, including retries. `channels` pairs
+    /// each endpoint with its channel. A cluster without tokens records `caller` in its audit log.
     #[must_use]
     pub fn new(channels: Vec<(String, Channel)>, caller: &str, timeout: Option<Duration>) -> Self {
         let mut metadata = MetadataMap::new();
@@ -147,7 +147,8 @@ impl Client {
         Box::pin(self.route(CallKind::Stream, object, message, send)).await
     }
 
-    /// Makes attempts until one succeeds. Callers box the future, which holds several copies of the message.
+    /// Makes attempts until one succeeds. Callers box the future, which holds several copies of the
+    /// message.
     async fn route<S: Service, M: Clone, R>(
         &self,
         kind: CallKind,

@@ -1,8 +1,8 @@
 //! The admin API client that the CLI and the console share.
 //!
 //! [`Client`] calls the coordinators, [`Failure`] is the error that users see, [`task`] derives
-//! values from a task's status, [`wait`] decides when a task meets a condition, and [`report`] words
-//! the results of verifications and cutovers.
+//! values from a task's status, [`wait`] decides when a task meets a condition, and [`report`]
+//! words the results of verifications and cutovers.
 
 mod client;
 mod failure;

@@ -6,7 +6,8 @@ use crate::Failure;
 
 const FORM: &str = "use the form TOPIC:PARTITION:OFFSET, such as orders:0:1200, with the offset of the next record to read";
 
-/// Parses offsets that spaces, commas or line breaks separate. `orders/0=1200` and `orders/0@1200` are accepted too.
+/// Parses offsets that spaces, commas or line breaks separate. `orders/0=1200` and `orders/0@1200`
+/// are accepted too.
 ///
 /// # Errors
 /// If there is none, or one has another form.

@@ -36,8 +36,8 @@ impl Problems {
     }
 }
 
-/// Derives the problems from the errors, the warnings and the retained WAL in a task's status. A leader before
-/// 0.6.0 sends those, but no list of problems.
+/// Derives the problems from the errors, the warnings and the retained WAL in a task's status. A
+/// leader before 0.6.0 sends those, but no list of problems.
 fn from_earlier_release(task: &pb::Task) -> Result<Vec<Problem>, ConvertError> {
     let has_failed = task.phase == Phase::Failed.as_str();
     let kind = if has_failed { ProblemKind::Failed } else { ProblemKind::Blocked };

@@ -7,8 +7,8 @@ use tidewire_proto::tail::v1::search::Start;
 
 use crate::Failure;
 
-/// Returns the search for a key and from a start, either of which may be empty. A start is `OFFSET`,
-/// `PARTITION@OFFSET`, or a time, which is in UTC unless it has an offset.
+/// Returns the search for a key and from a start, either of which may be empty. A start is
+/// `OFFSET`, `PARTITION@OFFSET`, or a time, which is in UTC unless it has an offset.
 ///
 /// # Errors
 /// If the start has none of these forms.

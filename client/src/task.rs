@@ -33,7 +33,8 @@ pub fn reads_by_sql(shard: &pb::Shard) -> bool {
     shard.report.as_ref().is_some_and(|report| report.reads_by_sql)
 }
 
-/// Returns whether a PostgreSQL task would survive a failover of its source, if its owner reports that.
+/// Returns whether a PostgreSQL task would survive a failover of its source, if its owner reports
+/// that.
 #[must_use]
 pub fn source_failover(task: &pb::Task) -> Option<SourceFailover> {
     if task.phase != Phase::Synchronizing.as_str() || task.wal_stale {
@@ -56,7 +57,8 @@ pub fn wal_retained_bytes(task: &pb::Task) -> u64 {
     }
 }
 
-/// Describes what dropping the slot of a stopped task loses, or returns `None` if that is known to be nothing.
+/// Describes what dropping the slot of a stopped task loses, or returns `None` if that is known to
+/// be nothing.
 pub async fn undelivered_changes(client: &Client, name: &str) -> Option<String> {
     let request = pb::GetTaskRequest { name: name.to_owned() };
     let object = format!("task {name}");
@@ -102,8 +104,8 @@ pub fn tables(task: &pb::Task) -> Result<Vec<TableReport>, ConvertError> {
     Ok(tables)
 }
 
-/// Returns the topic problems in a task's shard reports: blocked topics first, then by name. A problem
-/// that several shards report appears once.
+/// Returns the topic problems in a task's shard reports: blocked topics first, then by name. A
+/// problem that several shards report appears once.
 ///
 /// # Errors
 /// If a report is invalid.

@@ -1,5 +1,5 @@
-//! Decides when a task meets a condition, without I/O. The leader serves `WaitTask` with these rules, and
-//! the CLI applies them itself if the leader is too old for that method.
+//! Decides when a task meets a condition, without I/O. The leader serves `WaitTask` with these
+//! rules, and the CLI applies them itself if the leader is too old for that method.
 
 mod catch_up;
 
@@ -180,8 +180,8 @@ impl Wait {
     }
 }
 
-/// Whether the task runs, has seen its latest snapshot request, and has no snapshot left. Tables that
-/// wait to be published count only if `with_unpublished` is set.
+/// Whether the task runs, has seen its latest snapshot request, and has no snapshot left. Tables
+/// that wait to be published count only if `with_unpublished` is set.
 fn snapshots_done(task: &pb::Task, with_unpublished: bool) -> bool {
     task.phase == Phase::Synchronizing.as_str()
         && task.shards.iter().all(|shard| {

@@ -25,8 +25,8 @@ pub use builder::CdcBuilder;
 /// The default schema.
 pub const TABLE: &str = "CREATE TABLE public.t (id int PRIMARY KEY, note text)";
 
-/// Makes [`TABLE`] look like a hypertable of TimescaleDB, which `cargo x apps` really runs. `chunk(n)` adds
-/// a chunk with the row `n`.
+/// Makes [`TABLE`] look like a hypertable of TimescaleDB, which `cargo x apps` really runs.
+/// `chunk(n)` adds a chunk with the row `n`.
 pub const HYPERTABLE: &str = "
     CREATE SCHEMA _timescaledb_catalog; CREATE SCHEMA _timescaledb_internal;
     CREATE SCHEMA timescaledb_information;
@@ -189,8 +189,8 @@ impl CdcTask {
         self.changes(&self.name).iter().map(summary).collect()
     }
 
-    /// Waits until the task has caught up, asserts that its topic has one insert per row of [`TABLE`]
-    /// and nothing else, and returns the number of rows.
+    /// Waits until the task has caught up, asserts that its topic has one insert per row of
+    /// [`TABLE`] and nothing else, and returns the number of rows.
     #[track_caller]
     pub fn verify_inserts(&mut self) -> usize {
         let mut expected = self.texts("SELECT 'INSERT t ' || id FROM t");

@@ -33,8 +33,8 @@ pub fn cluster() -> &'static TestCluster {
     &SHARED
 }
 
-/// A handle to a cluster with fault points and short polling intervals. Members can be restarted only
-/// through a sole handle.
+/// A handle to a cluster with fault points and short polling intervals. Members can be restarted
+/// only through a sole handle.
 #[derive(Clone, Debug)]
 pub struct TestCluster {
     cluster: Arc<Cluster>,
@@ -63,16 +63,16 @@ impl TestCluster {
         Self::with_production_detection(ClusterOptions::of(coordinators, nodes)).unwrap()
     }
 
-    /// Starts one coordinator, and one node with a flag of the fault points. The flag `NAME=DURATION` sets a timer
-    /// of `node/src/timing.rs`.
+    /// Starts one coordinator, and one node with a flag of the fault points. The flag
+    /// `NAME=DURATION` sets a timer of `node/src/timing.rs`.
     #[must_use]
     pub fn with_flag(flag: &str) -> Self {
         let env = vec![FaultPoints::flags(&format!("short_intervals,{flag}"))];
         Self::with(ClusterOptions { env, ..ClusterOptions::of(1, 1) }).unwrap()
     }
 
-    /// Starts a cluster that does not take a starved node for a failed one. It still replaces a killed node
-    /// at once, because the node's connection closes.
+    /// Starts a cluster that does not take a starved node for a failed one. It still replaces a
+    /// killed node at once, because the node's connection closes.
     pub fn with(mut options: ClusterOptions) -> Result<Self> {
         options.timing.push("goneAfterSilence: 10m");
         Self::with_production_detection(options)
@@ -180,7 +180,8 @@ impl TestCluster {
         (output.code, items(&report["items"]).cloned().collect())
     }
 
-    /// Asserts that a precheck `item` has this result and mentions all of `fragments`, and returns it.
+    /// Asserts that a precheck `item` has this result and mentions all of `fragments`, and returns
+    /// it.
     #[track_caller]
     pub fn assert_precheck(
         &self,

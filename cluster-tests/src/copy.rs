@@ -113,8 +113,8 @@ impl CopyTask {
         Ok(())
     }
 
-    /// Waits until the task has caught up, asserts that the topics and their copies of the same name
-    /// match record by record, and returns the number of records.
+    /// Waits until the task has caught up, asserts that the topics and their copies of the same
+    /// name match record by record, and returns the number of records.
     #[track_caller]
     pub fn prove(&self, topics: &[&str]) -> u64 {
         self.prove_renamed(topics, str::to_owned)

@@ -35,7 +35,8 @@ pub fn install_binary(network: &Network) -> Result<()> {
     network.hosts().iter().try_for_each(|host| host.mount(&binary, "/usr/local/bin/tidewire", true))
 }
 
-/// Serves the shared broker on every host, at port 9092 and at the loopback port that it advertises.
+/// Serves the shared broker on every host, at port 9092 and at the loopback port that it
+/// advertises.
 pub fn forward_kafka(network: &Network) -> Result<()> {
     let port = kafka().broker_ports()[0];
     for host in network.hosts() {
@@ -45,7 +46,8 @@ pub fn forward_kafka(network: &Network) -> Result<()> {
     Ok(())
 }
 
-/// Gives every host the binary under test, and the other programs of the image for [`in_container`].
+/// Gives every host the binary under test, and the other programs of the image for
+/// [`in_container`].
 pub fn install_image(network: &Network) -> Result<()> {
     install_binary(network)?;
     let root = network.folder().join("image");
@@ -56,8 +58,8 @@ pub fn install_image(network: &Network) -> Result<()> {
     network.hosts().iter().try_for_each(|host| host.mount(&programs, IMAGE_PROGRAMS, true))
 }
 
-/// Returns a command that runs its arguments on `host` like a container: as `user`, in `directory`, and
-/// with only the image's programs on `PATH`.
+/// Returns a command that runs its arguments on `host` like a container: as `user`, in `directory`,
+/// and with only the image's programs on `PATH`.
 #[must_use]
 pub fn in_container(host: &Host, user: &str, directory: &str) -> Command {
     let mut command = host.command("setpriv");

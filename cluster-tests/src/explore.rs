@@ -63,7 +63,8 @@ pub enum Invariant {
     /// Once the servers are up, the tasks deliver what the files say, and each change once.
     #[strum(to_string = "9: the tasks come to equal the files")]
     EqualToFiles,
-    /// In a changelog, each record continues the previous one of its key, unless the table has a warning.
+    /// In a changelog, each record continues the previous one of its key, unless the table has a
+    /// warning.
     #[strum(to_string = "10: a changelog is valid, or its table has a warning")]
     ValidChangelog,
     /// Under `format.lsn: rising`, the highest version of a key is its last record.
@@ -72,13 +73,15 @@ pub enum Invariant {
     /// Tables whose names collide have distinct topics, which never change.
     #[strum(to_string = "12: a table keeps a topic of its own")]
     OwnTopic,
-    /// Outside a first snapshot or a reported gap, each committed change has exactly one record or dead letter.
+    /// Outside a first snapshot or a reported gap, each committed change has exactly one record or
+    /// dead letter.
     #[strum(to_string = "13: each committed change has one record")]
     OneRecord,
     /// Applying the shortest document of a task changes nothing.
     #[strum(to_string = "14: the shortest document defines the same task")]
     SameTask,
-    /// No history alters a topic, so a scheduled comparison finds no difference without a known cause.
+    /// No history alters a topic, so a scheduled comparison finds no difference without a known
+    /// cause.
     #[strum(to_string = "15: no difference is unexplained")]
     Explained,
     /// A task that is failed or degraded lists a problem.
@@ -87,7 +90,8 @@ pub enum Invariant {
     /// No record has a row or value that the document hid when the table got its name or type.
     #[strum(to_string = "17: DDL reveals no hidden row or value")]
     StaysHidden,
-    /// A table that is built under an excluded name and then replaces a delivered one is delivered without an alarm.
+    /// A table that is built under an excluded name and then replaces a delivered one is delivered
+    /// without an alarm.
     #[strum(to_string = "18: a table that replaces a delivered one is delivered")]
     Replaced,
     /// No topic that a task has created is compacted only because that is the brokers' default.
@@ -145,7 +149,8 @@ impl Explorer {
         Self { binary, servers: SharedServers::default(), matched_tables: AtomicUsize::new(0) }
     }
 
-    /// The number of tables that a scheduled comparison has found to match at the end of their runs.
+    /// The number of tables that a scheduled comparison has found to match at the end of their
+    /// runs.
     #[must_use]
     pub fn matched_tables(&self) -> usize {
         self.matched_tables.load(Ordering::Relaxed)

@@ -100,7 +100,8 @@ pub fn freeze_at(task: &impl Task, point: &str, time: Duration) -> Result<()> {
     let cluster = task.cluster();
     task.settled_owner()?;
     if matches!(point, "before_init_producer" | "after_claim") {
-        // A shard that restarts after an earlier fault would block there, and keep the task from pausing.
+        // A shard that restarts after an earlier fault would block there, and keep the task from
+        // pausing.
         cluster.cli_ok(&["task", "pause", task.name(), "--wait"])?;
         cluster.points.arm(point)?;
         cluster.cli_ok(&["task", "resume", task.name()])?;
@@ -118,8 +119,8 @@ pub fn wait_blocked_at(task: &impl Task, point: &str) -> Result<Member> {
     blocked.with_context(|| format!("process {pid} at fault point {point} is not a node"))
 }
 
-/// Freezes a node until the task streams elsewhere and `time` has passed, calls `before_waking`, and
-/// lets the node continue its interrupted operation.
+/// Freezes a node until the task streams elsewhere and `time` has passed, calls `before_waking`,
+/// and lets the node continue its interrupted operation.
 pub fn freeze(
     task: &impl Task,
     node: &Member,
@@ -138,8 +139,8 @@ pub fn freeze(
     task.cluster().wait_for_members().map(drop)
 }
 
-/// Injects `fault` into the next EndTxn request of the kind `ending`. An abort needs nodes with the flag
-/// `always_abort`.
+/// Injects `fault` into the next EndTxn request of the kind `ending`. An abort needs nodes with the
+/// flag `always_abort`.
 pub fn disrupt_end_txn(
     task: &impl FaultTarget,
     proxy: &KafkaProxy,

@@ -1,5 +1,5 @@
-//! Support code for the cluster tests, chaos rounds, the sweep and exploration: servers, clusters, tasks
-//! and faults.
+//! Support code for the cluster tests, chaos rounds, the sweep and exploration: servers, clusters,
+//! tasks and faults.
 //!
 //! Functions that chaos rounds use return errors. The others panic, which is how a test fails.
 

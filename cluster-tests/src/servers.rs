@@ -1,5 +1,5 @@
-//! The PostgreSQL servers and Kafka brokers of the tests. Starting a broker takes several seconds of
-//! CPU time, so tests share brokers or take turns on them.
+//! The PostgreSQL servers and Kafka brokers of the tests. Starting a broker takes several seconds
+//! of CPU time, so tests share brokers or take turns on them.
 
 use std::ops::{Deref, Range};
 use std::sync::{Arc, LazyLock, Mutex, PoisonError};
@@ -27,7 +27,8 @@ pub fn postgres() -> &'static Postgres {
     &SHARED
 }
 
-/// Lets a database of the shared server accept or refuse connections. Refusing also ends Tidewire's sessions.
+/// Lets a database of the shared server accept or refuse connections. Refusing also ends Tidewire's
+/// sessions.
 pub fn allow_connections(database: &str, is_allowed: bool) -> Result<()> {
     let mut server = postgres().connect()?;
     server.batch_execute(&format!(
@@ -134,12 +135,12 @@ impl Broker {
         Ok((proxy, kafka.into()))
     }
 
-    /// Returns a broker with default settings and no topics, which no other test uses meanwhile. The
-    /// test may stop it, but must undo quotas.
+    /// Returns a broker with default settings and no topics, which no other test uses meanwhile.
+    /// The test may stop it, but must undo quotas.
     ///
-    /// Kafka deletes a topic's committed offsets with the topic, so earlier consumer groups are empty.
-    /// A broker is not reused while it has an open transaction, because the abort marker would later be
-    /// written to a new topic of the same name, and shift its offsets.
+    /// Kafka deletes a topic's committed offsets with the topic, so earlier consumer groups are
+    /// empty. A broker is not reused while it has an open transaction, because the abort marker
+    /// would later be written to a new topic of the same name, and shift its offsets.
     #[must_use]
     pub fn lease() -> Self {
         static POOL: Pool<Kafka> =

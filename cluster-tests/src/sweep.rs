@@ -1,8 +1,8 @@
-//! Runs scenarios once to record their Kafka requests and SQL statements, and then once more for each
-//! way in which one of those can fail.
+//! Runs scenarios once to record their Kafka requests and SQL statements, and then once more for
+//! each way in which one of those can fail.
 //!
-//! A disturbed step must have its undisturbed result, or end with an error or an inconclusive verdict.
-//! In the second case it is repeated without the failure, and must then succeed.
+//! A disturbed step must have its undisturbed result, or end with an error or an inconclusive
+//! verdict. In the second case it is repeated without the failure, and must then succeed.
 
 mod cdc;
 mod copy;

@@ -143,7 +143,8 @@ pub trait Task {
         output.stderr
     }
 
-    /// Runs the rewind in the failed task's remedy, resumes the task, and returns the rewind's stderr.
+    /// Runs the rewind in the failed task's remedy, resumes the task, and returns the rewind's
+    /// stderr.
     #[track_caller]
     fn rewind_as_suggested(&self) -> String {
         let error = &self.status()["error"];
@@ -194,7 +195,8 @@ pub trait FaultTarget: Task {
     /// The sum of the last stable offsets of the task's target topics.
     fn stable_records(&self) -> Result<u64>;
 
-    /// Waits until the target has more than `before` committed records and all shards are streaming.
+    /// Waits until the target has more than `before` committed records and all shards are
+    /// streaming.
     fn wait_for_delivery(&self, before: u64) -> Result<()> {
         wait::until("records are delivered", || self.stable_records().map(|now| now > before))?;
         self.wait_settled(None)

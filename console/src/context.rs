@@ -16,8 +16,8 @@ use crate::remedy::Fix;
 use crate::samples::Samples;
 use crate::session::{Session, Sessions};
 
-/// The timeout for reading the cluster's state, which outlasts a leader election. An open page is marked as stale
-/// earlier, by its script.
+/// The timeout for reading the cluster's state, which outlasts a leader election. An open page is
+/// marked as stale earlier, by its script.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout for changes, and for calls that contact a source or a target.
 const WORK_TIMEOUT: Duration = Duration::from_secs(120);

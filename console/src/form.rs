@@ -1,8 +1,8 @@
 //! Forms that edit a [`Document`].
 //!
-//! A page lists its [`Field`]s with their labels. Choices, defaults, help texts, dependencies between
-//! fields and all validation come from the document's schema. `input` converts between a key's value
-//! and what the browser shows, and `view` renders the fields with their problems.
+//! A page lists its [`Field`]s with their labels. Choices, defaults, help texts, dependencies
+//! between fields and all validation come from the document's schema. `input` converts between a
+//! key's value and what the browser shows, and `view` renders the fields with their problems.
 
 mod input;
 #[cfg(test)]

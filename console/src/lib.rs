@@ -1,8 +1,8 @@
 //! The web console: server-rendered pages for creating, watching and repairing tasks.
 //!
-//! The console is an ordinary client of the admin API. It sends the signed-in user's token, and has no
-//! credentials and no rules of its own: coordinators decide what is permitted, and `tidewire-document`
-//! decides what is valid.
+//! The console is an ordinary client of the admin API. It sends the signed-in user's token, and has
+//! no credentials and no rules of its own: coordinators decide what is permitted, and
+//! `tidewire-document` decides what is valid.
 //!
 //! A request passes through `server`, `guard` and `routes`, which hands a `Context` to a handler in
 //! `pages`. Handlers render the templates in `templates/`. `assets/console.js` updates a page by

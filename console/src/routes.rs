@@ -176,8 +176,8 @@ async fn serve(app: Arc<App>, request: Request, handler: Handler) -> Response {
     handler(Arc::clone(&cx)).await.unwrap_or_else(|failure| cx.render_error(&failure))
 }
 
-/// Asks the cluster who the caller is. This happens for every request, so that a revoked token ends its sessions at
-/// once.
+/// Asks the cluster who the caller is. This happens for every request, so that a revoked token ends
+/// its sessions at once.
 async fn identify(cx: &Context) -> Result<Caller, Failure> {
     static WARNING: Once = Once::new();
     let caller = cx.reader().call("cluster", GetCallerRequest {}, Callers::get_caller).await?;

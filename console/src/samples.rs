@@ -10,7 +10,8 @@ use tidewire_shared::Phase;
 use crate::lru::Lru;
 
 const TASKS_MAX: usize = 100;
-/// The most samples that are kept for a task. With [`SAMPLE_INTERVAL_MS`], they fill the longest chart.
+/// The most samples that are kept for a task. With [`SAMPLE_INTERVAL_MS`], they fill the longest
+/// chart.
 const SAMPLES_MAX: usize = 2_400;
 const SAMPLE_INTERVAL_MS: i64 = 1_500;
 const MINUTE_MS: i64 = 60_000;
@@ -48,8 +49,8 @@ impl Sample {
 pub(crate) struct Samples(Lru<Arc<Mutex<VecDeque<Sample>>>, TASKS_MAX>);
 
 impl Samples {
-    /// Adds `current`. Returns all samples in order, with the cluster's per-minute values in `minutes` for the
-    /// times that have no samples.
+    /// Adds `current`. Returns all samples in order, with the cluster's per-minute values in
+    /// `minutes` for the times that have no samples.
     pub(crate) fn record(
         &self,
         task: &str,
@@ -65,8 +66,9 @@ impl Samples {
         if samples.len() > SAMPLES_MAX {
             samples.pop_front();
         }
-        // Move each minute's point before the first sample in that minute, or drop it. The point has the minute's
-        // largest delay, which would look like a second peak after samples that show the delay falling.
+        // Move each minute's point before the first sample in that minute, or drop it. The point
+        // has the minute's largest delay, which would look like a second peak after samples that
+        // show the delay falling.
         minutes.retain_mut(|minute| {
             let start_ms = minute.at_ms - MINUTE_MS;
             if let Some(first) = samples.get(samples.partition_point(|it| it.at_ms < start_ms)) {

@@ -1,4 +1,5 @@
-//! Sign-in sessions. The token stays in the console's memory, and the cookie holds only a random ID.
+//! Sign-in sessions. The token stays in the console's memory, and the cookie holds only a random
+//! ID.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -17,7 +18,8 @@ const SESSIONS_MAX: usize = 1_000;
 const DRAFTS_MAX: usize = 20;
 const VERIFICATIONS_MAX: usize = 20;
 
-/// What the console keeps for one signed-in browser, or for all visitors of a cluster without tokens.
+/// What the console keeps for one signed-in browser, or for all visitors of a cluster without
+/// tokens.
 #[derive(Debug)]
 pub(crate) struct Session {
     pub(crate) client: Client,
@@ -41,8 +43,8 @@ pub(crate) struct Sessions {
     /// The session of requests without a valid cookie. It has no token.
     pub(crate) anonymous: Arc<Session>,
     signed_in: Lru<Arc<Session>, SESSIONS_MAX>,
-    /// The name of the session cookie. It includes the port, because browsers share cookies between the ports of a
-    /// host.
+    /// The name of the session cookie. It includes the port, because browsers share cookies between
+    /// the ports of a host.
     cookie_name: String,
 }
 

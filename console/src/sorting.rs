@@ -1,7 +1,8 @@
-//! Sorts a list by the column that the query names, such as `sort=delay` or, descending, `sort=-delay`.
+//! Sorts a list by the column that the query names, such as `sort=delay` or, descending,
+//! `sort=-delay`.
 //!
-//! A handler sorts the whole list before it selects a page. The order is part of the URL, so live updates
-//! keep it.
+//! A handler sorts the whole list before it selects a page. The order is part of the URL, so live
+//! updates keep it.
 
 use std::cmp::Reverse;
 use std::num::NonZeroI64;
@@ -22,7 +23,8 @@ const DIGITS_MAX: usize = 20;
 /// Equal rows keep their order. Rows without a value come last in both directions.
 pub(crate) struct Columns<'a, T> {
     rows: &'a mut [T],
-    /// The parameters that the links keep. Form fields are not among them, because they may be secret.
+    /// The parameters that the links keep. Form fields are not among them, because they may be
+    /// secret.
     query: Params,
     cells: Vec<Heading>,
 }
@@ -119,7 +121,8 @@ impl<'a, T> Columns<'a, T> {
             direction = Some("descending");
         }
 
-        // The first click shows the largest numbers and the latest times. The second reverses the order.
+        // The first click shows the largest numbers and the latest times. The second reverses the
+        // order.
         let mut orders = [ascending, descending];
         if content != Content::Text {
             orders.reverse();

@@ -61,15 +61,15 @@ pub struct Config {
     /// `secretKeyFile`. Defaults to `tls` in the data directory.
     #[serde(default)]
     pub cert_dir: Option<PathBuf>,
-    /// Files and directories that alert channels may read. Only a plaintext server without `allowFiles` and
-    /// `allowEnv` is unrestricted.
+    /// Files and directories that alert channels may read. Only a plaintext server without
+    /// `allowFiles` and `allowEnv` is unrestricted.
     #[serde(default)]
     pub allow_files: Option<Vec<PathBuf>>,
     /// Environment variables that alert channels may read, as names or `PREFIX*`.
     #[serde(default)]
     pub allow_env: Option<Vec<String>>,
-    /// Certificates for TLS: the PEM files `ca`, `cert` and `key`, and an optional `mode` of `allow`, `prefer` or
-    /// `require`. Without them, all traffic is plaintext.
+    /// Certificates for TLS: the PEM files `ca`, `cert` and `key`, and an optional `mode` of
+    /// `allow`, `prefer` or `require`. Without them, all traffic is plaintext.
     #[serde(default)]
     pub tls: Option<tidewire_tls::TlsConfig>,
     /// Maximum number of client connections. Nodes and coordinators are counted separately.
@@ -184,8 +184,9 @@ impl Config {
         const { NonZeroUsize::new(1_024).unwrap() }
     }
 
-    /// Returns `bootstrap_wait` or its default. Followers of a lost leader stay silent for the leader
-    /// lease plus an election timeout, each at most `election_max`; the heartbeats are the margin.
+    /// Returns `bootstrap_wait` or its default. Followers of a lost leader stay silent for the
+    /// leader lease plus an election timeout, each at most `election_max`; the heartbeats are the
+    /// margin.
     pub(crate) fn effective_bootstrap_wait(&self) -> Duration {
         let TimingConfig { election_max, raft_heartbeat, .. } = &self.timing;
         let default = 2 * election_max.duration() + 4 * raft_heartbeat.duration();

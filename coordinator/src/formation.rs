@@ -50,7 +50,8 @@ pub(crate) fn supported_version(metadata: &MetadataMap) -> u32 {
 /// Joins or creates a cluster, retrying indefinitely. The Raft service sets `contacted_by` when an
 /// existing cluster sends a message to this address.
 ///
-/// Also returns the version to bootstrap with: for a new cluster, the newest that all peers support.
+/// Also returns the version to bootstrap with: for a new cluster, the newest that all peers
+/// support.
 ///
 /// # Errors
 /// Fails if no cluster is configured, the leader rejects this coordinator, or bootstrapping would

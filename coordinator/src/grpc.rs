@@ -44,8 +44,8 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 const STREAMS_MAX: u32 = 200;
 /// Maximum size of a request's headers.
 const HEADER_BYTES_MAX: u32 = 16 << 10;
-/// Request size limit of the admin service. It is twice the largest spec, so that a spec slightly over
-/// its own limit gets the more specific error.
+/// Request size limit of the admin service. It is twice the largest spec, so that a spec slightly
+/// over its own limit gets the more specific error.
 const ADMIN_REQUEST_BYTES_MAX: usize = 8 << 20;
 /// Request size limit of the services whose requests carry no documents.
 const SMALL_REQUEST_BYTES_MAX: usize = 64 << 10;

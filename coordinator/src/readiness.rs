@@ -50,8 +50,8 @@ pub(crate) fn readiness(state: &StartupState) -> Result<String, String> {
     }
 }
 
-/// Returns a summary if every task that should run is healthy, and otherwise a line for each problem.
-/// The endpoint has no login, so the lines name only tasks and their states.
+/// Returns a summary if every task that should run is healthy, and otherwise a line for each
+/// problem. The endpoint has no login, so the lines name only tasks and their states.
 pub(crate) fn task_health(state: &StartupState) -> Result<String, String> {
     let unknown = || "unknown: this coordinator is not the leader".to_owned();
     let leader = match state {

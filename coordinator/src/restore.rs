@@ -28,7 +28,8 @@ use crate::{backup, clock, generate_token, hash_token};
 /// The source that stands for a backup on standard input.
 pub const STDIN: &str = "-";
 
-/// The coordinator that starts the restored cluster: the keys of its [`crate::Config`] that matter here.
+/// The coordinator that starts the restored cluster: the keys of its [`crate::Config`] that matter
+/// here.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RestoreTarget {
@@ -112,8 +113,8 @@ pub async fn restore(
     })
 }
 
-/// Writes the data directory of a new cluster that continues `tasks`, with the coordinator `name` as
-/// its only member. `directory` must hold no cluster.
+/// Writes the data directory of a new cluster that continues `tasks`, with the coordinator `name`
+/// as its only member. `directory` must hold no cluster.
 pub(crate) async fn succeed(
     directory: &Path,
     name: &str,
@@ -144,8 +145,8 @@ pub(crate) async fn succeed(
     }
 }
 
-/// Returns a hash of the settings that decide how a task writes records. Position records store it. It
-/// is never 0.
+/// Returns a hash of the settings that decide how a task writes records. Position records store it.
+/// It is never 0.
 pub(crate) fn output_digest(spec: &TaskSpec) -> u32 {
     crc32c::crc32c(output_settings(spec).as_bytes()) | 1
 }

@@ -118,7 +118,8 @@ async fn serve(config: Config, hooks: Hooks<'_>, shutdown: BoxFuture<'_, ()>) ->
     outcome
 }
 
-/// Waits for `shutdown`, then transfers the leadership while the rest of the coordinator still runs.
+/// Waits for `shutdown`, then transfers the leadership while the rest of the coordinator still
+/// runs.
 async fn hand_over_after(shutdown: impl Future<Output = ()>, state: &watch::Sender<StartupState>) {
     shutdown.await;
     let state = state.borrow().clone();

@@ -74,8 +74,9 @@ impl Vault {
         &self.allow_list
     }
 
-    /// Returns a clone for one API call. The clone remembers the names of the secrets that it decrypts, because a
-    /// document no longer has those names once the secrets' values are filled in.
+    /// Returns a clone for one API call. The clone remembers the names of the secrets that it
+    /// decrypts, because a document no longer has those names once the secrets' values are filled
+    /// in.
     pub(crate) fn for_call(&self) -> Self {
         Self { decrypted: Some(Arc::default()), ..self.clone() }
     }

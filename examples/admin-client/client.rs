@@ -57,7 +57,8 @@ impl Cluster {
         Ok(Self { coordinators, authorization })
     }
 
-    /// Tries the coordinators in turn. Every attempt has the same request ID, so it takes effect once.
+    /// Tries the coordinators in turn. Every attempt has the same request ID, so it takes effect
+    /// once.
     async fn call<M: Clone, R>(
         &mut self,
         message: M,

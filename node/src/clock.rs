@@ -8,8 +8,8 @@ pub(crate) use tidewire_metrics::clock::{mono_ms, wall_ms as now_ms, wall_us as 
 /// delayed heartbeat could explain a smaller difference.
 const MIN_OFFSET_MS: u64 = 10_000;
 
-/// The leader's wall-clock time at the origin of this node's monotonic clock, or 0 if unknown. Unlike the
-/// difference of the wall clocks, it stays valid when this node's wall clock is set.
+/// The leader's wall-clock time at the origin of this node's monotonic clock, or 0 if unknown.
+/// Unlike the difference of the wall clocks, it stays valid when this node's wall clock is set.
 static LEADER_ORIGIN_MS: AtomicI64 = AtomicI64::new(0);
 
 /// Records the time that the leader has just sent.

@@ -32,8 +32,8 @@ pub struct NodeConfig {
     /// join token.
     #[serde(default)]
     pub cert_dir: Option<std::path::PathBuf>,
-    /// Files and directories that documents may read. Only a plaintext server without `allowFiles` and
-    /// `allowEnv` is unrestricted.
+    /// Files and directories that documents may read. Only a plaintext server without `allowFiles`
+    /// and `allowEnv` is unrestricted.
     #[serde(default)]
     pub allow_files: Option<Vec<std::path::PathBuf>>,
     /// Environment variables that documents may read, as names or `PREFIX*`.
@@ -42,8 +42,8 @@ pub struct NodeConfig {
     /// Allow documents to log in with this machine's own AWS identity.
     #[serde(default)]
     pub allow_cloud_identity: bool,
-    /// Certificates for TLS: the PEM files `ca`, `cert` and `key`, and an optional `mode` of `allow`, `prefer` or
-    /// `require`. Without them, all traffic is plaintext.
+    /// Certificates for TLS: the PEM files `ca`, `cert` and `key`, and an optional `mode` of
+    /// `allow`, `prefer` or `require`. Without them, all traffic is plaintext.
     #[serde(default)]
     pub tls: Option<tidewire_tls::TlsConfig>,
     /// Allow drills to kill or freeze this process.

@@ -10,8 +10,8 @@ use tidewire_tls::{Credentials, Dialer, dns_problem};
 use tokio::sync::watch;
 use tonic::transport::Channel;
 
-/// The timeout for connecting to a coordinator. It allows for a busy host or a nearby data centre without delaying
-/// the attempt on the next coordinator.
+/// The timeout for connecting to a coordinator. It allows for a busy host or a nearby data centre
+/// without delaying the attempt on the next coordinator.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// The additional time for resolving a name.
 const LOOKUP_TIMEOUT: Duration = Duration::from_millis(100);
@@ -43,7 +43,8 @@ impl Leader {
 
     /// Opens a channel to any coordinator.
     pub(crate) async fn connect(&self, endpoint: &str) -> Result<Channel, String> {
-        // A slow DNS lookup continues in the background, while the node tries the other coordinators.
+        // A slow DNS lookup continues in the background, while the node tries the other
+        // coordinators.
         match tokio::time::timeout(CONNECT_TIMEOUT + LOOKUP_TIMEOUT, self.dialer.connect(endpoint))
             .await
         {

@@ -29,7 +29,8 @@ use crate::task_log::TaskLog;
 /// Tokio worker threads for status updates and monitors. Stages and blocking calls have their own
 /// threads.
 const WORKERS: usize = 2;
-/// How long a node without shards waits to be dismissed, so that its last releases reach the leader.
+/// How long a node without shards waits to be dismissed, so that its last releases reach the
+/// leader.
 const DISMISSAL_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// A node that has not started yet. A process can have only one.
@@ -39,8 +40,8 @@ pub struct Node {
 }
 
 impl Node {
-    /// Limits the secrets that this process reads from now on to those that `config` allows. Documents
-    /// can never read the node's own credentials, or `private_files`.
+    /// Limits the secrets that this process reads from now on to those that `config` allows.
+    /// Documents can never read the node's own credentials, or `private_files`.
     ///
     /// # Errors
     /// If the allow-list is invalid.
@@ -56,9 +57,9 @@ impl Node {
         Ok(Self { config })
     }
 
-    /// Runs until the leader dismisses the node, `shutdown` resolves, or a signal stops it. The first
-    /// SIGTERM or SIGINT hands the shards over before exiting; a second one stops immediately. `shutdown` is
-    /// first polled once the node has started.
+    /// Runs until the leader dismisses the node, `shutdown` resolves, or a signal stops it. The
+    /// first SIGTERM or SIGINT hands the shards over before exiting; a second one stops
+    /// immediately. `shutdown` is first polled once the node has started.
     ///
     /// # Errors
     /// If the node cannot start, a background task fails, or its certificate is revoked.
@@ -68,7 +69,8 @@ impl Node {
                 .worker_threads(WORKERS)
                 .enable_all()
                 .build();
-            // The node cannot run without a runtime, and this Actix callback cannot return an error.
+            // The node cannot run without a runtime, and this Actix callback cannot return an
+            // error.
             built.unwrap_or_else(|error| panic!("cannot start the node's threads: {error}"))
         });
 
@@ -144,7 +146,8 @@ async fn run(config: NodeConfig, shutdown: BoxFuture<'_, ()>) -> Result<(), Faul
         drain_on_signal(&config, &board, &leaving, &ended, shutdown),
         supervisor.run("shard-manager", shards).map(Ok),
     );
-    // After a failure, the node exits as if it were killed, because it may be unable to hand shards over.
+    // After a failure, the node exits as if it were killed, because it may be unable to hand shards
+    // over.
     let outcome = tokio::select! {
         biased;
         fault = supervisor.failed() => Err(fault),

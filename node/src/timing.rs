@@ -1,7 +1,7 @@
 //! The intervals and timeouts that tests wait for.
 //!
-//! Released binaries always have the defaults. With the `fault-points` feature, the flag `short_intervals`
-//! shortens all polling, and a flag such as `commit_timeout=11s` sets one timer.
+//! Released binaries always have the defaults. With the `fault-points` feature, the flag
+//! `short_intervals` shortens all polling, and a flag such as `commit_timeout=11s` sets one timer.
 
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -18,16 +18,18 @@ const SHORT_INTERVAL: Duration = Duration::from_millis(2_500);
 pub(crate) struct Timing {
     /// How often a publication and its tables are checked.
     pub(crate) objects_poll: Duration,
-    /// How often a source with one host is inspected. The task then has no copy of its slot to watch, and
-    /// each inspection makes the server list all its sessions.
+    /// How often a source with one host is inspected. The task then has no copy of its slot to
+    /// watch, and each inspection makes the server list all its sessions.
     pub(crate) single_host_inspection: Duration,
-    /// The shortest pause between two automatic comparisons of a table. The pause is also at least as long
-    /// as the last round, because a round reads the whole table.
+    /// The shortest pause between two automatic comparisons of a table. The pause is also at least
+    /// as long as the last round, because a round reads the whole table.
     pub(crate) automatic_repair: Duration,
-    /// How long a cutover watches the source. A partition that does not grow for this long has no producers, and a
-    /// group that does not commit has no consumers. Java consumers commit every 5 s by default.
+    /// How long a cutover watches the source. A partition that does not grow for this long has no
+    /// producers, and a group that does not commit has no consumers. Java consumers commit every 5
+    /// s by default.
     pub(crate) cutover_watch: Duration,
-    /// How often streams groups and share groups are searched for, which takes a description of every group.
+    /// How often streams groups and share groups are searched for, which takes a description of
+    /// every group.
     pub(crate) group_listing: Duration,
     /// The interval between the rounds that maintain offset maps.
     pub(crate) offset_map_round: Duration,
@@ -40,16 +42,18 @@ pub(crate) struct Timing {
     pub(crate) end_offsets_poll: Duration,
     /// A limit on the growing interval after which a blocked partition is tried again.
     pub(crate) max_block_retry: Duration,
-    /// How long the copy of a slot may stand still before it counts as stale. Patroni advances its copies
-    /// every 10 s by default, and `pg_failover_slots` every minute.
+    /// How long the copy of a slot may stand still before it counts as stale. Patroni advances its
+    /// copies every 10 s by default, and `pg_failover_slots` every minute.
     pub(crate) stale_slot_copy: Duration,
-    /// How long the standby with the slot may be unreachable before `onSlotLoss: repair` replaces it.
+    /// How long the standby with the slot may be unreachable before `onSlotLoss: repair` replaces
+    /// it.
     pub(crate) lost_standby: Duration,
     /// How long the changes of a table may be withheld while its changelog is being repaired.
     pub(crate) withholding: Duration,
     /// How long the stream may wait while topics are read for the deletes of one truncate.
     pub(crate) truncate_read: Duration,
-    /// The timeout of a commit. It is shorter than the 30 s after which the broker aborts the transaction.
+    /// The timeout of a commit. It is shorter than the 30 s after which the broker aborts the
+    /// transaction.
     pub(crate) commit_timeout: Duration,
 }
 

@@ -24,8 +24,8 @@ pub const REVOKED_CODE: &str = "revoked";
 
 /// Returns the code of `status`, or `Unknown` if an HTTP/2 error interrupted the call.
 ///
-/// tonic gives some HTTP/2 errors the code of a final answer. For example, the `GOAWAY` of a server that
-/// stops becomes `Internal`. Unlike an answer of the server, such a status has a source.
+/// tonic gives some HTTP/2 errors the code of a final answer. For example, the `GOAWAY` of a server
+/// that stops becomes `Internal`. Unlike an answer of the server, such a status has a source.
 #[must_use]
 pub fn effective_code(status: &Status) -> Code {
     match status.code() {

@@ -58,7 +58,8 @@ impl Feature {
     pub const SNAPSHOTS: Self = Self { version: 2, name: "taking snapshots" };
     /// The `health` condition of an alert rule.
     pub const HEALTH_ALERTS: Self = Self { version: 2, name: "alerting on health" };
-    /// The keys `newTopics` and `onBadRecord` of a copy task, and regular expressions in its topic rules.
+    /// The keys `newTopics` and `onBadRecord` of a copy task, and regular expressions in its topic
+    /// rules.
     pub const COPY_OPTIONS: Self =
         Self { version: 2, name: "`newTopics`, `onBadRecord` or a regular expression in a copy" };
     /// The command that holds single topics, and the work orders of cutover and failback.
@@ -82,15 +83,16 @@ impl Feature {
     pub const WARNING_ALERTS: Self = Self { version: 3, name: "alerting on warnings" };
     /// The work orders of cutover and failback that read offset maps and report findings.
     pub const OFFSET_MAPS: Self = Self { version: 3, name: "translating offsets for a cutover" };
-    /// The keys with which a task replaces Debezium or MirrorMaker 2, listed in docs/guides/upgrades.md.
+    /// The keys with which a task replaces Debezium or MirrorMaker 2, listed in
+    /// docs/guides/upgrades.md.
     pub const MIGRATION: Self = Self { version: 3, name: "the keys that `tidewire import` writes" };
     /// Logins with tokens or Kerberos, and the passwords of Java key stores.
     pub const LOGINS: Self =
         Self { version: 3, name: "OAuth, AWS IAM, Kerberos or a Java key store" };
     /// The key `dataPath` of a task.
     pub const DATA_PATH: Self = Self { version: 3, name: "`dataPath`" };
-    /// The value `auto` of `replicationFactor`. Until the cluster has this version, the leader stores 3 in its
-    /// place.
+    /// The value `auto` of `replicationFactor`. Until the cluster has this version, the leader
+    /// stores 3 in its place.
     pub const AUTO_REPLICAS: Self = Self { version: 3, name: "`replicationFactor: auto`" };
     /// The command that replicates the warnings and topics of a task's tables.
     pub const TABLE_SUMMARIES: Self = Self { version: 4, name: "replicating table summaries" };
@@ -100,10 +102,12 @@ impl Feature {
     pub const UNCHANGED_VALUES: Self = Self { version: 4, name: "`source.unchangedValues`" };
     /// Reading a backlog by SQL, and the key that turns it off.
     pub const CATCH_UP: Self = Self { version: 4, name: "`source.catchUp`" };
-    /// The keys `fromOffset`, `keyColumns`, `keepNull` and `binaryPayload`, which `tidewire import` writes.
+    /// The keys `fromOffset`, `keyColumns`, `keepNull` and `binaryPayload`, which `tidewire import`
+    /// writes.
     pub const SWITCH_KEYS: Self =
         Self { version: 4, name: "`fromOffset`, `keyColumns`, `keepNull` or `binaryPayload`" };
-    /// The work order that compares a rehearsal's records with those of the tool that it is to replace.
+    /// The work order that compares a rehearsal's records with those of the tool that it is to
+    /// replace.
     pub const COMPARE: Self = Self { version: 4, name: "`tidewire task compare`" };
     /// The key `schemas` of a copy task.
     pub const SCHEMAS: Self = Self { version: 4, name: "`schemas`" };

@@ -1,8 +1,9 @@
 //! Lets `cargo x test` decide when each cluster test starts.
 //!
-//! The tests share servers, so they are threads of one process, and libtest starts them all at once.
-//! Each connects to the runner's socket, sends its name in a line, and waits for one byte. At its end it
-//! sends a [`TestReport`], and closes the connection. Without a runner, tests start at once.
+//! The tests share servers, so they are threads of one process, and libtest starts them all at
+//! once. Each connects to the runner's socket, sends its name in a line, and waits for one byte. At
+//! its end it sends a [`TestReport`], and closes the connection. Without a runner, tests start at
+//! once.
 
 use std::any::Any;
 use std::cell::Cell;

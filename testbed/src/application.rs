@@ -21,8 +21,8 @@ pub struct Application {
 }
 
 impl Application {
-    /// Starts the application `group`. With the protocol `classic` or `streams`, it writes `WORD COUNT` to
-    /// `output` for each record of `input`.
+    /// Starts the application `group`. With the protocol `classic` or `streams`, it writes
+    /// `WORD COUNT` to `output` for each record of `input`.
     pub fn start(
         kafka: &Kafka,
         group: &str,
@@ -46,8 +46,8 @@ impl Application {
         Ok(Self { _guard: Guard::kill(lines.pid())?, lines, directory })
     }
 
-    /// Reads as a share group until it has acknowledged the `wanted` values, and releases the others. Returns
-    /// all that it has received.
+    /// Reads as a share group until it has acknowledged the `wanted` values, and releases the
+    /// others. Returns all that it has received.
     pub fn share(
         kafka: &Kafka,
         group: &str,

@@ -90,8 +90,9 @@ fn server(names: &[&str]) -> Result<CertificateParams> {
     Ok(params)
 }
 
-/// Writes a Java store of type `kind`, `JKS` or `PKCS12`, with the JDK's keytool. It has the key of `identity`
-/// under `password`, or else the certificate of `authority`. The password of a JKS store is another one.
+/// Writes a Java store of type `kind`, `JKS` or `PKCS12`, with the JDK's keytool. It has the key of
+/// `identity` under `password`, or else the certificate of `authority`. The password of a JKS store
+/// is another one.
 pub fn write_store(
     path: &Path,
     kind: &str,

@@ -81,7 +81,8 @@ fn kafkajs() -> Result<Command> {
     Ok(node)
 }
 
-/// Installs Python packages, by name and version, into the cache, and returns the directory for `PYTHONPATH`.
+/// Installs Python packages, by name and version, into the cache, and returns the directory for
+/// `PYTHONPATH`.
 pub fn python_packages(packages: &[(&str, &str)]) -> Result<PathBuf> {
     // A package may be compiled for one version of Python.
     let python = process::run(Command::new("python3").arg("--version"))?.trim().replace(' ', "-");

@@ -38,7 +38,8 @@ impl Document {
         document.brokers("source", source).brokers("target", target)
     }
 
-    /// Gives the document the defaults of `tidewire/v2`. Without this, a task has only the features that it names.
+    /// Gives the document the defaults of `tidewire/v2`. Without this, a task has only the features
+    /// that it names.
     #[must_use]
     pub fn v2(self) -> Self {
         self.with("apiVersion: tidewire/v2")

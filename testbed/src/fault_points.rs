@@ -1,7 +1,8 @@
 //! Pauses a process at a named point in its code, so that a test can inject a failure exactly
 //! there.
 //!
-//! The binary must be built with the `fault-points` feature. See `shared/supervisor/src/fault_point.rs`.
+//! The binary must be built with the `fault-points` feature. See
+//! `shared/supervisor/src/fault_point.rs`.
 
 use std::fs;
 use std::path::PathBuf;

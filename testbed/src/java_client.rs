@@ -1,5 +1,5 @@
-//! A Kafka client in a Java process. Starting a JVM takes seconds of CPU time, so the process of a dropped
-//! client serves the next one.
+//! A Kafka client in a Java process. Starting a JVM takes seconds of CPU time, so the process of a
+//! dropped client serves the next one.
 
 use std::fs;
 use std::process::Command;

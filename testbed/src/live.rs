@@ -72,7 +72,8 @@ impl LatencyMonitor {
         }
     }
 
-    /// Returns whether a record has arrived that was written after `micros`, in one of `partitions`.
+    /// Returns whether a record has arrived that was written after `micros`, in one of
+    /// `partitions`.
     #[must_use]
     pub fn has_record_after(&self, micros: i64, partitions: &BTreeSet<u32>) -> bool {
         self.receipts().iter().any(|it| it.committed > micros && partitions.contains(&it.partition))
@@ -100,9 +101,9 @@ impl LatencyMonitor {
         median(&self.receipts()).unwrap_or_default()
     }
 
-    /// Returns the time from a kill to the new owner's first record in the `partitions` that moved. The old
-    /// owner's committed records may arrive just after the kill, so this is the record that ends the longest
-    /// gap.
+    /// Returns the time from a kill to the new owner's first record in the `partitions` that moved.
+    /// The old owner's committed records may arrive just after the kill, so this is the record that
+    /// ends the longest gap.
     #[must_use]
     pub fn takeover(&self, kill: i64, partitions: &BTreeSet<u32>) -> Option<Duration> {
         let receipts = self.receipts();

@@ -1,7 +1,7 @@
 //! Several hosts on one machine, built from Linux namespaces. Needs root.
 //!
-//! Each [`Host`] has its own network stack, and copy-on-write views of `/etc`, `/usr` and `/var`, so
-//! it can install packages and use production paths and ports. A bridge in a further namespace
+//! Each [`Host`] has its own network stack, and copy-on-write views of `/etc`, `/usr` and `/var`,
+//! so it can install packages and use production paths and ports. A bridge in a further namespace
 //! connects the hosts. The machine's own interfaces, routes and firewall are never changed, and the
 //! hosts have no route to it: [`Host::forward`] gives them access to a test server.
 

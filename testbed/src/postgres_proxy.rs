@@ -1,5 +1,5 @@
-//! A proxy that fails statements, or makes a real PostgreSQL server behave like a service that cannot
-//! run locally. It declines TLS.
+//! A proxy that fails statements, or makes a real PostgreSQL server behave like a service that
+//! cannot run locally. It declines TLS.
 
 mod statement;
 
@@ -37,8 +37,8 @@ impl Simulation {
         self.with_injector(server, Injector::default())
     }
 
-    /// Like [`Self::in_front_of`], with a handle that records and fails statements. A new connection is
-    /// a statement of the kind `CONNECT`.
+    /// Like [`Self::in_front_of`], with a handle that records and fails statements. A new
+    /// connection is a statement of the kind `CONNECT`.
     pub fn with_injector(
         self,
         server: &PostgresAddress,
@@ -166,8 +166,8 @@ impl Session {
         let mut server = BufReader::new(&self.server);
         loop {
             let (tag, mut body) = read_message(&mut server)?;
-            // After CommandComplete, ErrorResponse, Authentication or CopyBothResponse, the server has
-            // acted. Rows before them pass, so the client may have a part of the result.
+            // After CommandComplete, ErrorResponse, Authentication or CopyBothResponse, the server
+            // has acted. Rows before them pass, so the client may have a part of the result.
             let has_acted = matches!(&tag, b"C" | b"E" | b"R" | b"W");
             ensure!(!(has_acted && self.loses_reply.load(Ordering::SeqCst)), "the reply is lost");
             if &tag == b"E" && String::from_utf8_lossy(&body).contains(UNDEFINED_NAME) {

@@ -1,4 +1,5 @@
-//! A Kafka proxy that fails or rewrites requests, delays EndTxn, limits bandwidth and refuses new connections.
+//! A Kafka proxy that fails or rewrites requests, delays EndTxn, limits bandwidth and refuses new
+//! connections.
 //!
 //! EndTxn commits or aborts a transaction. librdkafka resends it after a timeout or a lost
 //! connection, and a delayed request could end the *next* transaction. The injected failures
@@ -161,8 +162,9 @@ impl KafkaProxy {
         Ok((proxy, kafka))
     }
 
-    /// Starts a proxy for a running cluster that has none. Clients that use [`Self::bootstrap`] stay
-    /// on the proxy, because it replaces the advertised addresses. Other clients are not affected.
+    /// Starts a proxy for a running cluster that has none. Clients that use [`Self::bootstrap`]
+    /// stay on the proxy, because it replaces the advertised addresses. Other clients are not
+    /// affected.
     pub fn in_front_of(kafka: &Kafka) -> Result<Self> {
         let brokers = kafka.broker_ports();
         let proxy = Self::reserve(brokers.len())?;
@@ -255,8 +257,8 @@ impl KafkaProxy {
         self.shared.plan().request_rewrite = Some(rewrite);
     }
 
-    /// Withholds each request of more than this size, and all later ones of its connection. With `None`,
-    /// those connections are closed, and requests pass again.
+    /// Withholds each request of more than this size, and all later ones of its connection. With
+    /// `None`, those connections are closed, and requests pass again.
     pub fn hold_requests_over(&self, bytes: Option<usize>) {
         self.shared.plan().max_request_bytes = bytes;
     }

@@ -155,8 +155,8 @@ impl Iterator for ReaderProcess {
     }
 }
 
-/// Runs one request with a new consumer. Starting a JVM takes a second of CPU time, so a process that
-/// has finished its request is reused for the next one with the same `auto.offset.reset`.
+/// Runs one request with a new consumer. Starting a JVM takes a second of CPU time, so a process
+/// that has finished its request is reused for the next one with the same `auto.offset.reset`.
 fn request(
     kafka: &Kafka,
     reset: &'static str,

@@ -1,8 +1,8 @@
 //! The temporary directories of servers, and the logs that outlast them.
 //!
-//! If a log directory is set, a server's `*.log` files are copied there before its data is removed. They go
-//! to the subdirectory of the test that drops the server, or to [`SHARED_LOGS`] if it lasts until the
-//! process ends. Whoever sets the directory removes what no failure needs.
+//! If a log directory is set, a server's `*.log` files are copied there before its data is removed.
+//! They go to the subdirectory of the test that drops the server, or to [`SHARED_LOGS`] if it lasts
+//! until the process ends. Whoever sets the directory removes what no failure needs.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -19,8 +19,8 @@ pub const LOGS_VARIABLE: &str = "TIDEWIRE_LOGS";
 /// The subdirectory for the servers that belong to no single test. It must exist.
 pub const SHARED_LOGS: &str = "shared";
 
-/// Copies the logs of directory `$1` into directory `$2`. Kafka's segments, which also end in `.log`, are
-/// deeper.
+/// Copies the logs of directory `$1` into directory `$2`. Kafka's segments, which also end in
+/// `.log`, are deeper.
 const COPY_LOGS: &str =
     r#"cd "$1/.." && find "${1##*/}" -maxdepth 2 -name '*.log' -exec cp --parents -t "$2" {} +"#;
 

@@ -10,8 +10,8 @@ use anyhow::{Context, Result};
 pub const TIMEOUT: Duration = Duration::from_secs(120);
 const FIRST_INTERVAL: Duration = Duration::from_millis(20);
 const MAX_INTERVAL: Duration = Duration::from_millis(500);
-/// Many conditions start the debug CLI. So that they leave the cores to the servers, a pause is this many
-/// times as long as its poll, up to [`MAX_PAUSE`].
+/// Many conditions start the debug CLI. So that they leave the cores to the servers, a pause is
+/// this many times as long as its poll, up to [`MAX_PAUSE`].
 const PAUSE_FACTOR: u32 = 5;
 const MAX_PAUSE: Duration = Duration::from_secs(1);
 

@@ -191,8 +191,8 @@ impl Writer {
         self.next =
             self.live.iter().copied().max().map_or(self.next, |last| self.next.max(last + 1));
         let mut due = Instant::now();
-        // At a low rate, single rows interrupt the pause after a large transaction, so that the source
-        // never looks idle.
+        // At a low rate, single rows interrupt the pause after a large transaction, so that the
+        // source never looks idle.
         let max_pause = Duration::from_millis(500).max(4 * row_time);
         let mut remaining_pause = Duration::ZERO;
         while !shared.stop.load(Ordering::Relaxed) {

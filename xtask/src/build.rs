@@ -11,8 +11,8 @@ use serde::Deserialize;
 
 use crate::{cargo, screen};
 
-/// The targets of two cargo commands. `--all-targets` and `--tests` leave out the programs that have
-/// `test = false`, and make cargo ignore `--test`.
+/// The targets of two cargo commands. `--all-targets` and `--tests` leave out the programs that
+/// have `test = false`, and make cargo ignore `--test`.
 pub(crate) const TARGETS: [&[&str]; 2] =
     [&["--lib", "--bins", "--test=*", "--bench=*"], &["--tests"]];
 

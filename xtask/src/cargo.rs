@@ -11,10 +11,12 @@ use tidewire_testbed::cluster;
 use crate::prerequisites::{self, KERBEROS_BUILD, Missing};
 use crate::screen;
 
-/// Returns the options of every debug build, so that the demo, the tests and the other commands share one.
+/// Returns the options of every debug build, so that the demo, the tests and the other commands
+/// share one.
 ///
-/// With `--workspace`, dependencies have the features with which xtask has already compiled them. Fault
-/// points do nothing unless a test enables them. Kerberos is left out if its libraries are missing.
+/// With `--workspace`, dependencies have the features with which xtask has already compiled them.
+/// Fault points do nothing unless a test enables them. Kerberos is left out if its libraries are
+/// missing.
 pub(crate) fn debug_options() -> [&'static str; 2] {
     let features = match Missing::among(&[KERBEROS_BUILD]) {
         None => "--features=tidewire/fault-points,tidewire/kerberos",
@@ -70,7 +72,8 @@ pub(crate) enum Profile {
     Distribution,
 }
 
-/// Builds the binary with progress on stderr, unless `TIDEWIRE_BIN` names one, and returns its path.
+/// Builds the binary with progress on stderr, unless `TIDEWIRE_BIN` names one, and returns its
+/// path.
 pub(crate) fn build_binary(profile: Profile) -> Result<PathBuf> {
     if env::var_os("TIDEWIRE_BIN").is_some() {
         return cluster::binary();

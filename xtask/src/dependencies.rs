@@ -1,4 +1,5 @@
-//! Checks dependencies against `deny.toml` with cargo-deny, and finds unused ones with cargo-machete.
+//! Checks dependencies against `deny.toml` with cargo-deny, and finds unused ones with
+//! cargo-machete.
 
 use std::process::Command;
 
@@ -22,8 +23,8 @@ pub(crate) fn check() -> Result<()> {
     check_features()
 }
 
-/// Checks that the tests enable no further feature of a crate that xtask or the binary needs. That crate
-/// and all that depend on it would be compiled twice.
+/// Checks that the tests enable no further feature of a crate that xtask or the binary needs. That
+/// crate and all that depend on it would be compiled twice.
 fn check_features() -> Result<()> {
     let tree = |options: &[&str]| {
         process::run(cargo::command(&["tree", "--prefix=none", "--format={p};{f};"]).args(options))

@@ -1,7 +1,7 @@
 //! `cargo x dist`: builds a tarball, a Debian package, an image and their checksums.
 //!
-//! The tarball and the package hold the same installation prefix. The package installs it in `/usr`,
-//! and the tarball is meant for `/usr/local`.
+//! The tarball and the package hold the same installation prefix. The package installs it in
+//! `/usr`, and the tarball is meant for `/usr/local`.
 
 mod binary;
 mod deb;
@@ -58,7 +58,8 @@ fn build(binary: &Binary, has_kerberos: bool, out: &Path) -> Result<Vec<String>>
     fs::create_dir_all(out).with_context(|| format!("create {}", out.display()))?;
     let work = tempfile::tempdir()?;
     let root = work.path().join("root");
-    // Kerberos loads plugins and their configuration, for which docker/Dockerfile has a whole system.
+    // Kerberos loads plugins and their configuration, for which docker/Dockerfile has a whole
+    // system.
     let has_image = !has_kerberos;
     if has_image {
         screen::step("collect the image's files", || root::fill(&root, binary))?;

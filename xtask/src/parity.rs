@@ -42,8 +42,8 @@ pub(crate) struct ParityArguments {
     /// Regenerate the golden file used by the unit tests
     #[arg(long, conflicts_with = "schemas")]
     golden: bool,
-    /// Compare imported tasks, which must equal this release of Debezium, such as 2.7.4.Final. Repeatable;
-    /// without options, 2.7 and 3.7 are compared
+    /// Compare imported tasks, which must equal this release of Debezium, such as 2.7.4.Final.
+    /// Repeatable; without options, 2.7 and 3.7 are compared
     #[arg(long, value_name = "VERSION", conflicts_with_all = ["schemas", "golden"])]
     debezium: Vec<String>,
     /// Add PostGIS and pgvector columns to that comparison. Needs micromamba

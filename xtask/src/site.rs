@@ -1,7 +1,7 @@
 //! `cargo x site`: renders the manual with mdBook, and checks its links.
 //!
-//! The pages keep their paths in the repository, so that their links work in both places. The table of
-//! contents is derived from `docs/README.md`.
+//! The pages keep their paths in the repository, so that their links work in both places. The table
+//! of contents is derived from `docs/README.md`.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -61,8 +61,8 @@ fn text(path: &Path) -> Result<&str> {
     path.to_str().with_context(|| format!("{} is not UTF-8", path.display()))
 }
 
-/// Returns mdBook's table of contents. Each heading of the `index` starts a part. The first link of a
-/// row is a chapter, and any other one is a section of it.
+/// Returns mdBook's table of contents. Each heading of the `index` starts a part. The first link of
+/// a row is a chapter, and any other one is a section of it.
 fn summary(index: &str, decisions: &str) -> String {
     let mut summary = "[Tidewire](README.md)\n\n- [All pages](docs/README.md)\n".to_owned();
     for line in index.lines() {

@@ -42,7 +42,8 @@ pub(crate) struct TestArguments {
     /// Run the tests of all crates, also those that need servers, but no cluster tests
     #[arg(long)]
     quick: bool,
-    /// Run the tests that CI adds to the default ones: the other guarantees, and clients against real servers
+    /// Run the tests that CI adds to the default ones: the other guarantees, and clients against
+    /// real servers
     #[arg(long, conflicts_with_all = ["names", "quick", "all", "changed"])]
     other_guarantees: bool,
     /// Run every test, also the long ones and those that need root or further tools

@@ -12,6 +12,8 @@ use tidewire_testbed::process;
 
 /// Maximum lines of code per file, excluding tests.
 const MAX_CODE_LINES: usize = 500;
+/// The width at which rustfmt wraps code. It does not wrap comments.
+const MAX_COLUMNS: usize = 100;
 /// Manifests of the I/O-free crates, which must not depend on the crates in `NOT_IN_CORES`.
 const CORES: [&str; 5] = [
     "coordinator/core/Cargo.toml",
@@ -229,6 +231,14 @@ fn check_source(path: &str, text: &str, findings: &mut Vec<String>) {
         findings.push(format!("{path}: {code} lines of code exceed the limit of {MAX_CODE_LINES}"));
     }
     for (number, line) in text.lines().enumerate() {
+        let is_table_or_diagram = line.contains(['|', '─']);
+        if line.trim_start().starts_with("//")
+            && line.chars().count() > MAX_COLUMNS
+            && !is_table_or_diagram
+        {
+            findings
+                .push(format!("{path}:{}: wrap the comment at {MAX_COLUMNS} columns", number + 1));
+        }
         let comment = comment(line).to_lowercase();
         if let Some(word) = BANNED.lines().find(|word| contains_word(&comment, word)) {
             findings
@@ -290,6 +300,14 @@ mod tests {
         assert_eq!(findings_for("a/tests/b.rs", &long).len(), 0);
         let tests = format!("//! Why.\n#[cfg(test)]\n{}", "x;\n".repeat(MAX_CODE_LINES + 1));
         assert_eq!(findings_for("a.rs", &tests).len(), 0);
+    }
+
+    #[test]
+    fn comment_is_wrapped_unless_it_is_a_table() {
+        let text = "a".repeat(MAX_COLUMNS - "//! ".len());
+        assert_eq!(findings_for("a.rs", &format!("//! {text}\n")).len(), 0);
+        assert_eq!(findings_for("a.rs", &format!("//! {text}.\n")).len(), 1);
+        assert_eq!(findings_for("a.rs", &format!("//! | {text} |\n")).len(), 0);
     }
 
     #[test]

@@ -46,7 +46,8 @@ pub(crate) enum Shape {
     FarTable,
     /// A backlog of 100,000 updates to 5,000 rows, each of which omits 8 kB of JSON.
     Documents,
-    /// A backlog of 100,000 such updates to 25,000 rows in random order, each in its own transaction.
+    /// A backlog of 100,000 such updates to 25,000 rows in random order, each in its own
+    /// transaction.
     Scattered,
     /// A backlog of 1,000,000 inserts, in transactions of 100.
     Inserts,

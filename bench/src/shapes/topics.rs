@@ -62,8 +62,8 @@ impl Topics {
         Ok(bytes as f64 / 1e6)
     }
 
-    /// Waits for the records of a run. Polling thousands of topics would slow the broker, so this polls one
-    /// until it is complete, and then checks the others.
+    /// Waits for the records of a run. Polling thousands of topics would slow the broker, so this
+    /// polls one until it is complete, and then checks the others.
     pub(super) fn wait(&self) -> Result<Arrival> {
         let first = self.poll(Isolation::Uncommitted, 0, 1, Duration::ZERO)?;
         let all = 0..self.topics.len();
@@ -80,7 +80,8 @@ impl Topics {
         }
     }
 
-    /// Returns when a topic last grew, once it has `count` new offsets and has not grown for `settle`.
+    /// Returns when a topic last grew, once it has `count` new offsets and has not grown for
+    /// `settle`.
     fn poll(
         &self,
         isolation: Isolation,

@@ -18,8 +18,8 @@ pub(crate) struct ApplyArgs {
     /// Show how the documents differ from those in the cluster, and change nothing.
     #[arg(long)]
     pub(crate) diff: bool,
-    /// Also delete every task, channel and connection of the cluster that the directory neither declares
-    /// nor uses. Asks first.
+    /// Also delete every task, channel and connection of the cluster that the directory neither
+    /// declares nor uses. Asks first.
     #[arg(long)]
     pub(crate) prune: bool,
     /// Confirm what --prune deletes.

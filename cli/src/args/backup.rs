@@ -14,7 +14,8 @@ pub(crate) enum BackupCommand {
     #[command(after_help = "Example:
   tidewire cluster backup tidewire.backup")]
     Backup(BackupArgs),
-    /// Create the data directory of a restored cluster, from a backup or a surviving data directory.
+    /// Create the data directory of a restored cluster, from a backup or a surviving data
+    /// directory.
     ///
     /// Works offline. Stop all old coordinators first, and restore on one coordinator only: the
     /// others join it with empty data directories.

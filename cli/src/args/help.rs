@@ -1,4 +1,5 @@
-//! Arranges `--help`: commands by purpose, only the options that apply, and examples that can be pasted.
+//! Arranges `--help`: commands by purpose, only the options that apply, and examples that can be
+//! pasted.
 
 use clap::{Command, CommandFactory};
 

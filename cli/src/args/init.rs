@@ -6,8 +6,8 @@ use tidewire_shared::TaskName;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct InitArgs {
-    /// `postgres://USER@HOST:PORT/DATABASE`, or the brokers of a Kafka cluster to copy. The password of a
-    /// database can be in PGPASSWORD.
+    /// `postgres://USER@HOST:PORT/DATABASE`, or the brokers of a Kafka cluster to copy. The
+    /// password of a database can be in PGPASSWORD.
     #[arg(long, value_name = "URL|HOST:PORT,…")]
     pub(crate) source: String,
     /// Brokers of the target.
@@ -28,11 +28,12 @@ pub(crate) struct InitArgs {
     /// A publication that an administrator maintains, so that the role only needs to read.
     #[arg(long, value_name = "NAME")]
     pub(crate) publication: Option<String>,
-    /// Record format of a PostgreSQL task; debezium_json by default. The others are those of Alibaba
-    /// Cloud DTS.
+    /// Record format of a PostgreSQL task; debezium_json by default. The others are those of
+    /// Alibaba Cloud DTS.
     #[arg(long, value_enum, ignore_case = true)]
     pub(crate) format: Option<RecordFormat>,
-    /// Properties file of a Java or librdkafka client, with the TLS and SASL settings of a Kafka source.
+    /// Properties file of a Java or librdkafka client, with the TLS and SASL settings of a Kafka
+    /// source.
     #[arg(long, value_name = "FILE")]
     pub(crate) source_config: Option<PathBuf>,
     /// The same for the target.

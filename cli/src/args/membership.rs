@@ -1,4 +1,5 @@
-//! Arguments of the `tidewire cluster` commands that list and change members and their certificates.
+//! Arguments of the `tidewire cluster` commands that list and change members and their
+//! certificates.
 
 use clap::{ArgGroup, Args, Subcommand};
 use tidewire_shared::NodeName;

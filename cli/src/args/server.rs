@@ -32,7 +32,8 @@ pub(crate) struct CoordinatorArgs {
     #[arg(long)]
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) bootstrap: bool,
-    /// How long to listen for an existing cluster before creating one; 5s with default timing. 0s skips the check.
+    /// How long to listen for an existing cluster before creating one; 5s with default timing. 0s
+    /// skips the check.
     #[arg(long, value_name = "DURATION", env = "TIDEWIRE_COORDINATOR_BOOTSTRAP_WAIT")]
     pub(crate) bootstrap_wait: Option<Period>,
     /// Coordinators of an existing cluster to join.

@@ -20,7 +20,8 @@ pub(crate) struct TailArgs {
     /// Show only records with this key, or with this value in a column of a JSON key.
     #[arg(long, value_name = "TEXT")]
     pub(crate) with_key: Option<String>,
-    /// Show the first records from an offset, from `PARTITION@OFFSET` or from a time, instead of the last.
+    /// Show the first records from an offset, from `PARTITION@OFFSET` or from a time, instead of
+    /// the last.
     #[arg(long, value_name = "START")]
     pub(crate) from: Option<String>,
 }

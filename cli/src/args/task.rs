@@ -73,8 +73,8 @@ pub(crate) enum TaskCommand {
   tidewire task delete -f orders.yaml --yes
   tidewire task delete --forget orders")]
     Delete(DeleteArgs),
-    /// Move a paused or failed task, or paused or blocked topics, to another position that the source
-    /// still retains.
+    /// Move a paused or failed task, or paused or blocked topics, to another position that the
+    /// source still retains.
     #[command(
         after_help = "Examples: move a PostgreSQL task to an LSN or to its slot's position; skip a gap in a copy task
   tidewire task pause orders --wait
@@ -88,8 +88,8 @@ pub(crate) enum TaskCommand {
   tidewire task resume mirror"
     )]
     Rewind(RewindArgs),
-    /// Continue a paused or failed PostgreSQL task after a lost slot or on another server, and repair its
-    /// tables; exits with 4 if a repair fails.
+    /// Continue a paused or failed PostgreSQL task after a lost slot or on another server, and
+    /// repair its tables; exits with 4 if a repair fails.
     #[command(after_help = "Examples: see what a recovery would do; recover without a prompt
   tidewire task recover orders --dry-run
   tidewire task recover orders --yes")]
@@ -102,9 +102,11 @@ pub(crate) enum TaskCommand {
   tidewire task snapshot orders --table customers --table sales.invoices
   tidewire task snapshot orders --cancel")]
     Snapshot(SnapshotArgs),
-    /// Remove the warnings of a running task's tables without repairing them, and cancel their repairs.
+    /// Remove the warnings of a running task's tables without repairing them, and cancel their
+    /// repairs.
     ///
-    /// For a copy, accept the loss of the records that it has skipped or turned into dead letters so far.
+    /// For a copy, accept the loss of the records that it has skipped or turned into dead letters
+    /// so far.
     #[command(after_help = "Examples: one table; all tables
   tidewire task dismiss orders --table staging
   tidewire task dismiss orders")]
@@ -146,20 +148,21 @@ pub(crate) enum TaskCommand {
   tidewire task tail orders
   tidewire task tail orders --topic 'shop.*' -n 100 -f -o json")]
     Tail(TailArgs),
-    /// Print the definitions with which Flink, Spark, ClickHouse or Kafka Connect read a task's topics.
+    /// Print the definitions with which Flink, Spark, ClickHouse or Kafka Connect read a task's
+    /// topics.
     #[command(after_help = "Examples:
   tidewire task consumer orders --for flink
   tidewire task consumer orders --for clickhouse --table public.orders")]
     Consumer(ConsumerArgs),
-    /// Compare a task's target with its source; exits with 0 if they match, 1 if they differ and 4 if
-    /// that cannot be determined.
+    /// Compare a task's target with its source; exits with 0 if they match, 1 if they differ and 4
+    /// if that cannot be determined.
     #[command(after_help = "Examples:
   tidewire task verify orders
   tidewire task verify orders --table public.orders --show-keys -o json
   tidewire task verify mirror --topic clicks")]
     Verify(VerifyArgs),
-    /// Compare a rehearsal's records with those of Debezium or MirrorMaker 2; exits with 0 if they match, 1 if
-    /// they differ and 4 if that cannot be determined.
+    /// Compare a rehearsal's records with those of Debezium or MirrorMaker 2; exits with 0 if they
+    /// match, 1 if they differ and 4 if that cannot be determined.
     #[command(after_help = "Example:
   tidewire task compare orders-rehearsal --period 1h")]
     Compare {
@@ -169,16 +172,16 @@ pub(crate) enum TaskCommand {
         #[arg(long, value_name = "DURATION", default_value = "10m")]
         period: Period,
     },
-    /// End the copy of topics, so that their clients can move to the target: check that producers have
-    /// stopped, copy the rest, and translate consumer group offsets. Repeat the command to continue an
-    /// interrupted cutover.
+    /// End the copy of topics, so that their clients can move to the target: check that producers
+    /// have stopped, copy the rest, and translate consumer group offsets. Repeat the command to
+    /// continue an interrupted cutover.
     #[command(after_help = "Examples: check only; one topic; all topics after the source was lost
   tidewire task cutover mirror --dry-run
   tidewire task cutover mirror --topic orders
   tidewire task cutover mirror --force")]
     Cutover(CutoverArgs),
-    /// Translate offsets that an application stores outside Kafka from the source of a copy to its target;
-    /// exits with 4 unless all are exact.
+    /// Translate offsets that an application stores outside Kafka from the source of a copy to its
+    /// target; exits with 4 unless all are exact.
     #[command(after_help = "Examples: two partitions; back, with the offsets in a file
   tidewire task translate mirror orders:0:1200 orders:1:980
   tidewire task translate mirror --reverse -o json < offsets.txt")]
@@ -191,8 +194,8 @@ pub(crate) enum TaskCommand {
         /// Task names.
         #[arg(required = true, value_name = "NAME")]
         names: Vec<TaskName>,
-        /// Print the stored document, which `tidewire apply` accepts. An inline secret appears as `***`,
-        /// which keeps its value.
+        /// Print the stored document, which `tidewire apply` accepts. An inline secret appears as
+        /// `***`, which keeps its value.
         #[arg(long)]
         document: bool,
         /// Write the document in tidewire/v2, without the keys that have their defaults.
@@ -354,8 +357,8 @@ pub(crate) struct CutoverArgs {
     /// repeated.
     #[arg(long, value_name = "FINDING")]
     pub(crate) accept: Vec<String>,
-    /// Stop at the offsets copied so far, even if the source is unreachable or still in use, and accept
-    /// all findings. Later records are not copied.
+    /// Stop at the offsets copied so far, even if the source is unreachable or still in use, and
+    /// accept all findings. Later records are not copied.
     #[arg(long)]
     pub(crate) force: bool,
 }

@@ -17,8 +17,8 @@ pub(crate) struct TlsArgs {
     /// PEM file with the certificate's private key; `tls.key` in the configuration file.
     #[arg(long, value_name = "FILE", env = "TIDEWIRE_TLS_KEY")]
     key: Option<PathBuf>,
-    /// `require` (the default), or `allow` and then `prefer` while a plaintext cluster moves to TLS;
-    /// `tls.mode` in the configuration file.
+    /// `require` (the default), or `allow` and then `prefer` while a plaintext cluster moves to
+    /// TLS; `tls.mode` in the configuration file.
     #[arg(long = "tls-mode", value_name = "MODE", env = "TIDEWIRE_TLS_MODE")]
     mode: Option<TlsMode>,
 }

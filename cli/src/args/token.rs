@@ -12,7 +12,8 @@ pub(crate) enum TokenCommand {
     Create {
         /// Token name, which identifies its holder in the audit log.
         name: TokenName,
-        /// A viewer reads status, an operator also manages tasks, and an admin also manages the cluster.
+        /// A viewer reads status, an operator also manages tasks, and an admin also manages the
+        /// cluster.
         #[arg(long, value_parser = ["viewer", "operator", "admin"], ignore_case = true)]
         role: String,
         /// Time until the token expires, or `never`.

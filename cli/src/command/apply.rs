@@ -49,8 +49,8 @@ pub(super) async fn run(client: &Client, args: ApplyArgs, format: Format) -> Res
 
     let view = |entry: Entry| AppliedView { phase: entry.task.map(|it| it.phase), ..entry.view };
     let views: Vec<_> = entries.into_iter().map(view).chain(undeclared).collect();
-    // The table is omitted if the only document has failed its precheck, because the outcome `created` would
-    // contradict the error.
+    // The table is omitted if the only document has failed its precheck, because the outcome
+    // `created` would contradict the error.
     if !change::is_rejected(&result)
         || views.len() > 1
         || matches!(format, Format::Json | Format::Yaml)

@@ -67,8 +67,8 @@ async fn backup(client: &Client, args: &BackupArgs, format: Format) -> Result<()
     print(format, &view, |_| view.text())
 }
 
-/// Whether `path` is a file that is unreadable or is not a backup. A mistyped path must not overwrite other files,
-/// such as the key.
+/// Whether `path` is a file that is unreadable or is not a backup. A mistyped path must not
+/// overwrite other files, such as the key.
 fn holds_other_data(path: &Path) -> bool {
     let mut start = Vec::new();
     let read_start = |file: File| file.take(BACKUP_MAGIC.len() as u64).read_to_end(&mut start);

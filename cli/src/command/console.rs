@@ -44,8 +44,8 @@ pub(super) async fn bind_local(
     at(listen.unwrap_or_else(|| "127.0.0.1:0".to_owned())).await
 }
 
-/// Binds a console for `target`. It gets none of the target's credentials, which every visitor would
-/// share.
+/// Binds a console for `target`. It gets none of the target's credentials, which every visitor
+/// would share.
 async fn bind(settings: Settings, target: &Target) -> Result<Console, Failure> {
     let endpoints = target.endpoints.clone();
     let ca = target.ca.clone();

@@ -90,7 +90,8 @@ async fn supervise(
     }
 }
 
-/// Binds the console. The members have their ports by now, so the console's default port cannot take a member's port.
+/// Binds the console. The members have their ports by now, so the console's default port cannot
+/// take a member's port.
 async fn bind_console(plan: &Plan, port: Option<u16>) -> Result<Console, Failure> {
     let credentials = plan.credentials.as_ref();
     let ca = credentials.map(|it| it.ca.clone());

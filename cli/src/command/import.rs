@@ -120,7 +120,8 @@ async fn check_unused(import: &Import, common: &Common) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Stores the secrets if `stores` is set and their values are known, and says how to store the others.
+/// Stores the secrets if `stores` is set and their values are known, and says how to store the
+/// others.
 async fn secrets(import: &Import, stores: bool, common: &Common) -> Result<(), Failure> {
     for (name, secret) in &import.secrets {
         if stores && let Some(value) = secret.value.as_ref() {

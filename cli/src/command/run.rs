@@ -36,7 +36,8 @@ use crate::process::{SERVER_EXIT_TIMEOUT, Signals, block_on, disable_core_dumps,
 use crate::{connect, parent_watchdog};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The number of worker threads for the coordinator and the console, which have little to do beside one node.
+/// The number of worker threads for the coordinator and the console, which have little to do beside
+/// one node.
 const WORKERS: usize = 2;
 
 pub(super) fn run(args: &RunArgs, common: &Common) -> Result<(), Failure> {
@@ -175,8 +176,8 @@ async fn serve(
     reconciler.stop().await;
     drop(stop_coordinator);
     let result = ended.await.and(result);
-    // Remove a new cluster in which no task could run. After the user has corrected the documents, the next start
-    // must search for the tasks' position records again.
+    // Remove a new cluster in which no task could run. After the user has corrected the documents,
+    // the next start must search for the tasks' position records again.
     if is_idle
         && is_new
         && let Err(error) = data_files.iter().try_for_each(std::fs::remove_file)

@@ -28,8 +28,8 @@ pub(super) fn coordinator(args: &CoordinatorArgs) -> Result<(), Failure> {
             signals.recv().await;
             tracing::info!("shutdown requested");
         };
-        // systemd is notified without waiting for a quorum. Otherwise starting the first unit of a cluster would
-        // never end.
+        // systemd is notified without waiting for a quorum. Otherwise starting the first unit of a
+        // cluster would never end.
         let hooks = Hooks { on_started: systemd::notify_ready, ..Hooks::default() };
         let result = tidewire_coordinator::run_with(config, hooks, Box::pin(shutdown)).await;
         result.map_err(|fault| exit_failure(fault, &args.process))
@@ -55,8 +55,9 @@ pub(super) fn node(args: &NodeArgs) -> Result<(), Failure> {
     result.map_err(|fault| exit_failure(fault, &args.process))
 }
 
-/// Converts the error that stopped a server. `Fenced` means that the server was removed or revoked. The exit code for
-/// that is 2 by default, as in release 0.2.0, and [`Exit::Removed`] with `distinct_removal_code`.
+/// Converts the error that stopped a server. `Fenced` means that the server was removed or revoked.
+/// The exit code for that is 2 by default, as in release 0.2.0, and [`Exit::Removed`] with
+/// `distinct_removal_code`.
 fn exit_failure(fault: Fault, args: &ProcessArgs) -> Failure {
     if fault.kind != FaultKind::Fenced {
         return fault.into();

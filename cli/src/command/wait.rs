@@ -75,7 +75,8 @@ pub(super) fn observer(
     }
 }
 
-/// Returns the task of a wait's last update, or the timeout error. `aim` is what the task had to do.
+/// Returns the task of a wait's last update, or the timeout error. `aim` is what the task had to
+/// do.
 pub(super) fn outcome(
     name: &TaskName,
     last: pb::WaitTaskResponse,
@@ -175,8 +176,8 @@ async fn warn_if_no_node(client: &Client, format: Format) {
     }
 }
 
-/// Prints the precheck warnings that have no waiver, and the overridden failures. An override is stored,
-/// so it may cover a failure that the user has never seen.
+/// Prints the precheck warnings that have no waiver, and the overridden failures. An override is
+/// stored, so it may cover a failure that the user has never seen.
 fn print_warnings(task: &pb::Task, format: Format) -> Result<(), Failure> {
     let report: Option<PrecheckReport> = optional("precheck", task.precheck.clone())?;
     let items = report.iter().flat_map(|report| &report.items);

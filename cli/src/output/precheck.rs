@@ -77,8 +77,8 @@ pub(crate) fn precheck_remedy(item: &CheckItem) -> Remedy {
     }
 }
 
-/// Renders one row per item, and below the table the advice for the items that did not pass. A table cell would
-/// wrap the commands in the advice. Wide output adds the item's title.
+/// Renders one row per item, and below the table the advice for the items that did not pass. A
+/// table cell would wrap the commands in the advice. Wide output adds the item's title.
 pub(crate) fn precheck_table(view: &PrecheckView, wide: bool) -> String {
     let table = Table::of(&view.items)
         .column("ITEM", |it| &it.name)

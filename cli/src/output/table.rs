@@ -24,7 +24,8 @@ impl<'a, T> Table<'a, T> {
         self.column_of_lines(title, |item| vec![cell(item).to_string()])
     }
 
-    /// Adds a column whose cells have several lines. They are escaped here, because that changes their width.
+    /// Adds a column whose cells have several lines. They are escaped here, because that changes
+    /// their width.
     pub(super) fn column_of_lines(
         mut self,
         title: &'static str,

@@ -403,8 +403,8 @@ pub(crate) fn state_table(task: &TaskView, wide: bool) -> String {
     paragraphs.join("\n\n")
 }
 
-/// Says whether the task survives a failover of its source. Adds the reasons, unless the list of problems already
-/// has them.
+/// Says whether the task survives a failover of its source. Adds the reasons, unless the list of
+/// problems already has them.
 fn failover_lines(failover: &SourceFailover, has_list: bool) -> String {
     let mut text = format!("survives a failover of the source: {}", failover.survives);
     if has_list && failover.survives == Survival::No {

@@ -11,8 +11,8 @@ use super::Table;
 use partitions::PartitionView;
 use schemas::SchemasView;
 
-/// The verdict on a table, a partition or a task. A task gets the worst verdict of its parts, which is the
-/// greatest.
+/// The verdict on a table, a partition or a task. A task gets the worst verdict of its parts, which
+/// is the greatest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Verdict {

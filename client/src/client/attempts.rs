@@ -85,8 +85,8 @@ impl<'a> Attempts<'a> {
         if detail_of(&status).is_some() {
             self.explained = Some(status.clone());
         } else if is_timeout(&status) && self.is_last_round() {
-            // Report a coordinator's earlier error as the cause, but with an unknown outcome, because this attempt
-            // may still take effect.
+            // Report a coordinator's earlier error as the cause, but with an unknown outcome,
+            // because this attempt may still take effect.
             let failure =
                 Failure::from_status(self.explained.as_ref().unwrap_or(&status), self.object);
             return self.fail(Failure { code: "unknown_outcome".to_owned(), ..failure }).await;
@@ -99,8 +99,8 @@ impl<'a> Attempts<'a> {
                 .await;
         }
 
-        // A coordinator's error is more informative than a rejected connection, which is more informative than a
-        // closed port.
+        // A coordinator's error is more informative than a rejected connection, which is more
+        // informative than a closed port.
         let rejected = rejected_connection(&status);
         let answered = !rejected && !refused_connection(&status);
         if answered || (rejected && !self.round.has_reached_a_coordinator) {
@@ -141,7 +141,8 @@ impl<'a> Attempts<'a> {
     }
 }
 
-/// Whether the request has timed out. tonic reports the expiry of a request's timeout as `Cancelled`.
+/// Whether the request has timed out. tonic reports the expiry of a request's timeout as
+/// `Cancelled`.
 fn is_timeout(status: &Status) -> bool {
     matches!(status.code(), Code::DeadlineExceeded | Code::Cancelled)
 }

@@ -10,8 +10,8 @@ use super::{Client, RETRY_INTERVAL};
 use crate::{Admin, Failure};
 
 impl Client {
-    /// Passes each update of a stream to `observe`, and repeats the call if the stream breaks. Returns the
-    /// last update, which is not `done` if the client's timeout has expired.
+    /// Passes each update of a stream to `observe`, and repeats the call if the stream breaks.
+    /// Returns the last update, which is not `done` if the client's timeout has expired.
     pub async fn follow<M: Clone>(
         &self,
         object: &str,

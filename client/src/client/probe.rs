@@ -21,7 +21,8 @@ use crate::{Exit, Failure};
 const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(1);
 /// The wait before each quorum check. This wait plus [`QUORUM_TIMEOUT`] is under three seconds.
 const QUORUM_INTERVAL: Duration = Duration::from_secs(1);
-/// The timeout of a quorum check. It includes the half second in which a coordinator probes its peers.
+/// The timeout of a quorum check. It includes the half second in which a coordinator probes its
+/// peers.
 const QUORUM_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// Where a client sends its calls.

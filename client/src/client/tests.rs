@@ -42,7 +42,8 @@ async fn deadline_during_a_retry_keeps_the_earlier_error() {
     }
 }
 
-/// Connects to a server that resets the first request, and answers later ones with an internal error.
+/// Connects to a server that resets the first request, and answers later ones with an internal
+/// error.
 async fn reset_once(reason: Reason) -> Client {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());

@@ -1,7 +1,7 @@
 //! Decides when a task has caught up.
 //!
-//! A busy source always has records in flight, so the wait reads the end of the source once and then
-//! compares the durable positions with that fixed target.
+//! A busy source always has records in flight, so the wait reads the end of the source once and
+//! then compares the durable positions with that fixed target.
 
 use std::collections::{HashMap, HashSet};
 use std::time::{Duration, Instant};
@@ -14,7 +14,8 @@ use tonic::{Code, Status};
 
 use crate::task::{caught_up, reports};
 
-/// The pause before reading the end of the source again. Each attempt opens a connection to the source.
+/// The pause before reading the end of the source again. Each attempt opens a connection to the
+/// source.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// A report's `caught_up` flag describes the source as it was at most this long ago.
 const REPORT_AGE_MAX: Duration = Duration::from_secs(3);
@@ -34,7 +35,8 @@ enum Target {
         error: String,
         retry_at: Instant,
     },
-    /// The coordinator or the node is of release 0.1.0, which cannot read the end. Only reports show progress.
+    /// The coordinator or the node is of release 0.1.0, which cannot read the end. Only reports
+    /// show progress.
     Unsupported {
         since: Instant,
     },
@@ -65,7 +67,8 @@ impl CatchUp {
         }
     }
 
-    /// Takes the end of the source as the position to reach. `task` is the status from before `end` was read.
+    /// Takes the end of the source as the position to reach. `task` is the status from before `end`
+    /// was read.
     pub(super) fn set_end(&mut self, task: &pb::Task, end: Result<SourceEnd, Status>) {
         let unavailable = |error: &str| Target::Unavailable {
             error: error.to_owned(),
@@ -92,7 +95,8 @@ impl CatchUp {
         }
     }
 
-    /// Returns a cut-over topic whose copy is behind the end of the source. Waiting cannot change that.
+    /// Returns a cut-over topic whose copy is behind the end of the source. Waiting cannot change
+    /// that.
     pub(super) fn held_back_topic(&self, task: &pb::Task) -> Option<&str> {
         let end = self.end()?;
         let is_held =
@@ -116,7 +120,8 @@ impl CatchUp {
     }
 }
 
-/// Returns end offset minus durable offset for each partition. An unreported partition is at offset 0.
+/// Returns end offset minus durable offset for each partition. An unreported partition is at
+/// offset 0.
 fn lags(task: &pb::Task, end: &SourceEnd) -> Vec<i64> {
     let durable: HashMap<_, _> = reports(task)
         .flat_map(|report| &report.partitions)
@@ -127,8 +132,8 @@ fn lags(task: &pb::Task, end: &SourceEnd) -> Vec<i64> {
 }
 
 fn has_reached(task: &pb::Task, end: &SourceEnd) -> bool {
-    // WAL without changes for the task advances `durable_lsn` only every few seconds. A shard that is
-    // caught up has nothing left to deliver before `source_lsn`.
+    // WAL without changes for the task advances `durable_lsn` only every few seconds. A shard that
+    // is caught up has nothing left to deliver before `source_lsn`.
     let covers_wal = |report: &ShardReport| {
         report.durable_lsn >= end.lsn || (report.caught_up && report.source_lsn >= end.lsn)
     };
@@ -136,8 +141,8 @@ fn has_reached(task: &pb::Task, end: &SourceEnd) -> bool {
     !is_blocked && reports(task).any(covers_wal) && lags(task, end).iter().all(|lag| *lag <= 0)
 }
 
-/// Whether a report taken before `end` was read is already past it. The source was then recreated or
-/// truncated, and the task has not noticed yet.
+/// Whether a report taken before `end` was read is already past it. The source was then recreated
+/// or truncated, and the task has not noticed yet.
 fn is_past(task: &pb::Task, end: &SourceEnd) -> bool {
     reports(task).any(|report| report.durable_lsn > end.lsn)
         || lags(task, end).iter().any(|lag| *lag < 0)

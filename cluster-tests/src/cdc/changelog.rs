@@ -13,8 +13,8 @@ pub const CHANGELOG: &str = "format: {type: debezium_json, lsn: rising}
     snapshot.method: auto
     snapshot.onDrift: repair";
 
-/// Returns the rows that `events` leave, by `id`. Fails unless each continues the previous one of its row,
-/// and has a higher `source.lsn`.
+/// Returns the rows that `events` leave, by `id`. Fails unless each continues the previous one of
+/// its row, and has a higher `source.lsn`.
 pub fn consume(events: impl IntoIterator<Item = Value>) -> Result<BTreeMap<String, Value>> {
     let (mut rows, mut versions) = (BTreeMap::new(), BTreeMap::new());
     for event in events {

@@ -52,8 +52,8 @@ impl CdcTask {
         prove(changes, keys, format, self.partitions, Reader::until_end(&self.kafka, &[topic])?)
     }
 
-    /// Waits until the task has caught up, then returns all changes that the oracle slot has recorded
-    /// since the previous call, and the tables' key columns.
+    /// Waits until the task has caught up, then returns all changes that the oracle slot has
+    /// recorded since the previous call, and the tables' key columns.
     pub fn expected_changes(&mut self) -> Result<(Vec<Change>, Keys)> {
         self.cluster
             .wait(&self.name, "caught-up", self.catch_up_timeout)

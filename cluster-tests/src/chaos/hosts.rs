@@ -25,7 +25,8 @@ use super::{Fault, FaultOutcome, HostFault, Round};
 use crate::deployment::Cli;
 use crate::items;
 
-/// The time in which the cluster notices a pair of faults. Records that were under way have arrived by then.
+/// The time in which the cluster notices a pair of faults. Records that were under way have arrived
+/// by then.
 const NOTICE_TIME: Duration = Duration::from_secs(12);
 const FAILOVER_LIMIT: Duration = Duration::from_secs(30);
 const RECOVERY_LIMIT: Duration = Duration::from_secs(60);

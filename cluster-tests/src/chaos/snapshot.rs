@@ -1,5 +1,5 @@
-//! A task whose snapshot lasts for a whole chaos round. It reads in page order on several connections, and
-//! fetches the values that updates omit.
+//! A task whose snapshot lasts for a whole chaos round. It reads in page order on several
+//! connections, and fetches the values that updates omit.
 
 use std::collections::BTreeMap;
 

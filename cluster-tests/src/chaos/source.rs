@@ -26,7 +26,8 @@ pub(super) struct Source {
 }
 
 impl Source {
-    /// Starts the primary, and a standby if `promoted` is set, creates the tables, and starts the task.
+    /// Starts the primary, and a standby if `promoted` is set, creates the tables, and starts the
+    /// task.
     pub(super) fn start(
         version: &str,
         task: CdcBuilder<'_>,

@@ -1,4 +1,5 @@
-//! Checks that each committed change has exactly one record. A trigger lists the changes, apart from the WAL.
+//! Checks that each committed change has exactly one record. A trigger lists the changes, apart
+//! from the WAL.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,7 +26,8 @@ struct Membership {
 #[derive(Debug, Default)]
 pub(super) struct Audit {
     members: BTreeMap<u32, Membership>,
-    /// The tables whose membership is that of the previous check, so that their status is up to date.
+    /// The tables whose membership is that of the previous check, so that their status is up to
+    /// date.
     settled: BTreeSet<u32>,
     followed: BTreeSet<u32>,
     with_trigger: BTreeSet<u32>,
@@ -57,7 +59,8 @@ impl Audit {
 }
 
 impl Run<'_> {
-    /// Follows the tables that are streaming in `statuses`. After a start, every status `is_current`.
+    /// Follows the tables that are streaming in `statuses`. After a start, every status
+    /// `is_current`.
     pub(super) fn begin_audits(&mut self, statuses: &[Value], is_current: bool) -> Result<()> {
         let tables: Vec<_> = self.read_tables()?.into_values().flatten().collect();
         let audit = &mut self.past.audit;
@@ -174,8 +177,8 @@ impl Run<'_> {
     }
 }
 
-/// The inserts and updates of one row in one transaction or, without an `id`, all its deletes. Not every format
-/// has the ID in a delete.
+/// The inserts and updates of one row in one transaction or, without an `id`, all its deletes. Not
+/// every format has the ID in a delete.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct ChangeId {
     xid: String,

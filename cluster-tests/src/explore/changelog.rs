@@ -1,4 +1,5 @@
-//! Reads topics as consumers do that subtract old rows, or that keep the highest version of each key.
+//! Reads topics as consumers do that subtract old rows, or that keep the highest version of each
+//! key.
 
 use std::collections::BTreeMap;
 

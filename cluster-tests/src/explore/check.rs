@@ -130,7 +130,8 @@ impl Run<'_> {
         Ok(differences)
     }
 
-    /// Without updates a topic does not follow its tables, nor can a tombstone without a key be applied.
+    /// Without updates a topic does not follow its tables, nor can a tombstone without a key be
+    /// applied.
     fn can_compare(&self, tables: &[Table]) -> bool {
         let has_keys = self.settings.has_record_keys() && tables.iter().all(|table| table.has_key);
         self.settings.delivers("update")
@@ -248,7 +249,8 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Under inherited compaction, Kafka rejects records without a key, and deletes all but the last of each key.
+    /// Under inherited compaction, Kafka rejects records without a key, and deletes all but the
+    /// last of each key.
     pub(super) fn check_cleanup_policies(&self) -> Result<()> {
         if !self.compacts_by_default {
             return Ok(());

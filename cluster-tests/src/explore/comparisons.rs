@@ -24,7 +24,8 @@ pub(super) fn check_explained(status: &Value) -> Result<()> {
 }
 
 impl Run<'_> {
-    /// Waits until each table has matched again, or says why it cannot. Returns the number that have matched.
+    /// Waits until each table has matched again, or says why it cannot. Returns the number that
+    /// have matched.
     pub(super) fn wait_for_comparisons(&self) -> Result<usize> {
         let since = Timestamp::now();
         let mut matched = 0;

@@ -190,8 +190,8 @@ impl<'e> Installation<'e> {
         Ok(())
     }
 
-    /// Ends the outages, and restarts a process that exits, as a supervisor does. Only changed files are
-    /// reloaded, so the process has to repeat its failed attempts by itself.
+    /// Ends the outages, and restarts a process that exits, as a supervisor does. Only changed
+    /// files are reloaded, so the process has to repeat its failed attempts by itself.
     fn converge(&mut self) -> Result<()> {
         for server in [None, Some(Side::A), Some(Side::B)] {
             self.set_available(server, true)?;
@@ -224,7 +224,8 @@ impl<'e> Installation<'e> {
         Ok(())
     }
 
-    /// The last rows must be as the files say. The first table is always selected, and has each row once.
+    /// The last rows must be as the files say. The first table is always selected, and has each row
+    /// once.
     fn check_rows(&self) -> Result<()> {
         for (side, source) in &self.sources {
             let records = Reader::all(self.kafka, &[&source.name])?;

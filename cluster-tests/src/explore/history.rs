@@ -16,9 +16,10 @@ use super::source::first_id;
 /// The number of draws in a history.
 const LENGTH: u32 = 42;
 
-// `$t` and `$u` are tables, `$p` is the partitioned one, `$leaf` its first or its default partition,
-// and `$c` and `$d` are columns. `$n` is unique, `$rows` selects some rows, and `$lo` and `$hi` bound IDs.
-// The first partition ends at `$split`, and `$far0` to `$far2` are unused IDs. PostgreSQL 11 needs literal bounds.
+// `$t` and `$u` are tables, `$p` is the partitioned one, `$leaf` its first or its default
+// partition, and `$c` and `$d` are columns. `$n` is unique, `$rows` selects some rows, and `$lo`
+// and `$hi` bound IDs. The first partition ends at `$split`, and `$far0` to `$far2` are unused IDs.
+// PostgreSQL 11 needs literal bounds.
 const INSERT: &str = "INSERT INTO $t (n) SELECT g FROM generate_series(1, 4) g";
 const DELETE: &str = "DELETE FROM $t WHERE $rows";
 const NEW_KEYS: &str = "UPDATE $t SET id = DEFAULT, uid = DEFAULT, label = DEFAULT WHERE $rows";

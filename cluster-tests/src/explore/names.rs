@@ -19,7 +19,8 @@ impl ChosenTopics {
         chosen.cloned().unwrap_or_else(|| settings.topic(task, table))
     }
 
-    /// Adds the tables in a task's status. Fails if one has moved, or has the topic of another name.
+    /// Adds the tables in a task's status. Fails if one has moved, or has the topic of another
+    /// name.
     pub(super) fn observe(&mut self, settings: &Settings, status: &Value) -> Result<()> {
         let task = status["name"].as_str().context("the task has no name")?;
         let chosen = self.0.entry(task.to_owned()).or_default();

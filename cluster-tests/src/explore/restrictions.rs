@@ -1,7 +1,7 @@
 //! Follows each table by OID, and lists the rows and values that the document has always hidden.
 //!
-//! A table keeps the restrictions under which the task has certainly seen it, whatever its name becomes. It loses
-//! them only by taking the name of a table that the task may have delivered.
+//! A table keeps the restrictions under which the task has certainly seen it, whatever its name
+//! becomes. It loses them only by taking the name of a table that the task may have delivered.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -196,7 +196,8 @@ impl Restrictions {
         table.restriction = restriction;
     }
 
-    /// Lets the tables keep their restrictions, if the running task of `status` has had `time` to see them.
+    /// Lets the tables keep their restrictions, if the running task of `status` has had `time` to
+    /// see them.
     pub(super) fn confirm(&mut self, status: &Value, time: Duration) {
         for table in self.tables.values_mut().filter(|table| table.placed_at.elapsed() >= time) {
             let Restriction { is_excluded, filters, columns } = &table.restriction;
@@ -218,12 +219,14 @@ impl Restrictions {
         self.tables.get(&oid).is_some_and(|table| table.restriction.is_excluded)
     }
 
-    /// Whether the task may have seen a table while it was excluded, and is then right to leave it out.
+    /// Whether the task may have seen a table while it was excluded, and is then right to leave it
+    /// out.
     pub(super) fn may_be_excluded(&self, name: &str) -> bool {
         self.named(name).is_some_and(|table| table.was_excluded && !table.is_replacement)
     }
 
-    /// Returns the rows to deliver, if a formerly excluded table has taken this name from a delivered table.
+    /// Returns the rows to deliver, if a formerly excluded table has taken this name from a
+    /// delivered table.
     pub(super) fn rows_of_replacement(&self, name: &str) -> Option<&BTreeSet<String>> {
         let table = self.named(name).filter(|table| table.was_excluded && table.is_replacement)?;
         Some(&table.visible_ids)

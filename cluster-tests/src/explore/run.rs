@@ -334,7 +334,8 @@ impl<'e> Run<'e> {
         self.begin_audits(&statuses, false)
     }
 
-    /// Repeats a check, because a task needs time to notice DDL, and a commit to reach each partition.
+    /// Repeats a check, because a task needs time to notice DDL, and a commit to reach each
+    /// partition.
     fn eventually(&mut self, mut check: impl FnMut(&mut Self) -> Result<()>) -> Result<()> {
         let deadline = Instant::now() + WARNING_TIMEOUT;
         loop {

@@ -39,7 +39,8 @@ pub(super) enum Verb {
     NewestPostgres,
     /// Puts the run's topics on a broker with `log.cleanup.policy=compact`.
     CompactingBrokers,
-    /// Makes the database imitate PolarDB: its snapshots list no transactions, and new tables have a row ID.
+    /// Makes the database imitate PolarDB: its snapshots list no transactions, and new tables have
+    /// a row ID.
     Polardb,
     /// Runs statements in one transaction. They may fail, for example if their table is gone.
     Sql,
@@ -53,7 +54,8 @@ pub(super) enum Verb {
     Rewind,
     /// Drops the slot. The task is recovered before the next check.
     DropSlot,
-    /// Catches up, releases the slot and recovers the task. Nothing writes meanwhile, so nothing may be missed.
+    /// Catches up, releases the slot and recovers the task. Nothing writes meanwhile, so nothing
+    /// may be missed.
     Release,
     Repair,
     Verify,
@@ -77,7 +79,8 @@ pub(super) enum Verb {
     Check,
     /// Starts `tidewire run` for the first time. Only such a script has the following steps.
     Install,
-    /// Changes a document in the file: `mask`, `exclude`, `show`, `add`, `remove`, `mistype` or `correct`.
+    /// Changes a document in the file: `mask`, `exclude`, `show`, `add`, `remove`, `mistype` or
+    /// `correct`.
     Edit,
     /// Inserts a row into each table.
     Insert,

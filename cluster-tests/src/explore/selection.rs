@@ -76,7 +76,8 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Fails if a table that has replaced a delivered one has an error or an alarm, or lacks rows without a warning.
+    /// Fails if a table that has replaced a delivered one has an error or an alarm, or lacks rows
+    /// without a warning.
     pub(super) fn check_replacements(&self, records: &Records, statuses: &[Value]) -> Result<()> {
         for (task, name) in
             self.tasks.values().flat_map(|task| REPLACED_TABLES.map(|name| (task, name)))
@@ -115,7 +116,8 @@ impl Run<'_> {
         }
     }
 
-    /// Whether a table of the schema `public` is not among the `reported` ones, and may have been seen while excluded.
+    /// Whether a table of the schema `public` is not among the `reported` ones, and may have been
+    /// seen while excluded.
     pub(super) fn stays_out(&self, table: &str, reported: &[&Value]) -> bool {
         let name = format!("public.{table}");
         reported.iter().all(|table| table["name"] != name)

@@ -179,7 +179,8 @@ impl Settings {
         self.document["format"]["debeziumVersion"].is_null()
     }
 
-    /// Finds the first entry that selects `table`, which may be a partition of `root`. Both have their schema.
+    /// Finds the first entry that selects `table`, which may be a partition of `root`. Both have
+    /// their schema.
     pub(super) fn choose(&self, table: &str, root: Option<&str>) -> TableChoice {
         let root = root.filter(|_| self.excludes_partitions_with_root());
         let mut choice = TableChoice::Unselected;
@@ -225,12 +226,14 @@ impl Settings {
         self.document["format"]["key"] != "none"
     }
 
-    /// Whether an update that changes the partitioning columns deletes the old row in its partition.
+    /// Whether an update that changes the partitioning columns deletes the old row in its
+    /// partition.
     pub(super) fn splits_updates(&self) -> bool {
         self.document["keyChange"] != "keep"
     }
 
-    /// Whether every change of a key deletes the old one. Otherwise consumers must read the old row.
+    /// Whether every change of a key deletes the old one. Otherwise consumers must read the old
+    /// row.
     pub(super) fn splits_key_changes(&self) -> bool {
         let policy = self.document["partition"].as_str().unwrap_or("by_primary_key");
         let key_selects_partition =

@@ -7,8 +7,8 @@ use super::script::{Script, Verb};
 use super::{Explorer, Outcome, Violation};
 
 impl Explorer {
-    /// Returns the shortest script that is found by `deadline` to break the same invariant. It tries
-    /// `jobs` removals at a time, of ever fewer steps.
+    /// Returns the shortest script that is found by `deadline` to break the same invariant. It
+    /// tries `jobs` removals at a time, of ever fewer steps.
     #[must_use]
     pub fn shrink(
         &self,

@@ -14,7 +14,8 @@ pub(super) fn first_id(side: Side) -> u32 {
     side as u32 * 100_000
 }
 
-/// Creates the schema `other`, which the tasks' patterns do not match, and the schemas to which tables move.
+/// Creates the schema `other`, which the tasks' patterns do not match, and the schemas to which
+/// tables move.
 pub(super) fn prepare(client: &mut Client, side: Side) -> Result<()> {
     let first = first_id(side) + 1;
     Ok(client.batch_execute(&format!(
@@ -96,7 +97,8 @@ pub(super) struct Table {
     pub(super) is_excluded: bool,
     pub(super) has_key: bool,
     pub(super) has_full_identity: bool,
-    /// The type of a masked column that is no longer text. The table waits if its mask does not fit that type.
+    /// The type of a masked column that is no longer text. The table waits if its mask does not fit
+    /// that type.
     pub(super) masked_type: Option<u32>,
     /// The delivered fields of each row, by `id`. `None` if the task's filter does not fit.
     pub(super) rows: Option<BTreeMap<String, BTreeMap<String, Expected>>>,

@@ -47,7 +47,8 @@ pub(super) struct Change {
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Key {
     Bytes(u32, Vec<u8>),
-    /// For settings under which consumers must read the rows. The partition counts if updates are split.
+    /// For settings under which consumers must read the rows. The partition counts if updates are
+    /// split.
     Id(Option<u32>, Option<String>),
 }
 
@@ -70,7 +71,8 @@ pub(super) fn fold(mut records: Vec<Record>, settings: &Settings) -> Result<Fold
                     let row = rows.values().find(|row| row.fields.get("code") == Some(code))?;
                     row.id().map(str::to_owned)
                 };
-                // In Debezium's old rows, the other NOT NULL columns have a zero value, which no ID is.
+                // In Debezium's old rows, the other NOT NULL columns have a zero value, which no ID
+                // is.
                 let id_in = |image: &Fields| {
                     image.get("id")?.clone().filter(|id| !matches!(id.as_str(), "0" | ""))
                 };

@@ -165,8 +165,8 @@ impl<'a> Fixture<'a> {
         self.finish()
     }
 
-    /// Sweeps a snapshot of all tables. `others` are the IDs in those after `t`. A failure can change the
-    /// order of the tables.
+    /// Sweeps a snapshot of all tables. `others` are the IDs in those after `t`. A failure can
+    /// change the order of the tables.
     fn snapshot(&mut self, others: &[i32]) -> Result<()> {
         let ids = (1..=self.last_id).chain(others.iter().copied());
         self.expected.extend(ids.map(|id| format!("r{id}")));

@@ -323,7 +323,8 @@ fn cutover(run: &Run<'_>) -> Result<()> {
     })
 }
 
-/// The topic gets its first records just before the cutover, so an end offset of 0 would be plausible.
+/// The topic gets its first records just before the cutover, so an end offset of 0 would be
+/// plausible.
 fn cutover_of_unused_topic(run: &Run<'_>) -> Result<()> {
     let mut fixture = Fixture::empty(run);
     fixture.source.create_topic(run.name, 1, &[])?;

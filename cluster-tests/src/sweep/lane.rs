@@ -1,4 +1,5 @@
-//! The servers of a sweep, and what each concurrent case has to itself: a database, registries and proxies.
+//! The servers of a sweep, and what each concurrent case has to itself: a database, registries and
+//! proxies.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -92,7 +93,8 @@ impl Lane {
         })
     }
 
-    /// Returns a proxy for a further server, whose statements fail with those of the lane's database.
+    /// Returns a proxy for a further server, whose statements fail with those of the lane's
+    /// database.
     pub(super) fn proxy_for(&self, server: &PostgresAddress) -> Result<PostgresAddress> {
         Simulation::default().with_injector(server, self.statements.clone())
     }

@@ -29,8 +29,8 @@ impl fmt::Display for Case {
     }
 }
 
-/// Several scenarios start a task, each with other options. A read that does not depend on those fails
-/// only in the first of them.
+/// Several scenarios start a task, each with other options. A read that does not depend on those
+/// fails only in the first of them.
 pub(super) fn cases(recorded: &[(Scenario, Step)]) -> Vec<Case> {
     let mut cases = Vec::new();
     let mut planned = BTreeSet::new();
@@ -70,7 +70,8 @@ pub(super) fn batches(cases: &[Case], size: usize) -> Vec<Vec<Case>> {
 
 fn faults(recording: &Recording, step: StepKind) -> BTreeSet<RequestFault> {
     let mut faults = BTreeSet::new();
-    // In a first start, the prechecks of `apply` and `start` send many reads, and the task sends them again.
+    // In a first start, the prechecks of `apply` and `start` send many reads, and the task sends
+    // them again.
     let max_reads = if step == StepKind::Other { 1 } else { 3 };
     for (request, count) in &recording.requests {
         let kind = request.kind.as_str();

@@ -19,8 +19,8 @@ use crate::items;
 pub(super) const COMMAND_TIMEOUT: Duration = Duration::from_secs(15);
 const REPEAT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// An error or an inconclusive verdict, which is a correct response to a failure. Any other error of a
-/// scenario is a fault.
+/// An error or an inconclusive verdict, which is a correct response to a failure. Any other error
+/// of a scenario is a fault.
 #[derive(Debug)]
 pub(super) struct NoAnswer(pub(super) String);
 
@@ -110,8 +110,9 @@ impl<'a> Run<'a> {
         Self { lane, name, batch, timeout: Cell::new(wait::TIMEOUT) }
     }
 
-    /// Runs `round`, which has the scenario's step, for each case of the batch. A scenario that cannot
-    /// repeat its step on the same task does not call this, and is set up anew for each case.
+    /// Runs `round`, which has the scenario's step, for each case of the batch. A scenario that
+    /// cannot repeat its step on the same task does not call this, and is set up anew for each
+    /// case.
     pub(super) fn rounds(&self, mut round: impl FnMut() -> Result<()>) -> Result<()> {
         while self.batch.remaining().len() > 1 {
             round()?;
@@ -151,7 +152,8 @@ impl<'a> Run<'a> {
         self.repeat(action)
     }
 
-    /// Runs `action` until it has an answer, as a user would. The effects of a failure can outlast it.
+    /// Runs `action` until it has an answer, as a user would. The effects of a failure can outlast
+    /// it.
     pub(super) fn repeat<T>(&self, mut action: impl FnMut() -> Result<T>) -> Result<T> {
         let deadline = Instant::now() + wait::TIMEOUT;
         loop {
@@ -197,8 +199,8 @@ impl<'a> Run<'a> {
         self.command(&format!("task apply -f {file} --start --wait")).map(drop)
     }
 
-    /// Sweeps `tidewire import`. Each case must print the document that is returned, for the caller to
-    /// check by running it.
+    /// Sweeps `tidewire import`. Each case must print the document that is returned, for the caller
+    /// to check by running it.
     pub(super) fn import(&self, arguments: &str) -> Result<String> {
         let import = || self.command(&format!("import {arguments} --take-over"));
         let document = self.repeat(import)?;

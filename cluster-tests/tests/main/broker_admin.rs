@@ -1,5 +1,5 @@
-//! The operations on a broker that need librdkafka. They are not in the library, so that `cargo x` starts
-//! without compiling it.
+//! The operations on a broker that need librdkafka. They are not in the library, so that `cargo x`
+//! starts without compiling it.
 
 use tidewire_cluster_tests::prelude::Broker;
 use tidewire_kafka::topics::{GroupOffset, KafkaAdmin};

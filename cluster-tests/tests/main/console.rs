@@ -13,7 +13,8 @@ mod wizard_choices;
 use tidewire_browser::Browser;
 use tidewire_cluster_tests::prelude::*;
 
-/// Has markup, both kinds of quotes and Chinese text. A browser that parsed it would create a `blink`.
+/// Has markup, both kinds of quotes and Chinese text. A browser that parsed it would create a
+/// `blink`.
 const ODD_TEXT: &str = "<blink>\"订单\" & 'x'</blink>";
 
 fn open(browser: &Browser, cluster: &TestCluster, path: &str) -> Result<()> {

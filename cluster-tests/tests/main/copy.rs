@@ -85,12 +85,14 @@ fn record_in(partition: u32, value: impl Into<Vec<u8>>) -> ProducerRecord {
     ProducerRecord { partition, ..ProducerRecord::value(value) }
 }
 
-/// Reads as a group, which starts at the earliest record if it has no offsets, and returns the values.
+/// Reads as a group, which starts at the earliest record if it has no offsets, and returns the
+/// values.
 fn consume(kafka: &Broker, group: &str, topic: &str, count: usize) -> Vec<String> {
     Reader::as_group(kafka, (group, true), topic, count).unwrap().iter().map(Record::text).collect()
 }
 
-/// Returns the values that a group has yet to read in a topic with one partition, if it has an offset.
+/// Returns the values that a group has yet to read in a topic with one partition, if it has an
+/// offset.
 fn unread(kafka: &Broker, group: &str, topic: &str) -> Option<Vec<String>> {
     let next = *kafka.group_offsets(group, topic).unwrap().get(&0)?;
     Some(kafka.records(topic).iter().filter(|it| it.offset >= next).map(Record::text).collect())

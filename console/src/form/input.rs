@@ -101,8 +101,8 @@ impl Input {
         Self { chosen, text: text.replace("\r\n", "\n") }
     }
 
-    /// Whether the user has selected OAuth or AWS IAM instead of a password. The settings of those logins have
-    /// separate form fields.
+    /// Whether the user has selected OAuth or AWS IAM instead of a password. The settings of those
+    /// logins have separate form fields.
     pub(super) fn is_token_source(&self) -> bool {
         self.chosen.iter().any(|it| TOKEN_SOURCES.contains(&it.as_str()))
     }
@@ -156,8 +156,8 @@ fn text_of(value: &Value) -> String {
     }
 }
 
-/// Splits a list at commas, including full-width ones, except inside double quotes and the brackets of a
-/// regular expression.
+/// Splits a list at commas, including full-width ones, except inside double quotes and the brackets
+/// of a regular expression.
 fn entries(text: &str) -> Vec<&str> {
     let mut is_quoted = false;
     let mut depth = 0_usize;

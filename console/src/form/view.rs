@@ -79,8 +79,8 @@ struct OptionView {
 }
 
 impl Form {
-    /// Builds the form for `document`, with each problem at its field. `submitted` keeps the chosen source of a
-    /// secret, which the document does not record.
+    /// Builds the form for `document`, with each problem at its field. `submitted` keeps the chosen
+    /// source of a secret, which the document does not record.
     pub(crate) fn new(
         groups: Vec<Group>,
         document: &Document,

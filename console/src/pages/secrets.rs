@@ -13,7 +13,8 @@ use crate::format::{Moment, Text};
 use crate::remedy::Fix;
 use crate::sorting::{Columns, Headings};
 
-/// The maximum length of a generated secret name without its number. A name has up to 64 characters.
+/// The maximum length of a generated secret name without its number. A name has up to 64
+/// characters.
 const STEM_CHARS_MAX: usize = 57;
 
 #[derive(Template)]

@@ -57,7 +57,8 @@ const ACTIONS: [(&str, &str); 13] = [
     ("delete", "DeleteTask"),
 ];
 
-/// Returns the key of the confirmation for an applied task, which may still be waiting for its precheck.
+/// Returns the key of the confirmation for an applied task, which may still be waiting for its
+/// precheck.
 pub(super) fn notice(applied: &pb::ApplyTaskResponse) -> &'static str {
     let is_pending = applied.task.as_ref().is_some_and(|task| task.modification.is_some());
     if is_pending { "modified" } else { "saved" }

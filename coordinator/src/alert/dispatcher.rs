@@ -75,7 +75,8 @@ impl Leader {
 
         let merged = messages.len() > 1;
         let (attempts, result) = self.send_alert(&channel, &post, merged, &pacer).await;
-        // A receiver can reject a post for the content of one message, which must not fail the others.
+        // A receiver can reject a post for the content of one message, which must not fail the
+        // others.
         let split = merged && result.as_ref().is_err_and(|it| it.class == RetryClass::Permanent);
 
         for message in messages {

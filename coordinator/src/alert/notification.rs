@@ -91,7 +91,8 @@ impl Notification {
         Self { id, subject, text, fields, at_ms: message.at_ms }
     }
 
-    /// Builds the notification that a coordinator has no leader, or has one again since `resolved_ms`.
+    /// Builds the notification that a coordinator has no leader, or has one again since
+    /// `resolved_ms`.
     pub(super) fn for_quorum_loss(
         loss: &QuorumLoss,
         cluster: &ClusterId,
@@ -194,8 +195,8 @@ fn task_status_lines(status: &TaskObservation, problems: &[Problem]) -> Vec<Stri
         lines.push(format!("WAL retained at the source: {}", ByteSize(bytes).rounded()));
     }
     if let Some(fault) = &status.fault {
-        // Prefer the problem's remedy to the error's, because it can have more detail, such as where a rejected
-        // password is configured.
+        // Prefer the problem's remedy to the error's, because it can have more detail, such as
+        // where a rejected password is configured.
         let problem = problems.iter().find(|problem| describes(problem, fault));
         let remedy = problem.map(|problem| problem.remedy.abridged(MAX_COMMANDS));
         lines.push(format!("error: {}", truncate_line(&fault.to_string())));

@@ -1,4 +1,5 @@
-//! Keeps posts within the rate limits of chat receivers, and merges the notifications that queue up.
+//! Keeps posts within the rate limits of chat receivers, and merges the notifications that queue
+//! up.
 //!
 //! Plain webhooks and mail are neither paced nor merged: each request carries one notification ID.
 
@@ -20,8 +21,8 @@ const SEPARATOR: &str = "\n\n";
 fn post_interval(shape: Shape) -> Option<Duration> {
     match shape {
         Shape::Plain => None,
-        // DingTalk and WeCom accept 20 posts a minute. Sending 15 leaves room for `alert test` and for
-        // a leader change.
+        // DingTalk and WeCom accept 20 posts a minute. Sending 15 leaves room for `alert test` and
+        // for a leader change.
         Shape::DingTalk | Shape::WeCom => Some(Duration::from_secs(4)),
         // Slack accepts one a second, Feishu 100 a minute.
         Shape::Slack | Shape::Feishu => Some(Duration::from_millis(1_100)),

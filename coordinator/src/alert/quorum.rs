@@ -1,7 +1,7 @@
 //! Tells every channel that the coordinators have no leader, and when they have one again.
 //!
-//! Without a quorum, nothing can be stored and the coordinators cannot agree on a sender. Each one that
-//! is running therefore sends its own messages, to the channels in its last state.
+//! Without a quorum, nothing can be stored and the coordinators cannot agree on a sender. Each one
+//! that is running therefore sends its own messages, to the channels in its last state.
 
 use std::time::Duration;
 

@@ -11,8 +11,8 @@ use super::attempt::{DeliveryError, RetryClass};
 const BACKOFF_SECONDS: [u64; 4] = [1, 5, 25, 60];
 /// Age after which a notification is not retried after a transient error, so that a backlog drains.
 const TRANSIENT_TIMEOUT: Duration = Duration::from_secs(600);
-/// Age after which a rate-limited notification is not retried either. DingTalk blocks a robot for ten
-/// minutes at a time.
+/// Age after which a rate-limited notification is not retried either. DingTalk blocks a robot for
+/// ten minutes at a time.
 const RATE_LIMIT_TIMEOUT: Duration = Duration::from_secs(3_600);
 
 /// Sends a notification that was created `age` ago. Returns the attempts made and the last result.

@@ -61,8 +61,8 @@ enum Route {
     Forward { raft: Handle, address: String, channel: Channel, head: Box<Request<()>> },
 }
 
-/// Decides where a call is handled. `head` is the request without its message, so that this function is
-/// not compiled again for each method.
+/// Decides where a call is handled. `head` is the request without its message, so that this
+/// function is not compiled again for each method.
 async fn route(context: &ApiContext, mut head: Request<()>) -> Result<Route, Status> {
     let local = context.leader()?;
     let raft = local.handle();
@@ -95,8 +95,8 @@ async fn route(context: &ApiContext, mut head: Request<()>) -> Result<Route, Sta
     })
 }
 
-/// Returns the client's address as a metadata value, or `None` for a call that this coordinator makes
-/// itself.
+/// Returns the client's address as a metadata value, or `None` for a call that this coordinator
+/// makes itself.
 fn client_address(request: &Request<()>) -> Option<AsciiMetadataValue> {
     let connection = request.extensions().get::<ConnectionInfo>()?;
     connection.remote.ip().to_canonical().to_string().parse().ok()
@@ -166,8 +166,9 @@ macro_rules! leader_service {
         }
     };};
 
-    // This is the signature that `async_trait` generates. Under these lifetime bounds, the compiler cannot cache its
-    // proofs of `Send`, so the future is boxed in `serve`, which has no such bounds.
+    // This is the signature that `async_trait` generates. Under these lifetime bounds, the compiler
+    // cannot cache its proofs of `Send`, so the future is boxed in `serve`, which has no such
+    // bounds.
     (@method $access:ident $method:ident($request:ty) -> $response:ty, $handle:expr, $forward:expr) => {
         fn $method<'service: 'future, 'future>(
             &'service self,

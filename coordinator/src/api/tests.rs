@@ -1,4 +1,5 @@
-//! Tests the handlers at cluster version 1, and on specs that only earlier releases could have stored.
+//! Tests the handlers at cluster version 1, and on specs that only earlier releases could have
+//! stored.
 
 use std::path::Path;
 use std::time::Duration;

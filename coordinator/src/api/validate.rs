@@ -1,4 +1,5 @@
-//! Decodes submitted specs and texts, and validates them with the document library, as the CLI does.
+//! Decodes submitted specs and texts, and validates them with the document library, as the CLI
+//! does.
 //!
 //! Only requests pass through here. Stored specs are never validated again, so one that predates a
 //! rule keeps running until the operator corrects it.
@@ -68,7 +69,8 @@ pub(crate) async fn documents(text: String) -> Result<Vec<Parsed>, Status> {
         .await
 }
 
-/// Translates another tool's configuration. References are not resolved: they would read this server's files.
+/// Translates another tool's configuration. References are not resolved: they would read this
+/// server's files.
 pub(crate) async fn import(
     request: tidewire_proto::admin::v1::ImportConfigurationRequest,
 ) -> Result<Import, Status> {
@@ -139,8 +141,8 @@ fn wire_problems(problems: &[tidewire_document::Problem]) -> Vec<pb::Problem> {
     problems.iter().cloned().map(convert).collect()
 }
 
-/// Adds default ports, unless the list repeats the stored one. Release 0.1.0 stored addresses without
-/// ports, and a redacted secret is restored only if its addresses are unchanged.
+/// Adds default ports, unless the list repeats the stored one. Release 0.1.0 stored addresses
+/// without ports, and a redacted secret is restored only if its addresses are unchanged.
 fn add_ports(addresses: &mut [String], port: u16, stored: Option<&[String]>) {
     if stored == Some(&*addresses) {
         return;

@@ -66,8 +66,8 @@ fn shard(task: &Task, id: &ShardId, shard: &Shard, term: &Term, now_ms: u64) -> 
     }
 }
 
-/// Like [`task()`], but includes all problems, the immutable keys and held topics, and the tables and topic problems in the shard
-/// reports.
+/// Like [`task()`], but includes all problems, the immutable keys and held topics, and the tables
+/// and topic problems in the shard reports.
 pub(crate) fn task_with_tables(state: &ClusterState, stored: &Task, term: &Term) -> pb::Task {
     let mut view = task_with_problems(state, stored, term);
     if stored.has_run() {
@@ -161,9 +161,9 @@ fn task_with_problems(state: &ClusterState, task: &Task, term: &Term) -> pb::Tas
     }
 }
 
-/// Returns the source offsets that a wait has to reach. A cut-over partition is kept only if a shard
-/// watches it and it has uncopied records. Nodes of release 0.2.0 watch no cut-over partitions, so a
-/// wait for those partitions would never end.
+/// Returns the source offsets that a wait has to reach. A cut-over partition is kept only if a
+/// shard watches it and it has uncopied records. Nodes of release 0.2.0 watch no cut-over
+/// partitions, so a wait for those partitions would never end.
 pub(crate) fn awaited_end(
     state: &ClusterState,
     task: &Task,

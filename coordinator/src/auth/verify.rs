@@ -27,8 +27,8 @@ use crate::{clock, error};
 
 /// Maximum number of concurrent calls that wait for the leader's answer about a token.
 const LOOKUPS_MAX: usize = 32;
-/// Time allowed for the leader's answer about a token, and again for the local state to catch up with
-/// that answer.
+/// Time allowed for the leader's answer about a token, and again for the local state to catch up
+/// with that answer.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 const REMEDY: &str = "check the token, or ask an administrator for a new one";

@@ -1,8 +1,8 @@
 //! Counts connections against their limits.
 //!
-//! A connection is *pending* until one of its requests is admitted, and then counts in one [`Pool`].
-//! A new connection is never turned away before it can show that it is a member's: when too many are
-//! pending, the oldest one from the address that has the most is closed instead.
+//! A connection is *pending* until one of its requests is admitted, and then counts in one
+//! [`Pool`]. A new connection is never turned away before it can show that it is a member's: when
+//! too many are pending, the oldest one from the address that has the most is closed instead.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
@@ -21,8 +21,8 @@ const MEMBER_CONNECTIONS_MAX: usize = 4_096;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Pool {
     Clients,
-    /// Connections without credentials on a coordinator that requires credentials. They can only check
-    /// health.
+    /// Connections without credentials on a coordinator that requires credentials. They can only
+    /// check health.
     HealthChecks,
     /// Connections with a member's certificate.
     Members(Role),

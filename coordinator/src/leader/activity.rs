@@ -1,4 +1,5 @@
-//! Receives the log lines of tasks, and writes them and the tasks' totals and table summaries to the Raft log.
+//! Receives the log lines of tasks, and writes them and the tasks' totals and table summaries to
+//! the Raft log.
 
 use std::time::Duration;
 
@@ -11,8 +12,8 @@ use tidewire_shared::{Epoch, NodeName, ShardId};
 use super::Leader;
 use crate::clock;
 
-/// Interval between updates of the totals and log lines. Together with the size limits of an update, it
-/// bounds the Raft traffic for any cluster size.
+/// Interval between updates of the totals and log lines. Together with the size limits of an
+/// update, it bounds the Raft traffic for any cluster size.
 const UPDATE_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of table summaries that are written in one interval.
 const SUMMARIES_MAX: usize = 16;
@@ -47,7 +48,8 @@ impl Leader {
             level: "warn".to_owned(),
             text,
         };
-        // The line gets a random instance ID, so that deduplication never takes it for a resent line.
+        // The line gets a random instance ID, so that deduplication never takes it for a resent
+        // line.
         self.append_logs(&author, rand::random(), vec![line]);
     }
 

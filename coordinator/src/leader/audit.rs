@@ -27,8 +27,8 @@ const RECENT_MAX: usize = 4_096;
 /// Maximum length of a replicated action, in characters. An action lists hosts, which the caller
 /// chooses.
 const ACTION_CHARS_MAX: usize = 1_000;
-/// The verb of the only access that a viewer can cause. One audit entry covers all of a caller's tasks,
-/// so that a viewer cannot push other entries out of the audit log.
+/// The verb of the only access that a viewer can cause. One audit entry covers all of a caller's
+/// tasks, so that a viewer cannot push other entries out of the audit log.
 const READ_SOURCE_END: &str = "read end of source";
 
 /// A use of a document's hosts and secrets.
@@ -233,7 +233,8 @@ impl Leader {
         let mut last = None;
         loop {
             let state = Arc::clone(&states.borrow_and_update());
-            // Skip entries from before this process started, which come from replaying the Raft log.
+            // Skip entries from before this process started, which come from replaying the Raft
+            // log.
             for entry in entries_after(&state, last.as_ref()).filter(|it| it.at_ms >= started_ms) {
                 let AuditEntry { object, action, refused, .. } = entry;
                 let by = if entry.by.is_empty() { "cluster" } else { &entry.by };

@@ -68,8 +68,8 @@ pub(crate) struct Report {
     pub(crate) expiry: Expiry,
     pub(crate) renewal: Renewal,
     term: u64,
-    /// The renewal of `certificate`. It is sent again if the member keeps asking, so that one member
-    /// cannot fill the audit log.
+    /// The renewal of `certificate`. It is sent again if the member keeps asking, so that one
+    /// member cannot fill the audit log.
     renewed: Option<String>,
 }
 

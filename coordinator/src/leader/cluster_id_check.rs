@@ -28,8 +28,8 @@ pub(super) fn check(
             .is_some_and(|(recorded, observed)| recorded != observed)
     };
     let source_changed = differs(&recorded.source, &observed.source);
-    // Only an at-least-once task needs the target check. An exactly-once task stores its positions in
-    // the target, so its node notices that another cluster does not have them.
+    // Only an at-least-once task needs the target check. An exactly-once task stores its positions
+    // in the target, so its node notices that another cluster does not have them.
     let at_least_once = spec.delivery() == Delivery::AtLeastOnce;
     let target_changed = at_least_once && differs(&recorded.target, &observed.target);
 

@@ -81,8 +81,8 @@ fn send(term: &Term, node: &NodeName, message: Message) -> bool {
 /// Records why a shard's spec cannot be sent, and returns whether to mark the directive as
 /// executed.
 ///
-/// `Assign` is marked, so the leader retries it after a delay rather than in every round. `Prepare` is not marked,
-/// because the node would otherwise be considered ready.
+/// `Assign` is marked, so the leader retries it after a delay rather than in every round. `Prepare`
+/// is not marked, because the node would otherwise be considered ready.
 fn withhold(term: &mut Term, directive: &Directive, fault: Fault) -> bool {
     let (Directive::Assign { shard, .. } | Directive::Prepare { shard, .. }) = directive else {
         return false;

@@ -22,8 +22,8 @@ use crate::raft::ProposeError;
 
 const IDLE_INTERVAL: Duration = Duration::from_millis(200);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Maximum time from the start of a drill to its first stage. An older drill, such as one restored from
-/// a backup, injects no fault.
+/// Maximum time from the start of a drill to its first stage. An older drill, such as one restored
+/// from a backup, injects no fault.
 const START_TIMEOUT_MS: u64 = 10_000;
 /// Timeout for a node's reply to a step that involves no other server.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -147,7 +147,8 @@ impl Leader {
 
         if let Some(result) = drill.result() {
             tracing::info!(drill = drill.id, result, "drill finished");
-            // Tell the observer to stop reading the target. If this order is lost, its watch expires.
+            // Tell the observer to stop reading the target. If this order is lost, its watch
+            // expires.
             let stop = self.send_step(drill.id, &drill.plan.observer, Step::Stop(NoArguments {}));
             drop(timeout(REPLY_TIMEOUT, stop).await);
             // End the victim's fault, which is still in effect if the drill failed early.
@@ -190,15 +191,15 @@ impl Leader {
         drill.stage = DrillStage::Recovering;
         drill.report.injected_at_ms = Some(clock::wall_ms());
         let stored = self.store(drill).await;
-        // The next leader takes the stored `Recovering` stage as proof that this process has exited.
-        // The process therefore exits whenever that stage may have committed.
+        // The next leader takes the stored `Recovering` stage as proof that this process has
+        // exited. The process therefore exits whenever that stage may have committed.
         if let (Victim::Leader(..), Ok(()) | Err(ProposeError::Unknown)) = (&plan.victim, &stored) {
             tracing::warn!(drill = id, "exiting abruptly for a drill");
             std::process::exit(KILLED_EXIT_STATUS);
         }
         stored.map_err(|_| DrillError::NotLeader)?;
-        // Send the fault order once and accept a lost response: the victim usually cannot respond, and
-        // the order must not be repeated.
+        // Send the fault order once and accept a lost response: the victim usually cannot respond,
+        // and the order must not be repeated.
         if let Some((victim, step)) = self.fault_step(&plan, false)? {
             match timeout(IDLE_INTERVAL, self.send_step(id, victim, step)).await {
                 Ok(Ok(_) | Err(WorkError::ResponseLost)) | Err(_) => {}
@@ -268,7 +269,8 @@ impl Leader {
         self.store(drill).await.map_err(|_| DrillError::NotLeader)
     }
 
-    /// Returns the latest position of each at_least_once shard: its owner's, or else its checkpoint.
+    /// Returns the latest position of each at_least_once shard: its owner's, or else its
+    /// checkpoint.
     fn reported_positions(&self, plan: &DrillPlan) -> pb::ReportedPositions {
         let records = self.view(|view, _| {
             let latest = |id: ShardId| {

@@ -18,7 +18,8 @@ use super::{Leader, WorkError};
 
 /// Pause between rounds.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
-/// Timeout of one failback order. The node's search of one cluster can take 30 s per consumer group.
+/// Timeout of one failback order. The node's search of one cluster can take 30 s per consumer
+/// group.
 const POLL_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The warnings and the failure that have already been written to the log of a pair's reverse task.
@@ -48,8 +49,8 @@ impl Leader {
         }
     }
 
-    /// Translates the group offsets of one pair of tasks once. Of consecutive failures, only the first
-    /// is logged.
+    /// Translates the group offsets of one pair of tasks once. Of consecutive failures, only the
+    /// first is logged.
     async fn translate_pair(&self, forward: &Task, reverse: &Task, logged: Logged) -> Logged {
         let order = self.order_failback(forward, reverse, logged.warnings.clone());
         let cause = match timeout(POLL_TIMEOUT, order).await {
@@ -101,8 +102,8 @@ fn opposite_tasks(state: &ClusterState) -> Vec<(&Task, &Task)> {
     pairs
 }
 
-/// Returns whether two copy tasks run in opposite directions. Compares cluster IDs if they distinguish
-/// the two clusters, and broker addresses otherwise.
+/// Returns whether two copy tasks run in opposite directions. Compares cluster IDs if they
+/// distinguish the two clusters, and broker addresses otherwise.
 pub(crate) fn are_opposite(state: &ClusterState, forward: &Task, reverse: &Task) -> Option<bool> {
     let ids = |task: &Task| match state.clusters_of(task.id())? {
         ClusterIds { source: Some(source), target: Some(target) } if source != target => {

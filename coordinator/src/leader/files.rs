@@ -7,7 +7,8 @@ use tidewire_coordinator_core::leader::files::Files;
 use super::{Leader, Term};
 use crate::clock;
 
-/// Time after which a declaration expires. `tidewire run` repeats its declaration every few seconds.
+/// Time after which a declaration expires. `tidewire run` repeats its declaration every few
+/// seconds.
 const EXPIRY_MS: u64 = 120_000;
 
 /// The latest declaration, with its arrival time on the monotonic clock.

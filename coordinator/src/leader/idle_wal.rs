@@ -20,8 +20,8 @@ use crate::clock;
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Timeout for one measurement. An unresponsive source is retried in the next round.
 const POLL_TIMEOUT: Duration = Duration::from_secs(20);
-/// Number of slots measured at once, so that one unresponsive host does not make the measurements of
-/// other tasks stale.
+/// Number of slots measured at once, so that one unresponsive host does not make the measurements
+/// of other tasks stale.
 const CONCURRENT_POLLS: usize = 4;
 /// A measurement is stale after about three missed rounds.
 const MEASUREMENT_TIMEOUT_MS: u64 = 15_000;

@@ -1,8 +1,9 @@
 //! Size limits for tasks, connections, channels and secrets.
 //!
-//! A list response carries all documents of one kind and a snapshot carries all kinds, so the total is
-//! limited as well as each document. The leader checks before it proposes; log replay never does. A change
-//! that does not grow its object is always accepted, because release 0.1.0 stored documents without limits.
+//! A list response carries all documents of one kind and a snapshot carries all kinds, so the total
+//! is limited as well as each document. The leader checks before it proposes; log replay never
+//! does. A change that does not grow its object is always accepted, because release 0.1.0 stored
+//! documents without limits.
 
 use prost::Message;
 use serde::Serialize;
@@ -13,12 +14,13 @@ use tokio::sync::MutexGuard;
 
 use super::Leader;
 
-/// Largest document in protobuf encoding. Leaves 1 MiB for status within gRPC's default limit of 4 MiB.
+/// Largest document in protobuf encoding. Leaves 1 MiB for status within gRPC's default limit of 4
+/// MiB.
 const DOCUMENT_BYTES_MAX: u64 = 3 << 20;
 /// Largest total in the stored JSON encoding, which is larger than protobuf.
 const TOTAL_BYTES_MAX: u64 = 32 << 20;
-/// Minimum size with which an object is counted. This bounds the number of objects, and so the size of
-/// their status.
+/// Minimum size with which an object is counted. This bounds the number of objects, and so the size
+/// of their status.
 const OBJECT_BYTES_MIN: u64 = 4 << 10;
 
 /// The limit that a request exceeds.
@@ -70,8 +72,8 @@ impl UsedSpace {
 }
 
 impl Leader {
-    /// Checks a command against the size limits. Hold the guard until the command is applied, so that
-    /// concurrent requests cannot claim the same space.
+    /// Checks a command against the size limits. Hold the guard until the command is applied, so
+    /// that concurrent requests cannot claim the same space.
     pub(crate) async fn reserve_space(
         &self,
         request_id: &RequestId,

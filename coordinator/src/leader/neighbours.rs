@@ -40,9 +40,9 @@ pub(super) fn neighbours(
     neighbours
 }
 
-/// Moves a task's cut-over topics from `neighbour.rules` to `neighbour.cut_over_rules`, so that another
-/// task may copy them back. If the task is paused, its patterns are dropped too, and are checked for
-/// loops when it is resumed.
+/// Moves a task's cut-over topics from `neighbour.rules` to `neighbour.cut_over_rules`, so that
+/// another task may copy them back. If the task is paused, its patterns are dropped too, and are
+/// checked for loops when it is resumed.
 fn separate_cut_over(state: &ClusterState, task: &Task, neighbour: &mut Neighbour) {
     let cut_over = state.cut_over_topics(task.spec());
     if cut_over.is_empty() {
@@ -50,7 +50,8 @@ fn separate_cut_over(state: &ClusterState, task: &Task, neighbour: &mut Neighbou
     }
     let Some(copy) = task.spec().as_copy() else { return };
     let exact = cut_over.into_iter().filter_map(|topic| {
-        // A topic that no rule matches is left out, and is checked for loops when the task is resumed.
+        // A topic that no rule matches is left out, and is checked for loops when the task is
+        // resumed.
         let rename = target_of(&copy.topics, &topic).ok()??;
         Some(
             TopicRule { topics: vec![NamePattern::Exact(topic)], exclude: Vec::new(), rename }
@@ -69,8 +70,8 @@ fn separate_cut_over(state: &ClusterState, task: &Task, neighbour: &mut Neighbou
     neighbour.rules = rules.collect();
 }
 
-/// Returns patterns that cover every topic to which another task may write in the same target cluster.
-/// A repair deletes nothing in those topics.
+/// Returns patterns that cover every topic to which another task may write in the same target
+/// cluster. A repair deletes nothing in those topics.
 pub(crate) fn other_topics(state: &ClusterState, task: &Task) -> Vec<String> {
     let cluster_of = |task: &Task| state.clusters_of(task.id()).and_then(|ids| ids.target.as_ref());
     let own = TopicSet::new(possible_topics(state, task));
@@ -93,7 +94,8 @@ fn resolved_topics<'s>(state: &'s ClusterState, task: &Task) -> Option<&'s BTree
     state.table_summary(task.id())?.topics(task)
 }
 
-/// How to name the topics that `topicRewrites` produce, while no node has reported their real names.
+/// How to name the topics that `topicRewrites` produce, while no node has reported their real
+/// names.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Unresolved {
     /// Patterns that match every possible result, and may match the topics of other tasks.
@@ -136,7 +138,8 @@ fn others<'s>(
 }
 
 /// Returns the other tasks that hold the existing slot of `spec`. A terminated task's slot is free
-/// for reuse. A deleted task's managed slot is not: it is dropped as soon as its server is reachable.
+/// for reuse. A deleted task's managed slot is not: it is dropped as soon as its server is
+/// reachable.
 pub(super) fn slot_owners(
     state: &ClusterState,
     id: Option<&TaskId>,
@@ -218,8 +221,8 @@ fn target_topics(
     }
 }
 
-/// Returns rules that select the topics of `task`, whose connections are resolved in `spec`, by their
-/// names at the target.
+/// Returns rules that select the topics of `task`, whose connections are resolved in `spec`, by
+/// their names at the target.
 pub(crate) fn target_topic_rules(
     state: &ClusterState,
     task: &Task,
@@ -234,8 +237,8 @@ pub(crate) fn target_topic_rules(
 }
 
 fn copy_target_rule(rule: &TopicRule) -> TopicRule {
-    // If the rule has a fixed target name, drop its exclusions: each would be renamed to that name, and
-    // would exclude the rule's only topic.
+    // If the rule has a fixed target name, drop its exclusions: each would be renamed to that name,
+    // and would exclude the rule's only topic.
     let exclude =
         if rule.rename.contains(TopicRule::SAME_NAME) { rule.exclude.as_slice() } else { &[] };
     selecting(copy_topics(rule), exclude.iter().map(|topic| topic.renamed(&rule.rename)))

@@ -1,7 +1,7 @@
 //! Transfers the leadership if the nodes reach only followers.
 //!
-//! Only the leader serves sessions, so such a cluster could replace no node. Nodes that find no leader
-//! keep calling all coordinators, which tells each coordinator whether nodes can reach it.
+//! Only the leader serves sessions, so such a cluster could replace no node. Nodes that find no
+//! leader keep calling all coordinators, which tells each coordinator whether nodes can reach it.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -13,8 +13,8 @@ use crate::clock;
 /// looks for the leader calls a follower within this time.
 const CONTACT_MS: u64 = 5_000;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The pause after a failed leadership transfer. Each attempt holds proposals back and adds an audit
-/// entry.
+/// The pause after a failed leadership transfer. Each attempt holds proposals back and adds an
+/// audit entry.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
 impl Leader {
@@ -29,8 +29,8 @@ impl Leader {
         age_ms < self.contact_ms()
     }
 
-    /// Transfers the leadership whenever the nodes reach a follower but not this leader. Runs until the
-    /// coordinator stops, and is idle while this coordinator is not the leader.
+    /// Transfers the leadership whenever the nodes reach a follower but not this leader. Runs until
+    /// the coordinator stops, and is idle while this coordinator is not the leader.
     pub(crate) async fn yield_to_reachable_follower(self) {
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -38,8 +38,8 @@ impl Leader {
                 continue;
             }
 
-            // Wait and check again, because a node that a follower has just redirected may be about to
-            // connect.
+            // Wait and check again, because a node that a follower has just redirected may be about
+            // to connect.
             tokio::time::sleep(Duration::from_millis(self.contact_ms())).await;
             let Some(follower) = self.better_leader().await else { continue };
 

@@ -143,8 +143,8 @@ impl Leader {
         for (index, mut wire) in heartbeat.shards.into_iter().enumerate() {
             let report = ShardReport::try_from(wire.clone())
                 .map_err(|error| error.within(&format!("shards[{index}]")))?;
-            // Only the observation keeps the tables and topic problems, so that listing tasks does not
-            // copy them.
+            // Only the observation keeps the tables and topic problems, so that listing tasks does
+            // not copy them.
             wire.tables = Vec::new();
             wire.topic_problems = Vec::new();
             reports.insert(report.shard.clone(), wire);

@@ -128,7 +128,8 @@ impl Term {
         self.reports.get(node)?.get(shard)
     }
 
-    /// Returns a task's lag in WAL bytes or source offsets, if live owners report it for every shard.
+    /// Returns a task's lag in WAL bytes or source offsets, if live owners report it for every
+    /// shard.
     pub(crate) fn lag(&self, task: &Task, now_ms: u64) -> Option<u64> {
         self.live_reports(task, now_ms)
             .try_fold(0_u64, |sum, report| Some(sum.saturating_add(lag(report?)?)))

@@ -54,8 +54,8 @@ impl Verification {
         Ok(term.observed.tables(task, clock::mono_ms()).to_vec())
     }
 
-    /// Starts to verify a task. `tables` are the reported tables of a CDC task, and empty for a copy
-    /// task.
+    /// Starts to verify a task. `tables` are the reported tables of a CDC task, and empty for a
+    /// copy task.
     pub(crate) async fn start(
         leader: Leader,
         task: &Task,
@@ -130,8 +130,8 @@ fn status(leader: &Leader, task: &Task) -> Result<(Phase, Option<ShardReport>), 
     Ok((phase_of(task, &term.observed), report.cloned()))
 }
 
-/// Returns the LSN up to which a shard has delivered. That is `source_lsn` if the shard is caught up,
-/// because WAL without changes for the task advances `durable_lsn` only every few seconds.
+/// Returns the LSN up to which a shard has delivered. That is `source_lsn` if the shard is caught
+/// up, because WAL without changes for the task advances `durable_lsn` only every few seconds.
 fn delivered_lsn(report: &ShardReport) -> u64 {
     report.durable_lsn.max(if report.caught_up { report.source_lsn } else { 0 })
 }

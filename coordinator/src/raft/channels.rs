@@ -1,7 +1,7 @@
 //! Cached gRPC channels for probes and pre-votes.
 //!
-//! A group without a leader sends many probes and pre-votes. If it lost its leader because the machines are
-//! overloaded, a TLS handshake for each request would keep it from electing another.
+//! A group without a leader sends many probes and pre-votes. If it lost its leader because the
+//! machines are overloaded, a TLS handshake for each request would keep it from electing another.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -11,7 +11,8 @@ use tidewire_shared::Fault;
 use tidewire_tls::Dialer;
 use tonic::transport::Channel;
 
-/// Age at which a channel is replaced, because a peer's certificate is checked only when connecting.
+/// Age at which a channel is replaced, because a peer's certificate is checked only when
+/// connecting.
 const MAX_AGE: Duration = Duration::from_secs(10);
 
 /// Recently created channels, by address. Clones share them.

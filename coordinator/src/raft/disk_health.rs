@@ -104,9 +104,9 @@ impl DiskHealth {
         result
     }
 
-    /// Marks a pending write as stalled, and returns an error once the write counts as hung. It counts
-    /// one-second sleeps instead of reading a clock, so that a suspended process does not blame its
-    /// disk.
+    /// Marks a pending write as stalled, and returns an error once the write counts as hung. It
+    /// counts one-second sleeps instead of reading a clock, so that a suspended process does not
+    /// blame its disk.
     async fn watchdog(&self) -> DiskError {
         for seconds in 1..=HUNG_SECONDS {
             tokio::time::sleep(Duration::from_secs(1)).await;

@@ -70,8 +70,9 @@ impl Handle {
         tokio::time::sleep(self.disk_delay().mul_f64(commits)).await;
     }
 
-    /// Whether this leader has no quorum, but still reaches a voter. That voter refuses all candidates
-    /// for as long as it gets heartbeats, and the other voters may need it for a majority.
+    /// Whether this leader has no quorum, but still reaches a voter. That voter refuses all
+    /// candidates for as long as it gets heartbeats, and the other voters may need it for a
+    /// majority.
     fn leads_minority(&self) -> bool {
         let leads = is_leader(&self.raft.metrics().borrow());
         let follows = |voter| self.is_recent(self.contacts.acked_ms(voter));
@@ -126,7 +127,8 @@ impl Handle {
                 self.contacts.record_response(member_id, voter);
                 response.get_ref().granted
             }
-            // Count a release before 0.3.0 as agreeing: it cannot answer, and its vote may be needed.
+            // Count a release before 0.3.0 as agreeing: it cannot answer, and its vote may be
+            // needed.
             Err(status) if status.code() == Code::Unimplemented => true,
             Err(status) => {
                 self.contacts.record_failure(member_id, voter, status.message());

@@ -110,8 +110,8 @@ pub(crate) struct Handle {
     pub(super) channels: Channels,
     /// Held for the duration of a membership change or leadership transfer.
     pub(super) changes: Arc<Mutex<()>>,
-    /// A lock that proposals in flight share. A leadership transfer takes it exclusively to stop the
-    /// log from growing.
+    /// A lock that proposals in flight share. A leadership transfer takes it exclusively to stop
+    /// the log from growing.
     pub(super) proposals: Arc<RwLock<()>>,
     pub(super) log_health: DiskHealth,
     pub(super) snapshot_health: DiskHealth,

@@ -54,7 +54,8 @@ impl LogStore {
         Ok(store)
     }
 
-    /// Makes every purge wait for a durable snapshot, and completes a purge that a crash interrupted.
+    /// Makes every purge wait for a durable snapshot, and completes a purge that a crash
+    /// interrupted.
     ///
     /// openraft purges the log while another task is still installing the snapshot. The two are in
     /// separate files, so a crash in between would otherwise lose acknowledged entries.
@@ -69,8 +70,8 @@ impl LogStore {
                 format!("entries up to {} were purged, but no snapshot covers them", purged.index);
             return Err(damaged(&self.path, cause));
         }
-        // Compare indexes here. openraft's own recovery compares terms first, so it misses a short log
-        // with a higher term.
+        // Compare indexes here. openraft's own recovery compares terms first, so it misses a short
+        // log with a higher term.
         if let Some(snapshot) = snapshot.filter(|snapshot| !reaches(log.last_log_id, snapshot)) {
             self.purge(snapshot).await.map_err(|error| {
                 Fault::new(FaultKind::Internal, format!("file {}", self.path.display()), error)

@@ -57,8 +57,8 @@ fn refused(name: &str, message: &str, remedy: impl Into<Remedy>) -> ChangeError 
     rejected(RejectionCode::Refused, name, message, remedy)
 }
 
-/// Builds a refusal with the code `AlreadyExists`, on which a starting coordinator exits. Release 0.1.0
-/// retries after any other code.
+/// Builds a refusal with the code `AlreadyExists`, on which a starting coordinator exits. Release
+/// 0.1.0 retries after any other code.
 fn conflict(name: &str, message: &str, remedy: impl Into<Remedy>) -> ChangeError {
     rejected(RejectionCode::AlreadyExists, name, message, remedy)
 }
@@ -79,8 +79,8 @@ impl Handle {
         if self.leader_term().is_none() {
             return Err(self.not_leader());
         }
-        // Complete an interrupted change first. openraft leaves a joint configuration in place if the
-        // leader dies, or the caller stops waiting, between the two steps of a change.
+        // Complete an interrupted change first. openraft leaves a joint configuration in place if
+        // the leader dies, or the caller stops waiting, between the two steps of a change.
         if let [_, goal] = self.membership().get_joint_config().as_slice() {
             change.commit(ChangeMembers::ReplaceAllVoters(goal.clone())).await?;
         }

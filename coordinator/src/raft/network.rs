@@ -173,7 +173,8 @@ impl Connection {
         Ok(response)
     }
 
-    /// Sends a request. The peer has `timeout` to respond, plus the time a slow link needs to carry it.
+    /// Sends a request. The peer has `timeout` to respond, plus the time a slow link needs to carry
+    /// it.
     pub(super) async fn call<T: Serialize, R: DeserializeOwned, E: std::error::Error>(
         &self,
         action: RPCTypes,

@@ -1,4 +1,5 @@
-//! Decides when failed requests to a peer are logged: at most once a minute, even if the peer flaps.
+//! Decides when failed requests to a peer are logged: at most once a minute, even if the peer
+//! flaps.
 
 const REPORT_INTERVAL_MS: u64 = 60_000;
 /// Number of consecutive failures from which an outage is logged. Fewer are normal under load.

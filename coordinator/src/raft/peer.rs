@@ -1,9 +1,9 @@
 //! openraft's client for one peer, with log transfers that may outlast a heartbeat interval.
 //!
 //! openraft cancels every `AppendEntries` call after one heartbeat interval and then repeats it, so
-//! entries that need longer would never arrive. Entries are therefore sent by a background task, and a
-//! repeated call waits for the same task. Meanwhile, heartbeats on a second connection keep the
-//! follower from starting an election. The follower sees only ordinary Raft requests.
+//! entries that need longer would never arrive. Entries are therefore sent by a background task,
+//! and a repeated call waits for the same task. Meanwhile, heartbeats on a second connection keep
+//! the follower from starting an election. The follower sees only ordinary Raft requests.
 
 use std::time::Duration;
 
@@ -19,7 +19,8 @@ use super::codec::OLDEST_FORMAT;
 use super::network::{AppendResult, Connection, InstallResult, Network, RpcError};
 use super::types::{LogId, Member, MemberId, TypeConfig, Vote};
 
-/// Pause before an unreachable peer is tried again. It is short, because a restarted peer is back soon.
+/// Pause before an unreachable peer is tried again. It is short, because a restarted peer is back
+/// soon.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Time for a follower to write the entries that it has received.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -70,8 +71,8 @@ impl Transfer {
     /// Waits for the response. Cancelling the wait does not cancel the transfer.
     async fn response(&mut self) -> AppendResult {
         match (&mut self.task).await.map_err(|error| NetworkError::new(&error))?? {
-            // A repeated call can hold more entries than this transfer has sent. Only the sent entries
-            // are acknowledged.
+            // A repeated call can hold more entries than this transfer has sent. Only the sent
+            // entries are acknowledged.
             AppendEntriesResponse::Success => {
                 Ok(AppendEntriesResponse::PartialSuccess(Some(self.last)))
             }
@@ -137,8 +138,8 @@ impl RaftNetwork<TypeConfig> for Peer {
         request: InstallSnapshotRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<InstallSnapshotResponse<MemberId>, RpcError<InstallSnapshotError>> {
-        // Allow half of openraft's timeout for the response. The other half is left for the transfer of
-        // the chunk.
+        // Allow half of openraft's timeout for the response. The other half is left for the
+        // transfer of the chunk.
         let timeout = option.hard_ttl() / 2;
         let response: InstallResult =
             self.data.call(RPCTypes::InstallSnapshot, OLDEST_FORMAT, request, timeout).await?;

@@ -53,7 +53,8 @@ impl SnapshotStore {
         Ok((store, newest))
     }
 
-    /// Watches the last entry that the snapshot on disk covers. Closes with the last clone of the store.
+    /// Watches the last entry that the snapshot on disk covers. Closes with the last clone of the
+    /// store.
     pub(super) fn watch_durable(&self) -> watch::Receiver<Option<LogId>> {
         self.durable.subscribe()
     }

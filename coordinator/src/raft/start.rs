@@ -23,9 +23,9 @@ use super::state_machine::StateMachine;
 use super::types::{Member, MemberId, Raft, StorageError, Vote};
 use crate::config::TimingConfig;
 
-/// The member ID of the coordinator that creates a cluster. Every other member's ID is the log index of a no-op entry
-/// that is written when that member joins. Those entries follow the two that are written at initialization, so no
-/// other member gets this ID.
+/// The member ID of the coordinator that creates a cluster. Every other member's ID is the log
+/// index of a no-op entry that is written when that member joins. Those entries follow the two that
+/// are written at initialization, so no other member gets this ID.
 pub(crate) const FIRST_ID: MemberId = 1;
 /// Entries between snapshots. Limits replay at startup to a few seconds.
 const ENTRIES_PER_SNAPSHOT: u64 = 2_000;
@@ -94,7 +94,8 @@ impl Stores {
     /// Starts Raft as the given member. It campaigns only while [`Handle::control_elections`] runs.
     ///
     /// # Errors
-    /// Fails if a file cannot be written, or this coordinator is already running at another address.
+    /// Fails if a file cannot be written, or this coordinator is already running at another
+    /// address.
     pub(crate) async fn start(
         self,
         identity: Identity,
@@ -128,8 +129,8 @@ impl Stores {
         let raft = Raft::new(id, Arc::new(settings(timing)?), network, log, machine)
             .await
             .map_err(stopped)?;
-        // Wait for the stored state. Until its task has run, openraft reports no log and no members,
-        // which looks like a group of one.
+        // Wait for the stored state. Until its task has run, openraft reports no log and no
+        // members, which looks like a group of one.
         let wait = raft.wait(None);
         let loaded = wait.metrics(|it| pristine || it.last_log_index.is_some(), "the stored state");
         loaded.await.map_err(stopped)?;

@@ -97,8 +97,8 @@ async fn close(log: LogStore) {
     closed.cancelled().await;
 }
 
-/// Puts a new file at `path`. Overwriting the old one would change it under a database that is still
-/// closing after a failed start, and redb can then abort the process.
+/// Puts a new file at `path`. Overwriting the old one would change it under a database that is
+/// still closing after a failed start, and redb can then abort the process.
 fn replace_file(path: &Path, bytes: &[u8]) {
     let new = path.with_extension("new");
     std::fs::write(&new, bytes).expect("write");
@@ -128,7 +128,8 @@ async fn acknowledged_writes_survive_a_kill() {
     assert_eq!(vote, Some(Vote::new(3, 1)));
 }
 
-/// Corrupts each used page of `path` in turn and asserts that no acknowledged data is silently lost.
+/// Corrupts each used page of `path` in turn and asserts that no acknowledged data is silently
+/// lost.
 async fn corrupt_each_page(path: &Path, expected: &[u64], vote: Option<Vote>) -> (usize, usize) {
     let mut bytes = std::fs::read(path).expect("read");
     let damaged = path.with_extension("damaged");

@@ -87,7 +87,8 @@ async fn new_revision_is_prechecked_applied_and_attributed() {
     assert!(reported.iter().all(|line| line.text == "prechecked"), "{reported:?}");
 }
 
-/// The result of a second precheck could answer a later start, after the user has repaired the cause.
+/// The result of a second precheck could answer a later start, after the user has repaired the
+/// cause.
 #[tokio::test(flavor = "multi_thread")]
 async fn precheck_is_not_repeated_while_its_result_is_being_committed() {
     let group = Group::ready(3).await;

@@ -169,7 +169,8 @@ fn rows_do_not_allocate() {
         // Every fourth change is a delete, which is followed by a tombstone.
         let tombstones = if kind == FormatKind::DebeziumJson { ROWS / 4 } else { 0 };
         assert_eq!(records, TRANSACTIONS * (ROWS + tombstones));
-        // Only the new decoder's relation, plan and catalog entry allocate; rows and batches do not.
+        // Only the new decoder's relation, plan and catalog entry allocate; rows and batches do
+        // not.
         assert!(allocations < 400, "{kind:?}: {allocations} allocations");
     }
 }

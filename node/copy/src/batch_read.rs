@@ -42,8 +42,8 @@ impl Step {
 /// Steps in order, each with the index of its partition in the shard.
 pub type Steps = Vec<(usize, Step)>;
 
-/// Returns the steps for a partition's data, and advances `position` past them. If a batch cannot be read, the
-/// steps end before that batch.
+/// Returns the steps for a partition's data, and advances `position` past them. If a batch cannot
+/// be read, the steps end before that batch.
 pub fn read_steps(
     mut data: Bytes,
     mut filter: CommittedFilter,
@@ -76,8 +76,8 @@ pub fn read_steps(
     (steps, outcome)
 }
 
-/// Copies the batches out of a response that consists mostly of other data, such as aborted records. The batches
-/// would otherwise keep the whole response in memory.
+/// Copies the batches out of a response that consists mostly of other data, such as aborted
+/// records. The batches would otherwise keep the whole response in memory.
 pub fn release_response(steps: &mut Steps, response_bytes: usize) {
     if steps.iter().map(|(_, step)| step.size()).sum::<usize>() < response_bytes / 2 {
         for (_, step) in steps {

@@ -1,8 +1,8 @@
 //! Confines permanent errors to the topic or partition that they name.
 //!
-//! A shard that meets such an error *blocks* that topic or partition and restarts without it. Blocks
-//! are not stored: the next owner meets the same errors. The exception is a log that no longer
-//! continues from the shard's position, because the evidence can disappear as the log grows.
+//! A shard that meets such an error *blocks* that topic or partition and restarts without it.
+//! Blocks are not stored: the next owner meets the same errors. The exception is a log that no
+//! longer continues from the shard's position, because the evidence can disappear as the log grows.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -111,8 +111,8 @@ impl Blocks {
         !self.rechecked.is_empty()
     }
 
-    /// Returns how long a pipeline runs before [`Self::retry`], or `None` if no block can end without
-    /// a rewind or a new revision.
+    /// Returns how long a pipeline runs before [`Self::retry`], or `None` if no block can end
+    /// without a rewind or a new revision.
     #[must_use]
     pub fn retry_interval(&self) -> Option<Duration> {
         let interval = MIN_RETRY_INTERVAL.saturating_mul(2_u32.saturating_pow(self.rounds));
@@ -139,7 +139,8 @@ impl Blocks {
         self.active.iter().chain(&self.retrying)
     }
 
-    /// Marks the partitions whose log does not continue from `position`. Returns whether any is new.
+    /// Marks the partitions whose log does not continue from `position`. Returns whether any is
+    /// new.
     pub fn mark_diverged(&self, position: &mut KafkaPosition) -> bool {
         let mut is_new = false;
         for block in &self.active {
@@ -176,8 +177,8 @@ fn block(topic: &str, partition: Option<u32>, fault: &Fault) -> TopicProblem {
     TopicProblem { topic: topic.to_owned(), partition, blocked: true, fault: fault.clone() }
 }
 
-/// Returns the source topic and partition to which an error is confined. The object of such an error
-/// ends with `topic NAME` or `topic NAME, partition NUMBER`.
+/// Returns the source topic and partition to which an error is confined. The object of such an
+/// error ends with `topic NAME` or `topic NAME, partition NUMBER`.
 fn subject<'a>(fault: &'a Fault, layout: &'a Layout) -> Option<(&'a str, Option<u32>)> {
     use FaultKind::{
         Decode, Encode, SourceDenied, SourceHistory, SourceState, TargetDenied, TargetHistory,

@@ -21,8 +21,8 @@ pub(super) const DIFFERENCE: &str = "message.timestamp.difference.max.ms";
 /// rejects a maximum below the minimum.
 const CAPACITIES: [(&str, i64); 2] = [(MAX_BYTES, 1_048_588), (MAX_COMPACTION_LAG, i64::MAX)];
 
-/// Returns the overrides of a new target topic: those of its source, and whatever else it needs under
-/// the target brokers' `defaults` to retain and accept as much as its source.
+/// Returns the overrides of a new target topic: those of its source, and whatever else it needs
+/// under the target brokers' `defaults` to retain and accept as much as its source.
 #[must_use]
 pub fn new_topic_configs(
     task: &KafkaTask,
@@ -47,8 +47,9 @@ pub fn new_topic_configs(
     configs.into()
 }
 
-/// Returns the source's effective settings without which a topic would retain or accept less under the
-/// target brokers' `defaults`. They always include the cleanup policy, because the brokers' default is often unknown.
+/// Returns the source's effective settings without which a topic would retain or accept less under
+/// the target brokers' `defaults`. They always include the cleanup policy, because the brokers'
+/// default is often unknown.
 #[must_use]
 pub fn inherited_configs(
     sync: &SyncConfigs,
@@ -58,8 +59,8 @@ pub fn inherited_configs(
     let mut configs = BTreeMap::new();
     let limits = LIMITS.iter().map(|it| (it.name, it.kafka_default));
     for (name, kafka_default) in limits.chain(CAPACITIES) {
-        // Excluding `retention.ms` from synchronization protects copied records from a shorter retention, so a
-        // longer one is still allowed.
+        // Excluding `retention.ms` from synchronization protects copied records from a shorter
+        // retention, so a longer one is still allowed.
         let is_allowed = name == RETENTION || is_synced_config(name, sync);
         if !is_allowed {
             continue;

@@ -1,5 +1,5 @@
-//! Finds the reasons why a client would miss or repeat records after a cutover, or why that cannot be
-//! ruled out. Each one prevents the cutover unless the user accepts it by name.
+//! Finds the reasons why a client would miss or repeat records after a cutover, or why that cannot
+//! be ruled out. Each one prevents the cutover unless the user accepts it by name.
 
 mod clients;
 mod groups;
@@ -37,8 +37,9 @@ pub struct Finding {
 }
 
 impl Finding {
-    /// Returns the finding for a topic whose copy back to the original cluster omits records. Producers wrote those
-    /// records to the new cluster while the first task was still copying into it.
+    /// Returns the finding for a topic whose copy back to the original cluster omits records.
+    /// Producers wrote those records to the new cluster while the first task was still copying into
+    /// it.
     #[must_use]
     pub fn unreturned(topic: &str, count: Count) -> Self {
         let message = format!(

@@ -1,7 +1,7 @@
 //! Explains a partition in which one of the two logs has lost records since they were copied.
 //!
-//! A position marks both cases as `diverged`. If the target has lost records, the partition's offset map
-//! also ends before its position, at the first source offset that has no copy.
+//! A position marks both cases as `diverged`. If the target has lost records, the partition's
+//! offset map also ends before its position, at the first source offset that has no copy.
 
 use tidewire_shared::{Fault, FaultKind, OffsetMap, Remedy, TopicPosition};
 

@@ -1,7 +1,8 @@
 //! Decides what to commit on the target for a consumer group.
 //!
-//! An offset that the group's consumers have committed there is never changed. The task recognizes its
-//! own commits by a history in the positions topic, because commit metadata belongs to the application.
+//! An offset that the group's consumers have committed there is never changed. The task recognizes
+//! its own commits by a history in the positions topic, because commit metadata belongs to the
+//! application.
 
 use std::collections::BTreeMap;
 
@@ -84,7 +85,8 @@ pub struct CommitHistory {
     pub written: Option<TranslatedOffset>,
     /// A later translation whose commit may or may not have happened.
     pub pending: Option<TranslatedOffset>,
-    /// An offset of the group's consumers that failback found to be behind their offset on the source.
+    /// An offset of the group's consumers that failback found to be behind their offset on the
+    /// source.
     pub superseded: Option<i64>,
     /// Whether another task wrote this history, possibly for another source.
     pub is_of_other_task: bool,
@@ -100,7 +102,8 @@ impl CommitHistory {
             && self.written.is_some_and(|it| it.is_exact && it.source_offset == source_offset)
     }
 
-    /// Whether, without this history, a later task would mistake `target_offset` for a consumer's commit.
+    /// Whether, without this history, a later task would mistake `target_offset` for a consumer's
+    /// commit.
     #[must_use]
     pub fn explains(&self, target_offset: i64) -> bool {
         let mut translations = [self.written, self.pending].into_iter().flatten();
@@ -135,13 +138,14 @@ pub struct PartitionOffsets {
     pub history: CommitHistory,
     /// The translation of the source offset, if it has been looked up.
     pub translation: Option<Translation>,
-    /// The records that the group would not read if it continued at the translated offset. Only a cutover counts
-    /// them.
+    /// The records that the group would not read if it continued at the translated offset. Only a
+    /// cutover counts them.
     pub losses: Losses,
 }
 
 impl PartitionOffsets {
-    /// Returns the translation that produced the target offset, or `None` if a consumer committed that offset.
+    /// Returns the translation that produced the target offset, or `None` if a consumer committed
+    /// that offset.
     #[must_use]
     pub fn own_commit(&self) -> Option<TranslatedOffset> {
         let target = self.target.as_ref().filter(|it| !it.is_exceeded())?;
@@ -178,8 +182,9 @@ impl PartitionOffsets {
             && self.target.as_ref().is_some_and(|it| Some(it.offset) > replaces_until)
     }
 
-    /// Whether the consumers that have moved continue where they had stopped on the source. An offset beyond the
-    /// translated one counts only if the group is active on the target, because a trial run could have left it.
+    /// Whether the consumers that have moved continue where they had stopped on the source. An
+    /// offset beyond the translated one counts only if the group is active on the target, because a
+    /// trial run could have left it.
     #[must_use]
     pub fn has_moved_exactly(&self, on_target: Membership) -> bool {
         let [source, target] = [&self.source, &self.target].map(|it| Some(it.as_ref()?.offset));
@@ -215,9 +220,9 @@ impl PartitionOffsets {
         }
         let (source, translation) = self.source.as_ref().zip(self.translation)?;
         let is_exact = translation.precision == Precision::Exact;
-        // The translation that this task committed before also skips no unread record, so it may be kept. It can be
-        // more precise than a new inexact translation, or lie after a transaction marker or after records that the
-        // group has read on the target.
+        // The translation that this task committed before also skips no unread record, so it may be
+        // kept. It can be more precise than a new inexact translation, or lie after a transaction
+        // marker or after records that the group has read on the target.
         let earlier = self.own_commit().filter(|earlier| {
             if self.history.is_of_other_task {
                 false
@@ -291,8 +296,8 @@ pub struct Group {
     pub on_target: Membership,
     /// Its offsets in the partitions at hand.
     pub partitions: BTreeMap<PartitionKey, PartitionOffsets>,
-    /// The other topics in which the group has offsets on the source. The value is whether the group also has offsets
-    /// in a target topic of that name.
+    /// The other topics in which the group has offsets on the source. The value is whether the
+    /// group also has offsets in a target topic of that name.
     pub other_topics: BTreeMap<String, bool>,
     /// Why its offsets could not be read, translated or written.
     pub fault: Option<Fault>,
@@ -305,8 +310,8 @@ impl Group {
         if self.is_share { "share" } else { "consumer" }
     }
 
-    /// Whether consumers have used the group on the target. Its offsets there must then outlive those on
-    /// the source, which expire after a move.
+    /// Whether consumers have used the group on the target. Its offsets there must then outlive
+    /// those on the source, which expire after a move.
     #[must_use]
     pub fn has_used_target(&self) -> bool {
         self.on_target != Membership::Never

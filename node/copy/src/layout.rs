@@ -102,7 +102,8 @@ impl Layout {
         Self { cluster, ..self }
     }
 
-    /// Leaves out blocked topics and partitions. The shard still owns them, and keeps their offsets.
+    /// Leaves out blocked topics and partitions. The shard still owns them, and keeps their
+    /// offsets.
     pub(super) fn without(
         mut self,
         blocks: impl IntoIterator<Item = (String, Option<u32>)>,
@@ -134,8 +135,9 @@ impl Layout {
         Ok(Self { cluster: self.cluster.clone(), blocked: self.blocked.clone(), ..result })
     }
 
-    /// Whether the rules select this topic name, whether or not the topic exists. The rules can fail
-    /// only for a topic that was not listed, which counts as selected so that its offsets are kept.
+    /// Whether the rules select this topic name, whether or not the topic exists. The rules can
+    /// fail only for a topic that was not listed, which counts as selected so that its offsets are
+    /// kept.
     #[must_use]
     pub fn selects(&self, topic: &str) -> bool {
         self.rules.iter().any(|rule| rule.may_select(topic))

@@ -102,8 +102,8 @@ pub fn move_source(map: &mut OffsetMap, source: i64, is_recreated: bool) {
     append(map, &[moved], Detail::POSITION);
 }
 
-/// Adds the points of an earlier version of the same map. Does nothing if `earlier` is another map, or
-/// describes writes that were repeated after a failure.
+/// Adds the points of an earlier version of the same map. Does nothing if `earlier` is another map,
+/// or describes writes that were repeated after a failure.
 pub fn add_details(map: &mut OffsetMap, earlier: &OffsetMap) {
     if map.points.first() != earlier.points.first() {
         return;
@@ -127,7 +127,8 @@ pub fn add_details(map: &mut OffsetMap, earlier: &OffsetMap) {
     }
 }
 
-/// Returns the map from the target to the source. It covers only what was copied since the last rewind.
+/// Returns the map from the target to the source. It covers only what was copied since the last
+/// rewind.
 #[must_use]
 pub fn invert(map: &OffsetMap) -> OffsetMap {
     let last = map.points.last().copied().unwrap_or_default();

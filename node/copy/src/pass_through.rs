@@ -9,8 +9,8 @@ use super::target_limits::{RecordShape, TargetLimits};
 /// The factor by which a request to a replicated partition is more costly, because it waits for the
 /// followers.
 const REPLICATION_COST: usize = 5;
-/// The byte counter measures a partition's first batches up to this stored size, so that it is exact for
-/// small topics.
+/// The byte counter measures a partition's first batches up to this stored size, so that it is
+/// exact for small topics.
 const EXACT_BYTES: u64 = 1 << 20;
 /// After `EXACT_BYTES`, the byte counter decompresses one stored byte in this many.
 const SAMPLE_RATIO: u64 = 32;
@@ -60,8 +60,8 @@ struct Sample {
 }
 
 impl SizeEstimate {
-    /// Estimates the size of a batch's keys and values. Returns `None` if the batch should be measured, for example
-    /// because a batch of another size may compress differently.
+    /// Estimates the size of a batch's keys and values. Returns `None` if the batch should be
+    /// measured, for example because a batch of another size may compress differently.
     fn estimate(&self, codec: Codec, stored: u64) -> Option<u64> {
         let is_similar =
             |it: &Sample| it.codec == codec && (it.stored / 4..it.stored * 4).contains(&stored);
@@ -125,7 +125,8 @@ impl PassRules<'_> {
         self.limits.check(RecordShape { bytes: 0, has_key, timestamp }, self.now_ms).is_none()
     }
 
-    /// Returns the stored size below which compressing a batch's records again costs less than a request.
+    /// Returns the stored size below which compressing a batch's records again costs less than a
+    /// request.
     fn merge_threshold(&self, codec: Codec) -> usize {
         let bytes = match codec {
             Codec::None | Codec::Lz4 | Codec::Snappy => 24 << 10,

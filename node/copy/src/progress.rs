@@ -170,7 +170,8 @@ impl CopyProgress {
         Ok(Some(entry))
     }
 
-    /// Gives the sealed position the next serial, so that it can be written again in its transaction.
+    /// Gives the sealed position the next serial, so that it can be written again in its
+    /// transaction.
     ///
     /// # Errors
     /// [`FaultKind::Internal`] if nothing was sealed.

@@ -1,4 +1,5 @@
-//! The topic settings that decide which records Kafka retains, and where a copy retains less than its source.
+//! The topic settings that decide which records Kafka retains, and where a copy retains less than
+//! its source.
 //!
 //! Topic creation, the precheck, a running task and the cutover all use these lists. They compare
 //! effective values, because a topic inherits most settings from its brokers.

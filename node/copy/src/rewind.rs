@@ -78,8 +78,8 @@ fn partitions(position: &KafkaPosition) -> impl Iterator<Item = (&str, u32)> {
     topics.flat_map(|(topic, known)| known.partitions.keys().map(move |it| (topic.as_str(), *it)))
 }
 
-/// Whether the rules select a topic, or fail for it. A topic for which an expression fails keeps its offsets, and
-/// [`rewound`] refuses to reset it.
+/// Whether the rules select a topic, or fail for it. A topic for which an expression fails keeps
+/// its offsets, and [`rewound`] refuses to reset it.
 fn may_select(rules: &[TopicRule], topic: &str) -> bool {
     rules.iter().any(|rule| rule.may_select(topic))
 }

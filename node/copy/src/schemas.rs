@@ -61,8 +61,8 @@ struct Names {
     all: BTreeSet<SchemaName>,
     /// The number of keys or values that name a schema, less the number that do not.
     balance: i64,
-    /// Whether a key or value that names a schema cannot be a 64-bit number. Such numbers often begin like a schema
-    /// ID.
+    /// Whether a key or value that names a schema cannot be a 64-bit number. Such numbers often
+    /// begin like a schema ID.
     has_non_number: bool,
     is_truncated: bool,
 }
@@ -128,8 +128,8 @@ impl Sample {
     /// Returns a warning about the names that the source's registry does not have, if they matter.
     ///
     /// # Errors
-    /// If the source's registry has none of the schemas that the values name, and so may be the wrong registry, or if
-    /// the records name too many schemas.
+    /// If the source's registry has none of the schemas that the values name, and so may be the
+    /// wrong registry, or if the records name too many schemas.
     pub fn check_unknown(
         &self,
         topic: &str,
@@ -163,8 +163,8 @@ pub struct SchemaReport {
     pub used: BTreeSet<SchemaName>,
     /// The used schemas that the target's registry lacks.
     pub missing: BTreeSet<SchemaName>,
-    /// The used schemas for which the target's registry has another schema, under the same name or under the same
-    /// subject and version as a reference.
+    /// The used schemas for which the target's registry has another schema, under the same name or
+    /// under the same subject and version as a reference.
     pub different: BTreeSet<SchemaName>,
     /// The used schemas that the target's registry lacks, but that a cutover will copy.
     pub pending: BTreeSet<SchemaName>,
@@ -198,7 +198,8 @@ impl SchemaReport {
         self.levels.retain(|level| !other.levels.contains(level));
     }
 
-    /// Returns the warning about [`Self::levels`]. They decide which schemas producers can register.
+    /// Returns the warning about [`Self::levels`]. They decide which schemas producers can
+    /// register.
     #[must_use]
     pub fn level_warning(&self) -> Option<String> {
         (!self.levels.is_empty()).then(|| {
@@ -257,8 +258,8 @@ impl Finding {
         Self { name: "shared:schemas".to_owned(), fault: fault.remedy(remedy), records: None }
     }
 
-    /// Returns the finding for `topics` of which not all records were read, while the target's registry
-    /// cannot decode a `subject` of another topic.
+    /// Returns the finding for `topics` of which not all records were read, while the target's
+    /// registry cannot decode a `subject` of another topic.
     #[must_use]
     pub fn foreign_schemas(topics: &[String], subject: &str) -> Self {
         let message = format!(

@@ -115,7 +115,8 @@ impl TargetLimits {
         }
     }
 
-    /// Returns the settings with which the topic accepts a record that has this violation, and retains no less.
+    /// Returns the settings with which the topic accepts a record that has this violation, and
+    /// retains no less.
     #[must_use]
     pub fn relaxed(&self, violation: Violation) -> Vec<(&'static str, String)> {
         let unlimited = |own: (&'static str, i64)| {

@@ -1,8 +1,8 @@
 //! Detects that compaction may have removed tombstones before they were copied.
 //!
-//! A compacted topic keeps a tombstone for at least `delete.retention.ms`. A copy that is behind for
-//! longer can miss it, and the deleted key then stays in the target topic. Nothing in the log shows
-//! this, so the position records when each topic was last complete.
+//! A compacted topic keeps a tombstone for at least `delete.retention.ms`. A copy that is behind
+//! for longer can miss it, and the deleted key then stays in the target topic. Nothing in the log
+//! shows this, so the position records when each topic was last complete.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -98,7 +98,8 @@ impl TombstoneWatch {
         watch
     }
 
-    /// Updates every slot with its known unread offsets. Returns whether a position must be recorded.
+    /// Updates every slot with its known unread offsets. Returns whether a position must be
+    /// recorded.
     pub fn observe(&mut self, now_ms: i64, unread: impl Fn(usize) -> Range<i64>) -> bool {
         let mut is_due = false;
         for topic in &mut self.topics {

@@ -1,8 +1,9 @@
 //! Compares a source partition with its target partition, record by record, in bounded memory.
 //!
 //! The offsets of the two differ, so records are matched by content and order. Where the logs
-//! disagree, the comparison finds the next record that both have. The records before it form a *gap*,
-//! and each is either explained, for example by retention or compaction, or counted as a difference.
+//! disagree, the comparison finds the next record that both have. The records before it form a
+//! *gap*, and each is either explained, for example by retention or compaction, or counted as a
+//! difference.
 
 mod cursor;
 mod start;

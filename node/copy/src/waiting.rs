@@ -1,8 +1,8 @@
 //! Finds source partitions in which records wait to be copied, and names the cause.
 //!
-//! The pipeline cannot see these records: it does not read held topics, and its consumer stops at the
-//! last stable offset. Other partitions may flow meanwhile, so each partition has its own clock. All
-//! times are monotonic milliseconds.
+//! The pipeline cannot see these records: it does not read held topics, and its consumer stops at
+//! the last stable offset. Other partitions may flow meanwhile, so each partition has its own
+//! clock. All times are monotonic milliseconds.
 
 use std::collections::BTreeMap;
 

@@ -50,7 +50,8 @@ pub struct PartitionHealth {
 }
 
 impl TopicFacts {
-    /// Returns the size of the largest batch that the topic accepts. It must also fit into one segment.
+    /// Returns the size of the largest batch that the topic accepts. It must also fit into one
+    /// segment.
     #[must_use]
     pub fn max_batch_bytes(&self) -> u64 {
         max_batch_bytes(self.max_message_bytes, self.segment_bytes)
@@ -102,7 +103,8 @@ pub struct DistantLink {
     pub round_trip: std::time::Duration,
     /// The broker setting for the socket buffer that the task's records pass through.
     pub setting: &'static str,
-    /// Its value on one broker, if the user may read it. -1 leaves the size to the operating system.
+    /// Its value on one broker, if the user may read it. -1 leaves the size to the operating
+    /// system.
     pub buffer_bytes: Option<i64>,
 }
 

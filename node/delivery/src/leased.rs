@@ -8,10 +8,10 @@
 //! ```
 //!
 //! Producers are not fenced, so only leases prevent two owners from writing concurrently
-//! (docs/development/delivery.md). The steps and facts are shared with [`crate::startup`], so that one driver
-//! runs both sequences; a checkpoint replaces the claim. The first checkpoint, and any that adds
-//! partitions, is stored before records are written or deleted. The next owner resumes from it, and
-//! a stale owner cannot store one under its old epoch.
+//! (docs/development/delivery.md). The steps and facts are shared with [`crate::startup`], so that
+//! one driver runs both sequences; a checkpoint replaces the claim. The first checkpoint, and any
+//! that adds partitions, is stored before records are written or deleted. The next owner resumes
+//! from it, and a stale owner cannot store one under its old epoch.
 
 use tidewire_shared::{Epoch, Fault, FaultKind, ShardId};
 

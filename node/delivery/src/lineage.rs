@@ -126,9 +126,9 @@ impl LineageCheck<'_> {
             && partition.is_none_or(|(_, partition)| *partition == record.partition)
     }
 
-    /// Fails if a task that started after the backup wrote to this task's topics, unless the user has acknowledged
-    /// that. A task that was stopped after the backup leaves no trace of the stop, but its replacement leaves
-    /// position records.
+    /// Fails if a task that started after the backup wrote to this task's topics, unless the user
+    /// has acknowledged that. A task that was stopped after the backup leaves no trace of the stop,
+    /// but its replacement leaves position records.
     fn check_successors(&self, own: &[&PriorRecord], all: &[PriorRecord]) -> Result<(), Fault> {
         let topics: BTreeSet<&String> = own.iter().flat_map(|it| &it.topics).collect();
         let started_later = |record: &&PriorRecord| {
@@ -154,8 +154,8 @@ impl LineageCheck<'_> {
         Fault::new(FaultKind::TargetHistory, object, message).remedy(remedy)
     }
 
-    /// Returns the error for `conflict`, unless the user has acknowledged it. An acknowledgement applies to all
-    /// shards of the task, but only to one restore.
+    /// Returns the error for `conflict`, unless the user has acknowledged it. An acknowledgement
+    /// applies to all shards of the task, but only to one restore.
     fn unless_acknowledged(
         &self,
         restored_at_ms: i64,

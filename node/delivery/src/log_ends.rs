@@ -84,8 +84,8 @@ impl LogEnds {
         end.acknowledged = offsets.end;
     }
 
-    /// Notes a polled high watermark. A value below the known end counts as a truncation only if the next poll
-    /// confirms it, because records may have been written since the request.
+    /// Notes a polled high watermark. A value below the known end counts as a truncation only if
+    /// the next poll confirms it, because records may have been written since the request.
     pub fn observe(&mut self, topic: &str, partition: u32, polled: i64) {
         let Some(topic) = self.0.get_mut(topic) else { return };
         let end = topic.partitions.entry(partition).or_default();
@@ -99,7 +99,8 @@ impl LogEnds {
         }
     }
 
-    /// Returns the topics that have an unreported truncation, each with its total number of truncations.
+    /// Returns the topics that have an unreported truncation, each with its total number of
+    /// truncations.
     #[must_use]
     pub fn unreported(&self) -> BTreeMap<String, u64> {
         let truncated = self.0.iter().filter(|(_, topic)| topic.truncations > topic.reported);

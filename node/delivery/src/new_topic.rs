@@ -8,13 +8,15 @@ use tidewire_shared::errors::remedy::shell_word;
 /// The topic setting that chooses between retention and compaction.
 pub const CLEANUP_POLICY: &str = "cleanup.policy";
 
-/// The overrides of a new topic. They always include `cleanup.policy`, which is `delete` unless another value is
-/// given. The brokers' default may be `compact`, which removes every record whose key occurs again.
+/// The overrides of a new topic. They always include `cleanup.policy`, which is `delete` unless
+/// another value is given. The brokers' default may be `compact`, which removes every record whose
+/// key occurs again.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NewTopicConfigs(BTreeMap<String, String>);
 
 impl NewTopicConfigs {
-    /// Removes and returns the settings that `is_optional` selects by name and value. The cleanup policy stays.
+    /// Removes and returns the settings that `is_optional` selects by name and value. The cleanup
+    /// policy stays.
     pub fn remove_optional(
         &mut self,
         is_optional: fn(&str, &str) -> bool,

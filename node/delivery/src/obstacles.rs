@@ -1,15 +1,16 @@
 //! Decides what keeps a streaming shard from delivering.
 //!
-//! Monitors name the obstacles that they can see. Without one, a shard that has neither made progress
-//! nor been found idle for [`STALL_THRESHOLD_MS`] is stalled, whatever the cause. All times are
-//! monotonic milliseconds.
+//! Monitors name the obstacles that they can see. Without one, a shard that has neither made
+//! progress nor been found idle for [`STALL_THRESHOLD_MS`] is stalled, whatever the cause. All
+//! times are monotonic milliseconds.
 
 use std::collections::BTreeMap;
 
 use tidewire_shared::{Fault, FaultKind, Remedy};
 
-/// How long a shard may make no progress before it is stalled. This is longer than a commit interval, and than the
-/// 15 s for which PostgreSQL can leave the last WAL record of an open transaction partly flushed.
+/// How long a shard may make no progress before it is stalled. This is longer than a commit
+/// interval, and than the 15 s for which PostgreSQL can leave the last WAL record of an open
+/// transaction partly flushed.
 pub const STALL_THRESHOLD_MS: i64 = 30_000;
 
 /// The side that a monitor watches. An obstacle at the target is reported first, because it also
@@ -50,7 +51,8 @@ impl Obstacles {
         self.named.get(&side)
     }
 
-    /// Records that the shard has advanced, is idle, or waits for a good reason such as a rate limit.
+    /// Records that the shard has advanced, is idle, or waits for a good reason such as a rate
+    /// limit.
     pub fn on_progress(&mut self, now_ms: i64) {
         self.progressed_ms = Some(now_ms);
         self.unrecovered = None;
@@ -61,8 +63,8 @@ impl Obstacles {
         self.unrecovered = Some(fault);
     }
 
-    /// Records that a pipeline has started. A start after an error does not count as progress. Otherwise a shard
-    /// whose every pipeline starts and then fails would never count as stalled.
+    /// Records that a pipeline has started. A start after an error does not count as progress.
+    /// Otherwise a shard whose every pipeline starts and then fails would never count as stalled.
     pub fn on_streaming(&mut self, now_ms: i64) {
         self.named.remove(&Side::Target);
         if self.unrecovered.is_none() || self.progressed_ms.is_none() {

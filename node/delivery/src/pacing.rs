@@ -25,8 +25,8 @@ const PARTITION_OVERHEAD: Duration = Duration::from_millis(2);
 const NEAR_INTERVAL: Duration = Duration::from_millis(20);
 /// Minimum interval between commits while the task has a backlog.
 const CATCH_UP_INTERVAL: Duration = Duration::from_millis(250);
-/// With a backlog, a transaction lasts at least this many round trips, because little is sent during the round
-/// trips of its commit.
+/// With a backlog, a transaction lasts at least this many round trips, because little is sent
+/// during the round trips of its commit.
 const CATCH_UP_ROUND_TRIPS: u32 = 64;
 /// Maximum interval between commits, even with a slow broker or a source transaction that is
 /// delivered atomically. A third of `transaction.timeout.ms`.
@@ -78,8 +78,8 @@ impl TransactionSizeLimit {
         waiting <= self.0.max(written.saturating_sub(waiting))
     }
 
-    /// Returns the limit in bytes if a slow target has reduced it. The source must then be read in smaller batches
-    /// too, because a transaction ends only between two batches.
+    /// Returns the limit in bytes if a slow target has reduced it. The source must then be read in
+    /// smaller batches too, because a transaction ends only between two batches.
     #[must_use]
     pub fn reduced(self) -> Option<u64> {
         (self.0 < INITIAL_BYTES).then_some(self.0)
@@ -143,8 +143,9 @@ pub enum Pace {
 /// `since_commit` is the time since the previous commit returned. After an idle period the interval
 /// has already elapsed, so an isolated change is committed immediately.
 ///
-/// Near the end of the source, the wait also counts the brokers' part of the previous commit twice. The brokers
-/// then spend at most a third of the time on a shard's commits, however slow the commits become.
+/// Near the end of the source, the wait also counts the brokers' part of the previous commit twice.
+/// The brokers then spend at most a third of the time on a shard's commits, however slow the
+/// commits become.
 #[must_use]
 pub fn pace(full: bool, since_commit: Duration, timing: Timing, backlog: Backlog) -> Pace {
     let minimum = match backlog {

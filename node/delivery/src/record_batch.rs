@@ -1,7 +1,8 @@
 //! Kafka's record batches, format 2: reading them, building them, and deciding which are committed.
 //!
 //! A batch is a fixed header and a body of records, which may be compressed. The records hold their
-//! offsets and timestamps relative to the header, so a body stays valid under another producer's header.
+//! offsets and timestamps relative to the header, so a body stays valid under another producer's
+//! header.
 
 mod builder;
 mod codec;
@@ -85,8 +86,8 @@ pub struct RecordBatch {
 }
 
 impl RecordBatch {
-    /// Removes the first batch from a partition's fetched data. Returns `None` at the end, where brokers
-    /// may leave part of a batch.
+    /// Removes the first batch from a partition's fetched data. Returns `None` at the end, where
+    /// brokers may leave part of a batch.
     ///
     /// # Errors
     /// Fails if the batch is damaged or has another format.
@@ -183,8 +184,8 @@ impl RecordBatch {
     }
 
     /// Returns a copy to produce, or `None` if the records must be encoded again. A broker rejects
-    /// gaps between offsets. It accepts the body of a batch with `LogAppendTime`, but consumers would then
-    /// see the original producer's timestamps.
+    /// gaps between offsets. It accepts the body of a batch with `LogAppendTime`, but consumers
+    /// would then see the original producer's timestamps.
     #[must_use]
     pub fn to_outgoing(&self) -> Option<OutgoingBatch> {
         let offsets = self.offsets();
@@ -213,8 +214,8 @@ impl OutgoingBatch {
         u32::from_be_bytes(read(&self.0, field::COUNT))
     }
 
-    /// Completes the batch for a transaction. Of the attributes, it keeps only the codec: a copied delete
-    /// horizon would let the target remove tombstones early.
+    /// Completes the batch for a transaction. Of the attributes, it keeps only the codec: a copied
+    /// delete horizon would let the target remove tombstones early.
     #[must_use]
     pub fn seal(self, producer: ProducerEpoch, sequence: i32) -> Bytes {
         let mut bytes = self.0;

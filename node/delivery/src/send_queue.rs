@@ -1,10 +1,11 @@
 //! Orders the batches of a transaction on their way to the brokers, with any number in flight.
 //!
-//! A broker remembers only a producer's last five batches, so a deep window cannot rely on it to discard
-//! repeats. These rules take its place (docs/adr/0038-write-whole-batches.md):
+//! A broker remembers only a producer's last five batches, so a deep window cannot rely on it to
+//! discard repeats. These rules take its place (docs/adr/0038-write-whole-batches.md):
 //!
 //! 1. A request has one batch per partition. Of two, a broker drops the first and reports success.
-//! 2. After a refusal, the partition waits for its other responses, then resends unchanged and in order.
+//! 2. After a refusal, the partition waits for its other responses, then resends unchanged and in
+//!    order.
 //! 3. A batch that is accepted after a refused one fails the transaction.
 //! 4. The transaction may commit only when every batch is acknowledged with a rising offset.
 //!
@@ -12,8 +13,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// The size limit of a request with several batches. A request with a single batch may be larger. Azure Event Hubs
-/// closes the connection above 1,046,528 bytes.
+/// The size limit of a request with several batches. A request with a single batch may be larger.
+/// Azure Event Hubs closes the connection above 1,046,528 bytes.
 const REQUEST_BYTES: usize = 1_000_000;
 /// What a batch adds to a request besides its own size, at most: its topic's name and some lengths.
 const ENTRY_BYTES: usize = 270;
@@ -38,11 +39,12 @@ pub trait SealedBatch: Clone {
 /// A response after which the partition may not hold the transaction's records once and in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OrderError {
-    /// A batch was accepted after an earlier one was refused. A partition that has no state for the producer
-    /// accepts any sequence number.
+    /// A batch was accepted after an earlier one was refused. A partition that has no state for the
+    /// producer accepts any sequence number.
     #[error("the broker accepted a batch after it had refused an earlier one")]
     Overtaken,
-    /// A batch got an offset that an earlier batch already had, so the log was truncated or replaced.
+    /// A batch got an offset that an earlier batch already had, so the log was truncated or
+    /// replaced.
     #[error("the broker stored a batch at an offset that an earlier batch had")]
     OffsetReused,
     /// No batch of the partition was in flight.
@@ -116,8 +118,8 @@ impl<B: SealedBatch> SendQueue<B> {
         self.records
     }
 
-    /// Returns the partitions that wait for [`Self::route`]: those that are new to the transaction, and
-    /// those that must resend.
+    /// Returns the partitions that wait for [`Self::route`]: those that are new to the transaction,
+    /// and those that must resend.
     #[must_use]
     pub fn unrouted(&self) -> &BTreeSet<Destination> {
         &self.unrouted
@@ -221,8 +223,8 @@ impl<B: SealedBatch> SendQueue<B> {
         self.windows.get_mut(&to).filter(|it| it.sent > it.refused).ok_or(OrderError::NotSent)
     }
 
-    /// Makes a partition resend from its first unacknowledged batch. None of its batches may be awaiting a
-    /// response.
+    /// Makes a partition resend from its first unacknowledged batch. None of its batches may be
+    /// awaiting a response.
     fn rewind(&mut self, to: Destination) {
         self.unlist(to);
         if let Some(window) = self.windows.get_mut(&to) {
@@ -246,8 +248,8 @@ impl<B: SealedBatch> SendQueue<B> {
     /// Lists a partition as unrouted or as ready, if it is either.
     fn update(&mut self, to: Destination) {
         let Some(window) = self.windows.get_mut(&to) else { return };
-        // The producer's first batch for a partition is sent alone, because the broker could not tell if a later
-        // batch overtook it.
+        // The producer's first batch for a partition is sent alone, because the broker could not
+        // tell if a later batch overtook it.
         let may_send = window.refused == 0 && (window.sent == 0 || self.ends.contains_key(&to));
         if window.is_listed || window.sent == window.batches.len() || !may_send {
             return;

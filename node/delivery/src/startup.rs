@@ -9,11 +9,12 @@
 //! A claim is a position record without output that announces the new owner's epoch. A previous
 //! owner that has already confirmed its ownership is fenced by the new owner's InitProducerId. One
 //! that initializes its producer late fences the new owner instead, but then reads the claim's
-//! higher epoch and stops, while the new owner restarts the sequence (docs/development/delivery.md).
+//! higher epoch and stops, while the new owner restarts the sequence
+//! (docs/development/delivery.md).
 //!
 //! A restart that reaches no coordinator can continue with the producer of the previous attempt.
-//! It runs `ReadPositions ► CommitClaim ► VerifyTopics`, and the commit replaces `ConfirmOwnership`:
-//! it succeeds only if no other owner has sent InitProducerId.
+//! It runs `ReadPositions ► CommitClaim ► VerifyTopics`, and the commit replaces
+//! `ConfirmOwnership`: it succeeds only if no other owner has sent InitProducerId.
 
 mod entry;
 mod missing;
@@ -63,9 +64,9 @@ pub enum Step<P: SourcePosition> {
     /// publication, unless an existing one is configured.
     PrepareSource,
     /// First start only: determine the start position. For PostgreSQL, create or find the slot and
-    /// check its position (`tidewire_cdc::replication::reconnect::first_position`). For Kafka, fence the predecessor
-    /// shards and read their positions (`tidewire_copy::PredecessorPositions`), then resolve
-    /// `start` for the remaining partitions.
+    /// check its position (`tidewire_cdc::replication::reconnect::first_position`). For Kafka,
+    /// fence the predecessor shards and read their positions
+    /// (`tidewire_copy::PredecessorPositions`), then resolve `start` for the remaining partitions.
     FindStart,
     /// Commit this record in its own transaction and check that it ended cleanly. Without fencing
     /// ([`crate::leased`]), wait until the coordinators have stored it.
@@ -73,7 +74,8 @@ pub enum Step<P: SourcePosition> {
     /// Acquire exclusive use of the source. For PostgreSQL, terminate sessions of older owners
     /// ([`Owner::classify_holder`]) until the slot is free. Kafka needs no action.
     TakeSource,
-    /// Verify that the source can resume from this position (`tidewire_cdc::replication::reconnect`).
+    /// Verify that the source can resume from this position
+    /// (`tidewire_cdc::replication::reconnect`).
     VerifySource(P),
     /// Start replication and produce.
     Stream(Start<P>),

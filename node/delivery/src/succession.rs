@@ -1,4 +1,5 @@
-//! Decides from position records whether a new task is an earlier one whose cluster has lost its data.
+//! Decides from position records whether a new task is an earlier one whose cluster has lost its
+//! data.
 //!
 //! Without a predecessor a new task is created, and the precheck `earlier_position` then stops it
 //! from skipping or repeating anything.
@@ -36,8 +37,9 @@ pub struct ShardRecord {
     pub is_related: bool,
 }
 
-/// Returns the task that wrote the latest related record, unless it has another name, was deleted, last ran
-/// on another node than `node`, or was being resharded. `topic_id` and `partitions` describe the positions topic.
+/// Returns the task that wrote the latest related record, unless it has another name, was deleted,
+/// last ran on another node than `node`, or was being resharded. `topic_id` and `partitions`
+/// describe the positions topic.
 #[must_use]
 pub fn predecessor(
     records: &[ShardRecord],
@@ -65,9 +67,9 @@ pub fn predecessor(
         && current
             .values()
             .all(|record| record.lineage.shard_count == count && record.node == node.as_str());
-    // A shard writes a position record only once it knows the outcome of the previous record, so a serial above 1
-    // proves that the shard's first record was committed. Until then, the shard's position depends on the records of
-    // the retired shards.
+    // A shard writes a position record only once it knows the outcome of the previous record, so a
+    // serial above 1 proves that the shard's first record was committed. Until then, the shard's
+    // position depends on the records of the retired shards.
     let has_inherited = own.is_empty() || current.values().all(|record| record.serial > 1);
 
     let hint = |record: &ShardRecord| PositionHint {

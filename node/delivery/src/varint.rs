@@ -1,4 +1,5 @@
-//! Zigzag varints, as Avro and Kafka's records use them: seven bits per byte, least significant first.
+//! Zigzag varints, as Avro and Kafka's records use them: seven bits per byte, least significant
+//! first.
 
 #[inline]
 fn zigzag(value: i64) -> u64 {

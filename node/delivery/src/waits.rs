@@ -1,8 +1,8 @@
 //! Measures what a pipeline spends its time on, and whether its backlog shrinks.
 //!
-//! The stages work at the same time, and a slow stage makes all earlier ones wait. Each moment therefore counts
-//! for the last stage that is busy. While none is busy, the pipeline waits for its source. All times are those
-//! of a monotonic clock.
+//! The stages work at the same time, and a slow stage makes all earlier ones wait. Each moment
+//! therefore counts for the last stage that is busy. While none is busy, the pipeline waits for its
+//! source. All times are those of a monotonic clock.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -96,8 +96,9 @@ impl Waits {
         })
     }
 
-    /// Estimates the time to catch up from how fast the backlog has shrunk since its peak. Returns `None` if the
-    /// peak was after `latest_peak`: a growing backlog also drops with each commit, so a recent peak shows nothing.
+    /// Estimates the time to catch up from how fast the backlog has shrunk since its peak. Returns
+    /// `None` if the peak was after `latest_peak`: a growing backlog also drops with each commit,
+    /// so a recent peak shows nothing.
     fn remaining_ms(&self, latest_peak: Duration) -> Option<u64> {
         let last = self.samples.back()?;
         let peak = self.samples.iter().rev().max_by_key(|sample| sample.backlog)?;

@@ -156,8 +156,8 @@ impl Writers {
         writer.cluster != self.cluster && !writer.is_deleted
     }
 
-    /// Returns a shard of another cluster that keeps a running task from using a new topic. A shard is ignored if
-    /// the task already shares a topic with it, other than an `auxiliary` topic.
+    /// Returns a shard of another cluster that keeps a running task from using a new topic. A shard
+    /// is ignored if the task already shares a topic with it, other than an `auxiliary` topic.
     #[must_use]
     pub fn owner_of(&self, topic: &str, id: TopicId, auxiliary: &[&str]) -> Option<&Writer> {
         let is_partner = |other: &Writer| {
@@ -171,8 +171,9 @@ impl Writers {
             .find(|it| self.is_owner(it) && it.has_topic(topic, id) && !is_partner(it))
     }
 
-    /// Returns the records of a PostgreSQL task's topic that may not be its own. With `adopts_earlier`, the
-    /// task continues the stream of another tool, whose records count as its own.
+    /// Returns the records of a PostgreSQL task's topic that may not be its own. With
+    /// `adopts_earlier`, the task continues the stream of another tool, whose records count as its
+    /// own.
     #[must_use]
     pub fn foreign_records(&self, topic: &str, adopts_earlier: bool) -> ForeignRecords {
         let Some((own, pinned)) = self.own.iter().find_map(|it| Some((it, it.topics.get(topic)?)))

@@ -26,7 +26,8 @@ const OPERATIONS: [(i8, Operation); 3] =
     [(2, Operation::All), (3, Operation::Read), (4, Operation::Write)];
 
 /// Returns the ACLs that producers and consumers need. Brokers without an authorizer have none.
-/// If the brokers or the login need librdkafka, this function calls [`KafkaAdmin::client_acls`] with `timeout`.
+/// If the brokers or the login need librdkafka, this function calls [`KafkaAdmin::client_acls`]
+/// with `timeout`.
 ///
 /// # Errors
 /// If the ACLs are unknown, for example because the user lacks Describe on the cluster.

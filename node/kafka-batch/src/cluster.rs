@@ -15,9 +15,11 @@ use uuid::Uuid;
 
 use crate::connection::{Address, Api, Connection, Connector, is_transient, pause_until};
 
-/// How long a connection attempt to one broker runs alone before an attempt to the next broker starts.
+/// How long a connection attempt to one broker runs alone before an attempt to the next broker
+/// starts.
 const ATTEMPT_DELAY: Duration = Duration::from_millis(200);
-/// How long one broker is used before the next broker is asked, in case the first one has stale metadata.
+/// How long one broker is used before the next broker is asked, in case the first one has stale
+/// metadata.
 const BROKER_TURN: Duration = Duration::from_secs(3);
 
 /// The leader of a partition.
@@ -42,8 +44,8 @@ pub(crate) struct Metadata {
 }
 
 impl Metadata {
-    /// Adds a newer response, which may cover other topics. A topic keeps its first ID. If a response has another
-    /// ID, the topic was recreated, and it then counts as unknown.
+    /// Adds a newer response, which may cover other topics. A topic keeps its first ID. If a
+    /// response has another ID, the topic was recreated, and it then counts as unknown.
     pub(crate) fn update(&mut self, newer: Self) {
         self.brokers.extend(newer.brokers);
         for (name, mut topic) in newer.topics {
@@ -116,7 +118,8 @@ impl Cluster {
             .with_topics(Some(topics.collect()))
             .with_allow_auto_topic_creation(false);
         let response = self.call(&request, &[10, 9]).await?;
-        // The strings of a response share its buffer. Names are copied so that they do not keep that buffer alive.
+        // The strings of a response share its buffer. Names are copied so that they do not keep
+        // that buffer alive.
         let topics = response.topics.into_iter().filter_map(|topic| {
             let leaders = topic.partitions.iter();
             let leaders = leaders.map(|partition| {

@@ -31,17 +31,20 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::Fallback;
 
-/// How long a broker may be silent before a response that it has no reason to delay, or in the middle of any
-/// response.
+/// How long a broker may be silent before a response that it has no reason to delay, or in the
+/// middle of any response.
 pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a connection may be idle. It is then replaced, before a load balancer would drop it silently.
+/// How long a connection may be idle. It is then replaced, before a load balancer would drop it
+/// silently.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(180);
-/// The lower bound of the idle timeout, which leaves time for the first request on a new connection.
+/// The lower bound of the idle timeout, which leaves time for the first request on a new
+/// connection.
 const MIN_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
-/// How many TLS connections a server may close, without ever responding, before the task falls back to librdkafka.
-/// Such a server may be refusing the handshake without an alert.
+/// How many TLS connections a server may close, without ever responding, before the task falls back
+/// to librdkafka. Such a server may be refusing the handshake without an alert.
 const TLS_ATTEMPTS: u64 = 8;
-/// The most memory that is allocated ahead for a response. A larger response gets the rest as its bytes arrive.
+/// The most memory that is allocated ahead for a response. A larger response gets the rest as its
+/// bytes arrive.
 const PREALLOCATED_BYTES: usize = 8 << 20;
 /// The property that a task may set, but that only librdkafka implements.
 const LIBRDKAFKA_PROPERTY: &str = "compression.level";
@@ -131,7 +134,8 @@ impl Connector {
         }
 
         if let Some(credential) = credential {
-            // The client does not reauthenticate. It opens a new connection when half of the session has passed.
+            // The client does not reauthenticate. It opens a new connection when half of the
+            // session has passed.
             let lifetime = Box::pin(credential.log_in(&mut connection)).await?;
             connection.requests.expires_at = lifetime.and_then(|it| now.checked_add(it / 2));
         }
@@ -213,7 +217,8 @@ impl Peer {
 
     fn io_fault(&self, error: &io::Error) -> Fault {
         match error.kind() {
-            // OpenSSL accepts more than rustls, such as a host name that is only in the common name.
+            // OpenSSL accepts more than rustls, such as a host name that is only in the common
+            // name.
             _ if error.get_ref().is_some_and(|it| it.is::<rustls::Error>()) => self
                 .connector
                 .fallback
@@ -263,7 +268,8 @@ impl Connection {
         })
     }
 
-    /// Sends a request in the first of `versions` that the broker supports, and returns the response.
+    /// Sends a request in the first of `versions` that the broker supports, and returns the
+    /// response.
     pub(crate) async fn call<R: Api>(
         &mut self,
         request: &R,
@@ -272,7 +278,8 @@ impl Connection {
         self.exchange(request, self.version::<R>(versions)?, RESPONSE_TIMEOUT).await
     }
 
-    /// Sends a request once the broker's throttle time has passed. The response must begin within `limit`.
+    /// Sends a request once the broker's throttle time has passed. The response must begin within
+    /// `limit`.
     pub(crate) async fn exchange<R: Api>(
         &mut self,
         request: &R,
@@ -305,7 +312,8 @@ impl Connection {
     }
 }
 
-/// Like `sleep_until`, but returns at once if `time` has passed. The timer would take another millisecond.
+/// Like `sleep_until`, but returns at once if `time` has passed. The timer would take another
+/// millisecond.
 pub(crate) async fn pause_until(time: Instant) {
     if time > Instant::now() {
         sleep_until(time).await;

@@ -5,7 +5,8 @@ use std::sync::{Arc, OnceLock};
 
 use tidewire_shared::{Fault, FaultKind};
 
-/// The first reason to use librdkafka that any client of a shard has found. Clones share the reason.
+/// The first reason to use librdkafka that any client of a shard has found. Clones share the
+/// reason.
 #[derive(Clone, Debug, Default)]
 pub struct Fallback(Arc<OnceLock<Fault>>);
 

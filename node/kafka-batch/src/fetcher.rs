@@ -1,11 +1,12 @@
 //! Reads the committed batches of a shard's partitions, with one fetch in flight per broker.
 //!
-//! The caller's thread owns all state, and the I/O thread only carries out requests. Every request names
-//! the leader's epoch, so a new leader refuses it. The position is then compared with that leader's log
-//! before reading continues.
+//! The caller's thread owns all state, and the I/O thread only carries out requests. Every request
+//! names the leader's epoch, so a new leader refuses it. The position is then compared with that
+//! leader's log before reading continues.
 //!
-//! With `client.rack`, a leader may name a follower that serves the records. The leader still decides
-//! where the partition ends and whether records are lost (docs/adr/0038-write-whole-batches.md).
+//! With `client.rack`, a leader may name a follower that serves the records. The leader still
+//! decides where the partition ends and whether records are lost
+//! (docs/adr/0038-write-whole-batches.md).
 
 mod exchange;
 mod follower;
@@ -33,11 +34,12 @@ use crate::io_thread::IoThread;
 
 /// The minimum interval between Metadata requests.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
-/// The default interval between lookups of all leaders. A lookup reveals a former leader that still responds. After
-/// a follower has failed, its leader also serves the partitions itself for this long.
+/// The default interval between lookups of all leaders. A lookup reveals a former leader that still
+/// responds. After a follower has failed, its leader also serves the partitions itself for this
+/// long.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
-/// The minimum interval between requests for a leader's end offsets. If the fetch wait is longer, it is the
-/// interval.
+/// The minimum interval between requests for a leader's end offsets. If the fetch wait is longer,
+/// it is the interval.
 const ENDS_INTERVAL: Duration = Duration::from_millis(100);
 /// How overdue a response may be before the fetcher assumes that there may be new records.
 const FRESHNESS_TIMEOUT: Duration = Duration::from_millis(500);
@@ -53,8 +55,8 @@ enum Completion {
     },
 }
 
-/// What a connection is for. Requests for end offsets have their own connection, so that they do not wait behind a
-/// fetch.
+/// What a connection is for. Requests for end offsets have their own connection, so that they do
+/// not wait behind a fetch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Purpose {
     Records,
@@ -131,8 +133,8 @@ impl Fetcher {
     /// partition, and returns those steps. Returns an empty list after `timeout`.
     ///
     /// # Errors
-    /// The errors of `tidewire_kafka::Consumer::next`. An error ends the fetcher. The steps that precede it are
-    /// returned first.
+    /// The errors of `tidewire_kafka::Consumer::next`. An error ends the fetcher. The steps that
+    /// precede it are returned first.
     pub fn next(&mut self, timeout: Duration) -> Result<Steps, Fault> {
         let deadline = Instant::now() + timeout;
         let mut steps = Steps::new();
@@ -159,8 +161,8 @@ impl Fetcher {
         Ok(steps)
     }
 
-    /// Returns since when and why a leader has been unreachable. The fetcher retries indefinitely. A partition
-    /// without a leader does not count, so that the other partitions continue.
+    /// Returns since when and why a leader has been unreachable. The fetcher retries indefinitely.
+    /// A partition without a leader does not count, so that the other partitions continue.
     #[must_use]
     pub fn unreachable(&self) -> Option<Unreachable> {
         let outages =
@@ -176,8 +178,8 @@ impl Fetcher {
         outages.min_by_key(|outage| outage.since).map(|oldest| (oldest.duration, &oldest.fault))
     }
 
-    /// Returns whether all brokers respond promptly and no follower withholds records, so that a lack of
-    /// records means that there are none.
+    /// Returns whether all brokers respond promptly and no follower withholds records, so that a
+    /// lack of records means that there are none.
     #[must_use]
     pub fn is_responsive(&self) -> bool {
         let is_late = |link: &Link| {
@@ -195,7 +197,8 @@ impl Fetcher {
         self.partitions.high_watermark(slot)
     }
 
-    /// Returns the number of Metadata requests. Records can come from a recreated topic only after such a request.
+    /// Returns the number of Metadata requests. Records can come from a recreated topic only after
+    /// such a request.
     #[must_use]
     pub fn metadata_requests(&self) -> u64 {
         self.metadata_requests
@@ -253,8 +256,8 @@ impl Fetcher {
                 let request = if let Some(request) = self.partitions.validation_request(id.broker) {
                     Request::Epochs(request)
                 } else {
-                    // Omit the rack after a follower has failed. Otherwise the leader would name the same follower
-                    // again, and return no records.
+                    // Omit the rack after a follower has failed. Otherwise the leader would name
+                    // the same follower again, and return no records.
                     let mut rack = self.connector.settings.rack();
                     if rack.is_some()
                         && self.partitions.avoids_followers(id.broker, self.refresh_interval)

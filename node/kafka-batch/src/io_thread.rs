@@ -4,7 +4,8 @@ use tidewire_shared::{Fault, FaultKind};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 
-/// A single-threaded runtime. Dropping it cancels its tasks, so the client sends no further request.
+/// A single-threaded runtime. Dropping it cancels its tasks, so the client sends no further
+/// request.
 #[derive(Debug)]
 pub(crate) struct IoThread {
     pub(crate) handle: Handle,

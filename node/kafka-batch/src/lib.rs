@@ -1,8 +1,9 @@
 //! The batch data path: Kafka clients that handle whole record batches, for brokers from 2.5 on.
 //!
-//! librdkafka recompresses every copied record, and sends one batch per request and round trip. These clients do
-//! neither (docs/adr/0038-write-whole-batches.md). They use the settings and errors of `tidewire_kafka`, and their
-//! calls also block. Their decision logic is in `tidewire_delivery` and `tidewire_copy`.
+//! librdkafka recompresses every copied record, and sends one batch per request and round trip.
+//! These clients do neither (docs/adr/0038-write-whole-batches.md). They use the settings and
+//! errors of `tidewire_kafka`, and their calls also block. Their decision logic is in
+//! `tidewire_delivery` and `tidewire_copy`.
 //!
 //! * [`Fetcher`]: reads the committed batches of many partitions.
 //! * [`BatchProducer`]: writes batches and single records in transactions.

@@ -1,4 +1,5 @@
-//! Lists share groups, and reads and sets their start offsets, for which librdkafka has no requests.
+//! Lists share groups, and reads and sets their start offsets, for which librdkafka has no
+//! requests.
 
 pub(crate) mod describe;
 
@@ -52,8 +53,8 @@ impl ShareGroups {
     /// Lists the share groups that the user can describe.
     ///
     /// # Errors
-    /// `Configuration` if the brokers or the login do not support the request. Also fails if any broker is
-    /// unreachable.
+    /// `Configuration` if the brokers or the login do not support the request. Also fails if any
+    /// broker is unreachable.
     pub fn list(&self) -> Result<BTreeMap<String, Membership>, Fault> {
         let request = ListGroupsRequest::default().with_types_filter(vec!["share".into()]);
         self.run(async |session| {
@@ -72,11 +73,12 @@ impl ShareGroups {
         })
     }
 
-    /// Returns the partitions in which a group has a start offset. A group gets a start offset with its first
-    /// fetch.
+    /// Returns the partitions in which a group has a start offset. A group gets a start offset with
+    /// its first fetch.
     ///
     /// # Errors
-    /// `SourceDenied` or `TargetDenied` without Describe on the group; otherwise as for [`Self::list`].
+    /// `SourceDenied` or `TargetDenied` without Describe on the group; otherwise as for
+    /// [`Self::list`].
     pub fn partitions(&self, group: &str) -> Result<Vec<SharePartition>, Fault> {
         let all_topics = DescribeShareGroupOffsetsRequestGroup::default()
             .with_group_id(group_id(group))
@@ -100,10 +102,12 @@ impl ShareGroups {
         Ok(partitions)
     }
 
-    /// Sets start offsets, creating the group if necessary. Requires Read on the group and its topics.
+    /// Sets start offsets, creating the group if necessary. Requires Read on the group and its
+    /// topics.
     ///
     /// # Errors
-    /// `TargetState` if the group has members, or is of another type; otherwise as for [`Self::partitions`].
+    /// `TargetState` if the group has members, or is of another type; otherwise as for
+    /// [`Self::partitions`].
     pub fn set_offsets(&self, group: &str, offsets: &[GroupOffset]) -> Result<(), Fault> {
         if offsets.is_empty() {
             return Ok(());

@@ -1,9 +1,9 @@
 //! The transactional producer of the batch path.
 //!
-//! The caller's thread builds and numbers the batches, and has other threads compress the large ones. On the I/O
-//! thread, the router finds each batch's leader, and one link per broker sends the batches. The producer never
-//! repeats a Produce or EndTxn request that got no response. It fails instead, and the shard's startup sequence
-//! finds the outcome.
+//! The caller's thread builds and numbers the batches, and has other threads compress the large
+//! ones. On the I/O thread, the router finds each batch's leader, and one link per broker sends the
+//! batches. The producer never repeats a Produce or EndTxn request that got no response. It fails
+//! instead, and the shard's startup sequence finds the outcome.
 
 mod accumulator;
 mod compression;
@@ -37,14 +37,16 @@ use crate::Fallback;
 use crate::connection::Connector;
 use crate::io_thread::IoThread;
 
-/// The size at which the queue accepts no more records. A node's memory budget is usually the lower limit.
+/// The size at which the queue accepts no more records. A node's memory budget is usually the lower
+/// limit.
 const MAX_QUEUE_BYTES: u64 = 32 << 20;
 /// The number of newly queued bytes at which the I/O thread is woken. Waiting for this many bytes
 /// lets one request hold batches of several partitions.
 const WAKE_BYTES: usize = 256 << 10;
 /// Timeout for aborting a transaction that cannot be committed.
 const ABORT_TIMEOUT: Duration = Duration::from_secs(2);
-/// How often a caller that waits for the transaction coordinator checks whether the result is still wanted.
+/// How often a caller that waits for the transaction coordinator checks whether the result is still
+/// wanted.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A producer with a `transactional.id` that accepts whole batches as well as records.
@@ -94,8 +96,8 @@ impl BatchProducer {
         })
     }
 
-    /// Checks that the open transaction can be written to, and returns the destination for this topic and
-    /// partition.
+    /// Checks that the open transaction can be written to, and returns the destination for this
+    /// topic and partition.
     fn destination(&self, topic: TopicHandle, partition: u32) -> Result<Destination, Fault> {
         let topic = self.lifecycle.writable_topic(topic)?;
         self.shared.check()?;
@@ -147,8 +149,8 @@ impl BatchProducer {
         self.shared.check()
     }
 
-    /// Runs a call on the I/O thread, and continues with the session that the call returns. Cancels the call after
-    /// `timeout`, or once `is_wanted` returns `false`.
+    /// Runs a call on the I/O thread, and continues with the session that the call returns. Cancels
+    /// the call after `timeout`, or once `is_wanted` returns `false`.
     fn renew_session(
         &mut self,
         call: impl Future<Output = Result<Session, Fault>> + Send + 'static,
@@ -316,9 +318,9 @@ impl Transactional for BatchProducer {
     fn abort(&mut self, timeout: Duration) -> EndReport {
         let started = Instant::now();
         self.shared.fail(self.lifecycle.misuse("was aborted"));
-        // Under transactions v1, abort only when no batch is in flight. A batch that arrives after the abort marker
-        // would block the partition's consumers indefinitely. Without an abort, the next InitProducerId or the
-        // transaction's timeout fences that batch.
+        // Under transactions v1, abort only when no batch is in flight. A batch that arrives after
+        // the abort marker would block the partition's consumers indefinitely. Without an abort,
+        // the next InitProducerId or the transaction's timeout fences that batch.
         let is_safe = |state: &State| {
             state.session.is_v2 || state.unanswered.values().all(|count| *count == 0)
         };

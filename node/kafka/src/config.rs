@@ -81,7 +81,8 @@ impl Settings {
         validate_properties(&target.properties, KafkaTarget::ALLOWED_PROPERTIES, side)?;
         Ok(Self {
             compression: match target.compression {
-                // This codec is used only for the task's position records. Each copied record names its own codec.
+                // This codec is used only for the task's position records. Each copied record names
+                // its own codec.
                 Compression::Keep => Compression::Lz4,
                 named => named,
             },
@@ -205,8 +206,8 @@ impl Settings {
         self.property(key).filter(|millis| *millis > 0).map(Duration::from_millis)
     }
 
-    /// Uses a node's rack, unless the task sets `client.rack`. An empty `client.rack` turns off fetching from
-    /// followers.
+    /// Uses a node's rack, unless the task sets `client.rack`. An empty `client.rack` turns off
+    /// fetching from followers.
     pub fn default_to_rack(&mut self, rack: &str) {
         self.properties.entry(RACK.to_owned()).or_insert_with(|| rack.to_owned());
     }
@@ -223,8 +224,8 @@ impl Settings {
         self.compression
     }
 
-    /// Returns the size of the largest response that a client accepts. To guarantee progress, brokers
-    /// return a whole batch even if it exceeds the fetch limits.
+    /// Returns the size of the largest response that a client accepts. To guarantee progress,
+    /// brokers return a whole batch even if it exceeds the fetch limits.
     #[must_use]
     pub fn max_response_bytes(&self) -> u64 {
         self.record_bytes.saturating_mul(2).clamp(MIN_RESPONSE_BYTES, 2_147_483_647)
@@ -241,8 +242,9 @@ impl Settings {
         self.record_bytes
     }
 
-    /// Sets the batch size of future producers. `limits` are the batch sizes that the topics accept, and
-    /// `round_trip` is the distance to the brokers. Returns whether the size has changed.
+    /// Sets the batch size of future producers. `limits` are the batch sizes that the topics
+    /// accept, and `round_trip` is the distance to the brokers. Returns whether the size has
+    /// changed.
     pub fn fit_batches(&mut self, limits: impl Iterator<Item = u64>, round_trip: Duration) -> bool {
         let Some(limit) = limits.min() else { return false };
         let before = self.batch_bytes();

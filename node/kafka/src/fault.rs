@@ -136,8 +136,8 @@ pub(crate) fn source_kind_of(code: Code) -> FaultKind {
     }
 }
 
-/// Returns the remedy for a code from the source cluster. `partition` has the form that `tidewire task rewind --to`
-/// takes.
+/// Returns the remedy for a code from the source cluster. `partition` has the form that
+/// `tidewire task rewind --to` takes.
 fn source_remedy_of(code: Code, partition: &str) -> Remedy {
     let rewind = |text: &str, to: &str| {
         Remedy::run(text, format!("tidewire task rewind <task> --to {partition}={to} --yes"))

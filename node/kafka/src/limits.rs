@@ -67,8 +67,8 @@ impl SourceLimits {
         Self { partition_bytes: few.fetch_bytes, fetch_wait: Duration::from_secs(4), ..few }
     }
 
-    /// Adapts the limits to brokers that are `round_trip` away. librdkafka keeps one fetch per broker
-    /// in flight, so a single partition must be able to fill a distant broker's response.
+    /// Adapts the limits to brokers that are `round_trip` away. librdkafka keeps one fetch per
+    /// broker in flight, so a single partition must be able to fill a distant broker's response.
     #[must_use]
     pub fn at_distance(self, round_trip: Duration) -> Self {
         if round_trip < FAR_ROUND_TRIP {

@@ -110,8 +110,8 @@ impl Positions {
         read::read(&self.settings, &self.facts, key, partition, hint, timeout)
     }
 
-    /// Fences the producer of a deleted shard and writes tombstones for its position and its catalog. The
-    /// source and the topics of a PostgreSQL shard stay under [`FORMER_PREFIX`].
+    /// Fences the producer of a deleted shard and writes tombstones for its position and its
+    /// catalog. The source and the topics of a PostgreSQL shard stay under [`FORMER_PREFIX`].
     ///
     /// # Errors
     ///
@@ -146,8 +146,8 @@ impl Positions {
     }
 }
 
-/// Returns the record to keep for a deleted PostgreSQL shard. Of the position, only the system ID remains, because
-/// a position can hold the keys of rows.
+/// Returns the record to keep for a deleted PostgreSQL shard. Of the position, only the system ID
+/// remains, because a position can hold the keys of rows.
 fn former_writer(last: &ScannedPosition) -> Option<Vec<u8>> {
     let mut record = PositionRecord::decode(last.value.as_slice()).ok()?;
     let system_id = record.postgres.as_ref()?.system_id;

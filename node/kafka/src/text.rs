@@ -49,7 +49,8 @@ pub(crate) fn is_certificate_alert(text: &str) -> bool {
         .any(|detail| text.contains("alert") && text.contains(detail))
 }
 
-/// Whether a failed login is Amazon MSK's connection rate limit, which has no error code of its own.
+/// Whether a failed login is Amazon MSK's connection rate limit, which has no error code of its
+/// own.
 pub(crate) fn is_connection_rate_limit(text: &str) -> bool {
     text.contains("Too many connects")
 }

@@ -24,7 +24,8 @@ impl Throttling {
     }
 }
 
-/// All handles are equal, so that [`Settings`](crate::Settings) compare only by what they configure.
+/// All handles are equal, so that [`Settings`](crate::Settings) compare only by what they
+/// configure.
 impl PartialEq for Throttling {
     fn eq(&self, _: &Self) -> bool {
         true

@@ -112,7 +112,8 @@ pub struct KafkaAdmin {
 }
 
 impl KafkaAdmin {
-    /// Creates the client, which connects in the background. Blocks if [`Settings::obtains_credentials`].
+    /// Creates the client, which connects in the background. Blocks if
+    /// [`Settings::obtains_credentials`].
     ///
     /// # Errors
     ///
@@ -165,8 +166,9 @@ impl KafkaAdmin {
         self.cluster(timeout).map(|cluster| count(cluster.addresses.len()))
     }
 
-    /// Returns the replication factor for a new topic: three, or one per broker of a smaller cluster.
-    /// Metadata omits a stopped broker, so the replicas of `existing` and of the positions topic count too.
+    /// Returns the replication factor for a new topic: three, or one per broker of a smaller
+    /// cluster. Metadata omits a stopped broker, so the replicas of `existing` and of the positions
+    /// topic count too.
     ///
     /// # Errors
     ///
@@ -198,7 +200,8 @@ impl KafkaAdmin {
         self.client.cluster(timeout).map_err(|error| self.fault(&error))
     }
 
-    /// Describes the link to the brokers if they are far away. Requires an earlier metadata request.
+    /// Describes the link to the brokers if they are far away. Requires an earlier metadata
+    /// request.
     pub(crate) fn distant_link(&self, timeout: Duration) -> Option<DistantLink> {
         let round_trip = self.client.tcp_round_trip().filter(|it| *it >= FAR_ROUND_TRIP)?;
         let setting = match self.settings.side() {
@@ -411,8 +414,8 @@ const UNCLEAN: &str = "unclean.leader.election.enable";
 const FACT_KEYS: [&str; 5] =
     ["cleanup.policy", "max.message.bytes", "segment.bytes", "min.insync.replicas", UNCLEAN];
 
-/// Builds a topic's facts. Any setting may be missing: brokers before 0.11 report none, and Redpanda omits the
-/// replication settings.
+/// Builds a topic's facts. Any setting may be missing: brokers before 0.11 report none, and
+/// Redpanda omits the replication settings.
 fn facts(topic: &DescribedTopic, config: &Config) -> TopicFacts {
     TopicFacts {
         name: topic.name.clone(),
@@ -435,8 +438,8 @@ pub(crate) fn count(number: usize) -> u32 {
     u32::try_from(number).unwrap_or(u32::MAX)
 }
 
-/// Describes topics until all topics in `created` appear. A busy broker can take longer than `timeout`. That is
-/// reported as a transient error, so that the topic is not taken for missing.
+/// Describes topics until all topics in `created` appear. A busy broker can take longer than
+/// `timeout`. That is reported as a transient error, so that the topic is not taken for missing.
 fn describe_created(
     created: &[&str],
     timeout: Duration,

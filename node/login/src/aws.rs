@@ -29,8 +29,9 @@ static MSK_TOKENS: Cache<(AwsIam, Credentials), Secret> = Cache::empty();
 /// Returns a bearer token for the brokers of Amazon MSK.
 ///
 /// # Errors
-/// `NodeState` if the node may not use its own identity or a secret is missing, `TargetLogin` if there are
-/// no credentials or STS rejects them, and `TargetUnreachable` if their provider is unavailable.
+/// `NodeState` if the node may not use its own identity or a secret is missing, `TargetLogin` if
+/// there are no credentials or STS rejects them, and `TargetUnreachable` if their provider is
+/// unavailable.
 pub fn msk_token(settings: &AwsIam) -> Result<Token, Fault> {
     let credentials = credentials::get(settings)?;
     if changes_principal(settings, std::env::var_os(POD_IDENTITY_VARIABLE).is_some()) {

@@ -8,8 +8,8 @@ use tidewire_shared::Fault;
 /// The shortest time between two requests for the same credential.
 const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(30);
-/// How long an entry is kept after its renewal was due. An entry that nobody has renewed by then is no longer in
-/// use.
+/// How long an entry is kept after its renewal was due. An entry that nobody has renewed by then is
+/// no longer in use.
 const RETENTION: Duration = Duration::from_secs(3_600);
 
 /// A credential with the end of its validity.
@@ -49,8 +49,8 @@ impl<K: PartialEq, T: Clone> Cache<K, T> {
         Self { entries: Mutex::new(Vec::new()) }
     }
 
-    /// Returns the credential for `key`, and calls `request` if its renewal is due. While a credential is
-    /// valid, a failed renewal is only logged, and other callers do not wait for it.
+    /// Returns the credential for `key`, and calls `request` if its renewal is due. While a
+    /// credential is valid, a failed renewal is only logged, and other callers do not wait for it.
     ///
     /// # Errors
     /// The error of the latest request, if there is no valid credential.

@@ -1,4 +1,5 @@
-//! Resolves the certificates and the key of a connection to PEM, in whichever form they are provided.
+//! Resolves the certificates and the key of a connection to PEM, in whichever form they are
+//! provided.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -9,8 +10,8 @@ use tidewire_shared::{Fault, FaultKind, Remedy, Secret, SecretRef};
 
 use crate::key_store::{KeyStore, Problem};
 
-/// The resolved values of the document keys `ca`, `cert` and `key`. Text that is not a key store is passed on
-/// unchecked.
+/// The resolved values of the document keys `ca`, `cert` and `key`. Text that is not a key store is
+/// passed on unchecked.
 #[derive(Clone, Debug)]
 pub struct Certificates {
     /// The certificates to trust.

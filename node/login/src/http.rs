@@ -13,8 +13,8 @@ use crate::Certificates;
 /// The time limit of one request.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Configures a client that follows no redirects, and returns responses with any status. `section` is the
-/// document key of the certificates.
+/// Configures a client that follows no redirects, and returns responses with any status. `section`
+/// is the document key of the certificates.
 ///
 /// # Errors
 /// `Configuration` if a certificate or key is invalid.

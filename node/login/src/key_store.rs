@@ -60,8 +60,8 @@ impl<'a> KeyStore<'a> {
         }
     }
 
-    /// Returns the certificates that Java trusts with this store, which include the certificates of the store's own
-    /// keys.
+    /// Returns the certificates that Java trusts with this store, which include the certificates of
+    /// the store's own keys.
     pub(crate) fn trusted(self, password: &str) -> Result<Vec<Vec<u8>>, Problem> {
         let trusted: Vec<_> = match self {
             Self::Jks(bytes) => {
@@ -96,7 +96,8 @@ impl<'a> KeyStore<'a> {
             Self::Jks(bytes) => {
                 let Identity { key, chain } =
                     only(jks_entries(bytes).map_err(|_| Problem::Unreadable)?.encrypted)?;
-                // Catch the panic of the `jks` crate, which indexes past the end of a truncated key.
+                // Catch the panic of the `jks` crate, which indexes past the end of a truncated
+                // key.
                 let key = std::panic::catch_unwind(|| {
                     keyprotector::decrypt(&key, password.as_bytes(), password_bytes).ok()
                 });
@@ -121,8 +122,8 @@ impl<'a> KeyStore<'a> {
     }
 }
 
-/// Reads the entries of a JKS store. It replaces `jks::KeyStore::load`, which needs the store's password as well as
-/// the key's, and aborts the process on a damaged chain length.
+/// Reads the entries of a JKS store. It replaces `jks::KeyStore::load`, which needs the store's
+/// password as well as the key's, and aborts the process on a damaged chain length.
 fn jks_entries(mut bytes: &[u8]) -> Result<JksEntries, KeyStoreError> {
     let mut decoder = Decoder::new(&mut bytes);
     let mut entries = JksEntries::default();

@@ -1,11 +1,12 @@
 //! Credentials for the sources, targets and schema registries of tasks. All calls block.
 //!
-//! * [`oauth`] and [`aws`] obtain tokens, which all connections of a process share through a [`Cache`].
+//! * [`oauth`] and [`aws`] obtain tokens, which all connections of a process share through a
+//!   [`Cache`].
 //! * [`Certificates`] reads certificates and keys, as PEM or from Java key stores.
 //! * [`http`] builds the client for token endpoints and registries.
 //!
-//! Errors have the kinds of a target; [`at_source`] converts them. No error quotes a secret or a token, or a
-//! server's response, which can repeat either.
+//! Errors have the kinds of a target; [`at_source`] converts them. No error quotes a secret or a
+//! token, or a server's response, which can repeat either.
 
 pub mod aws;
 mod cache;

@@ -1,4 +1,5 @@
-//! OAuth 2 access tokens, from the client credentials grant (RFC 6749, section 4.4) or from a secret.
+//! OAuth 2 access tokens, from the client credentials grant (RFC 6749, section 4.4) or from a
+//! secret.
 
 use std::time::{Duration, SystemTime};
 
@@ -122,8 +123,8 @@ fn request(settings: &OAuth, url: &str, id: &str, secret: &Secret) -> Result<Tok
     }
 }
 
-/// Validates a token and determines its expiry: the earlier of `stated` and a JWT's `exp`, or else `fallback` from
-/// now.
+/// Validates a token and determines its expiry: the earlier of `stated` and a JWT's `exp`, or else
+/// `fallback` from now.
 fn checked(
     token: &str,
     stated: Option<SystemTime>,

@@ -1,4 +1,5 @@
-//! Reads the facts from which [`Assessor`](tidewire_cdc::checks::assess::Assessor) finds a table's problems.
+//! Reads the facts from which [`Assessor`](tidewire_cdc::checks::assess::Assessor) finds a table's
+//! problems.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +10,8 @@ use tidewire_shared::{Fault, TableOid};
 use crate::row::Columns;
 use crate::{Sql, catalog, partitions};
 
-/// Describes the named tables that exist, with the partitions whose replica identity needs an assessment.
+/// Describes the named tables that exist, with the partitions whose replica identity needs an
+/// assessment.
 ///
 /// # Errors
 /// `SourceUnreachable` if the connection fails.
@@ -33,8 +35,8 @@ pub async fn tables(sql: &mut Sql, names: &[TableName]) -> Result<Vec<TableFacts
     Ok(tables)
 }
 
-/// Returns the named tables in which the replica identity of the table or of a partition needs an assessment. A
-/// running task then need not describe all its tables at each poll.
+/// Returns the named tables in which the replica identity of the table or of a partition needs an
+/// assessment. A running task then need not describe all its tables at each poll.
 ///
 /// # Errors
 /// `SourceUnreachable` if the connection fails.
@@ -45,8 +47,8 @@ pub async fn with_doubtful_identity(
     Ok(doubtful_leaves(sql, names).await?.into_values().collect())
 }
 
-/// Returns the tables and leaf partitions whose replica identity may be unusable or may differ from their root's,
-/// each with the name of that root.
+/// Returns the tables and leaf partitions whose replica identity may be unusable or may differ from
+/// their root's, each with the name of that root.
 async fn doubtful_leaves(
     sql: &Sql,
     names: &[TableName],

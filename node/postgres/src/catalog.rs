@@ -46,9 +46,10 @@ const BY_OID: &str = "c.oid = ANY ($1::oid[])";
 /// column named `$2`. System columns are skipped, because PolarDB adds `tableoid` to global
 /// indexes.
 ///
-/// The transaction that created a key is read from the `pg_depend` rows that tie the key to its columns. Unlike
-/// `pg_index`, those rows are not updated by renames, CLUSTER or a new replica identity. The transaction is
-/// irrelevant if the key was created with its table, or before anything that a slot can still decode.
+/// The transaction that created a key is read from the `pg_depend` rows that tie the key to its
+/// columns. Unlike `pg_index`, those rows are not updated by renames, CLUSTER or a new replica
+/// identity. The transaction is irrelevant if the key was created with its table, or before
+/// anything that a slot can still decode.
 ///
 /// The last columns tell whether the index orders all rows (403 is the B-tree), and which schemas
 /// keep the role from comparing its values.
@@ -96,8 +97,9 @@ fn tables_query(sql: &Sql, condition: &str) -> String {
     )
 }
 
-/// Builds the query for the columns of tables. It omits the expressions of generated columns. Printing them needs
-/// the table's OID, with which `pg_get_expr` waits for the table's lock and is a thousand times slower.
+/// Builds the query for the columns of tables. It omits the expressions of generated columns.
+/// Printing them needs the table's OID, with which `pg_get_expr` waits for the table's lock and is
+/// a thousand times slower.
 fn columns_query(version_num: u32) -> String {
     let (generated, is_virtual) = match version_num {
         120_000.. => ("(attgenerated IN ('s', 'v')) IS TRUE", "(attgenerated = 'v') IS TRUE"),
@@ -175,11 +177,12 @@ pub async fn keys(sql: &Sql, oids: &[TableOid]) -> Result<BTreeMap<TableOid, Tab
     Ok(tables)
 }
 
-/// Reads the definitions that the decoder has asked for: the tables in `oids` and the types in `need`, as far as
-/// they exist.
+/// Reads the definitions that the decoder has asked for: the tables in `oids` and the types in
+/// `need`, as far as they exist.
 ///
-/// A transaction is streamed before other sessions can see it, for example while it waits for a synchronous
-/// standby. The lookup waits until the transaction is visible, or it would miss the transaction's DDL.
+/// A transaction is streamed before other sessions can see it, for example while it waits for a
+/// synchronous standby. The lookup waits until the transaction is visible, or it would miss the
+/// transaction's DDL.
 ///
 /// # Errors
 /// `SourceUnreachable` when the connection breaks.

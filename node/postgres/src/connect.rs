@@ -29,7 +29,8 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(35);
 
 /// An SQL connection to a host that accepted writes when it was opened. Closed when dropped.
 ///
-/// Statements that are awaited together share a round trip, and run in the order in which they were first polled.
+/// Statements that are awaited together share a round trip, and run in the order in which they were
+/// first polled.
 #[derive(Debug)]
 pub struct Sql {
     client: Client,
@@ -88,8 +89,8 @@ impl Sql {
         Ok(sql)
     }
 
-    /// Makes the session prepare each query once from now on, and reuse its generic plan. The plans suit arrays of up
-    /// to about a hundred elements.
+    /// Makes the session prepare each query once from now on, and reuse its generic plan. The plans
+    /// suit arrays of up to about a hundred elements.
     ///
     /// # Errors
     /// `SourceUnreachable` if the connection fails.
@@ -139,7 +140,8 @@ impl Sql {
         response.map_err(|error| query_error(&error, object, &self.session))
     }
 
-    /// Returns the rows of a query, or an error whose SQLSTATE the caller can inspect. Fails only on a timeout.
+    /// Returns the rows of a query, or an error whose SQLSTATE the caller can inspect. Fails only
+    /// on a timeout.
     pub(crate) async fn try_query(
         &self,
         statement: &str,
@@ -221,8 +223,8 @@ fn timeout_error(host: &str) -> Fault {
 /// The messages AuthenticationOk and ReadyForQuery.
 const LOGIN_ACCEPTED: &[u8] = b"R\0\0\0\x08\0\0\0\0Z\0\0\0\x05I";
 
-/// A session that has already logged in. `tokio-postgres` cannot skip its own login, so this wrapper discards the
-/// library's startup message and replies in place of the server.
+/// A session that has already logged in. `tokio-postgres` cannot skip its own login, so this
+/// wrapper discards the library's startup message and replies in place of the server.
 struct LoggedIn {
     transport: Transport,
     /// The unread part of `LOGIN_ACCEPTED`, followed by what the server has sent since the real

@@ -25,8 +25,8 @@ const HOST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of databases, and of tables, in a discovery response.
 pub const LISTED_MAX: usize = 10_000;
 
-/// The most tables for which sizes are measured. In a larger database, sizes come from the planner's statistics,
-/// because measuring opens the files of every table and index.
+/// The most tables for which sizes are measured. In a larger database, sizes come from the
+/// planner's statistics, because measuring opens the files of every table and index.
 const MEASURED_MAX: usize = 1_000;
 
 /// Tests all hosts concurrently and returns the results in configured order.
@@ -49,7 +49,8 @@ async fn try_host(source: &Source, host: &Host) -> HostTest {
     let timed_out =
         || Err(connection_error(&host.to_string(), format!("no response within {HOST_TIMEOUT:?}")));
 
-    // Obtain the token before the timeout starts, so that a slow token endpoint does not look like a slow host.
+    // Obtain the token before the timeout starts, so that a slow token endpoint does not look like
+    // a slow host.
     let tried = match source.login.password.get(host, &source.login.user).await {
         Ok(_) => timeout(HOST_TIMEOUT, attempt).await.unwrap_or_else(|_| timed_out()),
         Err(fault) => Err(fault),
@@ -225,8 +226,8 @@ fn tables_statement(sql: &Sql) -> String {
 }
 
 async fn tables(sql: &Sql) -> Result<Vec<TableRow>, Fault> {
-    // Turn off JIT, because compiling the statement takes longer than running it. PostgreSQL 10 has no such
-    // setting.
+    // Turn off JIT, because compiling the statement takes longer than running it. PostgreSQL 10 has
+    // no such setting.
     sql.all("SELECT set_config(name, 'off', false) FROM pg_settings WHERE name = 'jit'", &[])
         .await?;
     sql.all(&tables_statement(sql), &[&limit()]).await?.iter().map(table).collect()

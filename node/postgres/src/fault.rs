@@ -59,14 +59,16 @@ impl ServerError {
         Self { is_in_change, ..Self::new(&code, &message) }
     }
 
-    /// Whether a value or a message would exceed 1 GiB, which is the most that the server allocates.
+    /// Whether a value or a message would exceed 1 GiB, which is the most that the server
+    /// allocates.
     pub(crate) fn exceeds_allocation_limit(&self) -> bool {
         self.code == "54000"
             || (self.code == "XX000"
                 && self.message.starts_with("invalid memory alloc request size"))
     }
 
-    /// Whether decoding has met a row whose text is too large to send. Every attempt fails at that row.
+    /// Whether decoding has met a row whose text is too large to send. Every attempt fails at that
+    /// row.
     pub(crate) fn is_unsendable_change(&self) -> bool {
         self.is_in_change && self.exceeds_allocation_limit()
     }
@@ -169,8 +171,8 @@ fn classify(code: &str) -> (FaultKind, Remedy) {
                 Remedy::from("restore the file from the archive").or(skip),
             );
         }
-        // A read-only instance answers with this code while an endpoint switches over. An invalidated slot causes
-        // it too, and the next slot check reports the invalidation.
+        // A read-only instance answers with this code while an endpoint switches over. An
+        // invalidated slot causes it too, and the next slot check reports the invalidation.
         "55000" => (
             FaultKind::SourceBusy,
             "if it persists, fix the reported problem, and check that source.hosts names the primary",

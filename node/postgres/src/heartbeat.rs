@@ -16,13 +16,14 @@
 //! An open transaction flushes whole pages, ending at a position that no stream can reach, so the
 //! task would otherwise appear to lag until the next commit.
 //!
-//! A logical message is flushed at once and needs no database objects, but every reader of the database receives
-//! it, and Debezium stalls if it has no topic for such messages. An empty transaction is not passed to any output
-//! plugin, and its commit is flushed within three times `wal_writer_delay`.
+//! A logical message is flushed at once and needs no database objects, but every reader of the
+//! database receives it, and Debezium stalls if it has no topic for such messages. An empty
+//! transaction is not passed to any output plugin, and its commit is flushed within three times
+//! `wal_writer_delay`.
 //!
-//! The Alibaba Cloud DTS table (`dts_postgres_heartbeat`, one row per slot) is for monitoring delay from the source
-//! and for roles that cannot emit messages. Its changes are published and acknowledged but never delivered to
-//! Kafka.
+//! The Alibaba Cloud DTS table (`dts_postgres_heartbeat`, one row per slot) is for monitoring delay
+//! from the source and for roles that cannot emit messages. Its changes are published and
+//! acknowledged but never delivered to Kafka.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -69,8 +70,8 @@ pub struct Schedule {
 /// Writes one heartbeat message and returns its LSN.
 ///
 /// # Errors
-/// `SourceDenied` when the role may not call `pg_logical_emit_message`; `SourceUnreachable` when the
-/// connection breaks.
+/// `SourceDenied` when the role may not call `pg_logical_emit_message`; `SourceUnreachable` when
+/// the connection breaks.
 pub async fn emit_message(sql: &Sql) -> Result<Lsn, Fault> {
     let row =
         sql.one("SELECT pg_logical_emit_message(true, 'tidewire', 'heartbeat')::text", &[]).await?;

@@ -14,7 +14,8 @@ use crate::slot::STANDBY_SLOTS;
 use crate::wire::within;
 use crate::{Source, Sql, slot};
 
-/// The time limit for inspecting one host. It is longer than the connection timeout, whose error is more specific.
+/// The time limit for inspecting one host. It is longer than the connection timeout, whose error is
+/// more specific.
 const INSPECTION_TIMEOUT: Duration = Duration::from_secs(7);
 
 /// Whether Patroni manages the server. Every role sees the application names of other sessions.
@@ -112,8 +113,8 @@ impl Hosts {
         topology
     }
 
-    /// Marks the standbys whose timeline has diverged from the primary's. Only standbys that do not stream are
-    /// compared, because the comparison takes replication connections.
+    /// Marks the standbys whose timeline has diverged from the primary's. Only standbys that do not
+    /// stream are compared, because the comparison takes replication connections.
     async fn mark_diverged(&mut self, topology: &mut Topology) {
         let mut others = Vec::new();
         for mut host in topology.others.clone() {

@@ -1,7 +1,7 @@
 //! TimescaleDB's hypertables, whose chunks are inheritance children.
 //!
-//! With `source.hypertables`, the other modules treat a chunk like a partition. Unlike a partition, a chunk needs
-//! its own entry in a publication.
+//! With `source.hypertables`, the other modules treat a chunk like a partition. Unlike a partition,
+//! a chunk needs its own entry in a publication.
 
 use tidewire_cdc::values::facts::Hypertable;
 use tidewire_shared::documents::spec::TableName;
@@ -17,11 +17,12 @@ const HYPERTABLES: &str = "_timescaledb_catalog.hypertable hyper \
     JOIN pg_namespace space ON space.nspname = hyper.schema_name \
     JOIN pg_class root ON root.relnamespace = space.oid AND root.relname = hyper.table_name";
 
-/// How long publishing a chunk may wait for a lock, while the application's statements queue behind it.
+/// How long publishing a chunk may wait for a lock, while the application's statements queue behind
+/// it.
 const LOCK_TIMEOUT: &str = "200ms";
 
-/// Builds SQL expressions about the table with a given OID. The expressions are constants unless the task has
-/// `source.hypertables` and the database has the extension.
+/// Builds SQL expressions about the table with a given OID. The expressions are constants unless
+/// the task has `source.hypertables` and the database has the extension.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Timescale {
     pub(crate) is_used: bool,
@@ -56,8 +57,8 @@ impl Timescale {
     }
 }
 
-/// Returns an SQL expression for the transaction since which one of `publications` has included the chunk of the
-/// `pg_inherits` row `i`. It is NULL for an unpublished chunk, and for a partition.
+/// Returns an SQL expression for the transaction since which one of `publications` has included the
+/// chunk of the `pg_inherits` row `i`. It is NULL for an unpublished chunk, and for a partition.
 pub(crate) fn published_by(sql: &Sql, publications: &[&str]) -> Result<String, Fault> {
     if !sql.timescale.is_used {
         return Ok("NULL::xid".to_owned());
@@ -128,11 +129,12 @@ pub async fn unpublished_chunks(
     chunks(sql, tables, &condition).await
 }
 
-/// Adds a new chunk to a publication. With `waits_for_writers`, first locks the chunk, so that no transaction
-/// writes to it both before and after it is published.
+/// Adds a new chunk to a publication. With `waits_for_writers`, first locks the chunk, so that no
+/// transaction writes to it both before and after it is published.
 ///
 /// # Errors
-/// `SourceBusy` if the chunk is locked; `SourceDenied` or `SourceState` if the statement is refused.
+/// `SourceBusy` if the chunk is locked; `SourceDenied` or `SourceState` if the statement is
+/// refused.
 pub async fn publish_chunk(
     sql: &Sql,
     publication: &str,
@@ -147,7 +149,8 @@ pub async fn publish_chunk(
     sql.run(&format!("chunk {chunk}"), &statements.join("; ")).await
 }
 
-/// Adds and removes the chunks of those `tables` that have just joined or left a managed publication.
+/// Adds and removes the chunks of those `tables` that have just joined or left a managed
+/// publication.
 pub(crate) async fn align_chunks(
     sql: &Sql,
     publication: &str,
@@ -184,8 +187,8 @@ pub fn alter_statement<'a>(
     Ok(format!("ALTER PUBLICATION {} {action} TABLE {chunks};", quote::identifier(publication)?))
 }
 
-/// Returns the logged chunks of `tables` whose `pg_inherits` row `i` meets `condition`, each with the OID of its
-/// hypertable.
+/// Returns the logged chunks of `tables` whose `pg_inherits` row `i` meets `condition`, each with
+/// the OID of its hypertable.
 async fn chunks(
     sql: &Sql,
     tables: &[TableOid],
@@ -207,7 +210,8 @@ async fn chunks(
     Ok(chunks)
 }
 
-/// Runs a query about hypertables. Returns no rows, without asking the server, unless hypertables are in use.
+/// Runs a query about hypertables. Returns no rows, without asking the server, unless hypertables
+/// are in use.
 async fn query(sql: &Sql, statement: &str) -> Result<Vec<Row>, Fault> {
     if sql.timescale.is_used { sql.all(statement, &[]).await } else { Ok(Vec::new()) }
 }

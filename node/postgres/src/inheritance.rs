@@ -53,9 +53,10 @@ pub async fn uncaptured_children(
     Ok(children)
 }
 
-/// Returns the OIDs of the tables that a statement without `ONLY` may have added to `publication` along with their
-/// parent: children of a published table, and every table that one of the task's `own_transactions` added. Those
-/// transactions also reveal children that have since left their parent.
+/// Returns the OIDs of the tables that a statement without `ONLY` may have added to `publication`
+/// along with their parent: children of a published table, and every table that one of the task's
+/// `own_transactions` added. Those transactions also reveal children that have since left their
+/// parent.
 ///
 /// # Errors
 /// `SourceUnreachable` when the connection breaks.

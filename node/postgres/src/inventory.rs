@@ -24,8 +24,8 @@ const TABLES: &str = "SELECT c.oid, (SELECT min(e.extname::text) FROM pg_depend 
       AND n.nspname !~ '^pg_' AND n.nspname <> 'information_schema' \
       AND c.relname <> 'dts_postgres_heartbeat'";
 
-/// Reads the tables, the role's privileges and one publication. Lists no tables before PostgreSQL 11,
-/// which the precheck refuses.
+/// Reads the tables, the role's privileges and one publication. Lists no tables before PostgreSQL
+/// 11, which the precheck refuses.
 ///
 /// # Errors
 /// Any error from connecting, or `SourceUnreachable` if the connection fails later.

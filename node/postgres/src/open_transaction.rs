@@ -1,8 +1,8 @@
 //! Lists the open transactions that may keep a logical slot from releasing WAL.
 //!
-//! A slot retains the WAL since the first record of the oldest open transaction. A transaction that has an ID but
-//! has written no WAL holds back only `catalog_xmin`. No view says which transactions have written, but most writers
-//! keep a lock until they end.
+//! A slot retains the WAL since the first record of the oldest open transaction. A transaction that
+//! has an ID but has written no WAL holds back only `catalog_xmin`. No view says which transactions
+//! have written, but most writers keep a lock until they end.
 
 use std::time::Duration;
 
@@ -13,9 +13,9 @@ use tokio_postgres::Row;
 use crate::row::Columns;
 use crate::{Sql, quote};
 
-/// Selects the IDs of the transactions that have a lock of a kind that is taken for writing WAL. `RowShareLock` is
-/// among them, because `SELECT FOR UPDATE` writes WAL. Temporary and unlogged tables are recognized only in the
-/// current database.
+/// Selects the IDs of the transactions that have a lock of a kind that is taken for writing WAL.
+/// `RowShareLock` is among them, because `SELECT FOR UPDATE` writes WAL. Temporary and unlogged
+/// tables are recognized only in the current database.
 pub(crate) const WRITERS: &str = "WITH locks AS (SELECT * FROM pg_locks WHERE granted) \
     SELECT own.transactionid::text FROM locks own \
     WHERE own.locktype = 'transactionid' AND own.mode = 'ExclusiveLock' AND own.virtualtransaction IN ( \
@@ -31,18 +31,18 @@ pub struct OpenTransaction {
     pub xid: Xid,
     /// A description of the session or prepared transaction, for messages.
     pub description: String,
-    /// How long the transaction has been open. The server shows this for another role's transaction only to members
-    /// of `pg_read_all_stats`.
+    /// How long the transaction has been open. The server shows this for another role's transaction
+    /// only to members of `pg_read_all_stats`.
     pub age: Option<Duration>,
-    /// Whether it has a lock that shows that it has written. Some writes leave none, such as a logical decoding
-    /// message, `CREATE FUNCTION`, and a subtransaction that was rolled back.
+    /// Whether it has a lock that shows that it has written. Some writes leave none, such as a
+    /// logical decoding message, `CREATE FUNCTION`, and a subtransaction that was rolled back.
     pub has_write_lock: bool,
     /// How to end it.
     pub remedy: Remedy,
 }
 
-/// Returns the open transactions that have an ID, oldest first. It never reads a session's query, which may contain
-/// row values.
+/// Returns the open transactions that have an ID, oldest first. It never reads a session's query,
+/// which may contain row values.
 ///
 /// # Errors
 /// If the query fails.

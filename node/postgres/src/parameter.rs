@@ -1,5 +1,5 @@
-//! Gives the parameters of a statement their SQL types. Asking the server for the types would take a second round
-//! trip.
+//! Gives the parameters of a statement their SQL types. Asking the server for the types would take
+//! a second round trip.
 
 use tokio_postgres::types::{ToSql, Type};
 

@@ -37,7 +37,8 @@ impl Password {
         Ok(Some(token.map_err(at_source)?.value))
     }
 
-    /// Handles the error of a login. If the server has rejected a token, the next login gets a new token.
+    /// Handles the error of a login. If the server has rejected a token, the next login gets a new
+    /// token.
     pub(crate) fn rejected(&self, fault: Fault) -> Fault {
         let (Self::Token(source), FaultKind::SourceLogin) = (self, fault.kind) else {
             return fault;

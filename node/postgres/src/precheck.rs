@@ -55,7 +55,8 @@ pub async fn precheck(source: &Source, objects: TaskObjects<'_>) -> Result<Sourc
     Ok(facts)
 }
 
-/// Adds the topology. If the task reads from a standby, the standby's slot and limits replace the primary's.
+/// Adds the topology. If the task reads from a standby, the standby's slot and limits replace the
+/// primary's.
 async fn add_other_hosts(
     source: &Source,
     primary: &Sql,
@@ -204,8 +205,8 @@ pub async fn shifted_partitions(sql: &Sql, tables: &[TableName]) -> Result<Vec<T
 }
 
 async fn account(sql: &Sql) -> Result<Account, Fault> {
-    // PolarDB counts the free WAL senders after it has assigned one to the new session, so it reserves one more WAL
-    // sender than its setting says.
+    // PolarDB counts the free WAL senders after it has assigned one to the new session, so it
+    // reserves one more WAL sender than its setting says.
     let query = format!(
         "SELECT has_database_privilege(current_database(), 'CREATE'), current_setting('server_encoding'), \
          current_setting('max_replication_slots')::int8, (SELECT count(*) FROM pg_replication_slots), \
@@ -227,8 +228,9 @@ async fn account(sql: &Sql) -> Result<Account, Fault> {
     })
 }
 
-/// Returns an SQL expression for a setting with which PolarDB keeps slots or WAL senders for superusers.
-/// The value is NULL for a superuser and on other servers, and -1 if the reservation is off.
+/// Returns an SQL expression for a setting with which PolarDB keeps slots or WAL senders for
+/// superusers. The value is NULL for a superuser and on other servers, and -1 if the reservation is
+/// off.
 fn reservation(setting: &str) -> String {
     format!(
         "(SELECT current_setting('{setting}', true)::int8 WHERE current_setting('is_superuser') = 'off')"

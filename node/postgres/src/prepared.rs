@@ -1,5 +1,5 @@
-//! Keeps the plans of a session that repeats its statements. For a small catalog query, parsing and planning
-//! cost the server about ten times as much as the execution.
+//! Keeps the plans of a session that repeats its statements. For a small catalog query, parsing and
+//! planning cost the server about ten times as much as the execution.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -9,13 +9,14 @@ use tokio_postgres::{Client, Error, Row, Statement};
 
 use crate::parameter::{Parameter, typed};
 
-/// Forces generic plans and turns off JIT. The server would otherwise plan each execution for the length of its
-/// arrays. Generic plans have high estimates, which could start the JIT compiler.
+/// Forces generic plans and turns off JIT. The server would otherwise plan each execution for the
+/// length of its arrays. Generic plans have high estimates, which could start the JIT compiler.
 pub(crate) const GENERIC_PLANS: &str = "SELECT set_config(name, wanted.value, false) FROM pg_settings \
     JOIN (VALUES ('plan_cache_mode', 'force_generic_plan'), ('jit', 'off')) AS wanted (name, value) \
     USING (name)";
 
-/// The most prepared statements in a session. It bounds the server's memory if the text of statements varies.
+/// The most prepared statements in a session. It bounds the server's memory if the text of
+/// statements varies.
 const MAX_STATEMENTS: usize = 64;
 
 /// The prepared statements of one session, by their text.
@@ -27,8 +28,8 @@ impl PreparedStatements {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Runs a query. The first execution does not wait for the statement to be prepared, so that queries which are
-    /// awaited together keep their order.
+    /// Runs a query. The first execution does not wait for the statement to be prepared, so that
+    /// queries which are awaited together keep their order.
     pub(crate) async fn query(
         &self,
         client: &Client,

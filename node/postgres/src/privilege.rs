@@ -51,7 +51,8 @@ pub(crate) async fn probe_replication(
     Ok(ReplicationProbe { granted, error, rds })
 }
 
-/// Rewords a connection error as a refusal of replication connections, because the server is known to be reachable.
+/// Rewords a connection error as a refusal of replication connections, because the server is known
+/// to be reachable.
 fn with_cause(fault: Fault) -> Fault {
     if fault.kind != FaultKind::SourceUnreachable {
         return fault;

@@ -141,7 +141,8 @@ fn published(table: &PublishTable) -> Result<String, Fault> {
     Ok(text)
 }
 
-/// Returns the options that decide which changes a managed publication includes, and under which names.
+/// Returns the options that decide which changes a managed publication includes, and under which
+/// names.
 fn options(version_num: u32, plan: &PublicationPlan) -> String {
     let mut options =
         format!("publish = '{}'", publish::operation_names(&[plan.publish]).join(", "));
@@ -256,8 +257,8 @@ pub fn compare(
     })
 }
 
-/// Checks that a table is still published as expected. `table` is the entry in `current` that has the expected
-/// name.
+/// Checks that a table is still published as expected. `table` is the entry in `current` that has
+/// the expected name.
 fn compare_table(
     expected: &PublishedTable,
     table: Option<&PublishedTable>,

@@ -49,8 +49,8 @@ pub async fn fetch(
 }
 
 /// Builds a query with one row per relevant table, or a single row without a table if there are
-/// none. Ancestors are included because publishing one also publishes its partitions. The rows of a `FOR ALL TABLES`
-/// publication in `pg_publication_rel` are its `EXCEPT` list, and publish nothing.
+/// none. Ancestors are included because publishing one also publishes its partitions. The rows of a
+/// `FOR ALL TABLES` publication in `pg_publication_rel` are its `EXCEPT` list, and publish nothing.
 fn statement(version_num: u32) -> String {
     let (schema, of_schema) = if version_num >= 150_000 {
         (

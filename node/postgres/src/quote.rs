@@ -54,8 +54,8 @@ pub(crate) fn identifiers(names: &[impl AsRef<str>]) -> Result<String, Fault> {
     Ok(quoted.collect::<Result<Vec<_>, _>>()?.join(","))
 }
 
-/// A slot name, `[a-z0-9_]{1,63}`, in double quotes. Replication commands need the quotes for a name
-/// that starts with a digit.
+/// A slot name, `[a-z0-9_]{1,63}`, in double quotes. Replication commands need the quotes for a
+/// name that starts with a digit.
 ///
 /// # Errors
 /// `Configuration` when the name breaks that rule.

@@ -3,7 +3,8 @@
 //!
 //! * [`client`]: replication commands.
 //! * [`reader`]: batches of undecoded frames.
-//! * [`changes`]: the same batches, from the stream or from [`catch_up`], which reads a backlog by SQL.
+//! * [`changes`]: the same batches, from the stream or from [`catch_up`], which reads a backlog by
+//!   SQL.
 //! * [`feedback`]: standby status updates, sent from a separate task.
 //!
 //! The walsender flushes after every message, so reading as soon as data arrives wastes CPU on

@@ -56,7 +56,8 @@ pub async fn flush_lsn(sql: &Sql) -> Result<Lsn, Fault> {
     sql.one("SELECT pg_current_wal_flush_lsn()::text", &[]).await?.lsn(0)
 }
 
-/// Returns the end of the WAL that the server can decode. On a standby, that is what it has replayed.
+/// Returns the end of the WAL that the server can decode. On a standby, that is what it has
+/// replayed.
 ///
 /// # Errors
 /// `SourceUnreachable` when the connection breaks.

@@ -3,8 +3,8 @@
 //! A slot provides mutual exclusion but not fencing, because the server checks no epoch. Acquiring
 //! it only ends the previous owner's stream. The Kafka target fences that owner.
 //!
-//! While a backlog is read by SQL, the slot is inactive and the session that has its temporary copy counts
-//! as its holder.
+//! While a backlog is read by SQL, the slot is inactive and the session that has its temporary copy
+//! counts as its holder.
 
 use std::ops::Range;
 use std::pin::pin;
@@ -33,7 +33,8 @@ const WITH_HOLDER: &str = "pg_replication_slots s \
     LEFT JOIN pg_stat_activity a ON a.pid = coalesce(s.active_pid, c.active_pid) \
     WHERE s.slot_name = $1::text::name";
 
-/// Returns the name of a slot's temporary copy. The hash distinguishes names that had to be shortened.
+/// Returns the name of a slot's temporary copy. The hash distinguishes names that had to be
+/// shortened.
 #[must_use]
 pub fn copy_name(slot: &str) -> String {
     let hash = Sha256::digest(slot).iter().take(4).fold(0, |sum, byte| sum << 8 | u32::from(*byte));
@@ -50,8 +51,8 @@ pub async fn fetch(sql: &Sql, name: &str) -> Result<Option<SlotFacts>, Fault> {
     rows.first().map(facts).transpose()
 }
 
-/// Like [`fetch`], but does not say which session holds the slot. To find the holder, the server would copy the
-/// status of all its sessions.
+/// Like [`fetch`], but does not say which session holds the slot. To find the holder, the server
+/// would copy the status of all its sessions.
 ///
 /// # Errors
 /// As [`fetch`].
@@ -63,8 +64,8 @@ pub async fn fetch_without_holder(sql: &Sql, name: &str) -> Result<Option<SlotFa
     rows.first().map(facts).transpose()
 }
 
-/// Counts the changes of `publications` that wait in an inactive slot, in the transactions that ended within
-/// `lsns`. The slot does not move.
+/// Counts the changes of `publications` that wait in an inactive slot, in the transactions that
+/// ended within `lsns`. The slot does not move.
 ///
 /// # Errors
 /// If the slot is in use, or its WAL cannot be decoded.
@@ -84,8 +85,9 @@ pub async fn count_changes(
     Ok(row.value::<i64>(0)?.unsigned_abs())
 }
 
-/// Returns the slot if nothing has used it since the server started (17+). A slot that was created or used since
-/// then has a later `inactive_since` or, soon after the start, a position beyond the last checkpoint.
+/// Returns the slot if nothing has used it since the server started (17+). A slot that was created
+/// or used since then has a later `inactive_since` or, soon after the start, a position beyond the
+/// last checkpoint.
 ///
 /// # Errors
 /// As [`fetch`].
@@ -150,7 +152,8 @@ fn fetch_statement(version_num: u32) -> String {
     format!("SELECT {} FROM {WITH_HOLDER}", columns(version_num, holder))
 }
 
-/// Lists the columns for [`facts`], with constants in place of columns that the server version does not have.
+/// Lists the columns for [`facts`], with constants in place of columns that the server version does
+/// not have.
 fn columns(version_num: u32, holder: &str) -> String {
     let since = |version: u32, column: &'static str, absent: &'static str| {
         if version_num >= version { column } else { absent }
@@ -295,8 +298,9 @@ async fn open_transactions(sql: &Sql, walsender: i32) -> Result<String, Fault> {
     rows.first().map_or_else(|| Ok(String::new()), |row| row.text(0))
 }
 
-/// Terminates the slot's walsender if it belongs to this shard at the same or a lower epoch, and waits up to 10 s for
-/// it to exit. If the walsender was still creating the slot, the slot is dropped.
+/// Terminates the slot's walsender if it belongs to this shard at the same or a lower epoch, and
+/// waits up to 10 s for it to exit. If the walsender was still creating the slot, the slot is
+/// dropped.
 ///
 /// # Errors
 /// `Fenced` if the holder has a higher epoch; `SourceBusy` if it does not belong to this shard or
@@ -368,7 +372,8 @@ pub async fn advance(sql: &Sql, name: &str, durable: Lsn) -> Result<(), Fault> {
     sql.run(&object(name), &advance_statement(&quote::literal(name)?, durable)).await
 }
 
-/// Returns the statement of [`advance`] for a quoted name. It does nothing if the slot is further ahead.
+/// Returns the statement of [`advance`] for a quoted name. It does nothing if the slot is further
+/// ahead.
 pub(crate) fn advance_statement(name: &str, durable: Lsn) -> String {
     format!(
         "SELECT pg_replication_slot_advance(slot_name, '{durable}') FROM pg_replication_slots \
@@ -387,8 +392,8 @@ pub async fn drop(sql: &Sql, name: &str) -> Result<(), Fault> {
     sql.query_for(&object(name), statement, &[&name]).await.map(|_| ())
 }
 
-/// Drops the slot of `host`, unless the slot's position or the server's role has changed since the host was
-/// inspected. Returns whether the slot was dropped.
+/// Drops the slot of `host`, unless the slot's position or the server's role has changed since the
+/// host was inspected. Returns whether the slot was dropped.
 ///
 /// # Errors
 /// `SourceBusy` if the slot is active.

@@ -100,8 +100,8 @@ impl SlotServer {
         )
     }
 
-    /// Creates a slot as [`slot::create`] does. A standby first replays what the primary has committed,
-    /// because a slot cannot decode WAL from before its publication.
+    /// Creates a slot as [`slot::create`] does. A standby first replays what the primary has
+    /// committed, because a slot cannot decode WAL from before its publication.
     ///
     /// # Errors
     /// As [`slot::create`].
@@ -149,9 +149,9 @@ async fn wait_for_replay(
     Ok(())
 }
 
-/// Makes the primary log its running transactions, which a new slot on a standby waits for. If the role may not do
-/// that, commits empty transactions instead: the background writer logs the running transactions within 15 s of any
-/// commit.
+/// Makes the primary log its running transactions, which a new slot on a standby waits for. If the
+/// role may not do that, commits empty transactions instead: the background writer logs the running
+/// transactions within 15 s of any commit.
 async fn log_running_transactions(primary: &Sql) -> Result<Infallible, Fault> {
     let privilege = "SELECT has_function_privilege('pg_log_standby_snapshot()', 'EXECUTE')";
     let may_log: bool = primary.one(privilege, &[]).await?.value(0)?;

@@ -5,7 +5,8 @@
 //! * `key_range`, `page_range`: build the queries for key order and for page order.
 //! * `page_order`: chooses between the two.
 //! * `index_check`: proves that an index finds every row before a scan follows it.
-//! * `key_order`: asks the server whether a change's key is in the part of a changelog's table that is still unread.
+//! * `key_order`: asks the server whether a change's key is in the part of a changelog's table that
+//!   is still unread.
 //! * `lookup`: reads the rows of given keys for a repair.
 //! * `values`: reads the rows of given keys for their TOAST values.
 //! * `activity`: finds the transactions and locks that a table has to wait for.

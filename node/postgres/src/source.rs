@@ -100,7 +100,8 @@ impl Source {
         Self { hosts: host.into_iter().cloned().collect(), ..self.clone() }
     }
 
-    /// Returns each host of the document, with a source that connects to it even if it is a standby.
+    /// Returns each host of the document, with a source that connects to it even if it is a
+    /// standby.
     pub(crate) fn each_host(&self) -> impl Iterator<Item = (String, Self)> {
         self.listed.iter().map(|host| {
             let source =
@@ -195,7 +196,8 @@ impl Source {
         Ok((server, history))
     }
 
-    /// Returns an error if the first host says that it is shutting down. Other failures are ignored.
+    /// Returns an error if the first host says that it is shutting down. Other failures are
+    /// ignored.
     ///
     /// # Errors
     /// `SourceUnreachable`.
@@ -229,7 +231,8 @@ impl Source {
     {
         let mut faults = Vec::new();
         for host in self.hosts.iter() {
-            // Fills the token cache, so that a slow token endpoint does not use up the host's timeout.
+            // Fills the token cache, so that a slow token endpoint does not use up the host's
+            // timeout.
             self.login.password.get(host, &self.login.user).await?;
             let attempt = async {
                 let session = self.session(host, &open).await?;

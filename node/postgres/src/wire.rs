@@ -93,8 +93,8 @@ impl Wire {
         Ok(wire)
     }
 
-    /// Whether the server answers a startup message by saying that it accepts no connections now. Like
-    /// `pg_isready`, this does not log in.
+    /// Whether the server answers a startup message by saying that it accepts no connections now.
+    /// Like `pg_isready`, this does not log in.
     pub(crate) async fn is_rejecting(
         login: &Login,
         host: &Host,

@@ -1,8 +1,9 @@
 //! Matches the records of a rehearsal with those of the tool in production, change by change.
 //!
 //! The two sides begin and end at different changes. A record without a counterpart is therefore a
-//! difference only if its side has matched records both before and after it. Neither side writes its
-//! partitions at the same instant, so only matches that are settled on both sides count for that.
+//! difference only if its side has matched records both before and after it. Neither side writes
+//! its partitions at the same instant, so only matches that are settled on both sides count for
+//! that.
 
 use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 

@@ -24,8 +24,8 @@ pub(crate) fn describe(old: &str, new: &str) -> Option<String> {
     (!changes.is_empty()).then(|| changes.join(", "))
 }
 
-/// Moves the fields of all records into `fields`, by record and name. In `schema`, each record is replaced by its
-/// name.
+/// Moves the fields of all records into `fields`, by record and name. In `schema`, each record is
+/// replaced by its name.
 fn collect(schema: &mut Value, fields: &mut BTreeMap<(String, String), Value>) {
     match schema {
         Value::Array(items) => items.iter_mut().for_each(|item| collect(item, fields)),

@@ -42,8 +42,8 @@ impl Response {
         self.body["error_code"].as_u64()?.try_into().ok()
     }
 
-    /// Returns the registry's explanation of an error. The rest of the body is never quoted, because it could be a
-    /// page of another server.
+    /// Returns the registry's explanation of an error. The rest of the body is never quoted,
+    /// because it could be a page of another server.
     pub(crate) fn message(&self) -> String {
         let message = self.body["message"].as_str().unwrap_or("no explanation");
         message
@@ -108,8 +108,8 @@ impl Http {
             .remedy(format!("restore the registry, or correct {}", self.section)))
     }
 
-    /// Returns the Authorization header. The secret is read for each request, so that a rotated token is used at
-    /// once.
+    /// Returns the Authorization header. The secret is read for each request, so that a rotated
+    /// token is used at once.
     fn authorization(&self) -> Result<Option<Secret>, Fault> {
         let SchemaRegistry { user, password, token, oauth, .. } = &self.settings;
         if let Some(settings) = oauth {

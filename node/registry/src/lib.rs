@@ -26,7 +26,8 @@ pub use transfer::{Action, Progress, Registries, SampledTopic};
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'.').remove(b'-').remove(b'_');
 /// The registry's error code for a subject that exists, but has no such schema.
 const SCHEMA_NOT_FOUND: u32 = 40_403;
-/// The error code for a missing subject. Karapace also uses it if the account may not use the subject.
+/// The error code for a missing subject. Karapace also uses it if the account may not use the
+/// subject.
 const SUBJECT_NOT_FOUND: u32 = 40_401;
 /// The error code for a subject or registry in the mode `READONLY` or `IMPORT`.
 const OPERATION_NOT_PERMITTED: u32 = 42_205;
@@ -95,8 +96,8 @@ impl Registry {
     /// Returns the ID of `schema` in `subject`, registering it if the settings allow that.
     ///
     /// # Errors
-    /// `Encode` if the registry rejects or lacks the schema, `TargetDenied` if it refuses access, and
-    /// `TargetState` if it is read-only; otherwise as for [`Self::check`].
+    /// `Encode` if the registry rejects or lacks the schema, `TargetDenied` if it refuses access,
+    /// and `TargetState` if it is read-only; otherwise as for [`Self::check`].
     pub fn id(&self, subject: &str, schema: &str) -> Result<SchemaId, Fault> {
         let path = format!("/subjects/{}", escaped(subject));
         let body = json!({"schema": schema, "schemaType": "AVRO"}).to_string();
@@ -117,8 +118,8 @@ impl Registry {
         Err(Fault::new(kind, format!("subject {subject}"), message).remedy(remedy))
     }
 
-    /// Returns the kind, the problem and the remedy of an error response, or `None` if it is not a known error of
-    /// registries.
+    /// Returns the kind, the problem and the remedy of an error response, or `None` if it is not a
+    /// known error of registries.
     fn refusal(
         &self,
         subject: &str,
@@ -136,7 +137,8 @@ impl Registry {
             (404, _) if !self.registers => {
                 (FaultKind::Encode, "does not have the schema", REGISTER.to_owned())
             }
-            // Registering would create a missing subject, so "subject not found" means that access is denied.
+            // Registering would create a missing subject, so "subject not found" means that access
+            // is denied.
             (403, _) | (404, Some(SUBJECT_NOT_FOUND)) => (
                 FaultKind::TargetDenied,
                 "refuses access",

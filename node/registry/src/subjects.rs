@@ -64,7 +64,8 @@ impl Schema {
         self.references.iter().flatten().map(|reference| &reference.target)
     }
 
-    /// Whether two schemas decode a record alike, as far as a comparison without parsing the schemas can tell.
+    /// Whether two schemas decode a record alike, as far as a comparison without parsing the
+    /// schemas can tell.
     pub(crate) fn equals(&self, other: &Self) -> bool {
         let [one, other] = [self, other].map(|side| {
             let text =
@@ -122,7 +123,8 @@ impl Registry {
     pub(crate) fn look_up(&self, subject: &str, schema: &Schema) -> Result<Option<u32>, Fault> {
         let path = format!("/subjects/{}?deleted=true", escaped(subject));
         let response = self.http.send(&path, Some(&json!(schema).to_string()))?;
-        // The schema is invalid in this registry, for example because a referenced schema is missing.
+        // The schema is invalid in this registry, for example because a referenced schema is
+        // missing.
         if [400, 422].contains(&response.status) {
             return Ok(None);
         }
@@ -140,8 +142,8 @@ impl Registry {
         }
     }
 
-    /// Sets a subject's mode. Without `force`, the mode [`IMPORT`] would permanently delete the subject's
-    /// soft-deleted versions.
+    /// Sets a subject's mode. Without `force`, the mode [`IMPORT`] would permanently delete the
+    /// subject's soft-deleted versions.
     pub(crate) fn set_mode(&self, subject: &str, mode: &str) -> Result<(), Fault> {
         let path = format!("/mode/{}?force=true", escaped(subject));
         let response = self.http.request("PUT", &path, Some(&json!({"mode": mode}).to_string()))?;

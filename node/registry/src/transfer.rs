@@ -1,8 +1,9 @@
-//! Compares the schemas of copied topics in two registries, and copies the schemas that the target's registry
-//! lacks.
+//! Compares the schemas of copied topics in two registries, and copies the schemas that the
+//! target's registry lacks.
 //!
-//! A version is imported only if both its ID and its number are free. A subject is in the mode `IMPORT` only during
-//! the import. A version is deleted only if it has just been imported and the source has soft-deleted it.
+//! A version is imported only if both its ID and its number are free. A subject is in the mode
+//! `IMPORT` only during the import. A version is deleted only if it has just been imported and the
+//! source has soft-deleted it.
 
 mod collect;
 mod levels;
@@ -58,15 +59,16 @@ pub struct SampledTopic {
 pub struct Registries {
     source: Registry,
     target: Registry,
-    /// The target's versions that were seen to equal the source's, with their IDs. They are not read again.
+    /// The target's versions that were seen to equal the source's, with their IDs. They are not
+    /// read again.
     confirmed: BTreeMap<Version, u32>,
-    /// The error to return once the target has ignored the ID of an import. Every further import would add another
-    /// wrong version.
+    /// The error to return once the target has ignored the ID of an import. Every further import
+    /// would add another wrong version.
     ignores_ids: Option<Fault>,
     /// The subjects that still have to leave the mode `IMPORT`.
     switched: BTreeSet<String>,
-    /// The imported versions that still have to be soft-deleted. Each version follows the versions to which it
-    /// refers.
+    /// The imported versions that still have to be soft-deleted. Each version follows the versions
+    /// to which it refers.
     deleted: Vec<Version>,
     /// The versions that the source has soft-deleted, and whose import has an unknown outcome.
     /// Each moves to `deleted` once the target returns it.
@@ -75,7 +77,8 @@ pub struct Registries {
 
 /// The result of looking up a source schema in the target's registry.
 struct Found {
-    /// Whether the target's schema with the same ID or GUID is equal, or `None` if the target has no such schema.
+    /// Whether the target's schema with the same ID or GUID is equal, or `None` if the target has
+    /// no such schema.
     is_equal: Option<bool>,
     /// The schema ID of the target's version with the same subject and number.
     version_id: Option<u32>,
@@ -121,7 +124,8 @@ impl Registries {
         progress: Progress<'_>,
     ) -> Result<Vec<Result<SchemaReport, Fault>>, Fault> {
         let subjects = self.source.subjects()?;
-        // Check the target first, because with a wrong URL path every schema would seem to be missing.
+        // Check the target first, because with a wrong URL path every schema would seem to be
+        // missing.
         self.target.check()?;
         let mut reports = Vec::new();
         for topic in topics {
@@ -136,8 +140,8 @@ impl Registries {
         Ok(reports)
     }
 
-    /// Returns the report of the subjects that the records of any topic can use, such as those named after
-    /// a record type. `topics` are all topics of the source.
+    /// Returns the report of the subjects that the records of any topic can use, such as those
+    /// named after a record type. `topics` are all topics of the source.
     ///
     /// # Errors
     /// If a registry cannot be read, or `progress` fails.
@@ -155,8 +159,8 @@ impl Registries {
         self.examine_selection(select, action, &progress)
     }
 
-    /// Returns the subjects that are named after other topics than the `examined` ones. `topics` are all
-    /// topics of the source.
+    /// Returns the subjects that are named after other topics than the `examined` ones. `topics`
+    /// are all topics of the source.
     ///
     /// # Errors
     /// If the source's registry cannot be read.
@@ -175,8 +179,8 @@ impl Registries {
         Ok(subjects)
     }
 
-    /// Returns the first of `subjects` with a schema that is missing or different on the target, apart from
-    /// the `examined` schemas. Copies nothing.
+    /// Returns the first of `subjects` with a schema that is missing or different on the target,
+    /// apart from the `examined` schemas. Copies nothing.
     ///
     /// # Errors
     /// If a registry cannot be read, or `progress` fails.
@@ -190,8 +194,8 @@ impl Registries {
             let progress = || progress(format!("comparing the schemas of {subject}"));
             let select: Selection<'_> = &|collector| collector.add_subject(subject, subject);
 
-            // Keep these subjects out of `confirmed`. They are not the task's, and `make_writable` changes the mode
-            // of confirmed subjects.
+            // Keep these subjects out of `confirmed`. They are not the task's, and `make_writable`
+            // changes the mode of confirmed subjects.
             let confirmed = std::mem::take(&mut self.confirmed);
             let report = self.examine_once(select, Action::Compare, &progress);
             self.confirmed = confirmed;
@@ -204,8 +208,8 @@ impl Registries {
         Ok(None)
     }
 
-    /// Ends the mode `IMPORT` for the subjects of these target topics and of the schemas that were examined,
-    /// so that producers can register schemas. Does not contact the source's registry.
+    /// Ends the mode `IMPORT` for the subjects of these target topics and of the schemas that were
+    /// examined, so that producers can register schemas. Does not contact the source's registry.
     ///
     /// # Errors
     /// If the target's registry cannot be reached or refuses.
@@ -234,8 +238,8 @@ impl Registries {
         progress: &dyn Fn() -> Result<(), Fault>,
     ) -> Result<SchemaReport, Fault> {
         let report = self.examine_once(select, action, progress)?;
-        // Try once more after a refusal, because another node that copies the same subject may have changed its
-        // mode.
+        // Try once more after a refusal, because another node that copies the same subject may have
+        // changed its mode.
         if action == Action::Copy && report.refusal.is_some() {
             return self.examine_once(select, action, progress);
         }
@@ -278,11 +282,12 @@ impl Registries {
         Ok(report)
     }
 
-    /// Soft-deletes the imported versions that the source has soft-deleted, and ends the mode `IMPORT`. A step that
-    /// fails with a transient error is tried again after the next topic.
+    /// Soft-deletes the imported versions that the source has soft-deleted, and ends the mode
+    /// `IMPORT`. A step that fails with a transient error is tried again after the next topic.
     fn finish_imports(&mut self) -> Result<(), Fault> {
         let mut result = Ok(());
-        // Delete in reverse order, because a version cannot be deleted while a live version refers to it.
+        // Delete in reverse order, because a version cannot be deleted while a live version refers
+        // to it.
         while result.is_ok()
             && let Some(version) = self.deleted.last()
         {
@@ -325,8 +330,8 @@ impl Registries {
                 Ok(false) => {}
                 Err(fault) if fault.retry_class() != RetryClass::Permanent => return Err(fault),
                 Err(fault) => {
-                    // If the target has the schema, only its version numbers differ, and the subject can still take
-                    // later versions.
+                    // If the target has the schema, only its version numbers differ, and the
+                    // subject can still take later versions.
                     if found.is_equal.is_none() {
                         state.refused.insert(version.subject.clone());
                     }
@@ -363,7 +368,8 @@ impl Registries {
         Ok(Found { is_equal, version_id: self.target.id_of(version)? })
     }
 
-    /// Imports a version if `action` is [`Action::Copy`]. Returns whether the version needed an import.
+    /// Imports a version if `action` is [`Action::Copy`]. Returns whether the version needed an
+    /// import.
     fn import(
         &mut self,
         entry: &Entry,
@@ -378,8 +384,8 @@ impl Registries {
             }
             return Ok(false);
         }
-        // Importing a schema that the subject has under another version number could delete that version
-        // permanently.
+        // Importing a schema that the subject has under another version number could delete that
+        // version permanently.
         if found.is_equal.is_some()
             && self.target.look_up(&version.subject, &entry.schema)? == Some(id)
         {
@@ -434,7 +440,8 @@ impl Registries {
         Ok(true)
     }
 
-    /// Returns the ID of an imported version. A secondary server of the registry may not have it at once.
+    /// Returns the ID of an imported version. A secondary server of the registry may not have it at
+    /// once.
     fn read_back(&self, version: &Version) -> Result<u32, Fault> {
         for _ in 0..READ_BACK_ATTEMPTS {
             match self.target.id_of(version)? {

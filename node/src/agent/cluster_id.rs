@@ -1,7 +1,7 @@
 //! Checks that the configured coordinators belong to one cluster.
 //!
-//! A node stays with the first cluster that it registers with, so the node must not register with an arbitrary
-//! cluster if its configured coordinators disagree.
+//! A node stays with the first cluster that it registers with, so the node must not register with
+//! an arbitrary cluster if its configured coordinators disagree.
 
 use std::time::Duration;
 

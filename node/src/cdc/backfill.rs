@@ -50,7 +50,8 @@ pub(crate) struct Backfills {
     pub(crate) limits: Limits,
     /// The encoding of the stream's text; `None` for UTF-8.
     pub(crate) charset: Option<Charset>,
-    /// Whether the stream must reconnect after a table has joined the publication, which depends on the server.
+    /// Whether the stream must reconnect after a table has joined the publication, which depends on
+    /// the server.
     pub(crate) must_reconnect: bool,
     pub(crate) feedback: Feedback,
     /// Requests an immediate heartbeat, if heartbeats are enabled.
@@ -155,8 +156,8 @@ fn delivered_lsn(report: &ShardReport) -> Lsn {
     if report.caught_up { report.durable_lsn.max(report.source_lsn) } else { report.durable_lsn }
 }
 
-/// Enforces the time limit for withholding a table's changes. This runs beside the reads, because any of their
-/// steps may be the one that takes too long. Never returns.
+/// Enforces the time limit for withholding a table's changes. This runs beside the reads, because
+/// any of their steps may be the one that takes too long. Never returns.
 async fn limit_withholding(link: &MergerLink) {
     loop {
         let events = withholding_events(&link.view().tables, now_ms(), TIMING.withholding);

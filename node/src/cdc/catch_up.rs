@@ -18,7 +18,8 @@ use super::state::ShardContext;
 /// The fault injection flag under which any backlog is read by SQL, also from a local server.
 const SMALL_BACKLOGS: &str = "small_backlogs";
 
-/// Whether the task's document allows reading a backlog by SQL. A task with a rate limit gains nothing from it.
+/// Whether the task's document allows reading a backlog by SQL. A task with a rate limit gains
+/// nothing from it.
 pub(super) fn is_wanted(task: &PostgresTask) -> bool {
     let is_limited = task.limits.rows_per_second > 0 || task.limits.bytes_per_second.0 > 0;
     task.source.catch_up == CatchUpMode::Auto && !is_limited

@@ -38,8 +38,8 @@ const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a rebuild, for example for new tables, is postponed while the stream has not reached
 /// its start LSN.
 const REBUILD_TIMEOUT: Duration = Duration::from_secs(60);
-/// The most tables for which query plans are kept. With more tables, planning for their actual number saves more
-/// than it costs.
+/// The most tables for which query plans are kept. With more tables, planning for their actual
+/// number saves more than it costs.
 const MAX_TABLES_FOR_KEPT_PLANS: usize = 100;
 
 /// One reading of the end of the source's WAL.
@@ -154,7 +154,8 @@ impl SourceMonitor {
             sql.keep_plans().await?;
         }
 
-        // Publish chunks before polling the catalog, so that one repair covers the first rows of a new chunk.
+        // Publish chunks before polling the catalog, so that one repair covers the first rows of a
+        // new chunk.
         let chunk_faults = self.objects.publish_chunks(sql, &self.tables.durable().catalog).await?;
         // A listing that fails must not keep the catalog from being compared.
         let listing = self.objects.list_again(sql, &self.tables.durable()).await;

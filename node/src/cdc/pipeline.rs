@@ -7,9 +7,10 @@
 //!   └───────────── Feedback ◄── confirm ◄── Progress (durable positions) ◄─────────┘
 //! ```
 //!
-//! The stages are started in order from the sink to the source, and stopped in the opposite order. The first error
-//! trips the kill switch for all stages, and the shard restarts from the position stored in the target. Each queue
-//! holds at most two batches of about 1 MiB, and the producer's queue has a byte limit.
+//! The stages are started in order from the sink to the source, and stopped in the opposite order.
+//! The first error trips the kill switch for all stages, and the shard restarts from the position
+//! stored in the target. Each queue holds at most two batches of about 1 MiB, and the producer's
+//! queue has a byte limit.
 
 mod decode;
 mod encode;

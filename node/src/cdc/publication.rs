@@ -1,4 +1,5 @@
-//! Resolves the tables of a [`Selection`], and keeps the shard's [`Publications`] in line with them.
+//! Resolves the tables of a [`Selection`], and keeps the shard's [`Publications`] in line with
+//! them.
 
 mod change;
 mod chunks;
@@ -46,9 +47,11 @@ pub(crate) struct SourceObjects {
     deferred: DeferredTables,
     /// The tables that were left out when `tables` was resolved.
     pub(crate) left_out: Vec<UnpublishedTable>,
-    /// The tables that waited when `tables` was resolved, because the document restricts a former name.
+    /// The tables that waited when `tables` was resolved, because the document restricts a former
+    /// name.
     pub(crate) restricted: Vec<UnpublishedTable>,
-    /// What the same listing showed about the restricted tables, which the position does not have yet.
+    /// What the same listing showed about the restricted tables, which the position does not have
+    /// yet.
     pub(crate) restriction_changes: Vec<RestrictionChange>,
     /// The tables that patterns matched when `tables` was resolved.
     matched: BTreeMap<TableName, ListedTable>,
@@ -91,7 +94,8 @@ impl SourceObjects {
         objects
     }
 
-    /// Sets the topic names that the task has already assigned to tables. Must precede [`Self::resolve`].
+    /// Sets the topic names that the task has already assigned to tables. Must precede
+    /// [`Self::resolve`].
     pub(crate) fn set_topic_names(&mut self, topic_names: TopicNames) {
         self.tables = TaskTables::unresolved(topic_names);
     }
@@ -366,7 +370,8 @@ impl SourceObjects {
         if let Err(fault) = self.apply(sql, &changes).await {
             let before = self.matched.len();
             self.refresh(sql).await?;
-            // Each attempt has fewer tables, so the recursion ends however fast tables are replaced.
+            // Each attempt has fewer tables, so the recursion ends however fast tables are
+            // replaced.
             return if self.matched.len() < before {
                 Box::pin(self.align(sql)).await
             } else {

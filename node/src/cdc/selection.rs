@@ -1,4 +1,5 @@
-//! Which tables of the source a task selects, and what is wrong with them. Nothing here changes the server.
+//! Which tables of the source a task selects, and what is wrong with them. Nothing here changes the
+//! server.
 
 mod left_out;
 mod restricted;
@@ -70,20 +71,21 @@ impl Selection {
         self.task.source.publication == Managed::Managed
     }
 
-    /// Lists the tables that patterns may match. With an unmanaged publication, only its tables qualify.
+    /// Lists the tables that patterns may match. With an unmanaged publication, only its tables
+    /// qualify.
     pub(crate) async fn list(&self, sql: &mut Sql) -> Result<Vec<ListedTable>, Fault> {
         Ok(self.survey(sql, |_| false).await?.tables)
     }
 
-    /// Like [`Self::list`], but also returns the omitted tables. Each table for which `waits` is true is omitted
-    /// too.
+    /// Like [`Self::list`], but also returns the omitted tables. Each table for which `waits` is
+    /// true is omitted too.
     pub(crate) async fn survey(
         &self,
         sql: &mut Sql,
         waits: impl Fn(&ListedTable) -> bool,
     ) -> Result<Listing, Fault> {
-        // Debezium counts `spatial_ref_sys` of PostGIS among the system tables, and excludes a partition only by
-        // its own name.
+        // Debezium counts `spatial_ref_sys` of PostGIS among the system tables, and excludes a
+        // partition only by its own name.
         let follows_debezium = self.task.format.debezium.debezium_version.is_some();
         let mut listed = catalog::list(sql).await?;
         let mut excluded_partitions = ExcludedPartitions::default();
@@ -128,7 +130,8 @@ impl Selection {
         Ok(publications)
     }
 
-    /// Assesses those of the named tables that exist. Describing a locked table can wait for the lock.
+    /// Assesses those of the named tables that exist. Describing a locked table can wait for the
+    /// lock.
     pub(crate) async fn assess(
         &self,
         sql: &mut Sql,

@@ -52,8 +52,8 @@ pub(crate) struct PostgresStartup<'a> {
     log_lines: Vec<String>,
     state: CdcState,
     other_tasks: OtherTasks,
-    /// Checks that new topics have no owner in another cluster. `None` if the task may share topics with such
-    /// tasks.
+    /// Checks that new topics have no owner in another cluster. `None` if the task may share topics
+    /// with such tasks.
     owner_check: Option<OwnerCheck>,
 }
 

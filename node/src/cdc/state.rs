@@ -20,7 +20,8 @@ use crate::runtime::kill::KillSwitch;
 use crate::runtime::meter::Meter;
 use crate::runtime::monitor::SharedLogEnds;
 
-/// How long the stream waits for the leader's list of other tasks' topics before it reuses the last list.
+/// How long the stream waits for the leader's list of other tasks' topics before it reuses the last
+/// list.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The handles through which the stages and monitors of a pipeline reach their shard.
@@ -33,8 +34,8 @@ pub(crate) struct ShardContext {
     pub(crate) state: CdcState,
 }
 
-/// A shared handle to the state that outlives a pipeline on the same node. An owner on another node rediscovers all
-/// of this state by itself.
+/// A shared handle to the state that outlives a pipeline on the same node. An owner on another node
+/// rediscovers all of this state by itself.
 #[derive(Clone, Default)]
 pub(crate) struct CdcState(Arc<Mutex<State>>);
 
@@ -45,14 +46,14 @@ pub(super) struct State {
     pub(super) streamed_topics: BTreeMap<String, TableName>,
     /// The last table in the stream that caused a rebuild of the pipeline.
     last_unresolved: Option<TableName>,
-    /// The topics that outbox rows have needed. A pinned outbox topic counts as needed too, so that its loss is
-    /// reported.
+    /// The topics that outbox rows have needed. A pinned outbox topic counts as needed too, so that
+    /// its loss is reported.
     pub(super) routed_topics: BTreeSet<String>,
-    /// The running comparison of a repair or check. It outlives a rebuild, because a large table can take longer to
-    /// compare than the time between two rebuilds.
+    /// The running comparison of a repair or check. It outlives a rebuild, because a large table
+    /// can take longer to compare than the time between two rebuilds.
     pub(super) comparison: Option<RepairComparison>,
-    /// The scheduled comparison. It outlives a rebuild too, because it can take longer than the time between two
-    /// rebuilds.
+    /// The scheduled comparison. It outlives a rebuild too, because it can take longer than the
+    /// time between two rebuilds.
     pub(super) periodic_attempt: Option<Attempt>,
     /// The thread of the scheduled comparison, until it has a result.
     pub(super) periodic_check: Option<PeriodicCheck>,
@@ -67,16 +68,16 @@ pub(super) struct State {
 }
 
 impl State {
-    /// Records that a table in the stream needs a startup to resolve its topic. Returns `false` if the last startup
-    /// was for the same table and topic, and so did not help.
+    /// Records that a table in the stream needs a startup to resolve its topic. Returns `false` if
+    /// the last startup was for the same table and topic, and so did not help.
     pub(super) fn note_unresolved(&mut self, table: &TableName, topic: &str) -> bool {
         let is_new_topic = self.streamed_topics.insert(topic.to_owned(), table.clone()).is_none();
         let last = self.last_unresolved.replace(table.clone());
         is_new_topic || last.as_ref() != Some(table)
     }
 
-    /// Returns the topics that the stream needs. They are chosen again, because one of the resolved `tables`
-    /// may have taken a topic meanwhile.
+    /// Returns the topics that the stream needs. They are chosen again, because one of the resolved
+    /// `tables` may have taken a topic meanwhile.
     pub(super) fn reserve_streamed_topics(
         &mut self,
         tables: &mut TaskTables,
@@ -120,7 +121,8 @@ impl OtherTasks {
         Ok(topics)
     }
 
-    /// Like [`Self::topics`], but repeats the last response while there is no leader, because no task starts then.
+    /// Like [`Self::topics`], but repeats the last response while there is no leader, because no
+    /// task starts then.
     pub(super) async fn last_known_topics(&self) -> Result<Vec<String>, Fault> {
         let Some(known) = self.known_topics.borrow().clone() else { return self.topics().await };
         match timeout(LEADER_TIMEOUT, self.topics()).await {

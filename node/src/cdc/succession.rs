@@ -1,4 +1,5 @@
-//! Recognizes the position records that a PostgreSQL task left under a cluster that has lost its data.
+//! Recognizes the position records that a PostgreSQL task left under a cluster that has lost its
+//! data.
 
 use tidewire_cdc::replication::reconnect::Candidate;
 use tidewire_cdc::tables::objects;

@@ -114,8 +114,8 @@ struct Run<'a> {
     /// The SQL connection. It is reopened if the server closes it while a topic is read.
     sql: Option<Sql>,
     objects: SourceObjects,
-    /// The state with which rows are encoded. A verification uses the database's decimal places of `money`, and so
-    /// reports a difference if the task delivers another number of places.
+    /// The state with which rows are encoded. A verification uses the database's decimal places of
+    /// `money`, and so reports a difference if the task delivers another number of places.
     encoding: Arc<TablePositions>,
     mode: Mode,
 }
@@ -176,8 +176,8 @@ impl Run<'_> {
             let rows: u64 = topics[&window.topic].iter().filter_map(|it| rows.get(&it.oid)).sum();
             (window.topic, rows + window.offsets)
         };
-        // Ignore an error here. A topic that is missing or denied fails when it is compared, so the results of the
-        // topics before it are still reported.
+        // Ignore an error here. A topic that is missing or denied fails when it is compared, so the
+        // results of the topics before it are still reported.
         Ok(target.open(&names).into_iter().flatten().map(size).collect())
     }
 
@@ -233,8 +233,8 @@ impl Run<'_> {
         Ok(by_topic)
     }
 
-    /// Describes a table to compare, with its caveats and its obstacle. `in_topic` has the name that records use
-    /// for each table of the same topic.
+    /// Describes a table to compare, with its caveats and its obstacle. `in_topic` has the name
+    /// that records use for each table of the same topic.
     fn table(
         &self,
         name: &TableName,

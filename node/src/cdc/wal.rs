@@ -96,7 +96,8 @@ pub(crate) async fn drop_now(sql: &Sql, name: &str, owner: &Owner) -> Result<(),
     slot::drop(sql, name).await
 }
 
-/// Drops the stale copies of a managed slot, and removes them from `topology`. Returns a line about each.
+/// Drops the stale copies of a managed slot, and removes them from `topology`. Returns a line about
+/// each.
 pub(crate) async fn drop_stale_copies(
     hosts: &mut Hosts,
     topology: &mut Topology,

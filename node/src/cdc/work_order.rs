@@ -90,7 +90,8 @@ pub(crate) async fn precheck(
 
     let (listed, listing_fault) = match list_tables(cluster, spec, shard, running).await {
         Ok(listed) => (listed, None),
-        // A permanent error is dropped: another precheck item explains it, and an update may be what fixes it.
+        // A permanent error is dropped: another precheck item explains it, and an update may be
+        // what fixes it.
         Err(fault) => {
             (Vec::new(), Some(fault).filter(|it| it.retry_class() != RetryClass::Permanent))
         }
@@ -177,8 +178,9 @@ pub(crate) async fn precheck(
     Ok((items, ClusterIds { source: None, target: target_facts.cluster.id }))
 }
 
-/// Gives `tables` the topics that a first start would. Returns the tables of the `running` spec whose topic names
-/// collide. Only the task's position tells their topics, so the precheck leaves these tables to the startup.
+/// Gives `tables` the topics that a first start would. Returns the tables of the `running` spec
+/// whose topic names collide. Only the task's position tells their topics, so the precheck leaves
+/// these tables to the startup.
 fn assign_topics(
     spec: &PostgresTask,
     running: Option<&PostgresTask>,
@@ -234,9 +236,9 @@ async fn list_topics(spec: PostgresTask) -> Result<Vec<String>, Fault> {
     .await
 }
 
-/// Omits the matched tables that were dropped during the precheck, and those that the `running` spec
-/// already selects and that cannot stop the task: their topic is missing, or another client has
-/// published them without a replica identity.
+/// Omits the matched tables that were dropped during the precheck, and those that the `running`
+/// spec already selects and that cannot stop the task: their topic is missing, or another client
+/// has published them without a replica identity.
 fn omit_irrelevant_tables(
     tables: &mut Vec<ResolvedTable>,
     spec: &PostgresTask,
@@ -305,8 +307,8 @@ pub(crate) fn parse_postgres(
     }
 }
 
-/// Returns the search of the positions topic, unless there can be nothing to find. `may_have_new_topics`
-/// applies to a task that has started.
+/// Returns the search of the positions topic, unless there can be nothing to find.
+/// `may_have_new_topics` applies to a task that has started.
 fn search<'a>(
     origin: TaskOrigin<'a>,
     input: &TargetInput<'a>,

@@ -56,8 +56,8 @@ pub(super) struct TargetTopic {
 }
 
 impl TargetTopic {
-    /// Fails if a record violates a limit only by this node's clock. The task must then neither skip
-    /// the record nor relax the limit.
+    /// Fails if a record violates a limit only by this node's clock. The task must then neither
+    /// skip the record nor relax the limit.
     fn check_clock(&self, shape: RecordShape) -> Result<(), Fault> {
         match differing_leader_time() {
             Some(leader_ms) if self.limits.check(shape, leader_ms).is_none() => {
@@ -77,10 +77,11 @@ pub(super) struct Admission {
     pub(super) sync: SyncConfigs,
     pub(super) record_limit: Option<u64>,
     pub(super) capacity: u64,
-    /// Whether the target brokers support headers. If they do not, librdkafka drops headers silently.
+    /// Whether the target brokers support headers. If they do not, librdkafka drops headers
+    /// silently.
     pub(super) supports_headers: bool,
-    /// Set after an unexplained rejection. No batch is then passed through, and headers count towards
-    /// the size of a record, although parsing them is slow.
+    /// Set after an unexplained rejection. No batch is then passed through, and headers count
+    /// towards the size of a record, although parsing them is slow.
     pub(super) is_strict: bool,
     /// Whether the producer replaces the timestamp 0, as librdkafka does.
     pub(super) restamps_zero: bool,
@@ -214,8 +215,8 @@ impl Admission {
         self.kill.rebuild();
     }
 
-    /// Reads a topic's limits again, because an operator may have raised them. Does so at most once per
-    /// batch, and returns whether it did.
+    /// Reads a topic's limits again, because an operator may have raised them. Does so at most once
+    /// per batch, and returns whether it did.
     fn refresh_limits(&mut self, index: usize, batch_ms: i64) -> Result<bool, Fault> {
         let topic = &mut self.topics[index];
         if std::mem::replace(&mut topic.read_at_ms, batch_ms) == batch_ms {
@@ -269,8 +270,8 @@ impl Admission {
     ) -> Result<Option<TargetLimits>, Fault> {
         let name = copied.target.as_str();
         if violation == Violation::NoKey {
-            // Disable compaction only if the source topic has it as an override, because only then does
-            // synchronization restore it.
+            // Disable compaction only if the source topic has it as an override, because only then
+            // does synchronization restore it.
             let overrides =
                 self.source.config_overrides(&[&copied.source.name], REQUEST_TIMEOUT)?;
             let overrides = overrides.into_iter().next().map_or(Ok(None), |(_, it)| it)?;

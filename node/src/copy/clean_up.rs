@@ -1,4 +1,5 @@
-//! Removes the records of a deleted copy task that belong to none of its shards, unless a later copy needs them.
+//! Removes the records of a deleted copy task that belong to none of its shards, unless a later
+//! copy needs them.
 
 use tidewire_copy::{CommitHistory, PartitionKey};
 use tidewire_shared::documents::spec::KafkaTask;

@@ -28,8 +28,8 @@ impl Clients {
     }
 }
 
-/// A client that is dropped on a separate thread. librdkafka joins threads that may be blocked in DNS
-/// resolution, which would stall the supervision of all shards.
+/// A client that is dropped on a separate thread. librdkafka joins threads that may be blocked in
+/// DNS resolution, which would stall the supervision of all shards.
 #[derive(Default)]
 pub(super) struct DetachedClient(pub(super) Option<Arc<KafkaAdmin>>);
 
@@ -77,7 +77,8 @@ impl CurrentTopics {
         Ok(Self(identify_confirmed(cluster, &names, REQUEST_TIMEOUT)?.into_iter().collect()))
     }
 
-    /// Whether a topic is known to be deleted, or to have another ID. `TopicId::UNKNOWN` stands for any ID.
+    /// Whether a topic is known to be deleted, or to have another ID. `TopicId::UNKNOWN` stands for
+    /// any ID.
     pub(super) fn lacks(&self, name: &str, id: TopicId) -> bool {
         let Some(Ok(now)) = self.0.get(name) else { return false };
         now.as_ref().is_none_or(|now| now.id.differs_from(id))

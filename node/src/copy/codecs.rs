@@ -27,7 +27,8 @@ pub(super) struct TopicCodecs {
 }
 
 impl TopicCodecs {
-    /// Chooses the codec of each topic in `names`. `sampled` lacks the topics that were empty at the start.
+    /// Chooses the codec of each topic in `names`. `sampled` lacks the topics that were empty at
+    /// the start.
     pub(super) fn new(
         source: Settings,
         setting: Compression,
@@ -49,7 +50,8 @@ impl TopicCodecs {
         self.codecs[topic]
     }
 
-    /// Samples the pending topics that have records in `fetched`. A failed sample does not hold back those records.
+    /// Samples the pending topics that have records in `fetched`. A failed sample does not hold
+    /// back those records.
     pub(super) fn sample_pending(
         &mut self,
         fetched: &Fetched,

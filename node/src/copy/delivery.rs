@@ -66,7 +66,8 @@ pub(crate) struct CopyWriter {
     checks: Checks,
     /// When the tombstone watch was last updated, in Unix milliseconds.
     watched_ms: i64,
-    /// The error of a bad record or batch. It ends the pipeline once the earlier records are committed.
+    /// The error of a bad record or batch. It ends the pipeline once the earlier records are
+    /// committed.
     stopped_by: Option<Fault>,
     /// The metadata request count up to which the source topic IDs have been verified.
     verified: u64,
@@ -156,8 +157,8 @@ impl CopyWriter {
             .update(&self.meter, |state| state.tombstone_warnings = warnings);
     }
 
-    /// Passes the target offsets to the recorders, and fails if a log was truncated. The next startup finds
-    /// out whether committed copies were lost too.
+    /// Passes the target offsets to the recorders, and fails if a log was truncated. The next
+    /// startup finds out whether committed copies were lost too.
     fn take_acknowledged(&mut self, sink: &Sink) -> Result<(), Fault> {
         for (slot, offsets) in sink.queue().take_acknowledged() {
             self.slots.get_mut(slot).ok_or_else(unknown_slot)?.recorder.acknowledge(offsets);

@@ -1,5 +1,6 @@
-//! Translates consumer group offsets between the clusters, so that consumers can migrate. The periodic
-//! synchronization, the cutover and the failback all read the groups, look up their offsets, and commit.
+//! Translates consumer group offsets between the clusters, so that consumers can migrate. The
+//! periodic synchronization, the cutover and the failback all read the groups, look up their
+//! offsets, and commit.
 
 pub(super) mod commit_log;
 pub(crate) mod failback;
@@ -12,8 +13,8 @@ use std::time::Duration;
 
 /// Timeout of one broker request.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a cutover step or a failback round may read records. It must end before the leader gives up
-/// on it.
+/// How long a cutover step or a failback round may read records. It must end before the leader
+/// gives up on it.
 pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(480);
 
 /// Divides `items` among at most `threads` threads, and waits for them.

@@ -76,7 +76,8 @@ impl InspectedTask {
         Ok(self.store.get_or_init(|| store))
     }
 
-    /// Returns the detailed maps of the copied topics that `includes` accepts. Does not contact the source.
+    /// Returns the detailed maps of the copied topics that `includes` accepts. Does not contact the
+    /// source.
     pub(super) fn maps(
         &self,
         copied: &TopicPositions,

@@ -1,7 +1,7 @@
 //! Lists a task's source topics once for all of its empty shards on this node.
 //!
-//! The listing borrows the client of a shard that copies. It has a client of its own only while this node
-//! runs no such shard of the task.
+//! The listing borrows the client of a shard that copies. It has a client of its own only while
+//! this node runs no such shard of the task.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};

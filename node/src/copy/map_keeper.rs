@@ -84,8 +84,8 @@ struct Stored {
 }
 
 impl MapKeeper {
-    /// Runs until the pipeline has ended. Blocks, so it needs a dedicated thread. Errors do not stop
-    /// replication.
+    /// Runs until the pipeline has ended. Blocks, so it needs a dedicated thread. Errors do not
+    /// stop replication.
     pub(crate) fn run(mut self) {
         let kill = self.kill.clone();
         let _guard = kill.guard("watch-offsets");

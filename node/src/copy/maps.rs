@@ -1,7 +1,8 @@
 //! Stores the detailed offset maps of a copy task in the target's positions topic.
 //!
-//! A position record has only a few points of each map. The details describe committed transactions, so
-//! they can be written later and by any producer. Losing some only lengthens the reads of a translation.
+//! A position record has only a few points of each map. The details describe committed
+//! transactions, so they can be written later and by any producer. Losing some only lengthens the
+//! reads of a translation.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -104,7 +105,8 @@ pub(super) type TopicIdentity = (String, TopicId);
 /// The records of one task in the positions topic that belong to none of its shards.
 #[derive(Clone, Debug)]
 pub(crate) struct MapStore {
-    /// The positions topic. Absent for an at_least_once task that synchronizes no groups or may not use the topic.
+    /// The positions topic. Absent for an at_least_once task that synchronizes no groups or may not
+    /// use the topic.
     pub(super) positions: Option<Positions>,
     /// `CLUSTER/TASK`.
     pub(super) task: String,
@@ -180,8 +182,9 @@ impl MapStore {
         self.write(CUTOVER, records)
     }
 
-    /// Removes the maps of a deleted task, except those of its cutovers, without which a copy back would
-    /// duplicate the records. Also removes the cutovers of any task whose copies no longer exist.
+    /// Removes the maps of a deleted task, except those of its cutovers, without which a copy back
+    /// would duplicate the records. Also removes the cutovers of any task whose copies no longer
+    /// exist.
     pub(super) fn erase(&self, target: &KafkaAdmin) -> Result<(), Fault> {
         let Some(positions) = &self.positions else { return Ok(()) };
         let details = format!("{DETAILS}{}/", self.task);
@@ -221,8 +224,9 @@ impl MapStore {
     }
 }
 
-/// Returns the inverted maps of the partitions that were cut over from a task's target to its source, by
-/// source partition. Fails with `SourceDenied` if the user may not read the source's positions topic.
+/// Returns the inverted maps of the partitions that were cut over from a task's target to its
+/// source, by source partition. Fails with `SourceDenied` if the user may not read the source's
+/// positions topic.
 pub(super) fn returned_maps(
     source: &Settings,
     target_cluster: Option<&String>,
@@ -276,8 +280,8 @@ pub(super) fn returned_maps(
     Ok(maps.into_iter().collect())
 }
 
-/// Rewrites an error from the source cluster's positions topic so that it names the source. The client of the
-/// positions topic reports every error as one of the target.
+/// Rewrites an error from the source cluster's positions topic so that it names the source. The
+/// client of the positions topic reports every error as one of the target.
 fn of_source(fault: Fault) -> Fault {
     let kind = match fault.kind {
         FaultKind::TargetDenied => FaultKind::SourceDenied,

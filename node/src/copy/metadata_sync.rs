@@ -41,7 +41,8 @@ pub(crate) struct TopicPair<'a> {
 }
 
 impl CopiedTopics {
-    /// Returns the settings of each topic and of its target. Omits missing topics, which the topic monitors report.
+    /// Returns the settings of each topic and of its target. Omits missing topics, which the topic
+    /// monitors report.
     pub(crate) fn settings(&self) -> Result<Vec<TopicPair<'_>>, Fault> {
         let source_names: Vec<&str> =
             self.topics.iter().map(|it| it.source.name.as_str()).collect();
@@ -111,8 +112,8 @@ pub(crate) struct ConfigSync {
 }
 
 impl ConfigSync {
-    /// Replaces the removal of an override by the value that the source topic now inherits, if the target
-    /// brokers' default would retain or accept less. The cleanup policy is never removed.
+    /// Replaces the removal of an override by the value that the source topic now inherits, if the
+    /// target brokers' default would retain or accept less. The cleanup policy is never removed.
     fn keep_inherited(&self, topic: &CopiedTopic, changes: &mut Changes) -> Result<(), Fault> {
         if changes.values().all(Option::is_some) {
             return Ok(());

@@ -16,12 +16,12 @@ use tidewire_shared::{Fault, FaultKind};
 /// Receives a description of the current read. An error ends the read.
 pub(super) type Progress<'a> = &'a dyn Fn(String) -> Result<(), Fault>;
 
-/// The most bytes that a record takes in a log beyond its contents. That maximum is reached if the record is alone in
-/// its batch.
+/// The most bytes that a record takes in a log beyond its contents. That maximum is reached if the
+/// record is alone in its batch.
 const RECORD_OVERHEAD_BYTES: usize = 200;
 const POLL_TIMEOUT: Duration = Duration::from_millis(200);
-/// How long the broker may hold a fetch. It is short, because a new partition is fetched only after the pending
-/// fetch of the previous one.
+/// How long the broker may hold a fetch. It is short, because a new partition is fetched only after
+/// the pending fetch of the previous one.
 const FETCH_WAIT: Duration = Duration::from_millis(20);
 /// A partition that delivers nothing for this long is given up.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);

@@ -56,8 +56,8 @@ async fn fence_and_read(
     .await
 }
 
-/// Returns the latest positions of these shards, in order. Does not fence the shards, so they may be
-/// running. Blocks.
+/// Returns the latest positions of these shards, in order. Does not fence the shards, so they may
+/// be running. Blocks.
 pub(super) fn latest_positions(
     task: &KafkaTask,
     first: &ShardId,

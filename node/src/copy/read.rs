@@ -56,7 +56,8 @@ impl Reader {
         let _guard = self.kill.guard("read");
         match self.read(&mut next) {
             Ok(()) => {}
-            // The delivery thread reports the unreadable batch, once the records before it are committed.
+            // The delivery thread reports the unreadable batch, once the records before it are
+            // committed.
             Err(fault) if fault.kind == FaultKind::Decode => {
                 next.send(CopyBatch { unreadable: Some(fault), ..CopyBatch::default() });
                 block_on(self.kill.tripped());

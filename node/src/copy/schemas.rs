@@ -1,7 +1,8 @@
 //! Compares the schemas of copied topics in the two registries, or copies them.
 //!
-//! A verification reads every record. A cutover and a running task may have no time for that, so they
-//! examine the shared subjects too, and read records only to find schemas of other topics' subjects.
+//! A verification reads every record. A cutover and a running task may have no time for that, so
+//! they examine the shared subjects too, and read records only to find schemas of other topics'
+//! subjects.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
@@ -120,7 +121,8 @@ pub(super) fn sample(
     Ok(sampled.into_values().collect())
 }
 
-/// Copies new schemas while a task runs. It has its own thread, because a registry can take minutes.
+/// Copies new schemas while a task runs. It has its own thread, because a registry can take
+/// minutes.
 pub(super) struct SchemaSync {
     rounds: SyncSender<()>,
     /// Dropping it ends the current round.
@@ -198,7 +200,8 @@ impl MetadataSync for SchemaCopier {
                 .and_then(|names| registries.examine_shared(&names, Action::Copy, &progress));
             Ok((registries.examine(&topics, Action::Copy, &progress)?, shared?))
         });
-        // Nothing else shows that a registry is unreachable, so that is logged like a permanent error.
+        // Nothing else shows that a registry is unreachable, so that is logged like a permanent
+        // error.
         let (reports, shared) = reports.map_err(|fault| match fault.kind {
             FaultKind::Coordination => fault,
             _ => Fault { kind: FaultKind::TargetState, ..fault },

@@ -314,8 +314,8 @@ fn layout(
     Ok(layout.with_cluster(source.cluster_id()))
 }
 
-/// Removes the blocked topics and partitions from a layout. After a denied write that named no single
-/// topic, first blocks those that the task may not write to.
+/// Removes the blocked topics and partitions from a layout. After a denied write that named no
+/// single topic, first blocks those that the task may not write to.
 fn without_blocks(layout: Layout, state: &CopyState, target: &KafkaAdmin) -> Result<Layout, Fault> {
     state.lock().layout = Some(layout.clone());
     if state.lock().blocks.is_rechecking() {
@@ -356,7 +356,8 @@ impl RouteStartup for KafkaStartup<'_> {
         PinPolicy::Mirrored
     }
 
-    /// Creates the clients, unless that could wait for a token; librdkafka then connects in the background.
+    /// Creates the clients, unless that could wait for a token; librdkafka then connects in the
+    /// background.
     fn connect_ahead(&mut self) {
         if self.clients.is_none()
             && !(self.source.obtains_credentials() || self.target.settings.obtains_credentials())

@@ -39,8 +39,8 @@ pub(crate) struct State {
     /// The topic, partition and offset of records that were too large even after compression, with
     /// the limit that rejected them.
     pub(super) oversized: BTreeMap<(String, u32, i64), u64>,
-    /// The target offsets that brokers have acknowledged for a second record, until a startup has found
-    /// out what was lost.
+    /// The target offsets that brokers have acknowledged for a second record, until a startup has
+    /// found out what was lost.
     pub(super) reused_offsets: BTreeMap<PartitionKey, i64>,
     /// The maps of the copies that remain in truncated target partitions.
     pub(super) truncated_maps: BTreeMap<PartitionKey, OffsetMap>,
@@ -80,8 +80,8 @@ impl CopyState {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Handles the error that ended an attempt. Returns whether the shard can restart at once, without
-    /// the topic or partition that the error names.
+    /// Handles the error that ended an attempt. Returns whether the shard can restart at once,
+    /// without the topic or partition that the error names.
     pub(crate) fn confine(&self, fault: &Fault, meter: &Meter) -> bool {
         let mut is_confined = false;
         self.update(meter, |State { blocks, layout, .. }| {

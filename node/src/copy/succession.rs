@@ -10,8 +10,8 @@ use super::clients::{ClusterClient, source_settings};
 use super::maps::CUTOVER;
 use crate::runtime::target::blocking;
 
-/// Returns whether each record is about the task's source cluster, and a topic that the task copies to
-/// the same target topic.
+/// Returns whether each record is about the task's source cluster, and a topic that the task copies
+/// to the same target topic.
 pub(crate) async fn are_related(
     task: &KafkaTask,
     records: &[PositionRecord],

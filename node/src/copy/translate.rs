@@ -1,4 +1,5 @@
-//! Serves `task translate`: translates given offsets with a task's offset maps, in either direction.
+//! Serves `task translate`: translates given offsets with a task's offset maps, in either
+//! direction.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
@@ -133,7 +134,8 @@ fn refuse_other_logs(
     Ok(())
 }
 
-/// Returns the cluster, or `None` if it cannot be reached. The offset maps suffice for a source that is lost.
+/// Returns the cluster, or `None` if it cannot be reached. The offset maps suffice for a source
+/// that is lost.
 fn reachable(cluster: &ClusterClient) -> Result<Option<&ClusterClient>, Fault> {
     match cluster.topics.count_brokers(PROBE_TIMEOUT) {
         Err(fault) if fault.retry_class() == RetryClass::Connection => Ok(None),
@@ -141,8 +143,8 @@ fn reachable(cluster: &ClusterClient) -> Result<Option<&ClusterClient>, Fault> {
     }
 }
 
-/// Returns the compacted topics among `topics`. Omits a topic whose settings are hidden. Its records are then
-/// compared, which at worst reports a translation as inexact.
+/// Returns the compacted topics among `topics`. Omits a topic whose settings are hidden. Its
+/// records are then compared, which at worst reports a translation as inexact.
 fn compacted_topics<'t>(
     cluster: &ClusterClient,
     topics: impl Iterator<Item = &'t str>,

@@ -21,7 +21,8 @@ pub(super) fn target_ends(target: &KafkaAdmin, maps: &Maps) -> Result<TargetOffs
     Ok(written().map(|(at, _)| at.clone()).zip(ends).collect())
 }
 
-/// Returns the maps of the committed copies that remain in partitions whose logs were cut at `cuts`.
+/// Returns the maps of the committed copies that remain in partitions whose logs were cut at
+/// `cuts`.
 pub(super) fn remaining_maps(
     clusters: Clusters<'_>,
     maps: &Maps,

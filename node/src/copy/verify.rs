@@ -26,8 +26,8 @@ use super::partition_log::ClusterReader;
 use crate::clock::now_ms;
 use crate::runtime::verification::{self, Verification};
 
-/// Starts a verification. Fails at once if this node lacks the task's secrets, so that the leader can
-/// try another.
+/// Starts a verification. Fails at once if this node lacks the task's secrets, so that the leader
+/// can try another.
 pub(crate) fn start(
     cluster: &ClusterId,
     id: u64,

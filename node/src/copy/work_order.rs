@@ -52,9 +52,9 @@ pub(crate) async fn previous_targets(
     tokio::time::timeout(CONNECT_TIMEOUT, previous).await.map_err(late)?.map(Some)
 }
 
-/// Finds the cut-over topics of other tasks whose records this task would copy back to where they came from,
-/// because it cannot read their offset maps. Adds their rules to `other_tasks`, so that the loop check rejects
-/// them.
+/// Finds the cut-over topics of other tasks whose records this task would copy back to where they
+/// came from, because it cannot read their offset maps. Adds their rules to `other_tasks`, so that
+/// the loop check rejects them.
 pub(crate) async fn with_unskipped_topics(
     task: &KafkaTask,
     mut other_tasks: Vec<OtherTask>,

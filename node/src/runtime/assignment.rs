@@ -27,12 +27,13 @@ pub(crate) struct Assignment {
     pub(crate) predecessors: Vec<Vec<RetiredShard>>,
     /// What the user has accepted by resuming the task.
     pub(crate) acknowledged: Vec<Acknowledgement>,
-    /// Whether the coordinators store a structured acknowledgement of an error. If not, they store only the error's
-    /// text.
+    /// Whether the coordinators store a structured acknowledgement of an error. If not, they store
+    /// only the error's text.
     pub(crate) stores_acknowledgements: bool,
     /// Whether the cluster version allows reading a backlog by SQL.
     pub(crate) may_read_by_sql: bool,
-    /// Whether the cluster version allows existing managed publications to publish generated columns.
+    /// Whether the cluster version allows existing managed publications to publish generated
+    /// columns.
     pub(crate) may_publish_generated: bool,
     /// Whether a new table waits if a task of another cluster writes to its topic.
     pub(crate) needs_own_topics: bool,

@@ -13,8 +13,8 @@ use tidewire_kafka::positions::{
 use tidewire_proto::position::v1 as pb;
 use tidewire_shared::{Catalog, RestrictedTables, TableOid, TablePositions};
 
-/// The most bytes of catalog entries in an at_least_once position, and also of restricted tables. The whole position enters the Raft log with
-/// every checkpoint.
+/// The most bytes of catalog entries in an at_least_once position, and also of restricted tables.
+/// The whole position enters the Raft log with every checkpoint.
 const MAX_INLINE_BYTES: usize = 64 << 10;
 
 /// What the positions topic holds of a shard's catalog.
@@ -100,9 +100,9 @@ fn replace<'a, T: PartialEq>(
         .collect()
 }
 
-/// Adds as much of `tables` to a position record as fits. The entries with a warning come first, and
-/// so do the restricted tables that a listing of the source cannot restore: first those that wait, and then the others
-/// that are restricted under another name than their own.
+/// Adds as much of `tables` to a position record as fits. The entries with a warning come first,
+/// and so do the restricted tables that a listing of the source cannot restore: first those that
+/// wait, and then the others that are restricted under another name than their own.
 pub(crate) fn store_inline(tables: &TablePositions, stored: &mut pb::TablePositions) {
     let mut entries = Vec::from_iter(tables.catalog.iter());
     entries.sort_by_key(|(_, entry)| entry.drift.is_empty());

@@ -1,8 +1,8 @@
 //! Chooses between the batch path and librdkafka for a shard.
 //!
-//! With `dataPath: auto`, each owner begins on the batch path. If a client of the batch path meets a setting, a
-//! broker or a record format that the path does not support, the shard restarts on librdkafka. Both paths write the
-//! same position records.
+//! With `dataPath: auto`, each owner begins on the batch path. If a client of the batch path meets
+//! a setting, a broker or a record format that the path does not support, the shard restarts on
+//! librdkafka. Both paths write the same position records.
 
 use tidewire_kafka_batch::Fallback;
 use tidewire_shared::documents::spec::{DataPath, Delivery};

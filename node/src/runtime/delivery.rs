@@ -63,8 +63,8 @@ pub(crate) trait RouteWriter: Send + 'static {
     /// advanced.
     fn seal(&mut self) -> Result<Option<PositionEntry<Self::Position>>, Fault>;
 
-    /// Called after the sealed position was sent, and before it is committed. Returns whether it has
-    /// changed the position, which must then have a new serial.
+    /// Called after the sealed position was sent, and before it is committed. Returns whether it
+    /// has changed the position, which must then have a new serial.
     fn amend(
         &mut self,
         _entry: &mut PositionEntry<Self::Position>,
@@ -226,8 +226,8 @@ impl Writer {
         self.memory.is_full()
     }
 
-    /// Waits up to a second for space in a full queue. `stalled` is how long the queue has made no progress so far,
-    /// and the result is its updated value.
+    /// Waits up to a second for space in a full queue. `stalled` is how long the queue has made no
+    /// progress so far, and the result is its updated value.
     fn wait_for_capacity(&mut self, stalled: Duration) -> Result<Duration, Fault> {
         if stalled >= STALL_TIMEOUT || self.kill.is_tripped() {
             let message = format!("is full and has made no progress for {} s", stalled.as_secs());
@@ -345,8 +345,8 @@ impl<C: RouteWriter> DeliveryLoop<C> {
         result
     }
 
-    /// Commits the open transaction, because a producer cannot be used after an abort. Returns whether
-    /// all output is durable.
+    /// Commits the open transaction, because a producer cannot be used after an abort. Returns
+    /// whether all output is durable.
     fn commit_before_restart(&mut self) -> bool {
         if !self.route_writer.in_atomic_transaction()
             && let Err(fault) = self.commit()
@@ -365,8 +365,9 @@ impl<C: RouteWriter> DeliveryLoop<C> {
             return Ok(false);
         }
 
-        // Count the commit as time spent on the rate limit, unless the commit is slower than the limit. The limit
-        // saves up the tokens of one second, so a shorter commit does not lower the rate.
+        // Count the commit as time spent on the rate limit, unless the commit is slower than the
+        // limit. The limit saves up the tokens of one second, so a shorter commit does not lower
+        // the rate.
         let is_limit_slower = self.writer.commit_duration() <= wait + Duration::from_secs(1);
         let _limited = is_limit_slower.then(|| self.writer.timer.busy(Bottleneck::RateLimit));
         self.route_writer.meter().mark_progress();

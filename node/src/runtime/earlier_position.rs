@@ -1,4 +1,5 @@
-//! Searches the target's positions topic for a task's predecessors, and for other writers of its topics.
+//! Searches the target's positions topic for a task's predecessors, and for other writers of its
+//! topics.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -18,8 +19,8 @@ use super::positions::{StoredPosition, entry, parse_key};
 use super::target::blocking;
 use super::writers::Scan;
 
-/// Time allowed for the search. It outlasts a transaction that a dead node left open, and ends before the leader
-/// gives up on the precheck.
+/// Time allowed for the search. It outlasts a transaction that a dead node left open, and ends
+/// before the leader gives up on the precheck.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Identifies the task that a precheck is for.
@@ -48,7 +49,8 @@ impl<P: StoredPosition, S: Successor<Position = P>> Search<'_, S> {
         match self.check(items).await {
             Ok(()) => {}
             Err(fault) if self.successor.is_some() => items.push(unreadable(&fault)),
-            // An at_least_once task needs no access to the positions topic, so a permanent error is no finding.
+            // An at_least_once task needs no access to the positions topic, so a permanent error is
+            // no finding.
             Err(fault)
                 if self.delivery == Delivery::AtLeastOnce
                     && fault.retry_class() == RetryClass::Permanent => {}
@@ -79,8 +81,9 @@ impl<P: StoredPosition, S: Successor<Position = P>> Search<'_, S> {
         decode(self.origin, record).filter(|earlier| task.follows(earlier))
     }
 
-    /// Returns the committed positions of the task's predecessors. Only the partitions that hold an orphaned
-    /// predecessor are read again, so that open transactions of unrelated tasks cannot delay a precheck.
+    /// Returns the committed positions of the task's predecessors. Only the partitions that hold an
+    /// orphaned predecessor are read again, so that open transactions of unrelated tasks cannot
+    /// delay a precheck.
     async fn committed_predecessors(
         &self,
         Scan { positions, mut records }: Scan,

@@ -24,8 +24,8 @@ const SCAN_REUSE_INTERVAL: Duration = Duration::from_secs(60);
 /// The target's brokers and the time of the restore.
 type ScanKey = (Vec<String>, i64);
 
-/// The latest scan of one target. It is locked during a scan, which therefore delays only the shards of that
-/// target.
+/// The latest scan of one target. It is locked during a scan, which therefore delays only the
+/// shards of that target.
 type LatestScan = Arc<Mutex<Option<Scan>>>;
 
 struct Scan {
@@ -93,8 +93,8 @@ impl LineageChecker {
         {
             return Ok(Arc::clone(&scan.records));
         }
-        // Read uncommitted records too: an aborted record also proves a change, and open transactions then cause no
-        // wait.
+        // Read uncommitted records too: an aborted record also proves a change, and open
+        // transactions then cause no wait.
         let scanned = blocking(move || {
             let partitions: Vec<_> = (0..positions.facts().partitions).collect();
             positions.scan(&partitions, Isolation::Uncommitted, Instant::now() + SCAN_TIMEOUT)

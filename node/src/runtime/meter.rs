@@ -52,10 +52,11 @@ struct State {
     /// Since when records have been known to wait in a source partition.
     waiting_since: Option<i64>,
     obstacles: Obstacles,
-    /// The activity of each table, by OID. Unlike the tables of the report, it outlasts a restart of the pipeline.
+    /// The activity of each table, by OID. Unlike the tables of the report, it outlasts a restart
+    /// of the pipeline.
     table_activity: BTreeMap<TableOid, TableActivity>,
-    /// The size limit of transactions. It outlasts a restart of the pipeline, because a transaction that is too
-    /// large causes a restart.
+    /// The size limit of transactions. It outlasts a restart of the pipeline, because a transaction
+    /// that is too large causes a restart.
     size_limit: TransactionSizeLimit,
 }
 
@@ -66,7 +67,8 @@ struct Rate {
     records: u64,
 }
 
-/// The window for measuring records per second. Its length balances a stable rate against responsiveness.
+/// The window for measuring records per second. Its length balances a stable rate against
+/// responsiveness.
 const RATE_WINDOW: Duration = Duration::from_secs(2);
 /// The time that a new owner gets to find that it is caught up. Until then, the age of its resume
 /// position is not reported as delay.
@@ -183,8 +185,8 @@ impl Meter {
         }
         report.delay_cause = self.timer.explain(&report);
 
-        // A running snapshot means that the shard is not caught up, but adds no delay: the delay measures changes,
-        // which a snapshot does not hold back.
+        // A running snapshot means that the shard is not caught up, but adds no delay: the delay
+        // measures changes, which a snapshot does not hold back.
         report.caught_up &= report.tables.iter().all(|table| table.snapshot.is_none());
         report.caught_up &= !state.has_unread_partitions;
         if report.topic_problems.iter().any(|problem| problem.blocked) {
@@ -197,8 +199,8 @@ impl Meter {
         report
     }
 
-    /// Records whether the pipeline leaves out partitions, and up to when the blocked ones among them
-    /// are known to be complete, in Unix milliseconds.
+    /// Records whether the pipeline leaves out partitions, and up to when the blocked ones among
+    /// them are known to be complete, in Unix milliseconds.
     pub(crate) fn set_unread_partitions(&self, has_any: bool, blocked_as_of_ms: Option<i64>) {
         let mut state = self.state();
         let as_of = blocked_as_of_ms.map(|ms| ClockReading::now().to_monotonic(ms));
@@ -206,8 +208,8 @@ impl Meter {
         state.blocked_as_of = as_of.or(state.blocked_as_of);
     }
 
-    /// Records since when records have waited in a source partition, on the monotonic clock. The delay
-    /// is at least their age, however recent the records of other partitions are.
+    /// Records since when records have waited in a source partition, on the monotonic clock. The
+    /// delay is at least their age, however recent the records of other partitions are.
     pub(crate) fn set_waiting_since(&self, since: Option<i64>) {
         self.state().waiting_since = since;
     }
@@ -291,8 +293,8 @@ impl Meter {
         report.retry = None;
     }
 
-    /// Sets or clears what holds back the data of a streaming pipeline without stopping it. The task
-    /// is degraded meanwhile. Logs the obstacle only when its object changes.
+    /// Sets or clears what holds back the data of a streaming pipeline without stopping it. The
+    /// task is degraded meanwhile. Logs the obstacle only when its object changes.
     pub(crate) fn set_obstacle(&self, side: Side, fault: Option<Fault>) {
         let is_new = self.state().obstacles.set(side, fault.clone());
         if is_new && let Some(fault) = fault {
@@ -309,7 +311,8 @@ impl Meter {
     }
 
     /// Adds the error that was blocking the pipeline to a `TargetBusy` error, which is usually just
-    /// a timeout. A stopped broker turns the same timeout into `TargetUnreachable`, which keeps its kind.
+    /// a timeout. A stopped broker turns the same timeout into `TargetUnreachable`, which keeps its
+    /// kind.
     pub(crate) fn with_blocking_cause(&self, fault: Fault) -> Fault {
         let Some(cause) = self.state().obstacles.at(Side::Target).cloned() else { return fault };
         let message = format!("{}; meanwhile: {}: {}", fault.message, cause.object, cause.message);

@@ -126,8 +126,8 @@ impl TargetMonitor {
         let latest = OffsetSpec::Latest(Isolation::Uncommitted);
         let ends = self.identity.topics().all_offsets(&partitions, latest)?;
         let mut log_ends = log_ends.lock();
-        // Discard the offsets once this pipeline has stopped: the next one may already watch a new topic of the
-        // same name.
+        // Discard the offsets once this pipeline has stopped: the next one may already watch a new
+        // topic of the same name.
         if !self.kill.is_tripped() {
             for ((topic, partition), end) in partitions.into_iter().zip(ends) {
                 log_ends.observe(topic, partition, end);

@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 #[derive(Debug)]
 pub(crate) struct Pool<T>(Arc<Mutex<Vec<T>>>);
 
-/// The most values that a pool keeps. It suffices for the batches in circulation: one being filled, one queued and
-/// one being drained.
+/// The most values that a pool keeps. It suffices for the batches in circulation: one being filled,
+/// one queued and one being drained.
 const CAPACITY: usize = 4;
 
 impl<T: Default> Pool<T> {

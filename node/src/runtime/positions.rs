@@ -31,7 +31,8 @@ pub(crate) trait StoredPosition: SourcePosition + Send + 'static {
     /// kind.
     fn take(record: &mut pb::PositionRecord) -> Option<Result<Self, ConvertError>>;
 
-    /// Returns the state of the tables, of which [`Self::put`] leaves out the catalog and the restrictions.
+    /// Returns the state of the tables, of which [`Self::put`] leaves out the catalog and the
+    /// restrictions.
     fn tables(&self) -> Option<&TablePositions> {
         None
     }
@@ -93,8 +94,8 @@ pub(crate) struct PositionWriter {
     pub(crate) provenance: Provenance,
 }
 
-/// The details in a PostgreSQL shard's position records that show other tasks, and the shard's own repairs, who
-/// wrote to a topic.
+/// The details in a PostgreSQL shard's position records that show other tasks, and the shard's own
+/// repairs, who wrote to a topic.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Provenance {
     pub(crate) source: Option<pb::SourceDatabase>,

@@ -28,7 +28,8 @@ impl<T: 'static> Message for Batch<T> {
     type Result = ();
 }
 
-/// The number of batches that can wait for a stage. One keeps the stage busy; more would only use memory.
+/// The number of batches that can wait for a stage. One keeps the stage busy; more would only use
+/// memory.
 const MAILBOX_CAPACITY: usize = 1;
 
 /// Runs a stage on an arbiter.
@@ -96,8 +97,8 @@ impl<S: Stage> Handler<Batch<S::Batch>> for StageActor<S> {
 
 /// Sends a batch to the next stage and waits until it is accepted.
 ///
-/// Never returns if that stage has stopped. The stopped stage trips the kill switch with the cause, and the switch
-/// cancels the caller, so the caller has no error of its own to report.
+/// Never returns if that stage has stopped. The stopped stage trips the kill switch with the cause,
+/// and the switch cancels the caller, so the caller has no error of its own to report.
 pub(crate) async fn forward<T: Send + 'static>(next: &Recipient<Batch<T>>, batch: T) {
     if next.send(Batch(batch)).await.is_err() {
         std::future::pending().await

@@ -1,4 +1,5 @@
-//! Lets the stages of a pipeline say what they are busy with, so that a shard that is behind can say why.
+//! Lets the stages of a pipeline say what they are busy with, so that a shard that is behind can
+//! say why.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -14,8 +15,8 @@ use tidewire_shared::{Bottleneck, DelayCause, FaultKind, ShardPhase, ShardReport
 pub(crate) struct StageTimer {
     waits: Arc<Mutex<Waits>>,
     started: Instant,
-    /// The bytes of WAL that are not delivered yet. The LSNs in the report would not show this backlog, because
-    /// they stand still while a commit waits.
+    /// The bytes of WAL that are not delivered yet. The LSNs in the report would not show this
+    /// backlog, because they stand still while a commit waits.
     undelivered_wal: Arc<AtomicU64>,
     pub(crate) source_quota: Throttling,
     pub(crate) target_quota: Throttling,
@@ -87,8 +88,9 @@ impl StageTimer {
         (report.delay_ms >= BEHIND_THRESHOLD_MS).then_some(cause)
     }
 
-    /// Returns the target's quota as the cause, if the shard has a target error while it is throttled. A very low
-    /// quota makes requests time out, and their errors do not mention the quota.
+    /// Returns the target's quota as the cause, if the shard has a target error while it is
+    /// throttled. A very low quota makes requests time out, and their errors do not mention the
+    /// quota.
     fn explain_timeout(&self, report: &ShardReport) -> Option<DelayCause> {
         let kind = report.fault.as_ref()?.kind;
         let is_throttled = matches!(kind, FaultKind::TargetBusy | FaultKind::TargetUnreachable)

@@ -58,7 +58,8 @@ pub(crate) struct TargetSide {
     as_of: Option<i64>,
     node: NodeName,
     task: TaskName,
-    /// The data path to use. Work orders keep the default, librdkafka, which works with every cluster.
+    /// The data path to use. Work orders keep the default, librdkafka, which works with every
+    /// cluster.
     pub(crate) path: PathChoice,
     producer: Option<Box<dyn Transactional>>,
     /// Whether a later attempt may reuse `producer`, because its owner has been confirmed.
@@ -69,7 +70,8 @@ pub(crate) struct TargetSide {
     pub(crate) positions: Option<Positions>,
     read: Option<PositionRead>,
     catalog: CatalogLog,
-    /// The known end offsets of the target partitions. Absent for a copy, which checks its offset maps instead.
+    /// The known end offsets of the target partitions. Absent for a copy, which checks its offset
+    /// maps instead.
     pub(crate) log_ends: Option<SharedLogEnds>,
     pub(crate) provenance: Provenance,
 }
@@ -119,8 +121,8 @@ impl TargetSide {
         let id = self.transactional_id.clone();
         let previous = (self.producer.take(), self.spare.take());
         let path = self.path.clone();
-        // A stopped shard drops this future but cannot cancel the call. Without this guard, the call
-        // would fence the next owner if the brokers became reachable again.
+        // A stopped shard drops this future but cannot cancel the call. Without this guard, the
+        // call would fence the next owner if the brokers became reachable again.
         let abandoned = CancellationToken::new();
         let _guard = abandoned.clone().drop_guard();
         let producer = blocking(move || {
@@ -469,7 +471,8 @@ impl TargetSide {
 }
 
 impl Drop for TargetSide {
-    /// Keeps the producer of a startup that has failed, for example because the source is still down.
+    /// Keeps the producer of a startup that has failed, for example because the source is still
+    /// down.
     fn drop(&mut self) {
         if self.is_confirmed
             && let Some(producer) = self.producer.take()

@@ -16,7 +16,8 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(30);
 const MIN_SLICE: Duration = Duration::from_millis(2);
 /// A paced verification sleeps this many times as long as it has worked.
 const SLEEP_FACTOR: u32 = 7;
-/// The longest sleep of a paced verification. It is capped because a long slice was mostly a wait for a server.
+/// The longest sleep of a paced verification. It is capped because a long slice was mostly a wait
+/// for a server.
 const MAX_SLEEP: Duration = Duration::from_millis(250);
 
 /// Limits the memory, threads and files that verifications take from replication.
@@ -122,7 +123,8 @@ pub(crate) fn poll(order: &Verify) -> Result<VerifyTaskResponse, Fault> {
 }
 
 impl Verification {
-    /// Tells the comparison how far the task has delivered. Returns the comparison's current activity.
+    /// Tells the comparison how far the task has delivered. Returns the comparison's current
+    /// activity.
     pub(crate) fn keep_alive(&self, delivered: Lsn) -> String {
         let mut state = lock(&self.0);
         state.delivered = delivered;

@@ -75,7 +75,8 @@ impl OwnerCheck {
         })
     }
 
-    /// Returns an error for each of `topics` that has an owner, as [`Writers::owner_of`] defines it. Blocks.
+    /// Returns an error for each of `topics` that has an owner, as [`Writers::owner_of`] defines
+    /// it. Blocks.
     pub(crate) fn refusals(
         &self,
         settings: &Settings,
@@ -104,7 +105,8 @@ fn refusal(topic: &str, owner: &Writer) -> Fault {
         .remedy(Remedy::apply("choose another topic, or exclude its source").or(share))
 }
 
-/// Returns the shard that a position record describes, or `None` for the other records of the positions topic.
+/// Returns the shard that a position record describes, or `None` for the other records of the
+/// positions topic.
 fn writer(scanned: &ScannedPosition) -> Result<Option<Writer>, Fault> {
     let former = scanned.key.strip_prefix(FORMER_PREFIX).and_then(parse_key);
     let is_deleted = scanned.deleted || former.is_some();

@@ -1,5 +1,5 @@
-//! Drives a shard's startup sequence: executes each step that [`FencedStartup`] requests and feeds the
-//! result back.
+//! Drives a shard's startup sequence: executes each step that [`FencedStartup`] requests and feeds
+//! the result back.
 //!
 //! `tidewire_delivery::startup` defines the sequence and explains why it is safe.
 //! Each route implements the steps through [`RouteStartup`].
@@ -315,8 +315,9 @@ impl<E: RouteStartup> StartupDriver<'_, E> {
         Ok((!response.current).then_some(Epoch(response.current_epoch)))
     }
 
-    /// Aborts startup. A higher epoch found in the target is reported to the coordinators. If the coordinators do not
-    /// know that epoch, they were restored from a backup, and must assign a still higher epoch.
+    /// Aborts startup. A higher epoch found in the target is reported to the coordinators. If the
+    /// coordinators do not know that epoch, they were restored from a backup, and must assign a
+    /// still higher epoch.
     async fn stop(&self, stop: Stop) -> StartError {
         match stop {
             Stop::HigherEpoch(seen_epoch) => match self.superseding_epoch(seen_epoch).await {

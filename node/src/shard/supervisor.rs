@@ -251,7 +251,8 @@ impl Supervisor {
         first.or_else(|| last.map(|fault| self.meter.with_blocking_cause(fault)))
     }
 
-    /// Adds the node's name, clock or addresses where they matter, and the task name to the commands in the remedy.
+    /// Adds the node's name, clock or addresses where they matter, and the task name to the
+    /// commands in the remedy.
     fn explain(&self, mut fault: Fault) -> Fault {
         // Blame the node's clock for an invalid timestamp only in a CDC task, whose timestamps come
         // from that clock. A copy keeps the timestamps of its source.

@@ -20,8 +20,8 @@ use crate::runtime::target::blocking;
 const INTERVAL: Duration = Duration::from_secs(3);
 /// A process whose record does not change for this long is dead.
 const SILENCE: Duration = Duration::from_secs(10);
-/// How long the record may stay unchanged if its process was just seen alive. This is longer than one write can
-/// take.
+/// How long the record may stay unchanged if its process was just seen alive. This is longer than
+/// one write can take.
 const LONG_SILENCE: Duration = Duration::from_secs(45);
 /// The pause while the target refuses the record, or still has no positions topic.
 const LONG_PAUSE: Duration = Duration::from_secs(60);
@@ -31,13 +31,14 @@ const MAX_AGE_MS: i64 = 15 * 60_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Returns the key of the heartbeat record. It has four parts, because release 0.4.0 lists shorter keys as
-/// positions.
+/// Returns the key of the heartbeat record. It has four parts, because release 0.4.0 lists shorter
+/// keys as positions.
 fn key(cluster: &ClusterId, node: &NodeName) -> String {
     format!("run/{cluster}/node/{node}")
 }
 
-/// Opens the part of the positions topic that holds the record. Returns `None` until a task has created that topic.
+/// Opens the part of the positions topic that holds the record. Returns `None` until a task has
+/// created that topic.
 fn open(target: &KafkaTarget) -> Result<Option<Section>, Fault> {
     let settings = Settings::new(target, Limits::default().record_bytes)?;
     Ok(Positions::existing(&settings, REQUEST_TIMEOUT)?.map(|positions| positions.heartbeats()))
@@ -109,7 +110,8 @@ fn write_until_stopped(target: &KafkaTarget, key: &str, stopped: &Receiver<()>) 
     }
 }
 
-/// Whether the process of this cluster and node is alive. If it was killed, the answer takes some seconds.
+/// Whether the process of this cluster and node is alive. If it was killed, the answer takes some
+/// seconds.
 ///
 /// # Errors
 /// If the positions topic cannot be read.

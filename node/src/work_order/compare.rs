@@ -1,5 +1,5 @@
-//! Serves `task compare`: reads the recent records of a rehearsal's topics and of their counterparts in
-//! production. The matching is in [`tidewire_readback::rehearsal`].
+//! Serves `task compare`: reads the recent records of a rehearsal's topics and of their
+//! counterparts in production. The matching is in [`tidewire_readback::rehearsal`].
 
 mod content;
 

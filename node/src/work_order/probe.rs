@@ -17,8 +17,8 @@ use crate::copy::clients::source_settings;
 use crate::runtime::target::blocking;
 use crate::runtime::work_order::parse;
 
-/// The timeout of one login. A failover waits for two logins, so this is shorter than the timeouts of a running
-/// shard.
+/// The timeout of one login. A failover waits for two logins, so this is shorter than the timeouts
+/// of a running shard.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(4);
 /// The timeout of the metadata request. It is shorter than [`LOGIN_TIMEOUT`], so that the probe
 /// reports librdkafka's error, which names the cause.

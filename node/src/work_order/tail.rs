@@ -1,4 +1,5 @@
-//! Serves `task tail`: selects the task's target partitions, reads a page of records and decodes it.
+//! Serves `task tail`: selects the task's target partitions, reads a page of records and decodes
+//! it.
 //!
 //! The node keeps no state between pages, so any node can continue from a cursor. Errors and
 //! warnings never contain record contents.

@@ -1,8 +1,8 @@
 //! Derives both directions of a protobuf conversion from one list of fields.
 //!
-//! Decoding rejects only what the domain type cannot represent, such as a malformed name. It records
-//! the error and uses a fallback value where it can, so that the admin API can validate the rest
-//! of a spec and report all problems at once.
+//! Decoding rejects only what the domain type cannot represent, such as a malformed name. It
+//! records the error and uses a fallback value where it can, so that the admin API can validate the
+//! rest of a spec and report all problems at once.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt::Display;
@@ -13,7 +13,8 @@ use tidewire_shared::{Lsn, TableOid, Xid};
 
 use super::ConvertError;
 
-/// Maximum number of errors kept for one message, which bounds the memory that decoding it can take.
+/// Maximum number of errors kept for one message, which bounds the memory that decoding it can
+/// take.
 const ERRORS_MAX: usize = 100;
 
 /// A domain type that is sent as the protobuf message or field type `W`.
@@ -75,8 +76,8 @@ impl Decoder {
         }
     }
 
-    /// Parses a name. Each invalid name gets a different fallback, so that validation does not report
-    /// the fallbacks as duplicates.
+    /// Parses a name. Each invalid name gets a different fallback, so that validation does not
+    /// report the fallbacks as duplicates.
     pub(super) fn name<T: FromStr<Err = InvalidName>>(&mut self, text: &str) -> Option<T> {
         let name = self.check(text.parse().map_err(|InvalidName { what, rule, .. }| match text {
             "" => "is missing".to_owned(),
@@ -238,7 +239,8 @@ macro_rules! map_message {
     };
 }
 
-/// Implements `From` and `TryFrom` for a mapped message, and decodes an absent one as if it were empty.
+/// Implements `From` and `TryFrom` for a mapped message, and decodes an absent one as if it were
+/// empty.
 macro_rules! message_conversions {
     ($domain:ty => $wire:ty) => {
         $crate::convert::mapping::map_value!($domain => Option<$wire>,

@@ -12,7 +12,8 @@ use tidewire_shared::{
 use super::{ConvertError, required};
 use crate::position::v1 as pb;
 
-/// Omits the catalog and the restricted tables, which are stored in a way that depends on the delivery mode.
+/// Omits the catalog and the restricted tables, which are stored in a way that depends on the
+/// delivery mode.
 impl From<&TablePositions> for pb::TablePositions {
     fn from(tables: &TablePositions) -> Self {
         let previous = std::iter::once(&TableOid::INVALID).chain(tables.known.keys());

@@ -1,7 +1,7 @@
 //! The defaults of `tidewire/v2`.
 //!
-//! The reader fills them into a document, and then treats it like one of `tidewire/v1`. A key that has no
-//! entry here, or whose condition does not hold, has the default of its spec type.
+//! The reader fills them into a document, and then treats it like one of `tidewire/v1`. A key that
+//! has no entry here, or whose condition does not hold, has the default of its spec type.
 
 use serde_json::{Value, json};
 use tidewire_shared::documents::spec::ObjectRule;
@@ -82,8 +82,8 @@ pub(crate) enum Condition {
     /// stopped, so its topics already have the existing rows.
     #[strum(to_string = "with `exactly_once` and an existing slot")]
     ExistingSlot,
-    /// The task takes snapshots. Without a snapshot, a repair would deliver existing rows that the user does not
-    /// want.
+    /// The task takes snapshots. Without a snapshot, a repair would deliver existing rows that the
+    /// user does not want.
     #[strum(to_string = "unless `snapshot.mode` is `never`")]
     Snapshots,
     #[strum(to_string = "if the task creates topics")]
@@ -111,7 +111,8 @@ pub(crate) struct Defaults<'a> {
 }
 
 impl<'a> Defaults<'a> {
-    /// Selects the defaults for the document's kind. A document of `tidewire/v1` gets no defaults from this module.
+    /// Selects the defaults for the document's kind. A document of `tidewire/v1` gets no defaults
+    /// from this module.
     pub(crate) fn of(document: &'a Value) -> Self {
         let version = document["apiVersion"].as_str().and_then(ApiVersion::named);
         let entries = match (version, document["kind"].as_str().and_then(Kind::named)) {
@@ -164,8 +165,8 @@ impl<'a> Defaults<'a> {
         }
     }
 
-    /// Sets one key to its default, unless the document has the key. `key` is relative to `section`, and
-    /// `full_path` to the document.
+    /// Sets one key to its default, unless the document has the key. `key` is relative to
+    /// `section`, and `full_path` to the document.
     fn fill_key(self, section: &mut Node, key: &str, full_path: &str) {
         if self.written(full_path).is_none()
             && let Some(default) = self.get(full_path)
@@ -174,8 +175,8 @@ impl<'a> Defaults<'a> {
         }
     }
 
-    /// Whether the key is in a `source` or `target` section that the document lacks. A default must not create a
-    /// required section, whose absence the reader has to report.
+    /// Whether the key is in a `source` or `target` section that the document lacks. A default must
+    /// not create a required section, whose absence the reader has to report.
     fn lacks_section_of(self, key: &str) -> bool {
         ["source", "target"]
             .iter()
@@ -212,9 +213,9 @@ impl<'a> Defaults<'a> {
             .any(|it| !configs[it].is_null())
     }
 
-    /// Returns the default dead-letter topic, or `None` if other records go to that topic. Its name begins like the
-    /// names of the tables' topics, so that one ACL covers all. It does not depend on the name of the task, which
-    /// can change.
+    /// Returns the default dead-letter topic, or `None` if other records go to that topic. Its name
+    /// begins like the names of the tables' topics, so that one ACL covers all. It does not depend
+    /// on the name of the task, which can change.
     fn dead_letter_topic(self) -> Option<String> {
         let template = self.text("objects[0].topic").unwrap_or(ObjectRule::DEFAULT_TOPIC);
         let database = topic_name::sanitize(&topic_name::escape(&self.database()?));
@@ -234,8 +235,8 @@ impl<'a> Defaults<'a> {
         (is_free && topic_name::check_target(&topic).is_ok()).then_some(topic)
     }
 
-    /// Returns the name of the source database. The name of a connection stands in for its database, which the
-    /// reader cannot look up.
+    /// Returns the name of the source database. The name of a connection stands in for its
+    /// database, which the reader cannot look up.
     fn database(self) -> Option<String> {
         match self.written("source.database").or_else(|| self.written("source.connection")) {
             Some(Value::String(name)) => Some(name.clone()),

@@ -1,5 +1,5 @@
-//! A document that is being edited, and may be incomplete or invalid. `tidewire init` and the console
-//! write their documents with it.
+//! A document that is being edited, and may be incomplete or invalid. `tidewire init` and the
+//! console write their documents with it.
 
 mod layout;
 
@@ -125,8 +125,9 @@ impl Document {
         self.set(path, list);
     }
 
-    /// Returns the document without the keys that do not apply with the values of their siblings, such
-    /// as the Debezium options of another format. Drafts keep those, because the user may switch back.
+    /// Returns the document without the keys that do not apply with the values of their siblings,
+    /// such as the Debezium options of another format. Drafts keep those, because the user may
+    /// switch back.
     pub fn pruned(&self) -> Self {
         let mut pruned = self.clone();
         let mut sections = vec![String::new()];
@@ -141,7 +142,8 @@ impl Document {
         pruned
     }
 
-    /// Returns the path of the key on which a key or its section depends, and the values with which it applies.
+    /// Returns the path of the key on which a key or its section depends, and the values with which
+    /// it applies.
     pub fn condition(&self, path: &str) -> Option<(String, Vec<String>)> {
         let (section, name) = path.rsplit_once('.').unwrap_or(("", path));
         match self.key(path).as_ref().and_then(Key::only_with) {

@@ -121,8 +121,8 @@ pub(crate) fn render(mut node: Node, schema: &Value) -> Node {
     }
 }
 
-/// Renders a mapping with fixed keys. It omits only keys that are unset, so that validation sees a setting that
-/// does not apply.
+/// Renders a mapping with fixed keys. It omits only keys that are unset, so that validation sees a
+/// setting that does not apply.
 fn section(mut node: Node, schema: &Value) -> Node {
     for (name, key) in keys(schema) {
         if let (None, Some(default)) = (node.get(name), key.get("default")) {

@@ -15,7 +15,8 @@ use crate::defaults::Defaults;
 use crate::read::read;
 use crate::registry::{Registry, Steps};
 
-/// The value of a document's `apiVersion`. The versions have the same keys, and differ in their defaults.
+/// The value of a document's `apiVersion`. The versions have the same keys, and differ in their
+/// defaults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ApiVersion {
     /// Has the defaults of the spec types.

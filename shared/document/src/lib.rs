@@ -3,11 +3,11 @@
 //!
 //! A key is declared by a field of a spec type in `tidewire-shared`. `yaml` parses text into a
 //! tree, `defaults` completes a tree of `tidewire/v2`, `read` checks the tree against the schema of
-//! those types and converts it to their stored JSON, and serde builds the spec. `explain` converts in
-//! the other direction, and `shorten` then removes the defaults. `rules` holds what
-//! a schema cannot express. A spec from another source is validated by explaining it and reading
-//! the result, so both paths apply the same rules. `settings` reads server configuration and CLI
-//! profiles with the same parser.
+//! those types and converts it to their stored JSON, and serde builds the spec. `explain` converts
+//! in the other direction, and `shorten` then removes the defaults. `rules` holds what a schema
+//! cannot express. A spec from another source is validated by explaining it and reading the result,
+//! so both paths apply the same rules. `settings` reads server configuration and CLI profiles with
+//! the same parser.
 
 mod cursor;
 mod defaults;
@@ -186,8 +186,8 @@ single_document!(ConnectionDocument { connection: Connection }, Connection);
 single_document!(ChannelDocument { channel: Channel }, Channel);
 
 impl Document {
-    /// Like [`Document::parse`], but redacts a password that came from `source.url`. Explicit inline
-    /// values are kept, because scripts apply the output of `task explain`.
+    /// Like [`Document::parse`], but redacts a password that came from `source.url`. Explicit
+    /// inline values are kept, because scripts apply the output of `task explain`.
     ///
     /// # Errors
     /// Same as [`Document::parse`].

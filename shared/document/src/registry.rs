@@ -201,8 +201,8 @@ impl Steps<'_> {
         })
     }
 
-    /// Moves the keys of the nested `field` up into this section. A key without an `only_with` inherits the
-    /// `only_with` of `field`.
+    /// Moves the keys of the nested `field` up into this section. A key without an `only_with`
+    /// inherits the `only_with` of `field`.
     pub(crate) fn flatten<T: JsonSchema>(mut self, field: &'static str) -> Self {
         let nested = T::json_schema(self.generator).to_value();
         let outer = schema::remove_key(self.schema(), field);

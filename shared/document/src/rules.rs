@@ -79,7 +79,8 @@ fn name<T: FromStr<Err = InvalidName>>(text: &str) -> Result<T, Problem> {
         .map_err(|error| Problem::new(format!("`{text}` is not a {}", error.what), error.rule))
 }
 
-/// Parses the name of a stored secret. The error does not quote the text, which may be the secret itself.
+/// Parses the name of a stored secret. The error does not quote the text, which may be the secret
+/// itself.
 fn secret_name(text: &str) -> Result<SecretName, Problem> {
     SecretName::from_str(text).map_err(|error| Problem::new("is not a secret name", error.rule))
 }

@@ -110,8 +110,8 @@ fn publish(mut root: Value) -> Value {
     root.to_value()
 }
 
-/// Appends each default of `tidewire/v2` to the description of its key. The JSON Schema keyword `default` cannot
-/// express a condition, so it has the value of `tidewire/v1`.
+/// Appends each default of `tidewire/v2` to the description of its key. The JSON Schema keyword
+/// `default` cannot express a condition, so it has the value of `tidewire/v1`.
 fn describe_v2_defaults(types: &mut Value, kind: &Kind) {
     for entry in defaults::entries(kind) {
         let mut pointer = String::new();

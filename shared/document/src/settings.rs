@@ -121,8 +121,8 @@ impl std::fmt::Debug for Settings {
     }
 }
 
-/// Parses YAML, and also accepts two invalid forms that earlier releases accepted: a repeated key, and a comment
-/// directly after a quote or bracket.
+/// Parses YAML, and also accepts two invalid forms that earlier releases accepted: a repeated key,
+/// and a comment directly after a quote or bracket.
 fn parse_leniently(text: &mut String) -> Result<Vec<Node>, Problem> {
     let mut repairs = 0..MAX_REPAIRS;
     loop {
@@ -154,8 +154,8 @@ fn joined_comment(text: &str, problem: &Problem) -> Option<usize> {
     (after.starts_with('#') && !before.ends_with(char::is_whitespace)).then_some(before.len())
 }
 
-/// Warns of each key that lacks the space after its colon. Between braces, YAML reads `lease:5s` as a key without a
-/// value.
+/// Warns of each key that lacks the space after its colon. Between braces, YAML reads `lease:5s` as
+/// a key without a value.
 fn warn_of_joined_values(node: &Node, warnings: &mut Vec<Problem>) {
     for (key, value) in node.entries() {
         if value.is_null() && key.contains(':') {

@@ -77,7 +77,8 @@ impl Shortener<'_> {
             .filter(|it| !it.is_null())
     }
 
-    /// Returns the defaults that are not in the schema, because a function of `rules` supplies them.
+    /// Returns the defaults that are not in the schema, because a function of `rules` supplies
+    /// them.
     fn default_of_rule(&self, at: &str) -> Option<Value> {
         let section = self.complete.pointer(&path::pointer(path::parent(at)))?;
         match path::without_indexes(at).as_str() {

@@ -78,8 +78,8 @@ fn syntax_problem(text: &str, error: &Error) -> Problem {
     cause.unwrap_or_else(|| Problem::new(message, remedy).at(position))
 }
 
-/// Whether the error is the scanner's own limit on nested brackets. The scanner reads ahead of the parser's budget,
-/// so it can reach its limit first.
+/// Whether the error is the scanner's own limit on nested brackets. The scanner reads ahead of the
+/// parser's budget, so it can reach its limit first.
 fn has_too_many_brackets(error: &Error) -> bool {
     let Error::ExternalMessage { source, .. } = error else { return false };
     let ExternalMessageSource::Parser(error) = source.as_ref() else { return false };

@@ -54,7 +54,8 @@ macro_rules! catalog {
 catalog! {
     /// Exported by every coordinator and node.
     mod server "All servers" {
-        /// Always 1. The labels give the role (`coordinator` or `node`), name and release of the server.
+        /// Always 1. The labels give the role (`coordinator` or `node`), name and release of the
+        /// server.
         BUILD_INFO: GAUGE "tidewire_build_info" [role, name, version];
         /// Unix time at which the server started.
         START_TIME: GAUGE "tidewire_start_time_seconds" [];
@@ -70,7 +71,8 @@ catalog! {
 
     /// Exported by every coordinator that has joined a cluster.
     mod coordinator "Coordinators" {
-        /// 1 if this coordinator is the leader and a quorum has recently acknowledged it, otherwise 0.
+        /// 1 if this coordinator is the leader and a quorum has recently acknowledged it,
+        /// otherwise 0.
         RAFT_IS_LEADER: GAUGE "tidewire_raft_is_leader" [];
         /// The current Raft term. It rises with every election.
         RAFT_TERM: GAUGE "tidewire_raft_term" [];
@@ -88,8 +90,8 @@ catalog! {
         FAILED_LOGINS: COUNTER "tidewire_failed_logins_total" [];
     }
 
-    /// Exported only by the leader, and only while it has a quorum. The counters cover the whole life
-    /// of a task: they continue across node failovers, and the next leader takes them over.
+    /// Exported only by the leader, and only while it has a quorum. The counters cover the whole
+    /// life of a task: they continue across node failovers, and the next leader takes them over.
     mod leader "The leader" {
         /// 1 if the coordinator answers the leader's heartbeats, otherwise 0.
         RAFT_MEMBER_UP: GAUGE "tidewire_raft_member_up" [member];
@@ -106,44 +108,48 @@ catalog! {
         TASKS: GAUGE "tidewire_tasks" [phase];
         /// 1 for the current phase of the task. The other phases have no series.
         TASK_PHASE: GAUGE "tidewire_task_phase" [task, phase];
-        /// 1 for the current health of the task: `healthy`, `degraded`, `failed` or `unknown`. The other
-        /// values have no series.
+        /// 1 for the current health of the task: `healthy`, `degraded`, `failed` or `unknown`. The
+        /// other values have no series.
         TASK_HEALTH: GAUGE "tidewire_task_health" [task, health];
-        /// Number of entries with this kind and cause in the task's list of problems. Absent while it has none.
+        /// Number of entries with this kind and cause in the task's list of problems. Absent while
+        /// it has none.
         TASK_PROBLEMS: GAUGE "tidewire_task_problems" [task, kind, cause];
-        /// 1 if the task's revision differs from its file, otherwise 0. Only for the tasks of `tidewire run`.
+        /// 1 if the task's revision differs from its file, otherwise 0. Only for the tasks of
+        /// `tidewire run`.
         TASK_FILE_DIFFERS: GAUGE "tidewire_task_file_differs" [task];
         /// Number of errors in the files of `tidewire run` that concern no existing task.
         FILE_PROBLEMS: GAUGE "tidewire_file_problems" [];
         /// 1 while the task has an error of this kind, otherwise absent.
         TASK_ERROR: GAUGE "tidewire_task_error" [task, kind];
-        /// Age of the oldest undelivered change, or 0 when caught up. Keeps growing while the task is
-        /// failed or has no node. Absent while the task is paused, terminated or not started.
+        /// Age of the oldest undelivered change, or 0 when caught up. Keeps growing while the task
+        /// is failed or has no node. Absent while the task is paused, terminated or not started.
         TASK_DELAY: GAUGE "tidewire_task_delay_seconds" [task];
-        /// WAL between the newest known source position and the position that is durable at the target.
-        /// Only for PostgreSQL sources, while the task streams.
+        /// WAL between the newest known source position and the position that is durable at the
+        /// target. Only for PostgreSQL sources, while the task streams.
         TASK_LAG_BYTES: GAUGE "tidewire_task_lag_bytes" [task];
-        /// Source offsets not yet copied, including transaction markers. Only for Kafka sources, while
-        /// every shard reports its partitions.
+        /// Source offsets not yet copied, including transaction markers. Only for Kafka sources,
+        /// while every shard reports its partitions.
         TASK_LAG_OFFSETS: GAUGE "tidewire_task_lag_offsets" [task];
         /// WAL that the task's slot retains, also while the task is stopped. Absent if no node has
         /// measured it recently.
         TASK_WAL_RETAINED: GAUGE "tidewire_task_wal_retained_bytes" [task];
         /// The `warn` and `limit` thresholds of the WAL budget of a task that may retain WAL.
         TASK_WAL_BUDGET: GAUGE "tidewire_task_wal_budget_bytes" [task, threshold];
-        /// 1 for the answer to whether the task would survive a failover of its PostgreSQL source: `yes`,
-        /// `no` or `unknown`.
+        /// 1 for the answer to whether the task would survive a failover of its PostgreSQL source:
+        /// `yes`, `no` or `unknown`.
         TASK_SOURCE_FAILOVER: GAUGE "tidewire_task_source_failover" [task, survives];
-        /// Number of tables that are `waiting`, `snapshotting`, `streaming` or `left_out`. Only for PostgreSQL
-        /// sources, while live nodes report them.
+        /// Number of tables that are `waiting`, `snapshotting`, `streaming` or `left_out`. Only for
+        /// PostgreSQL sources, while live nodes report them.
         TASK_TABLES: GAUGE "tidewire_task_tables" [task, state];
-        /// 1 for each cause of a warning that the table's topic may not match it, until the table is
-        /// repaired or the warning is dismissed. Only while a live node reports the task's tables.
+        /// 1 for each cause of a warning that the table's topic may not match it, until the table
+        /// is repaired or the warning is dismissed. Only while a live node reports the task's
+        /// tables.
         TABLE_DRIFT: GAUGE "tidewire_task_table_drift" [task, table, cause];
-        /// Number of topics that are `blocked`, wholly or in part, or have a `warning`. Only for Kafka
-        /// sources, while live nodes report them.
+        /// Number of topics that are `blocked`, wholly or in part, or have a `warning`. Only for
+        /// Kafka sources, while live nodes report them.
         TASK_TOPIC_PROBLEMS: GAUGE "tidewire_task_topic_problems" [task, problem];
-        /// Number of topics that are `paused`, `cutting_over` or `cut_over`. Only for Kafka sources.
+        /// Number of topics that are `paused`, `cutting_over` or `cut_over`. Only for Kafka
+        /// sources.
         TASK_HELD_TOPICS: GAUGE "tidewire_task_held_topics" [task, state];
         /// Rows that the table's snapshot has read. Only while the snapshot is queued or running.
         SNAPSHOT_ROWS: GAUGE "tidewire_task_snapshot_rows" [task, table];
@@ -168,14 +174,15 @@ catalog! {
         TASK_FAILOVERS: COUNTER "tidewire_task_failovers_total" [task];
     }
 
-    /// Exported by every node, also while it cannot reach a leader. A shard has series while it is on
-    /// the node, and its counters start at 0 with each assignment.
+    /// Exported by every node, also while it cannot reach a leader. A shard has series while it is
+    /// on the node, and its counters start at 0 with each assignment.
     mod node "Nodes" {
         /// Number of shards on this node.
         NODE_SHARDS: GAUGE "tidewire_node_shards" [];
         /// Maximum number of shards on this node.
         NODE_CAPACITY: GAUGE "tidewire_node_capacity_shards" [];
-        /// Age of the shard's oldest undelivered change, or 0 when caught up. Absent while it starts.
+        /// Age of the shard's oldest undelivered change, or 0 when caught up. Absent while it
+        /// starts.
         SHARD_DELAY: GAUGE "tidewire_shard_delay_seconds" [task, shard];
         /// Records that the shard has committed to the target.
         SHARD_RECORDS: COUNTER "tidewire_shard_records_total" [task, shard];

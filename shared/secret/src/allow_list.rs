@@ -42,8 +42,8 @@ impl From<io::Error> for Refusal {
 }
 
 impl AllowList {
-    /// Builds the list from a server's `allowFiles` and `allowEnv`. Only a plaintext server that sets
-    /// neither is unrestricted.
+    /// Builds the list from a server's `allowFiles` and `allowEnv`. Only a plaintext server that
+    /// sets neither is unrestricted.
     ///
     /// # Errors
     /// If an entry could never match.

@@ -1,8 +1,8 @@
 //! Resolves secret references for task sources, task targets and alert channels.
 //!
 //! Every file and environment variable that a document names is read here, including certificates
-//! and keys, which the client libraries receive as text. An [`AllowList`] therefore covers them all.
-//! Keytabs and cloud identities, which libraries read themselves, are only checked here.
+//! and keys, which the client libraries receive as text. An [`AllowList`] therefore covers them
+//! all. Keytabs and cloud identities, which libraries read themselves, are only checked here.
 
 mod allow_list;
 
@@ -72,8 +72,8 @@ impl Reader {
     }
 }
 
-/// Sets the list that [`resolve`] enforces in this process. The list is global, like the environment and the files
-/// that it protects, so that no client can bypass the list.
+/// Sets the list that [`resolve`] enforces in this process. The list is global, like the
+/// environment and the files that it protects, so that no client can bypass the list.
 ///
 /// # Errors
 /// If a list is already in effect.
@@ -102,8 +102,8 @@ pub fn resolve_bytes(reference: &SecretRef) -> Result<Vec<u8>, Fault> {
     }
 }
 
-/// Returns the path under which a library may open a keytab. A server must list it, even if it allows all
-/// other files.
+/// Returns the path under which a library may open a keytab. A server must list it, even if it
+/// allows all other files.
 ///
 /// # Errors
 /// `NodeState` if the file is not allowed or not readable.
@@ -141,8 +141,8 @@ fn node_allow_list() -> &'static AllowList {
 /// inline value.
 ///
 /// # Errors
-/// `NodeState`, naming the variable or file, if it is not allowed, missing, unreadable or not UTF-8.
-/// `Configuration` for a secret stored by the coordinators.
+/// `NodeState`, naming the variable or file, if it is not allowed, missing, unreadable or not
+/// UTF-8. `Configuration` for a secret stored by the coordinators.
 pub fn resolve_by(
     reader: Reader,
     allowed: &AllowList,

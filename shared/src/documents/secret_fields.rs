@@ -6,8 +6,8 @@ use crate::documents::secret::SecretRef;
 use crate::documents::spec::{KafkaSecurity, OAuth, Sasl, SchemaRegistry, TaskSpec, TokenSource};
 use crate::id::SecretName;
 
-/// Defines the lists once for shared and for mutable references. A field always has the same position in
-/// its list, so that the secrets of two revisions can be paired.
+/// Defines the lists once for shared and for mutable references. A field always has the same
+/// position in its list, so that the secrets of two revisions can be paired.
 macro_rules! lists {
     ($module:ident, $borrow:ident, $iter:ident $(, $mutable:tt)?) => {
         mod $module {

@@ -43,7 +43,8 @@ const CONNECT: &str = "Kafka Connect";
 const MIRROR_MAKER: &str = "MirrorMaker";
 const SEPARATORS: [char; 3] = ['-', '_', '.'];
 
-/// Returns the globs for the default names of all services, except those that match one of `wanted`.
+/// Returns the globs for the default names of all services, except those that match one of
+/// `wanted`.
 #[must_use]
 pub fn globs_without(wanted: &[&str]) -> Vec<&'static str> {
     let globs = SERVICES.iter().flat_map(|(_, globs)| *globs).copied();
@@ -93,7 +94,8 @@ fn connect_prefix(topic: &str) -> Option<&str> {
     (has_role && names_connect).then_some(prefix)
 }
 
-/// Returns what to advise instead of appending to a target topic or deleting it, if it belongs to a service.
+/// Returns what to advise instead of appending to a target topic or deleting it, if it belongs to a
+/// service.
 #[must_use]
 pub fn exclusion(topic: &str) -> Option<Remedy> {
     let service = match connect_prefix(topic) {

@@ -1,8 +1,8 @@
 //! Task specifications, validated and with all defaults filled in.
 //!
 //! Each field declares a document key, with its description, default and constraints (see
-//! [`crate::documents::schema`]). These types are stored as JSON in the Raft log, so new fields need a default
-//! and fields must never be renamed.
+//! [`crate::documents::schema`]). These types are stored as JSON in the Raft log, so new fields
+//! need a default and fields must never be renamed.
 
 mod compare;
 mod debezium;
@@ -254,7 +254,8 @@ pub enum DataPath {
     /// `batch` wherever it applies, and otherwise `librdkafka`.
     #[default]
     Auto,
-    /// Tidewire's clients for whole record batches. They need `exactly_once` and Kafka 2.5 or later.
+    /// Tidewire's clients for whole record batches. They need `exactly_once` and Kafka 2.5 or
+    /// later.
     Batch,
     /// librdkafka, which handles each record separately.
     Librdkafka,

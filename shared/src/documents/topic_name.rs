@@ -40,7 +40,8 @@ pub fn sanitize(name: &str) -> String {
     name.chars().map(|it| if is_legal(it) { it } else { '_' }).collect()
 }
 
-/// Replaces each character outside ASCII with `_u` and its code point, like Debezium's `avro_unicode`.
+/// Replaces each character outside ASCII with `_u` and its code point, like Debezium's
+/// `avro_unicode`.
 #[must_use]
 pub fn escape(name: &str) -> String {
     let spell =

@@ -52,8 +52,8 @@ impl Acknowledgement {
         serde_json::to_string(self).unwrap_or_default()
     }
 
-    /// Parses the form of [`Self::to_json`]. Returns `None` for empty text and for the variants of later releases,
-    /// which accept nothing.
+    /// Parses the form of [`Self::to_json`]. Returns `None` for empty text and for the variants of
+    /// later releases, which accept nothing.
     #[must_use]
     pub fn from_json(text: &str) -> Option<Self> {
         serde_json::from_str(text).ok()

@@ -18,14 +18,15 @@ pub struct Fault {
     pub object: String,
     /// What happened, as a fragment without a full stop.
     pub message: String,
-    /// The steps that fix the problem. They omit `tidewire task resume`, which the API adds once the
-    /// task has failed.
+    /// The steps that fix the problem. They omit `tidewire task resume`, which the API adds once
+    /// the task has failed.
     pub remedy: Remedy,
     /// What resuming the task accepts, if anything. It travels in shard reports, but is not part of
     /// the stored layout: the leader moves it into its own field of a command.
     #[serde(skip)]
     pub acknowledgement: Option<Box<Acknowledgement>>,
-    /// Whether the target does not accept a timestamp. It travels in shard reports, but is not stored.
+    /// Whether the target does not accept a timestamp. It travels in shard reports, but is not
+    /// stored.
     #[serde(skip)]
     pub is_invalid_timestamp: bool,
 }
@@ -45,8 +46,8 @@ impl Fault {
         }
     }
 
-    /// Creates the error for a node whose clock disagrees with the limits on timestamps of `topic`, which
-    /// is described like the object of an error.
+    /// Creates the error for a node whose clock disagrees with the limits on timestamps of `topic`,
+    /// which is described like the object of an error.
     #[must_use]
     pub fn wrong_clock(topic: &str) -> Self {
         let message =
@@ -190,7 +191,8 @@ pub enum FaultKind {
     /// Fix: Correct the credentials.
     TargetLogin,
     /// An environment variable or file is missing on the node, or its clock is wrong.
-    /// Fix: Provide it on every node. A [wrong clock](../guides/failover.md#wrong-clocks) is retried for longer.
+    /// Fix: Provide it on every node. A [wrong clock](../guides/failover.md#wrong-clocks) is
+    /// retried for longer.
     NodeState,
 }
 

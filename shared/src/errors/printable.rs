@@ -2,8 +2,8 @@
 
 use std::borrow::Cow;
 
-/// Returns an equivalent PostgreSQL statement whose quoted identifiers and string constants have no control
-/// characters.
+/// Returns an equivalent PostgreSQL statement whose quoted identifiers and string constants have no
+/// control characters.
 #[must_use]
 pub fn printable_sql(statement: &str) -> Cow<'_, str> {
     if !statement.contains(char::is_control) {

@@ -70,8 +70,8 @@ impl Remedy {
             .or("restore the name in the document")
     }
 
-    /// Adds commands to the last choice of the last step. Control characters in quoted SQL become escapes, and
-    /// [`shell_word`] does the same for a shell.
+    /// Adds commands to the last choice of the last step. Control characters in quoted SQL become
+    /// escapes, and [`shell_word`] does the same for a shell.
     #[must_use]
     pub fn commands(self, commands: impl IntoIterator<Item = impl Into<String>>) -> Self {
         let mut steps = self.steps();
@@ -164,7 +164,8 @@ impl Remedy {
         Self::from_steps(&steps)
     }
 
-    /// Combines remedies that have the same [`Remedy::prose`]. Each choice gets every distinct command once.
+    /// Combines remedies that have the same [`Remedy::prose`]. Each choice gets every distinct
+    /// command once.
     #[must_use]
     pub fn merge<'a>(remedies: impl IntoIterator<Item = &'a Self>) -> Self {
         let mut remedies = remedies.into_iter().peekable();
@@ -277,8 +278,8 @@ impl Remedy {
     }
 }
 
-/// Parses a remedy of a release up to 0.3.0, which stored the step after a resume in the same line as the other
-/// steps.
+/// Parses a remedy of a release up to 0.3.0, which stored the step after a resume in the same line
+/// as the other steps.
 fn steps_of_sentence(text: &str) -> Vec<Step> {
     match text.split_once(&format!("; {AFTERWARDS}")) {
         Some((first, later)) => vec![Step::new(first), Step::new(&format!("{AFTERWARDS}{later}"))],

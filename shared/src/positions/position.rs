@@ -14,8 +14,9 @@ use crate::{TableOid, Xid};
 
 /// The position of a PostgreSQL shard: everything before it is durable at the target.
 ///
-/// The resume point is always a `Commit.end_lsn`; a `final_lsn` would deliver that transaction again,
-/// and the header LSN of a row message means nothing for a restart (docs/development/delivery.md).
+/// The resume point is always a `Commit.end_lsn`; a `final_lsn` would deliver that transaction
+/// again, and the header LSN of a row message means nothing for a restart
+/// (docs/development/delivery.md).
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct PgPosition {
     /// `system_identifier` of the source cluster.
@@ -98,8 +99,8 @@ pub struct TopicPosition {
     /// Whether compaction may have removed tombstones before they were copied.
     #[serde(default)]
     pub missed_tombstones: bool,
-    /// A few points of each partition's offset map, including its first and its last. A partition that
-    /// release 0.2.0 or earlier copied last has none.
+    /// A few points of each partition's offset map, including its first and its last. A partition
+    /// that release 0.2.0 or earlier copied last has none.
     #[serde(skip)]
     pub maps: BTreeMap<u32, OffsetMap>,
 }

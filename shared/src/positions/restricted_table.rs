@@ -17,6 +17,7 @@ pub struct RestrictedTable {
     /// The names under which the document restricts the table, oldest first. Each is a name of the
     /// table itself, or of a table that it has been a partition of.
     pub restricted_as: Vec<TableName>,
-    /// Whether only those names kept the table from being delivered at the last listing of the source.
+    /// Whether only those names kept the table from being delivered at the last listing of the
+    /// source.
     pub is_waiting: bool,
 }

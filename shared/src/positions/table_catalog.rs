@@ -33,8 +33,8 @@ pub struct CatalogEntry {
     pub dropped_columns: BTreeSet<String>,
     /// Only release 0.3.0 uses it.
     pub is_truncated: bool,
-    /// The columns that the server last sent, if the task hides some. They reveal a rename even if the
-    /// column or its table has since been dropped.
+    /// The columns that the server last sent, if the task hides some. They reveal a rename even if
+    /// the column or its table has since been dropped.
     pub sent_columns: Vec<String>,
     /// The columns that are masked or excluded, sorted by number.
     pub hidden: Vec<HiddenColumn>,
@@ -59,14 +59,16 @@ pub struct CatalogEntry {
     pub changelog: Option<Changelog>,
     /// The latest names under which the table has had records before its present one, oldest first.
     pub former_names: Vec<FormerName>,
-    /// The end offsets of the table's topic at the table's last truncate. No earlier record has a row that the
-    /// table still has.
+    /// The end offsets of the table's topic at the table's last truncate. No earlier record has a
+    /// row that the table still has.
     pub truncate_offsets: PartitionOffsets,
     /// The digest of the table's rule at the last startup. Release 0.5.0 did not store it.
     pub rule: Option<RuleDigest>,
-    /// Whether the last record of a row may predate a mask, because no repair has followed an edit of the rule.
+    /// Whether the last record of a row may predate a mask, because no repair has followed an edit
+    /// of the rule.
     pub has_unmasked_records: bool,
-    /// Whether the table's topic was compacted, without expiry, when a task with `compactAfter` last checked.
+    /// Whether the table's topic was compacted, without expiry, when a task with `compactAfter`
+    /// last checked.
     pub is_topic_compacted: bool,
     /// The table's name and topic at the last startup. Release 0.5.0 did not store them.
     pub published_as: Option<TableInTopic>,
@@ -146,9 +148,11 @@ pub struct Changelog {
     pub replaces_snapshot: bool,
     /// The timestamp of the latest invalid record that has had a warning, in Unix milliseconds.
     pub last_break_ms: i64,
-    /// When the task began to withhold the table's changes, in Unix milliseconds, or 0 if that has not been timed.
+    /// When the task began to withhold the table's changes, in Unix milliseconds, or 0 if that has
+    /// not been timed.
     pub withheld_since_ms: i64,
-    /// Whether the table has ever had [`DriftCause::ChangelogBroken`]. Dismissing that warning changes no record.
+    /// Whether the table has ever had [`DriftCause::ChangelogBroken`]. Dismissing that warning
+    /// changes no record.
     pub is_broken: bool,
 }
 
@@ -230,8 +234,8 @@ pub struct ColumnDefinition {
     pub fields_hash: Option<u32>,
     /// Whether records carry the column.
     pub is_delivered: bool,
-    /// A hash of the column's mask and of its name in records, or 0 if the rule neither masks nor renames the column.
-    /// Release 0.5.0 did not store the hash.
+    /// A hash of the column's mask and of its name in records, or 0 if the rule neither masks nor
+    /// renames the column. Release 0.5.0 did not store the hash.
     pub treatment: Option<u32>,
 }
 
@@ -270,7 +274,8 @@ pub struct TypeFacts {
     pub name: String,
     /// Schema of the base type.
     pub schema: String,
-    /// `pg_type.typtype` of the base type: `b` base, `e` enum, `c` composite, `r` range, `m` multirange, `p` pseudo.
+    /// `pg_type.typtype` of the base type: `b` base, `e` enum, `c` composite, `r` range, `m`
+    /// multirange, `p` pseudo.
     pub kind: char,
     /// Base type of the innermost elements when it is an array, else 0.
     pub element: u32,

@@ -43,16 +43,19 @@ pub struct TablePositions {
     pub money_scale: Option<u32>,
     /// Why changes may have been left out, for which the tables have no warning yet.
     pub gap: Option<Gap>,
-    /// For each pending outbox table, digests of the keys of the events that were streamed meanwhile.
+    /// For each pending outbox table, digests of the keys of the events that were streamed
+    /// meanwhile.
     pub streamed_events: BTreeMap<TableOid, BTreeSet<u64>>,
     /// The rows whose last record lacks a TOASTed value, and which are still to be read.
     pub partial_rows: BTreeMap<TableOid, PartialRows>,
-    /// The topics whose names do not tell which table they are for, each with a hash of the topic's name before any
-    /// characters were replaced. An entry remains after its table has left the task.
+    /// The topics whose names do not tell which table they are for, each with a hash of the topic's
+    /// name before any characters were replaced. An entry remains after its table has left the
+    /// task.
     pub topic_origins: Arc<BTreeMap<String, u64>>,
     /// The latest tables that had records and have left the task, oldest first.
     pub former_tables: Vec<TableInTopic>,
-    /// How many delete records were written for truncates, in the latest transaction whose truncates became deletes.
+    /// How many delete records were written for truncates, in the latest transaction whose
+    /// truncates became deletes.
     pub truncate_deletes: TruncateDeletes,
 }
 
@@ -127,7 +130,8 @@ impl TablePositions {
         self.catalog.get(&table)?.comparison.as_ref()
     }
 
-    /// Whether a table has no snapshot, repair or warning that would explain a difference from its topic.
+    /// Whether a table has no snapshot, repair or warning that would explain a difference from its
+    /// topic.
     #[must_use]
     pub fn is_settled(&self, table: TableOid) -> bool {
         self.catalog.contains_key(&table)
@@ -244,7 +248,8 @@ impl Scan {
 pub struct ScanRange {
     /// The table or, for a partitioned table without a key, one of its partitions.
     pub relation: TableOid,
-    /// A hash of everything that determines the order: the key's definition, or the relation's file.
+    /// A hash of everything that determines the order: the key's definition, or the relation's
+    /// file.
     pub order: u32,
     /// The table or its first partition, whose file reveals a rewrite. It is 0 if unknown.
     pub file_of: TableOid,

@@ -55,7 +55,8 @@ impl Bottleneck {
     }
 }
 
-/// What a shard that is behind has recently spent its time on, and how its backlog has changed meanwhile.
+/// What a shard that is behind has recently spent its time on, and how its backlog has changed
+/// meanwhile.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DelayCause {
     /// What took the most time.

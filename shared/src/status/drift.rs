@@ -42,17 +42,18 @@ pub enum DriftCause {
     PartitionAttached,
     /// A partition with rows was detached or dropped.
     PartitionRemoved,
-    /// An insert was delivered without an unchanged TOAST value, or too many such values could not be
-    /// fetched.
+    /// An insert was delivered without an unchanged TOAST value, or too many such values could not
+    /// be fetched.
     ValueMissing,
-    /// The topic has records under the table's name from before the table was recreated, renamed or left out for a
-    /// time.
+    /// The topic has records under the table's name from before the table was recreated, renamed or
+    /// left out for a time.
     Replaced,
     /// Changes were left out because the task's rule did not fit the table.
     ChangesSkipped,
     /// Records have another key than earlier ones, or their key could not be determined.
     KeyChanged,
-    /// The topic still has records with an earlier key, because release 0.3.0 repaired a [`Self::KeyChanged`].
+    /// The topic still has records with an earlier key, because release 0.3.0 repaired a
+    /// [`Self::KeyChanged`].
     EarlierKeys,
     /// `money` values are delivered with the wrong number of decimal places.
     MoneyScale,
@@ -70,8 +71,8 @@ pub enum DriftCause {
     ValueOmitted,
     /// The task was recovered, and has yet to repair the table.
     Recovery,
-    /// The task was recovered on another database, and has yet to repair the table. That repair may not delete most
-    /// rows.
+    /// The task was recovered on another database, and has yet to repair the table. That repair may
+    /// not delete most rows.
     SourceReplaced,
     /// The topic may have missed deletes of rows whose records have expired.
     DeletesUnknown,
@@ -107,7 +108,8 @@ pub struct DriftPolicy {
     pub degrades_task: bool,
 }
 
-/// The ways to remove a warning. Each variant also removes the warnings that the earlier variants remove.
+/// The ways to remove a warning. Each variant also removes the warnings that the earlier variants
+/// remove.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Resolution {
     /// Restoring TOAST values. The topic has the right rows.
@@ -149,8 +151,9 @@ impl DriftCause {
         let repairable = warns(Resolution::Repair, Automation::Full);
         match self {
             Self::ValueMissing => warns(Resolution::Values, Automation::Full),
-            // No check runs, because it would fill an omitted column from the key's previous record and find no
-            // difference. No automatic repair runs, because each new update could omit a value again.
+            // No check runs, because it would fill an omitted column from the key's previous record
+            // and find no difference. No automatic repair runs, because each new update could omit
+            // a value again.
             Self::ValueOmitted => warns(Resolution::Values, Automation::Manual),
             Self::ColumnChanged | Self::PartitionAttached => {
                 warns(Resolution::Snapshot, Automation::Full)
@@ -192,8 +195,8 @@ impl DriftCause {
     #[must_use]
     pub fn implies_difference(self) -> bool {
         match self {
-            // A comparison cannot detect an omitted value, because it fills the column from the key's previous
-            // record.
+            // A comparison cannot detect an omitted value, because it fills the column from the
+            // key's previous record.
             Self::ValueOmitted => false,
             Self::ChunkCompressed | Self::TopicShared | Self::MoneyScale => true,
             _ => self.is_resolved_by(Resolution::Repair),
@@ -218,7 +221,8 @@ impl DriftCause {
 pub struct Repair {
     /// Whether it is queued or running.
     pub running: bool,
-    /// Whether new drift has occurred since its last comparison began. A failed repair is then repeated.
+    /// Whether new drift has occurred since its last comparison began. A failed repair is then
+    /// repeated.
     pub outdated: bool,
     /// The number of rows written.
     pub written: u64,

@@ -69,7 +69,8 @@ pub struct ShardReport {
     pub empty_shards: Vec<u32>,
     /// Why the shard is behind its source. Set only while it streams and is behind.
     pub delay_cause: Option<DelayCause>,
-    /// The open transaction that keeps the slot of a CDC shard from releasing delivered WAL, and how to end it.
+    /// The open transaction that keeps the slot of a CDC shard from releasing delivered WAL, and
+    /// how to end it.
     pub wal_holder: Option<Fault>,
     /// The problems that the node has found in the source's settings and catalog.
     pub problems: Vec<Problem>,

@@ -68,7 +68,8 @@ pub struct TableReport {
     pub comparison: Option<ComparisonStatus>,
 }
 
-/// What the scheduled comparisons of a table with its topic have shown. A difference is a [`Drift`].
+/// What the scheduled comparisons of a table with its topic have shown. A difference is a
+/// [`Drift`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ComparisonStatus {
     /// When the topic was last found to match the table, in Unix milliseconds.

@@ -29,7 +29,8 @@ impl TableReport {
         Some(fault.remedy(Advice { table: self, task, flags }.remedy()))
     }
 
-    /// Whether the task no longer delivers the table, whose topic has values that were meant to be hidden.
+    /// Whether the task no longer delivers the table, whose topic has values that were meant to be
+    /// hidden.
     fn has_left_with_values(&self) -> bool {
         !self.published && self.drift.iter().any(|drift| drift.cause.reveals_values())
     }
@@ -155,7 +156,8 @@ impl Advice<'_> {
         }
     }
 
-    /// Returns the remedy for rows that became dead letters. No repair can succeed until those rows can be written.
+    /// Returns the remedy for rows that became dead letters. No repair can succeed until those rows
+    /// can be written.
     fn for_dead_letters(&self) -> Remedy {
         self.show_keys("show the keys of the rows")
             .then(

@@ -1,8 +1,8 @@
 //! Watches the background tasks that a coordinator or a node cannot work without.
 //!
-//! If one of them panics or returns, the member exits with the cause, so that its service manager restarts
-//! it. If one of them blocks its thread, `/healthz` fails. The tasks of a pipeline are not watched here,
-//! because their failure restarts only that pipeline.
+//! If one of them panics or returns, the member exits with the cause, so that its service manager
+//! restarts it. If one of them blocks its thread, `/healthz` fails. The tasks of a pipeline are not
+//! watched here, because their failure restarts only that pipeline.
 
 pub mod fault_point;
 

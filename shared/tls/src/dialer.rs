@@ -223,7 +223,8 @@ fn host_of(uri: &Uri) -> &str {
     uri.host().unwrap_or_default().trim_matches(['[', ']'])
 }
 
-/// Describes the failed or pending DNS lookup that keeps a dialer from connecting to `address`, if any.
+/// Describes the failed or pending DNS lookup that keeps a dialer from connecting to `address`, if
+/// any.
 #[must_use]
 pub fn dns_problem(address: &str) -> Option<String> {
     RESOLVER.problem(host_of(&address.parse().ok()?))

@@ -70,8 +70,9 @@ pub struct MemberCertificate {
     pub expires: SystemTime,
     /// The time from its issue to its expiry.
     pub lifetime: Duration,
-    /// When its key was first certified, in Unix milliseconds. A renewal keeps this time, so it does
-    /// not escape a revocation. If the certificate does not state it, the start of its validity.
+    /// When its key was first certified, in Unix milliseconds. A renewal keeps this time, so it
+    /// does not escape a revocation. If the certificate does not state it, the start of its
+    /// validity.
     pub first_issued_ms: i64,
     der: CertificateDer<'static>,
 }
@@ -160,8 +161,8 @@ impl Authority {
         Ok(Issued { cert, key: key.serialize_pem() })
     }
 
-    /// Generates a key and certifies it for a web server on a loopback address. The certificate names
-    /// no role, so neither members nor clients accept it as a member's.
+    /// Generates a key and certifies it for a web server on a loopback address. The certificate
+    /// names no role, so neither members nor clients accept it as a member's.
     ///
     /// # Errors
     /// Fails if the system random number generator fails.
@@ -175,7 +176,8 @@ impl Authority {
         Ok(Issued { cert, key: key.serialize_pem() })
     }
 
-    /// Certifies the key of a signing request for [`MEMBER_VALIDITY`], and returns the chain in PEM.
+    /// Certifies the key of a signing request for [`MEMBER_VALIDITY`], and returns the chain in
+    /// PEM.
     ///
     /// # Errors
     /// Fails if the request, its signature or a host is invalid.

@@ -1,9 +1,10 @@
 //! Keeps a certificate that the cluster has renewed.
 //!
-//! The renewed certificate replaces the configured file if that file is writable. Service managers and container
-//! engines usually mount the file read-only, so the renewal otherwise goes into the state directory, and as a last
-//! resort stays in memory. A renewal that is kept there has the fingerprint of the configured certificate, and is
-//! ignored once an operator replaces the configured certificate.
+//! The renewed certificate replaces the configured file if that file is writable. Service managers
+//! and container engines usually mount the file read-only, so the renewal otherwise goes into the
+//! state directory, and as a last resort stays in memory. A renewal that is kept there has the
+//! fingerprint of the configured certificate, and is ignored once an operator replaces the
+//! configured certificate.
 
 use std::fs::{self, File};
 use std::io::{self, Write};

@@ -1,7 +1,8 @@
 //! Resolves the host names of coordinators, and remembers the answers.
 //!
-//! A silent name server delays each lookup by seconds, which is longer than a Raft request may take. A
-//! lookup therefore continues when its caller gives up, and callers use the last answer meanwhile.
+//! A silent name server delays each lookup by seconds, which is longer than a Raft request may
+//! take. A lookup therefore continues when its caller gives up, and callers use the last answer
+//! meanwhile.
 
 use std::collections::HashMap;
 use std::io;

@@ -5,8 +5,8 @@
 use rustls::RootCertStore;
 use rustls::pki_types::CertificateDer;
 
-/// Returns the system's CAs, or those of `SSL_CERT_FILE` and `SSL_CERT_DIR` if either is set. Logs a
-/// warning for each part of the store that cannot be read.
+/// Returns the system's CAs, or those of `SSL_CERT_FILE` and `SSL_CERT_DIR` if either is set. Logs
+/// a warning for each part of the store that cannot be read.
 ///
 /// Kafka clients trust only these, because librdkafka reads the store itself.
 #[must_use]

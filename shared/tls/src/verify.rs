@@ -134,7 +134,8 @@ impl ServerCertVerifier for Trust {
     }
 }
 
-/// Returns what is wrong with a certificate, as a predicate such as "expired at ...", and the remedy.
+/// Returns what is wrong with a certificate, as a predicate such as "expired at ...", and the
+/// remedy.
 pub(crate) fn explain(error: &Error) -> (String, &'static str) {
     const REISSUE: &str = "issue a certificate that meets the requirements in docs/guides/tls.md";
     let Error::InvalidCertificate(error) = error else {

@@ -1,7 +1,8 @@
 //! Drives headless Chromium through chromedriver, for the tests and benchmarks of the console.
 //!
-//! Controls are found by their labels, as a user finds them. Every action waits for its control, and
-//! then for the page to settle. This is a crate of its own so that `cargo x` does not compile it.
+//! Controls are found by their labels, as a user finds them. Every action waits for its control,
+//! and then for the page to settle. This is a crate of its own so that `cargo x` does not compile
+//! it.
 
 use std::path::Path;
 use std::process::Command;
@@ -174,9 +175,10 @@ impl Browser {
             .block_on(self.client.execute(&format!("{PRELUDE}\n{script}"), arguments))?)
     }
 
-    /// Checks, at each width, that every control has a label, that every ID is unique and that the page
-    /// does not scroll sideways. If `TIDEWIRE_SCREENSHOTS` names a directory, first saves the page there
-    /// in both themes. If `TIDEWIRE_AXE` names the script of axe-core, also checks its rules.
+    /// Checks, at each width, that every control has a label, that every ID is unique and that the
+    /// page does not scroll sideways. If `TIDEWIRE_SCREENSHOTS` names a directory, first saves the
+    /// page there in both themes. If `TIDEWIRE_AXE` names the script of axe-core, also checks its
+    /// rules.
     pub fn inspect(&self, name: &str) -> Result<()> {
         let mut checks = vec!["return [...defects(), ...overflow()]".to_owned()];
         if let Some(axe) = env::var_os("TIDEWIRE_AXE") {

@@ -76,8 +76,8 @@ impl Host {
         self.address
     }
 
-    /// Runs `work` with the host's network and the machine's files. The threads and processes that it
-    /// starts stay on that network.
+    /// Runs `work` with the host's network and the machine's files. The threads and processes that
+    /// it starts stay on that network.
     pub fn enter_network<T: Send>(&self, work: impl FnOnce() -> Result<T> + Send) -> Result<T> {
         self.namespace.enter(|| Ok(work()))?
     }

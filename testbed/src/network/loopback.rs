@@ -1,4 +1,5 @@
-//! A loopback interface whose packets can be delayed. Unlike a proxy's delay, this one is visible to TCP.
+//! A loopback interface whose packets can be delayed. Unlike a proxy's delay, this one is visible
+//! to TCP.
 
 use std::process::Command;
 use std::time::Duration;

@@ -1,7 +1,8 @@
 //! Turns a broker's response into an error response.
 //!
-//! The broker has already acted, so a write gets a code that leaves its outcome open. A read gets one
-//! that librdkafka does not retry, if there is one, and loses its data as in a real error response.
+//! The broker has already acted, so a write gets a code that leaves its outcome open. A read gets
+//! one that librdkafka does not retry, if there is one, and loses its data as in a real error
+//! response.
 
 use anyhow::Result;
 use kafka_protocol::ResponseError::{

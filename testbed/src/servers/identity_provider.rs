@@ -1,4 +1,5 @@
-//! A mock of an OAuth token endpoint and of AWS STS, and a real broker that validates its signed tokens.
+//! A mock of an OAuth token endpoint and of AWS STS, and a real broker that validates its signed
+//! tokens.
 
 use std::fs;
 use std::path::Path;
@@ -106,8 +107,9 @@ impl IdentityProvider {
         Ok(format!("{text}.{}", URL_SAFE_NO_PAD.encode(signature)))
     }
 
-    /// Returns the options of a broker with a listener that accepts only this provider's JWTs, and ends each
-    /// session after five seconds unless the client reauthenticates. `folder` must outlive the broker.
+    /// Returns the options of a broker with a listener that accepts only this provider's JWTs, and
+    /// ends each session after five seconds unless the client reauthenticates. `folder` must
+    /// outlive the broker.
     pub fn broker(&self, folder: &Path) -> Result<(KafkaOptions, u16)> {
         let point = self.key.public_key().as_ref();
         let [x, y] = [&point[1..33], &point[33..]].map(|it| URL_SAFE_NO_PAD.encode(it));

@@ -68,8 +68,8 @@ impl KafkaOptions {
         Self { release: Some(release), ..Self::default() }
     }
 
-    /// Compacts every topic that has no `cleanup.policy` of its own. A segment ends at the first write after
-    /// 100 ms, and the cleaner compacts it at once.
+    /// Compacts every topic that has no `cleanup.policy` of its own. A segment ends at the first
+    /// write after 100 ms, and the cleaner compacts it at once.
     #[must_use]
     pub fn compacting() -> Self {
         let settings = [

@@ -27,7 +27,8 @@ pub struct Kdc {
 }
 
 impl Kdc {
-    /// Creates the realm with a keytab for each of `clients`, whose tickets are valid for `lifetime`.
+    /// Creates the realm with a keytab for each of `clients`, whose tickets are valid for
+    /// `lifetime`.
     pub fn start(clients: &[&str], lifetime: Duration) -> Result<Self> {
         let folder = Scratch::new("tidewire-kdc-")?;
         let port = free_port()?;
@@ -94,8 +95,8 @@ impl Kdc {
         times.collect::<std::collections::BTreeSet<_>>().len()
     }
 
-    /// Returns the options of a broker with a GSSAPI listener, and its port. Sessions end after five seconds
-    /// unless the client reauthenticates.
+    /// Returns the options of a broker with a GSSAPI listener, and its port. Sessions end after
+    /// five seconds unless the client reauthenticates.
     pub fn broker(&self) -> Result<(KafkaOptions, u16)> {
         let module = format!(
             "com.sun.security.auth.module.Krb5LoginModule required useKeyTab=true storeKey=true isInitiator=false \
@@ -121,8 +122,8 @@ impl Kdc {
     }
 }
 
-/// Names the database plugins beside the KDC, which it would not find in a Debian package that is only
-/// unpacked. Other layouts need no setting.
+/// Names the database plugins beside the KDC, which it would not find in a Debian package that is
+/// only unpacked. Other layouts need no setting.
 fn plugin_setting() -> Result<String> {
     let kdc = tools::find("krb5kdc").context("krb5kdc is not on PATH")?;
     for entry in fs::read_dir(kdc.with_file_name("../lib"))? {

@@ -64,7 +64,8 @@ pub fn dts_sdk(cache: &Cache) -> Result<PathBuf> {
     jars(cache, "dts-sdk-2.0.0", &["com.aliyun.dts:dts-new-subscribe-sdk:2.0.0"])
 }
 
-/// Returns the jar directory for Kafka Connect and one of Debezium's connectors, such as `postgres`.
+/// Returns the jar directory for Kafka Connect and one of Debezium's connectors, such as
+/// `postgres`.
 pub fn debezium(cache: &Cache, connector: &str, version: &str) -> Result<PathBuf> {
     // Maven resolves version conflicts in favour of the dependency listed first.
     let connect = ["connect-runtime", "connect-json", "connect-api", "kafka-clients"]

@@ -30,8 +30,8 @@ impl HttpRequest {
     }
 }
 
-/// Serves each connection on its own thread, until the process ends. `respond` returns a status and a body.
-/// If it fails, the connection closes without a response.
+/// Serves each connection on its own thread, until the process ends. `respond` returns a status and
+/// a body. If it fails, the connection closes without a response.
 pub(super) fn serve(
     respond: impl Fn(&HttpRequest) -> Result<(u16, String)> + Send + Sync + 'static,
 ) -> Result<SocketAddr> {

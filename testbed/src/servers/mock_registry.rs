@@ -1,5 +1,5 @@
-//! A mock of Confluent's schema registry, with the import mode that no obtainable registry has. Its rules are
-//! those of Confluent's documentation. It does not parse schemas.
+//! A mock of Confluent's schema registry, with the import mode that no obtainable registry has. Its
+//! rules are those of Confluent's documentation. It does not parse schemas.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -1,4 +1,5 @@
-//! Lends servers to one test at a time, because starting a broker takes several seconds of CPU time.
+//! Lends servers to one test at a time, because starting a broker takes several seconds of CPU
+//! time.
 
 use std::collections::VecDeque;
 use std::ops::Deref;

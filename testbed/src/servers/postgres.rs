@@ -230,7 +230,8 @@ impl Postgres {
         self.server.pid()
     }
 
-    /// The folder with the server's programs (`initdb`, `postgres`, Debian's also `pg_recvlogical`).
+    /// The folder with the server's programs (`initdb`, `postgres`, Debian's also
+    /// `pg_recvlogical`).
     #[must_use]
     pub fn programs(&self) -> &Path {
         &self.programs
@@ -246,8 +247,8 @@ impl Postgres {
         self.resume()
     }
 
-    /// Requests a fast shutdown, and fails unless the server completes it. [`Self::restart`] would kill a
-    /// server that a client holds up.
+    /// Requests a fast shutdown, and fails unless the server completes it. [`Self::restart`] would
+    /// kill a server that a client holds up.
     pub fn shut_down(&mut self) -> Result<()> {
         process::signal(self.pid(), Signal::INT)?;
         let code = self.server.exit_code()?;

@@ -123,7 +123,8 @@ fn read_datum(schema: &Schema, mut body: &[u8]) -> Result<Value> {
     Ok(json(value))
 }
 
-/// Removes what does not affect the binary encoding. The Rust library rejects defaults that Java's accepts.
+/// Removes what does not affect the binary encoding. The Rust library rejects defaults that Java's
+/// accepts.
 fn without_annotations(schema: Value) -> Value {
     match schema {
         Value::Array(items) => items.into_iter().map(without_annotations).collect(),

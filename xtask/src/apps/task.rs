@@ -36,7 +36,8 @@ impl Status {
         self.0["health"] == "healthy" && self.0["caughtUp"] == true && self.0["tableWarnings"] == 0
     }
 
-    /// Counts the results of the scheduled comparisons. A match counts only if it is later than `since`.
+    /// Counts the results of the scheduled comparisons. A match counts only if it is later than
+    /// `since`.
     pub(super) fn comparisons(&self, since: Timestamp) -> Result<Comparisons> {
         let mut counts = Comparisons::default();
         let all = items(&self.0["tables"]).map(|table| &table["comparison"]);
@@ -119,7 +120,8 @@ impl Task {
         })
     }
 
-    /// Returns the task's status, and saves all of it beside the logs. Fails on an unexplained difference.
+    /// Returns the task's status, and saves all of it beside the logs. Fails on an unexplained
+    /// difference.
     pub(super) fn status(&self) -> Result<Status> {
         let json = get(&self.binary, &self.endpoint, &self.name)?;
         fs::write(self.directory.join("status.json"), &json)?;

@@ -119,14 +119,16 @@ impl Binary {
         Ok(list.with_context(|| format!("dpkg-shlibdeps printed {output:?}"))?.to_owned())
     }
 
-    /// Copies the binary. One that was built for this machine may be a debug build, and is stripped.
+    /// Copies the binary. One that was built for this machine may be a debug build, and is
+    /// stripped.
     pub(super) fn install(&self, to: &Path) -> Result<()> {
         let strip = (self.architecture.name() == ARCH).then_some("--strip");
         process::run(Command::new("install").arg("-D").args(strip).arg(&self.path).arg(to))
             .map(drop)
     }
 
-    /// Returns a command that runs the binary: if need be, emulated and with the libraries in `root`.
+    /// Returns a command that runs the binary: if need be, emulated and with the libraries in
+    /// `root`.
     pub(super) fn command(&self, root: &Path) -> Result<Command> {
         let Some(mut qemu) = self.architecture.emulator()? else {
             return Ok(Command::new(&self.path));

@@ -13,7 +13,8 @@ use crate::cargo;
 const MAINTAINER_SCRIPTS: [&str; 3] = ["postinst", "prerm", "postrm"];
 
 /// Moves `prefix` into a package in `out`, and returns its file name, which starts with `product`.
-/// Every product is the package `tidewire`, so that one replaces another without stopping the services.
+/// Every product is the package `tidewire`, so that one replaces another without stopping the
+/// services.
 pub(super) fn build(
     prefix: &Path,
     product: &str,

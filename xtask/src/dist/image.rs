@@ -1,4 +1,5 @@
-//! Writes an image with one layer, in OCI's format and in Docker's. `docker/Dockerfile` has the same settings.
+//! Writes an image with one layer, in OCI's format and in Docker's. `docker/Dockerfile` has the
+//! same settings.
 
 use std::fs;
 use std::path::Path;

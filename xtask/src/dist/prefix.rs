@@ -33,7 +33,8 @@ const COMPLETIONS: [(&str, &str); 3] = [
     ("zsh", "share/zsh/site-functions/_tidewire"),
 ];
 
-/// Installs everything under `prefix`. The command `tidewire` generates the completions and man pages.
+/// Installs everything under `prefix`. The command `tidewire` generates the completions and man
+/// pages.
 pub(super) fn fill(
     prefix: &Path,
     binary: &Binary,

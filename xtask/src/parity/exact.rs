@@ -1,5 +1,5 @@
-//! Runs connectors and the tasks imported from the same files, each tool with its own broker, and compares
-//! every partition of every topic.
+//! Runs connectors and the tasks imported from the same files, each tool with its own broker, and
+//! compares every partition of every topic.
 
 mod cases;
 mod drawn;
@@ -58,7 +58,8 @@ pub(super) const RULES: &[Rule] = &[
                 .into_iter()
                 .flatten()
                 .any(|it| it.to_string().contains("null"));
-            // These connectors take a snapshot, or their publications have other tables than their tasks'.
+            // These connectors take a snapshot, or their publications have other tables than their
+            // tasks'.
             let has_other_commits =
                 ["avro", "schemas", "masks", "drawn"].iter().any(|it| d.variant.starts_with(it));
             is_at_path(d, &["value.source.sequence"])
@@ -310,7 +311,8 @@ fn compare_partitions(
     Ok(())
 }
 
-/// Turns Avro into JSON, with its schema if that is wanted, and blanks the position of a snapshot row.
+/// Turns Avro into JSON, with its schema if that is wanted, and blanks the position of a snapshot
+/// row.
 fn normalize(bytes: &mut Vec<u8>, registry: &mut Registry, shows_schema: bool) -> Result<()> {
     if let Some((id, payload)) = registry.decode(bytes)? {
         let schema = if shows_schema {
@@ -330,8 +332,8 @@ fn normalize(bytes: &mut Vec<u8>, registry: &mut Registry, shows_schema: bool) -
     Ok(())
 }
 
-/// Debezium orders the counts of a transaction by the hash of each name. The name of the messages has the
-/// identity of a Java object, so their position differs from run to run.
+/// Debezium orders the counts of a transaction by the hash of each name. The name of the messages
+/// has the identity of a Java object, so their position differs from run to run.
 fn move_message_count_last(value: &mut Json) -> bool {
     let Json::Object(members) = value else { return false };
     members.iter_mut().any(|(name, value)| match value {

@@ -1,4 +1,5 @@
-//! The recorded duration and weight of each cluster test, and the duration of each other test program.
+//! The recorded duration and weight of each cluster test, and the duration of each other test
+//! program.
 
 use std::collections::BTreeMap;
 use std::fs;

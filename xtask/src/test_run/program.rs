@@ -15,7 +15,8 @@ use super::libtest;
 use super::plan::Suite;
 use crate::build::TestProgram;
 
-/// The threads of a program whose tests do not wait for admission. Many of them wait for their servers.
+/// The threads of a program whose tests do not wait for admission. Many of them wait for their
+/// servers.
 const THREADS: usize = 4;
 /// How much of each log a message about the whole program quotes.
 const TAIL_BYTES: u64 = 2_000;
@@ -104,9 +105,9 @@ impl Drop for Program {
     }
 }
 
-/// Returns options for JVMs that live for seconds: less JIT compilation, no bytecode verification and,
-/// where the kernel offers huge pages, fewer page faults. They affect every JVM, so bench, demo and chaos
-/// omit them.
+/// Returns options for JVMs that live for seconds: less JIT compilation, no bytecode verification
+/// and, where the kernel offers huge pages, fewer page faults. They affect every JVM, so bench,
+/// demo and chaos omit them.
 fn quick_java() -> String {
     let modes = fs::read_to_string("/sys/kernel/mm/transparent_hugepage/enabled");
     let has_huge_pages = modes.is_ok_and(|modes| modes.contains("[madvise]"));

@@ -1,4 +1,5 @@
-//! Formats the end of a test run. Failures come last, where a terminal and a CI log still show them.
+//! Formats the end of a test run. Failures come last, where a terminal and a CI log still show
+//! them.
 
 use std::cmp::Reverse;
 use std::path::Path;

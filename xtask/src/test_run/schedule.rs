@@ -6,7 +6,8 @@ use tidewire_testbed::admission::{CORE_WEIGHT, HEAVY_WEIGHT};
 
 use super::costs::Cost;
 
-/// Each further core would need about 2 GiB for brokers, and the shared servers would become the limit.
+/// Each further core would need about 2 GiB for brokers, and the shared servers would become the
+/// limit.
 const MAX_CORES: u32 = 6;
 
 /// A cluster test, or all tests of another program.
@@ -32,16 +33,18 @@ pub(super) struct Schedule {
 }
 
 impl Schedule {
-    /// Heavy tests come first, because they run one after another and would otherwise end last. Crate tests
-    /// come next, because their failures are the easiest to understand.
+    /// Heavy tests come first, because they run one after another and would otherwise end last.
+    /// Crate tests come next, because their failures are the easiest to understand.
     pub(super) fn new(mut jobs: Vec<Job>, cores: u32) -> Self {
         jobs.sort_by_key(|job| Reverse((job.is_heavy(), job.test.is_none(), job.cost.seconds)));
         Self { cores: cores.min(MAX_CORES), waiting: jobs, running: Vec::new() }
     }
 
-    /// Returns a job that may start now. Lighter jobs do not overtake one that waits for its weight to fit.
+    /// Returns a job that may start now. Lighter jobs do not overtake one that waits for its weight
+    /// to fit.
     ///
-    /// A saturated machine still gets a quarter of the usual weight, because other programs may never leave.
+    /// A saturated machine still gets a quarter of the usual weight, because other programs may
+    /// never leave.
     pub(super) fn admit(&mut self, is_saturated: bool) -> Option<Job> {
         let budget = self.cores * CORE_WEIGHT;
         if is_saturated && self.weight() >= budget / 4 {

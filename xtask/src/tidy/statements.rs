@@ -1,5 +1,5 @@
-//! Refuses two ways of compressing product code: several assignments in one tuple, and a filter that
-//! stands for an `if`.
+//! Refuses two ways of compressing product code: several assignments in one tuple, and a filter
+//! that stands for an `if`.
 //!
 //! The rules work on tokens, so they also apply inside macros such as `select!`.
 

@@ -26,8 +26,8 @@ use tidewire_shared::{Fault, FaultKind, Remedy, counted};
 use crate::cluster::{READ_TIMEOUT, check_quiet};
 use crate::{Report, Takeover};
 
-/// The numbers of offsets to read at the end of a partition. Each is tried in turn, until the records include one
-/// from before the stored offset.
+/// The numbers of offsets to read at the end of a partition. Each is tried in turn, until the
+/// records include one from before the stored offset.
 const TAIL_LENGTHS: [i64; 4] = [100, 5_000, 100_000, 2_000_000];
 const REMEDY: &str = "check the configuration, or import it without --take-over for a new task";
 
@@ -129,8 +129,8 @@ fn limit_operations(
     }
 }
 
-/// Returns the task's `snapshot.mode`. `has_streamed` is whether each partition of the tables' topics ends with a
-/// streamed change.
+/// Returns the task's `snapshot.mode`. `has_streamed` is whether each partition of the tables'
+/// topics ends with a streamed change.
 fn snapshot_mode(
     task: &PostgresTask,
     offset: &Offset,
@@ -245,8 +245,8 @@ fn tails(
             let provenance = readers[index].next(task.topic_prefix(), record.key, value.as_ref());
             let tail = &mut tails[index];
 
-            // Skip tombstones. A tombstone has no value, so it shows neither a source position nor the format in
-            // which the connector writes values.
+            // Skip tombstones. A tombstone has no value, so it shows neither a source position nor
+            // the format in which the connector writes values.
             if provenance != Provenance::OtherConnector
                 && let Some(value) = value
             {
@@ -266,7 +266,8 @@ fn warn_about_repeats(
     report: &mut dyn Report,
 ) {
     let options = &task.format.debezium;
-    // Rows without a unique key are recognized by their values, which the task cannot read from its own Avro.
+    // Rows without a unique key are recognized by their values, which the task cannot read from its
+    // own Avro.
     let is_avro = options.encodings()[1] == Encoding::Avro;
     let is_unknown = |tail: &Tail| {
         let needs_values = tail.lacks_keys || !options.key_columns.is_empty();

@@ -1,9 +1,9 @@
-//! Finds the position at which an imported task continues the work of Debezium or MirrorMaker 2, and
-//! writes it into the task's document. It changes nothing at the source or the target.
+//! Finds the position at which an imported task continues the work of Debezium or MirrorMaker 2,
+//! and writes it into the task's document. It changes nothing at the source or the target.
 //!
-//! Kafka Connect stores a connector's offset some time after the records, so the offset is only a lower
-//! bound. A later record counts as delivered only if it is found in its topic. Where records cannot be
-//! recognized, a warning says what may repeat.
+//! Kafka Connect stores a connector's offset some time after the records, so the offset is only a
+//! lower bound. A later record counts as delivered only if it is found in its topic. Where records
+//! cannot be recognized, a warning says what may repeat.
 
 mod cluster;
 mod debezium;
@@ -22,8 +22,8 @@ pub use rest::{ConnectApi, Connectors};
 /// How a takeover reads the old tool's state.
 #[derive(Clone, Copy, Debug)]
 pub struct Options<'a> {
-    /// The worker's REST API, which has the connector's state and offsets. Without the API, they are read from the
-    /// worker's topics.
+    /// The worker's REST API, which has the connector's state and offsets. Without the API, they
+    /// are read from the worker's topics.
     pub api: Option<&'a ConnectApi>,
     /// Whether this is a dry run, in which the old tool may still be running. The position found is
     /// then immediately outdated.

@@ -1,9 +1,10 @@
 //! Continues each partition after the last record that MirrorMaker 2 copied.
 //!
-//! A copy does not say which offset it came from. The target's last records are therefore searched for in the source,
-//! from the stored offset on. If they occur several times, the search takes the first occurrence, which can repeat
-//! records but never skips any. The target's brokers may have rejected a record before that occurrence, so each
-//! source record between the stored offset and the occurrence must have a copy too.
+//! A copy does not say which offset it came from. The target's last records are therefore searched
+//! for in the source, from the stored offset on. If they occur several times, the search takes the
+//! first occurrence, which can repeat records but never skips any. The target's brokers may have
+//! rejected a record before that occurrence, so each source record between the stored offset and
+//! the occurrence must have a copy too.
 
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -22,7 +23,8 @@ use crate::{Report, Takeover};
 const WINDOW: usize = 32;
 /// How many offsets are read to find `WINDOW` records among transaction markers.
 const WINDOW_OFFSETS: i64 = 1_000;
-/// How many records before the position are checked for a copy. MirrorMaker fails soon after a rejection.
+/// How many records before the position are checked for a copy. MirrorMaker fails soon after a
+/// rejection.
 const UNCONFIRMED_MAX: usize = 200_000;
 
 /// What a copy has in common with its original.
@@ -59,8 +61,8 @@ impl Window {
         self.0.push_back(record);
     }
 
-    /// Whether the last records equal the last records of `other`, once its final `shift` records are left out.
-    /// Only as many are compared as both have.
+    /// Whether the last records equal the last records of `other`, once its final `shift` records
+    /// are left out. Only as many are compared as both have.
     fn ends_like(&self, other: &Self, shift: usize) -> bool {
         self.0
             .iter()
@@ -120,8 +122,8 @@ impl Search {
         self.found_next.is_none() && self.remaining >= 0
     }
 
-    /// Looks for the unconfirmed originals, in order, among the target's last `copies`, and sets `gap`. With
-    /// `may_start_later`, the originals before the first copied one do not count.
+    /// Looks for the unconfirmed originals, in order, among the target's last `copies`, and sets
+    /// `gap`. With `may_start_later`, the originals before the first copied one do not count.
     fn confirm(&mut self, copies: &[Fingerprint], may_start_later: bool) {
         let contents: HashSet<_> = copies.iter().map(|copy| copy.content).collect();
         let originals = self.unconfirmed.iter();
@@ -211,7 +213,8 @@ pub(crate) fn take_over(
     Ok(())
 }
 
-/// Begins a search in each of `originals`, at the offset that is stored for the source cluster `alias`.
+/// Begins a search in each of `originals`, at the offset that is stored for the source cluster
+/// `alias`.
 fn searches(originals: &[PartitionRange], offsets: &[(Value, Value)], alias: &str) -> Vec<Search> {
     let own = offsets.iter().filter(|(key, _)| key["cluster"] == alias);
     let stored: HashMap<_, _> = own
@@ -227,8 +230,9 @@ fn searches(originals: &[PartitionRange], offsets: &[(Value, Value)], alias: &st
     originals.iter().map(search).collect()
 }
 
-/// Sets `first_while_running` of each search, by the time of the oldest known copy. MirrorMaker skips only the
-/// records that a partition had when MirrorMaker started, and it started before each record that it copied.
+/// Sets `first_while_running` of each search, by the time of the oldest known copy. MirrorMaker
+/// skips only the records that a partition had when MirrorMaker started, and it started before each
+/// record that it copied.
 fn find_records_while_running(
     source: &KafkaAdmin,
     originals: &[PartitionRange],

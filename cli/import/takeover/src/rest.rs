@@ -40,8 +40,8 @@ impl std::fmt::Debug for Connectors {
 }
 
 impl ConnectApi {
-    /// Accepts a base URL, also without its scheme or with `/connectors`. A password is sent without TLS only
-    /// if the URL says `http://`.
+    /// Accepts a base URL, also without its scheme or with `/connectors`. A password is sent
+    /// without TLS only if the URL says `http://`.
     ///
     /// # Errors
     /// If the HTTP client cannot be configured.
@@ -116,7 +116,8 @@ impl ConnectApi {
         states(&self.required(&path)?).ok_or_else(|| self.unexpected(&path))
     }
 
-    /// Returns each source partition with its offset, or `None` if the worker is older than Kafka 3.5.
+    /// Returns each source partition with its offset, or `None` if the worker is older than Kafka
+    /// 3.5.
     pub(crate) fn offsets(&self, name: &str) -> Result<Option<Vec<(Value, Value)>>, Fault> {
         let path = path(name, "offsets");
         let Some(response) = self.get(&path)? else { return Ok(None) };
@@ -137,8 +138,8 @@ impl ConnectApi {
         .remedy("check that the URL is that of the worker's REST API, which usually has port 8083")
     }
 
-    /// Sends a GET request, and returns its JSON response, or `None` for the status 404. Error responses are not
-    /// quoted, because they may have passwords.
+    /// Sends a GET request, and returns its JSON response, or `None` for the status 404. Error
+    /// responses are not quoted, because they may have passwords.
     fn get(&self, path: &str) -> Result<Option<Value>, Fault> {
         let unreachable = |problem: String| {
             Fault::new(FaultKind::SourceUnreachable, self.object(), problem)
@@ -168,14 +169,15 @@ impl ConnectApi {
     }
 }
 
-/// Returns the name and configuration of each connector, or `None` if the response has another form.
+/// Returns the name and configuration of each connector, or `None` if the response has another
+/// form.
 fn descriptions(response: &Value) -> Option<Vec<&Value>> {
     let connectors = response.as_object()?.values();
     connectors.map(|it| it.get("info").filter(|info| info["config"].is_object())).collect()
 }
 
-/// Returns the states of a connector and of its tasks. Returns `None` if a state is missing, because the connector
-/// would then seem to be stopped.
+/// Returns the states of a connector and of its tasks. Returns `None` if a state is missing,
+/// because the connector would then seem to be stopped.
 fn states(status: &Value) -> Option<(Value, Vec<Value>)> {
     let state = |member: &Value| member.get("state").filter(|it| it.is_string()).cloned();
     let tasks: Option<_> = status["tasks"].as_array()?.iter().map(state).collect();

@@ -22,7 +22,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The latest value of each key.
 type Entries = BTreeMap<Vec<u8>, Vec<u8>>;
 
-/// Returns a connector's source partitions, each with its offset. Except in a dry run, fails if it runs.
+/// Returns a connector's source partitions, each with its offset. Except in a dry run, fails if it
+/// runs.
 pub(crate) fn stored_offsets(
     name: Option<&str>,
     worker: &Worker,
@@ -165,7 +166,8 @@ fn read_topic(topics: &KafkaAdmin, topic: &str) -> Result<Option<Entries>, Fault
     Ok((!logs.is_empty()).then_some(entries))
 }
 
-/// Reads a `HashMap<byte[], byte[]>` in Java's serialization. Returns `None` if the file does not exist.
+/// Reads a `HashMap<byte[], byte[]>` in Java's serialization. Returns `None` if the file does not
+/// exist.
 fn read_file(path: &str) -> Result<Option<Entries>, Fault> {
     let invalid = |problem: String| {
         Fault::new(FaultKind::Configuration, format!("offsets file {path}"), problem)

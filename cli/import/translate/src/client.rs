@@ -33,8 +33,8 @@ pub struct ClientSecurity {
     pub warnings: Vec<String>,
 }
 
-/// Translates a client's properties file, such as Kafka's tools take with `--command-config` and kcat with `-F`,
-/// for a document that connects to `brokers`.
+/// Translates a client's properties file, such as Kafka's tools take with `--command-config` and
+/// kcat with `-F`, for a document that connects to `brokers`.
 ///
 /// # Errors
 /// Each property that a task cannot reproduce.
@@ -130,7 +130,8 @@ fn producer(translation: &mut Translation<'_>, prefix: &str) {
     );
 }
 
-/// Gives the task the old producer's compression codec, because consumers may be unable to read another.
+/// Gives the task the old producer's compression codec, because consumers may be unable to read
+/// another.
 pub(crate) fn compression(translation: &mut Translation<'_>, prefix: &str) {
     let key = format!("{prefix}compression.type");
     let codec = translation.text(&key).unwrap_or_else(|| "none".to_owned());

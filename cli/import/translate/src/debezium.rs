@@ -71,8 +71,8 @@ pub(crate) fn translate(mut translation: Translation<'_>, worker: Option<&Proper
     translation.finish(properties::INERT, connector, state);
 }
 
-/// Returns the release of Debezium to reproduce. Without a valid version, it refuses the import but returns the
-/// newest release, so that the other problems are reported too.
+/// Returns the release of Debezium to reproduce. Without a valid version, it refuses the import but
+/// returns the newest release, so that the other problems are reported too.
 fn release(translation: &mut Translation<'_>) -> Release {
     let remedy = "provide it with --from-version, such as 2.7.4; GET /connector-plugins on the worker shows it";
     let version =
@@ -148,8 +148,8 @@ fn source(translation: &mut Translation<'_>) {
     }
 }
 
-/// Translates the settings of the slot and the publication. A new task has its own slot, so that it can run beside
-/// the connector. A takeover adopts the connector's slot.
+/// Translates the settings of the slot and the publication. A new task has its own slot, so that it
+/// can run beside the connector. A takeover adopts the connector's slot.
 fn replication(translation: &mut Translation<'_>, name: Option<String>) -> Connector {
     let slot = translation.text("slot.name").unwrap_or_else(|| "debezium".to_owned());
     let publication =
@@ -159,8 +159,8 @@ fn replication(translation: &mut Translation<'_>, name: Option<String>) -> Conne
     let has_publication =
         translation.text("plugin.name").is_some_and(|plugin| plugin == "pgoutput");
 
-    // A rehearsal that shares the connector's publication changes no table, and gets the same changes as the
-    // connector.
+    // A rehearsal that shares the connector's publication changes no table, and gets the same
+    // changes as the connector.
     let shares_publication = has_publication && translation.request.purpose == Purpose::Rehearsal;
     if shares_publication || matches!(mode, "disabled" | "no_tables") {
         translation.set(

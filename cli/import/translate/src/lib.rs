@@ -1,9 +1,9 @@
-//! Translates the configuration of a Debezium connector or of MirrorMaker 2 into task documents. It does
-//! no I/O.
+//! Translates the configuration of a Debezium connector or of MirrorMaker 2 into task documents. It
+//! does no I/O.
 //!
-//! `file` reads the formats in which configurations are saved, and `debezium` and `mirror` translate
-//! them. A translation removes each property that it reads, so whatever is left must be known to have
-//! no effect, or the import fails.
+//! `file` reads the formats in which configurations are saved, and `debezium` and `mirror`
+//! translate them. A translation removes each property that it reads, so whatever is left must be
+//! known to have no effect, or the import fails.
 
 mod client;
 mod debezium;
@@ -175,7 +175,8 @@ impl Import {
 /// Translates a configuration.
 ///
 /// # Errors
-/// Each property that no task can reproduce, as the path of a problem, with the nearest alternative.
+/// Each property that no task can reproduce, as the path of a problem, with the nearest
+/// alternative.
 pub fn import(request: Request<'_>) -> Result<Import, Vec<Problem>> {
     let mut found = file::read(request.configuration).map_err(|problem| vec![problem])?;
     if let Some(text) = request.worker {

@@ -1,5 +1,5 @@
-//! The SASL properties of Kafka's Java clients, with the options of their JAAS login module, and those of
-//! librdkafka that take the place of these options.
+//! The SASL properties of Kafka's Java clients, with the options of their JAAS login module, and
+//! those of librdkafka that take the place of these options.
 
 use std::collections::BTreeMap;
 
@@ -214,7 +214,8 @@ impl Module<'_, '_> {
         self.translation.set(&format!("{}.security.{path}", self.side), value, &self.key);
     }
 
-    /// Sets the key at `path` to the first of the settings that has a value. Returns whether there is one.
+    /// Sets the key at `path` to the first of the settings that has a value. Returns whether there
+    /// is one.
     fn copy(&mut self, names: &[&str], path: &str) -> bool {
         let Some(raw) = self.take(names) else { return false };
         let text = self.translation.resolve(&self.key, &raw);

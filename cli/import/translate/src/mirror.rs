@@ -7,8 +7,8 @@ use serde_json::json;
 use crate::translation::{Inert, Properties, Translation};
 use crate::{Connector, Import, Request, Worker, client, problem, worker};
 
-/// The most cluster aliases in one configuration. Each pair of clusters may be a flow, and each flow reads all
-/// shared properties.
+/// The most cluster aliases in one configuration. Each pair of clusters may be a flow, and each
+/// flow reads all shared properties.
 const CLUSTERS_MAX: usize = 256;
 const FLOWS_MAX: usize = 256;
 const INERT: &[Inert] = &[
@@ -134,8 +134,8 @@ fn dedicated_state(
     deployment: &Deployment,
     (source, target): (&str, &str),
 ) -> (String, Worker) {
-    // A worker has the settings of its target cluster. It takes only a few top-level settings, which then have
-    // priority.
+    // A worker has the settings of its target cluster. It takes only a few top-level settings,
+    // which then have priority.
     let top_level = |name: &str| all.get(name).map(|value| value.trim().to_owned());
     let setting = |name: &str| top_level(&format!("{target}.{name}"));
     let offsets = top_level("offset.storage.topic")

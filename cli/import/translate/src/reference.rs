@@ -44,8 +44,8 @@ impl<'a> Reference<'a> {
     }
 }
 
-/// Whether `text` has something like `$NAME`, which a shell or `envsubst` was meant to replace. That leaves
-/// out `Outer$Inner`, an escaped `\$`, and the user `$ConnectionString` of Event Hubs.
+/// Whether `text` has something like `$NAME`, which a shell or `envsubst` was meant to replace.
+/// That leaves out `Outer$Inner`, an escaped `\$`, and the user `$ConnectionString` of Event Hubs.
 pub(crate) fn has_bare_variable(text: &str) -> bool {
     let syntax = r"(?<![A-Za-z0-9\\])\$([A-Z_][A-Z0-9_]*|[a-z_][a-z0-9_]*)\b";
     // Look for `$` first, because the regular expression is slow and few values contain a `$`.

@@ -9,8 +9,8 @@ use crate::problem;
 
 const FROM_WORKER: &str = "save the JSON that it yields in a file of its own, or read the running connector with --connect URL";
 
-/// The kinds of file that cannot be imported, because another tool has to evaluate them first. Each entry has a
-/// description, and a regular expression that matches a line of such a file.
+/// The kinds of file that cannot be imported, because another tool has to evaluate them first. Each
+/// entry has a description, and a regular expression that matches a line of such a file.
 const UNREADABLE: [(&str, &str); 3] = [
     (
         "is a template with an unresolved expression",
@@ -48,7 +48,8 @@ pub(crate) fn unwrap(text: &str) -> Result<String, Problem> {
     Ok(unwrapped)
 }
 
-/// Refuses a script that may give a variable of its `body` another value than the importing shell has.
+/// Refuses a script that may give a variable of its `body` another value than the importing shell
+/// has.
 fn check_variables(script: &str, body: &str) -> Result<(), Problem> {
     let references = body.split("${").skip(1).filter_map(|rest| Some(rest.split_once('}')?.0));
     let used: BTreeSet<_> =
@@ -135,8 +136,8 @@ fn curl_argument(text: &str) -> Result<Option<String>, Problem> {
     }
 }
 
-/// Removes the backslashes that a shell removes before `$`, a backquote, a backslash, a line break and
-/// `quotes`. `${NAME}` stays a reference to a variable.
+/// Removes the backslashes that a shell removes before `$`, a backquote, a backslash, a line break
+/// and `quotes`. `${NAME}` stays a reference to a variable.
 fn expand(text: &str, quotes: &str) -> Result<String, Problem> {
     let mut expanded = String::new();
     let mut characters = text.chars().peekable();

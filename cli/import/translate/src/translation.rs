@@ -1,4 +1,5 @@
-//! The state of one connector's translation: the properties that are still unread, and the document.
+//! The state of one connector's translation: the properties that are still unread, and the
+//! document.
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
@@ -16,14 +17,15 @@ use crate::{
     Worker, problem, rehearsal,
 };
 
-/// The most characters in a task's name. This leaves space for a suffix within the 64 characters of a secret's
-/// name.
+/// The most characters in a task's name. This leaves space for a suffix within the 64 characters of
+/// a secret's name.
 const NAME_CHARS_MAX: usize = 40;
 const IS_DEFAULT: &str = "they have their default values";
 
 pub(crate) type Properties = BTreeMap<String, String>;
 
-/// Why properties have no effect on the records, and globs for their names, separated by white space.
+/// Why properties have no effect on the records, and globs for their names, separated by white
+/// space.
 pub(crate) type Inert = (&'static str, &'static str);
 
 pub(crate) struct Translation<'a> {
@@ -189,7 +191,8 @@ impl<'a> Translation<'a> {
         None
     }
 
-    /// Returns the result of applying the expressions of the property `key`, or refuses the property.
+    /// Returns the result of applying the expressions of the property `key`, or refuses the
+    /// property.
     pub(crate) fn evaluated<T>(&mut self, key: &str, result: Result<T, MatchError>) -> Option<T> {
         result.map_err(|error| self.refuse(key, error.to_string(), error.remedy())).ok()
     }

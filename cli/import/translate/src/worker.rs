@@ -7,7 +7,8 @@ use crate::translation::{Properties, Translation};
 use crate::{Worker, client, problem};
 
 const CONVERTERS: [&str; 3] = ["key.converter", "value.converter", "header.converter"];
-/// The default converter of Strimzi and of container images. Otherwise a worker must name its converters.
+/// The default converter of Strimzi and of container images. Otherwise a worker must name its
+/// converters.
 const JSON_CONVERTER: &str = "org.apache.kafka.connect.json.JsonConverter";
 
 /// Reads a properties file, a Strimzi resource, or the environment variables of a container.

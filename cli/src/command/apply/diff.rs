@@ -13,8 +13,8 @@ use super::documents::references;
 use crate::command::{connection, wait};
 use crate::output::{Format, warn};
 
-/// Sets each entry's outcome and diff to what applying it would do. Returns the errors with which the
-/// cluster would refuse documents.
+/// Sets each entry's outcome and diff to what applying it would do. Returns the errors with which
+/// the cluster would refuse documents.
 pub(super) async fn compare_all(
     client: &Client,
     entries: &mut [Entry],
@@ -32,7 +32,8 @@ pub(super) async fn compare_all(
     for index in changed {
         let Err(failure) = check(client, &entries[index], entries).await else { continue };
         if !matches!(failure.exit, Exit::Refused | Exit::Usage | Exit::NotFound) {
-            // The viewer role may not call CheckDocuments, and a coordinator before release 0.6.0 lacks that RPC.
+            // The viewer role may not call CheckDocuments, and a coordinator before release 0.6.0
+            // lacks that RPC.
             warn(
                 format,
                 &format!(
@@ -48,7 +49,8 @@ pub(super) async fn compare_all(
     Ok(refusals)
 }
 
-/// Asks whether the cluster would accept `entry`, after the documents in `all` that `entry` refers to.
+/// Asks whether the cluster would accept `entry`, after the documents in `all` that `entry` refers
+/// to.
 async fn check(client: &Client, entry: &Entry, all: &[Entry]) -> Result<(), Failure> {
     let used = references(&entry.resource);
     let before = all.iter().filter(|other| used.contains(&(other.view.kind, &other.view.name)));
@@ -79,7 +81,8 @@ async fn compare(client: &Client, entry: &mut Entry) -> Result<(), Failure> {
     view.outcome = match &before {
         None => "to create",
         Some(before) if *before != after => "to change",
-        // The cluster does not reveal an inline secret, so a document that has one cannot be compared.
+        // The cluster does not reveal an inline secret, so a document that has one cannot be
+        // compared.
         Some(_) if new != entry.resource => "unknown",
         Some(_) => "unchanged",
     }

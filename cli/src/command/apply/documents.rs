@@ -62,8 +62,8 @@ pub(crate) fn load(paths: &[PathBuf], format: Format) -> Result<Vec<Entry>, Fail
     Failure::all(problems).map_or(Ok(entries), Err)
 }
 
-/// Refuses `--ignore` and `--override` unless the documents define exactly one task. A waiver is stored with the
-/// task, so one flag must not disable a check for a whole directory.
+/// Refuses `--ignore` and `--override` unless the documents define exactly one task. A waiver is
+/// stored with the task, so one flag must not disable a check for a whole directory.
 pub(crate) fn check_waivers(entries: &[Entry], waive: &WaiveArgs) -> Result<(), Failure> {
     let tasks = entries.iter().filter_map(Entry::spec).count();
     if tasks == 1 || (waive.ignore.is_empty() && waive.overrides.is_empty()) {

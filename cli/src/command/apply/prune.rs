@@ -14,8 +14,8 @@ use crate::command::task::{self, WORK_TIMEOUT};
 use crate::output::apply::{AppliedView, Kind};
 use crate::output::{Format, warn};
 
-/// Returns the tasks, channels and connections that `entries` neither declare nor use. Each object comes before the
-/// objects that it may use.
+/// Returns the tasks, channels and connections that `entries` neither declare nor use. Each object
+/// comes before the objects that it may use.
 pub(super) async fn undeclared(
     client: &Client,
     paths: &[PathBuf],
@@ -68,8 +68,8 @@ fn check_not_renamed(
         .remedy(Remedy::rename(&task.name, name).or(delete)))
 }
 
-/// Fails if `directory` has a visible subdirectory that is not among the `given` paths. Subdirectories are not
-/// read, so `--prune` would delete whatever they declare.
+/// Fails if `directory` has a visible subdirectory that is not among the `given` paths.
+/// Subdirectories are not read, so `--prune` would delete whatever they declare.
 fn check_subdirectories(directory: &Path, given: &[PathBuf]) -> Result<(), Failure> {
     let unreadable = |error| Failure::invalid(directory.display().to_string(), error);
     for entry in directory.read_dir().map_err(unreadable)? {

@@ -31,8 +31,8 @@ pub(super) struct Child {
 }
 
 impl Child {
-    /// Starts `member` and stores the child's PID in `member`. The child exits when its stdin pipe closes, so it
-    /// cannot outlive this process.
+    /// Starts `member` and stores the child's PID in `member`. The child exits when its stdin pipe
+    /// closes, so it cannot outlive this process.
     pub(super) fn start(member: &mut Member) -> Result<Self, Failure> {
         let spawn_error = |error: std::io::Error| {
             Failure::failed(member.name.clone(), error)

@@ -15,8 +15,8 @@ use crate::command::wait;
 use crate::output::precheck::{PrecheckView, precheck_table};
 use crate::output::{Format, print, progress};
 
-/// The precheck item that fails while the connector streams from the slot. The takeover has already checked the
-/// slot itself.
+/// The precheck item that fails while the connector streams from the slot. The takeover has already
+/// checked the slot itself.
 const SLOT_ITEM: &str = "slot_state";
 
 #[derive(Serialize)]
@@ -25,8 +25,8 @@ struct Checked {
     precheck: PrecheckView,
 }
 
-/// Prechecks the imported tasks and prints the reports. `stores_secrets` is whether the takeover will store the
-/// secrets whose values the import has.
+/// Prechecks the imported tasks and prints the reports. `stores_secrets` is whether the takeover
+/// will store the secrets whose values the import has.
 pub(super) async fn check(
     client: &Client,
     import: &Import,

@@ -1,5 +1,5 @@
-//! Builds the document of `tidewire init` from its flags and the servers. Other keys have the defaults
-//! of `tidewire/v2`.
+//! Builds the document of `tidewire init` from its flags and the servers. Other keys have the
+//! defaults of `tidewire/v2`.
 
 use clap::ValueEnum as _;
 use serde_json::Value;
@@ -36,8 +36,8 @@ pub(super) struct Objects {
 }
 
 impl Objects {
-    /// Writes the tables, the topic names and the publication into `document`. `prefix` precedes each topic name,
-    /// and includes its separator.
+    /// Writes the tables, the topic names and the publication into `document`. `prefix` precedes
+    /// each topic name, and includes its separator.
     pub(super) fn write(&self, document: &mut Document, prefix: &str) {
         match self.tables.as_slice() {
             [] => document.set("objects[0].tables", ["*.*"]),

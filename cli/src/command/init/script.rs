@@ -62,8 +62,8 @@ impl Script {
         item.remedy = Remedy::from(RUN).commands(self.lines()).or(self.alternative);
     }
 
-    /// Returns the lines of the script. The optional statements are commented out, so that the unedited script does
-    /// not run them.
+    /// Returns the lines of the script. The optional statements are commented out, so that the
+    /// unedited script does not run them.
     fn lines(&self) -> Vec<String> {
         let mut lines = with_costs(&self.required, str::to_owned);
         if !self.optional.is_empty() {

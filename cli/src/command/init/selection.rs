@@ -48,8 +48,8 @@ impl<'a> Selection<'a> {
             }
         }
 
-        // If a schema has only tables of extensions, exclude the whole schema, because an extension can add more
-        // tables to it later.
+        // If a schema has only tables of extensions, exclude the whole schema, because an extension
+        // can add more tables to it later.
         let used: BTreeSet<_> =
             tables.iter().map(|(_, it)| it.name.schema.as_str()).chain(["public"]).collect();
         let mut excluded = BTreeMap::new();

@@ -84,8 +84,8 @@ impl Document {
             return false;
         }
         self.seen = task.map(identity);
-        // The document is applied again if the task is held, because a held task would deliver nothing until the
-        // next reload.
+        // The document is applied again if the task is held, because a held task would deliver
+        // nothing until the next reload.
         let may_stay =
             |task: &pb::Task| task.file.as_ref().is_none_or(|it| it.differs && !it.is_held);
         self.state = match task {
@@ -108,7 +108,8 @@ impl Document {
         is_due && !task.is_some_and(is_prechecking)
     }
 
-    /// Applies the document, and starts a new task. Returns the error, unless the last attempt had the same error.
+    /// Applies the document, and starts a new task. Returns the error, unless the last attempt had
+    /// the same error.
     pub(super) async fn attempt(
         &mut self,
         client: &Client,
@@ -169,7 +170,8 @@ fn identity(task: &pb::Task) -> (String, u64) {
     (task.id.clone(), task.revision)
 }
 
-/// Whether the task or its new revision is being prechecked. The task accepts no other document meanwhile.
+/// Whether the task or its new revision is being prechecked. The task accepts no other document
+/// meanwhile.
 fn is_prechecking(task: &pb::Task) -> bool {
     task.phase == Phase::Prechecking.as_str()
         || task.modification.as_ref().is_some_and(|it| it.refused.is_none())
@@ -183,8 +185,8 @@ async fn precheck(client: &Client, spec: &TaskSpec, waive: &WaiveArgs) -> Result
     let client = client.with_default_timeout(WORK_TIMEOUT);
     let report = client.call(&object, request, Admin::precheck_task).await?.report;
     let mut report: PrecheckReport = required("report", report)?;
-    // Ignore a stored override of the precheck item for columns, unless this run repeats the override. The stored
-    // override would also accept a mask that has been mistyped since.
+    // Ignore a stored override of the precheck item for columns, unless this run repeats the
+    // override. The stored override would also accept a mask that has been mistyped since.
     for item in &mut report.items {
         if item.name == COLUMNS_ITEM && !waive.overrides.contains(&item.name) {
             item.waiver = None;

@@ -22,8 +22,8 @@ use crate::{private_file, profile};
 
 const COORDINATOR_NAME: &str = "c1";
 
-/// Returns the default name of the node. Position records carry this name, which distinguishes them from the
-/// records of a cluster with several nodes.
+/// Returns the default name of the node. Position records carry this name, which distinguishes them
+/// from the records of a cluster with several nodes.
 pub(crate) fn node_name() -> NodeName {
     "local".parse().expect("the name is valid")
 }
@@ -66,8 +66,8 @@ impl Members {
         Ok(Self { coordinator, node, target, private_files })
     }
 
-    /// Fails if the coordinator's address is in use. Otherwise the documents could reach another cluster at that
-    /// address, before the coordinator fails to bind it.
+    /// Fails if the coordinator's address is in use. Otherwise the documents could reach another
+    /// cluster at that address, before the coordinator fails to bind it.
     pub(super) fn check_free(&self) -> Result<(), Failure> {
         let listen = &self.coordinator.listen;
         let Err(error) = TcpListener::bind(listen) else { return Ok(()) };
@@ -84,7 +84,8 @@ impl Members {
             .remedy(remedy))
     }
 
-    /// Waits while another process holds the address or the data directory. Returns whether it had to wait.
+    /// Waits while another process holds the address or the data directory. Returns whether it had
+    /// to wait.
     pub(super) async fn wait_until_free(&self) -> bool {
         if !self.is_in_use() {
             return false;
@@ -171,8 +172,8 @@ fn check_loopback(listen: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Fails if the console would listen on an address other than loopback. The console itself reports any other
-/// problem of the address.
+/// Fails if the console would listen on an address other than loopback. The console itself reports
+/// any other problem of the address.
 fn check_console(listen: &str) -> Result<(), Failure> {
     if listen.to_socket_addrs().into_iter().flatten().all(|address| address.ip().is_loopback()) {
         return Ok(());

@@ -17,7 +17,8 @@ use crate::command::apply::Entry;
 const WAIT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns the tasks in a form that depends on no other document. Applying the documents afterwards
-/// restores their references. Omits a task that needs a stored secret, which a new cluster does not have.
+/// restores their references. Omits a task that needs a stored secret, which a new cluster does not
+/// have.
 pub(super) fn specs(entries: &[Entry]) -> Vec<TaskSpec> {
     let endpoint = |name: Option<&ConnectionName>| {
         entries.iter().find_map(|entry| match &entry.resource {

@@ -1,4 +1,5 @@
-//! Keeps the cluster of `tidewire run` equal to its files. A document that fails does not stop the others.
+//! Keeps the cluster of `tidewire run` equal to its files. A document that fails does not stop the
+//! others.
 
 use std::time::{Duration, Instant};
 
@@ -23,7 +24,8 @@ use crate::output::{self, Format};
 use crate::systemd;
 
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
-/// How long new documents wait for the node to connect, and for the tasks that the documents hold back to stop.
+/// How long new documents wait for the node to connect, and for the tasks that the documents hold
+/// back to stop.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) struct Reconciler<'a> {
@@ -44,7 +46,8 @@ pub(super) struct Reconciler<'a> {
 }
 
 impl<'a> Reconciler<'a> {
-    /// Does what has to precede the start of the node: declares the tasks, and applies the other documents.
+    /// Does what has to precede the start of the node: declares the tasks, and applies the other
+    /// documents.
     pub(super) async fn prepare(
         client: &'a Client,
         cluster: &pb::ClusterStatusResponse,
@@ -70,8 +73,8 @@ impl<'a> Reconciler<'a> {
         this.adopt(entries);
 
         let answer = this.declaration.answer(this.read_at_ms).await;
-        // A refused declaration is fatal only with a single coordinator. During an upgrade of a larger cluster, the
-        // leader may run a release without that RPC.
+        // A refused declaration is fatal only with a single coordinator. During an upgrade of a
+        // larger cluster, the leader may run a release without that RPC.
         if cluster.members.len() == 1 {
             answer?;
         }
@@ -255,8 +258,8 @@ impl<'a> Reconciler<'a> {
         load(self.args, self.format).ok()?.into_iter().find(is_current)
     }
 
-    /// Prints the errors. Returns the last one instead if the process has nothing to do, because no task
-    /// has passed its precheck.
+    /// Prints the errors. Returns the last one instead if the process has nothing to do, because no
+    /// task has passed its precheck.
     fn report_first_round(&self, tasks: &[pb::Task]) -> Option<Failure> {
         let mut failures: Vec<_> = self.documents.iter().filter_map(Document::failure).collect();
         // Keep running if a secret is missing, because the user can store it only while the process

@@ -1,4 +1,5 @@
-//! Adapts the errors of the coordinator and the node, whose remedies name the flags of their own commands.
+//! Adapts the errors of the coordinator and the node, whose remedies name the flags of their own
+//! commands.
 
 use clap::{Args, Command};
 use heck::ToLowerCamelCase;

@@ -5,8 +5,8 @@ use tidewire_client::Failure;
 use crate::args::apply::WaiveArgs;
 use crate::command::apply::Entry;
 
-/// Refuses a waiver that names no task, unless the documents define exactly one task. A waiver is stored with the
-/// task, so one flag must not disable a check for a whole directory.
+/// Refuses a waiver that names no task, unless the documents define exactly one task. A waiver is
+/// stored with the task, so one flag must not disable a check for a whole directory.
 pub(super) fn check(waive: &WaiveArgs, entries: &[Entry]) -> Result<(), Failure> {
     let tasks = entries.iter().filter_map(Entry::spec).count();
     match waive.ignore.iter().chain(&waive.overrides).find(|value| !value.contains(':')) {

@@ -32,8 +32,8 @@ pub(crate) async fn start(
     wait::prechecked(client, name, response.task.unwrap_or_default(), format).await
 }
 
-/// Creates or updates a task. If the update needs a precheck, waits until it takes effect. Returns the
-/// task, and the outcome as docs/guides/automation.md lists it.
+/// Creates or updates a task. If the update needs a precheck, waits until it takes effect. Returns
+/// the task, and the outcome as docs/guides/automation.md lists it.
 pub(crate) async fn apply(
     client: &Client,
     spec: TaskSpec,
@@ -71,7 +71,8 @@ pub(crate) async fn apply(
     Ok((task, outcome))
 }
 
-/// Carries out `--start` or `--start-new` for a task that was just applied. Otherwise points out a failed task.
+/// Carries out `--start` or `--start-new` for a task that was just applied. Otherwise points out a
+/// failed task.
 pub(crate) async fn start_if_requested(
     client: &Client,
     name: &TaskName,

@@ -8,8 +8,8 @@ use crate::args::task::RewindArgs;
 use crate::command::confirm;
 use crate::output::note;
 
-/// Moves an inactive task, or its inactive topics, to another position. Requires confirmation, because records are
-/// duplicated or skipped.
+/// Moves an inactive task, or its inactive topics, to another position. Requires confirmation,
+/// because records are duplicated or skipped.
 pub(super) async fn run(client: &Client, args: RewindArgs) -> Result<pb::Task, Failure> {
     let RewindArgs { name, to, yes } = args;
     let object = format!("task {name}");

@@ -73,7 +73,8 @@ pub(super) async fn run(client: &Client, args: VerifyArgs, format: Format) -> Re
     Err(Failure::new(exit, code, object, view.summary()).remedy(remedy))
 }
 
-/// Shows the progress of a verification. Returns its last update, with the comparisons of all updates.
+/// Shows the progress of a verification. Returns its last update, with the comparisons of all
+/// updates.
 async fn compare(
     client: &Client,
     object: &str,

@@ -46,8 +46,8 @@ async fn read_end(client: &Client, name: &TaskName) -> Result<SourceEnd, Status>
     let object = format!("task {name}");
     let request = pb::GetTaskRequest { name: name.to_string() };
     let call = client.call(&object, request, async |admin: &mut Admin, request| {
-        // The client retries only transport errors. After a coordinator's answer the caller must check
-        // the task again, which may have failed in the meantime.
+        // The client retries only transport errors. After a coordinator's answer the caller must
+        // check the task again, which may have failed in the meantime.
         match admin.get_source_end(request).await {
             Err(status) if status.source().is_some() => Err(status),
             answer => Ok(Response::new(answer.map(Response::into_inner))),

@@ -7,7 +7,8 @@ use tidewire_shared::{Problem, Remedy};
 use crate::output::{time, why_and_do};
 use crate::terminal::escape_line;
 
-/// The number of problems, and of the names and commands in each, that text output has without `-o wide`.
+/// The number of problems, and of the names and commands in each, that text output has without
+/// `-o wide`.
 const SHOWN_MAX: usize = 10;
 /// The length at which a list of tasks cuts a problem.
 const HEADLINE_CHARS: usize = 110;

@@ -176,7 +176,8 @@ pub(crate) fn activity_table(task: &TaskView) -> Option<String> {
     Some(table.render())
 }
 
-/// Renders the snapshots, repairs and comparisons of the tables. What is wrong with them is in the list of problems.
+/// Renders the snapshots, repairs and comparisons of the tables. What is wrong with them is in the
+/// list of problems.
 pub(super) fn paragraphs(tables: &[TableView], task: &str) -> Vec<String> {
     let mut paragraphs = Vec::new();
     if tables
@@ -244,7 +245,8 @@ fn progress_table(tables: &[TableView], task: &str) -> Option<String> {
     Some(text)
 }
 
-/// Counts the tables by the result of their last scheduled comparison. A later warning outdates a match.
+/// Counts the tables by the result of their last scheduled comparison. A later warning outdates a
+/// match.
 fn count_comparisons(tables: &[TableView], task: &str) -> Option<String> {
     let mut counts = BTreeMap::<_, usize>::new();
     for table in tables {

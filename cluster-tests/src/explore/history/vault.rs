@@ -1,7 +1,8 @@
 //! Draws DDL that puts a table under a name for which the document is less restrictive.
 //!
-//! In the schema `vault`, the tables `kept_*` have a filter, a column list or a mask, `secret_*` and `tmp_*` are
-//! excluded, and all others are delivered whole. No entry selects the schema `parked`.
+//! In the schema `vault`, the tables `kept_*` have a filter, a column list or a mask, `secret_*`
+//! and `tmp_*` are excluded, and all others are delivered whole. No entry selects the schema
+//! `parked`.
 
 use rand::Rng as _;
 
@@ -11,7 +12,8 @@ use crate::explore::script::Verb;
 /// The tables that are only ever replaced by a table that was built under an excluded name.
 pub(in crate::explore) const REPLACED_TABLES: [&str; 2] = ["vault.summary", "vault.kept_report"];
 
-// `$v` is one of these tables, and `$g` one of the partitioned ones. The other variables are those of a history.
+// `$v` is one of these tables, and `$g` one of the partitioned ones. The other variables are those
+// of a history.
 const ORDINARY: [&str; 2] = ["kept", "secret"];
 const PARTITIONED: [&str; 2] = ["kept_log", "secret_log"];
 

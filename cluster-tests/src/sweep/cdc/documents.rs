@@ -48,7 +48,8 @@ fn catch_up(run: &Run<'_>, machine: &Machine) -> Result<()> {
     run.task(&format!("wait --for caught-up --endpoint {}", machine.address))
 }
 
-/// After a failed precheck, the earlier revision must not continue, and the new one must follow by itself.
+/// After a failed precheck, the earlier revision must not continue, and the new one must follow by
+/// itself.
 pub(super) fn reload_with_a_mask(run: &Run<'_>) -> Result<()> {
     let mut fixture = Fixture::new(run)?;
     fixture.client.batch_execute("ALTER TABLE t ALTER note SET DEFAULT 'clear'")?;

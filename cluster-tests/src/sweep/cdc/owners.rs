@@ -1,5 +1,5 @@
-//! The scenarios in which another task has written to the topic. A failed search must not pass for one
-//! that finds no other writer.
+//! The scenarios in which another task has written to the topic. A failed search must not pass for
+//! one that finds no other writer.
 
 use anyhow::{Result, ensure};
 

@@ -1,4 +1,5 @@
-//! The scenarios with a standby. Only its statements fail, because the others cover the primary and Kafka.
+//! The scenarios with a standby. Only its statements fail, because the others cover the primary and
+//! Kafka.
 
 use anyhow::{Result, ensure};
 use tidewire_testbed::servers::postgres::{POSTGRES_VERSION, PostgresAddress};
@@ -29,7 +30,8 @@ fn with_standby(
     run.delete_task()
 }
 
-/// A standby that does not answer must not pass for one without the slot, which would start a repair.
+/// A standby that does not answer must not pass for one without the slot, which would start a
+/// repair.
 pub(super) fn resume(run: &Run<'_>) -> Result<()> {
     with_standby(run, "source.readFrom: standby\nsource.onSlotLoss: repair", |fixture| {
         run.task("pause --wait")?;

@@ -51,8 +51,8 @@ pub(super) fn join_with_a_large_row(run: &Run<'_>) -> Result<()> {
     fixture.finish()
 }
 
-/// An excluded table gets a selected name while the task is paused. All tables share the topic of `t`, which would
-/// thus show its row.
+/// An excluded table gets a selected name while the task is paused. All tables share the topic of
+/// `t`, which would thus show its row.
 pub(super) fn rename_of_an_excluded_table(run: &Run<'_>) -> Result<()> {
     let mut fixture = Fixture::new(run)?;
     fixture

@@ -46,8 +46,8 @@ pub(super) fn schemas(run: &Run<'_>) -> Result<()> {
     fixture.check()
 }
 
-/// The copy retains less than its source, one of its records uses a schema that the target lacks, and the
-/// topic of that schema is not copied. A failed request must hide none of these.
+/// The copy retains less than its source, one of its records uses a schema that the target lacks,
+/// and the topic of that schema is not copied. A failed request must hide none of these.
 pub(super) fn refused_cutover(run: &Run<'_>) -> Result<()> {
     let (source, target) = (&run.lane.source_registry, &run.lane.target_registry);
     let urls = format!("source: {{url: '{}'}}, target: {{url: '{}'}}", source.url, target.url);

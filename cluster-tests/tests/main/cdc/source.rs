@@ -1,5 +1,6 @@
 //! The PostgreSQL source. After a failure there, the task must either recover without loss or
-//! duplicates, or fail with an error that names the cause, the object, the data at risk and the remedy.
+//! duplicates, or fail with an error that names the cause, the object, the data at risk and the
+//! remedy.
 
 mod catch_up;
 mod connections;

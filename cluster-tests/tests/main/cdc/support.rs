@@ -19,8 +19,8 @@ pub(super) const AT_LEAST_ONCE: &str = "delivery: at_least_once";
 /// Debezium's format without schemas, whose values are the plain change events.
 pub(super) const DEBEZIUM: &str = "format: {type: debezium_json}";
 
-/// Begins a task whose role is called `name` too. The role has the password `one`, owns the tables of
-/// `schema`, and is not a superuser.
+/// Begins a task whose role is called `name` too. The role has the password `one`, owns the tables
+/// of `schema`, and is not a superuser.
 pub(super) fn with_own_role(name: &str, schema: &str) -> CdcBuilder<'static> {
     let schema = format!(
         "CREATE ROLE {name} LOGIN REPLICATION PASSWORD 'one';
@@ -153,7 +153,8 @@ pub(super) fn json_text(topic: &str) -> String {
     kafka().records(topic).iter().filter(|it| it.value.is_some()).map(Record::text).collect()
 }
 
-/// Limits a writer of [`while_writing`] to ten rounds a second, so that a rate-limited task keeps up.
+/// Limits a writer of [`while_writing`] to ten rounds a second, so that a rate-limited task keeps
+/// up.
 pub(super) fn slowly(mut write: impl FnMut(i32) + Send) -> impl FnMut(i32) + Send {
     move |round| {
         thread::sleep(Duration::from_millis(80));

@@ -194,8 +194,8 @@ fn every_other_page_performs_its_actions() -> Result<()> {
     inspect(browser, "tasks-failing")?;
     browser.click(&task.name)?;
     browser.wait_for(".problem .fix", "tidewire task resume")?;
-    // The page may not read the clipboard, so the selection shows what the first problem's last button
-    // copied. One script does both, because a live update would clear the selection.
+    // The page may not read the clipboard, so the selection shows what the first problem's last
+    // button copied. One script does both, because a live update would clear the selection.
     let script =
         "[...document.querySelectorAll('.problem:first-of-type [data-copy]')].at(-1).click();
                   return getSelection().toString()";

@@ -1,4 +1,5 @@
-//! Visits the console's pages while tasks have problems. `inspect` fails if a page scrolls sideways.
+//! Visits the console's pages while tasks have problems. `inspect` fails if a page scrolls
+//! sideways.
 
 use std::net::TcpListener;
 
@@ -27,7 +28,8 @@ const SETTINGS: &str = "
     limits.recordBytes: 20KiB
     alerts: [{name: any, when: {problem: true}, to: [ops]}]";
 
-/// `operations` inspects the pages that need a drill or a released slot, and `access` those that need tokens.
+/// `operations` inspects the pages that need a drill or a released slot, and `access` those that
+/// need tokens.
 const CLUSTER_PAGES: &str = "
     new import cluster certificates drills connections connections/bus connections/bus/delete
     new-connection/postgres_connection new-connection/kafka_connection secrets alerts alerts/history

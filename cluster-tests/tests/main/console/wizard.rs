@@ -93,7 +93,8 @@ fn choose_cdc_settings(browser: &Browser, odd_table: &str) -> Result<()> {
     browser.click("Next")
 }
 
-/// Runs the statement that the precheck offers for copying, and applies the setting that it proposes.
+/// Runs the statement that the precheck offers for copying, and applies the setting that it
+/// proposes.
 fn repair_cdc_precheck(browser: &Browser, client: &mut postgres::Client) -> Result<()> {
     browser.wait_for("main", "Precheck failed")?;
     browser.wait_for("[data-item=tables_keyed]", "订单")?;

@@ -1,7 +1,7 @@
 //! Takes every choice of both wizards to a running task.
 //!
-//! The tests collect the options, radio buttons and checkboxes that the pages offer, and fail if one of them
-//! is in no task. A new choice therefore needs a place in one of the lists below.
+//! The tests collect the options, radio buttons and checkboxes that the pages offer, and fail if
+//! one of them is in no task. A new choice therefore needs a place in one of the lists below.
 
 use std::collections::BTreeSet;
 

@@ -81,7 +81,8 @@ fn handle_request(mut stream: &TcpStream, notifications: &Mutex<Vec<Value>>) -> 
     Ok(())
 }
 
-/// Starts a cluster whose alerts resolve after five seconds instead of a minute, with a channel `ops`.
+/// Starts a cluster whose alerts resolve after five seconds instead of a minute, with a channel
+/// `ops`.
 fn start_cluster() -> Result<(TestCluster, Receiver)> {
     let timing = vec!["alertClear: 5s"];
     let cluster = TestCluster::with(ClusterOptions { timing, ..ClusterOptions::of(1, 1) })?;

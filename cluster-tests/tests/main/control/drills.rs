@@ -63,7 +63,8 @@ fn pass(run: Drill) -> Value {
     report
 }
 
-/// Runs a drill under load, checks its victim and the bounds of its interruption, and returns the report.
+/// Runs a drill under load, checks its victim and the bounds of its interruption, and returns the
+/// report.
 ///
 /// No record can be committed while the takeover is held. The observer may still be reading earlier
 /// records when that begins, so its pause has to cover only half of the time.

@@ -1,4 +1,5 @@
-//! Ordinary incidents. The task's first problem names the cause, and its printed commands end the problem.
+//! Ordinary incidents. The task's first problem names the cause, and its printed commands end the
+//! problem.
 
 use tidewire_cluster_tests::prelude::*;
 use tidewire_testbed::proxy::KafkaProxy;
@@ -31,7 +32,8 @@ fn run_printed(task: &impl Task, problem: &Value, part: &str, flags: &str) {
     task.cluster().run(&format!("{} {flags}", printed(problem, part)));
 }
 
-/// Returns the problem's command that contains `part`, without the program's name if that is `tidewire`.
+/// Returns the problem's command that contains `part`, without the program's name if that is
+/// `tidewire`.
 #[track_caller]
 fn printed<'a>(problem: &'a Value, part: &str) -> &'a str {
     let command = commands(problem).into_iter().find(|command| command.contains(part));
@@ -313,7 +315,8 @@ fn dropped_slot_names_the_recovery() {
     task.assert_resume_fails(&[]);
 
     let problem = diagnose(&task, "failed", "SourceState", &[&task.slot]);
-    // The output of a correction does not repeat the failure, which lasts until the task is resumed.
+    // The output of a correction does not repeat the failure, which lasts until the task is
+    // resumed.
     let applied = task.cluster.run(&format!("task apply -f {}", task.cluster.file(&task.document)));
     assert!(applied.contains("Failed") && !applied.contains("task recover"), "{applied}");
 

@@ -1,5 +1,5 @@
-//! Coordinator failures: tasks keep running, a new leader can manage them, and commands and logs say
-//! what is down.
+//! Coordinator failures: tasks keep running, a new leader can manage them, and commands and logs
+//! say what is down.
 
 use std::collections::BTreeMap;
 use std::{fs, thread};

@@ -162,7 +162,8 @@ impl Upgrade<'_> {
         self.copy.wait_for_more_records(&self.task.cluster)
     }
 
-    /// Runs the new CLI against `c1`, because an old coordinator drops fields when it relays a call.
+    /// Runs the new CLI against `c1`, because an old coordinator drops fields when it relays a
+    /// call.
     fn new_cli(&self, line: &str) -> Result<CliOutput> {
         let line = format!("{line} --timeout 2m --endpoint {}", self.task.cluster.endpoints[0]);
         self.task.cluster.cli_with(&self.new, &Vec::from_iter(line.split(' ')))

@@ -65,7 +65,8 @@ pub(super) fn wait_until_rejoined(cluster: &TestCluster, address: &str, id: &Val
     Ok(())
 }
 
-/// Asserts that [`EARLIER_POSITION`] refuses the task and can be overridden, and returns the remedy.
+/// Asserts that [`EARLIER_POSITION`] refuses the task and can be overridden, and returns the
+/// remedy.
 #[track_caller]
 pub(super) fn earlier_position_remedy(task: &impl Task, document: &Document) -> String {
     let apply = format!("task apply -f {} --start", task.cluster().file(document));

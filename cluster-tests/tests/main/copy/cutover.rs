@@ -69,7 +69,8 @@ fn interrupted_cutover_of_one_topic_resumes() {
     task.wait_healthy();
 }
 
-/// Returns the keys of the records about cutovers and groups that compaction would keep, without task IDs.
+/// Returns the keys of the records about cutovers and groups that compaction would keep, without
+/// task IDs.
 fn stored_keys(target: &Broker) -> Vec<String> {
     let records = target.records("__tidewire_positions").into_iter();
     let last = BTreeMap::from_iter(records.map(|it| (it.key.unwrap(), it.value.is_some())));
@@ -91,7 +92,8 @@ fn topic_is_copied_back_once_even_after_its_task_is_deleted() {
     task.source.commit("app", "clicks", 1, "");
     task.source.commit("moved", "orders", 1, "");
     task.run("cutover");
-    // A later task needs no record about a group that has committed since, or about a deleted topic.
+    // A later task needs no record about a group that has committed since, or about a deleted
+    // topic.
     task.target.commit("moved", "orders", 3, "");
     task.target.delete_topic("clicks").unwrap();
     assert_eq!(stored_keys(&task.target).len(), 5);

@@ -97,7 +97,8 @@ fn inherited_retention_is_copied_or_blocks_and_so_do_unreadable_acls() -> Result
     let version =
         |value| ProducerRecord { key: Some("key".into()), ..ProducerRecord::value(value) };
     source.send("existing", &["old", "new"].map(version));
-    // The first ACL of the cluster denies all other operations on it. The broker itself needs this one.
+    // The first ACL of the cluster denies all other operations on it. The broker itself needs this
+    // one.
     source.allow_cluster("User:ANONYMOUS", "CLUSTER_ACTION")?;
 
     task.start("shards: 1\nsyncAcls: true");

@@ -30,8 +30,8 @@ fn run(cluster: &TestCluster, heading: &str) -> String {
     block(heading, "sh").lines().map(run).collect()
 }
 
-/// Writes a transaction to every partition in each round, and aborts each fourth. Returns one topic's
-/// committed values.
+/// Writes a transaction to every partition in each round, and aborts each fourth. Returns one
+/// topic's committed values.
 fn produce(writer: &mut Writer, prefix: &str, rounds: impl Iterator<Item = u32>) -> Vec<String> {
     let mut committed = Vec::new();
     for round in rounds {
@@ -57,7 +57,8 @@ fn produce(writer: &mut Writer, prefix: &str, rounds: impl Iterator<Item = u32>)
 /// were written and those that were read, which are fewer.
 fn with_live_clients(source: &Broker, steps: impl FnOnce() + Send) -> (Vec<String>, Vec<String>) {
     let mut writer = Writer::start(source, "lz4", Some("shop")).unwrap();
-    // Verification is inconclusive if a partition's first records arrive after the task has caught up.
+    // Verification is inconclusive if a partition's first records arrive after the task has caught
+    // up.
     let mut written = produce(&mut writer, "first", 0..1);
     let are_steps_done = AtomicBool::new(false);
     let (live, read) = thread::scope(|scope| {

@@ -27,7 +27,8 @@ impl LogEnd {
     }
 }
 
-/// Restarts a broker without the records after `ends`. Clients see the same after an unclean election.
+/// Restarts a broker without the records after `ends`. Clients see the same after an unclean
+/// election.
 fn truncate(kafka: &Broker, ends: &[LogEnd]) {
     kafka.kill_broker(0);
     for LogEnd { topic, bytes } in ends {
@@ -124,7 +125,8 @@ fn partition_whose_fetches_fail_waits_alone_on_both_data_paths() {
     }
 }
 
-/// Overwrites the start of the body of a partition's last batch, which is at this position of its log.
+/// Overwrites the start of the body of a partition's last batch, which is at this position of its
+/// log.
 fn damage_batch(kafka: &Broker, topic: &str, position: u64, keeps_checksum_valid: bool) {
     const CHECKSUM: std::ops::Range<usize> = 17..21;
     const BODY: usize = 61;

@@ -8,7 +8,8 @@ use tidewire_cluster_tests::prelude::*;
 use super::bad_records::noise;
 use super::{assert_identical, shared_document, start_shared};
 
-/// Returns the codec number and the stored body of a partition's batches, without transaction markers.
+/// Returns the codec number and the stored body of a partition's batches, without transaction
+/// markers.
 fn bodies(kafka: &Broker, topic: &str) -> Vec<(u8, Vec<u8>)> {
     let log = fs::read(kafka.log_file(topic, 0)).unwrap();
     let (mut rest, mut bodies) = (&log[..], Vec::new());

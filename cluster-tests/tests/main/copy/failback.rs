@@ -35,7 +35,8 @@ fn wait_until_next(kafka: &Broker, topic: &str, value: &str) {
     wait_for_offset(kafka, topic, record.unwrap().offset);
 }
 
-/// Resets the group on the target to an offset behind its source offset, and afterwards restores it.
+/// Resets the group on the target to an offset behind its source offset, and afterwards restores
+/// it.
 fn check_reset_is_not_undone(task: &CopyTask) {
     let reset = |offset| task.target.commit("app", "a.orders", offset, "");
     let before = task.target.group_offsets("app", "a.orders").unwrap()[&0];

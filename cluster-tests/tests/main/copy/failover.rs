@@ -8,8 +8,8 @@ use tidewire_testbed::shards::ShardStatus;
 
 use super::{FREEZE, for_freezes, with_three_coordinators};
 
-/// Runs `faults` while each of two partitions per shard gets `rate` records per second, then compares
-/// source and target.
+/// Runs `faults` while each of two partitions per shard gets `rate` records per second, then
+/// compares source and target.
 fn survives(
     mut task: CopyTask,
     shards: u32,

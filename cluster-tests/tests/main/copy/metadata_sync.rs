@@ -57,7 +57,8 @@ fn target_keeps_all_records_on_brokers_that_compact() {
     task.start("shards: 1\nonBadRecord: {deadLetterTopic: rejected}");
     let settings = |topic| json!(target.config_overrides(topic).unwrap());
 
-    // The task removes only an override that it has seen on the source, so wait for a synchronization.
+    // The task removes only an override that it has seen on the source, so wait for a
+    // synchronization.
     source.alter_topic_config("resets", &[("flush.ms", Some("8000"))]).unwrap();
     until("the change arrives", || settings("resets")["flush.ms"] == "8000");
     source.alter_topic_config("resets", &[("cleanup.policy", None), ("flush.ms", None)]).unwrap();

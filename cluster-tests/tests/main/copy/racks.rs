@@ -7,7 +7,8 @@ use tidewire_testbed::servers::KafkaOptions;
 
 const PARTITIONS: u32 = 3;
 
-/// Waits until new records of all partitions are copied on a data path, and come from this broker alone.
+/// Waits until new records of all partitions are copied on a data path, and come from this broker
+/// alone.
 fn wait_for_reads(task: &CopyTask, proxy: &KafkaProxy, load: &CopyLoad, path: &str, broker: usize) {
     task.wait_for(|status| status["shards"][0]["dataPath"] == path);
     until(&format!("only broker {broker} serves records to {path}"), || {
@@ -53,7 +54,8 @@ fn copy_reads_from_the_rack_of_its_node_also_after_a_failover() {
 
 #[test]
 fn end_of_a_lagging_follower_is_not_reported_as_caught_up() {
-    // A follower then learns the high watermark only with the next record, so it always lacks the last one.
+    // A follower then learns the high watermark only with the next record, so it always lacks the
+    // last one.
     let settings = vec![("replica.fetch.wait.max.ms".to_owned(), "28000".to_owned())];
     let options = KafkaOptions { brokers: 3, has_racks: true, settings, ..KafkaOptions::default() };
     let task = CopyTask::between(Broker::start(options), Broker::lease(), TestCluster::start(1, 1));

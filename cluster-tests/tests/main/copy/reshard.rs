@@ -29,7 +29,8 @@ fn finish(loads: [CopyLoad; 2]) -> u64 {
     loads.into_iter().map(|load| load.finish().unwrap()).sum()
 }
 
-/// Changes the number of shards, waits until they have these numbers, and returns the task's status.
+/// Changes the number of shards, waits until they have these numbers, and returns the task's
+/// status.
 #[track_caller]
 fn reshard(task: &CopyTask, numbers: Range<u32>, lines: &str) -> Value {
     task.update(&format!("shards: {}\n{lines}", numbers.len()));
@@ -48,8 +49,8 @@ fn wait_copying(task: &CopyTask, excluded: Option<&str>) {
     task.wait_for_more_records().unwrap();
 }
 
-/// Reshards while a node is frozen at `point`, and wakes it once the new shards are copying. The node
-/// owns an old shard, or is the first owner of a new one.
+/// Reshards while a node is frozen at `point`, and wakes it once the new shards are copying. The
+/// node owns an old shard, or is the first owner of a new one.
 fn reshard_with_frozen_owner(task: &CopyTask, point: &str, numbers: Range<u32>) {
     task.cluster.points.arm(point).unwrap();
     // Only the new shards reach `before_claim`.

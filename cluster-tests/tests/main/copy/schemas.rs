@@ -125,7 +125,8 @@ fn rare_record_type_and_compatibility_levels_reach_the_target() -> Result<()> {
     old.state().global_level = Some("FULL".to_owned());
 
     let ids = (0..560).map(|offset| if (300..305).contains(&offset) { 2 } else { 1 });
-    // With one timestamp, only the offset map tells the records before the rare ones from those after.
+    // With one timestamp, only the offset map tells the records before the rare ones from those
+    // after.
     let timestamp = Some(jiff::Timestamp::now().as_millisecond());
     let record = |id| ProducerRecord { timestamp, ..ProducerRecord::value([0, 0, 0, 0, id, 0]) };
     let records = Vec::from_iter(ids.map(record));

@@ -50,8 +50,8 @@ fn response_may_take_longer_than_the_timeout_while_it_arrives() {
     assert!(started.elapsed() > Duration::from_secs(16), "the link was not limited");
 }
 
-/// The proxy passes only requests that are smaller than a first transaction, which has at least one read
-/// of 512 KiB.
+/// The proxy passes only requests that are smaller than a first transaction, which has at least one
+/// read of 512 KiB.
 #[test(guarantee = "A copy progresses across a slow link")]
 fn transactions_shrink_until_they_commit() {
     // Only a transaction that is given up after more than 10 s counts as too large.

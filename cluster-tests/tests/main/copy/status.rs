@@ -24,8 +24,8 @@ fn retry_window_minutes(status: &Value) -> Option<i64> {
     Some(at("until")?.duration_since(at("since")?).as_mins())
 }
 
-/// Records behind an open transaction count as lag. Neither with them nor with a frozen source broker
-/// is the task caught up.
+/// Records behind an open transaction count as lag. Neither with them nor with a frozen source
+/// broker is the task caught up.
 #[test]
 fn status_reflects_open_transaction_and_frozen_source() {
     let task = start(CopyTask::new(1), "");

@@ -11,8 +11,8 @@ use super::{consume, unread};
 const LINES: &str = "shards: 2\nsyncGroups.match: [count, plain]";
 const REPARTITION: &str = "count-totals-repartition";
 
-/// Runs the producer and both consumers on one cluster while `meanwhile` runs. The producer writes the
-/// words with these numbers. Each consumer stops before the last ten.
+/// Runs the producer and both consumers on one cluster while `meanwhile` runs. The producer writes
+/// the words with these numbers. Each consumer stops before the last ten.
 fn run_clients(
     kafka: &Broker,
     numbers: Range<u32>,
@@ -34,7 +34,8 @@ fn run_clients(
     Ok(())
 }
 
-/// Deletes what the application has read from its repartition topic, as it does every 30 s by default.
+/// Deletes what the application has read from its repartition topic, as it does every 30 s by
+/// default.
 fn purge(kafka: &Broker) -> Result<()> {
     kafka.delete_records(REPARTITION, 0, kafka.group_offsets("count", REPARTITION)?[&0])
 }

@@ -7,7 +7,8 @@ use tidewire_cluster_tests::prelude::*;
 
 use super::record_in;
 
-/// Reads up to `count` records of each partition from the offsets in a file, and stores the next offsets there.
+/// Reads up to `count` records of each partition from the offsets in a file, and stores the next
+/// offsets there.
 fn read(kafka: &Broker, file: &Path, count: usize) -> Result<Vec<String>> {
     let (mut values, mut stored) = (Vec::new(), String::new());
     for line in fs::read_to_string(file)?.lines() {

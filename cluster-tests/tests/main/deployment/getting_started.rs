@@ -1,7 +1,7 @@
 //! Runs the shell blocks of the introductory pages, and the task in the README.
 //!
-//! The shared test servers take the place of the first block. `tidewire run` uses free ports, so the test
-//! never reaches a developer's own.
+//! The shared test servers take the place of the first block. `tidewire run` uses free ports, so
+//! the test never reaches a developer's own.
 
 use std::fs;
 use std::process::Command;

@@ -170,7 +170,8 @@ fn owner_is_replaced_although_no_node_reaches_the_leader() {
     assert_exactly_once(&cli, &mut task);
 }
 
-/// Waits until all nodes are connected to a leader other than `former`, and returns the cluster's status.
+/// Waits until all nodes are connected to a leader other than `former`, and returns the cluster's
+/// status.
 fn wait_for_other_leader(cli: &Cli<'_>, former: &str) -> Value {
     let is_connected =
         |node: &Value| node["state"] == "ready" && !node["lastHeartbeatMs"].is_null();

@@ -129,7 +129,8 @@ fn takeover_copies_a_record_that_the_target_had_rejected() -> Result<()> {
     source.create_topic("orders", 1, &[])?;
     target.create_topic("small.orders", 1, &[("max.message.bytes", "20000")])?;
     let large = "x".repeat(30_000);
-    // A shorter record could share the batch of the large one, which the producer would then split forever.
+    // A shorter record could share the batch of the large one, which the producer would then split
+    // forever.
     let mut values = Vec::from_iter((0..3_100).map(|it| format!("{it:0200}")));
     values[3_000].clone_from(&large);
     source.send(

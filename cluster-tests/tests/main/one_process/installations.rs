@@ -1,4 +1,5 @@
-//! Two installations on one Kafka cluster. The first is never interrupted, and gets no foreign record.
+//! Two installations on one Kafka cluster. The first is never interrupted, and gets no foreign
+//! record.
 
 use tidewire_cluster_tests::prelude::*;
 use tidewire_testbed::servers::free_port;

@@ -1,5 +1,5 @@
-//! Plants secrets and row values in a secure cluster, provokes errors that involve them, and searches
-//! everything that the cluster emits: trace-level logs, metrics, API replies and a backup.
+//! Plants secrets and row values in a secure cluster, provokes errors that involve them, and
+//! searches everything that the cluster emits: trace-level logs, metrics, API replies and a backup.
 
 use std::fs;
 use std::io::{self, BufRead as _, BufReader, Write as _};

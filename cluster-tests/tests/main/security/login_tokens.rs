@@ -1,4 +1,5 @@
-//! Logins with OAuth and AWS tokens. The identity provider and STS are mocks, and all keys are made up.
+//! Logins with OAuth and AWS tokens. The identity provider and STS are mocks, and all keys are made
+//! up.
 
 use std::io::{Read, Write};
 use std::sync::mpsc;
@@ -135,7 +136,8 @@ fn postgres_task_reconnects_with_a_new_token() -> Result<()> {
     Ok(())
 }
 
-/// Starts a server that asks each client for its password, as Amazon RDS does, and then disconnects.
+/// Starts a server that asks each client for its password, as Amazon RDS does, and then
+/// disconnects.
 fn password_collector() -> Result<(u16, mpsc::Receiver<String>)> {
     let (listener, (sender, passwords)) = (free_listener()?, mpsc::sync_channel(100));
     let port = listener.local_addr()?.port();

@@ -68,7 +68,8 @@ fn removed_coordinator_stays_down_and_cannot_join_again_once_revoked() -> Result
     cluster.process_exits(&line, 2, &["was removed from cluster"]);
     cluster.process_exits(&supervised, code, &["was removed from cluster"]);
 
-    // Its certificate is still valid. As the leader, it then has to hand over before its revocation.
+    // Its certificate is still valid. As the leader, it then has to hand over before its
+    // revocation.
     forget_cluster()?;
     cluster.restart("c2")?;
     cluster.wait_for_members()?;

@@ -13,8 +13,8 @@ use crate::context::{Context, Page, redirect};
 use crate::format::{Moment, Text};
 use crate::pages::confirm::Confirmation;
 
-/// How long one request waits for the task to catch up. Each request reads the end of the source again, so the wait
-/// ends once the task's delay is below this timeout.
+/// How long one request waits for the task to catch up. Each request reads the end of the source
+/// again, so the wait ends once the task's delay is below this timeout.
 const STEP_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Template)]

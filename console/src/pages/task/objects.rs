@@ -38,7 +38,8 @@ pub(super) fn rank(table: &TableReport) -> Option<u8> {
     }
 }
 
-/// Sorts the rows of `task/table_rows.html`. By default, tables that are simply streaming come last.
+/// Sorts the rows of `task/table_rows.html`. By default, tables that are simply streaming come
+/// last.
 pub(super) fn sort_tables(cx: &Context, tables: &mut [TableReport]) -> Headings {
     let by_state = |table: &TableReport| rank(table).unwrap_or(u8::MAX);
     let matched_at_ms = |table: &TableReport| table.comparison.as_ref()?.matched_at_ms;

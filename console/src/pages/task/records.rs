@@ -41,8 +41,9 @@ struct View<'a> {
     consumer_command: String,
     consumers: &'static [Choice],
     definition: Option<Definition>,
-    /// Whether the page refreshes itself. Each refresh makes a node read the topics, so the page refreshes only
-    /// while following or waiting for a first record, and never with a search or a definition.
+    /// Whether the page refreshes itself. Each refresh makes a node read the topics, so the page
+    /// refreshes only while following or waiting for a first record, and never with a search or a
+    /// definition.
     is_live: bool,
 }
 
@@ -123,7 +124,8 @@ fn printable(bytes: &[u8]) -> String {
     shortened(&bytes_text(bytes))
 }
 
-/// Whether `typed` is the qualified `name` or its end. Formats differ in which qualifiers they write.
+/// Whether `typed` is the qualified `name` or its end. Formats differ in which qualifiers they
+/// write.
 fn is_table(name: &str, typed: &str) -> bool {
     let [name, typed] = [name, typed].map(|it| format!(".{}", it.replace('"', "")));
     let is_canal_name =

@@ -69,7 +69,8 @@ impl Status {
         self.actions.iter().any(|it| it == action)
     }
 
-    /// Returns the problems, the most harmful first. A task in a list of tasks has only its first problem.
+    /// Returns the problems, the most harmful first. A task in a list of tasks has only its first
+    /// problem.
     pub(crate) fn problems(&self) -> &[Problem] {
         &self.problems.entries
     }
@@ -126,8 +127,9 @@ impl Status {
         topics.map(|(topic, _)| topic.clone()).collect()
     }
 
-    /// Whether every topic that the task selects is known to be cut over. A paused task reports no topics, so the
-    /// source is asked. That happens in the background, because the source may have been shut down.
+    /// Whether every topic that the task selects is known to be cut over. A paused task reports no
+    /// topics, so the source is asked. That happens in the background, because the source may have
+    /// been shut down.
     pub(crate) fn is_cut_over(&self, cx: &Context) -> bool {
         let cut_over = self.cut_over_topics();
         let key = digest((&self.id, self.revision, &cut_over));

@@ -1,5 +1,5 @@
-//! Verifies a task. The console reads the result stream in the background, so the user can leave the
-//! page and return.
+//! Verifies a task. The console reads the result stream in the background, so the user can leave
+//! the page and return.
 
 use std::sync::Arc;
 

@@ -17,8 +17,8 @@ use crate::params::Params;
 pub(super) struct ColumnList {
     table: String,
     found: Vec<ColumnRow>,
-    /// Whether the rule had an `include` list, which also leaves out the columns that are added later.
-    /// The document cannot record this while every column is cleared.
+    /// Whether the rule had an `include` list, which also leaves out the columns that are added
+    /// later. The document cannot record this while every column is cleared.
     pub(super) includes: bool,
 }
 

@@ -25,12 +25,13 @@ impl Coverage {
     }
 }
 
-/// The valid rules that have patterns. Each entry has the rule's index, and a task that consists of only that rule.
+/// The valid rules that have patterns. Each entry has the rule's index, and a task that consists of
+/// only that rule.
 pub(super) struct Patterns(Vec<(usize, TaskSpec)>);
 
 impl Patterns {
-    /// Parses each rule alone, because the rest of a draft may be invalid. `list` is the key of a task's
-    /// rules.
+    /// Parses each rule alone, because the rest of a draft may be invalid. `list` is the key of a
+    /// task's rules.
     pub(super) fn new(
         draft: &Document,
         list: &str,

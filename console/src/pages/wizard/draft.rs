@@ -108,8 +108,8 @@ pub(crate) struct Draft {
     pub(super) waive: pb::Waive,
     /// The last precheck, with the document that it applies to.
     pub(super) precheck: Option<(Document, Result<PrecheckReport, Failure>)>,
-    /// The results of discovering the source and the target, by side. Failures are kept too, so that an unreachable
-    /// server does not delay every request.
+    /// The results of discovering the source and the target, by side. Failures are kept too, so
+    /// that an unreachable server does not delay every request.
     discoveries: BTreeMap<&'static str, (pb::DiscoverConnectionRequest, Discovered)>,
 }
 

@@ -69,7 +69,8 @@ fn creation_fields(draft: &Draft) -> Vec<Group> {
     Vec::from_iter((!draft.is_copy()).then(|| group("Topic creation", fields)))
 }
 
-/// Returns the fields of a rule's own page. `lists_columns` omits the fields that a table of columns replaces.
+/// Returns the fields of a rule's own page. `lists_columns` omits the fields that a table of
+/// columns replaces.
 fn rule_fields(draft: &Draft, rule: usize, entries: &[String], lists_columns: bool) -> Vec<Group> {
     let path = Selection::of(&draft.document).path(rule);
     let key = |key, label, control| field(format!("{path}.{key}"), label, control);
@@ -169,7 +170,8 @@ fn rule_in_path(cx: &Context, draft: &Draft) -> Result<Option<(usize, Vec<String
     Ok(Some((rule, entries.iter().map(|entry| (*entry).to_owned()).collect())))
 }
 
-/// Whether the requested page shows a problem of its step. The page of a rule shows only the problems of that rule.
+/// Whether the requested page shows a problem of its step. The page of a rule shows only the
+/// problems of that rule.
 pub(super) fn is_on_page(cx: &Context, problem: &Problem) -> bool {
     cx.path.number("rule").is_none_or(|rule| problem.path.contains(&format!("[{rule}].")))
 }

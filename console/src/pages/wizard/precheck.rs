@@ -109,8 +109,8 @@ async fn apply(cx: &Context, draft: &mut Draft, spec: TaskSpec) -> Result<String
     let mut done = task::notice(&applied);
     let task = applied.task.unwrap_or_default();
     if cx.params.get("apply") == "start" {
-        // If the start fails, the next attempt must not mistake the new task for another user's task of the same
-        // name.
+        // If the start fails, the next attempt must not mistake the new task for another user's
+        // task of the same name.
         draft.base = Some((task.id, task.revision));
         let request = pb::TaskRequest { request_id: request_id(), name: name.clone(), waive: None };
         cx.worker().call(&object, request, Admin::start_task).await?;

@@ -47,7 +47,8 @@ impl Selection {
         named.chain((rule["all"] == true).then_some(ALL_TOPICS)).collect()
     }
 
-    /// Returns the keys in which a rule differs from the defaults, other than its entries and topic.
+    /// Returns the keys in which a rule differs from the defaults, other than its entries and
+    /// topic.
     pub(super) fn settings(self, document: &Document, rule: usize) -> Vec<String> {
         let path = self.path(rule);
         let keys = document.get(&path).and_then(Value::as_object).into_iter().flatten();
@@ -108,9 +109,9 @@ impl Selection {
         topic_name::propose(&schema?, &table)
     }
 
-    /// Adds entries to the last rule, because in a preceding rule they could match objects that the patterns of later
-    /// rules select now. Starts a new rule instead if the last rule has settings or a topic that were meant only for
-    /// its present entries.
+    /// Adds entries to the last rule, because in a preceding rule they could match objects that the
+    /// patterns of later rules select now. Starts a new rule instead if the last rule has settings
+    /// or a topic that were meant only for its present entries.
     fn append(self, document: &mut Document, entries: Vec<String>) {
         let count = document.list(self.rules).len();
         let is_general = |rule: &usize| {
@@ -169,8 +170,8 @@ impl Selection {
         }
     }
 
-    /// Gives an entry, or a name that a pattern selects, its own rule with the same settings. Returns
-    /// that rule.
+    /// Gives an entry, or a name that a pattern selects, its own rule with the same settings.
+    /// Returns that rule.
     pub(super) fn isolate(self, document: &mut Document, entry: &str) -> Option<usize> {
         // A form without a pressed Customize button has an empty entry, which `*` would match.
         if entry.is_empty() {
@@ -186,7 +187,8 @@ impl Selection {
         let mut rules = document.list(self.rules).to_vec();
         let parts =
             [true, false].map(|own| self.restricted(&rules[index], |it| (it == entry) == own));
-        // The first matching rule applies, so the entry's new rule must precede the rule with the remaining patterns.
+        // The first matching rule applies, so the entry's new rule must precede the rule with the
+        // remaining patterns.
         rules.splice(index..=index, parts.into_iter().flatten());
         document.set(self.rules, rules);
         Some(index)

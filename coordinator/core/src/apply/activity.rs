@@ -1,4 +1,5 @@
-//! Applies updates of the task totals, logs and table summaries, and dismissals of rejected records.
+//! Applies updates of the task totals, logs and table summaries, and dismissals of rejected
+//! records.
 
 use std::sync::Arc;
 

@@ -72,8 +72,8 @@ impl ClusterState {
         notices
     }
 
-    /// Prevents the import of a configured admin token hash. Only a restore may call this, because the
-    /// change bypasses the Raft log.
+    /// Prevents the import of a configured admin token hash. Only a restore may call this, because
+    /// the change bypasses the Raft log.
     pub fn block_token_import(&mut self, hash: &TokenHash) {
         if !self.tokens.imported.iter().any(|it| it == hash) {
             self.tokens.imported.push(hash.clone(), MAX_IMPORTS);
@@ -131,7 +131,8 @@ fn restore_task(
     Some(RestoreNotice { task: task.name().clone(), message: fault.message, remedy: fault.remedy })
 }
 
-/// Returns the message and remedy for a task whose position records cannot show that it may continue.
+/// Returns the message and remedy for a task whose position records cannot show that it may
+/// continue.
 fn reason_to_hold(task: &Task) -> Option<(&'static str, Remedy)> {
     let apply = Remedy::run("apply the task's current document", "tidewire task apply -f FILE");
     Some(match task.desired {

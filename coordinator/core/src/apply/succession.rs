@@ -1,8 +1,8 @@
 //! Builds the initial state of a new cluster that continues the tasks of a cluster whose data was
 //! lost (docs/adr/0046-continue-from-position-records.md).
 //!
-//! The result is that of a restore from a backup that has exactly these tasks, so each shard checks its
-//! position records before its first claim.
+//! The result is that of a restore from a backup that has exactly these tasks, so each shard checks
+//! its position records before its first claim.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,7 +22,8 @@ use crate::state::task::shard::{Checkpoint, PositionHint};
 
 impl ClusterState {
     /// Returns a state in which each task has the IDs and shards of its predecessor. The tasks are
-    /// stopped, so that a start checks their specs, which must refer to no connection, channel or stored secret.
+    /// stopped, so that a start checks their specs, which must refer to no connection, channel or
+    /// stored secret.
     ///
     /// # Errors
     /// If the predecessors belong to different clusters, or a spec cannot be stored.
@@ -54,8 +55,8 @@ impl ClusterState {
     }
 }
 
-/// Gives `task` the shards, checkpoints and revision of its predecessor. `ordinals` holds the ordinals
-/// in use, and receives those of the new shards.
+/// Gives `task` the shards, checkpoints and revision of its predecessor. `ordinals` holds the
+/// ordinals in use, and receives those of the new shards.
 fn succeed(task: &mut Task, earlier: &Predecessor, ordinals: &mut BTreeSet<u64>, now_ms: i64) {
     let epoch = task.shards.values().map(|shard| shard.epoch).max().unwrap_or_default();
     task.shards.clear();

@@ -56,8 +56,8 @@ fn create(tokens: &mut Tokens, hash: &TokenHash, token: &Token, at_ms: i64) -> A
     Ok(Outcome::Done)
 }
 
-/// Stores a configured admin token, unless its hash has been imported before. Ignores [`MAX_TOKENS`],
-/// because an import is the recovery from a lock-out.
+/// Stores a configured admin token, unless its hash has been imported before. Ignores
+/// [`MAX_TOKENS`], because an import is the recovery from a lock-out.
 fn import(tokens: &mut Tokens, hash: &TokenHash, at_ms: i64) -> Outcome {
     let Some(token) = tokens.pending_import(hash, at_ms) else { return Outcome::Unchanged };
     tokens.imported.push(hash.clone(), MAX_IMPORTS);

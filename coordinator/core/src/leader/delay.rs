@@ -48,8 +48,8 @@ impl ShardHealth {
         self.delay_ms.unwrap_or(0).saturating_add(now_ms.saturating_sub(self.sampled_ms))
     }
 
-    /// Records the delay in a report. Only a streaming shard can reduce its delay, because a new owner
-    /// reports zero until it has its position.
+    /// Records the delay in a report. Only a streaming shard can reduce its delay, because a new
+    /// owner reports zero until it has its position.
     pub(super) fn record(&mut self, report: &ShardObservation, at_ms: u64) {
         let streams = report.phase == ShardPhase::Synchronizing;
         let floor_ms = if streams { 0 } else { self.delay_at(at_ms) };

@@ -1,7 +1,8 @@
-//! Compares the tasks with the files of `tidewire run` (docs/adr/0049-hold-a-task-that-differs-from-its-file.md).
+//! Compares the tasks with the files of `tidewire run`
+//! (docs/adr/0049-hold-a-task-that-differs-from-its-file.md).
 //!
-//! A task is *held* while its revision may deliver something that its file hides. No node then runs it, and
-//! its changes wait at the source.
+//! A task is *held* while its revision may deliver something that its file hides. No node then runs
+//! it, and its changes wait at the source.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -110,8 +111,8 @@ impl Files {
         self.status(task).is_some_and(|status| status.is_held)
     }
 
-    /// Explains why a task does not do what its file says. Returns `None` while the first attempt to
-    /// apply the document runs.
+    /// Explains why a task does not do what its file says. Returns `None` while the first attempt
+    /// to apply the document runs.
     pub(crate) fn fault(&self, task: &Task) -> Option<Fault> {
         let FileStatus { declared, is_held, .. } = self.status(task)?;
         let mut fault = match declared.spec.name() {
@@ -155,8 +156,8 @@ impl Files {
             // Never retry: another cluster may have taken over the target, and every attempt would
             // fence it.
             FaultKind::TargetHistory | FaultKind::Fenced => false,
-            // Never retry: a restored source server looks continuous once its WAL has passed the task's
-            // position.
+            // Never retry: a restored source server looks continuous once its WAL has passed the
+            // task's position.
             FaultKind::SourceHistory => false,
             _ if is_outage && now_ms - failure.at_ms >= OUTAGE_RETRY_MS => true,
             _ => is_modified || is_reloaded,

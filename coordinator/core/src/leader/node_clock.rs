@@ -1,7 +1,7 @@
 //! What the leader knows about a node's wall clock.
 //!
-//! The leader's own clock may be the wrong one, so a difference alone moves no shard. A clock counts as
-//! wrong only after a shard has reported that it cannot write because of that clock.
+//! The leader's own clock may be the wrong one, so a difference alone moves no shard. A clock
+//! counts as wrong only after a shard has reported that it cannot write because of that clock.
 
 /// A change of a node's clock offset by this much means that a clock was set.
 const MIN_CORRECTION_MS: u64 = 60_000;

@@ -216,7 +216,8 @@ impl Observed {
         }
     }
 
-    /// Records how far a node's clock is ahead of the leader's. Call this before [`Self::heartbeat`].
+    /// Records how far a node's clock is ahead of the leader's. Call this before
+    /// [`Self::heartbeat`].
     pub fn set_clock_offset(&mut self, node: &NodeName, offset_ms: i64) {
         if let Some(session) = self.sessions.get_mut(node) {
             session.clock.offset_ms = Some(offset_ms);

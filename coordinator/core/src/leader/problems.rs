@@ -42,8 +42,8 @@ pub struct Evidence<'a> {
 }
 
 impl Evidence<'_> {
-    /// Returns the task's problems. Only the problems that come from the replicated state have a start
-    /// time.
+    /// Returns the task's problems. Only the problems that come from the replicated state have a
+    /// start time.
     #[must_use]
     pub fn problems(&self) -> Vec<Problem> {
         let Self { task, observed, now_ms, .. } = *self;
@@ -95,7 +95,8 @@ impl Evidence<'_> {
         self.reports().filter(|report| report.phase == ShardPhase::Synchronizing)
     }
 
-    /// Returns the task's spec with the fields of its connections, or without them if one is missing.
+    /// Returns the task's spec with the fields of its connections, or without them if one is
+    /// missing.
     fn resolved_spec(&self) -> Arc<TaskSpec> {
         self.state.resolve(self.task.spec()).unwrap_or_else(|_| Arc::clone(self.task.spec()))
     }
@@ -288,7 +289,8 @@ impl Evidence<'_> {
     }
 }
 
-/// Whether `bottleneck` is a quota that can cause this kind of error. A stalled stream has the kind `SourceBusy`.
+/// Whether `bottleneck` is a quota that can cause this kind of error. A stalled stream has the kind
+/// `SourceBusy`.
 fn is_caused_by_quota(kind: FaultKind, bottleneck: Bottleneck) -> bool {
     use FaultKind::{SourceBusy, SourceUnreachable, TargetBusy, TargetUnreachable};
     matches!(

@@ -58,9 +58,9 @@ pub struct RoundId {
 /// The result of a probe: the advertised brokers that a connected node cannot reach, or its error.
 pub type ProbeResult = Result<BTreeSet<String>, Fault>;
 
-/// Describes what `node` failed to reach but `witness` reached, provided that `witness` also reached
-/// everything that `node` did. An error other than an unreachable server, such as a rejected login,
-/// says nothing about the network.
+/// Describes what `node` failed to reach but `witness` reached, provided that `witness` also
+/// reached everything that `node` did. An error other than an unreachable server, such as a
+/// rejected login, says nothing about the network.
 fn obstacle(node: &ProbeResult, witness: &ProbeResult) -> Option<String> {
     let missed_by_witness = witness.as_ref().ok()?;
     match node {

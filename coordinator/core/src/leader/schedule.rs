@@ -1,5 +1,5 @@
-//! Deterministic shard placement. Among the nodes with free capacity, a shard goes to the one with the
-//! fewest shards of its task, and then to the least loaded.
+//! Deterministic shard placement. Among the nodes with free capacity, a shard goes to the one with
+//! the fewest shards of its task, and then to the least loaded.
 //!
 //! Placement is sticky because shards with a live owner are not considered here. A rendezvous hash
 //! breaks ties between equally loaded nodes, so that shards do not all prefer the same node.

@@ -1,8 +1,8 @@
 //! The rule that determines a task's [`Health`].
 //!
-//! A task that should run is degraded while an obstacle is known, whether it holds back a shard, a table
-//! or a topic. Otherwise it is healthy if live owners report that every shard streams. An owner that
-//! streams without delivering reports that as an obstacle itself.
+//! A task that should run is degraded while an obstacle is known, whether it holds back a shard, a
+//! table or a topic. Otherwise it is healthy if live owners report that every shard streams. An
+//! owner that streams without delivering reports that as an obstacle itself.
 
 use std::collections::BTreeSet;
 
@@ -63,8 +63,8 @@ impl Observed {
         }
     }
 
-    /// Returns the most serious obstacle of any shard: the shard has no node, the shard retries, its owner reports an
-    /// obstacle, or the task's file could not be applied.
+    /// Returns the most serious obstacle of any shard: the shard has no node, the shard retries,
+    /// its owner reports an obstacle, or the task's file could not be applied.
     #[must_use]
     pub fn shard_fault(&self, task: &Task, now_ms: u64) -> Option<Fault> {
         let reported = || {

@@ -68,8 +68,8 @@ impl Activity {
         }
     }
 
-    /// Returns the next part of what `stored` is missing, if anything. `cursor` is the last shard of
-    /// the previous update, so that busy shards cannot starve the others.
+    /// Returns the next part of what `stored` is missing, if anything. `cursor` is the last shard
+    /// of the previous update, so that busy shards cannot starve the others.
     pub fn next_update(
         &self,
         stored: &Self,

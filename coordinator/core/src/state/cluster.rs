@@ -46,15 +46,15 @@ pub struct ClusterState {
     pub(crate) tokens: Tokens,
     pub(crate) drills: Drills,
     pub(crate) restored: Option<Restored>,
-    /// Each task's snapshot requests, keyed by task name so that placement finds them from a spec. They
-    /// are removed with their task.
+    /// Each task's snapshot requests, keyed by task name so that placement finds them from a spec.
+    /// They are removed with their task.
     pub(crate) snapshot_requests: BTreeMap<TaskName, Vec<SnapshotRequest>>,
     /// Each task's held topics, keyed by task name and removed with the task. No entry is empty.
     pub(crate) topic_holds: BTreeMap<TaskName, TopicHolds>,
     pub(crate) revocations: Revocations,
     pub(crate) last_backup_ms: Option<i64>,
-    /// Each task's repair requests, keyed by task name and removed with the task. They share a sequence
-    /// of IDs with the snapshot requests.
+    /// Each task's repair requests, keyed by task name and removed with the task. They share a
+    /// sequence of IDs with the snapshot requests.
     pub(crate) repair_requests: BTreeMap<TaskName, Vec<SnapshotRequest>>,
     /// What was last reported about each task's tables. Stored by
     /// [`StateV10`](super::stored::StateV10).
@@ -73,7 +73,8 @@ impl ClusterState {
         self.table_summaries.get(task).map(Arc::as_ref)
     }
 
-    /// Returns how many records a copy has skipped or turned into dead letters since the last dismissal.
+    /// Returns how many records a copy has skipped or turned into dead letters since the last
+    /// dismissal.
     #[must_use]
     pub fn undismissed_records(&self, task: &TaskId) -> u64 {
         let dismissed = self.dismissed_records.get(task).copied().unwrap_or(0);
@@ -158,7 +159,8 @@ impl ClusterState {
         u32::try_from(owned).unwrap_or(u32::MAX)
     }
 
-    /// Returns the number of shards assigned to each node that has any, in one pass over the shards.
+    /// Returns the number of shards assigned to each node that has any, in one pass over the
+    /// shards.
     #[must_use]
     pub fn loads(&self) -> BTreeMap<&NodeName, u32> {
         let shards = self.tasks.values().flat_map(|task| task.shards.values());
@@ -268,8 +270,8 @@ pub struct Restored {
 
 impl Restored {
     /// Returns the number from which epochs and member IDs continue after the restore, which is its
-    /// time in milliseconds. Epochs and IDs grow by far less than one per millisecond, so this number
-    /// exceeds all that the lost cluster or an earlier restore issued.
+    /// time in milliseconds. Epochs and IDs grow by far less than one per millisecond, so this
+    /// number exceeds all that the lost cluster or an earlier restore issued.
     #[must_use]
     pub fn counter_floor(self) -> u64 {
         self.at_ms.unsigned_abs()

@@ -410,7 +410,8 @@ pub enum CommandKind {
         /// Its new name.
         name: TaskName,
     },
-    /// Accepts that a copy's target lacks the records that the task has not been able to write so far.
+    /// Accepts that a copy's target lacks the records that the task has not been able to write so
+    /// far.
     DismissRejectedRecords {
         /// The task.
         task: TaskId,

@@ -35,9 +35,9 @@ impl fmt::Display for MemberName {
 /// The latest revocation of a member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Revocation {
-    /// The member's certificates are invalid if they were first issued at or before this time, in Unix milliseconds.
-    /// A renewed certificate keeps the time at which its original was issued, so a renewal does not escape the
-    /// revocation.
+    /// The member's certificates are invalid if they were first issued at or before this time, in
+    /// Unix milliseconds. A renewed certificate keeps the time at which its original was issued, so
+    /// a renewal does not escape the revocation.
     pub issued_until_ms: i64,
     /// The requester, as in the audit log.
     pub by: String,

@@ -68,7 +68,8 @@ pub struct StateV8 {
 #[derive(Debug, Serialize, Deserialize)]
 pub struct StateV10(ClusterState, BTreeMap<TaskId, Arc<TableSummary>>);
 
-/// Format 12: adds the dismissed records of copies. Written at cluster version 6, and as format 13 at version 7.
+/// Format 12: adds the dismissed records of copies. Written at cluster version 6, and as format 13
+/// at version 7.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct StateV12(StateV10, BTreeMap<TaskId, u64>);
 

@@ -17,8 +17,8 @@ pub struct TableSummary {
     revision: u64,
     /// The number of tables whose topics may not match them.
     pub warnings: u32,
-    /// The topics of the tables. Present only if the document has `topicRewrites`, because the topic
-    /// names then cannot be derived from the document.
+    /// The topics of the tables. Present only if the document has `topicRewrites`, because the
+    /// topic names then cannot be derived from the document.
     topics: Option<BTreeSet<String>>,
 }
 

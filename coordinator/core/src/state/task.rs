@@ -234,7 +234,8 @@ pub struct Failure {
 }
 
 impl Failure {
-    /// The node name recorded in a failure that a restore has set, because no real node is involved.
+    /// The node name recorded in a failure that a restore has set, because no real node is
+    /// involved.
     pub(crate) const RESTORE_NODE: &str = "restore";
 
     /// Whether a restore from a backup recorded this failure. Nodes cannot detect the cause of such

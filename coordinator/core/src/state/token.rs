@@ -146,8 +146,8 @@ impl Token {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tokens {
     pub(crate) by_hash: Arc<BTreeMap<TokenHash, Token>>,
-    /// The hashes that have been imported. A hash stays here after its token is revoked, so that a hash
-    /// left in a configuration file does not revive the token.
+    /// The hashes that have been imported. A hash stays here after its token is revoked, so that a
+    /// hash left in a configuration file does not revive the token.
     pub(crate) imported: Ring<TokenHash>,
 }
 

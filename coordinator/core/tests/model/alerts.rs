@@ -118,7 +118,8 @@ impl Fixture {
         }
     }
 
-    /// Replaces the owner's last heartbeat, or empties it, for `seconds` without running the cluster.
+    /// Replaces the owner's last heartbeat, or empties it, for `seconds` without running the
+    /// cluster.
     fn report(&mut self, status: Option<(ShardPhase, FaultKind)>, seconds: u32) {
         let (owner, id) = (self.owner(), sample::shard(0));
         let Cluster { state, observed, now, processes, .. } = &mut self.cluster;

@@ -51,8 +51,8 @@ pub(crate) fn member_role(text: &str) -> Result<Role, Status> {
         .map_err(|_| error::invalid("role", "is not a member's role", "use node or coordinator"))
 }
 
-/// Returns the issue time up to which a member's certificates must be revoked. Fails if a revocation
-/// would have no effect.
+/// Returns the issue time up to which a member's certificates must be revoked. Fails if a
+/// revocation would have no effect.
 pub(crate) fn newest_issue_ms(leader: &Leader, member: &MemberName) -> Result<i64, Status> {
     let raft = leader.handle();
     let own = if is_enforced(raft) { raft.dialer().credentials() } else { None };

@@ -174,8 +174,8 @@ impl Service {
     }
 }
 
-/// Returns whether a member with this role and name is running. A node that has not yet reconnected to
-/// a new leader counts as running.
+/// Returns whether a member with this role and name is running. A node that has not yet reconnected
+/// to a new leader counts as running.
 async fn is_running(leader: &Leader, role: Role, name: &NodeName) -> Result<bool, Status> {
     let raft = leader.handle();
     if role == Role::Node {
@@ -183,8 +183,8 @@ async fn is_running(leader: &Leader, role: Role, name: &NodeName) -> Result<bool
         return Ok(raft.state().node(name).is_some() && liveness != NodeLiveness::Gone);
     }
     match raft.status().members.into_iter().find(|member| member.name == name.as_str()) {
-        // Probe the coordinator, because heartbeats would show it as healthy for a while after it lost
-        // its disk.
+        // Probe the coordinator, because heartbeats would show it as healthy for a while after it
+        // lost its disk.
         Some(member) => {
             Ok(member.id == raft.identity().id || is_up(raft.dialer(), &member.address).await)
         }
@@ -192,8 +192,8 @@ async fn is_running(leader: &Leader, role: Role, name: &NodeName) -> Result<bool
     }
 }
 
-/// Returns this coordinator's TLS credentials. Refuses enrollment while plaintext is accepted, because
-/// anyone could then create a join token.
+/// Returns this coordinator's TLS credentials. Refuses enrollment while plaintext is accepted,
+/// because anyone could then create a join token.
 fn credentials(leader: &Leader) -> Result<&Credentials, Status> {
     let raft = leader.handle();
     if let Some(credentials) = raft.dialer().credentials()

@@ -23,8 +23,8 @@ use crate::startup::ApiContext;
 use crate::vault::{SealKey, unreadable_secrets};
 use crate::{backup, clock, error};
 
-/// Number of resealed secrets in one log entry. It keeps the entry under 3 MiB, even if every secret
-/// has the maximum size.
+/// Number of resealed secrets in one log entry. It keeps the entry under 3 MiB, even if every
+/// secret has the maximum size.
 const SECRETS_PER_ENTRY: usize = 32;
 /// Time allowed for another coordinator to list its keys.
 const LIST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -97,9 +97,9 @@ async fn record_backup(raft: &Handle, taken_at_ms: i64) {
     }
 }
 
-/// Returns the key with which to seal a backup: the cluster's own key, or else the key that the caller
-/// offers. A cluster that has a key accepts no other, because the caller could then read inline
-/// passwords.
+/// Returns the key with which to seal a backup: the cluster's own key, or else the key that the
+/// caller offers. A cluster that has a key accepts no other, because the caller could then read
+/// inline passwords.
 fn backup_key(own: Option<SealKey>, offered: &str) -> Result<SealKey, Status> {
     match (own, offered) {
         (Some(key), "") => Ok(key),

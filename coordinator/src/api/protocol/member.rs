@@ -1,4 +1,5 @@
-//! Reports this coordinator's identity and view of the quorum, and rejects calls for other clusters.
+//! Reports this coordinator's identity and view of the quorum, and rejects calls for other
+//! clusters.
 
 use tidewire_proto::cluster_id::{CLUSTER_METADATA, MISMATCH_REMEDY};
 use tidewire_proto::raft::v1::member_service_server::MemberService;
@@ -52,8 +53,8 @@ impl MemberService for Service {
 
 /// Rejects a request whose [`CLUSTER_METADATA`] names a different cluster.
 ///
-/// A request without it gets this cluster's ID. That protects a relayed call if the leader's address
-/// has since been taken by a coordinator of another cluster.
+/// A request without it gets this cluster's ID. That protects a relayed call if the leader's
+/// address has since been taken by a coordinator of another cluster.
 #[derive(Clone, Debug)]
 pub(crate) struct ClusterIdCheck(pub(crate) ApiContext);
 

@@ -115,7 +115,8 @@ pub(crate) async fn discover_columns(
     Ok(pb::DiscoverColumnsResponse { columns })
 }
 
-/// Returns a registered connection. A `database` that is not empty replaces the connection's database.
+/// Returns a registered connection. A `database` that is not empty replaces the connection's
+/// database.
 fn with_database(leader: &Leader, name: &str, database: String) -> Result<Connection, Status> {
     let mut connection = find_connection(leader, name)?;
     match &mut connection.endpoint {

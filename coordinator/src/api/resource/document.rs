@@ -1,7 +1,9 @@
-//! Applies connections, channels and tasks that are given as YAML or JSON text, and imports such text.
+//! Applies connections, channels and tasks that are given as YAML or JSON text, and imports such
+//! text.
 //!
-//! Each document becomes the same Raft command as in its typed call. The commands first run on a copy
-//! of the state, so that a missing connection or a forbidden change in one document applies none.
+//! Each document becomes the same Raft command as in its typed call. The commands first run on a
+//! copy of the state, so that a missing connection or a forbidden change in one document applies
+//! none.
 
 use std::sync::Arc;
 
@@ -53,8 +55,8 @@ pub(crate) async fn check(
     request: pb::CheckDocumentsRequest,
 ) -> Result<pb::CheckDocumentsResponse, Status> {
     let parsed = validate::documents(request.text).await?;
-    // Use a new request ID. With an ID that was used before, a command would return its stored outcome instead of
-    // being checked.
+    // Use a new request ID. With an ID that was used before, a command would return its stored
+    // outcome instead of being checked.
     let unused_id = request_id(rand::random::<u64>().to_string())?;
     plan(Arc::unwrap_or_clone(leader.handle().state()), &unused_id, parsed, true)?;
     Ok(pb::CheckDocumentsResponse {})

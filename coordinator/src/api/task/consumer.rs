@@ -13,8 +13,8 @@ use crate::api::context::{find_task, with_term, work_failed};
 use crate::error;
 use crate::leader::{Leader, other_topics};
 
-/// Maximum number of tables in one request, which bounds the queries at the source and the size of the
-/// response.
+/// Maximum number of tables in one request, which bounds the queries at the source and the size of
+/// the response.
 const TABLES_MAX: usize = 200;
 
 pub(crate) async fn definitions(

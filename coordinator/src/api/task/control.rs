@@ -57,9 +57,9 @@ pub(crate) fn apply_command(
     })
 }
 
-/// Replaces the replication factor `auto` with 3 if the cluster version does not allow `auto`, or if
-/// the task has run with 3. A document without a replication factor is therefore still unchanged after
-/// an upgrade.
+/// Replaces the replication factor `auto` with 3 if the cluster version does not allow `auto`, or
+/// if the task has run with 3. A document without a replication factor is therefore still unchanged
+/// after an upgrade.
 pub(super) fn keep_earlier_replication_default(state: &ClusterState, spec: &mut TaskSpec) {
     let usual = i32::from(CreateTopics::USUAL_REPLICAS);
     let task = state.task_named(spec.name()).filter(|task| task.has_run());

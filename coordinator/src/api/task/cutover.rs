@@ -1,5 +1,5 @@
-//! `CutOverTask`: performs one step of a cutover. The held topics are the only state between steps, so
-//! any leader can continue a cutover, and repeating a step is harmless.
+//! `CutOverTask`: performs one step of a cutover. The held topics are the only state between steps,
+//! so any leader can continue a cutover, and repeating a step is harmless.
 
 mod plan;
 

@@ -1,4 +1,5 @@
-//! Admin API handlers for a task's history, logs, indicators and leftovers, and for moving its shards.
+//! Admin API handlers for a task's history, logs, indicators and leftovers, and for moving its
+//! shards.
 
 use futures::stream::BoxStream;
 use tidewire_coordinator_core::state::activity::LogLine;

@@ -1,5 +1,5 @@
-//! Keeps a task from resuming topics that another task has been copying back since their cutover. The
-//! other task's precheck ignored those topics when it looked for loops.
+//! Keeps a task from resuming topics that another task has been copying back since their cutover.
+//! The other task's precheck ignored those topics when it looked for loops.
 
 use tidewire_coordinator_core::{ClusterState, Task};
 use tidewire_shared::documents::spec::{TopicRule, target_of};
@@ -21,8 +21,8 @@ pub(super) fn check_resume(
     }
     let Some(ours) = task.spec().as_copy() else { return Ok(()) };
 
-    // A task stops at a topic for which one of its expressions fails, so no loop passes through that
-    // topic.
+    // A task stops at a topic for which one of its expressions fails, so no loop passes through
+    // that topic.
     let copy_of = |rules: &[TopicRule], topic: &str| target_of(rules, topic).ok()?;
     let is_live =
         |other: &&Task| !matches!(other.desired(), Desired::Terminated | Desired::Deleted);

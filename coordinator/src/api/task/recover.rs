@@ -1,7 +1,7 @@
 //! `RecoverTask` and `source.onSlotLoss: repair`.
 //!
-//! A node stores the new position together with the pending repairs, and the task is resumed last. Every
-//! step can be repeated, so a recovery that a failover interrupts is simply run again.
+//! A node stores the new position together with the pending repairs, and the task is resumed last.
+//! Every step can be repeated, so a recovery that a failover interrupts is simply run again.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -63,7 +63,8 @@ pub(crate) async fn recover(
     Ok(pb::RecoverTaskResponse { task: Some(view_task(&leader, &id, &object)?), recovery })
 }
 
-/// Returns the task if it reads from PostgreSQL, and every node that may run it supports recoveries.
+/// Returns the task if it reads from PostgreSQL, and every node that may run it supports
+/// recoveries.
 pub(super) fn postgres_task<'s>(
     state: &'s ClusterState,
     id: &TaskId,
@@ -182,8 +183,8 @@ async fn recover_by_itself(leader: &Leader, task: &Task) -> Result<(), Status> {
     let object = format!("task {}", task.name());
     reposition(leader, task, &object, Mode::Automatic).await?;
     tracing::warn!(task = %task.name(), "recovering from a lost slot");
-    // `ClearFault` restarts the task. Unlike a resume, it acknowledges no other problem on the user's
-    // behalf.
+    // `ClearFault` restarts the task. Unlike a resume, it acknowledges no other problem on the
+    // user's behalf.
     let kind = CommandKind::ClearFault { task: task.id().clone() };
     propose(leader, request_id(String::new())?, kind, &object).await.map(drop)
 }

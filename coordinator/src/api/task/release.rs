@@ -89,9 +89,9 @@ pub(crate) async fn catch_up_and_release(
     Ok(updates)
 }
 
-/// Returns the request ID under which a slot release pauses its task. The task is paused only after it has caught up,
-/// so a stored outcome for this ID tells a retried call that the task had caught up. The ID includes the epoch, and
-/// so changes once the task has run again.
+/// Returns the request ID under which a slot release pauses its task. The task is paused only after
+/// it has caught up, so a stored outcome for this ID tells a retried call that the task had caught
+/// up. The ID includes the epoch, and so changes once the task has run again.
 fn pause_id(request_id: &RequestId, task: &Task) -> Result<RequestId, Status> {
     let epoch = task.shards().next().map_or(0, |(_, shard)| shard.epoch().0);
     let id = format!("{request_id}/{}/{epoch:016x}", task.id());
@@ -117,7 +117,8 @@ async fn catch_up_and_drop(
         }
     };
 
-    // Fail if the task is resumed meanwhile, because it was proven to be caught up only for this pause.
+    // Fail if the task is resumed meanwhile, because it was proven to be caught up only for this
+    // pause.
     let mut states = leader.handle().watch_state();
     let resumed =
         states.wait_for(|state| state.task(id).is_none_or(|it| it.desired() != Desired::Paused));

@@ -48,9 +48,9 @@ pub(crate) async fn rewind(
     rewound.await.map_err(|_| unknown_outcome(task.name()))?
 }
 
-/// Rewinds paused or blocked topics of a running copy task: pauses the whole task, rewinds, and resumes
-/// it. The pause is needed because a shard has one position record for all of its topics, and only one
-/// writer of that record at a time.
+/// Rewinds paused or blocked topics of a running copy task: pauses the whole task, rewinds, and
+/// resumes it. The pause is needed because a shard has one position record for all of its topics,
+/// and only one writer of that record at a time.
 async fn rewind_between_pause_and_resume(
     leader: Leader,
     request: pb::RewindTaskRequest,

@@ -9,7 +9,8 @@ use tonic::Status;
 use crate::leader::Term;
 use crate::{clock, error};
 
-/// Returns the topics that a running copy task can rewind, which are the paused and the blocked topics.
+/// Returns the topics that a running copy task can rewind, which are the paused and the blocked
+/// topics.
 pub(crate) fn idle_topics(state: &ClusterState, task: &Task, term: &Term) -> BTreeSet<String> {
     if !task.may_run() {
         return BTreeSet::new();

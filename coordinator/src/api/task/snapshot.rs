@@ -134,8 +134,8 @@ fn select(
     Ok(found.into_iter().map(|table| (table.oid, table.name.clone())).collect())
 }
 
-/// Refuses the request if the task's owner does not support `feature`. The request would take the task
-/// off that node, and there may be no other node.
+/// Refuses the request if the task's owner does not support `feature`. The request would take the
+/// task off that node, and there may be no other node.
 fn check_owner(observed: &Observed, task: &Task, feature: Feature) -> Result<(), Status> {
     let mut owners = task.shards().filter_map(|(_, shard)| Some(&shard.assignment()?.node));
     let too_old = owners
@@ -162,8 +162,8 @@ pub(super) fn reported_tables(
     }
     let name = task.name();
     let phase = phase_of(task, observed);
-    // The task may only be restarting because of a previous snapshot request. Clients retry `unavailable` for longer
-    // than such a restart takes.
+    // The task may only be restarting because of a previous snapshot request. Clients retry
+    // `unavailable` for longer than such a restart takes.
     let status = if phase == Phase::Retrying { error::refused } else { error::unavailable };
     Err(status(
         &format!("task {name}"),

@@ -24,8 +24,8 @@ pub(super) fn find_published<'t>(
     only_published(found, tables, text, task)
 }
 
-/// Like [`find_published`], but also finds the tables that have left the task with a warning. Several of those
-/// can have had the same name.
+/// Like [`find_published`], but also finds the tables that have left the task with a warning.
+/// Several of those can have had the same name.
 pub(super) fn find_dismissible<'t>(
     tables: &'t [TableReport],
     text: &str,

@@ -1,5 +1,5 @@
-//! Has a node read or compare a task's delivered records. They pass through the coordinators without being
-//! logged or stored.
+//! Has a node read or compare a task's delivered records. They pass through the coordinators
+//! without being logged or stored.
 
 use tidewire_proto::compare::v1::{CompareTaskRequest, CompareTaskResponse};
 use tidewire_proto::node::v1::{Compare, Tail};
@@ -42,8 +42,8 @@ pub(crate) async fn compare(
     let order = Compare { spec, topics, period_ms };
     let mut response =
         leader.run_order(order).await.map_err(|error| work_failed(&object, error))?;
-    // A failed task is not reported as a match, because it may have failed on a change that production
-    // delivered.
+    // A failed task is not reported as a match, because it may have failed on a change that
+    // production delivered.
     if find_task(&leader.handle().state(), &request.name)?.0.failure().is_some() {
         response.reasons.push("the task has failed".to_owned());
     }

@@ -50,7 +50,8 @@ impl Progress {
         Ok((Self { leader, task, object, sender }, Box::pin(ReceiverStream::new(receiver))))
     }
 
-    /// Sends updates until the task meets `condition`, and returns the final one without sending it.
+    /// Sends updates until the task meets `condition`, and returns the final one without sending
+    /// it.
     pub(super) async fn until(&self, condition: Condition) -> Result<WaitTaskResponse, Status> {
         let mut wait = Wait::new(condition);
         let mut next_update = Instant::now();

@@ -1,4 +1,5 @@
-//! The work orders that a caller can wait for, each with its response and the feature that it needs.
+//! The work orders that a caller can wait for, each with its response and the feature that it
+//! needs.
 
 use tidewire_proto::compare::v1::CompareTaskResponse;
 use tidewire_proto::connection::v1::{ConnectionTest, Discovery};
@@ -81,8 +82,8 @@ orders! {
         needs |it| of_spec(&it.spec).max(Some(Feature::CONSUMER));
     pb::Compare: Work::Compare => Compare(CompareTaskResponse),
         needs |it| of_spec(&it.spec).max(Some(Feature::COMPARE));
-    // This order needs no feature: it never contacts Kafka, and the WAL budget must hold while a task
-    // waits for an upgraded node.
+    // This order needs no feature: it never contacts Kafka, and the WAL budget must hold while a
+    // task waits for an upgraded node.
     pb::WeighWal: Work::WeighWal => WalWeighed(pb::WalWeighed), needs |_| None;
     pb::Verify: Work::Verify => Verify(VerifyTaskResponse),
         needs |it| it.start.as_ref().and_then(|start| of_spec(&start.spec)).max(Some(Feature::VERIFY));

@@ -10,8 +10,8 @@ use crate::leader::neighbours::in_use;
 use crate::leader::term::Purpose;
 use crate::vault::Vault;
 
-/// Returns the order for a step, `None` if the step is no longer needed, or an error if a connection
-/// or a secret is missing or cannot be decrypted.
+/// Returns the order for a step, `None` if the step is no longer needed, or an error if a
+/// connection or a secret is missing or cannot be decrypted.
 pub(in crate::leader) fn step_order(
     state: &ClusterState,
     vault: &Vault,

@@ -1,5 +1,5 @@
-//! The membership changes that the leader makes without a request: it completes interrupted changes,
-//! promotes learners, drops replaced members and records its own new address.
+//! The membership changes that the leader makes without a request: it completes interrupted
+//! changes, promotes learners, drops replaced members and records its own new address.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -57,8 +57,8 @@ impl Handle {
     async fn make_pending_changes(&self, address: &str) -> Result<(), ChangeError> {
         let change = self.begin_change("").await?;
         match change.set_address(self.identity.id, address).await {
-            // The new address was refused. Give up the leadership, because nodes and clients would keep
-            // being sent to the old address.
+            // The new address was refused. Give up the leadership, because nodes and clients would
+            // keep being sent to the old address.
             Err(ChangeError::Refused(_)) => {
                 return change.transfer_leadership(None).await.map(drop);
             }

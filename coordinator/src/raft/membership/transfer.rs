@@ -4,8 +4,9 @@
 //! first locally and then on the other voters, and asks the successor to campaign. The successor
 //! wins an ordinary election. If a step fails, the usual election timeout applies.
 //!
-//! Node leases do not depend on how long an election takes. The old leader stops renewing them before
-//! the election starts, and the successor waits out every lease from the start of its own term.
+//! Node leases do not depend on how long an election takes. The old leader stops renewing them
+//! before the election starts, and the successor waits out every lease from the start of its own
+//! term.
 
 use std::time::Duration;
 

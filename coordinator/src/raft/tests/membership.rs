@@ -1,4 +1,5 @@
-//! Tests an interrupted membership change, a hung disk, and the openraft behaviour behind transfers.
+//! Tests an interrupted membership change, a hung disk, and the openraft behaviour behind
+//! transfers.
 
 use std::collections::BTreeMap;
 use std::net::TcpListener;

@@ -84,8 +84,9 @@ impl TableProblem {
         format!("{} {}", qualified(&self.table), self.message)
     }
 
-    /// Returns an error if any of a table's `problems` is of one of these `kinds`. The error describes the first
-    /// such problem, and has the first few remedies of all `problems`, whatever their kind.
+    /// Returns an error if any of a table's `problems` is of one of these `kinds`. The error
+    /// describes the first such problem, and has the first few remedies of all `problems`, whatever
+    /// their kind.
     #[must_use]
     pub fn fault(problems: &[Self], kinds: &[ProblemKind]) -> Option<Fault> {
         let first = problems.iter().find(|problem| kinds.contains(&problem.kind))?;
@@ -125,7 +126,8 @@ impl<'a> Assessor<'a> {
         Self { task, role, version_num, published, publications }
     }
 
-    /// Returns the problems of a table that `rule` selects, in the order in which they have to be solved.
+    /// Returns the problems of a table that `rule` selects, in the order in which they have to be
+    /// solved.
     #[must_use]
     pub fn assess(&self, rule: &ObjectRule, table: &TableFacts) -> Vec<TableProblem> {
         if let Some((kind, message)) = unsupported(table) {
@@ -177,8 +179,8 @@ impl<'a> Assessor<'a> {
         self.task.source.publication == Managed::Managed
     }
 
-    /// Returns a table's entry in a publication that the user maintains. Returns `None` for a managed publication,
-    /// whose entries the task chooses itself.
+    /// Returns a table's entry in a publication that the user maintains. Returns `None` for a
+    /// managed publication, whose entries the task chooses itself.
     fn given_entry(&self, table: &TableFacts) -> Option<&PublishedTable> {
         if self.is_managed() { None } else { self.published.get(&table.name).copied() }
     }

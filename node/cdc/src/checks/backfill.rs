@@ -1,8 +1,9 @@
-//! Decides what is read from the source besides the stream, in which order, and when it is complete.
+//! Decides what is read from the source besides the stream, in which order, and when it is
+//! complete.
 //!
-//! The machine is an `async` function over [`Steps`]. Each `await` is one step, whose result is all that the
-//! machine knows of the world, including the time. The node executes the steps, and the model test replaces
-//! them (docs/adr/0059-run-backfills-as-steps.md).
+//! The machine is an `async` function over [`Steps`]. Each `await` is one step, whose result is all
+//! that the machine knows of the world, including the time. The node executes the steps, and the
+//! model test replaces them (docs/adr/0059-run-backfills-as-steps.md).
 //!
 //! * `steps`: what the machine can ask for.
 //! * `schedule`: which tables are due for what.

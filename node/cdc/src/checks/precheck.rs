@@ -1,4 +1,5 @@
-//! Prechecks for CDC tasks: the PostgreSQL source, its tables and publication, and the Kafka target.
+//! Prechecks for CDC tasks: the PostgreSQL source, its tables and publication, and the Kafka
+//! target.
 
 mod byte_types;
 mod child_tables;

@@ -1,5 +1,5 @@
-//! The statements with which an administrator prepares a database for a task. They change no owner, and
-//! grant no role that could become a superuser.
+//! The statements with which an administrator prepares a database for a task. They change no owner,
+//! and grant no role that could become a superuser.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,8 +30,8 @@ pub struct Inventory {
     pub may_create: bool,
     /// Whether the role has no `temp_file_limit`, and may not set one.
     pub lacks_temp_file_limit: bool,
-    /// The tables by name. A partitioned table stands for its partitions if the server can publish it, and otherwise
-    /// its leaf partitions stand for it.
+    /// The tables by name. A partitioned table stands for its partitions if the server can publish
+    /// it, and otherwise its leaf partitions stand for it.
     pub tables: Vec<TableFacts>,
     /// The logged tables and partitions, with their ancestors.
     pub listed: Vec<ListedTable>,
@@ -159,8 +159,9 @@ impl Inventory {
         plan
     }
 
-    /// Returns a statement that sets the role's `temp_file_limit`, and only prints a notice if that is denied. Only
-    /// a superuser may set the limit, and the administrator of a managed service often is not a superuser.
+    /// Returns a statement that sets the role's `temp_file_limit`, and only prints a notice if that
+    /// is denied. Only a superuser may set the limit, and the administrator of a managed service
+    /// often is not a superuser.
     fn temp_file_limit(&self) -> Statement {
         let body = format!(
             "BEGIN {} EXCEPTION WHEN insufficient_privilege THEN \

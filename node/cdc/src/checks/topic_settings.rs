@@ -1,4 +1,5 @@
-//! Decides the settings of the topics that a task creates, and which records it may write to a topic.
+//! Decides the settings of the topics that a task creates, and which records it may write to a
+//! topic.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,8 +30,8 @@ pub struct TableKeys {
 }
 
 impl TableKeys {
-    /// Returns the record key, unless it has a generated column. Records can lack such a column, and then have only a
-    /// part of the key, or none.
+    /// Returns the record key, unless it has a generated column. Records can lack such a column,
+    /// and then have only a part of the key, or none.
     fn whole_record_key(&self) -> Option<&UniqueKey> {
         record_key(&self.unique)
             .filter(|key| !key.columns.iter().any(|column| self.generated_columns.contains(column)))
@@ -108,8 +109,8 @@ pub fn new_topic_configs(
     configs.into()
 }
 
-/// Returns the problem of a topic that inherits `policy` from the brokers, if that policy removes records that
-/// consumers need. A policy that is set on the topic itself is the user's choice.
+/// Returns the problem of a topic that inherits `policy` from the brokers, if that policy removes
+/// records that consumers need. A policy that is set on the topic itself is the user's choice.
 #[must_use]
 pub fn inherited_policy_problem(
     task: &PostgresTask,
@@ -125,7 +126,8 @@ pub fn inherited_policy_problem(
         return None;
     }
 
-    // Retention has not applied to a topic that is only compacted, and would delete its older records at once.
+    // Retention has not applied to a topic that is only compacted, and would delete its older
+    // records at once.
     let keep_all = if has_policy("delete") {
         "cleanup.policy=delete"
     } else {
@@ -164,7 +166,8 @@ pub fn raises_size_limits(task: &PostgresTask) -> bool {
     task.target.create_topics.as_ref().is_some_and(|it| it.raise_size_limit)
 }
 
-/// Whether the task should raise the size limit of `topic`. A limit in `createTopics.configs` stays.
+/// Whether the task should raise the size limit of `topic`. A limit in `createTopics.configs`
+/// stays.
 #[must_use]
 pub fn needs_higher_limit(task: &PostgresTask, topic: &TopicFacts) -> bool {
     raises_size_limits(task)

@@ -2,7 +2,8 @@
 //!
 //! Source rows pass through the task's encoder, so both sides are compared as records. The *window*
 //! is the range of offsets that the task wrote while the tables were scanned. A row matches if it
-//! equals the state of its key at any point of the window, so concurrent writes are not differences.
+//! equals the state of its key at any point of the window, so concurrent writes are not
+//! differences.
 //!
 //! * `identity` decides which records concern the same row.
 //! * `collect` reduces rows and records to [`Entry`] values, which the caller stores in buckets.

@@ -1,7 +1,7 @@
 //! Decides when a backlog is read by SQL, and in which ranges (docs/development/catch-up.md).
 //!
-//! Every call on a slot rereads the WAL from its `restart_lsn`. The distance from there to the reader's
-//! position is the *overlap*. It is the fixed cost of a range, and of each switch.
+//! Every call on a slot rereads the WAL from its `restart_lsn`. The distance from there to the
+//! reader's position is the *overlap*. It is the fixed cost of a range, and of each switch.
 
 use std::time::Duration;
 
@@ -9,8 +9,8 @@ use tidewire_shared::Lsn;
 
 use crate::values::facts::ServerFacts;
 
-/// First minor releases in which advancing a slot keeps the catalog rows that decoding needs (release
-/// notes of 2025-05-08).
+/// First minor releases in which advancing a slot keeps the catalog rows that decoding needs
+/// (release notes of 2025-05-08).
 const SAFE_ADVANCE_VERSIONS: &[(u32, u32)] = &[(13, 21), (14, 18), (15, 13), (16, 9), (17, 5)];
 /// The intended maximum size of one result, which the server stores before it sends it.
 const RESULT_BYTES: u64 = 512 << 20;
@@ -18,8 +18,8 @@ const RESULT_BYTES: u64 = 512 << 20;
 const FIRST_MESSAGES: u32 = 50_000;
 /// A pipeline that accepts fewer bytes per second is slower than a walsender.
 const SLOW_BYTES_PER_SECOND: u64 = 8 << 20;
-/// Only a range whose delivery took at least this long can count as slow. A shorter time is too brief to measure the
-/// pipeline's rate.
+/// Only a range whose delivery took at least this long can count as slow. A shorter time is too
+/// brief to measure the pipeline's rate.
 const SLOW_THRESHOLD: Duration = Duration::from_secs(5);
 
 /// Whether the server's release can be read by SQL.
@@ -42,8 +42,8 @@ pub struct Limits {
     pub call: u64,
     /// How long the task streams before it considers SQL again.
     pub retry_interval: Duration,
-    /// How long the task streams before it considers SQL again after an error, or after its pipeline was the
-    /// bottleneck.
+    /// How long the task streams before it considers SQL again after an error, or after its
+    /// pipeline was the bottleneck.
     pub suspension: Duration,
     /// How long a call, the delivery of its result, or a pause may hold resources on the server.
     pub step_timeout: Duration,
@@ -85,15 +85,15 @@ pub struct SourceState {
     pub end: Lsn,
     /// The number of replication slots that stay free beside the temporary copy of the task's slot.
     pub free_slots: i64,
-    /// Whether the session has a `temp_file_limit`. Nothing else bounds a result, because compressed
-    /// values expand and a transaction is never split.
+    /// Whether the session has a `temp_file_limit`. Nothing else bounds a result, because
+    /// compressed values expand and a transaction is never split.
     pub has_temp_file_limit: bool,
     /// Whether Patroni may drop the real slot while it is inactive.
     pub may_lose_inactive_slot: bool,
 }
 
-/// The arguments of one call. It returns the transactions that commit from `from` on, and stops after
-/// the first WAL record that reaches either limit.
+/// The arguments of one call. It returns the transactions that commit from `from` on, and stops
+/// after the first WAL record that reaches either limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Range {
     /// Where the slot must be positioned.

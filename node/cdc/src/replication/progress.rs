@@ -159,8 +159,8 @@ impl Progress {
     /// `warned`, whose warning that output carries, and then adds the tables in `rejected`, for
     /// which it has dead letters.
     pub fn note_rejections(&mut self, warned: &[TableOid], rejected: &BTreeMap<TableOid, String>) {
-        /// The number of tables whose reason is stored. It is limited because each reason is part of every position
-        /// record.
+        /// The number of tables whose reason is stored. It is limited because each reason is part
+        /// of every position record.
         const MAX_REASONS: usize = 32;
 
         self.rejected_tables.retain(|table, _| !warned.contains(table));

@@ -66,8 +66,9 @@ pub fn publishes_roots(version_num: u32) -> bool {
     version_num >= 130_000
 }
 
-/// Whether a server can publish stored generated columns. Such a server refuses the application's UPDATE and DELETE
-/// if the replica identity has an unpublished one, so managed publications include them all.
+/// Whether a server can publish stored generated columns. Such a server refuses the application's
+/// UPDATE and DELETE if the replica identity has an unpublished one, so managed publications
+/// include them all.
 #[must_use]
 pub fn publishes_generated(version_num: u32) -> bool {
     version_num >= 180_000
@@ -397,8 +398,8 @@ impl PublicationComment {
 
 /// Prefix of the line that lists the transactions of earlier comments. Part of the stored format.
 const HISTORY_PREFIX: &str = "changed before in transactions";
-/// The most transactions that the comment's history lists. Between two durable positions, the task can recognize at
-/// most this many changes of the publication as its own.
+/// The most transactions that the comment's history lists. Between two durable positions, the task
+/// can recognize at most this many changes of the publication as its own.
 const MAX_HISTORY: usize = 16;
 /// Suffix of the comment on a repaired publication. Part of the stored format.
 const REPAIRED_SUFFIX: &str = "\nbrought back to this for a user who chose where to go on";
@@ -441,8 +442,9 @@ fn absent<'a>(
     )
 }
 
-/// Computes the changes that bring the `actual` publication in line with `plan`. Tables whose OIDs are in `dropped`
-/// are skipped: a dropped table can have no new changes, and the changes from before the drop are already in the WAL.
+/// Computes the changes that bring the `actual` publication in line with `plan`. Tables whose OIDs
+/// are in `dropped` are skipped: a dropped table can have no new changes, and the changes from
+/// before the drop are already in the WAL.
 ///
 /// # Errors
 /// `SourceState` if another client removed a table or an explicitly named table was replaced, both
@@ -515,8 +517,9 @@ pub fn align(
     Ok(result)
 }
 
-/// Whether the publication's column list for a table still refers to a column that was renamed. PostgreSQL keeps the
-/// renamed column in the list, so the list lacks the column that now has the planned name.
+/// Whether the publication's column list for a table still refers to a column that was renamed.
+/// PostgreSQL keeps the renamed column in the list, so the list lacks the column that now has the
+/// planned name.
 fn lists_renamed_column(table: &PublishTable, entry: Option<&PublishedTable>) -> bool {
     table.columns.as_ref().zip(entry.and_then(|it| it.columns.as_ref())).is_some_and(
         |(planned, listed)| {

@@ -66,7 +66,8 @@ pub struct Rewind<'a> {
     pub publications: Arc<Vec<PublicationMark>>,
     /// The LSN to resume from.
     pub to: Lsn,
-    /// The state of the tables, if it was [carried over](crate::stream::recovery::carry_over) to another database.
+    /// The state of the tables, if it was [carried over](crate::stream::recovery::carry_over) to
+    /// another database.
     pub carried: Option<TablePositions>,
     /// The OIDs of the outbox tables.
     pub outboxes: &'a [TableOid],
@@ -160,9 +161,9 @@ impl Rewind<'_> {
         }
     }
 
-    /// Returns the state of the tables after the rewind. Running snapshots start over, because their rows are
-    /// consistent only with the stream that was delivered. Snapshots of outbox tables continue, so that no event is
-    /// repeated.
+    /// Returns the state of the tables after the rewind. Running snapshots start over, because
+    /// their rows are consistent only with the stream that was delivered. Snapshots of outbox
+    /// tables continue, so that no event is repeated.
     fn tables(&self) -> Option<TablePositions> {
         let before = self.carried.as_ref().or(self.newest.position.tables.as_deref())?;
         let has_gap = self.gap > Gap::Rewind || !self.only_repeats_changes();

@@ -56,8 +56,8 @@ impl Topology {
         self.hosts().any(|host| host.has_patroni)
     }
 
-    /// Returns the host with the task's slot. Among several slots of that name, it is the one that has
-    /// confirmed the most.
+    /// Returns the host with the task's slot. Among several slots of that name, it is the one that
+    /// has confirmed the most.
     #[must_use]
     pub fn slot_host(&self, read_from: ReadFrom) -> Option<&HostFacts> {
         let can_decode = |host: &&HostFacts| {
@@ -70,8 +70,8 @@ impl Topology {
         candidates.max_by_key(|host| host.slot.as_ref().and_then(|slot| slot.confirmed_flush))
     }
 
-    /// Returns the host that decodes under `readFrom: standby`: the one with the slot, or else the one that
-    /// would get it.
+    /// Returns the host that decodes under `readFrom: standby`: the one with the slot, or else the
+    /// one that would get it.
     ///
     /// # Errors
     /// See [`Self::standby_for_new_slot`].
@@ -168,8 +168,8 @@ impl HostFacts {
     }
 }
 
-/// Whether a primary with this `wal_level` can create a logical slot. From PostgreSQL 19, `replica` is enough: the
-/// server raises `effective_wal_level` for as long as it has such a slot.
+/// Whether a primary with this `wal_level` can create a logical slot. From PostgreSQL 19, `replica`
+/// is enough: the server raises `effective_wal_level` for as long as it has such a slot.
 #[must_use]
 pub fn allows_logical_slots(wal_level: &str, version_num: u32) -> bool {
     wal_level == "logical" || (wal_level == "replica" && version_num >= 190_000)

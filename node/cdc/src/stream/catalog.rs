@@ -2,8 +2,8 @@
 //!
 //! The catalog has two inputs. The stream supplies the *layout* with which each table is delivered.
 //! An [`Observation`] supplies the definitions in the source, and takes effect when the stream has
-//! passed the point at which they were read. A difference that may have changed rows without a trace
-//! in the stream becomes *drift*, which only a comparison of the rows removes.
+//! passed the point at which they were read. A difference that may have changed rows without a
+//! trace in the stream becomes *drift*, which only a comparison of the rows removes.
 
 mod compare;
 mod copies;

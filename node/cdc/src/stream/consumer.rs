@@ -1,7 +1,8 @@
 //! Writes the definitions with which other systems read a table's topic (docs/guides/consuming.md).
 //!
-//! `rows` checks that the records determine the table's rows. Each SQL engine then has a template and a
-//! type table. A comment in a definition never contains a name, because comments cannot quote.
+//! `rows` checks that the records determine the table's rows. Each SQL engine then has a template
+//! and a type table. A comment in a definition never contains a name, because comments cannot
+//! quote.
 
 mod clickhouse;
 mod client;

@@ -1,8 +1,9 @@
 //! Decodes the replication stream into a [`ChangeBatch`](crate::stream::batch::ChangeBatch).
 //!
-//! [`frames`] splits the stream into CopyData payloads, and [`pgoutput`](crate::values::pgoutput) parses each logical
-//! message. [`Decoder`] tracks the state between messages: relations, the open transaction and
-//! sequence numbers. With `unchangedValues: fetch`, the stream first passes a [`Lookahead`].
+//! [`frames`] splits the stream into CopyData payloads, and [`pgoutput`](crate::values::pgoutput)
+//! parses each logical message. [`Decoder`] tracks the state between messages: relations, the open
+//! transaction and sequence numbers. With `unchangedValues: fetch`, the stream first passes a
+//! [`Lookahead`].
 
 mod charset;
 mod decoder;

@@ -1,5 +1,5 @@
-//! Encodes a [`ChangeBatch`](crate::stream::batch::ChangeBatch) as Kafka records, with all keys and values
-//! in one buffer.
+//! Encodes a [`ChangeBatch`](crate::stream::batch::ChangeBatch) as Kafka records, with all keys and
+//! values in one buffer.
 //!
 //! [`Encoder`] selects the task's `format` and prepares its tables. `writer` expands each change
 //! into records, `partitioner` assigns their partitions, and the format writes their bytes.

@@ -1,8 +1,8 @@
 //! Decides how a task continues after a lost slot, or on another server
 //! (docs/guides/replacing-postgresql.md).
 //!
-//! A recovery is a [rewind](crate::replication::rewind) that skips as little as possible, and whose position makes
-//! the next startup repair every table.
+//! A recovery is a [rewind](crate::replication::rewind) that skips as little as possible, and whose
+//! position makes the next startup repair every table.
 
 mod carry;
 mod upgrade;
@@ -85,7 +85,8 @@ impl Situation<'_> {
     #[must_use]
     pub fn destination(&self) -> WalRewindTarget {
         let can_decode = match self.lineage() {
-            // Unless an upgrade has kept it, a slot on another server has copies of delivered changes.
+            // Unless an upgrade has kept it, a slot on another server has copies of delivered
+            // changes.
             Lineage::Foreign => self.has_publications && !self.has_other_tables(),
             _ => Fingerprint::from(self.position.fingerprint).same_publications(self.fingerprint),
         };
@@ -108,8 +109,8 @@ impl Situation<'_> {
         }
     }
 
-    /// Checks that a recovery needs no confirmation: the same database has lost the slot, or an earlier
-    /// recovery was interrupted.
+    /// Checks that a recovery needs no confirmation: the same database has lost the slot, or an
+    /// earlier recovery was interrupted.
     ///
     /// # Errors
     /// [`FaultKind::SourceState`], with the reason.
@@ -155,7 +156,8 @@ impl Situation<'_> {
         Err(Fault::new(FaultKind::SourceState, "source server", message).remedy(remedy))
     }
 
-    /// Returns the tables that the task has delivered and `rules` still select, but which do not exist.
+    /// Returns the tables that the task has delivered and `rules` still select, but which do not
+    /// exist.
     #[must_use]
     pub fn missing_tables(&self, rules: &TaskTables) -> Vec<String> {
         let present: BTreeSet<_> = self.tables.iter().map(|it| it.facts.name.to_string()).collect();

@@ -1,5 +1,5 @@
-//! What happens to a row between decoding and encoding: masks change its values, and an outbox row chooses
-//! its topic. Changes, snapshots and verifications all pass through the same functions.
+//! What happens to a row between decoding and encoding: masks change its values, and an outbox row
+//! chooses its topic. Changes, snapshots and verifications all pass through the same functions.
 
 mod mask;
 mod route;

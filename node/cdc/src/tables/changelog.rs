@@ -58,8 +58,8 @@ fn has_own_key(task: &PostgresTask, table: &TableFacts) -> bool {
 pub struct DeliveredRow {
     /// The record's partition and key.
     pub address: Address,
-    /// The source name of each column that is not NULL, and its value as the format's reader returns it. The list is
-    /// empty unless these values become the old row of another record.
+    /// The source name of each column that is not NULL, and its value as the format's reader
+    /// returns it. The list is empty unless these values become the old row of another record.
     pub values: Vec<(String, String)>,
     /// Whether the columns that `values` lacks are unknown instead of NULL.
     pub is_partial: bool,

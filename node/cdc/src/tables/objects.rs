@@ -89,7 +89,8 @@ pub fn resolve(
 }
 
 /// Returns topics that several tables share by accident. Sharing is intentional, and not reported,
-/// if the tables use the same literal topic, templates with the same values, or a rewrite that merges them.
+/// if the tables use the same literal topic, templates with the same values, or a rewrite that
+/// merges them.
 #[must_use]
 pub fn collisions(
     rules: &[ObjectRule],
@@ -129,8 +130,8 @@ pub(crate) fn validate_topic(table: &ResolvedTable) -> Result<(), Fault> {
     })
 }
 
-/// Returns globs for the topics of the tables that patterns may select in the future. Omits those without
-/// a fixed beginning, which unrelated databases can have in common.
+/// Returns globs for the topics of the tables that patterns may select in the future. Omits those
+/// without a fixed beginning, which unrelated databases can have in common.
 #[must_use]
 pub fn topic_patterns(rules: &[ObjectRule], database: &str) -> Vec<String> {
     let mut globs = BTreeSet::new();

@@ -41,8 +41,8 @@ pub struct Relation {
     /// The unique keys covered by `columns`: the primary key first, then by name. They use output
     /// column names.
     pub unique_keys: Vec<UniqueKey>,
-    /// Indexes of the columns that Debezium takes as the key, if they are not those of `key`. They need not
-    /// be unique, nor part of the replica identity.
+    /// Indexes of the columns that Debezium takes as the key, if they are not those of `key`. They
+    /// need not be unique, nor part of the replica identity.
     pub debezium_key: Option<Vec<usize>>,
 }
 

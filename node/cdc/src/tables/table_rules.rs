@@ -108,7 +108,8 @@ impl TableRule {
         try_find(&self.masks, |mask| mask.selects(&self.table, column))
     }
 
-    /// Whether `column` is masked or left out. A column for which an expression fails counts as hidden.
+    /// Whether `column` is masked or left out. A column for which an expression fails counts as
+    /// hidden.
     #[must_use]
     pub fn hides(&self, column: &str) -> bool {
         self.hides_in(&self.table, column)
@@ -136,8 +137,8 @@ impl TableRule {
             || (*table != self.table && other())
     }
 
-    /// Whether `column` is replicated or decides which rows are. A column for which an expression fails
-    /// counts as needed; the decoder reports the failure.
+    /// Whether `column` is replicated or decides which rows are. A column for which an expression
+    /// fails counts as needed; the decoder reports the failure.
     #[must_use]
     pub fn needs_column(&self, column: &str) -> bool {
         self.includes_column(column) != Ok(false)
@@ -282,8 +283,8 @@ impl TaskTables {
         &self.topic_names
     }
 
-    /// Assigns a topic to a table in the stream, which may no longer exist. Returns `None` if the table
-    /// has no topic.
+    /// Assigns a topic to a table in the stream, which may no longer exist. Returns `None` if the
+    /// table has no topic.
     ///
     /// # Errors
     /// If an expression cannot be evaluated.
@@ -297,8 +298,8 @@ impl TaskTables {
         Ok(table.has_topic().then_some(table.topic))
     }
 
-    /// Makes the task ignore the changes of these partitions. The stream has such changes if the publication is not
-    /// managed.
+    /// Makes the task ignore the changes of these partitions. The stream has such changes if the
+    /// publication is not managed.
     #[must_use]
     pub fn excluding(self, excluded_partitions: ExcludedPartitions) -> Self {
         Self { excluded_partitions, ..self }
@@ -319,7 +320,8 @@ impl TaskTables {
         }
     }
 
-    /// Whether `table`, which has been dropped, may have been a partition of a table that the rules exclude.
+    /// Whether `table`, which has been dropped, may have been a partition of a table that the rules
+    /// exclude.
     pub(crate) fn may_exclude_dropped(&self, table: &TableName) -> bool {
         self.excluded_partitions.may_contain_unseen() && !self.names_explicitly(table)
     }

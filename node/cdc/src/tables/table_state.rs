@@ -1,7 +1,8 @@
-//! The state machine of a table: its membership in the task, its snapshot, its warnings and its repair.
+//! The state machine of a table: its membership in the task, its snapshot, its warnings and its
+//! repair.
 //!
-//! [`TableStates`] owns the stored state, and every transition is a [`TableEvent`]. Other modules read the
-//! state, and advance only the cursors and descriptions within it.
+//! [`TableStates`] owns the stored state, and every transition is a [`TableEvent`]. Other modules
+//! read the state, and advance only the cursors and descriptions within it.
 
 mod changelog;
 mod comparison;
@@ -23,7 +24,8 @@ pub use self::comparison::Finding;
 pub use self::restrictions::RestrictionChange;
 use crate::values::facts::record_key;
 
-/// The number of departed tables whose names are remembered. They are part of every position record.
+/// The number of departed tables whose names are remembered. They are part of every position
+/// record.
 const MAX_DEPARTED: usize = 256;
 /// The number of departed tables whose names and topics are spelled out for the status.
 const MAX_FORMER_TABLES: usize = 32;
@@ -93,7 +95,8 @@ pub enum TableEvent<'a> {
     ComparisonBegun(i64),
     /// A scheduled comparison has ended at this time, in Unix milliseconds.
     ComparisonEnded(i64, Finding),
-    /// A repair has found rows that cannot be encoded. The text replaces that of the warning about dead letters.
+    /// A repair has found rows that cannot be encoded. The text replaces that of the warning about
+    /// dead letters.
     RowsRejected(String),
     /// A comparison has found that retention has removed records from its topic.
     RecordsExpired,
@@ -132,7 +135,8 @@ pub enum TableEvent<'a> {
     ChangelogBroken(&'a str),
     /// A comparison has found an invalid record in its changelog, which has this timestamp.
     InvalidRecordFound(i64),
-    /// If the table has a changelog, its next changes would not continue the changelog, for this reason.
+    /// If the table has a changelog, its next changes would not continue the changelog, for this
+    /// reason.
     ChangesWithheld(&'a str),
     /// The table's changes are withheld at this time, in Unix milliseconds.
     WithholdingTimed(i64),
@@ -342,8 +346,9 @@ impl TableStates {
         departed.drain(..departed.len().saturating_sub(MAX_DEPARTED));
     }
 
-    /// Makes a table join the task under a new `destination`. A renamed table starts over under its new name, and
-    /// keeps only its need for a snapshot, and the warnings about values that it has revealed.
+    /// Makes a table join the task under a new `destination`. A renamed table starts over under its
+    /// new name, and keeps only its need for a snapshot, and the warnings about values that it has
+    /// revealed.
     fn publish(&mut self, table: TableOid, destination: u32) {
         let is_renamed = self.known.contains_key(&table);
         self.leave_destination(table);
@@ -408,8 +413,8 @@ impl TableStates {
         }
     }
 
-    /// Removes a table's state, except for the warnings about values that it has revealed. A table that returns, as
-    /// after SET UNLOGGED and SET LOGGED, joins like a new table.
+    /// Removes a table's state, except for the warnings about values that it has revealed. A table
+    /// that returns, as after SET UNLOGGED and SET LOGGED, joins like a new table.
     fn forget(&mut self, table: TableOid) {
         self.note_former(table);
         let stored = self.stored_mut();

@@ -43,7 +43,8 @@ pub enum OldRow {
     Identity,
     /// Every column (REPLICA IDENTITY FULL).
     Full,
-    /// Every column of the topic's last record, as the format's reader returns it. Only a repair has this.
+    /// Every column of the topic's last record, as the format's reader returns it. Only a repair
+    /// has this.
     Delivered,
 }
 

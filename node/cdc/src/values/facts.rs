@@ -291,8 +291,8 @@ pub const POLARDB_RESERVED_SENDERS: &str = "polar_wal_snd_reserved_for_superuser
 /// cannot see it in the source, so it is part of a record key only as a column of the primary key.
 pub const POLARDB_ROWID: &str = "polar_sys_rowid_attr";
 
-/// Returns the record key: the primary key, else the replica identity index, else the first UNIQUE NOT NULL
-/// index by name.
+/// Returns the record key: the primary key, else the replica identity index, else the first UNIQUE
+/// NOT NULL index by name.
 #[must_use]
 pub fn record_key(keys: &[UniqueKey]) -> Option<&UniqueKey> {
     let usable = keys.iter().filter(|key| key.primary || key.replica_identity || key.not_null);

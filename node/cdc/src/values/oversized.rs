@@ -5,8 +5,9 @@
 //! marker passes through the pipeline like any other value, until the decoder rejects the row. A
 //! row is still delivered if the task excludes the column.
 //!
-//! PostgreSQL cannot send a larger row at all. A query has the server replace a large `bytea`, whose text has twice
-//! its size. The stream offers no such choice, and stops until the row's transaction is skipped.
+//! PostgreSQL cannot send a larger row at all. A query has the server replace a large `bytea`,
+//! whose text has twice its size. The stream offers no such choice, and stops until the row's
+//! transaction is skipped.
 
 use tidewire_shared::{ByteSize, Fault, FaultKind, Lsn, WalRewindTarget};
 
@@ -20,8 +21,8 @@ const SMALL_VALUE_BYTES: usize = 64 << 10;
 /// Precedes the length of a value that was left out. No text from the server has a NUL byte. The
 /// second byte is not UTF-8, so the decoder finds a marker without a further check of each value.
 const MARKER: &[u8] = b"\0\xFFtidewire: oversized value";
-/// The hexadecimal digits of the `bytea` that a query returns for a value that it leaves out. The value's length
-/// follows. The digits are random, so that no stored value has them by accident.
+/// The hexadecimal digits of the `bytea` that a query returns for a value that it leaves out. The
+/// value's length follows. The digits are random, so that no stored value has them by accident.
 const SUBSTITUTE_DIGITS: &str = "c1f07a5e93d2486bb7e0359ad84c6f12";
 /// The longest text of a value that the server can send, with room for the rest of its row.
 const MAX_SENDABLE_BYTES: usize = 1_000_000_000;
@@ -33,8 +34,9 @@ const WAL_DATA_PREFIX: usize = 25;
 /// the length of the payload.
 const DECODED_PREFIX: usize = 18;
 
-/// Returns the size above which a message is shortened. An update has two versions of its row, and the
-/// text of a `bytea` has twice its size, so a row whose values together fit in `record_bytes` stays whole.
+/// Returns the size above which a message is shortened. An update has two versions of its row, and
+/// the text of a `bytea` has twice its size, so a row whose values together fit in `record_bytes`
+/// stays whole.
 #[must_use]
 pub fn row_limit(record_bytes: ByteSize) -> usize {
     usize::try_from(record_bytes.0).unwrap_or(usize::MAX).saturating_mul(4).max(MIN_ROW_LIMIT)
@@ -47,8 +49,8 @@ pub fn omitted_bytes(value: &[u8]) -> Option<usize> {
     Some(u32::from_be_bytes(length) as usize)
 }
 
-/// Returns an SQL expression for the `bytea` in `column`, which the server replaces if its text exceeds `row_limit`.
-/// The server then does not read the value.
+/// Returns an SQL expression for the `bytea` in `column`, which the server replaces if its text
+/// exceeds `row_limit`. The server then does not read the value.
 #[must_use]
 pub fn bounded_bytea(column: &str, row_limit: usize) -> String {
     let limit = row_limit.clamp(MIN_ROW_LIMIT, MAX_SENDABLE_BYTES) / 2;
@@ -68,8 +70,8 @@ pub fn marker_for_substitute(text: &[u8]) -> Option<Vec<u8>> {
     Some([MARKER, &text_length.to_be_bytes()].concat())
 }
 
-/// Returns the error of a stream from `host` that has ended at a row of over 1 GiB. The commit record of the row's
-/// transaction starts at `commit`.
+/// Returns the error of a stream from `host` that has ended at a row of over 1 GiB. The commit
+/// record of the row's transaction starts at `commit`.
 #[must_use]
 pub fn unsendable_change(host: &str, commit: Lsn) -> Fault {
     let message = format!(

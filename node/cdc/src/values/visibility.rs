@@ -4,8 +4,8 @@ use tidewire_shared::Xid;
 
 /// The transactions that a snapshot is known to see.
 ///
-/// IDs have the 32 bits that the stream carries. The server keeps all IDs in use within 2³¹ of each other,
-/// so they still compare correctly across a wraparound.
+/// IDs have the 32 bits that the stream carries. The server keeps all IDs in use within 2³¹ of each
+/// other, so they still compare correctly across a wraparound.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Visibility {
     xmax: Xid,
@@ -17,9 +17,9 @@ pub struct Visibility {
 impl Visibility {
     /// Parses a result of `txid_current_snapshot()` from a read-only transaction on a primary.
     ///
-    /// Returns `None` unless the text follows PostgreSQL's rules: it is `xmin:xmax:xip,…`, and lists the
-    /// running transactions before `xmax` in ascending order, beginning with `xmin`. PolarDB breaks these
-    /// rules, because it prints a commit sequence number in place of the list.
+    /// Returns `None` unless the text follows PostgreSQL's rules: it is `xmin:xmax:xip,…`, and
+    /// lists the running transactions before `xmax` in ascending order, beginning with `xmin`.
+    /// PolarDB breaks these rules, because it prints a commit sequence number in place of the list.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let (xmin, rest) = text.split_once(':')?;
@@ -38,8 +38,8 @@ impl Visibility {
         Some(Self { xmax, running, is_lower_bound: false })
     }
 
-    /// Returns what every later snapshot sees. `next` is the first unassigned ID, and `running` has the
-    /// transactions that were found running after `next` was read.
+    /// Returns what every later snapshot sees. `next` is the first unassigned ID, and `running` has
+    /// the transactions that were found running after `next` was read.
     #[must_use]
     pub fn lower_bound(next: Xid, mut running: Vec<Xid>) -> Self {
         running.sort_unstable();

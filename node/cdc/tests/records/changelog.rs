@@ -1,5 +1,5 @@
-//! Runs the backfill, the decoder, the merger, the encoder and the comparison against a model of a table, in
-//! random orders of writes, reads, errors, crashes and recoveries.
+//! Runs the backfill, the decoder, the merger, the encoder and the comparison against a model of a
+//! table, in random orders of writes, reads, errors, crashes and recoveries.
 
 #![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
@@ -172,7 +172,8 @@ impl World {
         }
     }
 
-    /// Compares the topic with the table. Returns the value of `n` in each record that writes a row.
+    /// Compares the topic with the table. Returns the value of `n` in each record that writes a
+    /// row.
     fn check(&mut self) -> Result<Vec<u32>, TestCaseError> {
         let tables = self.task.view().tables;
         let is_broken = tables.changelog(TABLE).is_some_and(|changelog| changelog.is_broken);

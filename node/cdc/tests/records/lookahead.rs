@@ -1,5 +1,5 @@
-//! Runs the lookahead against a model of a table with two large columns, in random orders of writes, arrivals
-//! and lookups. A delivered value must be the one that the row had at that change.
+//! Runs the lookahead against a model of a table with two large columns, in random orders of
+//! writes, arrivals and lookups. A delivered value must be the one that the row had at that change.
 
 #![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 

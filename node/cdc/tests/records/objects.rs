@@ -203,8 +203,9 @@ fn columns_setting_selects_output_columns() {
     assert_eq!(choose(&[], &[])[0], json!({"id": "1", "amount": "5", "note": "a"}));
 }
 
-/// Changes the table's columns to `names`, in which `-` is a dropped one, while `exclude` is configured.
-/// Returns any decode error. Unless `exists`, the table is dropped before the change is decoded.
+/// Changes the table's columns to `names`, in which `-` is a dropped one, while `exclude` is
+/// configured. Returns any decode error. Unless `exists`, the table is dropped before the change is
+/// decoded.
 fn error_after_column_change(exclude: &[&str], names: &[&str], exists: bool) -> Option<String> {
     let exclude = exclude.iter().map(|name| (*name).to_owned()).collect();
     let rule =

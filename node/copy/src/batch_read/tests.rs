@@ -1,4 +1,5 @@
-//! Tests of reading, filtering and passing batches. The client tests compare with Kafka's own clients.
+//! Tests of reading, filtering and passing batches. The client tests compare with Kafka's own
+//! clients.
 
 use std::collections::BTreeMap;
 

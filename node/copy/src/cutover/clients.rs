@@ -1,4 +1,5 @@
-//! Finds the ACLs and topic settings that clients have on the source and will not have on the target.
+//! Finds the ACLs and topic settings that clients have on the source and will not have on the
+//! target.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -136,8 +137,8 @@ fn command(task: &KafkaTask, resource: AclResource, acl: &Acl) -> String {
     )
 }
 
-/// Returns a finding if the target topic may remove records that its source must retain. A value that
-/// `newTopics.configs` asks for is no finding.
+/// Returns a finding if the target topic may remove records that its source must retain. A value
+/// that `newTopics.configs` asks for is no finding.
 #[must_use]
 pub fn retention_finding(
     task: &KafkaTask,
@@ -171,7 +172,8 @@ pub fn retention_finding(
     Some(Finding { name: format!("retention:{}", topic.source.name), fault, records: None })
 }
 
-/// Returns the settings, as `name=value`, with which a target topic would retain as much as its source.
+/// Returns the settings, as `name=value`, with which a target topic would retain as much as its
+/// source.
 fn needed_retention(
     task: &KafkaTask,
     source: &TopicSettings,

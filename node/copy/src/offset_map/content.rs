@@ -9,8 +9,8 @@ use super::translate::{Boundary, READ_LIMIT, read};
 use super::{RangeLog, Span, Translator};
 use crate::{LogRecord, RecordFingerprint};
 
-/// The numbers of offsets to go back in turn until a record is found. Transaction markers and aborted
-/// records occupy offsets too.
+/// The numbers of offsets to go back in turn until a record is found. Transaction markers and
+/// aborted records occupy offsets too.
 const LOOK_BACK: [i64; 2] = [64, 65_536];
 /// The number of unread records whose timestamps decide where a search begins.
 const SAMPLE_RECORDS: usize = 1_000;
@@ -18,8 +18,8 @@ const SAMPLE_RECORDS: usize = 1_000;
 impl<L: RangeLog> Translator<'_, L> {
     /// Translates an offset inside a span that is short enough to read.
     ///
-    /// The result is at the first unread record that both logs still have. An unread record that the
-    /// source has compacted would not be read there either.
+    /// The result is at the first unread record that both logs still have. An unread record that
+    /// the source has compacted would not be read there either.
     pub(super) fn align(&mut self, span: Span, offset: i64) -> Result<Boundary, Fault> {
         let fallback = Boundary { offset: span.start.target, is_exact: false };
         if self.source.offsets().is_none_or(|source| offset < source.start) {
@@ -48,8 +48,8 @@ impl<L: RangeLog> Translator<'_, L> {
 
     /// Translates an offset between two points that may be far apart. Timestamps narrow the search.
     ///
-    /// The result is exact only if the target continues with the very records that are unread, up to
-    /// `end`, and repeats none of the others.
+    /// The result is exact only if the target continues with the very records that are unread, up
+    /// to `end`, and repeats none of the others.
     pub(super) fn search(
         &mut self,
         start: Option<MapPoint>,
@@ -74,7 +74,8 @@ impl<L: RangeLog> Translator<'_, L> {
         sample.extend(read(&mut self.source, offset..end.source, SAMPLE_RECORDS)?);
         let mut from_source = start.source;
         let mut from_target = start.target;
-        // Start 1 ms early: a time index may point past the first of several records with one timestamp.
+        // Start 1 ms early: a time index may point past the first of several records with one
+        // timestamp.
         if let Some(since) =
             sample.iter().map(|record| record.timestamp - 1).min().filter(|time| *time >= 0)
         {

@@ -1,5 +1,5 @@
-//! Counts the records that a group would never read if it continued at a translated offset, and checks
-//! the translation against the logs themselves.
+//! Counts the records that a group would never read if it continued at a translated offset, and
+//! checks the translation against the logs themselves.
 
 use std::collections::HashSet;
 use std::fmt;
@@ -72,8 +72,8 @@ impl Losses {
 }
 
 impl<L: RangeLog> Translator<'_, L> {
-    /// Translates an offset and counts its losses. Unless compaction may have removed either record, the
-    /// translation stays exact only if the same record is next in both logs.
+    /// Translates an offset and counts its losses. Unless compaction may have removed either
+    /// record, the translation stays exact only if the same record is next in both logs.
     ///
     /// # Errors
     /// If a log cannot be read.
@@ -226,8 +226,9 @@ impl<L: RangeLog> Translator<'_, L> {
         Ok(total)
     }
 
-    /// Counts the committed records in a span's target offsets that are not copies. The span's `foreign` count is
-    /// only an upper bound for that number, because it includes aborted transactions.
+    /// Counts the committed records in a span's target offsets that are not copies. The span's
+    /// `foreign` count is only an upper bound for that number, because it includes aborted
+    /// transactions.
     fn count_among_copies(&mut self, span: Span, is_compacted: bool) -> Result<Count, Fault> {
         let mut unread = span.target();
         let bound = Count::up_to(span.foreign());

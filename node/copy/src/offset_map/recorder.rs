@@ -1,5 +1,5 @@
-//! Extends a partition's map with each commit, from the source offsets that were sent and the target
-//! offsets that the brokers acknowledged. Both arrive as ranges, in the same order.
+//! Extends a partition's map with each commit, from the source offsets that were sent and the
+//! target offsets that the brokers acknowledged. Both arrive as ranges, in the same order.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -75,8 +75,8 @@ impl MapRecorder {
         }
     }
 
-    /// Returns the lowest acknowledged offset that an earlier record already had. The target has then lost
-    /// that record, and the transaction must not be committed.
+    /// Returns the lowest acknowledged offset that an earlier record already had. The target has
+    /// then lost that record, and the transaction must not be committed.
     #[must_use]
     pub fn reused_offset(&self) -> Option<i64> {
         let known = self.acknowledged.iter().filter(|offsets| offsets.start >= 0);
@@ -86,8 +86,9 @@ impl MapRecorder {
         reused.map(|(offsets, _)| offsets.start).min()
     }
 
-    /// Returns the map that [`Self::seal`] will leave, unless something else has been written to the target
-    /// partition since the last transaction. The position can thus be sent without waiting for the records.
+    /// Returns the map that [`Self::seal`] will leave, unless something else has been written to
+    /// the target partition since the last transaction. The position can thus be sent without
+    /// waiting for the records.
     #[must_use]
     pub fn predict(&self, source: i64) -> OffsetMap {
         let sent = self
@@ -106,8 +107,8 @@ impl MapRecorder {
         expected.map
     }
 
-    /// Ends a transaction whose records are all acknowledged, and whose position is `source`. Returns
-    /// the points that it adds, or `None` if the map is unchanged.
+    /// Ends a transaction whose records are all acknowledged, and whose position is `source`.
+    /// Returns the points that it adds, or `None` if the map is unchanged.
     ///
     /// If the brokers did not report all offsets, a new map begins.
     pub fn seal(&mut self, source: i64) -> Option<Vec<MapPoint>> {

@@ -80,7 +80,8 @@ enum Step {
     Produce(Vec<u8>),
     /// Markers and aborted records in the source.
     Gap(i64),
-    /// A transaction of up to `records`, with another producer's record and a bad record at these indexes.
+    /// A transaction of up to `records`, with another producer's record and a bad record at these
+    /// indexes.
     Copy {
         records: usize,
         foreign: usize,

@@ -31,7 +31,8 @@ impl Detail {
         Self { wanted: (16_384 / count.max(1)).clamp(16, 512), limit: 4_096 }
     }
 
-    /// Returns the detail of the points that wait in memory until they are added to a map of this detail.
+    /// Returns the detail of the points that wait in memory until they are added to a map of this
+    /// detail.
     #[must_use]
     pub fn for_recent(self) -> Self {
         Self { limit: self.wanted * 2, ..self }
@@ -70,7 +71,8 @@ pub fn trim(map: &mut OffsetMap, target_start: i64) {
     }
 }
 
-/// Whether the points inside a span can be computed from the span's two ends, so that removing them loses nothing.
+/// Whether the points inside a span can be computed from the span's two ends, so that removing them
+/// loses nothing.
 fn is_implied(span: Span) -> bool {
     match span.copied() {
         0 => span.is_plain(),

@@ -1,8 +1,8 @@
-//! Finds the target offset for a source offset: by lookup where the map has every record, by counting
-//! the records of a thinned span, and by content where neither is possible.
+//! Finds the target offset for a source offset: by lookup where the map has every record, by
+//! counting the records of a thinned span, and by content where neither is possible.
 //!
-//! No translation is after the copy of an unread record. An exact one is also after the copy of every
-//! record that was read.
+//! No translation is after the copy of an unread record. An exact one is also after the copy of
+//! every record that was read.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -17,8 +17,8 @@ pub(crate) const READ_LIMIT: usize = 200_000;
 
 /// The committed records of a partition, in any order of access.
 pub trait RangeLog {
-    /// Returns the log start offset and the high watermark, or `None` if the log is gone. They must be
-    /// newer than the map.
+    /// Returns the log start offset and the high watermark, or `None` if the log is gone. They must
+    /// be newer than the map.
     fn offsets(&self) -> Option<Range<i64>>;
 
     /// Returns the first `limit` records at `offsets`, which is a part of [`Self::offsets`].
@@ -58,7 +58,8 @@ pub struct Translation {
     pub(crate) next_copy: i64,
 }
 
-/// Translates the offsets of one partition. With an inverted map and swapped logs, it translates back.
+/// Translates the offsets of one partition. With an inverted map and swapped logs, it translates
+/// back.
 #[derive(Debug)]
 pub struct Translator<'m, L> {
     pub(super) map: &'m OffsetMap,

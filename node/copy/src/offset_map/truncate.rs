@@ -53,8 +53,8 @@ impl<L: RangeLog> Translator<'_, L> {
         Ok(truncated)
     }
 
-    /// Returns the offset after the last committed record below `cut`. A transaction that has lost its
-    /// commit marker may have been aborted since.
+    /// Returns the offset after the last committed record below `cut`. A transaction that has lost
+    /// its commit marker may have been aborted since.
     fn committed_end(&mut self, cut: i64) -> Result<i64, Fault> {
         let mut unread = available(&self.target, self.first().target..cut);
         while !unread.is_empty() {
@@ -67,7 +67,8 @@ impl<L: RangeLog> Translator<'_, L> {
         Ok(unread.end)
     }
 
-    /// Returns a point in a span up to which every source record has a copy below the target offset `end`.
+    /// Returns a point in a span up to which every source record has a copy below the target offset
+    /// `end`.
     fn last_copy(&mut self, span: Span, end: i64) -> Result<Option<MapPoint>, Fault> {
         let start = span.start;
         let point = |source: i64, target: i64, copied: i64| MapPoint {

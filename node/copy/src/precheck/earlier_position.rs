@@ -36,7 +36,8 @@ impl<'a> CopySuccessor<'a> {
         Ok(Self { task, facts, topics })
     }
 
-    /// Returns the position of `earlier` in `topic`, if it copied that topic to the same target topic.
+    /// Returns the position of `earlier` in `topic`, if it copied that topic to the same target
+    /// topic.
     fn position_in<'e>(
         &self,
         topic: &CopiedTopic,

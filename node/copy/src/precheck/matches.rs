@@ -69,8 +69,8 @@ fn no_topics_selected(context: &CopyContext<'_>, requested: &[String]) -> Findin
         Remedy::run("list the topics", list)
             .then(format!("correct topics.match and topics.exclude{}", regex_hint(requested))),
     );
-    // A task with `syncGroups` may override this finding. It can return consumer groups to their original cluster
-    // without copying any topic.
+    // A task with `syncGroups` may override this finding. It can return consumer groups to their
+    // original cluster without copying any topic.
     if context.task.sync_groups.is_off() { finding } else { finding.overridable() }
 }
 

@@ -1,4 +1,5 @@
-//! Reads a partition with a look-ahead of any length, of which only the beginning is kept in memory.
+//! Reads a partition with a look-ahead of any length, of which only the beginning is kept in
+//! memory.
 
 use std::collections::VecDeque;
 

@@ -1,8 +1,8 @@
 //! Finds where two logs begin to overlap, if one of them begins earlier.
 //!
-//! Content alone cannot decide this, because the first record of one log may be identical to several of
-//! the other. But each span of the offset map ends with the same record in both logs, so the records of
-//! the first common span are paired from its end.
+//! Content alone cannot decide this, because the first record of one log may be identical to
+//! several of the other. But each span of the offset map ends with the same record in both logs, so
+//! the records of the first common span are paired from its end.
 
 use tidewire_shared::{Fault, MapPoint};
 

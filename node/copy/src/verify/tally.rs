@@ -23,9 +23,11 @@ pub struct Outcome {
     pub allowed_in_source: u64,
     /// Records that only the target has, for an allowed reason.
     pub allowed_in_target: u64,
-    /// The records in `allowed_in_source` whose copies were deleted before `retention.ms` had passed.
+    /// The records in `allowed_in_source` whose copies were deleted before `retention.ms` had
+    /// passed.
     pub deleted_early: u64,
-    /// The latest timestamp among the source records whose absence only the target's compaction can explain.
+    /// The latest timestamp among the source records whose absence only the target's compaction can
+    /// explain.
     pub newest_compacted: Option<i64>,
     /// The earliest missing, extra or different record.
     pub first_difference: Option<Difference>,
@@ -62,8 +64,8 @@ struct Side {
     /// Records that compaction explains only if their key occurs again, by key.
     pending: HashMap<u64, Unmatched>,
     is_overflowed: bool,
-    /// Whether this side has records that precede the first record common to both sides, and that compaction cannot
-    /// explain.
+    /// Whether this side has records that precede the first record common to both sides, and that
+    /// compaction cannot explain.
     starts_earlier: bool,
     allowed: u64,
     /// The number of unexplained records in the current gap.
@@ -105,7 +107,8 @@ pub(super) struct Tally {
     allowed: Allowances,
     /// Whether no common record follows the current gap.
     is_last_gap: bool,
-    /// The first record common to both sides, for as long as all common records are identical to that record.
+    /// The first record common to both sides, for as long as all common records are identical to
+    /// that record.
     first_match: Option<RecordFingerprint>,
     outcome: Outcome,
 }

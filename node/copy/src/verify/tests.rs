@@ -28,7 +28,8 @@ impl Log for FakeLog {
     }
 }
 
-/// Compares with a small window. Source offsets are indexes, and target offsets are ten times those.
+/// Compares with a small window. Source offsets are indexes, and target offsets are ten times
+/// those.
 fn run(source: &[Entry], target: &[Entry], allowed: Allowances) -> Outcome {
     run_trimmed((source, 0), (target, 0), &[], allowed)
 }
@@ -70,7 +71,8 @@ fn first(outcome: Outcome) -> Option<(Option<i64>, Option<i64>)> {
     outcome.first_difference.map(|it| (it.source, it.target))
 }
 
-/// Removes the entries before `clean_until` that a later one replaces, and the tombstones among them.
+/// Removes the entries before `clean_until` that a later one replaces, and the tombstones among
+/// them.
 fn compacted(entries: &[Entry], clean_until: usize) -> Vec<Entry> {
     let is_kept = |(index, entry): &(usize, &Entry)| {
         let is_replaced = entries[index + 1..].iter().any(|later| later.1 == entry.1);

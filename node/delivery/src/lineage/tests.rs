@@ -1,4 +1,5 @@
-//! A task with shards 2 and 3 at revision 4, created at time 10, backed up at 20 and restored at 30.
+//! A task with shards 2 and 3 at revision 4, created at time 10, backed up at 20 and restored
+//! at 30.
 
 use std::sync::LazyLock;
 

@@ -1,10 +1,11 @@
-//! Stops a new task from silently skipping or repeating the work of a predecessor in another cluster.
+//! Stops a new task from silently skipping or repeating the work of a predecessor in another
+//! cluster.
 //!
-//! After the loss of all coordinator data, a task that is applied again has new cluster and task IDs, so it
-//! does not find its position records. A *predecessor* is a task that delivered the same source to the same
-//! target topics. Only the most recent one counts, and only if it is *orphaned*: it was not deleted, and
-//! belongs to another cluster or has not run since this one was restored from a backup.
-//! The check passes once the document starts where that task stopped.
+//! After the loss of all coordinator data, a task that is applied again has new cluster and task
+//! IDs, so it does not find its position records. A *predecessor* is a task that delivered the same
+//! source to the same target topics. Only the most recent one counts, and only if it is *orphaned*:
+//! it was not deleted, and belongs to another cluster or has not run since this one was restored
+//! from a backup. The check passes once the document starts where that task stopped.
 
 use tidewire_shared::status::precheck::CheckItem;
 use tidewire_shared::{ClusterId, Fault, Remedy, ShardId, TopicId};
@@ -19,8 +20,8 @@ pub const NONE_FOUND: &str = "no position left by another cluster";
 /// The first step of a remedy that continues after a predecessor.
 pub const STOP_OLD_NODES: &str = "stop any nodes of the earlier cluster";
 
-/// Adds an alternative to `remedy`: restarting the `tidewire dev` that wrote the position. That is often the intent,
-/// because each `tidewire dev` without `--dir` creates a new cluster.
+/// Adds an alternative to `remedy`: restarting the `tidewire dev` that wrote the position. That is
+/// often the intent, because each `tidewire dev` without `--dir` creates a new cluster.
 pub fn or_restart_dev(remedy: Remedy) -> Remedy {
     let text = "if the earlier cluster was a `tidewire dev`, use that one and skip the other \
                 steps. If it has stopped, start it again with the directory that it printed";
@@ -38,7 +39,8 @@ pub struct EarlierPosition<P> {
     pub task_name: String,
     /// When the record was written, in milliseconds since 1970.
     pub written_at_ms: i64,
-    /// Whether the task was not deleted, and the record is from another cluster or predates a restore.
+    /// Whether the task was not deleted, and the record is from another cluster or predates a
+    /// restore.
     pub orphaned: bool,
     /// The shard's target topics.
     pub topics: Vec<TopicPin>,

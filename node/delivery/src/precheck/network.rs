@@ -1,4 +1,5 @@
-//! Checks whether a broker's socket buffer limits a task. TCP sends at most one buffer per round trip.
+//! Checks whether a broker's socket buffer limits a task. TCP sends at most one buffer per round
+//! trip.
 
 use tidewire_shared::ByteSize;
 

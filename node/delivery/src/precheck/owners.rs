@@ -73,8 +73,9 @@ impl Output {
         shared.map(|(name, _)| name.clone()).collect()
     }
 
-    /// Returns the topic patterns that the task shares with `other`, because two databases of one name get the same
-    /// tables sooner or later. Returns none once the task has written a position, so this stops only a new task.
+    /// Returns the topic patterns that the task shares with `other`, because two databases of one
+    /// name get the same tables sooner or later. Returns none once the task has written a position,
+    /// so this stops only a new task.
     fn new_patterns_of(&self, other: &Writer, writers: &Writers) -> Vec<String> {
         if !writers.own.is_empty() {
             return Vec::new();
@@ -83,7 +84,8 @@ impl Output {
     }
 }
 
-/// Returns the remedy that gives a task separate topics. The keys to set depend on the kind of `source`.
+/// Returns the remedy that gives a task separate topics. The keys to set depend on the kind of
+/// `source`.
 #[must_use]
 pub fn prefix_remedy(source: &SourceIdentity) -> Remedy {
     let setting = match source {
@@ -104,8 +106,8 @@ pub fn unreadable(fault: &Fault) -> CheckItem {
     Finding::fail(fault.to_string(), message, remedy).overridable().item(CheckItem::TOPIC_COLLISION)
 }
 
-/// Merges `item` into the entry of `items` that has the same name. If both have failed, the entry lists both
-/// failures, because one override would accept both.
+/// Merges `item` into the entry of `items` that has the same name. If both have failed, the entry
+/// lists both failures, because one override would accept both.
 pub fn merge(items: &mut [CheckItem], item: CheckItem) {
     let Some(known) = items.iter_mut().find(|it| it.name == item.name) else { return };
     if item.result > known.result {

@@ -97,8 +97,8 @@ impl BatchBuilder {
     /// # Errors
     /// Fails if the batch is too large for its length field.
     pub fn finish(self, codec: Codec) -> Result<OutgoingBatch, BatchError> {
-        // Compress harder if a single record exceeds the batch size. Such a record may fit into the target topic only
-        // if it becomes as small as it was in the source topic.
+        // Compress harder if a single record exceeds the batch size. Such a record may fit into the
+        // target topic only if it becomes as small as it was in the source topic.
         let effort =
             if self.bytes.len() > self.max_bytes { Effort::Standard } else { Effort::Fast };
         let mut compressed = vec![0; HEADER_BYTES];

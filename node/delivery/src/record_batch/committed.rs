@@ -8,7 +8,8 @@ use super::{BatchError, CONTROL, RecordBatch, TRANSACTIONAL, field};
 /// The type in the key of a control record that aborts a transaction. It follows a 16-bit version.
 const ABORT_TYPE: [u8; 2] = [0, 0];
 
-/// An aborted transaction, as a fetch response lists it. It ends at its producer's next abort marker.
+/// An aborted transaction, as a fetch response lists it. It ends at its producer's next abort
+/// marker.
 #[derive(Clone, Copy, Debug)]
 pub struct AbortedTransaction {
     /// The producer ID.

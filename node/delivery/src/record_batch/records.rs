@@ -50,8 +50,8 @@ impl<'a> RecordHeaders<'a> {
 }
 
 impl Records<'_> {
-    /// Iterates over the records. An error is the last item; it also reports a body with more or fewer
-    /// records than the header counts.
+    /// Iterates over the records. An error is the last item; it also reports a body with more or
+    /// fewer records than the header counts.
     pub fn iter(&self) -> impl Iterator<Item = Result<BatchRecord<'_>, BatchError>> {
         let mut rest = &*self.body;
         let mut remaining = self.batch.count();

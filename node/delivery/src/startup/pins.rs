@@ -224,8 +224,8 @@ pub fn accepted_changes(
     observed.iter().filter_map(line).collect()
 }
 
-/// Checks a shard's new pins against the pins of its predecessors. Also adds the predecessors' pins of the topics to
-/// which the shard does not currently write.
+/// Checks a shard's new pins against the pins of its predecessors. Also adds the predecessors' pins
+/// of the topics to which the shard does not currently write.
 ///
 /// # Errors
 /// See [`check_pins`].

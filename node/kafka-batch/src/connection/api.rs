@@ -1,5 +1,5 @@
-//! The requests that the clients send, each with the type and layout of its response. A layout covers
-//! only the versions that are in use.
+//! The requests that the clients send, each with the type and layout of its response. A layout
+//! covers only the versions that are in use.
 
 use std::time::Duration;
 
@@ -23,7 +23,8 @@ pub(crate) trait Api: Encodable + HeaderVersion + Sync {
     }
 }
 
-/// Decodes a response with its header. Returns `None` if it is malformed or answers another request.
+/// Decodes a response with its header. Returns `None` if it is malformed or answers another
+/// request.
 pub(super) fn decode<R: Api>(frame: Bytes, version: i16, correlation: i32) -> Option<R::Response> {
     let mut scanner = Scanner::new(version, R::header_version(version) >= 2);
     let mut body = frame.strip_prefix(&correlation.to_be_bytes())?;

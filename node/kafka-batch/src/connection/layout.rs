@@ -1,10 +1,10 @@
 //! Checks the lengths in a response before it is decoded.
 //!
-//! `kafka-protocol` allocates an array for whatever length a response states, so a few damaged bytes
-//! could abort the process. After this check, every element is known to exist.
+//! `kafka-protocol` allocates an array for whatever length a response states, so a few damaged
+//! bytes could abort the process. After this check, every element is known to exist.
 
-/// The most array elements in one response. It bounds the memory of the decoded response, which is several times
-/// its encoded size.
+/// The most array elements in one response. It bounds the memory of the decoded response, which is
+/// several times its encoded size.
 const MAX_ELEMENTS: usize = 1 << 20;
 
 /// A part of a response.
@@ -15,7 +15,8 @@ pub(crate) enum Field {
     Text,
     Bytes,
     Array(Layout),
-    /// The tagged fields of a flexible version, with the layouts of the tags that the decoder knows, from tag 0 on.
+    /// The tagged fields of a flexible version, with the layouts of the tags that the decoder
+    /// knows, from tag 0 on.
     Tags(&'static [Layout]),
     /// A field that exists from a version on.
     Since(i16, &'static Self),

@@ -1,5 +1,5 @@
-//! Logs in with PLAIN, SCRAM or OAUTHBEARER. A broker's error message can repeat a secret, so errors quote only the
-//! messages of Amazon MSK.
+//! Logs in with PLAIN, SCRAM or OAUTHBEARER. A broker's error message can repeat a secret, so
+//! errors quote only the messages of Amazon MSK.
 
 mod scram;
 
@@ -134,8 +134,8 @@ async fn bearer(connection: &mut Connection, source: &TokenSource, token: &Secre
     }
     tidewire_login::report_rejection(source);
     match (source, response.error_message) {
-        // Amazon MSK's message has the ID of the request, and distinguishes a missing permission from an expired
-        // token.
+        // Amazon MSK's message has the ID of the request, and distinguishes a missing permission
+        // from an expired token.
         (TokenSource::AwsIam(_), Some(reason)) if !reason.is_empty() => {
             let reason = reason.replace(token.expose(), "TOKEN");
             let text = format_args!("SASL authentication failed: {}", reason.escape_debug());

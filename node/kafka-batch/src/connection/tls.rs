@@ -14,8 +14,8 @@ use rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, Signatur
 use tidewire_kafka::TlsSettings;
 use tidewire_shared::Secret;
 
-/// Builds the configuration, or returns `None` if rustls cannot use a certificate or the key. The error of rustls
-/// is discarded, because it may quote the key.
+/// Builds the configuration, or returns `None` if rustls cannot use a certificate or the key. The
+/// error of rustls is discarded, because it may quote the key.
 pub(super) fn config(settings: &TlsSettings<'_>) -> Option<Arc<ClientConfig>> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(match settings.ca {

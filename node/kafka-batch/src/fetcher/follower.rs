@@ -2,13 +2,14 @@
 
 use std::time::{Duration, Instant};
 
-/// How long a follower may take to offer an offset that its leader has. A healthy follower learns the high
-/// watermark within `replica.fetch.wait.max.ms`, by default 500 ms.
+/// How long a follower may take to offer an offset that its leader has. A healthy follower learns
+/// the high watermark within `replica.fetch.wait.max.ms`, by default 500 ms.
 const LAG_TIMEOUT: Duration = Duration::from_secs(5);
 /// How many checks a follower may fail before it counts as lagging. Elapsed time alone does not
 /// show a lag, because the caller may have paused the fetcher.
 const LAG_CHECKS: u32 = 3;
-/// How long a follower is used before the leader chooses again, because replicas move between brokers.
+/// How long a follower is used before the leader chooses again, because replicas move between
+/// brokers.
 const LEASE: Duration = Duration::from_secs(300);
 
 /// What to do after the leader has reported its end offset.
@@ -41,7 +42,8 @@ impl Follower {
         Self { broker, stable_offset: -1, chosen_at: now, awaited: None }
     }
 
-    /// Compares the follower with its leader's last stable offset. `next` is the next offset to read.
+    /// Compares the follower with its leader's last stable offset. `next` is the next offset to
+    /// read.
     pub(super) fn check(&mut self, leader_end: i64, next: i64, now: Instant) -> Verdict {
         let reached = self.stable_offset.max(next);
         self.awaited.take_if(|it| it.offset <= reached);

@@ -29,8 +29,8 @@ pub(super) enum Phase {
 #[derive(Debug)]
 pub(super) struct Outage {
     pub(super) since: Instant,
-    /// The time from the first failed attempt to the latest. Later time does not count, because the caller may not
-    /// have let the fetcher try again.
+    /// The time from the first failed attempt to the latest. Later time does not count, because the
+    /// caller may not have let the fetcher try again.
     pub(super) duration: Duration,
     pub(super) fault: Fault,
 }
@@ -56,8 +56,8 @@ pub(super) struct Partition {
     pub(super) last_stable_offset: Option<i64>,
     /// The offset of the last [`Step::End`], unless records have followed it.
     pub(super) reported_end: Option<i64>,
-    /// A newer leader epoch from the metadata. A leader that is cut off from its cluster does not know that it was
-    /// replaced.
+    /// A newer leader epoch from the metadata. A leader that is cut off from its cluster does not
+    /// know that it was replaced.
     pub(super) later_epoch: Option<i32>,
     stale_since: Option<Instant>,
     pub(super) outage: Option<Outage>,
@@ -132,8 +132,8 @@ impl Partition {
         }
     }
 
-    /// Gives up on the follower and looks up the leader again. This does not count as an outage, and the follower's
-    /// error proves nothing about the log.
+    /// Gives up on the follower and looks up the leader again. This does not count as an outage,
+    /// and the follower's error proves nothing about the log.
     pub(super) fn leave_follower(&mut self, reason: impl std::fmt::Display) {
         let follower = self.follower.take().map(|it| it.broker);
         tracing::info!(partition = %self.object(), follower, %reason, "returning to the leader");
@@ -149,14 +149,16 @@ impl Partition {
         (is_at_end && self.reported_end.replace(next) != Some(next)).then_some(Step::End(next))
     }
 
-    /// Whether the leader may have records beyond the reported end, which a follower has not served.
+    /// Whether the leader may have records beyond the reported end, which a follower has not
+    /// served.
     pub(super) fn has_outdated_end(&self) -> bool {
         let is_behind = self.last_stable_offset.is_some_and(|end| self.position.next < end);
         self.reported_end.is_some() && (self.is_recalled || (self.follower.is_some() && is_behind))
     }
 
-    /// Whether the metadata names a former leader, whose shorter log would look like a truncation. The epoch also
-    /// decreases if the log was restored or recreated, so a lower epoch counts as stale only for a limited time.
+    /// Whether the metadata names a former leader, whose shorter log would look like a truncation.
+    /// The epoch also decreases if the log was restored or recreated, so a lower epoch counts as
+    /// stale only for a limited time.
     pub(super) fn is_stale(&mut self, epoch: i32) -> bool {
         let is_older = (0..self.leader_epoch).contains(&epoch);
         self.stale_since = is_older.then(|| self.stale_since.unwrap_or_else(Instant::now));
@@ -183,7 +185,8 @@ impl Partition {
         topics.diagnose_fetch(&self.topic, self.number, self.position.next, error)
     }
 
-    /// Handles a leader's error for the partition. The metadata decides whether an unknown topic is gone.
+    /// Handles a leader's error for the partition. The metadata decides whether an unknown topic is
+    /// gone.
     pub(super) fn refuse(&mut self, topics: &KafkaAdmin, error_code: i16) -> Result<(), Fault> {
         let error = KafkaError::from_code(error_code);
         if is_retriable(error_code) {

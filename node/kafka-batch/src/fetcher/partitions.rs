@@ -1,7 +1,8 @@
 //! The partitions that a fetcher reads: their requests, and the effect of each response.
 //!
-//! A response never describes a position that has moved since its request. A partition that changes its
-//! broker leaves [`Phase::Fetching`], and enters it again only with the next request to the new broker.
+//! A response never describes a position that has moved since its request. A partition that changes
+//! its broker leaves [`Phase::Fetching`], and enters it again only with the next request to the new
+//! broker.
 
 mod leader_ends;
 
@@ -83,15 +84,16 @@ impl Partitions {
         self.metadata.brokers.get(&broker)
     }
 
-    /// Returns all topics if `wants_all`, and otherwise the topics that have a partition without a leader.
+    /// Returns all topics if `wants_all`, and otherwise the topics that have a partition without a
+    /// leader.
     pub(super) fn topics(&self, wants_all: bool) -> Vec<TopicName> {
         let topics =
             self.all.iter().filter(|it| wants_all || it.leader.is_none()).map(|it| &it.topic);
         topics.collect::<BTreeSet<_>>().into_iter().cloned().collect()
     }
 
-    /// Takes the partitions away from a broker that has failed. If `broker` is `None`, records why the partitions
-    /// without a broker still have none.
+    /// Takes the partitions away from a broker that has failed. If `broker` is `None`, records why
+    /// the partitions without a broker still have none.
     pub(super) fn interrupt(&mut self, broker: Option<i32>, fault: &Fault, late: Duration) {
         for partition in self.all.iter_mut().filter(|it| it.broker() == broker) {
             match partition.follower {
@@ -101,13 +103,13 @@ impl Partitions {
         }
     }
 
-    /// Assigns leaders from the metadata to the partitions that have none. For the other partitions, records the
-    /// leader epoch in the metadata, which reveals a new leader.
+    /// Assigns leaders from the metadata to the partitions that have none. For the other
+    /// partitions, records the leader epoch in the metadata, which reveals a new leader.
     pub(super) fn find_leaders(&mut self, newer: Metadata) -> Result<(), Fault> {
         self.metadata.update(newer);
 
-        // Only the first unknown topic is diagnosed. A diagnosis takes further requests, and a starting broker may
-        // know none of the topics.
+        // Only the first unknown topic is diagnosed. A diagnosis takes further requests, and a
+        // starting broker may know none of the topics.
         let mut has_diagnosed = false;
         for partition in &mut self.all {
             match self.metadata.leader(&partition.topic, partition.number) {
@@ -150,8 +152,8 @@ impl Partitions {
         Ok(())
     }
 
-    /// Returns the request that validates a broker's new partitions. For each partition, it asks for the end offset
-    /// of the leader epoch that was last read.
+    /// Returns the request that validates a broker's new partitions. For each partition, it asks
+    /// for the end offset of the leader epoch that was last read.
     pub(super) fn validation_request(&self, broker: i32) -> Option<OffsetForLeaderEpochRequest> {
         let mut topics = BTreeMap::<_, Vec<_>>::new();
         for partition in self.all.iter().filter(|it| it.is(Phase::Unvalidated, broker)) {
@@ -170,8 +172,9 @@ impl Partitions {
         (!request.topics.is_empty()).then_some(request)
     }
 
-    /// Checks that the leader still has the records that were read. Fails if an epoch ends before the position.
-    /// Also fails if the leader answers for an earlier epoch, because its log then lacks the requested epoch.
+    /// Checks that the leader still has the records that were read. Fails if an epoch ends before
+    /// the position. Also fails if the leader answers for an earlier epoch, because its log then
+    /// lacks the requested epoch.
     pub(super) fn validate(
         &mut self,
         broker: i32,
@@ -220,8 +223,8 @@ impl Partitions {
         wanted.collect()
     }
 
-    /// Appends the steps of a response. A partition is at its end once a fetch from its leader brings it
-    /// nothing new.
+    /// Appends the steps of a response. A partition is at its end once a fetch from its leader
+    /// brings it nothing new.
     pub(super) fn read(
         &mut self,
         broker: i32,

@@ -1,5 +1,5 @@
-//! The fetch session with one broker (KIP-227). In a session, a request lists only the partitions whose position
-//! has changed, and a response only the partitions that have new data or offsets.
+//! The fetch session with one broker (KIP-227). In a session, a request lists only the partitions
+//! whose position has changed, and a response only the partitions that have new data or offsets.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -77,8 +77,8 @@ impl Session {
             self.epoch = 0;
             self.full_requests += 1;
             self.known.clear();
-            // Each full request starts with another partition, because the first partitions can fill a response.
-            // Within a session, the broker rotates them itself.
+            // Each full request starts with another partition, because the first partitions can
+            // fill a response. Within a session, the broker rotates them itself.
             let first = self.full_requests % wanted.len().max(1);
             wanted.rotate_left(first);
         }
@@ -114,8 +114,8 @@ impl Session {
         Fetch { request, versions: if has_ids { &[13, 11] } else { &[11] } }
     }
 
-    /// Updates the session from a response. Returns `false` if the response does not describe the partitions,
-    /// because the session was evicted or a quota has emptied the response.
+    /// Updates the session from a response. Returns `false` if the response does not describe the
+    /// partitions, because the session was evicted or a quota has emptied the response.
     pub(super) fn advance(&mut self, response: &FetchResponse) -> Result<bool, KafkaError> {
         let is_evicted =
             [Code::FetchSessionIdNotFound as i16, Code::InvalidFetchSessionEpoch as i16]

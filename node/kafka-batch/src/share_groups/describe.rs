@@ -1,5 +1,5 @@
-//! DescribeShareGroupOffsets up to version 1. The protocol crate has only version 0, whose response lacks the
-//! lag, and a start offset alone can be far behind what a group has acknowledged.
+//! DescribeShareGroupOffsets up to version 1. The protocol crate has only version 0, whose response
+//! lacks the lag, and a start offset alone can be far behind what a group has acknowledged.
 
 use anyhow::Result;
 use kafka_protocol::messages::DescribeShareGroupOffsetsRequest;

@@ -10,10 +10,11 @@ use tidewire_kafka::{Headers, Record, Settings};
 /// Says which offsets to report to the producer's caller once the broker has acknowledged a batch.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Label {
-    /// The [`Record::tag`] that all records of the batch share. The batch's offsets are reported under this tag.
+    /// The [`Record::tag`] that all records of the batch share. The batch's offsets are reported
+    /// under this tag.
     pub(super) tag: Option<usize>,
-    /// The index of the batch's last record that was sent with `send_marked`. That record's offset is reported by
-    /// `marked_offset`.
+    /// The index of the batch's last record that was sent with `send_marked`. That record's offset
+    /// is reported by `marked_offset`.
     pub(super) marked: Option<u32>,
 }
 
@@ -47,8 +48,8 @@ impl Accumulator {
         }
     }
 
-    /// Appends a record to its partition's batch. If the batch cannot take the record, removes and returns the
-    /// batch instead.
+    /// Appends a record to its partition's batch. If the batch cannot take the record, removes and
+    /// returns the batch instead.
     pub(super) fn append(
         &mut self,
         to: Destination,
@@ -80,9 +81,10 @@ impl Accumulator {
             batch.label.marked = Some(index);
         }
         batch.largest_record = batch.largest_record.max(record.size());
-        // A record with another codec joins the open batch. The applications that write a copy's source topic leave
-        // tiny batches uncompressed, so the codec can change at every source batch. Starting a new batch at each
-        // change would keep the copy from combining small source batches into large ones.
+        // A record with another codec joins the open batch. The applications that write a copy's
+        // source topic leave tiny batches uncompressed, so the codec can change at every source
+        // batch. Starting a new batch at each change would keep the copy from combining small
+        // source batches into large ones.
         let codec = record.compression.and_then(Codec::named);
         batch.codec = codec.filter(|it| *it != Codec::None).or(batch.codec).or(codec);
 

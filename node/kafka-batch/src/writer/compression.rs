@@ -1,4 +1,5 @@
-//! Compresses the batches of one producer on several threads, and returns them in their original order.
+//! Compresses the batches of one producer on several threads, and returns them in their original
+//! order.
 
 use std::collections::VecDeque;
 use std::num::NonZeroUsize;
@@ -13,8 +14,8 @@ use tokio::runtime::Handle;
 
 use super::accumulator::{Label, OpenBatch};
 
-/// The smallest batch that another thread compresses. A smaller batch is compressed in less time than that thread
-/// needs to begin.
+/// The smallest batch that another thread compresses. A smaller batch is compressed in less time
+/// than that thread needs to begin.
 const MIN_HANDOVER_BYTES: usize = 64 << 10;
 /// The most compression threads. This many compress faster than a pipeline encodes.
 const MAX_THREADS: usize = 4;
@@ -37,8 +38,8 @@ struct Job {
 
 #[derive(Debug)]
 pub(super) struct CompressionQueue {
-    /// The runtime whose blocking pool compresses. The pool starts threads on demand, and ends them when they are
-    /// idle.
+    /// The runtime whose blocking pool compresses. The pool starts threads on demand, and ends them
+    /// when they are idle.
     runtime: Handle,
     threads: usize,
     jobs: VecDeque<Job>,
@@ -50,8 +51,8 @@ impl CompressionQueue {
         Self { runtime, threads, jobs: VecDeque::new() }
     }
 
-    /// Begins to compress a batch. The caller must then call [`Self::pop_ready`] until it returns nothing, which
-    /// bounds the queue.
+    /// Begins to compress a batch. The caller must then call [`Self::pop_ready`] until it returns
+    /// nothing, which bounds the queue.
     pub(super) fn push(&mut self, batch: OpenBatch, codec: Codec) {
         let OpenBatch { to, builder, label, largest_record, .. } = batch;
         let (sender, result) = oneshot::channel();
@@ -90,8 +91,9 @@ impl CompressionQueue {
         finished.map(|result| self.finish_oldest(result.ok())).transpose()
     }
 
-    /// Removes the oldest job and returns its batch. `result` is `None` if the job's thread has panicked. A failed
-    /// job stays in the queue, so that every later call fails too, and the transaction cannot commit.
+    /// Removes the oldest job and returns its batch. `result` is `None` if the job's thread has
+    /// panicked. A failed job stays in the queue, so that every later call fails too, and the
+    /// transaction cannot commit.
     fn finish_oldest(
         &mut self,
         result: Option<Result<ClosedBatch, BatchError>>,

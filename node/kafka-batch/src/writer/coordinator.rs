@@ -26,8 +26,8 @@ const TRANSACTION_KEY: i8 = 1;
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Session {
     pub(super) producer: ProducerEpoch,
-    /// Whether the cluster uses transactions v2. Leaders then add their partitions to the transaction themselves,
-    /// and each commit or abort starts a new producer epoch.
+    /// Whether the cluster uses transactions v2. Leaders then add their partitions to the
+    /// transaction themselves, and each commit or abort starts a new producer epoch.
     pub(super) is_v2: bool,
 }
 
@@ -71,8 +71,9 @@ impl Coordinator {
         }
     }
 
-    /// Commits or aborts, and returns the session of the next transaction. Repeats only a request that the
-    /// coordinator has refused, because under transactions v1 a late request would end the next transaction.
+    /// Commits or aborts, and returns the session of the next transaction. Repeats only a request
+    /// that the coordinator has refused, because under transactions v1 a late request would end the
+    /// next transaction.
     pub(super) async fn end_transaction(
         &mut self,
         session: Session,

@@ -18,16 +18,18 @@ use crate::connection::{
 
 /// The number of requests in flight that Kafka's own clients never exceed.
 const STANDARD_WINDOW: usize = 5;
-/// The number of requests in flight to an Apache Kafka broker. The memory budget is usually the lower limit.
+/// The number of requests in flight to an Apache Kafka broker. The memory budget is usually the
+/// lower limit.
 const DEEP_WINDOW: usize = 256;
-/// The APIs that identify Apache Kafka's broker, on which the deep window relies. Brokers do not report their name
-/// or release. Every Apache Kafka release offers these APIs for its own transaction coordinator and log
-/// directories, and other implementations have no use for them.
+/// The APIs that identify Apache Kafka's broker, on which the deep window relies. Brokers do not
+/// report their name or release. Every Apache Kafka release offers these APIs for its own
+/// transaction coordinator and log directories, and other implementations have no use for them.
 const APACHE_KAFKA_APIS: [ApiKey; 2] = [ApiKey::WriteTxnMarkers, ApiKey::AlterReplicaLogDirs];
-/// How long a leader may wait for its followers. It is shorter than a commit's timeout, so that the leader's error
-/// arrives before the commit gives up.
+/// How long a leader may wait for its followers. It is shorter than a commit's timeout, so that the
+/// leader's error arrives before the commit gives up.
 const REPLICATION_TIMEOUT_MS: i32 = 20_000;
-/// The first Produce version that names topics by ID, so that a broker refuses a write to a recreated topic.
+/// The first Produce version that names topics by ID, so that a broker refuses a write to a
+/// recreated topic.
 const TOPIC_ID_VERSION: i16 = 13;
 /// The value of `acks` that waits for all in-sync replicas.
 const ALL_REPLICAS: i16 = -1;
@@ -71,14 +73,16 @@ struct Link<'a> {
 }
 
 impl<'a> Link<'a> {
-    /// Uses a connection until it expires or is closed. Fails if a request is left without a response.
+    /// Uses a connection until it expires or is closed. Fails if a request is left without a
+    /// response.
     async fn serve(
         shared: &'a Shared,
         broker: i32,
         address: Address,
         connection: Connection,
     ) -> Result<(), Fault> {
-        // A leader infers the version of the transaction protocol from the version of the Produce request.
+        // A leader infers the version of the transaction protocol from the version of the Produce
+        // request.
         let is_v2 = shared.lock().session.is_v2;
         let version = connection.version::<ProduceRequest>(if is_v2 { &[13, 12] } else { &[8] })?;
         let is_apache_kafka = APACHE_KAFKA_APIS.iter().all(|key| connection.max_version(*key) >= 0);
@@ -178,8 +182,8 @@ impl<'a> Link<'a> {
         }
     }
 
-    /// Waits for the next response without a time limit. If the broker is silent, records that as the cause to
-    /// report when the producer's caller times out.
+    /// Waits for the next response without a time limit. If the broker is silent, records that as
+    /// the cause to report when the producer's caller times out.
     async fn response(&self, responses: &mut Responses) -> Result<ProduceResponse, Fault> {
         let throttle_time = self.throttled_until.borrow().duration_since(Instant::now());
         if timeout(throttle_time + RESPONSE_TIMEOUT, responses.readable()).await.is_err() {

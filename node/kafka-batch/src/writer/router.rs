@@ -1,4 +1,5 @@
-//! Finds the leaders of the partitions that have batches, and adds those partitions to the transaction.
+//! Finds the leaders of the partitions that have batches, and adds those partitions to the
+//! transaction.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -88,7 +89,8 @@ impl Router {
         Ok(())
     }
 
-    /// Returns the unrouted partitions that have a leader. The other partitions wait for the next attempt.
+    /// Returns the unrouted partitions that have a leader. The other partitions wait for the next
+    /// attempt.
     fn leaders(&mut self) -> Result<Vec<(Destination, i32)>, Fault> {
         let state = &mut *self.shared.lock();
         let mut leaders = Vec::new();

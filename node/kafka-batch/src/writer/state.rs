@@ -19,8 +19,8 @@ use super::coordinator::Session;
 use crate::cluster::{Metadata, topic_name};
 use crate::connection::{Connector, is_retriable};
 
-/// The pause before the first retry. It is short, because a retry usually waits only for the previous transaction's
-/// markers.
+/// The pause before the first retry. It is short, because a retry usually waits only for the
+/// previous transaction's markers.
 const MIN_BACKOFF: Duration = Duration::from_millis(1);
 const MAX_BACKOFF: Duration = Duration::from_millis(250);
 
@@ -156,8 +156,8 @@ impl Shared {
     ) -> Result<(), Fault> {
         let error_code = match answer {
             Ok(offset) => {
-                // Record the offsets even if the queue rejects them, because reused offsets are the evidence of a
-                // truncation.
+                // Record the offsets even if the queue rejects them, because reused offsets are the
+                // evidence of a truncation.
                 let offsets = offset..offset.saturating_add(batch.count.into());
                 state.acknowledged.extend(batch.label.tag.map(|tag| (tag, offsets)));
                 state.queue.accept(to, offset).map_err(|error| state.order_fault(to, error))?;
@@ -203,7 +203,8 @@ impl Shared {
         self.failure.get().cloned().map_or(Ok(()), Err)
     }
 
-    /// Returns the error for a timeout: the latest retried error if there is one, and otherwise `text`.
+    /// Returns the error for a timeout: the latest retried error if there is one, and otherwise
+    /// `text`.
     pub(super) fn timed_out(&self, text: String) -> Fault {
         let obstacle = self.lock().obstacle.clone();
         obstacle.unwrap_or_else(|| {

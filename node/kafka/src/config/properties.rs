@@ -143,8 +143,8 @@ impl Settings {
         properties
     }
 
-    /// Returns the properties of a consumer of records. It uses librdkafka's simple consumer API, which
-    /// needs no consumer group or group ACL.
+    /// Returns the properties of a consumer of records. It uses librdkafka's simple consumer API,
+    /// which needs no consumer group or group ACL.
     pub(crate) fn source_reader(&self, limits: &SourceLimits) -> Properties {
         let mut properties = Properties::default();
         properties.set("fetch.min.bytes", "1");
@@ -174,12 +174,12 @@ impl Settings {
         properties
     }
 
-    /// Returns the properties of a copy task's consumer. It has the longest timeout, because librdkafka's timeout
-    /// covers a whole response, which can take long on a slow link. If a broker is silent, the task replaces the
-    /// consumer instead.
+    /// Returns the properties of a copy task's consumer. It has the longest timeout, because
+    /// librdkafka's timeout covers a whole response, which can take long on a slow link. If a
+    /// broker is silent, the task replaces the consumer instead.
     ///
-    /// Only this consumer gets the rack. Other consumers stop at the end of a partition, which a follower reports
-    /// too early.
+    /// Only this consumer gets the rack. Other consumers stop at the end of a partition, which a
+    /// follower reports too early.
     pub(crate) fn copy_reader(&self, limits: &SourceLimits) -> Properties {
         let mut properties = self.source_reader(limits);
         properties.set("socket.timeout.ms", LONGEST_TIMEOUT_MS.to_string());

@@ -17,9 +17,9 @@ use super::{c_string, sys, text_from};
 use crate::fault::KafkaError;
 
 impl Client {
-    /// Returns all ACLs of one resource type for `operation` (Kafka 0.11 or later). librdkafka 2.12 returns an
-    /// empty list if the request is denied. It also allocates stack space for each ACL, so request
-    /// only the operations needed.
+    /// Returns all ACLs of one resource type for `operation` (Kafka 0.11 or later). librdkafka 2.12
+    /// returns an empty list if the request is denied. It also allocates stack space for each ACL,
+    /// so request only the operations needed.
     pub(crate) fn acls(
         &self,
         resource: AclResource,

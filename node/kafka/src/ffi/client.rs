@@ -98,7 +98,8 @@ impl Client {
         Some((since, KafkaError { code: Code::BrokerTransportFailure, text }))
     }
 
-    /// Returns whether the brokers are connected, and no response has taken longer than `limit` so far.
+    /// Returns whether the brokers are connected, and no response has taken longer than `limit` so
+    /// far.
     pub(crate) fn is_responding_within(&self, limit: Duration) -> bool {
         let is_late = self.state.requests.waiting_since().is_some_and(|it| it.elapsed() > limit);
         !is_late && self.state.unresolved_error().is_none()
@@ -193,8 +194,8 @@ impl Client {
 
     /// Returns a partition's start and end offsets at the client's isolation level.
     ///
-    /// This avoids `rd_kafka_query_watermark_offsets`, which can lose the error of the first of its two requests,
-    /// and then reports an empty partition.
+    /// This avoids `rd_kafka_query_watermark_offsets`, which can lose the error of the first of its
+    /// two requests, and then reports an empty partition.
     pub(crate) fn watermarks(
         &self,
         topic: &str,
@@ -232,9 +233,9 @@ impl Client {
             return Err(error);
         }
 
-        // librdkafka 2.12 reports a partition without a leader as unknown, and repeats that from its cache until
-        // the metadata is refreshed. Refresh all topics, because a request that names the cached topics could
-        // create them.
+        // librdkafka 2.12 reports a partition without a leader as unknown, and repeats that from
+        // its cache until the metadata is refreshed. Refresh all topics, because a request that
+        // names the cached topics could create them.
         drop(self.topic_metadata(MetadataScope::All, timeout));
         Err(KafkaError {
             code: Code::LeaderNotAvailable,

@@ -5,7 +5,8 @@
 //! (github.com/confluentinc/librdkafka/issues/5301). The client recovers by adding its bootstrap
 //! brokers again, which has no effect if the brokers are merely down.
 //!
-//! Only the sockets show this state: a discarded broker keeps its thread while a partition refers to it.
+//! Only the sockets show this state: a discarded broker keeps its thread while a partition refers
+//! to it.
 
 use std::collections::HashSet;
 use std::ffi::{c_int, c_void};
@@ -31,7 +32,8 @@ impl Connections {
         self.none_since.take_if(|since| since.elapsed() >= RECONNECT_TIMEOUT).is_some()
     }
 
-    /// Records a request. Ignores the dedicated connections to coordinators, whose names have no port.
+    /// Records a request. Ignores the dedicated connections to coordinators, whose names have no
+    /// port.
     pub(super) fn used(&mut self, socket: RawFd, broker: &str) {
         if broker.contains(':') {
             self.sockets.insert(socket);

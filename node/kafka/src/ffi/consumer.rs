@@ -57,9 +57,9 @@ impl ConsumerQueue {
 
     /// Consumes up to `max_messages` with about `max_bytes`, waiting only if the queue is empty.
     ///
-    /// A single librdkafka call has no size limit, and would wait for all its messages. Each call therefore asks
-    /// for at most as many messages as the earlier calls returned, and for no more than fit into `max_bytes` at
-    /// their average size.
+    /// A single librdkafka call has no size limit, and would wait for all its messages. Each call
+    /// therefore asks for at most as many messages as the earlier calls returned, and for no more
+    /// than fit into `max_bytes` at their average size.
     pub(crate) fn consume(
         &mut self,
         max_messages: usize,

@@ -83,8 +83,9 @@ impl Client {
 
     /// Lists the groups of all protocol types, each with its state in the classic protocol.
     pub(crate) fn group_states(&self, timeout: Duration) -> Result<Vec<GroupState>, KafkaError> {
-        // `rd_kafka_list_groups` reports only the outcome of the broker that answers last. `Self::groups` fails if
-        // any broker is still loading its groups, and the count of unanswered requests reveals a lost request.
+        // `rd_kafka_list_groups` reports only the outcome of the broker that answers last.
+        // `Self::groups` fails if any broker is still loading its groups, and the count of
+        // unanswered requests reveals a lost request.
         self.groups(timeout)?;
         let unanswered = self.unanswered_group_requests();
 
@@ -141,7 +142,8 @@ impl Client {
         }
     }
 
-    /// Deletes a group's committed offsets (Kafka 2.4 or later), and returns the error of each partition.
+    /// Deletes a group's committed offsets (Kafka 2.4 or later), and returns the error of each
+    /// partition.
     pub(crate) fn delete_group_offsets(
         &self,
         group: &str,

@@ -1,5 +1,5 @@
-//! The calls into MIT Kerberos that obtain a ticket and select its cache. The declarations follow `krb5.h`
-//! and `gssapi_krb5.h`.
+//! The calls into MIT Kerberos that obtain a ticket and select its cache. The declarations follow
+//! `krb5.h` and `gssapi_krb5.h`.
 
 use std::ffi::{CStr, c_char, c_void};
 use std::ptr::{null, null_mut};
@@ -168,7 +168,8 @@ impl Drop for Request {
         if self.context.is_null() {
             return;
         }
-        // SAFETY: each object belongs to the live context, and is not used again. This call accepts null.
+        // SAFETY: each object belongs to the live context, and is not used again. This call accepts
+        // null.
         unsafe { krb5_get_init_creds_opt_free(self.context, self.options) };
         // SAFETY: as above.
         unsafe { krb5_free_principal(self.context, self.principal) };

@@ -38,8 +38,8 @@ impl Login {
 }
 
 impl Client {
-    /// Sets the token for future logins. Returns `None` if librdkafka refuses it, and discards the reason,
-    /// which quotes the token.
+    /// Sets the token for future logins. Returns `None` if librdkafka refuses it, and discards the
+    /// reason, which quotes the token.
     pub(crate) fn set_token(
         &self,
         token: &Token,
@@ -59,7 +59,8 @@ impl Client {
         let mut pointers: Vec<_> = texts.iter().map(|it| it.as_ptr()).collect();
 
         let mut message = [0 as c_char; 128];
-        // SAFETY: the handle and all strings are live, the lengths match, and librdkafka copies the strings.
+        // SAFETY: the handle and all strings are live, the lengths match, and librdkafka copies the
+        // strings.
         let code = unsafe {
             sys::rd_kafka_oauthbearer_set_token(
                 self.ptr(),

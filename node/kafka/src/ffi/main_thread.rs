@@ -1,8 +1,8 @@
 //! Starts the admin requests that look up partition leaders on librdkafka's main thread.
 //!
-//! In librdkafka 2.12, `rd_kafka_ListOffsets` and `rd_kafka_DeleteRecords` begin the leader lookup on the calling
-//! thread. After a timeout or a metadata response, the main thread finishes and frees the lookup while the calling
-//! thread still uses it, and the process crashes.
+//! In librdkafka 2.12, `rd_kafka_ListOffsets` and `rd_kafka_DeleteRecords` begin the leader lookup
+//! on the calling thread. After a timeout or a metadata response, the main thread finishes and
+//! frees the lookup while the calling thread still uses it, and the process crashes.
 
 use std::ffi::c_void;
 use std::time::Duration;
@@ -18,8 +18,8 @@ use super::sys;
 ///
 /// # Safety
 ///
-/// `start` must be safe to run on another thread, and must not wait for librdkafka. The callback holds
-/// the lock of its own queue and no other, so `start` may begin an asynchronous request.
+/// `start` must be safe to run on another thread, and must not wait for librdkafka. The callback
+/// holds the lock of its own queue and no other, so `start` may begin an asynchronous request.
 pub(super) unsafe fn run(client: &Client, mut start: &mut dyn FnMut()) {
     let operation = sys::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_DESCRIBECLUSTER;
     let expired = Options::new(client, operation, Duration::ZERO);
@@ -35,7 +35,8 @@ pub(super) unsafe fn run(client: &Client, mut start: &mut dyn FnMut()) {
 }
 
 unsafe extern "C" fn on_event(_: *mut sys::rd_kafka_t, start: *mut c_void) {
-    // SAFETY: `run` passed this pointer, and does not use the closure until the callback has returned.
+    // SAFETY: `run` passed this pointer, and does not use the closure until the callback has
+    // returned.
     let start = unsafe { &mut *start.cast::<&mut dyn FnMut()>() };
     start();
 }

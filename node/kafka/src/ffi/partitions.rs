@@ -50,8 +50,8 @@ impl Partitions {
         metadata: &str,
     ) -> Result<(), KafkaError> {
         let element = self.add(topic, partition, offset)?;
-        // SAFETY: librdkafka frees an element's metadata, so the metadata must come from librdkafka's allocator. That
-        // allocator aborts if allocation fails.
+        // SAFETY: librdkafka frees an element's metadata, so the metadata must come from
+        // librdkafka's allocator. That allocator aborts if allocation fails.
         let copy = unsafe { sys::rd_kafka_mem_malloc(std::ptr::null_mut(), metadata.len().max(1)) };
         // SAFETY: the destination is newly allocated and large enough.
         unsafe {

@@ -20,8 +20,8 @@ pub struct Record<'a> {
     pub timestamp: Option<i64>,
     /// A number under which [`crate::QueueStatus::take_acknowledged`] reports the record's offset.
     pub tag: Option<usize>,
-    /// A codec to use instead of the topic's. librdkafka keeps the codec of a topic's first record. The batch path
-    /// gives each batch the codec of its last compressed record.
+    /// A codec to use instead of the topic's. librdkafka keeps the codec of a topic's first record.
+    /// The batch path gives each batch the codec of its last compressed record.
     pub compression: Option<Compression>,
 }
 

@@ -9,8 +9,8 @@ use socket2::SockAddr;
 /// `NI_MAXHOST`, which includes the final NUL.
 const NAME_BYTES: u16 = 1025;
 
-/// Returns the host name of an address. Like librdkafka, it returns the IP address as text if that has no
-/// name, or if the resolver fails temporarily.
+/// Returns the host name of an address. Like librdkafka, it returns the IP address as text if that
+/// has no name, or if the resolver fails temporarily.
 ///
 /// # Errors
 /// If the resolver fails permanently.

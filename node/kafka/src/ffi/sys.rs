@@ -1,8 +1,9 @@
 //! `rdkafka_sys`, with every C enum that can hold a broker's value redeclared as an integer.
 //!
 //! librdkafka passes error codes and configuration sources through unchecked, while `rdkafka_sys`
-//! declares them as closed Rust enums, for which an unlisted value is undefined behaviour. The items
-//! here shadow the upstream ones. Enums whose values librdkafka chooses itself are left as they are.
+//! declares them as closed Rust enums, for which an unlisted value is undefined behaviour. The
+//! items here shadow the upstream ones. Enums whose values librdkafka chooses itself are left as
+//! they are.
 
 use std::ffi::{c_char, c_int, c_uint, c_void};
 use std::mem::offset_of;

@@ -289,8 +289,8 @@ pub(super) fn check(error: *mut sys::rd_kafka_error_t) -> Result<(), CallError> 
     Err(CallError { error: KafkaError { code, text }, retriable, requires_abort })
 }
 
-/// Records the first failed delivery and the offsets of marked and tagged records. Called during polls and
-/// flushes.
+/// Records the first failed delivery and the offsets of marked and tagged records. Called during
+/// polls and flushes.
 ///
 /// A record that is reported as delivered without an offset counts as failed. If a broker rejects a
 /// batch and accepts the next, librdkafka reports both as delivered, the first without offsets. A

@@ -15,10 +15,11 @@ use super::read::{Log, client, history_error, watermarks};
 use crate::config::Isolation;
 
 const SEPARATOR: &str = "/table/";
-/// The most offset ranges in a position. Each range takes a fetch at every start. Merging two ranges means reading
-/// the position records between them, which compaction removes.
+/// The most offset ranges in a position. Each range takes a fetch at every start. Merging two
+/// ranges means reading the position records between them, which compaction removes.
 const MAX_RANGES: usize = 8;
-/// Ranges with fewer records between them are merged, because reading those records is faster than another fetch.
+/// Ranges with fewer records between them are merged, because reading those records is faster than
+/// another fetch.
 const MIN_GAP: i64 = 200;
 
 /// Returns the key of a table's record, given the key of its shard's position.

@@ -249,7 +249,8 @@ fn partition_error(error: &KafkaError, partition: u32) -> Fault {
         Code::TopicAuthorizationFailed => fault.remedy(format!(
             "grant the task's user Describe, DescribeConfigs, Read and Write on topic {TOPIC}"
         )),
-        // The topic has just been described. If it was deleted since, the next startup reports that.
+        // The topic has just been described. If it was deleted since, the next startup reports
+        // that.
         code if is_unknown(code) => metadata_not_propagated(Side::Target, object(partition)),
         _ => fault,
     }

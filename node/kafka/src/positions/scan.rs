@@ -1,4 +1,5 @@
-//! Finds the last position record of every shard, including deleted shards and those of other clusters.
+//! Finds the last position record of every shard, including deleted shards and those of other
+//! clusters.
 
 use std::collections::BTreeMap;
 use std::thread;

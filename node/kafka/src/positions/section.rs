@@ -1,5 +1,5 @@
-//! The parts of the positions topic that belong to no shard. They are written without transactions, and
-//! only the last record of each key counts.
+//! The parts of the positions topic that belong to no shard. They are written without transactions,
+//! and only the last record of each key counts.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,8 +16,8 @@ use crate::ffi::{Client, Kind, Record};
 use crate::producer::{PlainProducer, Sent};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// Smaller prefetch limits for a section of small records. librdkafka needs several times the size of such a record
-/// to queue it.
+/// Smaller prefetch limits for a section of small records. librdkafka needs several times the size
+/// of such a record to queue it.
 const SMALL_RECORD_LIMITS: &[(&str, &str)] =
     &[("queued.min.messages", "5000"), ("max.partition.fetch.bytes", "131072")];
 
@@ -77,8 +77,8 @@ impl Section {
     ///
     /// # Errors
     ///
-    /// If the partition cannot be read to its end, or the last record of a wanted key cannot be decoded. The next
-    /// call continues where this call stopped.
+    /// If the partition cannot be read to its end, or the last record of a wanted key cannot be
+    /// decoded. The next call continues where this call stopped.
     pub fn read(
         &mut self,
         is_wanted: impl Fn(&str) -> bool,

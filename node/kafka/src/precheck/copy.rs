@@ -195,7 +195,8 @@ impl Target {
     fn defaults(&self, copies: &[CopiedTopic], deadline: Instant) -> TopicSettings {
         let Some(topics) = &self.client else { return TopicSettings::new() };
         let copies = copies.iter().take(SAMPLE_SIZE).map(|copied| copied.target.as_str());
-        // An error is ignored here, because the task reads the defaults again before it creates a topic.
+        // An error is ignored here, because the task reads the defaults again before it creates a
+        // topic.
         topics
             .default_settings(&copies.collect::<Vec<_>>(), remaining(deadline))
             .unwrap_or_default()

@@ -51,9 +51,9 @@ impl Drain {
         self.header_bytes += record.headers.memory();
     }
 
-    /// Whether a queue whose records have headers has reached its memory limit. librdkafka's own limit counts only
-    /// values, and headers can take three times as much. `queued_bytes` excludes headers too, so their size is
-    /// estimated.
+    /// Whether a queue whose records have headers has reached its memory limit. librdkafka's own
+    /// limit counts only values, and headers can take three times as much. `queued_bytes` excludes
+    /// headers too, so their size is estimated.
     pub(super) fn is_full(&self, queued_bytes: u64) -> bool {
         self.header_bytes > 0
             && u128::from(queued_bytes) * u128::from(self.total + self.header_bytes)

@@ -47,8 +47,8 @@ pub struct Batch {
 
 /// The state of a producer's undelivered records.
 pub trait QueueStatus {
-    /// Returns the offsets of the tagged records that were delivered since the last call, as ranges with
-    /// their tag. The ranges of one partition are in order.
+    /// Returns the offsets of the tagged records that were delivered since the last call, as ranges
+    /// with their tag. The ranges of one partition are in order.
     fn take_acknowledged(&self) -> Vec<(usize, Range<i64>)>;
 
     /// Returns the number of undelivered records and unserved delivery reports.
@@ -94,7 +94,8 @@ pub trait Transactional: Debug + Send + Sync {
         self.register_topic(name, None)
     }
 
-    /// Like [`Self::topic`], with a codec instead of the task's. A registered topic keeps its codec.
+    /// Like [`Self::topic`], with a codec instead of the task's. A registered topic keeps its
+    /// codec.
     fn register_topic(&mut self, name: &str, compression: Option<Compression>) -> TopicHandle;
 
     /// Begins a transaction. No request is sent until the first record.

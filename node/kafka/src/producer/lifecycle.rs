@@ -28,7 +28,8 @@ pub struct TopicHandle {
 /// The identity and phase of one transactional producer.
 #[derive(Debug)]
 pub struct Lifecycle {
-    /// The producer's number, which is unique in the process. Successive producers share a transactional ID.
+    /// The producer's number, which is unique in the process. Successive producers share a
+    /// transactional ID.
     serial: u64,
     /// The name of the producer in errors.
     pub object: String,

@@ -172,8 +172,8 @@ pub fn check_record_size(topic: &str, record: &Record<'_>, limit: u64) -> Result
 pub fn rejected_record(topic: &str, partition: u32, size: usize, error: &KafkaError) -> Fault {
     if matches!(error.code, Code::MessageSizeTooLarge | Code::InvalidMessageSize) {
         const BOUND: &str = "with batch overhead, it exceeds the topic's max.message.bytes";
-        // The limit applies to whole batches. Blame the record if it has at least half the default limit's size, and
-        // otherwise blame its batch.
+        // The limit applies to whole batches. Blame the record if it has at least half the default
+        // limit's size, and otherwise blame its batch.
         return if size >= DEFAULT_LIMIT_BYTES / 2 {
             too_large((topic, partition), size, BOUND)
         } else {

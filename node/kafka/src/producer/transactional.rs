@@ -3,7 +3,8 @@
 //! After a disconnect or timeout, librdkafka retries EndTxn and reports success. A delayed
 //! duplicate of that request can then end the *next* transaction. An end is therefore clean only if
 //! the call succeeded and exactly one EndTxn was sent (or none, for an empty transaction). After
-//! any other end, and after every abort, the producer must be replaced (docs/development/delivery.md).
+//! any other end, and after every abort, the producer must be replaced
+//! (docs/development/delivery.md).
 
 use std::time::{Duration, Instant};
 

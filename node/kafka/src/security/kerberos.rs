@@ -1,7 +1,8 @@
 //! GSSAPI with a keytab.
 //!
-//! librdkafka would run `kinit` through a shell, into one ticket cache for the whole process. Instead, each
-//! pair of principal and keytab has a cache in memory, which only the threads of its clients use.
+//! librdkafka would run `kinit` through a shell, into one ticket cache for the whole process.
+//! Instead, each pair of principal and keytab has a cache in memory, which only the threads of its
+//! clients use.
 
 use std::ffi::CString;
 

@@ -1,7 +1,8 @@
-//! Creates clients whose credentials expire, and renews the credentials for as long as a client exists.
+//! Creates clients whose credentials expire, and renews the credentials for as long as a client
+//! exists.
 //!
-//! librdkafka presents the current credential whenever it connects or a broker demands reauthentication, so
-//! a renewal does not affect open connections or transactions.
+//! librdkafka presents the current credential whenever it connects or a broker demands
+//! reauthentication, so a renewal does not affect open connections or transactions.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Weak};
@@ -18,8 +19,8 @@ use crate::side::Side;
 /// new credential from its issuer.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Obtains the first credential and then calls `create`, so that a failure is reported as an error of the
-/// credential. Keeps renewing a token or ticket.
+/// Obtains the first credential and then calls `create`, so that a failure is reported as an error
+/// of the credential. Keeps renewing a token or ticket.
 pub(crate) fn log_in(
     sasl: Option<&Sasl>,
     side: Side,
@@ -51,9 +52,9 @@ pub(crate) fn log_in(
     }
 }
 
-/// Calls `renew` periodically on a thread that ends once the client is dropped. The thread does not keep the client
-/// alive while it waits for a server. If renewals keep failing, the brokers end the session, and the next client
-/// reports the cause.
+/// Calls `renew` periodically on a thread that ends once the client is dropped. The thread does not
+/// keep the client alive while it waits for a server. If renewals keep failing, the brokers end the
+/// session, and the next client reports the cause.
 fn repeat(
     client: &Arc<Client>,
     mut renew: impl FnMut(&Weak<Client>) -> Result<(), Fault> + Send + 'static,

@@ -21,8 +21,8 @@ pub fn obtain_token(source: &TokenSource, side: Side) -> Result<Token, Fault> {
     if side == Side::Source { token.map_err(tidewire_login::at_source) } else { token }
 }
 
-/// Whether `token` should replace `current`. An endpoint may return the same opaque token with a later expiry,
-/// which counts as newer once the current expiry is near.
+/// Whether `token` should replace `current`. An endpoint may return the same opaque token with a
+/// later expiry, which counts as newer once the current expiry is near.
 pub(super) fn is_newer(token: &Token, current: &Token) -> bool {
     let left = |token: &Token| {
         token.expires_at.duration_since(std::time::SystemTime::now()).unwrap_or_default()

@@ -24,8 +24,8 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Response delay, in addition to the fetch wait, after which the known end offsets may be stale.
 const FRESHNESS_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Caps [`SourceLimits::fetch_wait`]. librdkafka leaves a partition out of a fetch while the queue is full. If the
-/// other partitions are idle, the omitted partition then stalls for the whole wait.
+/// Caps [`SourceLimits::fetch_wait`]. librdkafka leaves a partition out of a fetch while the queue
+/// is full. If the other partitions are idle, the omitted partition then stalls for the whole wait.
 const MAX_FETCH_WAIT: Duration = Duration::from_millis(500);
 
 /// A blocking consumer for partitions of one cluster, used by one thread at a time.
@@ -56,10 +56,10 @@ impl Consumer {
         Self::with_properties(settings, limits, Settings::source_reader)
     }
 
-    /// Like [`Self::open`], for a consumer that retries the partitions that a broker temporarily refuses,
-    /// while the others continue. It fails with `SourceHistory` if a former leader returns with a longer
-    /// log, which librdkafka's validation accepts. It waits minutes for a response, so the caller must
-    /// replace it while it is [unresponsive](Self::unresponsive).
+    /// Like [`Self::open`], for a consumer that retries the partitions that a broker temporarily
+    /// refuses, while the others continue. It fails with `SourceHistory` if a former leader returns
+    /// with a longer log, which librdkafka's validation accepts. It waits minutes for a response,
+    /// so the caller must replace it while it is [unresponsive](Self::unresponsive).
     pub fn for_copying(settings: &Settings, limits: SourceLimits) -> Result<Self, Fault> {
         let mut consumer = Self::with_properties(settings, limits, Settings::copy_reader)?;
         consumer.watch = Some(PartitionWatch::default());
@@ -193,7 +193,8 @@ impl Consumer {
         }
     }
 
-    /// Returns whether to pass a message to the caller. If the message is an error, records the error instead.
+    /// Returns whether to pass a message to the caller. If the message is an error, records the
+    /// error instead.
     fn accept(&mut self, message: &Message) -> bool {
         let slot = message.slot as usize;
         let epoch = match message.event_code() {
@@ -237,8 +238,8 @@ impl Consumer {
             && self.refusal().is_none()
     }
 
-    /// Returns since when any one broker has been silent for too long. Disconnects are ignored: with
-    /// a full queue, the consumer may send no request that would show a recovery.
+    /// Returns since when any one broker has been silent for too long. Disconnects are ignored:
+    /// with a full queue, the consumer may send no request that would show a recovery.
     #[must_use]
     pub fn unresponsive(&self) -> Option<Unreachable> {
         self.to_unreachable(self.queue.client().unresponsive(self.response_timeout()))

@@ -31,7 +31,8 @@ impl PartitionRange {
 }
 
 impl KafkaAdmin {
-    /// Returns the retained offsets of all partitions of the topics that `is_wanted` selects, in order.
+    /// Returns the retained offsets of all partitions of the topics that `is_wanted` selects, in
+    /// order.
     ///
     /// # Errors
     /// If the topics cannot be listed, or a partition has no leader.
@@ -56,7 +57,8 @@ impl KafkaAdmin {
         Ok(partitions.into_iter().zip(offsets).map(range).collect())
     }
 
-    /// Passes the committed records of each range, with its index, to `wants_more` until that returns false.
+    /// Passes the committed records of each range, with its index, to `wants_more` until that
+    /// returns false.
     ///
     /// # Errors
     /// The first error of `wants_more` or of the brokers. Also fails if `timeout` does not suffice.

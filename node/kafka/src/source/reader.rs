@@ -17,7 +17,8 @@ const POLL_TIMEOUT: Duration = Duration::from_millis(200);
 /// A consumer that reads the committed records in one offset range per partition.
 ///
 /// Transaction markers, aborted records and compaction leave offsets without a record, so a range
-/// also ends at a later record or at an end-of-partition event. The caller decides how long to wait.
+/// also ends at a later record or at an end-of-partition event. The caller decides how long to
+/// wait.
 #[derive(Debug)]
 pub struct PartitionReader {
     consumer: Consumer,
@@ -33,8 +34,8 @@ impl PartitionReader {
     ///
     /// See [`Consumer::open`].
     pub fn open(settings: &Settings, fetch_wait: Duration) -> Result<Self, Fault> {
-        // The fetch limit is small because it applies before decompression, and change records compress more than
-        // tenfold.
+        // The fetch limit is small because it applies before decompression, and change records
+        // compress more than tenfold.
         let fetch_bytes = 1 << 20;
         let queue_bytes = 4 << 20;
         let limits = SourceLimits { fetch_bytes, queue_bytes, fetch_wait, ..Default::default() };
@@ -45,8 +46,8 @@ impl PartitionReader {
         Ok(Self { consumer: Consumer::open(settings, limits)?, unread: BTreeMap::new() })
     }
 
-    /// Replaces the assignment. Each partition in `from` is read up to the offset at the same index in `ends`,
-    /// exclusively. In the first assignment, a slot is an index into `from`.
+    /// Replaces the assignment. Each partition in `from` is read up to the offset at the same index
+    /// in `ends`, exclusively. In the first assignment, a slot is an index into `from`.
     ///
     /// # Errors
     ///
@@ -73,8 +74,8 @@ impl PartitionReader {
         self.assign(from, iter::repeat(i64::MAX))
     }
 
-    /// Returns the next batch, without records beyond their range. Returns `None` if nothing arrives
-    /// within `timeout`.
+    /// Returns the next batch, without records beyond their range. Returns `None` if nothing
+    /// arrives within `timeout`.
     ///
     /// # Errors
     ///

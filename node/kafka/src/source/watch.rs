@@ -1,5 +1,5 @@
-//! What a long-running consumer remembers about each partition: the leader epoch of its last record, and
-//! the fetches that its leader has refused.
+//! What a long-running consumer remembers about each partition: the leader epoch of its last
+//! record, and the fetches that its leader has refused.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -10,8 +10,8 @@ use tidewire_shared::{Fault, FaultKind};
 use super::Unreachable;
 use crate::fault::source_kind_of;
 
-/// How long a refusal counts as current unless it recurs. librdkafka reports no successful fetch of an idle
-/// partition, so nothing else would end the refusal.
+/// How long a refusal counts as current unless it recurs. librdkafka reports no successful fetch of
+/// an idle partition, so nothing else would end the refusal.
 const REFUSAL_LIFETIME: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]

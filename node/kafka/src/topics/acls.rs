@@ -34,8 +34,8 @@ impl KafkaAdmin {
     ///
     /// # Errors
     ///
-    /// Fails if the cluster is unreachable. Also fails if brokers that may have an authorizer list no
-    /// ACLs, because librdkafka reports a refusal in the same way.
+    /// Fails if the cluster is unreachable. Also fails if brokers that may have an authorizer list
+    /// no ACLs, because librdkafka reports a refusal in the same way.
     pub fn client_acls(&self, timeout: Duration) -> Result<ClusterAcls, Fault> {
         let operations = [Operation::All, Operation::Read, Operation::Write];
         let mut acls = ClusterAcls::new();

@@ -51,7 +51,8 @@ impl KafkaAdmin {
         Ok(groups.into_iter().collect())
     }
 
-    /// Like [`Self::group_membership`], with streams groups and share groups. Describes every group.
+    /// Like [`Self::group_membership`], with streams groups and share groups. Describes every
+    /// group.
     ///
     /// # Errors
     ///
@@ -61,8 +62,8 @@ impl KafkaAdmin {
         timeout: Duration,
     ) -> Result<BTreeMap<String, Membership>, Fault> {
         let states = self.client.group_states(timeout).map_err(|error| self.fault(&error))?;
-        // The classic protocol cannot describe groups of newer protocols, or groups on which the user lacks
-        // Describe.
+        // The classic protocol cannot describe groups of newer protocols, or groups on which the
+        // user lacks Describe.
         let others = states.into_iter().filter(|(_, group)| {
             matches!(group.as_ref().map(|it| it.state.as_str()), Ok("Dead" | "") | Err(_))
         });
@@ -70,7 +71,8 @@ impl KafkaAdmin {
         Ok(others.chain(self.group_membership(timeout)?).collect())
     }
 
-    /// Whether a classic group of any protocol type, such as that of Kafka Connect's workers, has members.
+    /// Whether a classic group of any protocol type, such as that of Kafka Connect's workers, has
+    /// members.
     ///
     /// # Errors
     ///
@@ -162,12 +164,13 @@ impl KafkaAdmin {
 
     /// Sends a request that needs the ACL `operation` to a group's coordinator.
     ///
-    /// The client has a `group.id`: when the coordinator of a queried group moves, librdkafka 2.12 looks up the
-    /// client's own group and crashes if there is none. The client is reused only after a success, because it would
-    /// keep retrying a request that has timed out or was denied.
+    /// The client has a `group.id`: when the coordinator of a queried group moves, librdkafka 2.12
+    /// looks up the client's own group and crashes if there is none. The client is reused only
+    /// after a success, because it would keep retrying a request that has timed out or was denied.
     ///
-    /// librdkafka stops looking for a coordinator after a few refusals, and then never completes the
-    /// request. That happens while a cluster creates `__consumer_offsets`, so the request is repeated.
+    /// librdkafka stops looking for a coordinator after a few refusals, and then never completes
+    /// the request. That happens while a cluster creates `__consumer_offsets`, so the request is
+    /// repeated.
     fn ask_coordinator<T>(
         &self,
         group: &str,
@@ -218,8 +221,8 @@ impl KafkaAdmin {
         })
     }
 
-    /// Deletes a group's committed offsets in these partitions. Requires Kafka 2.4, Delete on the group
-    /// and Read on its topics.
+    /// Deletes a group's committed offsets in these partitions. Requires Kafka 2.4, Delete on the
+    /// group and Read on its topics.
     ///
     /// # Errors
     ///

@@ -34,7 +34,8 @@ impl Listing {
         self.described.into_iter().map(|topic| topic.name).chain(undescribed).collect()
     }
 
-    /// Returns the described topics, for a caller that can wait for the other topics to appear later.
+    /// Returns the described topics, for a caller that can wait for the other topics to appear
+    /// later.
     #[must_use]
     pub fn described(self) -> Vec<SourceTopic> {
         self.described
@@ -60,7 +61,8 @@ impl Listing {
     }
 
     fn add_error(&mut self, side: Side, name: String, code: Code) {
-        // A topic that the user may not describe is ignored. Kafka does not list it at all, but other brokers do.
+        // A topic that the user may not describe is ignored. Kafka does not list it at all, but
+        // other brokers do.
         if code != Code::TopicAuthorizationFailed {
             let message = format!("is listed, but the brokers cannot describe it now: {code}");
             let fault = Fault::new(side.busy(), format!("topic {name}"), message)
@@ -176,8 +178,8 @@ impl KafkaAdmin {
         self.configs(names, |key, _| keys.contains(&key), timeout)
     }
 
-    /// Infers the brokers' default topic settings from `names` and from topics that are likely to exist. Omits a
-    /// setting if none of these topics reveals its default.
+    /// Infers the brokers' default topic settings from `names` and from topics that are likely to
+    /// exist. Omits a setting if none of these topics reveals its default.
     ///
     /// # Errors
     ///
@@ -262,8 +264,8 @@ impl KafkaAdmin {
         self.map_settings(names, |mut settings| settings.remove(key), timeout)
     }
 
-    /// Fetches the topics' settings in batches, and applies `convert` to each response before it sends the next
-    /// request.
+    /// Fetches the topics' settings in batches, and applies `convert` to each response before it
+    /// sends the next request.
     fn map_settings<T>(
         &self,
         names: &[&str],

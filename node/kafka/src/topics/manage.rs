@@ -244,8 +244,8 @@ impl KafkaAdmin {
         }
         let retries: Vec<_> = retries.iter().map(|(name, changes)| (*name, changes)).collect();
         let retried = self.alter(&retries, deadline.saturating_duration_since(Instant::now()))?;
-        // If the retry has failed too, report its error: a rejected required setting matters more than a rejected
-        // tuning setting.
+        // If the retry has failed too, report its error: a rejected required setting matters more
+        // than a rejected tuning setting.
         let mut failed: BTreeMap<_, _> =
             retried.into_iter().filter(|(_, outcome)| outcome.is_err()).collect();
         let outcomes =
@@ -270,8 +270,8 @@ impl KafkaAdmin {
         let before = self.config_overrides(&names, timeout)?;
         let mut configs: Vec<(&str, Config)> = Vec::new();
         for ((name, changes), (_, before)) in changes.iter().zip(before) {
-            // Fail if the topic is unknown. With a broker's stale metadata, this would otherwise erase the other
-            // overrides.
+            // Fail if the topic is unknown. With a broker's stale metadata, this would otherwise
+            // erase the other overrides.
             let mut config = before?.ok_or_else(|| {
                 crate::fault::metadata_not_propagated(self.settings.side(), format!("topic {name}"))
             })?;
@@ -299,8 +299,8 @@ impl KafkaAdmin {
         results.collect()
     }
 
-    /// Converts an admin error and adds a remedy. `subject` has the topic and the error's object, unless
-    /// the whole request failed.
+    /// Converts an admin error and adds a remedy. `subject` has the topic and the error's object,
+    /// unless the whole request failed.
     pub(super) fn admin_error(
         &self,
         requirements: Requirements,

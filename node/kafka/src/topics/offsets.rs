@@ -53,8 +53,8 @@ impl KafkaAdmin {
         )
     }
 
-    /// Makes offset lookups wait for a partition's leader until their timeout. By default, a lookup soon gives up on
-    /// a partition without a leader, so that the other partitions are not delayed.
+    /// Makes offset lookups wait for a partition's leader until their timeout. By default, a lookup
+    /// soon gives up on a partition without a leader, so that the other partitions are not delayed.
     #[must_use]
     pub fn waiting_for_leaders(self) -> Self {
         Self { leader_timeout: Duration::MAX, ..self }
@@ -118,7 +118,8 @@ impl KafkaAdmin {
     }
 
     /// Like [`Self::offsets`], for the first record at or after each partition's timestamp, in
-    /// milliseconds since the Unix epoch. `None` is the leader's answer that there is no such record.
+    /// milliseconds since the Unix epoch. `None` is the leader's answer that there is no such
+    /// record.
     ///
     /// # Errors
     ///

@@ -1,7 +1,7 @@
 //! Identifies topic settings that can be left out when brokers reject a request.
 //!
-//! Managed services restrict how logs are stored. Settings that decide which records a topic accepts
-//! or retains, such as `cleanup.policy`, are never left out.
+//! Managed services restrict how logs are stored. Settings that decide which records a topic
+//! accepts or retains, such as `cleanup.policy`, are never left out.
 
 use rdkafka::types::RDKafkaErrorCode as Code;
 
@@ -49,8 +49,8 @@ fn is_platform_specific(key: &str) -> bool {
     PLATFORM_PREFIXES.iter().any(|prefix| key.starts_with(prefix))
 }
 
-/// Whether a replication setting has Kafka's default value. Some services refuse these settings even with that
-/// value.
+/// Whether a replication setting has Kafka's default value. Some services refuse these settings
+/// even with that value.
 fn restates_default(key: &str, value: &str) -> bool {
     matches!(
         (key, value),

@@ -120,7 +120,8 @@ fn throttle_time_delays_the_next_request() {
     let (proxy, kafka) = &*proxied_broker();
     let topic = fresh_topic(kafka, 1);
     let mut producer = batch_producer(&settings(kafka), &unique_name("id"));
-    // The throttle time, here 2,048 ms, follows a null error message. The broker itself does not pause.
+    // The throttle time, here 2,048 ms, follows a null error message. The broker itself does not
+    // pause.
     proxy.rewrite_responses(PRODUCE, &[0, 255, 255, 0, 0, 0, 0], &[0, 255, 255, 0, 0, 8, 0]);
     let started = Instant::now();
     assert_eq!(commit(&mut producer, &topic, &["first", "second"]), Ok(()));
@@ -165,7 +166,8 @@ fn recreated_topic_is_neither_written_nor_read() {
     assert_eq!(fetch_to_end(&mut fetcher).map_err(|it| it.kind), Err(FaultKind::SourceHistory));
 }
 
-/// The broker's epoch is 0, so it looks like a deposed leader that does not know the position's epoch.
+/// The broker's epoch is 0, so it looks like a deposed leader that does not know the position's
+/// epoch.
 #[test]
 fn leader_with_an_older_epoch_is_not_asked_about_truncation() {
     let kafka = broker();

@@ -123,7 +123,8 @@ pub(crate) fn wait_for_delivery(producer: &mut (impl Transactional + ?Sized)) {
     });
 }
 
-/// Sets or removes a topic setting, and waits until the broker has learned of it from the controller.
+/// Sets or removes a topic setting, and waits until the broker has learned of it from the
+/// controller.
 pub(crate) fn set_config(kafka: &Kafka, topic: &str, name: &str, value: Option<&str>) {
     kafka.alter_topic_config(topic, &[(name, value)]).expect("altered");
     wait_until("the altered setting", || {
@@ -131,15 +132,16 @@ pub(crate) fn set_config(kafka: &Kafka, topic: &str, name: &str, value: Option<&
     });
 }
 
-/// Grants an operation on a topic, and waits until the broker has learned of it from the controller.
+/// Grants an operation on a topic, and waits until the broker has learned of it from the
+/// controller.
 pub(crate) fn allow(kafka: &Kafka, principal: &str, operation: &str, topic: &str) {
     kafka.allow(principal, operation, topic).expect("allowed");
     let acl = format!("{principal} {operation}");
     wait_until(&acl, || kafka.acls(topic).expect("ACLs").contains(&acl));
 }
 
-/// Reads a topic with an independent `read_committed` consumer. First gives the brokers a few seconds
-/// to end its transactions, because they write the markers after acknowledging a commit.
+/// Reads a topic with an independent `read_committed` consumer. First gives the brokers a few
+/// seconds to end its transactions, because they write the markers after acknowledging a commit.
 pub(crate) fn committed_records(kafka: &Kafka, topic: &str) -> Vec<Record> {
     let topics = KafkaAdmin::new(&settings(kafka)).expect("topics");
     let (_, identity) = topics.identify(&[topic], REQUEST_TIMEOUT).expect("request").remove(0);

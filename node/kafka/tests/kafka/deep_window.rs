@@ -15,8 +15,8 @@ fn start(release: Option<&'static str>) -> (KafkaProxy, Kafka) {
         .expect("a broker")
 }
 
-/// Commits two transactions whose first batch is refused, and checks the records. The first refusal meets a
-/// partition without producer state. Returns how many batches were in flight at the second.
+/// Commits two transactions whose first batch is refused, and checks the records. The first refusal
+/// meets a partition without producer state. Returns how many batches were in flight at the second.
 fn window_at_refusal(proxy: &KafkaProxy, kafka: &Kafka) -> u64 {
     let topic = format!("{}.refused", unique_name("topic"));
     kafka.create_topic(&topic, 1, &[]).expect("topic");

@@ -116,7 +116,8 @@ impl<'a> Scene<'a> {
 
 #[test]
 fn leader_takes_over_from_a_follower_that_lags_refuses_or_dies() {
-    // A follower then learns the high watermark only with the next record, so it always lacks the last one.
+    // A follower then learns the high watermark only with the next record, so it always lacks the
+    // last one.
     let settings = vec![("replica.fetch.wait.max.ms".to_owned(), "28000".to_owned())];
     let options = KafkaOptions { brokers: 3, has_racks: true, settings, ..KafkaOptions::default() };
     let (proxy, kafka) = KafkaProxy::start_kafka(options).expect("three brokers");

@@ -92,7 +92,8 @@ fn rebalancing_group_of_the_consumer_protocol_has_members() {
         drop(first.poll(Duration::ZERO));
         first.assignment().expect("an assignment").count() == 2
     });
-    // The first member does not poll, so it never gives up a partition and the group keeps reconciling.
+    // The first member does not poll, so it never gives up a partition and the group keeps
+    // reconciling.
     let second = join();
     let states = || {
         let mut command =

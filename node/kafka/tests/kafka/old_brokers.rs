@@ -43,8 +43,8 @@ fn wait_for_topic(settings: &Settings) -> TopicFacts {
 /// Produces rows, kills and restarts the broker while some are in flight, and returns each
 /// partition's values.
 ///
-/// If a restarting broker is missing from its own metadata, librdkafka fails the queued records. A task
-/// then continues with a new producer, and so does this function.
+/// If a restarting broker is missing from its own metadata, librdkafka fails the queued records. A
+/// task then continues with a new producer, and so does this function.
 fn produce_across_restart(
     kafka: &mut OldKafka,
     settings: &Settings,

@@ -1,5 +1,5 @@
-//! Tests that need several brokers. They run one after the other, so that the cluster starts once and
-//! stops early.
+//! Tests that need several brokers. They run one after the other, so that the cluster starts once
+//! and stops early.
 
 use std::time::{Duration, Instant};
 

@@ -148,7 +148,8 @@ fn a_record_that_is_too_large_names_its_topic_and_size() {
         let mut producer = producer(&settings_at(&kafka.bootstrap(), 10_000), &unique_name("id"));
         let handle = producer.topic(&topic);
         producer.begin().expect("begin");
-        // A record above the task's limit is rejected immediately, and the transaction stays usable.
+        // A record above the task's limit is rejected immediately, and the transaction stays
+        // usable.
         let fault = producer.send(&handle, 0, None, &[0; 10_001], &[]).expect_err("too large");
         assert_eq!(fault.kind, FaultKind::Encode);
         assert!(fault.object.contains(&topic) && fault.message.contains("10001"), "{fault}");

@@ -1,4 +1,5 @@
-//! Finds AWS credentials: an access key from the document or the node's own identity, and optionally a role.
+//! Finds AWS credentials: an access key from the document or the node's own identity, and
+//! optionally a role.
 
 use std::error::Error;
 use std::time::{Duration, SystemTime};
@@ -84,7 +85,8 @@ async fn load(
     }
 }
 
-/// Runs `load` to its end on a new thread, because the caller's thread may belong to another runtime.
+/// Runs `load` to its end on a new thread, because the caller's thread may belong to another
+/// runtime.
 fn block_on(
     load: impl Future<Output = Result<Credentials, CredentialsError>> + Send,
 ) -> Result<Credentials, CredentialsError> {
@@ -101,8 +103,8 @@ fn block_on(
         .unwrap_or_else(|_| Err(CredentialsError::unhandled("the provider panicked")))
 }
 
-/// Converts a provider's error. Of an STS error, only the code is reported, because the message can quote a session
-/// token.
+/// Converts a provider's error. Of an STS error, only the code is reported, because the message can
+/// quote a session token.
 fn fault(settings: &AwsIam, error: &CredentialsError) -> Fault {
     let causes = || std::iter::successors(Some(error as &(dyn Error + 'static)), |&it| it.source());
     let code = causes().find_map(|it| it.downcast_ref::<ErrorMetadata>()?.code());

@@ -17,8 +17,9 @@ const ENCODING: &str = "SELECT pg_encoding_to_char(d.encoding)::text, \
 /// Every candidate character of a single-byte encoding, in hexadecimal.
 const SINGLE_BYTE: &str = "SELECT to_hex(b) FROM generate_series(128, 255) b";
 
-/// Every candidate character of a multibyte encoding, in hexadecimal. These encodings are all EUC: two high bytes,
-/// alone or after the shift byte 8F (Japanese) or 8E and a plane (Taiwanese), and one high byte after 8E.
+/// Every candidate character of a multibyte encoding, in hexadecimal. These encodings are all EUC:
+/// two high bytes, alone or after the shift byte 8F (Japanese) or 8E and a plane (Taiwanese), and
+/// one high byte after 8E.
 const EUC: &str = "WITH high AS (SELECT to_hex(b) AS h FROM generate_series(161, 254) b), \
        pair AS (SELECT a.h || b.h AS h FROM high a, high b) \
      SELECT h FROM pair UNION ALL SELECT '8e' || h FROM high \

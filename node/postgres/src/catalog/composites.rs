@@ -1,5 +1,5 @@
-//! Describes composite types. Adding or dropping a field changes every value, but not the tables that
-//! store them.
+//! Describes composite types. Adding or dropping a field changes every value, but not the tables
+//! that store them.
 
 use std::collections::HashMap;
 

@@ -9,7 +9,8 @@ use tokio_postgres::Row;
 use crate::row::Columns;
 use crate::{Sql, partitions};
 
-/// Every table that a publication can hold, except system tables, heartbeat tables and chunks, in no order.
+/// Every table that a publication can hold, except system tables, heartbeat tables and chunks, in
+/// no order.
 ///
 /// # Errors
 /// `SourceUnreachable` when the connection breaks.
@@ -33,7 +34,8 @@ pub async fn list_with_unlogged(sql: &Sql) -> Result<Vec<ListedTable>, Fault> {
     with_persistence(sql, "'p', 'u'").await
 }
 
-/// The names of the columns of `tables`. Unlike a description of the tables, this waits for no lock.
+/// The names of the columns of `tables`. Unlike a description of the tables, this waits for no
+/// lock.
 ///
 /// # Errors
 /// `SourceUnreachable` when the connection breaks.

@@ -10,16 +10,17 @@ use crate::fault::query_error;
 use crate::row::{Columns, oid_array};
 use crate::{Sql, hypertables, partitions};
 
-/// An SQL condition: the partition `c` and its ancestors below the table `w` were created as partitions. The
-/// catalog rows of their user columns were then written by the same command as the rows of their system columns,
-/// whereas ATTACH PARTITION updates the rows of all user columns.
+/// An SQL condition: the partition `c` and its ancestors below the table `w` were created as
+/// partitions. The catalog rows of their user columns were then written by the same command as the
+/// rows of their system columns, whereas ATTACH PARTITION updates the rows of all user columns.
 const IS_NATIVE: &str = "NOT EXISTS (WITH RECURSIVE up (relid) AS (SELECT c.oid UNION ALL \
     SELECT inhparent FROM pg_inherits JOIN up ON inhrelid = relid WHERE inhparent <> w.id) \
     SELECT FROM up WHERE NOT EXISTS (SELECT FROM pg_attribute a JOIN pg_attribute s USING (attrelid) \
     WHERE attrelid = relid AND a.attinhcount > 0 AND s.attname = 'ctid' \
     AND a.xmin = s.xmin AND a.cmin = s.cmin))";
 
-/// The columns `a` of the table `c`, each with the labels `e` that were added to its enum or renamed.
+/// The columns `a` of the table `c`, each with the labels `e` that were added to its enum or
+/// renamed.
 const LATER_LABELS: &str = "pg_attribute a JOIN pg_type t ON t.oid = atttypid \
     JOIN pg_enum e ON enumtypid IN (t.oid, t.typelem, t.typbasetype) \
     JOIN pg_type enum ON enum.oid = enumtypid \
@@ -53,9 +54,9 @@ pub async fn versions(
     rows.iter().map(|row| Ok((row.table_oid(0)?, row.value(1)?))).collect()
 }
 
-/// Returns the storage of the `tables` that exist. A partition that is locked counts as occupied, because measuring
-/// it would wait. A hypertable's chunk counts as native if one of `publications` has included it since its
-/// creation.
+/// Returns the storage of the `tables` that exist. A partition that is locked counts as occupied,
+/// because measuring it would wait. A hypertable's chunk counts as native if one of `publications`
+/// has included it since its creation.
 ///
 /// # Errors
 /// `SourceUnreachable` if the connection fails.

@@ -6,8 +6,9 @@ use tidewire_shared::Fault;
 use crate::Sql;
 use crate::row::Columns;
 
-/// Selects the tables in `$1` that have TOASTed values, in the table or in a partition. It uses statistics for
-/// exclusively locked TOAST tables, because `pg_relation_size` would wait for the lock.
+/// Selects the tables in `$1` that have TOASTed values, in the table or in a partition. It uses
+/// statistics for exclusively locked TOAST tables, because `pg_relation_size` would wait for the
+/// lock.
 const TOASTED: &str = "WITH RECURSIVE tree(top, id) AS (SELECT o, o FROM unnest($1::oid[]) AS o \
        UNION ALL SELECT tree.top, i.inhrelid FROM tree JOIN pg_inherits i ON i.inhparent = tree.id \
          JOIN pg_class p ON p.oid = tree.id AND p.relkind = 'p') \

@@ -23,8 +23,9 @@ pub(super) const TYPES: &str = "WITH RECURSIVE needed(id) AS (SELECT unnest($1::
      FROM pg_type t JOIN pg_namespace n ON n.oid = t.typnamespace \
      WHERE t.oid = ANY (ARRAY(SELECT id FROM needed))";
 
-/// Selects the type of each Type message or, for a dropped domain, the base type that the message names. A base
-/// type is older than its domain, so a newer type with that name is a replacement and is ignored.
+/// Selects the type of each Type message or, for a dropped domain, the base type that the message
+/// names. A base type is older than its domain, so a newer type with that name is a replacement and
+/// is ignored.
 const SURVIVORS: &str = "SELECT w.id, coalesce((SELECT t.oid FROM pg_type t WHERE t.oid = w.id), \
        (SELECT t.oid FROM pg_type t JOIN pg_namespace n ON n.oid = t.typnamespace \
         WHERE n.nspname = w.s::name AND t.typname = w.t::name AND t.oid < w.id \

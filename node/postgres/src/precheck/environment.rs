@@ -13,8 +13,8 @@ use super::TaskObjects;
 use crate::row::Columns;
 use crate::{Sql, inheritance, privilege, server};
 
-/// Selects the server's settings, its other slots and the heartbeat privileges. Settings that the server version
-/// does not have are read as unset.
+/// Selects the server's settings, its other slots and the heartbeat privileges. Settings that the
+/// server version does not have are read as unset.
 const ENVIRONMENT: &str = "SELECT EXISTS (SELECT 1 FROM pg_largeobject_metadata), \
      ARRAY(SELECT slot_name::text FROM pg_replication_slots WHERE slot_type = 'logical' \
        AND database = current_database() AND NOT temporary AND slot_name <> $1::text::name ORDER BY 1), \

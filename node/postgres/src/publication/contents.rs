@@ -1,8 +1,9 @@
 //! Asks the server which tables, rows and columns a publication includes.
 //!
-//! The answer comes from `pg_get_publication_tables`, the function behind `pg_publication_tables`. From PostgreSQL 16,
-//! that function waits for a lock on each table. One locked table must not stop a task, so the catalogs stand in for the
-//! function until the lock is released. See docs/adr/0067-ask-the-server-what-is-published.md.
+//! The answer comes from `pg_get_publication_tables`, the function behind `pg_publication_tables`.
+//! From PostgreSQL 16, that function waits for a lock on each table. One locked table must not stop
+//! a task, so the catalogs stand in for the function until the lock is released. See
+//! docs/adr/0067-ask-the-server-what-is-published.md.
 
 use tidewire_cdc::replication::publish::{publishes_generated, publishes_roots};
 use tidewire_cdc::values::facts::{ExceptedTable, PublicationFacts, PublishedTable};
@@ -21,8 +22,9 @@ const LOCK_TIMEOUT: &str = "20ms";
 /// The errors of the server's function for a table that is locked, or is dropped during the call.
 const CONCURRENT_DDL: [SqlState; 2] = [SqlState::LOCK_NOT_AVAILABLE, SqlState::INTERNAL_ERROR];
 
-/// Defines `excepted (entry, id)` for the publication `$1`: each table in its `EXCEPT` list, with itself and with each
-/// of its partitions. A `FOR ALL TABLES` publication has no other rows in `pg_publication_rel`.
+/// Defines `excepted (entry, id)` for the publication `$1`: each table in its `EXCEPT` list, with
+/// itself and with each of its partitions. A `FOR ALL TABLES` publication has no other rows in
+/// `pg_publication_rel`.
 const EXCEPTED: &str = "excepted (entry, id) AS (SELECT r.prrelid, r.prrelid FROM pg_publication p \
      JOIN pg_publication_rel r ON r.prpubid = p.oid WHERE p.pubname = $1::text::name AND p.puballtables \
      UNION SELECT entry, inhrelid FROM excepted JOIN pg_partitioned_table ON partrelid = id \
@@ -55,8 +57,8 @@ pub async fn fetch(sql: &Sql, name: &str) -> Result<Option<PublicationFacts>, Fa
     }))
 }
 
-/// Returns one row for each published table, a row without a table for an empty publication, and no row if the
-/// publication does not exist.
+/// Returns one row for each published table, a row without a table for an empty publication, and no
+/// row if the publication does not exist.
 async fn publication_rows(sql: &Sql, name: &str) -> Result<Vec<Row>, Fault> {
     let version_num = sql.version_num();
     let asked = statement(sql, &published_by_server(version_num));
@@ -75,8 +77,8 @@ async fn publication_rows(sql: &Sql, name: &str) -> Result<Vec<Row>, Fault> {
     }
 }
 
-/// Defines `published (id, attrs, qual)` for the publication `$1` with the server's function, which can return a
-/// partition twice.
+/// Defines `published (id, attrs, qual)` for the publication `$1` with the server's function, which
+/// can return a partition twice.
 fn published_by_server(version_num: u32) -> String {
     let filters = match version_num {
         150_000.. => "t.attrs::int2[], t.qual::text",
@@ -131,8 +133,8 @@ fn statement(sql: &Sql, published: &str) -> String {
     let version_num = sql.version_num();
     let is_chunk = sql.timescale.is_chunk("c.oid");
     let via_root = if publishes_roots(version_num) { "p.pubviaroot" } else { "false" };
-    // Without a column list, the function returns the columns that exist when it is called. A column that is dropped
-    // just before must not look unpublished.
+    // Without a column list, the function returns the columns that exist when it is called. A
+    // column that is dropped just before must not look unpublished.
     let columns = match version_num {
         150_000.. => {
             format!("CASE WHEN r.prattrs IS NOT NULL THEN {} END", listed_columns("t.attrs"))
@@ -159,8 +161,8 @@ fn statement(sql: &Sql, published: &str) -> String {
     )
 }
 
-/// Returns SQL for the names of those columns of table `c` whose numbers are in the SQL array `numbers`. It is NULL if
-/// the array omits no column.
+/// Returns SQL for the names of those columns of table `c` whose numbers are in the SQL array
+/// `numbers`. It is NULL if the array omits no column.
 fn listed_columns(numbers: &str) -> String {
     format!(
         "CASE WHEN EXISTS (SELECT 1 FROM pg_attribute a WHERE a.attrelid = c.oid \
@@ -182,7 +184,8 @@ fn table(row: &Row) -> Result<Option<PublishedTable>, Fault> {
     }))
 }
 
-/// Returns the tables that the publication's `EXCEPT` list leaves out. They only explain why a table is not published.
+/// Returns the tables that the publication's `EXCEPT` list leaves out. They only explain why a
+/// table is not published.
 async fn excepted_tables(sql: &Sql, name: &str) -> Result<Vec<ExceptedTable>, Fault> {
     let statement = format!(
         "WITH RECURSIVE {EXCEPTED} \
@@ -201,11 +204,12 @@ async fn excepted_tables(sql: &Sql, name: &str) -> Result<Vec<ExceptedTable>, Fa
     Ok(tables)
 }
 
-/// Returns the `tables` that have a row filter or column list (15+) in one of the managed `publications`, each
-/// with the publication's name. Skips tables whose whole schema is also published, because the
-/// server then ignores both.
+/// Returns the `tables` that have a row filter or column list (15+) in one of the managed
+/// `publications`, each with the publication's name. Skips tables whose whole schema is also
+/// published, because the server then ignores both.
 ///
-/// The stream calls this for single tables, so it reads their entries. The server's function would open every table.
+/// The stream calls this for single tables, so it reads their entries. The server's function would
+/// open every table.
 ///
 /// # Errors
 /// `SourceUnreachable` if the connection fails.

@@ -1,8 +1,9 @@
 //! Reads a backlog by SQL from a temporary copy of the slot, and returns to streaming.
 //!
-//! The reader leaves the stream between two transactions, once the copy of the slot is positioned there. Until
-//! then, an error only means that streaming continues. After that, any error ends the reader, and its owner starts
-//! again from the durable position. The real slot is only ever advanced to the durable position.
+//! The reader leaves the stream between two transactions, once the copy of the slot is positioned
+//! there. Until then, an error only means that streaming continues. After that, any error ends the
+//! reader, and its owner starts again from the durable position. The real slot is only ever
+//! advanced to the durable position.
 
 mod queue;
 mod slot_copy;
@@ -22,7 +23,8 @@ use super::StreamReader;
 use super::client::Subscription;
 use crate::Source;
 
-/// How often the real slot is advanced if that releases no WAL. Each advance makes the server reread WAL.
+/// How often the real slot is advanced if that releases no WAL. Each advance makes the server
+/// reread WAL.
 const ADVANCE_INTERVAL: Duration = Duration::from_secs(10);
 /// How long the last range may take to become durable before the stream starts anyway.
 const DURABLE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -188,7 +190,8 @@ impl Backlog {
         }
     }
 
-    /// Starts the stream at the position. The slot is advanced first, so that the server rereads less WAL.
+    /// Starts the stream at the position. The slot is advanced first, so that the server rereads
+    /// less WAL.
     async fn resume(&mut self, source: &Source) -> Result<StreamReader, Fault> {
         self.copy.wait_for(self.queue.drained()).await?;
         let progress = &self.subscription.progress;
@@ -213,8 +216,8 @@ impl Backlog {
     }
 }
 
-/// Checks that a walsender and the copy's session are on the same server, and that the slot is not ahead
-/// of `position`. The walsender would silently skip the changes in between.
+/// Checks that a walsender and the copy's session are on the same server, and that the slot is not
+/// ahead of `position`. The walsender would silently skip the changes in between.
 fn check_same_slot(
     subscription: &Subscription,
     slots: &Slots,

@@ -11,8 +11,9 @@ use super::feedback::Progress;
 use super::frames::Until;
 use super::{RawBatch, StreamReader, TimelineGuard};
 
-/// Reads a slot's changes, from the stream or by SQL. Both return the same frames, except that Relation and Type
-/// messages and keepalives can repeat. Dropping the reader closes its connections.
+/// Reads a slot's changes, from the stream or by SQL. Both return the same frames, except that
+/// Relation and Type messages and keepalives can repeat. Dropping the reader closes its
+/// connections.
 #[derive(Debug)]
 pub struct ChangeReader {
     /// The stream. It is `None` while a catch-up attempt owns it, and after an attempt has failed.
@@ -20,7 +21,8 @@ pub struct ChangeReader {
     attempt: Option<Attempt>,
     catch_up: Option<CatchUp>,
     progress: Arc<Progress>,
-    /// Verifies the timeline if the server is a standby. It is `None` while the task in `held` owns it.
+    /// Verifies the timeline if the server is a standby. It is `None` while the task in `held` owns
+    /// it.
     guard: Option<TimelineGuard>,
     /// A task that returns the next batch once its timeline is verified.
     held: Option<AbortOnDropHandle<Result<(TimelineGuard, RawBatch), Fault>>>,

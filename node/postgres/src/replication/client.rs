@@ -146,8 +146,8 @@ impl ReplicationClient {
             .ok_or_else(|| protocol_error(&object, "cannot parse the timeline history"))
     }
 
-    /// Creates a logical slot for `pgoutput` and returns its consistent point. Waits for every open transaction;
-    /// `crate::slot::create` limits that wait.
+    /// Creates a logical slot for `pgoutput` and returns its consistent point. Waits for every open
+    /// transaction; `crate::slot::create` limits that wait.
     ///
     /// # Errors
     /// `SourceState` when a slot of that name exists; `SourceBusy` when none is free.

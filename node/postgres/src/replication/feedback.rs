@@ -48,15 +48,16 @@ impl Feedback {
         }
     }
 
-    /// Sends a status update now, which also asks an idle server for its position, and marks the stream as
-    /// about to close.
+    /// Sends a status update now, which also asks an idle server for its position, and marks the
+    /// stream as about to close.
     pub fn prepare_to_close(&self) {
         self.progress.closing.store(true, Ordering::Release);
         self.progress.due.store(true, Ordering::Release);
         self.progress.wake.notify_one();
     }
 
-    /// Whether the stream is about to close, so that every position should be confirmed without delay.
+    /// Whether the stream is about to close, so that every position should be confirmed without
+    /// delay.
     #[must_use]
     pub fn is_closing(&self) -> bool {
         self.progress.closing.load(Ordering::Acquire)
@@ -100,8 +101,8 @@ impl Feedback {
     }
 }
 
-/// Stream state shared by the reader, the feedback task and the stream's owner. It outlives the connection
-/// when a backlog is read by SQL.
+/// Stream state shared by the reader, the feedback task and the stream's owner. It outlives the
+/// connection when a backlog is read by SQL.
 #[derive(Debug, Default)]
 pub(super) struct Progress {
     /// The LSN reported as durable.

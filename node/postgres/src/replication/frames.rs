@@ -1,5 +1,5 @@
-//! Finds frame boundaries in the replication stream, extracts LSNs and reply requests, and writes the
-//! frames for messages that were read by SQL.
+//! Finds frame boundaries in the replication stream, extracts LSNs and reply requests, and writes
+//! the frames for messages that were read by SQL.
 //!
 //! A frame is a protocol message: a tag, a length that includes itself, and the content. Nearly all
 //! streamed frames are CopyData: `w` (WAL data: start, end, clock) or `k` (keepalive: end, clock,

@@ -20,15 +20,15 @@ struct ReadProfile {
     delays: ReadDelays,
 }
 
-/// The profile for a remote server. Its buffer holds a busy walsender's output between reads, regardless of network
-/// latency.
+/// The profile for a remote server. Its buffer holds a busy walsender's output between reads,
+/// regardless of network latency.
 const REMOTE: ReadProfile = ReadProfile {
     buffer: 4 << 20,
     delays: ReadDelays { moderate: Duration::from_millis(1), heavy: Duration::from_millis(1) },
 };
-/// The profile for a local server, where the walsender itself spends CPU time on delivering each row to the receive
-/// buffer. A small buffer fills quickly, so rows accumulate more cheaply on the sender's side and arrive in large
-/// chunks (ADR 14).
+/// The profile for a local server, where the walsender itself spends CPU time on delivering each
+/// row to the receive buffer. A small buffer fills quickly, so rows accumulate more cheaply on the
+/// sender's side and arrive in large chunks (ADR 14).
 const LOCAL: ReadProfile = ReadProfile {
     buffer: 96 << 10,
     delays: ReadDelays { moderate: Duration::from_millis(3), heavy: Duration::from_millis(10) },

@@ -31,8 +31,8 @@ const MIN_IDLE_TIMEOUT: Duration = Duration::from_secs(25);
 /// Idle timeout if `wal_sender_timeout` is disabled. The server may then decode for a long time
 /// without sending anything.
 const FALLBACK_IDLE_TIMEOUT: Duration = Duration::from_secs(600);
-/// How long the transactions before a row that the server cannot send may take to become durable. It is longer than
-/// a Kafka transaction waits for the end of a source transaction.
+/// How long the transactions before a row that the server cannot send may take to become durable.
+/// It is longer than a Kafka transaction waits for the end of a source transaction.
 const DURABLE_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -175,7 +175,8 @@ impl StreamReader {
         }
     }
 
-    /// Waits until the transactions before the open one are durable, so that a rewind past it skips no other.
+    /// Waits until the transactions before the open one are durable, so that a rewind past it skips
+    /// no other.
     async fn await_earlier_transactions(&self, deadline: Instant) {
         let previous = self.cursor.previous_commit;
         while self.progress().flush() <= previous && Instant::now() < deadline {
@@ -183,8 +184,8 @@ impl StreamReader {
         }
     }
 
-    /// Receives the rest of an oversized frame, if one has begun, and puts its shortened form at the
-    /// start of the buffer.
+    /// Receives the rest of an oversized frame, if one has begun, and puts its shortened form at
+    /// the start of the buffer.
     async fn finish_oversized_frame(&mut self) -> Result<(), Fault> {
         while let Some(shortener) = &mut self.shortener {
             let consumed = shortener.push(&self.buffer);

@@ -1,9 +1,9 @@
 //! Keeps the stream of a standby on one timeline.
 //!
-//! The walsender of a standby continues without notice when that standby or another is promoted. With each
-//! position, a task stores the timeline on which it started, so it has to start again before it reads past the
-//! switch. Otherwise its next start would mistake the changes of the new timeline for lost changes of the old
-//! timeline.
+//! The walsender of a standby continues without notice when that standby or another is promoted.
+//! With each position, a task stores the timeline on which it started, so it has to start again
+//! before it reads past the switch. Otherwise its next start would mistake the changes of the new
+//! timeline for lost changes of the old timeline.
 
 use tidewire_shared::{Fault, FaultKind, Lsn};
 

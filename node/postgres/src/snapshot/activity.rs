@@ -16,7 +16,8 @@ const WAL_PAGE_BYTES: u64 = 8 << 10;
 /// The size of the longer kind of WAL page header.
 const WAL_PAGE_HEADER_BYTES: u64 = 40;
 
-/// Describes the holder of lock `l`, whose session is `a`. It omits the query text, which can contain row values.
+/// Describes the holder of lock `l`, whose session is `a`. It omits the query text, which can
+/// contain row values.
 const HOLDER: &str = "CASE WHEN l.pid IS NULL THEN 'a prepared transaction' \
      ELSE 'backend ' || l.pid || coalesce(' of role ' || a.usename, '') \
        || CASE WHEN length(a.application_name) > 0 THEN ' (' || a.application_name || ')' \
@@ -126,9 +127,9 @@ pub async fn fence(sql: &Sql) -> Result<Lsn, Fault> {
 
 /// Parses the WAL insert position, which also covers asynchronous commits.
 ///
-/// After a full page, the insert position points past the next page's header, which no stream reaches until another
-/// record is written. Only a record that began on the previous page can end that early in a page, so the page
-/// boundary is an equivalent fence.
+/// After a full page, the insert position points past the next page's header, which no stream
+/// reaches until another record is written. Only a record that began on the previous page can end
+/// that early in a page, so the page boundary is an equivalent fence.
 pub(super) fn parse_fence(text: &str) -> Option<Lsn> {
     let Lsn(insert) = text.parse().ok()?;
     let offset = insert % WAL_PAGE_BYTES;
@@ -168,8 +169,8 @@ pub async fn count_rows(
     Ok(count.value::<i64>(0)?.unsigned_abs())
 }
 
-/// Estimates the number of rows in each table from the server's statistics. Omits a table if the statistics show no
-/// rows.
+/// Estimates the number of rows in each table from the server's statistics. Omits a table if the
+/// statistics show no rows.
 ///
 /// # Errors
 /// `SourceUnreachable` if the connection fails.

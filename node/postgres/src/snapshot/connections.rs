@@ -7,16 +7,16 @@ use tidewire_shared::Fault;
 use crate::Source;
 use crate::wire::Wire;
 
-/// Makes the planner follow the index or the pages even without statistics, and keeps the order of `UNION ALL`. A
-/// transaction waits only briefly for its lock, because the table can be read later.
+/// Makes the planner follow the index or the pages even without statistics, and keeps the order of
+/// `UNION ALL`. A transaction waits only briefly for its lock, because the table can be read later.
 const SETTINGS: &str = "SET statement_timeout = '30s'; SET lock_timeout = '2s'; \
      SET enable_sort = off; SET enable_seqscan = off; SET max_parallel_workers_per_gather = 0; \
      SET jit = off; SET work_mem = '16MB'";
 /// Ends the transaction of a node that has stopped receiving (12+).
 const SEND_TIMEOUT_SETTING: &str = "SET tcp_user_timeout = '30s'";
 
-/// The pool of a reader's connections. A connection that has failed, or has unread rows, is not put back. Closing
-/// it ends its transaction.
+/// The pool of a reader's connections. A connection that has failed, or has unread rows, is not put
+/// back. Closing it ends its transaction.
 #[derive(Debug)]
 pub(super) struct Connections {
     source: Source,
@@ -39,7 +39,8 @@ impl Connections {
         self.idle.truncate(self.limit);
     }
 
-    /// Takes an idle connection. If there is none, opens up to `limit` connections at the same time.
+    /// Takes an idle connection. If there is none, opens up to `limit` connections at the same
+    /// time.
     pub(super) async fn take(&mut self) -> Result<Wire, Fault> {
         loop {
             match self.idle.pop() {

@@ -27,8 +27,8 @@ const VERSION: &str = "concat_ws('/', c.xmin, c.relfilenode, n.xmin, \
       WHERE indrelid = c.oid AND indisunique))";
 const RELATIONS: &str = "pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace";
 
-/// The row filters and column lists (15+) of the tables `$1` in the publications `$2`. The server ignores
-/// both if the table's whole schema is published.
+/// The row filters and column lists (15+) of the tables `$1` in the publications `$2`. The server
+/// ignores both if the table's whole schema is published.
 const PUBLICATION_ENTRIES: &str = "SELECT r.prrelid, pg_get_expr(r.prqual, r.prrelid), \
        (SELECT array_agg(a.attname::text) FROM pg_attribute a \
         WHERE a.attrelid = r.prrelid AND a.attnum = ANY (r.prattrs)) \
@@ -115,7 +115,8 @@ impl Definition {
     }
 }
 
-/// Returns the expression that reads `column` of the table `t`, without a `bytea` that exceeds `row_limit`.
+/// Returns the expression that reads `column` of the table `t`, without a `bytea` that exceeds
+/// `row_limit`.
 pub(super) fn select_item(column: &ColumnFacts, row_limit: usize) -> Result<String, Fault> {
     let name = format!("t.{}", quote::identifier(&column.name)?);
     let is_bytea = column.base.oid == Type::BYTEA.oid();

@@ -1,5 +1,5 @@
-//! Asks the server to compare keys in the order of a scan. The queries do not read the table, so they take no lock
-//! on it.
+//! Asks the server to compare keys in the order of a scan. The queries do not read the table, so
+//! they take no lock on it.
 
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeSet, HashMap};
@@ -35,7 +35,8 @@ impl KeyOrder {
     /// Returns the keys of `request` that are in its interval.
     ///
     /// # Errors
-    /// `SourceUnreachable` if the connection fails. Also fails if DDL has changed the key or its types.
+    /// `SourceUnreachable` if the connection fails. Also fails if DDL has changed the key or its
+    /// types.
     pub async fn keys_within(
         &mut self,
         sql: &mut Sql,

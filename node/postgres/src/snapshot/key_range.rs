@@ -94,8 +94,8 @@ impl KeyRange<'_> {
         )
     }
 
-    /// Selects the rows with these keys, except rows in the `unread` range, which reaches from the cursor to the
-    /// upper key.
+    /// Selects the rows with these keys, except rows in the `unread` range, which reaches from the
+    /// cursor to the upper key.
     pub(super) fn reread(
         &self,
         columns: &str,

@@ -14,8 +14,8 @@ use super::transaction::{Failure, Query, Response, run};
 use crate::quote;
 use crate::wire::Wire;
 
-/// Reads the rows that have these keys, as a chunk for a repair. Also returns whether the connection has unread
-/// rows.
+/// Reads the rows that have these keys, as a chunk for a repair. Also returns whether the
+/// connection has unread rows.
 pub(super) async fn look_up(
     wire: &mut Wire,
     plan: &ScanPlan,

@@ -11,14 +11,15 @@ use super::transaction::{Failure, Query, run};
 use crate::wire::Wire;
 use crate::{Sql, partitions};
 
-/// The smallest heap for which page order is faster. A smaller heap stays in the server's cache while it is read.
+/// The smallest heap for which page order is faster. A smaller heap stays in the server's cache
+/// while it is read.
 const MIN_HEAP_BYTES: u64 = 16 << 20;
-/// How many rows are sampled to see whether key order follows page order. Statistics cannot tell, because a
-/// restored table has none.
+/// How many rows are sampled to see whether key order follows page order. Statistics cannot tell,
+/// because a restored table has none.
 const SAMPLE_ROWS: usize = 500;
 
-/// Returns whether to read in page order instead of with `plan`, which is for key order. A scan that has begun
-/// keeps its order for as long as that is correct.
+/// Returns whether to read in page order instead of with `plan`, which is for key order. A scan
+/// that has begun keeps its order for as long as that is correct.
 pub(super) async fn is_better(
     wire: &mut Wire,
     sql: &Sql,

@@ -42,8 +42,8 @@ pub enum ScanOrder {
     /// The order of the [`scan_key`] if there is one, so that no row can move past the cursor.
     #[default]
     Key,
-    /// The order of the heap, which relies on no index. If the role may not read the heap's pages, the scan follows
-    /// the key after checking its index.
+    /// The order of the heap, which relies on no index. If the role may not read the heap's pages,
+    /// the scan follows the key after checking its index.
     Heap,
     /// No order: rows are looked up by the record key.
     Lookup,
@@ -56,7 +56,8 @@ pub(super) struct Scope {
     /// The lowest partition OID to read, for a partitioned table that is not read by key.
     pub(super) from_relation: TableOid,
     pub(super) order: ScanOrder,
-    /// The rule that says which columns are needed. Without a rule, every published column is needed.
+    /// The rule that says which columns are needed. Without a rule, every published column is
+    /// needed.
     pub(super) rule: Option<TableRule>,
     /// The row size above which oversized values are left out.
     pub(super) row_limit: usize,
@@ -120,8 +121,8 @@ impl ScanPlan {
             && (range.file_of != self.file_of || range.file == self.file)
     }
 
-    /// Plans a scan, or returns `None` if the table does not exist. `raw_text` is whether values arrive
-    /// in the server's encoding.
+    /// Plans a scan, or returns `None` if the table does not exist. `raw_text` is whether values
+    /// arrive in the server's encoding.
     pub(super) async fn read(
         sql: &mut Sql,
         scope: &Scope,
@@ -223,8 +224,8 @@ pub(super) async fn may_read_heap(sql: &Sql, table: &TableFacts) -> Result<bool,
         && (!table.kind.has_partitions() || sql.all(&denied, &[&table.oid.0]).await?.is_empty()))
 }
 
-/// Returns the first published partition of `table` whose OID is at least `from`, and the OID of the next
-/// partition.
+/// Returns the first published partition of `table` whose OID is at least `from`, and the OID of
+/// the next partition.
 async fn next_partition(
     sql: &Sql,
     table: TableOid,

@@ -34,8 +34,8 @@ use crate::{Source, Sql, catalog};
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(35);
 /// The number of rows in a table's first chunk, before their size is known.
 const FIRST_ROWS: usize = 256;
-/// The assumed rows per page before any were counted. It is low enough for the first chunk in page order to be
-/// full.
+/// The assumed rows per page before any were counted. It is low enough for the first chunk in page
+/// order to be full.
 const FIRST_ROWS_PER_PAGE: usize = 4;
 /// By how much the number of rows may grow from one chunk to the next.
 const GROWTH_FACTOR: usize = 4;
@@ -182,8 +182,9 @@ impl TableReader {
         Ok(self.request(Request::Scan(&[]), limits).await?.map(|result| result.chunk))
     }
 
-    /// Like [`Self::next`], but reads up to one chunk on each connection. If `keys` is not empty, reads the rows
-    /// for some of those keys instead. Returns no chunk if the table has been dropped.
+    /// Like [`Self::next`], but reads up to one chunk on each connection. If `keys` is not empty,
+    /// reads the rows for some of those keys instead. Returns no chunk if the table has been
+    /// dropped.
     ///
     /// # Errors
     /// See [`Self::next`].
@@ -202,8 +203,8 @@ impl TableReader {
         Ok(chunks)
     }
 
-    /// Reads the rows for as many leading keys of `lookup` as fit into a chunk, in [`ScanOrder::Lookup`]. Returns
-    /// `None` if the table has been dropped.
+    /// Reads the rows for as many leading keys of `lookup` as fit into a chunk, in
+    /// [`ScanOrder::Lookup`]. Returns `None` if the table has been dropped.
     ///
     /// # Errors
     /// See [`Self::next`]. `SourceState` if a value is not valid for its column.
@@ -225,8 +226,8 @@ impl TableReader {
         Ok(result)
     }
 
-    /// Reads rows by their replica identity, up to about twice `bytes`. This ends any scan. Returns `None`
-    /// if the table has been dropped.
+    /// Reads rows by their replica identity, up to about twice `bytes`. This ends any scan. Returns
+    /// `None` if the table has been dropped.
     ///
     /// # Errors
     /// See [`Self::next`]. `SourceState` if the table has another replica identity.
@@ -293,8 +294,8 @@ impl TableReader {
                 Err(_) => connection_error(&wire.host, timed_out()).into(),
             };
 
-            // Closing the connection ends the transaction. A query on a renamed or dropped table fails with a
-            // server error, so such errors also cause a retry with a fresh definition.
+            // Closing the connection ends the transaction. A query on a renamed or dropped table
+            // fails with a server error, so such errors also cause a retry with a fresh definition.
             let session = wire.session.clone();
             drop(wire);
             tries += 1;
@@ -346,8 +347,8 @@ impl TableReader {
         let by_key = plan.by_key(wire.raw_text);
         let mut resumed = self.scan.clone().filter(|scan| plan.continues(&scan.range));
         let mut checked_pages = resumed.as_ref().map_or(0, |scan| scan.checked_pages);
-        // The scan's range can be read only from an index that has passed the check, so each step of the check
-        // starts a new range.
+        // The scan's range can be read only from an index that has passed the check, so each step
+        // of the check starts a new range.
         let needs_check = checked_pages != Scan::CHECKED
             && resumed.as_ref().is_none_or(|scan| scan.cursor.is_none());
         let unchecked = if needs_check { plan.checked_index.as_ref() } else { None };
@@ -397,7 +398,8 @@ impl TableReader {
         Ok((response.into_chunk(&plan.shape, kind, scan), is_cut))
     }
 
-    /// Stores the progress after a chunk. `is_exhausted` is whether the plan's relation has no more rows.
+    /// Stores the progress after a chunk. `is_exhausted` is whether the plan's relation has no more
+    /// rows.
     fn advance(&mut self, plan: &ScanPlan, mut scan: Scan, is_exhausted: bool) -> &Scan {
         match plan.next_relation {
             Some(next) if is_exhausted => self.scope.from_relation = next,
@@ -419,8 +421,8 @@ impl TableReader {
             return Ok(Some(plan));
         }
         match self.definitions.remove(&self.scope.table) {
-            // Planning can fail after DDL since `find_small` read the definition. The definition is then read
-            // again.
+            // Planning can fail after DDL since `find_small` read the definition. The definition is
+            // then read again.
             Some(known)
                 if let Ok(plan) = ScanPlan::new(&self.sql, &known, &self.scope, raw_text).await =>
             {

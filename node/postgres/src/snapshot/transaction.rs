@@ -79,9 +79,9 @@ pub(super) async fn run(
     Ok(responses.pop().ok_or_else(|| unreadable(&wire.host, "rows"))?)
 }
 
-/// Returns the statement that locks the table. LOCK needs a privilege on the whole table, so a role without that
-/// privilege runs a query instead. The snapshot then precedes the lock, and [`ScanPlan::is_current`] detects a
-/// rewrite in between.
+/// Returns the statement that locks the table. LOCK needs a privilege on the whole table, so a role
+/// without that privilege runs a query instead. The snapshot then precedes the lock, and
+/// [`ScanPlan::is_current`] detects a rewrite in between.
 pub(super) fn lock(plan: &ScanPlan) -> String {
     if plan.shape.facts.selectable {
         format!("LOCK TABLE {} IN ACCESS SHARE MODE", plan.target)
@@ -92,8 +92,8 @@ pub(super) fn lock(plan: &ScanPlan) -> String {
 
 /// Runs `queries` in one transaction. If a response is cut off, the later queries get no response.
 ///
-/// The statements in `lock` precede the snapshot, because a table that was rewritten after a snapshot
-/// appears empty to it.
+/// The statements in `lock` precede the snapshot, because a table that was rewritten after a
+/// snapshot appears empty to it.
 pub(super) async fn run_all(
     wire: &mut Wire,
     lock: &str,
@@ -134,8 +134,9 @@ async fn discard_rows(wire: &mut Wire) -> Result<(), Failure> {
     }
 }
 
-/// Receives the results of a transaction. Stops with `None` if it is unknown which transactions the read sees: the
-/// text of the MVCC snapshot cannot be trusted, and the caller has passed no `bound` to use instead.
+/// Receives the results of a transaction. Stops with `None` if it is unknown which transactions the
+/// read sees: the text of the MVCC snapshot cannot be trusted, and the caller has passed no `bound`
+/// to use instead.
 async fn receive(
     wire: &mut Wire,
     queries: &[Query<'_>],
@@ -173,8 +174,8 @@ async fn receive(
     }
 }
 
-/// Adds the result of a publication's row filter to a select list. In the WHERE clause, the filter would make a
-/// query examine more rows than its limit.
+/// Adds the result of a publication's row filter to a select list. In the WHERE clause, the filter
+/// would make a query examine more rows than its limit.
 pub(super) fn with_filter(columns: &str, row_filter: Option<&str>) -> String {
     match row_filter {
         Some(filter) => format!("{columns}, ({filter}) IS TRUE"),
@@ -201,8 +202,8 @@ impl Response {
         }
     }
 
-    /// Parses the row that describes the transaction. Returns `None` if it is unknown which transactions the
-    /// snapshot sees.
+    /// Parses the row that describes the transaction. Returns `None` if it is unknown which
+    /// transactions the snapshot sees.
     fn begin(
         wire: &Wire,
         row: &DataRowBody,
@@ -228,7 +229,8 @@ impl Response {
         Ok(Some(parse().ok_or_else(|| unreadable(&wire.host, "snapshot"))?))
     }
 
-    /// Adds a row, and returns the size in which it was sent. `ranges` is a buffer for the locations of its values.
+    /// Adds a row, and returns the size in which it was sent. `ranges` is a buffer for the
+    /// locations of its values.
     fn push(
         &mut self,
         row: &DataRowBody,
@@ -244,7 +246,8 @@ impl Response {
         let location = ranges.pop_if(|_| query.has_location);
         let is_skipped =
             ranges.pop_if(|_| query.has_filter).is_some_and(|it| value(&it) != Some(b"t"));
-        // Omitted values count towards the size, so that a chunk of oversized rows ends before its timeout.
+        // Omitted values count towards the size, so that a chunk of oversized rows ends before its
+        // timeout.
         let omitted: usize = ranges.iter().filter_map(|it| omitted_bytes(value(it)?)).sum();
         let bytes = row.buffer().len() + omitted;
         self.bytes += bytes;

@@ -50,7 +50,8 @@ pub(super) async fn look_up(
 
     let Response { ref rows, is_cut, .. } = response;
     let indexes: Vec<_> = order.iter().map(|at| plan.key_indexes[*at]).collect();
-    // If the response was cut off, a missing row may merely be unread, so only the received keys count as answered.
+    // If the response was cut off, a missing row may merely be unread, so only the received keys
+    // count as answered.
     let answered = if is_cut {
         (0..rows.len()).filter_map(|row| rows.cursor(row, &indexes)).collect()
     } else {

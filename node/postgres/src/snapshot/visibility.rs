@@ -1,8 +1,8 @@
 //! Determines which transactions a snapshot sees.
 //!
-//! PostgreSQL's snapshots list the running transactions. PolarDB's snapshots may have a commit sequence number
-//! instead. The running transactions are then looked up before the snapshot is taken, which gives a lower bound of
-//! what the snapshot sees.
+//! PostgreSQL's snapshots list the running transactions. PolarDB's snapshots may have a commit
+//! sequence number instead. The running transactions are then looked up before the snapshot is
+//! taken, which gives a lower bound of what the snapshot sees.
 
 use tidewire_cdc::values::visibility::Visibility;
 use tidewire_shared::{Fault, Xid};
@@ -15,8 +15,8 @@ use crate::wire::Wire;
 /// Selects the next transaction ID, followed by the running ones, separated by commas.
 ///
 /// `age` counts from the next ID without assigning it, and is evaluated first. A transaction is in
-/// `pg_stat_activity` as soon as it has an ID. It is in `pg_locks` until it is visible, also while it is
-/// prepared.
+/// `pg_stat_activity` as soon as it has an ID. It is in `pg_locks` until it is visible, also while
+/// it is prepared.
 const RUNNING: &str = "SELECT array_to_string(((n.age::int8 + 3) & 4294967295)::text || ARRAY(\
        SELECT backend_xid::text FROM pg_stat_activity WHERE backend_xid IS NOT NULL UNION ALL \
        SELECT transactionid::text FROM pg_locks \

@@ -13,7 +13,8 @@ use crate::{Source, discover};
 /// A loopback address that counts as remote in unit tests, which must not use another interface.
 pub(super) const REMOTE: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 2));
 
-/// Accepts one client, declines TLS, asks for a cleartext password, and returns the client's answer.
+/// Accepts one client, declines TLS, asks for a cleartext password, and returns the client's
+/// answer.
 async fn ask_for_cleartext(listener: &TcpListener) -> Vec<u8> {
     const SSL_REQUEST_BYTES: usize = 8;
     let (mut client, _) = listener.accept().await.expect("a client");

@@ -16,8 +16,9 @@ pub(crate) struct ServerState {
     pub(super) is_sql_ascii: bool,
 }
 
-/// Checks the startup options, pins the remaining settings, and returns the server's state. The options are checked
-/// before anything is set, because a pooler that ignores them may also pass the session on to other clients.
+/// Checks the startup options, pins the remaining settings, and returns the server's state. The
+/// options are checked before anything is set, because a pooler that ignores them may also pass the
+/// session on to other clients.
 pub(super) async fn pin(wire: &mut Wire) -> Result<ServerState, Fault> {
     let host = wire.host.clone();
     let options = PINNED.map(|(name, _)| format!("current_setting('{name}')")).join(", ");

@@ -1,4 +1,5 @@
-//! Reading a backlog by SQL: it must equal the stream, and leave the real slot and the server unharmed.
+//! Reading a backlog by SQL: it must equal the stream, and leave the real slot and the server
+//! unharmed.
 
 use std::error::Error;
 use std::sync::{Arc, Mutex};

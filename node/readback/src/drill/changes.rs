@@ -104,8 +104,9 @@ impl ChangeLedger {
             (0..64).filter(move |bit| word >> bit & 1 == 1).map(move |bit| index * 64 + bit)
         });
         let numbered = read.filter(|ordinal| ordinals.contains(ordinal)).count() as u64;
-        // Under `exactly_once`, the commit separates a position from the next records, so a record with the
-        // position's millisecond precedes the position. Under `at_least_once`, such a record may follow it.
+        // Under `exactly_once`, the commit separates a position from the next records, so a record
+        // with the position's millisecond precedes the position. Under `at_least_once`, such a
+        // record may follow it.
         let from_ms = begin.written_at_ms + i64::from(delivery == Delivery::ExactlyOnce);
         let between = self.unnumbered.range(from_ms..).filter(|(at, _)| **at <= end.written_at_ms);
         let unnumbered: u64 = between.map(|(_, count)| count).sum();

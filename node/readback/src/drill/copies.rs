@@ -44,7 +44,8 @@ pub fn compare_copy(
     RecordTally { missing, surplus, reordered: missing + surplus == 0, ..intact }
 }
 
-/// Counts the `records` that have no equal in `others`. Each element of `others` can match only one record.
+/// Counts the `records` that have no equal in `others`. Each element of `others` can match only one
+/// record.
 fn unmatched(records: &mut [Fingerprint], others: &mut [Fingerprint]) -> u64 {
     records.sort_unstable();
     others.sort_unstable();

@@ -8,8 +8,8 @@ const STALL_MS: u64 = 1_000;
 pub struct Pauses {
     last_ms: Option<u64>,
     fault_ms: Option<u64>,
-    /// Whether records arrived more than once before the fault. Otherwise a long pause may only mean that the source
-    /// was idle, so no pause is reported.
+    /// Whether records arrived more than once before the fault. Otherwise a long pause may only
+    /// mean that the source was idle, so no pause is reported.
     flowing: bool,
     longest_ms: Option<u64>,
     /// The start and end of the request for the end offsets, until a record follows it.
@@ -24,9 +24,10 @@ impl Pauses {
         if let Some((from_ms, to_ms)) = self.end_request_ms.take() {
             pause_ms = pause_ms.map(|ms| ms.saturating_sub(to_ms.saturating_sub(from_ms)));
             let waited_ms = now_ms.saturating_sub(to_ms);
-            // An open transaction held this record back, so the source was not idle, even though too few records
-            // arrived before the fault to show that. The pauses measured so far may still be idle time. Replace them
-            // with the time since the end offsets were read, during which this record is known to have been waiting.
+            // An open transaction held this record back, so the source was not idle, even though
+            // too few records arrived before the fault to show that. The pauses measured so far may
+            // still be idle time. Replace them with the time since the end offsets were read,
+            // during which this record is known to have been waiting.
             if !self.flowing && waited_ms >= STALL_MS {
                 self.flowing = true;
                 self.longest_ms = Some(waited_ms);

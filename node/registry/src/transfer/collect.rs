@@ -37,7 +37,8 @@ pub(super) struct Collector<'a> {
     pub(super) referenced: BTreeSet<Version>,
     /// The source's name for each subject of the target.
     pub(super) subjects: BTreeMap<String, String>,
-    /// The report so far, with the schemas that are used and the schemas that the source does not know.
+    /// The report so far, with the schemas that are used and the schemas that the source does not
+    /// know.
     pub(super) report: SchemaReport,
 }
 
@@ -60,8 +61,9 @@ impl<'a> Collector<'a> {
         }
     }
 
-    /// Adds the topic's subjects, and the schemas that its records refer to. With `needs_subjects`, also looks up a
-    /// subject for each of those schemas, because a schema can be imported only into a subject.
+    /// Adds the topic's subjects, and the schemas that its records refer to. With `needs_subjects`,
+    /// also looks up a subject for each of those schemas, because a schema can be imported only
+    /// into a subject.
     pub(super) fn add_topic(
         &mut self,
         topic: &SampledTopic,
@@ -118,7 +120,8 @@ impl<'a> Collector<'a> {
         };
         let name = SchemaName::Id(self.source.id_of(version)?.ok_or_else(unreadable)?);
         let schema = self.source.find(name)?.ok_or_else(unreadable)?;
-        // Refresh the cached list if it lacks the version. A newer version would otherwise count as deleted.
+        // Refresh the cached list if it lacks the version. A newer version would otherwise count as
+        // deleted.
         if !self.live.get(subject).is_some_and(|live| live.contains(number)) {
             self.live.insert(subject.clone(), self.source.versions(subject, false)?);
         }

@@ -1,4 +1,5 @@
-//! Compares and copies the compatibility levels of subjects. A registry's global level is never changed.
+//! Compares and copies the compatibility levels of subjects. A registry's global level is never
+//! changed.
 
 use tidewire_shared::{Fault, RetryClass};
 
@@ -14,7 +15,8 @@ impl Registries {
         copy: &str,
         action: Action,
     ) -> Result<Option<String>, Fault> {
-        // If no version of the subject was copied, the report lists its schemas instead of its level.
+        // If no version of the subject was copied, the report lists its schemas instead of its
+        // level.
         let versions = version_of(copy, i32::MIN)..=version_of(copy, i32::MAX);
         if self.confirmed.range(versions).next().is_none() {
             return Ok(None);
@@ -46,8 +48,8 @@ impl Registries {
         Ok(Some(format!("has {} instead of {}", present.escape_debug(), wanted.escape_debug())))
     }
 
-    /// Whether all versions of a target subject are confirmed copies. A subject with other versions belongs to the
-    /// target's clients.
+    /// Whether all versions of a target subject are confirmed copies. A subject with other versions
+    /// belongs to the target's clients.
     fn has_only_copies(&self, subject: &str) -> Result<bool, Fault> {
         let versions = self.target.versions(subject, false)?;
         Ok(versions

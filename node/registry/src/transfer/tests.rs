@@ -14,7 +14,8 @@ struct Pair {
 }
 
 impl Pair {
-    /// The source has `orders-value` with the IDs 11 to 13. The second is soft-deleted, and the third refers to 5.
+    /// The source has `orders-value` with the IDs 11 to 13. The second is soft-deleted, and the
+    /// third refers to 5.
     fn new() -> Self {
         let [source, target] = [(); 2].map(|()| MockRegistry::start().unwrap());
         source.put("address", 2, 5, json!({"schema": "address"}));

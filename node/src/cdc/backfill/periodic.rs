@@ -1,5 +1,5 @@
-//! Runs the comparisons of `snapshot.verifyInterval` beside snapshots and repairs, which never wait for a
-//! comparison.
+//! Runs the comparisons of `snapshot.verifyInterval` beside snapshots and repairs, which never wait
+//! for a comparison.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -54,15 +54,15 @@ impl Runner<'_> {
         self.link.view().observations > 0 && !is_busy(&self.backfills.context.meter.report())
     }
 
-    /// Starts a comparison if one is due and may start. Returns whether one has begun; if not, no request was sent
-    /// to any server.
+    /// Starts a comparison if one is due and may start. Returns whether one has begun; if not, no
+    /// request was sent to any server.
     async fn start(&self, plan: &Plan<'_>) -> bool {
         if plan.due(&self.link.view().tables, now_ms()).is_none() || !self.may_start() {
             return false;
         }
 
-        // Waiting for the comparisons of other tasks can take minutes, so the conditions are checked again
-        // afterwards.
+        // Waiting for the comparisons of other tasks can take minutes, so the conditions are
+        // checked again afterwards.
         let Some(permit) = PeriodicCheck::wait_for_turn().await else { return false };
         let tables = self.link.view().tables;
         let Some(request) = plan.due(&tables, now_ms()) else { return false };

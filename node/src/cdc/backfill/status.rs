@@ -216,8 +216,8 @@ impl TableStatus {
 
                 let [earlier, repair] = [&started, now]
                     .map(|it| it.catalog.get(oid).and_then(|entry| entry.repair.as_ref()));
-                // A new warning marks a failed repair as outdated. That change alone is not a new result of the
-                // repair.
+                // A new warning marks a failed repair as outdated. That change alone is not a new
+                // result of the repair.
                 let is_new = |now: &Repair| {
                     earlier.is_none_or(|before| {
                         *before != Repair { outdated: before.outdated, ..now.clone() }

@@ -35,8 +35,8 @@ pub(super) struct CatalogMonitor<'a> {
     sending_restrictions: Option<AbortOnDropHandle<()>>,
     fence: Lsn,
     last_error: Option<Fault>,
-    /// The truncations of target topics that this pipeline has passed to the decode stage, and the fence of the
-    /// latest one.
+    /// The truncations of target topics that this pipeline has passed to the decode stage, and the
+    /// fence of the latest one.
     truncations: BTreeMap<String, u64>,
     truncations_fence: Lsn,
 }
@@ -132,8 +132,8 @@ impl<'a> CatalogMonitor<'a> {
         Ok(())
     }
 
-    /// Sends `changes` without waiting for the stream, which may be hours behind. The next listing repeats what is
-    /// not sent now.
+    /// Sends `changes` without waiting for the stream, which may be hours behind. The next listing
+    /// repeats what is not sent now.
     fn store_restrictions(&mut self, changes: &[RestrictionChange]) {
         if !changes.is_empty()
             && self.sending_restrictions.as_ref().is_none_or(AbortOnDropHandle::is_finished)
@@ -147,8 +147,9 @@ impl<'a> CatalogMonitor<'a> {
         AbortOnDropHandle::new(actix_rt::spawn(async move { link.send(event).await }))
     }
 
-    /// Adds the tables of newly truncated topics. A truncation counts as reported only once its fence is
-    /// durable, so that the next pipeline repeats a warning that this one could not commit.
+    /// Adds the tables of newly truncated topics. A truncation counts as reported only once its
+    /// fence is durable, so that the next pipeline repeats a warning that this one could not
+    /// commit.
     fn add_truncations(&mut self, observation: &mut Observation, view: &MergerView) {
         let SourceMonitor { context, feedback, objects, .. } = self.monitor;
         let log_ends = context.state.log_ends();
@@ -218,7 +219,8 @@ impl<'a> CatalogMonitor<'a> {
             && rule.is_some_and(|rule| changelog::applies(task, rule, table))
     }
 
-    /// Reads the tables whose versions have changed, and forgets the tables that are not in `versions`.
+    /// Reads the tables whose versions have changed, and forgets the tables that are not in
+    /// `versions`.
     async fn describe(
         &mut self,
         sql: &mut Sql,

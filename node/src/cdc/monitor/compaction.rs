@@ -1,5 +1,5 @@
-//! Notices a topic that is no longer compacted, so that its rows expire, and one that the brokers compact although
-//! consumers need all of its records.
+//! Notices a topic that is no longer compacted, so that its rows expire, and one that the brokers
+//! compact although consumers need all of its records.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,8 +26,8 @@ pub(crate) struct CleanupPolicy {
     is_inherited: bool,
 }
 
-/// Polls the cleanup policies of the task's topics. Never returns. A topic that cannot be described keeps its last
-/// known policy, and the monitor of the target reports the error.
+/// Polls the cleanup policies of the task's topics. Never returns. A topic that cannot be described
+/// keeps its last known policy, and the monitor of the target reports the error.
 pub(super) async fn watch(monitor: &SourceMonitor, link: &MergerLink) {
     let SourceMonitor { task, objects, topics, .. } = monitor;
     let tables = objects.task_tables();

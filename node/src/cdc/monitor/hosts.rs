@@ -1,8 +1,8 @@
-//! Inspects the other hosts of the source, drops stale copies of the slot, and reports whether the task
-//! would survive a failover.
+//! Inspects the other hosts of the source, drops stale copies of the slot, and reports whether the
+//! task would survive a failover.
 //!
-//! The WAL poll reads the primary's state and passes it to this monitor. The primary thus needs no further
-//! connection, and a host that does not answer delays nothing else.
+//! The WAL poll reads the primary's state and passes it to this monitor. The primary thus needs no
+//! further connection, and a host that does not answer delays nothing else.
 
 use std::time::Duration;
 

@@ -24,8 +24,8 @@ pub(super) struct Reported {
 }
 
 impl SourceMonitor {
-    /// Logs new warnings, and reports the tables that have errors. `faults` are the errors that the caller has
-    /// already found.
+    /// Logs new warnings, and reports the tables that have errors. `faults` are the errors that the
+    /// caller has already found.
     pub(super) async fn report_problems(
         &self,
         sql: &mut Sql,
@@ -55,8 +55,8 @@ impl SourceMonitor {
         Ok(())
     }
 
-    /// Reports the problems of replica identities. Returns an error for each table that the application can no
-    /// longer update.
+    /// Reports the problems of replica identities. Returns an error for each table that the
+    /// application can no longer update.
     async fn identity_faults(
         &self,
         sql: &mut Sql,

@@ -23,8 +23,8 @@ const WAL_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const STALL_TIMEOUT: Duration = Duration::from_secs(900);
 /// How long the stream may make no progress before the monitor looks for the cause.
 const IDLE_THRESHOLD: Duration = Duration::from_secs(5);
-/// How long polls may fail or hang before that is an obstacle. Without polls, the shard cannot know whether it is
-/// caught up.
+/// How long polls may fail or hang before that is an obstacle. Without polls, the shard cannot know
+/// whether it is caught up.
 const POLL_FAILURE_THRESHOLD: Duration = Duration::from_secs(10);
 /// The WAL page size is this value or a multiple of it.
 const WAL_PAGE_BYTES: u64 = 8 << 10;
@@ -114,8 +114,8 @@ impl SourceMonitor {
         }
     }
 
-    /// Awaits a poll, and reports it while it hangs. Dropped packets cause an error only after the TCP
-    /// timeout, which is too late for a failover.
+    /// Awaits a poll, and reports it while it hangs. Dropped packets cause an error only after the
+    /// TCP timeout, which is too late for a failover.
     async fn report_if_slow<T>(&self, poll: impl Future<Output = T>) -> T {
         tokio::pin!(poll);
         if let Ok(result) = tokio::time::timeout(POLL_FAILURE_THRESHOLD, &mut poll).await {
@@ -275,7 +275,8 @@ impl SourceMonitor {
             Walsender::Decoding | Walsender::Idle => {}
         }
 
-        // The server (17+) waits for standbys only on failover slots, and reports no error meanwhile.
+        // The server (17+) waits for standbys only on failover slots, and reports no error
+        // meanwhile.
         if !tracker.slot.as_ref().is_some_and(|slot| slot.failover) {
             return Ok(None);
         }

@@ -1,4 +1,5 @@
-//! Finds out whether an open transaction keeps a slot from releasing WAL that the task has delivered.
+//! Finds out whether an open transaction keeps a slot from releasing WAL that the task has
+//! delivered.
 
 use std::collections::HashSet;
 use std::time::{Duration, Instant};
@@ -14,14 +15,15 @@ const LOOKUP_INTERVAL: Duration = Duration::from_secs(3);
 /// WAL budget. The value is well below a usual budget, so that a transaction is observed early, and
 /// its age is roughly known without privileges.
 const WATCHED_BYTES: u64 = 64 << 20;
-/// A slot that nothing holds back advances within this time, because the server logs its running transactions
-/// every 15 s.
+/// A slot that nothing holds back advances within this time, because the server logs its running
+/// transactions every 15 s.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A round lasts at least this long, so that a busy server logs its running transactions in each.
 const ROUND: Duration = Duration::from_secs(20);
-/// After this many rounds, only an open transaction can explain why the slot has not advanced. The server needs two
-/// for its next list of running transactions, and the task two more to confirm that list.
+/// After this many rounds, only an open transaction can explain why the slot has not advanced. The
+/// server needs two for its next list of running transactions, and the task two more to confirm
+/// that list.
 const CONCLUSIVE_ROUNDS: u32 = 4;
 
 /// Follows the open transactions while the slot retains much delivered WAL.
@@ -45,9 +47,11 @@ struct SlotReading {
 /// A period in which the slot's `restart_lsn` has not moved.
 struct Stall {
     first: SlotReading,
-    /// The transactions that have been open since the first round, oldest first. A later one cannot be the cause.
+    /// The transactions that have been open since the first round, oldest first. A later one cannot
+    /// be the cause.
     suspects: Vec<OpenTransaction>,
-    /// The start of the current round, which ends once the task has confirmed WAL that was written in it.
+    /// The start of the current round, which ends once the task has confirmed WAL that was written
+    /// in it.
     round: SlotReading,
     rounds: u32,
 }
@@ -74,7 +78,8 @@ impl Stall {
         }
     }
 
-    /// Returns the oldest suspect that is known to have written, or else the only one if the stall needs a cause.
+    /// Returns the oldest suspect that is known to have written, or else the only one if the stall
+    /// needs a cause.
     fn holder(&self) -> Option<&OpenTransaction> {
         match self.suspects.as_slice() {
             [only] if self.rounds >= CONCLUSIVE_ROUNDS => Some(only),
@@ -84,8 +89,8 @@ impl Stall {
 }
 
 impl WalHolder {
-    /// Updates what is known about the transaction that holds back the slot. `end` is the end of the WAL on the
-    /// slot's server.
+    /// Updates what is known about the transaction that holds back the slot. `end` is the end of
+    /// the WAL on the slot's server.
     pub(super) async fn poll(
         &mut self,
         primary: &Sql,
@@ -176,7 +181,8 @@ mod tests {
     const WRITER: bool = true;
     const NO_LOCK: bool = false;
 
-    /// Returns a function that records a lookup at a second, and returns the transaction that is named.
+    /// Returns a function that records a lookup at a second, and returns the transaction that is
+    /// named.
     fn observer(wal_per_second: u64) -> impl FnMut(&[(u32, bool)], u64, u64) -> Option<String> {
         let start = Instant::now();
         let mut holder = WalHolder::default();

@@ -1,8 +1,8 @@
 //! The decode stage, which turns replication frames and snapshot rows into changes.
 //!
 //! The decoder performs no I/O. This stage queries the catalog for it when a table first appears in
-//! the stream, and has the server order keys during the snapshot of a changelog. At a truncate, it reads
-//! the rows to delete from the topic.
+//! the stream, and has the server order keys during the snapshot of a changelog. At a truncate, it
+//! reads the rows to delete from the topic.
 
 use actix::prelude::Recipient;
 use bytes::{Buf, Bytes};
@@ -20,7 +20,8 @@ use crate::cdc::state::ShardContext;
 use crate::runtime::pool::Pool;
 use crate::runtime::stage::{Batch, Stage, forward};
 
-/// The most attempts to have the server order keys, if errors are transient. The whole stream waits meanwhile.
+/// The most attempts to have the server order keys, if errors are transient. The whole stream waits
+/// meanwhile.
 const MAX_ORDER_TRIES: u32 = 3;
 
 /// The inputs of the decode stage.
@@ -146,8 +147,9 @@ impl DecodeStage {
         Ok(())
     }
 
-    /// Asks the server which keys of `request` lie within its interval, and passes the answer to the merger. An
-    /// error that concerns only the table ends that table's scan, and must not stop the other tables.
+    /// Asks the server which keys of `request` lie within its interval, and passes the answer to
+    /// the merger. An error that concerns only the table ends that table's scan, and must not stop
+    /// the other tables.
     async fn order_keys(&mut self, request: OrderRequest) -> Result<(), Fault> {
         let sql = self.source.reconnect(&mut self.catalog).await?;
         let mut tries = 0;

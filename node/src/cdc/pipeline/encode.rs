@@ -1,7 +1,7 @@
 //! The encode stage, which turns changes into Kafka records.
 //!
-//! The encoder performs no I/O. This stage queries the schema registry on the encoder's behalf, and restarts the
-//! pipeline when an outbox row names a new topic.
+//! The encoder performs no I/O. This stage queries the schema registry on the encoder's behalf, and
+//! restarts the pipeline when an outbox row names a new topic.
 
 use actix::prelude::Recipient;
 use tidewire_cdc::stream::batch::ChangeBatch;
@@ -15,7 +15,8 @@ use crate::runtime::pool::Pool;
 use crate::runtime::stage::{Batch, Stage, forward};
 use crate::runtime::target::blocking;
 
-/// An encoder, with the schema registry and the topic names that are needed to answer its schema requests.
+/// An encoder, with the schema registry and the topic names that are needed to answer its schema
+/// requests.
 pub(crate) struct Encoding {
     pub(crate) encoder: Encoder,
     pub(crate) registry: Option<Registry>,
@@ -62,8 +63,8 @@ impl Stage for EncodeStage {
 }
 
 impl EncodeStage {
-    /// Gets the ID of the requested schema from the registry, and passes it to the encoder. `change` identifies the
-    /// first change that needs the schema, for use in errors.
+    /// Gets the ID of the requested schema from the registry, and passes it to the encoder.
+    /// `change` identifies the first change that needs the schema, for use in errors.
     async fn provide_schema(
         &mut self,
         request: &SchemaRequest,

@@ -1,8 +1,8 @@
 //! Reads the stream through a [`Lookahead`], and looks up the TOAST values that the lookahead asks
 //! for.
 //!
-//! A failed lookup never stops the pipeline. The changes pass on without their values, and the decoder then
-//! requests that their rows be read again.
+//! A failed lookup never stops the pipeline. The changes pass on without their values, and the
+//! decoder then requests that their rows be read again.
 
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -30,7 +30,8 @@ use crate::runtime::stage::forward;
 const VISIBILITY_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the response to a lookup may wait for the stream to reach the response's fence.
 const FENCE_TIMEOUT: Duration = Duration::from_millis(250);
-/// How long a response may wait for its fence while the stream has a backlog, which must be read in any case.
+/// How long a response may wait for its fence while the stream has a backlog, which must be read in
+/// any case.
 const BACKLOG_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// How long lookups in a table are suspended after an error, so that the failing table does not
@@ -61,8 +62,8 @@ pub(crate) struct Fetcher {
     definitions: HashMap<TableOid, (String, ObservedTable)>,
     /// The tables whose last lookup failed, and when each is tried again.
     retry_at: HashMap<TableOid, Instant>,
-    /// Since when no change has been settled, because the transaction of the oldest change is not visible to
-    /// queries.
+    /// Since when no change has been settled, because the transaction of the oldest change is not
+    /// visible to queries.
     invisible_since: Option<Instant>,
 }
 
@@ -138,8 +139,8 @@ impl Fetcher {
         }
     }
 
-    /// Looks up the values of `request`. Returns `None` if the table cannot be read, or DDL may have changed its
-    /// values.
+    /// Looks up the values of `request`. Returns `None` if the table cannot be read, or DDL may
+    /// have changed its values.
     async fn fetch(&mut self, request: &ValueRequest, link: &MergerLink) -> Option<Chunk> {
         let table = request.table;
         if self.retry_at.get(&table).is_some_and(|at| *at > Instant::now()) {
@@ -160,8 +161,8 @@ impl Fetcher {
             }
         };
         self.retry_at.remove(&table);
-        // The decoder's catalog is older than the waiting changes, and the definition is newer than the lookup.
-        // Comparing the two therefore covers all DDL in between.
+        // The decoder's catalog is older than the waiting changes, and the definition is newer than
+        // the lookup. Comparing the two therefore covers all DDL in between.
         let tables = link.view().tables;
         let (_, definition) = self.definitions.get(&table)?;
         let is_valid = !tables.joining.contains_key(&table)
@@ -256,8 +257,8 @@ impl FenceWait {
         Self { source_end, started: Instant::now(), behind_at: Instant::now() }
     }
 
-    /// Returns whether the response has waited long enough. A stream that has stopped sending gets the longer
-    /// `BACKLOG_TIMEOUT` only once, not for every response.
+    /// Returns whether the response has waited long enough. A stream that has stopped sending gets
+    /// the longer `BACKLOG_TIMEOUT` only once, not for every response.
     fn has_expired(&mut self, received: Lsn, received_at: Instant) -> bool {
         if received < self.source_end && self.started.min(received_at).elapsed() < BACKLOG_TIMEOUT {
             self.behind_at = Instant::now();

@@ -1,6 +1,6 @@
-//! Confirms the end of the WAL before a pipeline is stopped, and the pipeline's final position afterwards. If a
-//! slot has unconfirmed changes, even a heartbeat, `pg_upgrade` refuses to run, and the slot's next reader gets
-//! them again.
+//! Confirms the end of the WAL before a pipeline is stopped, and the pipeline's final position
+//! afterwards. If a slot has unconfirmed changes, even a heartbeat, `pg_upgrade` refuses to run,
+//! and the slot's next reader gets them again.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -14,10 +14,12 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::runtime::meter::Meter;
 use crate::runtime::pipeline::Step;
 
-/// How long each of the two steps may delay a stop. During the first step, the pipeline delivers as usual.
+/// How long each of the two steps may delay a stop. During the first step, the pipeline delivers as
+/// usual.
 const TIMEOUT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// The largest backlog that is still delivered before a stop. A stream that is further behind is stopped at once.
+/// The largest backlog that is still delivered before a stop. A stream that is further behind is
+/// stopped at once.
 const MAX_BACKLOG_BYTES: u64 = 32 << 20;
 
 /// What a pipeline needs to finish.
@@ -32,8 +34,9 @@ pub(crate) struct Finish {
 }
 
 impl Finish {
-    /// Returns two steps: the first runs before a requested stop, and the second after any stop. The second step
-    /// holds `open_stream`. A failed step loses nothing: the slot then stays behind the durable position.
+    /// Returns two steps: the first runs before a requested stop, and the second after any stop.
+    /// The second step holds `open_stream`. A failed step loses nothing: the slot then stays behind
+    /// the durable position.
     pub(super) fn into_steps(mut self, open_stream: DropGuard) -> (Step, Step) {
         let heartbeat = self.heartbeat.take();
         let before = Rc::new(self);
@@ -72,7 +75,8 @@ impl Finish {
         let sql = self.source.connect().await?;
         let lsn = self.feedback.flushed();
         if self.feedback.reads_by_sql() {
-            // Advance the slot only if a session holds it. Otherwise the address may by now lead to another server.
+            // Advance the slot only if a session holds it. Otherwise the address may by now lead to
+            // another server.
             let slot = slot::fetch(&sql, &self.slot).await?;
             return match slot.and_then(|slot| slot.active_pid) {
                 Some(_) => slot::advance(&sql, &self.slot, lsn).await,

@@ -20,7 +20,8 @@ use crate::runtime::stage::forward;
 pub(super) struct Stream {
     pub(super) reader: ChangeReader,
     pub(super) feedback: Feedback,
-    /// After a requested stop, the connection stays open for the last status update, until this token is cancelled.
+    /// After a requested stop, the connection stays open for the last status update, until this
+    /// token is cancelled.
     pub(super) closed: CancellationToken,
 }
 

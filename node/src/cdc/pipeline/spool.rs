@@ -1,7 +1,7 @@
 //! A queue of stream batches that continues in temporary files when it outgrows its memory.
 //!
-//! The batches contain the values of masked and excluded columns. The files therefore have no name, and each is
-//! encrypted with a key that only this process has.
+//! The batches contain the values of masked and excluded columns. The files therefore have no name,
+//! and each is encrypted with a key that only this process has.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -17,9 +17,11 @@ use tidewire_shared::{Fault, FaultKind};
 
 use crate::runtime::target::blocking;
 
-/// The size at which the spool starts a new file. A file is deleted once all its batches have been taken.
+/// The size at which the spool starts a new file. A file is deleted once all its batches have been
+/// taken.
 const FILE_BYTES: u64 = 32 << 20;
-/// The least memory that is counted for a batch, because even a short batch can keep a buffer of this size alive.
+/// The least memory that is counted for a batch, because even a short batch can keep a buffer of
+/// this size alive.
 const MIN_BATCH_BYTES: usize = 16 << 10;
 
 /// The sizes at which a spool uses files, and at which it is full.
@@ -75,8 +77,8 @@ impl Spool {
             && (self.has_failed || self.file_bytes >= self.limits.files)
     }
 
-    /// Appends a batch. If writing to a file fails, the batch is kept in memory, and the spool uses no files until
-    /// it is empty.
+    /// Appends a batch. If writing to a file fails, the batch is kept in memory, and the spool uses
+    /// no files until it is empty.
     pub(super) async fn push(&mut self, batch: Bytes) -> Result<(), Fault> {
         let mut result = Ok(());
         if self.memory_bytes >= self.limits.memory && !self.has_failed {
@@ -166,7 +168,8 @@ impl Place {
         Ok(bytes.into())
     }
 
-    /// Returns the nonce for this offset. It is unique, because no offset of a file is written twice.
+    /// Returns the nonce for this offset. It is unique, because no offset of a file is written
+    /// twice.
     fn nonce(&self) -> Nonce {
         let mut nonce = [0; NONCE_LEN];
         nonce[..8].copy_from_slice(&self.offset.to_be_bytes());

@@ -1,5 +1,5 @@
-//! Reads the topics of truncated tables, and limits how long the stream waits for that. No error here stops the
-//! pipeline.
+//! Reads the topics of truncated tables, and limits how long the stream waits for that. No error
+//! here stops the pipeline.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,7 +20,8 @@ use crate::timing::TIMING;
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// How long the stream waits for the end offsets after the deletes.
 const OFFSETS_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a topic is not read again after it took too long, so that a series of truncates waits only once.
+/// How long a topic is not read again after it took too long, so that a series of truncates waits
+/// only once.
 const TIMEOUT_PAUSE: Duration = Duration::from_secs(300);
 
 /// What the decode stage needs at a truncate.
@@ -81,7 +82,8 @@ impl Truncates {
         blocking(move || reader.rows(&tables, &state, &other_topics, &abandoned)).await
     }
 
-    /// Returns the outcome for each table, once the deletes of the rows that were `found` are durable.
+    /// Returns the outcome for each table, once the deletes of the rows that were `found` are
+    /// durable.
     pub(super) async fn outcomes(
         &self,
         tables: Vec<TruncatedTable>,
@@ -89,7 +91,8 @@ impl Truncates {
     ) -> Vec<(TableOid, TruncateOutcome)> {
         let reader = Arc::clone(&self.reader);
         let wanted = tables.clone();
-        // An error is ignored: without the end offsets, the next truncate only has to read more of the topic.
+        // An error is ignored: without the end offsets, the next truncate only has to read more of
+        // the topic.
         let ends = timeout(OFFSETS_TIMEOUT, blocking(move || reader.end_offsets(&wanted))).await;
         let ends = ends.ok().and_then(Result::ok).unwrap_or_default();
 

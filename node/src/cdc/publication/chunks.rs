@@ -1,4 +1,5 @@
-//! Publishes the new chunks of hypertables while the stream runs, and reports the chunks that are not published.
+//! Publishes the new chunks of hypertables while the stream runs, and reports the chunks that are
+//! not published.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,8 +12,8 @@ use tidewire_shared::{Catalog, Fault, FaultKind, Remedy, TableOid};
 use super::SourceObjects;
 
 impl SourceObjects {
-    /// Adds the new chunks to the managed publications. Returns an error for each hypertable with a chunk that
-    /// remains unpublished.
+    /// Adds the new chunks to the managed publications. Returns an error for each hypertable with a
+    /// chunk that remains unpublished.
     ///
     /// A chunk waits until the `durable` catalog describes its hypertable, because only a later
     /// comparison with that description shows that its first rows were missed.
@@ -61,7 +62,8 @@ impl SourceObjects {
     }
 }
 
-/// Adds chunks to a publication. Stops at the first error, because each wait for a lock delays the application.
+/// Adds chunks to a publication. Stops at the first error, because each wait for a lock delays the
+/// application.
 async fn publish(sql: &Sql, publication: &str, chunks: &[TableName]) -> Result<(), Fault> {
     let waits_for_writers = loses_changes_of_open_writers(&server::facts(sql).await?);
     for chunk in chunks {

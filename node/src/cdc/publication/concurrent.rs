@@ -14,9 +14,9 @@ use super::SourceObjects;
 use super::set::by_oid;
 
 impl SourceObjects {
-    /// Renames the publications' tables to the names under which they were listed, and forgets the matched tables
-    /// that are not published because DDL has changed them since the listing. Must follow each read of the
-    /// publications.
+    /// Renames the publications' tables to the names under which they were listed, and forgets the
+    /// matched tables that are not published because DDL has changed them since the listing. Must
+    /// follow each read of the publications.
     pub(super) async fn absorb_concurrent_ddl(&mut self, sql: &Sql) -> Result<(), Fault> {
         let names: HashMap<_, _> = self.matched.values().map(|it| (it.oid, &it.name)).collect();
         for observed in self.publications.list.iter_mut().flat_map(|it| &mut it.observed) {

@@ -123,7 +123,8 @@ impl SourceObjects {
         self.resolve(sql).await
     }
 
-    /// Returns those of `tables` that are locked or have one of these problems, each with the reason.
+    /// Returns those of `tables` that are locked or have one of these problems, each with the
+    /// reason.
     async fn blocked_tables(
         &self,
         sql: &mut Sql,
@@ -139,7 +140,8 @@ impl SourceObjects {
         Ok(with_faults(tables, &faults))
     }
 
-    /// Returns those of `tables` whose updates and deletes must not be published, each with the reason.
+    /// Returns those of `tables` whose updates and deletes must not be published, each with the
+    /// reason.
     pub(super) async fn unsafe_tables(
         &self,
         sql: &mut Sql,

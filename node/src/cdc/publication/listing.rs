@@ -10,8 +10,9 @@ use tidewire_shared::{Fault, TableOid, TablePositions};
 use super::{Listing, SourceObjects};
 
 impl SourceObjects {
-    /// Lists the tables that are not deferred. A published table stays in the list even if it is attached to a
-    /// deferred table. `stored` is the state of the task's tables at its durable position.
+    /// Lists the tables that are not deferred. A published table stays in the list even if it is
+    /// attached to a deferred table. `stored` is the state of the task's tables at its durable
+    /// position.
     pub(super) async fn survey(
         &self,
         sql: &mut Sql,
@@ -63,7 +64,8 @@ impl SourceObjects {
         Ok(tables)
     }
 
-    /// Returns the task's tables that are now left out, restricted under a former name, or partitions of an excluded table.
+    /// Returns the task's tables that are now left out, restricted under a former name, or
+    /// partitions of an excluded table.
     pub(crate) fn leaving_tables(&self, listing: &Listing) -> Vec<String> {
         let published = self.publications.published();
         // A renamed table keeps its former name and rule until its pending changes are delivered.

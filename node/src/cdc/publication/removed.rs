@@ -66,8 +66,8 @@ impl Publications {
             before.tables.retain(|entry| {
                 let has =
                     snapshot.as_ref().is_some_and(|it| it.mark.tables.contains_key(&entry.oid.0));
-                // Unless its EXCEPT list applies, a FOR ALL TABLES publication omits an existing table
-                // only if the table has been attached as a partition.
+                // Unless its EXCEPT list applies, a FOR ALL TABLES publication omits an existing
+                // table only if the table has been attached as a partition.
                 let is_covered = all_tables
                     && !excepted.contains(&entry.oid)
                     && !tables.names_explicitly(&entry.name);

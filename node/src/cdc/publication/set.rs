@@ -1,5 +1,5 @@
-//! The publications of a shard: what they should contain, what they did contain when they were last read, and
-//! whether they have had a gap since the shard's position.
+//! The publications of a shard: what they should contain, what they did contain when they were last
+//! read, and whether they have had a gap since the shard's position.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -260,8 +260,8 @@ impl Publications {
         tables.map(|table| (table.oid, table.name.clone())).collect()
     }
 
-    /// Runs the statements that make `changes`, unless a table name in them now stands for another table. An error
-    /// that concurrent DDL explains is retryable.
+    /// Runs the statements that make `changes`, unless a table name in them now stands for another
+    /// table. An error that concurrent DDL explains is retryable.
     async fn alter(&self, sql: &Sql, changes: &[Change]) -> Result<(), Fault> {
         let published: HashMap<_, _> =
             self.published().into_iter().map(|(oid, name)| (name, oid)).collect();

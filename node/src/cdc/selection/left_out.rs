@@ -1,5 +1,5 @@
-//! Applies `unpublishableTables: leave_out`. A table that is left out is hidden from the patterns, and so
-//! joins like a new table once it can be published.
+//! Applies `unpublishableTables: leave_out`. A table that is left out is hidden from the patterns,
+//! and so joins like a new table once it can be published.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -90,9 +90,9 @@ async fn unlogged_tables(
         .collect())
 }
 
-/// Returns the published tables that may have lost their replica identity. A locked table is not returned, because
-/// removing it would hold up the others. Neither is a partitioned table, which may lack the identity in only one
-/// partition.
+/// Returns the published tables that may have lost their replica identity. A locked table is not
+/// returned, because removing it would hold up the others. Neither is a partitioned table, which
+/// may lack the identity in only one partition.
 async fn removable<'a>(
     sql: &Sql,
     mut tables: Vec<&'a ListedTable>,

@@ -8,8 +8,8 @@ use tidewire_shared::{Fault, TablePositions};
 use super::{Listing, Selection};
 
 impl Selection {
-    /// Compares the tables with the restrictions that the task has `stored`, and takes those that have to wait out
-    /// of `listing`.
+    /// Compares the tables with the restrictions that the task has `stored`, and takes those that
+    /// have to wait out of `listing`.
     pub(crate) async fn review_restrictions(
         &self,
         sql: &Sql,

@@ -18,8 +18,8 @@ const READ_TIMEOUT: Duration = Duration::from_mins(10);
 /// The offsets of Debezium's records, by topic and partition.
 type Offsets = BTreeMap<(String, u32), (i64, i64)>;
 
-/// Reads the records that `alreadyDelivered` refers to. Reads nothing once the stream has passed them, or after a
-/// rewind.
+/// Reads the records that `alreadyDelivered` refers to. Reads nothing once the stream has passed
+/// them, or after a rewind.
 pub(super) async fn read(
     task: &PostgresTask,
     settings: &Settings,

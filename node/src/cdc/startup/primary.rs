@@ -15,8 +15,8 @@ pub(crate) struct Primary {
 }
 
 impl Primary {
-    /// Returns the primary whose WAL a running task reads. A former primary may accept writes too, and
-    /// its positions are not comparable with those of the task.
+    /// Returns the primary whose WAL a running task reads. A former primary may accept writes too,
+    /// and its positions are not comparable with those of the task.
     pub(crate) async fn of_stream(source: &Source, slot: &str) -> Result<Self, Fault> {
         let mut streaming = Vec::new();
         for host in source.writable().await? {

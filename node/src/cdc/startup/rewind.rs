@@ -2,8 +2,8 @@
 //!
 //! A concurrent startup is safe. With exactly_once, the producer that is initialised last fences
 //! the other, and a newer owner is recognized by the epoch of its claim
-//! (`tidewire_cdc::replication::rewind`). With at_least_once, the coordinators reject positions from a
-//! stale epoch.
+//! (`tidewire_cdc::replication::rewind`). With at_least_once, the coordinators reject positions
+//! from a stale epoch.
 
 use std::time::Duration;
 
@@ -211,8 +211,8 @@ impl SourceRewind<'_> {
         let Self { source, sql, slot: name, .. } = self;
         let server = SlotServer::for_new_slot(source, sql, name).await;
         let server = server.map_err(|fault| match fault.kind {
-            // No standby is suitable. Make the error permanent, because a client would otherwise retry without
-            // telling the user.
+            // No standby is suitable. Make the error permanent, because a client would otherwise
+            // retry without telling the user.
             FaultKind::SourceBusy => Fault { kind: FaultKind::SourceState, ..fault },
             _ => fault,
         })?;

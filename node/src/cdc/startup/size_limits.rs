@@ -11,8 +11,8 @@ use tidewire_shared::{Fault, FaultKind, RetryClass};
 
 use crate::runtime::target::{REQUEST_TIMEOUT, blocking};
 
-/// Raises the limits that are too low, and updates `described`. Returns a line for the task log if the
-/// brokers refuse.
+/// Raises the limits that are too low, and updates `described`. Returns a line for the task log if
+/// the brokers refuse.
 pub(super) async fn raise(
     task: &PostgresTask,
     settings: &Settings,

@@ -201,8 +201,8 @@ impl SourceSide {
         Ok((self.objects.tables().clone(), upgraded))
     }
 
-    /// Moves the position to a server that `pg_upgrade` has made. Fails on any other server, before anything is
-    /// altered there.
+    /// Moves the position to a server that `pg_upgrade` has made. Fails on any other server, before
+    /// anything is altered there.
     async fn follow_upgrade(
         &mut self,
         position: &PgPosition,

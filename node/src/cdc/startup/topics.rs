@@ -30,7 +30,8 @@ pub(super) struct TargetTopics {
     pub(super) missing: BTreeMap<String, MissingTopic>,
 }
 
-/// The topics that this shard's previous pipelines needed, and that the next startup has to resolve.
+/// The topics that this shard's previous pipelines needed, and that the next startup has to
+/// resolve.
 pub(super) struct Demand {
     /// The topics of tables that the stream has changes for.
     pub(super) streamed: BTreeSet<String>,
@@ -41,8 +42,9 @@ pub(super) struct Demand {
 /// Describes the topics of `tables` and of `demand`, and creates missing ones if the task is
 /// configured to. Afterwards, `tables` has exactly the topics that the task writes to.
 ///
-/// Once a task has a `stored` position, it can continue without two kinds of topics: a new topic whose tables are
-/// selected only by patterns, and a deleted topic whose tables a repair can deliver again.
+/// Once a task has a `stored` position, it can continue without two kinds of topics: a new topic
+/// whose tables are selected only by patterns, and a deleted topic whose tables a repair can
+/// deliver again.
 pub(super) async fn resolve(
     task: &PostgresTask,
     target: &mut TargetSide,
@@ -114,7 +116,8 @@ pub(super) async fn resolve(
                 missing.insert(name, absent(fault));
             }
             response if needed.contains(&name) => described.push((name, response?)),
-            // No table is routed to this topic now, but the WAL may still hold changes of one that was.
+            // No table is routed to this topic now, but the WAL may still hold changes of one that
+            // was.
             Ok(Some(facts)) if matches_pin(&facts) => {
                 tables.add_topic(&name)?;
                 described.push((name, Some(facts)));
@@ -127,16 +130,16 @@ pub(super) async fn resolve(
     Ok(TargetTopics { described, missing })
 }
 
-/// Returns the names of the tables that have no key. A table that already waits for its topic does not count:
-/// its changes are being skipped, so stopping the task would no longer preserve them.
+/// Returns the names of the tables that have no key. A table that already waits for its topic does
+/// not count: its changes are being skipped, so stopping the task would no longer preserve them.
 fn delivered_without_key(tables: &TablePositions) -> BTreeSet<&String> {
     let delivered = tables.known.keys().filter_map(|oid| tables.catalog.get(oid));
     let keyless = delivered.filter(|entry| record_key(&entry.keys).is_none());
     keyless.filter_map(|entry| Some(&entry.definition.as_ref()?.name)).collect()
 }
 
-/// Returns the deleted topics whose tables wait, so that the others can continue. Any other deleted topic
-/// stops the task, whose slot then retains the changes.
+/// Returns the deleted topics whose tables wait, so that the others can continue. Any other deleted
+/// topic stops the task, whose slot then retains the changes.
 fn lost_topics(
     task: &PostgresTask,
     tables: &TaskTables,

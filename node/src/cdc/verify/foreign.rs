@@ -15,8 +15,8 @@ pub(super) struct DeleteCheck<'a> {
     task: &'a PostgresTask,
     owner: &'a Owner,
     target: &'a Settings,
-    /// The writers of the target, read at the first delete. The topics have been read by then, so none of their
-    /// writers is missed.
+    /// The writers of the target, read at the first delete. The topics have been read by then, so
+    /// none of their writers is missed.
     writers: Option<Writers>,
     foreign: BTreeMap<String, ForeignRecords>,
 }

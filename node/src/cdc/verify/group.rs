@@ -1,4 +1,5 @@
-//! Compares a group of topics with their tables. They share the waits, the connections and the consumer.
+//! Compares a group of topics with their tables. They share the waits, the connections and the
+//! consumer.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -92,7 +93,8 @@ impl Run<'_> {
                 comparison.tables.iter().enumerate().filter(|(_, it)| it.obstacle.is_none());
             unread.extend(tables.map(|(table, it)| (it.oid, Place { topic, table })));
         }
-        // Other errors are ignored here, because the remaining tables get them again when they are read one by one.
+        // Other errors are ignored here, because the remaining tables get them again when they are
+        // read one by one.
         if unread.len() > 1
             && let Err(fault) = self.scan_small(group, &mut unread).await
             && concerns_all_tables(&fault)
@@ -157,7 +159,8 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Waits for the transactions that have written to the table so far. Returns whether they ended.
+    /// Waits for the transactions that have written to the table so far. Returns whether they
+    /// ended.
     async fn wait_for_writers(&mut self, table: &Table) -> Result<bool, Fault> {
         let sql = self.source.reconnect(&mut self.sql).await?;
         let mut open = open_writers(sql, &[table.oid]).await?;

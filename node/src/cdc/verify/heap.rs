@@ -1,4 +1,5 @@
-//! Reads the heap of a table on a thread of its own, so that the server works while rows are compared.
+//! Reads the heap of a table on a thread of its own, so that the server works while rows are
+//! compared.
 
 use tidewire_cdc::stream::decode::Charset;
 use tidewire_cdc::stream::snapshot::{Chunk, ChunkLimits};
@@ -43,8 +44,8 @@ pub(super) fn whole(chunk: Chunk, charset: Option<&Charset>) -> Chunks {
 }
 
 impl Heap {
-    /// Starts reading the table. The thread stays one chunk ahead of the receiver, and stops when the receiver is
-    /// dropped.
+    /// Starts reading the table. The thread stays one chunk ahead of the receiver, and stops when
+    /// the receiver is dropped.
     pub(super) fn read(self) -> Result<Chunks, Fault> {
         let (sender, chunks) = mpsc::channel(1);
         let errors = sender.clone();

@@ -1,4 +1,5 @@
-//! A list in a temporary file, which is written once and can be read many times. A short one stays in memory.
+//! A list in a temporary file, which is written once and can be read many times. A short one stays
+//! in memory.
 
 use std::io::{BufReader, BufWriter, Seek};
 use std::marker::PhantomData;

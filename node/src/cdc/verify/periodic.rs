@@ -21,7 +21,8 @@ use crate::runtime::verification::{self, Verification};
 /// milliseconds.
 pub(super) const SLICE: ChunkLimits = ChunkLimits { rows: 500, bytes: 256 << 10 };
 
-/// Lets a node run one scheduled comparison at a time. Repairs and `task verify` have their own permits.
+/// Lets a node run one scheduled comparison at a time. Repairs and `task verify` have their own
+/// permits.
 static THREADS: Semaphore = Semaphore::const_new(1);
 
 /// A running check. Dropping it stops the thread.
@@ -78,8 +79,8 @@ struct Check<'a> {
 }
 
 impl Check<'_> {
-    /// Compares again before a difference becomes a warning. While a topic is read, compaction can remove a
-    /// record whose successor is beyond the end of the read.
+    /// Compares again before a difference becomes a warning. While a topic is read, compaction can
+    /// remove a record whose successor is beyond the end of the read.
     async fn confirmed_findings(&self) -> Result<Findings, Fault> {
         let mut findings = Box::pin(self.findings(&|_| true)).await?;
         let is_suspect = |table: TableOid| {
@@ -158,8 +159,8 @@ impl Check<'_> {
     }
 }
 
-/// Excludes the tables that are too large by the server's statistics, so that they are not read at all. The scan
-/// enforces the limit too.
+/// Excludes the tables that are too large by the server's statistics, so that they are not read at
+/// all. The scan enforces the limit too.
 async fn exclude_large_tables(run: &mut Run<'_>, tables: &mut [Table]) -> Result<(), Fault> {
     if !is_comparable(tables) {
         return Ok(());

@@ -177,7 +177,8 @@ impl Collected {
         let Some(ChangelogScope { is_withheld: true, listed }) = &table.history.changelog else {
             return Ok(());
         };
-        // With an open writer, the scan may have missed a change that was withheld before this round.
+        // With an open writer, the scan may have missed a change that was withheld before this
+        // round.
         if table.caveats.contains(&Caveat::OpenWriter) {
             let message = "waits for a transaction that has written to it";
             return Err(Fault::new(
@@ -303,8 +304,8 @@ async fn compare(verification: &Verification, input: RepairInput) -> Result<Repa
                 && rules.rule(&table.name).is_some_and(|it| !it.operations.delete);
             let is_ignored =
                 difference.correction != Correction::Overwrite && only_values(table.oid);
-            // After the table's rule has changed, an extra row is not ignored, because it may have values that the
-            // rule now hides.
+            // After the table's rule has changed, an extra row is not ignored, because it may have
+            // values that the rule now hides.
             if (is_meant && !table.history.has_new_rule)
                 || is_ignored
                 || !requested.contains_key(&table.oid)

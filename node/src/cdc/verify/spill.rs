@@ -11,7 +11,8 @@ use tidewire_shared::{Fault, FaultKind};
 
 pub(super) const IN_MEMORY_BYTES: usize = 64 << 10;
 const BUFFER_BYTES: usize = 16 << 10;
-/// The number of entries between two checks for cancellation, at which a paced comparison also pauses.
+/// The number of entries between two checks for cancellation, at which a paced comparison also
+/// pauses.
 const CHECK_ENTRIES: usize = 2_000;
 
 /// Receives the percentage done. An error ends the work.

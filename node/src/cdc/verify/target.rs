@@ -28,8 +28,8 @@ pub(super) struct Target<'a> {
     topics: KafkaAdmin,
     /// The most records between two reports of progress.
     slice_records: usize,
-    /// The most records that one read may return. Offsets do not bound them usefully, because those also count
-    /// transaction markers and compacted records.
+    /// The most records that one read may return. Offsets do not bound them usefully, because those
+    /// also count transaction markers and compacted records.
     max_records: u64,
 }
 
@@ -99,8 +99,8 @@ impl<'a> Target<'a> {
         Self { max_records, ..self }
     }
 
-    /// Starts a window at the current end of each topic. The last stable offset can be much earlier, and a
-    /// window from there would accept states that the topic has already lost.
+    /// Starts a window at the current end of each topic. The last stable offset can be much
+    /// earlier, and a window from there would accept states that the topic has already lost.
     pub(super) fn open(&self, topics: &[&str]) -> Result<Vec<Window>, Fault> {
         let empty = |topic: &&str| Window { topic: (*topic).to_owned(), ..Window::default() };
         let mut windows: Vec<_> = topics.iter().map(empty).collect();
@@ -111,8 +111,8 @@ impl<'a> Target<'a> {
         Ok(windows)
     }
 
-    /// Passes the records up to each topic's current end to `accept`, with the index of its window. Returns
-    /// the indexes of the topics from which retention has removed earlier records.
+    /// Passes the records up to each topic's current end to `accept`, with the index of its window.
+    /// Returns the indexes of the topics from which retention has removed earlier records.
     pub(super) fn read(
         &self,
         windows: &[Window],

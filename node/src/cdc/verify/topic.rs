@@ -1,4 +1,5 @@
-//! The target's side of a comparison: reads the records of topics, and folds them with the rows of their tables.
+//! The target's side of a comparison: reads the records of topics, and folds them with the rows of
+//! their tables.
 
 use tidewire_cdc::checks::verify::{
     Collector, Difference, Entry, Fold, RowIdentity, Tally, TopicRecord,
@@ -14,8 +15,8 @@ use super::target::{Progress, Target, Window};
 
 /// The memory for the keys that are compared at one time.
 const FOLD_BYTES_MAX: usize = 32 << 20;
-/// The most threads that parse rows and records. More would wait for the one thread that encodes the rows and
-/// stores the entries.
+/// The most threads that parse rows and records. More would wait for the one thread that encodes
+/// the rows and stores the entries.
 const THREADS_MAX: usize = 4;
 
 /// The comparison of one topic. Its tables are added to the collector before it is read.
@@ -31,8 +32,9 @@ pub(super) struct TopicComparison {
 }
 
 impl TopicComparison {
-    /// Creates the comparison of a topic. `may_be_exclusive` is whether the caller knows of no second writer
-    /// besides the tables of `rules`. The topic is one of `group_size` that are read together.
+    /// Creates the comparison of a topic. `may_be_exclusive` is whether the caller knows of no
+    /// second writer besides the tables of `rules`. The topic is one of `group_size` that are read
+    /// together.
     pub(super) fn new(
         task: &PostgresTask,
         rules: &TaskTables,

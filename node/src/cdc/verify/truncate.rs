@@ -1,5 +1,5 @@
-//! Reads the rows that truncated tables have in their topics. It compares the topics with empty tables, and so
-//! does not need the source. Everything here blocks.
+//! Reads the rows that truncated tables have in their topics. It compares the topics with empty
+//! tables, and so does not need the source. Everything here blocks.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -137,8 +137,8 @@ impl TruncateReader {
         let in_topic: BTreeSet<_> =
             published.chain(tables.iter().map(|it| it.relation.oid)).collect();
 
-        // Skip earlier records only if the topic has one table, because another table's earlier record may have the
-        // key of a row.
+        // Skip earlier records only if the topic has one table, because another table's earlier
+        // record may have the key of a row.
         let is_exclusive = in_topic.len() == 1;
         if is_exclusive {
             window.skip_to(&tables[0].since);
@@ -160,7 +160,8 @@ impl TruncateReader {
 }
 
 impl Found {
-    /// Adds the rows of one topic, whose `tables` are in the order in which they were added to `comparison`.
+    /// Adds the rows of one topic, whose `tables` are in the order in which they were added to
+    /// `comparison`.
     fn add(
         &mut self,
         comparison: TopicComparison,

@@ -10,8 +10,8 @@ use super::{SourceNames, parse_postgres, source};
 use crate::cdc::publication::SourceObjects;
 use crate::runtime::work_order::first_shard;
 
-/// The most WAL whose changes are counted. The server keeps all decoded changes in temporary files until it has
-/// counted them.
+/// The most WAL whose changes are counted. The server keeps all decoded changes in temporary files
+/// until it has counted them.
 const WAL_BYTES_MAX: u64 = 64 << 20;
 
 pub(crate) async fn count(cluster: &ClusterId, order: CountBacklog) -> Result<Backlog, Fault> {

@@ -15,7 +15,8 @@ use crate::copy::inspection::InspectedTask;
 use crate::copy::metadata_sync::{CopiedTopics, TopicPair};
 use crate::runtime::target::REQUEST_TIMEOUT;
 
-/// The comparison for the topics that are not cut over yet. It is empty if the source is unreachable.
+/// The comparison for the topics that are not cut over yet. It is empty if the source is
+/// unreachable.
 pub(super) struct ClientChecks<'a> {
     task: &'a InspectedTask,
     pub(super) topics: Vec<CopiedTopic>,

@@ -27,9 +27,9 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// The offsets of each group on the source.
 pub(super) type SourceOffsets = BTreeMap<String, BTreeMap<PartitionKey, i64>>;
 
-/// Reads the groups' source offsets before the cutover watches the source, so that a second read can show which
-/// groups are idle. A group that cannot be read gets no offsets, and so does not count as idle. If the error is
-/// permanent, the second read reports it.
+/// Reads the groups' source offsets before the cutover watches the source, so that a second read
+/// can show which groups are idle. A group that cannot be read gets no offsets, and so does not
+/// count as idle. If the error is permanent, the second read reports it.
 pub(super) fn source_offsets(task: &InspectedTask) -> Result<SourceOffsets, Fault> {
     let started = Instant::now();
     let listed = loop {
@@ -80,8 +80,8 @@ impl GroupInspection<'_> {
         }
     }
 
-    /// Translates the groups' offsets, commits them in the stopped topics, and returns the findings. Also returns
-    /// the first error that concerns only a group or a partition.
+    /// Translates the groups' offsets, commits them in the stopped topics, and returns the
+    /// findings. Also returns the first error that concerns only a group or a partition.
     fn inspect(
         &self,
         listed: Option<&Listing>,

@@ -1,5 +1,5 @@
-//! Finds the partitions in which a log has lost copied records. A paused task reports no blocks, and a
-//! running one may not have noticed the loss yet.
+//! Finds the partitions in which a log has lost copied records. A paused task reports no blocks,
+//! and a running one may not have noticed the loss yet.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,8 @@ use crate::copy::inspection::{TopicPositions, copied_offset};
 use crate::copy::maps::Maps;
 use crate::copy::truncation::{remaining_maps, target_ends};
 
-/// Returns a finding for each partition that has lost copied records, in the topics that are not `cut_over` yet.
+/// Returns a finding for each partition that has lost copied records, in the topics that are not
+/// `cut_over` yet.
 pub(super) fn findings(
     clusters: Clusters<'_>,
     copied: &TopicPositions,

@@ -1,4 +1,5 @@
-//! Checks that the target's registry has the schemas of a cutover's topics, and copies them a last time.
+//! Checks that the target's registry has the schemas of a cutover's topics, and copies them a last
+//! time.
 
 mod records;
 
@@ -81,8 +82,8 @@ impl SchemaInspection<'_> {
         let source = &self.task.source.topics;
         let names = topic_names(source)?;
         let mut topics = sample(source, self.topics, Depth::BothEnds)?;
-        // Any record can name a schema of another topic, as in a dead-letter topic. That is harmless only if
-        // all records were read, or if the target's registry has all such schemas.
+        // Any record can name a schema of another topic, as in a dead-letter topic. That is
+        // harmless only if all records were read, or if the target's registry has all such schemas.
         let foreign = registries.foreign_subjects(&names, &topics)?;
         let mut unread = Vec::new();
         if !foreign.is_empty() && settings.source.url != settings.target.url {

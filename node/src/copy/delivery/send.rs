@@ -116,8 +116,8 @@ impl CopyWriter {
         unreadable_batch(&slot.topic, slot.partition, part.offsets.start, error)
     }
 
-    /// Checks that these offsets are new, and notes that their partition is not at its end. Call it before sending,
-    /// because without transactions, a sent record cannot be rolled back.
+    /// Checks that these offsets are new, and notes that their partition is not at its end. Call it
+    /// before sending, because without transactions, a sent record cannot be rolled back.
     fn admit(&mut self, slot: usize, offsets: Range<i64>) -> Result<(), Fault> {
         self.progress.admit(slot, offsets.start)?;
         let slot = self.slots.get_mut(slot).ok_or_else(unknown_slot)?;
@@ -130,8 +130,8 @@ impl CopyWriter {
         Ok(())
     }
 
-    /// Checks one record and sends it, unless it is rejected. A record whose `codec` is unknown is sent
-    /// uncompressed, because every client can read that.
+    /// Checks one record and sends it, unless it is rejected. A record whose `codec` is unknown is
+    /// sent uncompressed, because every client can read that.
     fn copy(
         &mut self,
         record: &SourceRecord<'_>,

@@ -1,9 +1,11 @@
-//! Translates the offsets that consumers have committed in target topics back to the source topics, so
-//! that a group can return to the source cluster. *Source* and *target* are those of the forward task.
+//! Translates the offsets that consumers have committed in target topics back to the source topics,
+//! so that a group can return to the source cluster. *Source* and *target* are those of the forward
+//! task.
 //!
-//! A source offset only moves forward. Once a group has no members on the target, its commits there are
-//! recorded, so that they are never translated back again, which would undo a reset on the source. Where
-//! both offsets agree, they are recorded as a translation, and the forward task resumes synchronizing.
+//! A source offset only moves forward. Once a group has no members on the target, its commits there
+//! are recorded, so that they are never translated back again, which would undo a reset on the
+//! source. Where both offsets agree, they are recorded as a translation, and the forward task
+//! resumes synchronizing.
 
 use std::collections::BTreeMap;
 use std::time::Instant;

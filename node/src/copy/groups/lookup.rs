@@ -16,8 +16,8 @@ use crate::copy::clients::ClusterClient;
 use crate::copy::maps::Maps;
 use crate::copy::partition_log::{ClusterReader, Progress};
 
-/// The number of threads that translate offsets. Each may open two consumers, and hold a span of each log in
-/// memory.
+/// The number of threads that translate offsets. Each may open two consumers, and hold a span of
+/// each log in memory.
 const THREADS: usize = 4;
 
 /// The offsets to translate in one partition, and their results.
@@ -195,8 +195,8 @@ pub(in crate::copy) fn lookups_for<'m, T>(groups: &[Group], maps: &'m Maps) -> V
     lookups.into_values().collect()
 }
 
-/// Passes the result for each source offset of the synchronized groups to `accept`. Partitions without a result are
-/// removed from the groups. Returns the first error of such a partition.
+/// Passes the result for each source offset of the synchronized groups to `accept`. Partitions
+/// without a result are removed from the groups. Returns the first error of such a partition.
 pub(in crate::copy) fn distribute<T>(
     groups: &mut [Group],
     lookups: &[Lookup<'_, T>],

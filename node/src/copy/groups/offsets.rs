@@ -14,9 +14,9 @@ use super::{REQUEST_TIMEOUT, in_parallel};
 use crate::copy::clients::ClusterClient;
 use crate::copy::maps::{MapStore, Maps};
 
-/// The number of threads that send requests about groups. Each group takes its own requests, so distant brokers
-/// need several in flight. librdkafka remembers the coordinators of only ten groups, so more threads would cause
-/// more lookups.
+/// The number of threads that send requests about groups. Each group takes its own requests, so
+/// distant brokers need several in flight. librdkafka remembers the coordinators of only ten
+/// groups, so more threads would cause more lookups.
 pub(super) const THREADS: usize = 8;
 const MAX_REREADS: usize = 10;
 
@@ -37,7 +37,8 @@ pub(in crate::copy) struct GroupOffsets {
 pub(in crate::copy) enum CommitMode {
     /// Changes the offsets that differ from the wanted ones.
     Periodic,
-    /// Changes the offsets that differ, and commits unchanged offsets again, so that they do not expire.
+    /// Changes the offsets that differ, and commits unchanged offsets again, so that they do not
+    /// expire.
     Renewal,
     /// Changes the offsets that differ, but removes none. A cutover reports those offsets instead.
     Cutover,
@@ -68,13 +69,14 @@ impl GroupOffsets {
         }
     }
 
-    /// Stops collecting the groups' offsets in other topics. A shard would otherwise also fetch the offsets of all
-    /// other shards.
+    /// Stops collecting the groups' offsets in other topics. A shard would otherwise also fetch the
+    /// offsets of all other shards.
     pub(super) fn without_other_topics(self) -> Self {
         Self { reads_other_topics: false, ..self }
     }
 
-    /// Reads the groups that `source` has listed, and the synchronized ones that it no longer lists.
+    /// Reads the groups that `source` has listed, and the synchronized ones that it no longer
+    /// lists.
     pub(in crate::copy) fn read(
         &mut self,
         source: &ClusterClient,
@@ -120,8 +122,8 @@ impl GroupOffsets {
         self.log.refresh()?;
         let on_target = self.target.membership(&groups)?;
         for_each(&mut groups, |group| {
-            // A group that the target does not list is assumed to have no offsets there. If it has some after all,
-            // the commit notices them, and leaves a history.
+            // A group that the target does not list is assumed to have no offsets there. If it has
+            // some after all, the commit notices them, and leaves a history.
             let may_have_offsets =
                 on_target.contains_key(&group.name) || group.on_source == Membership::Unknown;
             let is_relevant = (may_have_offsets && !group.partitions.is_empty())
@@ -160,9 +162,9 @@ impl GroupOffsets {
         Ok(groups)
     }
 
-    /// Returns a group's offsets in the keys of `partitions`, and possibly others. The request names these
-    /// partitions if the group is known to read most of them, because the group then probably reads many other
-    /// partitions too.
+    /// Returns a group's offsets in the keys of `partitions`, and possibly others. The request
+    /// names these partitions if the group is known to read most of them, because the group then
+    /// probably reads many other partitions too.
     fn fetch(
         &self,
         cluster: &ClusterClient,
@@ -234,8 +236,8 @@ impl GroupOffsets {
         Ok(groups)
     }
 
-    /// Writes the translations of the synchronized groups in the source topics that `includes` accepts.
-    /// The history records each commit before and after it happens.
+    /// Writes the translations of the synchronized groups in the source topics that `includes`
+    /// accepts. The history records each commit before and after it happens.
     pub(in crate::copy) fn commit(
         &mut self,
         groups: &mut [Group],
@@ -379,8 +381,8 @@ impl GroupOffsets {
     }
 }
 
-/// Runs `work` for all groups without an error, and stores its errors in them. After a timeout, the further
-/// groups of a thread get the same error without a request.
+/// Runs `work` for all groups without an error, and stores its errors in them. After a timeout, the
+/// further groups of a thread get the same error without a request.
 fn for_each(groups: &mut [Group], work: impl Fn(&mut Group) -> Result<(), Fault> + Sync) {
     in_parallel(groups, THREADS, |groups| {
         let mut outage = None;

@@ -65,8 +65,8 @@ impl ClusterClient {
         }
     }
 
-    /// Returns the offsets of a share group. Describes the group twice, because its lag must be newer than the end
-    /// offsets.
+    /// Returns the offsets of a share group. Describes the group twice, because its lag must be
+    /// newer than the end offsets.
     fn share_offsets(&self, group: &str) -> Result<BTreeMap<PartitionKey, Commit>, Fault> {
         let known = self.shares.partitions(group)?;
         if known.is_empty() {

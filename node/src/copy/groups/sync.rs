@@ -1,7 +1,8 @@
 //! The periodic synchronization of consumer groups for the partitions of a running shard.
 //!
-//! A round reads the source offsets of all groups, a few at a time. It skips the groups whose offsets have not
-//! changed. Each round checks some of the unchanged groups in turn, so that changes on the target are noticed too.
+//! A round reads the source offsets of all groups, a few at a time. It skips the groups whose
+//! offsets have not changed. Each round checks some of the unchanged groups in turn, so that
+//! changes on the target are noticed too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -63,8 +64,8 @@ pub(in crate::copy) struct GroupSync {
     logged: Messages,
 }
 
-/// The state of one round. For each batch, it calls [`GroupSync::read`], [`GroupSync::translate`] and
-/// [`GroupSync::commit`].
+/// The state of one round. For each batch, it calls [`GroupSync::read`], [`GroupSync::translate`]
+/// and [`GroupSync::commit`].
 #[derive(Default)]
 pub(in crate::copy) struct Round {
     unread: std::vec::IntoIter<Group>,

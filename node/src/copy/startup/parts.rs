@@ -205,8 +205,8 @@ impl PipelineBuilder<'_> {
         blocked.map(|topic| topic.complete_at_ms).filter(|ms| *ms > 0).min()
     }
 
-    /// Returns the recorded offsets of blocked, paused and cut-over partitions, so that their lag is still
-    /// reported, and has their end offsets polled.
+    /// Returns the recorded offsets of blocked, paused and cut-over partitions, so that their lag
+    /// is still reported, and has their end offsets polled.
     fn unread_partitions(&self) -> Vec<PartitionProgress> {
         let mut unread = Vec::new();
         let mut has_blocked = false;
@@ -261,8 +261,8 @@ impl PipelineBuilder<'_> {
         topics.collect()
     }
 
-    /// Returns the offset maps of the shard's partitions, and whether one has to be committed for the
-    /// first time.
+    /// Returns the offset maps of the shard's partitions, and whether one has to be committed for
+    /// the first time.
     async fn maps(&self) -> Result<(Maps, bool), Fault> {
         let partitions =
             self.layout.partitions().zip(&self.start.params).map(|(at, start)| Resumed {
@@ -361,8 +361,8 @@ impl PipelineBuilder<'_> {
         }
     }
 
-    /// Returns the synchronization of configurations, ACLs and schemas, which only the first shard runs, and the
-    /// check of the settings of those topics whose first partition the shard copies.
+    /// Returns the synchronization of configurations, ACLs and schemas, which only the first shard
+    /// runs, and the check of the settings of those topics whose first partition the shard copies.
     fn metadata_syncs(&self) -> Vec<SyncRunner> {
         let topics = |is_wanted: &dyn Fn(&str) -> bool| CopiedTopics {
             source: Arc::clone(&self.clients.source),

@@ -98,8 +98,8 @@ pub(crate) async fn rewind(
     Ok(done)
 }
 
-/// Empties the maps of the deleted or recreated target topics whose pins a rewind has dropped. The next
-/// startup would otherwise report their records as lost.
+/// Empties the maps of the deleted or recreated target topics whose pins a rewind has dropped. The
+/// next startup would otherwise report their records as lost.
 async fn forget_deleted_targets(
     target: &Settings,
     pins: &[TopicPin],

@@ -40,7 +40,8 @@ impl KafkaStartup<'_> {
         }
         state.reused_offsets.retain(|at, _| !self.layout.copies(&at.0, at.1));
         self.layout = state.blocks.apply(std::mem::take(&mut self.layout));
-        // A partition can remain unblocked, because the number of blocks is limited. Its loss then fails the shard.
+        // A partition can remain unblocked, because the number of blocks is limited. Its loss then
+        // fails the shard.
         let unblocked = losses.into_iter().find(|(at, _)| self.layout.copies(&at.0, at.1));
         unblocked.map_or(Ok(()), |(_, fault)| Err(fault))
     }

@@ -31,7 +31,8 @@ impl ReadTopics {
         self.incomplete.insert(topic.source.name.clone(), cause.clone());
     }
 
-    /// Returns a comparison for each topic that has schemas, or may have some. Fails if it is cancelled.
+    /// Returns a comparison for each topic that has schemas, or may have some. Fails if it is
+    /// cancelled.
     pub(super) fn compare(
         self,
         task: &InspectedTask,

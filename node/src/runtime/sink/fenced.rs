@@ -20,8 +20,8 @@ use crate::runtime::positions::{PositionWriter, StoredPosition};
 use crate::runtime::spare_producer::{Origin, SpareProducer};
 use crate::timing::TIMING;
 
-/// The timeout of an abort. It is short, because aborting only unblocks consumers earlier than the broker's timeout
-/// would.
+/// The timeout of an abort. It is short, because aborting only unblocks consumers earlier than the
+/// broker's timeout would.
 const ABORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A transactional producer and its position writer.
@@ -62,9 +62,9 @@ impl FencedSink {
         Ok(self.positions.committed_hint(&*self.producer, entry.serial))
     }
 
-    /// Returns whether the next attempt may need the producer: the pipeline has stopped for a reason that leaves
-    /// its output valid, and the restart may find no coordinator. A source can stay down for longer than the quorum
-    /// lasts.
+    /// Returns whether the next attempt may need the producer: the pipeline has stopped for a
+    /// reason that leaves its output valid, and the restart may find no coordinator. A source can
+    /// stay down for longer than the quorum lasts.
     pub(super) fn is_needed_after(&self, kill: &KillSwitch, is_committed: bool) -> bool {
         match kill.fault() {
             Some(fault) => {
@@ -74,8 +74,8 @@ impl FencedSink {
         }
     }
 
-    /// Writes a record, so that a fault test sees an abort request. The batch path keeps a small transaction in
-    /// memory until the commit, so a stopping shard rarely has anything to abort.
+    /// Writes a record, so that a fault test sees an abort request. The batch path keeps a small
+    /// transaction in memory until the commit, so a stopping shard rarely has anything to abort.
     fn write_record_to_abort(&mut self) -> Result<(), Fault> {
         // A transaction may be open already.
         drop(self.producer.begin());

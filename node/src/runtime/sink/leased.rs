@@ -1,5 +1,6 @@
 //! Writes the records of an at_least_once task to Kafka without transactions. Records are durable
-//! once Kafka has acknowledged all of them, and their position once the coordinators have stored it.
+//! once Kafka has acknowledged all of them, and their position once the coordinators have stored
+//! it.
 //!
 //! Only stored positions are confirmed to the source. Writing stops when the node's lease expires,
 //! because another node may then own the shard.

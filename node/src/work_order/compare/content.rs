@@ -20,11 +20,12 @@ const AVRO_HEADER_BYTES: usize = 5;
 pub(super) struct Content {
     key: Option<Vec<u8>>,
     headers: Vec<(String, Option<Vec<u8>>)>,
-    /// What is compared byte for byte: the header of an Avro value, or a whole value that is not JSON.
+    /// What is compared byte for byte: the header of an Avro value, or a whole value that is not
+    /// JSON.
     bytes: Option<Vec<u8>>,
     json: Value,
-    /// Whether the names of the record's fields are column names. The field names of an outbox event are row
-    /// values.
+    /// Whether the names of the record's fields are column names. The field names of an outbox
+    /// event are row values.
     has_column_names: bool,
 }
 
@@ -126,8 +127,8 @@ impl Content {
     }
 }
 
-/// Returns the path at which two values differ. Descends only through the envelope, because the member names inside
-/// a column can be row values.
+/// Returns the path at which two values differ. Descends only through the envelope, because the
+/// member names inside a column can be row values.
 fn differing_path<'v>(one: &'v Value, other: &'v Value) -> Vec<&'v str> {
     let (Some(left), Some(right)) = (one.as_object(), other.as_object()) else { return Vec::new() };
     let mut names = left.keys().chain(right.keys());

@@ -65,8 +65,8 @@ impl<'a> PageReader<'a> {
     }
 
     /// Returns the last records. Transaction markers, aborted records and compaction leave offsets
-    /// without a record, so this searches backwards in growing steps. A partition is finished at its
-    /// start, or when one of its records is too old for the page.
+    /// without a record, so this searches backwards in growing steps. A partition is finished at
+    /// its start, or when one of its records is too old for the page.
     pub(super) fn last(&self) -> Result<pb::TailTaskResponse, Fault> {
         let (ends, held_back) = self.topics.stable_ends(self.partitions)?;
         let mut unread = self.retained(&ends)?;

@@ -1,5 +1,5 @@
-//! Fuzzes the import: it must not panic, and every task that it accepts must be valid. The expressions
-//! of each task are applied to names.
+//! Fuzzes the import: it must not panic, and every task that it accepts must be valid. The
+//! expressions of each task are applied to names.
 
 #![no_main]
 

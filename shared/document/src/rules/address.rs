@@ -124,7 +124,8 @@ pub(super) fn expand_url(at: &Cursor<'_>) -> Option<Node> {
     Some(section)
 }
 
-/// Returns the database that a URL names. Returns `None` for an invalid URL, which [`expand_url`] reports.
+/// Returns the database that a URL names. Returns `None` for an invalid URL, which [`expand_url`]
+/// reports.
 pub(crate) fn database_in_url(url: &str) -> Option<String> {
     url_keys(url).ok()?.into_iter().find(|(key, _)| *key == "database").map(|(_, name)| name)
 }

@@ -143,8 +143,8 @@ fn texts<'a>(rule: &'a Node, key: &str) -> Vec<&'a str> {
     rule.get(key).into_iter().flat_map(Node::items).filter_map(Node::text).collect()
 }
 
-/// Returns the exclusions that `excludeServiceTopics` adds to a rule. A topic that the rule names is copied even if
-/// it belongs to a service.
+/// Returns the exclusions that `excludeServiceTopics` adds to a rule. A topic that the rule names
+/// is copied even if it belongs to a service.
 fn service_globs(rule: &Node) -> Vec<&'static str> {
     service_topics::globs_without(&texts(rule, "match"))
 }

@@ -38,7 +38,8 @@ pub(super) fn register(types: &mut Registry) {
     });
 }
 
-/// Checks the URL of a schema registry. The error does not quote the URL, which may contain a password.
+/// Checks the URL of a schema registry. The error does not quote the URL, which may contain a
+/// password.
 fn url(text: &str) -> Result<(), Problem> {
     match origin(text) {
         _ if text.contains('@') => {

@@ -69,7 +69,8 @@ pub(super) fn table(text: &str) -> Result<TableName, Problem> {
         .ok_or_else(|| Problem::new("must not be a pattern", "specify a single table"))
 }
 
-/// Parses `table` or `schema.table` as SQL does. Returns the schema, if there is one, and the table.
+/// Parses `table` or `schema.table` as SQL does. Returns the schema, if there is one, and the
+/// table.
 ///
 /// # Errors
 /// If `text` is not the name of a single table.

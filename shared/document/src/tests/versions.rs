@@ -19,7 +19,8 @@ objects:
   - tables: [public.*]
 ";
 
-/// The keys of `tidewire init` in release 0.5.0, with `escapeNames`, `oracleTypes` and `verifyInterval`.
+/// The keys of `tidewire init` in release 0.5.0, with `escapeNames`, `oracleTypes` and
+/// `verifyInterval`.
 const SHOP_IN_V1: &str = "\
 apiVersion: tidewire/v1
 kind: postgres_to_kafka

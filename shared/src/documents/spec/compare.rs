@@ -4,8 +4,8 @@ use super::{ObjectRule, PostgresTask, TableName, TaskSpec, TopicRule};
 use crate::ConnectionName;
 
 impl TaskSpec {
-    /// Whether this spec may deliver a value that `other` leaves out or masks. It is `false` only if
-    /// `other` certainly treats all of these tables or topics in the same way.
+    /// Whether this spec may deliver a value that `other` leaves out or masks. It is `false` only
+    /// if `other` certainly treats all of these tables or topics in the same way.
     #[must_use]
     pub fn may_reveal_more_than(&self, other: &Self) -> bool {
         match (self, other) {
@@ -17,8 +17,8 @@ impl TaskSpec {
         }
     }
 
-    /// Whether both specs appear to deliver the same table or topic to the same place, as a document does
-    /// before and after its name is edited.
+    /// Whether both specs appear to deliver the same table or topic to the same place, as a
+    /// document does before and after its name is edited.
     #[must_use]
     pub fn overlaps(&self, other: &Self) -> bool {
         let sources = [self, other].map(Self::source_connection);
@@ -61,8 +61,8 @@ fn covers_table(wider: &[ObjectRule], rules: &[ObjectRule], table: &TableName) -
     }
 }
 
-/// Whether `wider` delivers every table that the patterns of `rules` select, with the same output. The first
-/// matching pattern decides, so only the last rule with patterns can safely grow.
+/// Whether `wider` delivers every table that the patterns of `rules` select, with the same output.
+/// The first matching pattern decides, so only the last rule with patterns can safely grow.
 fn covers_patterns(wider: &[ObjectRule], rules: &[ObjectRule]) -> bool {
     let mut others = with_patterns(wider);
     let mut rules = with_patterns(rules).peekable();
@@ -107,8 +107,8 @@ fn has_same_output(rule: &ObjectRule, other: &ObjectRule) -> bool {
         == (&other.columns, &other.filter, &other.operations, &other.masks, &other.outbox)
 }
 
-/// Whether `wider` selects every topic that `rule` selects. A rule without patterns selects all topics but the
-/// internal ones, which must be named.
+/// Whether `wider` selects every topic that `rule` selects. A rule without patterns selects all
+/// topics but the internal ones, which must be named.
 fn covers_topics(wider: &TopicRule, rule: &TopicRule) -> bool {
     wider.topics.is_empty() == rule.topics.is_empty()
         && is_subset(&rule.topics, &wider.topics)
@@ -119,8 +119,8 @@ fn is_subset<T: PartialEq>(part: &[T], whole: &[T]) -> bool {
     part.iter().all(|it| whole.contains(it))
 }
 
-/// Whether two endpoints may be the same server. The addresses behind a connection are unknown here, so a
-/// connection may be the same as any inline address.
+/// Whether two endpoints may be the same server. The addresses behind a connection are unknown
+/// here, so a connection may be the same as any inline address.
 fn may_be_same(
     connections: [Option<&ConnectionName>; 2],
     own: &[String],

@@ -1,5 +1,5 @@
-//! The options of `debezium_json` beyond its value encodings: the release to reproduce, the encodings of
-//! keys and values, flattened rows, and records that are not row changes.
+//! The options of `debezium_json` beyond its value encodings: the release to reproduce, the
+//! encodings of keys and values, flattened rows, and records that are not row changes.
 
 use std::fmt;
 use std::str::FromStr;
@@ -107,7 +107,8 @@ pub struct SchemaRegistry {
     /// The source of bearer tokens.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub oauth: Option<OAuth>,
-    /// Certificates to trust, as PEM or a Java trust store; the system's and the public CAs when absent.
+    /// Certificates to trust, as PEM or a Java trust store; the system's and the public CAs when
+    /// absent.
     #[schemars(with = "Option<Pem>")]
     pub ca: Option<SecretRef>,
     /// Client certificate, as PEM or a Java key store.

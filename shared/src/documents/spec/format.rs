@@ -24,8 +24,8 @@ pub struct Format {
     /// Unit of `sourceTimestamp`.
     #[schemars(transform = only_with("type", [FormatKind::DtsAvro]))]
     pub source_timestamp_unit: TimestampUnit,
-    /// Whether the Oracle types of IvorySQL and orafce are delivered as PostgreSQL's strings, numbers and
-    /// timestamps.
+    /// Whether the Oracle types of IvorySQL and orafce are delivered as PostgreSQL's strings,
+    /// numbers and timestamps.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     #[schemars(!skip_serializing_if)]
     pub oracle_types: bool,
@@ -94,7 +94,8 @@ pub struct DebeziumOptions {
     pub schemas: bool,
     /// Debezium's `topic.prefix`; the task's name when absent.
     pub topic_prefix: Option<String>,
-    /// The release of Debezium whose records are reproduced exactly, such as `3.7` or `2.7.4.Final`.
+    /// The release of Debezium whose records are reproduced exactly, such as `3.7` or
+    /// `2.7.4.Final`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub debezium_version: Option<DebeziumVersion>,
     /// Encoding of keys. By default it is JSON, with a schema if `schemas` is true.
@@ -129,11 +130,12 @@ pub struct DebeziumOptions {
     /// Delivers the messages of `pg_logical_emit_message`. Requires PostgreSQL 14.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub messages: Option<Box<MessageRecords>>,
-    /// Regular expressions for `SCHEMA.TABLE.COLUMN`. If a table has such columns, they form its record key,
-    /// in this order.
+    /// Regular expressions for `SCHEMA.TABLE.COLUMN`. If a table has such columns, they form its
+    /// record key, in this order.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub key_columns: Vec<NameRegex>,
-    /// Whether PostGIS and pgvector types have Debezium's encodings. With `debeziumVersion`, they always do.
+    /// Whether PostGIS and pgvector types have Debezium's encodings. With `debeziumVersion`, they
+    /// always do.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     #[schemars(!skip_serializing_if)]
     pub extension_types: bool,
@@ -298,10 +300,12 @@ keyword_enum! {
 keyword_enum! {
     /// The value of `source.lsn`.
     LsnMode {
-        /// The commit LSN, and null for snapshots and repairs. With `debeziumVersion`, Debezium's value.
+        /// The commit LSN, and null for snapshots and repairs. With `debeziumVersion`, Debezium's
+        /// value.
         #[default]
         Commit = "commit",
-        /// Never null, and higher with each record of a key. With `debeziumVersion`, changes keep Debezium's value.
+        /// Never null, and higher with each record of a key. With `debeziumVersion`, changes keep
+        /// Debezium's value.
         Rising = "rising",
     }
 }

@@ -248,7 +248,8 @@ pub enum ExistingData {
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct TopicRule {
     /// Topics to copy: names, globs with `*` and `?`, or regular expressions between slashes.
-    /// Internal topics match only by exact name. A rule without any (`all: true`) selects all except internal ones.
+    /// Internal topics match only by exact name. A rule without any (`all: true`) selects all
+    /// except internal ones.
     #[serde(default)]
     #[schemars(rename = "match", with = "Vec<TopicPattern>", transform = non_empty())]
     pub topics: Vec<NamePattern>,
@@ -394,7 +395,8 @@ pub struct Schemas {
     pub source: SchemaRegistry,
     /// The registry that the clients of the target use.
     pub target: SchemaRegistry,
-    /// Whether missing schemas are copied to the target's registry, under the same IDs and versions.
+    /// Whether missing schemas are copied to the target's registry, under the same IDs and
+    /// versions.
     #[serde(default)]
     pub sync: bool,
 }

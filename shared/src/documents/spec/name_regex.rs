@@ -28,8 +28,8 @@ const NAME_CHARACTERS: &str = "xabcdefghijklmnopqrstuvwyz0123456789ABCDEFGHIJKLM
 /// A regular expression that must match a whole name. Without look-around and back-references, it
 /// matches in linear time.
 ///
-/// It is compiled at its first use, so a stored task loads whatever its expressions are. Validate new
-/// input with a [`RegexBudget`].
+/// It is compiled at its first use, so a stored task loads whatever its expressions are. Validate
+/// new input with a [`RegexBudget`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(from = "String", into = "String")]
 pub struct NameRegex {
@@ -40,7 +40,8 @@ pub struct NameRegex {
 impl NameRegex {
     fn compiled(&self) -> Result<&Regex, InvalidRegex> {
         let compiled = self.anchored.get_or_init(|| {
-            // This also rejects text such as `a)|(b`, which is valid between the anchors' parentheses.
+            // This also rejects text such as `a)|(b`, which is valid between the anchors'
+            // parentheses.
             size::measure(&self.text)?;
             Ok(RegexBuilder::new(&format!("^(?:{})$", self.text))
                 .delegate_size_limit(COMPILED_BYTES_MAX)
@@ -64,8 +65,8 @@ impl NameRegex {
         regex.is_match(name).map_err(|_| self.error(name, MatchFailure::TooComplex))
     }
 
-    /// If the expression matches `name`, returns `template` with each `{GROUP}` replaced by the text of
-    /// the group with that number or name.
+    /// If the expression matches `name`, returns `template` with each `{GROUP}` replaced by the
+    /// text of the group with that number or name.
     ///
     /// # Errors
     /// As for [`Self::matches`], or if the result is too long for a topic name.

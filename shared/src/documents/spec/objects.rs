@@ -32,7 +32,8 @@ pub struct ObjectRule {
     #[serde(default = "ObjectRule::default_topic")]
     #[schemars(with = "TableTopic")]
     pub topic: String,
-    /// Whether a character outside ASCII becomes `_u` and its code point in the topic, instead of `_`.
+    /// Whether a character outside ASCII becomes `_u` and its code point in the topic, instead of
+    /// `_`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[schemars(!skip_serializing_if)]
     pub escape_names: bool,
@@ -60,7 +61,8 @@ pub struct ObjectRule {
     /// Masks for column values. The first that selects a column applies.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub masks: Vec<Mask>,
-    /// Delivers each new row as an event, to a topic that may contain `{route}`. Requires `debezium_json`.
+    /// Delivers each new row as an event, to a topic that may contain `{route}`. Requires
+    /// `debezium_json`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outbox: Option<Box<Outbox>>,
 }
@@ -85,8 +87,8 @@ impl ObjectRule {
         if self.escape_names { topic_name::escape(name) } else { name.to_owned() }
     }
 
-    /// Applies [`Self::escape_names`] to a glob. An escaped character is longer, so `?` then stands for one or more
-    /// characters.
+    /// Applies [`Self::escape_names`] to a glob. An escaped character is longer, so `?` then stands
+    /// for one or more characters.
     #[must_use]
     pub fn escaped_glob(&self, glob: &str) -> String {
         if self.escape_names {
@@ -96,8 +98,9 @@ impl ObjectRule {
         }
     }
 
-    /// Returns the topic of a table. Substituted characters that Kafka does not allow become `_`. If the
-    /// rule [routes rows](Self::routes_rows), the result still has `{route}` and is not rewritten.
+    /// Returns the topic of a table. Substituted characters that Kafka does not allow become `_`.
+    /// If the rule [routes rows](Self::routes_rows), the result still has `{route}` and is not
+    /// rewritten.
     ///
     /// # Errors
     /// If a rewrite fails.
@@ -120,7 +123,8 @@ impl ObjectRule {
         TopicRewrite::apply_all(&self.topic_rewrites, topic)
     }
 
-    /// Returns the index of a table's rule: one that names it, otherwise the first with a matching pattern.
+    /// Returns the index of a table's rule: one that names it, otherwise the first with a matching
+    /// pattern.
     ///
     /// # Errors
     /// If an expression cannot be evaluated.
@@ -189,7 +193,8 @@ impl fmt::Display for TableName {
     }
 }
 
-/// Quotes the name of a schema, table or column if necessary, so that a document reads it unchanged.
+/// Quotes the name of a schema, table or column if necessary, so that a document reads it
+/// unchanged.
 #[must_use]
 pub fn quote_identifier(name: &str) -> String {
     let first = name.bytes().next().is_some_and(|b| b.is_ascii_lowercase() || b == b'_');
@@ -206,7 +211,8 @@ pub fn quote_identifier(name: &str) -> String {
 pub struct TablePattern {
     /// Schema pattern.
     pub schema: NamePattern,
-    /// Table name pattern. A regular expression must match `SCHEMA.TABLE`, and leaves `schema` as `*`.
+    /// Table name pattern. A regular expression must match `SCHEMA.TABLE`, and leaves `schema` as
+    /// `*`.
     pub table: NamePattern,
 }
 
@@ -284,7 +290,8 @@ impl NamePattern {
         text.contains(['*', '?', '/'])
     }
 
-    /// Returns the text of a pattern for the names that a `rename` template gives to matching topics.
+    /// Returns the text of a pattern for the names that a `rename` template gives to matching
+    /// topics.
     #[must_use]
     pub fn renamed(&self, template: &str) -> String {
         match self {

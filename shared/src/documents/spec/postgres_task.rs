@@ -52,15 +52,16 @@ pub struct PostgresTask {
     /// Initial position.
     #[serde(default)]
     pub start: StartAt,
-    /// Changes after the initial position that another tool has delivered. `tidewire import` finds them.
+    /// Changes after the initial position that another tool has delivered. `tidewire import` finds
+    /// them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub already_delivered: Vec<Delivered>,
     /// Under which name patterns select the rows of a partitioned table.
     #[serde(default, skip_serializing_if = "PartitionedTables::is_auto")]
     #[schemars(!skip_serializing_if)]
     pub partitioned_tables: PartitionedTables,
-    /// What happens to a table that a pattern matches, but that has no usable replica identity or is
-    /// missing from an existing publication.
+    /// What happens to a table that a pattern matches, but that has no usable replica identity or
+    /// is missing from an existing publication.
     #[serde(default, skip_serializing_if = "UnpublishableTables::is_default")]
     #[schemars(!skip_serializing_if)]
     pub unpublishable_tables: UnpublishableTables,
@@ -109,14 +110,15 @@ impl PostgresTask {
         self.format.debezium.topic_prefix.as_deref().unwrap_or_else(|| self.name.as_str())
     }
 
-    /// Whether the task reproduces Debezium's records from a slot that it did not create, as after a takeover.
+    /// Whether the task reproduces Debezium's records from a slot that it did not create, as after
+    /// a takeover.
     #[must_use]
     pub fn replaces_debezium(&self) -> bool {
         self.format.debezium.debezium_version.is_some() && self.source.slot != Managed::Managed
     }
 
-    /// Whether patterns select leaf partitions instead of partitioned tables. `publishes_roots` is whether the server
-    /// can publish a partitioned table under its own name.
+    /// Whether patterns select leaf partitions instead of partitioned tables. `publishes_roots` is
+    /// whether the server can publish a partitioned table under its own name.
     #[must_use]
     pub fn selects_leaves(&self, publishes_roots: bool) -> bool {
         match self.partitioned_tables {
@@ -167,8 +169,8 @@ pub struct Delivered {
     pub lsn: Option<Lsn>,
     /// How many are delivered at that LSN: records of the partition, or else changes.
     pub count: u64,
-    /// The first offset of the other tool's records. A record then counts as delivered only if the task
-    /// finds it in the topic.
+    /// The first offset of the other tool's records. A record then counts as delivered only if the
+    /// task finds it in the topic.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(transform = needs("toOffset"), transform = needs("topic"), transform = needs("before"))]
     pub from_offset: Option<i64>,

@@ -21,7 +21,8 @@ pub struct Snapshot {
     #[serde(skip_serializing_if = "OnDrift::is_default")]
     #[schemars(!skip_serializing_if)]
     pub on_drift: OnDrift,
-    /// With `onDrift: repair`, a table that has more rows only gets a warning. `none` sets no limit.
+    /// With `onDrift: repair`, a table that has more rows only gets a warning. `none` sets no
+    /// limit.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 1_000_000_000), transform = or_none())]
     pub max_repair_rows: Option<u64>,
@@ -33,13 +34,13 @@ pub struct Snapshot {
     #[serde(skip_serializing_if = "SnapshotMethod::is_default")]
     #[schemars(!skip_serializing_if)]
     pub method: SnapshotMethod,
-    /// The number of connections that read rows at the same time, and of threads that encode them. The
-    /// default is 1.
+    /// The number of connections that read rows at the same time, and of threads that encode them.
+    /// The default is 1.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 8))]
     pub parallelism: Option<u32>,
-    /// How often each table is compared with its topic, beginning after its first snapshot. `none` turns
-    /// these comparisons off. Requires `exactly_once`.
+    /// How often each table is compared with its topic, beginning after its first snapshot. `none`
+    /// turns these comparisons off. Requires `exactly_once`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(transform = between((Period::from_secs(1), Period::from_mins(525_600))))]
     #[schemars(transform = or_none())]
@@ -80,9 +81,9 @@ pub enum SnapshotMethod {
     /// Every change is delivered, and consumers must upsert.
     #[default]
     Upsert,
-    /// A table with a key and `REPLICA IDENTITY FULL` gets a changelog, in which each old row equals the
-    /// previous new row of its key. Other tables get `upsert`, and a large one is read in page order if
-    /// that costs less than key order.
+    /// A table with a key and `REPLICA IDENTITY FULL` gets a changelog, in which each old row
+    /// equals the previous new row of its key. Other tables get `upsert`, and a large one is read
+    /// in page order if that costs less than key order.
     Auto,
 }
 
@@ -114,8 +115,9 @@ pub enum OnDrift {
     /// The table gets a warning until it is repaired or the warning is dismissed.
     #[default]
     Warn,
-    /// The task also repairs a table that has a key. That deletes the rows of a truncated table or a removed partition
-    /// from the topic, unless `operations` lacks `delete`. Requires `exactly_once`.
+    /// The task also repairs a table that has a key. That deletes the rows of a truncated table or
+    /// a removed partition from the topic, unless `operations` lacks `delete`. Requires
+    /// `exactly_once`.
     Repair,
 }
 

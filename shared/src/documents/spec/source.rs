@@ -75,8 +75,8 @@ pub struct PostgresSource {
     #[serde(default, skip_serializing_if = "CatchUpMode::is_default")]
     #[schemars(!skip_serializing_if)]
     pub catch_up: CatchUpMode,
-    /// Whether the rows of a TimescaleDB hypertable are delivered under its name. Otherwise, its chunks are
-    /// tables of their own.
+    /// Whether the rows of a TimescaleDB hypertable are delivered under its name. Otherwise, its
+    /// chunks are tables of their own.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[schemars(!skip_serializing_if)]
     pub hypertables: bool,
@@ -278,8 +278,8 @@ impl Default for WalBudget {
 }
 
 impl PostgresSource {
-    /// Returns the budget to enforce. `drop_slot` applies only to a managed slot with a non-zero limit;
-    /// release 0.1.0 also stored it for a user's slot.
+    /// Returns the budget to enforce. `drop_slot` applies only to a managed slot with a non-zero
+    /// limit; release 0.1.0 also stored it for a user's slot.
     #[must_use]
     pub fn effective_wal_budget(&self) -> WalBudget {
         if self.slot == Managed::Managed && self.wal_budget.limit.0 > 0 {
@@ -298,8 +298,8 @@ impl WalBudget {
         if limit.0 == 0 { warn } else { warn.min(ByteSize(limit.0 / 5)) }
     }
 
-    /// Classifies retained WAL. A zero limit is never reached, and a budget with neither a limit nor
-    /// a warning size never warns: protobuf encodes an omitted size as zero.
+    /// Classifies retained WAL. A zero limit is never reached, and a budget with neither a limit
+    /// nor a warning size never warns: protobuf encodes an omitted size as zero.
     #[must_use]
     pub fn state(&self, retained_bytes: u64) -> WalState {
         let has_limit = self.limit.0 > 0;
@@ -372,7 +372,8 @@ impl SlotFailover {
 pub struct Tls {
     /// Equivalent to libpq's `sslmode`.
     pub mode: TlsMode,
-    /// Certificates to trust, as PEM or a Java trust store; the system's and the public CAs when absent.
+    /// Certificates to trust, as PEM or a Java trust store; the system's and the public CAs when
+    /// absent.
     #[schemars(with = "Option<Pem>", transform = only_with("mode", TlsMode::VERIFYING))]
     pub ca: Option<SecretRef>,
     /// Client certificate, as PEM or a Java key store.

@@ -226,14 +226,14 @@ pub struct CreateTopics {
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(with = "BTreeMap<String, Property>")]
     pub configs: BTreeMap<String, String>,
-    /// The age at which the records in the new topic of a keyed table are compacted. Such a topic keeps
-    /// each row's last record. With `none`, topics have `cleanup.policy=delete`.
+    /// The age at which the records in the new topic of a keyed table are compacted. Such a topic
+    /// keeps each row's last record. With `none`, topics have `cleanup.policy=delete`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(transform = between((Period::from_secs(1), Period::from_mins(525_600))))]
     #[schemars(transform = or_none())]
     pub compact_after: Option<Period>,
-    /// Whether the task raises `max.message.bytes` of its topics to fit `limits.recordBytes`. Where the
-    /// brokers refuse that, `onBadRecord` applies at the topic's own limit.
+    /// Whether the task raises `max.message.bytes` of its topics to fit `limits.recordBytes`. Where
+    /// the brokers refuse that, `onBadRecord` applies at the topic's own limit.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     #[schemars(!skip_serializing_if)]
     pub raise_size_limit: bool,
@@ -242,10 +242,11 @@ pub struct CreateTopics {
 impl CreateTopics {
     /// The count that leaves the choice to the brokers.
     pub const BROKER_DEFAULT: i32 = -1;
-    /// The replication factor `auto`: [`Self::USUAL_REPLICAS`], or one per broker of a smaller cluster.
+    /// The replication factor `auto`: [`Self::USUAL_REPLICAS`], or one per broker of a smaller
+    /// cluster.
     pub const AUTO_REPLICAS: i32 = 0;
-    /// The replication factor that `auto` gives a cluster with enough brokers. Releases before 0.3.0 store it for
-    /// an omitted replication factor.
+    /// The replication factor that `auto` gives a cluster with enough brokers. Releases before
+    /// 0.3.0 store it for an omitted replication factor.
     pub const USUAL_REPLICAS: u8 = 3;
 }
 

@@ -1,4 +1,5 @@
-//! The parts of a table rule that change values or choose topics: masks, outbox routing and topic rewrites.
+//! The parts of a table rule that change values or choose topics: masks, outbox routing and topic
+//! rewrites.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -49,7 +50,8 @@ pub struct MaskHash {
     pub algorithm: HashAlgorithm,
     /// The bytes that precede each value.
     pub salt: SecretRef,
-    /// Hashes Java's serialization of the value instead of its UTF-8, as Debezium does without `v2`.
+    /// Hashes Java's serialization of the value instead of its UTF-8, as Debezium does without
+    /// `v2`.
     #[serde(default)]
     pub java_serialization: bool,
 }
@@ -89,8 +91,8 @@ pub struct Outbox {
     pub route: String,
     /// Whether a payload that is a JSON object is written as a structure instead of a string.
     pub expand_payload: bool,
-    /// Whether a `bytea` payload is written as its bytes, whatever `format.valueEncoding` is. Has no effect
-    /// with `fields`.
+    /// Whether a `bytea` payload is written as its bytes, whatever `format.valueEncoding` is. Has
+    /// no effect with `fields`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     #[schemars(!skip_serializing_if)]
     pub binary_payload: bool,

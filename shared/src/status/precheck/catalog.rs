@@ -1,5 +1,5 @@
-//! All precheck items and whether their failures can be overridden (docs/reference/prechecks.md). Both task
-//! kinds use the same name for equivalent checks.
+//! All precheck items and whether their failures can be overridden (docs/reference/prechecks.md).
+//! Both task kinds use the same name for equivalent checks.
 
 /// The definition of a precheck item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

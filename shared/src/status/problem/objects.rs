@@ -11,8 +11,8 @@ use crate::{DriftCause, Fault, FaultKind, Remedy, TableReport, TableState, Topic
 /// The most tables that one suggested command names.
 const TABLES_PER_COMMAND: usize = 20;
 
-/// Returns the problems of a task's tables. A task that is not running reports no tables, and only the number
-/// of its `stored_warnings` is known.
+/// Returns the problems of a task's tables. A task that is not running reports no tables, and only
+/// the number of its `stored_warnings` is known.
 #[must_use]
 pub fn table_problems(
     task: &PostgresTask,
@@ -127,7 +127,8 @@ fn unlisted_warnings(count: u32) -> Problem {
     Problem::new(ProblemKind::TopicDiffers, fault).caused_by("table_warnings")
 }
 
-/// Describes tables that have the same problem. `describe` gets one of them, and the `--table` options for a command.
+/// Describes tables that have the same problem. `describe` gets one of them, and the `--table`
+/// options for a command.
 fn with_shared_commands(
     tables: &[&TableReport],
     describe: impl Fn(&TableReport, &str) -> Option<Problem>,
@@ -168,7 +169,8 @@ impl Wording {
     }
 }
 
-/// Replaces the name of the problem's table or topic in `text` with `TABLE` or `TOPIC`, where it is a whole word.
+/// Replaces the name of the problem's table or topic in `text` with `TABLE` or `TOPIC`, where it is
+/// a whole word.
 fn without_name(text: &str, problem: &Problem, noun: &str) -> String {
     let [name] = problem.names.as_slice() else { return text.to_owned() };
     let is_part_of_name =

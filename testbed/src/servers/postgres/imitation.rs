@@ -1,7 +1,7 @@
 //! Statements with which a superuser makes one database of PostgreSQL behave like another product.
 
-/// Makes snapshots print a commit sequence number in place of the running transactions, as open-source
-/// PolarDB 11 does. PolarDB itself is left as it is.
+/// Makes snapshots print a commit sequence number in place of the running transactions, as
+/// open-source PolarDB 11 does. PolarDB itself is left as it is.
 pub const POLARDB_SNAPSHOTS: &str = "DO $do$ BEGIN
     IF txid_current_snapshot()::text NOT LIKE '%:0,%' THEN
       ALTER FUNCTION txid_current_snapshot RENAME TO listed_snapshot;
@@ -9,8 +9,8 @@ pub const POLARDB_SNAPSHOTS: &str = "DO $do$ BEGIN
         AS $$ SELECT regexp_replace(listed_snapshot()::text, '[^:]*$', '0,7') $$;
     END IF; END $do$";
 
-/// Creates `oracle.varchar2`, `oracle.number` and `oracle.oradate`. Like the types of orafce and IvorySQL,
-/// they are base types that print the text of a built-in type.
+/// Creates `oracle.varchar2`, `oracle.number` and `oracle.oradate`. Like the types of orafce and
+/// IvorySQL, they are base types that print the text of a built-in type.
 pub const ORACLE_TYPES: &str = "CREATE SCHEMA oracle; DO $do$ DECLARE t record; BEGIN
     FOR t IN SELECT * FROM pg_type JOIN (VALUES ('varchar2', 'varchar'), ('number', 'numeric'),
         ('oradate', 'timestamp')) AS v(name, model) ON typname = model LOOP

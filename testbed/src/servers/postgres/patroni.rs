@@ -1,4 +1,5 @@
-//! Three members of Patroni and one etcd, with Patroni's defaults apart from `wal_level` and shorter timers.
+//! Three members of Patroni and one etcd, with Patroni's defaults apart from `wal_level` and
+//! shorter timers.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -189,7 +190,8 @@ impl Drop for Member {
     }
 }
 
-/// A conda environment cannot be moved out of a cache, and the server's user must be able to read it.
+/// A conda environment cannot be moved out of a cache, and the server's user must be able to read
+/// it.
 fn install(folder: &Path, major: u32) -> Result<()> {
     let mut micromamba = tools::require("micromamba", "https://mamba.readthedocs.io")?;
     micromamba.args(["create", "--yes", "--quiet", "--channel", "conda-forge", "--prefix"]);

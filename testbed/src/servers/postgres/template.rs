@@ -1,4 +1,5 @@
-//! Starts servers from a copy of a data directory, because `initdb` takes longer than most client tests.
+//! Starts servers from a copy of a data directory, because `initdb` takes longer than most client
+//! tests.
 
 use std::collections::BTreeMap;
 use std::fs;

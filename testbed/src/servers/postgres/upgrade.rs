@@ -10,8 +10,8 @@ use crate::process::{self, Signal};
 use crate::scratch::Scratch;
 
 impl Postgres {
-    /// Stops the server, and starts its data under `version` on the same port. Both versions must end with
-    /// [`CONDA`](super::CONDA), because the other builds lack the programs.
+    /// Stops the server, and starts its data under `version` on the same port. Both versions must
+    /// end with [`CONDA`](super::CONDA), because the other builds lack the programs.
     pub fn upgrade(mut self, version: &str) -> Result<Self> {
         let folder = Scratch::new("tidewire-postgres-")?;
         let programs = programs(version, folder.path())?;

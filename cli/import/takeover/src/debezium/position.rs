@@ -62,7 +62,8 @@ pub(super) struct Start {
 }
 
 impl Start {
-    /// Combines the stored offset with the slot's state. Returns `None` if the offset is beyond `wal_end`.
+    /// Combines the stored offset with the slot's state. Returns `None` if the offset is beyond
+    /// `wal_end`.
     pub(super) fn new(offset: &Offset, slot: &SlotFacts, wal_end: Lsn) -> Option<Self> {
         let Delivered { before, xid, lsn, .. } = offset.delivered;
         (before.max(lsn) <= Some(wal_end)).then(|| Self {
@@ -73,8 +74,8 @@ impl Start {
         })
     }
 
-    /// Whether the slot has or had this change. A change beyond the end of the WAL is from before a restore or a
-    /// move of the database.
+    /// Whether the slot has or had this change. A change beyond the end of the WAL is from before a
+    /// restore or a move of the database.
     fn retains(&self, change: RecordPosition) -> bool {
         Some(change.lsn) >= self.restart_lsn && change.lsn <= self.wal_end
     }
@@ -102,7 +103,8 @@ pub(super) struct Tail {
 }
 
 impl Tail {
-    /// Creates an empty tail. `is_whole` is whether the records begin at the start of the partition.
+    /// Creates an empty tail. `is_whole` is whether the records begin at the start of the
+    /// partition.
     pub(super) fn new(is_whole: bool) -> Self {
         Self { is_complete: is_whole, ..Self::default() }
     }

@@ -31,8 +31,8 @@ impl Shape {
         }
     }
 
-    /// Fails if another minor release of Debezium wrote the record than `options` name. Keys and schemas differ
-    /// between minor releases.
+    /// Fails if another minor release of Debezium wrote the record than `options` name. Keys and
+    /// schemas differ between minor releases.
     pub(super) fn check_version(self, topic: &str, options: &DebeziumOptions) -> Result<(), Fault> {
         let given = options.debezium_version.map(|it| (it.major, it.minor));
         let Some((major, minor)) = self.version.filter(|found| Some(*found) != given) else {
@@ -74,7 +74,8 @@ impl Shape {
     }
 }
 
-/// Parses the major and minor number. Vendors append to the version, as in `2.7.3.Final-redhat-00001`.
+/// Parses the major and minor number. Vendors append to the version, as in
+/// `2.7.3.Final-redhat-00001`.
 fn release(version: &str) -> Option<(u16, u16)> {
     let mut numbers = version.split('.').map(|number| number.parse().ok());
     Some((numbers.next()??, numbers.next()??))

@@ -19,8 +19,8 @@ const FILES: [(&str, &str); 3] =
 const VERIFICATION: &str = "enable.ssl.certificate.verification";
 const HOSTNAME_CHECK: &str = "ssl.endpoint.identification.algorithm";
 
-/// Returns the properties in `text` if it is a librdkafka configuration. Unlike a Java properties file, that has no
-/// escapes, and may have the sections of an INI file.
+/// Returns the properties in `text` if it is a librdkafka configuration. Unlike a Java properties
+/// file, that has no escapes, and may have the sections of an INI file.
 pub(super) fn read(text: &str) -> Option<Properties> {
     let lines = text.trim_start_matches('\u{feff}').lines().filter_map(|line| line.split_once('='));
     let properties: Properties =
@@ -33,8 +33,8 @@ pub(super) fn read(text: &str) -> Option<Properties> {
     (is_own && !properties.contains_key("sasl.jaas.config")).then_some(properties)
 }
 
-/// Translates the properties that the Java client lacks into `section`, and renames the other properties to their
-/// Java names.
+/// Translates the properties that the Java client lacks into `section`, and renames the other
+/// properties to their Java names.
 pub(super) fn translate(translation: &mut Translation<'_>, section: &str) {
     for (own, java) in SYNONYMS {
         translation.rename(own, java);

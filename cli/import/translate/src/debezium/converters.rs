@@ -17,7 +17,8 @@ pub(super) fn connector_names_avro(translation: &Translation<'_>) -> bool {
     })
 }
 
-/// Translates the key and value converters. Returns whether values that are bytes are written as they are.
+/// Translates the key and value converters. Returns whether values that are bytes are written as
+/// they are.
 pub(super) fn translate(translation: &mut Translation<'_>) -> bool {
     let is_binary = translation.peek("value.converter").is_some_and(|class| {
         BINARY_CONVERTERS.contains(&class.rsplit('.').next().unwrap_or_default())
@@ -122,7 +123,8 @@ fn confluent(translation: &mut Translation<'_>, prefix: &str) -> bool {
     }
 
     if let Some(raw) = translation.raw(&login).filter(|raw| !raw.trim().is_empty()) {
-        // Look for the separating colon after a leading `${…}` reference, because the reference contains colons too.
+        // Look for the separating colon after a leading `${…}` reference, because the reference
+        // contains colons too.
         let end = if raw.starts_with("${") { raw.find('}').unwrap_or_default() } else { 0 };
         let colon = raw.match_indices(':').map(|(at, _)| at).find(|at| *at > end);
         let whole = if colon.is_some() {
@@ -169,8 +171,8 @@ fn oauth(translation: &mut Translation<'_>, prefix: &str) {
     translation.set(&format!("{REGISTRY}.oauth.clientSecret"), secret, &key);
 }
 
-/// Translates Apicurio's AvroConverter, which must be configured to write Confluent's framing. Returns whether NULL
-/// is written as the default.
+/// Translates Apicurio's AvroConverter, which must be configured to write Confluent's framing.
+/// Returns whether NULL is written as the default.
 fn apicurio(translation: &mut Translation<'_>, prefix: &str) -> bool {
     let key = |name: &str| format!("{prefix}apicurio.registry.{name}");
     let framing = [("as-confluent", "true"), ("headers.enabled", "false"), ("use-id", "contentId")];

@@ -1,4 +1,5 @@
-//! Translates Kafka Connect's MaskField and ReplaceField, which see the columns only in a flattened row.
+//! Translates Kafka Connect's MaskField and ReplaceField, which see the columns only in a flattened
+//! row.
 
 use std::collections::BTreeMap;
 

@@ -110,8 +110,8 @@ fn columns(translation: &mut Translation<'_>, fields: &Fields) -> Value {
     rule
 }
 
-/// Turns table names into case-insensitive patterns, because in Debezium a name ignores case, and its table need
-/// not exist.
+/// Turns table names into case-insensitive patterns, because in Debezium a name ignores case, and
+/// its table need not exist.
 fn as_patterns(tables: &[TableName]) -> Vec<String> {
     let pattern = |names: &[TableName]| {
         let names: Vec<_> =
@@ -143,8 +143,8 @@ fn split(
     Ok((outboxes, others))
 }
 
-/// Returns a pattern for the tables to whose topics the router does not apply. Returns `None` if its
-/// predicate may depend on more of a topic than `SCHEMA.TABLE`.
+/// Returns a pattern for the tables to whose topics the router does not apply. Returns `None` if
+/// its predicate may depend on more of a topic than `SCHEMA.TABLE`.
 fn unrouted_tables(router: &Router, prefix: &str) -> Option<String> {
     if router.position != 0 {
         return None;

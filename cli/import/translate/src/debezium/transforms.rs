@@ -39,8 +39,8 @@ pub(super) struct Router {
     pub(super) topic: String,
     /// The number of rewrites that come before it.
     pub(super) position: usize,
-    /// The router's predicate: an expression for topics, and whether the router applies to the topics that match or
-    /// to the others.
+    /// The router's predicate: an expression for topics, and whether the router applies to the
+    /// topics that match or to the others.
     pub(super) condition: Option<(NameRegex, bool)>,
 }
 

@@ -23,7 +23,8 @@ struct Partition {
     next: usize,
 }
 
-/// Returns the first occurrence of each record. Panics unless the duplicates form contiguous replays.
+/// Returns the first occurrence of each record. Panics unless the duplicates form contiguous
+/// replays.
 ///
 /// Values contain a sequence number, so two that differ only in the trailing write time are the
 /// same record.
@@ -148,8 +149,8 @@ fn pause_after_catching_up_repeats_nothing() {
     });
 }
 
-/// The hazard described in docs/concepts/delivery.md: records queued in a frozen node's librdkafka can
-/// arrive after newer ones from the next owner. Nothing is lost, and the old owner produces no
+/// The hazard described in docs/concepts/delivery.md: records queued in a frozen node's librdkafka
+/// can arrive after newer ones from the next owner. Nothing is lost, and the old owner produces no
 /// further records.
 #[test(main_path, guarantee = "Under `at_least_once`, a node writes nothing without its lease")]
 fn owner_writes_nothing_until_its_expired_lease_is_renewed() {

@@ -68,7 +68,8 @@ fn foreign_use_of_transactional_id_preserves_exactly_once() {
             let before = restarts(&task.status());
             let mut foreign = Writer::start(&kafka, "none", Some(&id))?;
             foreign.begin()?;
-            // The send races with the task's restart, which aborts this transaction, so it may fail.
+            // The send races with the task's restart, which aborts this transaction, so it may
+            // fail.
             drop(foreign.send("outsider-own", &[ProducerRecord::value("never seen")]));
             task.wait_for(|status| restarts(status) > before);
             task.wait_for_more_records()?;

@@ -24,7 +24,8 @@ fn delivered(task: &CdcTask) -> String {
     json_text(task.name())
 }
 
-/// Waits until the task reports `cause` or delivers `marker`, and asserts that it has revealed nothing.
+/// Waits until the task reports `cause` or delivers `marker`, and asserts that it has revealed
+/// nothing.
 #[track_caller]
 fn assert_withheld(task: &CdcTask, cause: &str, marker: &str) {
     until("the task refuses or delivers", || {

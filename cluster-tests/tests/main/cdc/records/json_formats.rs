@@ -75,8 +75,8 @@ fn object(row: &Row) -> Value {
     row.iter().map(|(name, datum)| (name.to_string(), value(datum))).collect()
 }
 
-/// Flink's `debezium-json` format must yield each change once, with the source's key and text values.
-/// `cargo x parity` compares the other types against Debezium itself.
+/// Flink's `debezium-json` format must yield each change once, with the source's key and text
+/// values. `cargo x parity` compares the other types against Debezium itself.
 #[test]
 fn flink_reads_every_debezium_change() -> Result<()> {
     let without_schemas = "format: {type: debezium_json, headers: identity}";

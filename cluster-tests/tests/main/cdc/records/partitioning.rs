@@ -12,7 +12,8 @@ const CHANGES: &str = "
     UPDATE t SET id = 101 WHERE id = 4;
     DELETE FROM t WHERE id = 3";
 
-/// The records of [`CHANGES`] if key changes are not split: the operation's initial and the row's ID.
+/// The records of [`CHANGES`] if key changes are not split: the operation's initial and the row's
+/// ID.
 const ALL: &str = "I1 I2 I3 I4 I5 I6 I7 I8 U2 U1 U101 D3";
 
 /// A task's name, its policy, and the records of its five partitions. The partitions were computed

@@ -7,7 +7,8 @@ use tidewire_cluster_tests::prelude::*;
 use tidewire_testbed::sql_engines::{ClickHouse, flink, spark};
 use tidewire_testbed::wait;
 
-/// `whole` has full identity, and `keyed` the default. Each `CALL write()` changes rows all over both.
+/// `whole` has full identity, and `keyed` the default. Each `CALL write()` changes rows all over
+/// both.
 const SCHEMA: &str = r#"
     CREATE TABLE keyed (
       id int PRIMARY KEY,

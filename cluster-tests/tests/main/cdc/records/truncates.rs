@@ -48,6 +48,7 @@ fn truncate_is_delivered_per_table_but_not_for_single_partition() {
         ["INSERT 1", "TRUNCATE", "TRUNCATE"],
         "by CASCADE, then by name"
     );
-    // Truncating only the leaf removes row 1 without producing a record. The precheck warns about this.
+    // Truncating only the leaf removes row 1 without producing a record. The precheck warns about
+    // this.
     assert_eq!(delivered("root"), ["INSERT 1", "INSERT 11", "INSERT 2", "TRUNCATE", "TRUNCATE"]);
 }

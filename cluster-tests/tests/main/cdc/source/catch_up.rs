@@ -1,4 +1,5 @@
-//! Reading a backlog by SQL. The flag `small_backlogs` makes a task do so for a few kilobytes of WAL.
+//! Reading a backlog by SQL. The flag `small_backlogs` makes a task do so for a few kilobytes of
+//! WAL.
 
 use tidewire_cluster_tests::prelude::*;
 use tidewire_testbed::fault_points::FaultPoints;

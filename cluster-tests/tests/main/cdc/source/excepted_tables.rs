@@ -1,4 +1,5 @@
-//! A table in the `EXCEPT` list of a PostgreSQL 19 publication is treated like any table that is not published.
+//! A table in the `EXCEPT` list of a PostgreSQL 19 publication is treated like any table that is
+//! not published.
 
 use tidewire_cluster_tests::prelude::*;
 use tidewire_testbed::servers::postgres::Postgres;
@@ -9,7 +10,8 @@ const USE_EXISTING: &str = "source.publication: {mode: existing, name: theirs}";
 const EXCEPT_NONE: &str = "ALTER PUBLICATION theirs SET ALL TABLES";
 const EXCEPT_T: &str = "ALTER PUBLICATION theirs SET ALL TABLES EXCEPT (TABLE t)";
 
-/// Creates a task on a database with the tables `t` and `items`, whose publication leaves out `items`.
+/// Creates a task on a database with the tables `t` and `items`, whose publication leaves out
+/// `items`.
 fn create(name: &str, server: &Postgres, lines: &str) -> CdcTask {
     let schema = format!(
         "{TABLE}; CREATE TABLE items (id int PRIMARY KEY); INSERT INTO items VALUES (100);

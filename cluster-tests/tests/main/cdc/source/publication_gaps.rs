@@ -1,6 +1,6 @@
-//! Changes to a publication that others make, even if they revert them. The task must report the gap,
-//! at the latest at its next start on any node, and fail until the user resumes it. The task's own
-//! publication changes must not be reported as gaps.
+//! Changes to a publication that others make, even if they revert them. The task must report the
+//! gap, at the latest at its next start on any node, and fail until the user resumes it. The task's
+//! own publication changes must not be reported as gaps.
 
 use tidewire_cluster_tests::prelude::*;
 
@@ -14,8 +14,8 @@ const ALL_OPERATIONS: &str = "SET (publish = 'insert, update, delete')";
 const ONLY_UPDATES: &str = "SET (publish = 'update')";
 const USE_EXISTING: &str = "source.publication: {mode: existing, name: theirs}";
 
-/// Inserts the row `lost` between two `ALTER PUBLICATION` clauses. It uses one transaction, so that a
-/// running task sees only the final state.
+/// Inserts the row `lost` between two `ALTER PUBLICATION` clauses. It uses one transaction, so that
+/// a running task sees only the final state.
 fn create_gap(task: &mut CdcTask, publication: &str, off: &str, lost: i32, on: &str) {
     let alter = format!("ALTER PUBLICATION {publication}");
     task.sql(&format!("{alter} {off}; INSERT INTO t VALUES ({lost}); {alter} {on}"));

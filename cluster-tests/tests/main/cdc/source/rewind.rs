@@ -1,5 +1,5 @@
-//! `task rewind` after the source has lost changes. The error names the loss. Every change after the new position then arrives exactly once, and the rewind is
-//! recorded.
+//! `task rewind` after the source has lost changes. The error names the loss. Every change after
+//! the new position then arrives exactly once, and the rewind is recorded.
 
 use std::thread;
 

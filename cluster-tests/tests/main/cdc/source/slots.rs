@@ -75,7 +75,8 @@ fn new_task_reuses_and_retains_slot_of_terminated_task() {
     assert!(!leftovers.contains(&statement), "kept-on would lose its changes: {leftovers}");
     new.pause();
     old.insert(10..=12);
-    // Leave time for a cleanup attempt. The slot is inactive, so PostgreSQL would allow dropping it.
+    // Leave time for a cleanup attempt. The slot is inactive, so PostgreSQL would allow dropping
+    // it.
     thread::sleep(Duration::from_secs(8));
     assert!(has_slot(&mut old, "true"), "a slot that another task uses must not be dropped");
     new.resume();

@@ -1,5 +1,5 @@
-//! DDL that outruns the task. The stored catalog supplies what the source no longer has, and no table
-//! stops the others.
+//! DDL that outruns the task. The stored catalog supplies what the source no longer has, and no
+//! table stops the others.
 
 use tidewire_cluster_tests::cdc::CdcBuilder;
 use tidewire_cluster_tests::prelude::*;

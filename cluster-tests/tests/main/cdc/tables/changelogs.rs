@@ -127,7 +127,8 @@ fn snapshot_and_repair_of_the_previous_release_continue_after_a_rolling_upgrade(
         let table = wait_for_table(&task, "t", |table| table["snapshot"]["rows"].is_u64());
         wait_past(&task, table["snapshot"]["rows"].as_u64().unwrap() + 50);
 
-        // The rewrite turns the rest of the snapshot into a repair, which the previous release begins.
+        // The rewrite turns the rest of the snapshot into a repair, which the previous release
+        // begins.
         roll(&mut task, &NODES, &old);
         task.sql("VACUUM FULL t");
         wait_for_drift(&task, "t", "changes_withheld");

@@ -13,7 +13,8 @@ const PARTITIONED: &str =
      CREATE TABLE other.#2 PARTITION OF # FOR VALUES FROM (2) TO (9);
      CREATE TABLE other.#3 (LIKE # INCLUDING ALL); INSERT INTO other.#3 VALUES (9)";
 
-/// A table, its definition, a statement, and the cause of the drift if there is any. `#` is the name.
+/// A table, its definition, a statement, and the cause of the drift if there is any. `#` is the
+/// name.
 const CASES: &[(&str, &str, &str, Option<&str>)] = &[
     ("truncated", PLAIN, "TRUNCATE #", Some("rewritten")),
     ("filled", PLAIN, "ALTER TABLE # ADD c text NOT NULL DEFAULT 'EUR'", Some("column_changed")),

@@ -1,5 +1,5 @@
-//! Partitioned tables on servers that cannot publish a root, such as PolarDB 11 in `TIDEWIRE_POSTGRES`, and on the
-//! newest PostgreSQL.
+//! Partitioned tables on servers that cannot publish a root, such as PolarDB 11 in
+//! `TIDEWIRE_POSTGRES`, and on the newest PostgreSQL.
 
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
@@ -72,8 +72,8 @@ impl EventWriters {
     }
 }
 
-/// Runs the document of `init` through snapshots under writers, a new partition, a new partitioned table and a kill.
-/// `tables` are those that must have a topic in the end.
+/// Runs the document of `init` through snapshots under writers, a new partition, a new partitioned
+/// table and a kill. `tables` are those that must have a topic in the end.
 fn topics_equal_their_tables(version: &str, tables: &[&str]) -> Result<()> {
     let server = dedicated_postgres(version, &[]);
     let kafka = Broker::lease();

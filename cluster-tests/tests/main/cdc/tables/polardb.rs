@@ -22,8 +22,8 @@ const SCHEMA: &str = "
     FROM generate_series(1, 200) g;
     INSERT INTO partial TABLE whole";
 
-/// Runs `check` while four sessions write. Each keeps its transaction open from one round to the next, and
-/// has its own rows.
+/// Runs `check` while four sessions write. Each keeps its transaction open from one round to the
+/// next, and has its own rows.
 fn under_four_writers(database: &PostgresAddress, check: impl FnOnce()) {
     let commits = AtomicU32::new(0);
     let [a, b, c, d] = [0, 1, 2, 3].map(|number| {

@@ -1,4 +1,5 @@
-//! The task of `tidewire init` on PostgreSQL 19, with that release's default `wal_level` and its new types.
+//! The task of `tidewire init` on PostgreSQL 19, with that release's default `wal_level` and its
+//! new types.
 
 use tidewire_cluster_tests::prelude::*;
 use tidewire_testbed::oracle::fold::Fold;

@@ -58,7 +58,8 @@ pub(super) fn wait_for_repairs(task: &CdcTask) {
     });
 }
 
-/// Asserts that the topics of a [`shop`] have the changes of [`MISSED`], and nothing twice or unmasked.
+/// Asserts that the topics of a [`shop`] have the changes of [`MISSED`], and nothing twice or
+/// unmasked.
 pub(super) fn assert_recovered(task: &mut CdcTask) {
     task.sql("INSERT INTO events (id, payload) VALUES (2, 'new')");
     assert_topic_equals(task, "t");
@@ -74,8 +75,8 @@ pub(super) fn assert_recovered(task: &mut CdcTask) {
     );
 }
 
-/// Runs the commands in a section of the guide, and `change_server` in place of its comment. Returns
-/// their output.
+/// Runs the commands in a section of the guide, and `change_server` in place of its comment.
+/// Returns their output.
 pub(super) fn follow_guide(
     task: &mut CdcTask,
     heading: &str,

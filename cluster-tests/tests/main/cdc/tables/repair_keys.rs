@@ -1,4 +1,5 @@
-//! Repairs and verifications as a consumer sees them that keeps the last record of each partition and key.
+//! Repairs and verifications as a consumer sees them that keeps the last record of each partition
+//! and key.
 
 use std::collections::BTreeSet;
 

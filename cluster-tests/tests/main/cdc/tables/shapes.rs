@@ -5,7 +5,8 @@ use tidewire_cluster_tests::prelude::*;
 use super::{assert_matches, first_difference, report, table_status, wait_for_table};
 use crate::cdc::support::{DEBEZIUM, V17, open_transaction};
 
-/// Each row has its own page, which makes a heap of more than 16 MiB. Every second has a TOASTed `doc`.
+/// Each row has its own page, which makes a heap of more than 16 MiB. Every second has a TOASTed
+/// `doc`.
 const SCATTERED: &str = "CREATE TABLE t (id text PRIMARY KEY, n int, pad text, doc text)
       WITH (fillfactor = 10, autovacuum_enabled = off);
     ALTER TABLE t ALTER doc SET STORAGE EXTERNAL, ALTER pad SET STORAGE PLAIN;
@@ -23,7 +24,8 @@ fn table_in_page_order_is_complete_although_updates_move_its_rows() {
     wait_for_table(&task, "t", |table| table["snapshot"]["rows"].as_u64() > Some(10));
     task.wait_for_log(&[PAGE_ORDER]);
 
-    // These rows no longer fit into their pages, and move past the end of the scan without their `doc`.
+    // These rows no longer fit into their pages, and move past the end of the scan without their
+    // `doc`.
     task.sql("UPDATE t SET pad = repeat('y', 7600) WHERE n > 2150");
     task.sql("UPDATE t SET id = 'new' || id WHERE n % 500 = 1; DELETE FROM t WHERE n % 500 = 2");
     task.update(&format!("{snapshot}}}"));

@@ -20,8 +20,8 @@ const SCHEMA: &str = "CREATE TABLE t (id bigint PRIMARY KEY, n int, doc text);
     INSERT INTO t SELECT g * 2, 0, repeat(g || ' ', CASE WHEN g % 5 = 0 THEN 1500 ELSE 1 END)
     FROM generate_series(1, 2000) g";
 
-/// Returns a transaction that updates, deletes, inserts and rekeys random rows, except for those whose
-/// ID is a multiple of 14.
+/// Returns a transaction that updates, deletes, inserts and rekeys random rows, except for those
+/// whose ID is a multiple of 14.
 fn random_transaction(random: &mut StdRng) -> String {
     let mut statements = String::from("BEGIN;");
     for _ in 0..random.random_range(1..4) {

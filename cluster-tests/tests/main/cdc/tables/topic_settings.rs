@@ -105,8 +105,8 @@ fn topic_that_ceases_to_be_compacted_is_reported_and_recreated_as_compacted() {
     );
 }
 
-/// Two tables share a topic that the task creates, and two share one without a policy, as releases up to 0.6.0
-/// created it.
+/// Two tables share a topic that the task creates, and two share one without a policy, as releases
+/// up to 0.6.0 created it.
 #[test(guarantee = "A new topic keeps all records on brokers that compact by default")]
 fn shared_topic_keeps_all_records_on_brokers_that_compact() {
     let tables = ["a", "b", "c", "d"];

@@ -16,7 +16,8 @@ const PLACEHOLDER: &str = "__debezium_unavailable_value";
 const DOCUMENTS: &str = "CREATE TABLE t (id int PRIMARY KEY, n bigserial, doc text, body text);
     ALTER TABLE t ALTER doc SET STORAGE EXTERNAL, ALTER body SET STORAGE EXTERNAL;
     CREATE FUNCTION large() RETURNS text LANGUAGE sql AS 'SELECT repeat(md5(random()::text), 70)'";
-/// Every version of a row of `t` has its own `n`. The twin gets the same changes, with complete rows.
+/// Every version of a row of `t` has its own `n`. The twin gets the same changes, with complete
+/// rows.
 const TWIN: &str = "CREATE TABLE twin (LIKE t INCLUDING ALL); ALTER TABLE twin REPLICA IDENTITY FULL;
     CREATE FUNCTION mirror() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
       CASE TG_OP
@@ -167,7 +168,8 @@ fn cached_value_is_not_used_after_ddl_has_changed_it() {
     assert!(last_fetched(&mut task).contains("new"));
 }
 
-/// A commit that waits for a synchronous standby is streamed, but the table still has the old values.
+/// A commit that waits for a synchronous standby is streamed, but the table still has the old
+/// values.
 #[test]
 fn value_is_not_taken_from_before_a_commit_that_waits_for_a_standby() {
     let settings = [("synchronous_standby_names", "absent"), ("synchronous_commit", "local")];

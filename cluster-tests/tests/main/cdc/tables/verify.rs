@@ -36,8 +36,8 @@ fn finds_only_planted_rows(name: &str, format: &str) -> CdcTask {
          UPDATE t SET note = 'new' WHERE id = 3;
          INSERT INTO t SELECT g, 'x', repeat('a', 3000) FROM generate_series(100, 400) g",
     );
-    // Rows from ID 100 on are inserted, updated, deleted and given new keys. A key change writes the body too,
-    // because the new key's row would otherwise lack it.
+    // Rows from ID 100 on are inserted, updated, deleted and given new keys. A key change writes
+    // the body too, because the new key's row would otherwise lack it.
     let mut client = task.address.connect().unwrap();
     let write = |round| {
         let id = 100 + round * 37 % 300;

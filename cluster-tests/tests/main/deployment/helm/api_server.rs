@@ -1,4 +1,5 @@
-//! Installs the chart on a real Kubernetes control plane. It has no machines, so pods are admitted but never run.
+//! Installs the chart on a real Kubernetes control plane. It has no machines, so pods are admitted
+//! but never run.
 
 use std::process::Command;
 

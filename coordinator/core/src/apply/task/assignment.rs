@@ -16,7 +16,8 @@ use crate::state::task::shard::{Assignment, Shard, SpecRevisions};
 const MAX_PLAUSIBLE_EPOCH: Epoch = Epoch(1 << 62);
 
 impl Task {
-    /// Has every shard reassigned to its owner, which then reads the requests in its assignment again.
+    /// Has every shard reassigned to its owner, which then reads the requests in its assignment
+    /// again.
     pub(crate) fn restart_shards(&mut self, at_ms: i64) {
         for owner in self.shards.values_mut().filter_map(|shard| shard.assignment.as_mut()) {
             owner.given = SpecRevisions::default();
@@ -97,8 +98,8 @@ pub(crate) fn move_shard(state: &mut ClusterState, id: &ShardId, to: &NodeName) 
         return Err(Rejection::new(RejectionCode::Refused, object, "the node is draining")
             .with_remedy(format!("run `tidewire nodes resume {to}`, or choose another node")));
     }
-    // Once the cluster version allows empty shards, the leader checks the capacity before it proposes
-    // the move, because only the leader knows which shards are empty.
+    // Once the cluster version allows empty shards, the leader checks the capacity before it
+    // proposes the move, because only the leader knows which shards are empty.
     let full = !state.allows(Feature::EMPTY_SHARDS) && state.load_of(to) >= node.capacity;
 
     let task = state.tasks.get_mut(&id.task).ok_or_else(|| Rejection::no_task(&id.task))?;

@@ -1,4 +1,5 @@
-//! Renames a task. Its slot, its transactional IDs and its position keys derive from its ID, and stay.
+//! Renames a task. Its slot, its transactional IDs and its position keys derive from its ID, and
+//! stay.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

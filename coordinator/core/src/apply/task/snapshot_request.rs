@@ -13,8 +13,8 @@ use crate::state::outcome::{ApplyResult, Outcome, Rejection};
 use crate::state::query::snapshot_request::TableWork;
 
 /// Maximum number of tables named by a task's requests other than the newest. Above it, the oldest
-/// requests are removed. Tables that were dropped at the source would otherwise accumulate, because no
-/// later request names them.
+/// requests are removed. Tables that were dropped at the source would otherwise accumulate, because
+/// no later request names them.
 const MAX_SUPERSEDABLE_TABLES: usize = 10_000;
 
 /// Stores a request, and has the shard reassigned to its owner so that the owner reads it.
@@ -51,7 +51,8 @@ fn remove_superseded(requests: &mut Vec<SnapshotRequest>, tables: &BTreeMap<u32,
     requests.retain_mut(|request| {
         let is_for_all = request.tables.is_empty();
         request.tables.retain(|oid| !tables.contains_key(oid));
-        // Remove a request that has lost its last table, because an empty list would select all tables.
+        // Remove a request that has lost its last table, because an empty list would select all
+        // tables.
         is_for_all || !request.tables.is_empty()
     });
     let mut named: usize = requests.iter().map(|request| request.tables.len()).sum();

@@ -1,5 +1,5 @@
-//! Notices when the problems of a task become more harmful while an alert on them is firing. A lasting minor
-//! problem would otherwise hide a later failure until the alert is repeated.
+//! Notices when the problems of a task become more harmful while an alert on them is firing. A
+//! lasting minor problem would otherwise hide a later failure until the alert is repeated.
 
 use std::cmp::Ordering;
 
@@ -20,7 +20,8 @@ impl Escalation {
         Self { announced, change: Ordering::Equal, change_ms: 0 }
     }
 
-    /// Records the task's most harmful problem. A less harmful one replaces the announced problem after `clear_ms`.
+    /// Records the task's most harmful problem. A less harmful one replaces the announced problem
+    /// after `clear_ms`.
     pub(super) fn observe(&mut self, worst: ProblemKind, elapsed_ms: u64, clear_ms: u64) {
         let change = worst.cmp(&self.announced);
         if change == self.change {

@@ -27,8 +27,8 @@ impl From<Facts> for TaskObservation {
     fn from(facts: Facts) -> Self {
         let Facts { phase, delay_ms, wal_bytes, fault, object_fault, warning, .. } = facts;
         let fault = match object_fault {
-            // An alert on the phase `Failed` fires for this table's error, so its message shows that
-            // error.
+            // An alert on the phase `Failed` fires for this table's error, so its message shows
+            // that error.
             Some(object) if object.counts_as_failure && phase == Phase::Synchronizing => {
                 Some(object.fault)
             }
@@ -204,9 +204,9 @@ impl AlertEvaluator {
         }
     }
 
-    /// For an alert on problems, returns whether the task now has a more harmful problem than the alert's last
-    /// message reported. A new leader does not know what that message reported, and assumes that it covered the first
-    /// complete list of problems that the leader sees.
+    /// For an alert on problems, returns whether the task now has a more harmful problem than the
+    /// alert's last message reported. A new leader does not know what that message reported, and
+    /// assumes that it covered the first complete list of problems that the leader sees.
     fn update_escalation(
         &mut self,
         task: &TaskId,

@@ -27,7 +27,8 @@ pub struct Facts {
     pub phase_is_known: bool,
     /// The health shown to users.
     pub health: Health,
-    /// Whether the task should run but has no current report. The missing report may show an obstacle.
+    /// Whether the task should run but has no current report. The missing report may show an
+    /// obstacle.
     pub awaits_report: bool,
     /// Lower bound on the replication delay in milliseconds. `None` if the task is not expected to
     /// keep up.
@@ -129,12 +130,13 @@ pub fn evaluate(when: &When, facts: &Facts) -> Option<bool> {
     };
     let health = match when.health.as_slice() {
         [] => Some(true),
-        // One shard with an obstacle makes the task degraded, even if other shards have yet to report.
+        // One shard with an obstacle makes the task degraded, even if other shards have yet to
+        // report.
         values if values.contains(&facts.health) => {
             (facts.phase_is_known || facts.health == Health::Degraded).then_some(true)
         }
-        // The result is unknown until a report arrives, because a restart or a failover does not show
-        // that an obstacle is gone.
+        // The result is unknown until a report arrives, because a restart or a failover does not
+        // show that an obstacle is gone.
         values if facts.awaits_report && values.contains(&Health::Degraded) => None,
         _ => facts.phase_is_known.then_some(false),
     };

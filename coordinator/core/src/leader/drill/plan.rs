@@ -195,7 +195,8 @@ impl DrillPlan {
         }
     }
 
-    /// Returns how long to freeze the victim so that its shards have been reassigned when it wakes up.
+    /// Returns how long to freeze the victim so that its shards have been reassigned when it wakes
+    /// up.
     #[must_use]
     pub fn freeze_ms(&self, timing: &Timing) -> u64 {
         timing.gone_after_silence_ms.max(self.lease_wait_ms(timing)) + FREEZE_MARGIN_MS

@@ -1,8 +1,9 @@
 //! Tracks the delay of each shard and detects shards that no node runs.
 //!
-//! A report describes a shard only while its node keeps sending heartbeats. Without them the delay grows
-//! with time. A shard is *stranded* when it should run but has had no live owner for longer than a
-//! failover takes. Task status, indicators and alerts all read these values, so that they agree.
+//! A report describes a shard only while its node keeps sending heartbeats. Without them the delay
+//! grows with time. A shard is *stranded* when it should run but has had no live owner for longer
+//! than a failover takes. Task status, indicators and alerts all read these values, so that they
+//! agree.
 
 use tidewire_shared::{Desired, Fault, FaultKind, Phase, Remedy, ShardId};
 
@@ -85,8 +86,8 @@ impl Observed {
         (report.phase == ShardPhase::Synchronizing).then_some(report)
     }
 
-    /// Explains why no node runs the shard: its owners keep dying, its owner is gone or does not start
-    /// it, or it is stranded.
+    /// Explains why no node runs the shard: its owners keep dying, its owner is gone or does not
+    /// start it, or it is stranded.
     #[must_use]
     pub fn outage(&self, id: &ShardId, shard: &Shard, now_ms: u64) -> Option<Fault> {
         if let Some(fault) = self.suspicion(id)
@@ -125,7 +126,8 @@ impl Observed {
         })
     }
 
-    /// Returns the largest delay among the shards, or `None` if the task is not meant to replicate now.
+    /// Returns the largest delay among the shards, or `None` if the task is not meant to replicate
+    /// now.
     #[must_use]
     pub fn delay(&self, task: &Task, now: Now) -> Option<Delay> {
         if !should_replicate(task) {
@@ -159,10 +161,11 @@ fn should_replicate(task: &Task) -> bool {
     task.desired() == Desired::Running && task.precheck_state() == PrecheckState::Granted
 }
 
-/// Estimates from the replicated state up to which wall-clock time a shard has delivered its source.
+/// Estimates from the replicated state up to which wall-clock time a shard has delivered its
+/// source.
 ///
-/// A checkpoint alone is not enough: an idle copy writes none, and one written during a backlog is newer
-/// than its data. The last indicators cover both cases, to within their one-minute interval.
+/// A checkpoint alone is not enough: an idle copy writes none, and one written during a backlog is
+/// newer than its data. The last indicators cover both cases, to within their one-minute interval.
 fn replicated_until_ms(task: &Task, shard: &Shard) -> i64 {
     let checkpoint_ms = shard.checkpoint().map(|checkpoint| checkpoint.at_ms);
     let minute =

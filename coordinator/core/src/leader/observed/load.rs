@@ -1,5 +1,5 @@
-//! Counts the shards that use a node's capacity. A copy shard without partitions uses none once it has
-//! started.
+//! Counts the shards that use a node's capacity. A copy shard without partitions uses none once it
+//! has started.
 
 use std::collections::BTreeMap;
 
@@ -13,8 +13,8 @@ use crate::state::task::Task;
 use crate::state::task::shard::Shard;
 
 impl Observed {
-    /// Returns the load of each node that has any. The shards of a node's earlier process do not count,
-    /// because a full node could otherwise never take them back.
+    /// Returns the load of each node that has any. The shards of a node's earlier process do not
+    /// count, because a full node could otherwise never take them back.
     #[must_use]
     pub fn loads<'s>(&self, state: &'s ClusterState) -> BTreeMap<&'s NodeName, u32> {
         let mut loads = BTreeMap::new();

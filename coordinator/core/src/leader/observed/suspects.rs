@@ -19,8 +19,8 @@ use crate::state::task::shard::{Assignment, Shard};
 /// After this many of its owners have died in a row, a shard starts only where no other shard is
 /// starting.
 const DEATHS_TO_START_ALONE: usize = 2;
-/// A task fails after this many owners have died while one of its shards was the only suspect on the
-/// node. Fewer deaths can have other causes, such as a host that restarts repeatedly.
+/// A task fails after this many owners have died while one of its shards was the only suspect on
+/// the node. Fewer deaths can have other causes, such as a host that restarts repeatedly.
 const DEATHS_TO_FAIL: u32 = 5;
 /// For how long after its assignment a shard counts as recently started.
 const START_MS: u64 = 20_000;

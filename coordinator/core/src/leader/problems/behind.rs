@@ -80,8 +80,9 @@ pub(super) fn remedy(bottleneck: Bottleneck, spec: &TaskSpec) -> Remedy {
     }
 }
 
-/// Returns the remedy for a throttled Kafka client. A response does not say which quota has throttled it, so the
-/// command sets the quota of the user and client ID together, which the brokers rank above all others.
+/// Returns the remedy for a throttled Kafka client. A response does not say which quota has
+/// throttled it, so the command sets the quota of the user and client ID together, which the
+/// brokers rank above all others.
 fn raise_quota(
     quota: &str,
     brokers: &[String],

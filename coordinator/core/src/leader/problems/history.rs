@@ -25,8 +25,8 @@ struct TaskHistory {
     first_seen: BTreeMap<Key, FirstSeen>,
 }
 
-/// Identifies a problem across evaluations. The key stays the same when the problem's message or group
-/// changes.
+/// Identifies a problem across evaluations. The key stays the same when the problem's message or
+/// group changes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Key {
     kind: ProblemKind,
@@ -50,7 +50,8 @@ impl ProblemHistory {
         self.tasks.retain(|id, _| state.task(id).is_some());
     }
 
-    /// Records a task's current problems. Only a streaming task reports all problems of its tables and topics.
+    /// Records a task's current problems. Only a streaming task reports all problems of its tables
+    /// and topics.
     pub fn record(&mut self, task: &Task, problems: &[Problem], is_streaming: bool, wall_ms: i64) {
         let history = self.tasks.entry(task.id().clone()).or_default();
         history.was_known |=

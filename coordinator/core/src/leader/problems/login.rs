@@ -4,8 +4,8 @@
 use tidewire_shared::documents::spec::{KafkaSecurity, Sasl};
 use tidewire_shared::{FaultKind, Remedy, SecretRef, TaskSpec};
 
-/// Returns how to change the password of the login that has failed with an error of this `kind`. `resolved` is
-/// `spec` with the fields of its connections.
+/// Returns how to change the password of the login that has failed with an error of this `kind`.
+/// `resolved` is `spec` with the fields of its connections.
 pub(super) fn password_remedy(
     spec: &TaskSpec,
     resolved: &TaskSpec,

@@ -83,7 +83,8 @@ impl Movable<'_> {
     }
 }
 
-/// Returns the shards that may be moved: from the most loaded node first, then the longest-assigned.
+/// Returns the shards that may be moved: from the most loaded node first, then the
+/// longest-assigned.
 fn movable_shards<'s>(plan: &Plan<'s>) -> Vec<Movable<'s>> {
     let shards = plan.state.shards().filter(|(id, task, shard)| {
         may_move(plan, id, shard) && !plan.observed.runs_empty(task, id, shard)
@@ -100,9 +101,9 @@ fn movable_shards<'s>(plan: &Plan<'s>) -> Vec<Movable<'s>> {
     movable
 }
 
-/// Picks a shard that `to` can run and whose move would reduce the imbalance. Among the shards of the
-/// most loaded nodes, it prefers the task that is spread least evenly, because one task may have all
-/// the work.
+/// Picks a shard that `to` can run and whose move would reduce the imbalance. Among the shards of
+/// the most loaded nodes, it prefers the task that is spread least evenly, because one task may
+/// have all the work.
 fn shard_to_move(plan: &Plan<'_>, movable: &[Movable<'_>], to: &Candidate) -> Option<ShardId> {
     movable
         .iter()

@@ -35,8 +35,8 @@ pub(super) fn reconcile(plan: &mut Plan<'_>) {
             || shard.assignment().is_some_and(|owner| plan.is_lost(task, owner));
         if is_urgent { &mut reports } else { &mut can_wait }.push(report);
     }
-    // The first batch of each interval has all shards, so that urgent batches do not postpone the other
-    // shards.
+    // The first batch of each interval has all shards, so that urgent batches do not postpone the
+    // other shards.
     let interval_of = |ms: u64| ms / period_ms.max(1);
     if interval_of(plan.now.mono_ms) > interval_of(plan.observed.checkpointed_ms) {
         reports.append(&mut can_wait);

@@ -125,9 +125,9 @@ fn next_round(plan: &Plan<'_>, route: Route, stalled: &[Stalled<'_>]) -> Option<
     let probes = plan.observed.routes.probes.get(&route);
     let number = probes.map_or(0, |it| it.rounds) + 1;
     let mut witnesses = probes.map(|it| unconfirmed(it, stalled)).unwrap_or_default();
-    // The tasks of a route take turns in providing the spec for the probes, so that a task with invalid
-    // credentials cannot block the others. A confirming round uses the same task as the round that it
-    // confirms.
+    // The tasks of a route take turns in providing the spec for the probes, so that a task with
+    // invalid credentials cannot block the others. A confirming round uses the same task as the
+    // round that it confirms.
     let previous = probes.and_then(|it| plan.state.task(&it.task));
     let previous = previous.filter(|task| Route::of(task.spec()) == route);
     let next = || Some(stalled.get(number.checked_rem(stalled.len())?)?.task);

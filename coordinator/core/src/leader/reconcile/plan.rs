@@ -188,8 +188,8 @@ impl<'r> Plan<'r> {
             };
             (!self.has_untried_node(spec, avoided)).then(least_bad).flatten()
         };
-        // Accept a node with a wrong clock rather than wait for a full node, because this task's target
-        // may accept that clock.
+        // Accept a node with a wrong clock rather than wait for a full node, because this task's
+        // target may accept that clock.
         let with_any_clock = || choose(capable(), placement, &self.unsuitable(id, shard));
         choose(capable(), placement, avoided).or_else(with_any_clock).or_else(fallback).cloned()
     }

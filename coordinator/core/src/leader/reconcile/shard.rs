@@ -32,8 +32,8 @@ use crate::state::task::shard::{Assignment, Shard, SpecRevisions};
 pub(super) fn reconcile(plan: &mut Plan<'_>) {
     for task in plan.tasks() {
         reshard(plan, task);
-        // `ClearFault` restarts the task. Unlike a resume, it does not acknowledge a gap on the user's
-        // behalf.
+        // `ClearFault` restarts the task. Unlike a resume, it does not acknowledge a gap on the
+        // user's behalf.
         if plan.observed.files().retries(task, plan.now.wall_ms) {
             plan.propose(CommandKind::ClearFault { task: task.id().clone() });
         }
@@ -255,8 +255,8 @@ impl OwnedShard<'_> {
         let probes = plan.observed.routes.probes_of(self.task.spec());
         let obstacle = probes.and_then(|probes| probes.obstacle_of(&self.owner.node));
         match plan.observed.prepared.get(&self.id) {
-            // Reassign at once, because Kafka fences the old owner. An isolated owner would wait for
-            // its commit to time out before it released the shard.
+            // Reassign at once, because Kafka fences the old owner. An isolated owner would wait
+            // for its commit to time out before it released the shard.
             Some((node, _))
                 if *node == next.node
                     && obstacle.is_some()

@@ -12,7 +12,8 @@ use super::message::{MessageKind, ResolveReason};
 /// resolution can always be sent.
 pub const MESSAGES_PER_HOUR: usize = 10;
 
-/// A repeat interval so short that an alert's next message is due at once, unless the rate limit delays it.
+/// A repeat interval so short that an alert's next message is due at once, unless the rate limit
+/// delays it.
 pub const AT_ONCE: Period = Period(1);
 
 const HOUR_MS: u64 = 3_600_000;

@@ -22,8 +22,8 @@ pub const MAX_OUTBOX: usize = 5_000;
 pub struct Alerts {
     pub(crate) channels: BTreeMap<ChannelName, Registered<Channel>>,
     pub(crate) standings: BTreeMap<(TaskId, AlertName), AlertState>,
-    /// The pending messages by ID. They are in an `Arc` because every coordinator clones the state for
-    /// each command.
+    /// The pending messages by ID. They are in an `Arc` because every coordinator clones the state
+    /// for each command.
     outbox: BTreeMap<u64, Arc<Message>>,
     history: Ring<Arc<Message>>,
     /// Number of messages created so far.

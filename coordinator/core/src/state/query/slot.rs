@@ -12,8 +12,8 @@ use crate::state::task::Task;
 impl ClusterState {
     /// Returns the spec whose WAL budget applies while the task is not streaming.
     ///
-    /// A restored task does not drop its slot until it has run again, because a task that the backup
-    /// does not contain may have adopted the slot.
+    /// A restored task does not drop its slot until it has run again, because a task that the
+    /// backup does not contain may have adopted the slot.
     #[must_use]
     pub fn idle_slot_spec(&self, task: &Task) -> Arc<TaskSpec> {
         let spec = match task.spec.as_postgres() {

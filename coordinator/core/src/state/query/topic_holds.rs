@@ -16,8 +16,8 @@ impl ClusterState {
         self.topic_holds.get(task).unwrap_or(&NONE)
     }
 
-    /// Returns what a task's shards run: the spec without the topics that are cut over, and the topics
-    /// that stay selected but are not read.
+    /// Returns what a task's shards run: the spec without the topics that are cut over, and the
+    /// topics that stay selected but are not read.
     #[must_use]
     pub fn apply_topic_holds(&self, spec: &TaskSpec) -> (TaskSpec, Vec<String>) {
         let holds = self.topic_holds(spec.name());

@@ -9,8 +9,8 @@ use super::{PrecheckState, Task};
 /// A resume acknowledges at most this many failures, the newest ones.
 const MAX_ACKNOWLEDGEMENTS: usize = 8;
 
-/// Maximum number of automatic recoveries of a task within [`RECOVERY_PERIOD_MS`]. `atLimit: drop_slot`
-/// and recoveries could otherwise alternate without a pause.
+/// Maximum number of automatic recoveries of a task within [`RECOVERY_PERIOD_MS`].
+/// `atLimit: drop_slot` and recoveries could otherwise alternate without a pause.
 const MAX_RECOVERIES: usize = 3;
 const RECOVERY_PERIOD_MS: i64 = 24 * 3_600_000;
 /// How long a task stays failed before an automatic recovery, so that its alert rules fire.
@@ -72,16 +72,16 @@ impl Task {
         failures.take(MAX_ACKNOWLEDGEMENTS).collect()
     }
 
-    /// Returns whether `onSlotLoss: repair` applies to the task's failure. Only a node can tell whether the
-    /// slot is lost.
+    /// Returns whether `onSlotLoss: repair` applies to the task's failure. Only a node can tell
+    /// whether the slot is lost.
     #[must_use]
     pub fn awaits_recovery(&self, now_ms: i64) -> bool {
         let recovers = self
             .spec()
             .as_postgres()
             .is_some_and(|it| it.source.on_slot_loss == OnSlotLoss::Repair);
-        // A `SourceHistory` failure is not recovered from, because a restored server looks continuous
-        // once its WAL has passed the task's position.
+        // A `SourceHistory` failure is not recovered from, because a restored server looks
+        // continuous once its WAL has passed the task's position.
         let has_failed = self.failure().is_some_and(|failure| {
             failure.fault.kind == FaultKind::SourceState
                 && now_ms - failure.at_ms >= RECOVERY_DELAY_MS

@@ -6,7 +6,8 @@
 //!      └──────────────────── the source has grown ◄──────────────────┘              cut over
 //! ```
 //!
-//! Topics are stopped before the last translation, so that their shards cannot overwrite its result.
+//! Topics are stopped before the last translation, so that their shards cannot overwrite its
+//! result.
 
 mod findings;
 #[cfg(test)]
@@ -146,7 +147,8 @@ impl Situation<'_> {
         self.holds.get(topic) == Some(&TopicHold::CutOver)
     }
 
-    /// Returns the last copied offsets of these topics, and the accepted findings, for the audit log.
+    /// Returns the last copied offsets of these topics, and the accepted findings, for the audit
+    /// log.
     pub(super) fn audit_notes(&self, topics: &BTreeSet<String>) -> Vec<String> {
         let partitions = self.facts.partitions.iter().filter(|at| topics.contains(&at.topic));
         let offsets = partitions.map(|at| {

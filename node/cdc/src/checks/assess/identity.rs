@@ -1,5 +1,6 @@
-//! The replica identity of a table. Without a usable one, publishing the table makes the application's UPDATE
-//! and DELETE fail. It must also have the columns of the record key, the partitioning and the row filter.
+//! The replica identity of a table. Without a usable one, publishing the table makes the
+//! application's UPDATE and DELETE fail. It must also have the columns of the record key, the
+//! partitioning and the row filter.
 
 use tidewire_shared::Remedy;
 use tidewire_shared::documents::spec::{ObjectRule, PartitionPolicy, PostgresTask, RecordKey};
@@ -16,8 +17,8 @@ use crate::values::identifier::{identifier, qualified};
 const SET_IDENTITY: &str = "set the replica identity";
 const HARM: &str = "and publishing such a table makes the application's UPDATE and DELETE fail";
 
-/// How a table can get a usable replica identity. An index is the last choice: PostgreSQL lets a migration drop
-/// it, and then refuses the application's updates.
+/// How a table can get a usable replica identity. An index is the last choice: PostgreSQL lets a
+/// migration drop it, and then refuses the application's updates.
 #[derive(Clone, Copy)]
 enum Advice<'a> {
     Default,
@@ -26,9 +27,11 @@ enum Advice<'a> {
     Index(&'a UniqueKey),
     /// For a partition, the index that is attached to the identity of its root.
     AttachedIndex,
-    /// Replicate no updates or deletes, because every possible replica identity has an unpublished column.
+    /// Replicate no updates or deletes, because every possible replica identity has an unpublished
+    /// column.
     InsertsOnly,
-    /// Use an index with more columns. The replica identity lacks columns that the task needs, but cannot be FULL.
+    /// Use an index with more columns. The replica identity lacks columns that the task needs, but
+    /// cannot be FULL.
     WiderIndex,
 }
 
@@ -203,8 +206,9 @@ fn defect(
     })
 }
 
-/// Returns a list of columns that contains each generated column that is published. A managed publication includes
-/// the stored ones, unless it has a column list for the table, which must cover the replica identity.
+/// Returns a list of columns that contains each generated column that is published. A managed
+/// publication includes the stored ones, unless it has a column list for the table, which must
+/// cover the replica identity.
 fn published_generated_columns(
     assessor: &Assessor<'_>,
     rule: &ObjectRule,
@@ -247,8 +251,9 @@ pub(super) fn filter_column_names(rule: &ObjectRule) -> Vec<String> {
     condition(rule).iter().flat_map(Condition::columns).map(str::to_owned).collect()
 }
 
-/// Returns the problem of a row filter that does not fit the table's columns. The table waits for a correction only
-/// if the filter needs a column outside `identity`. Otherwise the decoder reports the invalid filter.
+/// Returns the problem of a row filter that does not fit the table's columns. The table waits for a
+/// correction only if the filter needs a column outside `identity`. Otherwise the decoder reports
+/// the invalid filter.
 fn invalid_filter(
     rule: &ObjectRule,
     table: &TableFacts,
@@ -268,8 +273,8 @@ fn invalid_filter(
     ))
 }
 
-/// Whether REPLICA IDENTITY FULL is safe for the table. FULL makes the application's UPDATE fail if a publication
-/// leaves a column out.
+/// Whether REPLICA IDENTITY FULL is safe for the table. FULL makes the application's UPDATE fail if
+/// a publication leaves a column out.
 fn allows_full(table: &TableFacts, published: &[String], version_num: u32) -> bool {
     let has_unpublished =
         table.columns.iter().any(|column| column.generated && !published.contains(&column.name));

@@ -28,15 +28,16 @@ pub const MAX_RECORDS: u64 = 5_000_000;
 /// The maximum number of tables in one comparison, which reads their topic once. The catalog
 /// entries of these tables are written together.
 const MAX_TABLES: usize = 1_000;
-/// The pause after a comparison, which limits the connections and commits that many small tables cause.
+/// The pause after a comparison, which limits the connections and commits that many small tables
+/// cause.
 const MAX_PAUSE: Duration = Duration::from_secs(5);
-/// How long a comparison may make no progress. The limit exists because the comparisons of the node's other tasks
-/// wait for this comparison.
+/// How long a comparison may make no progress. The limit exists because the comparisons of the
+/// node's other tasks wait for this comparison.
 const MAX_WAIT: Duration = Duration::from_secs(600);
 /// By how much the wait of a table grows with each attempt that fails.
 const BACKOFF_FACTOR: u32 = 4;
-/// The number of observations of the catalog that must follow a difference before the difference is final. Two of
-/// these observations may have begun before the difference was found.
+/// The number of observations of the catalog that must follow a difference before the difference is
+/// final. Two of these observations may have begun before the difference was found.
 const OBSERVATIONS: u32 = 3;
 
 /// The result for each table of a comparison.
@@ -69,8 +70,9 @@ impl Plan<'_> {
         (self.interval / 10).min(MAX_PAUSE)
     }
 
-    /// Returns the comparison of the due table whose last attempt is the oldest. Other tables of its topic are
-    /// included after half of their wait, so that the topic is not read for each of them.
+    /// Returns the comparison of the due table whose last attempt is the oldest. Other tables of
+    /// its topic are included after half of their wait, so that the topic is not read for each of
+    /// them.
     #[must_use]
     pub fn due(&self, state: &TablePositions, now_ms: i64) -> Option<ComparisonRequest> {
         // A time in the future counts by its distance, so a wrong clock at most doubles the wait.
@@ -144,8 +146,8 @@ impl Attempt {
         &self.tables
     }
 
-    /// Stores the result of the comparison. A difference becomes final only after the task has looked for DDL and
-    /// dead letters that explain the difference.
+    /// Stores the result of the comparison. A difference becomes final only after the task has
+    /// looked for DDL and dead letters that explain the difference.
     pub fn finish(&mut self, result: Result<Findings, Fault>, observations: u64) {
         let findings = result.unwrap_or_else(|fault| self.failed(&fault.to_string()));
         if findings.values().any(Finding::is_difference) {
@@ -223,8 +225,8 @@ impl Evidence {
                 return Finding::Inconclusive(reason.to_owned());
             }
             Verdict::Match => return Finding::Match,
-            // Only differing values count. Retention may have removed the records of missing rows, and also the
-            // delete of an extra row in another partition.
+            // Only differing values count. Retention may have removed the records of missing rows,
+            // and also the delete of an extra row in another partition.
             Verdict::Differs if has_expired_records && tally.different > 0 => {
                 return Finding::Differs { missing: 0, extra: 0, different: tally.different };
             }

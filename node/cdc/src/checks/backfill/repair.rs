@@ -1,8 +1,8 @@
-//! Repairs tables in rounds. A round compares the tables of one topic with that topic, and then sends the
-//! current rows for the keys that differ to the merger.
+//! Repairs tables in rounds. A round compares the tables of one topic with that topic, and then
+//! sends the current rows for the keys that differ to the merger.
 //!
-//! A *check* is such a comparison of a small table that has a warning. It writes nothing, and clears the
-//! warning if nothing differs.
+//! A *check* is such a comparison of a small table that has a warning. It writes nothing, and
+//! clears the warning if nothing differs.
 
 mod comparison;
 mod keys;
@@ -47,9 +47,9 @@ pub(super) struct Repairs {
 }
 
 impl Repairs {
-    /// Creates the repair state of a new pipeline. A comparison that an earlier pipeline started keeps running,
-    /// unless one of its tables has a changelog, whose repair needs the keys that have changed since the comparison
-    /// began.
+    /// Creates the repair state of a new pipeline. A comparison that an earlier pipeline started
+    /// keeps running, unless one of its tables has a changelog, whose repair needs the keys that
+    /// have changed since the comparison began.
     pub(super) fn resume<S: Steps>(session: &mut Session<'_, S>) -> Self {
         if let Some((_, tables)) = session.steps.running_comparison()
             && tables.iter().any(|table| session.tables().changelog(*table).is_some())
@@ -115,8 +115,8 @@ impl Repairs {
             if session.tables().repair_phase(table) != RepairPhase::Running {
                 self.automatic.insert(table);
             }
-            // If `onDrift: repair` does not apply, only `unchangedValues: fetch` starts a repair. That repair must
-            // not add or delete rows.
+            // If `onDrift: repair` does not apply, only `unchangedValues: fetch` starts a repair.
+            // That repair must not add or delete rows.
             let only_values = !session.schedule.repairs_drift(table);
             session.apply(table, TableEvent::RepairBegun { only_values }).await;
             session.end_attempt().await;
@@ -144,8 +144,9 @@ impl Repairs {
         doubtful_tables
             .retain(|other| !tables.contains(other) && may_lack_rows(&session.tables(), *other));
 
-        // Other tables in this topic may own some of the keys that seem to be extra. The first round therefore
-        // deletes nothing. If that round finds extra keys, a second round reads those tables too.
+        // Other tables in this topic may own some of the keys that seem to be extra. The first
+        // round therefore deletes nothing. If that round finds extra keys, a second round reads
+        // those tables too.
         let is_first = tables.iter().all(|table| !self.rounds.contains_key(table));
         if mode == Mode::Repair && (doubtful_tables.is_empty() || !is_first) {
             allow_deletes(session, tables).await;
@@ -305,8 +306,8 @@ async fn count_rows<S: Steps>(session: &mut Session<'_, S>) {
 
 /// Returns the tables of one topic that are due for a repair, or else for a check.
 fn next_comparison<S: Steps>(session: &Session<'_, S>) -> Option<(Mode, Vec<TableOid>)> {
-    // A check starts only if no comparison of another task is in its way, because this task's snapshots would have
-    // to wait together with the check.
+    // A check starts only if no comparison of another task is in its way, because this task's
+    // snapshots would have to wait together with the check.
     let check = session.steps.can_compare().then_some(Mode::Check);
     [Mode::Repair].into_iter().chain(check).find_map(|mode| {
         let due = session.due_comparisons(mode, MAX_TABLES);
@@ -335,8 +336,8 @@ fn may_lack_rows(tables: &TablePositions, table: TableOid) -> bool {
     tables.snapshot_phase(table) != SnapshotPhase::Complete || tables.drift(table).next().is_some()
 }
 
-/// Returns the end offsets of a table's topic at the table's last truncate. Returns no offsets if a warning may
-/// concern records before that truncate.
+/// Returns the end offsets of a table's topic at the table's last truncate. Returns no offsets if a
+/// warning may concern records before that truncate.
 fn offsets_after_truncate(tables: &TablePositions, table: TableOid) -> PartitionOffsets {
     let is_unrelated = |cause: DriftCause| {
         cause == DriftCause::Rewritten || cause.policy().resolution != Resolution::Repair

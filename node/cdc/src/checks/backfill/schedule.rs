@@ -21,15 +21,16 @@ struct Retry {
     last_wait: Duration,
 }
 
-/// What one pipeline remembers in order to choose its next read. Times are those of a monotonic clock.
+/// What one pipeline remembers in order to choose its next read. Times are those of a monotonic
+/// clock.
 #[derive(Debug, Default)]
 pub(super) struct Schedule {
     automatic: AutomaticRepairs,
     max_repair_rows: Option<u64>,
     /// The tables that had an error.
     retries: BTreeMap<TableOid, Retry>,
-    /// The estimated rows of each table, kept only if the last row of the snapshot must be marked. An empty table
-    /// has no row to mark, so empty tables are read first.
+    /// The estimated rows of each table, kept only if the last row of the snapshot must be marked.
+    /// An empty table has no row to mark, so empty tables are read first.
     sizes: BTreeMap<TableOid, u64>,
     /// The tables that could not be read together with others.
     read_alone: BTreeSet<TableOid>,
@@ -82,7 +83,8 @@ impl Schedule {
         self.read_alone.extend(tables);
     }
 
-    /// Returns the tables whose snapshots can run: those without an error first, then those that have begun.
+    /// Returns the tables whose snapshots can run: those without an error first, then those that
+    /// have begun.
     pub(super) fn snapshots(&self, tables: &TablePositions, now: Duration) -> Vec<TableOid> {
         let mut ready: Vec<_> = tables.pending.iter().copied().collect();
         ready.retain(|table| self.is_readable(tables, *table, now));
@@ -100,7 +102,8 @@ impl Schedule {
         ready
     }
 
-    /// Returns the first of [`Self::snapshots`] that have not been tried yet, and so may be read together.
+    /// Returns the first of [`Self::snapshots`] that have not been tried yet, and so may be read
+    /// together.
     pub(super) fn untried_snapshots(
         &self,
         tables: &TablePositions,
@@ -153,8 +156,8 @@ impl Schedule {
             && (self.max_repair_rows.is_none() || self.is_within_limit.get(&table) == Some(&true))
     }
 
-    /// Delays the next automatic comparison of a table. The pause grows while its repairs fail, because a
-    /// repair's own dead letters are new drift.
+    /// Delays the next automatic comparison of a table. The pause grows while its repairs fail,
+    /// because a repair's own dead letters are new drift.
     pub(super) fn pause(&mut self, table: TableOid, now: Duration, pause: Duration) {
         let doublings = self.failures.get(&table).map_or(0, |count| count - 1).min(MAX_DOUBLINGS);
         self.automatic_at.insert(table, now + pause * (1 << doublings));
@@ -169,8 +172,8 @@ impl Schedule {
         }
     }
 
-    /// Returns the tables that are due for a repair or a check: those without an error first, then those whose
-    /// changes are withheld.
+    /// Returns the tables that are due for a repair or a check: those without an error first, then
+    /// those whose changes are withheld.
     pub(super) fn comparisons(
         &self,
         mode: Mode,
@@ -213,7 +216,8 @@ impl Schedule {
         let has_cause =
             tables.drift(table).any(|cause| self.automatic.covers(cause, repairs_drift));
 
-        // Each pipeline repeats a failed repair once, because a new document may have removed the cause.
+        // Each pipeline repeats a failed repair once, because a new document may have removed the
+        // cause.
         let is_untried = repairs_drift && !self.failures.contains_key(&table);
         let has_new_drift = tables.repair(table).is_some_and(|repair| repair.outdated);
         let may_try =

@@ -1,4 +1,5 @@
-//! What all reads share: attempts, the wait for open writers, rate limits, and the merger's replies.
+//! What all reads share: attempts, the wait for open writers, rate limits, and the merger's
+//! replies.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,10 +14,11 @@ use crate::stream::snapshot::{Chunk, ChunkLimits, ChunkReply, ReaderEvent, TaskT
 use crate::tables::table_rules::TableRule;
 use crate::tables::table_state::TableEvent;
 
-/// The size of a chunk under [`Settings::has_small_inputs`]. Only a table of one page then counts as small.
+/// The size of a chunk under [`Settings::has_small_inputs`]. Only a table of one page then counts
+/// as small.
 const SMALL_CHUNK_BYTES: usize = 8 << 10;
-/// The maximum size of a chunk. A pipeline delivers this much in about 30 ms. Half this size would make a snapshot
-/// a quarter slower.
+/// The maximum size of a chunk. A pipeline delivers this much in about 30 ms. Half this size would
+/// make a snapshot a quarter slower.
 const MAX_CHUNK_BYTES: usize = 2 << 20;
 /// How long a table waits for open transactions before tables that had an error get another turn.
 const WRITER_YIELD_TIMEOUT: Duration = Duration::from_secs(60);
@@ -73,9 +75,10 @@ impl<'a, S: Steps> Session<'a, S> {
 
     /// Returns the tables whose snapshots can run, in their order.
     ///
-    /// A task that hides columns first waits for an observation of the catalog, which tells it the partitions of
-    /// each table. Otherwise a partition that is detached right after the snapshot would join the task as an
-    /// unrelated table, and reveal the values that the snapshot has masked.
+    /// A task that hides columns first waits for an observation of the catalog, which tells it the
+    /// partitions of each table. Otherwise a partition that is detached right after the snapshot
+    /// would join the task as an unrelated table, and reveal the values that the snapshot has
+    /// masked.
     pub(super) fn ready_snapshots(&self) -> Vec<TableOid> {
         let view = self.steps.view();
         let ready = self.schedule.snapshots(&view.tables, self.steps.now());
@@ -90,8 +93,8 @@ impl<'a, S: Steps> Session<'a, S> {
     /// Returns up to `limit` tables that are due for a repair or a check.
     pub(super) fn due_comparisons(&self, mode: Mode, limit: usize) -> Vec<TaskTable> {
         let view = self.steps.view();
-        // No comparison starts before the first observation of the catalog, because drift that is found during a
-        // round outdates the round.
+        // No comparison starts before the first observation of the catalog, because drift that is
+        // found during a round outdates the round.
         if view.observations == 0 {
             return Vec::new();
         }
@@ -151,8 +154,9 @@ impl<'a, S: Steps> Session<'a, S> {
         self.steps.view().emitted.is_some()
     }
 
-    /// Waits until a new transaction sees every change of `table` that has been streamed so far. Fails if the wait
-    /// is long and another table could be read instead. The table gives way to a comparison only after `patience`.
+    /// Waits until a new transaction sees every change of `table` that has been streamed so far.
+    /// Fails if the wait is long and another table could be read instead. The table gives way to a
+    /// comparison only after `patience`.
     pub(super) async fn wait_for_writers(
         &mut self,
         table: TableOid,
@@ -215,9 +219,9 @@ impl<'a, S: Steps> Session<'a, S> {
         self.chunk_limits()
     }
 
-    /// Returns the maximum size of the next chunk. Changes wait behind the chunks in flight, so a chunk is no
-    /// larger than a Kafka transaction, whose size follows the target's speed. Under a rate limit, small chunks
-    /// also keep the load even.
+    /// Returns the maximum size of the next chunk. Changes wait behind the chunks in flight, so a
+    /// chunk is no larger than a Kafka transaction, whose size follows the target's speed. Under a
+    /// rate limit, small chunks also keep the load even.
     pub(super) fn chunk_limits(&self) -> ChunkLimits {
         let cap = |most: usize, limit: Option<u64>| {
             limit.and_then(|limit| usize::try_from(limit).ok()).map_or(most, |it| it.min(most))

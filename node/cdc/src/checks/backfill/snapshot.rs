@@ -1,4 +1,5 @@
-//! Reads the pending tables. Many small ones share an attempt, and the others are scanned one at a time.
+//! Reads the pending tables. Many small ones share an attempt, and the others are scanned one at a
+//! time.
 
 use std::time::Duration;
 
@@ -112,8 +113,8 @@ async fn scan<S: Steps>(
     Ok(())
 }
 
-/// Reads the small tables among `candidates` together, in one attempt. Each table that the attempt does not finish
-/// is later read by itself.
+/// Reads the small tables among `candidates` together, in one attempt. Each table that the attempt
+/// does not finish is later read by itself.
 async fn read_small<S: Steps>(
     session: &mut Session<'_, S>,
     candidates: &[TableOid],
@@ -132,8 +133,8 @@ async fn read_small<S: Steps>(
     Ok(())
 }
 
-/// Sends the chunks of the small tables among `candidates`. It does not wait for open writers, and instead discards
-/// a chunk that does not see an open writer of the chunk's table.
+/// Sends the chunks of the small tables among `candidates`. It does not wait for open writers, and
+/// instead discards a chunk that does not see an open writer of the chunk's table.
 async fn send_small<S: Steps>(
     session: &mut Session<'_, S>,
     candidates: &[TableOid],

@@ -76,7 +76,8 @@ pub trait Source {
     /// Returns what a new transaction sees.
     async fn visibility(&mut self) -> Result<Visibility, Fault>;
 
-    /// Selects each of `tables` that fits into one chunk for [`Self::read_small`], and returns the selected tables.
+    /// Selects each of `tables` that fits into one chunk for [`Self::read_small`], and returns the
+    /// selected tables.
     async fn find_small(
         &mut self,
         tables: &[TableOid],
@@ -109,7 +110,8 @@ pub trait Source {
     /// row's index.
     async fn addresses(&mut self, chunk: &Chunk) -> Result<Vec<(usize, Address)>, Fault>;
 
-    /// Reads rows by the `columns` of their replica identity. Returns `None` if the table has been dropped.
+    /// Reads rows by the `columns` of their replica identity. Returns `None` if the table has been
+    /// dropped.
     async fn look_up_values(
         &mut self,
         table: TableOid,
@@ -124,7 +126,8 @@ pub trait Comparisons {
     /// Holds the keys that differ.
     type Keys: KeyStore;
 
-    /// Returns the purpose and the tables of the comparison that has not been finished or discarded.
+    /// Returns the purpose and the tables of the comparison that has not been finished or
+    /// discarded.
     fn running_comparison(&self) -> Option<(Mode, Vec<TableOid>)>;
     /// Whether a comparison could start without waiting for that of another task.
     fn can_compare(&self) -> bool;

@@ -1,4 +1,5 @@
-//! Limits how long the changes of a table wait for the repair that is going to deliver their result.
+//! Limits how long the changes of a table wait for the repair that is going to deliver their
+//! result.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! Reports child tables whose rows appear in a task's table but whose changes are not captured, and what
-//! happens to the rows of a partition that leaves its table.
+//! Reports child tables whose rows appear in a task's table but whose changes are not captured, and
+//! what happens to the rows of a partition that leaves its table.
 
 use tidewire_delivery::precheck::{Finding, combined, lines, listed};
 use tidewire_shared::documents::spec::OnDrift;
@@ -9,8 +9,8 @@ use super::{SourceInput, tables};
 use crate::values::facts::{ChildTable, RelationKind, SourcePrecheck};
 use crate::values::identifier::qualified;
 
-/// Returns the problem of a running task whose tables have children that are not captured. Chunks are omitted,
-/// because their hypertable has an error of its own.
+/// Returns the problem of a running task whose tables have children that are not captured. Chunks
+/// are omitted, because their hypertable has an error of its own.
 #[must_use]
 pub fn child_table_problem(children: &[ChildTable]) -> Option<Problem> {
     let tables: Vec<_> = children.iter().filter(|child| !child.is_chunk()).cloned().collect();
@@ -34,7 +34,8 @@ pub(super) fn check(facts: &SourcePrecheck) -> Finding {
     )
 }
 
-/// Says what becomes of the rows of a partition or chunk that is removed, for which PostgreSQL streams nothing.
+/// Says what becomes of the rows of a partition or chunk that is removed, for which PostgreSQL
+/// streams nothing.
 pub(super) fn removed_partitions(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding {
     let partitioned: Vec<_> =
         tables::present(input, facts).filter(|(table, _)| table.kind.has_partitions()).collect();

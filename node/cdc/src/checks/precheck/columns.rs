@@ -142,8 +142,8 @@ fn generated(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Option<Finding>
     Some(Finding::warn(found, "these columns are not published, so records omit them", remedy))
 }
 
-/// Whether records can have `column`. They have a generated column only if it is in the column `list`
-/// (18+) or a user-managed publication includes it.
+/// Whether records can have `column`. They have a generated column only if it is in the column
+/// `list` (18+) or a user-managed publication includes it.
 pub(super) fn is_published(
     input: &SourceInput<'_>,
     facts: &SourcePrecheck,

@@ -1,4 +1,5 @@
-//! Detects an imported task that would repeat the records of the Debezium connector that it was imported from.
+//! Detects an imported task that would repeat the records of the Debezium connector that it was
+//! imported from.
 
 use tidewire_shared::Fault;
 use tidewire_shared::documents::spec::{
@@ -94,8 +95,8 @@ fn is_rehearsed(rule: &ObjectRule, table: &ResolvedTable) -> bool {
         .is_ok_and(|topic| !is_production_topic(&topic))
 }
 
-/// Whether some route may lead to `topic`. A rewrite cannot be inverted, but every such topic has the form of the
-/// template or of a rewrite's result, and the later rewrites leave it unchanged.
+/// Whether some route may lead to `topic`. A rewrite cannot be inverted, but every such topic has
+/// the form of the template or of a rewrite's result, and the later rewrites leave it unchanged.
 fn may_route_to(
     template: &str,
     rewrites: &[TopicRewrite],

@@ -27,9 +27,9 @@ pub struct CdcSuccessor<'a> {
 impl Successor for CdcSuccessor<'_> {
     type Position = PgPosition;
 
-    /// Whether this task succeeds `earlier`: both have the same source server and a common topic, and the same name
-    /// or slot. A renamed task is recognised by its predecessor's slot. Auxiliary topics do not count, because
-    /// unrelated tasks may share them.
+    /// Whether this task succeeds `earlier`: both have the same source server and a common topic,
+    /// and the same name or slot. A renamed task is recognised by its predecessor's slot. Auxiliary
+    /// topics do not count, because unrelated tasks may share them.
     fn follows(&self, earlier: &Earlier) -> bool {
         let is_auxiliary = |name: &str| self.spec.auxiliary_topics().any(|it| it == name);
         let mut topics = self.target.existing_topics().filter(|it| !is_auxiliary(&it.name));

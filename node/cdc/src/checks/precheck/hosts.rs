@@ -135,8 +135,8 @@ fn unawaited_standbys(check: &FailoverCheck<'_>) -> Option<Finding> {
     ))
 }
 
-/// Warns that Patroni may drop the task's slot. Patroni's configuration cannot be read by SQL, so only a copy of
-/// the slot shows that the slot is protected.
+/// Warns that Patroni may drop the task's slot. Patroni's configuration cannot be read by SQL, so
+/// only a copy of the slot shows that the slot is protected.
 fn dropped_by_patroni(check: &FailoverCheck<'_>) -> Option<Finding> {
     let FailoverCheck { source, topology, .. } = check;
     if !topology.has_patroni() || check.is_failover_slot() || topology.has_permanent_slot(Lsn::ZERO)
@@ -148,7 +148,8 @@ fn dropped_by_patroni(check: &FailoverCheck<'_>) -> Option<Finding> {
     Some(Finding::warn(
         "Patroni manages the server",
         "Patroni drops the slot while the task is paused or retrying, unless `slots` or `ignore_slots` has it",
-        // If the slot is to be copied, the failover verdict's remedy already has the entry for Patroni's `slots`.
+        // If the slot is to be copied, the failover verdict's remedy already has the entry for
+        // Patroni's `slots`.
         if is_to_be_copied { Default::default() } else { remedies::ignore_slots(&source.database) },
     ))
 }

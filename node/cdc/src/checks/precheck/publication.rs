@@ -180,7 +180,8 @@ const SHIFTED_COLUMNS_WARNING: &str =
 const SHIFTED_COLUMNS_REMEDY: &str =
     "list the partitions in objects instead of the root, or upgrade the server to 15 or later";
 
-/// Returns the problems of a running task whose `partitions` have other attribute numbers than their root.
+/// Returns the problems of a running task whose `partitions` have other attribute numbers than
+/// their root.
 #[must_use]
 pub fn shifted_partition_problems(partitions: &[TableName]) -> Vec<Problem> {
     let faults = partitions.iter().map(|partition| {

@@ -100,8 +100,8 @@ fn filter_has_unknown_column(table: &TableFacts, rule: &ObjectRule) -> bool {
     condition.columns().iter().any(|name| !has_column(table, name))
 }
 
-/// Reports excluded, masked or renamed columns that exist in none of the rule's tables. A typo could expose
-/// a column that was meant to be excluded.
+/// Reports excluded, masked or renamed columns that exist in none of the rule's tables. A typo
+/// could expose a column that was meant to be excluded.
 fn unmatched_columns(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Vec<String> {
     let mut problems = Vec::new();
     let present: Vec<_> = tables::present(input, facts).collect();
@@ -182,7 +182,8 @@ fn absent<'a>(table: &'a TableFacts, rule: &'a ObjectRule) -> impl Iterator<Item
     chosen.filter(|name| !has_column(table, name)).map(|name| identifier(name))
 }
 
-/// Reports excluded key columns, columns that their mask cannot be applied to, and a duplicate output name.
+/// Reports excluded key columns, columns that their mask cannot be applied to, and a duplicate
+/// output name.
 fn selection_errors(
     spec: &PostgresTask,
     table: &TableFacts,

@@ -12,7 +12,8 @@ use crate::values::identifier::qualified;
 const KEYLESS: &str = "in a table without a key, a row that changes during the snapshot can be \
     delivered twice, or not at all if the task leaves out updates";
 
-/// Checks that snapshots can read every row. `tables_exist` has already checked SELECT on the tables themselves.
+/// Checks that snapshots can read every row. `tables_exist` has already checked SELECT on the
+/// tables themselves.
 pub(super) fn check(
     input: &SourceInput<'_>,
     facts: &SourcePrecheck,

@@ -50,8 +50,9 @@ pub struct SourceInput<'a> {
 }
 
 impl SourceInput<'_> {
-    /// Returns the finding for a problem that only a recovery solves, such as a missing slot. For an update of a
-    /// stopped task the finding is only a warning, because the recovery may need that update.
+    /// Returns the finding for a problem that only a recovery solves, such as a missing slot. For
+    /// an update of a stopped task the finding is only a warning, because the recovery may need
+    /// that update.
     pub(super) fn until_recovery(&self, found: String, message: &str, remedy: Remedy) -> Finding {
         if self.is_continued || (self.is_stopped && self.before.is_some()) {
             Finding::warn(found, message, remedy)

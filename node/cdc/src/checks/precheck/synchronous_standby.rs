@@ -5,7 +5,8 @@
 use tidewire_delivery::precheck::Finding;
 use tidewire_shared::{Problem, ProblemKind, Remedy};
 
-/// Returns the problem of a running task if this value of `synchronous_standby_names` matches the task.
+/// Returns the problem of a running task if this value of `synchronous_standby_names` matches the
+/// task.
 #[must_use]
 pub fn synchronous_standby_problem(setting: &str) -> Option<Problem> {
     check(setting).into_problem(ProblemKind::Warning, "source")

@@ -37,7 +37,8 @@ pub struct TargetInput<'a> {
     pub source: Option<&'a SourcePrecheck>,
     /// Facts about the target.
     pub observed: &'a TargetPrecheck,
-    /// The names of the target's topics if a new task [needs them](super::needs_all_topics), and otherwise none.
+    /// The names of the target's topics if a new task [needs them](super::needs_all_topics), and
+    /// otherwise none.
     pub all_topics: Result<&'a [String], &'a Fault>,
 }
 
@@ -437,8 +438,9 @@ fn topic_problems(
     problems
 }
 
-/// Returns the problem of a compacted topic that is not meant to be compacted. The remedy `end_compaction` is not
-/// offered to a task that replaces Debezium, whose consumers already rely on the compaction.
+/// Returns the problem of a compacted topic that is not meant to be compacted. The remedy
+/// `end_compaction` is not offered to a task that replaces Debezium, whose consumers already rely
+/// on the compaction.
 fn compaction_problem(
     input: &TargetInput<'_>,
     topic: &TopicFacts,
@@ -447,7 +449,8 @@ fn compaction_problem(
     let what = format!("{} is compacted (cleanup.policy {})", topic.name, topic.cleanup_policy);
     let is_takeover = input.spec.replaces_debezium();
     let Some(Keyless { reason, is_certain, remedy }) = keyless(input, &topic.name) else {
-        // Records are changes, so the latest one for a key may not be enough to reconstruct the row.
+        // Records are changes, so the latest one for a key may not be enough to reconstruct the
+        // row.
         let what = format!("{what}, so earlier changes of a key are removed");
         return (!is_takeover).then(|| Problem::warn(what, end_compaction));
     };

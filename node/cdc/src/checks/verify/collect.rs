@@ -1,7 +1,7 @@
 //! Reduces source rows and delivered records to entries.
 //!
-//! Parsing and hashing change no state, so they run on several threads. What a record means for its table
-//! or for later records is returned as a [`Finding`], and applied in offset order.
+//! Parsing and hashing change no state, so they run on several threads. What a record means for its
+//! table or for later records is returned as a [`Finding`], and applied in offset order.
 
 use std::collections::{HashMap, HashSet};
 
@@ -55,15 +55,16 @@ pub struct EncodedRows<'a> {
     pub addresses: &'a EncodedBatch,
 }
 
-/// A result of parsing a record. The first finding of each record is a change, a tombstone or unreadable.
+/// A result of parsing a record. The first finding of each record is a change, a tombstone or
+/// unreadable.
 enum Finding {
     /// A change, and whether a tombstone may repeat it.
     Change {
         partition: u32,
         expects_tombstone: bool,
     },
-    /// A tombstone. `delete` is the entry to apply if no delete record precedes the tombstone, and is `None` if the
-    /// tombstone's table is unknown.
+    /// A tombstone. `delete` is the entry to apply if no delete record precedes the tombstone, and
+    /// is `None` if the tombstone's table is unknown.
     Tombstone {
         partition: u32,
         delete: Option<Entry>,
@@ -91,8 +92,8 @@ type RecordAddress<'a> = (u32, Option<&'a [u8]>);
 
 #[derive(Debug, Default)]
 pub(super) struct Table {
-    /// Whether all source rows of the table were added. Otherwise only the topic's records show which keys the table
-    /// has.
+    /// Whether all source rows of the table were added. Otherwise only the topic's records show
+    /// which keys the table has.
     pub(super) is_scanned: bool,
     /// The column names that records use.
     pub(super) columns: Vec<String>,
@@ -102,8 +103,9 @@ pub(super) struct Table {
     locating_columns: Vec<String>,
     /// The offset of the last truncate in each partition.
     truncated_at: HashMap<u32, i64>,
-    /// The timestamp and the LSN of the last truncate, if that is one record for all partitions. A truncate locks the
-    /// table exclusively, so every other change of the table is wholly before or after the truncate.
+    /// The timestamp and the LSN of the last truncate, if that is one record for all partitions. A
+    /// truncate locks the table exclusively, so every other change of the table is wholly before or
+    /// after the truncate.
     last_truncate: Option<(i64, u64)>,
     pub(super) history: TableHistory,
     /// Whether its deletes need the whole row of the topic.
@@ -120,7 +122,8 @@ impl Table {
         rows: [&'r Row<'r>; N],
     ) -> impl Iterator<Item = Option<Option<&'r str>>> {
         self.columns.iter().enumerate().map(move |(index, name)| {
-            // A search would take quadratic time for the usual record, which has all columns in order.
+            // A search would take quadratic time for the usual record, which has all columns in
+            // order.
             let in_order = rows[0].get(index).filter(|(column, _)| column == name);
             in_order.map(|(_, it)| it.as_deref()).or_else(|| value(rows, name))
         })
@@ -134,8 +137,8 @@ impl Table {
 
     /// Whether a truncate follows `event`.
     pub(super) fn is_truncated(&self, event: Event) -> bool {
-        // Compare the timestamps too. If the task has moved to another server, a record that follows the truncate can
-        // have a lower LSN than the truncate.
+        // Compare the timestamps too. If the task has moved to another server, a record that
+        // follows the truncate can have a lower LSN than the truncate.
         let precedes = |((timestamp, truncate), (_, lsn)): ((i64, u64), Position)| {
             lsn < truncate && event.timestamp <= timestamp.saturating_add(CLOCK_SKEW_MS)
         };
@@ -208,7 +211,8 @@ impl Collector {
         Self { repairs: true, ..self }
     }
 
-    /// Makes a row whose last record lacks a TOAST value a difference, as it is in a compacted topic.
+    /// Makes a row whose last record lacks a TOAST value a difference, as it is in a compacted
+    /// topic.
     #[must_use]
     pub fn restoring_values(self) -> Self {
         Self { restores_values: true, ..self }
@@ -219,9 +223,10 @@ impl Collector {
         self.identity == RowIdentity::Address && self.format.kind == FormatKind::DebeziumJson
     }
 
-    /// Whether a row's new key inherits the values that its first record lacks from the old key. A consumer
-    /// that upserts by record key cannot tell that the two keys belong to one row. A repair must also serve a
-    /// consumer of the new key's partition, which may never see the old row.
+    /// Whether a row's new key inherits the values that its first record lacks from the old key. A
+    /// consumer that upserts by record key cannot tell that the two keys belong to one row. A
+    /// repair must also serve a consumer of the new key's partition, which may never see the old
+    /// row.
     pub(super) fn follows_key_changes(&self) -> bool {
         self.identity != RowIdentity::Address && !self.repairs
     }
@@ -268,7 +273,8 @@ impl Collector {
         table.history = history;
     }
 
-    /// Adds a table that has just been truncated, so that each of its rows in the topic is a difference.
+    /// Adds a table that has just been truncated, so that each of its rows in the topic is a
+    /// difference.
     pub fn add_truncated(
         &mut self,
         database: &str,
@@ -284,9 +290,9 @@ impl Collector {
         index
     }
 
-    /// Tracks the keys of another table in the topic, which has the output name `name`, unless that table has been
-    /// added. The other table's key columns are not known, so it is tracked under the key columns of each added
-    /// table.
+    /// Tracks the keys of another table in the topic, which has the output name `name`, unless that
+    /// table has been added. The other table's key columns are not known, so it is tracked under
+    /// the key columns of each added table.
     pub fn add_neighbour(&mut self, database: &str, name: &TableName) {
         let name = self.reader.table_name(database, name);
         if self.by_name.contains_key(&name) || !(self.repairs || self.deletes_by_address()) {
@@ -302,8 +308,8 @@ impl Collector {
         self.by_name.insert(name, (first..self.tables.len()).collect());
     }
 
-    /// Appends the entries for source rows of one table. A row that cannot be encoded or read counts as
-    /// unverified.
+    /// Appends the entries for source rows of one table. A row that cannot be encoded or read
+    /// counts as unverified.
     pub fn add_rows(&mut self, table: usize, rows: EncodedRows<'_>, out: &mut Vec<Entry>) {
         let EncodedRows { changes, values, addresses } = rows;
         let locating = match changes.relations().first() {
@@ -344,8 +350,8 @@ impl Collector {
         }
     }
 
-    /// Appends the entries for records. They must follow all source rows, and be in offset order within each
-    /// partition.
+    /// Appends the entries for records. They must follow all source rows, and be in offset order
+    /// within each partition.
     pub fn add_records(&mut self, records: &[TopicRecord<'_>], out: &mut Vec<Entry>) {
         let findings = parallel::flat_map(records, self.threads, |it, out| self.parse(*it, out));
         out.extend(findings.filter_map(|finding| self.apply(finding)));
@@ -433,9 +439,9 @@ impl Collector {
         }
     }
 
-    /// Whether a record under a table's name may be of a table with another key, which had that name before.
-    /// Rows that are folded by their key columns are not otherwise matched with the rows of such a table.
-    /// For a table without a key, every record key is foreign.
+    /// Whether a record under a table's name may be of a table with another key, which had that
+    /// name before. Rows that are folded by their key columns are not otherwise matched with the
+    /// rows of such a table. For a table without a key, every record key is foreign.
     fn has_foreign_key(&self, table: usize, key: Option<&[u8]>, change: &RowChange<'_>) -> bool {
         let own = &self.tables[table];
         if own.key.is_empty() {
@@ -463,13 +469,14 @@ impl Collector {
             return !is_key_of(own) && others.any(is_key_of);
         }
 
-        // Without the names of the record's key, a table is ruled out only if the row lacks its key. Its other
-        // columns may have changed since.
+        // Without the names of the record's key, a table is ruled out only if the row lacks its
+        // key. Its other columns may have changed since.
         let rows = [&change.after, &change.before];
         others.any(|other| other.key.iter().all(|name| value(rows, name).is_some()))
     }
 
-    /// Reads a tombstone as a delete, because compaction can leave the tombstone without the delete before it.
+    /// Reads a tombstone as a delete, because compaction can leave the tombstone without the delete
+    /// before it.
     fn tombstone(&self, event: Event, record: TopicRecord<'_>) -> Finding {
         let partition = event.partition;
         let columns = record.readable_key.and_then(|key| self.reader.tombstone_key(key));
@@ -481,8 +488,8 @@ impl Collector {
         Finding::Tombstone { partition, delete: has_table.then(delete).flatten() }
     }
 
-    /// Appends the findings for a change of the table at `index`. Returns `None` if the record does not identify
-    /// its row.
+    /// Appends the findings for a change of the table at `index`. Returns `None` if the record does
+    /// not identify its row.
     fn parse_change(
         &self,
         index: usize,

@@ -7,7 +7,8 @@ use super::entry::{Cell, Effect, Event, NOT_CARRIED, NULL};
 pub struct Continuity {
     /// An insert of an existing key, or an old row that differs from the previous new row.
     pub last_conflict_ms: Option<i64>,
-    /// An update or a delete of a key without a row. Compaction and retention also leave such records.
+    /// An update or a delete of a key without a row. Compaction and retention also leave such
+    /// records.
     pub last_orphan_ms: Option<i64>,
 }
 

@@ -13,8 +13,9 @@ pub struct Difference {
     pub mismatch: Mismatch,
     /// What would correct it.
     pub correction: Correction,
-    /// The values of [`Relation::locating_columns`](crate::tables::relation::Relation::locating_columns).
-    /// For a delete, they are in the terms of the format.
+    /// The values of
+    /// [`Relation::locating_columns`](crate::tables::relation::Relation::locating_columns). For a
+    /// delete, they are in the terms of the format.
     pub locator: Vec<Option<String>>,
     /// The topic's row, if it is to be deleted, or is in a changelog.
     pub delivered: Option<DeliveredRow>,

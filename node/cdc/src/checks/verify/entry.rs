@@ -19,7 +19,8 @@ pub(super) const NULL: Cell = 1;
 #[derive(Clone, Encode, Decode)]
 pub struct Entry {
     pub(super) table: usize,
-    /// The hash of the [`super::RowIdentity`], or of the table and the whole row if the table has no key.
+    /// The hash of the [`super::RowIdentity`], or of the table and the whole row if the table has
+    /// no key.
     pub(super) key: u128,
     /// The record's effect and location, or `None` for a source row.
     pub(super) event: Option<Event>,
@@ -78,7 +79,8 @@ pub(super) enum Effect {
     Delete,
 }
 
-/// Returns the cell for a value. `None` is a value that the record does not carry, and `Some(None)` is NULL.
+/// Returns the cell for a value. `None` is a value that the record does not carry, and `Some(None)`
+/// is NULL.
 pub(super) fn cell(value: Option<Option<&str>>) -> Cell {
     match value {
         None => NOT_CARRIED,

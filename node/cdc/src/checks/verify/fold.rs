@@ -1,12 +1,12 @@
 //! Replays the entries of each key and compares the resulting row with the source row.
 //!
-//! Kafka orders records only within a partition. A key that can be in several is therefore folded in
-//! each separately, and the partition with the latest source position holds its current row. Tables
-//! that share a key are folded separately too.
+//! Kafka orders records only within a partition. A key that can be in several is therefore folded
+//! in each separately, and the partition with the latest source position holds its current row.
+//! Tables that share a key are folded separately too.
 //!
-//! The insert of a key change can lack columns, which it inherits from the old key. That key is usually in another
-//! bucket, so an extra pass over all buckets collects the old rows first. [`Collector::follows_key_changes`] says
-//! when the new key inherits nothing.
+//! The insert of a key change can lack columns, which it inherits from the old key. That key is
+//! usually in another bucket, so an extra pass over all buckets collects the old rows first.
+//! [`Collector::follows_key_changes`] says when the new key inherits nothing.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -102,8 +102,8 @@ struct Keyless {
     inserted_in_window: u64,
     deleted_in_window: u64,
     ever_deleted: bool,
-    /// Whether the topic has the row under a key that the table no longer has, where a delete without a key
-    /// does not remove it.
+    /// Whether the topic has the row under a key that the table no longer has, where a delete
+    /// without a key does not remove it.
     is_under_former_key: bool,
     /// The last record that wrote the row, if the table has been truncated.
     last_record: Option<Box<KeyInPartition>>,
@@ -470,8 +470,8 @@ impl KeyInPartition {
         (self.position, self.row.is_some())
     }
 
-    /// Compares the folded row with the `source` row. A column that no record has carried matches NULL, and is
-    /// unverified against any other value.
+    /// Compares the folded row with the `source` row. A column that no record has carried matches
+    /// NULL, and is unverified against any other value.
     fn compare(&self, source: Option<&[Cell]>) -> Outcome {
         let (source, target) = match (source, &self.row) {
             (None, None) => return None,
@@ -523,8 +523,9 @@ impl Keyless {
         })
     }
 
-    /// Adds the missing and the surplus copies of the row to `tally`. Snapshots and replays repeat rows, so a
-    /// surplus proves a difference only for a row that is absent from the source and was never deleted.
+    /// Adds the missing and the surplus copies of the row to `tally`. Snapshots and replays repeat
+    /// rows, so a surplus proves a difference only for a row that is absent from the source and was
+    /// never deleted.
     fn count(&self, tally: &mut Tally) {
         let missing = self.source.saturating_sub(self.before_window + self.inserted_in_window);
         let copies = self.before_window.max(self.is_under_former_key.into());

@@ -9,8 +9,8 @@ pub struct TableHistory {
     pub changelog: Option<ChangelogScope>,
     /// Whether the table [has a predecessor](crate::stream::catalog::has_predecessor) in its topic.
     pub has_predecessor: bool,
-    /// Whether the table's rule was edited. A record then counts as different if it has a column that the rule no
-    /// longer delivers.
+    /// Whether the table's rule was edited. A record then counts as different if it has a column
+    /// that the rule no longer delivers.
     pub has_new_rule: bool,
 }
 

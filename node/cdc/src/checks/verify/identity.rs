@@ -7,8 +7,8 @@ use tidewire_shared::documents::spec::{Format, FormatKind, KeyChange, PartitionP
 pub enum RowIdentity {
     /// The partition and the bytes of the record key, as in Kafka's compaction.
     Address,
-    /// The partition and the values of the key columns. An update can change a key without a delete,
-    /// or records have no keys, so consumers must read the rows.
+    /// The partition and the values of the key columns. An update can change a key without a
+    /// delete, or records have no keys, so consumers must read the rows.
     ColumnsInPartition,
     /// The values of the key columns. An update can also move a row to another partition.
     Columns,

@@ -136,8 +136,8 @@ impl Caveat {
     }
 }
 
-/// Returns why the records of a table cannot be compared with its rows, and the remedy. `is_exclusive` is
-/// whether no other table has its topic.
+/// Returns why the records of a table cannot be compared with its rows, and the remedy.
+/// `is_exclusive` is whether no other table has its topic.
 #[must_use]
 pub fn format_obstacle(
     format: &Format,
@@ -212,7 +212,8 @@ impl Tally {
         self.first_rejection.get_or_insert_with(|| reason.to_owned());
     }
 
-    /// Says why a repair cannot write the unverified rows, as a fragment that follows the table's name.
+    /// Says why a repair cannot write the unverified rows, as a fragment that follows the table's
+    /// name.
     #[must_use]
     pub fn describe_unverified(&self) -> Option<String> {
         Some(match (&self.first_rejection, self.rejected, self.unverified) {

@@ -33,8 +33,8 @@ impl PublicationFacts {
 }
 
 impl ExceptedTable {
-    /// Returns the step that publishes the table. The step has no command, because `SET ALL TABLES` replaces the
-    /// whole list: the commands for two tables would undo each other.
+    /// Returns the step that publishes the table. The step has no command, because `SET ALL TABLES`
+    /// replaces the whole list: the commands for two tables would undo each other.
     #[must_use]
     pub fn remedy(&self, publication: &str) -> Remedy {
         Remedy::from(format!(

@@ -1,8 +1,9 @@
-//! Distinguishes the copies of a slot that PostgreSQL or a failover tool keeps advancing from abandoned copies, which
-//! only retain WAL.
+//! Distinguishes the copies of a slot that PostgreSQL or a failover tool keeps advancing from
+//! abandoned copies, which only retain WAL.
 //!
-//! PostgreSQL marks its own copies as `synced`. A copy that Patroni or `pg_failover_slots` maintains has no such
-//! mark. It differs from the abandoned slot of a former primary only in that the maintained copy advances.
+//! PostgreSQL marks its own copies as `synced`. A copy that Patroni or `pg_failover_slots`
+//! maintains has no such mark. It differs from the abandoned slot of a former primary only in that
+//! the maintained copy advances.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

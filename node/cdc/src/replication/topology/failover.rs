@@ -105,8 +105,8 @@ impl FailoverCheck<'_> {
         })
     }
 
-    /// Returns the remedy if nothing advances a standby's copy. Such a copy can serve a task until it is
-    /// invalidated or dropped.
+    /// Returns the remedy if nothing advances a standby's copy. Such a copy can serve a task until
+    /// it is invalidated or dropped.
     fn stale_copy_remedy(&self, standby: &HostFacts, copy: &SlotFacts) -> Option<Remedy> {
         if copy.synced {
             return (!standby.syncs_slots)

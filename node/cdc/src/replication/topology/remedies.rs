@@ -39,8 +39,9 @@ pub(super) fn use_physical_slot(has_patroni: bool) -> Remedy {
 pub(crate) fn await_standbys(has_patroni: bool, slots: &[&str]) -> Remedy {
     let slots = slots.join(", ").replace('\'', "''");
     if has_patroni {
-        // Each server needs a different list, so the remedy avoids ALTER SYSTEM. `pg_rewind` would copy the primary's
-        // `postgresql.auto.conf` to a standby, whose list would then name that standby's own slot.
+        // Each server needs a different list, so the remedy avoids ALTER SYSTEM. `pg_rewind` would
+        // copy the primary's `postgresql.auto.conf` to a standby, whose list would then name that
+        // standby's own slot.
         return Remedy::from(format!(
             "in each member's own Patroni file, list the slots of the other members in \
              postgresql.parameters.synchronized_standby_slots; for the primary, that is '{slots}'"
@@ -87,8 +88,8 @@ fn patroni_slot(database: &str) -> String {
     format!("{{type: logical, database: {database}, plugin: pgoutput}}")
 }
 
-/// Returns the command that enables or disables failover on a slot. `ALTER_REPLICATION_SLOT` is not SQL, and needs
-/// a replication connection to the primary.
+/// Returns the command that enables or disables failover on a slot. `ALTER_REPLICATION_SLOT` is not
+/// SQL, and needs a replication connection to the primary.
 pub(crate) fn set_failover(source: &PostgresSource, slot: &str, failover: bool) -> Remedy {
     let hosts = source.hosts.join(",");
     let uri = format!("postgresql://{hosts}?replication=database&target_session_attrs=read-write");

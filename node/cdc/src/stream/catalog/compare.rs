@@ -11,8 +11,8 @@ use super::ObservedTable;
 use crate::tables::relation::Purpose;
 use crate::values::facts::RelationKind;
 
-/// How many former partitions are remembered. A detached partition joins the task long before this many further
-/// partitions have left.
+/// How many former partitions are remembered. A detached partition joins the task long before this
+/// many further partitions have left.
 const FORMER_PARTITIONS_MAX: usize = 256;
 /// `text` and `varchar`, between which a column can change without a new representation.
 const STRING_TYPES: [u32; 2] = [25, 1043];
@@ -129,8 +129,8 @@ impl ObservedTable {
         self.definition.files.iter().any(has_new_file).then_some(message)
     }
 
-    /// Returns a warning if TimescaleDB has compressed a chunk since `entry` was written. Compression truncates the
-    /// chunk, so a newly compressed chunk has a new file.
+    /// Returns a warning if TimescaleDB has compressed a chunk since `entry` was written.
+    /// Compression truncates the chunk, so a newly compressed chunk has a new file.
     fn compression(&self, entry: &CatalogEntry) -> Option<String> {
         let is_new = |chunk: &TableOid| {
             let before = entry.definition.as_ref().and_then(|it| it.files.get(chunk));
@@ -182,8 +182,8 @@ impl ObservedTable {
         })
     }
 
-    /// Whether the records so far agree with the current definition of `column`, which is new since `before`. The
-    /// column may have been delivered, and then renamed or altered.
+    /// Whether the records so far agree with the current definition of `column`, which is new since
+    /// `before`. The column may have been delivered, and then renamed or altered.
     fn is_delivered_as_defined(
         &self,
         entry: &CatalogEntry,
@@ -232,8 +232,8 @@ fn has_other_type(old: &ColumnDefinition, new: &ColumnDefinition) -> bool {
         && !types.iter().all(|oid| STRING_TYPES.contains(oid))
 }
 
-/// Whether no enum label has been renamed. Labels can only be added or renamed, so without a rename `new` has all
-/// labels of `old` in the same order.
+/// Whether no enum label has been renamed. Labels can only be added or renamed, so without a rename
+/// `new` has all labels of `old` in the same order.
 fn keeps_labels(old: &ColumnDefinition, new: &ColumnDefinition) -> bool {
     let mut labels = new.base.iter().flat_map(|base| &base.labels);
     old.base.iter().flat_map(|base| &base.labels).all(|old| labels.any(|label| label == old))

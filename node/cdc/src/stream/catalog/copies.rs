@@ -1,4 +1,5 @@
-//! Recognizes by their names and types the copies that migration tools make of masked and excluded columns.
+//! Recognizes by their names and types the copies that migration tools make of masked and excluded
+//! columns.
 
 use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::positions::table_catalog::{ColumnDefinition, HiddenColumn, TableDefinition};
@@ -8,13 +9,14 @@ use super::ObservedTable;
 use super::hidden::logical_type;
 use crate::values::data_type::LogicalType;
 
-/// The number of columns that a table needs for its copies to be recognized by their column names. A table with
-/// fewer columns can have all of them in common with another table by chance.
+/// The number of columns that a table needs for its copies to be recognized by their column names.
+/// A table with fewer columns can have all of them in common with another table by chance.
 const MIN_COMMON_COLUMNS: usize = 3;
 /// The words with which migrations name the copy of a column.
 const COPY_WORDS: [&str; 7] = ["new", "old", "tmp", "temp", "copy", "backup", "bak"];
 
-/// Describes a new, unmasked column of `observed` that looks like a copy of one that is `stored` as hidden.
+/// Describes a new, unmasked column of `observed` that looks like a copy of one that is `stored` as
+/// hidden.
 pub(super) fn find(
     stored: &TablePositions,
     table: TableOid,

@@ -1,7 +1,8 @@
-//! Follows masked and excluded columns through DDL, so that only a change of the document reveals one.
+//! Follows masked and excluded columns through DDL, so that only a change of the document reveals
+//! one.
 //!
-//! The document names columns, but a rename keeps a column's attribute number. A detached partition has its
-//! own numbers, and the column names of its former table.
+//! The document names columns, but a rename keeps a column's attribute number. A detached partition
+//! has its own numbers, and the column names of its former table.
 
 use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::positions::table_catalog::{ColumnDefinition, HiddenColumn, TableDefinition};
@@ -67,7 +68,8 @@ impl<'a> HiddenColumns<'a> {
         })
     }
 
-    /// Returns the earlier hidden columns, and those that the rule hides now and whose number is certain.
+    /// Returns the earlier hidden columns, and those that the rule hides now and whose number is
+    /// certain.
     pub(crate) fn all(&self) -> Vec<HiddenColumn> {
         let hidden = self.columns.iter().filter(|column| self.rule.hides(column.name));
         let certain = hidden.filter_map(|column| match column.numbers[..] {
@@ -153,7 +155,8 @@ pub(crate) fn still_hidden(entry: &CatalogEntry, rule: &TableRule) -> Vec<Hidden
     hidden
 }
 
-/// Returns the hidden columns of `parent`, with the numbers that they have among a partition's `columns`.
+/// Returns the hidden columns of `parent`, with the numbers that they have among a partition's
+/// `columns`.
 fn inherited(
     parent: &CatalogEntry,
     rule: &TableRule,
@@ -173,8 +176,9 @@ fn inherited(
     inherited
 }
 
-/// Returns the hidden columns of `sibling`, another partition of the same table, that have been renamed. Each column
-/// is returned with the attribute numbers that it may have among `columns`, the columns of the new partition.
+/// Returns the hidden columns of `sibling`, another partition of the same table, that have been
+/// renamed. Each column is returned with the attribute numbers that it may have among `columns`,
+/// the columns of the new partition.
 fn renamed_in(
     sibling: &CatalogEntry,
     rule: &TableRule,

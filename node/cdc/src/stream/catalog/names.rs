@@ -17,8 +17,8 @@ pub(super) fn add_former_name(entry: &mut CatalogEntry, layout: &RecordLayout) {
     names.drain(..names.len().saturating_sub(MAX_FORMER_NAMES));
 }
 
-/// Whether another table of `in_topic` has had the name of `table`, and has or had a different key. Key columns
-/// then do not show whether a record under that name is a live row of the other table.
+/// Whether another table of `in_topic` has had the name of `table`, and has or had a different key.
+/// Key columns then do not show whether a record under that name is a live row of the other table.
 pub fn has_predecessor(
     tables: &TablePositions,
     table: TableOid,

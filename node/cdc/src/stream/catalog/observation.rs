@@ -129,8 +129,9 @@ impl ObservedTable {
             && entry.occupied.iter().all(|partition| self.definition.files.contains_key(partition))
     }
 
-    /// Whether no DDL has changed a value of `columns` since `entry` was observed. That is the case if the table
-    /// has the same files, still has all its earlier columns, and already had `columns` then.
+    /// Whether no DDL has changed a value of `columns` since `entry` was observed. That is the case
+    /// if the table has the same files, still has all its earlier columns, and already had
+    /// `columns` then.
     #[must_use]
     pub fn keeps_values_of(&self, entry: &CatalogEntry, columns: &BTreeSet<String>) -> bool {
         let now = &self.definition;
@@ -141,7 +142,8 @@ impl ObservedTable {
         })
     }
 
-    /// Returns the hidden columns of this table, which has this OID, without those that were dropped.
+    /// Returns the hidden columns of this table, which has this OID, without those that were
+    /// dropped.
     pub(crate) fn hidden_columns(&self, catalog: &Catalog, oid: TableOid) -> Vec<HiddenColumn> {
         let columns = &self.definition.columns;
         let mut hidden = HiddenColumns::new(

@@ -1,4 +1,5 @@
-//! Compares a listing of the source's tables with the names under which the document has restricted them.
+//! Compares a listing of the source's tables with the names under which the document has restricted
+//! them.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -39,7 +40,8 @@ impl ReviewedRestrictions {
 }
 
 impl<'a> RestrictionReview<'a> {
-    /// Begins a review of `all` tables of the database, of which patterns may match the `candidates`.
+    /// Begins a review of `all` tables of the database, of which patterns may match the
+    /// `candidates`.
     ///
     /// # Errors
     /// If an expression cannot be evaluated.
@@ -66,7 +68,8 @@ impl<'a> RestrictionReview<'a> {
         Ok(Self { rules, stored, tables, selected })
     }
 
-    /// Returns the selected tables that another name restricts. [`Self::finish`] needs their columns.
+    /// Returns the selected tables that another name restricts. [`Self::finish`] needs their
+    /// columns.
     #[must_use]
     pub fn moved_tables(&self) -> Vec<TableOid> {
         let tables = self.selected.iter().map(|oid| self.tables[oid]);
@@ -101,10 +104,12 @@ impl<'a> RestrictionReview<'a> {
         reviewed
     }
 
-    /// Returns an error if the selected `table` would deliver what the document restricts under another name.
+    /// Returns an error if the selected `table` would deliver what the document restricts under
+    /// another name.
     fn check(&self, table: &ListedTable, columns: &[&str]) -> Result<(), Fault> {
         let selected = SelectedTable { oid: table.oid, name: &table.name, columns };
-        // A partition that is being delivered continues, because earlier releases did not apply its root's entry.
+        // A partition that is being delivered continues, because earlier releases did not apply its
+        // root's entry.
         if !selected.is_being_delivered(self.stored) {
             for ancestor in self.narrowed_ancestors(table) {
                 selected.check_ancestor(self.rules, ancestor)?;
@@ -114,7 +119,8 @@ impl<'a> RestrictionReview<'a> {
         let former_names = self.former_names(table);
         selected.check(self.rules, self.stored, former_names.iter().copied())?;
 
-        // A detached partition replaces no table, even if the task has delivered it before it was attached.
+        // A detached partition replaces no table, even if the task has delivered it before it was
+        // attached.
         let is_former_root =
             |root: &&&ListedTable| root.is_partitioned && former_names.contains(&&root.name);
         if !table.is_partitioned {
@@ -134,8 +140,9 @@ impl<'a> RestrictionReview<'a> {
             .collect()
     }
 
-    /// Returns the names that restrict `table` from now on. A table that is delivered needs only the name that it
-    /// is delivered under, because the review has found that name to be restrictive enough.
+    /// Returns the names that restrict `table` from now on. A table that is delivered needs only
+    /// the name that it is delivered under, because the review has found that name to be
+    /// restrictive enough.
     fn names_to_store(
         &self,
         table: &ListedTable,
@@ -179,7 +186,8 @@ impl<'a> RestrictionReview<'a> {
         hierarchy(table).filter_map(|oid| Some(&self.tables.get(&oid)?.name)).collect()
     }
 
-    /// Returns the stored names of `table` and of the tables above it, except for those that still apply.
+    /// Returns the stored names of `table` and of the tables above it, except for those that still
+    /// apply.
     fn former_names(&self, table: &ListedTable) -> Vec<&TableName> {
         let stored = hierarchy(table).filter_map(|oid| self.stored.restricted.get(&oid));
         let present = self.present_names(table);

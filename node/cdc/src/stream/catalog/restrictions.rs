@@ -1,8 +1,8 @@
 //! Decides whether DDL has put a table under a name for which the document is less restrictive.
 //!
-//! The document restricts tables by name: with `exclude`, `where`, `columns` and `masks`. The task stores, by OID,
-//! the names under which each table was restricted. It stores no rule, so that an edit of the document applies to
-//! the former names too.
+//! The document restricts tables by name: with `exclude`, `where`, `columns` and `masks`. The task
+//! stores, by OID, the names under which each table was restricted. It stores no rule, so that an
+//! edit of the document applies to the former names too.
 
 use tidewire_shared::documents::spec::{
     ColumnChoice, Mask, MatchError, ObjectRule, TableName, quote_identifier, try_any, try_find,
@@ -11,15 +11,15 @@ use tidewire_shared::{Fault, FaultKind, Remedy, TableOid, TablePositions};
 
 use crate::tables::objects::has_patterns;
 
-/// Whether DDL could take a table out of a restriction. It cannot without patterns, because the task then
-/// delivers only the names that the document lists.
+/// Whether DDL could take a table out of a restriction. It cannot without patterns, because the
+/// task then delivers only the names that the document lists.
 #[must_use]
 pub fn has_restrictions(rules: &[ObjectRule]) -> bool {
     has_patterns(rules) && rules.iter().any(|rule| !rule.exclude.is_empty() || narrows(rule))
 }
 
-/// Whether the document excludes, filters or masks the table of this name. A name for which an expression fails
-/// counts as restricted.
+/// Whether the document excludes, filters or masks the table of this name. A name for which an
+/// expression fails counts as restricted.
 pub(crate) fn is_restricted(rules: &[ObjectRule], name: &TableName) -> bool {
     has_restrictions(rules) && !matches!(Restriction::of(rules, name), Ok(None))
 }
@@ -66,8 +66,8 @@ enum Widening<'a> {
 }
 
 impl SelectedTable<'_> {
-    /// Returns an error if the table would deliver a row or a value that the document restricts under one of the
-    /// table's `former_names`.
+    /// Returns an error if the table would deliver a row or a value that the document restricts
+    /// under one of the table's `former_names`.
     pub(crate) fn check<'n>(
         &self,
         rules: &[ObjectRule],
@@ -84,7 +84,8 @@ impl SelectedTable<'_> {
         Ok(())
     }
 
-    /// Like [`Self::check`] for one name, but without an exception for a table that replaces another.
+    /// Like [`Self::check`] for one name, but without an exception for a table that replaces
+    /// another.
     pub(crate) fn check_name(&self, rules: &[ObjectRule], other: &TableName) -> Result<(), Fault> {
         self.widening(rules, other)?.map_or(Ok(()), |widening| Err(self.moved(other, &widening)))
     }
@@ -133,8 +134,9 @@ impl SelectedTable<'_> {
         Ok(None)
     }
 
-    /// Whether the task has delivered a table under this name: another one, or this one before it was renamed. Tools
-    /// such as dbt build a table under a temporary name, which the document excludes, and then swap the names.
+    /// Whether the task has delivered a table under this name: another one, or this one before it
+    /// was renamed. Tools such as dbt build a table under a temporary name, which the document
+    /// excludes, and then swap the names.
     fn has_delivered_name(&self, stored: &TablePositions) -> bool {
         let name = self.name.to_string();
         let mut delivered =

@@ -115,7 +115,8 @@ fn effect(mask: &Mask) -> serde_json::Value {
     json!([mask.replace, mask.keep_null, mask.truncate, digest])
 }
 
-/// Hashes a value for the catalog. SHA-256 keeps the stored hash from revealing anything about a mask's salt.
+/// Hashes a value for the catalog. SHA-256 keeps the stored hash from revealing anything about a
+/// mask's salt.
 fn hash(value: &serde_json::Value) -> u32 {
     let digest = Sha256::digest(value.to_string());
     u32::from_be_bytes(std::array::from_fn(|at| digest[at]))

@@ -1,5 +1,5 @@
-//! Keeps the catalog in step with one replication connection. It learns from the stream's rows, and from
-//! observations of the source once the stream has passed them.
+//! Keeps the catalog in step with one replication connection. It learns from the stream's rows, and
+//! from observations of the source once the stream has passed them.
 
 use std::collections::HashMap;
 
@@ -47,8 +47,8 @@ impl CatalogTracker {
         std::mem::take(&mut self.warned_tables)
     }
 
-    /// Queues an observation until the stream has passed its fence. An empty observation does not have to wait, and
-    /// is returned instead.
+    /// Queues an observation until the stream has passed its fence. An empty observation does not
+    /// have to wait, and is returned instead.
     pub(crate) fn push(&mut self, observation: Observation) -> Option<Observation> {
         if self.waiting.is_none() && observation.is_empty() {
             return Some(observation);
@@ -68,8 +68,8 @@ impl CatalogTracker {
         self.applied += 1;
         self.changed_by.retain(|_, xid| !visibility.sees(*xid));
 
-        // Look for copies before the entries are updated. Otherwise the tables of a first observation would be
-        // taken for copies of each other.
+        // Look for copies before the entries are updated. Otherwise the tables of a first
+        // observation would be taken for copies of each other.
         let mut found = NewDrift::new();
         for (table, observed) in changed.iter().filter(|(_, it)| it.rule.task_hides_any()) {
             let copy = copies::find(tables, *table, observed);
@@ -145,8 +145,9 @@ impl CatalogTracker {
 
         let mut found: NewDrift =
             layout_drift(relation, &before, layout).into_iter().map(|it| (table, it)).collect();
-        // The stream can still deliver rows of a table after another table with the same name and topic has joined.
-        // Those rows outdate the topic for the new table, so the new table gets the warning.
+        // The stream can still deliver rows of a table after another table with the same name and
+        // topic has joined. Those rows outdate the topic for the new table, so the new table gets
+        // the warning.
         if tables.known.get(&table) != Some(&layout.destination)
             && let Some((successor, _)) =
                 tables.known.iter().find(|(_, it)| **it == layout.destination)

@@ -1,6 +1,7 @@
 //! ClickHouse: a Kafka table that feeds a `ReplacingMergeTree`, and a view with the current rows.
 //!
-//! An alias hides a column of the same name in a whole query, so the template's own names start with `_tw`.
+//! An alias hides a column of the same name in a whole query, so the template's own names start
+//! with `_tw`.
 
 use tidewire_shared::documents::spec::{BinaryMode, Sasl, SecurityProtocol};
 
@@ -90,8 +91,8 @@ fn settings(rows: &Rows<'_>) -> Vec<String> {
     settings
 }
 
-/// Returns the type that `scalar` gives, made nullable. In ClickHouse an array cannot be NULL, but its elements
-/// can.
+/// Returns the type that `scalar` gives, made nullable. In ClickHouse an array cannot be NULL, but
+/// its elements can.
 fn nullable(kind: &FieldType, scalar: fn(&FieldType) -> String) -> String {
     match kind {
         FieldType::Array(element) => format!("Array({})", nullable(element, scalar)),

@@ -11,7 +11,8 @@ pub(super) fn note(target: &KafkaTarget, comment: &str) -> String {
     format!("{comment} Replace any <PLACEHOLDER> with the consumer's own credentials.\n")
 }
 
-/// Returns the properties of Kafka's Java consumer. `shading` precedes the names of Kafka's classes.
+/// Returns the properties of Kafka's Java consumer. `shading` precedes the names of Kafka's
+/// classes.
 pub(super) fn java_properties(target: &KafkaTarget, shading: &str) -> Vec<(&'static str, String)> {
     let security = &target.security;
     let mut properties = vec![

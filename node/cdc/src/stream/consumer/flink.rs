@@ -185,9 +185,9 @@ fn convert(kind: &FieldType, value: &str) -> String {
     null_outside_range(kind, value, converted)
 }
 
-/// Returns an expression that converts Unix microseconds to a `TIMESTAMP(6)`. The conversion goes through text,
-/// because Flink's functions for Unix times drop microseconds and depend on the session's time zone. It counts from
-/// the year 1, so that divisions round down.
+/// Returns an expression that converts Unix microseconds to a `TIMESTAMP(6)`. The conversion goes
+/// through text, because Flink's functions for Unix times drop microseconds and depend on the
+/// session's time zone. It counts from the year 1, so that divisions round down.
 fn timestamp(micros: &str) -> String {
     let since_year_1 = format!("({micros} + 62135596800000000)");
     let days = format!("CAST({since_year_1} / 86400000000 - 719162 AS INT)");

@@ -1,4 +1,5 @@
-//! Refusals, credentials and the choice of a template. A cluster test runs the definitions themselves.
+//! Refusals, credentials and the choice of a template. A cluster test runs the definitions
+//! themselves.
 
 use tidewire_shared::TableOid;
 use tidewire_shared::documents::spec::{

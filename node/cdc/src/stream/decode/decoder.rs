@@ -33,17 +33,19 @@ use crate::values::pgoutput::{self, Message, RelationMessage};
 /// The outcome of one call to [`Decoder::feed`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FeedOutcome {
-    /// The number of input bytes consumed. Unless `need`, `order`, `truncated`, `full` or `snapshot` is set,
-    /// any remainder is an incomplete frame.
+    /// The number of input bytes consumed. Unless `need`, `order`, `truncated`, `full` or
+    /// `snapshot` is set, any remainder is an incomplete frame.
     pub consumed: usize,
     /// Set if decoding needs a table's catalog metadata. Look it up, call [`Decoder::provide`],
     /// then feed the remaining input.
     pub need: Option<TableLookup>,
-    /// Set if decoding needs the order of some keys. Ask the server, call [`Merger::provide_order`], then
-    /// feed the remaining input. It takes precedence over `snapshot`.
+    /// Set if decoding needs the order of some keys. Ask the server, call
+    /// [`Merger::provide_order`], then feed the remaining input. It takes precedence over
+    /// `snapshot`.
     pub order: Option<OrderRequest>,
-    /// The tables whose rows the next message truncates. Commit the batch, pass their rows in the topics to
-    /// [`Decoder::delete_truncated`], call [`Decoder::finish_truncate`], then feed the remaining input.
+    /// The tables whose rows the next message truncates. Commit the batch, pass their rows in the
+    /// topics to [`Decoder::delete_truncated`], call [`Decoder::finish_truncate`], then feed the
+    /// remaining input.
     pub truncated: Vec<TruncatedTable>,
     /// The batch is ready to encode. Feed the remaining input into the next batch.
     pub full: bool,
@@ -271,7 +273,8 @@ impl Decoder {
         self.relations.provide(oid, facts);
     }
 
-    /// Supplies the types of [`TableLookup::types`] that PostgreSQL's catalog still has, by declared OID.
+    /// Supplies the types of [`TableLookup::types`] that PostgreSQL's catalog still has, by
+    /// declared OID.
     pub fn provide_types(&mut self, types: HashMap<u32, TypeFacts>) {
         self.relations.types.remember(types);
     }
@@ -343,8 +346,8 @@ impl Decoder {
     /// has none, and is treated like idle WAL.
     fn inside(&self) -> Option<InTransaction> {
         let Some(open) = &self.open else { return self.resume };
-        // The deletes of a truncate precede the truncate message, which may be the transaction's first message. The
-        // batch can therefore have changes while `sequence` is still 0.
+        // The deletes of a truncate precede the truncate message, which may be the transaction's
+        // first message. The batch can therefore have changes while `sequence` is still 0.
         let taken = (open.batch_index.is_some() && open.sequence > 0).then_some(open.sequence);
         let sequence = taken.max(self.resume.map(|resume| resume.sequence))?;
         let Transaction { final_lsn, xid, .. } = open.transaction;

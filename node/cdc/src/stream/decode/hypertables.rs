@@ -1,4 +1,5 @@
-//! Attributes the changes of TimescaleDB's chunks to their hypertables, as the server does for partitions.
+//! Attributes the changes of TimescaleDB's chunks to their hypertables, as the server does for
+//! partitions.
 
 use std::collections::HashMap;
 
@@ -48,8 +49,8 @@ impl DescribedChunks {
     }
 }
 
-/// Whether `message` describes a chunk of `hypertable`. A chunk that is newer than the stream, or has been dropped,
-/// is recognized by its name.
+/// Whether `message` describes a chunk of `hypertable`. A chunk that is newer than the stream, or
+/// has been dropped, is recognized by its name.
 fn has_chunk(hypertable: &Hypertable, message: &RelationMessage<'_>) -> bool {
     let expected = &hypertable.chunk_prefix;
     let numbered = message.name.strip_suffix("_chunk").and_then(|it| it.rsplit_once('_'));

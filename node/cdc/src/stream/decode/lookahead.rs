@@ -1,10 +1,10 @@
 //! Puts the TOAST values that updates omit into the stream, before it is decoded
 //! (docs/development/fetched-values.md).
 //!
-//! The table has the value of a change if no later change has set it. The stream is therefore read ahead
-//! of the first *partial* change, while the rows of such changes are looked up. A value is used only if
-//! every change up to the row's version has arrived, and none of them touched it. Filters, masks and size
-//! limits then apply to it as to any other.
+//! The table has the value of a change if no later change has set it. The stream is therefore read
+//! ahead of the first *partial* change, while the rows of such changes are looked up. A value is
+//! used only if every change up to the row's version has arrived, and none of them touched it.
+//! Filters, masks and size limits then apply to it as to any other.
 //!
 //! Each batch of frames passes twice: through [`Lookahead::observe`] when it arrives, and through
 //! [`Lookahead::push`] when it is about to be delivered. The caller stores it in between.
@@ -34,7 +34,8 @@ use crate::values::pgoutput::{self, Message};
 
 /// The size of the queued frames at which `wants_batch` returns `false`.
 const MAX_QUEUE_BYTES: u64 = 1 << 20;
-/// The most writes and commits that are remembered, at about 40 bytes each. Reading ahead stops at this limit.
+/// The most writes and commits that are remembered, at about 40 bytes each. Reading ahead stops at
+/// this limit.
 const MAX_HISTORY_ENTRIES: usize = 400_000;
 /// The size at which `pop` stops adding frames to its result.
 const OUTPUT_BYTES: usize = 1 << 20;
@@ -117,7 +118,8 @@ impl ValueRequest {
 /// Why some requested values cannot be used yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Shortfall {
-    /// The lookup did not see a change's transaction, which may be waiting for a synchronous standby.
+    /// The lookup did not see a change's transaction, which may be waiting for a synchronous
+    /// standby.
     NotVisible,
     /// The lookup may have seen changes that have not been received.
     StreamBehind,
@@ -367,9 +369,9 @@ impl Lookahead {
     }
 }
 
-/// Decides the outcome of `change`, or returns why the decision has to wait. `answer` is what `response` has for
-/// the key of `change`: the index of a row, `Some(None)` if no row has the key, or `None` if the response was cut
-/// short.
+/// Decides the outcome of `change`, or returns why the decision has to wait. `answer` is what
+/// `response` has for the key of `change`: the index of a row, `Some(None)` if no row has the key,
+/// or `None` if the response was cut short.
 fn settle(
     change: &mut PartialChange,
     history: &mut History,

@@ -37,8 +37,8 @@ pub struct Options {
     pub fetches_values: bool,
     /// See [`repairs_truncates`](crate::tables::changelog::repairs_truncates).
     pub repairs_truncates: bool,
-    /// The LSN after which a truncate that is not delivered can become deletes, or `None` if no truncate can.
-    /// Another tool may have delivered the changes that follow an earlier truncate.
+    /// The LSN after which a truncate that is not delivered can become deletes, or `None` if no
+    /// truncate can. Another tool may have delivered the changes that follow an earlier truncate.
     pub truncate_deletes_after: Option<Lsn>,
     /// Whether batches carry [`SchemaChange`](crate::stream::catalog::SchemaChange) records.
     pub announces_schemas: bool,

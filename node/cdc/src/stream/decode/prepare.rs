@@ -1,4 +1,5 @@
-//! Builds a [`Relation`] from a Relation message, the table's rule and what is known of its catalog.
+//! Builds a [`Relation`] from a Relation message, the table's rule and what is known of its
+//! catalog.
 
 mod alignment;
 mod columns;
@@ -31,7 +32,8 @@ use crate::values::pgoutput::RelationMessage;
 ///
 /// # Errors
 /// Fails if a `partitionBy` column is unpublished or excluded, a key column is excluded, or the
-/// condition is invalid for the columns. Also fails if an expression cannot be evaluated for a column.
+/// condition is invalid for the columns. Also fails if an expression cannot be evaluated for a
+/// column.
 pub(super) fn relation(
     message: &RelationMessage<'_>,
     rule: &TableRule,

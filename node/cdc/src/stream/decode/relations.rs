@@ -79,9 +79,9 @@ pub(super) struct IncludedTable {
     /// Whether this is a `default_identity` variant. Its old rows contain only the key, even if the
     /// server marks them as complete.
     pub(super) key_only: bool,
-    /// The table with the key that a later transaction created, and that transaction's ID. The server sends no
-    /// further Relation message for the new key if the table's current Relation message was already sent after the
-    /// DDL.
+    /// The table with the key that a later transaction created, and that transaction's ID. The
+    /// server sends no further Relation message for the new key if the table's current Relation
+    /// message was already sent after the DDL.
     successor: Option<(Xid, Box<IncludedTable>)>,
 }
 
@@ -159,8 +159,8 @@ impl IncludedTable {
         }
     }
 
-    /// Tells the catalog which columns are hidden. This happens at the table's first row, even if a filter drops that
-    /// row.
+    /// Tells the catalog which columns are hidden. This happens at the table's first row, even if a
+    /// filter drops that row.
     #[inline]
     pub(super) fn note_hidden(&mut self, merger: &mut Merger) {
         if let Some(hidden) = self.hidden.take() {
@@ -305,7 +305,8 @@ impl Relations {
                 return Ok(true);
             }
             None => {
-                // The table's first change restarts the pipeline, and the new pipeline knows the table's parent.
+                // The table's first change restarts the pipeline, and the new pipeline knows the
+                // table's parent.
                 let topic = options.tables.topic_of(&rule).to_owned();
                 self.put(message.oid, RelationEntry::NewTopic(name, topic));
                 return Ok(true);
@@ -423,8 +424,8 @@ impl Relations {
         Ok(IncludedTable { default_identity: keyed, ..included(message, keys, false)? })
     }
 
-    /// Leaves out the changes of a table that the document restricts under another name. The first of them raises
-    /// `warning`, if there is one.
+    /// Leaves out the changes of a table that the document restricts under another name. The first
+    /// of them raises `warning`, if there is one.
     pub(super) fn restrict(&mut self, message: &RelationMessage<'_>, warning: Option<String>) {
         self.facts.remove(&message.oid);
         match warning {

@@ -345,8 +345,8 @@ fn encoding_defect(indexes: &[usize], table: &IncludedTable) -> Option<RowDefect
     }
 }
 
-/// Returns the defect of a row whose values at `indexes` were left out as oversized. An oversized value affects the
-/// same rows as a value with an invalid encoding.
+/// Returns the defect of a row whose values at `indexes` were left out as oversized. An oversized
+/// value affects the same rows as a value with an invalid encoding.
 fn oversize_defect(indexes: &[usize], table: &IncludedTable) -> Option<RowDefect> {
     encoding_defect(indexes, table).map(|defect| match defect {
         RowDefect::InvalidUtf8(column) => RowDefect::Oversized(column),

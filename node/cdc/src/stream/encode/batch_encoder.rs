@@ -49,7 +49,8 @@ pub(super) struct BatchEncoder<F: RecordFormat> {
     database: String,
     options: DebeziumOptions,
     transaction_topic: Option<u16>,
-    /// The topic index and the interval in microseconds of heartbeat records, if the task writes any.
+    /// The topic index and the interval in microseconds of heartbeat records, if the task writes
+    /// any.
     heartbeats: Option<(u16, i64)>,
     delivered: DeliveredFilter,
     state: State,
@@ -283,8 +284,8 @@ impl<F: RecordFormat> BatchEncoder<F> {
         let is_snapshot = transaction.is_snapshot();
         let numbered = Change { sequence: out.next_ordinal, ..*change };
         let change = if is_snapshot { &numbered } else { change };
-        // The rows of a chunk have different keys, so they can share one version. That keeps versions close to the
-        // LSN.
+        // The rows of a chunk have different keys, so they can share one version. That keeps
+        // versions close to the LSN.
         let previous = if is_snapshot { self.state.last_version } else { out.last_version };
         let version = transaction.final_lsn.0.max(previous + 1);
         let row = Row {

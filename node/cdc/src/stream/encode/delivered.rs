@@ -1,8 +1,9 @@
 //! Recognizes the records that another tool delivered before the task replaced it.
 //!
-//! The tool's stored position is a bound for all partitions. After it, a record counts as delivered if it is
-//! among the [`FoundRecords`]. Documents from release 0.3.0 have a bound for each partition instead. Comparing
-//! the LSNs of changes would not do: a change can be written before another and committed after it.
+//! The tool's stored position is a bound for all partitions. After it, a record counts as delivered
+//! if it is among the [`FoundRecords`]. Documents from release 0.3.0 have a bound for each
+//! partition instead. Comparing the LSNs of changes would not do: a change can be written before
+//! another and committed after it.
 
 use std::collections::HashMap;
 
@@ -66,9 +67,9 @@ impl DeliveredFilter {
         Some(lsn) <= self.horizon
     }
 
-    /// Whether all `records` records of the next change at `lsn` were delivered. The last change that a bound
-    /// covers does not count if it has several records, because the tool may have stored its position after the
-    /// first record.
+    /// Whether all `records` records of the next change at `lsn` were delivered. The last change
+    /// that a bound covers does not count if it has several records, because the tool may have
+    /// stored its position after the first record.
     pub(super) fn covers_change(
         &self,
         seen: &mut Seen,
@@ -78,7 +79,8 @@ impl DeliveredFilter {
         self.covers(seen, None, at, (records > 1).into())
     }
 
-    /// Whether the start or end of a transaction at `lsn` was delivered, because a later change was.
+    /// Whether the start or end of a transaction at `lsn` was delivered, because a later change
+    /// was.
     pub(super) fn covers_boundary(&self, (transaction, lsn): (&Transaction, Lsn)) -> bool {
         self.bounds.get(&None).is_some_and(|bound| {
             if bound.xid == Some(transaction.xid.0) {

@@ -79,7 +79,8 @@ pub enum Output {
     /// The task's records.
     #[default]
     Records,
-    /// The expected side of a verification. It is JSON, and keeps the values that a schema would lose.
+    /// The expected side of a verification. It is JSON, and keeps the values that a schema would
+    /// lose.
     Values,
     /// The task's records without their values.
     Addresses,
@@ -143,13 +144,15 @@ impl Encoder {
         })
     }
 
-    /// Whether the decoder must pass on the changes that were delivered before a restart, and each commit.
+    /// Whether the decoder must pass on the changes that were delivered before a restart, and each
+    /// commit.
     #[must_use]
     pub fn counts_changes(&self) -> bool {
         self.counts_changes
     }
 
-    /// Supplies the ID that an [`EncodeError::need`] asked for. The caller then encodes the batch again.
+    /// Supplies the ID that an [`EncodeError::need`] asked for. The caller then encodes the batch
+    /// again.
     pub fn provide_schema(&mut self, request: &SchemaRequest, id: u32) {
         self.inner.provide_schema(request, id);
     }

@@ -53,8 +53,8 @@ pub(crate) fn column_name(format: &Format, name: &str) -> String {
     debezium::field_name(&format.debezium, name)
 }
 
-/// Converts a value of `column`, as the format's reader returns it, to text that PostgreSQL accepts.
-/// Returns `None` if the format's encoding cannot be reversed.
+/// Converts a value of `column`, as the format's reader returns it, to text that PostgreSQL
+/// accepts. Returns `None` if the format's encoding cannot be reversed.
 #[must_use]
 pub fn source_text(format: &Format, column: &RelationColumn, value: &str) -> Option<String> {
     match format.kind {
@@ -110,8 +110,8 @@ pub(crate) trait RecordFormat: Debug + Send + 'static {
         row: &Row<'_>,
     ) -> Result<(), Rejection>;
 
-    /// Writes the record's key, and returns whether it has one. The default is an object with string
-    /// values, such as `{"id":"42"}`.
+    /// Writes the record's key, and returns whether it has one. The default is an object with
+    /// string values, such as `{"id":"42"}`.
     #[inline]
     fn write_key(
         &mut self,

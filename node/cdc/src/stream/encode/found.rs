@@ -1,8 +1,8 @@
 //! The records that Debezium has written since it last stored its offset.
 //!
-//! They need not be a prefix of a partition's records: a broker can reject one record and accept the next.
-//! The task skips only what it finds here. Once it writes a record with some key, it also writes that key's
-//! later records, so that the last one is still the current row.
+//! They need not be a prefix of a partition's records: a broker can reject one record and accept
+//! the next. The task skips only what it finds here. Once it writes a record with some key, it also
+//! writes that key's later records, so that the last one is still the current row.
 
 use std::collections::{HashMap, HashSet};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
@@ -59,8 +59,8 @@ pub(super) struct FoundInTopic {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Progress {
     writes: Writes,
-    /// The last LSN, and the fingerprints at that LSN that have been matched. A fingerprint matches only one
-    /// record.
+    /// The last LSN, and the fingerprints at that LSN that have been matched. A fingerprint matches
+    /// only one record.
     taken: (Lsn, HashSet<u64>),
 }
 
@@ -93,8 +93,8 @@ impl FoundRecords {
         let fingerprints = [plain, value.map_or(plain, |value| by_content(lsn, key, value))];
         if key.is_some() {
             let earlier = found.by_key.entry(hash(key)).or_default();
-            // After a restart, Debezium repeats changes. The records that followed the original of a repeated
-            // change are then no longer the key's last records, and are forgotten.
+            // After a restart, Debezium repeats changes. The records that followed the original of
+            // a repeated change are then no longer the key's last records, and are forgotten.
             while found.records.contains(&fingerprints[1])
                 && let Some(superseded) = earlier.pop()
             {

@@ -1,4 +1,5 @@
-//! Decides when the records that describe no change are due: heartbeats, and the boundaries of transactions.
+//! Decides when the records that describe no change are due: heartbeats, and the boundaries of
+//! transactions.
 
 use tidewire_shared::{Lsn, TableOid, Xid};
 

@@ -229,7 +229,8 @@ impl EncodedBatch {
         })
     }
 
-    /// Removes the records from index `first` on that `is_removed` selects, and takes back their ordinals.
+    /// Removes the records from index `first` on that `is_removed` selects, and takes back their
+    /// ordinals.
     pub(super) fn remove_from(
         &mut self,
         first: usize,

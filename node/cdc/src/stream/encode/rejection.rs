@@ -34,8 +34,8 @@ pub(crate) enum Rejection {
     InvalidRoute(InvalidName),
     RouteRewrite(Box<MatchError>),
     MissingTopic(String),
-    /// The encoder needs something from its caller first. The row is not at fault, so it never becomes a dead
-    /// letter.
+    /// The encoder needs something from its caller first. The row is not at fault, so it never
+    /// becomes a dead letter.
     Needs(Box<Need>),
     /// The relation's topic is not in the encoder's configuration.
     UnknownTopic,

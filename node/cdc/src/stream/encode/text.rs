@@ -86,7 +86,8 @@ pub(crate) fn fraction(out: &mut Vec<u8>, micros: u64, digits: usize) {
 
 /// Year, month and day of a day counted from 1970-01-01, in the proleptic Gregorian calendar.
 ///
-/// Counts in eras of 400 years that begin on a 1 March, so that the leap day is the last of its year.
+/// Counts in eras of 400 years that begin on a 1 March, so that the leap day is the last of its
+/// year.
 pub(crate) fn civil_date(day: i64) -> (i64, i64, i64) {
     let shifted = day + 719_468;
     let era = shifted.div_euclid(146_097);

@@ -98,8 +98,8 @@ impl<F: RecordFormat> RecordWriter<F> {
         written.or_else(|rejection| self.reject(rejection, row, out))
     }
 
-    /// Writes a repair's delete or update for the row at `address`, which may not be where the task would
-    /// write that row now.
+    /// Writes a repair's delete or update for the row at `address`, which may not be where the task
+    /// would write that row now.
     #[cold]
     pub(super) fn write_at(
         &mut self,
@@ -136,8 +136,8 @@ impl<F: RecordFormat> RecordWriter<F> {
         self.record_at(plan, row, Keyed { partition: address.partition.cast_signed(), key }, out)
     }
 
-    /// Writes a repair's update of the row at `address`. Writes a delete and an insert instead if the row moves to
-    /// another address, or if one record cannot hold both the old and the new row.
+    /// Writes a repair's update of the row at `address`. Writes a delete and an insert instead if
+    /// the row moves to another address, or if one record cannot hold both the old and the new row.
     fn update_at(
         &mut self,
         plan: &TablePlan<F>,

@@ -1,5 +1,5 @@
-//! Translates what a task remembers about its tables to another database. OIDs and attribute numbers
-//! mean nothing there, so tables and columns are matched by name.
+//! Translates what a task remembers about its tables to another database. OIDs and attribute
+//! numbers mean nothing there, so tables and columns are matched by name.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -43,7 +43,8 @@ pub fn carry_over(
         };
         Some((table.facts.oid, Arc::new(entry)))
     });
-    // An OID of the former database can belong to any table here, so a present table's entry takes precedence.
+    // An OID of the former database can belong to any table here, so a present table's entry takes
+    // precedence.
     let remainders = before.catalog.iter().filter(|(oid, _)| !new_oids.contains_key(oid));
     let remainders =
         remainders.filter_map(|(oid, entry)| Some((*oid, Arc::new(entry.remainder()?))));
@@ -98,7 +99,8 @@ fn with_new_oids<T: Clone>(
     map.iter().filter_map(|(oid, value)| Some((*new_oids.get(oid)?, value.clone()))).collect()
 }
 
-/// Translates a table's catalog entry to the new database. The entry has no definition until the next observation.
+/// Translates a table's catalog entry to the new database. The entry has no definition until the
+/// next observation.
 fn carried_entry(before: &CatalogEntry, table: &SourceTable) -> CatalogEntry {
     CatalogEntry {
         hidden: renumber_hidden(before, table),
@@ -126,10 +128,10 @@ fn entry_of_new_table(orphans: &[&CatalogEntry], table: &SourceTable) -> Option<
     (!hidden.is_empty()).then(|| CatalogEntry { hidden, keys, ..CatalogEntry::default() })
 }
 
-/// Returns the hidden columns of `before` with the numbers that they have, or may have, in `table`. A column with
-/// an unknown name may be a renamed hidden column if a hidden name is gone, or if the column was not added at the
-/// end. If a hidden name is gone and all names are known, the column that has the missing column's number is
-/// hidden.
+/// Returns the hidden columns of `before` with the numbers that they have, or may have, in `table`.
+/// A column with an unknown name may be a renamed hidden column if a hidden name is gone, or if the
+/// column was not added at the end. If a hidden name is gone and all names are known, the column
+/// that has the missing column's number is hidden.
 fn renumber_hidden(before: &CatalogEntry, table: &SourceTable) -> Vec<HiddenColumn> {
     let columns = numbered_columns(table);
     let earlier = hidden_names(before, table);

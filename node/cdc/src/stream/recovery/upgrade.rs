@@ -54,8 +54,8 @@ impl Upgrade<'_> {
     }
 }
 
-/// Returns `before` without the transaction IDs of catalog rows. An upgrade keeps files and attribute numbers, but
-/// recreates all catalog rows.
+/// Returns `before` without the transaction IDs of catalog rows. An upgrade keeps files and
+/// attribute numbers, but recreates all catalog rows.
 fn without_transaction_ids(before: &TablePositions) -> TablePositions {
     let mut tables = before.clone();
     for entry in Arc::make_mut(&mut tables.catalog).values_mut().map(Arc::make_mut) {

@@ -1,5 +1,6 @@
-//! Begins and ends the changelogs of tables at a startup. A snapshot may fold changes only into a topic
-//! that has no row of its table, because it would otherwise leave out the deletes of those rows.
+//! Begins and ends the changelogs of tables at a startup. A snapshot may fold changes only into a
+//! topic that has no row of its table, because it would otherwise leave out the deletes of those
+//! rows.
 
 use std::collections::BTreeSet;
 
@@ -73,8 +74,8 @@ impl Changelogs<'_> {
         state.apply(oid, TableEvent::SnapshotPlanned { repairs_drift });
     }
 
-    /// Whether a table that had records has been renamed, and keeps its topic. Without topic IDs, every rename is
-    /// assumed to keep the topic.
+    /// Whether a table that had records has been renamed, and keeps its topic. Without topic IDs,
+    /// every rename is assumed to keep the topic.
     fn is_renamed_within_topic(&self, table: &TaskTable, state: &TableStates) -> bool {
         if !self.before.has_records(table.oid) || state.has_records(table.oid) {
             return false;

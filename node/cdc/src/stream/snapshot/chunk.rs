@@ -23,8 +23,8 @@ pub struct ChunkLimits {
 }
 
 impl Default for ChunkLimits {
-    /// Returns limits that are large enough to amortize a transaction, and small enough to delay changes only
-    /// briefly.
+    /// Returns limits that are large enough to amortize a transaction, and small enough to delay
+    /// changes only briefly.
     fn default() -> Self {
         Self { rows: 50_000, bytes: 4 << 20 }
     }
@@ -119,7 +119,8 @@ impl Chunk {
         self.range.key.iter().filter_map(position).collect()
     }
 
-    /// Returns the indexes of the columns by which a change finds its row. An empty list stands for the whole row.
+    /// Returns the indexes of the columns by which a change finds its row. An empty list stands for
+    /// the whole row.
     pub(super) fn identifying_columns(&self) -> Option<Vec<usize>> {
         let message = self.shape.message();
         let positions = |names: &[String]| names.iter().map(|it| message.position(it)).collect();
@@ -200,8 +201,9 @@ pub struct StaleRow {
 }
 
 impl StaleRow {
-    /// Creates the stale row for the topic's `row`. `values` has an entry for each column of the table: the value
-    /// as the server prints it, `Some(None)` for NULL, or `None` if the value is unknown.
+    /// Creates the stale row for the topic's `row`. `values` has an entry for each column of the
+    /// table: the value as the server prints it, `Some(None)` for NULL, or `None` if the value is
+    /// unknown.
     #[must_use]
     pub fn new(values: &[Option<Option<&[u8]>>], row: DeliveredRow) -> Self {
         Self { tuple: super::tuple::partial(b'O', values.iter().copied()), row }

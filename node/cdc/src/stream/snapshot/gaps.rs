@@ -1,5 +1,5 @@
-//! Warns about the tables whose topics may have missed something while the stream was not running, and
-//! queues the repairs of a recovery.
+//! Warns about the tables whose topics may have missed something while the stream was not running,
+//! and queues the repairs of a recovery.
 
 use std::collections::HashMap;
 
@@ -12,7 +12,8 @@ use crate::replication::publication_mark::name_hash;
 use crate::tables::table_state::{TableEvent, TableStates};
 use crate::values::facts::record_key;
 
-/// The gaps that a startup has accepted, and the facts that decide which tables get a warning for them.
+/// The gaps that a startup has accepted, and the facts that decide which tables get a warning for
+/// them.
 #[derive(Clone, Copy, Debug)]
 pub struct Gaps<'a> {
     /// The topics as they are now.
@@ -39,8 +40,8 @@ impl Gaps<'_> {
         let gap = state.take_gap();
         let topics: HashMap<_, _> = self.topics.iter().map(|pin| (&pin.name, pin)).collect();
         for table in tables.iter().filter(|table| table.inserts) {
-            // A first snapshot makes up for a gap, but does not delete the rows of a table that this table has
-            // replaced.
+            // A first snapshot makes up for a gap, but does not delete the rows of a table that
+            // this table has replaced.
             let is_successor = state.has_drift(table.oid, DriftCause::Replaced);
             if !state.is_unread(table.oid) || is_successor {
                 self.note_gap(gap, table, state);

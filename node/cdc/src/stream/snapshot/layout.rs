@@ -19,13 +19,14 @@ pub(crate) fn layout_hash(message: &RelationMessage<'_>) -> u64 {
 pub(crate) enum SentColumns {
     #[default]
     All,
-    /// All but PolarDB's hidden row ID, which has this index. The catalog does not show whether it is sent.
+    /// All but PolarDB's hidden row ID, which has this index. The catalog does not show whether it
+    /// is sent.
     WithoutRowid(usize),
 }
 
 impl SentColumns {
-    /// Compares a read with the changes that have this [`layout_hash`]. Returns `None` if DDL has changed
-    /// the columns between the two.
+    /// Compares a read with the changes that have this [`layout_hash`]. Returns `None` if DDL has
+    /// changed the columns between the two.
     pub(crate) fn of(read: &TableShape, layout: u64) -> Option<Self> {
         let mut message = read.message();
         if layout_hash(&message) == layout {
@@ -45,7 +46,8 @@ impl SentColumns {
         }
     }
 
-    /// Parses the tuples of a change into the columns of the read. A column that is not sent is NULL.
+    /// Parses the tuples of a change into the columns of the read. A column that is not sent is
+    /// NULL.
     pub(super) fn parse(self, tuples: &[u8]) -> Option<RowImages<'_>> {
         self.parse_with(tuples, TupleColumn::Null)
     }

@@ -57,14 +57,15 @@ pub enum ReaderEvent {
     Table(TableOid, TableEvent<'static>),
     /// A comparison of the catalog with the source.
     Observed(Box<Observation>),
-    /// What a listing of the source shows about the restricted tables. Unlike an observation, it does not wait for
-    /// the stream.
+    /// What a listing of the source shows about the restricted tables. Unlike an observation, it
+    /// does not wait for the stream.
     Restricted(Vec<RestrictionChange>),
     /// This table's partial rows cannot be read by their keys.
     PartialRowsUnreadable(TableOid),
     /// Replaces the keys that decide which deletes a repair may write.
     Neighbours(Box<NeighbourKeys>),
-    /// A repair has written all differences that its last comparison found in this table's changelog.
+    /// A repair has written all differences that its last comparison found in this table's
+    /// changelog.
     RoundWritten(TableOid),
 }
 
@@ -88,7 +89,8 @@ pub struct MergerView {
 }
 
 impl MergerView {
-    /// Returns what has become of the attempt's latest chunk, which has this `number`, or `None` while it waits.
+    /// Returns what has become of the attempt's latest chunk, which has this `number`, or `None`
+    /// while it waits.
     #[must_use]
     pub fn reply_to(&self, number: u64) -> Option<ChunkReply> {
         match self.last_emitted {
@@ -104,7 +106,8 @@ impl MergerView {
 pub enum ChunkReply {
     /// Its records are in the stream.
     Emitted {
-        /// Whether a repair's keys were left to another round, because the stream may have written them.
+        /// Whether a repair's keys were left to another round, because the stream may have written
+        /// them.
         has_deferred_keys: bool,
     },
     /// The chunk could not be brought up to date, or the merger no longer needed it.
@@ -210,7 +213,8 @@ impl Merger {
         }
     }
 
-    /// The state of the tables. Unlike a view, it does not make the next transition copy that state.
+    /// The state of the tables. Unlike a view, it does not make the next transition copy that
+    /// state.
     pub(crate) fn tables(&self) -> &TablePositions {
         &self.tables
     }
@@ -246,7 +250,8 @@ impl Merger {
         let images = RowImages::parse(change.tuples);
         let Some(images) = images.filter(RowImages::is_missing_a_value) else { return };
         let needed = change.positions(&scan.range.key).and_then(|key| {
-            // After the scan, a row's values have been delivered unless its old key is still listed.
+            // After the scan, a row's values have been delivered unless its old key is still
+            // listed.
             let is_listed = || images.old_key(&key).is_some_and(|old| scan.reread.contains(&old));
             let matters = !scan.scanned || change.operation == Operation::Insert || is_listed();
             let to_reread = key_to_reread(change.operation, &images, &key)?;
@@ -266,8 +271,8 @@ impl Merger {
         }
     }
 
-    /// Returns the position of the stream at which the attempt began. The attempt's rows contain every change with
-    /// a lower LSN, because its reader has waited for the open writers.
+    /// Returns the position of the stream at which the attempt began. The attempt's rows contain
+    /// every change with a lower LSN, because its reader has waited for the open writers.
     pub(crate) fn begun_at(&self) -> Option<Lsn> {
         self.attempt.as_ref()?.begun_at
     }

@@ -1,7 +1,7 @@
 //! Decides whether a table that has a key may be read in page order.
 //!
-//! An update can then move a row from an unread page to one that was read, and the row gets no snapshot
-//! record. That is only correct if the stream delivers the whole row instead.
+//! An update can then move a row from an unread page to one that was read, and the row gets no
+//! snapshot record. That is only correct if the stream delivers the whole row instead.
 
 use tidewire_shared::documents::spec::{PostgresTask, SnapshotMethod, UnchangedValues};
 

@@ -1,7 +1,8 @@
 //! Decides at each startup which tables have joined the task and which need a snapshot or repair.
 //!
-//! The result follows from the stored position, the catalog and the operator's requests. A node that
-//! dies before storing it, for example right after publishing a table, therefore loses nothing.
+//! The result follows from the stored position, the catalog and the operator's requests. A node
+//! that dies before storing it, for example right after publishing a table, therefore loses
+//! nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -207,7 +208,8 @@ impl Roster<'_> {
         }
     }
 
-    /// Returns the tables that are not published, but whose topics have values that were meant to be hidden.
+    /// Returns the tables that are not published, but whose topics have values that were meant to
+    /// be hidden.
     fn former_tables_with_warnings(&self, tables: &TablePositions) -> Vec<TableOid> {
         let warned = tables.catalog.iter().filter(|(_, entry)| !entry.revealed_values().is_empty());
         warned

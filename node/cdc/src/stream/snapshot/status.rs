@@ -151,8 +151,8 @@ impl StatusBoard {
         reports
     }
 
-    /// Adds the warnings of the tables that are no longer published, but whose topics have values that were meant
-    /// to be hidden.
+    /// Adds the warnings of the tables that are no longer published, but whose topics have values
+    /// that were meant to be hidden.
     fn add_revealed_values(&self, reports: &mut Vec<TableReport>) {
         for (oid, entry) in self.durable.catalog.iter() {
             let drift = entry.revealed_values();
@@ -179,8 +179,8 @@ impl StatusBoard {
         }
     }
 
-    /// Reports a table that is left out of the publication. If the table has had records, it makes the task
-    /// degraded, because its consumers now miss changes.
+    /// Reports a table that is left out of the publication. If the table has had records, it makes
+    /// the task degraded, because its consumers now miss changes.
     fn report_left_out(&self, table: &UnpublishedTable) -> TableReport {
         let has_records = self.durable.has_records(table.oid);
         TableReport {

@@ -36,8 +36,8 @@ impl StreamedChange<'_> {
         names.iter().map(position).collect()
     }
 
-    /// Returns the values of the `key` columns before and after the change, if it has them. They are the
-    /// same for an insert or a delete.
+    /// Returns the values of the `key` columns before and after the change, if it has them. They
+    /// are the same for an insert or a delete.
     pub(super) fn keys(&self, key: &[String]) -> Option<[RowKey; 2]> {
         let key = self.positions(key)?;
         let images = RowImages::parse(self.tuples)?;
@@ -66,8 +66,9 @@ impl Entry {
 
 /// Selects, in stream order, the changes that have to be applied to the rows of a read.
 ///
-/// If only a lower bound of what the read sees is known, these are all changes from the first one that it
-/// may have missed. To apply a change that the rows already have is harmless only if the later ones follow.
+/// If only a lower bound of what the read sees is known, these are all changes from the first one
+/// that it may have missed. To apply a change that the rows already have is harmless only if the
+/// later ones follow.
 struct Replay<'a> {
     visibility: &'a Visibility,
     has_begun: bool,
@@ -94,8 +95,8 @@ pub(super) struct Tail {
 }
 
 impl Tail {
-    /// Appends a change, unless no read after `horizon` needs it. Returns `false` if the tail is now too
-    /// large.
+    /// Appends a change, unless no read after `horizon` needs it. Returns `false` if the tail is
+    /// now too large.
     pub(super) fn push(
         &mut self,
         change: &StreamedChange<'_>,
@@ -141,8 +142,8 @@ impl Tail {
         SentColumns::of(&chunk.shape, first)
     }
 
-    /// Prepares the changes for the rows of `chunk`. Returns `None` if one cannot be applied: a truncate,
-    /// or a change with other columns or without its key.
+    /// Prepares the changes for the rows of `chunk`. Returns `None` if one cannot be applied: a
+    /// truncate, or a change with other columns or without its key.
     pub(super) fn patches(&self, chunk: &Chunk) -> Option<Patches> {
         let sent = self.sent_columns(chunk)?;
         let key = &chunk.identifying_columns()?[..];
@@ -163,7 +164,8 @@ impl Tail {
                 patches.by_key.entry(old).or_default().push_back(stays.then_some(index));
             }
 
-            // The chunk may already have the row that this change brings, and must not deliver it too.
+            // The chunk may already have the row that this change brings, and must not deliver it
+            // too.
             let brings_key = !stays && entry.operation != Operation::Delete && !key.is_empty();
             if brings_key && chunk.visibility.is_lower_bound() {
                 patches.by_key.entry(images.new_key(key)?).or_default().push_back(None);
@@ -228,8 +230,8 @@ pub(super) fn key_to_reread(
 pub(super) struct Patches {
     key: Vec<usize>,
     sent: SentColumns,
-    /// For each key, in order: the index of an update in place, or `None` for a change that removes the row
-    /// from the chunk.
+    /// For each key, in order: the index of an update in place, or `None` for a change that removes
+    /// the row from the chunk.
     by_key: HashMap<RowKey, VecDeque<Option<usize>>>,
     /// The keys that these changes introduce without all their values.
     pub(super) reread: BTreeSet<RowKey>,

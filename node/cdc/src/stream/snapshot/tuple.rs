@@ -4,8 +4,8 @@ use tidewire_shared::RowKey;
 
 use crate::values::pgoutput::{Rows, TupleColumn, TupleKind};
 
-/// Stands for NULL in a [`RowKey`] that consists of the whole row, as for a table without a key. Text cannot
-/// contain a NUL byte.
+/// Stands for NULL in a [`RowKey`] that consists of the whole row, as for a table without a key.
+/// Text cannot contain a NUL byte.
 const NULL: &[u8] = b"\0";
 
 /// The old and the new tuple of a row message. A tuple that the message lacks is empty.
@@ -152,7 +152,8 @@ fn known(column: TupleColumn<'_>) -> Option<Option<&[u8]>> {
     }
 }
 
-/// Returns a tuple of this `kind`. In `values`, `None` is a value that is not known, and `Some(None)` is NULL.
+/// Returns a tuple of this `kind`. In `values`, `None` is a value that is not known, and
+/// `Some(None)` is NULL.
 pub(super) fn partial<'a>(
     kind: u8,
     values: impl ExactSizeIterator<Item = Option<Option<&'a [u8]>>>,

@@ -20,8 +20,8 @@ fn applies(mask: &Mask, logical_type: LogicalType, modifier: i32) -> bool {
     })
 }
 
-/// Explains why `mask` cannot be applied to a column. `locates_rows` is whether the column is in the key or
-/// replica identity, or decides the partition.
+/// Explains why `mask` cannot be applied to a column. `locates_rows` is whether the column is in
+/// the key or replica identity, or decides the partition.
 pub(crate) fn refusal(
     mask: &Mask,
     (logical_type, modifier): (LogicalType, i32),

@@ -1,7 +1,8 @@
 //! Keeps tables out of each other's topics (docs/guides/tables.md#topic-names).
 //!
-//! A template can give two tables the same *plain* topic by accident, and compaction then deletes the rows
-//! of one for the keys of the other. A table that finds its plain topic taken gets a *suffixed* one.
+//! A template can give two tables the same *plain* topic by accident, and compaction then deletes
+//! the rows of one for the keys of the other. A table that finds its plain topic taken gets a
+//! *suffixed* one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,8 +19,8 @@ use crate::values::hash::murmur2;
 /// The number of hexadecimal digits in a suffix.
 const SUFFIX_DIGITS: usize = 12;
 
-/// Returns the hash of a table's topic and name, which is called its *destination*. Under another name or in
-/// another topic, consumers see a table that has no earlier records.
+/// Returns the hash of a table's topic and name, which is called its *destination*. Under another
+/// name or in another topic, consumers see a table that has no earlier records.
 pub(crate) fn destination(topic: &str, table: &TableName) -> u32 {
     murmur2(format!("{topic} {table}").as_bytes())
 }
@@ -44,8 +45,8 @@ pub fn may_write_to(patterns: &[String], topic: &str) -> bool {
     })
 }
 
-/// Returns the first 64 bits of a SHA-256 hash. Topic names and position records contain the result, so the
-/// function must not change.
+/// Returns the first 64 bits of a SHA-256 hash. Topic names and position records contain the
+/// result, so the function must not change.
 fn digest(text: &str) -> u64 {
     Sha256::digest(text).iter().take(8).fold(0, |sum, byte| sum << 8 | u64::from(*byte))
 }
@@ -89,9 +90,9 @@ impl Claim {
     }
 }
 
-/// Returns the name that the topic would have if Kafka allowed all characters. If that name does not show where the
-/// schema and the table meet, whichever of the two comes first in the template is appended. For most tables, the
-/// result equals `plain`.
+/// Returns the name that the topic would have if Kafka allowed all characters. If that name does
+/// not show where the schema and the table meet, whichever of the two comes first in the template
+/// is appended. For most tables, the result equals `plain`.
 fn unaltered_topic(rule: &ObjectRule, database: &str, table: &TableName, plain: &str) -> String {
     let schema = rule.escaped(&table.schema);
     let table = rule.escaped(&table.table);
@@ -105,9 +106,10 @@ fn unaltered_topic(rule: &ObjectRule, database: &str, table: &TableName, plain: 
         let rewrite = |name: String| TopicRewrite::apply_all(&rule.topic_rewrites, name);
         match rewrite(topic.clone()) {
             Ok(rewritten) if topic_name::sanitize(&rewritten) == plain => topic = rewritten,
-            // The expressions of `topicRewrites` expect a name whose illegal characters were replaced, so they get a
-            // name in which those characters are spelled in letters. If an expression fails, use the topic without
-            // rewrites, because nothing then shows that the table is meant to share a topic.
+            // The expressions of `topicRewrites` expect a name whose illegal characters were
+            // replaced, so they get a name in which those characters are spelled in letters. If an
+            // expression fails, use the topic without rewrites, because nothing then shows that the
+            // table is meant to share a topic.
             _ => return rewrite(spell_illegal_characters(&topic)).unwrap_or(topic),
         }
     }
@@ -124,7 +126,8 @@ fn unaltered_topic(rule: &ObjectRule, database: &str, table: &TableName, plain: 
     topic
 }
 
-/// Replaces each character that Kafka rejects with `_` and two lower-case letters for each of its bytes.
+/// Replaces each character that Kafka rejects with `_` and two lower-case letters for each of its
+/// bytes.
 fn spell_illegal_characters(name: &str) -> String {
     let mut spelled = String::new();
     for (original, replaced) in name.chars().zip(topic_name::sanitize(name).chars()) {
@@ -243,8 +246,8 @@ impl TopicNames {
         listed: &[ListedTable],
         tables: &mut [ResolvedTable],
     ) {
-        // Tables that were delivered keep their topics. `"a.b".c` and `a."b.c"` have the same destination,
-        // so the OID decides which of them that is.
+        // Tables that were delivered keep their topics. `"a.b".c` and `a."b.c"` have the same
+        // destination, so the OID decides which of them that is.
         let oids: BTreeMap<_, _> = listed.iter().map(|table| (&table.name, table.oid)).collect();
         let mut kept = BTreeSet::new();
         let mut joining = Vec::new();

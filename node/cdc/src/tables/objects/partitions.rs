@@ -56,7 +56,8 @@ impl ExcludedPartitions {
         self.is_in_stream = true;
     }
 
-    /// Whether a table of the stream that the task has never seen in the catalog may be an excluded partition.
+    /// Whether a table of the stream that the task has never seen in the catalog may be an excluded
+    /// partition.
     pub(crate) fn may_contain_unseen(&self) -> bool {
         self.has_exclusions && self.is_in_stream
     }
@@ -67,8 +68,8 @@ impl ExcludedPartitions {
         self.names.contains(table)
     }
 
-    /// Whether `table`, a partition of `parent` that was created after the tables were listed, is excluded. Returns
-    /// `None` if `parent` is new too.
+    /// Whether `table`, a partition of `parent` that was created after the tables were listed, is
+    /// excluded. Returns `None` if `parent` is new too.
     pub(crate) fn contains_new(
         &self,
         rules: &[ObjectRule],

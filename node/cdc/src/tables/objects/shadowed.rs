@@ -28,8 +28,8 @@ impl ShadowedPatterns {
         Ok(Self(shadowed))
     }
 
-    /// Describes the first of a table's `columns` that is delivered although a shadowed rule hides it.
-    /// A rule that names the table overrides patterns on purpose.
+    /// Describes the first of a table's `columns` that is delivered although a shadowed rule hides
+    /// it. A rule that names the table overrides patterns on purpose.
     pub(crate) fn exposure(
         &self,
         rules: &[ObjectRule],

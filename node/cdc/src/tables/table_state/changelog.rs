@@ -1,5 +1,5 @@
-//! The transitions of a table that has a changelog. Changes are left out only while a snapshot or a repair
-//! is going to deliver their result. If neither can, the table gets a warning.
+//! The transitions of a table that has a changelog. Changes are left out only while a snapshot or a
+//! repair is going to deliver their result. If neither can, the table gets a warning.
 
 use tidewire_shared::positions::table_catalog::Changelog;
 use tidewire_shared::{DriftCause, RepairPhase, TableOid};
@@ -51,15 +51,15 @@ impl TableStates {
         });
     }
 
-    /// Ends a table's changelog. A running scan can continue without folding, because it has yet to read the rows
-    /// whose changes were folded.
+    /// Ends a table's changelog. A running scan can continue without folding, because it has yet to
+    /// read the rows whose changes were folded.
     pub(super) fn disable_changelog(&mut self, table: TableOid) {
         self.give_up_repair(table);
         self.edit_existing(table, |entry| entry.changelog = None);
     }
 
-    /// Discards a table's scan. If the scan has already delivered rows to a changelog, a repair takes over, because
-    /// another scan would repeat these rows.
+    /// Discards a table's scan. If the scan has already delivered rows to a changelog, a repair
+    /// takes over, because another scan would repeat these rows.
     pub(super) fn discard_scan(&mut self, table: TableOid) {
         self.stored_mut().scans.remove(&table);
         if self.is_folding(table) && self.has_records(table) {
@@ -140,8 +140,9 @@ impl TableStates {
         }
     }
 
-    /// Marks a changelog as broken by an invalid record with the timestamp `at_ms`, unless the record is not newer
-    /// than the last break. Each comparison finds the same records again, even after their warning was dismissed.
+    /// Marks a changelog as broken by an invalid record with the timestamp `at_ms`, unless the
+    /// record is not newer than the last break. Each comparison finds the same records again, even
+    /// after their warning was dismissed.
     pub(super) fn note_invalid_record(&mut self, table: TableOid, at_ms: i64) {
         if self.changelog(table).is_some_and(|it| it.last_break_ms < at_ms) {
             self.edit_changelog(table, |it| it.last_break_ms = at_ms);

@@ -49,8 +49,8 @@ impl Finding {
 }
 
 impl TableStates {
-    /// Records the start of a scheduled comparison. The attempt is counted as unfinished in advance, because a
-    /// restart may keep it from ending.
+    /// Records the start of a scheduled comparison. The attempt is counted as unfinished in
+    /// advance, because a restart may keep it from ending.
     pub(super) fn begin_comparison(&mut self, table: TableOid, now_ms: i64) {
         self.edit_comparison(table, |state| {
             if state.is_attempt_valid {

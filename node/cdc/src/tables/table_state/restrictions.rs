@@ -7,14 +7,14 @@ use tidewire_shared::{RestrictedTable, TableOid};
 
 use super::TableStates;
 
-/// The most names that are stored for one table, so that a job which keeps renaming a table cannot grow its record.
-/// The oldest names stay.
+/// The most names that are stored for one table, so that a job which keeps renaming a table cannot
+/// grow its record. The oldest names stay.
 const MAX_NAMES: usize = 32;
 
 /// A change to the names that restrict one table.
 ///
-/// Both the stream and the listings of the source add names. A change therefore says what it adds and lifts, and
-/// leaves the names alone that its author has not seen.
+/// Both the stream and the listings of the source add names. A change therefore says what it adds
+/// and lifts, and leaves the names alone that its author has not seen.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RestrictionChange {
     /// The table.

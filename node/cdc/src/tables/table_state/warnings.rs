@@ -1,5 +1,5 @@
-//! The transitions that raise and remove warnings. Only a comparison that began after the cause of a
-//! warning can remove it.
+//! The transitions that raise and remove warnings. Only a comparison that began after the cause of
+//! a warning can remove it.
 
 use tidewire_shared::{
     Automation, Drift, DriftCause, Repair, RepairFailure, RepairPhase, Resolution, TableOid,
@@ -48,8 +48,8 @@ impl TableStates {
         self.add_warning(table, cause, message);
     }
 
-    /// Warns that a change was delivered without a TOAST value. Such changes keep coming, so unlike other drift
-    /// this warning leaves running comparisons valid.
+    /// Warns that a change was delivered without a TOAST value. Such changes keep coming, so unlike
+    /// other drift this warning leaves running comparisons valid.
     pub(super) fn note_placeholder(&mut self, table: TableOid) {
         self.without_placeholders.remove(&table);
         if self.catalog.get(&table).is_some_and(|it| !it.accepts_placeholders) {
@@ -64,8 +64,8 @@ impl TableStates {
         }
     }
 
-    /// Ends the warning about a shared topic. The table that stays in the topic gets another warning, because it
-    /// needs a repair.
+    /// Ends the warning about a shared topic. The table that stays in the topic gets another
+    /// warning, because it needs a repair.
     pub(super) fn note_exclusive_topic(&mut self, table: TableOid) {
         if self.has_drift(table, DriftCause::TopicShared) {
             self.remove_warnings(table, |cause| cause == DriftCause::TopicShared);
@@ -85,8 +85,8 @@ impl TableStates {
         self.edit_existing(table, |entry| entry.is_topic_compacted = is_compacted);
     }
 
-    /// Warns a table that needs a repair that its missed deletes cannot be known, because retention has removed
-    /// records. Consumers may hold an extra row that the topic no longer shows.
+    /// Warns a table that needs a repair that its missed deletes cannot be known, because retention
+    /// has removed records. Consumers may hold an extra row that the topic no longer shows.
     pub(super) fn note_expired_records(&mut self, table: TableOid) {
         if self.drift(table).any(|it| it.policy().resolution == Resolution::Repair) {
             let message = "retention has removed records from its topic, so the deletes that \
@@ -126,15 +126,15 @@ impl TableStates {
         self.give_up_repair(table);
     }
 
-    /// Ends a check. If no row differs, removes the warnings that a check can disprove. An incomplete table stays
-    /// incomplete, because a cancelled snapshot may have left placeholders.
+    /// Ends a check. If no row differs, removes the warnings that a check can disprove. An
+    /// incomplete table stays incomplete, because a cancelled snapshot may have left placeholders.
     pub(super) fn end_check(&mut self, table: TableOid, is_equal: bool) {
         if !self.checks.remove(&table) {
             return;
         }
         self.edit_existing(table, |entry| entry.is_checked = true);
-        // For a table without a key, a check only counts identical rows. It does not compare partitions, record keys
-        // or excluded columns, so the warnings about those remain.
+        // For a table without a key, a check only counts identical rows. It does not compare
+        // partitions, record keys or excluded columns, so the warnings about those remain.
         let layout = self.catalog.get(&table).and_then(|entry| entry.layout.as_ref());
         let is_keyless = layout.is_some_and(|layout| layout.key.is_empty());
         if is_equal {

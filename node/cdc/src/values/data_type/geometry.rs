@@ -33,7 +33,8 @@ pub(crate) fn line_string(text: &[u8], wkb: &mut Vec<u8>) -> Option<()> {
     Some(())
 }
 
-/// Converts a box such as `(1,1),(0,0)` to a ring that starts with the first corner's vertical edge.
+/// Converts a box such as `(1,1),(0,0)` to a ring that starts with the first corner's vertical
+/// edge.
 pub(crate) fn rectangle(text: &[u8], wkb: &mut Vec<u8>) -> Option<()> {
     let mut corners = numbers(text).map(float);
     let mut next = || corners.next().flatten();

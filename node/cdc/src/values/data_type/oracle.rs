@@ -1,10 +1,12 @@
-//! Maps the types of Oracle-compatible servers and extensions to the built-in types that print the same text.
+//! Maps the types of Oracle-compatible servers and extensions to the built-in types that print the
+//! same text.
 
 use super::{POLARDB_DATE, built_in};
 use crate::values::facts::TypeFacts;
 
 const POLARDB_DATE_ARRAY: u32 = 9008;
-/// The most fractional digits of a timestamp. IvorySQL accepts a higher precision, but stores no more.
+/// The most fractional digits of a timestamp. IvorySQL accepts a higher precision, but stores no
+/// more.
 const TIMESTAMP_DIGITS: i32 = 6;
 
 /// The `typname` of each base type of orafce and IvorySQL, and that of its built-in counterpart.
@@ -28,8 +30,9 @@ const COUNTERPARTS: [(&str, &str); 15] = [
     ("dsinterval", "text"),
 ];
 
-/// Returns the built-in type and the type modifier with which a column is delivered, or `None` if the column
-/// keeps its type. Without `format.oracleTypes`, only the `DATE` of PolarDB has a counterpart.
+/// Returns the built-in type and the type modifier with which a column is delivered, or `None` if
+/// the column keeps its type. Without `format.oracleTypes`, only the `DATE` of PolarDB has a
+/// counterpart.
 pub(crate) fn counterpart(
     base: &TypeFacts,
     modifier: i32,

@@ -90,7 +90,8 @@ impl Zone {
 
 /// Days since 1970-01-01 in the proleptic Gregorian calendar, whose year 0 is 1 BC.
 ///
-/// Counts in eras of 400 years that begin on a 1 March, so that the leap day is the last of its year.
+/// Counts in eras of 400 years that begin on a 1 March, so that the leap day is the last of its
+/// year.
 #[inline]
 fn unix_days(year: i64, month: i64, day: i64) -> i64 {
     let year = year - i64::from(month <= 2);

@@ -21,15 +21,15 @@ pub struct HostFacts {
     pub wal_end: Lsn,
     /// The end of the WAL that it can decode. On a standby, that is what it has replayed.
     pub replayed: Lsn,
-    /// Whether this host has replayed WAL that the primary lacks, and so can never follow the primary. Only
-    /// determined under `readFrom: standby`.
+    /// Whether this host has replayed WAL that the primary lacks, and so can never follow the
+    /// primary. Only determined under `readFrom: standby`.
     pub has_diverged: bool,
     /// The slot on this host that has the same name as the task's slot.
     pub slot: Option<SlotFacts>,
     /// Whether Patroni has a session on it.
     pub has_patroni: bool,
-    /// Whether `wal_level` is `logical` or, from PostgreSQL 19, `effective_wal_level`, which a standby takes from
-    /// its primary.
+    /// Whether `wal_level` is `logical` or, from PostgreSQL 19, `effective_wal_level`, which a
+    /// standby takes from its primary.
     pub is_logical: bool,
     /// `hot_standby_feedback`.
     pub sends_feedback: bool,
@@ -41,8 +41,8 @@ pub struct HostFacts {
     pub awaited_slots: Vec<String>,
     /// Its physical slots, in name order.
     pub physical_slots: Vec<String>,
-    /// For each standby that streams from this host, the name of the standby's physical slot, if the standby uses
-    /// one.
+    /// For each standby that streams from this host, the name of the standby's physical slot, if
+    /// the standby uses one.
     pub connected_standbys: Vec<Option<String>>,
 }
 

@@ -42,8 +42,8 @@ pub struct TableFacts {
     pub columns: Vec<ColumnFacts>,
     /// Unique indexes that can serve as keys: valid, not partial, no expressions, not deferrable.
     pub unique_keys: Vec<UniqueKey>,
-    /// The names of the `unique_keys` that cannot order all rows: they are not B-trees, or a column's NOT NULL
-    /// constraint is not validated.
+    /// The names of the `unique_keys` that cannot order all rows: they are not B-trees, or a
+    /// column's NOT NULL constraint is not validated.
     pub unordered_keys: Vec<String>,
     /// The schemas that the role may not use, among those of the types and operator classes of
     /// the key that a snapshot follows.
@@ -52,7 +52,8 @@ pub struct TableFacts {
     pub dropped_columns: Vec<usize>,
     /// Columns of the primary key if it is DEFERRABLE, else empty.
     pub deferrable_key: Vec<String>,
-    /// The columns of the first unique index by name, even if it is partial or deferrable, or allows NULL.
+    /// The columns of the first unique index by name, even if it is partial or deferrable, or
+    /// allows NULL.
     pub first_unique_index: Vec<String>,
     /// Whether its last index was dropped since it was last vacuumed.
     pub lost_last_index: bool,
@@ -60,8 +61,8 @@ pub struct TableFacts {
     pub has_column_list: bool,
     /// Whether it or one of its partitions stores values out of line. Measured only for prechecks.
     pub has_toasted_values: Option<bool>,
-    /// The leaf partitions whose replica identity differs from the table's, or may be unusable. Read only for
-    /// an assessment.
+    /// The leaf partitions whose replica identity differs from the table's, or may be unusable.
+    /// Read only for an assessment.
     pub doubtful_partitions: Vec<TableFacts>,
 }
 
@@ -98,8 +99,8 @@ impl Default for TableFacts {
 }
 
 impl TableFacts {
-    /// Returns the columns that Debezium takes as the key, unless the table has an ordinary primary key.
-    /// Source: `JdbcConnection.readPrimaryKeyOrUniqueIndexNames`.
+    /// Returns the columns that Debezium takes as the key, unless the table has an ordinary primary
+    /// key. Source: `JdbcConnection.readPrimaryKeyOrUniqueIndexNames`.
     #[must_use]
     pub fn debezium_key(&self) -> &[String] {
         match &self.deferrable_key[..] {
@@ -159,7 +160,8 @@ pub struct StorageFacts {
     pub compressed: BTreeSet<TableOid>,
     /// The columns that were added with a value for the existing rows.
     pub filled_columns: Vec<String>,
-    /// The columns whose enum type has had a label renamed or added since the column was added or last altered.
+    /// The columns whose enum type has had a label renamed or added since the column was added or
+    /// last altered.
     pub relabeled_columns: Vec<String>,
     /// For each column of a composite type, a text that changes with the fields of that type.
     pub composite_columns: BTreeMap<String, String>,

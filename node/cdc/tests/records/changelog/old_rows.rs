@@ -1,4 +1,5 @@
-//! The old rows that a repair takes from the topic, and the invalid records that its comparison finds.
+//! The old rows that a repair takes from the topic, and the invalid records that its comparison
+//! finds.
 
 use std::sync::Arc;
 
@@ -27,7 +28,8 @@ fn changelog() -> Scope {
     scope
 }
 
-/// Repairs the topic for a table whose `n` has this type, and which has one row with this value, or none.
+/// Repairs the topic for a table whose `n` has this type, and which has one row with this value, or
+/// none.
 fn repair(task: &mut Task, type_oid: u32, value: Option<&str>) {
     let (source, mut facts, mut rows) = (Source::new(), table(), ChunkRows::default());
     facts.columns[1] = column_facts("n", type_oid, 'b');

@@ -58,7 +58,8 @@ pub(super) enum Write {
 pub(super) struct Source {
     pub(super) rows: Rows,
     pub(super) file: u32,
-    /// If set, reads know only a lower bound, without the transaction that is this many commits old.
+    /// If set, reads know only a lower bound, without the transaction that is this many commits
+    /// old.
     pub(super) doubtful_age: Option<u32>,
     /// The frames of each transaction.
     wal: Vec<Vec<u8>>,

@@ -235,7 +235,8 @@ fn row_that_moves_between_partitions_survives_a_replay() {
         });
         let replayed = [records.clone(), records].concat();
         let tally = fixture.compare(&versions[3..], &replayed);
-        // These updates carry only the changed column, and the last partition has no earlier record.
+        // These updates carry only the changed column, and the last partition has no earlier
+        // record.
         let partial = *kind == FormatKind::ShareplexJson && key_change == KeyChange::Keep;
         let expected = if partial { Verdict::Inconclusive } else { Verdict::Match };
         assert_eq!(tally.verdict().0, expected, "{kind:?} {key_change:?}");

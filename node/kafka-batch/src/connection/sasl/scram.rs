@@ -1,7 +1,7 @@
 //! The client's messages of SCRAM (RFC 5802).
 //!
-//! Kafka omits the RFC's SASLprep, so a conforming library would alter some passwords that librdkafka and
-//! the Java client accept.
+//! Kafka omits the RFC's SASLprep, so a conforming library would alter some passwords that
+//! librdkafka and the Java client accept.
 
 use std::num::NonZeroU32;
 

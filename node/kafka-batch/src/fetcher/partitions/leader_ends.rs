@@ -28,7 +28,8 @@ impl Partitions {
         self.all.iter().filter_map(Partition::delegating_leader).collect()
     }
 
-    /// Returns the request for the last stable offsets of a leader's partitions that followers serve.
+    /// Returns the request for the last stable offsets of a leader's partitions that followers
+    /// serve.
     pub(in crate::fetcher) fn ends_request(&self, leader: i32) -> ListOffsetsRequest {
         let mut topics = BTreeMap::<_, Vec<_>>::new();
         for partition in self.all.iter().filter(|it| it.delegating_leader() == Some(leader)) {
@@ -47,8 +48,8 @@ impl Partitions {
             .with_topics(topics.collect())
     }
 
-    /// Appends an end step for each partition that has reached its leader's end offset, and takes partitions away
-    /// from lagging followers.
+    /// Appends an end step for each partition that has reached its leader's end offset, and takes
+    /// partitions away from lagging followers.
     pub(in crate::fetcher) fn compare_ends(
         &mut self,
         leader: i32,
@@ -86,7 +87,8 @@ fn compare(partition: &mut Partition, end: &ListOffsetsPartitionResponse) -> Opt
         return None;
     }
     if end.error_code != 0 || end.offset < 0 {
-        // Return to the leader, where a fetch either succeeds or gets an error that can be diagnosed.
+        // Return to the leader, where a fetch either succeeds or gets an error that can be
+        // diagnosed.
         partition.leave_follower(format_args!("no end offset (error code {})", end.error_code));
         return None;
     }

@@ -1,5 +1,5 @@
-//! Buffers the end of a range's result, so that the server decodes the next range while the current range is
-//! delivered.
+//! Buffers the end of a range's result, so that the server decodes the next range while the current
+//! range is delivered.
 
 use tidewire_delivery::memory::{MemoryBudget, MemoryShare};
 use tokio::sync::{mpsc, watch};
@@ -8,8 +8,8 @@ use crate::RawBatch;
 
 /// The memory for the queues of all backlogs in this process. A single backlog gets half.
 static BUDGET: MemoryBudget = MemoryBudget::new(96 << 20);
-/// The most batches in a queue. This limit matters only for ranges with few changes, each of which is one small
-/// batch.
+/// The most batches in a queue. This limit matters only for ranges with few changes, each of which
+/// is one small batch.
 const MAX_BATCHES: usize = 256;
 
 pub(in crate::replication) fn queue() -> (Sender, Receiver) {
@@ -22,7 +22,8 @@ pub(in crate::replication) fn queue() -> (Sender, Receiver) {
 #[derive(Debug)]
 pub(in crate::replication) struct Sender {
     batches: mpsc::Sender<RawBatch>,
-    /// The total bytes of the batches that were sent. `taken` counts the bytes that the receiver has taken.
+    /// The total bytes of the batches that were sent. `taken` counts the bytes that the receiver
+    /// has taken.
     sent: u64,
     taken: watch::Receiver<u64>,
     memory: MemoryShare<'static>,

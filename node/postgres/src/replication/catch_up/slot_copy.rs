@@ -1,7 +1,7 @@
 //! A session that decodes a temporary copy of a slot.
 //!
-//! The session must not be used after an error. The server has then dropped the copy, and some releases crash on
-//! another call.
+//! The session must not be used after an error. The server has then dropped the copy, and some
+//! releases crash on another call.
 
 use std::str::FromStr;
 use std::time::Duration;
@@ -65,7 +65,8 @@ pub(super) struct SlotCopy {
     /// The names of the slots, as literals.
     real: String,
     copy: String,
-    /// The statement that decodes one range. Its parameters are the limits of the range and `publications`.
+    /// The statement that decodes one range. Its parameters are the limits of the range and
+    /// `publications`.
     call: String,
     publications: Vec<u8>,
     deadline: Deadline,
@@ -100,11 +101,12 @@ impl SlotCopy {
         Ok(Self { wire, object, real, copy, call, publications, deadline })
     }
 
-    /// Reads the state of the real slot and its copy. Fails if the real slot is gone or invalidated.
+    /// Reads the state of the real slot and its copy. Fails if the real slot is gone or
+    /// invalidated.
     pub(super) async fn slots(&mut self) -> Result<Slots, Fault> {
         let Self { wire, object, real, copy, .. } = self;
-        // A failover slot may deliver only WAL that its standbys have received. The server does not enforce that
-        // for the copy.
+        // A failover slot may deliver only WAL that its standbys have received. The server does not
+        // enforce that for the copy.
         let standbys_end = format!(
             "(SELECT min(coalesce(p.restart_lsn, '0/0')) FROM {} \
              LEFT JOIN pg_replication_slots p ON p.slot_name = name \
@@ -161,8 +163,8 @@ impl SlotCopy {
         self.run(&slot::advance_statement(&self.real, durable)).await
     }
 
-    /// Queues the messages of a range, followed by a keepalive at its end. Queues nothing and returns `None` if the
-    /// range's last WAL record is not on the standbys yet.
+    /// Queues the messages of a range, followed by a keepalive at its end. Queues nothing and
+    /// returns `None` if the range's last WAL record is not on the standbys yet.
     pub(super) async fn read(
         &mut self,
         range: Range,
@@ -171,7 +173,8 @@ impl SlotCopy {
     ) -> Result<Option<RangeOutcome>, Fault> {
         let deadline = self.deadline.clone();
         let first = deadline.limit(self.decode(range)).await?;
-        // The server stores the whole result before it returns a row, so the copy is already at its end.
+        // The server stores the whole result before it returns a row, so the copy is already at its
+        // end.
         let slots = self.slots().await?;
         let copy = slots.copy.ok_or_else(|| protocol_error(&self.object, "has disappeared"))?;
         let outcome = if copy.confirmed <= slots.source.end {
@@ -264,7 +267,8 @@ impl SlotCopy {
                 Received::Message(Message::ErrorResponse(body)) => {
                     let error = ServerError::from_response(&body);
                     let fault = error.fault(&self.object, &self.wire.session);
-                    // Only the stream tells which transaction has the row, so the task continues there.
+                    // Only the stream tells which transaction has the row, so the task continues
+                    // there.
                     let kind = if error.is_unsendable_change() {
                         FaultKind::SourceBusy
                     } else {

@@ -1,4 +1,5 @@
-//! Reads the rows after the cursor: one range of them, or consecutive ranges on several connections.
+//! Reads the rows after the cursor: one range of them, or consecutive ranges on several
+//! connections.
 //!
 //! A scan has one cursor, so a range is used only if all earlier ranges were read to their end.
 
@@ -92,8 +93,8 @@ impl TableReader {
         Ok((self.accept(plan, scan, &range, rows), is_cut))
     }
 
-    /// Reads a range on each connection. Returns no chunk unless the scan is under way and its first range
-    /// succeeds. The caller then reads a single chunk, which reveals any error.
+    /// Reads a range on each connection. Returns no chunk unless the scan is under way and its
+    /// first range succeeds. The caller then reads a single chunk, which reveals any error.
     pub(super) async fn read_ranges(&mut self, limits: ChunkLimits) -> Result<Vec<Chunk>, Fault> {
         let Some(scan) = self.scan.clone().filter(|scan| scan.cursor.is_some()) else {
             return Ok(Vec::new());
@@ -144,8 +145,8 @@ impl TableReader {
         std::iter::successors(range_after(scan.cursor.clone()), next).take(count).collect()
     }
 
-    /// Returns the next ranges in key order. The last range also selects the end keys of the following ranges,
-    /// which saves a round trip.
+    /// Returns the next ranges in key order. The last range also selects the end keys of the
+    /// following ranges, which saves a round trip.
     async fn key_ranges(
         &mut self,
         plan: &ScanPlan,

@@ -1,6 +1,7 @@
 //! Reads small tables whole, many in one transaction.
 //!
-//! If a table cannot be read this way, it gets no chunk. It is then read by itself, which also reveals the cause.
+//! If a table cannot be read this way, it gets no chunk. It is then read by itself, which also
+//! reveals the cause.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -27,11 +28,12 @@ const MAX_ROWS: usize = 2_000;
 /// The most tables in a transaction, which locks each of them and their indexes.
 const MAX_GROUP_TABLES: usize = 50;
 
-/// Limits the wait for each lock, because the transaction holds other locks meanwhile. It gives up long before the
-/// default `deadlock_timeout`, so that a deadlock does not make a migration fail.
+/// Limits the wait for each lock, because the transaction holds other locks meanwhile. It gives up
+/// long before the default `deadlock_timeout`, so that a deadlock does not make a migration fail.
 const LOCK_TIMEOUT: &str = "SET LOCAL lock_timeout = '50ms'";
 
-/// Selects the sizes of the tables `$1`. Locked tables are omitted, because measuring them would wait.
+/// Selects the sizes of the tables `$1`. Locked tables are omitted, because measuring them would
+/// wait.
 const SIZES: &str = "SELECT oid, pg_relation_size(oid) + coalesce(pg_relation_size(reltoastrelid), 0) \
      FROM pg_class WHERE oid = ANY ($1::oid[]) AND oid <> ALL (ARRAY(SELECT relation FROM pg_locks \
        WHERE locktype = 'relation' AND mode = 'AccessExclusiveLock'))";
@@ -83,8 +85,8 @@ impl SmallTable {
         key.map_or(&[], |key| &key.columns)
     }
 
-    /// Builds the query that reads the heap and sorts it by the key. Sampling keeps the planner from using an index
-    /// instead.
+    /// Builds the query that reads the heap and sorts it by the key. Sampling keeps the planner
+    /// from using an index instead.
     fn query(&self, row_limit: usize) -> Result<String, Fault> {
         let definition = &self.definition;
         let columns = with_filter(
@@ -102,7 +104,8 @@ impl SmallTable {
         Ok(format!("SELECT * FROM ({rows}) AS heap ORDER BY {order}"))
     }
 
-    /// Converts a response to the table's chunk. Returns `None` unless the response has the whole table.
+    /// Converts a response to the table's chunk. Returns `None` unless the response has the whole
+    /// table.
     fn chunk(&self, response: Response) -> Option<Chunk> {
         let Version { oid, file, .. } = self.definition.version;
         let key = self.key().to_vec();
@@ -146,8 +149,8 @@ impl TableReader {
         Ok(small)
     }
 
-    /// Removes one group of tables for each connection from the front of `tables`, and reads the groups
-    /// concurrently.
+    /// Removes one group of tables for each connection from the front of `tables`, and reads the
+    /// groups concurrently.
     ///
     /// # Errors
     /// See [`Source::connect`](crate::Source::connect).

@@ -112,8 +112,8 @@ impl SourceSide {
         Ok(Fact::SourceTaken)
     }
 
-    /// Fails, so that the shard retries, while the slot may be on a standby that does not answer. Gives the
-    /// slot up after a while if the task can recover by itself on another standby.
+    /// Fails, so that the shard retries, while the slot may be on a standby that does not answer.
+    /// Gives the slot up after a while if the task can recover by itself on another standby.
     fn wait_for_missing_standby(&self, hosts: &Topology) -> Result<(), Fault> {
         let mut state = self.state.lock();
         let Err(fault) = hosts.check_slot_is_known(self.spec.read_from) else {

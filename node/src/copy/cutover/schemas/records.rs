@@ -1,4 +1,5 @@
-//! Reads as many whole topics as a cutover has time for, to find every schema that their records name.
+//! Reads as many whole topics as a cutover has time for, to find every schema that their records
+//! name.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -20,7 +21,8 @@ const READ_TIMEOUT: Duration = Duration::from_secs(15);
 /// The offsets to read in one cluster, each with the index of its topic.
 type Ranges = Vec<(usize, PartitionRange)>;
 
-/// Adds all records of the smallest topics to their samples. Returns the source names of the other topics.
+/// Adds all records of the smallest topics to their samples. Returns the source names of the other
+/// topics.
 pub(super) fn read_all(
     task: &InspectedTask,
     maps: &Maps,

@@ -1,7 +1,7 @@
 //! Estimates the time and memory that an expression needs, before it is compiled.
 //!
-//! The engine limits each automaton, but one expression can have many. docs/reference/limits.md lists
-//! these sizes. One unit is about one state of an automaton.
+//! The engine limits each automaton, but one expression can have many. docs/reference/limits.md
+//! lists these sizes. One unit is about one state of an automaton.
 
 use fancy_regex::Expr;
 
@@ -13,9 +13,11 @@ const EXPRESSION: usize = 50;
 const CLASS: usize = 10;
 const DIGIT_CLASS: usize = 50;
 const UNICODE_CLASS: usize = 500;
-/// The size of a look-around or a similar construct, which has an automaton of its own and needs backtracking.
+/// The size of a look-around or a similar construct, which has an automaton of its own and needs
+/// backtracking.
 const BACKTRACKING: usize = 500;
-/// The extra size of a wide class that ignores case, for which the engine visits every character of the class.
+/// The extra size of a wide class that ignores case, for which the engine visits every character of
+/// the class.
 const WIDE_CASE_FOLDING: usize = 20_000;
 /// An expression's size is counted once more for every this many capturing groups, rounded up.
 /// Groups need a second automaton, and a search keeps their positions for each state.

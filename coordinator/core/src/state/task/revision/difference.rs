@@ -51,8 +51,8 @@ pub(super) fn full_difference(old: &TaskSpec, new: &TaskSpec) -> Vec<Change> {
 fn tree(spec: &TaskSpec) -> Value {
     let tree = match spec {
         TaskSpec::PostgresToKafka(task) => serde_json::to_value(task).and_then(|mut tree| {
-            // Always include `snapshot`. Stored JSON omits that section if it has its defaults, and its
-            // unchanged keys would then appear as added.
+            // Always include `snapshot`. Stored JSON omits that section if it has its defaults, and
+            // its unchanged keys would then appear as added.
             tree["snapshot"] = serde_json::to_value(task.snapshot)?;
             Ok(tree)
         }),

@@ -127,8 +127,8 @@ pub fn changed_immutable_key(old: &TaskSpec, new: &TaskSpec) -> Option<(String, 
     changes_partitioning(old, new).then(|| ("objects[].partitionBy".to_owned(), TWO_PARTITIONS))
 }
 
-/// Lists the immutable keys that decide the format and the partitions of a task's records. Keys with
-/// their default value are left out, so that a new key does not change the result.
+/// Lists the immutable keys that decide the format and the partitions of a task's records. Keys
+/// with their default value are left out, so that a new key does not change the result.
 #[must_use]
 pub fn output_settings(spec: &TaskSpec) -> String {
     let Some(task) = spec.as_postgres() else { return String::new() };
@@ -160,8 +160,9 @@ fn changes_partitioning(old: &PostgresTask, new: &PostgresTask) -> bool {
             .any(|table| changes_table_partitioning(old, new, table))
 }
 
-/// Like [`ObjectRule::find`], but skips a pattern that cannot be evaluated, as release 0.3.0 does at the
-/// backtrack limit. This runs when the log is applied, where it cannot fail. Nodes report the failure.
+/// Like [`ObjectRule::find`], but skips a pattern that cannot be evaluated, as release 0.3.0 does
+/// at the backtrack limit. This runs when the log is applied, where it cannot fail. Nodes report
+/// the failure.
 fn known_rule<'r>(rules: &'r [ObjectRule], table: &TableName) -> Option<&'r ObjectRule> {
     let matches =
         |patterns: &[TablePattern]| patterns.iter().any(|it| it.matches(table) == Ok(true));

@@ -82,8 +82,8 @@ impl<K> Differences<K> {
         self.count == 0 && self.is_complete && self.leftover.is_none()
     }
 
-    /// Whether the comparison is about to remove warnings although retention has removed records. Consumers may
-    /// then hold keys that the comparison has not seen, and that get no delete.
+    /// Whether the comparison is about to remove warnings although retention has removed records.
+    /// Consumers may then hold keys that the comparison has not seen, and that get no delete.
     pub(super) fn may_lack_deletes(&self, mode: Mode) -> bool {
         let removes_warnings =
             if mode == Mode::Check { self.is_empty() } else { !self.only_values };

@@ -17,8 +17,8 @@ pub enum Pass {
     Extra,
     /// The other keys that differ.
     Different,
-    /// The keys of a changelog that changed during the previous round. If a key is still withheld when this pass
-    /// runs, the topic has no row for that key.
+    /// The keys of a changelog that changed during the previous round. If a key is still withheld
+    /// when this pass runs, the topic has no row for that key.
     Listed,
 }
 
@@ -64,8 +64,8 @@ impl LookupKey {
         Self { values, delivered: None, is_extra: false }
     }
 
-    /// Returns the key that corrects a difference. A value that its column can no longer hold becomes NULL. No
-    /// row has such a key, so the record is deleted by its address.
+    /// Returns the key that corrects a difference. A value that its column can no longer hold
+    /// becomes NULL. No row has such a key, so the record is deleted by its address.
     ///
     /// # Errors
     /// Why an extra row has to stay, and the remedy.
@@ -142,7 +142,8 @@ pub struct LookupResult {
     pub chunk: Chunk,
     /// The number of keys that were looked up. It is 0 if their rows were too large.
     pub consumed: usize,
-    /// The number of looked-up keys for which only another comparison can show that the chunk corrects the topic:
-    /// the table's row was not found, or the server spells an extra key differently.
+    /// The number of looked-up keys for which only another comparison can show that the chunk
+    /// corrects the topic: the table's row was not found, or the server spells an extra key
+    /// differently.
     pub doubtful: usize,
 }

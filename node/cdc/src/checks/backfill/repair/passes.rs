@@ -13,10 +13,11 @@ use crate::tables::table_state::TableEvent;
 
 /// The number of keys that are read ahead from their store.
 const BUFFERED_KEYS: usize = 1_000;
-/// The total size of the buffered keys' old rows at which reading ahead stops before [`BUFFERED_KEYS`] is reached.
+/// The total size of the buffered keys' old rows at which reading ahead stops before
+/// [`BUFFERED_KEYS`] is reached.
 const BUFFERED_BYTES: usize = 2 << 20;
-/// How long a pass waits for open transactions before another repair may go first. Giving way wastes the comparison
-/// of the waiting repair.
+/// How long a pass waits for open transactions before another repair may go first. Giving way
+/// wastes the comparison of the waiting repair.
 const WRITER_PATIENCE: Duration = Duration::from_secs(20);
 
 /// What is known about a topic after a round.
@@ -103,8 +104,8 @@ impl<'s, 'a, S: Steps> Passes<'s, 'a, S> {
             result => result?,
         }
 
-        // Moved rows are also among the keys of `Pass::Different`. If that pass is skipped, the next round finds
-        // the keys that still differ.
+        // Moved rows are also among the keys of `Pass::Different`. If that pass is skipped, the
+        // next round finds the keys that still differ.
         if !self.has_moved_rows || self.differences.leftover.is_some() {
             self.write(Pass::Different).await?;
         }
@@ -158,8 +159,8 @@ impl<'s, 'a, S: Steps> Passes<'s, 'a, S> {
         Ok(!keys.is_empty())
     }
 
-    /// Writes the records for as many of the first `keys` as fit into one chunk, and removes these keys from the
-    /// list. Returns whether any key was written.
+    /// Writes the records for as many of the first `keys` as fit into one chunk, and removes these
+    /// keys from the list. Returns whether any key was written.
     async fn write_chunk(&mut self, keys: &mut Vec<LookupKey>, pass: Pass) -> Result<bool, Fault> {
         let limits = self.session.next_limits().await;
         let lookup = Lookup { columns: &self.differences.columns, keys };

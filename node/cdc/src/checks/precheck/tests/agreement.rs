@@ -1,4 +1,5 @@
-//! `tidewire init`, the precheck and the running task find the same problems, with the same remedies.
+//! `tidewire init`, the precheck and the running task find the same problems, with the same
+//! remedies.
 
 use std::collections::BTreeSet;
 

@@ -45,8 +45,8 @@ impl Task {
         Self { rules, state: TableStates::default(), selects_leaves: false }
     }
 
-    /// Reviews tables with the columns `id` and `email`, each given by OID, name and ancestors. Returns the names of
-    /// those that are held back.
+    /// Reviews tables with the columns `id` and `email`, each given by OID, name and ancestors.
+    /// Returns the names of those that are held back.
     fn review(&mut self, tables: &[(u32, &str, &[u32])]) -> Vec<String> {
         let listed: Vec<_> = tables
             .iter()

@@ -1,5 +1,5 @@
-//! What the decoder does for changelogs: it finds the keys that the server must order, and gives the
-//! records of a repair their old rows.
+//! What the decoder does for changelogs: it finds the keys that the server must order, and gives
+//! the records of a repair their old rows.
 
 use std::collections::HashMap;
 
@@ -56,8 +56,9 @@ fn row_change<'a>(frame: Frame<'a>, relations: &'a mut Relations) -> Option<Stre
     Some(included.streamed(Xid::INVALID, operation, rows.remaining()))
 }
 
-/// Makes `row` the old row of a repair's `change`, and turns an insert into an update. Returns `false` if a value
-/// had to be hidden. With `may_predate_masks`, a value that looks like a digest may be an unmasked value.
+/// Makes `row` the old row of a repair's `change`, and turns an insert into an update. Returns
+/// `false` if a value had to be hidden. With `may_predate_masks`, a value that looks like a digest
+/// may be an unmasked value.
 pub(super) fn set_old_row(
     change: &mut Change,
     row: &DeliveredRow,

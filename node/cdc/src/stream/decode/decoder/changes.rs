@@ -15,8 +15,8 @@ use crate::values::change::{Change, Operation, SnapshotPlace};
 use crate::values::pgoutput::{Rows, Truncate};
 
 impl Decoder {
-    /// Counts a row message. Returns the open transaction, or `None` if the row is already durable and is
-    /// not replayed.
+    /// Counts a row message. Returns the open transaction, or `None` if the row is already durable
+    /// and is not replayed.
     #[inline]
     pub(super) fn count(
         &mut self,
@@ -119,8 +119,9 @@ impl Decoder {
         Ok(())
     }
 
-    /// Handles a change that cannot be decoded. If the row filter cannot be evaluated and only a pattern selects
-    /// the table, the change is skipped and the table gets a warning. Any other error stops the task.
+    /// Handles a change that cannot be decoded. If the row filter cannot be evaluated and only a
+    /// pattern selects the table, the change is skipped and the table gets a warning. Any other
+    /// error stops the task.
     #[cold]
     fn skip_or_stop(
         &mut self,

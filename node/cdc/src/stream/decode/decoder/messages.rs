@@ -1,5 +1,5 @@
-//! Turns logical decoding messages into inserts into a table with the columns `prefix` and `content`, so
-//! that they are partitioned, limited and rejected like rows.
+//! Turns logical decoding messages into inserts into a table with the columns `prefix` and
+//! `content`, so that they are partitioned, limited and rejected like rows.
 
 use std::sync::Arc;
 
@@ -48,8 +48,8 @@ impl Decoder {
             if is_selected {
                 self.taken = message.lsn;
             }
-            // The message's identity must differ from the identity of a commit record that starts where the message
-            // ends, so it uses the LSN one byte earlier.
+            // The message's identity must differ from the identity of a commit record that starts
+            // where the message ends, so it uses the LSN one byte earlier.
             let before = tidewire_shared::Lsn(message.lsn.0 - 1);
             alone = OpenTransaction::new(Transaction::new(
                 TransactionKind::Message,

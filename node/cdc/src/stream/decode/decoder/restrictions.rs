@@ -1,5 +1,5 @@
-//! Stores the restrictions that the stream shows, which a listing of the source can miss: a table may be created and
-//! renamed, or a partition created and detached, while the task is paused.
+//! Stores the restrictions that the stream shows, which a listing of the source can miss: a table
+//! may be created and renamed, or a partition created and detached, while the task is paused.
 
 use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::{DriftCause, TableOid};
@@ -11,16 +11,16 @@ use crate::stream::snapshot::Merger;
 use crate::tables::table_state::RestrictionChange;
 use crate::values::pgoutput::RelationMessage;
 
-/// The name that a table had in the source when its rows were written or read. The pipeline delivers them under the
-/// name that the table had at its startup.
+/// The name that a table had in the source when its rows were written or read. The pipeline
+/// delivers them under the name that the table had at its startup.
 #[derive(Clone, Copy)]
 pub(super) enum SourceName<'a> {
     BeforeStartup(&'a TableName),
     SinceStartup(&'a TableName),
 }
 
-/// Adds a name that restricts `table`. A stored table keeps its own name, because the stream can be older than
-/// the last listing.
+/// Adds a name that restricts `table`. A stored table keeps its own name, because the stream can be
+/// older than the last listing.
 pub(super) fn add_name(
     merger: &mut Merger,
     table: TableOid,
@@ -56,7 +56,8 @@ impl Decoder {
         }
     }
 
-    /// Returns why the rows of the table in `message` must not be delivered under the name that they have there.
+    /// Returns why the rows of the table in `message` must not be delivered under the name that
+    /// they have there.
     pub(super) fn restriction_of(
         &self,
         message: &RelationMessage<'_>,
@@ -81,8 +82,8 @@ impl Decoder {
         checked.err().map(|fault| fault.message)
     }
 
-    /// Whether the name `actual` has to be stored for the table in `message`. It need not if the table is delivered
-    /// under another name, which has been found to be restrictive enough.
+    /// Whether the name `actual` has to be stored for the table in `message`. It need not if the
+    /// table is delivered under another name, which has been found to be restrictive enough.
     pub(super) fn must_store_name(
         &self,
         message: &RelationMessage<'_>,
@@ -94,16 +95,16 @@ impl Decoder {
         is_restricted(self.options.tables.rules(), actual) && (*actual == name || !is_delivered)
     }
 
-    /// Whether the topic of `table` would lack the changes that are left out now. It would not if the table has yet
-    /// to join the task, or to get its first snapshot.
+    /// Whether the topic of `table` would lack the changes that are left out now. It would not if
+    /// the table has yet to join the task, or to get its first snapshot.
     pub(super) fn needs_its_changes(&self, table: TableOid) -> bool {
         let stored = self.merger.tables();
         let awaits_snapshot = stored.pending.contains(&table) && !stored.has_records(table);
         self.options.names.contains_key(&table) && !awaits_snapshot
     }
 
-    /// Whether the rows that were read for the table in `message` must be left out. The table then gets a warning,
-    /// which lasts until the next startup takes the table out of the task.
+    /// Whether the rows that were read for the table in `message` must be left out. The table then
+    /// gets a warning, which lasts until the next startup takes the table out of the task.
     pub(super) fn refuses_read_rows(
         &mut self,
         message: &RelationMessage<'_>,

@@ -17,7 +17,8 @@ use crate::tables::table_state::TableEvent;
 use crate::values::change::{Change, Operation, SnapshotPlace, Transaction, TransactionKind};
 use crate::values::pgoutput::Rows;
 
-/// The table that snapshot rows were last decoded for. The second part is `None` if the task excludes the table.
+/// The table that snapshot rows were last decoded for. The second part is `None` if the task
+/// excludes the table.
 pub(super) type SnapshotTable = (Arc<TableShape>, Option<IncludedTable>);
 
 /// What the records of a repair's chunk share.
@@ -43,7 +44,8 @@ impl Decoder {
     }
 
     /// Fills the empty `batch` with rows of the chunk that [`super::FeedOutcome::snapshot`]
-    /// announced. Small tables share a batch, because each batch has a copy of the state of all tables.
+    /// announced. Small tables share a batch, because each batch has a copy of the state of all
+    /// tables.
     ///
     /// # Errors
     /// Fails if the table cannot be replicated as configured.
@@ -137,8 +139,8 @@ impl Decoder {
         emitted
     }
 
-    /// Appends all rows of `chunk` to `batch`, without regard to the stream. Returns the indexes of those
-    /// that pass the filters.
+    /// Appends all rows of `chunk` to `batch`, without regard to the stream. Returns the indexes of
+    /// those that pass the filters.
     ///
     /// # Errors
     /// Fails if the table cannot be replicated as configured.
@@ -176,8 +178,9 @@ impl Decoder {
             .map(drop)
     }
 
-    /// Returns the transaction under which a chunk's rows are delivered. Its LSN is one byte before the stream's
-    /// position. No commit record starts there, so the rows sort between the transactions around them.
+    /// Returns the transaction under which a chunk's rows are delivered. Its LSN is one byte before
+    /// the stream's position. No commit record starts there, so the rows sort between the
+    /// transactions around them.
     fn snapshot_transaction(&self, chunk: &Chunk, begun_at: Lsn) -> OpenTransaction {
         let kind = TransactionKind::Snapshot { xid: chunk.visibility.xmax(), begun_at };
         let lsn = Lsn(self.lsn.0.saturating_sub(1));
@@ -278,7 +281,8 @@ impl Decoder {
     }
 }
 
-/// Marks the first and last rows of an initial snapshot. `is_first` is whether `rows` begin their table.
+/// Marks the first and last rows of an initial snapshot. `is_first` is whether `rows` begin their
+/// table.
 fn mark_places(table: TableOid, is_first: bool, after: &TablePositions, rows: &mut [Change]) {
     if after.last_request > 0 {
         return;

@@ -1,7 +1,8 @@
 //! Turns a truncate that is not delivered into deletes, at its place in the stream.
 //!
-//! Only the topic knows the rows, so the stream waits while that is read. The position stays before the truncate
-//! until all deletes are written. After a crash, the topic is read again, and no longer has the deleted rows.
+//! Only the topic knows the rows, so the stream waits while that is read. The position stays before
+//! the truncate until all deletes are written. After a crash, the topic is read again, and no
+//! longer has the deleted rows.
 
 use std::sync::Arc;
 
@@ -101,7 +102,8 @@ impl Decoder {
             }
         }
 
-        // The warning must be durable before the first delete, because a failover can still lose the truncate.
+        // The warning must be durable before the first delete, because a failover can still lose
+        // the truncate.
         for TruncatedTable { relation, .. } in &tables {
             self.merger.raise(
                 relation.oid,
@@ -112,8 +114,8 @@ impl Decoder {
         tables
     }
 
-    /// Appends the delete of a row of a [truncated](super::FeedOutcome::truncated) table. It takes the next
-    /// sequence number. Returns whether the batch is full.
+    /// Appends the delete of a row of a [truncated](super::FeedOutcome::truncated) table. It takes
+    /// the next sequence number. Returns whether the batch is full.
     ///
     /// # Errors
     /// Fails if no truncate of the table is next, or the row does not fit into a batch.
@@ -160,8 +162,8 @@ impl Decoder {
         Ok(self.is_full(batch))
     }
 
-    /// Sets the position of a batch that [`Self::delete_truncated`] has filled. Call this before the batch is
-    /// encoded.
+    /// Sets the position of a batch that [`Self::delete_truncated`] has filled. Call this before
+    /// the batch is encoded.
     pub fn end_batch(&mut self, batch: &mut ChangeBatch) {
         if let Some(open) = &self.open {
             self.merger.count_truncate_deletes(TruncateDeletes {

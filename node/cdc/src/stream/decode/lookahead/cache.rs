@@ -1,4 +1,5 @@
-//! Keeps fetched values for the next updates of their rows. Each is valid at the end of the received stream.
+//! Keeps fetched values for the next updates of their rows. Each is valid at the end of the
+//! received stream.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -9,8 +10,8 @@ use tidewire_shared::{RowKey, TableOid};
 
 /// The memory that an entry takes besides its key and its value.
 const ENTRY_BYTES: usize = 200;
-/// A full cache drops one in this many values, in hash order. Unlike LRU, that still serves a part of a
-/// larger table whose rows are updated in turn.
+/// A full cache drops one in this many values, in hash order. Unlike LRU, that still serves a part
+/// of a larger table whose rows are updated in turn.
 const EVICTION_STEP: usize = 8;
 
 type Values = HashMap<RowKey, Bytes>;

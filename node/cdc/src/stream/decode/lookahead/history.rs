@@ -33,7 +33,8 @@ pub(super) struct History {
     charset: Option<Charset>,
     /// The described tables whose values can be fetched.
     tables: HashMap<TableOid, Table>,
-    /// The values that were set, by a hash of table, key and column. A collision only leaves a value omitted.
+    /// The values that were set, by a hash of table, key and column. A collision only leaves a
+    /// value omitted.
     writes: Recent<u64>,
     hasher: RandomState,
     commits: Recent<Xid>,
@@ -110,8 +111,8 @@ impl History {
         self.commits.occurs_after(xid, change.offset)
     }
 
-    /// Updates the history with the frame at `offset`. A malformed frame is ignored, because the decoder reports
-    /// it.
+    /// Updates the history with the frame at `offset`. A malformed frame is ignored, because the
+    /// decoder reports it.
     pub(super) fn observe(&mut self, frame: Frame<'_>, offset: u64) {
         let payload = match frame {
             Frame::XLogData { payload, .. } => payload,

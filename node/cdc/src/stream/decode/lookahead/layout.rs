@@ -23,8 +23,9 @@ pub(super) struct Layout {
 }
 
 impl Layout {
-    /// Returns the layout of the described table, or `None` if its values are not fetched. Fetching requires the
-    /// table's inserts, without which the stream would not show that a key has passed to another row.
+    /// Returns the layout of the described table, or `None` if its values are not fetched. Fetching
+    /// requires the table's inserts, without which the stream would not show that a key has passed
+    /// to another row.
     pub(super) fn new(message: &RelationMessage<'_>, rule: Arc<TableRule>) -> Option<Self> {
         let indexes = 0..message.columns.len();
         let key: Vec<_> = indexes.clone().filter(|at| message.columns[*at].in_identity).collect();

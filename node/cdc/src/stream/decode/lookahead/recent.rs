@@ -1,4 +1,5 @@
-//! Remembers where in the stream each key last occurred, until the stream before that has been released.
+//! Remembers where in the stream each key last occurred, until the stream before that has been
+//! released.
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::Hash;

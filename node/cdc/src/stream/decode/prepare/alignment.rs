@@ -83,9 +83,9 @@ impl<'a> Alignment<'a> {
         }
     }
 
-    /// Returns the message's columns with their possible attribute numbers, or `None` if the message does not
-    /// align. A catalog column that `may_be_unsent` counts as a candidate for a message column of another name only
-    /// if that message column has no other candidate.
+    /// Returns the message's columns with their possible attribute numbers, or `None` if the
+    /// message does not align. A catalog column that `may_be_unsent` counts as a candidate for a
+    /// message column of another name only if that message column has no other candidate.
     pub(super) fn numbered(
         &self,
         may_be_unsent: impl Fn(&ColumnFacts) -> bool,

@@ -19,8 +19,9 @@ pub(crate) struct ColumnPolicy<'a> {
 }
 
 impl ColumnPolicy<'_> {
-    /// Whether the table has PolarDB's hidden row ID, and its records leave that out. They keep the column
-    /// if it identifies rows, if the document asks for it, or if the table's earlier records have it.
+    /// Whether the table has PolarDB's hidden row ID, and its records leave that out. They keep the
+    /// column if it identifies rows, if the document asks for it, or if the table's earlier records
+    /// have it.
     pub(super) fn omits_rowid(
         self,
         message: &RelationMessage<'_>,
@@ -51,7 +52,8 @@ fn has_delivered_rowid(entry: &CatalogEntry) -> bool {
     entry.layout.iter().flat_map(|layout| &layout.columns).any(|it| it.name == POLARDB_ROWID)
 }
 
-/// Returns the part of a task's state with which a second decoder gives rows the same columns and values.
+/// Returns the part of a task's state with which a second decoder gives rows the same columns and
+/// values.
 #[must_use]
 pub fn encoding_state(tables: &TablePositions) -> Arc<TablePositions> {
     let with_rowid = tables.catalog.iter().filter(|(_, entry)| has_delivered_rowid(entry));

@@ -1,5 +1,5 @@
-//! Refuses a table in which a masked or excluded column would be delivered under another name, or with a type
-//! that its mask leaves unchanged.
+//! Refuses a table in which a masked or excluded column would be delivered under another name, or
+//! with a type that its mask leaves unchanged.
 
 use tidewire_shared::documents::spec::quote_identifier;
 use tidewire_shared::positions::table_catalog::{HiddenColumn, TableDefinition};
@@ -83,9 +83,9 @@ impl<'a> Exposure<'a> {
         Ok(())
     }
 
-    /// Numbers the columns of a dropped table by its stored definition. Without a rename, the known names keep their
-    /// order and precede the new ones. A column that breaks this order may have been renamed, so it may have the
-    /// number of any stored column.
+    /// Numbers the columns of a dropped table by its stored definition. Without a rename, the known
+    /// names keep their order and precede the new ones. A column that breaks this order may have
+    /// been renamed, so it may have the number of any stored column.
     fn numbered_by(&self, definition: &TableDefinition) -> Vec<NumberedColumn<'a>> {
         let number =
             |name: &str| Some(definition.columns.iter().find(|it| it.name == name)?.number);
@@ -108,8 +108,8 @@ impl<'a> Exposure<'a> {
         sent.iter().enumerate().map(column).collect()
     }
 
-    /// Returns the error for the hidden column `before` of `table`, which would now be delivered as this table's
-    /// column `now`.
+    /// Returns the error for the hidden column `before` of `table`, which would now be delivered as
+    /// this table's column `now`.
     fn refusal(&self, lsn: Lsn, table: &str, before: &str, now: &str) -> DecodeError {
         let name = self.message.table_name();
         let reason = if table == name.to_string() {
@@ -124,11 +124,12 @@ impl<'a> Exposure<'a> {
     }
 }
 
-/// Fails if a `truncate` mask would leave the values of a column whole, because DDL has changed the column's type.
-/// Otherwise returns `hidden`, the hidden columns of `relation`, with what their present types show.
+/// Fails if a `truncate` mask would leave the values of a column whole, because DDL has changed the
+/// column's type. Otherwise returns `hidden`, the hidden columns of `relation`, with what their
+/// present types show.
 ///
-/// A column that has never had a truncatable type is delivered, because an expression such as `.*` selects the
-/// columns of every type.
+/// A column that has never had a truncatable type is delivered, because an expression such as `.*`
+/// selects the columns of every type.
 pub(in crate::stream::decode) fn check_types(
     relation: &Relation,
     rule: &TableRule,
@@ -163,9 +164,9 @@ pub(in crate::stream::decode) fn check_types(
     Ok(hidden)
 }
 
-/// Finds an exposed column without attribute numbers, which later DDL can make unknown or misleading.
-/// Columns keep their order, so a rename appears as a new name in the position of a missing one.
-/// `sent` has the earlier names. Returns the old and new name.
+/// Finds an exposed column without attribute numbers, which later DDL can make unknown or
+/// misleading. Columns keep their order, so a rename appears as a new name in the position of a
+/// missing one. `sent` has the earlier names. Returns the old and new name.
 fn renamed_by_position<'a>(
     sent: &[String],
     message: &RelationMessage<'a>,

@@ -1,5 +1,5 @@
-//! Leaves out the generated columns that a managed publication includes only to keep the application's updates
-//! working. Such a column can be computed from a hidden one.
+//! Leaves out the generated columns that a managed publication includes only to keep the
+//! application's updates working. Such a column can be computed from a hidden one.
 
 use tidewire_shared::Catalog;
 
@@ -9,8 +9,9 @@ use crate::tables::table_rules::{TableRule, TaskTables};
 use crate::values::facts::{ReplicaIdentity, TableFacts};
 use crate::values::pgoutput::RelationMessage;
 
-/// Returns `message` without its generated columns, except for those that `rule` includes by name, and those by
-/// which updates and deletes identify their rows. `table` is `None` if the table has been dropped.
+/// Returns `message` without its generated columns, except for those that `rule` includes by name,
+/// and those by which updates and deletes identify their rows. `table` is `None` if the table has
+/// been dropped.
 pub(in crate::stream::decode) fn without_generated<'a>(
     message: &RelationMessage<'a>,
     tables: &TaskTables,

@@ -1,8 +1,8 @@
 //! Determines the key that a table had when a change was written.
 //!
 //! The evidence, strongest first: the replica identity flags of the Relation message, current
-//! indexes that are older than the change, and indexes seen earlier, starting with those in the task's
-//! catalog.
+//! indexes that are older than the change, and indexes seen earlier, starting with those in the
+//! task's catalog.
 
 use tidewire_shared::Xid;
 
@@ -149,9 +149,9 @@ impl KeyEvidence<'_> {
         Keys { record, unique, is_guess: false }
     }
 
-    /// Whether the Relation message has all columns of `key`, and the type of at least one of those columns has
-    /// changed since the message. `ALTER COLUMN TYPE` recreates the key's index, so the index looks newer than the
-    /// message although the key already existed.
+    /// Whether the Relation message has all columns of `key`, and the type of at least one of those
+    /// columns has changed since the message. `ALTER COLUMN TYPE` recreates the key's index, so the
+    /// index looks newer than the message although the key already existed.
     fn was_retyped(&self, key: &UniqueKey) -> bool {
         let retyped = |name: &String| {
             let now = self.table?.columns.iter().find(|column| column.name == *name)?;

@@ -1,7 +1,8 @@
 //! Divides the rows of a snapshot among threads.
 //!
-//! Records are numbered, so each helper assumes that every earlier row has one record. Its part is encoded
-//! again if that was wrong, or if a row was rejected. The result therefore equals that of one thread.
+//! Records are numbered, so each helper assumes that every earlier row has one record. Its part is
+//! encoded again if that was wrong, or if a row was rejected. The result therefore equals that of
+//! one thread.
 
 use std::{iter, thread};
 
@@ -18,7 +19,8 @@ const MIN_PART_ROWS: usize = 125;
 pub(super) struct Helper<F: RecordFormat> {
     encoder: BatchEncoder<F>,
     out: EncodedBatch,
-    /// The ordinal of the first record in `out`, or `None` unless the helper has encoded its whole part.
+    /// The ordinal of the first record in `out`, or `None` unless the helper has encoded its whole
+    /// part.
     first_ordinal: Option<u64>,
 }
 

@@ -220,8 +220,8 @@ impl DebeziumJson {
         }
     }
 
-    /// Writes the old row without its closing brace. Columns absent from a partial row are null, or a zero
-    /// value if they are NOT NULL.
+    /// Writes the old row without its closing brace. Columns absent from a partial row are null, or
+    /// a zero value if they are NOT NULL.
     fn open_old_row(
         &mut self,
         out: &mut Vec<u8>,

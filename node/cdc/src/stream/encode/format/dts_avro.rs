@@ -94,8 +94,8 @@ impl RecordFormat for DtsAvro {
         self.now_ms = now_us.div_euclid(1_000);
     }
 
-    /// Caches the positions and the transaction ID. `final_lsn` is the safe position, because restarting from it
-    /// resends the whole transaction.
+    /// Caches the positions and the transaction ID. `final_lsn` is the safe position, because
+    /// restarting from it resends the whole transaction.
     fn begin_transaction(&mut self, transaction: &Transaction) {
         self.position.clear();
         text::lsn(&mut self.position, transaction.final_lsn);

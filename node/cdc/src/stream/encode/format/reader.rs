@@ -1,7 +1,7 @@
 //! Parses delivered records, for `task verify`, drills and `task tail`.
 //!
-//! A reader shares no code with its format's writer, so that it cannot repeat the writer's mistakes.
-//! Parse errors are discarded because they may quote row values.
+//! A reader shares no code with its format's writer, so that it cannot repeat the writer's
+//! mistakes. Parse errors are discarded because they may quote row values.
 
 use std::borrow::Cow;
 use std::fmt::Debug;
@@ -27,8 +27,8 @@ pub trait RecordReader: Debug + Sync {
         None
     }
 
-    /// Whether a snapshot or a repair has read the record's row. Its LSN is then one below a position of
-    /// the stream, whereas WAL records are aligned.
+    /// Whether a snapshot or a repair has read the record's row. Its LSN is then one below a
+    /// position of the stream, whereas WAL records are aligned.
     fn is_snapshot(&self, value: &[u8]) -> bool {
         let position = self.change(value).and_then(|change| change.position);
         position.is_some_and(|(lsn, _)| lsn % WAL_ALIGNMENT == WAL_ALIGNMENT - 1)
@@ -95,8 +95,8 @@ pub struct PrintableChange {
     pub statement: Option<String>,
 }
 
-/// Parses the name of an operation. `names` are the format's names for insert, snapshot record, update, delete and
-/// truncate.
+/// Parses the name of an operation. `names` are the format's names for insert, snapshot record,
+/// update, delete and truncate.
 pub(super) fn operation(name: &str, names: [&str; 5]) -> Option<Operation> {
     use Operation::{Delete, Insert, Truncate, Update};
     let index = names.iter().position(|known| *known == name)?;

@@ -78,8 +78,8 @@ impl RecordFormat for ShareplexJson {
         let image = row.image();
         self.meta(out, plan, row);
         out.extend_from_slice(b",\"data\":");
-        // A repair's update has every column. After DDL, the topic may have a new value only in the `key` of
-        // an update, where a consumer that applies `data` has not seen it.
+        // A repair's update has every column. After DDL, the topic may have a new value only in the
+        // `key` of an update, where a consumer that applies `data` has not seen it.
         if update && row.change.old_row == OldRow::Full {
             plan.columns.write_changed(out, row.new, row.old);
         } else {

@@ -87,8 +87,9 @@ impl Attempt {
         self.advance_horizon();
     }
 
-    /// Sets the horizon to what all waiting chunks see, and drops the changes that no chunk needs. The oldest chunk
-    /// alone does not decide, because chunks that were read at the same time have their snapshots in any order.
+    /// Sets the horizon to what all waiting chunks see, and drops the changes that no chunk needs.
+    /// The oldest chunk alone does not decide, because chunks that were read at the same time have
+    /// their snapshots in any order.
     fn advance_horizon(&mut self) {
         let mut waiting = self.chunks.iter().map(|chunk| &chunk.visibility);
         if let Some(oldest) = waiting.next() {

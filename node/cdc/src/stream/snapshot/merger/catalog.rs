@@ -65,7 +65,8 @@ impl Merger {
         before
     }
 
-    /// Records the columns that are masked or excluded in a row, and the [`CatalogEntry::sent_columns`].
+    /// Records the columns that are masked or excluded in a row, and the
+    /// [`CatalogEntry::sent_columns`].
     pub(crate) fn note_hidden(
         &mut self,
         table: TableOid,

@@ -1,5 +1,5 @@
-//! Decides what a table's changelog gets of a streamed change. The part that concerns a row which a snapshot
-//! or a repair has yet to write is left out, because that record will contain its result.
+//! Decides what a table's changelog gets of a streamed change. The part that concerns a row which a
+//! snapshot or a repair has yet to write is left out, because that record will contain its result.
 
 use tidewire_shared::TableOid;
 

@@ -33,8 +33,8 @@ fn digest(key: &RowKey) -> u64 {
     u64::from_be_bytes(std::array::from_fn(|at| digest[at]))
 }
 
-/// Whether `key` is known to sort after `upper`. Only integer keys are compared here, because only the server can
-/// order other keys.
+/// Whether `key` is known to sort after `upper`. Only integer keys are compared here, because only
+/// the server can order other keys.
 fn is_beyond(key: &RowKey, upper: &RowKey) -> bool {
     let number = |key: &RowKey| match &key.0[..] {
         [text] => str::from_utf8(text).ok()?.parse::<i64>().ok(),
@@ -44,7 +44,8 @@ fn is_beyond(key: &RowKey, upper: &RowKey) -> bool {
 }
 
 impl Merger {
-    /// Remembers the batch's last change, which the stream has delivered, if a snapshot may read it too.
+    /// Remembers the batch's last change, which the stream has delivered, if a snapshot may read it
+    /// too.
     #[inline(never)]
     pub(crate) fn note_event(&mut self, batch: &ChangeBatch, relation: &Relation) {
         // Under FOR ALL TABLES, a new table is streamed before it joins the task.
@@ -71,7 +72,8 @@ impl Merger {
         self.tables.add_streamed_event(table, digest(&key));
     }
 
-    /// Whether the batch's last change, which a snapshot has read, is among its table's `streamed` events.
+    /// Whether the batch's last change, which a snapshot has read, is among its table's `streamed`
+    /// events.
     pub(crate) fn is_streamed_event(streamed: &BTreeSet<u64>, batch: &ChangeBatch) -> bool {
         last_event(batch).is_some_and(|(_, key)| streamed.contains(&digest(&key)))
     }

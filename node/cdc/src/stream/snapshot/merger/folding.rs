@@ -1,7 +1,7 @@
 //! Folds the changes of unread rows into the snapshot of a table that has a changelog.
 //!
-//! A key is *unread* while it is after the cursor and not after the end of the scan. Only the server can
-//! order keys, so the merger asks for that with an [`OrderRequest`].
+//! A key is *unread* while it is after the cursor and not after the end of the scan. Only the
+//! server can order keys, so the merger asks for that with an [`OrderRequest`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -33,7 +33,8 @@ pub struct OrderRequest {
     pub keys: BTreeSet<RowKey>,
 }
 
-/// The server's answer to an [`OrderRequest`]: the request, and its keys that are inside the interval.
+/// The server's answer to an [`OrderRequest`]: the request, and its keys that are inside the
+/// interval.
 #[derive(Debug)]
 pub(super) struct OrderResponse {
     request: OrderRequest,
@@ -79,8 +80,8 @@ impl Region {
     }
 }
 
-/// Whether a scan has its final range, which is the case unless an index check is in progress. An index check
-/// advances by some heap pages at a time, and begins a new range each time.
+/// Whether a scan has its final range, which is the case unless an index check is in progress. An
+/// index check advances by some heap pages at a time, and begins a new range each time.
 fn has_final_range(checked_pages: u64) -> bool {
     matches!(checked_pages, 0 | Scan::CHECKED)
 }
@@ -111,7 +112,8 @@ impl Merger {
         self.unanswered(&chunk.range, region, rows.into_keys().collect())
     }
 
-    /// Supplies the keys of `request` that are in its interval, or `None` if they cannot be ordered.
+    /// Supplies the keys of `request` that are in its interval, or `None` if they cannot be
+    /// ordered.
     pub fn provide_order(&mut self, request: OrderRequest, inside: Option<BTreeSet<RowKey>>) {
         let table = request.range.relation;
         self.key_orders.retain(|table, _| self.tables.is_folding(*table));
@@ -134,16 +136,17 @@ impl Merger {
         [true; 2]
     }
 
-    /// Returns the rows whose keys are in the oldest chunk's range, but which got those keys after the chunk was
-    /// read. The changes of those rows were not delivered, and no later chunk covers their keys.
+    /// Returns the rows whose keys are in the oldest chunk's range, but which got those keys after
+    /// the chunk was read. The changes of those rows were not delivered, and no later chunk covers
+    /// their keys.
     pub(super) fn folded_rows(&self) -> Vec<Vec<u8>> {
         let Some((chunk, region, mut rows)) = self.unseen_rows() else { return Vec::new() };
         rows.retain(|key, _| self.contains(&chunk.range, &region, key) == Some(true));
         rows.into_values().collect()
     }
 
-    /// Returns the oldest chunk of a folding scan, the keys that the chunk covers, and the new rows that the chunk's
-    /// read did not see. Returns `None` once the chunk's emission has begun.
+    /// Returns the oldest chunk of a folding scan, the keys that the chunk covers, and the new rows
+    /// that the chunk's read did not see. Returns `None` once the chunk's emission has begun.
     fn unseen_rows(&self) -> Option<(&Chunk, Region, RowsByKey)> {
         let Attempt { tail, chunks, emission, .. } = self.attempt.as_ref()?;
         let chunk = chunks.front()?;
@@ -189,7 +192,8 @@ impl Merger {
         }
     }
 
-    /// Whether `region` contains `key`. Returns `None` if the server has not been asked about the key.
+    /// Whether `region` contains `key`. Returns `None` if the server has not been asked about the
+    /// key.
     fn contains(&self, range: &ScanRange, region: &Region, key: &RowKey) -> Option<bool> {
         let is_inside = |interval: &KeyInterval| {
             let OrderResponse { request, inside } = self.key_orders.get(&range.relation)?;

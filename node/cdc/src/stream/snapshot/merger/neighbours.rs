@@ -1,4 +1,5 @@
-//! Keeps a repair from deleting a key that another table of the topic has written since its comparison.
+//! Keeps a repair from deleting a key that another table of the topic has written since its
+//! comparison.
 
 use std::collections::{BTreeSet, HashMap};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};

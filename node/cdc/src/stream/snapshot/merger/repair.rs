@@ -58,7 +58,8 @@ impl<E, W: FnMut(RepairRecord<'_>) -> Result<bool, E>> Output<W> {
             if deletes.is_empty() {
                 self.row(rows.get(key).and_then(|row| patches.apply(row, tail)).as_deref(), None)?;
             } else if changed.contains(key) {
-                // The stream may have written a row to the address. Only another comparison can tell.
+                // The stream may have written a row to the address. Only another comparison can
+                // tell.
                 self.deferred += 1;
             } else {
                 self.delete(deletes)?;
@@ -67,8 +68,8 @@ impl<E, W: FnMut(RepairRecord<'_>) -> Result<bool, E>> Output<W> {
         Ok(())
     }
 
-    /// Writes the records for `keys` of a table that has a changelog. `lists_changed_keys` is whether the next
-    /// round is going to write the keys that have changed.
+    /// Writes the records for `keys` of a table that has a changelog. `lists_changed_keys` is
+    /// whether the next round is going to write the keys that have changed.
     fn changelog(
         &mut self,
         keys: &[RepairKey],
@@ -93,8 +94,8 @@ impl<E, W: FnMut(RepairRecord<'_>) -> Result<bool, E>> Output<W> {
                 KeyState::Released => self.deferred += deletes.len() as u64,
                 KeyState::Listed if patches.reread.contains(key) => self.deferred += 1,
                 KeyState::Listed => {
-                    // This only deletes the topic's rows. The key is looked up again without them, and then gets
-                    // the table's row.
+                    // This only deletes the topic's rows. The key is looked up again without them,
+                    // and then gets the table's row.
                     if !deletes.is_empty() {
                         self.delete(deletes)?;
                         self.delete(replaced.as_slice())?;

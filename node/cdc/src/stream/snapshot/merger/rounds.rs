@@ -1,8 +1,9 @@
 //! Follows the keys of a changelog that change during a round of its repair.
 //!
-//! The old row that a comparison has found is valid only until its key gets another record. If the table's
-//! changes are withheld, one round corrects the keys that stay unchanged, and *lists* the others. From then
-//! on only those are withheld, each until the next round has written it. A restart withholds all again.
+//! The old row that a comparison has found is valid only until its key gets another record. If the
+//! table's changes are withheld, one round corrects the keys that stay unchanged, and *lists* the
+//! others. From then on only those are withheld, each until the next round has written it. A
+//! restart withholds all again.
 
 use std::fmt;
 use std::sync::Arc;

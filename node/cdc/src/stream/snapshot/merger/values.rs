@@ -1,7 +1,8 @@
 //! Keeps track of the records that were delivered without an unchanged TOAST value.
 //!
-//! With `unchangedValues: fetch`, the key of such a row stays in the position until a later record has all
-//! its values. The reader looks those rows up, and they are merged into the stream like a repair's.
+//! With `unchangedValues: fetch`, the key of such a row stays in the position until a later record
+//! has all its values. The reader looks those rows up, and they are merged into the stream like a
+//! repair's.
 
 use tidewire_shared::{DriftCause, PartialRows, RowKey, Scan, TableOid};
 
@@ -34,8 +35,8 @@ impl Merger {
         !self.tables.partial_rows.is_empty()
     }
 
-    /// Updates the partial rows after a delivered change. `is_partial` is whether its record lacks a value
-    /// that is to be fetched.
+    /// Updates the partial rows after a delivered change. `is_partial` is whether its record lacks
+    /// a value that is to be fetched.
     #[inline(never)]
     pub(crate) fn track_partial_row(&mut self, change: &StreamedChange<'_>, is_partial: bool) {
         let listed = self.tables.partial_rows.get(&change.table);
@@ -65,7 +66,8 @@ impl Merger {
         }
     }
 
-    /// Removes one key from a table's partial rows and adds another. Gives up if they get too large.
+    /// Removes one key from a table's partial rows and adds another. Gives up if they get too
+    /// large.
     fn replace_partial_row(
         &mut self,
         table: TableOid,
@@ -124,7 +126,8 @@ impl Merger {
                 }
                 match rows.get(key).and_then(|row| patches.apply(row, tail)) {
                     Some(row) => write(&row)?,
-                    // A change that the chunk does not see has given the key to another partial row.
+                    // A change that the chunk does not see has given the key to another partial
+                    // row.
                     None if changed.contains(key) => continue,
                     None => {}
                 }

@@ -1,5 +1,5 @@
-//! Converts Avro in Confluent's framing to the JSON that the same key or value has without a schema, using
-//! the `apache-avro` library and the schema that the registry returns.
+//! Converts Avro in Confluent's framing to the JSON that the same key or value has without a
+//! schema, using the `apache-avro` library and the schema that the registry returns.
 
 use apache_avro::Schema;
 use apache_avro::reader::datum::GenericDatumReader;
@@ -36,8 +36,9 @@ impl AvroReader {
     }
 }
 
-/// Reduces a schema to what decides its bytes. Logical types and defaults are dropped, and names are
-/// replaced, because Debezium's are often not valid. `records` has the full names defined so far.
+/// Reduces a schema to what decides its bytes. Logical types and defaults are dropped, and names
+/// are replaced, because Debezium's are often not valid. `records` has the full names defined so
+/// far.
 fn layout(schema: &Json, namespace: &str, records: &mut Vec<String>) -> Option<Json> {
     let kind = match schema {
         Json::Array(branches) => {

@@ -1,4 +1,5 @@
-//! Writes the columns of a row, with the substitutes for values that are missing or that a schema cannot hold.
+//! Writes the columns of a row, with the substitutes for values that are missing or that a schema
+//! cannot hold.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -173,7 +174,8 @@ impl Column {
     }
 }
 
-/// Applies `mask` to a substitute that is a JSON string, because Debezium also masks its own substitutes.
+/// Applies `mask` to a substitute that is a JSON string, because Debezium also masks its own
+/// substitutes.
 fn mask_json(substitute: &mut Vec<u8>, mask: &ColumnMask, column: &RelationColumn) {
     if let Ok(text) = serde_json::from_slice::<String>(substitute) {
         let mut masked = Vec::new();

@@ -1,7 +1,8 @@
 //! Kafka Connect's data model and converters.
 //!
-//! Every key and value is first written as JSON without a schema. A [`Serializer`] then wraps that payload
-//! with its [`Schema`], or converts it to Avro or text, so the type mappings exist only once.
+//! Every key and value is first written as JSON without a schema. A [`Serializer`] then wraps that
+//! payload with its [`Schema`], or converts it to Avro or text, so the type mappings exist only
+//! once.
 
 mod avro;
 mod avro_schema;

@@ -53,8 +53,8 @@ impl Kind {
         matches!(self, Self::Date(_) | Self::Timestamp(_) | Self::ZonedTimestamp(_))
     }
 
-    /// Returns the default that Debezium derives from `infinity` or `-infinity`. Debezium converts Java's first or
-    /// last date, which either overflows, or fails and leaves no default.
+    /// Returns the default that Debezium derives from `infinity` or `-infinity`. Debezium converts
+    /// Java's first or last date, which either overflows, or fails and leaves no default.
     fn infinite_default(&self, is_negative: bool) -> Option<&'static str> {
         match (self, is_negative) {
             (Self::Date(Precision::Iso), _) => None,
@@ -80,9 +80,9 @@ fn literal(expression: &str) -> Option<String> {
     (single_literal && cast.starts_with("::")).then(|| quoted.replace("''", "'"))
 }
 
-/// Returns the value that Debezium reads from a DEFAULT expression: the type's zero value for a function call, and
-/// otherwise the first quoted text of the expression. The result is part of the key schema, and so of the key
-/// bytes.
+/// Returns the value that Debezium reads from a DEFAULT expression: the type's zero value for a
+/// function call, and otherwise the first quoted text of the expression. The result is part of the
+/// key schema, and so of the key bytes.
 fn as_debezium_reads(
     expression: &str,
     column: &RelationColumn,

@@ -1,5 +1,5 @@
-//! Writes the row of an earlier record as the old row of a repair. The reader has returned strings without
-//! their quotes, and other values as JSON.
+//! Writes the row of an earlier record as the old row of a repair. The reader has returned strings
+//! without their quotes, and other values as JSON.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -13,8 +13,8 @@ use crate::stream::batch::Image;
 use crate::stream::encode::json;
 use crate::values::change::Value;
 
-/// Writes the row without its closing brace. If records have a schema, a value that no longer fits it is
-/// written like a column that a partial old row lacks.
+/// Writes the row without its closing brace. If records have a schema, a value that no longer fits
+/// it is written like a column that a partial old row lacks.
 pub(super) fn open(out: &mut Vec<u8>, columns: &[Column], image: Image<'_>, profile: &Profile) {
     let has_schema = profile.encodings()[1] != Encoding::Json;
     json::list(out, b"{}", columns, |out, column| {
@@ -62,8 +62,8 @@ fn fits(value: &Json, schema: &Schema) -> bool {
     }
 }
 
-/// Writes `value` with the members of each object in the order of `schema`. The reader has sorted the members, but
-/// Avro needs the schema's order.
+/// Writes `value` with the members of each object in the order of `schema`. The reader has sorted
+/// the members, but Avro needs the schema's order.
 fn write(out: &mut Vec<u8>, value: &Json, schema: &Schema) {
     match (&schema.kind, value) {
         (Type::Array(item), Json::Array(items)) => {

@@ -7,7 +7,8 @@ use super::profile::{Profile, Since};
 /// The JSON of a value, and what Debezium writes in its place.
 pub(super) type Replacement = (&'static str, &'static str);
 
-/// Returns the replacements for infinities and for the time 24:00, most of which come from the JDBC driver.
+/// Returns the replacements for infinities and for the time 24:00, most of which come from the JDBC
+/// driver.
 pub(super) fn replacements(kind: &Kind, profile: &Profile) -> &'static [Replacement] {
     let (kind, is_array) = match kind {
         Kind::Array(element) => (&**element, true),

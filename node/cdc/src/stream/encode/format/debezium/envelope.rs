@@ -12,7 +12,8 @@ use crate::stream::encode::{json, text};
 use crate::tables::relation::Relation;
 use crate::values::change::{Operation, SnapshotPlace, Transaction, TransactionKind};
 
-/// A field of a change event besides its rows. The variants are in the order of [`AddedField::PATHS`].
+/// A field of a change event besides its rows. The variants are in the order of
+/// [`AddedField::PATHS`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::VariantArray)]
 pub(super) enum Field {
     Op,
@@ -298,8 +299,8 @@ impl Envelope {
     fn rising_lsn(&self, row: &Row<'_>) -> u64 {
         match row.transaction.kind {
             _ if !self.reproduces_debezium => row.version,
-            // Later changes carry their own LSNs, so a snapshot row gets an LSN below theirs, and a repair's delete
-            // gets an LSN below the row's.
+            // Later changes carry their own LSNs, so a snapshot row gets an LSN below theirs, and a
+            // repair's delete gets an LSN below the row's.
             TransactionKind::Snapshot { begun_at, .. } => {
                 begun_at.0.saturating_sub(if row.has_new() { 1 } else { 2 })
             }

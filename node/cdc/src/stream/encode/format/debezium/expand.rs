@@ -1,7 +1,8 @@
-//! Turns an outbox payload that is a JSON object into a structure, with a schema inferred from the value.
+//! Turns an outbox payload that is a JSON object into a structure, with a schema inferred from the
+//! value.
 //!
-//! As in Debezium, members that are null or empty arrays are left out, and a payload with an array of mixed
-//! types has no schema.
+//! As in Debezium, members that are null or empty arrays are left out, and a payload with an array
+//! of mixed types has no schema.
 
 use super::connect::{Scanner, Schema, Token, Type};
 use super::number::double_of;
@@ -56,8 +57,8 @@ fn parse<'a>(json: &mut Scanner<'a>) -> Option<Node<'a>> {
     })
 }
 
-/// Infers the schema of a JSON value. Returns `None` if the payload cannot be expanded, and `Some(None)` if the
-/// value is left out.
+/// Infers the schema of a JSON value. Returns `None` if the payload cannot be expanded, and
+/// `Some(None)` if the value is left out.
 fn infer(name: &str, node: &Node<'_>) -> Option<Option<Schema>> {
     let schema = match node {
         Node::Scalar(Token::String(_)) => Type::String.required(),

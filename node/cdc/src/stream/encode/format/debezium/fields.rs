@@ -114,8 +114,8 @@ impl FieldType {
         })
     }
 
-    /// Returns the type of a decimal that is written as a string. A number that an SQL decimal would round stays
-    /// text.
+    /// Returns the type of a decimal that is written as a string. A number that an SQL decimal
+    /// would round stays text.
     fn decimal(numeric: Numeric) -> Self {
         match numeric {
             Numeric::Fixed { precision, scale }

@@ -1,4 +1,5 @@
-//! Writes the headers of a record: the other key of a key change, the connector's context, and added fields.
+//! Writes the headers of a record: the other key of a key change, the connector's context, and
+//! added fields.
 
 use tidewire_shared::documents::spec::DecimalMode;
 

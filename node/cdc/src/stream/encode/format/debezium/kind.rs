@@ -133,8 +133,8 @@ impl Kind {
         Some(if is_array { Self::Array(Box::new(kind)) } else { kind })
     }
 
-    /// Adapts an encoding to the types that a release of Debezium knows. `base` is the type of the column or
-    /// of its elements.
+    /// Adapts an encoding to the types that a release of Debezium knows. `base` is the type of the
+    /// column or of its elements.
     fn in_release(self, column: &RelationColumn, base: LogicalType, profile: &Profile) -> Self {
         use LogicalType as Base;
 

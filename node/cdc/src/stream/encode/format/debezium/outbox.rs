@@ -34,7 +34,8 @@ pub(super) struct OutboxPlan {
 }
 
 impl OutboxPlan {
-    /// Prepares the encoding of an outbox table. `relation` must have all columns that `outbox` names.
+    /// Prepares the encoding of an outbox table. `relation` must have all columns that `outbox`
+    /// names.
     pub(super) fn new(
         relation: &Relation,
         outbox: &Outbox,

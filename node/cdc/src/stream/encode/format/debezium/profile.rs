@@ -73,9 +73,9 @@ impl Profile {
         !self.keeps_values && (self.reproduces_debezium() || has_schema)
     }
 
-    /// Whether the schema marks the elements of an array of enums or unknown types as required, as Debezium does.
-    /// With Avro they are optional unless a release is reproduced, because Avro could not hold a NULL in a required
-    /// element.
+    /// Whether the schema marks the elements of an array of enums or unknown types as required, as
+    /// Debezium does. With Avro they are optional unless a release is reproduced, because Avro
+    /// could not hold a NULL in a required element.
     pub(super) fn has_required_elements(&self) -> bool {
         self.reproduces_debezium() || !self.uses_avro()
     }

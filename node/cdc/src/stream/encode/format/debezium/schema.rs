@@ -8,7 +8,8 @@ use super::profile::Profile;
 use crate::values::data_type::number::Numeric;
 
 impl Kind {
-    /// Returns the schema of a NOT NULL column. Debezium makes some geometric types optional regardless.
+    /// Returns the schema of a NOT NULL column. Debezium makes some geometric types optional
+    /// regardless.
     pub(super) fn schema(&self, profile: &Profile) -> Schema {
         match self {
             Self::Integer(kind) | Self::Float(kind) => kind.clone().required(),

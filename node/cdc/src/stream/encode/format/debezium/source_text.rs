@@ -19,8 +19,8 @@ struct VariableDecimal {
     value: String,
 }
 
-/// Converts a delivered `value` to text that PostgreSQL accepts. Returns `None` if the encoding of `column` cannot
-/// be reversed.
+/// Converts a delivered `value` to text that PostgreSQL accepts. Returns `None` if the encoding of
+/// `column` cannot be reversed.
 pub(crate) fn source_text(
     column: &RelationColumn,
     options: &DebeziumOptions,
@@ -28,8 +28,8 @@ pub(crate) fn source_text(
 ) -> Option<String> {
     let has_micros = !(0..=3).contains(&column.detail.type_modifier);
     match Kind::of(column, &Profile { options: options.clone(), keeps_values: true })? {
-        // These two encodings round values. A lookup would miss the row, and the repair would then delete its
-        // record.
+        // These two encodings round values. A lookup would miss the row, and the repair would then
+        // delete its record.
         Kind::Decimal(DecimalMode::Double, _) => None,
         Kind::Time(Precision::Connect) | Kind::Timestamp(Precision::Connect) if has_micros => None,
         Kind::Date(Precision::Iso)

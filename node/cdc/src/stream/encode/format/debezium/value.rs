@@ -128,7 +128,8 @@ impl Kind {
         out
     }
 
-    /// Like [`Self::unavailable`], for a substitute that must fit `schema`. Returns `None` if none does.
+    /// Like [`Self::unavailable`], for a substitute that must fit `schema`. Returns `None` if none
+    /// does.
     pub(super) fn typed_unavailable(&self, schema: &Schema) -> Option<Vec<u8>> {
         let as_bytes = || Self::Bytes(BinaryMode::Bytes).unavailable();
         let (scalar, is_array) = match &schema.kind {

@@ -158,7 +158,8 @@ impl<'a> Input<'a> {
     }
 }
 
-/// The year, month, day, hour, minute, second and `millis`, which despite its name holds microseconds.
+/// The year, month, day, hour, minute, second and `millis`, which despite its name holds
+/// microseconds.
 pub(super) struct DateTime(pub(super) [Option<i32>; 7]);
 
 impl DateTime {

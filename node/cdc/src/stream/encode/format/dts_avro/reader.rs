@@ -1,7 +1,7 @@
 //! Parses DTS Avro records with the published schema and the `apache_avro` library.
 //!
-//! That is too slow for every record of a verification. It therefore uses [`super::in_place`], and checks
-//! a sample of the results against the library's.
+//! That is too slow for every record of a verification. It therefore uses [`super::in_place`], and
+//! checks a sample of the results against the library's.
 
 use std::sync::LazyLock;
 

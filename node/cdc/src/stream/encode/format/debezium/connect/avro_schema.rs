@@ -1,7 +1,7 @@
 //! Derives the Avro schema that Confluent's converter registers for a Connect schema.
 //!
-//! The text must be the same, member for member: a registry gives any other schema a new ID, and the ID is
-//! part of the key bytes that decide a row's partition.
+//! The text must be the same, member for member: a registry gives any other schema a new ID, and
+//! the ID is part of the key bytes that decide a row's partition.
 
 use std::collections::HashSet;
 

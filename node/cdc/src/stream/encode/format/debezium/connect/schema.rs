@@ -128,7 +128,8 @@ impl Schema {
         });
     }
 
-    /// Writes the schema as JsonConverter embeds it. `field` is its name in the enclosing structure.
+    /// Writes the schema as JsonConverter embeds it. `field` is its name in the enclosing
+    /// structure.
     pub(super) fn write_json(&self, out: &mut Vec<u8>, field: Option<&str>) {
         out.extend_from_slice(b"{\"type\":");
         json::string(out, self.kind.name().as_bytes());

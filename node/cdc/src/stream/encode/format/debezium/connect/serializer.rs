@@ -75,7 +75,8 @@ impl Serializer {
         matches!(self, Self::Json | Self::JsonWithSchema(_))
     }
 
-    /// Writes what precedes the payload, and returns the `start` offset for [`Serializers::finish`].
+    /// Writes what precedes the payload, and returns the `start` offset for
+    /// [`Serializers::finish`].
     #[inline]
     pub(crate) fn begin(&self, out: &mut Vec<u8>) -> usize {
         let start = out.len();

@@ -140,7 +140,8 @@ fn date(out: &mut Vec<u8>, unix_ms: i64, style: Style) {
     out.push(b'Z');
 }
 
-/// Writes a decimal as Java's `BigDecimal.toString` does. `text` has the bytes of the unscaled value in Base64.
+/// Writes a decimal as Java's `BigDecimal.toString` does. `text` has the bytes of the unscaled
+/// value in Base64.
 fn decimal(out: &mut Vec<u8>, text: &[u8], scale: i64) -> Option<()> {
     let mut bytes = Vec::new();
     scanner::bytes(&mut bytes, text)?;
