@@ -2,9 +2,9 @@
 //!
 //! Each module imports only modules that follow it in this list:
 //!
-//! * [`command`] implements the command line, which [`args`] defines.
-//! * [`connect`] creates the API client, and [`input`] reads files and documents.
-//! * [`output`] prints tables and JSON.
+//! * `command` implements the command line, which `args` defines.
+//! * `connect` creates the API client, and `input` reads files and documents.
+//! * `output` prints tables and JSON.
 //!
 //! `tidewire-client` calls the coordinators, and defines errors and exit codes.
 

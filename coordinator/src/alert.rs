@@ -1,7 +1,7 @@
 //! Alert evaluation and notification delivery on the leader.
 //!
-//! The core ([`tidewire_coordinator_core::alert`]) decides when alerts fire and resolve. This
-//! module proposes those transitions and sends the messages in the replicated outbox from
+//! The core ([`tidewire_coordinator_core::leader::alert`]) decides when alerts fire and resolve.
+//! This module proposes those transitions and sends the messages in the replicated outbox from
 //! background tasks.
 //!
 //! | File | Purpose |

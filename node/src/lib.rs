@@ -1,12 +1,12 @@
 //! A Tidewire node, which replicates the shards that the coordinators assign to it.
 //!
-//! * [`agent`]: the control-plane client, on a dedicated thread.
-//! * [`shard`]: shard supervision, the startup sequence and retries.
-//! * [`cdc`], [`copy`]: the routes from PostgreSQL and from Kafka. They never import each other.
-//! * [`runtime`]: code common to both routes, such as the thread that commits Kafka transactions.
-//! * [`work_order`]: prechecks, cleanups and other requests from the leader.
+//! * `agent`: the control-plane client, on a dedicated thread.
+//! * `shard`: shard supervision, the startup sequence and retries.
+//! * `cdc`, `copy`: the routes from PostgreSQL and from Kafka. They never import each other.
+//! * `runtime`: code common to both routes, such as the thread that commits Kafka transactions.
+//! * `work_order`: prechecks, cleanups and other requests from the leader.
 //! * [`standalone`]: what `tidewire init` and `tidewire run` find out without a cluster.
-//! * [`task_log`]: per-task log lines, which are forwarded to the leader.
+//! * `task_log`: per-task log lines, which are forwarded to the leader.
 //!
 //! The decision logic is in `tidewire-delivery`, `tidewire-cdc` and `tidewire-copy`. This crate
 //! performs the I/O.

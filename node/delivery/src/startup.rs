@@ -72,7 +72,7 @@ pub enum Step<P: SourcePosition> {
     /// ([`crate::leased`]), wait until the coordinators have stored it.
     CommitClaim(PositionEntry<P>),
     /// Acquire exclusive use of the source. For PostgreSQL, terminate sessions of older owners
-    /// ([`Owner::classify_holder`]) until the slot is free. Kafka needs no action.
+    /// (`Owner::classify_holder`) until the slot is free. Kafka needs no action.
     TakeSource,
     /// Verify that the source can resume from this position
     /// (`tidewire_cdc::replication::reconnect`).

@@ -22,7 +22,7 @@ pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// never run a transaction first has to create its transaction log.
 const TIMEOUT: Duration = Duration::from_secs(40);
 
-/// Inspects the target cluster and the named topics within [`TIMEOUT`]. Each fact that cannot be
+/// Inspects the target cluster and the named topics within `TIMEOUT`. Each fact that cannot be
 /// read holds its error.
 #[must_use]
 pub fn inspect(settings: &Settings, names: &[&str]) -> TargetPrecheck {

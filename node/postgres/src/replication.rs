@@ -5,10 +5,10 @@
 //! * [`reader`]: batches of undecoded frames.
 //! * [`changes`]: the same batches, from the stream or from [`catch_up`], which reads a backlog by
 //!   SQL.
-//! * [`feedback`]: standby status updates, sent from a separate task.
+//! * `feedback`: standby status updates, sent from a separate task.
 //!
 //! The walsender flushes after every message, so reading as soon as data arrives wastes CPU on
-//! wakeups. Under load, [`pace`] lets data accumulate for a few milliseconds with the socket
+//! wakeups. Under load, `pace` lets data accumulate for a few milliseconds with the socket
 //! deregistered from the poller.
 
 pub mod catch_up;

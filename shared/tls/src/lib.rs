@@ -1,8 +1,9 @@
 //! TLS between cluster members and their clients: certificates, identities and connections.
 //!
 //! A member's certificate binds it to a [`Role`]. [`Credentials`] keep the certificate files loaded
-//! and current, a [`Dialer`] opens connections to coordinators, and [`accept`] is the coordinator's
-//! side of the handshake. This crate establishes who the peer is; it does not authorize requests.
+//! and current, a [`Dialer`] opens connections to coordinators, and [`accept()`] is the
+//! coordinator's side of the handshake. This crate establishes who the peer is; it does not
+//! authorize requests.
 //!
 //! [`roots`] has the default CAs for connections to other systems.
 

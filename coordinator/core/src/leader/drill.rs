@@ -1,6 +1,6 @@
 //! The leader's decisions about failover drills.
 //!
-//! [`plan`] chooses the victim or refuses the drill, [`Recovery`] follows the takeover, and
+//! [`plan()`] chooses the victim or refuses the drill, [`Recovery`] follows the takeover, and
 //! `verdict` turns the observer's findings into a result. The leader commits each stage before it
 //! acts, so the next leader can finish a drill without injecting the failure a second time.
 

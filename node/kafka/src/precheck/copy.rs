@@ -27,7 +27,7 @@ use crate::topics::{KafkaAdmin, NewTopic, OffsetSpec, TopicResults, count};
 /// ACLs are checked.
 const SAMPLE_SIZE: usize = 20;
 
-/// Inspects the source and target within [`TIMEOUT`]. Each fact that cannot be read holds its
+/// Inspects the source and target within `TIMEOUT`. Each fact that cannot be read holds its
 /// error, which may come from invalid settings.
 #[must_use]
 pub fn inspect(

@@ -82,7 +82,7 @@ impl AlertState {
         self.notify(Period::default(), at_ms)
     }
 
-    /// Returns whether [`Self::notify`] would return a message.
+    /// Returns whether `Self::notify` would return a message.
     #[must_use]
     pub fn is_due(&self, repeat: Period, now_ms: i64) -> bool {
         let Some(open) = &self.open else { return false };

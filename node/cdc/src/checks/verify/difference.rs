@@ -7,7 +7,7 @@ use crate::tables::relation::Relation;
 /// A key that a repair must look at.
 #[derive(Clone)]
 pub struct Difference {
-    /// The table's index in the [`Collector`].
+    /// The table's index in the `Collector`.
     pub table: usize,
     /// What the records prove. A key that has changed during the comparison is unverified.
     pub mismatch: Mismatch,

@@ -66,7 +66,7 @@ impl Merger {
     }
 
     /// Records the columns that are masked or excluded in a row, and the
-    /// [`CatalogEntry::sent_columns`].
+    /// `CatalogEntry::sent_columns`.
     pub(crate) fn note_hidden(
         &mut self,
         table: TableOid,

@@ -36,7 +36,7 @@ pub(super) struct Column {
     unavailable: Option<Vec<u8>>,
     /// The substitute for a value absent from a partial old row.
     pub(super) absent: Vec<u8>,
-    /// Whether some values of its type need [`Self::substitute`].
+    /// Whether some values of its type need a substitute.
     has_substitutes: bool,
     reproduces_debezium: bool,
     replacements: &'static [deviation::Replacement],
