@@ -98,9 +98,7 @@ impl Decoder {
     /// Whether the topic of `table` would lack the changes that are left out now. It would not if
     /// the table has yet to join the task, or to get its first snapshot.
     pub(super) fn needs_its_changes(&self, table: TableOid) -> bool {
-        let stored = self.merger.tables();
-        let awaits_snapshot = stored.pending.contains(&table) && !stored.has_records(table);
-        self.options.names.contains_key(&table) && !awaits_snapshot
+        self.options.names.contains_key(&table) && !self.merger.tables().is_unread(table)
     }
 
     /// Whether the rows that were read for the table in `message` must be left out. The table then
