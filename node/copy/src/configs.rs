@@ -9,7 +9,6 @@ use super::facts::TopicSettings;
 use super::layout::SourceTopic;
 use super::retention::{LIMITS, MAX_COMPACTION_LAG, MIN_COMPACTION_LAG, RETENTION};
 
-pub(super) const POLICY: &str = CLEANUP_POLICY;
 pub(super) const MAX_BYTES: &str = "max.message.bytes";
 pub(super) const SEGMENT_BYTES: &str = "segment.bytes";
 pub(super) const AFTER: &str = "message.timestamp.after.max.ms";
@@ -79,8 +78,12 @@ pub fn inherited_configs(
         }
     }
 
-    let policy = if is_synced_config(POLICY, sync) { source.get(POLICY) } else { None };
-    configs.insert(POLICY.to_owned(), policy.map_or("delete", |policy| &policy.value).to_owned());
+    let policy =
+        if is_synced_config(CLEANUP_POLICY, sync) { source.get(CLEANUP_POLICY) } else { None };
+    configs.insert(
+        CLEANUP_POLICY.to_owned(),
+        policy.map_or("delete", |policy| &policy.value).to_owned(),
+    );
     configs
 }
 
@@ -118,12 +121,12 @@ pub fn defer_compaction(
     present: &BTreeMap<String, String>,
 ) {
     let has = |name: &str, value: &str| present.get(name).is_some_and(|it| it == value);
-    let wanted = changes.get(POLICY).and_then(Option::as_deref).unwrap_or_default();
+    let wanted = changes.get(CLEANUP_POLICY).and_then(Option::as_deref).unwrap_or_default();
     if compacts(wanted)
-        && has(POLICY, "delete")
+        && has(CLEANUP_POLICY, "delete")
         && (has(RETENTION, "-1") || wanted.contains("delete"))
     {
-        changes.retain(|name, _| name != POLICY && !name.starts_with("retention."));
+        changes.retain(|name, _| name != CLEANUP_POLICY && !name.starts_with("retention."));
     }
 }
 
@@ -193,14 +196,18 @@ mod tests {
         let wanted = config(&[
             (MAX_BYTES, "900"),
             (AFTER, "60"),
-            (POLICY, "compact"),
+            (CLEANUP_POLICY, "compact"),
             ("retention.bytes", "5"),
         ]);
-        let present =
-            config(&[(MAX_BYTES, "1000"), (AFTER, "50"), (POLICY, "delete"), (RETENTION, "-1")]);
+        let present = config(&[
+            (MAX_BYTES, "1000"),
+            (AFTER, "50"),
+            (CLEANUP_POLICY, "delete"),
+            (RETENTION, "-1"),
+        ]);
         let mut changes = config_changes(&wanted, None, &present);
-        assert_eq!(changes.keys().collect::<Vec<_>>(), [POLICY, AFTER, "retention.bytes"]);
-        defer_compaction(&mut changes, &config(&[(POLICY, "delete")]));
+        assert_eq!(changes.keys().collect::<Vec<_>>(), [CLEANUP_POLICY, AFTER, "retention.bytes"]);
+        defer_compaction(&mut changes, &config(&[(CLEANUP_POLICY, "delete")]));
         assert_eq!(changes.len(), 3, "without compaction, this topic would lose keys");
         defer_compaction(&mut changes, &present);
         assert_eq!(changes.keys().collect::<Vec<_>>(), [AFTER]);

@@ -4,9 +4,10 @@
 //! Topic creation, the precheck, a running task and the cutover all use these lists. They compare
 //! effective values, because a topic inherits most settings from its brokers.
 
+use tidewire_delivery::new_topic::CLEANUP_POLICY;
 use tidewire_shared::documents::spec::KafkaTask;
 
-use super::configs::{POLICY, SEGMENT_BYTES, capacity, compacts, is_synced_config};
+use super::configs::{SEGMENT_BYTES, capacity, compacts, is_synced_config};
 use super::facts::TopicSettings;
 
 pub(super) const RETENTION: &str = "retention.ms";
@@ -62,12 +63,14 @@ pub(super) fn shortfalls(
     source: &TopicSettings,
     target: &TopicSettings,
 ) -> Vec<Shortfall> {
-    let Some((source_policy, target_policy)) = source.get(POLICY).zip(target.get(POLICY)) else {
+    let Some((source_policy, target_policy)) =
+        source.get(CLEANUP_POLICY).zip(target.get(CLEANUP_POLICY))
+    else {
         return Vec::new();
     };
     let sync = task.effective_sync();
     let follows_policy =
-        sync.enabled && source_policy.is_override && is_synced_config(POLICY, &sync);
+        sync.enabled && source_policy.is_override && is_synced_config(CLEANUP_POLICY, &sync);
     let both_compact =
         compacts(&source_policy.value) && (compacts(&target_policy.value) || follows_policy);
 
@@ -99,7 +102,7 @@ mod tests {
     /// Parses a policy and further `name=value` pairs, all of which are inherited.
     fn inherited(text: &str) -> TopicSettings {
         let setting = |word: &str| {
-            let (name, value) = word.split_once('=').unwrap_or((POLICY, word));
+            let (name, value) = word.split_once('=').unwrap_or((CLEANUP_POLICY, word));
             (name.to_owned(), Setting { value: value.to_owned(), is_override: false })
         };
         text.split(' ').map(setting).collect()

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use tidewire_delivery::facts::max_batch_bytes;
+use tidewire_delivery::new_topic::CLEANUP_POLICY;
 
-use super::configs::{AFTER, BEFORE, DIFFERENCE, MAX_BYTES, POLICY, SEGMENT_BYTES, compacts};
+use super::configs::{AFTER, BEFORE, DIFFERENCE, MAX_BYTES, SEGMENT_BYTES, compacts};
 
 /// The size of a batch with one record, less its key, value and headers, at most.
 const BATCH_OVERHEAD: u64 = 100;
@@ -61,7 +62,7 @@ impl TargetLimits {
             config.get(name).and_then(|it| it.parse().ok()).unwrap_or(i64::MAX)
         };
         let size = |name| config.get(name).and_then(|it| it.parse().ok()).unwrap_or(u64::MAX);
-        let policy = config.get(POLICY).cloned().unwrap_or_default();
+        let policy = config.get(CLEANUP_POLICY).cloned().unwrap_or_default();
         Self {
             message_bytes: size(MAX_BYTES),
             segment_bytes: size(SEGMENT_BYTES),
@@ -131,7 +132,7 @@ impl TargetLimits {
             Violation::NoKey => {
                 let retention =
                     ["retention.ms", "retention.bytes"].map(|name| (name, "-1".to_owned()));
-                let mut settings = vec![(POLICY, "delete".to_owned())];
+                let mut settings = vec![(CLEANUP_POLICY, "delete".to_owned())];
                 if !self.policy.contains("delete") {
                     settings.extend(retention);
                 }
@@ -190,7 +191,7 @@ mod tests {
         ) {
             let named = [MAX_BYTES, SEGMENT_BYTES, AFTER, BEFORE, DIFFERENCE].into_iter().zip(limits);
             let mut config: BTreeMap<_, _> = named.filter_map(|(name, it)| Some((name.to_owned(), it?.to_string()))).collect();
-            config.insert(POLICY.to_owned(), policy.to_owned());
+            config.insert(CLEANUP_POLICY.to_owned(), policy.to_owned());
             let record = RecordShape { bytes, has_key, timestamp };
             // A record can violate the key and time limits, and both size limits.
             for _ in 0..4 {

@@ -3,13 +3,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tidewire_delivery::new_topic::CLEANUP_POLICY;
 use tidewire_delivery::precheck::topics::{alter_config, alter_config_command};
 use tidewire_shared::documents::spec::KafkaTask;
 use tidewire_shared::errors::remedy::shell_word;
 use tidewire_shared::{Fault, FaultKind, Remedy};
 
 use super::Finding;
-use crate::configs::{POLICY, compacts};
+use crate::configs::compacts;
 use crate::facts::{Operation, TopicSettings};
 use crate::retention::{CLEANUP_TIMING, LIMITS, shortfalls};
 use crate::{Acl, CopiedTopic};
@@ -180,11 +181,11 @@ fn needed_retention(
     target: &TopicSettings,
 ) -> Vec<String> {
     let mut needed = Vec::new();
-    if let Some((original, copy)) = source.get(POLICY).zip(target.get(POLICY))
+    if let Some((original, copy)) = source.get(CLEANUP_POLICY).zip(target.get(CLEANUP_POLICY))
         && compacts(&copy.value)
         && !compacts(&original.value)
     {
-        needed.push((POLICY, original.value.clone()));
+        needed.push((CLEANUP_POLICY, original.value.clone()));
     }
     needed
         .extend(shortfalls(task, source, target).iter().map(|it| (it.name, it.needed.to_string())));
@@ -207,7 +208,8 @@ pub fn setting_differences(
     target: &TopicSettings,
 ) -> Option<String> {
     let limits = LIMITS.iter().map(|it| it.name);
-    let names = [POLICY, "message.timestamp.type"].into_iter().chain(limits).chain(CLEANUP_TIMING);
+    let names =
+        [CLEANUP_POLICY, "message.timestamp.type"].into_iter().chain(limits).chain(CLEANUP_TIMING);
     let different = names.filter_map(|name| {
         let wanted = &source.get(name)?.value;
         let present = &target.get(name)?.value;
