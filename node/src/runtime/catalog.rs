@@ -3,7 +3,7 @@
 //! With exactly_once, each changed entry becomes a record in the position's transaction. With
 //! at_least_once, the entries are part of the position that the coordinators store.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use prost::Message;
@@ -11,7 +11,10 @@ use tidewire_kafka::positions::{
     add_catalog_range, catalog_key, close_catalog_ranges, restriction_key,
 };
 use tidewire_proto::position::v1 as pb;
-use tidewire_shared::{Catalog, RestrictedTables, TableOid, TablePositions};
+use tidewire_shared::status::problem::ProblemKind;
+use tidewire_shared::{
+    Catalog, Fault, FaultKind, Problem, Remedy, RestrictedTables, TableOid, TablePositions,
+};
 
 /// The most bytes of catalog entries in an at_least_once position, and also of restricted tables.
 /// The whole position enters the Raft log with every checkpoint.
@@ -101,21 +104,47 @@ fn replace<'a, T: PartialEq>(
 }
 
 /// Adds as much of `tables` to a position record as fits. The entries with a warning come first,
-/// and so do the restricted tables that a listing of the source cannot restore: first those that
-/// wait, and then the others that are restricted under another name than their own.
-pub(crate) fn store_inline(tables: &TablePositions, stored: &mut pb::TablePositions) {
+/// and then those with hidden columns. So do the restricted tables that a listing of the source
+/// cannot restore: first those that wait, and then the others that are restricted under another
+/// name than their own.
+///
+/// Returns the number of tables whose restricting names or hidden columns did not fit.
+pub(crate) fn store_inline(tables: &TablePositions, stored: &mut pb::TablePositions) -> usize {
     let mut entries = Vec::from_iter(tables.catalog.iter());
-    entries.sort_by_key(|(_, entry)| entry.drift.is_empty());
+    entries.sort_by_key(|(_, entry)| (entry.drift.is_empty(), entry.hidden.is_empty()));
     stored.catalog =
-        within_limit(entries.into_iter().map(|(oid, entry)| pb::CatalogRecord::new(*oid, entry)));
+        within_limit(entries.iter().map(|(oid, entry)| pb::CatalogRecord::new(**oid, entry)));
 
     let mut restricted = Vec::from_iter(tables.restricted.iter());
     restricted.sort_by_key(|(_, table)| {
         (!table.is_waiting, table.restricted_as.iter().all(|name| *name == table.name))
     });
-    stored.restricted = within_limit(
-        restricted.into_iter().map(|(oid, table)| pb::RestrictedTable::new(*oid, table)),
-    );
+    stored.restricted =
+        within_limit(restricted.iter().map(|(oid, table)| pb::RestrictedTable::new(**oid, table)));
+
+    let omitted_entries = entries[stored.catalog.len()..].iter();
+    let mut unprotected: BTreeSet<_> =
+        omitted_entries.filter(|(_, entry)| !entry.hidden.is_empty()).map(|(oid, _)| oid).collect();
+    unprotected.extend(restricted[stored.restricted.len()..].iter().map(|(oid, _)| oid));
+    unprotected.len()
+}
+
+/// Returns the problem of a position that lacks the restrictions of this many `tables`.
+pub(crate) fn unstored_restrictions_problem(tables: usize) -> Option<Problem> {
+    let object = match tables {
+        0 => return None,
+        1 => "1 table".to_owned(),
+        _ => format!("each of {tables} tables"),
+    };
+    let message = "has restrictions that do not fit into the position of an at_least_once task. If \
+                   the table or a hidden column is renamed while the task is not running, the task \
+                   delivers what the document hides";
+    let remedy = Remedy::from(
+        "divide the tables among several tasks, or use narrower patterns in place of `exclude`",
+    )
+    .or("replace the task with one that has `delivery: exactly_once`");
+    let fault = Fault::new(FaultKind::SourceState, object, message).remedy(remedy);
+    Some(Problem::new(ProblemKind::Warning, fault))
 }
 
 fn within_limit<T: Message>(records: impl Iterator<Item = T>) -> Vec<T> {
@@ -131,6 +160,7 @@ fn within_limit<T: Message>(records: impl Iterator<Item = T>) -> Vec<T> {
 #[cfg(test)]
 mod tests {
     use tidewire_shared::documents::spec::TableName;
+    use tidewire_shared::positions::table_catalog::HiddenColumn;
     use tidewire_shared::{CatalogEntry, Drift, DriftCause, RestrictedTable};
 
     use super::*;
@@ -177,9 +207,20 @@ mod tests {
         Arc::make_mut(&mut tables.catalog)
             .insert(TableOid(9_999), Arc::new(CatalogEntry { drift, ..CatalogEntry::default() }));
         let mut stored = pb::TablePositions::default();
-        store_inline(&tables, &mut stored);
+        assert_eq!(store_inline(&tables, &mut stored), 0);
         assert_eq!(stored.catalog[0].table, 9_999);
         assert!(stored.catalog.iter().map(Message::encoded_len).sum::<usize>() <= MAX_INLINE_BYTES);
+    }
+
+    #[test]
+    fn hidden_columns_come_first_and_are_counted_if_they_do_not_fit() {
+        let mut tables = many_tables();
+        for (_, entry) in Arc::make_mut(&mut tables.catalog).range_mut(TableOid(9_001)..) {
+            Arc::make_mut(entry).hidden.push(HiddenColumn::default());
+        }
+        let mut stored = pb::TablePositions::default();
+        let unstored = store_inline(&tables, &mut stored);
+        assert_eq!((stored.catalog[0].table, unstored + stored.catalog.len()), (9_001, 1_000));
     }
 
     #[test]
@@ -193,7 +234,8 @@ mod tests {
         );
         let tables = TablePositions { restricted: Arc::new(all), ..TablePositions::default() };
         let mut stored = pb::TablePositions::default();
-        store_inline(&tables, &mut stored);
+        let unstored = store_inline(&tables, &mut stored);
+        assert_eq!(unstored + stored.restricted.len(), 10_000);
         assert_eq!([stored.restricted[0].table, stored.restricted[1].table], [9_999, 9_998]);
         assert!(
             stored.restricted.iter().map(Message::encoded_len).sum::<usize>() <= MAX_INLINE_BYTES

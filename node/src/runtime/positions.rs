@@ -14,7 +14,7 @@ use tidewire_shared::{
     TaskName, TopicId,
 };
 
-use super::catalog::{CatalogLog, store_inline};
+use super::catalog::{CatalogLog, store_inline, unstored_restrictions_problem};
 use super::meter::Meter;
 use super::monitor::SharedLogEnds;
 use crate::clock::now_ms;
@@ -71,8 +71,10 @@ pub(crate) fn report<P: StoredPosition>(
     let hint =
         PositionHint { topic_id: TopicId::UNKNOWN, partition: 0, offset: 0, serial: entry.serial };
     let record = standalone_record(entry, (task, node), meter.as_of());
+    let problem = unstored_restrictions_problem(record.unstored_restrictions);
+    meter.set_problems("unstored_restrictions", problem);
     meter.update(|report| {
-        report.record = record;
+        report.record = record.bytes;
         report.position = Some(hint);
     });
     hint
@@ -178,17 +180,24 @@ impl PositionWriter {
     }
 }
 
-/// Encodes the position record of an at_least_once task, which includes its catalog.
+/// The position record of an at_least_once task, which includes its catalog.
+pub(crate) struct StandaloneRecord {
+    pub(crate) bytes: Vec<u8>,
+    /// The number of tables whose restrictions did not fit.
+    unstored_restrictions: usize,
+}
+
+/// Encodes the position record of an at_least_once task.
 pub(crate) fn standalone_record<P: StoredPosition>(
     entry: &PositionEntry<P>,
     names: (&TaskName, &NodeName),
     as_of: Option<i64>,
-) -> Vec<u8> {
+) -> StandaloneRecord {
     let mut record = record(entry, names, as_of);
-    if let Some((stored, tables)) = tables_of(&mut record).zip(entry.position.tables()) {
-        store_inline(tables, stored);
-    }
-    record.encode_to_vec()
+    let unstored_restrictions = tables_of(&mut record)
+        .zip(entry.position.tables())
+        .map_or(0, |(stored, tables)| store_inline(tables, stored));
+    StandaloneRecord { bytes: record.encode_to_vec(), unstored_restrictions }
 }
 
 pub(crate) fn tables_of(record: &mut pb::PositionRecord) -> Option<&mut pb::TablePositions> {

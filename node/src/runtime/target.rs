@@ -329,7 +329,7 @@ impl TargetSide {
             Delivery::ExactlyOnce => self.commit_rewind(rewound).await.map(|()| None),
             Delivery::AtLeastOnce => {
                 let serial = rewound.serial;
-                let record = standalone_record(&rewound, (&self.task, &self.node), None);
+                let record = standalone_record(&rewound, (&self.task, &self.node), None).bytes;
                 Ok(Some(Rewound { shard: shard.index, serial, record, lsn: 0 }))
             }
         }
