@@ -34,6 +34,24 @@ fn generated_column_neither_fails_updates_nor_appears_in_records() {
 }
 
 #[test]
+fn generated_column_that_the_task_never_sees_reveals_no_hidden_value() {
+    let server = dedicated_postgres(V18, &[]);
+    let task = CdcTask::named("generated-unseen").server(&server).with(DEBEZIUM);
+    let mut task = task.with("objects.0.columns.exclude: [note]").start();
+    task.insert(1..=1);
+    task.catch_up();
+
+    task.pause();
+    task.sql(ADD_COLUMN);
+    task.sql("INSERT INTO t VALUES (2, 'quiet')");
+    task.sql("ALTER TABLE t DROP loud");
+    task.resume();
+    task.catch_up();
+    let records = json_text(task.name());
+    assert!(records.contains(r#""after":{"id":2}"#) && !records.contains("QUIET"), "{records}");
+}
+
+#[test]
 fn publication_of_an_earlier_release_gets_generated_columns() {
     let server = dedicated_postgres(V18, &[]);
     let mut task = CdcTask::named("generated-upgrade").server(&server).start();

@@ -297,6 +297,17 @@ impl Relations {
             return Ok(true);
         }
 
+        if table.is_none()
+            && catalog.get(&message.oid).is_none_or(|entry| entry.definition.is_none())
+            && options.tables.omits_generated()
+            && prepare::hides_any_column(message, &rule)
+        {
+            let reason = "changes were not replicated, because it has been dropped, and any of its \
+                          columns may have been generated from a hidden one";
+            self.skip(message, reason.to_owned(), true);
+            return Ok(true);
+        }
+
         let parent = table.and_then(|it| it.parent);
         match options.tables.excludes_new_partition(&name, parent).map_err(failed)? {
             Some(false) => {}

@@ -113,9 +113,18 @@ impl<'a> Alignment<'a> {
         columns.collect()
     }
 
+    /// Returns the positions of the message's columns that may have been dropped since.
+    pub(super) fn dropped_positions(&self) -> Vec<usize> {
+        let pairs = self.pairs.iter();
+        pairs
+            .filter(|(attribute, _)| self.attributes.get(*attribute) == Some(&None))
+            .map(|(_, position)| *position)
+            .collect()
+    }
+
     /// Whether the message may have a column that has been dropped since.
     pub(super) fn has_dropped_column(&self) -> bool {
-        self.pairs.iter().any(|(attribute, _)| self.attributes.get(*attribute) == Some(&None))
+        !self.dropped_positions().is_empty()
     }
 
     fn has_same_names(&self) -> bool {

@@ -2,6 +2,7 @@
 //! application's updates working. Such a column can be computed from a hidden one.
 
 use tidewire_shared::Catalog;
+use tidewire_shared::positions::table_catalog::TableDefinition;
 
 use super::alignment::{Alignment, Position};
 use crate::replication::publish::inserts_only;
@@ -34,6 +35,10 @@ pub(in crate::stream::decode) fn without_generated<'a>(
         }
     }
 
+    if hides_any_column(message, rule) {
+        generated.extend(unknown_columns(message, table, definition));
+    }
+
     let identifies_by_index = message.identity != ReplicaIdentity::Full && !inserts_only(rule);
     let mut message = message.clone();
     message.columns.retain(|column| {
@@ -42,6 +47,30 @@ pub(in crate::stream::decode) fn without_generated<'a>(
             || rule.columns.include.iter().any(|name| name == column.name)
     });
     message
+}
+
+/// Whether `message` has a column that `rule` masks or leaves out.
+pub(in crate::stream::decode) fn hides_any_column(
+    message: &RelationMessage<'_>,
+    rule: &TableRule,
+) -> bool {
+    message.columns.iter().any(|column| rule.hides(column.name))
+}
+
+/// Returns the columns of `message` that may have been added and dropped again since the task
+/// stored its `definition`. PostgreSQL does not record whether a dropped column was generated.
+fn unknown_columns<'a>(
+    message: &RelationMessage<'a>,
+    table: Option<&TableFacts>,
+    definition: Option<&TableDefinition>,
+) -> Vec<&'a str> {
+    let dropped = match table {
+        Some(table) => Alignment::new(message, table).dropped_positions(),
+        None => (0..message.columns.len()).collect(),
+    };
+    let defined = definition.map_or(&[][..], |definition| &definition.columns);
+    let names = dropped.into_iter().map(|position| message.columns[position].name);
+    names.filter(|name| defined.iter().all(|column| column.name != *name)).collect()
 }
 
 /// Returns the names that `message` has for the present generated columns of `table`.
