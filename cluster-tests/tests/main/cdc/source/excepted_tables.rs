@@ -4,7 +4,7 @@
 use tidewire_cluster_tests::prelude::*;
 use tidewire_testbed::servers::postgres::Postgres;
 
-use crate::cdc::support::{deliver, open_transaction};
+use crate::cdc::support::{DEBEZIUM, deliver, open_transaction};
 
 const USE_EXISTING: &str = "source.publication: {mode: existing, name: theirs}";
 const EXCEPT_NONE: &str = "ALTER PUBLICATION theirs SET ALL TABLES";
@@ -73,4 +73,26 @@ fn matched_table_is_left_out_until_it_is_published() {
 
     task.sql(EXCEPT_T);
     task.wait_for_error("Failed", &["no longer includes table public.t", "EXCEPT list"]);
+}
+
+#[test]
+fn scheduled_comparison_reports_the_rows_of_an_exception_that_the_task_never_saw() {
+    let server = dedicated_postgres("19.0.0", &[]);
+    let lines = format!(
+        "{DEBEZIUM}
+         target.createTopics: {{enabled: true, partitions: 1}}
+         snapshot: {{mode: initial, verifyInterval: 1s}}"
+    );
+    let mut task = create("excepted-unseen", &server, &lines);
+    task.launch("");
+    task.insert(1..=1);
+    task.catch_up();
+
+    task.pause();
+    task.sql(EXCEPT_T);
+    task.insert(2..=2);
+    task.sql(EXCEPT_NONE);
+    task.resume();
+    let status = task.wait_for(|status| status["problems"][0]["cause"] == "unexplained");
+    assert_mentions(&status["problems"].to_string(), &["1 missing row"]);
 }
