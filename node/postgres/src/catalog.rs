@@ -12,7 +12,7 @@ use std::time::Duration;
 
 pub use charset::charset;
 use futures::future::try_join;
-pub use listing::{column_names, list, list_unlogged, list_with_unlogged};
+pub use listing::{column_names, list, list_unlogged, list_with_unlogged, original_names};
 pub use storage::{money_scale, storage, versions};
 use tidewire_cdc::checks::topic_settings::TableKeys;
 use tidewire_cdc::stream::decode::TableLookup;

@@ -180,6 +180,7 @@ impl SourceMonitor {
         let leaving = self.objects.leaving_tables(&listing);
         let mut appeared = self.objects.new_tables(&listing)?;
         self.tables.set_restricted(listing.restricted_tables());
+        self.context.meter.set_problems("unrestricted_partition", listing.exposed_partitions());
         self.tables.set_left_out(listing.left_out);
         let returned = forgotten.iter().filter(|table| !departed.dropped.contains(table));
         appeared.extend(returned.map(ToString::to_string));

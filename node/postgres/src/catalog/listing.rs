@@ -3,10 +3,11 @@
 use std::collections::HashMap;
 
 use tidewire_cdc::tables::objects::ListedTable;
+use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::{Fault, TableOid};
 use tokio_postgres::Row;
 
-use crate::row::Columns;
+use crate::row::{Columns, oid_array};
 use crate::{Sql, partitions};
 
 /// Every table that a publication can hold, except system tables, heartbeat tables and chunks, in
@@ -48,13 +49,32 @@ pub async fn column_names(
         return Ok(columns);
     }
 
-    let oids: Vec<u32> = tables.iter().map(|table| table.0).collect();
     let statement = "SELECT attrelid, attname::text FROM pg_attribute \
                      WHERE attrelid = ANY ($1) AND attnum > 0 AND NOT attisdropped ORDER BY attnum";
-    for row in sql.all(statement, &[&oids]).await? {
+    for row in sql.all(statement, &[&oid_array(tables)]).await? {
         columns.entry(row.table_oid(0)?).or_default().push(row.value(1)?);
     }
     Ok(columns)
+}
+
+/// The former names of the tables that are newer than `publication`, as far as their primary keys
+/// show them: PostgreSQL calls the key `TABLE_pkey`, and keeps that name if the table is renamed.
+///
+/// # Errors
+/// `SourceUnreachable` when the connection breaks.
+pub async fn original_names(
+    sql: &Sql,
+    publication: &str,
+) -> Result<HashMap<TableOid, TableName>, Fault> {
+    // A key's name of 60 bytes or more may have only the beginning of the table's name.
+    let statement = "SELECT c.oid, n.nspname::text, original FROM pg_constraint k \
+           JOIN pg_class c ON c.oid = k.conrelid JOIN pg_namespace n ON n.oid = c.relnamespace, \
+           substring(k.conname::text, '^(.+)_pkey[0-9]*$') AS original \
+         WHERE k.contype = 'p' AND original <> c.relname::text \
+           AND (octet_length(k.conname::text) < 60 OR strpos(c.relname::text, original) <> 1) \
+           AND c.oid > (SELECT oid FROM pg_publication WHERE pubname = $1::text::name)";
+    let rows = sql.all(statement, &[&publication]).await?;
+    rows.iter().map(|row| Ok((row.table_oid(0)?, row.table_name(1)?))).collect()
 }
 
 /// Lists the tables whose `relpersistence` is in the SQL list `persistence`.

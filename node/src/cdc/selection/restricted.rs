@@ -3,7 +3,8 @@
 use tidewire_cdc::stream::catalog::{RestrictionReview, has_restrictions};
 use tidewire_cdc::stream::snapshot::UnpublishedTable;
 use tidewire_postgres::{Sql, catalog};
-use tidewire_shared::{Fault, TablePositions};
+use tidewire_shared::status::problem::{self, ProblemKind};
+use tidewire_shared::{Fault, Problem, TablePositions};
 
 use super::{Listing, Selection};
 
@@ -21,7 +22,12 @@ impl Selection {
         }
 
         let all = catalog::list_with_unlogged(sql).await?;
-        let review = RestrictionReview::new(&self.rules, stored, &all, &listing.tables)?;
+        let mut review = RestrictionReview::new(&self.rules, stored, &all, &listing.tables)?;
+        // A managed publication lacks the tables that the task has not seen, so the stream cannot
+        // show their former names.
+        if let Some(publication) = self.publications.first().filter(|_| self.is_managed()) {
+            review = review.with_original_names(catalog::original_names(sql, publication).await?);
+        }
         let reviewed = review.finish(&catalog::column_names(sql, &review.moved_tables()).await?);
 
         listing.tables.retain(|table| {
@@ -34,6 +40,13 @@ impl Selection {
 }
 
 impl Listing {
+    /// Returns the problems of the partitions that are delivered without their root's restriction.
+    pub(crate) fn exposed_partitions(&self) -> Vec<Problem> {
+        let exposed = self.restrictions.exposed_partitions.iter();
+        let faults = exposed.map(|(name, fault)| (name.to_string(), fault.clone()));
+        problem::of_tables(ProblemKind::ColumnExposed, faults)
+    }
+
     /// Returns the tables that wait because the document restricts a former name.
     pub(crate) fn restricted_tables(&self) -> Vec<UnpublishedTable> {
         let waiting = self.restrictions.waiting.iter();

@@ -25,6 +25,15 @@ fn start(name: &str, schema: &str, lines: &str) -> CdcTask {
     task
 }
 
+/// Returns the `objects` of a task that filters the tables of `patterns`, and delivers all others.
+fn filtering(task: &CdcTask, patterns: &str) -> String {
+    let topic = task.name();
+    format!(
+        "objects: [{{tables: [{patterns}], where: id > 1, topic: {topic}}}, \
+                   {{tables: ['public.*'], topic: {topic}}}]"
+    )
+}
+
 /// Waits until `table` waits because it was `former`, and asserts that nothing was revealed.
 #[track_caller]
 fn assert_waits(task: &CdcTask, table: &str, former: &str) {
@@ -68,6 +77,47 @@ fn excluded_table_is_not_delivered_by_an_at_least_once_task_after_a_rename() {
     task.catch_up();
     task.sql("INSERT INTO vault VALUES (2, 'secret')");
     assert_waits(&task, "vault", "secrets");
+}
+
+#[test]
+fn at_least_once_task_reports_the_restrictions_that_it_cannot_store() {
+    let schema = "DO $$ BEGIN FOR n IN 1..500 LOOP
+        EXECUTE format('CREATE TABLE %I ()', 'secrets_' || n || repeat('x', 50)); END LOOP; END $$";
+    let lines =
+        "objects.0.exclude: ['public.secrets*']\ndelivery: at_least_once\nsnapshot: {mode: never}";
+    let mut task = start("many-inline", schema, lines);
+    task.wait_for(|status| status["problems"][0]["cause"] == "unstored_restrictions");
+
+    task.update("objects.0: {tables: [public.t], exclude: []}");
+    task.wait_for(|status| status["health"] == "healthy" && status["problemCount"] == 0);
+}
+
+#[test]
+fn table_that_is_created_and_renamed_during_a_pause_is_not_delivered() {
+    let older = "CREATE TABLE secrets (id int PRIMARY KEY); ALTER TABLE secrets RENAME TO older";
+    let mut task = start("unseen-secrets", older, "objects.0.exclude: [public.secrets]");
+    task.pause();
+    task.sql(SECRETS);
+    task.sql("ALTER TABLE secrets RENAME TO secrets_old");
+    task.resume();
+    assert_waits(&task, "secrets_old", "secrets");
+
+    // A name from before the task restricts nothing.
+    wait_for_table(&task, "older", |table| table["state"] == "streaming");
+}
+
+#[test]
+fn delivered_leaf_is_reported_until_it_has_the_filter_of_its_root() {
+    let lines = "partitionedTables: leaves";
+    let mut task = start("unfiltered-leaf", &format!("{EVENTS}; {PARTITION}"), lines);
+    task.update(&filtering(&task, "'public.event*'"));
+    let is_reported = |status: &Value| {
+        items(&status["problems"]).any(|problem| problem["cause"] == "unrestricted_partition")
+    };
+    task.wait_for(is_reported);
+
+    task.update(&filtering(&task, "'public.event*', 'public.part*'"));
+    task.wait_for(|status| status["health"] == "healthy" && !is_reported(status));
 }
 
 #[test]

@@ -18,6 +18,8 @@ pub struct RestrictionReview<'a> {
     tables: BTreeMap<TableOid, &'a ListedTable>,
     /// The tables that would be delivered under their own names.
     selected: BTreeSet<TableOid>,
+    /// The names with which some tables were created, as far as the source shows them.
+    original_names: HashMap<TableOid, TableName>,
 }
 
 /// The result of a [`RestrictionReview`].
@@ -25,6 +27,9 @@ pub struct RestrictionReview<'a> {
 pub struct ReviewedRestrictions {
     /// The selected tables that must not be delivered, each with the reason.
     pub waiting: BTreeMap<TableOid, (TableName, Fault)>,
+    /// The partitions that are being delivered without a restriction of a table above them. They
+    /// continue, because earlier releases delivered them so.
+    pub exposed_partitions: Vec<(TableName, Fault)>,
     /// What to store.
     pub changes: Vec<RestrictionChange>,
     /// The stored tables that no longer exist. The stream may still have their changes.
@@ -65,7 +70,18 @@ impl<'a> RestrictionReview<'a> {
 
         // DDL can come between the two listings. The task works with the names of the candidates.
         let tables = all.iter().chain(candidates).map(|table| (table.oid, table)).collect();
-        Ok(Self { rules, stored, tables, selected })
+        Ok(Self { rules, stored, tables, selected, original_names: HashMap::new() })
+    }
+
+    /// Adds the names with which tables were created. They count as former names until a table has
+    /// joined the task, because it may have been renamed before any listing saw it.
+    #[must_use]
+    pub fn with_original_names(mut self, mut names: HashMap<TableOid, TableName>) -> Self {
+        names.retain(|oid, name| {
+            !self.stored.known.contains_key(oid) && is_restricted(self.rules, name)
+        });
+        self.original_names = names;
+        self
     }
 
     /// Returns the selected tables that another name restricts. [`Self::finish`] needs their
@@ -89,8 +105,17 @@ impl<'a> RestrictionReview<'a> {
             let table = self.tables[&oid];
             let columns: Vec<_> =
                 columns.get(&oid).into_iter().flatten().map(String::as_str).collect();
-            if let Err(fault) = self.check(table, &columns) {
-                reviewed.waiting.insert(oid, (table.name.clone(), fault));
+            let selected = SelectedTable { oid, name: &table.name, columns: &columns };
+            let ancestors = self.narrowed_ancestors(table);
+            let by_ancestors = selected.check_ancestors(self.rules, self.stored, &ancestors);
+            match (by_ancestors, self.check_former_names(table, &selected)) {
+                (Ok(()), Ok(())) => {}
+                (Err(fault), Ok(())) if selected.is_being_delivered(self.stored) => {
+                    reviewed.exposed_partitions.push((table.name.clone(), fault));
+                }
+                (_, Err(fault)) | (Err(fault), Ok(())) => {
+                    reviewed.waiting.insert(oid, (table.name.clone(), fault));
+                }
             }
         }
 
@@ -104,18 +129,12 @@ impl<'a> RestrictionReview<'a> {
         reviewed
     }
 
-    /// Returns an error if the selected `table` would deliver what the document restricts under
-    /// another name.
-    fn check(&self, table: &ListedTable, columns: &[&str]) -> Result<(), Fault> {
-        let selected = SelectedTable { oid: table.oid, name: &table.name, columns };
-        // A partition that is being delivered continues, because earlier releases did not apply its
-        // root's entry.
-        if !selected.is_being_delivered(self.stored) {
-            for ancestor in self.narrowed_ancestors(table) {
-                selected.check_ancestor(self.rules, ancestor)?;
-            }
-        }
-
+    /// Returns an error if `table` would deliver what the document restricts under a former name.
+    fn check_former_names(
+        &self,
+        table: &ListedTable,
+        selected: &SelectedTable<'_>,
+    ) -> Result<(), Fault> {
         let former_names = self.former_names(table);
         selected.check(self.rules, self.stored, former_names.iter().copied())?;
 
@@ -186,13 +205,15 @@ impl<'a> RestrictionReview<'a> {
         hierarchy(table).filter_map(|oid| Some(&self.tables.get(&oid)?.name)).collect()
     }
 
-    /// Returns the stored names of `table` and of the tables above it, except for those that still
-    /// apply.
+    /// Returns the stored and original names of `table` and of the tables above it, except for
+    /// those that still apply.
     fn former_names(&self, table: &ListedTable) -> Vec<&TableName> {
         let stored = hierarchy(table).filter_map(|oid| self.stored.restricted.get(&oid));
+        let original = hierarchy(table).filter_map(|oid| self.original_names.get(&oid));
         let present = self.present_names(table);
         stored
             .flat_map(|stored| &stored.restricted_as)
+            .chain(original)
             .filter(|name| !present.contains(name))
             .collect()
     }

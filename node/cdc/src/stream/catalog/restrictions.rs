@@ -90,14 +90,25 @@ impl SelectedTable<'_> {
         self.widening(rules, other)?.map_or(Ok(()), |widening| Err(self.moved(other, &widening)))
     }
 
-    /// Like [`Self::check_name`], for a table of which this one is a partition.
-    pub(crate) fn check_ancestor(
+    /// Like [`Self::check_name`], for the tables of which this one is a partition.
+    pub(crate) fn check_ancestors(
         &self,
         rules: &[ObjectRule],
-        ancestor: &TableName,
+        stored: &TablePositions,
+        ancestors: &[&TableName],
     ) -> Result<(), Fault> {
-        let Some(widening) = self.widening(rules, ancestor)? else { return Ok(()) };
-        Err(self.fault(&format!("it is a partition of {ancestor}"), ancestor, &widening))
+        let verdict = if self.is_being_delivered(stored) {
+            "is delivered although"
+        } else {
+            "is not delivered, because"
+        };
+        for ancestor in ancestors {
+            if let Some(widening) = self.widening(rules, ancestor)? {
+                let origin = format!("{verdict} it is a partition of {ancestor}");
+                return Err(self.fault(&origin, ancestor, &widening));
+            }
+        }
+        Ok(())
     }
 
     /// Whether the task delivers the table under its present name.
@@ -146,10 +157,12 @@ impl SelectedTable<'_> {
     }
 
     fn moved(&self, former: &TableName, widening: &Widening<'_>) -> Fault {
-        self.fault(&format!("it was {former} or a partition of it"), former, widening)
+        let origin = format!("is not delivered, because it was {former} or a partition of it");
+        self.fault(&origin, former, widening)
     }
 
-    /// Describes `widening`. `origin` says how the table is related to the name `other`.
+    /// Describes `widening`. `origin` begins the message, and says how the table is related to the
+    /// name `other`.
     fn fault(&self, origin: &str, other: &TableName, widening: &Widening<'_>) -> Fault {
         let name = self.name.quoted();
         let keep_out = format!(
@@ -180,7 +193,7 @@ impl SelectedTable<'_> {
                 )
             }
         };
-        let message = format!("is not delivered, because {origin}, and {reason}");
+        let message = format!("{origin}, and {reason}");
         Fault::new(FaultKind::SourceState, format!("table {}", self.name), message).remedy(remedy)
     }
 }

@@ -38,11 +38,19 @@ struct Task {
     rules: Vec<ObjectRule>,
     state: TableStates,
     selects_leaves: bool,
+    original_names: HashMap<TableOid, TableName>,
+    exposed: Vec<String>,
 }
 
 impl Task {
     fn new(rules: Vec<ObjectRule>) -> Self {
-        Self { rules, state: TableStates::default(), selects_leaves: false }
+        Self {
+            rules,
+            state: TableStates::default(),
+            selects_leaves: false,
+            original_names: HashMap::new(),
+            exposed: Vec::new(),
+        }
     }
 
     /// Reviews tables with the columns `id` and `email`, each given by OID, name and ancestors.
@@ -63,11 +71,14 @@ impl Task {
         candidates.retain(|table| !excluded.contains(&table.name));
         candidates.retain(|table| !(self.selects_leaves && table.is_partitioned));
 
-        let review =
-            RestrictionReview::new(&self.rules, &self.state, &listed, &candidates).unwrap();
+        let review = RestrictionReview::new(&self.rules, &self.state, &listed, &candidates)
+            .unwrap()
+            .with_original_names(self.original_names.clone());
         let moved = review.moved_tables().into_iter();
         let reviewed =
             review.finish(&moved.map(|oid| (oid, vec!["id".into(), "email".into()])).collect());
+        self.exposed =
+            reviewed.exposed_partitions.iter().map(|(_, fault)| fault.to_string()).collect();
         self.state.change_restrictions(&reviewed.changes);
         self.state.forget_restrictions(&reviewed.dropped);
         listed
@@ -75,6 +86,13 @@ impl Task {
             .filter(|table| reviewed.holds_back(table))
             .map(|table| table.name.table)
             .collect()
+    }
+
+    fn join(&mut self, oid: u32, table: &str) {
+        self.deliver(oid, table);
+        let mut stored = TablePositions::clone(&self.state);
+        std::sync::Arc::make_mut(&mut stored.known).insert(TableOid(oid), 0);
+        self.state = TableStates::new(stored);
     }
 
     fn deliver(&mut self, oid: u32, table: &str) {
@@ -220,4 +238,35 @@ fn selected_leaf_waits_unless_it_has_the_filter_of_its_root() {
     assert_eq!(task.review(&tables), ["part"]);
     task.rules[0].patterns.push(glob("part"));
     assert_eq!(task.review(&tables), NONE);
+}
+
+#[test]
+fn delivered_leaf_without_the_filter_of_its_root_continues_and_is_reported() {
+    let mut task = Task { selects_leaves: true, ..Task::new(filtering("events")) };
+    task.join(2, "part");
+    let tables: [(u32, &str, &[u32]); 2] = [(1, "events", &[]), (2, "part", &[1])];
+    assert_eq!(task.review(&tables), NONE);
+    assert_eq!(
+        task.exposed,
+        ["table public.part: is delivered although it is a partition of public.events, and the \
+          `where` of public.events does not apply to it"]
+    );
+
+    task.rules[0].patterns.push(glob("part"));
+    task.review(&tables);
+    assert_eq!(task.exposed, NONE);
+}
+
+#[test]
+fn original_name_restricts_a_table_until_it_has_joined() {
+    for rules in [excluding("secrets"), filtering("secrets")] {
+        let mut task = Task::new(rules);
+        task.original_names = [1, 2].map(|oid| (TableOid(oid), name("secrets"))).into();
+        task.join(2, "joined");
+        assert_eq!(task.review(&[(1, "vault", &[]), (2, "joined", &[])]), ["vault"]);
+
+        // The name is stored, so it outlasts the primary key that showed it.
+        task.original_names.clear();
+        assert_eq!(task.review(&[(1, "vault", &[])]), ["vault"]);
+    }
 }
